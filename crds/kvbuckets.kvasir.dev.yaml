@@ -48,14 +48,14 @@ spec:
         properties:
           spec:
             description: |-
-              The settings of a bucket. The operator reverts changes made by other means. Deleting the resource keeps the bucket's
-              data and settings.
+              The settings of a bucket. The operator reverts changes made by other means. Deleting the
+              resource keeps the bucket's data and settings.
             properties:
               atomic:
                 description: |-
-                  Which writes are linearizable, and so need a majority of the key's owners: none, those that depend on what the
-                  key holds, or all. `false` means `off`. If unset, the bucket keeps its setting: at first `conditional`, or `off`
-                  in a cluster that was upgraded from 0.6.
+                  Which writes are linearizable, and so need a majority of the key's owners: none, those that
+                  depend on what the key holds, or all. `false` means `off`. If unset, the bucket keeps its
+                  setting: at first `conditional`, or `off` in a cluster that was upgraded from 0.6.
                 enum:
                 - "off"
                 - conditional
@@ -83,15 +83,17 @@ spec:
                 type: string
               mode:
                 description: |-
-                  How concurrent writes are resolved. Fixed once the bucket is declared. A new bucket defaults to `siblings`, a Redis
-                  database to `redis`.
+                  How concurrent writes are resolved. Fixed once the bucket is declared. A new bucket defaults to
+                  `siblings`, a Redis database to `redis`.
                 enum:
                 - siblings
                 - lastWriteWins
                 - redis
                 type: string
               readQuorum:
-                description: "Consistency level of reads: a number of replicas or a name such as `quorum`. Defaults to the cluster's."
+                description: |-
+                  Consistency level of reads: a number of replicas or a name such as `quorum`. Defaults to the
+                  cluster's.
                 maxLength: 12
                 maximum: 56.0
                 minimum: 1.0
@@ -142,8 +144,8 @@ spec:
               conditions:
                 default: []
                 description: |-
-                  The condition `Ready`: the bucket has the settings of the spec. `Stalled` appears if the spec must change, and
-                  `Hibernated` replaces `Ready` while the cluster is hibernated.
+                  The condition `Ready`: the bucket has the settings of the spec. `Stalled` appears if the
+                  spec must change, and `Hibernated` replaces `Ready` while the cluster is hibernated.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API
@@ -203,9 +205,9 @@ spec:
                 properties:
                   atomic:
                     description: |-
-                      Which writes are linearizable, and so need a majority of the key's owners: none, those that depend on what the
-                      key holds, or all. `false` means `off`. If unset, the bucket keeps its setting: at first `conditional`, or `off`
-                      in a cluster that was upgraded from 0.6.
+                      Which writes are linearizable, and so need a majority of the key's owners: none, those that
+                      depend on what the key holds, or all. `false` means `off`. If unset, the bucket keeps its
+                      setting: at first `conditional`, or `off` in a cluster that was upgraded from 0.6.
                     enum:
                     - "off"
                     - conditional
@@ -222,15 +224,17 @@ spec:
                     type: string
                   mode:
                     description: |-
-                      How concurrent writes are resolved. Fixed once the bucket is declared. A new bucket defaults to `siblings`, a Redis
-                      database to `redis`.
+                      How concurrent writes are resolved. Fixed once the bucket is declared. A new bucket defaults to
+                      `siblings`, a Redis database to `redis`.
                     enum:
                     - siblings
                     - lastWriteWins
                     - redis
                     type: string
                   readQuorum:
-                    description: "Consistency level of reads: a number of replicas or a name such as `quorum`. Defaults to the cluster's."
+                    description: |-
+                      Consistency level of reads: a number of replicas or a name such as `quorum`. Defaults to the
+                      cluster's.
                     maxLength: 12
                     maximum: 56.0
                     minimum: 1.0

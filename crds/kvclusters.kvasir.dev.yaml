@@ -64,12 +64,15 @@ spec:
               StatefulSet.
             properties:
               access:
-                description: "Require credentials: those of the cluster's KVUsers, and of an optional access file. If unset, every client can read and write."
+                description: |-
+                  Require credentials: those of the cluster's KVUsers, and of an optional access file. If
+                  unset, every client can read and write.
                 properties:
                   secretName:
                     description: |-
-                      Optional Secret in the same namespace with a hand-written access file under the key `access.yaml`. The operator
-                      checks it and adds the KVUsers. Changes reach the nodes within about two minutes.
+                      Optional Secret in the same namespace with a hand-written access file under the key
+                      `access.yaml`. The operator checks it and adds the KVUsers. Changes reach the nodes within
+                      about two minutes.
                     maxLength: 253
                     minLength: 1
                     type: string
@@ -90,17 +93,17 @@ spec:
                     maxProperties: 32
                     type: object
                   loadBalancerClass:
-                    description: >-
-                      Load balancer implementation for a Service of type LoadBalancer. Defaults to
-                      the platform's own.
+                    description: |-
+                      Load balancer implementation for a Service of type LoadBalancer. Defaults to the platform's
+                      own.
                     maxLength: 253
                     minLength: 1
                     type: string
                   loadBalancerSourceRanges:
                     default: []
-                    description: >-
-                      Client IP ranges allowed through the load balancer, such as 10.0.0.0/8. If
-                      empty, all are allowed.
+                    description: |-
+                      Client IP ranges allowed through the load balancer, such as 10.0.0.0/8. If empty, all are
+                      allowed.
                     items:
                       maxLength: 64
                       type: string
@@ -109,14 +112,14 @@ spec:
                   redis:
                     default: false
                     description: |-
-                      Also serve the Redis protocol, on port 6379. Requires `spec.access`; clients send their token as the
-                      password.
+                      Also serve the Redis protocol, on port 6379. Requires `spec.access`; clients send their
+                      token as the password.
                     type: boolean
                   type:
                     default: ClusterIP
                     description: |-
-                      Type of the client Service. ClusterIP is reachable only inside Kubernetes, NodePort adds a port on every
-                      Kubernetes node, and LoadBalancer adds an external load balancer.
+                      Type of the client Service. ClusterIP is reachable only inside Kubernetes, NodePort adds a
+                      port on every Kubernetes node, and LoadBalancer adds an external load balancer.
                     enum:
                     - ClusterIP
                     - NodePort
@@ -135,8 +138,8 @@ spec:
               config:
                 default: {}
                 description: |-
-                  Node settings by section, as `kvasir config example` prints them. With an invalid setting, the first updated
-                  pod fails to start and the rollout stops.
+                  Node settings by section, as `kvasir config example` prints them. With an invalid setting,
+                  the first updated pod fails to start and the rollout stops.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               disruptionBudget:
@@ -149,15 +152,15 @@ spec:
                 properties:
                   enabled:
                     default: true
-                    description: >-
-                      Create the budget. Without one, draining several Kubernetes nodes at once can
-                      make data unavailable.
+                    description: |-
+                      Create the budget. Without one, draining several Kubernetes nodes at once can make data
+                      unavailable.
                     type: boolean
                   maxUnavailable:
                     default: 1
                     description: |-
-                      Pods that may be evicted at once. More than 1 can leave keys without a quorum. The operator's own rollouts
-                      always restart one node at a time.
+                      Pods that may be evicted at once. More than 1 can leave keys without a quorum. The
+                      operator's own rollouts always restart one node at a time.
                     format: int32
                     maximum: 512.0
                     minimum: 1.0
@@ -165,15 +168,15 @@ spec:
                 type: object
               fixedUser:
                 default: true
-                description: >-
-                  Run the nodes as user and group 65532. Disable this on platforms that assign
-                  user IDs, such as OpenShift.
+                description: |-
+                  Run the nodes as user and group 65532. Disable this on platforms that assign user IDs, such
+                  as OpenShift.
                 type: boolean
               hibernated:
                 default: false
-                description: >-
-                  Stop all nodes and keep their volumes. When set back to false, the nodes
-                  restart with their data.
+                description: |-
+                  Stop all nodes and keep their volumes. When set back to false, the nodes restart with their
+                  data.
                 type: boolean
               image:
                 description: >-
@@ -221,9 +224,10 @@ spec:
                   podTemplate:
                     default: {}
                     description: |-
-                      These pods inherit `metadata.annotations` from `spec.podTemplate`, and from its `spec` the fields `nodeSelector`,
-                      `tolerations`, `affinity.nodeAffinity`, `priorityClassName`, `runtimeClassName` and `schedulerName`. Any of them
-                      that is set here replaces the inherited value.
+                      These pods inherit `metadata.annotations` from `spec.podTemplate`, and from its `spec` the
+                      fields `nodeSelector`, `tolerations`, `affinity.nodeAffinity`, `priorityClassName`,
+                      `runtimeClassName` and `schedulerName`. Any of them that is set here replaces the inherited
+                      value.
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                   resources:
@@ -276,9 +280,9 @@ spec:
                     type: object
                   metricRelabelings:
                     default: []
-                    description: >-
-                      The PodMonitor's `metricRelabelings`, applied to scraped samples, for example
-                      to drop metrics.
+                    description: |-
+                      The PodMonitor's `metricRelabelings`, applied to scraped samples, for example to drop
+                      metrics.
                     items:
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
@@ -343,14 +347,14 @@ spec:
                   enabled:
                     default: true
                     description: |-
-                      Create a NetworkPolicy that admits the cluster's nodes to the peer port, clients to the client port, and the
-                      operator and metrics scrapers to the admin port.
+                      Create a NetworkPolicy that admits the cluster's nodes to the peer port, clients to the
+                      client port, and the operator and metrics scrapers to the admin port.
                     type: boolean
                   metrics:
                     default: []
                     description: |-
-                      NetworkPolicy peers allowed to scrape metrics on the admin port. If empty, all namespaces are allowed when
-                      `spec.monitoring.podMonitor` is true, and none otherwise.
+                      NetworkPolicy peers allowed to scrape metrics on the admin port. If empty, all namespaces
+                      are allowed when `spec.monitoring.podMonitor` is true, and none otherwise.
                     items:
                       minProperties: 1
                       properties:
@@ -387,8 +391,9 @@ spec:
                 type: object
               nodes:
                 description: |-
-                  Total number of Kvasir nodes across all racks, 1 to 512; `kubectl scale` sets this field. A new node
-                  receives its share of the data. A removed node first transfers its data to the others.
+                  Total number of Kvasir nodes across all racks, 1 to 512; `kubectl scale` sets this field. A
+                  new node receives its share of the data. A removed node first transfers its data to the
+                  others.
                 format: int32
                 maximum: 512.0
                 minimum: 1.0
@@ -398,8 +403,8 @@ spec:
                   annotations: {}
                   labels: {}
                 description: |-
-                  Labels and annotations for all objects created for the cluster, except PVCs, which have `storage.metadata`.
-                  Changing them starts a rolling restart.
+                  Labels and annotations for all objects created for the cluster, except PVCs, which have
+                  `storage.metadata`. Changing them starts a rolling restart.
                 properties:
                   annotations:
                     additionalProperties:
@@ -435,14 +440,14 @@ spec:
               paused:
                 default: false
                 description: |-
-                  Pause reconciliation. The operator still updates the status and the users, so that access can be revoked, but
-                  makes no other changes to the cluster.
+                  Pause reconciliation. The operator still updates the status and the users, so that access
+                  can be revoked, but makes no other changes to the cluster.
                 type: boolean
               podTemplate:
                 default: {}
                 description: |-
-                  Additions to the pod template: `metadata.labels`, `metadata.annotations` and `spec`. List items are merged
-                  by name. Fields that the operator reserves cannot be overridden.
+                  Additions to the pod template: `metadata.labels`, `metadata.annotations` and `spec`. List
+                  items are merged by name. Fields that the operator reserves cannot be overridden.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               repair:
@@ -456,8 +461,8 @@ spec:
                   afterAwaySeconds:
                     default: 10800
                     description: |-
-                      Seconds of downtime after which all replicas of a node are repaired when it returns. Other nodes keep hints
-                      for it for `handoff.hints_max_age`.
+                      Seconds of downtime after which all replicas of a node are repaired when it returns. Other
+                      nodes keep hints for it for `handoff.hints_max_age`.
                     format: int64
                     maximum: 31536000.0
                     minimum: 0.0
@@ -465,8 +470,8 @@ spec:
                   intervalSeconds:
                     default: 86400
                     description: |-
-                      Seconds from the end of one full repair to the start of the next. With 0, full repairs run only after
-                      topology changes.
+                      Seconds from the end of one full repair to the start of the next. With 0, full repairs run
+                      only after topology changes.
                     format: int64
                     maximum: 31536000.0
                     minimum: 0.0
@@ -483,9 +488,9 @@ spec:
                   replaceAfterSeconds:
                     default: 0
                     description: |-
-                      Seconds after the loss of a Kubernetes node at which the operator deletes the affected PVC, so that its
-                      replicas are rebuilt on a new volume; 0 disables this. Applies only if the Node object no longer exists and
-                      no other Kubernetes node can mount the volume.
+                      Seconds after the loss of a Kubernetes node at which the operator deletes the affected PVC,
+                      so that its replicas are rebuilt on a new volume; 0 disables this. Applies only if the Node
+                      object no longer exists and no other Kubernetes node can mount the volume.
                     format: int64
                     maximum: 31536000.0
                     minimum: 0.0
@@ -508,8 +513,9 @@ spec:
                   allowWeakQuorum:
                     default: false
                     description: |-
-                      Allow a `readQuorum` and `writeQuorum` that do not overlap, so that a read may miss an acknowledged write.
-                      Not needed if both are `local_quorum`, which overlap as long as a client stays in one data center.
+                      Allow a `readQuorum` and `writeQuorum` that do not overlap, so that a read may miss an
+                      acknowledged write. Not needed if both are `local_quorum`, which overlap as long as a client
+                      stays in one data center.
                     type: boolean
                   factors:
                     default:
@@ -543,9 +549,9 @@ spec:
                     x-kubernetes-list-type: map
                   readQuorum:
                     description: |-
-                      Read consistency level (R) for buckets that do not set their own: a number of replicas, `one`, `quorum`,
-                      `all`, `local_one`, `local_quorum` (a majority in the coordinator's data center) or `each_quorum` (a
-                      majority in every data center). Defaults to `quorum`.
+                      Read consistency level (R) for buckets that do not set their own: a number of replicas,
+                      `one`, `quorum`, `all`, `local_one`, `local_quorum` (a majority in the coordinator's data
+                      center) or `each_quorum` (a majority in every data center). Defaults to `quorum`.
                     maxLength: 12
                     maximum: 56.0
                     minimum: 1.0
@@ -557,9 +563,9 @@ spec:
                     type: boolean
                   writeQuorum:
                     description: |-
-                      Write consistency level (W) for buckets that do not set their own: how many replicas must store a write
-                      before it is acknowledged. A number, `one`, `quorum`, `all`, `local_one`, `local_quorum` or `each_quorum`.
-                      Defaults to `quorum`.
+                      Write consistency level (W) for buckets that do not set their own: how many replicas must
+                      store a write before it is acknowledged. A number, `one`, `quorum`, `all`, `local_one`,
+                      `local_quorum` or `each_quorum`. Defaults to `quorum`.
                     maxLength: 12
                     maximum: 56.0
                     minimum: 1.0
@@ -591,9 +597,9 @@ spec:
                       x-kubernetes-int-or-string: true
                     default:
                       memory: 1Gi
-                    description: >-
-                      Resource limits of the node container. The memory limit must allow for the
-                      caches set in `spec.config`.
+                    description: |-
+                      Resource limits of the node container. The memory limit must allow for the caches set in
+                      `spec.config`.
                     maxProperties: 8
                     type: object
                   requests:
@@ -618,8 +624,8 @@ spec:
                 type: integer
               restoreFrom:
                 description: |-
-                  Backup to restore into a new cluster. The restore runs once; until it succeeds, clients get a retryable
-                  error. Removing the field abandons the restore.
+                  Backup to restore into a new cluster. The restore runs once; until it succeeds, clients get
+                  a retryable error. Removing the field abandons the restore.
                 properties:
                   backup:
                     description: >-
@@ -643,15 +649,15 @@ spec:
                             type: string
                           caSecret:
                             description: |-
-                              Secret in the same namespace whose `ca.crt` holds the CAs trusted for the S3 server. Defaults to the public
-                              CAs.
+                              Secret in the same namespace whose `ca.crt` holds the CAs trusted for the S3 server.
+                              Defaults to the public CAs.
                             maxLength: 253
                             minLength: 1
                             type: string
                           credentialsSecret:
                             description: |-
-                              Secret in the same namespace with `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and optionally
-                              `AWS_SESSION_TOKEN`. If unset, the web identity of the ServiceAccount is used.
+                              Secret in the same namespace with `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and
+                              optionally `AWS_SESSION_TOKEN`. If unset, the web identity of the ServiceAccount is used.
                             maxLength: 253
                             minLength: 1
                             type: string
@@ -700,9 +706,9 @@ spec:
                     - message: place must set exactly one of s3 and volume
                       rule: has(self.s3) != has(self.volume)
                   serviceAccountName:
-                    description: >-
-                      ServiceAccount of the restore Job, for S3 authentication by web identity.
-                      Defaults to that of the nodes.
+                    description: |-
+                      ServiceAccount of the restore Job, for S3 authentication by web identity. Defaults to that
+                      of the nodes.
                     maxLength: 253
                     minLength: 1
                     type: string
@@ -715,8 +721,8 @@ spec:
                 properties:
                   initialPartitions:
                     description: |-
-                      Initial number of partitions, a power of two. The default gives each node about 64 partition replicas.
-                      Immutable.
+                      Initial number of partitions, a power of two. The default gives each node about 64 partition
+                      replicas. Immutable.
                     format: int32
                     maximum: 65536.0
                     minimum: 16.0
@@ -730,9 +736,9 @@ spec:
                 - message: initialPartitions must be a power of two from 16 to 65536
                   rule: "!has(self.initialPartitions) || self.initialPartitions in [16, 32, 64, 128, 256, 512, 1024, 2048, 4096, 8192, 16384, 32768, 65536]"
               serviceAccountName:
-                description: >-
-                  ServiceAccount of the pods, in the same namespace. By default the operator
-                  creates one without permissions.
+                description: |-
+                  ServiceAccount of the pods, in the same namespace. By default the operator creates one
+                  without permissions.
                 maxLength: 253
                 minLength: 1
                 type: string
@@ -785,8 +791,8 @@ spec:
                       whenDeleted:
                         default: Retain
                         description: |-
-                          Whether to retain or delete the PVCs, the certificates and the admin token when the KVCluster is deleted.
-                          A new KVCluster of the same name reuses what was retained.
+                          Whether to retain or delete the PVCs, the certificates and the admin token when the
+                          KVCluster is deleted. A new KVCluster of the same name reuses what was retained.
                         enum:
                         - Retain
                         - Delete
@@ -794,8 +800,8 @@ spec:
                       whenScaled:
                         default: Retain
                         description: |-
-                          Whether to retain or delete a node's PVC after a scale-down. It is deleted only once the node has been
-                          removed from the cluster document.
+                          Whether to retain or delete a node's PVC after a scale-down. It is deleted only once the
+                          node has been removed from the cluster document.
                         enum:
                         - Retain
                         - Delete
@@ -829,21 +835,21 @@ spec:
               terminationGracePeriodSeconds:
                 default: 60
                 description: |-
-                  Seconds allowed for a node to shut down: it stops accepting requests, finishes those in flight and closes
-                  its store.
+                  Seconds allowed for a node to shut down: it stops accepting requests, finishes those in
+                  flight and closes its store.
                 format: int64
                 maximum: 3600.0
                 minimum: 5.0
                 type: integer
               tls:
-                description: >-
-                  TLS for client connections and mutual TLS between nodes. If unset, all
-                  connections are plaintext.
+                description: |-
+                  TLS for client connections and mutual TLS between nodes. If unset, all connections are
+                  plaintext.
                 properties:
                   caOverlapSeconds:
                     description: |-
-                      Seconds for which a new CA is published to clients before the nodes use it. Defaults to a day. Set 0 to replace a
-                      compromised CA at once.
+                      Seconds for which a new CA is published to clients before the nodes use it. Defaults to a
+                      day. Set 0 to replace a compromised CA at once.
                     format: int64
                     maximum: 1209600.0
                     minimum: 0.0
@@ -856,9 +862,9 @@ spec:
                     - Require
                     type: string
                   extraNames:
-                    description: >-
-                      DNS names and IP addresses to add to the node certificate, besides the names
-                      that Kubernetes assigns.
+                    description: |-
+                      DNS names and IP addresses to add to the node certificate, besides the names that Kubernetes
+                      assigns.
                     items:
                       maxLength: 253
                       minLength: 1
@@ -866,9 +872,9 @@ spec:
                     maxItems: 32
                     type: array
                   issuerRef:
-                    description: >-
-                      The cert-manager issuer of the node certificates. If unset, the operator
-                      creates a CA for this cluster.
+                    description: |-
+                      The cert-manager issuer of the node certificates. If unset, the operator creates a CA for
+                      this cluster.
                     properties:
                       group:
                         default: cert-manager.io
@@ -899,9 +905,9 @@ spec:
                     type: string
                   secretName:
                     description: |-
-                      Your own Secret in the same namespace, with `tls.crt`, `tls.key` and `ca.crt` as written by `kvasir cert
-                      node`. All nodes share it and load changes within two minutes. Its optional key `levels` sets the TLS level
-                      of each port; by default ports accept both plaintext and TLS.
+                      Your own Secret in the same namespace, with `tls.crt`, `tls.key` and `ca.crt` as written by
+                      `kvasir cert node`. All nodes share it and load changes within two minutes. Its optional key
+                      `levels` sets the TLS level of each port; by default ports accept both plaintext and TLS.
                     maxLength: 253
                     minLength: 1
                     type: string
@@ -918,15 +924,16 @@ spec:
                   allowMultipleNodesPerWorker:
                     default: false
                     description: |-
-                      Allow several Kvasir nodes on one Kubernetes node; intended for testing. Replicas of a key still never share
-                      a Kubernetes node, so each replica needs one. Eviction removes only one of the pods that share a Kubernetes
-                      node; to drain all, run `kubectl drain NODE --disable-eviction --pod-selector=kvasir.dev/cluster=NAME`.
+                      Allow several Kvasir nodes on one Kubernetes node; intended for testing. Replicas of a key
+                      still never share a Kubernetes node, so each replica needs one. Eviction removes only one of
+                      the pods that share a Kubernetes node; to drain all, run `kubectl drain NODE
+                      --disable-eviction --pod-selector=kvasir.dev/cluster=NAME`.
                     type: boolean
                   racks:
                     default: []
                     description: |-
-                      Racks over which the nodes are spread evenly. If empty, there is a single rack named `default`. When racks
-                      are added or removed, nodes and their data migrate one at a time.
+                      Racks over which the nodes are spread evenly. If empty, there is a single rack named
+                      `default`. When racks are added or removed, nodes and their data migrate one at a time.
                     items:
                       description: A rack, which runs as one StatefulSet.
                       properties:
@@ -959,9 +966,9 @@ spec:
                                 x-kubernetes-int-or-string: true
                               default:
                                 memory: 1Gi
-                              description: >-
-                                Resource limits of the node container. The memory limit must allow for the
-                                caches set in `spec.config`.
+                              description: |-
+                                Resource limits of the node container. The memory limit must allow for the caches set in
+                                `spec.config`.
                               maxProperties: 8
                               type: object
                             requests:
@@ -980,9 +987,9 @@ spec:
                           description: Overrides `spec.storage` for the rack's nodes.
                           properties:
                             size:
-                              description: >-
-                                Size of each volume in the rack. Increasing it expands the volumes; larger
-                                volumes are left unchanged.
+                              description: |-
+                                Size of each volume in the rack. Increasing it expands the volumes; larger volumes are left
+                                unchanged.
                               maxLength: 32
                               pattern: ^[0-9]+(\.[0-9]+)?(m|k|Ki|M|Mi|G|Gi|T|Ti|P|Pi|E|Ei)?$
                               x-kubernetes-int-or-string: true
@@ -998,8 +1005,8 @@ spec:
                         weight:
                           default: 100
                           description: |-
-                            Relative share of data for each node of the rack: a node with weight 200 holds twice as much as one with 100
-                            in the same data center. Immutable.
+                            Relative share of data for each node of the rack: a node with weight 200 holds twice as much
+                            as one with 100 in the same data center. Immutable.
                           format: int32
                           maximum: 10000.0
                           minimum: 1.0
@@ -1007,8 +1014,8 @@ spec:
                         zone:
                           default: ""
                           description: |-
-                            Restricts the rack to Kubernetes nodes with this `topology.kubernetes.io/zone`. If empty, any zone.
-                            Immutable.
+                            Restricts the rack to Kubernetes nodes with this `topology.kubernetes.io/zone`. If empty,
+                            any zone. Immutable.
                           maxLength: 63
                           type: string
                       required:
@@ -1039,9 +1046,9 @@ spec:
                 default:
                   minReadySeconds: 10
                   type: RollingUpdate
-                description: >-
-                  How pods are replaced when their template changes, and after `kubectl rollout
-                  restart` of a StatefulSet.
+                description: |-
+                  How pods are replaced when their template changes, and after `kubectl rollout restart` of a
+                  StatefulSet.
                 properties:
                   minReadySeconds:
                     default: 10
@@ -1053,8 +1060,8 @@ spec:
                   type:
                     default: RollingUpdate
                     description: |-
-                      With RollingUpdate, the operator replaces outdated pods one at a time while the ring is healthy. With
-                      OnDelete, a pod is updated only when you delete it.
+                      With RollingUpdate, the operator replaces outdated pods one at a time while the ring is
+                      healthy. With OnDelete, a pod is updated only when you delete it.
                     enum:
                     - RollingUpdate
                     - OnDelete
@@ -1102,8 +1109,8 @@ spec:
                     type: string
                   mode:
                     description: |-
-                      Open if any node has no access control, Anonymous if the access file lets clients without credentials reach some
-                      data, otherwise Locked.
+                      Open if any node has no access control, Anonymous if the access file lets clients without
+                      credentials reach some data, otherwise Locked.
                     enum:
                     - Open
                     - Anonymous
@@ -1130,8 +1137,9 @@ spec:
               conditions:
                 default: []
                 description: |-
-                  The conditions `Ready` or `Hibernated`, `Available`, `Progressing`, `Degraded`, `Initialized`, `Valid`,
-                  `Paused`, `RebalancePending`, `RepairOverdue`, `RevocationPending` and `Stalled`.
+                  The conditions `Ready` or `Hibernated`, `Available`, `Progressing`, `Degraded`,
+                  `Initialized`, `Valid`, `Paused`, `RebalancePending`, `RepairOverdue`, `RevocationPending`
+                  and `Stalled`.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API
@@ -1194,8 +1202,8 @@ spec:
                       type: string
                     awaySince:
                       description: |-
-                        Time since which the node has been considered down. After a long outage, it stays set until the node is
-                        repaired.
+                        Time since which the node has been considered down. After a long outage, it stays set until
+                        the node is repaired.
                       format: date-time
                       type: string
                     machine:
@@ -1225,9 +1233,9 @@ spec:
                       maxLength: 63
                       type: string
                     state:
-                      description: >-
-                        Up, Suspect or Down for a member, as seen by its peers. Outside for a running
-                        node that is not a member.
+                      description: |-
+                        Up, Suspect or Down for a member, as seen by its peers. Outside for a running node that is
+                        not a member.
                       enum:
                       - Up
                       - Suspect
@@ -1247,9 +1255,9 @@ spec:
                       maxLength: 253
                       type: string
                     workerGoneSince:
-                      description: >-
-                        Time since which the pod's Kubernetes node has not existed and no other has
-                        been able to mount its volume.
+                      description: |-
+                        Time since which the pod's Kubernetes node has not existed and no other has been able to
+                        mount its volume.
                       format: date-time
                       type: string
                   required:
@@ -1279,9 +1287,9 @@ spec:
                 format: int64
                 type: integer
               operation:
-                description: >-
-                  The operation in progress. The operator records it here before acting, and runs
-                  one at a time.
+                description: |-
+                  The operation in progress. The operator records it here before acting, and runs one at a
+                  time.
                 properties:
                   baseEpoch:
                     default: 0
@@ -1348,8 +1356,8 @@ spec:
                   refusal:
                     default: ""
                     description: |-
-                      Why the nodes refused the operation with a non-retryable error; otherwise empty. Other reconciliation
-                      continues.
+                      Why the nodes refused the operation with a non-retryable error; otherwise empty. Other
+                      reconciliation continues.
                     maxLength: 1024
                     type: string
                   replaces:
@@ -1398,8 +1406,8 @@ spec:
                   withoutData:
                     default: false
                     description: |-
-                      True if the operation moves no data. For Join, more nodes follow and the last join moves the data for all of
-                      them. For Leave, the node owns no data.
+                      True if the operation moves no data. For Join, more nodes follow and the last join moves the
+                      data for all of them. For Leave, the node owns no data.
                     type: boolean
                 required:
                 - id
@@ -1436,9 +1444,9 @@ spec:
                     type: string
                   layout:
                     default: ""
-                    description: >-
-                      Hash of the members and their shares at the last full repair. A different hash
-                      triggers a new repair.
+                    description: |-
+                      Hash of the members and their shares at the last full repair. A different hash triggers a
+                      new repair.
                     maxLength: 16
                     type: string
                 type: object
@@ -1486,8 +1494,8 @@ spec:
                   balanced:
                     default: ""
                     description: |-
-                      Hash of the members, their machines and their shares after the last completed data movement. A rebalance is
-                      considered only when the current hash differs.
+                      Hash of the members, their machines and their shares after the last completed data movement.
+                      A rebalance is considered only when the current hash differs.
                     maxLength: 16
                     type: string
                   epoch:
@@ -1571,8 +1579,8 @@ spec:
                 type: string
               volumeSize:
                 description: |-
-                  Requested size of the smallest PVC. If volumes cannot expand, `spec.storage.size` can be reverted down to
-                  this size.
+                  Requested size of the smallest PVC. If volumes cannot expand, `spec.storage.size` can be
+                  reverted down to this size.
                 maxLength: 32
                 pattern: ^[0-9]+(\.[0-9]+)?(m|k|Ki|M|Mi|G|Gi|T|Ti|P|Pi|E|Ei)?$
                 x-kubernetes-int-or-string: true

@@ -86,9 +86,9 @@ spec:
                 default:
                   annotations: {}
                   labels: {}
-                description: >-
-                  Labels and annotations of the connection Secret, such as those of a tool that
-                  copies it to other namespaces.
+                description: |-
+                  Labels and annotations of the connection Secret, such as those of a tool that copies it to
+                  other namespaces.
                 properties:
                   annotations:
                     additionalProperties:
@@ -138,8 +138,8 @@ spec:
                   overlapSeconds:
                     default: 86400
                     description: |-
-                      Seconds for which a replaced token stays valid. Also applies to tokens replaced earlier. With 0, a token
-                      is revoked at once, before its successor is ready.
+                      Seconds for which a replaced token stays valid. Also applies to tokens replaced earlier.
+                      With 0, a token is revoked at once, before its successor is ready.
                     format: int64
                     maximum: 31536000.0
                     minimum: 0.0
@@ -147,29 +147,29 @@ spec:
                   revision:
                     default: 0
                     description: |-
-                      Raising this number rotates the token. The connection Secret gets the new one once the nodes accept it.
-                      Lowering it, as a rollback does, keeps the token.
+                      Raising this number rotates the token. The connection Secret gets the new one once the nodes
+                      accept it. Lowering it, as a rollback does, keeps the token.
                     format: int32
                     minimum: 0.0
                     type: integer
                 type: object
               tokenFrom:
-                description: >-
-                  Take the token from an existing Secret instead of generating it. A new value
-                  there rotates the token.
+                description: |-
+                  Take the token from an existing Secret instead of generating it. A new value there rotates
+                  the token.
                 properties:
                   key:
                     default: token
                     description: |-
-                      Key of the value: a whole token, or a random password of 20 to 256 printable ASCII characters without spaces
-                      or dots, which becomes the token `kv1.USER.PASSWORD`.
+                      Key of the value: a whole token, or a random password of 20 to 256 printable ASCII
+                      characters without spaces or dots, which becomes the token `kv1.USER.PASSWORD`.
                     maxLength: 253
                     minLength: 1
                     type: string
                   secretName:
-                    description: >-
-                      Name of the Secret, in the same namespace. It needs the label
-                      `kvasir.dev/token-of` with the user's name.
+                    description: |-
+                      Name of the Secret, in the same namespace. It needs the label `kvasir.dev/token-of` with the
+                      user's name.
                     maxLength: 253
                     minLength: 1
                     pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
@@ -202,8 +202,9 @@ spec:
               conditions:
                 default: []
                 description: |-
-                  The condition `Ready`: the nodes enforce this spec, and the connection Secret is up to date. `Stalled`
-                  appears if the spec must change, and `Hibernated` replaces `Ready` while a change waits for a hibernated cluster.
+                  The condition `Ready`: the nodes enforce this spec, and the connection Secret is up to date.
+                  `Stalled` appears if the spec must change, and `Hibernated` replaces `Ready` while a change
+                  waits for a hibernated cluster.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API

@@ -34,8 +34,8 @@ node:
 http:
   # Listen address (host:port) of the HTTP API.
   listen: 127.0.0.1:8098
-  # Maximum size of a value, up to 16 MiB. The buckets of Redis databases also take what the Redis
-  # interface does.
+  # Maximum size of a value, up to 16 MiB. The buckets of Redis databases also accept values up to
+  # `redis.value_max_bytes`.
   value_max_bytes: 1MiB
   # Timeout of requests that do not specify one.
   timeout: 5s

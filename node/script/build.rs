@@ -1,4 +1,5 @@
-//! Tells the crate whether it is optimized, which no `cfg` does. See `JSON_TIME` in `src/meter.rs`.
+//! Sets `cfg(unoptimized)`, because no built-in `cfg` exposes the optimization level. See
+//! `JSON_TIME` in `src/meter.rs`.
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");

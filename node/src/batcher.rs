@@ -1,9 +1,11 @@
-//! Batching: groups what a worker's tasks submit in one iteration of its event loop.
+//! Batching: groups the items that a worker's tasks submit in one iteration of its event loop.
 //!
-//! The first item opens a window, which closes when every task that is ready has run. Batches therefore grow with load and add
-//! no delay without it. While they keep growing, the sockets are polled again for more.
+//! The first item opens a window, which closes when every task that is ready has run. Batches
+//! therefore grow with load and add no delay without it. While they keep growing, the sockets are
+//! polled again for more.
 //!
-//! A batch does not wait for the previous one to complete: that cost 2 to 4% more CPU time.
+//! A batch does not wait for the previous one to complete, because waiting cost 2 to 4% more CPU
+//! time.
 
 use std::any::Any;
 use std::cell::{Cell, RefCell};
@@ -12,18 +14,18 @@ use std::rc::Rc;
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 
-/// How often the sockets are polled again while each poll brings more.
+/// The maximum number of extra socket polls while each poll brings more items.
 const POLLS_MAX: usize = 3;
 
-/// The output of `work` if it need not wait; otherwise the rest of it. What is done at once stays in the current window.
+/// Polls `work` once, and returns its output or else the pending future. Unlike with a spawned
+/// task, items that it submits immediately join the current window.
 pub fn run_now<'a, T>(work: impl Future<Output = T> + 'a) -> Result<T, LocalBoxFuture<'a, T>> {
     let mut work = work.boxed_local();
     (&mut work).now_or_never().ok_or(work)
 }
 
-/// Items that are processed together.
 pub trait Batch: Any {
-    /// Whether it should start without waiting for the window to close.
+    /// Returns whether the batch should start without waiting for the window to close.
     fn is_full(&self) -> bool {
         false
     }
@@ -32,7 +34,7 @@ pub trait Batch: Any {
     fn run(self: Box<Self>) -> LocalBoxFuture<'static, ()>;
 }
 
-/// The batches that have not started.
+/// Collects batches until the window closes.
 #[derive(Default)]
 pub struct Batcher {
     batches: RefCell<Vec<Box<dyn Batch>>>,
@@ -103,16 +105,16 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn items_of_one_window_and_kind_form_one_batch() {
+    async fn batcher_groups_items_by_window_and_kind() {
         let work = async {
             let (batcher, out) = (Rc::new(Batcher::default()), Rc::new(RefCell::new(Vec::new())));
-            let begun = Rc::new(Cell::new(0));
+            let created = Rc::new(Cell::new(0));
             for number in 0..5 {
-                let (batcher, out, begun) = (batcher.clone(), out.clone(), begun.clone());
+                let (batcher, out, created) = (batcher.clone(), out.clone(), created.clone());
                 tokio::task::spawn_local(async move {
                     let even = number % 2 == 0;
                     let new = || {
-                        begun.set(begun.get() + 1);
+                        created.set(created.get() + 1);
                         Sum { even, numbers: Vec::new(), out }
                     };
                     batcher.submit(
@@ -125,12 +127,12 @@ mod tests {
             }
             tokio::time::sleep(std::time::Duration::from_millis(1)).await;
             assert_eq!(*out.borrow(), [vec![0, 2, 4], vec![1, 3]]);
-            assert_eq!(begun.get(), 2);
+            assert_eq!(created.get(), 2);
         };
         tokio::task::LocalSet::new().run_until(work).await;
     }
 
-    /// How large the batches are, where so many requests come from one look at the sockets to the next.
+    /// Returns the batch sizes that result when `arrivals[i]` requests arrive in socket poll `i`.
     async fn sizes(arrivals: &[u32]) -> Vec<usize> {
         let (batcher, out) = (Rc::new(Batcher::default()), Rc::new(RefCell::new(Vec::new())));
         let work = async {
@@ -153,18 +155,18 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_lone_request_waits_for_nobody() {
+    async fn batcher_does_not_delay_a_lone_request() {
         assert_eq!(sizes(&[1, 1, 1]).await, [1, 1, 1]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn several_take_along_what_came_meanwhile() {
+    async fn batcher_keeps_polling_while_a_batch_grows() {
         assert_eq!(sizes(&[2, 1, 1]).await, [4]);
         assert_eq!(sizes(&[2, 0, 1]).await, [2, 1]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn requests_that_never_pause_keep_no_batch_from_beginning() {
+    async fn batcher_starts_batches_under_continuous_load() {
         assert_eq!(sizes(&[2; 2 * (1 + POLLS_MAX)]).await, [2 * (1 + POLLS_MAX); 2]);
     }
 }

@@ -1,8 +1,8 @@
-//! What a node of a local cluster does to the frames that it sends, to show what a bad network does.
+//! Network fault injection for local clusters.
 //!
-//! `kvasir dev` cuts and slows the links between its nodes by telling each of them, over the standard
-//! input that ties it to `kvasir dev`, what to do with its own frames. No port takes such an order and
-//! a node that runs by itself has nobody who could give one. Without orders a frame costs one load.
+//! `kvasir dev` cuts and slows the links between its nodes by sending each node rules for its
+//! outgoing frames. The rules arrive only on the node's standard input, never through a port, so a
+//! standalone node cannot receive any. Without rules, a frame costs one atomic load.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -10,48 +10,44 @@ use std::time::Duration;
 
 use kvasir_core::id::NodeId;
 
-use crate::config::fault_injection::{DELAY_MAX_MS, Orders};
-use crate::world::Fate;
+use crate::config::fault_injection::{DELAY_MAX_MS, FaultRules};
+use crate::world::FrameAction;
 
-/// The orders in force, shared by the threads of a node.
+/// The current fault rules, shared by the threads of a node.
 #[derive(Debug, Clone, Default)]
 pub struct Faults(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
-    any: AtomicBool,
-    orders: RwLock<Orders>,
+    active: AtomicBool,
+    rules: RwLock<FaultRules>,
 }
 
 impl Faults {
-    /// Takes orders as one line of JSON.
-    ///
-    /// # Errors
-    /// The line is none; the orders in force stay.
-    pub fn obey(&self, line: &str) -> Result<(), String> {
-        let orders: Orders = serde_json::from_str(line).map_err(|error| error.to_string())?;
-        if orders.delay_ms > DELAY_MAX_MS {
+    /// Replaces the rules with those in one line of JSON. An invalid line leaves them unchanged.
+    pub fn set_rules(&self, line: &str) -> Result<(), String> {
+        let rules: FaultRules = serde_json::from_str(line).map_err(|error| error.to_string())?;
+        if rules.delay_ms > DELAY_MAX_MS {
             return Err(format!(
                 "a delay of {} ms exceeds the limit of {DELAY_MAX_MS}",
-                orders.delay_ms
+                rules.delay_ms
             ));
         }
-        let any = orders != Orders::default();
-        *self.0.orders.write().unwrap_or_else(PoisonError::into_inner) = orders;
-        self.0.any.store(any, Ordering::Release);
+        let active = rules != FaultRules::default();
+        *self.0.rules.write().unwrap_or_else(PoisonError::into_inner) = rules;
+        self.0.active.store(active, Ordering::Release);
         Ok(())
     }
 
-    /// What happens to a frame to this node.
-    pub fn fate(&self, to: NodeId) -> Fate {
-        if !self.0.any.load(Ordering::Acquire) {
-            return Fate::Deliver;
+    pub fn frame_action(&self, to: NodeId) -> FrameAction {
+        if !self.0.active.load(Ordering::Acquire) {
+            return FrameAction::Deliver;
         }
-        let orders = self.0.orders.read().unwrap_or_else(PoisonError::into_inner);
-        match orders.delay_ms {
-            _ if orders.cut.contains(&to) => Fate::Drop,
-            0 => Fate::Deliver,
-            late => Fate::Delay(Duration::from_millis(late)),
+        let rules = self.0.rules.read().unwrap_or_else(PoisonError::into_inner);
+        match rules.delay_ms {
+            _ if rules.cut.contains(&to) => FrameAction::Drop,
+            0 => FrameAction::Deliver,
+            delay_ms => FrameAction::Delay(Duration::from_millis(delay_ms)),
         }
     }
 }
@@ -67,21 +63,24 @@ mod tests {
     }
 
     #[test]
-    fn orders_replace_each_other_and_mistakes_change_nothing() {
+    fn fault_rules_are_replaced_only_by_valid_input() {
         let faults = Faults::default();
-        assert_eq!(faults.fate(node(1)), Fate::Deliver);
-        let orders = Orders { cut: BTreeSet::from([node(1)]), delay_ms: 20 };
-        faults.obey(&serde_json::to_string(&orders).unwrap()).unwrap();
-        let late = Fate::Delay(Duration::from_millis(20));
+        assert_eq!(faults.frame_action(node(1)), FrameAction::Deliver);
+        let rules = FaultRules { cut: BTreeSet::from([node(1)]), delay_ms: 20 };
+        faults.set_rules(&serde_json::to_string(&rules).unwrap()).unwrap();
+        let delayed = FrameAction::Delay(Duration::from_millis(20));
         let expect_both = || {
-            assert_eq!((faults.fate(node(1)), faults.fate(node(2))), (Fate::Drop, late));
+            assert_eq!(
+                (faults.frame_action(node(1)), faults.frame_action(node(2))),
+                (FrameAction::Drop, delayed)
+            );
         };
         expect_both();
-        for wrong in ["", "x", "7", "{\"cut\":[1]}", "{\"lose\":1}", "{\"delayMs\":10001}"] {
-            assert!(faults.obey(wrong).is_err(), "{wrong}");
+        for invalid in ["", "x", "7", "{\"cut\":[1]}", "{\"lose\":1}", "{\"delayMs\":10001}"] {
+            assert!(faults.set_rules(invalid).is_err(), "{invalid}");
             expect_both();
         }
-        faults.obey("{}").unwrap();
-        assert_eq!(faults.fate(node(1)), Fate::Deliver);
+        faults.set_rules("{}").unwrap();
+        assert_eq!(faults.frame_action(node(1)), FrameAction::Deliver);
     }
 }

@@ -1,28 +1,27 @@
-//! Glob matching for `SCAN`, `KEYS`, `PSUBSCRIBE` and `CONFIG GET`: `*`, `?`, `[a-z]`, `[^a]`, and a
-//! backslash that escapes the next byte.
+//! Glob matching for `SCAN`, `KEYS`, `PSUBSCRIBE` and `CONFIG GET`: `*`, `?`, `[a-z]`, `[^a]`, and
+//! a backslash that escapes the next byte.
 //!
-//! Stars divide a pattern into segments of fixed length. The first and the last are compared in
-//! place, and each other one takes its leftmost match, so nothing backtracks. That is linear, except
-//! for an inner segment with wildcards, which costs its length times the text's, divided by 64.
+//! Stars divide a pattern into fixed-length segments. The first and last segments are anchored to
+//! the ends of the text, and each inner one takes its leftmost match, so nothing backtracks.
+//! Matching is linear, except that an inner segment with wildcards costs O(segment × text / 64).
 
 use bytes::Bytes;
 
 /// The work that one command may spend on matching, in steps of a few nanoseconds.
 const COMMAND_STEPS: usize = 1 << 24;
 
-/// The budget of a [`Matcher`] is used up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("matching the pattern takes too long. try: a shorter pattern, or fewer wildcards")]
-pub struct TooCostly;
+pub struct BudgetExceeded;
 
-/// Whether a text fits a pattern. Both must be of limited length; otherwise use a [`Matcher`].
-pub fn fits(pattern: &[u8], text: &[u8]) -> bool {
-    Matcher::with_steps(usize::MAX).try_fits(pattern, text) == Ok(true)
+/// Matches without a work limit, so both inputs must be short. Otherwise use a [`Matcher`].
+pub fn is_match(pattern: &[u8], text: &[u8]) -> bool {
+    Matcher::with_steps(usize::MAX).try_match(pattern, text) == Ok(true)
 }
 
 /// Matches any number of patterns and texts within one budget.
 pub struct Matcher {
-    /// None once it is exceeded.
+    /// The remaining budget, or `None` once it is exceeded.
     steps: Option<usize>,
 }
 
@@ -35,7 +34,7 @@ impl Default for Matcher {
 /// The part of a pattern up to the next star.
 struct Segment<'a> {
     pattern: &'a [u8],
-    /// Of the texts that fit it.
+    /// The number of text bytes that the segment matches.
     length: usize,
 }
 
@@ -44,20 +43,21 @@ impl Matcher {
         Self { steps: Some(steps) }
     }
 
-    /// For filters. The results count only if [`Self::finish`] succeeds.
-    pub fn fits(&mut self, pattern: &[u8], text: &[u8]) -> bool {
-        self.try_fits(pattern, text) == Ok(true)
+    /// Like [`Self::try_match`], but the results are valid only if [`Self::finish`] succeeds.
+    pub fn is_match(&mut self, pattern: &[u8], text: &[u8]) -> bool {
+        self.try_match(pattern, text) == Ok(true)
     }
 
-    /// # Errors
-    /// Some text was not compared.
-    pub fn finish(self) -> Result<(), TooCostly> {
-        self.steps.map(drop).ok_or(TooCostly)
+    /// Fails if the budget ran out before every text was compared.
+    pub fn finish(self) -> Result<(), BudgetExceeded> {
+        self.steps.map(drop).ok_or(BudgetExceeded)
     }
 
-    /// # Errors
-    /// The budget is used up.
-    pub fn try_fits(&mut self, mut pattern: &[u8], mut text: &[u8]) -> Result<bool, TooCostly> {
+    pub fn try_match(
+        &mut self,
+        mut pattern: &[u8],
+        mut text: &[u8],
+    ) -> Result<bool, BudgetExceeded> {
         self.spend(1)?;
         while let Some((token, rest)) = next_token(pattern) {
             self.spend(token.len())?;
@@ -67,7 +67,9 @@ impl Matcher {
             }
         }
         while let Some(after_star) = pattern.get(1..) {
-            let Some(segment) = self.segment(after_star, text.len())? else { return Ok(false) };
+            let Some(segment) = self.next_segment(after_star, text.len())? else {
+                return Ok(false);
+            };
             pattern = &after_star[segment.pattern.len()..];
             if pattern.is_empty() {
                 return Ok(compare(segment.pattern, &text[text.len() - segment.length..]).is_ok());
@@ -78,17 +80,17 @@ impl Matcher {
         Ok(text.is_empty())
     }
 
-    fn spend(&mut self, steps: usize) -> Result<(), TooCostly> {
+    fn spend(&mut self, steps: usize) -> Result<(), BudgetExceeded> {
         self.steps = self.steps.and_then(|left| left.checked_sub(steps));
-        self.steps.map(drop).ok_or(TooCostly)
+        self.steps.map(drop).ok_or(BudgetExceeded)
     }
 
-    /// The first segment of a pattern; none if it needs a text longer than `length_max`.
-    fn segment<'a>(
+    /// Returns the first segment of `pattern`, or `None` if it needs over `length_max` bytes.
+    fn next_segment<'a>(
         &mut self,
         pattern: &'a [u8],
         length_max: usize,
-    ) -> Result<Option<Segment<'a>>, TooCostly> {
+    ) -> Result<Option<Segment<'a>>, BudgetExceeded> {
         let (mut rest, mut length) = (pattern, 0);
         while length <= length_max
             && let Some((_, after)) = next_token(rest)
@@ -100,8 +102,12 @@ impl Matcher {
         Ok((length <= length_max).then_some(Segment { pattern, length }))
     }
 
-    /// Where a segment first occurs in a text that is at least as long.
-    fn find(&mut self, segment: &Segment<'_>, text: &[u8]) -> Result<Option<usize>, TooCostly> {
+    /// Finds the first occurrence of `segment` in `text`, which must be at least as long.
+    fn find(
+        &mut self,
+        segment: &Segment<'_>,
+        text: &[u8],
+    ) -> Result<Option<usize>, BudgetExceeded> {
         if memchr::memchr3(b'?', b'[', b'\\', segment.pattern).is_none() {
             let found = memchr::memmem::find(text, segment.pattern);
             self.spend(found.unwrap_or(text.len()) / 4)?;
@@ -109,7 +115,7 @@ impl Matcher {
         }
         let mut compared = 0;
         for at in 0..=text.len() - segment.length {
-            // Most positions fail at once. If not, the tables of the other algorithm pay off.
+            // Naive search usually fails fast at each position. If not, switch to Shift-And.
             if compared > 4 * at + 1_024 {
                 return Ok(self.shift_and(segment, &text[at..])?.map(|found| at + found));
             }
@@ -120,13 +126,13 @@ impl Matcher {
         Ok(None)
     }
 
-    /// The Shift-And search: bit n of the state says that the segment's first n + 1 tokens fit the
-    /// text that was read last.
+    /// Shift-And search: bit n of the state is set if the segment's first n + 1 tokens match the
+    /// most recently read bytes.
     fn shift_and(
         &mut self,
         segment: &Segment<'_>,
         text: &[u8],
-    ) -> Result<Option<usize>, TooCostly> {
+    ) -> Result<Option<usize>, BudgetExceeded> {
         let words = segment.length.div_ceil(64);
         self.spend(256 * words)?;
         let (mut by_byte, mut any) = (vec![0_u64; 256 * words], vec![0_u64; words]);
@@ -157,7 +163,7 @@ impl Matcher {
     }
 }
 
-/// Compares a segment with the beginning of a text. The error is how much of the segment was read.
+/// Compares `segment` with the start of `text`. An `Err` holds the pattern bytes examined.
 fn compare(segment: &[u8], text: &[u8]) -> Result<(), usize> {
     let mut read = 0;
     for (token, byte) in tokens(segment).zip(text) {
@@ -177,7 +183,7 @@ fn tokens(mut pattern: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-/// Splits off what stands for one byte; none at a star and at the end.
+/// Splits off a token that matches one byte. Returns `None` at a star and at the end.
 fn next_token(pattern: &[u8]) -> Option<(&[u8], &[u8])> {
     let length = match pattern {
         [] | [b'*', ..] => return None,
@@ -209,8 +215,8 @@ fn accepts(token: &[u8], byte: u8) -> bool {
     }
 }
 
-/// What every fitting text begins with.
-pub fn beginning(pattern: &[u8]) -> Bytes {
+/// Returns a prefix that all matching texts share.
+pub fn literal_prefix(pattern: &[u8]) -> Bytes {
     let end = pattern.iter().position(|byte| b"*?[\\".contains(byte)).unwrap_or(pattern.len());
     Bytes::copy_from_slice(&pattern[..end.min(kvasir_core::limits::KEY_MAX_BYTES)])
 }
@@ -222,14 +228,16 @@ mod tests {
     use super::*;
 
     /// Tries every length for every star.
-    fn by_backtracking(pattern: &[u8], text: &[u8]) -> bool {
+    fn match_by_backtracking(pattern: &[u8], text: &[u8]) -> bool {
         match (next_token(pattern), text.split_first()) {
             (Some((token, rest)), Some((byte, after))) => {
-                accepts(token, *byte) && by_backtracking(rest, after)
+                accepts(token, *byte) && match_by_backtracking(rest, after)
             }
             (Some(_), None) => false,
             (None, _) if pattern.is_empty() => text.is_empty(),
-            (None, _) => (0..=text.len()).any(|at| by_backtracking(&pattern[1..], &text[at..])),
+            (None, _) => {
+                (0..=text.len()).any(|at| match_by_backtracking(&pattern[1..], &text[at..]))
+            }
         }
     }
 
@@ -237,7 +245,7 @@ mod tests {
         #[test]
         fn glob_agrees_with_backtracking(pattern in r"[ab*?\[\]^\\-]{0,8}", text in r"[ab\]*]{0,6}") {
             let (pattern, text) = (pattern.as_bytes(), text.as_bytes());
-            prop_assert_eq!(fits(pattern, text), by_backtracking(pattern, text));
+            prop_assert_eq!(is_match(pattern, text), match_by_backtracking(pattern, text));
         }
 
         #[test]
@@ -246,7 +254,7 @@ mod tests {
             text in "a{50,300}[bc]a{0,150}[bc]{0,2}",
         ) {
             let (pattern, text) = (pattern.as_bytes(), text.as_bytes());
-            prop_assert_eq!(fits(pattern, text), by_backtracking(pattern, text));
+            prop_assert_eq!(is_match(pattern, text), match_by_backtracking(pattern, text));
         }
     }
 
@@ -257,17 +265,17 @@ mod tests {
             (format!("*{long}b"), Ok(false)),
             (format!("*{long}b*"), Ok(false)),
             (format!("*{long}*?{long}"), Ok(true)),
-            (format!("*?{long}b*"), Err(TooCostly)),
+            (format!("*?{long}b*"), Err(BudgetExceeded)),
         ] {
             let mut matcher = Matcher::default();
-            assert_eq!(matcher.try_fits(pattern.as_bytes(), text.as_bytes()), outcome);
+            assert_eq!(matcher.try_match(pattern.as_bytes(), text.as_bytes()), outcome);
             assert_eq!(matcher.finish(), outcome.map(drop));
         }
     }
 
     #[test]
-    fn patterns_are_those_of_redis() {
-        for (pattern, text, fitting) in [
+    fn glob_follows_redis_pattern_syntax() {
+        for (pattern, text, expected) in [
             ("*", "", true),
             ("", "", true),
             ("", "a", false),
@@ -284,8 +292,8 @@ mod tests {
             ("a**", "a", true),
             ("foo*", "foo:1", true),
         ] {
-            assert_eq!(fits(pattern.as_bytes(), text.as_bytes()), fitting, "{pattern} {text}");
+            assert_eq!(is_match(pattern.as_bytes(), text.as_bytes()), expected, "{pattern} {text}");
         }
-        assert_eq!(beginning(b"user:*:a"), "user:");
+        assert_eq!(literal_prefix(b"user:*:a"), "user:");
     }
 }

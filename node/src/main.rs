@@ -1,7 +1,7 @@
 //! Entry point of the `kvasir` binary: dispatches to the subcommands.
 //!
-//! The allocator is mimalloc, although the system allocator uses a third less memory. jemalloc and tcmalloc were
-//! within 4% over HTTP and used more CPU time for Redis pipelines.
+//! The allocator is mimalloc, although the system allocator uses a third less memory. jemalloc and
+//! tcmalloc were within 4% over HTTP and used more CPU time for Redis pipelines.
 
 use std::process::ExitCode;
 
@@ -9,8 +9,8 @@ use clap::{Parser, Subcommand};
 use kvasir::{faults, serve};
 use kvasir_cli::{self as cli, dev, plugin};
 
-/// Requests are futures of some KiB that live for a millisecond, more than the allocator of the C library keeps
-/// ready for a thread: it took a quarter to a third of the processor time of a put.
+/// Each request allocates a short-lived future of a few KiB, which is too large for the C library's
+/// per-thread cache. That allocator takes a quarter to a third of the CPU time of a put.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -32,20 +32,20 @@ Exit codes: 0 ok, 1 error, 2 usage, 3 not found, 4 quorum not reached or unavail
 )]
 struct Arguments {
     #[command(subcommand)]
-    word: Word,
+    command: Command,
 }
 
 #[derive(Debug, Subcommand)]
-enum Word {
+enum Command {
     /// Run a storage node
     Serve(cli::configuration::Serve),
     /// Run a local development cluster, one process per node
     Dev(dev::Dev),
     #[command(flatten)]
-    Client(Box<cli::Word>),
+    Client(Box<cli::ClientCommand>),
     /// Validate a node configuration, or print an example or the schema
     #[command(subcommand)]
-    Config(cli::configuration::ConfigWord),
+    Config(cli::configuration::ConfigCommand),
     /// Recover a stopped node's corrupted store
     Recover(cli::recover::Recover),
     /// Print the version
@@ -53,11 +53,11 @@ enum Word {
 }
 
 fn main() -> ExitCode {
-    if plugin::is_called(std::env::args_os().next().as_deref()) {
+    if plugin::is_invoked_as_plugin(std::env::args_os().next().as_deref()) {
         return plugin::run();
     }
-    match Arguments::parse().word {
-        Word::Serve(arguments) => match arguments.load() {
+    match Arguments::parse().command {
+        Command::Serve(arguments) => match arguments.load() {
             Ok(config) => {
                 let faults = faults::Faults::default();
                 serve::parent_watch::attach(arguments.exit_with_stdin, faults.clone());
@@ -65,11 +65,13 @@ fn main() -> ExitCode {
             }
             Err(failure) => cli::finish(Err(failure)),
         },
-        Word::Config(word) => cli::finish(cli::configuration::run(&word, serve::check_tls)),
-        Word::Recover(arguments) => cli::finish(cli::recover::run(&arguments)),
-        Word::Dev(arguments) => dev::run(&arguments),
-        Word::Client(word) => cli::run(&word),
-        Word::Version => {
+        Command::Config(command) => {
+            cli::finish(cli::configuration::run(&command, serve::check_tls))
+        }
+        Command::Recover(arguments) => cli::finish(cli::recover::run(&arguments)),
+        Command::Dev(arguments) => dev::run(&arguments),
+        Command::Client(command) => cli::run(&command),
+        Command::Version => {
             println!("kvasir {}", env!("CARGO_PKG_VERSION"));
             ExitCode::SUCCESS
         }

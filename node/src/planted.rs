@@ -1,84 +1,120 @@
-//! Bugs planted on purpose: they prove that the checker of the simulation sees what it must see.
+//! Deliberately planted bugs, which prove that the simulation's checker detects them.
 //!
-//! A node carries one value of [`Planted`], handed down through [`crate::world::World`]; it is none
-//! unless a test says otherwise. Invariant: [`Planted::bug`] and [`Planted::with_trees_alone`] are called below `tests/` only, which tidy
-//! holds, so production cannot set one. Each bug stands in the code as one `if` beside the line that it
-//! spoils.
+//! Each bug is one `if` next to the line that it breaks. Without the feature `planted-bugs`, which
+//! only tests enable, every such condition is a constant `false`. With it, a bug holds for all
+//! nodes on the current thread, since a simulation has only one.
 
-/// A mistake that somebody could have made.
+use kvasir_core::version::SiblingSet;
+
+/// A plausible programming mistake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bug {
-    /// The acknowledgement of one replica is counted for two.
+    /// One replica's acknowledgement is counted twice.
     CountTwice,
-    /// The token of a write covers all that its coordinator holds, seen by the client or not.
+    /// A write's returned causal context also covers siblings that the client has not seen.
     CoordinatorToken,
-    /// A merge forgets one of several siblings.
+    /// A merge drops one of several siblings.
     DropSibling,
-    /// A merge keeps only the sibling with the highest stamp.
+    /// A merge keeps only the sibling with the highest timestamp.
     WallClockMerge,
-    /// The tag of a node is the same at every start.
+    /// A node reuses its actor tag at every boot, so dots may repeat.
     SameTag,
-    /// A write is never made again, though a replica said what stands above it.
+    /// A last-write-wins write is not repeated when a replica reports siblings that outrank it.
     OneRound,
     /// A fallback replica is deleted whether its owners stored it or not.
     EraseBeforeAck,
-    /// A stand-in at its cap acknowledges what it does not keep.
+    /// A full hint store acknowledges writes that it drops.
     DropAtCap,
-    /// The Merkle tree takes a key of which only tombstones are left for one that is not there.
+    /// The Merkle tree treats a key with only tombstones as absent.
     TombstonesUnseen,
-    /// What was read or minted generations ago is still taken.
+    /// Data from outdated reclaim generations is still accepted.
     TakeLate,
     /// A tombstone is erased as soon as all owners hold it.
     EraseEarly,
-    /// A volume that was put back takes its old copies for whole once it may vote again.
+    /// A rolled-back volume treats its old replicas as complete once it may vote again.
     FloorUnseen,
-    /// A request that arrives a second time is worked on a second time.
+    /// A duplicate request is processed again.
     TakeRepeats,
-    /// What stands in the place of an agreed tombstone by now is erased with it.
+    /// A record that has replaced an agreed tombstone is erased as if it were that tombstone.
     EraseUnequal,
     /// A new TTL is replicated without the value.
     TtlAlone,
-    /// Records from before a clear are shown until they are erased.
+    /// Records from before a clear stay visible until they are erased.
     ShowCleared,
-    /// A clear is acknowledged however many members do not know of it.
+    /// A clear is acknowledged regardless of how many members have not confirmed it.
     ClearUnconfirmed,
-    /// An operation that a clear overtook goes on with what it read or wrote before.
+    /// An operation that overlaps a bucket clear continues with its data from before the clear.
     OutliveClear,
-    /// The announcement of a clear stays open when its proposer is gone.
+    /// An announced clear is never resolved after its proposer is gone.
     LeaveAnnounced,
     /// An acceptor votes for every ballot.
     IgnorePromises,
-    /// A batch of atomic requests is run again though an earlier attempt was chosen.
+    /// A batch of atomic requests is run again although an earlier attempt was chosen.
     IgnoreReceipts,
-    /// Plain writes carry no timeline, as before 0.8.
+    /// The read that came with a lease is also used for requests that arrived after it.
+    KeepEarlyRead,
+    /// Plain writes carry no expiry timeline, as before 0.8.
     NoTimeline,
 }
 
-/// What a test changed in this node, if anything.
+/// The planted bug and disabled repair mechanisms of a test, if any.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Planted {
     bug: Option<Bug>,
-    trees_alone: bool,
+    anti_entropy_only: bool,
 }
 
 impl Planted {
-    /// Plants a bug. For tests.
     pub const fn bug(bug: Bug) -> Self {
-        Self { bug: Some(bug), trees_alone: false }
+        Self { bug: Some(bug), anti_entropy_only: false }
     }
 
-    /// Leaves all repairing to anti-entropy: no hinted handoff, no hints, no repair by reads. For tests.
-    pub const fn with_trees_alone(self) -> Self {
-        Self { trees_alone: true, ..self }
+    /// Disables hinted handoff, hints and read repair, leaving all repair to anti-entropy.
+    pub const fn with_anti_entropy_only(self) -> Self {
+        Self { anti_entropy_only: true, ..self }
     }
 
-    /// Whether this bug was planted.
-    pub fn is(self, bug: Bug) -> bool {
-        self.bug == Some(bug)
+    /// Activates this configuration on the current thread. Panics if it is not the default and the
+    /// feature is off.
+    pub fn install(self) {
+        #[cfg(feature = "planted-bugs")]
+        CURRENT.set(self);
+        assert_eq!(current(), self, "this needs `--features planted-bugs`");
     }
+}
 
-    /// Whether all repairing is left to anti-entropy.
-    pub fn leaves_it_to_trees(self) -> bool {
-        self.trees_alone
-    }
+#[cfg(feature = "planted-bugs")]
+thread_local!(static CURRENT: std::cell::Cell<Planted> = std::cell::Cell::default());
+
+#[inline]
+fn current() -> Planted {
+    #[cfg(feature = "planted-bugs")]
+    return CURRENT.get();
+    #[cfg(not(feature = "planted-bugs"))]
+    Planted::default()
+}
+
+#[inline]
+pub(crate) fn is_planted(bug: Bug) -> bool {
+    current().bug == Some(bug)
+}
+
+#[inline]
+pub(crate) fn is_anti_entropy_only() -> bool {
+    current().anti_entropy_only
+}
+
+/// Drops siblings if a merge bug is planted. Otherwise returns `set` unchanged.
+#[inline]
+pub(crate) fn break_merge(set: SiblingSet) -> SiblingSet {
+    let siblings = set.siblings();
+    let kept = if is_planted(Bug::DropSibling) && siblings.len() > 1 {
+        siblings.iter().skip(1).map(|(dot, sibling)| (*dot, sibling.clone())).collect()
+    } else if is_planted(Bug::WallClockMerge) {
+        let newest = siblings.iter().max_by_key(|(dot, sibling)| (sibling.timestamp, **dot));
+        newest.map(|(dot, sibling)| (*dot, sibling.clone())).into_iter().collect()
+    } else {
+        return set;
+    };
+    SiblingSet::from_parts(set.context().clone(), kept).unwrap_or(set)
 }

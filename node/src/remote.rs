@@ -1,4 +1,4 @@
-//! Who is at the other end of a connection that this node accepted.
+//! The client at the other end of an accepted connection.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::fmt;
@@ -10,84 +10,79 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use kvasir_core::access::User;
 use tokio::sync::OwnedSemaphorePermit;
 
-/// The other end of an accepted connection, and what it has proven about itself.
 #[derive(Debug, Default, Clone)]
-pub struct Remote {
-    /// `host:port`, for logs and for counting what was refused.
+pub struct RemoteClient {
+    /// `host:port`, for logs and for counting rejections.
     pub address: String,
-    /// Who it turned out to be by what it showed last, so that the next request need not prove it again.
-    pub known: RefCell<Option<Arc<Known>>>,
-    /// Held by a connection that has watched a key.
+    /// The result for the most recent credential, cached so that it is not verified again.
+    pub authentication: RefCell<Option<Arc<Authentication>>>,
+    /// The watch permit, held from the connection's first watch of a key until it closes.
     pub watch_slot: OnceCell<Arc<OwnedSemaphorePermit>>,
-    /// Whether it is still there, while a request waits for long.
-    pub presence: Cell<Presence>,
-    shown: OnceCell<Shown>,
-    made_under: OnceCell<(Arc<AtomicU64>, u64)>,
+    /// Detects a disconnect during a long-running request.
+    pub disconnect_watch: Cell<DisconnectWatch>,
+    identity: OnceCell<PeerIdentity>,
+    tls_generation: OnceCell<(Arc<AtomicU64>, u64)>,
 }
 
-/// What a waiting request and the stream of its connection tell each other. One task polls both.
+/// Disconnect state shared by a waiting request and its connection's stream. One task polls both.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub enum Presence {
-    /// No request cares.
+pub enum DisconnectWatch {
+    /// No request is watching for a disconnect.
     #[default]
     Unwatched,
-    /// A request wants to know when the client closes the connection.
+    /// A request needs to know when the client closes the connection.
     Watched,
-    /// The client has closed it, or at least its sending side.
-    Gone,
+    /// The client has closed the connection, or at least its sending side.
+    Disconnected,
 }
 
-/// What a handshake has proven.
+/// The identity established by the TLS handshake.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub struct Shown {
-    /// Names of the form `kvasir:...` in the certificate of the other end, where it showed one and an authority of
-    /// this node has signed it.
+pub struct PeerIdentity {
+    /// The `kvasir:...` names in the client's certificate, if a trusted CA signed it.
     pub names: Vec<String>,
 }
 
-/// Who asks, and how that is known.
-pub struct Known {
+/// The user behind a request, and how it was authenticated.
+pub struct Authentication {
     pub user: Arc<User>,
-    pub proof: Proof,
-    /// What was shown for it.
-    pub shown: Option<Vec<u8>>,
-    /// The rules by which it was found out, by their number.
-    pub rules: u64,
+    pub method: AuthMethod,
+    pub credential: Option<Vec<u8>>,
+    /// The version of the access rules that were applied.
+    pub rules_version: u64,
 }
 
-/// Without what was shown: it may be a token.
-impl fmt::Debug for Known {
+/// Omits the credential, which may be a token.
+impl fmt::Debug for Authentication {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{} by {}", self.user.name, self.proof.name())
+        write!(out, "{} by {}", self.user.name, self.method.name())
     }
 }
 
-/// How somebody proved who they are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Proof {
-    /// They showed nothing.
-    Nothing,
-    /// They showed something that is not meant for this node, or is wrong.
+pub enum AuthMethod {
+    /// The client presented no credential.
+    Anonymous,
+    /// The credential is invalid, or not meant for this node.
     Unknown,
-    /// They showed something that nobody looked at: their address had shown too much that was wrong.
-    Unseen,
-    /// They are on the machine of the node.
+    /// The credential was not checked, because its address had presented too many invalid ones.
+    Throttled,
+    /// The client is on the same machine as the node.
     Loopback,
-    /// A token of the access file.
+    /// A token from the access file.
     Token,
-    /// A client certificate.
     Certificate,
-    /// The token of `admin.token_file`.
+    /// The token in `admin.token_file`.
     AdminToken,
 }
 
-impl Proof {
-    /// As logs say it.
+impl AuthMethod {
+    /// Returns the name used in logs.
     pub fn name(self) -> &'static str {
         match self {
-            Self::Nothing => "nothing",
+            Self::Anonymous => "nothing",
             Self::Unknown => "unknown",
-            Self::Unseen => "unseen",
+            Self::Throttled => "unseen",
             Self::Loopback => "loopback",
             Self::Token => "token",
             Self::Certificate => "certificate",
@@ -96,41 +91,41 @@ impl Proof {
     }
 }
 
-impl Remote {
-    /// One that has proven nothing yet.
-    pub fn at(address: impl Into<String>) -> Rc<Self> {
+impl RemoteClient {
+    pub fn new(address: impl Into<String>) -> Rc<Self> {
         Rc::new(Self { address: address.into(), ..Self::default() })
     }
 
-    /// Keeps what the handshake has proven; it happens once.
-    pub fn show(&self, shown: Shown) {
-        let _ = self.shown.set(shown);
+    /// Records the result of the TLS handshake. Only the first call has an effect.
+    pub fn set_identity(&self, identity: PeerIdentity) {
+        let _ = self.identity.set(identity);
     }
 
-    /// The connection is good as long as this number stays as it is.
-    pub fn good_under(&self, number: &Arc<AtomicU64>) {
-        let _ = self.made_under.set((number.clone(), number.load(Relaxed)));
+    /// Marks the connection as outdated once `generation` (the TLS settings' version) changes.
+    pub fn bind_to_generation(&self, generation: &Arc<AtomicU64>) {
+        let _ = self.tls_generation.set((generation.clone(), generation.load(Relaxed)));
     }
 
-    /// Whether another one should be made: certificates or what a port takes have changed since.
+    /// Whether the TLS settings have changed since the connection opened, so that it should close.
     pub fn is_outdated(&self) -> bool {
-        self.made_under.get().is_some_and(|(number, then)| number.load(Relaxed) != *then)
+        self.tls_generation
+            .get()
+            .is_some_and(|(generation, initial)| generation.load(Relaxed) != *initial)
     }
 
-    /// Whether nobody on the way can read what is said. Known once the first bytes have come.
+    /// Whether the connection uses TLS. Valid once the first bytes have arrived.
     pub fn is_encrypted(&self) -> bool {
-        self.shown.get().is_some()
+        self.identity.get().is_some()
     }
 
-    /// Whether it is on the machine of this node.
-    pub fn is_here(&self) -> bool {
+    pub fn is_loopback(&self) -> bool {
         self.address
             .parse::<SocketAddr>()
             .is_ok_and(|address| address.ip().to_canonical().is_loopback())
     }
 
-    /// The names that it has proven.
+    /// Returns the verified names from the client's certificate.
     pub fn names(&self) -> &[String] {
-        self.shown.get().map_or(&[], |shown| &shown.names)
+        self.identity.get().map_or(&[], |identity| &identity.names)
     }
 }

@@ -1,103 +1,87 @@
-//! What every thread of a node shares.
+//! State shared by all threads of a node.
 
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use kvasir_core::hinted_handoff::Pace;
+use kvasir_core::hinted_handoff::ByteRateLimiter;
 use tokio::sync::watch;
 
-use crate::background::{ReclaimMetrics, Repairs};
+use crate::background::{AntiEntropyState, ReclaimMetrics};
 use crate::backpressure::PressureStats;
 use crate::cluster::{ControlHandle, Identity};
 use crate::config::Config;
-use crate::coordinator::{Metrics, Serial};
+use crate::coordinator::{Metrics, SerialState};
 use crate::edge::access::Access;
 use crate::edge::history::History;
 use crate::edge::http::gateway::Gateway;
 use crate::edge::http::stats::HttpStats;
 use crate::edge::redis::stats::RedisStats;
-use crate::peer::{Me, PeerStats};
+use crate::peer::{LocalHello, PeerStats};
 use crate::pubsub::Hub;
-use crate::replica::{Holder, Moving, Replica, StandIns, Views, Watches};
+use crate::replica::{HintStore, MoveTracker, ReclaimOwner, Replica, SharedView, Watches};
 use crate::tls::Tls;
 
-/// See the head of this file.
-pub struct Shared {
-    /// The configuration.
+pub struct NodeContext {
     pub config: Arc<Config>,
-    /// Who this node is.
     pub identity: Identity,
-    /// What it says of itself to peers.
-    pub me: Me,
-    /// The local side.
+    /// The hello that this node sends to peers.
+    pub me: LocalHello,
     pub replica: Arc<Replica>,
-    /// What is kept for others.
-    pub standins: Arc<StandIns>,
-    /// What this node did for the moves of its partitions.
-    pub moving: Arc<Moving>,
-    /// How fast this node takes back what others kept for it.
-    pub pace: Arc<Mutex<Pace>>,
-    /// This node as one of the owners that reclaim asks.
-    pub holder: Arc<Holder>,
-    /// What reclaim did and waits for.
+    pub hint_store: Arc<HintStore>,
+    pub moves: Arc<MoveTracker>,
+    /// Rate limiter for incoming hinted handoff and repair data.
+    pub pace: Arc<Mutex<ByteRateLimiter>>,
+    pub reclaim_owner: Arc<ReclaimOwner>,
     pub reclaim: Arc<ReclaimMetrics>,
-    /// One worker hands back and compares; the first to run.
-    pub repairing: AtomicBool,
-    /// Anti-entropy.
-    pub repairs: Arc<Repairs>,
-    /// Requests that other nodes sent for their clients.
-    pub served: Arc<AtomicU64>,
-    /// Document and member list.
-    pub views: Arc<Views>,
-    /// The control thread.
+    /// Set by the first worker to run, which then hosts the background tasks.
+    pub background_started: AtomicBool,
+    pub repairs: Arc<AntiEntropyState>,
+    /// Number of requests that other nodes sent on behalf of their clients.
+    pub peer_requests_served: Arc<AtomicU64>,
+    /// The cluster document and member list.
+    pub views: Arc<SharedView>,
     pub control: ControlHandle,
-    /// Counters of the coordinators.
     pub coordination: Arc<Metrics>,
-    /// What they share to run the requests of a key one after the other.
-    pub serial: Arc<Serial>,
-    /// Who waits for changes of keys.
+    /// Coordinator state that serializes the requests of each key.
+    pub serial: Arc<SerialState>,
     pub watches: Arc<Watches>,
     pub pubsub: Arc<Hub>,
-    /// Counters of the client port.
     pub http_stats: Arc<HttpStats>,
-    /// Counters of the port for Redis clients.
     pub redis_stats: Arc<RedisStats>,
-    /// Client requests of the last hour.
+    /// Statistics of the client requests of the last hour.
     pub history: Mutex<History>,
-    /// Client requests that arrived on the admin port.
+    /// Passes client requests that arrive on the admin port to a worker.
     pub gateway: Gateway,
-    /// Counters between nodes.
     pub peer_stats: Arc<PeerStats>,
-    /// What workers take on and refuse.
+    /// Counters of the work that workers admit and refuse.
     pub pressure: Arc<PressureStats>,
-    /// Turns true when the node drains: clients and peers are served no longer.
+    /// Turns true when the node drains and stops serving clients and peers.
     pub drain: watch::Receiver<bool>,
-    /// The node will stop: probes say so before anything else changes.
+    /// Set when the node is about to stop. Probes report this before anything else changes.
     pub leaving: AtomicBool,
-    /// How often the disk failed so that the node stopped, over all starts.
+    /// Number of disk failures that stopped the node, across all boots.
     pub failures: AtomicU64,
-    /// Whoever has the admin token; each listener has a rule of its own, made from this one.
+    /// Access control, from which each listener derives its own policy.
     pub access: Access,
-    /// What encrypts connections, where anything does.
     pub tls: Option<Arc<Tls>>,
 }
 
-/// A disk that has not answered for so long makes a node not ready. Writes that wait for it are long answered by
-/// the other owners or by their deadline.
-const DISK_SILENT: Duration = Duration::from_secs(10);
+/// A disk stall of this length makes the node not ready. By then, the waiting writes have been
+/// completed by other owners or have timed out.
+const DISK_STALL_THRESHOLD: Duration = Duration::from_secs(10);
 
-impl Shared {
-    /// Why one of the two stores takes no more writes, for good, if so.
+impl NodeContext {
+    /// Returns the reason if either store has permanently stopped accepting writes.
     pub fn disk_failed(&self) -> Option<String> {
-        self.replica.store().failed().or_else(|| self.standins.failed())
+        self.replica.store().failed().or_else(|| self.hint_store.failed())
     }
 
-    /// For how long the disk has not answered a write or a sync of one of the two stores, if clients should go
-    /// elsewhere for it. It may answer yet: nothing is given up.
-    pub fn disk_silent(&self) -> Option<Duration> {
-        let stores = [self.replica.store(), self.standins.store()];
+    /// Returns how long a write or sync of either store has been pending, if that is long enough
+    /// for clients to go elsewhere. The disk may still recover, so nothing is aborted.
+    pub fn disk_stall(&self) -> Option<Duration> {
+        let stores = [self.replica.store(), self.hint_store.store()];
         let longest = stores.iter().map(|store| store.stats().log_job_ms).max();
-        longest.map(Duration::from_millis).filter(|silent| *silent >= DISK_SILENT)
+        longest.map(Duration::from_millis).filter(|stall| *stall >= DISK_STALL_THRESHOLD)
     }
 }

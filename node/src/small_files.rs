@@ -1,5 +1,5 @@
-//! Small durable files of the control tasks (ballot state, marks), replaced whole on the engine's
-//! `Meta` lane so that no worker ever waits for the disk.
+//! Small durable files of the control tasks, such as Paxos state and rollback marks. They are
+//! replaced atomically on the engine's `Meta` lane, so that no worker waits for the disk.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -7,7 +7,6 @@ use std::sync::Arc;
 use kvasir_storage::{Disk, IoFailure, Lane, Maintenance, OpenError, Space, meta};
 use tokio::sync::oneshot;
 
-/// Reads and replaces files of one directory.
 #[derive(Clone)]
 pub struct SmallFiles {
     disk: Arc<dyn Disk>,
@@ -15,60 +14,51 @@ pub struct SmallFiles {
     dir: PathBuf,
 }
 
-/// A replace that did not become durable.
+/// A file's replacement failed, and may or may not be durable.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum SmallFileError {
-    /// The disk said so. The old content or the new one is there.
+    /// The disk failed. The file has either its old or its new content.
     #[error("{0}")]
     Io(#[from] IoFailure),
-    /// The job was dropped: the node is stopping.
+    /// The job was dropped because the node is stopping.
     #[error("the node is stopping")]
     Stopping,
 }
 
 impl SmallFiles {
-    /// Files below `dir`, which must exist.
+    /// `dir` must exist.
     pub fn new(disk: Arc<dyn Disk>, maintenance: Arc<dyn Maintenance>, dir: &Path) -> Self {
         Self { disk, maintenance, dir: dir.to_path_buf() }
     }
 
-    /// The content last stored, nothing if there never was any. Blocks: for the start of a node only.
-    ///
-    /// # Errors
-    /// The file is damaged or unreadable.
+    /// Returns a file's content, or `None` if it was never written. Fails if it is corrupt or
+    /// unreadable. Blocks, so use it only at startup.
     pub fn load(&self, name: &str) -> Result<Option<Vec<u8>>, OpenError> {
         meta::load(self.disk.as_ref(), &self.dir.join(name))
     }
 
-    /// Replaces a file on this thread. Blocks: for the start of a node only.
-    ///
-    /// # Errors
-    /// The old content or the new one is there.
-    pub fn replace_now(&self, name: &str, content: &[u8]) -> Result<(), IoFailure> {
+    /// Replaces a file on the calling thread. After an error, the file has either its old or its
+    /// new content. Blocks, so use it only at startup.
+    pub fn replace_blocking(&self, name: &str, content: &[u8]) -> Result<(), IoFailure> {
         meta::replace(self.disk.as_ref(), &self.dir.join(name), content)
     }
 
-    /// The room on the volume, if the disk tells.
+    /// Returns the volume's free and total space, if the disk reports them.
     pub async fn space(&self) -> Option<Space> {
         let (sender, receiver) = oneshot::channel();
         let (disk, dir) = (self.disk.clone(), self.dir.clone());
         let job = move || {
-            // Nobody waits any more when the node is stopping.
             let _ = sender.send(disk.space(&dir).ok());
         };
         self.maintenance.submit(Lane::Meta, Box::new(job));
         receiver.await.ok().flatten()
     }
 
-    /// Replaces a file. When this returns `Ok` the new content is durable.
-    ///
-    /// # Errors
-    /// See [`SmallFileError`].
+    /// Replaces a file. On success, the new content is durable.
     pub async fn replace(&self, name: &str, content: Vec<u8>) -> Result<(), SmallFileError> {
         let (sender, receiver) = oneshot::channel();
         let (disk, path) = (self.disk.clone(), self.dir.join(name));
         let job = move || {
-            // Nobody waits any more when the node is stopping.
             drop(sender.send(meta::replace(disk.as_ref(), &path, &content)));
         };
         self.maintenance.submit(Lane::Meta, Box::new(job));

@@ -1,7 +1,8 @@
-//! A TCP stream that sends a short message by the cheapest call.
+//! A TCP stream that sends short messages with the cheapest system call.
 //!
-//! hyper and rustls hand over lists of pieces. `writev` takes the kernel's way for files before it reaches the socket,
-//! which costs more than copying some hundred bytes together for `send`.
+//! hyper and rustls use vectored writes. `writev` passes through the kernel's file layer before it
+//! reaches the socket, which costs more than copying a few hundred bytes into one buffer for
+//! `send`.
 
 use std::io::{self, IoSlice};
 use std::os::fd::AsFd;
@@ -12,19 +13,18 @@ use smallvec::SmallVec;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-/// Pieces of up to so many bytes in all are copied together.
-const SHORT_BYTES: usize = 2048;
+/// Slices up to this total size are copied into one buffer.
+const COALESCE_MAX_BYTES: usize = 2048;
 
-/// See the head of this file.
 pub struct Socket(pub TcpStream);
 
 impl Socket {
-    /// Has the runtime of this thread watch it. Where descriptors have run out, the one before goes on doing so,
-    /// which costs a second wake-up for each event.
+    /// Registers the socket with the current thread's runtime. If file descriptors have run out, it
+    /// stays with the previous runtime, which costs a second wake-up per event.
     pub fn attach(&mut self) {
-        let twin = self.0.as_fd().try_clone_to_owned();
-        match twin.and_then(|twin| TcpStream::from_std(twin.into())) {
-            Ok(twin) => self.0 = twin,
+        let duplicate = self.0.as_fd().try_clone_to_owned();
+        match duplicate.and_then(|duplicate| TcpStream::from_std(duplicate.into())) {
+            Ok(duplicate) => self.0 = duplicate,
             Err(error) => {
                 tracing::debug!(%error, "cannot move a connection to this thread's event loop")
             }
@@ -54,17 +54,17 @@ impl AsyncWrite for Socket {
     fn poll_write_vectored(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-        pieces: &[IoSlice<'_>],
+        slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        if let [one] = pieces {
-            return self.poll_write(cx, one);
+        if let [single] = slices {
+            return self.poll_write(cx, single);
         }
-        if pieces.iter().map(|piece| piece.len()).sum::<usize>() > SHORT_BYTES {
-            return Pin::new(&mut self.0).poll_write_vectored(cx, pieces);
+        if slices.iter().map(|slice| slice.len()).sum::<usize>() > COALESCE_MAX_BYTES {
+            return Pin::new(&mut self.0).poll_write_vectored(cx, slices);
         }
-        let mut whole = SmallVec::<[u8; SHORT_BYTES]>::new();
-        pieces.iter().for_each(|piece| whole.extend_from_slice(piece));
-        self.poll_write(cx, &whole)
+        let mut combined = SmallVec::<[u8; COALESCE_MAX_BYTES]>::new();
+        slices.iter().for_each(|slice| combined.extend_from_slice(slice));
+        self.poll_write(cx, &combined)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -93,28 +93,30 @@ pub(crate) mod tests {
     }
 
     #[tokio::test]
-    async fn pieces_arrive_whole_and_in_order_however_long() {
-        let (mut near, mut far) = pair().await;
-        for lengths in [&[5][..], &[3, 0, 4], &[SHORT_BYTES - 1, 1], &[SHORT_BYTES, 1]] {
-            let pieces: Vec<_> =
+    async fn vectored_write_arrives_complete_and_in_order() {
+        let (mut client, mut server) = pair().await;
+        for lengths in
+            [&[5][..], &[3, 0, 4], &[COALESCE_MAX_BYTES - 1, 1], &[COALESCE_MAX_BYTES, 1]]
+        {
+            let buffers: Vec<_> =
                 lengths.iter().zip(1..).map(|(&length, byte)| vec![byte; length]).collect();
-            let slices: Vec<_> = pieces.iter().map(|piece| IoSlice::new(piece)).collect();
-            let mut came = vec![0; near.write_vectored(&slices).await.unwrap()];
-            far.read_exact(&mut came).await.unwrap();
-            assert_eq!(came, pieces.concat());
+            let slices: Vec<_> = buffers.iter().map(|buffer| IoSlice::new(buffer)).collect();
+            let mut received = vec![0; client.write_vectored(&slices).await.unwrap()];
+            server.read_exact(&mut received).await.unwrap();
+            assert_eq!(received, buffers.concat());
         }
     }
 
     #[test]
-    fn an_attached_socket_outlives_the_runtime_that_made_it() {
+    fn attached_socket_outlives_its_original_runtime() {
         let runtime = || tokio::runtime::Builder::new_current_thread().enable_io().build().unwrap();
         let (first, second) = (runtime(), runtime());
-        let (mut near, mut far) = first.block_on(pair());
-        second.block_on(async { [&mut near, &mut far].map(Socket::attach) });
+        let (mut client, mut server) = first.block_on(pair());
+        second.block_on(async { [&mut client, &mut server].map(Socket::attach) });
         drop(first);
         second.block_on(async {
-            near.write_u8(7).await.unwrap();
-            assert_eq!(far.read_u8().await.unwrap(), 7);
+            client.write_u8(7).await.unwrap();
+            assert_eq!(server.read_u8().await.unwrap(), 7);
         });
     }
 }

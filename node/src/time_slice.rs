@@ -1,10 +1,10 @@
 //! Cooperative time slicing, so that long computations leave a worker time for its other clients.
 //!
-//! A request that is one task calls [`pause`] between its steps. Work that one request can start in
-//! many tasks, such as a script for each of its keys, goes through [`in_turn`], where all tasks of
-//! the worker share one slice.
+//! A request that runs as one task calls [`pause`] between its steps. Work that one request can
+//! start in many tasks, such as a script for each of its keys, goes through [`in_turn`], where all
+//! tasks of the worker share one slice.
 //!
-//! Time is tokio's. In a simulation it stands still while code runs, so nothing here yields.
+//! Time comes from tokio. In a simulation it stands still while code runs, so nothing here yields.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -16,44 +16,45 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep_until};
 
-/// How long work may run before other tasks get to.
+/// How long work may run before it yields to other tasks.
 pub const SLICE: Duration = Duration::from_millis(1);
-/// A step that took this long is followed by a sleep. A request needs several iterations of the
-/// event loop, and would otherwise wait for such a step in each of them.
+/// After a step this long, sleep instead of just yielding. Another client's request needs several
+/// iterations of the event loop, and would otherwise wait for such a step in each of them.
 const LONG_STEP: Duration = Duration::from_millis(10);
 const SLEEP_MAX: Duration = Duration::from_millis(20);
 
 thread_local! {
     /// When the running [`timed`] future was polled.
-    static POLLED: Cell<Option<Instant>> = const { Cell::new(None) };
+    static POLL_START: Cell<Option<Instant>> = const { Cell::new(None) };
     /// The time used by [`in_turn`] since it last yielded, and when its last step ended.
     static USED: Cell<Option<(Duration, Instant)>> = const { Cell::new(None) };
     static QUEUE: Rc<Mutex<()>> = Rc::default();
-    /// The steps of one request queue here first, so that it has one place in [`QUEUE`].
+    /// A queue per request, keyed by its deadline. Steps wait here first, so that a request has
+    /// only one entry in [`QUEUE`].
     static REQUESTS: RefCell<BTreeMap<Instant, Weak<Mutex<()>>>> = const { RefCell::new(BTreeMap::new()) };
 }
 
-/// Lets `work` use [`pause`].
+/// Records when each poll of `work` begins, which [`pause`] needs.
 pub fn timed<F: Future>(mut work: Pin<&mut F>) -> impl Future<Output = F::Output> {
     poll_fn(move |cx| {
-        let outer = POLLED.replace(Some(Instant::now()));
+        let outer = POLL_START.replace(Some(Instant::now()));
         let polled = work.as_mut().poll(cx);
-        POLLED.set(outer);
+        POLL_START.set(outer);
         polled
     })
 }
 
 /// Yields if the enclosing [`timed`] future has run for a slice without waiting.
 pub async fn pause() {
-    let Some(polled) = POLLED.get() else { return };
+    let Some(poll_start) = POLL_START.get() else { return };
     let now = Instant::now();
-    if now - polled >= SLICE {
-        Box::pin(rest(now - polled, now)).await;
+    if now - poll_start >= SLICE {
+        Box::pin(yield_or_sleep(now - poll_start, now)).await;
     }
 }
 
 /// Runs one step of costly work. Once such steps have used up a slice, further ones queue until the
-/// worker has polled its sockets. Requests take turns; the `deadline` only tells them apart.
+/// worker has polled its sockets. Requests take turns; `deadline` only identifies the request.
 pub async fn in_turn<T>(deadline: Instant, step: impl FnOnce() -> T) -> T {
     if exhausted().is_some() {
         Box::pin(wait_for_turn(deadline)).await;
@@ -71,25 +72,26 @@ fn exhausted() -> Option<(Duration, Instant)> {
 
 async fn wait_for_turn(deadline: Instant) {
     let request = REQUESTS.with_borrow_mut(|requests| {
-        while let Some(oldest) = requests.first_entry().filter(|one| one.get().strong_count() == 0)
+        while let Some(oldest) =
+            requests.first_entry().filter(|entry| entry.get().strong_count() == 0)
         {
             oldest.remove();
         }
-        let known = requests.entry(deadline).or_default();
-        let request = known.upgrade().unwrap_or_default();
-        *known = Rc::downgrade(&request);
+        let entry = requests.entry(deadline).or_default();
+        let request = entry.upgrade().unwrap_or_default();
+        *entry = Rc::downgrade(&request);
         request
     });
     let _first_of_request = request.lock().await;
     let queue = QUEUE.with(Rc::clone);
     let _first = queue.lock().await;
     if let Some((used, ended)) = exhausted() {
-        rest(used, ended).await;
+        yield_or_sleep(used, ended).await;
         USED.set(None);
     }
 }
 
-async fn rest(used: Duration, ended: Instant) {
+async fn yield_or_sleep(used: Duration, ended: Instant) {
     if used >= LONG_STEP {
         sleep_until(ended + SLEEP_MAX.min(used / 4)).await;
     }

@@ -1,4 +1,7 @@
-//! Parses and builds the Secrets of access control: a cluster's generated access file, and a user's tokens.
+//! Parses and builds the access control Secrets: a cluster's access file and a user's tokens.
+//!
+//! The access file lists users and their permissions. The operator generates it from the `KVUser`
+//! resources and an optional hand-written file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -7,149 +10,140 @@ use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
+use kvasir_admin_api::AccessStatus;
 use kvasir_config::{AccessFile, UserEntry};
 use kvasir_core::access::User;
-use kvasir_core::access::token::{BEGINNING, SecretHash, Token};
-use kvasir_core::admin_api::AccessStatus;
+use kvasir_core::access::token::{SecretHash, TOKEN_PREFIX, Token};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use crate::certificates::{Held, texts};
+use crate::certificates::{ObservedSecret, texts};
 use crate::crd::{KVUser, TokenSource};
 
 /// Key of the access file, in the hand-written Secret and in the generated one.
-pub const FILE: &str = "access.yaml";
-/// Key of the generated Secret: its [`Index`].
-const INDEX: &str = "index.json";
-/// Key of a user's token Secret.
-const TOKENS: &str = "tokens.json";
-/// Versions of the file that are remembered: more than can be written while a healthy kubelet lags.
+pub const FILE_KEY: &str = "access.yaml";
+const INDEX_KEY: &str = "index.json";
+const TOKENS_KEY: &str = "tokens.json";
+/// Number of earlier file versions to remember. This exceeds the number that can be written in the
+/// time that a healthy kubelet takes to update a mounted Secret.
 const HISTORY_MAX: usize = 512;
-/// Label by which a Secret agrees to be the token of a user. Without it, whoever may create a KVUser
-/// could have any Secret of the namespace copied.
-const TOKEN_OF: &str = "kvasir.dev/token-of";
-/// Length of a supplied password. Its unsalted hash is in the user's status, so it must not be guessable.
+/// The label by which a Secret opts in to being a user's token. Without it, anyone who may create a
+/// KVUser could have any Secret of the namespace copied.
+const TOKEN_OF_LABEL: &str = "kvasir.dev/token-of";
+/// Allowed length of a supplied password. It must not be guessable, because its unsalted hash
+/// appears in the user's status.
 const PASSWORD_LENGTH: RangeInclusive<usize> = 20..=256;
 
-/// The contents of a Secret.
 pub type SecretData = BTreeMap<String, String>;
 
-/// The access file of a cluster, and its sources.
 #[derive(Debug, Clone)]
-pub struct AccessSeen {
-    /// The hand-written file, empty if the spec names none; or why it cannot be used.
-    pub written: Result<AccessFile, String>,
+pub struct ObservedAccess {
+    /// The hand-written file, or the reason why it is unusable. Empty if the spec names none.
+    pub handwritten: Result<AccessFile, String>,
     /// The cluster's KVUsers, or why they cannot be listed.
     pub users: Result<Vec<KVUser>, String>,
     /// The Secret that the nodes mount.
-    pub generated: Held<Generated>,
+    pub generated: ObservedSecret<GeneratedAccessFile>,
 }
 
 /// The access file that the nodes mount.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Generated {
+pub struct GeneratedAccessFile {
     pub file: AccessFile,
-    pub index: Index,
+    pub index: AccessIndex,
     text: String,
 }
 
-/// A summary of the generated file, so that the pass of one user need not parse the entries of all.
+/// A summary of the generated file, so that reconciling one user need not parse every user's entry.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Index {
-    /// What a node reports once it has loaded the file.
+pub struct AccessIndex {
+    /// The fingerprint that a node reports once it has loaded the file.
     pub fingerprint: String,
-    /// The fingerprint of each KVUser's entry; none for a hand-written user.
+    /// The fingerprint of each KVUser's entry, or `None` for a hand-written user.
     pub users: BTreeMap<String, Option<String>>,
-    /// Counts the versions of the file.
+    /// The file's version number.
     #[serde(default)]
     generation: u64,
     /// The generation in which a user's entry last changed.
     #[serde(default)]
     changed: BTreeMap<String, u64>,
-    /// The versions before this one, oldest first. Kubelets lag, so nodes may hold any of them.
+    /// Earlier versions, oldest first. Nodes may still use any, since kubelets update mounts late.
     #[serde(default)]
-    history: Vec<Superseded>,
+    history: Vec<SupersededVersion>,
 }
 
-/// An earlier version of the file.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Superseded {
+struct SupersededVersion {
     fingerprint: String,
-    /// When the next version was written, if that took access away.
+    /// When the next version was written, if that version revoked access.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     revoked_at: Option<Time>,
 }
 
-impl Index {
-    /// None if the Secret was damaged.
+impl AccessIndex {
+    /// Returns `None` if the Secret is damaged.
     pub fn read(secret: &Secret) -> Option<Self> {
-        serde_json::from_str(texts(secret).get(INDEX)?).ok()
+        serde_json::from_str(texts(secret).get(INDEX_KEY)?).ok()
     }
 
-    /// Whether a user comes from a KVUser. The others are the last valid hand-written file.
+    /// Whether a user comes from a KVUser. All other users come from the last valid hand-written
+    /// file.
     pub fn is_managed(&self, name: &str) -> bool {
         self.users.get(name).is_some_and(Option::is_some)
     }
 
-    /// How many versions have followed the one with this fingerprint; none if it is unknown.
+    /// Returns how many versions have followed the one with this fingerprint, if it is known.
     pub fn age_of(&self, fingerprint: &str) -> Option<usize> {
         let earlier = self.history.iter().rev().map(|old| &old.fingerprint);
         [&self.fingerprint].into_iter().chain(earlier).position(|known| known == fingerprint)
     }
 
-    /// Whether the version with this fingerprint, and each since, has the user's current entry.
+    /// Whether this fingerprint's version and all later ones have the user's current entry.
     pub fn has_entry_in(&self, fingerprint: &str, user: &str) -> bool {
         let changed = self.changed.get(user).copied().unwrap_or(0);
         self.age_of(fingerprint).is_some_and(|age| changed + age as u64 <= self.generation)
     }
 
-    /// When access was first taken away in the last `age` changes.
+    /// Returns the time of the first revocation in the last `age` changes.
     pub fn first_revocation(&self, age: usize) -> Option<Timestamp> {
         let since = self.history.iter().skip(self.history.len().saturating_sub(age));
         since.filter_map(|old| Some(old.revoked_at.as_ref()?.0)).next()
     }
 }
 
-/// Tells one entry from another.
 pub fn fingerprint(entry: &UserEntry) -> String {
     AccessStatus::fingerprint(&json!(entry).to_string())
 }
 
-/// Reads and checks the access file in a Secret.
-///
-/// # Errors
-/// Why a node would reject it.
+/// Reads the access file from a Secret. Fails if a node would reject it.
 pub fn read_file(secret: &Secret) -> Result<AccessFile, String> {
-    let text = *texts(secret).get(FILE).ok_or(format!("it has no key {FILE} with UTF-8 text"))?;
+    let text =
+        *texts(secret).get(FILE_KEY).ok_or(format!("it has no key {FILE_KEY} with UTF-8 text"))?;
     let file = AccessFile::parse(text).map_err(redacted)?;
     file.clone().rules().map_err(redacted)?;
     Ok(file)
 }
 
-/// The parser may quote a token that was pasted by mistake, and more people can read a condition than a Secret.
+/// Removes tokens from a parser error, which may quote one that was pasted by mistake. The error
+/// appears in a status condition, which more people can read than the Secret.
 fn redacted(message: String) -> String {
     let words =
-        message.split(' ').map(|word| if word.contains(BEGINNING) { "(token)" } else { word });
+        message.split(' ').map(|word| if word.contains(TOKEN_PREFIX) { "(token)" } else { word });
     words.collect::<Vec<_>>().join(" ")
 }
 
-/// The entry of a KVUser in the access file.
-///
-/// # Errors
-/// Why a node would reject it.
+/// Builds a KVUser's entry for the access file. Fails if a node would reject it.
 pub fn entry(user: &KVUser, hashes: &[String]) -> Result<UserEntry, String> {
     let entry = json!({"tokens": hashes, "grants": user.spec.grants});
     let entry: UserEntry = serde_json::from_value(entry).map_err(|error| error.to_string())?;
-    let alone = AccessFile { users: [(user.name_any(), entry.clone())].into() };
-    Generated::new(alone, &BTreeSet::new()).map(|_| entry)
+    let single_user_file = AccessFile { users: [(user.name_any(), entry.clone())].into() };
+    GeneratedAccessFile::new(single_user_file, &BTreeSet::new()).map(|_| entry)
 }
 
-impl Generated {
-    /// Renders the file, of whose users those in `managed` come from KVUsers.
-    ///
-    /// # Errors
-    /// Why a node would reject it.
+impl GeneratedAccessFile {
+    /// Renders the file. `managed` names the users that come from KVUsers. Fails if a node would
+    /// reject the file.
     pub fn new(file: AccessFile, managed: &BTreeSet<String>) -> Result<Self, String> {
         let text = serde_yaml::to_string(&file).map_err(|error| error.to_string())?;
         let parsed = AccessFile::parse(&text)?;
@@ -161,13 +155,13 @@ impl Generated {
             (name.clone(), managed.contains(name).then(|| fingerprint(entry)))
         });
         let fingerprint = AccessStatus::fingerprint(&text);
-        let index = Index { fingerprint, users: users.collect(), ..Index::default() };
+        let index = AccessIndex { fingerprint, users: users.collect(), ..AccessIndex::default() };
         Ok(Self { file, index, text })
     }
 
-    /// This file as the successor of `previous`, or that one if they are the same.
+    /// Makes this file the next version after `previous`. Returns `previous` if nothing changed.
     #[must_use]
-    pub fn after(mut self, previous: &Self, now: Timestamp) -> Self {
+    pub fn into_successor_of(mut self, previous: &Self, now: Timestamp) -> Self {
         let (new, old) = (&mut self.index, &previous.index);
         if self.text == previous.text && new.users == old.users {
             return previous.clone();
@@ -180,19 +174,22 @@ impl Generated {
         new.changed = changed.collect();
         let revoked_at = (!self.file.keeps_access_of(&previous.file)).then_some(Time(now));
         new.history = old.history[old.history.len().saturating_sub(HISTORY_MAX - 1)..].to_vec();
-        new.history.push(Superseded { fingerprint: old.fingerprint.clone(), revoked_at });
+        new.history.push(SupersededVersion { fingerprint: old.fingerprint.clone(), revoked_at });
         self
     }
 
-    /// None if the Secret was damaged.
+    /// Returns `None` if the Secret is damaged.
     pub fn read(secret: &Secret) -> Option<Self> {
-        let text = (*texts(secret).get(FILE)?).to_owned();
-        Some(Self { file: read_file(secret).ok()?, index: Index::read(secret)?, text })
+        let text = (*texts(secret).get(FILE_KEY)?).to_owned();
+        Some(Self { file: read_file(secret).ok()?, index: AccessIndex::read(secret)?, text })
     }
 
     pub fn data(&self) -> SecretData {
-        [(FILE.to_owned(), self.text.clone()), (INDEX.to_owned(), json!(self.index).to_string())]
-            .into()
+        [
+            (FILE_KEY.to_owned(), self.text.clone()),
+            (INDEX_KEY.to_owned(), json!(self.index).to_string()),
+        ]
+        .into()
     }
 
     /// The permissions of clients without credentials.
@@ -203,47 +200,44 @@ impl Generated {
 
 /// The valid tokens of a user. Not `Debug`, to keep them out of logs.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Tokens {
+pub struct UserTokens {
     /// The `spec.token.revision` of the newest token.
     pub revision: i32,
-    /// Not given to applications until the nodes accept it.
+    /// A new token, withheld from applications until the nodes accept it.
     pub next: Option<String>,
-    /// The token of the connection Secret.
+    /// The token in the connection Secret.
     pub current: Option<String>,
-    pub replaced: Vec<Replaced>,
+    pub replaced: Vec<ReplacedToken>,
 }
 
-/// A token that is valid until its overlap ends.
+/// A rotated token, which stays valid until its overlap period ends.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
-pub struct Replaced {
+pub struct ReplacedToken {
     pub hash: String,
-    /// When it left the connection Secret; none while it may still be there.
+    /// When the token was removed from the connection Secret. `None` while it may still be there.
     pub since: Option<Time>,
 }
 
-/// A token's hash, as the access file has it.
+/// Returns a token's hash in the format of the access file.
 pub fn hash(token: &str) -> String {
-    SecretHash::of(Token::read(token).map_or(token, |token| token.secret)).to_string()
+    SecretHash::from_secret(Token::parse(token).map_or(token, |token| token.secret)).to_string()
 }
 
-/// The token in the Secret of `spec.tokenFrom`.
-///
-/// # Errors
-/// Why it cannot be used, without quoting it.
+/// Reads the token from the Secret of `spec.tokenFrom`. Errors never quote the token.
 pub fn supplied_token(
     user: &str,
     source: &TokenSource,
     secret: Option<&Secret>,
 ) -> Result<String, String> {
     let TokenSource { secret_name, key } = source;
-    let unusable = |why: String| format!("Secret {secret_name} of spec.tokenFrom {why}");
+    let unusable = |reason: String| format!("Secret {secret_name} of spec.tokenFrom {reason}");
     let secret = secret.ok_or_else(|| unusable("does not exist".to_owned()))?;
-    if secret.labels().get(TOKEN_OF).is_none_or(|label| label != user) {
-        return Err(unusable(format!("needs the label {TOKEN_OF}={user}")));
+    if secret.labels().get(TOKEN_OF_LABEL).is_none_or(|label| label != user) {
+        return Err(unusable(format!("needs the label {TOKEN_OF_LABEL}={user}")));
     }
     let text = *texts(secret).get(&**key).ok_or_else(|| unusable(format!("has no key {key}")))?;
     let (text, prefix) =
-        (text.trim_start_matches('\u{feff}').trim(), format!("{BEGINNING}{user}."));
+        (text.trim_start_matches('\u{feff}').trim(), format!("{TOKEN_PREFIX}{user}."));
     let password = text.strip_prefix(&prefix).unwrap_or(text);
     let is_allowed = |c: char| c.is_ascii_graphic() && c != '.';
     if !PASSWORD_LENGTH.contains(&password.len()) || !password.chars().all(is_allowed) {
@@ -256,18 +250,19 @@ pub fn supplied_token(
     Ok(prefix + password)
 }
 
-impl Tokens {
-    /// None if the Secret was damaged.
+impl UserTokens {
+    /// Returns `None` if the Secret is damaged.
     pub fn read(data: &SecretData) -> Option<Self> {
-        let tokens: Self = serde_json::from_str(data.get(TOKENS)?).ok()?;
+        let tokens: Self = serde_json::from_str(data.get(TOKENS_KEY)?).ok()?;
         (tokens.current.is_some() || tokens.next.is_some()).then_some(tokens)
     }
 
     pub fn data(&self) -> SecretData {
-        [(TOKENS.to_owned(), json!(self).to_string())].into()
+        [(TOKENS_KEY.to_owned(), json!(self).to_string())].into()
     }
 
-    /// The hashes of all of them, oldest first, so that promoting `next` does not change the access file.
+    /// Returns the hashes of all tokens, oldest first, so that promoting `next` does not change the
+    /// access file.
     pub fn hashes(&self) -> Vec<String> {
         let replaced = self.replaced.iter().map(|old| old.hash.clone());
         replaced.chain(self.current.iter().chain(&self.next).map(|token| hash(token))).collect()

@@ -1,8 +1,8 @@
-//! The hands: carries out one step. Nothing else in the operator writes to the API server or to a
-//! node, except the lease and events.
+//! Executes one planned step. Nothing else in the operator writes to the API server or to a node,
+//! except for the lease and events.
 //!
-//! Whatever takes something away reads it live first and names its UID in the request, so that a
-//! step planned on what is no longer true does nothing and ends in [`ApplyError::Changed`].
+//! Destructive steps are conditional on the UID of the observed object. A step planned from stale
+//! state therefore does nothing, and fails with [`ApplyError::Changed`].
 
 mod buckets;
 mod certify;
@@ -21,226 +21,204 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{self as meta, DeleteOptions
 use kube::api::{Api, DeleteParams, DynamicObject, Patch, PatchParams, PostParams, Preconditions};
 use kube::core::{NamespaceResourceScope, Status};
 use kube::{Client, Resource, ResourceExt};
-use kvasir_core::admin_api::Problem;
+use kvasir_admin_api::Problem;
 use serde_json::{Value, json};
 
 use crate::crd::KVCluster;
-use crate::node_admin::{AskError, NodeAdmin};
-use crate::observe::{resource, runs};
+use crate::node_admin::{AdminError, NodeAdmin};
+use crate::observe::{is_running, resource};
 use crate::plan::{PodTarget, Step};
-use crate::render::compare::taken;
-use crate::render::{self, KINDS, is_foreign, names};
-use crate::snapshot::{Failure, ObjectName};
+use crate::render::compare::has_other_owner;
+use crate::render::{self, KINDS, is_custom_kind, names};
+use crate::snapshot::{ObjectName, StepFailure};
 
-/// Longest that a step may take: one of the nodes' writes, and what is read before it.
-const STEP: Duration = Duration::from_secs(45);
+/// Time limit for a step, which covers one write to a node and the reads before it.
+const STEP_TIMEOUT: Duration = Duration::from_secs(45);
 
-/// Why a step was not carried out.
 #[derive(Debug, thiserror::Error)]
 pub enum ApplyError {
-    /// What the step is about is not what was seen. Nothing was done; the next pass sees it anew.
+    /// The object changed after it was observed. Nothing was done.
     #[error("{0} changed after the operator read it")]
     Changed(String),
-    /// The disruption budget does not let the pod go now. Nothing was done; it is tried again.
-    #[error("the disruption budget blocks the eviction of pod {pod}: {why}")]
-    Budget {
-        pod: String,
-        /// What the API server says.
-        why: String,
-    },
-    /// The API server does not know the kind. Nothing was done.
+    /// The disruption budget blocks the eviction. Nothing was done, and the step is retried.
+    #[error("the disruption budget blocks the eviction of pod {pod}: {message}")]
+    DisruptionBudget { pod: String, message: String },
+    /// The kind is not installed in the API server. Nothing was done.
     #[error("the API server does not support the kind {kind}: {help}")]
     UnknownKind {
         kind: String,
-        /// How to get it, or how to do without.
+        /// How to install the kind, or how to avoid needing it.
         help: &'static str,
     },
-    /// The object of that name belongs to somebody else. It stays as it is.
+    /// An object of that name belongs to another owner, and is left unchanged.
     #[error("{0} exists and belongs to another owner: remove it or choose another name")]
     NameTaken(String),
-    /// A volume is not made larger. It stays as it is, and is asked for again.
+    /// A PVC could not be expanded. It is unchanged, and the step is retried.
     #[error(
-        "cannot expand PVC {volume}: {why}; enable allowVolumeExpansion in its StorageClass, or \
+        "cannot expand PVC {volume}: {message}; enable allowVolumeExpansion in its StorageClass, or \
          revert spec.storage.size"
     )]
-    NotGrown {
-        /// The claim.
-        volume: String,
-        /// What the API server says.
-        why: String,
-    },
-    /// The API server does not take an object as the spec makes it. It stays as it is.
-    #[error("the API server rejected {object}, which is generated from the spec: {why}")]
+    ExpansionFailed { volume: String, message: String },
+    /// The API server rejected an object rendered from the spec. The live object is unchanged.
+    #[error("the API server rejected {object}, which is generated from the spec: {message}")]
     Invalid {
-        /// Its kind and name.
+        /// The object's kind and name.
         object: String,
-        /// What it says, in the fields of the spec.
-        why: String,
+        /// The API server's message, with field paths mapped to those of the spec.
+        message: String,
     },
-    /// The API server refused for good: it will refuse the same again.
-    #[error("the API server refused to {step}: {why}")]
-    Refused {
-        /// What was tried.
-        step: String,
-        /// What it says.
-        why: String,
-    },
-    /// The API server did not answer, or not now. Whether it was done is not known; every step may
-    /// be done again.
-    #[error("the API server failed to {step}: {why}")]
-    Api {
-        /// What was tried.
-        step: String,
-        /// What happened.
-        why: String,
-    },
-    /// A node refused or did not answer.
+    /// The API server rejected the request permanently, so a retry would fail too.
+    #[error("the API server refused to {step}: {message}")]
+    Refused { step: String, message: String },
+    /// The API server did not respond, or failed temporarily. The outcome is unknown, but every
+    /// step is safe to retry.
+    #[error("the API server failed to {step}: {message}")]
+    Api { step: String, message: String },
+    /// A node rejected the request or did not respond.
     #[error(transparent)]
-    Node(#[from] AskError),
-    /// A step that must never be planned. Nothing was done: a defect of the operator.
+    Node(#[from] AdminError),
+    /// A bug in the operator planned an unsafe step. Nothing was done.
     #[error("internal error: blocked an unsafe plan to {0}; please report this")]
-    Defect(String),
+    UnsafePlan(String),
 }
 
 impl ApplyError {
-    /// The reason of the condition and of the event; the label of the metric.
+    /// Returns the reason for the status condition, the event and the metric label.
     pub fn reason(&self) -> &'static str {
         match self {
             Self::Changed(_) => "Changed",
-            Self::Budget { .. } => "DisruptionBudget",
+            Self::DisruptionBudget { .. } => "DisruptionBudget",
             Self::UnknownKind { .. } => "UnknownKind",
             Self::NameTaken(_) => "NameTaken",
-            Self::NotGrown { .. } => "VolumeNotGrown",
+            Self::ExpansionFailed { .. } => "VolumeNotGrown",
             Self::Invalid { .. } => "ObjectRefused",
             Self::Refused { .. } => "RefusedByApiServer",
             Self::Api { .. } => "ApiServerFailed",
-            Self::Node(AskError::Silent { .. }) => "NodeSilent",
-            Self::Node(AskError::Refused { .. }) => "NodeRefused",
-            Self::Node(AskError::Unreadable { .. }) => "NodeUnreadable",
-            Self::Defect(_) => "Defect",
+            Self::Node(AdminError::NoResponse { .. }) => "NodeSilent",
+            Self::Node(AdminError::Refused { .. }) => "NodeRefused",
+            Self::Node(AdminError::InvalidResponse { .. }) => "NodeUnreadable",
+            Self::UnsafePlan(_) => "Defect",
         }
     }
 
-    /// As the next snapshot carries it. One object that cannot be had is no reason to leave others as they are:
-    /// what is planned next is planned from what there is.
-    pub fn failure(&self, step: &Step, generation: Option<i64>) -> Failure {
+    /// Converts the error to a [`StepFailure`], which the next reconcile pass plans with. A failure
+    /// that affects only one object does not block other steps.
+    pub fn failure(&self, step: &Step, generation: Option<i64>) -> StepFailure {
         let problem: Option<Box<Problem>> = match self {
-            Self::Node(AskError::Refused { problem, .. }) => Some(problem.clone()),
+            Self::Node(AdminError::Refused { problem, .. }) => Some(problem.clone()),
             _ => None,
         };
-        let aside = match self {
-            Self::UnknownKind { .. } | Self::NameTaken(_) | Self::NotGrown { .. } => true,
+        let non_blocking = match self {
+            Self::UnknownKind { .. } | Self::NameTaken(_) | Self::ExpansionFailed { .. } => true,
             Self::Invalid { .. } => true,
-            Self::Refused { .. } => step.is_upkeep(),
+            Self::Refused { .. } => step.is_object_sync(),
             _ => false,
         };
-        Failure {
-            step: step.words(),
+        StepFailure {
+            step: step.describe(),
             reason: self.reason().to_owned(),
             message: self.to_string(),
             problem,
-            aside,
-            spec: matches!(self, Self::Invalid { .. }),
+            non_blocking,
+            invalid_spec: matches!(self, Self::Invalid { .. }),
             generation,
         }
     }
 }
 
-/// Draws an admin token: random, and enough of it.
-pub type Draw = Arc<dyn Fn() -> Result<String, String> + Send + Sync>;
+/// Generates a random token with enough entropy for admin access.
+pub type TokenGenerator = Arc<dyn Fn() -> Result<String, String> + Send + Sync>;
 
-/// What steps are carried out with.
 #[derive(Clone)]
-pub struct Hands {
-    /// The API server.
+pub struct ApplyContext {
     pub client: Client,
     pub nodes: NodeAdmin,
-    /// For a new token.
-    pub draw: Draw,
+    pub generate_token: TokenGenerator,
 }
 
-impl Hands {
-    /// Carries out one step, in time. One that was given up may be done all the same.
-    pub async fn take(&self, cluster: &KVCluster, step: &Step) -> Result<(), ApplyError> {
-        let done = tokio::time::timeout(STEP, self.carry_out(cluster, step)).await;
-        let why = || format!("no response within {} s", STEP.as_secs());
-        done.unwrap_or_else(|_| Err(ApplyError::Api { step: step.words(), why: why() }))
+impl ApplyContext {
+    /// Executes one step with a timeout. A step that timed out may still take effect.
+    pub async fn execute(&self, cluster: &KVCluster, step: &Step) -> Result<(), ApplyError> {
+        let result = tokio::time::timeout(STEP_TIMEOUT, self.execute_step(cluster, step)).await;
+        let message = || format!("no response within {} s", STEP_TIMEOUT.as_secs());
+        result
+            .unwrap_or_else(|_| Err(ApplyError::Api { step: step.describe(), message: message() }))
     }
 
-    async fn carry_out(&self, cluster: &KVCluster, step: &Step) -> Result<(), ApplyError> {
-        let words = step.words();
+    async fn execute_step(&self, cluster: &KVCluster, step: &Step) -> Result<(), ApplyError> {
+        let action = step.describe();
         match step {
-            Step::Apply(object) => self.apply(cluster, object, &words).await,
-            Step::CreateToken(secret) => self.create_token(cluster, secret, &words).await,
-            Step::MakeAuthority { secret, instead_of, at } => {
-                self.make_authority(cluster, (secret, instead_of), *at, &words).await
+            Step::Apply(object) => self.apply(cluster, object, &action).await,
+            Step::CreateToken(secret) => self.create_token(cluster, secret, &action).await,
+            Step::CreateAuthority { secret, expected_version, at } => {
+                self.create_ca(cluster, (secret, expected_version), *at, &action).await
             }
-            Step::WriteCertificates { secret, instead_of, source, change, at } => {
-                let what = (&**change, *at);
-                self.write_certificates(cluster, (secret, instead_of), source, what, &words).await
+            Step::WriteCertificates { secret, expected_version, source, change, at } => {
+                let (secret, change) = ((&**secret, &**expected_version), (&**change, *at));
+                self.write_certificates(cluster, secret, source, change, &action).await
             }
-            Step::WriteAccess { secret, instead_of, data } => {
-                self.put_secret((secret, instead_of), data.clone(), &words).await
+            Step::WriteAccess { secret, expected_version, data } => {
+                self.put_secret((secret, expected_version), data.clone(), &action).await
             }
             Step::SetMetadata { object, uid, patch } => {
-                self.set_metadata(cluster, (object, uid), patch, &words).await
+                self.set_metadata(cluster, (object, uid), patch, &action).await
             }
-            Step::Delete { object, uid } => self.delete(cluster, object, uid, &words).await,
-            Step::CreateJob(job) => self.create_job(job, &words).await,
+            Step::Delete { object, uid } => self.delete(cluster, object, uid, &action).await,
+            Step::CreateJob(job) => self.create_job(job, &action).await,
             Step::DeleteJob { name, uid } => {
-                self.delete_job(&space(cluster), (name, uid), &words).await
+                self.delete_job(&namespace_of(cluster), (name, uid), &action).await
             }
             Step::Form { pod, request } => {
-                let (nodes, token) = self.door(cluster, pod).await?;
+                let (nodes, token) = self.admin_client(cluster, pod).await?;
                 nodes.init(&pod.ip, &token, request).await?;
                 Ok(())
             }
             Step::Post { pod, request } => {
-                let (nodes, token) = self.door(cluster, pod).await?;
+                let (nodes, token) = self.admin_client(cluster, pod).await?;
                 nodes.post(&pod.ip, &token, request).await?;
                 Ok(())
             }
             Step::Cancel { pod, id } => {
-                let (nodes, token) = self.door(cluster, pod).await?;
+                let (nodes, token) = self.admin_client(cluster, pod).await?;
                 nodes.cancel(&pod.ip, &token, id).await?;
                 Ok(())
             }
-            Step::Evict(pod) => self.evict(cluster, pod, &words).await,
-            Step::DeletePod(pod) => self.delete_idle(cluster, pod, &words).await,
+            Step::Evict(pod) => self.evict(cluster, pod, &action).await,
+            Step::DeletePod(pod) => self.delete_idle_pod(cluster, pod, &action).await,
             Step::Shrink { object, uid, resource_version, pod } => {
-                self.shrink(cluster, object, (uid, resource_version), pod, &words).await
+                self.shrink(cluster, object, (uid, resource_version), pod, &action).await
             }
             Step::Stop { object, uid, resource_version } => {
-                self.stop(cluster, object, (uid, resource_version), &words).await
+                self.stop(cluster, object, (uid, resource_version), &action).await
             }
             Step::GrowVolume { name, uid, size } => {
-                self.grow(cluster, (name, uid), size, &words).await
+                self.expand_volume(cluster, (name, uid), size, &action).await
             }
-            Step::OwnVolume { name, uid, owned } => {
+            Step::SetVolumeOwner { name, uid, owned } => {
                 let mut patch = json!({"metadata": {"uid": uid}});
                 if *owned {
-                    let mut owner = render::owner(cluster);
+                    let mut owner = render::owner_reference(cluster);
                     owner["controller"] = json!(false);
                     patch["metadata"]["ownerReferences"] = json!([owner]);
                 }
-                self.claim(cluster, name, "owner", patch, &words).await
+                self.apply_claim_field(cluster, name, "owner", patch, &action).await
             }
             Step::DeleteVolume { name, uid } => {
                 let claims: Api<PersistentVolumeClaim> = self.api(cluster);
-                let deleted = claims.delete(name, &only(uid)).await.map(drop);
-                gone_is_fine(deleted, &words, name)
+                let deleted = claims.delete(name, &uid_precondition(uid)).await.map(drop);
+                ignore_not_found(deleted, &action, name)
             }
         }
     }
 
-    /// The admin API of a pod that still is the one that was seen, and the token for it.
-    async fn door(
+    /// Checks that the pod is unchanged, and returns a client for it and the admin token.
+    async fn admin_client(
         &self,
         cluster: &KVCluster,
         pod: &PodTarget,
     ) -> Result<(NodeAdmin, String), ApplyError> {
-        self.live(cluster, pod, true).await?;
-        Ok((self.secured(cluster, pod).await?, self.token(cluster).await?))
+        self.check_pod_unchanged(cluster, pod, true).await?;
+        Ok((self.secure_admin_client(cluster, pod).await?, self.admin_token(cluster).await?))
     }
 
     fn api<K>(&self, cluster: &KVCluster) -> Api<K>
@@ -248,45 +226,50 @@ impl Hands {
         K: Resource<Scope = NamespaceResourceScope>,
         K::DynamicType: Default,
     {
-        Api::namespaced(self.client.clone(), &space(cluster))
+        Api::namespaced(self.client.clone(), &namespace_of(cluster))
     }
 
-    fn kind(&self, cluster: &KVCluster, kind: &str) -> Result<Api<DynamicObject>, ApplyError> {
+    fn dynamic_api(
+        &self,
+        cluster: &KVCluster,
+        kind: &str,
+    ) -> Result<Api<DynamicObject>, ApplyError> {
         let known = KINDS.iter().find(|(_, known)| *known == kind);
         let Some((api_version, kind)) = known else {
-            return Err(ApplyError::Defect(format!("write a {kind}")));
+            return Err(ApplyError::UnsafePlan(format!("write a {kind}")));
         };
         let resource = resource(api_version, kind);
-        Ok(Api::namespaced_with(self.client.clone(), &space(cluster), &resource))
+        Ok(Api::namespaced_with(self.client.clone(), &namespace_of(cluster), &resource))
     }
 
     async fn apply(
         &self,
         cluster: &KVCluster,
         object: &Value,
-        words: &str,
+        action: &str,
     ) -> Result<(), ApplyError> {
-        let name = ObjectName::of(object);
-        let api = self.kind(cluster, &name.kind)?;
-        let live = api.get_opt(&name.name).await.map_err(|e| of(e, words, &name.name))?;
-        let Some(live) = live else { return self.patch(&api, &name, object, words).await };
-        // What is seen has the label of the cluster; what somebody else made has not.
-        if is_taken(cluster, &live.metadata) {
+        let name = ObjectName::from_object(object);
+        let api = self.dynamic_api(cluster, &name.kind)?;
+        let live =
+            api.get_opt(&name.name).await.map_err(|e| from_kube_error(e, action, &name.name))?;
+        let Some(live) = live else { return self.patch(&api, &name, object, action).await };
+        // Check the owner here: the snapshot has only objects with this cluster's label.
+        if is_owned_elsewhere(cluster, &live.metadata) {
             return Err(ApplyError::NameTaken(format!("{} {}", name.kind, name.name)));
         }
         if name.kind != "StatefulSet" {
-            return self.patch(&api, &name, object, words).await;
+            return self.patch(&api, &name, object, action).await;
         }
-        let there = live.data["spec"]["replicas"].as_i64().unwrap_or(0);
-        if object["spec"]["replicas"].as_i64().unwrap_or(1) < there {
-            return Err(ApplyError::Defect(format!("{words} with fewer pods")));
+        let current_replicas = live.data["spec"]["replicas"].as_i64().unwrap_or(0);
+        if object["spec"]["replicas"].as_i64().unwrap_or(1) < current_replicas {
+            return Err(ApplyError::UnsafePlan(format!("{action} with fewer pods")));
         }
-        // The version that was judged goes along: this very request may arrive after the lease is
-        // lost and a successor has made the set larger, and would then take members their pods.
+        // Make the write conditional on the version just checked. Otherwise it could arrive after
+        // the lease is lost and a new leader has scaled up, and would remove members' pods.
         let mut object = object.clone();
         object["metadata"]["uid"] = json!(live.uid());
         object["metadata"]["resourceVersion"] = json!(live.resource_version());
-        self.patch(&api, &name, &object, words).await
+        self.patch(&api, &name, &object, action).await
     }
 
     async fn patch(
@@ -294,12 +277,12 @@ impl Hands {
         api: &Api<DynamicObject>,
         name: &ObjectName,
         object: &Value,
-        words: &str,
+        action: &str,
     ) -> Result<(), ApplyError> {
         let params = PatchParams::apply(names::MANAGER).force();
         match api.patch(&name.name, &params, &Patch::Apply(object)).await {
             Ok(_) => Ok(()),
-            Err(kube::Error::Api(status)) if status.code == 404 && is_foreign(&name.kind) => {
+            Err(kube::Error::Api(status)) if status.code == 404 && is_custom_kind(&name.kind) => {
                 let help = match name.kind.as_str() {
                     "PodMonitor" => {
                         "install the CRDs of the Prometheus operator, or set spec.monitoring.podMonitor to false"
@@ -310,9 +293,9 @@ impl Hands {
             }
             Err(kube::Error::Api(status)) if is_invalid(&status) => Err(ApplyError::Invalid {
                 object: format!("{} {}", name.kind, name.name),
-                why: in_the_spec(&name.kind, &status.message),
+                message: map_to_spec_fields(&name.kind, &status.message),
             }),
-            Err(error) => Err(of(error, words, &name.name)),
+            Err(error) => Err(from_kube_error(error, action, &name.name)),
         }
     }
 
@@ -320,35 +303,36 @@ impl Hands {
         &self,
         cluster: &KVCluster,
         secret: &Value,
-        words: &str,
+        action: &str,
     ) -> Result<(), ApplyError> {
-        let failed = |why: String| ApplyError::Api { step: words.to_owned(), why };
+        let failed = |message: String| ApplyError::Api { step: action.to_owned(), message };
         let mut secret: Secret =
             serde_json::from_value(secret.clone()).map_err(|error| failed(error.to_string()))?;
-        let token = (self.draw)().map_err(failed)?;
+        let token = (self.generate_token)().map_err(failed)?;
         secret.string_data = Some([(names::TOKEN.to_owned(), token)].into());
         let params = PostParams { field_manager: Some(names::MANAGER.to_owned()), dry_run: false };
         let api = self.api::<Secret>(cluster);
         match api.create(&params, &secret).await {
             Ok(_) => Ok(()),
-            // An operator that made it drew a token as good as ours.
+            // Another operator instance may have created it, with an equally good token.
             Err(kube::Error::Api(status)) if status.is_already_exists() => {
                 let name = secret.name_any();
-                let there = api.get_metadata(&name).await.map_err(|e| of(e, words, &name))?;
-                if is_taken(cluster, &there.metadata) {
+                let current =
+                    api.get_metadata(&name).await.map_err(|e| from_kube_error(e, action, &name))?;
+                if is_owned_elsewhere(cluster, &current.metadata) {
                     return Err(ApplyError::Changed(format!("Secret {name}")));
                 }
                 Ok(())
             }
-            Err(error) => Err(of(error, words, &secret.name_any())),
+            Err(error) => Err(from_kube_error(error, action, &secret.name_any())),
         }
     }
 
-    async fn token(&self, cluster: &KVCluster) -> Result<String, ApplyError> {
+    async fn admin_token(&self, cluster: &KVCluster) -> Result<String, ApplyError> {
         let name = names::token_secret(cluster);
         let read = self.api::<Secret>(cluster).get(&name).await;
-        let secret = read.map_err(|error| of(error, "read the admin token", &name))?;
-        if is_taken(cluster, &secret.metadata) {
+        let secret = read.map_err(|error| from_kube_error(error, "read the admin token", &name))?;
+        if is_owned_elsewhere(cluster, &secret.metadata) {
             return Err(ApplyError::NameTaken(format!("Secret {name}")));
         }
         let token = secret.data.and_then(|mut data| data.remove(names::TOKEN));
@@ -356,59 +340,63 @@ impl Hands {
         let token = token.map(|token| token.trim().to_owned()).filter(|token| !token.is_empty());
         token.ok_or_else(|| ApplyError::Refused {
             step: "read the admin token".to_owned(),
-            why: format!(
+            message: format!(
                 "Secret {name} has no key {}: delete the Secret so that the operator recreates it",
                 names::TOKEN
             ),
         })
     }
 
-    /// Whether the pod still is the one that was seen.
-    async fn live(
+    /// Fails unless the pod still has the observed UID and, if `check_ip`, the observed IP address.
+    async fn check_pod_unchanged(
         &self,
         cluster: &KVCluster,
         pod: &PodTarget,
-        address: bool,
+        check_ip: bool,
     ) -> Result<(), ApplyError> {
         let read = self.api::<Pod>(cluster).get_opt(&pod.name).await;
-        let there = read.map_err(|error| of(error, "read a pod", &pod.name))?;
-        let same = there.is_some_and(|there| {
-            let ip = there.status.as_ref().and_then(|status| status.pod_ip.as_deref());
-            there.uid().as_deref() == Some(&pod.uid) && (!address || ip == Some(&pod.ip))
+        let current = read.map_err(|error| from_kube_error(error, "read a pod", &pod.name))?;
+        let is_unchanged = current.is_some_and(|current| {
+            let ip = current.status.as_ref().and_then(|status| status.pod_ip.as_deref());
+            current.uid().as_deref() == Some(&pod.uid) && (!check_ip || ip == Some(&pod.ip))
         });
-        same.then_some(()).ok_or_else(|| ApplyError::Changed(format!("pod {}", pod.name)))
+        is_unchanged.then_some(()).ok_or_else(|| ApplyError::Changed(format!("pod {}", pod.name)))
     }
 
-    /// Deletes a pod whose container does not run. The version at which it did not run goes along:
-    /// a pod that came up meanwhile stays.
-    async fn delete_idle(
+    /// Deletes a pod whose container is not running. The delete is conditional on the resource
+    /// version, so a pod that has started since is kept.
+    async fn delete_idle_pod(
         &self,
         cluster: &KVCluster,
         pod: &PodTarget,
-        words: &str,
+        action: &str,
     ) -> Result<(), ApplyError> {
         let pods: Api<Pod> = self.api(cluster);
-        let read = pods.get_opt(&pod.name).await.map_err(|error| of(error, words, &pod.name))?;
-        let idle = |there: &Pod| there.uid().as_deref() == Some(&pod.uid) && !runs(there);
-        let Some(there) = read.filter(idle) else {
+        let read = pods
+            .get_opt(&pod.name)
+            .await
+            .map_err(|error| from_kube_error(error, action, &pod.name))?;
+        let idle =
+            |current: &Pod| current.uid().as_deref() == Some(&pod.uid) && !is_running(current);
+        let Some(current) = read.filter(idle) else {
             return Err(ApplyError::Changed(format!("pod {}", pod.name)));
         };
         let preconditions =
-            Preconditions { uid: there.uid(), resource_version: there.resource_version() };
+            Preconditions { uid: current.uid(), resource_version: current.resource_version() };
         let params = DeleteParams::default().preconditions(preconditions);
         let deleted = pods.delete(&pod.name, &params).await.map(drop);
-        gone_is_fine(deleted, words, &pod.name)
+        ignore_not_found(deleted, action, &pod.name)
     }
 
     async fn evict(
         &self,
         cluster: &KVCluster,
         pod: &PodTarget,
-        words: &str,
+        action: &str,
     ) -> Result<(), ApplyError> {
-        self.live(cluster, pod, false).await?;
-        // Not `Api::evict` of kube 5.0: it spells the options `delete_options`, which the API server
-        // does not know, and so evicts whatever has the name.
+        self.check_pod_unchanged(cluster, pod, false).await?;
+        // Avoid `Api::evict` of kube 5.0. It sends the options as `delete_options`, which the API
+        // server ignores, so it would evict any pod with this name.
         let eviction = Eviction {
             metadata: ObjectMeta { name: Some(pod.name.clone()), ..ObjectMeta::default() },
             delete_options: Some(DeleteOptions {
@@ -426,9 +414,9 @@ impl Hands {
         match sent {
             Ok(_) => Ok(()),
             Err(kube::Error::Api(status)) if status.code == 429 => {
-                Err(ApplyError::Budget { pod: pod.name.clone(), why: status.message })
+                Err(ApplyError::DisruptionBudget { pod: pod.name.clone(), message: status.message })
             }
-            Err(error) => gone_is_fine(Err(error), words, &pod.name),
+            Err(error) => ignore_not_found(Err(error), action, &pod.name),
         }
     }
 
@@ -438,42 +426,42 @@ impl Hands {
         object: &Value,
         (uid, resource_version): (&str, &str),
         pod: &PodTarget,
-        words: &str,
+        action: &str,
     ) -> Result<(), ApplyError> {
         let read = self.api::<Pod>(cluster).get_opt(&pod.name).await;
-        let there = read.map_err(|error| of(error, words, &pod.name))?;
-        if there.is_some_and(|there| there.uid().as_deref() != Some(&pod.uid)) {
+        let current = read.map_err(|error| from_kube_error(error, action, &pod.name))?;
+        if current.is_some_and(|current| current.uid().as_deref() != Some(&pod.uid)) {
             return Err(ApplyError::Changed(format!("pod {}", pod.name)));
         }
         let mut object = object.clone();
-        let name = ObjectName::of(&object);
+        let name = ObjectName::from_object(&object);
         let last = object["spec"]["replicas"].as_i64().unwrap_or(-1);
         if name.kind != "StatefulSet" || pod.name != format!("{}-{last}", name.name) {
-            return Err(ApplyError::Defect(words.to_owned()));
+            return Err(ApplyError::UnsafePlan(action.to_owned()));
         }
         object["metadata"]["uid"] = json!(uid);
         object["metadata"]["resourceVersion"] = json!(resource_version);
-        self.patch(&self.kind(cluster, &name.kind)?, &name, &object, words).await
+        self.patch(&self.dynamic_api(cluster, &name.kind)?, &name, &object, action).await
     }
 
-    /// Takes a StatefulSet all its pods. The version at which that was decided goes along: a request that comes late
-    /// must not stop a cluster that was woken meanwhile.
+    /// Scales a StatefulSet to zero. The write is conditional on the observed resource version, so
+    /// a delayed request cannot stop a cluster that has since left hibernation.
     async fn stop(
         &self,
         cluster: &KVCluster,
         object: &Value,
         (uid, resource_version): (&str, &str),
-        words: &str,
+        action: &str,
     ) -> Result<(), ApplyError> {
-        let name = ObjectName::of(object);
+        let name = ObjectName::from_object(object);
         if name.kind != "StatefulSet" || object["spec"]["replicas"] != 0 || !cluster.spec.hibernated
         {
-            return Err(ApplyError::Defect(words.to_owned()));
+            return Err(ApplyError::UnsafePlan(action.to_owned()));
         }
         let mut object = object.clone();
         object["metadata"]["uid"] = json!(uid);
         object["metadata"]["resourceVersion"] = json!(resource_version);
-        self.patch(&self.kind(cluster, &name.kind)?, &name, &object, words).await
+        self.patch(&self.dynamic_api(cluster, &name.kind)?, &name, &object, action).await
     }
 
     async fn delete(
@@ -481,29 +469,29 @@ impl Hands {
         cluster: &KVCluster,
         object: &ObjectName,
         uid: &str,
-        words: &str,
+        action: &str,
     ) -> Result<(), ApplyError> {
         // Pods and volumes have steps of their own, and a StatefulSet is never deleted.
-        let may =
+        let deletable =
             ["ConfigMap", "NetworkPolicy", "PodDisruptionBudget", "PodMonitor", "Certificate"];
-        if !may.contains(&object.kind.as_str()) {
-            return Err(ApplyError::Defect(words.to_owned()));
+        if !deletable.contains(&object.kind.as_str()) {
+            return Err(ApplyError::UnsafePlan(action.to_owned()));
         }
-        let api = self.kind(cluster, &object.kind)?;
-        let deleted = api.delete(&object.name, &only(uid)).await.map(drop);
-        gone_is_fine(deleted, words, &object.name)
+        let api = self.dynamic_api(cluster, &object.kind)?;
+        let deleted = api.delete(&object.name, &uid_precondition(uid)).await.map(drop);
+        ignore_not_found(deleted, action, &object.name)
     }
 }
 
-/// Is it the object that is wrong? An unknown field is answered with 500 and a plain message.
+/// Whether the API server rejected the object as invalid. An unknown field yields status 500.
 fn is_invalid(status: &Status) -> bool {
     status.code == 422
         || status.code == 400
         || (status.code == 500 && status.message.contains("failed to create typed patch object"))
 }
 
-/// The message with the fields of the object named as in the spec of the `KVCluster`.
-fn in_the_spec(kind: &str, message: &str) -> String {
+/// Rewrites the object's field paths in `message` to the matching paths of the `KVCluster` spec.
+fn map_to_spec_fields(kind: &str, message: &str) -> String {
     const POD: [(&str, &str); 5] = [
         ("spec.template.spec.containers[0].resources", "spec.resources"),
         ("spec.template.spec.containers[name=\"kvasir\"].resources", "spec.resources"),
@@ -522,39 +510,46 @@ fn in_the_spec(kind: &str, message: &str) -> String {
         "PodMonitor" => &[("spec.podMetricsEndpoints[0].", "spec.monitoring.")],
         _ => &[],
     };
-    fields.iter().fold(message.to_owned(), |message, (there, here)| message.replace(there, here))
+    fields.iter().fold(message.to_owned(), |message, (object_path, spec_path)| {
+        message.replace(object_path, spec_path)
+    })
 }
 
-fn is_taken(cluster: &KVCluster, live: &ObjectMeta) -> bool {
-    taken(cluster, &json!({"metadata": live}))
+fn is_owned_elsewhere(cluster: &KVCluster, live: &ObjectMeta) -> bool {
+    has_other_owner(cluster, &json!({"metadata": live}))
 }
 
-fn space(cluster: &KVCluster) -> String {
+fn namespace_of(cluster: &KVCluster) -> String {
     cluster.namespace().unwrap_or_default()
 }
 
-fn only(uid: &str) -> DeleteParams {
+fn uid_precondition(uid: &str) -> DeleteParams {
     let preconditions = Preconditions { uid: Some(uid.to_owned()), resource_version: None };
     DeleteParams::default().preconditions(preconditions)
 }
 
-fn gone_is_fine(done: Result<(), kube::Error>, words: &str, name: &str) -> Result<(), ApplyError> {
-    match done {
+fn ignore_not_found(
+    result: Result<(), kube::Error>,
+    action: &str,
+    name: &str,
+) -> Result<(), ApplyError> {
+    match result {
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
-        done => done.map_err(|error| of(error, words, name)),
+        result => result.map_err(|error| from_kube_error(error, action, name)),
     }
 }
 
-fn of(error: kube::Error, step: &str, name: &str) -> ApplyError {
+fn from_kube_error(error: kube::Error, step: &str, name: &str) -> ApplyError {
     let step = step.to_owned();
     match error {
         kube::Error::Api(status) => match status.code {
             409 => ApplyError::Changed(name.to_owned()),
-            400 | 401 | 403 | 404 | 405 | 422 => {
-                ApplyError::Refused { step, why: format!("{} ({})", status.message, status.reason) }
-            }
-            _ => ApplyError::Api { step, why: status.message },
+            400 | 401 | 403 | 404 | 405 | 422 => ApplyError::Refused {
+                step,
+                message: format!("{} ({})", status.message, status.reason),
+            },
+            _ => ApplyError::Api { step, message: status.message },
         },
-        other => ApplyError::Api { step, why: other.to_string() },
+        other => ApplyError::Api { step, message: other.to_string() },
     }
 }

@@ -1,8 +1,8 @@
-//! The certificates that the operator keeps for the nodes of a cluster, as its Secrets hold them.
+//! Reads and builds the two Secrets that hold a cluster's TLS certificates.
 //!
-//! One Secret has the authority, or what cert-manager issued, and no pod mounts it. The other has what all nodes mount.
-//! Here they are read and made; when which of them changes is decided in [`crate::plan::certificates`], which never
-//! sees a private key.
+//! The *source* Secret holds the CA, or the certificate from cert-manager, and no pod mounts it.
+//! The *nodes'* Secret is derived from it and mounted by every node. [`crate::plan::certificates`]
+//! decides when they change, and never sees a private key.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
@@ -10,17 +10,17 @@ use std::time::{Duration, SystemTime};
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::jiff::Timestamp;
-use kvasir_certificates::{Authority, Certificate, Cluster, DAYS, Holder, Refusal};
-use kvasir_core::admin_api::TlsStatus;
+use kvasir_admin_api::TlsStatus;
+use kvasir_certificates::{
+    Authority, Certificate, CertificateError, CertificateSubject, Cluster, DAYS,
+};
 use serde_json::{Value, json};
 
 use crate::crd::{KVCluster, TlsLevel, TlsLevels};
 
-/// How long an authority lives.
-const AUTHORITY: Duration = Duration::from_secs(3_650 * DAYS.as_secs());
-/// How long the certificate of the nodes lives.
-const CERTIFICATE: Duration = Duration::from_secs(90 * DAYS.as_secs());
-/// Annotation of the Secret that nodes mount: where their certificate came from.
+const CA_VALIDITY: Duration = Duration::from_secs(3_650 * DAYS.as_secs());
+const CERTIFICATE_VALIDITY: Duration = Duration::from_secs(90 * DAYS.as_secs());
+/// Annotation of the nodes' Secret that identifies the source of their certificate.
 pub const ISSUED_BY: &str = "kvasir.dev/issued-by";
 
 const CA_CRT: &str = "ca.crt";
@@ -29,92 +29,86 @@ const TLS_CRT: &str = "tls.crt";
 const TLS_KEY: &str = "tls.key";
 const LEVELS: &str = "levels";
 
-/// What is known of both Secrets, without the private keys.
+/// The observed state of both Secrets, without private keys.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Certificates {
-    /// Where the certificate of the nodes comes from.
-    pub source: Held<Source>,
-    /// What the nodes mount.
-    pub nodes: Held<ForNodes>,
+pub struct ObservedCertificates {
+    pub source: ObservedSecret<CertificateSource>,
+    pub nodes: ObservedSecret<NodeCertificates>,
 }
 
-/// A Secret.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Held<T> {
+pub struct ObservedSecret<T> {
     pub name: String,
-    /// Its version; empty where there is none of that name.
-    pub version: String,
-    /// Whether it belongs to somebody else.
-    pub taken: bool,
+    /// Empty if the Secret does not exist.
+    pub resource_version: String,
+    pub has_other_owner: bool,
     pub metadata: ObjectMeta,
-    /// What it holds; none where that cannot be read.
+    /// `None` if the content cannot be parsed.
     pub content: Option<T>,
 }
 
-impl<T> Held<T> {
-    /// The object, without its data.
+impl<T> ObservedSecret<T> {
+    /// Returns the Secret as JSON, without its data.
     pub fn object(&self) -> Value {
         json!({"kind": "Secret", "metadata": self.metadata})
     }
 
-    /// What to write new data into: `new` if the Secret does not exist. Otherwise its metadata stays
-    /// as it is, so that no label of the spec can make the write fail.
+    /// Returns `new`, with the existing Secret's metadata if there is one. Keeping that metadata
+    /// means that an invalid label in the spec cannot make a write of the data fail.
     pub fn or_new(&self, mut new: Value) -> Value {
-        if !self.version.is_empty() {
+        if !self.resource_version.is_empty() {
             new["metadata"] = json!(self.metadata);
         }
         new
     }
 }
 
-/// Where the certificate of the nodes comes from.
+/// The source of the nodes' certificate: the operator's CA or cert-manager.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Source {
-    /// Certificates of the authorities, as PEM texts.
+pub struct CertificateSource {
+    /// CA certificates in PEM format.
     pub authorities: Vec<String>,
-    /// Until when the first of them to end is good.
-    pub ends: Timestamp,
-    /// Tells what comes from it now from what came from another one, or earlier.
-    pub mark: String,
+    /// The earliest expiry of the CA certificates.
+    pub expires_at: Timestamp,
+    /// Changes when the operator's CA, or the certificate from cert-manager, is replaced.
+    pub fingerprint: String,
 }
 
-/// What the nodes mount.
+/// The contents of the Secret that the nodes mount.
 #[derive(Debug, Clone, PartialEq)]
-pub struct ForNodes {
-    /// Certificates of the authorities that they believe, as PEM texts.
+pub struct NodeCertificates {
+    /// The CA certificates that the nodes trust, in PEM format.
     pub authorities: Vec<String>,
-    /// What tells the certificate, and these authorities, from others, as nodes say it.
-    pub marks: [String; 2],
-    /// The [`Source::mark`] of their certificate.
-    pub mark: String,
-    /// DNS names and IP addresses in it.
+    /// Fingerprints of the certificate chain and of the CA bundle, as the nodes report them.
+    pub fingerprints: [String; 2],
+    /// The [`CertificateSource::fingerprint`] from which the certificate was issued.
+    pub source_fingerprint: String,
+    /// DNS names and IP addresses in the certificate.
     pub names: Vec<String>,
-    /// Until when it is good.
-    pub ends: Timestamp,
-    /// Which connections they take.
+    pub expires_at: Timestamp,
+    /// Whether peer and client connections use TLS.
     pub levels: TlsLevels,
 }
 
-/// What the nodes are to mount.
+/// A planned change to the nodes' Secret.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Change {
-    /// Authorities that are believed besides those of the source.
-    pub others: Vec<String>,
-    /// For which names there is a new certificate; when absent, the present one stays.
-    pub issue: Option<Vec<String>>,
-    /// Which connections they are to take.
+pub struct CertificateChange {
+    /// CAs to trust in addition to those of the source.
+    pub extra_authorities: Vec<String>,
+    /// The names to issue a new certificate for. `None` keeps the current certificate.
+    pub issue_for: Option<Vec<String>>,
     pub levels: TlsLevels,
 }
 
-/// The texts of a Secret.
+/// Returns the entries of a Secret that are valid UTF-8.
 pub fn texts(secret: &Secret) -> BTreeMap<&str, &str> {
     let data = secret.data.iter().flatten();
     data.filter_map(|(name, bytes)| Some((name.as_str(), std::str::from_utf8(&bytes.0).ok()?)))
         .collect()
 }
 
-/// The certificates of a PEM text, each as a text of its own that is the same however it was written.
-fn each(pem: &str) -> Vec<String> {
+/// Splits a PEM bundle into certificates, with normalised white space.
+fn split_pem(pem: &str) -> Vec<String> {
     const END: &str = "-----END CERTIFICATE-----";
     let blocks = pem.split_inclusive(END).filter(|block| block.ends_with(END));
     let trimmed = blocks.map(|block| {
@@ -124,17 +118,17 @@ fn each(pem: &str) -> Vec<String> {
     trimmed.collect()
 }
 
-fn first_end(certificates: &[Certificate]) -> Option<Timestamp> {
+fn earliest_expiry(certificates: &[Certificate]) -> Option<Timestamp> {
     let first = certificates.iter().map(|certificate| certificate.not_after).min()?;
     Timestamp::try_from(first).ok()
 }
 
-impl Source {
-    /// What the operator's own authority, or cert-manager, keeps in this Secret.
+impl CertificateSource {
+    /// Parses the Secret of the operator's CA or of cert-manager.
     pub fn read(cluster: &KVCluster, secret: &Secret) -> Option<Self> {
         let texts = texts(secret);
         let authorities = *texts.get(CA_CRT)?;
-        let mark = match is_own(cluster) {
+        let fingerprint = match is_self_issued(cluster) {
             true => {
                 Authority::from_pem(authorities, texts.get(CA_KEY)?).ok()?.pem().certificate.clone()
             }
@@ -144,20 +138,19 @@ impl Source {
             }
         };
         Some(Self {
-            authorities: each(authorities),
-            ends: first_end(&Certificate::all_from_pem(authorities).ok()?)?,
-            mark: TlsStatus::mark_of(&mark),
+            authorities: split_pem(authorities),
+            expires_at: earliest_expiry(&Certificate::all_from_pem(authorities).ok()?)?,
+            fingerprint: TlsStatus::fingerprint(&fingerprint),
         })
     }
 }
 
-/// Does the operator issue the certificates itself?
-pub fn is_own(cluster: &KVCluster) -> bool {
+/// Whether the operator, rather than cert-manager, issues the certificates.
+pub fn is_self_issued(cluster: &KVCluster) -> bool {
     cluster.spec.tls.as_ref().is_none_or(|tls| tls.issuer_ref.is_none())
 }
 
-impl ForNodes {
-    /// What the Secret that nodes mount says.
+impl NodeCertificates {
     pub fn read(secret: &Secret) -> Option<Self> {
         let texts = texts(secret);
         let authorities = *texts.get(CA_CRT)?;
@@ -166,23 +159,26 @@ impl ForNodes {
         certificate.matches_key(texts.get(TLS_KEY)?).ok().filter(|matches| *matches)?;
         let annotations = secret.metadata.annotations.as_ref();
         Some(Self {
-            authorities: each(authorities),
-            marks: [chain, authorities].map(TlsStatus::mark_of),
-            mark: annotations.and_then(|all| all.get(ISSUED_BY)).cloned().unwrap_or_default(),
+            authorities: split_pem(authorities),
+            fingerprints: [chain, authorities].map(TlsStatus::fingerprint),
+            source_fingerprint: annotations
+                .and_then(|all| all.get(ISSUED_BY))
+                .cloned()
+                .unwrap_or_default(),
             names: certificate.names,
-            ends: Timestamp::try_from(certificate.not_after).ok()?,
+            expires_at: Timestamp::try_from(certificate.not_after).ok()?,
             levels: read_levels(texts.get(LEVELS)?),
         })
     }
 
-    /// The file by which clients know the nodes.
+    /// Returns the CA bundle with which clients verify the nodes.
     pub fn authorities_text(&self) -> String {
         self.authorities.concat()
     }
 }
 
-/// The word of a level in the nodes' files and answers.
-pub fn word(level: TlsLevel) -> &'static str {
+/// Returns a level's name as used in the nodes' files and responses.
+pub fn level_name(level: TlsLevel) -> &'static str {
     match level {
         TlsLevel::Off => "off",
         TlsLevel::Prefer => "prefer",
@@ -190,87 +186,85 @@ pub fn word(level: TlsLevel) -> &'static str {
     }
 }
 
-/// Probes and whoever reads the metrics talk plain to the admin port.
+/// Renders the file of TLS levels. The admin port stays at `prefer`, because probes and metrics
+/// scrapers use plaintext.
 fn write_levels(levels: TlsLevels) -> String {
-    let clients = word(levels.clients);
-    let peers = word(levels.peers);
+    let clients = level_name(levels.clients);
+    let peers = level_name(levels.peers);
     format!("peers: {peers}\nhttp: {clients}\nredis: {clients}\nadmin: prefer\n")
 }
 
 fn read_levels(text: &str) -> TlsLevels {
     let level = |port: &str| {
-        let said = text.lines().find_map(|line| line.strip_prefix(port)).map(str::trim);
+        let value = text.lines().find_map(|line| line.strip_prefix(port)).map(str::trim);
         let all = [TlsLevel::Off, TlsLevel::Prefer, TlsLevel::Require];
-        all.into_iter().find(|level| said == Some(word(*level))).unwrap_or_default()
+        all.into_iter().find(|level| value == Some(level_name(*level))).unwrap_or_default()
     };
     TlsLevels { peers: level("peers:"), clients: level("http:") }
 }
 
-/// A new authority for a cluster, as its Secret holds it.
-///
-/// # Errors
-/// The system gives no randomness, or its clock is far off.
+/// Returns the Secret data of a new CA. Fails without randomness, or if the clock is far off.
 pub fn new_authority(
     cluster: &KVCluster,
     now: Timestamp,
-) -> Result<BTreeMap<String, String>, Refusal> {
-    let made = Authority::create(&identity(cluster)?, SystemTime::from(now), AUTHORITY)?;
-    let pem = made.pem().clone();
+) -> Result<BTreeMap<String, String>, CertificateError> {
+    let authority = Authority::create(&identity(cluster)?, SystemTime::from(now), CA_VALIDITY)?;
+    let pem = authority.pem().clone();
     Ok([(CA_CRT.to_owned(), pem.certificate), (CA_KEY.to_owned(), pem.key)].into())
 }
 
-/// The cluster as certificates name it.
-pub fn identity(cluster: &KVCluster) -> Result<Cluster, Refusal> {
+pub fn identity(cluster: &KVCluster) -> Result<Cluster, CertificateError> {
     let namespace = cluster.metadata.namespace.as_deref().unwrap_or("default");
     let name = cluster.metadata.name.as_deref().unwrap_or_default();
     format!("{namespace}/{name}").parse()
 }
 
-/// The name by which nodes of a cluster know each other.
+/// Returns the name by which a cluster's nodes authenticate each other.
 pub fn peer_name(cluster: &KVCluster) -> String {
     identity(cluster).map(|cluster| cluster.peer_name()).unwrap_or_default()
 }
 
-/// What the Secret that nodes mount is to hold.
-pub struct Made {
+/// New content for the Secret that the nodes mount.
+pub struct NodeSecretContent {
     pub data: BTreeMap<String, String>,
-    /// For its annotation [`ISSUED_BY`].
-    pub mark: String,
+    pub source_fingerprint: String,
 }
 
-/// What a change makes of the Secret that nodes mount; none where the source or the present Secret lacks what the change
-/// needs.
-///
-/// # Errors
-/// The authority cannot issue a certificate.
-pub fn changed(
+/// Computes the nodes' Secret after `change`. Returns `None` if the source or the current Secret
+/// lacks required data. Fails if the CA cannot issue a certificate.
+pub fn apply_change(
     cluster: &KVCluster,
     source: &Secret,
-    present: Option<&Secret>,
-    change: &Change,
+    current: Option<&Secret>,
+    change: &CertificateChange,
     now: Timestamp,
-) -> Result<Option<Made>, Refusal> {
-    let Some(known) = Source::read(cluster, source) else { return Ok(None) };
-    let from = texts(source);
-    let there = present.map(texts).unwrap_or_default();
+) -> Result<Option<NodeSecretContent>, CertificateError> {
+    let Some(parsed_source) = CertificateSource::read(cluster, source) else { return Ok(None) };
+    let source_data = texts(source);
+    let current_data = current.map(texts).unwrap_or_default();
     let text = |texts: &BTreeMap<&str, &str>, name| texts.get(name).map(|text| (*text).to_owned());
-    let (pair, mark) = match &change.issue {
-        Some(names) if is_own(cluster) => {
-            let authority = Authority::from_pem(from[CA_CRT], from[CA_KEY])?;
-            let holder = Holder::node(&identity(cluster)?, names)?;
-            let issued = authority.issue(&holder, SystemTime::from(now), CERTIFICATE)?;
-            ((Some(issued.certificate), Some(issued.key)), known.mark)
+    let (pair, fingerprint) = match &change.issue_for {
+        Some(names) if is_self_issued(cluster) => {
+            let authority = Authority::from_pem(source_data[CA_CRT], source_data[CA_KEY])?;
+            let subject = CertificateSubject::node(&identity(cluster)?, names)?;
+            let issued = authority.issue(&subject, SystemTime::from(now), CERTIFICATE_VALIDITY)?;
+            ((Some(issued.certificate), Some(issued.key)), parsed_source.fingerprint)
         }
-        Some(_) => ((text(&from, TLS_CRT), text(&from, TLS_KEY)), known.mark),
+        Some(_) => {
+            ((text(&source_data, TLS_CRT), text(&source_data, TLS_KEY)), parsed_source.fingerprint)
+        }
         None => {
-            let mark =
-                present.and_then(|secret| secret.metadata.annotations.as_ref()?.get(ISSUED_BY));
-            ((text(&there, TLS_CRT), text(&there, TLS_KEY)), mark.cloned().unwrap_or_default())
+            let fingerprint =
+                current.and_then(|secret| secret.metadata.annotations.as_ref()?.get(ISSUED_BY));
+            (
+                (text(&current_data, TLS_CRT), text(&current_data, TLS_KEY)),
+                fingerprint.cloned().unwrap_or_default(),
+            )
         }
     };
     let (Some(certificate), Some(key)) = pair else { return Ok(None) };
-    let mut authorities = known.authorities;
-    let others = change.others.iter().filter(|other| !authorities.contains(other));
+    let mut authorities = parsed_source.authorities;
+    let others = change.extra_authorities.iter().filter(|other| !authorities.contains(other));
     let others: Vec<String> = others.cloned().collect();
     authorities.extend(others);
     let data = [
@@ -280,10 +274,10 @@ pub fn changed(
         (LEVELS, write_levels(change.levels)),
     ];
     let data = data.into_iter().map(|(name, text)| (name.to_owned(), text)).collect();
-    Ok(Some(Made { data, mark }))
+    Ok(Some(NodeSecretContent { data, source_fingerprint: fingerprint }))
 }
 
-/// The text of the authorities in a Secret that nodes mount: whom the operator believes when it speaks to them.
-pub fn believed(secret: &Secret) -> Option<String> {
+/// Returns the CA bundle in the nodes' Secret, which the operator trusts when it connects to them.
+pub fn trusted_cas(secret: &Secret) -> Option<String> {
     texts(secret).get(CA_CRT).map(|text| (*text).to_owned())
 }

@@ -1,8 +1,8 @@
-//! When to look: watches, retries with backoff, and the end.
+//! Triggers reconciliation: watches, retries with backoff, and shutdown.
 //!
-//! Watches carry metadata only and decide nothing; every pass reads live. A cluster is looked at
-//! when it or anything with its label changes, when its plan said so, and after a failure with a
-//! growing pause. The same cluster is never in two passes at once.
+//! A *pass* is one reconciliation of one resource. It reads the live state, not the watch cache. A
+//! cluster gets a pass when it or an object with its label changes, when its plan requests a
+//! requeue, and with exponential backoff after a failure. Passes of one cluster never overlap.
 
 mod dependents;
 
@@ -25,36 +25,33 @@ use kube::{Client, Resource, ResourceExt};
 use tracing::Instrument;
 
 use crate::crd::{KVCluster, KVUser};
-use crate::observe::answered;
-use crate::reconcile::{Operator, PassError};
+use crate::observe::with_timeout;
+use crate::reconcile::{Operator, ReconcileError};
 use crate::render::names;
-use crate::snapshot::Failure;
+use crate::snapshot::StepFailure;
 
-/// First pause after a failure; it doubles.
-const FIRST: Duration = Duration::from_secs(1);
-/// Longest pause after a failure.
-const LONGEST: Duration = Duration::from_secs(60);
-/// Pause after a pass in which all was done but what nothing waits for.
-const ASIDE: Duration = Duration::from_secs(5);
-/// Changes that come this close together are looked at once.
+const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
+const MAX_BACKOFF: Duration = Duration::from_secs(60);
+/// Retry delay after a pass in which only non-blocking steps failed.
+const NON_BLOCKING_RETRY_DELAY: Duration = Duration::from_secs(5);
+/// Changes within this interval trigger a single pass.
 const DEBOUNCE: Duration = Duration::from_millis(300);
-/// Clusters in a pass at once.
+/// Maximum number of concurrent passes per controller.
 const CONCURRENCY: u16 = 8;
 
-/// What is remembered of a cluster between passes: hints only.
+/// A cluster's recent failures, kept between passes. Losing them on a restart is harmless.
 #[derive(Default)]
-struct Trouble {
+struct RetryState {
     failures: u32,
-    last: Vec<Failure>,
+    last_failures: Vec<StepFailure>,
 }
 
-struct Context {
+struct ControllerContext {
     operator: Arc<Operator>,
-    troubles: Mutex<HashMap<(String, String), Trouble>>,
+    retry_states: Mutex<HashMap<(String, String), RetryState>>,
     store: Store<KVCluster>,
 }
 
-/// The APIs of a kind in one namespace or in all.
 fn api<K>(client: &Client, namespace: Option<&str>) -> Api<K>
 where
     K: Resource<Scope = kube::core::NamespaceResourceScope, DynamicType = ()>,
@@ -65,7 +62,7 @@ where
     }
 }
 
-/// Looks after every cluster of a namespace, or of all, and its users, buckets and backups, until `stop`.
+/// Runs all controllers, in one namespace or in all, until `stop` completes.
 pub async fn run(
     operator: Operator,
     namespace: Option<String>,
@@ -87,7 +84,7 @@ async fn clusters(
     namespace: Option<&str>,
     stop: impl Future<Output = ()> + Send + Sync + 'static,
 ) {
-    let client = operator.hands.client.clone();
+    let client = operator.apply_context.client.clone();
     let mut controller =
         Controller::new(api::<KVCluster>(&client, namespace), watcher::Config::default())
             .with_config(Config::default().debounce(DEBOUNCE).concurrency(CONCURRENCY));
@@ -100,9 +97,10 @@ async fn clusters(
     controller = watch::<NetworkPolicy>(controller, &client, namespace);
     controller = watch::<PodDisruptionBudget>(controller, &client, namespace);
     controller = watch::<Job>(controller, &client, namespace);
-    // A failing watch delays all others, and CRDs or Roles that are managed separately may predate KVUser.
+    // Watch KVUsers only if they can be listed, because a failing watch delays all others. Listing
+    // fails if the CRDs or the Role are managed separately and predate KVUser.
     let users = api::<KVUser>(&client, namespace);
-    match answered(users.list_metadata(&ListParams::default().limit(1))).await {
+    match with_timeout(users.list_metadata(&ListParams::default().limit(1))).await {
         Err(kube::Error::Api(status)) if [403, 404].contains(&status.code) => {
             tracing::warn!(
                 why = status.message,
@@ -116,19 +114,19 @@ async fn clusters(
         }
     }
     let store = controller.store();
-    let context = Context { operator, troubles: Mutex::default(), store };
+    let context = ControllerContext { operator, retry_states: Mutex::default(), store };
     let passes = controller.graceful_shutdown_on(stop).run(reconcile, retry, Arc::new(context));
     passes
-        .for_each(|passed| async move {
-            // Passes that fail tell it themselves; this is the watches' trouble.
-            if let Err(error @ kube::runtime::controller::Error::QueueError(_)) = passed {
+        .for_each(|result| async move {
+            // Failed passes log their own errors, so only watch errors are logged here.
+            if let Err(error @ kube::runtime::controller::Error::QueueError(_)) = result {
                 tracing::warn!(%error, "a watch was interrupted");
             }
         })
         .await;
 }
 
-/// Whatever carries a cluster's label makes that cluster be looked at.
+/// Reconciles a cluster whenever an object of kind `K` with its label changes.
 fn watch<K>(
     controller: Controller<KVCluster>,
     client: &Client,
@@ -150,7 +148,10 @@ where
     })
 }
 
-async fn reconcile(cluster: Arc<KVCluster>, context: Arc<Context>) -> Result<Action, PassError> {
+async fn reconcile(
+    cluster: Arc<KVCluster>,
+    context: Arc<ControllerContext>,
+) -> Result<Action, ReconcileError> {
     let name = cluster.name_any();
     let namespace = cluster.namespace().unwrap_or_default();
     let key = (namespace.clone(), name.clone());
@@ -160,20 +161,23 @@ async fn reconcile(cluster: Arc<KVCluster>, context: Arc<Context>) -> Result<Act
         generation = cluster.metadata.generation.unwrap_or(0),
         operation = journal.map_or("", |operation| &operation.id),
     );
-    let known = context.troubles.lock().ok().and_then(|all| Some(all.get(&key)?.last.clone()));
+    let last_failures =
+        context.retry_states.lock().ok().and_then(|all| Some(all.get(&key)?.last_failures.clone()));
     let operator = &context.operator;
     operator.metrics.set_clusters(context.store.len());
-    let began = Instant::now();
-    let passed =
-        operator.pass(&namespace, &name, known.unwrap_or_default()).instrument(span.clone()).await;
-    let reason = passed.as_ref().err().map(|error| error.reason().to_owned());
-    operator.metrics.passed(began.elapsed(), reason.as_deref());
-    match passed {
-        Ok(again) => {
-            if let Ok(mut troubles) = context.troubles.lock() {
-                troubles.remove(&key);
+    let started = Instant::now();
+    let result = operator
+        .reconcile_cluster(&namespace, &name, last_failures.unwrap_or_default())
+        .instrument(span.clone())
+        .await;
+    let reason = result.as_ref().err().map(|error| error.reason().to_owned());
+    operator.metrics.record_pass(started.elapsed(), reason.as_deref());
+    match result {
+        Ok(requeue_after) => {
+            if let Ok(mut retry_states) = context.retry_states.lock() {
+                retry_states.remove(&key);
             }
-            Ok(again.map_or_else(Action::await_change, Action::requeue))
+            Ok(requeue_after.map_or_else(Action::await_change, Action::requeue))
         }
         Err(error) => {
             span.in_scope(|| tracing::warn!(%error, reason, "reconciliation did not complete"));
@@ -182,25 +186,30 @@ async fn reconcile(cluster: Arc<KVCluster>, context: Arc<Context>) -> Result<Act
     }
 }
 
-/// When to try again. Something that changed under our eyes is looked at again at once.
-fn retry(cluster: Arc<KVCluster>, error: &PassError, context: Arc<Context>) -> Action {
+fn retry(
+    cluster: Arc<KVCluster>,
+    error: &ReconcileError,
+    context: Arc<ControllerContext>,
+) -> Action {
     let key = (cluster.namespace().unwrap_or_default(), cluster.name_any());
-    let Ok(mut troubles) = context.troubles.lock() else { return Action::requeue(LONGEST) };
-    let trouble = troubles.entry(key).or_default();
-    trouble.failures = trouble.failures.saturating_add(1);
-    if let PassError::Steps(failures) = error {
-        trouble.last.clone_from(failures);
-        if failures.iter().all(|failure| failure.aside) {
-            trouble.failures = 0;
-            return Action::requeue(ASIDE);
+    let Ok(mut retry_states) = context.retry_states.lock() else {
+        return Action::requeue(MAX_BACKOFF);
+    };
+    let state = retry_states.entry(key).or_default();
+    state.failures = state.failures.saturating_add(1);
+    if let ReconcileError::Steps(failures) = error {
+        state.last_failures.clone_from(failures);
+        if failures.iter().all(|failure| failure.non_blocking) {
+            state.failures = 0;
+            return Action::requeue(NON_BLOCKING_RETRY_DELAY);
         }
     }
-    Action::requeue(pause(trouble.failures))
+    Action::requeue(backoff(state.failures))
 }
 
-fn pause(failures: u32) -> Duration {
-    let doubled = FIRST.saturating_mul(1 << failures.saturating_sub(1).min(10));
-    doubled.min(LONGEST)
+fn backoff(failures: u32) -> Duration {
+    let doubled = INITIAL_BACKOFF.saturating_mul(1 << failures.saturating_sub(1).min(10));
+    doubled.min(MAX_BACKOFF)
 }
 
 #[cfg(test)]
@@ -208,9 +217,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_double_up_to_a_bound() {
-        let seconds: Vec<u64> = (1..=8).map(|failures| pause(failures).as_secs()).collect();
+    fn backoff_doubles_up_to_maximum() {
+        let seconds: Vec<u64> = (1..=8).map(|failures| backoff(failures).as_secs()).collect();
         assert_eq!(seconds, [1, 2, 4, 8, 16, 32, 60, 60]);
-        assert_eq!(pause(u32::MAX), LONGEST);
+        assert_eq!(backoff(u32::MAX), MAX_BACKOFF);
     }
 }

@@ -1,16 +1,17 @@
 //! The custom resources of `kvasir.dev/v1alpha1`.
 //!
-//! These structs are the source: `crdgen` writes the CustomResourceDefinitions from them into
-//! `crds/`, and a test holds the two equal. What must hold stands here as schema bounds and CEL
-//! rules, each with a message that says what to do, so that the API server refuses it at once and
-//! no webhook is needed. Defaults are in the schema too: `kubectl get -o yaml` shows what holds.
+//! `crdgen` generates the CustomResourceDefinitions in `crds/` from these structs, and a test
+//! checks that they match. Validation uses schema bounds and CEL rules whose messages explain the
+//! fix, so the API server rejects invalid resources without a webhook. Defaults are in the schema
+//! too, so `kubectl get -o yaml` shows the effective values.
 //!
-//! Invariants: a field stands here only if its effect is built. Every list and string is bounded,
-//! or the API server would refuse the rules for their cost. Free-form parts (`config`,
-//! `podTemplate`) are kept as they are given and judged by [`crate::render`] instead.
+//! Invariants: a field exists only if it is implemented. Every list and string is bounded, or the
+//! API server would reject the rules as too expensive. Free-form fields (`config`, `podTemplate`)
+//! are stored as given, and validated by [`crate::render`] instead.
 //!
-//! New versions add fields, so do not spell out a whole struct. Each has a `Default` with the API
-//! server's defaults and empty required fields, except [`Operation`], which has a constructor:
+//! New versions add fields, so avoid exhaustive struct literals. Each struct has a `Default` with
+//! the API server's defaults and empty required fields, except [`Operation`], which has a
+//! constructor:
 //!
 //! ```
 //! use kvasir_operator::crd::{KVUser, KVUserSpec};
@@ -45,7 +46,7 @@ pub use bucket::{
     BucketAtomic, BucketDurability, BucketMode, BucketSettings, KVBucket, KVBucketSpec,
     KVBucketStatus,
 };
-pub use destination::{Place, S3Place, VolumePlace};
+pub use destination::{Destination, S3Destination, VolumeDestination};
 pub use objects::{ClientService, DisruptionBudget, ObjectMetadata, ServiceType};
 pub use placement::{
     DEFAULT_RACK, DatacenterFactor, Rack, RackStorage, Replication, Ring, Topology, USUAL_WEIGHT,
@@ -68,6 +69,18 @@ pub use status::{
 };
 pub use storage::{Keep, Retention, Storage};
 pub use user::{Grant, KVUser, KVUserSpec, KVUserStatus, Permission, TokenSource, TokenSpec};
+
+/// The name of [`Destination`] before 0.8.
+#[deprecated(since = "0.8.0", note = "renamed to `Destination`")]
+pub type Place = Destination;
+
+/// The name of [`S3Destination`] before 0.8.
+#[deprecated(since = "0.8.0", note = "renamed to `S3Destination`")]
+pub type S3Place = S3Destination;
+
+/// The name of [`VolumeDestination`] before 0.8.
+#[deprecated(since = "0.8.0", note = "renamed to `VolumeDestination`")]
+pub type VolumePlace = VolumeDestination;
 
 /// Desired state of a Kvasir cluster. Each node is a pod, and each rack a StatefulSet.
 #[derive(CustomResource, KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
@@ -153,8 +166,9 @@ pub use user::{Grant, KVUser, KVUserSpec, KVUserStatus, Permission, TokenSource,
          Prefer first, wait until status.tls shows it, then set tls.secretName"))]
 #[serde(rename_all = "camelCase")]
 pub struct KVClusterSpec {
-    /// Total number of Kvasir nodes across all racks, 1 to 512; `kubectl scale` sets this field. A new node
-    /// receives its share of the data. A removed node first transfers its data to the others.
+    /// Total number of Kvasir nodes across all racks, 1 to 512; `kubectl scale` sets this field. A
+    /// new node receives its share of the data. A removed node first transfers its data to the
+    /// others.
     #[schemars(range(min = 1, max = 512))]
     pub nodes: i32,
 
@@ -201,28 +215,30 @@ pub struct KVClusterSpec {
     #[serde(default)]
     pub resources: Resources,
 
-    /// Node settings by section, as `kvasir config example` prints them. With an invalid setting, the first updated
-    /// pod fails to start and the rollout stops.
+    /// Node settings by section, as `kvasir config example` prints them. With an invalid setting,
+    /// the first updated pod fails to start and the rollout stops.
     #[serde(default)]
     #[schemars(schema_with = "schema::free_form")]
     pub config: FreeForm,
 
-    /// Additions to the pod template: `metadata.labels`, `metadata.annotations` and `spec`. List items are merged
-    /// by name. Fields that the operator reserves cannot be overridden.
+    /// Additions to the pod template: `metadata.labels`, `metadata.annotations` and `spec`. List
+    /// items are merged by name. Fields that the operator reserves cannot be overridden.
     #[serde(default)]
     #[schemars(schema_with = "schema::free_form")]
     pub pod_template: FreeForm,
 
-    /// Run the nodes as user and group 65532. Disable this on platforms that assign user IDs, such as OpenShift.
+    /// Run the nodes as user and group 65532. Disable this on platforms that assign user IDs, such
+    /// as OpenShift.
     #[serde(default = "pods::yes")]
     pub fixed_user: bool,
 
-    /// Labels and annotations for all objects created for the cluster, except PVCs, which have `storage.metadata`.
-    /// Changing them starts a rolling restart.
+    /// Labels and annotations for all objects created for the cluster, except PVCs, which have
+    /// `storage.metadata`. Changing them starts a rolling restart.
     #[serde(default)]
     pub object_metadata: ObjectMetadata,
 
-    /// ServiceAccount of the pods, in the same namespace. By default the operator creates one without permissions.
+    /// ServiceAccount of the pods, in the same namespace. By default the operator creates one
+    /// without permissions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub service_account_name: Option<String>,
@@ -231,7 +247,8 @@ pub struct KVClusterSpec {
     #[serde(default)]
     pub client_service: ClientService,
 
-    /// How pods are replaced when their template changes, and after `kubectl rollout restart` of a StatefulSet.
+    /// How pods are replaced when their template changes, and after `kubectl rollout restart` of a
+    /// StatefulSet.
     #[serde(default)]
     pub update_strategy: UpdateStrategy,
 
@@ -239,8 +256,8 @@ pub struct KVClusterSpec {
     #[serde(default)]
     pub disruption_budget: DisruptionBudget,
 
-    /// Seconds allowed for a node to shut down: it stops accepting requests, finishes those in flight and closes
-    /// its store.
+    /// Seconds allowed for a node to shut down: it stops accepting requests, finishes those in
+    /// flight and closes its store.
     #[serde(default = "pods::default_grace")]
     #[schemars(range(min = 5, max = 3600))]
     pub termination_grace_period_seconds: i64,
@@ -257,11 +274,13 @@ pub struct KVClusterSpec {
     #[serde(default)]
     pub network_policy: NetworkPolicySpec,
 
-    /// TLS for client connections and mutual TLS between nodes. If unset, all connections are plaintext.
+    /// TLS for client connections and mutual TLS between nodes. If unset, all connections are
+    /// plaintext.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsSpec>,
 
-    /// Require credentials: those of the cluster's KVUsers, and of an optional access file. If unset, every client can read and write.
+    /// Require credentials: those of the cluster's KVUsers, and of an optional access file. If
+    /// unset, every client can read and write.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access: Option<AccessSpec>,
     /// Confirm that the cluster is to be open to every client. Required only to remove `access`.
@@ -275,17 +294,18 @@ pub struct KVClusterSpec {
     #[schemars(range(min = 0))]
     pub restart_revision: i32,
 
-    /// Backup to restore into a new cluster. The restore runs once; until it succeeds, clients get a retryable
-    /// error. Removing the field abandons the restore.
+    /// Backup to restore into a new cluster. The restore runs once; until it succeeds, clients get
+    /// a retryable error. Removing the field abandons the restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore_from: Option<RestoreFrom>,
 
-    /// Stop all nodes and keep their volumes. When set back to false, the nodes restart with their data.
+    /// Stop all nodes and keep their volumes. When set back to false, the nodes restart with their
+    /// data.
     #[serde(default)]
     pub hibernated: bool,
 
-    /// Pause reconciliation. The operator still updates the status and the users, so that access can be revoked, but
-    /// makes no other changes to the cluster.
+    /// Pause reconciliation. The operator still updates the status and the users, so that access
+    /// can be revoked, but makes no other changes to the cluster.
     #[serde(default)]
     pub paused: bool,
 }
@@ -327,8 +347,8 @@ impl Default for KVClusterSpec {
     }
 }
 
-/// All CustomResourceDefinitions. A field that is left out is absent, never null: rules ask with
-/// `has()`, which is true for a null.
+/// Returns all CustomResourceDefinitions. No field is nullable, because the rules use `has()`,
+/// which is true for null.
 pub fn crds() -> Vec<CustomResourceDefinition> {
     let mut all = vec![
         KVCluster::crd(),
@@ -340,8 +360,8 @@ pub fn crds() -> Vec<CustomResourceDefinition> {
     for version in all.iter_mut().flat_map(|crd| &mut crd.spec.versions) {
         let root = version.schema.as_mut().and_then(|schema| schema.open_api_v3_schema.as_mut());
         if let Some(root) = root {
-            without_null(root);
-            // `helm --wait` and Flux take a resource without a status for ready.
+            remove_nullable(root);
+            // `helm --wait` and Flux treat a resource without a status as ready.
             if let Some(status) = root.properties.as_mut().and_then(|all| all.get_mut("status")) {
                 status.default = Some(JSON(serde_json::json!({"observedGeneration": -1})));
             }
@@ -350,17 +370,17 @@ pub fn crds() -> Vec<CustomResourceDefinition> {
     all
 }
 
-fn without_null(schema: &mut JSONSchemaProps) {
+fn remove_nullable(schema: &mut JSONSchemaProps) {
     schema.nullable = None;
     for inner in schema.properties.iter_mut().flat_map(|properties| properties.values_mut()) {
-        without_null(inner);
+        remove_nullable(inner);
     }
     if let Some(JSONSchemaPropsOrArray::Schema(items)) = &mut schema.items {
-        without_null(items);
+        remove_nullable(items);
     }
 }
 
-/// The CustomResourceDefinitions as `crds/` holds them: the name of each file, and its text.
+/// Returns the name and contents of each file in `crds/`.
 pub fn files() -> Result<Vec<(String, String)>, serde_yaml::ser::Error> {
     let file = |crd: CustomResourceDefinition| {
         let body = serde_yaml::to_string(&crd)?;

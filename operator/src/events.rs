@@ -1,5 +1,5 @@
-//! What people are told: the difference between two statuses as events. Pure, so that a pass that
-//! changes nothing says nothing.
+//! Derives Kubernetes events from the difference between two statuses, so that a reconcile pass
+//! that changes nothing emits none.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
@@ -8,155 +8,156 @@ use crate::crd::{
     condition,
 };
 
-/// Longest message of an event, in bytes.
-const LONGEST: usize = 1000;
-/// Longest name of what an event belongs to, in bytes.
-const ACTION: usize = 128;
+const MESSAGE_MAX_BYTES: usize = 1000;
+const ACTION_MAX_BYTES: usize = 128;
 
-/// One event.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Note {
-    /// Whether it is a warning.
-    pub warning: bool,
-    /// In a word.
+pub struct StatusEvent {
+    pub is_warning: bool,
+    /// A short CamelCase reason.
     pub reason: String,
-    /// What happened, and what to do.
+    /// A human-readable description, with the remedy if there is one.
     pub message: String,
-    /// What it belongs to. Of events with the same reason and action that come soon after each other only the
-    /// first message is kept, so it names the operation and how far it is.
+    /// Events with the same reason and action in quick succession are merged and keep only the
+    /// first message. To keep them distinct, an operation's action includes its ID and progress.
     pub action: String,
 }
 
-/// The beginning of a text that may have so many bytes.
-fn cut(text: &str, longest: usize) -> String {
-    let end = (0..=longest.min(text.len())).rev().find(|at| text.is_char_boundary(*at));
+fn truncate(text: &str, max_bytes: usize) -> String {
+    let end = (0..=max_bytes.min(text.len())).rev().find(|at| text.is_char_boundary(*at));
     text[..end.unwrap_or(0)].to_owned()
 }
 
-impl Note {
-    fn new(warning: bool, reason: &str, message: &str, action: &str) -> Self {
-        let (message, action) = (cut(message, LONGEST), cut(action, ACTION));
-        Self { warning, reason: reason.to_owned(), message, action }
+impl StatusEvent {
+    fn new(is_warning: bool, reason: &str, message: &str, action: &str) -> Self {
+        let (message, action) =
+            (truncate(message, MESSAGE_MAX_BYTES), truncate(action, ACTION_MAX_BYTES));
+        Self { is_warning, reason: reason.to_owned(), message, action }
     }
 
-    /// A step that failed.
+    /// Creates a warning for a failed step.
     pub fn failed(reason: &str, message: &str) -> Self {
         Self::new(true, reason, message, "Apply")
     }
 }
 
-/// What became different between two statuses.
-pub fn notes(old: Option<&KVClusterStatus>, new: &KVClusterStatus) -> Vec<Note> {
-    let mut found = changes(old.map_or(&[][..], |old| &old.conditions), &new.conditions);
-    let was = old.and_then(|old| old.operation.as_ref());
-    match (was, &new.operation) {
-        (Some(was), Some(now)) if was.id == now.id => found.extend(went_on(was, now)),
-        (was, now) => {
-            let ended = was.map(|was| (was, "Ended"));
-            let began = now.as_ref().map(|now| (now, "Began"));
-            for (operation, word) in ended.into_iter().chain(began) {
+pub fn cluster_events(old: Option<&KVClusterStatus>, new: &KVClusterStatus) -> Vec<StatusEvent> {
+    let mut events = condition_events(old.map_or(&[][..], |old| &old.conditions), &new.conditions);
+    let previous = old.and_then(|old| old.operation.as_ref());
+    match (previous, &new.operation) {
+        (Some(previous), Some(current)) if previous.id == current.id => {
+            events.extend(progress_event(previous, current))
+        }
+        (previous, current) => {
+            let ended = previous.map(|previous| (previous, "Ended"));
+            let began = current.as_ref().map(|current| (current, "Began"));
+            for (operation, verb) in ended.into_iter().chain(began) {
                 let kind = format!("{:?}", operation.kind);
-                let text = format!("{word} {}", words(operation));
+                let text = format!("{verb} {}", describe(operation));
                 let action = format!("{kind} {}", operation.id);
-                found.push(Note::new(false, &format!("{kind}{word}"), &text, &action));
+                events.push(StatusEvent::new(false, &format!("{kind}{verb}"), &text, &action));
             }
         }
     }
-    found
+    events
 }
 
-/// Conditions that changed.
-pub fn changes(old: &[Condition], new: &[Condition]) -> Vec<Note> {
-    let mut found = Vec::new();
+pub fn condition_events(old: &[Condition], new: &[Condition]) -> Vec<StatusEvent> {
+    let mut events = Vec::new();
     for current in new {
-        let was = old.iter().find(|was| was.type_ == current.type_);
-        let same =
-            was.is_some_and(|was| was.status == current.status && was.reason == current.reason);
-        // Nobody is warned of what was asked for.
-        let bad =
-            is_bad(&current.type_, &current.status) && current.reason != condition::HIBERNATED;
-        // A condition that is well from its first moment is no news.
-        let news = was.is_some() || bad || current.type_ == condition::INITIALIZED;
-        // It only repeats another condition.
-        let news = news && current.type_ != condition::STALLED;
-        if !same && news && current.status != "Unknown" {
+        let previous = old.iter().find(|previous| previous.type_ == current.type_);
+        let unchanged = previous.is_some_and(|previous| {
+            previous.status == current.status && previous.reason == current.reason
+        });
+        // Hibernation is intentional, so it causes no warning.
+        let unhealthy = is_unhealthy(&current.type_, &current.status)
+            && current.reason != condition::HIBERNATED;
+        // A condition that is healthy from the start needs no event.
+        let is_notable = previous.is_some() || unhealthy || current.type_ == condition::INITIALIZED;
+        // `Stalled` only repeats another condition.
+        let is_notable = is_notable && current.type_ != condition::STALLED;
+        if !unchanged && is_notable && current.status != "Unknown" {
             let text = match current.message.is_empty() {
                 true => format!("{} is {}", current.type_, current.status),
                 false => format!("{} is {}: {}", current.type_, current.status, current.message),
             };
-            found.push(Note::new(bad, &current.reason, &text, &current.type_));
+            events.push(StatusEvent::new(unhealthy, &current.reason, &text, &current.type_));
         }
     }
-    found
+    events
 }
 
-/// How a backup ended, if it did now.
-pub fn of_backup(before: RunPhase, now: &KVBackupStatus) -> Vec<Note> {
-    let note = match now.phase {
+/// Returns an event if the backup has just succeeded or failed.
+pub fn backup_events(before: RunPhase, current: &KVBackupStatus) -> Vec<StatusEvent> {
+    let event = match current.phase {
         phase if phase == before => None,
         RunPhase::Succeeded => {
-            let (name, keys) = (now.backup.as_deref().unwrap_or_default(), now.keys.unwrap_or(0));
+            let (name, keys) =
+                (current.backup.as_deref().unwrap_or_default(), current.keys.unwrap_or(0));
             let text = format!("backup {name} is complete: {keys} keys");
-            Some(Note::new(false, "BackupSucceeded", &text, "Backup"))
+            Some(StatusEvent::new(false, "BackupSucceeded", &text, "Backup"))
         }
-        RunPhase::Failed => Some(Note::new(true, "BackupFailed", &now.message, "Backup")),
+        RunPhase::Failed => {
+            Some(StatusEvent::new(true, "BackupFailed", &current.message, "Backup"))
+        }
         RunPhase::Pending | RunPhase::Running => None,
     };
-    note.into_iter().collect()
+    event.into_iter().collect()
 }
 
-/// A backup of a schedule that failed since, and whatever became of its conditions.
-pub fn of_schedule(
+/// Returns the events for a schedule's new failure and changed conditions.
+pub fn schedule_events(
     before: Option<&KVBackupScheduleStatus>,
-    now: &KVBackupScheduleStatus,
-) -> Vec<Note> {
-    let known = before.and_then(|before| before.last_failure.as_ref());
-    let failure = now.last_failure.as_ref().filter(|failure| Some(*failure) != known);
+    current: &KVBackupScheduleStatus,
+) -> Vec<StatusEvent> {
+    let previous_failure = before.and_then(|before| before.last_failure.as_ref());
+    let failure =
+        current.last_failure.as_ref().filter(|failure| Some(*failure) != previous_failure);
     let failure = failure.map(|failure| {
         let text = format!("Job {} failed: {}", failure.job, failure.message);
-        Note::new(true, "BackupFailed", &text, &failure.job)
+        StatusEvent::new(true, "BackupFailed", &text, &failure.job)
     });
-    let mut notes: Vec<Note> = failure.into_iter().collect();
+    let mut events: Vec<StatusEvent> = failure.into_iter().collect();
     let before = before.map_or(&[][..], |before| &before.conditions);
-    notes.extend(changes(before, &now.conditions));
-    notes
+    events.extend(condition_events(before, &current.conditions));
+    events
 }
 
-/// The operation with whom it is about and how much it moved.
-fn words(operation: &Operation) -> String {
+fn describe(operation: &Operation) -> String {
     let kind = format!("{:?}", operation.kind).to_lowercase();
-    let about = match operation.pod.is_empty() {
+    let target = match operation.pod.is_empty() {
         true => String::new(),
         false => format!(" of pod {} (node {})", operation.pod, operation.node_id),
     };
-    let instead = match operation.replaces.is_empty() {
+    let replacing = match operation.replaces.is_empty() {
         true => String::new(),
         false => format!(" replacing node {}", operation.replaces),
     };
     let moved = operation.moved();
     let moved = if moved.is_empty() { moved } else { format!(": {moved}") };
-    format!("{kind} {}{about}{instead}{moved}", operation.id)
+    format!("{kind} {}{target}{replacing}{moved}", operation.id)
 }
 
-/// A quarter more of the copies moved, or it is taken back.
-fn went_on(was: &Operation, now: &Operation) -> Option<Note> {
-    let kind = format!("{:?}", now.kind);
-    let taken_back = |operation: &Operation| operation.step == OperationStep::Cancelling;
-    if taken_back(now) && !taken_back(was) {
-        let (text, action) = (format!("Cancelling {}", words(now)), format!("{kind} {}", now.id));
-        return Some(Note::new(false, &format!("{kind}Cancelled"), &text, &action));
+/// Returns an event if cancellation has begun, or another quarter of the replicas has moved.
+fn progress_event(previous: &Operation, current: &Operation) -> Option<StatusEvent> {
+    let kind = format!("{:?}", current.kind);
+    let is_cancelling = |operation: &Operation| operation.step == OperationStep::Cancelling;
+    if is_cancelling(current) && !is_cancelling(previous) {
+        let (text, action) =
+            (format!("Cancelling {}", describe(current)), format!("{kind} {}", current.id));
+        return Some(StatusEvent::new(false, &format!("{kind}Cancelled"), &text, &action));
     }
     let quarter = |operation: &Operation| {
         let done = operation.moves_done?.checked_mul(4)?;
         done.checked_div(operation.moves_total?).filter(|quarter| *quarter > 0)
     };
-    let further = quarter(now) > quarter(was);
-    let text = format!("Continuing {}", words(now));
-    let action = format!("{kind} {} {}/4", now.id, quarter(now).unwrap_or_default());
-    further.then(|| Note::new(false, &format!("{kind}Progress"), &text, &action))
+    let advanced = quarter(current) > quarter(previous);
+    let text = format!("Continuing {}", describe(current));
+    let action = format!("{kind} {} {}/4", current.id, quarter(current).unwrap_or_default());
+    advanced.then(|| StatusEvent::new(false, &format!("{kind}Progress"), &text, &action))
 }
 
-fn is_bad(kind: &str, status: &str) -> bool {
+fn is_unhealthy(kind: &str, status: &str) -> bool {
     match kind {
         condition::DEGRADED | condition::REPAIR_OVERDUE | condition::BACKUP_OVERDUE => {
             status == "True"
@@ -195,47 +196,56 @@ mod tests {
         }
     }
 
-    fn reasons(notes: &[Note]) -> Vec<(&str, bool)> {
-        notes.iter().map(|note| (note.reason.as_str(), note.warning)).collect()
+    fn reasons(events: &[StatusEvent]) -> Vec<(&str, bool)> {
+        events.iter().map(|event| (event.reason.as_str(), event.is_warning)).collect()
     }
 
     #[test]
-    fn nothing_new_is_not_told() {
-        let same = status(&[("Ready", "True", "Steady"), ("Degraded", "True", "NodeDown")]);
-        assert_eq!(notes(Some(&same), &same), []);
-        let well = status(&[("Ready", "False", "Forming"), ("Degraded", "False", "Well")]);
-        assert_eq!(notes(None, &well), []);
+    fn unchanged_status_emits_no_events() {
+        let unchanged = status(&[("Ready", "True", "Steady"), ("Degraded", "True", "NodeDown")]);
+        assert_eq!(cluster_events(Some(&unchanged), &unchanged), []);
+        let healthy = status(&[("Ready", "False", "Forming"), ("Degraded", "False", "Well")]);
+        assert_eq!(cluster_events(None, &healthy), []);
     }
 
     #[test]
-    fn changes_are_told_and_bad_ones_warn() {
+    fn condition_changes_emit_events_and_faults_warn() {
         let before = status(&[("Degraded", "False", "Well"), ("Available", "True", "Safe")]);
         let after = status(&[("Degraded", "True", "NodeDown"), ("Available", "True", "Degraded")]);
-        let told = notes(Some(&before), &after);
-        assert_eq!(reasons(&told), [("NodeDown", true), ("Degraded", false)]);
-        assert_eq!(told[0].message, "Degraded is True: m");
-        assert_eq!(reasons(&notes(None, &status(&[("Valid", "False", "Bad")]))), [("Bad", true)]);
-        let asleep = status(&[("Available", "False", condition::HIBERNATED)]);
-        assert_eq!(reasons(&notes(Some(&before), &asleep)), [(condition::HIBERNATED, false)]);
+        let events = cluster_events(Some(&before), &after);
+        assert_eq!(reasons(&events), [("NodeDown", true), ("Degraded", false)]);
+        assert_eq!(events[0].message, "Degraded is True: m");
+        assert_eq!(
+            reasons(&cluster_events(None, &status(&[("Valid", "False", "Bad")]))),
+            [("Bad", true)]
+        );
+        let hibernated = status(&[("Available", "False", condition::HIBERNATED)]);
+        assert_eq!(
+            reasons(&cluster_events(Some(&before), &hibernated)),
+            [(condition::HIBERNATED, false)]
+        );
     }
 
     #[test]
-    fn an_operation_begins_and_ends_once() {
+    fn operation_emits_one_begin_and_one_end_event() {
         let mut before = status(&[]);
         let mut after = status(&[]);
         after.operation = Some(join("a"));
-        assert_eq!(reasons(&notes(Some(&before), &after)), [("JoinBegan", false)]);
+        assert_eq!(reasons(&cluster_events(Some(&before), &after)), [("JoinBegan", false)]);
         before.operation = Some(join("a"));
         after.operation = Some(Operation { step: OperationStep::Posted, ..join("a") });
-        assert_eq!(notes(Some(&before), &after), []);
+        assert_eq!(cluster_events(Some(&before), &after), []);
         after.operation = Some(join("b"));
-        let both = notes(Some(&before), &after);
+        let both = cluster_events(Some(&before), &after);
         assert_eq!(reasons(&both), [("JoinEnded", false), ("JoinBegan", false)]);
-        assert_ne!(both[0].action, both[1].action, "two operations of a kind are told apart");
+        assert_ne!(
+            both[0].action, both[1].action,
+            "two operations of a kind have different actions"
+        );
     }
 
     #[test]
-    fn every_quarter_that_moved_is_told_and_that_it_is_taken_back() {
+    fn operation_reports_each_quarter_and_cancellation() {
         let moved = |done: i32| Operation {
             step: OperationStep::Posted,
             moves_total: Some(48),
@@ -243,29 +253,32 @@ mod tests {
             moved_bytes: Some(i64::from(done) * 100),
             ..join("a")
         };
-        let told = |was: &Operation, now: &Operation| {
-            let holding = |operation: &Operation| KVClusterStatus {
+        let events = |previous: &Operation, current: &Operation| {
+            let status_with = |operation: &Operation| KVClusterStatus {
                 operation: Some(operation.clone()),
                 ..status(&[])
             };
-            notes(Some(&holding(was)), &holding(now))
+            cluster_events(Some(&status_with(previous)), &status_with(current))
         };
-        assert_eq!(told(&join("a"), &moved(11)), []);
-        let quarter = told(&moved(11), &moved(12));
+        assert_eq!(events(&join("a"), &moved(11)), []);
+        let quarter = events(&moved(11), &moved(12));
         assert_eq!(reasons(&quarter), [("JoinProgress", false)]);
-        let words = "join a of pod demo-default-3 (node n): 12 of 48 replicas moved, 1200 bytes";
-        assert_eq!(quarter[0].message, format!("Continuing {words}"));
-        assert_eq!(told(&moved(12), &moved(23)), []);
-        let end = told(&moved(23), &moved(48));
+        let description =
+            "join a of pod demo-default-3 (node n): 12 of 48 replicas moved, 1200 bytes";
+        assert_eq!(quarter[0].message, format!("Continuing {description}"));
+        assert_eq!(events(&moved(12), &moved(23)), []);
+        let end = events(&moved(23), &moved(48));
         assert_eq!(reasons(&end), [("JoinProgress", false)]);
-        // Else the second would be counted as the first once more, and what it says would not be shown.
+        // Otherwise the second event would be merged into the first, and its message lost.
         assert_ne!(quarter[0].action, end[0].action);
         let long = Operation { id: "x".repeat(200), ..moved(48) };
-        assert!(told(&moved(23), &long).iter().all(|note| note.action.len() <= ACTION));
-        let back = Operation { step: OperationStep::Cancelling, ..moved(12) };
-        assert_eq!(reasons(&told(&moved(12), &back)), [("JoinCancelled", false)]);
-        assert_eq!(told(&back, &back), []);
-        let ended = notes(
+        assert!(
+            events(&moved(23), &long).iter().all(|event| event.action.len() <= ACTION_MAX_BYTES)
+        );
+        let cancelling = Operation { step: OperationStep::Cancelling, ..moved(12) };
+        assert_eq!(reasons(&events(&moved(12), &cancelling)), [("JoinCancelled", false)]);
+        assert_eq!(events(&cancelling, &cancelling), []);
+        let ended = cluster_events(
             Some(&KVClusterStatus { operation: Some(moved(48)), ..status(&[]) }),
             &status(&[]),
         );
@@ -273,8 +286,8 @@ mod tests {
     }
 
     #[test]
-    fn a_long_message_is_cut_between_characters() {
-        let note = Note::failed("Long", &"ö".repeat(2000));
-        assert!(note.message.len() <= LONGEST && note.message.ends_with('ö'));
+    fn long_message_is_truncated_at_char_boundary() {
+        let event = StatusEvent::failed("Long", &"ö".repeat(2000));
+        assert!(event.message.len() <= MESSAGE_MAX_BYTES && event.message.ends_with('ö'));
     }
 }

@@ -1,9 +1,11 @@
-//! Leader election by a `Lease`: of several operator processes one writes.
+//! Leader election with a `Lease`, so that only one of several operator processes writes.
 //!
-//! What the lease says about time is never compared with this machine's clock. A rival's lease is
-//! over when it was seen unchanged for its whole duration, measured here; our own is over some
-//! seconds before a rival could think so. Even so it is only a fence against needless work: the
-//! real fence is the resourceVersion under which the journal is written.
+//! Clocks may differ, so the lease's timestamps are never compared with the local clock. Instead, a
+//! lease expires once it has been observed unchanged for its whole duration. The leader stops
+//! writing a few seconds before that could happen.
+//!
+//! The lease only avoids duplicate work. Safety comes from recording each operation in the
+//! cluster's status with a write that is conditional on the resourceVersion.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -14,141 +16,148 @@ use k8s_openapi::jiff::Timestamp;
 use kube::Client;
 use kube::api::{Api, PostParams};
 
-/// After this long without a renewal anyone may take the lease.
-const DURATION: Duration = Duration::from_secs(15);
-/// How long a renewal lets us write, from the moment it was asked for.
-const HELD: Duration = Duration::from_secs(10);
-/// Pause between two tries.
-const PAUSE: Duration = Duration::from_secs(3);
-/// Deadline of one try.
-const TRY: Duration = Duration::from_secs(5);
+/// Any candidate may take the lease after this long without a renewal.
+const LEASE_DURATION: Duration = Duration::from_secs(15);
+/// How long a renewal permits writes, measured from the start of the attempt.
+const RENEW_DEADLINE: Duration = Duration::from_secs(10);
+/// Delay between attempts to acquire or renew the lease.
+const RETRY_PERIOD: Duration = Duration::from_secs(3);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Until when this process may write. Cheap to ask.
+/// The time until which this process may write. Cheap to check.
 #[derive(Debug, Clone, Default)]
-pub struct Held(Arc<Mutex<Option<Instant>>>);
+pub struct LeaseDeadline(Arc<Mutex<Option<Instant>>>);
 
-impl Held {
-    /// Whether it may write now.
-    pub fn now(&self, now: Instant) -> bool {
+impl LeaseDeadline {
+    pub fn is_valid_at(&self, now: Instant) -> bool {
         self.0.lock().is_ok_and(|until| until.is_some_and(|until| now < until))
     }
 
-    fn until(&self, until: Option<Instant>) {
-        if let Ok(mut held) = self.0.lock() {
-            *held = until;
+    fn set(&self, until: Option<Instant>) {
+        if let Ok(mut deadline) = self.0.lock() {
+            *deadline = until;
         }
     }
 }
 
-/// What to do about a lease that was read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Decision {
-    /// Make it or take it over.
-    Take,
-    /// It is ours: renew it.
+pub enum LeaseAction {
+    /// Create the lease, or take it over.
+    Acquire,
     Renew,
-    /// It is another's.
+    /// Another process holds the lease.
     Wait,
 }
 
-/// What a candidate remembers of the lease: the last state that it saw, and since when.
+/// Remembers the lease's latest holder and renewal time, and when they were first observed.
 #[derive(Debug, Default)]
-pub struct Watched {
+pub struct LeaseObserver {
     last: Option<(String, Option<MicroTime>, Instant)>,
 }
 
-impl Watched {
-    /// Judges the lease as it is now.
-    pub fn decide(&mut self, lease: Option<&LeaseSpec>, me: &str, now: Instant) -> Decision {
-        let Some(lease) = lease else { return Decision::Take };
+impl LeaseObserver {
+    /// Records the lease's current state, and returns the next action.
+    pub fn decide(
+        &mut self,
+        lease: Option<&LeaseSpec>,
+        identity: &str,
+        now: Instant,
+    ) -> LeaseAction {
+        let Some(lease) = lease else { return LeaseAction::Acquire };
         let holder = lease.holder_identity.clone().unwrap_or_default();
-        if holder == me {
-            return Decision::Renew;
+        if holder == identity {
+            return LeaseAction::Renew;
         }
         if holder.is_empty() {
-            return Decision::Take;
+            return LeaseAction::Acquire;
         }
-        let seen = (holder, lease.renew_time.clone());
+        let observed = (holder, lease.renew_time.clone());
         match &self.last {
-            Some((holder, renewed, since)) if (holder, renewed) == (&seen.0, &seen.1) => {
+            Some((holder, renewed, since)) if (holder, renewed) == (&observed.0, &observed.1) => {
                 let seconds = lease.lease_duration_seconds.and_then(|s| u64::try_from(s).ok());
-                let lasts = seconds.map_or(DURATION, Duration::from_secs);
-                if now.duration_since(*since) > lasts { Decision::Take } else { Decision::Wait }
+                let duration = seconds.map_or(LEASE_DURATION, Duration::from_secs);
+                if now.duration_since(*since) > duration {
+                    LeaseAction::Acquire
+                } else {
+                    LeaseAction::Wait
+                }
             }
             _ => {
-                self.last = Some((seen.0, seen.1, now));
-                Decision::Wait
+                self.last = Some((observed.0, observed.1, now));
+                LeaseAction::Wait
             }
         }
     }
 }
 
-/// A candidate for the lease.
 pub struct Candidate {
     api: Api<Lease>,
     name: String,
-    me: String,
-    held: Held,
+    identity: String,
+    deadline: LeaseDeadline,
 }
 
 impl Candidate {
-    /// A candidate under the name `me`, which no other process may bear.
-    pub fn new(client: Client, namespace: &str, name: &str, me: &str) -> Self {
+    /// Creates a candidate. `identity` must be unique among operator processes.
+    pub fn new(client: Client, namespace: &str, name: &str, identity: &str) -> Self {
         let api = Api::namespaced(client, namespace);
-        Self { api, name: name.to_owned(), me: me.to_owned(), held: Held::default() }
-    }
-
-    /// Whether it holds the lease.
-    pub fn held(&self) -> Held {
-        self.held.clone()
-    }
-
-    /// Waits until the lease is ours.
-    pub async fn win(&self) {
-        let mut watched = Watched::default();
-        while !self.attempt(&mut watched).await {
-            tokio::time::sleep(PAUSE).await;
+        Self {
+            api,
+            name: name.to_owned(),
+            identity: identity.to_owned(),
+            deadline: LeaseDeadline::default(),
         }
-        tracing::info!(lease = %self.name, me = %self.me, "acquired the lease");
     }
 
-    /// Renews it and returns when it is lost: then the process ends, so that nothing of what it had
-    /// in mind goes on.
-    pub async fn keep(&self) {
-        let mut watched = Watched::default();
-        while self.held.now(Instant::now()) {
-            tokio::time::sleep(PAUSE).await;
-            self.attempt(&mut watched).await;
+    pub fn deadline(&self) -> LeaseDeadline {
+        self.deadline.clone()
+    }
+
+    pub async fn acquire(&self) {
+        let mut observer = LeaseObserver::default();
+        while !self.attempt(&mut observer).await {
+            tokio::time::sleep(RETRY_PERIOD).await;
+        }
+        tracing::info!(lease = %self.name, me = %self.identity, "acquired the lease");
+    }
+
+    /// Renews the lease until it is lost. The process must then exit, to abort work in progress.
+    pub async fn renew_until_lost(&self) {
+        let mut observer = LeaseObserver::default();
+        while self.deadline.is_valid_at(Instant::now()) {
+            tokio::time::sleep(RETRY_PERIOD).await;
+            self.attempt(&mut observer).await;
         }
         tracing::error!(lease = %self.name, "lost the lease");
     }
 
-    /// Gives it up, so that a successor need not wait.
+    /// Releases the lease, so that a successor need not wait for it to expire.
     pub async fn release(&self) {
-        self.held.until(None);
-        let Ok(Ok(Some(mut lease))) = tokio::time::timeout(TRY, self.api.get_opt(&self.name)).await
+        self.deadline.set(None);
+        let Ok(Ok(Some(mut lease))) =
+            tokio::time::timeout(ATTEMPT_TIMEOUT, self.api.get_opt(&self.name)).await
         else {
             return;
         };
         let spec = lease.spec.get_or_insert_default();
-        if spec.holder_identity.as_deref() == Some(&self.me) {
+        if spec.holder_identity.as_deref() == Some(&self.identity) {
             spec.holder_identity = Some(String::new());
             let params = PostParams::default();
             let released = self.api.replace(&self.name, &params, &lease);
-            if let Ok(Err(error)) = tokio::time::timeout(TRY, released).await {
+            if let Ok(Err(error)) = tokio::time::timeout(ATTEMPT_TIMEOUT, released).await {
                 tracing::warn!(%error, "could not release the lease; it will expire");
             }
         }
     }
 
-    async fn attempt(&self, watched: &mut Watched) -> bool {
-        let began = Instant::now();
-        match tokio::time::timeout(TRY, self.try_once(watched)).await {
+    async fn attempt(&self, observer: &mut LeaseObserver) -> bool {
+        let started = Instant::now();
+        match tokio::time::timeout(ATTEMPT_TIMEOUT, self.try_once(observer)).await {
             Ok(Ok(true)) => {
-                self.held.until(Some(began + HELD));
+                self.deadline.set(Some(started + RENEW_DEADLINE));
                 return true;
             }
-            Ok(Ok(false)) => self.held.until(None),
+            Ok(Ok(false)) => self.deadline.set(None),
             Ok(Err(error)) => {
                 tracing::warn!(%error, lease = %self.name, "could not renew the lease")
             }
@@ -159,23 +168,23 @@ impl Candidate {
         false
     }
 
-    /// Whether the lease is ours afterwards. Another's write in between is a conflict: not ours.
-    async fn try_once(&self, watched: &mut Watched) -> Result<bool, kube::Error> {
+    /// Tries to acquire or renew the lease. Returns false if another process has it or wins a race.
+    async fn try_once(&self, observer: &mut LeaseObserver) -> Result<bool, kube::Error> {
         let lease = self.api.get_opt(&self.name).await?;
         let spec = lease.as_ref().and_then(|lease| lease.spec.as_ref());
-        let decision = watched.decide(spec, &self.me, Instant::now());
-        if decision == Decision::Wait {
+        let decision = observer.decide(spec, &self.identity, Instant::now());
+        if decision == LeaseAction::Wait {
             return Ok(false);
         }
         let now = MicroTime(Timestamp::now());
-        let taken = decision == Decision::Take;
+        let is_acquiring = decision == LeaseAction::Acquire;
         let old = spec.cloned().unwrap_or_default();
         let spec = LeaseSpec {
-            holder_identity: Some(self.me.clone()),
-            lease_duration_seconds: i32::try_from(DURATION.as_secs()).ok(),
+            holder_identity: Some(self.identity.clone()),
+            lease_duration_seconds: i32::try_from(LEASE_DURATION.as_secs()).ok(),
             renew_time: Some(now.clone()),
-            acquire_time: if taken { Some(now) } else { old.acquire_time },
-            lease_transitions: Some(old.lease_transitions.unwrap_or(0) + i32::from(taken)),
+            acquire_time: if is_acquiring { Some(now) } else { old.acquire_time },
+            lease_transitions: Some(old.lease_transitions.unwrap_or(0) + i32::from(is_acquiring)),
             ..LeaseSpec::default()
         };
         let written = match lease {
@@ -212,35 +221,35 @@ mod tests {
     }
 
     #[test]
-    fn a_free_lease_is_taken_and_our_own_is_renewed() {
+    fn lease_is_acquired_if_free_and_renewed_if_held() {
         let now = Instant::now();
-        let mut watched = Watched::default();
-        assert_eq!(watched.decide(None, "me", now), Decision::Take);
-        assert_eq!(watched.decide(Some(&lease("", 0)), "me", now), Decision::Take);
-        assert_eq!(watched.decide(Some(&lease("me", 0)), "me", now), Decision::Renew);
+        let mut observer = LeaseObserver::default();
+        assert_eq!(observer.decide(None, "me", now), LeaseAction::Acquire);
+        assert_eq!(observer.decide(Some(&lease("", 0)), "me", now), LeaseAction::Acquire);
+        assert_eq!(observer.decide(Some(&lease("me", 0)), "me", now), LeaseAction::Renew);
     }
 
     #[test]
-    fn a_rival_is_given_its_whole_time_whatever_its_clock_says() {
+    fn lease_expiry_ignores_holders_clock() {
         let start = Instant::now();
         let at = |seconds: u64| start + Duration::from_secs(seconds);
-        let mut watched = Watched::default();
-        // Renewed in 1970 as far as its clock says: that does not make it over.
-        assert_eq!(watched.decide(Some(&lease("rival", 1)), "me", at(0)), Decision::Wait);
-        assert_eq!(watched.decide(Some(&lease("rival", 1)), "me", at(14)), Decision::Wait);
-        assert_eq!(watched.decide(Some(&lease("rival", 2)), "me", at(15)), Decision::Wait);
-        assert_eq!(watched.decide(Some(&lease("rival", 2)), "me", at(29)), Decision::Wait);
-        assert_eq!(watched.decide(Some(&lease("other", 2)), "me", at(31)), Decision::Wait);
-        assert_eq!(watched.decide(Some(&lease("other", 2)), "me", at(47)), Decision::Take);
+        let mut observer = LeaseObserver::default();
+        // A renewal time in 1970, by the holder's clock, does not make the lease expired.
+        assert_eq!(observer.decide(Some(&lease("rival", 1)), "me", at(0)), LeaseAction::Wait);
+        assert_eq!(observer.decide(Some(&lease("rival", 1)), "me", at(14)), LeaseAction::Wait);
+        assert_eq!(observer.decide(Some(&lease("rival", 2)), "me", at(15)), LeaseAction::Wait);
+        assert_eq!(observer.decide(Some(&lease("rival", 2)), "me", at(29)), LeaseAction::Wait);
+        assert_eq!(observer.decide(Some(&lease("other", 2)), "me", at(31)), LeaseAction::Wait);
+        assert_eq!(observer.decide(Some(&lease("other", 2)), "me", at(47)), LeaseAction::Acquire);
     }
 
     #[test]
-    fn we_stop_before_a_rival_may_begin() {
-        assert!(HELD + TRY <= DURATION);
-        let held = Held::default();
+    fn leader_stops_writing_before_lease_expires() {
+        assert!(RENEW_DEADLINE + ATTEMPT_TIMEOUT <= LEASE_DURATION);
+        let deadline = LeaseDeadline::default();
         let now = Instant::now();
-        assert!(!held.now(now));
-        held.until(Some(now + HELD));
-        assert!(held.now(now) && !held.now(now + HELD));
+        assert!(!deadline.is_valid_at(now));
+        deadline.set(Some(now + RENEW_DEADLINE));
+        assert!(deadline.is_valid_at(now) && !deadline.is_valid_at(now + RENEW_DEADLINE));
     }
 }

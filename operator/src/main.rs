@@ -1,4 +1,4 @@
-//! Entry point of `kvasir-operator`: reads the command line, wins the lease, looks after clusters.
+//! The `kvasir-operator` binary: acquires the leader lease, then runs the controllers.
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -10,13 +10,13 @@ use hyper::header::{HeaderValue, USER_AGENT};
 use k8s_openapi::jiff::Timestamp;
 use kube::runtime::events::{Recorder, Reporter};
 use kube::{Client, Config};
-use kvasir_operator::apply::Hands;
+use kvasir_operator::apply::ApplyContext;
 use kvasir_operator::lease::Candidate;
 use kvasir_operator::metrics::Metrics;
-use kvasir_operator::node_admin::{NodeAdmin, OverTcp};
+use kvasir_operator::node_admin::{NodeAdmin, TcpTransport};
 use kvasir_operator::reconcile::Operator;
 use kvasir_operator::render::names;
-use kvasir_operator::snapshot::Surroundings;
+use kvasir_operator::snapshot::OperatorEnv;
 use kvasir_operator::{controller, server};
 use rand::TryRng;
 use rand::rngs::SysRng;
@@ -64,14 +64,14 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    let lines = tracing_subscriber::fmt().json().with_span_list(false);
-    lines.with_env_filter(filter).with_writer(std::io::stderr).init();
-    // One thread is enough for what waits on others' answers, and the smallest in memory.
+    let subscriber = tracing_subscriber::fmt().json().with_span_list(false);
+    subscriber.with_env_filter(filter).with_writer(std::io::stderr).init();
+    // The operator mostly waits for the network, so one thread is enough and uses the least memory.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let ended = runtime
+    let result = runtime
         .map_err(|error| format!("cannot start the async runtime: {error}"))
         .and_then(|runtime| runtime.block_on(run(arguments)));
-    match ended {
+    match result {
         Ok(code) => code,
         Err(error) => {
             tracing::error!(error, "the operator cannot run");
@@ -87,10 +87,11 @@ async fn run(arguments: Arguments) -> Result<ExitCode, String> {
              account, or set KUBECONFIG"
         )
     })?;
-    let own = arguments.namespace.clone().unwrap_or_else(|| client.default_namespace().to_owned());
+    let own_namespace =
+        arguments.namespace.clone().unwrap_or_else(|| client.default_namespace().to_owned());
     let metrics = Arc::new(Metrics::new().map_err(|error| error.to_string())?);
-    let reached = Arc::new(AtomicBool::new(false));
-    let health = server::Health { reached: reached.clone(), metrics: metrics.clone() };
+    let api_reached = Arc::new(AtomicBool::new(false));
+    let health = server::Health { api_reached: api_reached.clone(), metrics: metrics.clone() };
     let listener = server::listen(&arguments.listen).await.map_err(|error| {
         format!(
             "cannot listen on {}: {error}. Choose another address with --listen",
@@ -103,49 +104,51 @@ async fn run(arguments: Arguments) -> Result<ExitCode, String> {
 
     let version = client.apiserver_version().await;
     let version = version.map_err(|error| format!("cannot reach the API server: {error}"))?;
-    reached.store(true, Ordering::Relaxed);
-    tracing::info!(kubernetes = version.git_version, namespace = own, "started");
-    let lease = Candidate::new(client.clone(), &own, &arguments.lease, &arguments.identity);
+    api_reached.store(true, Ordering::Relaxed);
+    tracing::info!(kubernetes = version.git_version, namespace = own_namespace, "started");
+    let lease =
+        Candidate::new(client.clone(), &own_namespace, &arguments.lease, &arguments.identity);
     tokio::select! {
-        () = lease.win() => {}
+        () = lease.acquire() => {}
         _ = terminate.recv() => return Ok(ExitCode::SUCCESS),
         _ = interrupt.recv() => return Ok(ExitCode::SUCCESS),
     }
     metrics.set_leader(true);
 
-    let namespace = (!arguments.all_namespaces).then(|| own.clone());
-    let operator = operator(&client, &lease, &own, arguments.identity.clone(), metrics);
+    let namespace = (!arguments.all_namespaces).then(|| own_namespace.clone());
+    let operator = operator(&client, &lease, &own_namespace, arguments.identity.clone(), metrics);
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
-    let passes = controller::run(operator, namespace, async { drop(stopped.await) });
-    tokio::pin!(passes);
+    let controllers = controller::run(operator, namespace, async { drop(stopped.await) });
+    tokio::pin!(controllers);
     let signalled = tokio::select! {
-        () = lease.keep() => false,
-        () = &mut passes => false,
+        () = lease.renew_until_lost() => false,
+        () = &mut controllers => false,
         _ = terminate.recv() => true,
         _ = interrupt.recv() => true,
     };
     if !signalled {
-        // Whatever was under way ends with the process; the next one reads how far it came.
+        // Exit without finishing work in progress. The next leader resumes from the observed state.
         return Ok(ExitCode::FAILURE);
     }
     drop(stop);
     tokio::select! {
-        () = passes => {}
-        () = lease.keep() => {}
+        () = controllers => {}
+        () = lease.renew_until_lost() => {}
     }
     lease.release().await;
     tracing::info!("stopped");
     Ok(ExitCode::SUCCESS)
 }
 
-/// A client that says who it is, so that the API server's audit log can. It tries nothing again by itself: an
-/// eviction that the disruption budget refuses would go on for minutes and then be about a pod that was looked
-/// at before. The next pass decides anew.
+/// Creates a client that identifies itself in the API server's audit log.
+///
+/// Automatic retries are off, because an eviction blocked by the disruption budget would be retried
+/// for minutes on stale information about the pod. The next reconcile pass decides again instead.
 async fn client() -> Result<Client, Box<dyn std::error::Error>> {
     let mut config = Config::infer().await?;
-    let agent = concat!("kvasir-operator/", env!("CARGO_PKG_VERSION"));
+    let user_agent = concat!("kvasir-operator/", env!("CARGO_PKG_VERSION"));
     config.default_retry = false;
-    config.headers.push((USER_AGENT, HeaderValue::from_static(agent)));
+    config.headers.push((USER_AGENT, HeaderValue::from_static(user_agent)));
     Ok(Client::try_from(config)?)
 }
 
@@ -156,24 +159,24 @@ fn operator(
     identity: String,
     metrics: Arc<Metrics>,
 ) -> Operator {
-    let held = lease.held();
+    let lease_deadline = lease.deadline();
     let reporter = Reporter { controller: names::MANAGER.to_owned(), instance: Some(identity) };
     Operator {
-        hands: Hands {
+        apply_context: ApplyContext {
             client: client.clone(),
-            nodes: NodeAdmin::new(Arc::new(OverTcp), names::ADMIN),
-            draw: Arc::new(draw_token),
+            nodes: NodeAdmin::new(Arc::new(TcpTransport), names::ADMIN),
+            generate_token: Arc::new(generate_token),
         },
-        surroundings: Surroundings { operator_namespace: namespace.to_owned() },
+        env: OperatorEnv { operator_namespace: namespace.to_owned() },
         clock: Arc::new(Timestamp::now),
-        may_write: Arc::new(move || held.now(Instant::now())),
+        may_write: Arc::new(move || lease_deadline.is_valid_at(Instant::now())),
         recorder: Some(Recorder::new(client.clone(), reporter)),
         metrics,
     }
 }
 
 /// 256 random bits in hexadecimal.
-fn draw_token() -> Result<String, String> {
+fn generate_token() -> Result<String, String> {
     let mut bytes = [0; 32];
     SysRng
         .try_fill_bytes(&mut bytes)

@@ -1,8 +1,9 @@
-//! What the operator counts about itself; `docs/reference/operator-metrics.md` lists every name.
+//! The operator's own metrics, listed in `docs/reference/operator-metrics.md`.
 //!
-//! No label names a cluster or a node: a person with a thousand clusters must not get a thousand
-//! series from each. What a cluster is like stands in its conditions and in its nodes' metrics. Only a
-//! `KVBackupSchedule` and trouble with the access file have series of their own, since no node knows of them.
+//! Most have no cluster or node label, to keep the number of time series independent of the number
+//! of clusters. A cluster's state is in its conditions and its nodes' metrics. Only backup
+//! schedules and access file problems are labelled by cluster, because the nodes cannot report
+//! them.
 
 use std::collections::HashMap;
 use std::sync::Mutex;
@@ -14,10 +15,9 @@ use prometheus::{
     Histogram, HistogramOpts, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder,
 };
 
-/// Upper bounds of the histogram of passes, in seconds.
-const BOUNDS: [f64; 10] = [0.01, 0.03, 0.1, 0.3, 1.0, 3.0, 10.0, 30.0, 60.0, 120.0];
+/// Histogram bounds for the duration of a reconcile pass, in seconds.
+const PASS_DURATION_BUCKETS: [f64; 10] = [0.01, 0.03, 0.1, 0.3, 1.0, 3.0, 10.0, 30.0, 60.0, 120.0];
 
-/// Counters and gauges.
 pub struct Metrics {
     registry: Registry,
     passes: IntCounterVec,
@@ -36,10 +36,7 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// All of them at zero.
-    ///
-    /// # Errors
-    /// A name that the format cannot carry: a defect, since all of them stand here.
+    /// Registers all metrics. Fails only on a bug, such as an invalid metric name.
     pub fn new() -> Result<Self, prometheus::Error> {
         let registry = Registry::new();
         let counter = |name: &str, help: &str, labels: &[&str]| {
@@ -57,12 +54,12 @@ impl Metrics {
             registry.register(Box::new(gauge.clone()))?;
             Ok::<_, prometheus::Error>(gauge)
         };
-        let of_schedule = |name, help| gauges(name, help, &["kvcluster", "schedule"]);
+        let schedule_gauge = |name, help| gauges(name, help, &["kvcluster", "schedule"]);
         let duration = HistogramOpts::new(
             "kvasir_operator_pass_duration_seconds",
             "Duration of a reconciliation pass.",
         );
-        let duration = Histogram::with_opts(duration.buckets(BOUNDS.to_vec()))?;
+        let duration = Histogram::with_opts(duration.buckets(PASS_DURATION_BUCKETS.to_vec()))?;
         registry.register(Box::new(duration.clone()))?;
         #[cfg(target_os = "linux")]
         registry.register(Box::new(ProcessCollector::for_self()))?;
@@ -85,12 +82,12 @@ impl Metrics {
             )?,
             leader: gauge("kvasir_operator_leader", "1 while this process holds the lease.")?,
             clusters: gauge("kvasir_operator_clusters", "KVClusters managed by this operator.")?,
-            backup_success: of_schedule(
+            backup_success: schedule_gauge(
                 "kvasir_operator_backup_last_success_timestamp_seconds",
                 "Completion time of the schedule's last successful backup; absent before the \
                  first.",
             )?,
-            backup_overdue: of_schedule(
+            backup_overdue: schedule_gauge(
                 "kvasir_operator_backup_overdue",
                 "1 while a backup of the KVBackupSchedule is overdue.",
             )?,
@@ -110,47 +107,47 @@ impl Metrics {
         })
     }
 
-    /// A pass ended; `reason` says why it failed.
-    pub fn passed(&self, took: Duration, reason: Option<&str>) {
+    /// Records a finished pass. `reason` is set if it failed.
+    pub fn record_pass(&self, elapsed: Duration, reason: Option<&str>) {
         self.passes.with_label_values(&[reason.unwrap_or("ok")]).inc();
-        self.duration.observe(took.as_secs_f64());
+        self.duration.observe(elapsed.as_secs_f64());
         if let Ok(mut last) = self.last_pass.lock() {
             *last = Some(Instant::now());
         }
     }
 
-    /// Something is about to be written.
-    pub fn wrote(&self, step: &str) {
+    pub fn record_write(&self, step: &str) {
         self.writes.with_label_values(&[step]).inc();
     }
 
-    /// A step was taken; `reason` says why it failed.
-    pub fn took(&self, step: &str, reason: Option<&str>) {
-        self.wrote(step);
+    /// Counts an executed step. `reason` is set if it failed.
+    pub fn record_step(&self, step: &str, reason: Option<&str>) {
+        self.record_write(step);
         if let Some(reason) = reason {
             self.failures.with_label_values(&[step, reason]).inc();
         }
     }
 
-    /// How the backups of a schedule are: `success` is when one was complete last, in seconds since 1970.
+    /// Updates a schedule's gauges. `last_success` is a completion time in Unix seconds.
     pub fn set_schedule(
         &self,
         (namespace, name): (&str, &str),
         cluster: &str,
-        success: Option<i64>,
+        last_success: Option<i64>,
         is_overdue: bool,
     ) {
         let labels = [format!("{namespace}/{cluster}"), name.to_owned()];
-        if let Some(success) = success {
-            self.backup_success.with_label_values(&labels).set(success);
+        if let Some(last_success) = last_success {
+            self.backup_success.with_label_values(&labels).set(last_success);
         }
         self.backup_overdue.with_label_values(&labels).set(i64::from(is_overdue));
-        if let Ok(mut known) = self.schedules.lock() {
-            known.insert((namespace.to_owned(), name.to_owned()), labels);
+        if let Ok(mut schedules) = self.schedules.lock() {
+            schedules.insert((namespace.to_owned(), name.to_owned()), labels);
         }
     }
 
-    /// Whether changes to a cluster's users are being ignored, and for how many seconds a revocation has been pending.
+    /// Records whether a cluster's access file is invalid, and for how many seconds a revocation
+    /// has been pending.
     pub fn set_access(
         &self,
         namespace: &str,
@@ -163,47 +160,42 @@ impl Metrics {
         for (gauge, value) in [invalid, (&self.revocation_pending, pending)] {
             match value {
                 Some(value) => gauge.with_label_values(&labels).set(value),
-                // Usually there is no such series.
+                // Removal fails harmlessly if the gauge was not set.
                 None => drop(gauge.remove_label_values(&labels)),
             }
         }
     }
 
-    /// A schedule is gone.
+    /// Removes the gauges of a deleted schedule.
     pub fn forget_schedule(&self, namespace: &str, name: &str) {
         let key = (namespace.to_owned(), name.to_owned());
-        let Some(labels) = self.schedules.lock().ok().and_then(|mut known| known.remove(&key))
+        let Some(labels) =
+            self.schedules.lock().ok().and_then(|mut schedules| schedules.remove(&key))
         else {
             return;
         };
         for gauge in [&self.backup_success, &self.backup_overdue] {
-            // One that never had a success has no series of it.
+            // Removal fails harmlessly if no backup ever succeeded.
             drop(gauge.remove_label_values(&labels));
         }
     }
 
-    /// Whether this process holds the lease.
-    pub fn set_leader(&self, leads: bool) {
-        self.leader.set(i64::from(leads));
+    pub fn set_leader(&self, is_leader: bool) {
+        self.leader.set(i64::from(is_leader));
     }
 
-    /// How many clusters there are.
     pub fn set_clusters(&self, count: usize) {
         self.clusters.set(i64::try_from(count).unwrap_or(i64::MAX));
     }
 
-    /// Whether passes stand still though there are clusters to look after.
-    pub fn stands_still(&self, now: Instant, limit: Duration) -> bool {
+    /// Whether this process leads and has clusters, but finished no pass within `limit`.
+    pub fn is_stalled(&self, now: Instant, limit: Duration) -> bool {
         let busy = self.leader.get() == 1 && self.clusters.get() > 0;
         let last = self.last_pass.lock().map(|last| *last).unwrap_or_default();
         busy && last.is_some_and(|last| now.duration_since(last) > limit)
     }
 
-    /// The page as Prometheus text.
-    ///
-    /// # Errors
-    /// As for [`Metrics::new`].
-    pub fn page(&self) -> Result<String, prometheus::Error> {
+    pub fn encode(&self) -> Result<String, prometheus::Error> {
         TextEncoder::new().encode_to_string(&self.registry.gather())
     }
 }
@@ -213,13 +205,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_list_names_every_metric_and_no_other() {
+    fn metrics_reference_lists_exactly_the_exported_metrics() {
         let metrics = Metrics::new().unwrap();
-        metrics.passed(Duration::from_millis(5), None);
-        metrics.took("Apply", Some("Changed"));
+        metrics.record_pass(Duration::from_millis(5), None);
+        metrics.record_step("Apply", Some("Changed"));
         metrics.set_access("ns", "demo", true, Some(1));
         metrics.set_schedule(("ns", "nightly"), "demo", Some(7), true);
-        let page = metrics.page().unwrap();
+        let page = metrics.encode().unwrap();
         let list = include_str!("../../docs/reference/operator-metrics.md");
         let on_page = page.lines().filter_map(|line| line.strip_prefix("# TYPE "));
         let mut on_page: Vec<&str> = on_page.filter_map(|line| line.split(' ').next()).collect();
@@ -235,27 +227,27 @@ mod tests {
     }
 
     #[test]
-    fn a_schedule_has_its_series_until_it_is_gone() {
+    fn schedule_series_are_removed_with_the_schedule() {
         let metrics = Metrics::new().unwrap();
         metrics.set_schedule(("ns", "nightly"), "demo", Some(7), true);
-        let page = metrics.page().unwrap();
+        let page = metrics.encode().unwrap();
         let labels = r#"{kvcluster="ns/demo",schedule="nightly"}"#;
         assert!(page.contains(&format!("kvasir_operator_backup_overdue{labels} 1")), "{page}");
         assert!(page.contains(&format!("_last_success_timestamp_seconds{labels} 7")), "{page}");
         metrics.forget_schedule("ns", "nightly");
-        assert!(!metrics.page().unwrap().contains("nightly"));
+        assert!(!metrics.encode().unwrap().contains("nightly"));
     }
 
     #[test]
-    fn passes_that_stand_still_are_noticed_only_where_there_is_work() {
+    fn stall_is_detected_only_for_leader_with_clusters() {
         let metrics = Metrics::new().unwrap();
         let limit = Duration::from_secs(60);
-        metrics.passed(Duration::ZERO, None);
+        metrics.record_pass(Duration::ZERO, None);
         let later = Instant::now() + Duration::from_secs(120);
-        assert!(!metrics.stands_still(later, limit));
+        assert!(!metrics.is_stalled(later, limit));
         metrics.set_leader(true);
         metrics.set_clusters(1);
-        assert!(metrics.stands_still(later, limit));
-        assert!(!metrics.stands_still(Instant::now(), limit));
+        assert!(metrics.is_stalled(later, limit));
+        assert!(!metrics.is_stalled(Instant::now(), limit));
     }
 }

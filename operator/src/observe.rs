@@ -1,13 +1,13 @@
-//! Fills a [`Snapshot`]: reads only, and all of them live.
+//! Builds a [`Snapshot`] of one cluster from live reads, and writes nothing.
 //!
-//! Nothing is taken from a watch cache, so what the planner sees is at most as old as the pass.
-//! Watches only say when to look. Objects are found by the cluster's label; whatever belongs to
-//! another `KVCluster` of the same name is marked as not ours by UID.
+//! Nothing comes from a watch cache, so the planner never sees state from before the current
+//! reconcile pass. Objects are found by the cluster's label. Owner UIDs identify those that belong
+//! to another `KVCluster` of the same name.
 
 pub mod access;
 mod certificates;
 pub mod jobs;
-mod lost_workers;
+mod lost_kube_nodes;
 pub mod nodes;
 pub mod operators;
 pub mod secrets;
@@ -23,96 +23,95 @@ use kube::api::{Api, ApiResource, DynamicObject, GroupVersionKind, ListParams};
 use kube::{Client, Resource, ResourceExt};
 use serde_json::{Value, json};
 
-use crate::access::AccessSeen;
+use crate::access::ObservedAccess;
 use crate::crd::{KVCluster, TlsSpec};
 use crate::node_admin::NodeAdmin;
-use crate::render::compare::is_ours;
-use crate::render::{KINDS, is_foreign, names};
+use crate::render::compare::is_operator_entry;
+use crate::render::{KINDS, is_custom_kind, names};
 use crate::snapshot::{
-    Failure, NodeSeen, ObjectName, PodSeen, SetSeen, Snapshot, Surroundings, VolumeSeen,
+    ObjectName, ObservedNode, ObservedPod, ObservedStatefulSet, ObservedVolume, OperatorEnv,
+    Snapshot, StepFailure,
 };
 
-/// Longest wait for one answer of the API server, which gives a request up after a minute itself.
-pub const ANSWER: Duration = Duration::from_secs(30);
+/// Timeout of one API server request. The server itself gives up after a minute.
+pub const API_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What an observation needs besides the resource.
-pub struct Eyes<'a> {
-    /// The API server.
+pub struct ObserveContext<'a> {
     pub client: &'a Client,
     pub nodes: &'a NodeAdmin,
-    /// Where the operator runs.
-    pub surroundings: &'a Surroundings,
+    pub env: &'a OperatorEnv,
 }
 
-/// The snapshot of a cluster that was just read, with its access file.
-///
-/// # Errors
-/// A list that the API server did not answer: without it nothing is planned. A node that does not
-/// answer is no error, it is seen as silent.
+/// Builds the snapshot of a cluster from its freshly read resource and access file. Fails if a read
+/// from the API server fails. A node that does not respond is only recorded as such.
 pub async fn observe(
-    eyes: Eyes<'_>,
+    context: ObserveContext<'_>,
     cluster: KVCluster,
-    access: Option<AccessSeen>,
+    access: Option<ObservedAccess>,
     now: Timestamp,
-    failures: Vec<Failure>,
+    failures: Vec<StepFailure>,
 ) -> Result<Snapshot, kube::Error> {
     let namespace = cluster.namespace().unwrap_or_default();
-    let mine = ListParams::default().labels(&names::selector_text(&cluster));
-    let kept = cluster.spec.tls.as_ref().is_some_and(TlsSpec::is_kept);
-    let is_seen = |kind: &str| kind != "PersistentVolumeClaim" && (kept || kind != "Certificate");
-    let kinds = KINDS.iter().filter(|(_, kind)| is_seen(kind));
-    let found = kinds.map(|(api_version, kind)| list(eyes.client, &cluster, api_version, kind));
+    let selector = ListParams::default().labels(&names::selector_text(&cluster));
+    let manages_tls = cluster.spec.tls.as_ref().is_some_and(TlsSpec::is_kept);
+    let is_listed =
+        |kind: &str| kind != "PersistentVolumeClaim" && (manages_tls || kind != "Certificate");
+    let kinds = KINDS.iter().filter(|(_, kind)| is_listed(kind));
+    let found = kinds.map(|(api_version, kind)| list(context.client, &cluster, api_version, kind));
     let objects: BTreeMap<ObjectName, Value> = try_join_all(found)
         .await?
         .into_iter()
         .flatten()
-        .map(|object| (ObjectName::of(&object), object))
+        .map(|object| (ObjectName::from_object(&object), object))
         .collect();
-    let claims: Api<PersistentVolumeClaim> = Api::namespaced(eyes.client.clone(), &namespace);
-    let volumes = answered(claims.list(&mine)).await?.items.into_iter();
+    let claims: Api<PersistentVolumeClaim> = Api::namespaced(context.client.clone(), &namespace);
+    let volumes = with_timeout(claims.list(&selector)).await?.items.into_iter();
     let volumes = volumes.map(|claim| volume(&cluster, &claim));
-    // Somebody may put the label on a claim of their own, such as one for backups. That is never resized or deleted.
-    let volumes =
-        volumes.filter(|it| it.name == names::volume(&names::pod(&cluster, &it.rack, it.ordinal)));
-    let volumes: BTreeMap<String, VolumeSeen> =
+    // Users may put the label on their own PVCs, which must never be resized or deleted.
+    let volumes = volumes.filter(|volume| {
+        volume.name == names::volume(&names::pod(&cluster, &volume.rack, volume.ordinal))
+    });
+    let volumes: BTreeMap<String, ObservedVolume> =
         volumes.map(|volume| (volume.name.clone(), volume)).collect();
-    let sets = sets(&cluster, &objects);
-    let pods: Api<Pod> = Api::namespaced(eyes.client.clone(), &namespace);
-    let found = answered(pods.list(&mine)).await?.items.into_iter();
-    let found = found.filter(|pod| ours(&cluster, &sets, pod));
-    let seen: Vec<PodSeen> = found.map(|pod| of_pod(&pod, now)).collect();
-    let certificates = certificates::seen(eyes.client, &cluster).await?;
-    let restore = jobs::restore(eyes.client, &cluster).await?;
-    let gone_workers = lost_workers::workers(eyes.client, &cluster, &seen, &volumes).await?;
-    let blocked = warnings::blocked(eyes.client, &namespace, &sets, &seen).await;
-    let pods = nodes::ask_all(&eyes, &cluster, access.as_ref(), seen).await?;
+    let stateful_sets = stateful_sets(&cluster, &objects);
+    let pods: Api<Pod> = Api::namespaced(context.client.clone(), &namespace);
+    let found = with_timeout(pods.list(&selector)).await?.items.into_iter();
+    let found = found.filter(|pod| is_own_pod(&cluster, &stateful_sets, pod));
+    let observed: Vec<ObservedPod> = found.map(|pod| observe_pod(&pod, now)).collect();
+    let certificates = certificates::observe_certificates(context.client, &cluster).await?;
+    let restore = jobs::restore(context.client, &cluster).await?;
+    let lost_kube_nodes =
+        lost_kube_nodes::find_lost(context.client, &cluster, &observed, &volumes).await?;
+    let blocked =
+        warnings::pod_blocked_reason(context.client, &namespace, &stateful_sets, &observed).await;
+    let pods = nodes::query_all(&context, &cluster, access.as_ref(), observed).await?;
     Ok(Snapshot {
         now,
-        sets,
+        stateful_sets,
         pods: pods.into_iter().map(|pod| (pod.name.clone(), pod)).collect(),
         volumes,
-        gone_workers,
+        lost_kube_nodes,
         objects,
         certificates,
         access,
-        blocked,
+        pod_blocked_reason: blocked,
         restore,
-        surroundings: eyes.surroundings.clone(),
+        env: context.env.clone(),
         failures,
         cluster,
     })
 }
 
-/// The answer of the API server, if it comes in time.
-pub async fn answered<T>(
+pub async fn with_timeout<T>(
     call: impl Future<Output = Result<T, kube::Error>>,
 ) -> Result<T, kube::Error> {
-    let late = || kube::Error::Service(format!("no response within {} s", ANSWER.as_secs()).into());
-    tokio::time::timeout(ANSWER, call).await.unwrap_or_else(|_| Err(late()))
+    let timed_out =
+        || kube::Error::Service(format!("no response within {} s", API_TIMEOUT.as_secs()).into());
+    tokio::time::timeout(API_TIMEOUT, call).await.unwrap_or_else(|_| Err(timed_out()))
 }
 
-/// The cluster's objects of one kind, whole but for what belongs to other field managers. Of the
-/// Secret only the metadata: the token is read where it is used.
+/// Lists the cluster's objects of one kind, without other managers' `managedFields`. For the token
+/// Secret, reads only the metadata; the token is read where it is used.
 async fn list(
     client: &Client,
     cluster: &KVCluster,
@@ -123,24 +122,24 @@ async fn list(
     let api: Api<DynamicObject> =
         Api::namespaced_with(client.clone(), &namespace, &resource(api_version, kind));
     let values: Result<Vec<Value>, _> = if kind == "Secret" {
-        let secret = answered(api.get_metadata_opt(&names::token_secret(cluster))).await?;
+        let secret = with_timeout(api.get_metadata_opt(&names::token_secret(cluster))).await?;
         secret.iter().map(serde_json::to_value).collect()
     } else {
-        let mine = ListParams::default().labels(&names::selector_text(cluster));
-        match answered(api.list(&mine)).await {
+        let selector = ListParams::default().labels(&names::selector_text(cluster));
+        match with_timeout(api.list(&selector)).await {
             Ok(list) => list.items.iter().map(serde_json::to_value).collect(),
-            // Who brings the kind is not there.
-            Err(kube::Error::Api(status)) if is_foreign(kind) && status.code == 404 => {
+            // The CRD of this optional kind is not installed.
+            Err(kube::Error::Api(status)) if is_custom_kind(kind) && status.code == 404 => {
                 Ok(Vec::new())
             }
             Err(error) => return Err(error),
         }
     };
     let values = values.map_err(kube::Error::SerdeError)?.into_iter();
-    Ok(values.map(|value| whole(value, (api_version, kind))).collect())
+    Ok(values.map(|value| normalize(value, (api_version, kind))).collect())
 }
 
-/// One object, whole but for what belongs to other field managers.
+/// Reads one object, without other managers' `managedFields`.
 pub async fn object(
     client: &Client,
     namespace: &str,
@@ -149,17 +148,17 @@ pub async fn object(
 ) -> Result<Option<Value>, kube::Error> {
     let api: Api<DynamicObject> =
         Api::namespaced_with(client.clone(), namespace, &resource(api_version, kind));
-    let Some(found) = answered(api.get_opt(name)).await? else { return Ok(None) };
+    let Some(found) = with_timeout(api.get_opt(name)).await? else { return Ok(None) };
     let value = serde_json::to_value(found).map_err(kube::Error::SerdeError)?;
-    Ok(Some(whole(value, (api_version, kind))))
+    Ok(Some(normalize(value, (api_version, kind))))
 }
 
-/// What lists leave out, without the entries of other field managers.
-fn whole(mut value: Value, (api_version, kind): (&str, &str)) -> Value {
+/// Adds `apiVersion` and `kind`, which list items lack, and drops foreign `managedFields`.
+fn normalize(mut value: Value, (api_version, kind): (&str, &str)) -> Value {
     value["apiVersion"] = api_version.into();
     value["kind"] = kind.into();
     if let Some(Value::Array(entries)) = value.pointer_mut("/metadata/managedFields") {
-        entries.retain(is_ours);
+        entries.retain(is_operator_entry);
     }
     value
 }
@@ -169,22 +168,25 @@ pub fn resource(api_version: &str, kind: &str) -> ApiResource {
     ApiResource::from_gvk(&GroupVersionKind::gvk(group, version, kind))
 }
 
-fn owned(cluster: &KVCluster, metadata: &Value) -> bool {
+fn is_owned_by(cluster: &KVCluster, metadata: &Value) -> bool {
     let uid = cluster.metadata.uid.as_deref();
     let owners = metadata["ownerReferences"].as_array();
     owners.into_iter().flatten().any(|owner| uid.is_some() && owner["uid"].as_str() == uid)
 }
 
-fn sets(cluster: &KVCluster, objects: &BTreeMap<ObjectName, Value>) -> BTreeMap<String, SetSeen> {
+fn stateful_sets(
+    cluster: &KVCluster,
+    objects: &BTreeMap<ObjectName, Value>,
+) -> BTreeMap<String, ObservedStatefulSet> {
     let of_kind = objects.iter().filter(|(name, _)| name.kind == "StatefulSet");
-    let seen = of_kind.map(|(name, set)| {
+    let observed = of_kind.map(|(name, set)| {
         let metadata = &set["metadata"];
         let text = |field: &str| metadata[field].as_str().unwrap_or_default().to_owned();
         let template = &set["spec"]["template"]["metadata"];
         let annotation =
             |name: &str| template["annotations"][name].as_str().unwrap_or_default().to_owned();
         let rack = metadata["labels"][names::RACK].as_str().unwrap_or_default().to_owned();
-        let seen = SetSeen {
+        let observed = ObservedStatefulSet {
             name: name.name.clone(),
             uid: text("uid"),
             resource_version: text("resourceVersion"),
@@ -192,45 +194,50 @@ fn sets(cluster: &KVCluster, objects: &BTreeMap<ObjectName, Value>) -> BTreeMap<
                 .as_i64()
                 .and_then(|n| i32::try_from(n).ok())
                 .unwrap_or(1),
-            inputs: annotation(names::INPUTS),
-            restarted: annotation(names::RESTARTED),
-            ours: owned(cluster, metadata),
+            inputs_hash: annotation(names::INPUTS),
+            restarted_at: annotation(names::RESTARTED),
+            owned: is_owned_by(cluster, metadata),
             deleting: metadata["deletionTimestamp"].is_string(),
         };
-        (rack, seen)
+        (rack, observed)
     });
-    seen.collect()
+    observed.collect()
 }
 
-/// Is it a pod of this very `KVCluster`? One of the same name that was deleted a moment ago still
-/// answers: until this one has an identity, it must not take that one's.
-fn ours(cluster: &KVCluster, sets: &BTreeMap<String, SetSeen>, pod: &Pod) -> bool {
+/// Whether a pod belongs to this `KVCluster`. Pods of a just deleted cluster with the same name may
+/// still respond, and a new cluster must not adopt the cluster ID that they report.
+fn is_own_pod(
+    cluster: &KVCluster,
+    stateful_sets: &BTreeMap<String, ObservedStatefulSet>,
+    pod: &Pod,
+) -> bool {
     let status = cluster.status.as_ref();
-    let mut made_by = sets.values().filter(|set| set.ours).map(|set| &set.uid);
+    let mut set_uids = stateful_sets.values().filter(|set| set.owned).map(|set| &set.uid);
     status.is_some_and(|status| status.cluster_id.is_some())
-        || made_by.any(|uid| pod.owner_references().iter().any(|owner| owner.uid == *uid))
+        || set_uids.any(|uid| pod.owner_references().iter().any(|owner| owner.uid == *uid))
 }
 
 fn ordinal(name: &str) -> i32 {
     name.rsplit_once('-').and_then(|(_, number)| number.parse().ok()).unwrap_or(-1)
 }
 
-fn volume(cluster: &KVCluster, claim: &PersistentVolumeClaim) -> VolumeSeen {
+fn volume(cluster: &KVCluster, claim: &PersistentVolumeClaim) -> ObservedVolume {
     let label = |name: &str| claim.labels().get(name).cloned().unwrap_or_default();
     let spec = claim.spec.as_ref();
     let requests = spec.and_then(|spec| spec.resources.as_ref()?.requests.as_ref());
     let capacity = claim.status.as_ref().and_then(|status| status.capacity.as_ref());
     let conditions = claim.status.as_ref().and_then(|status| status.conditions.as_ref());
-    let held = conditions.into_iter().flatten().filter(|held| held.status == "True");
-    let resize = held.map(|held| match held.message.as_deref() {
-        None | Some("") => held.type_.clone(),
-        Some(message) => format!("{}: {message}", held.type_),
+    let condition = conditions.into_iter().flatten().filter(|condition| condition.status == "True");
+    let resize = condition.map(|condition| match condition.message.as_deref() {
+        None | Some("") => condition.type_.clone(),
+        Some(message) => format!("{}: {message}", condition.type_),
     });
     let uid = cluster.metadata.uid.as_deref().unwrap_or_default();
     let mut owners = claim.owner_references().iter();
-    // It goes with a KVCluster of the same name that was deleted.
-    let goes = owners.any(|owner| owner.kind == KVCluster::kind(&()) && owner.uid != uid);
-    VolumeSeen {
+    // The PVC will be garbage collected with a deleted KVCluster of the same name.
+    let has_deleted_owner =
+        owners.any(|owner| owner.kind == KVCluster::kind(&()) && owner.uid != uid);
+    ObservedVolume {
         name: claim.name_any(),
         uid: claim.uid().unwrap_or_default(),
         resource_version: claim.resource_version().unwrap_or_default(),
@@ -239,28 +246,27 @@ fn volume(cluster: &KVCluster, claim: &PersistentVolumeClaim) -> VolumeSeen {
         requested: requests.and_then(|map| map.get("storage")).cloned().unwrap_or_default(),
         bound_to: spec.and_then(|spec| spec.volume_name.clone()).unwrap_or_default(),
         capacity: capacity.and_then(|map| map.get("storage")).cloned(),
-        resize: resize.collect::<Vec<_>>().join("; "),
+        resize_status: resize.collect::<Vec<_>>().join("; "),
         metadata: json!({"metadata": {"labels": claim.labels(), "annotations": claim.annotations()}}),
         owned: claim.owner_references().iter().any(|owner| owner.uid == uid),
-        deleting: goes || claim.metadata.deletion_timestamp.is_some(),
+        deleting: has_deleted_owner || claim.metadata.deletion_timestamp.is_some(),
     }
 }
 
-/// What the API server says about a pod.
-fn of_pod(pod: &Pod, now: Timestamp) -> PodSeen {
+fn observe_pod(pod: &Pod, now: Timestamp) -> ObservedPod {
     let since =
         |then: Timestamp| Duration::try_from(now.duration_since(then)).unwrap_or(Duration::ZERO);
     let label = |name: &str| pod.labels().get(name).cloned().unwrap_or_default();
     let status = pod.status.as_ref();
     let spec = pod.spec.as_ref();
-    let running = runs(pod);
+    let running = is_running(pod);
     let ready = condition(pod, "Ready").filter(|ready| ready.status == "True");
     let volumes = spec.and_then(|spec| spec.volumes.as_ref());
     let volume = |name: &str| volumes?.iter().find(|volume| volume.name == name);
     let config_map = volume("config").and_then(|volume| volume.config_map.as_ref());
     let claim = volume(names::DATA).and_then(|volume| volume.persistent_volume_claim.as_ref());
     let secret = |name: &str| volume(name)?.secret.as_ref()?.secret_name.clone();
-    PodSeen {
+    ObservedPod {
         name: pod.name_any(),
         uid: pod.uid().unwrap_or_default(),
         rack: label(names::RACK),
@@ -270,24 +276,26 @@ fn of_pod(pod: &Pod, now: Timestamp) -> PodSeen {
             ready.last_transition_time.as_ref().map_or(Duration::ZERO, |at| since(at.0))
         }),
         running,
-        trouble: trouble(pod),
+        failure_reason: failure_reason(pod),
         deleting: pod.metadata.deletion_timestamp.is_some(),
         ip: status.and_then(|status| status.pod_ip.clone()).filter(|ip| !ip.is_empty()),
-        worker: spec.and_then(|spec| spec.node_name.clone()).unwrap_or_default(),
-        unplaced: unplaced(pod).and_then(|told| told.message.clone()).unwrap_or_default(),
-        alone: is_alone(pod),
-        inputs: pod.annotations().get(names::INPUTS).cloned().unwrap_or_default(),
-        restarted: pod.annotations().get(names::RESTARTED).cloned().unwrap_or_default(),
+        kube_node: spec.and_then(|spec| spec.node_name.clone()).unwrap_or_default(),
+        scheduler_message: unschedulable_condition(pod)
+            .and_then(|scheduled| scheduled.message.clone())
+            .unwrap_or_default(),
+        exclusive: has_required_anti_affinity(pod),
+        inputs_hash: pod.annotations().get(names::INPUTS).cloned().unwrap_or_default(),
+        restarted_at: pod.annotations().get(names::RESTARTED).cloned().unwrap_or_default(),
         config_map: config_map.map(|map| map.name.clone()).unwrap_or_default(),
         volume: claim.map(|claim| claim.claim_name.clone()).unwrap_or_default(),
         access_secret: secret(names::ACCESS).unwrap_or_default(),
         tls_secret: secret(names::TLS).unwrap_or_default(),
-        node: NodeSeen::Unasked,
+        node: ObservedNode::NotQueried,
     }
 }
 
-/// Does the node's container run?
-pub fn runs(pod: &Pod) -> bool {
+/// Whether the node's container is running.
+pub fn is_running(pod: &Pod) -> bool {
     node_container(pod).is_some_and(|state| state.running.is_some())
 }
 
@@ -301,33 +309,33 @@ fn condition<'a>(pod: &'a Pod, kind: &str) -> Option<&'a PodCondition> {
     conditions.find(|condition| condition.type_ == kind)
 }
 
-/// Why the node does not run, if something is wrong: a pod that is merely being made has none.
-fn trouble(pod: &Pod) -> Option<String> {
+/// Returns why the node is not running, or `None` if it is running or starting normally.
+fn failure_reason(pod: &Pod) -> Option<String> {
     if let Some(state) = node_container(pod) {
         if let Some(waiting) = &state.waiting {
             let reason = waiting.reason.clone().unwrap_or_default();
-            let usual = ["", "ContainerCreating", "PodInitializing"].contains(&reason.as_str());
-            return (!usual).then_some(reason);
+            let is_normal = ["", "ContainerCreating", "PodInitializing"].contains(&reason.as_str());
+            return (!is_normal).then_some(reason);
         }
-        let ended = state.terminated.as_ref()?;
-        let reason = ended.reason.as_deref().unwrap_or("Terminated");
-        return Some(format!("{reason} (exit code {})", ended.exit_code));
+        let terminated = state.terminated.as_ref()?;
+        let reason = terminated.reason.as_deref().unwrap_or("Terminated");
+        return Some(format!("{reason} (exit code {})", terminated.exit_code));
     }
-    unplaced(pod).and_then(|told| told.reason.clone())
+    unschedulable_condition(pod).and_then(|scheduled| scheduled.reason.clone())
 }
 
-/// What the scheduler says of a pod that has no worker.
-fn unplaced(pod: &Pod) -> Option<&PodCondition> {
+fn unschedulable_condition(pod: &Pod) -> Option<&PodCondition> {
     condition(pod, "PodScheduled").filter(|scheduled| scheduled.status == "False")
 }
 
-/// Does it let no other pod of its cluster on its worker? The scheduler keeps to that for the pods that
-/// come later too, whatever these say themselves.
-fn is_alone(pod: &Pod) -> bool {
+/// Whether the pod's anti-affinity excludes other pods of its cluster from its Kubernetes node. The
+/// scheduler also enforces that for later pods, whatever their own specs.
+fn has_required_anti_affinity(pod: &Pod) -> bool {
     let affinity = pod.spec.as_ref().and_then(|spec| spec.affinity.as_ref());
-    let apart = affinity.and_then(|affinity| affinity.pod_anti_affinity.as_ref());
-    let terms = apart
-        .and_then(|apart| apart.required_during_scheduling_ignored_during_execution.as_deref());
+    let anti_affinity = affinity.and_then(|affinity| affinity.pod_anti_affinity.as_ref());
+    let terms = anti_affinity.and_then(|anti_affinity| {
+        anti_affinity.required_during_scheduling_ignored_during_execution.as_deref()
+    });
     terms.unwrap_or_default().iter().any(|term| {
         let selector = term.label_selector.as_ref();
         let labels = selector.and_then(|selector| selector.match_labels.as_ref());

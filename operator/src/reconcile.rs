@@ -1,6 +1,8 @@
-//! One reconciliation pass over a cluster: read, observe, plan, write the status, apply the steps, publish events.
-//! Safety depends on this order: the journal in the status is written first, conditional on the version that was
-//! read, so only one of two concurrent operators proceeds. Only the access file comes before all of that.
+//! Reconciles a cluster. One *pass* observes, plans, writes the status and then applies the steps.
+//!
+//! Safety depends on this order. The status records the current operation and is written
+//! conditional on the version that was read, so only one of two concurrent operators proceeds. Only
+//! the access file is written earlier, so that nothing delays a revocation.
 //!
 //! A pass is stateless. The next one picks up unfinished work.
 
@@ -20,44 +22,42 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
-use crate::access::AccessSeen;
-use crate::apply::{ApplyError, Hands};
+use crate::access::ObservedAccess;
+use crate::apply::{ApplyContext, ApplyError};
 use crate::crd::KVCluster;
 use crate::events;
 use crate::metrics::Metrics;
-use crate::observe::{Eyes, answered, observe, operators};
+use crate::observe::{ObserveContext, observe, operators, with_timeout};
 use crate::plan::{Plan, Step, access, plan};
-use crate::snapshot::{Failure, Surroundings};
+use crate::snapshot::{OperatorEnv, StepFailure};
 
-/// How old a look at the cluster may be for another step to be taken on it.
-const FRESH: Duration = Duration::from_secs(60);
-/// How soon a cluster is checked again while another operator manages it.
-const STANDBY: Duration = Duration::from_secs(30);
-/// Longest that an event may take: what it says stands in a condition too.
-const TOLD: Duration = Duration::from_secs(5);
+/// A pass runs no further steps once its snapshot is this old.
+const MAX_SNAPSHOT_AGE: Duration = Duration::from_secs(60);
+/// Requeue interval while another operator manages the cluster.
+const STANDBY_REQUEUE: Duration = Duration::from_secs(30);
+const EVENT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Why a pass ended early. The next one begins anew.
+/// Why a pass ended early. The next pass starts from scratch.
 #[derive(Debug, thiserror::Error)]
-pub enum PassError {
-    /// The API server did not answer a read. Nothing was done.
+pub enum ReconcileError {
+    /// A read from the API server failed, so nothing was done.
     #[error("cannot read from the API server: {0}")]
     Read(#[from] kube::Error),
     /// The status could not be written, so nothing was done.
     #[error("no changes were made: {0}")]
     Status(ApplyError),
-    /// The one thing that a backup or a user needs could not be written.
+    /// The one write that a pass over a backup, schedule or user makes has failed.
     #[error(transparent)]
     Write(ApplyError),
-    /// Steps failed: all others are done, but for those after one that something waits for.
+    /// Steps failed. All other steps ran, except those after a blocking failure.
     #[error("{}", messages(.0))]
-    Steps(Vec<Failure>),
-    /// This process may not write any more: another one holds the lease.
+    Steps(Vec<StepFailure>),
+    /// Another process holds the lease, so this one must stop writing.
     #[error("lost the lease: another operator takes over")]
     LeaseLost,
 }
 
-impl PassError {
-    /// Label of the metric.
+impl ReconcileError {
     pub fn reason(&self) -> &str {
         match self {
             Self::Read(_) => "ReadFailed",
@@ -68,168 +68,174 @@ impl PassError {
     }
 }
 
-fn messages(failures: &[Failure]) -> String {
+fn messages(failures: &[StepFailure]) -> String {
     let messages: Vec<&str> = failures.iter().map(|failure| failure.message.as_str()).collect();
     messages.join("; ")
 }
 
-/// Everything a pass works with.
 pub struct Operator {
-    /// What it writes with; it reads with the same client.
-    pub hands: Hands,
-    /// Where it runs.
-    pub surroundings: Surroundings,
-    /// The time of day.
+    /// Executes writes. Reads use the same clients.
+    pub apply_context: ApplyContext,
+    pub env: OperatorEnv,
     pub clock: Arc<dyn Fn() -> Timestamp + Send + Sync>,
-    /// Whether this process may write now: asked before every write.
+    /// Whether this process may write. Checked before every write.
     pub may_write: Arc<dyn Fn() -> bool + Send + Sync>,
-    /// Where events go; without it there are none.
+    /// Publishes events, if set.
     pub recorder: Option<Recorder>,
-    /// What is counted.
     pub metrics: Arc<Metrics>,
 }
 
 impl Operator {
-    /// One pass. `failures` are those of the last pass over this cluster. The answer is when to look
-    /// again; none when the cluster is gone.
-    pub async fn pass(
+    /// Runs one pass over a cluster, given the previous pass's `failures`. Returns the requeue
+    /// delay, or `None` if the cluster is gone.
+    pub async fn reconcile_cluster(
         &self,
         namespace: &str,
         name: &str,
-        failures: Vec<Failure>,
-    ) -> Result<Option<Duration>, PassError> {
+        failures: Vec<StepFailure>,
+    ) -> Result<Option<Duration>, ReconcileError> {
         let Some(mut cluster) = self.read::<KVCluster>(namespace, name).await? else {
             self.metrics.set_access(namespace, name, false, None);
             return Ok(None);
         };
-        let own = &self.surroundings.operator_namespace;
-        if let Some(other) = operators::preferred(&self.hands.client, &cluster, own).await? {
+        let own = &self.env.operator_namespace;
+        if let Some(other) =
+            operators::find_preferred(&self.apply_context.client, &cluster, own).await?
+        {
             tracing::info!(other, "the operator in another namespace manages this cluster");
             self.metrics.set_access(namespace, name, false, None);
-            return Ok(Some(STANDBY));
+            return Ok(Some(STANDBY_REQUEUE));
         }
         cluster.metadata.managed_fields = None;
-        let before: Vec<String> = failures.iter().map(|failure| failure.reason.clone()).collect();
-        let eyes = Eyes {
-            client: &self.hands.client,
-            nodes: &self.hands.nodes,
-            surroundings: &self.surroundings,
+        let previous_reasons: Vec<String> =
+            failures.iter().map(|failure| failure.reason.clone()).collect();
+        let context = ObserveContext {
+            client: &self.apply_context.client,
+            nodes: &self.apply_context.nodes,
+            env: &self.env,
         };
-        let (users, unwritten) = self.update_access(&cluster).await?;
-        let seen = observe(eyes, cluster, users, (self.clock)(), failures).await?;
-        let looked = Instant::now();
-        let planned = plan(&seen);
-        let pending = access::pending_revocation(&seen);
-        let pending = pending.map(|pending| seen.now.duration_since(pending.since).as_secs());
-        self.metrics.set_access(namespace, name, access::refusal(&seen).is_some(), pending);
-        let cluster = self.record(seen.cluster, &planned).await?;
-        let done = self.take_all(&cluster, &planned.steps, looked, unwritten).await;
-        if let Err(PassError::Steps(failures)) = &done {
-            let news = failures.iter().filter(|failure| !before.contains(&failure.reason));
-            let notes = news.map(|it| events::Note::failed(&it.reason, &it.message));
-            self.say(&cluster, &notes.collect::<Vec<_>>()).await;
+        let (observed_access, access_failure) = self.update_access(&cluster).await?;
+        let snapshot = observe(context, cluster, observed_access, (self.clock)(), failures).await?;
+        let observed_at = Instant::now();
+        let planned = plan(&snapshot);
+        let pending = access::pending_revocation(&snapshot);
+        let pending = pending.map(|pending| snapshot.now.duration_since(pending.since).as_secs());
+        self.metrics.set_access(namespace, name, access::blocker(&snapshot).is_some(), pending);
+        let cluster = self.update_status(snapshot.cluster, &planned).await?;
+        let result = self.run_steps(&cluster, &planned.steps, observed_at, access_failure).await;
+        if let Err(ReconcileError::Steps(failures)) = &result {
+            let new_failures =
+                failures.iter().filter(|failure| !previous_reasons.contains(&failure.reason));
+            let status_events = new_failures
+                .map(|failure| events::StatusEvent::failed(&failure.reason, &failure.message));
+            self.publish_events(&cluster, &status_events.collect::<Vec<_>>()).await;
         }
-        done.map(|()| Some(planned.requeue))
+        result.map(|()| Some(planned.requeue))
     }
 
-    /// Writes the access file if it is out of date. Returns it as it is then, and why the write failed. The write is
-    /// conditional on the Secret's version, so it needs no journal.
+    /// Writes the access file if it is out of date, and returns its state and any failure. The
+    /// write is conditional on the Secret's version, so it is safe before the status is written.
     async fn update_access(
         &self,
         cluster: &KVCluster,
-    ) -> Result<(Option<AccessSeen>, Option<Failure>), PassError> {
-        let read = || crate::observe::access::seen(&self.hands.client, cluster);
-        let seen = read().await?;
-        let step = seen.as_ref().and_then(|seen| access::step(cluster, seen, (self.clock)()));
-        let Some(step) = step else { return Ok((seen, None)) };
-        Ok(match self.take(cluster, &step).await? {
+    ) -> Result<(Option<ObservedAccess>, Option<StepFailure>), ReconcileError> {
+        let read = || crate::observe::access::observe_access(&self.apply_context.client, cluster);
+        let observed = read().await?;
+        let step =
+            observed.as_ref().and_then(|observed| access::step(cluster, observed, (self.clock)()));
+        let Some(step) = step else { return Ok((observed, None)) };
+        Ok(match self.run_step(cluster, &step).await? {
             Ok(()) => (read().await?, None),
-            Err(error) => (seen, Some(error.failure(&step, cluster.metadata.generation))),
+            Err(error) => (observed, Some(error.failure(&step, cluster.metadata.generation))),
         })
     }
 
-    /// Takes and counts a step, unless the lease is lost.
-    async fn take(
+    async fn run_step(
         &self,
         cluster: &KVCluster,
         step: &Step,
-    ) -> Result<Result<(), ApplyError>, PassError> {
-        self.allowed()?;
-        let taken = self.hands.take(cluster, step).await;
-        self.metrics.took(step.name(), taken.as_ref().err().map(ApplyError::reason));
-        Ok(taken.inspect(|()| tracing::info!(step = %step.words(), "done")))
+    ) -> Result<Result<(), ApplyError>, ReconcileError> {
+        self.check_lease()?;
+        let result = self.apply_context.execute(cluster, step).await;
+        self.metrics.record_step(step.name(), result.as_ref().err().map(ApplyError::reason));
+        Ok(result.inspect(|()| tracing::info!(step = %step.describe(), "done")))
     }
 
-    /// Whether a cluster, and so all that refers to it, is managed by another operator.
+    /// Whether another operator manages the cluster, and so all resources that refer to it.
     fn is_managed_elsewhere(&self, cluster: Option<&KVCluster>) -> bool {
         let status = cluster.and_then(|cluster| cluster.status.as_ref());
         let recorded = status.map_or("", |status| &status.operator_namespace);
-        !recorded.is_empty() && recorded != self.surroundings.operator_namespace
+        !recorded.is_empty() && recorded != self.env.operator_namespace
     }
 
-    /// Writes the status if it says something new, and tells what changed.
-    async fn record(&self, cluster: KVCluster, planned: &Plan) -> Result<KVCluster, PassError> {
+    async fn update_status(
+        &self,
+        cluster: KVCluster,
+        planned: &Plan,
+    ) -> Result<KVCluster, ReconcileError> {
         let old = cluster.status.clone();
         if old.as_ref() == Some(&planned.status) {
             return Ok(cluster);
         }
-        self.allowed()?;
-        self.metrics.wrote("status");
-        let written = self.hands.write_status(&cluster, &planned.status).await;
-        let mut written = written.map_err(PassError::Status)?;
+        self.check_lease()?;
+        self.metrics.record_write("status");
+        let written = self.apply_context.write_status(&cluster, &planned.status).await;
+        let mut written = written.map_err(ReconcileError::Status)?;
         written.metadata.managed_fields = None;
-        self.say(&written, &events::notes(old.as_ref(), &planned.status)).await;
+        self.publish_events(&written, &events::cluster_events(old.as_ref(), &planned.status)).await;
         Ok(written)
     }
 
-    async fn take_all(
+    async fn run_steps(
         &self,
         cluster: &KVCluster,
         steps: &[Step],
-        looked: Instant,
-        earlier: Option<Failure>,
-    ) -> Result<(), PassError> {
+        observed_at: Instant,
+        earlier_failure: Option<StepFailure>,
+    ) -> Result<(), ReconcileError> {
         // The planner plans nothing for a paused cluster; this is a second safeguard.
         let steps = steps.iter().filter(|_| !cluster.spec.paused);
-        let mut failures = Vec::from_iter(earlier);
-        // Whether something is missing without which no pod starts.
-        let mut bare = false;
+        let mut failures = Vec::from_iter(earlier_failure);
+        // Whether a step failed to create an object that pods need in order to start.
+        let mut dependency_missing = false;
         for step in steps {
-            if bare && step.makes_pods() {
+            if dependency_missing && step.creates_pods() {
                 continue;
             }
-            if looked.elapsed() > FRESH {
-                tracing::warn!(next = %step.words(), "the observed state is too old: reconciling again");
+            if observed_at.elapsed() > MAX_SNAPSHOT_AGE {
+                tracing::warn!(next = %step.describe(), "the observed state is too old: reconciling again");
                 break;
             }
-            if let Err(error) = self.take(cluster, step).await? {
+            if let Err(error) = self.run_step(cluster, step).await? {
                 let failure = error.failure(step, cluster.metadata.generation);
-                let goes_on = failure.aside;
+                let non_blocking = failure.non_blocking;
                 failures.push(failure);
-                bare |= step.is_mounted() && !matches!(error, ApplyError::NameTaken(_));
-                if !goes_on {
+                dependency_missing |=
+                    step.is_pod_dependency() && !matches!(error, ApplyError::NameTaken(_));
+                if !non_blocking {
                     break;
                 }
             }
         }
-        if failures.is_empty() { Ok(()) } else { Err(PassError::Steps(failures)) }
+        if failures.is_empty() { Ok(()) } else { Err(ReconcileError::Steps(failures)) }
     }
 
-    /// The object, unless it is gone or about to go: what belongs to it goes along.
-    async fn read<K>(&self, namespace: &str, name: &str) -> Result<Option<K>, PassError>
+    /// Reads an object. Treats one that is being deleted as absent, since its dependents go with
+    /// it.
+    async fn read<K>(&self, namespace: &str, name: &str) -> Result<Option<K>, ReconcileError>
     where
         K: kube::Resource<Scope = kube::core::NamespaceResourceScope, DynamicType = ()>
             + Clone
             + Debug
             + DeserializeOwned,
     {
-        let api: Api<K> = Api::namespaced(self.hands.client.clone(), namespace);
-        let read = answered(api.get_opt(name)).await?;
+        let api: Api<K> = Api::namespaced(self.apply_context.client.clone(), namespace);
+        let read = with_timeout(api.get_opt(name)).await?;
         Ok(read.filter(|object| object.meta().deletion_timestamp.is_none()))
     }
 
-    /// Writes a status, if the object still is the one that was read.
-    async fn write<K>(&self, object: &K) -> Result<(), PassError>
+    /// Writes an object's status, provided that the object has not changed since it was read.
+    async fn write_status<K>(&self, object: &K) -> Result<(), ReconcileError>
     where
         K: kube::Resource<Scope = kube::core::NamespaceResourceScope, DynamicType = ()>
             + Clone
@@ -237,44 +243,46 @@ impl Operator {
             + DeserializeOwned
             + Serialize,
     {
-        self.allowed()?;
-        self.metrics.wrote("status");
-        self.hands.replace_status(object).await.map(drop).map_err(PassError::Status)
+        self.check_lease()?;
+        self.metrics.record_write("status");
+        self.apply_context.replace_status(object).await.map(drop).map_err(ReconcileError::Status)
     }
 
-    /// Makes and counts the write of a pass that has no steps.
-    async fn perform(
+    /// Runs a write for a backup, schedule or user, and records it in the metrics.
+    async fn run_write(
         &self,
         name: &str,
         write: impl Future<Output = Result<(), ApplyError>>,
-    ) -> Result<(), PassError> {
-        self.allowed()?;
-        let done = write.await;
-        self.metrics.took(name, done.as_ref().err().map(ApplyError::reason));
-        done.map_err(PassError::Write)
+    ) -> Result<(), ReconcileError> {
+        self.check_lease()?;
+        let result = write.await;
+        self.metrics.record_step(name, result.as_ref().err().map(ApplyError::reason));
+        result.map_err(ReconcileError::Write)
     }
 
-    fn allowed(&self) -> Result<(), PassError> {
-        if (self.may_write)() { Ok(()) } else { Err(PassError::LeaseLost) }
+    fn check_lease(&self) -> Result<(), ReconcileError> {
+        if (self.may_write)() { Ok(()) } else { Err(ReconcileError::LeaseLost) }
     }
 
-    /// Publishes events. One that is lost is lost: conditions say the same.
-    async fn say<K>(&self, object: &K, notes: &[events::Note])
+    /// Publishes events on a best-effort basis. Conditions carry the same information.
+    async fn publish_events<K>(&self, object: &K, status_events: &[events::StatusEvent])
     where
         K: Resource<DynamicType = ()>,
     {
         let Some(recorder) = &self.recorder else { return };
-        let about = object.object_ref(&());
-        for note in notes {
-            let type_ = if note.warning { EventType::Warning } else { EventType::Normal };
+        let reference = object.object_ref(&());
+        for status_event in status_events {
+            let type_ =
+                if status_event.is_warning { EventType::Warning } else { EventType::Normal };
             let event = Event {
                 type_,
-                reason: note.reason.clone(),
-                note: Some(note.message.clone()),
-                action: note.action.clone(),
+                reason: status_event.reason.clone(),
+                note: Some(status_event.message.clone()),
+                action: status_event.action.clone(),
                 secondary: None,
             };
-            let published = tokio::time::timeout(TOLD, recorder.publish(&event, &about)).await;
+            let published =
+                tokio::time::timeout(EVENT_TIMEOUT, recorder.publish(&event, &reference)).await;
             let why = match published {
                 Ok(Ok(())) => continue,
                 Ok(Err(error)) => error.to_string(),

@@ -1,4 +1,4 @@
-//! Probes and metrics over HTTP. Reads only; it answers nothing else.
+//! A read-only HTTP server for probes and metrics.
 
 use std::convert::Infallible;
 use std::io;
@@ -17,25 +17,21 @@ use tokio::sync::Semaphore;
 
 use crate::metrics::Metrics;
 
-/// Passes that stand still for this long end the process by its liveness probe.
-const STILL: Duration = Duration::from_secs(15 * 60);
-/// Deadline of a request's head, and of a whole connection.
-const HEAD: Duration = Duration::from_secs(5);
-const CONNECTION: Duration = Duration::from_secs(60);
-/// Connections at once.
-const CONNECTIONS: usize = 64;
+/// The liveness probe fails if reconciliation is stalled for this long.
+const STALL_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(60);
+const MAX_CONNECTIONS: usize = 64;
 
-/// What the probes ask.
 #[derive(Clone)]
 pub struct Health {
-    /// Set once the API server answered.
-    pub reached: Arc<AtomicBool>,
-    /// Whether passes stand still.
+    /// Set once the API server has responded.
+    pub api_reached: Arc<AtomicBool>,
+    /// Also tracks whether reconciliation is stalled.
     pub metrics: Arc<Metrics>,
 }
 
-/// Listens on an address. `[::]` is every address of both families; where the machine has no IPv6, every one
-/// of IPv4.
+/// Binds a listener. `[::]` falls back to `0.0.0.0` on a machine without IPv6.
 pub async fn listen(address: &str) -> io::Result<TcpListener> {
     match (TcpListener::bind(address).await, address.strip_prefix("[::]:")) {
         (Err(error), Some(port)) if error.kind() != io::ErrorKind::AddrInUse => {
@@ -45,11 +41,10 @@ pub async fn listen(address: &str) -> io::Result<TcpListener> {
     }
 }
 
-/// Serves until the process ends.
 pub async fn serve(listener: TcpListener, health: Health) {
-    let room = Arc::new(Semaphore::new(CONNECTIONS));
+    let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     loop {
-        let Ok(permit) = Arc::clone(&room).acquire_owned().await else { return };
+        let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
             Err(error) => {
@@ -61,32 +56,31 @@ pub async fn serve(listener: TcpListener, health: Health) {
         let health = health.clone();
         tokio::spawn(async move {
             let service = service_fn(|request: Request<_>| {
-                let answer = answer(&health, request.method().as_str(), request.uri().path());
-                async move { Ok::<_, Infallible>(answer) }
+                let response = respond(&health, request.method().as_str(), request.uri().path());
+                async move { Ok::<_, Infallible>(response) }
             });
             let connection = hyper::server::conn::http1::Builder::new()
                 .timer(TokioTimer::new())
-                .header_read_timeout(HEAD)
+                .header_read_timeout(HEADER_TIMEOUT)
                 .serve_connection(TokioIo::new(stream), service);
-            // Whoever hangs up, or hangs, is of no interest.
-            let _ = tokio::time::timeout(CONNECTION, connection).await;
+            let _ = tokio::time::timeout(CONNECTION_TIMEOUT, connection).await;
             drop(permit);
         });
     }
 }
 
-fn answer(health: &Health, method: &str, path: &str) -> Response<Full<Bytes>> {
+fn respond(health: &Health, method: &str, path: &str) -> Response<Full<Bytes>> {
     let (status, kind, text) = match (method, path) {
-        ("GET" | "HEAD", "/metrics") => match health.metrics.page() {
+        ("GET" | "HEAD", "/metrics") => match health.metrics.encode() {
             Ok(page) => (StatusCode::OK, "text/plain; version=0.0.4", page),
             Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, "text/plain", error.to_string()),
         },
-        ("GET" | "HEAD", "/livez") if health.metrics.stands_still(Instant::now(), STILL) => (
+        ("GET" | "HEAD", "/livez") if health.metrics.is_stalled(Instant::now(), STALL_TIMEOUT) => (
             StatusCode::SERVICE_UNAVAILABLE,
             "text/plain",
             "reconciliation is stalled\n".to_owned(),
         ),
-        ("GET" | "HEAD", "/readyz") if !health.reached.load(Ordering::Relaxed) => (
+        ("GET" | "HEAD", "/readyz") if !health.api_reached.load(Ordering::Relaxed) => (
             StatusCode::SERVICE_UNAVAILABLE,
             "text/plain",
             "API server not reached yet\n".to_owned(),
@@ -108,20 +102,20 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn every_address_includes_those_of_ipv4() {
+    async fn wildcard_listener_accepts_ipv4() {
         let listener = listen("[::]:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         tokio::net::TcpStream::connect(("127.0.0.1", port)).await.unwrap();
     }
 
     #[test]
-    fn probes_and_metrics_answer_and_nothing_else_does() {
+    fn server_serves_only_probes_and_metrics() {
         let metrics = Arc::new(Metrics::new().unwrap());
-        let health = Health { reached: Arc::default(), metrics };
-        let status = |method: &str, path: &str| answer(&health, method, path).status().as_u16();
+        let health = Health { api_reached: Arc::default(), metrics };
+        let status = |method: &str, path: &str| respond(&health, method, path).status().as_u16();
         assert_eq!(status("GET", "/livez"), 200);
         assert_eq!(status("GET", "/readyz"), 503);
-        health.reached.store(true, Ordering::Relaxed);
+        health.api_reached.store(true, Ordering::Relaxed);
         assert_eq!(status("GET", "/readyz"), 200);
         assert_eq!(status("GET", "/metrics"), 200);
         assert_eq!(status("POST", "/metrics"), 405);

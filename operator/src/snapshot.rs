@@ -1,9 +1,8 @@
-//! What was seen, as one plain value: the input of the planner.
+//! The observed state of a cluster as one plain value, which is the planner's only input.
 //!
-//! `observe` fills it from live reads of the API server and of every node's admin API; nothing in
-//! it comes from a cache. Identity is by UID and node id, ages are durations up to `now`. The
-//! planner reads nothing else, so a test writes a snapshot by hand and a crash loses nothing that
-//! is not in the next one.
+//! `observe` builds it from live reads of the API server and of every node's admin API, never from
+//! a cache. Since the planner reads nothing else, tests can write snapshots by hand, and a crash
+//! loses no state. The *journal* is `status.operation`, the record of the operation in progress.
 
 mod job;
 
@@ -12,53 +11,49 @@ use std::time::Duration;
 
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::jiff::Timestamp;
-use kvasir_core::admin_api::{OperationStatus, Problem, RepairStatus, Status};
+use kvasir_admin_api::{OperationStatus, Problem, RepairStatus, Status};
 use serde_json::Value;
 
-pub use job::{JobSeen, JobState, Report};
+pub use job::{BackupReport, JobState, ObservedJob};
 
-use crate::access::AccessSeen;
-use crate::certificates::Certificates;
+use crate::access::ObservedAccess;
+use crate::certificates::ObservedCertificates;
 use crate::crd::KVCluster;
 
-/// Everything that is known about one `KVCluster` at one moment.
 #[derive(Debug, Clone)]
 pub struct Snapshot {
-    /// When it was taken; times in the status are made from it.
+    /// The time of the snapshot, from which all times in the status derive.
     pub now: Timestamp,
-    /// The resource itself, with the status that was last written: the journal is in there.
+    /// The resource with its last written status, which contains the journal.
     pub cluster: KVCluster,
-    /// StatefulSets of this cluster, by name of the rack.
-    pub sets: BTreeMap<String, SetSeen>,
-    /// Pods of these, by name. Before the cluster has an identity, only those of its own sets.
-    pub pods: BTreeMap<String, PodSeen>,
-    /// Claims of the nodes' volumes, by name; also those that no pod uses.
-    pub volumes: BTreeMap<String, VolumeSeen>,
-    /// Workers that are gone for good and took the volume of a member along, by the pod of the member; why that is not
-    /// known, if the operator may not ask.
-    pub gone_workers: Result<BTreeMap<String, String>, String>,
-    /// Every other object that carries this cluster's label and StatefulSets too, whole, for the
-    /// comparison with what is wanted. Secrets are there without their data.
+    /// The cluster's StatefulSets, by rack name.
+    pub stateful_sets: BTreeMap<String, ObservedStatefulSet>,
+    /// Pods by name. Until the cluster has an ID, only those of its own StatefulSets.
+    pub pods: BTreeMap<String, ObservedPod>,
+    /// The nodes' PVCs by name, including those that no pod uses.
+    pub volumes: BTreeMap<String, ObservedVolume>,
+    /// Deleted Kubernetes nodes that held a member's volume, keyed by the member's pod. An error if
+    /// the operator may not look them up.
+    pub lost_kube_nodes: Result<BTreeMap<String, String>, String>,
+    /// The full JSON of the objects that the operator renders, for drift detection. Secrets have no
+    /// data.
     pub objects: BTreeMap<ObjectName, Value>,
-    /// What the operator keeps of certificates; none where the spec wants none or has others.
-    pub certificates: Option<Certificates>,
+    /// The operator-managed certificates; `None` if the spec has no TLS or supplies its own Secret.
+    pub certificates: Option<ObservedCertificates>,
     /// The access file and its sources; none without `spec.access`.
-    pub access: Option<AccessSeen>,
-    /// Why Kubernetes cannot create or start a node's pod, if an event says so.
-    pub blocked: Option<String>,
-    /// The Job that restores a backup; none where there is none, or nothing to restore any more.
-    pub restore: Option<JobSeen>,
-    /// What the operator knows about the place it runs in.
-    pub surroundings: Surroundings,
-    /// The steps that failed in the last pass of this process. A hint for the conditions only: it is
-    /// forgotten with the process.
-    pub failures: Vec<Failure>,
+    pub access: Option<ObservedAccess>,
+    /// Why Kubernetes cannot create or start a node's pod, if an event reports it.
+    pub pod_blocked_reason: Option<String>,
+    /// The restore Job, if it exists and the restore is still pending.
+    pub restore: Option<ObservedJob>,
+    pub env: OperatorEnv,
+    /// The steps that failed in the previous reconcile pass. Empty after a restart.
+    pub failures: Vec<StepFailure>,
 }
 
 /// Kind and name of an object in the namespace of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ObjectName {
-    /// Its kind, such as `Service`.
     pub kind: String,
     pub name: String,
 }
@@ -68,173 +63,157 @@ impl ObjectName {
         Self { kind: kind.to_owned(), name: name.into() }
     }
 
-    /// The name of an object that was read or rendered.
-    pub fn of(object: &Value) -> Self {
+    pub fn from_object(object: &Value) -> Self {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         Self { kind: text(&object["kind"]), name: text(&object["metadata"]["name"]) }
     }
 }
 
-/// The StatefulSet of a rack.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SetSeen {
+pub struct ObservedStatefulSet {
     pub name: String,
     pub uid: String,
-    /// Its version, for preconditions.
     pub resource_version: String,
-    /// Pods that it is told to keep.
+    /// The desired number of pods.
     pub replicas: i32,
-    /// Hash of the inputs of its template (annotation): what a pod that it makes now is made from.
-    pub inputs: String,
-    /// When `kubectl rollout restart` was last called for it; empty if it never was.
-    pub restarted: String,
-    /// Whether it belongs to this very `KVCluster` (by UID).
-    pub ours: bool,
-    /// Whether it is being deleted.
+    /// The hash of the spec fields behind its pod template. See `render::inputs_hash`.
+    pub inputs_hash: String,
+    /// The time of the last `kubectl rollout restart`; empty if there was none.
+    pub restarted_at: String,
+    /// Whether this `KVCluster`, by UID, owns it.
+    pub owned: bool,
     pub deleting: bool,
 }
 
 #[derive(Debug, Clone)]
-pub struct PodSeen {
+pub struct ObservedPod {
     pub name: String,
     pub uid: String,
     pub rack: String,
-    /// Its number in the StatefulSet.
     pub ordinal: i32,
-    /// Since its creation.
     pub age: Duration,
-    /// Since when it is ready; none when it is not.
+    /// How long the pod has been ready; `None` if it is not ready.
     pub ready_for: Option<Duration>,
-    /// Whether the container of the node runs.
+    /// Whether the node's container is running.
     pub running: bool,
-    /// Why the container waits or ended last, such as `ImagePullBackOff`.
-    pub trouble: Option<String>,
-    /// Whether it is being deleted.
+    /// Why the container is waiting or last terminated, such as `ImagePullBackOff`.
+    pub failure_reason: Option<String>,
     pub deleting: bool,
-    /// Its address.
     pub ip: Option<String>,
-    /// The worker that it runs on; empty before it is scheduled.
-    pub worker: String,
-    /// What the scheduler says while it finds no worker for it; empty otherwise.
-    pub unplaced: String,
-    /// Whether it lets no other node of the cluster on its worker (required anti-affinity).
-    pub alone: bool,
-    /// Hash of the inputs that its template was made from (annotation): see
-    /// `render::inputs`.
-    pub inputs: String,
-    /// When `kubectl rollout restart` had last been called when it was made; empty if it never was.
-    pub restarted: String,
+    /// The Kubernetes node that runs the pod; empty until it is scheduled.
+    pub kube_node: String,
+    /// The scheduler's message while the pod is unschedulable; empty otherwise.
+    pub scheduler_message: String,
+    /// Whether required anti-affinity keeps the cluster's other pods off its Kubernetes node.
+    pub exclusive: bool,
+    /// The hash of the spec fields that the pod was created from. See `render::inputs_hash`.
+    pub inputs_hash: String,
+    /// The time of the last `kubectl rollout restart` before the pod was created, or empty.
+    pub restarted_at: String,
     /// The ConfigMap that it mounts.
     pub config_map: String,
-    /// The Secret that it mounts as its access file; empty without one.
+    /// The mounted Secret with the access file; empty if there is none.
     pub access_secret: String,
-    /// The Secret that it mounts as its certificates; empty without one.
+    /// The mounted Secret with the certificates; empty if there is none.
     pub tls_secret: String,
-    /// The claim that it mounts.
+    /// The name of the mounted PVC.
     pub volume: String,
-    /// What its node says.
-    pub node: NodeSeen,
+    pub node: ObservedNode,
 }
 
-impl PodSeen {
-    /// The answer of its node, if there was one.
+impl ObservedPod {
     pub fn status(&self) -> Option<&Status> {
-        self.node_answer().map(|answer| &answer.status)
+        self.node_response().map(|response| &response.status)
     }
 
-    /// Everything that its node answered, if it did.
-    pub fn node_answer(&self) -> Option<&NodeAnswer> {
+    pub fn node_response(&self) -> Option<&NodeResponse> {
         match &self.node {
-            NodeSeen::Answered(answer) => Some(answer),
-            NodeSeen::Unasked | NodeSeen::Silent(_) | NodeSeen::Denied(_) => None,
+            ObservedNode::Responded(response) => Some(response),
+            ObservedNode::NotQueried | ObservedNode::Unreachable(_) | ObservedNode::Denied(_) => {
+                None
+            }
         }
     }
 }
 
-/// What a node said when it was asked.
+/// The result of querying a pod's node.
 #[derive(Debug, Clone)]
-pub enum NodeSeen {
-    /// It was not asked: no address yet, or its container does not run.
-    Unasked,
-    /// It did not answer; why.
-    Silent(String),
-    /// It rejected the operator's credentials; why.
+pub enum ObservedNode {
+    /// The pod has no address yet, or its container is not running.
+    NotQueried,
+    /// The query failed with this error.
+    Unreachable(String),
+    /// The node rejected the operator's credentials with this error.
     Denied(String),
-    Answered(Box<NodeAnswer>),
+    Responded(Box<NodeResponse>),
 }
 
 #[derive(Debug, Clone)]
-pub struct NodeAnswer {
+pub struct NodeResponse {
     /// `GET /v1/status`.
     pub status: Status,
     /// `GET /v1/operations/{id}` with the id in the journal.
-    pub operation: OperationSeen,
-    /// `GET /v1/repair` while a repair is in the journal; none where the node has no such answer.
+    pub operation: ObservedOperation,
+    /// `GET /v1/repair`, if the journal holds a repair and the request succeeded.
     pub repair: Option<Box<RepairStatus>>,
 }
 
-/// What a node knows about the operation in the journal.
+/// The result of querying a node for the operation in the journal.
 #[derive(Debug, Clone, PartialEq)]
-pub enum OperationSeen {
-    /// There is none in the journal, or it is not one that is posted to nodes.
-    Unasked,
-    /// The document does not hold it. It keeps the last 64 that are over, so this never means that
-    /// it did not happen.
+pub enum ObservedOperation {
+    /// The journal is empty, or its operation is not one that is posted to nodes.
+    NotQueried,
+    /// The operation is not in the cluster document. The document keeps only the last 64 finished
+    /// operations, so this does not prove that it never ran.
     Unknown,
-    /// The document holds it.
     Known(Box<OperationStatus>),
-    /// The node answered with another problem, or not at all.
+    /// The node returned another error, or did not respond.
     Failed(String),
 }
 
-/// The claim of a node's volume.
+/// The PVC of a node.
 #[derive(Debug, Clone, PartialEq)]
-pub struct VolumeSeen {
+pub struct ObservedVolume {
     pub name: String,
     pub uid: String,
-    /// Its version, for preconditions.
     pub resource_version: String,
     pub rack: String,
-    /// The number of the pod that it belongs to.
     pub ordinal: i32,
-    /// The size that it asks for.
     pub requested: Quantity,
     /// The PersistentVolume behind it; empty before it is bound.
     pub bound_to: String,
-    /// The size that it has, once it is bound.
+    /// The actual size, once the PVC is bound.
     pub capacity: Option<Quantity>,
-    /// What its conditions say about making it larger; empty while they say nothing.
-    pub resize: String,
-    /// An object with its labels and annotations.
+    /// A summary of the PVC's resize conditions; empty if there are none.
+    pub resize_status: String,
+    /// A JSON object with the PVC's labels and annotations under `metadata`.
     pub metadata: Value,
-    /// Whether it is deleted together with this `KVCluster` (an owner reference by UID).
+    /// Whether an owner reference deletes it together with this `KVCluster`.
     pub owned: bool,
-    /// Whether it is being deleted, or will be since it belongs to another `KVCluster`.
+    /// Whether it is being deleted, or will be because another `KVCluster` owns it.
     pub deleting: bool,
 }
 
-/// What the operator knows about the place it runs in.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Surroundings {
-    /// The namespace of the operator itself: its pods are let to the admin port.
+pub struct OperatorEnv {
+    /// Where the operator's pods run. The NetworkPolicy admits them to the admin port.
     pub operator_namespace: String,
 }
 
-/// A step that failed.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Failure {
-    /// What was tried, in words.
+pub struct StepFailure {
+    /// The output of `Step::describe`.
     pub step: String,
-    /// What kind of failure: see `apply`.
+    /// The output of `ApplyError::reason`.
     pub reason: String,
-    /// What happened, and what to do.
+    /// The error and its remedy.
     pub message: String,
-    /// The answer of a node, where one refused.
+    /// The node's response, if a node rejected the step.
     pub problem: Option<Box<Problem>>,
-    /// Whether nothing waits for it: all other steps were taken.
-    pub aside: bool,
-    /// Whether it is the spec that must change: the API server does not take an object that was made from it.
-    pub spec: bool,
-    /// Generation of the spec that it is about.
+    /// Whether no other step depends on this one, so that the pass continued.
+    pub non_blocking: bool,
+    /// Whether the spec must change, because the API server rejected an object rendered from it.
+    pub invalid_spec: bool,
+    /// The generation of the spec when the step failed.
     pub generation: Option<i64>,
 }

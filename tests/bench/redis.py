@@ -60,18 +60,18 @@ class Server:
 
     def __enter__(self):
         try:
-            return self.wait_until_ready()
+            return self.wait_until_ready(self.port)
         except BaseException:
             # `with` ends only what it has entered.
             self.__exit__()
             raise
 
-    def wait_until_ready(self):
+    def wait_until_ready(self, port):
         for _ in range(300):
             if self.process.poll() is not None:
                 break
             try:
-                with socket.create_connection(("127.0.0.1", self.port), 1) as client:
+                with socket.create_connection(("127.0.0.1", port), 1) as client:
                     client.settimeout(5)
                     client.sendall(b"SET first 1\r\n")
                     if client.recv(99).startswith(b"+OK"):
@@ -79,7 +79,7 @@ class Server:
             except OSError:
                 pass
             time.sleep(0.1)
-        raise SystemExit(f"{self.process.args[0]} does not answer Redis clients at port {self.port}")
+        raise SystemExit(f"{self.process.args[0]} does not answer Redis clients at port {port}")
 
     def __exit__(self, *_):
         with contextlib.suppress(ProcessLookupError):
@@ -131,6 +131,8 @@ def kvrocks(workers, durability):
 def kvasir(program, nodes, workers, durability, settings=(), base_port=BASE_PORT, datacenters=1):
     words = f"dev --nodes {nodes} --datacenters {datacenters} --base-port {base_port} --keep FOLDER --set workers.count={workers}"
     with Server([program, *words.split(), *(f"--set={setting}" for setting in settings)], base_port + 300) as server:
+        for node in range(1, nodes):
+            server.wait_until_ready(server.port + node)
         http_json("PUT", base_port, "/v1/buckets/redis-0", {"durability": durability})
         yield server
 

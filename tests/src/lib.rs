@@ -1,6 +1,6 @@
-//! Whole-node tests of Kvasir, as a library: the history checker, the load generator that writes such
-//! histories, the simulation that runs production nodes in one thread, file systems whose power can
-//! be cut, a fuzzer, and the ledger of long runs. The tests themselves stand under `tests/tests/`.
+//! Support library for Kvasir's whole-node tests: the history checker, a load generator that
+//! records histories, a single-threaded simulation of production nodes, file systems whose power
+//! can be cut, a fuzzer, and the ledger of long runs. The tests themselves are in `tests/tests/`.
 
 pub mod check;
 pub mod fuzz;

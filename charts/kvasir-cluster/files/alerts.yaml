@@ -23,6 +23,16 @@ groups:
         annotations:
           summary: 'partitions of default/kvasir have no live replica'
           description: 'Their keys cannot be read. Recover the nodes that `kvasir status` lists as down.'
+      - alert: KvasirUnavailable
+        expr: |-
+          max(kvasir_ring_partitions{namespace="default",kvasir_dev_cluster="kvasir",state="unavailable"}) > 0
+        for: 1m
+        labels:
+          severity: critical
+          cluster: "default/kvasir"
+        annotations:
+          summary: 'requests with the default settings fail in default/kvasir'
+          description: 'Too few replicas of some partitions are up, even with fallback nodes. Follow `kvasir status`.'
       - alert: KvasirNoQuorum
         expr: |-
           max(kvasir_ring_partitions{namespace="default",kvasir_dev_cluster="kvasir",state="no_quorum"}) > 0
@@ -32,7 +42,7 @@ groups:
           cluster: "default/kvasir"
         annotations:
           summary: 'partitions of default/kvasir have lost the majority of their replicas'
-          description: 'Strict and atomic requests for their keys fail; plain ones fail too or may read stale data. Follow `kvasir status`.'
+          description: 'Strict and atomic requests for their keys fail; plain reads may be stale. Follow `kvasir status`.'
       - alert: KvasirUnderReplicated
         expr: |-
           max(kvasir_ring_partitions{namespace="default",kvasir_dev_cluster="kvasir",state="under_replicated"}) > 0

@@ -47,8 +47,8 @@ spec:
         properties:
           spec:
             description: |-
-              A backup that runs once, as soon as the cluster is available. Immutable. Deleting the KVBackup does not delete
-              the stored backup.
+              A backup that runs once, as soon as the cluster is available. Immutable. Deleting the KVBackup
+              does not delete the stored backup.
             properties:
               activeDeadlineSeconds:
                 default: 86400
@@ -58,9 +58,9 @@ spec:
                 minimum: 60.0
                 type: integer
               allowWithoutQuorum:
-                description: >-
-                  Saves what the surviving nodes hold after a majority was lost, like `kvasir
-                  backup create -r one`. Recent writes and whole partitions may be missing.
+                description: |-
+                  Saves what the surviving nodes hold after a majority was lost, like `kvasir backup create -r
+                  one`. Recent writes and whole partitions may be missing.
                 type: boolean
               buckets:
                 description: Kvasir buckets to back up. If empty, all buckets.
@@ -89,15 +89,15 @@ spec:
                         type: string
                       caSecret:
                         description: |-
-                          Secret in the same namespace whose `ca.crt` holds the CAs trusted for the S3 server. Defaults to the public
-                          CAs.
+                          Secret in the same namespace whose `ca.crt` holds the CAs trusted for the S3 server.
+                          Defaults to the public CAs.
                         maxLength: 253
                         minLength: 1
                         type: string
                       credentialsSecret:
                         description: |-
-                          Secret in the same namespace with `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and optionally
-                          `AWS_SESSION_TOKEN`. If unset, the web identity of the ServiceAccount is used.
+                          Secret in the same namespace with `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and
+                          optionally `AWS_SESSION_TOKEN`. If unset, the web identity of the ServiceAccount is used.
                         maxLength: 253
                         minLength: 1
                         type: string
@@ -146,9 +146,9 @@ spec:
                 - message: place must set exactly one of s3 and volume
                   rule: has(self.s3) != has(self.volume)
               serviceAccountName:
-                description: >-
-                  ServiceAccount of the backup Job, for S3 authentication by web identity.
-                  Defaults to that of the nodes.
+                description: |-
+                  ServiceAccount of the backup Job, for S3 authentication by web identity. Defaults to that of
+                  the nodes.
                 maxLength: 253
                 minLength: 1
                 type: string
@@ -175,8 +175,8 @@ spec:
               conditions:
                 default: []
                 description: |-
-                  The conditions `Complete` and `Failed`, with the same meaning as for a Job. `Ready` and `Stalled` repeat
-                  them for Helm and Flux.
+                  The conditions `Complete` and `Failed`, with the same meaning as for a Job. `Ready` and
+                  `Stalled` repeat them for Helm and Flux.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API

@@ -51,8 +51,8 @@ spec:
         properties:
           spec:
             description: |-
-              Scheduled backups of a cluster, run by a CronJob. A backup that is due while the previous one is running waits
-              for it.
+              Scheduled backups of a cluster, run by a CronJob. A backup that is due while the previous one is
+              running waits for it.
             properties:
               activeDeadlineSeconds:
                 default: 86400
@@ -76,16 +76,16 @@ spec:
                 type: string
               keep:
                 description: |-
-                  Number of backups to retain, counting only those of this cluster with the same `buckets`. Older ones are
-                  deleted after each successful backup. If unset, all are retained.
+                  Number of backups to retain, counting only those of this cluster with the same `buckets`.
+                  Older ones are deleted after each successful backup. If unset, all are retained.
                 format: int32
                 maximum: 100000.0
                 minimum: 1.0
                 type: integer
               overdueAfterSeconds:
                 description: |-
-                  Seconds after the last successful backup at which the BackupOverdue condition becomes true. Defaults to 1.5
-                  times the longest interval of the schedule: 36 hours for a daily backup.
+                  Seconds after the last successful backup at which the BackupOverdue condition becomes true.
+                  Defaults to 1.5 times the longest interval of the schedule: 36 hours for a daily backup.
                 format: int64
                 maximum: 63072000.0
                 minimum: 60.0
@@ -104,15 +104,15 @@ spec:
                         type: string
                       caSecret:
                         description: |-
-                          Secret in the same namespace whose `ca.crt` holds the CAs trusted for the S3 server. Defaults to the public
-                          CAs.
+                          Secret in the same namespace whose `ca.crt` holds the CAs trusted for the S3 server.
+                          Defaults to the public CAs.
                         maxLength: 253
                         minLength: 1
                         type: string
                       credentialsSecret:
                         description: |-
-                          Secret in the same namespace with `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and optionally
-                          `AWS_SESSION_TOKEN`. If unset, the web identity of the ServiceAccount is used.
+                          Secret in the same namespace with `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and
+                          optionally `AWS_SESSION_TOKEN`. If unset, the web identity of the ServiceAccount is used.
                         maxLength: 253
                         minLength: 1
                         type: string
@@ -162,15 +162,15 @@ spec:
                   rule: has(self.s3) != has(self.volume)
               schedule:
                 description: |-
-                  Backup schedule in cron format: minute, hour, day of month, month, day of week. `30 4 * * *` runs daily at
-                  04:30, and `@hourly` at the start of every hour.
+                  Backup schedule in cron format: minute, hour, day of month, month, day of week. `30 4 * * *`
+                  runs daily at 04:30, and `@hourly` at the start of every hour.
                 maxLength: 128
                 minLength: 1
                 type: string
               serviceAccountName:
-                description: >-
-                  ServiceAccount of the backup Jobs, for S3 authentication by web identity.
-                  Defaults to that of the nodes.
+                description: |-
+                  ServiceAccount of the backup Jobs, for S3 authentication by web identity. Defaults to that
+                  of the nodes.
                 maxLength: 253
                 minLength: 1
                 type: string
@@ -180,8 +180,8 @@ spec:
                 type: boolean
               timeZone:
                 description: |-
-                  Time zone of the schedule, such as `Europe/Berlin`. Defaults to that of the Kubernetes control plane,
-                  usually UTC.
+                  Time zone of the schedule, such as `Europe/Berlin`. Defaults to that of the Kubernetes
+                  control plane, usually UTC.
                 maxLength: 64
                 minLength: 1
                 type: string
@@ -201,8 +201,8 @@ spec:
               conditions:
                 default: []
                 description: |-
-                  The conditions `Ready`, `Stalled`, `Valid`, `BackupOverdue` and `Degraded`, which is true while a backup
-                  cannot start.
+                  The conditions `Ready`, `Stalled`, `Valid`, `BackupOverdue` and `Degraded`, which is true
+                  while a backup cannot start.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API

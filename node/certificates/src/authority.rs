@@ -1,4 +1,4 @@
-//! A CA: made, loaded, and issuing.
+//! Creating and loading a CA, and issuing certificates with it.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -9,100 +9,99 @@ use rcgen::{
 
 use crate::DAYS;
 use crate::certificate::Certificate;
-use crate::error::Refusal;
+use crate::error::CertificateError;
 use crate::key;
-use crate::subject::{Cluster, Holder};
+use crate::subject::{CertificateSubject, Cluster};
 
-/// How long before its issue a certificate begins: clocks of machines differ.
-const BEFORE: Duration = DAYS;
-/// The longest lifetime, in days.
-const LONGEST: u64 = 100 * 366;
+/// How far certificates are backdated, to allow for clock skew between machines.
+const BACKDATE: Duration = DAYS;
+const MAX_LIFETIME_DAYS: u64 = 100 * 366;
 /// The longest common name that X.509 allows.
-const TITLE: usize = 64;
+const MAX_COMMON_NAME_LEN: usize = 64;
 
 /// A certificate with its private key, as PEM texts.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Issued {
+pub struct IssuedCertificate {
     /// The certificate, followed by its intermediate CAs.
     pub certificate: String,
-    /// Its private key: a secret.
     pub key: String,
 }
 
-/// Who vouches for the nodes and users of a cluster.
+/// The certificate authority for a cluster's nodes and users.
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
-    pem: Issued,
+    pem: IssuedCertificate,
     certificate: Certificate,
     /// The intermediate CAs from this one up to a root, as PEM text.
     chain: String,
 }
 
 impl Authority {
-    /// A new CA for the nodes of this cluster and their users. It lives `length`, counted from `now`.
-    ///
-    /// # Errors
-    /// [`Refusal`] where the lifetime is out of reason or the system gives no randomness.
-    pub fn create(cluster: &Cluster, now: SystemTime, length: Duration) -> Result<Self, Refusal> {
-        let mut wanted = begun(&format!("Kvasir CA of {cluster}"), now)?;
-        wanted.not_after = date_time_ymd(1970, 1, 1) + (since_epoch(now)? + lifetime(length)?);
-        wanted.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-        wanted.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        wanted.subject_alt_names = vec![uri(&cluster.authority_name())?];
+    /// Creates a self-signed CA for `cluster`, valid for `validity` (at least a day) from `now`.
+    pub fn create(
+        cluster: &Cluster,
+        now: SystemTime,
+        validity: Duration,
+    ) -> Result<Self, CertificateError> {
+        let mut params = base_params(&format!("Kvasir CA of {cluster}"), now)?;
+        params.not_after =
+            date_time_ymd(1970, 1, 1) + (since_epoch(now)? + check_lifetime(validity)?);
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        params.subject_alt_names = vec![uri(&cluster.authority_name())?];
         let pair = new_key()?;
-        let made = wanted.self_signed(&pair).map_err(failed)?;
-        Self::from_pem(&made.pem(), &pair.serialize_pem())
+        let signed = params.self_signed(&pair).map_err(creation_error)?;
+        Self::from_pem(&signed.pem(), &pair.serialize_pem())
     }
 
-    /// A CA that exists: its certificate and private key. Among several certificates it is the one that the key
-    /// belongs to.
-    ///
-    /// # Errors
-    /// [`Refusal`] where a text cannot be read, the key belongs to none of the certificates, or that one is no CA.
-    pub fn from_pem(certificates: &str, key: &str) -> Result<Self, Refusal> {
-        let pair = key::read(key)?;
-        let (all, mut own) = (Certificate::all_from_pem(certificates)?, None);
+    /// Loads the CA among `certificates` that matches `key`. Fails if none matches, or if the
+    /// matching certificate is not a CA.
+    pub fn from_pem(certificates: &str, key: &str) -> Result<Self, CertificateError> {
+        let pair = key::parse(key)?;
+        let (all, mut matching) = (Certificate::all_from_pem(certificates)?, None);
         for certificate in &all {
-            if own.is_none() && certificate.matches_key(key)? {
-                own = Some(certificate.clone());
+            if matching.is_none() && certificate.matches_key(key)? {
+                matching = Some(certificate.clone());
             }
         }
-        let certificate = own.ok_or_else(|| {
-            Refusal::new(
+        let certificate = matching.ok_or_else(|| {
+            CertificateError::new(
                 "the CA key does not match the CA certificate",
                 "use the ca.crt and ca.key that `kvasir cert ca` created together",
             )
         })?;
         if !certificate.is_ca {
-            return Err(Refusal::new(
+            return Err(CertificateError::new(
                 format!("the certificate of {} is not a CA certificate", certificate.subject),
                 "use a CA certificate; `kvasir cert ca` creates one",
             ));
         }
-        let pem = Issued { certificate: text_of(&certificate.der), key: pair.serialize_pem() };
+        let pem = IssuedCertificate {
+            certificate: der_to_pem(&certificate.der),
+            key: pair.serialize_pem(),
+        };
         let der = certificate.der.clone().into();
-        let issuer = Issuer::from_ca_cert_der(&der, pair).map_err(failed)?;
-        let upward = std::iter::successors(Some(&certificate), |below| {
-            all.iter().find(|one| one.subject == below.issuer)
+        let issuer = Issuer::from_ca_cert_der(&der, pair).map_err(creation_error)?;
+        let upward = std::iter::successors(Some(&certificate), |child| {
+            all.iter().find(|candidate| candidate.subject == child.issuer)
         });
-        let intermediates = upward.take(all.len()).take_while(|one| one.subject != one.issuer);
-        let chain = intermediates.map(|one| text_of(&one.der)).collect();
+        let intermediates =
+            upward.take(all.len()).take_while(|candidate| candidate.subject != candidate.issuer);
+        let chain = intermediates.map(|candidate| der_to_pem(&candidate.der)).collect();
         Ok(Self { issuer, pem, certificate, chain })
     }
 
-    /// Issues a certificate with a new key. It lives `length`, counted from `now`, but no longer than the CA.
-    ///
-    /// # Errors
-    /// [`Refusal`] where the CA is expired, the lifetime is out of reason or the system gives no randomness.
+    /// Issues a certificate with a new key. It expires `validity` after `now`, or with the CA if
+    /// that is earlier. Fails if the CA has expired.
     pub fn issue(
         &self,
-        holder: &Holder,
+        subject: &CertificateSubject,
         now: SystemTime,
-        length: Duration,
-    ) -> Result<Issued, Refusal> {
+        validity: Duration,
+    ) -> Result<IssuedCertificate, CertificateError> {
         let end = self.certificate.not_after.duration_since(UNIX_EPOCH).unwrap_or_default();
         if since_epoch(now)? >= end {
-            return Err(Refusal::new(
+            return Err(CertificateError::new(
                 format!(
                     "{} has expired and cannot issue trusted certificates",
                     self.certificate.subject
@@ -110,82 +109,79 @@ impl Authority {
                 "create a new CA with `kvasir cert ca`",
             ));
         }
-        let mut wanted = begun(&holder.title, now)?;
-        let until = (since_epoch(now)? + lifetime(length)?).min(end);
-        wanted.not_after = date_time_ymd(1970, 1, 1) + until;
-        wanted.is_ca = IsCa::ExplicitNoCa;
-        wanted.use_authority_key_identifier_extension = true;
-        wanted.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        wanted.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        if !holder.names.is_empty() {
-            wanted.extended_key_usages.insert(0, ExtendedKeyUsagePurpose::ServerAuth);
+        let mut params = base_params(&subject.common_name, now)?;
+        let until = (since_epoch(now)? + check_lifetime(validity)?).min(end);
+        params.not_after = date_time_ymd(1970, 1, 1) + until;
+        params.is_ca = IsCa::ExplicitNoCa;
+        params.use_authority_key_identifier_extension = true;
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        if !subject.names.is_empty() {
+            params.extended_key_usages.insert(0, ExtendedKeyUsagePurpose::ServerAuth);
         }
-        wanted.subject_alt_names =
-            CertificateParams::new(holder.names.clone()).map_err(failed)?.subject_alt_names;
-        wanted.subject_alt_names.push(uri(&holder.uri)?);
+        params.subject_alt_names = CertificateParams::new(subject.names.clone())
+            .map_err(creation_error)?
+            .subject_alt_names;
+        params.subject_alt_names.push(uri(&subject.uri)?);
         let pair = new_key()?;
-        let made = wanted.signed_by(&pair, &self.issuer).map_err(failed)?;
-        Ok(Issued { certificate: made.pem() + &self.chain, key: pair.serialize_pem() })
+        let signed = params.signed_by(&pair, &self.issuer).map_err(creation_error)?;
+        Ok(IssuedCertificate { certificate: signed.pem() + &self.chain, key: pair.serialize_pem() })
     }
 
-    /// Its own certificate and key, as PEM texts.
-    pub fn pem(&self) -> &Issued {
+    pub fn pem(&self) -> &IssuedCertificate {
         &self.pem
     }
 
-    /// What its own certificate says.
     pub fn certificate(&self) -> &Certificate {
         &self.certificate
     }
 }
 
-/// A certificate that begins a day before `now`.
-fn begun(title: &str, now: SystemTime) -> Result<CertificateParams, Refusal> {
-    let mut wanted = CertificateParams::default();
-    let begin = since_epoch(now)?.saturating_sub(BEFORE);
-    wanted.not_before = date_time_ymd(1970, 1, 1) + begin;
-    wanted.distinguished_name = rcgen::DistinguishedName::new();
-    let title: String = title.chars().take(TITLE).collect();
-    wanted.distinguished_name.push(DnType::CommonName, title);
-    Ok(wanted)
+fn base_params(common_name: &str, now: SystemTime) -> Result<CertificateParams, CertificateError> {
+    let mut params = CertificateParams::default();
+    let begin = since_epoch(now)?.saturating_sub(BACKDATE);
+    params.not_before = date_time_ymd(1970, 1, 1) + begin;
+    params.distinguished_name = rcgen::DistinguishedName::new();
+    let common_name: String = common_name.chars().take(MAX_COMMON_NAME_LEN).collect();
+    params.distinguished_name.push(DnType::CommonName, common_name);
+    Ok(params)
 }
 
-fn since_epoch(time: SystemTime) -> Result<Duration, Refusal> {
-    // Certificates know no year after 9999.
-    let last = Duration::from_secs(253_402_300_799) - DAYS * LONGEST as u32;
+fn since_epoch(time: SystemTime) -> Result<Duration, CertificateError> {
+    // X.509 dates end with the year 9999, so leave room for the longest lifetime.
+    let last = Duration::from_secs(253_402_300_799) - DAYS * MAX_LIFETIME_DAYS as u32;
     let since = time.duration_since(UNIX_EPOCH).ok().filter(|since| *since < last);
     since.ok_or_else(|| {
-        Refusal::new("the system time is out of range", "correct this machine's clock")
+        CertificateError::new("the system time is out of range", "correct this machine's clock")
     })
 }
 
-fn lifetime(length: Duration) -> Result<Duration, Refusal> {
-    let days = length.as_secs() / DAYS.as_secs();
-    if !(1..=LONGEST).contains(&days) {
-        return Err(Refusal::new(
+fn check_lifetime(validity: Duration) -> Result<Duration, CertificateError> {
+    let days = validity.as_secs() / DAYS.as_secs();
+    if !(1..=MAX_LIFETIME_DAYS).contains(&days) {
+        return Err(CertificateError::new(
             format!("a validity period of {days} days is out of range"),
-            format!("use 1 to {LONGEST} days"),
+            format!("use 1 to {MAX_LIFETIME_DAYS} days"),
         ));
     }
-    Ok(length)
+    Ok(validity)
 }
 
-/// A certificate as the PEM text that files hold.
-fn text_of(der: &[u8]) -> String {
+fn der_to_pem(der: &[u8]) -> String {
     let lines = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
     pem::encode_config(&pem::Pem::new("CERTIFICATE", der), lines)
 }
 
-fn new_key() -> Result<KeyPair, Refusal> {
-    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(failed)
+fn new_key() -> Result<KeyPair, CertificateError> {
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(creation_error)
 }
 
-fn uri(name: &str) -> Result<SanType, Refusal> {
-    Ok(SanType::URI(name.try_into().map_err(failed)?))
+fn uri(name: &str) -> Result<SanType, CertificateError> {
+    Ok(SanType::URI(name.try_into().map_err(creation_error)?))
 }
 
-fn failed(error: rcgen::Error) -> Refusal {
-    Refusal::new(
+fn creation_error(error: rcgen::Error) -> CertificateError {
+    CertificateError::new(
         format!("the certificate cannot be created: {error}"),
         "use a CA from `kvasir cert ca`, and check the system's random number generator",
     )

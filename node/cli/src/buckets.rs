@@ -1,7 +1,7 @@
 //! `kvasir bucket`: lists buckets, shows and changes their settings, and clears them.
 //!
-//! Settings are read from any node; a change is accepted by a majority of them. The node judges what can
-//! be changed; these commands ask and draw.
+//! Any node can return the settings, but a change must be accepted by a majority. The node
+//! validates changes; these commands only send requests and print the results.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,17 +9,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 use hyper::Method;
-use kvasir_core::admin_api::routes::fill;
-use kvasir_core::admin_api::{BucketAnswer, BucketList, Cleared};
-use kvasir_core::quorum::Level;
-use kvasir_core::ring::{Atomic, BucketSettings, Durability, Mode, SettingsChange};
+use kvasir_admin_api::routes::fill;
+use kvasir_admin_api::{BucketList, BucketResponse, ClearResponse};
+use kvasir_core::quorum::ConsistencyLevel;
+use kvasir_core::ring::{AtomicMode, BucketSettings, Durability, Mode, SettingsChange};
 use kvasir_core::usage::ClusterUsage;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::Target;
-use super::client::{Ask, Client, Repeat, Reply};
+use super::client::{ApiRequest, Client, Reply, RetryPolicy};
 use super::failure::{Exit, Failure};
 use super::output::{self, Format};
 use super::progress::Progress;
@@ -30,7 +30,7 @@ const TITLES: [&str; 9] =
 
 /// Settings of buckets.
 #[derive(Debug, Clone, Subcommand)]
-pub enum BucketWord {
+pub enum BucketCommand {
     /// List buckets with their settings, keys and size
     List(List),
     /// Show a bucket's effective settings
@@ -43,7 +43,7 @@ pub enum BucketWord {
 
 /// Where bucket commands send their requests.
 #[derive(Debug, Clone, Args)]
-pub struct Asked {
+pub struct RequestOptions {
     /// Connection and output options
     #[command(flatten)]
     pub target: Target,
@@ -63,7 +63,7 @@ row. SIZE is that of one replica before compression, with deleted keys that are 
 pub struct List {
     /// Connection and output options
     #[command(flatten)]
-    pub asked: Asked,
+    pub options: RequestOptions,
 }
 
 /// Arguments of `kvasir bucket show`.
@@ -76,7 +76,7 @@ pub struct Show {
     pub bucket: String,
     /// Connection and output options
     #[command(flatten)]
-    pub asked: Asked,
+    pub options: RequestOptions,
 }
 
 /// Arguments of `kvasir bucket set`.
@@ -96,10 +96,10 @@ pub struct Set {
     pub bucket: String,
     /// Read consistency level: one, quorum, all, local_one, local_quorum, each_quorum or a number
     #[arg(short, value_name = "LEVEL")]
-    pub r: Option<Level>,
+    pub r: Option<ConsistencyLevel>,
     /// Write consistency level: one, quorum, all, local_one, local_quorum, each_quorum or a number
     #[arg(short, value_name = "LEVEL")]
-    pub w: Option<Level>,
+    pub w: Option<ConsistencyLevel>,
     /// Durability required before a replica acknowledges: memory, periodic, group or each
     #[arg(long, value_name = "MODE", value_parser = durability)]
     pub durability: Option<Durability>,
@@ -116,13 +116,13 @@ pub struct Set {
     /// Which writes are linearizable, and so need a majority of the key's owners: off,
     /// conditional or all
     #[arg(long, value_name = "WRITES", value_parser = atomic)]
-    pub atomic: Option<Atomic>,
+    pub atomic: Option<AtomicMode>,
     /// Set the mode even if that hides values of keys with siblings
     #[arg(long, requires = "mode")]
     pub force: bool,
     /// Connection and output options
     #[command(flatten)]
-    pub asked: Asked,
+    pub options: RequestOptions,
 }
 
 /// Arguments of `kvasir bucket clear`.
@@ -141,10 +141,10 @@ pub struct Clear {
     pub yes: bool,
     /// Connection and output options
     #[command(flatten)]
-    pub asked: Asked,
+    pub options: RequestOptions,
 }
 
-/// A life in seconds, or none for ever.
+/// A TTL in seconds, or `None` for no expiry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Ttl(pub Option<u64>);
 
@@ -152,77 +152,77 @@ fn ttl(text: &str) -> Result<Ttl, String> {
     if text == "none" {
         return Ok(Ttl(None));
     }
-    let life = super::duration(text)?;
-    match life.subsec_nanos() {
-        0 => Ok(Ttl(Some(life.as_secs()))),
+    let duration = super::duration(text)?;
+    match duration.subsec_nanos() {
+        0 => Ok(Ttl(Some(duration.as_secs()))),
         _ => Err("a bucket's TTL must be a whole number of seconds".to_owned()),
     }
 }
 
-/// A word of the settings, as their JSON spells it.
-fn word<T: DeserializeOwned>(text: &str, all: &str) -> Result<T, String> {
-    serde_json::from_value(text.into()).map_err(|_| format!("expected {all}"))
+fn parse_enum<T: DeserializeOwned>(text: &str, expected: &str) -> Result<T, String> {
+    serde_json::from_value(text.into()).map_err(|_| format!("expected {expected}"))
 }
 
 fn durability(text: &str) -> Result<Durability, String> {
-    word(text, "memory, periodic, group or each")
+    parse_enum(text, "memory, periodic, group or each")
 }
 
 fn mode(text: &str) -> Result<Mode, String> {
-    word(text, "siblings, lastWriteWins or redis")
+    parse_enum(text, "siblings, lastWriteWins or redis")
 }
 
-fn atomic(text: &str) -> Result<Atomic, String> {
-    word(text, "off, conditional or all")
+fn atomic(text: &str) -> Result<AtomicMode, String> {
+    parse_enum(text, "off, conditional or all")
 }
 
-/// Runs one of the bucket commands.
-pub async fn run(word: &BucketWord) -> Result<Exit, Failure> {
-    match word {
-        BucketWord::List(arguments) => list(arguments).await,
-        BucketWord::Show(arguments) => show(arguments).await,
-        BucketWord::Set(arguments) => set(arguments).await,
-        BucketWord::Clear(arguments) => clear(arguments).await,
+pub async fn run(command: &BucketCommand) -> Result<Exit, Failure> {
+    match command {
+        BucketCommand::List(arguments) => list(arguments).await,
+        BucketCommand::Show(arguments) => show(arguments).await,
+        BucketCommand::Set(arguments) => set(arguments).await,
+        BucketCommand::Clear(arguments) => clear(arguments).await,
     }
 }
 
 /// The output of `kvasir bucket list -o json`.
 #[derive(Serialize)]
-struct Listed {
+struct ListOutput {
     #[serde(flatten)]
     list: BucketList,
     usage: Option<ClusterUsage>,
 }
 
-/// None if the node cannot count, as one of 0.6.
+/// Fetches key counts and sizes. Returns `None` on any error, such as a node before 0.7.
 async fn usage(client: &Client) -> Option<ClusterUsage> {
     let target =
-        format!("/v1/usage?timeout={}ms", client.attempt().as_millis().clamp(2, 4_000) / 2);
-    read(&client.ask(&Ask::get(target)).await.ok()?).ok()
+        format!("/v1/usage?timeout={}ms", client.server_timeout().as_millis().clamp(2, 4_000) / 2);
+    parse_reply(&client.send(&ApiRequest::get(target)).await.ok()?).ok()
 }
 
 async fn list(arguments: &List) -> Result<Exit, Failure> {
-    let client = arguments.asked.client()?;
-    let list: BucketList = read(&client.ask(&Ask::get("/v1/buckets")).await?)?;
+    let client = arguments.options.client()?;
+    let list: BucketList = parse_reply(&client.send(&ApiRequest::get("/v1/buckets")).await?)?;
     let usage = usage(&client).await;
-    if arguments.asked.target.output == Format::Json {
-        output::say_json(&Listed { list, usage })?;
+    if arguments.options.target.output == Format::Json {
+        output::print_json(&ListOutput { list, usage })?;
         return Ok(Exit::Ok);
     }
     let mut rows = vec![row("(all others)".to_owned(), &list.defaults, "defaults")];
     for name in BTreeSet::from_iter(
         list.buckets.keys().chain(usage.iter().flat_map(|usage| usage.buckets.keys())),
     ) {
-        let (settings, from) =
-            list.buckets.get(name).map_or((&list.defaults, "defaults"), |own| (own, "declared"));
+        let (settings, source) = list
+            .buckets
+            .get(name)
+            .map_or((&list.defaults, "defaults"), |declared| (declared, "declared"));
         let counts =
             usage.as_ref().map(|usage| usage.buckets.get(name).copied().unwrap_or_default());
         let counts = counts.map_or(vec!["-".to_owned(); 2], |counts| {
             vec![output::grouped(counts.keys), output::bytes(counts.bytes)]
         });
-        rows.push([row(name.to_string(), settings, from), counts].concat());
+        rows.push([row(name.to_string(), settings, source), counts].concat());
     }
-    output::say(&output::table(&[&TITLES[..], &["KEYS", "SIZE"]].concat(), &[9, 10], rows))?;
+    output::print_line(&output::table(&[&TITLES[..], &["KEYS", "SIZE"]].concat(), &[9, 10], rows))?;
     if !usage.is_some_and(|usage| usage.complete) {
         eprintln!(
             "warning: counts are incomplete: nodes are down, still counting or older than 0.7, or there are thousands of buckets"
@@ -231,10 +231,10 @@ async fn list(arguments: &List) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
-async fn clear(Clear { bucket, yes, asked }: &Clear) -> Result<Exit, Failure> {
-    let (client, name) = (asked.client()?, bucket.escape_debug());
+async fn clear(Clear { bucket, yes, options }: &Clear) -> Result<Exit, Failure> {
+    let (client, name) = (options.client()?, bucket.escape_debug());
     if !yes {
-        let list: BucketList = read(&client.ask(&Ask::get("/v1/buckets")).await?)?;
+        let list: BucketList = parse_reply(&client.send(&ApiRequest::get("/v1/buckets")).await?)?;
         let keys = usage(&client)
             .await
             .filter(|usage| usage.complete)
@@ -249,20 +249,22 @@ async fn clear(Clear { bucket, yes, asked }: &Clear) -> Result<Exit, Failure> {
             return Ok(Exit::Error);
         }
     }
-    let (mut total, mut progress, started) = (Cleared::default(), Progress::new(), Instant::now());
+    let (mut total, mut progress, started) =
+        (ClearResponse::default(), Progress::new(), Instant::now());
     loop {
         let cursor = total.next.map_or(String::new(), |next| format!("&cursor={next}"));
         let target = format!(
             "{}/clear?timeout={}ms{cursor}",
             path(bucket.as_bytes()),
-            client.attempt().as_millis().max(1)
+            client.server_timeout().as_millis().max(1)
         );
-        let step: Cleared =
-            read(&client.ask(&Ask { method: Method::POST, ..Ask::get(target) }).await?)?;
-        total = Cleared { keys: total.keys + step.keys, ..step };
+        let step: ClearResponse = parse_reply(
+            &client.send(&ApiRequest { method: Method::POST, ..ApiRequest::get(target) }).await?,
+        )?;
+        total = ClearResponse { keys: total.keys + step.keys, ..step };
         let Some(next) = &total.next else { break };
-        let share = u64::from_str_radix(next, 16).unwrap_or(0) as f64 / u64::MAX as f64;
-        progress.show(share, started.elapsed(), || {
+        let fraction_done = u64::from_str_radix(next, 16).unwrap_or(0) as f64 / u64::MAX as f64;
+        progress.show(fraction_done, started.elapsed(), || {
             format!("{} keys deleted one by one", output::grouped(total.keys))
         });
     }
@@ -273,9 +275,9 @@ async fn clear(Clear { bucket, yes, asked }: &Clear) -> Result<Exit, Failure> {
             node.to_string()
         );
     }
-    match asked.target.output {
-        Format::Json => output::say_json(&total)?,
-        Format::Table => output::say(&format!(
+    match options.target.output {
+        Format::Json => output::print_json(&total)?,
+        Format::Table => output::print_line(&format!(
             "bucket `{name}` is cleared; keys removed: {}",
             output::grouped(total.keys)
         ))?,
@@ -284,8 +286,11 @@ async fn clear(Clear { bucket, yes, asked }: &Clear) -> Result<Exit, Failure> {
 }
 
 async fn show(arguments: &Show) -> Result<Exit, Failure> {
-    let client = arguments.asked.client()?;
-    shown(&arguments.asked, &client.ask(&Ask::get(path(arguments.bucket.as_bytes()))).await?)
+    let client = arguments.options.client()?;
+    print_settings(
+        &arguments.options,
+        &client.send(&ApiRequest::get(path(arguments.bucket.as_bytes()))).await?,
+    )
 }
 
 async fn set(arguments: &Set) -> Result<Exit, Failure> {
@@ -302,35 +307,35 @@ async fn set(arguments: &Set) -> Result<Exit, Failure> {
             "report this as a bug",
         )
     })?;
-    let client = arguments.asked.client()?;
+    let client = arguments.options.client()?;
     let target = format!(
         "{}?timeout={}ms{}",
         path(arguments.bucket.as_bytes()),
-        client.attempt().as_millis().max(1),
+        client.server_timeout().as_millis().max(1),
         if arguments.force { "&force=true" } else { "" }
     );
-    // The same change again is the same change.
-    let ask = Ask {
+    // A settings change is idempotent, so it is always safe to retry.
+    let request = ApiRequest {
         method: Method::PUT,
         target,
         headers: vec![("content-type", "application/json".to_owned())],
         body: Bytes::from(body),
-        repeat: Repeat::Always,
+        retry: RetryPolicy::Always,
     };
-    let reply = client.ask(&ask).await?;
-    if let Some(warning) = read::<Changed>(&reply)?.warning {
+    let reply = client.send(&request).await?;
+    if let Some(warning) = parse_reply::<ChangeResponse>(&reply)?.warning {
         eprintln!("warning: {}", escaped(&warning));
     }
-    shown(&arguments.asked, &reply)
+    print_settings(&arguments.options, &reply)
 }
 
-/// What the response to a change has besides the settings.
+/// The part of the response to a settings change that [`BucketResponse`] omits.
 #[derive(Deserialize)]
-struct Changed {
+struct ChangeResponse {
     warning: Option<String>,
 }
 
-impl Asked {
+impl RequestOptions {
     fn client(&self) -> Result<Client, Failure> {
         self.target.client(self.timeout, false)
     }
@@ -343,30 +348,30 @@ impl Set {
     }
 }
 
-/// The path of the settings of a bucket.
+/// Returns the URL path of a bucket's settings.
 pub fn path(bucket: &[u8]) -> String {
-    // Slashes are kept in the last name alone, and that is an empty one here.
+    // `fill` leaves slashes unescaped in the last parameter, so add an empty one after the bucket.
     fill("/v1/buckets/{bucket}{end}", &[bucket, b""])
 }
 
-fn shown(asked: &Asked, reply: &Reply) -> Result<Exit, Failure> {
-    let answer: BucketAnswer = read(reply)?;
-    if asked.target.output == Format::Json {
-        output::say_json(&answer)?;
+fn print_settings(options: &RequestOptions, reply: &Reply) -> Result<Exit, Failure> {
+    let response: BucketResponse = parse_reply(reply)?;
+    if options.target.output == Format::Json {
+        output::print_json(&response)?;
         return Ok(Exit::Ok);
     }
-    let from = if answer.declared { "declared" } else { "defaults" };
-    output::say(&output::table(
+    let source = if response.declared { "declared" } else { "defaults" };
+    output::print_line(&output::table(
         &TITLES,
         &[],
-        vec![row(answer.bucket.to_string(), &answer.settings, from)],
+        vec![row(response.bucket.to_string(), &response.settings, source)],
     ))?;
     Ok(Exit::Ok)
 }
 
-fn read<T: DeserializeOwned>(reply: &Reply) -> Result<T, Failure> {
+fn parse_reply<T: DeserializeOwned>(reply: &Reply) -> Result<T, Failure> {
     if reply.status != 200 {
-        return Err(reply.failure());
+        return Err(Failure::from(reply));
     }
     serde_json::from_slice(&reply.body).map_err(|error| {
         Failure::error(
@@ -376,22 +381,22 @@ fn read<T: DeserializeOwned>(reply: &Reply) -> Result<T, Failure> {
     })
 }
 
-fn row(name: String, settings: &BucketSettings, from: &str) -> Vec<String> {
+fn row(name: String, settings: &BucketSettings, source: &str) -> Vec<String> {
     let BucketSettings { r, w, durability, sloppy, ttl, mode, atomic } = settings;
     let ttl = ttl.map_or("none".to_owned(), |seconds| {
-        let whole = |unit: u64| seconds >= unit && seconds.is_multiple_of(unit);
+        let is_whole_multiple = |unit: u64| seconds >= unit && seconds.is_multiple_of(unit);
         match seconds {
-            _ if whole(3_600) => format!("{}h", seconds / 3_600),
-            _ if whole(60) => format!("{}m", seconds / 60),
+            _ if is_whole_multiple(3_600) => format!("{}h", seconds / 3_600),
+            _ if is_whole_multiple(60) => format!("{}m", seconds / 60),
             _ => format!("{seconds}s"),
         }
     });
-    let spelt = |value: serde_json::Value| value.as_str().unwrap_or_default().to_owned();
-    let durability = spelt(serde_json::to_value(durability).unwrap_or_default());
-    let mode = spelt(serde_json::to_value(mode).unwrap_or_default());
-    let atomic = spelt(serde_json::to_value(atomic).unwrap_or_default());
+    let as_string = |value: serde_json::Value| value.as_str().unwrap_or_default().to_owned();
+    let durability = as_string(serde_json::to_value(durability).unwrap_or_default());
+    let mode = as_string(serde_json::to_value(mode).unwrap_or_default());
+    let atomic = as_string(serde_json::to_value(atomic).unwrap_or_default());
     let (r, w, sloppy) = (r.to_string(), w.to_string(), sloppy.to_string());
-    vec![name, r, w, durability, sloppy, ttl, mode, atomic, from.to_owned()]
+    vec![name, r, w, durability, sloppy, ttl, mode, atomic, source.to_owned()]
 }
 
 #[cfg(test)]
@@ -399,7 +404,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_life_is_whole_seconds_or_none() {
+    fn ttl_parses_whole_seconds_or_none() {
         assert_eq!(ttl("30m"), Ok(Ttl(Some(1_800))));
         assert_eq!(ttl("none"), Ok(Ttl(None)));
         assert_eq!(ttl("1d"), Ok(Ttl(Some(86_400))));
@@ -412,20 +417,20 @@ mod tests {
     }
 
     #[test]
-    fn a_name_stays_one_segment() {
+    fn bucket_name_is_escaped_as_one_path_segment() {
         assert_eq!(path(b"a/b c"), "/v1/buckets/a%2Fb%20c");
         assert_eq!(path(b".."), "/v1/buckets/%2E%2E");
     }
 
     #[test]
-    fn a_row_says_everything() {
-        let life = |ttl| BucketSettings { ttl, ..BucketSettings::default() };
-        let shown = |ttl| row("b".to_owned(), &life(ttl), "declared")[5].clone();
+    fn bucket_row_shows_every_setting() {
+        let with_ttl = |ttl| BucketSettings { ttl, ..BucketSettings::default() };
+        let ttl_cell = |ttl| row("b".to_owned(), &with_ttl(ttl), "declared")[5].clone();
         assert_eq!(
-            [None, Some(59), Some(120), Some(7_200)].map(shown),
+            [None, Some(59), Some(120), Some(7_200)].map(ttl_cell),
             ["none", "59s", "2m", "2h"]
         );
-        let row = row("b".to_owned(), &life(None), "defaults");
+        let row = row("b".to_owned(), &with_ttl(None), "defaults");
         assert_eq!(
             row,
             ["b", "quorum", "quorum", "group", "true", "none", "siblings", "off", "defaults"]

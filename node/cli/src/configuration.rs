@@ -1,4 +1,4 @@
-//! `kvasir config` and the arguments from which `kvasir serve` makes its configuration.
+//! `kvasir config`, and the arguments from which `kvasir serve` loads its configuration.
 
 use std::path::{Path, PathBuf};
 
@@ -40,14 +40,14 @@ pub struct Serve {
     /// later
     #[arg(long)]
     pub single_node: bool,
-    /// Stop when standard input ends; the parent holds the other end
+    /// Stop when standard input is closed, so that the node exits with its parent process
     #[arg(long, hide = true)]
     pub exit_with_stdin: bool,
 }
 
 /// Subcommands of `kvasir config`.
 #[derive(Debug, Clone, Subcommand)]
-pub enum ConfigWord {
+pub enum ConfigCommand {
     /// Print the JSON schema of the configuration file
     Schema,
     /// Print a commented configuration file with every setting at its default
@@ -74,15 +74,15 @@ pub struct Check {
 }
 
 impl Serve {
-    /// The configuration of the node.
     pub fn load(&self) -> Result<Config, Failure> {
         if !self.single_node {
             return self.sources.load();
         }
-        // No other node has to reach it, so a port on all addresses needs no advertised host.
-        let mut local = self.sources.clone();
-        local.settings.insert(0, "node.advertise=127.0.0.1".to_owned());
-        let config = self.sources.load().or_else(|_| local.load())?;
+        // A node that listens on all addresses must advertise a host. A single node has no peers,
+        // so fall back to loopback.
+        let mut with_advertise = self.sources.clone();
+        with_advertise.settings.insert(0, "node.advertise=127.0.0.1".to_owned());
+        let config = self.sources.load().or_else(|_| with_advertise.load())?;
         if !config.node.seeds.is_empty() {
             return Err(Failure::usage(
                 "--single-node cannot be used with node.seeds",
@@ -94,7 +94,7 @@ impl Serve {
 }
 
 impl Sources {
-    /// The configuration that these sources and the environment make.
+    /// Loads the configuration from these sources and the environment.
     pub fn load(&self) -> Result<Config, Failure> {
         let environment = std::env::vars_os().filter_map(|(name, value)| {
             Some((name.into_string().ok()?, value.into_string().ok()?))
@@ -111,13 +111,13 @@ impl Sources {
 
 /// Runs `kvasir config`. `check_tls` loads certificates as a node does.
 pub fn run(
-    word: &ConfigWord,
+    command: &ConfigCommand,
     check_tls: impl Fn(&TlsConfig) -> Result<(), String>,
 ) -> Result<Exit, Failure> {
-    match word {
-        ConfigWord::Schema => output::say_json(&schemars::schema_for!(Config))?,
-        ConfigWord::Example => output::say(config::EXAMPLE.trim_end())?,
-        ConfigWord::Check(check) => {
+    match command {
+        ConfigCommand::Schema => output::print_json(&schemars::schema_for!(Config))?,
+        ConfigCommand::Example => output::print_line(config::EXAMPLE.trim_end())?,
+        ConfigCommand::Check(check) => {
             let file = check.named.clone().or_else(|| check.sources.file.clone());
             let sources = Sources { file, settings: check.sources.settings.clone() };
             let config = sources.load()?;
@@ -125,10 +125,11 @@ pub fn run(
                 .access
                 .file
                 .as_deref()
-                .filter(|file| is_here("access.file", file))
+                .filter(|file| exists_or_warn("access.file", file))
                 .map_or(Ok(()), check_users)?;
-            if config.tls.dir.as_deref().is_some_and(|dir| is_here("tls.dir", dir)) {
-                check_tls(&config.tls).map_err(|why| unusable(&format!("tls.dir: {why}")))?;
+            if config.tls.dir.as_deref().is_some_and(|dir| exists_or_warn("tls.dir", dir)) {
+                check_tls(&config.tls)
+                    .map_err(|reason| invalid_config(&format!("tls.dir: {reason}")))?;
             }
             if !check.quiet {
                 let text = serde_yaml::to_string(&config).map_err(|error| {
@@ -137,15 +138,16 @@ pub fn run(
                         "use --quiet to only check it",
                     )
                 })?;
-                output::say(text.trim_end())?;
+                output::print_line(text.trim_end())?;
             }
         }
     }
     Ok(Exit::Ok)
 }
 
-/// A configuration may be checked on another machine than that of its node, so a missing file is only a warning.
-fn is_here(setting: &str, path: &Path) -> bool {
+/// Returns whether `path` exists. A missing file is only a warning, because a configuration may be
+/// checked on a machine other than its node's.
+fn exists_or_warn(setting: &str, path: &Path) -> bool {
     let exists = path.exists();
     if !exists {
         eprintln!(
@@ -159,13 +161,13 @@ fn is_here(setting: &str, path: &Path) -> bool {
 
 fn check_users(file: &Path) -> Result<(), Failure> {
     let rules = config::read_users(file).and_then(|text| config::parse_users(file, &text));
-    rules.map(drop).map_err(|error| unusable(&format!("access file: {error}")))
+    rules.map(drop).map_err(|error| invalid_config(&format!("access file: {error}")))
 }
 
-fn unusable(said: &str) -> Failure {
-    let (cause, next) =
-        said.rsplit_once(" try: ").unwrap_or((said, "correct this before starting the node"));
-    Failure::usage(cause.trim_end_matches(['.', ';']), next)
+fn invalid_config(message: &str) -> Failure {
+    let (cause, hint) =
+        message.rsplit_once(" try: ").unwrap_or((message, "correct this before starting the node"));
+    Failure::usage(cause.trim_end_matches(['.', ';']), hint)
 }
 
 #[cfg(test)]
@@ -173,20 +175,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_check_prints_is_a_configuration() {
+    fn config_check_output_parses_as_configuration() {
         let text = serde_yaml::to_string(&Config::default()).unwrap();
-        let read = config::parse("printed", &text, &[], std::iter::empty()).unwrap();
-        assert_eq!(read, Config::default());
+        let parsed = config::parse("printed", &text, &[], std::iter::empty()).unwrap();
+        assert_eq!(parsed, Config::default());
     }
 
     #[test]
-    fn the_access_file_is_checked_where_it_is_there() {
+    fn config_check_validates_access_file_if_present() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("users.yaml");
         let sources =
             Sources { file: None, settings: vec![format!("access.file={}", file.display())] };
-        let check = ConfigWord::Check(Check { sources, named: None, quiet: true });
-        let run = |word| run(word, |_| Ok(()));
+        let check = ConfigCommand::Check(Check { sources, named: None, quiet: true });
+        let run = |command| run(command, |_| Ok(()));
         assert!(run(&check).is_ok());
         std::fs::write(&file, "users: {ops: {certificate: true, cluster: view}}").unwrap();
         assert!(run(&check).is_ok());
@@ -204,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_setting_is_wrong_usage() {
+    fn unknown_setting_is_a_usage_error() {
         let settings = vec!["storage.cash_bytes=1".to_owned()];
         let failure = Sources { file: None, settings }.load().unwrap_err();
         assert_eq!(failure.exit, Exit::Usage);

@@ -1,4 +1,4 @@
-//! How the two sides prove who they are: a token or a certificate of the caller, and whom the caller trusts.
+//! Client credentials: the bearer token, the client certificate and the trusted CAs.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -7,17 +7,15 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use kvasir_certificates::{check_key, pem_text};
-use kvasir_client::{Tls, Unusable};
+use kvasir_client::{Tls, TlsConfigError};
 
 use super::failure::Failure;
 
-/// Holds the token itself.
-const TOKEN: &str = "KVASIR_ADMIN_TOKEN";
-/// The same in the operator's connection Secret. The other two take precedence.
-const USER_TOKEN: &str = "KVASIR_TOKEN";
-/// Names the file that holds it.
-const TOKEN_FILE: &str = "KVASIR_TOKEN_FILE";
-/// A longer file holds no token, but something that was meant for another option.
+const ADMIN_TOKEN_ENV: &str = "KVASIR_ADMIN_TOKEN";
+/// Set by the operator's connection Secret. `ADMIN_TOKEN_ENV` and `TOKEN_FILE_ENV` override it.
+const USER_TOKEN_ENV: &str = "KVASIR_TOKEN";
+const TOKEN_FILE_ENV: &str = "KVASIR_TOKEN_FILE";
+/// A longer file is not a token, and was probably meant for another option.
 const TOKEN_MAX_BYTES: u64 = 4_096;
 
 /// Authentication and TLS options.
@@ -45,7 +43,7 @@ pub struct Credentials {
     pub server_name: Option<String>,
 }
 
-/// The token stays out of logs and messages.
+/// Omits the token, to keep it out of logs and messages.
 impl std::fmt::Debug for Credentials {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let mut out = out.debug_struct("Credentials");
@@ -55,22 +53,16 @@ impl std::fmt::Debug for Credentials {
 }
 
 impl Credentials {
-    /// The token, if there is one: what the command line says, else what the environment says.
-    ///
-    /// # Errors
-    /// The file that is named holds none.
+    /// Returns the token from the command line or, failing that, from the environment.
     pub fn token(&self) -> Result<Option<String>, Failure> {
-        self.chosen(|name| std::env::var_os(name).filter(|value| !value.is_empty()))
+        self.resolve_token(|name| std::env::var_os(name).filter(|value| !value.is_empty()))
     }
 
-    /// Whom to trust and what to show over TLS; none where no CA is named.
-    ///
-    /// # Errors
-    /// A file that is named cannot be used.
+    /// Loads the TLS settings. Returns `None` if no CA is configured.
     pub fn tls(&self) -> Result<Option<Tls>, Failure> {
-        let missing = |named: &str, other: &str| {
-            let message = format!("{named} requires {other}");
-            Failure::usage(message, format!("add {other} FILE, or omit {named}"))
+        let missing = |option: &str, other: &str| {
+            let message = format!("{option} requires {other}");
+            Failure::usage(message, format!("add {other} FILE, or omit {option}"))
         };
         if self.cert.is_none() && self.key.is_some() {
             return Err(missing("--key", "--cert"));
@@ -82,114 +74,119 @@ impl Credentials {
                 (None, None) => Ok(None),
             };
         };
-        let authorities = pem("--ca", ca)?;
-        let own = match &self.cert {
+        let authorities = read_pem_option("--ca", ca)?;
+        let identity = match &self.cert {
             None => None,
-            Some(cert) => {
-                Some((pem("--cert", cert)?, pem("--key", self.key.as_ref().unwrap_or(cert))?))
-            }
+            Some(cert) => Some((
+                read_pem_option("--cert", cert)?,
+                read_pem_option("--key", self.key.as_ref().unwrap_or(cert))?,
+            )),
         };
-        let own = own.as_ref().map(|(chain, key)| (chain.as_slice(), key.as_slice()));
-        let mut tls = Tls::new(&authorities, own).map_err(|why| {
-            let mut failure = self.unusable(&why);
-            let key =
-                own.filter(|_| why == Unusable::Key).map(|(_, key)| String::from_utf8_lossy(key));
+        let identity = identity.as_ref().map(|(chain, key)| (chain.as_slice(), key.as_slice()));
+        let mut tls = Tls::new(&authorities, identity).map_err(|reason| {
+            let mut failure = self.tls_failure(&reason);
+            let key = identity
+                .filter(|_| reason == TlsConfigError::Key)
+                .map(|(_, key)| String::from_utf8_lossy(key));
             if let Some(key) = key.filter(|key| key.contains("PRIVATE KEY"))
-                && let Err(refusal) = check_key(&key)
+                && let Err(error) = check_key(&key)
             {
-                failure = Failure::usage(
-                    format!("{}: {}", failure.message, refusal.cause),
-                    refusal.remedy,
-                );
+                failure =
+                    Failure::usage(format!("{}: {}", failure.message, error.cause), error.remedy);
             }
             failure
         })?;
         if let Some(name) = &self.server_name {
-            tls = tls.for_name(name).map_err(|why| self.unusable(&why))?;
+            tls = tls.for_name(name).map_err(|reason| self.tls_failure(&reason))?;
         }
         Ok(Some(tls))
     }
 
-    /// Names the option that is at fault.
-    fn unusable(&self, why: &Unusable) -> Failure {
+    /// Converts a TLS configuration error to a failure that names the option at fault.
+    fn tls_failure(&self, reason: &TlsConfigError) -> Failure {
         let file = |path: &Option<PathBuf>| {
             path.as_ref().map(|path| path.display().to_string()).unwrap_or_default()
         };
-        let (option, value, next) = match why {
-            Unusable::Authorities => {
+        let (option, value, hint) = match reason {
+            TlsConfigError::Authorities => {
                 ("--ca", file(&self.ca), "use the ca.crt that `kvasir cert` created")
             }
-            Unusable::Certificate => {
+            TlsConfigError::Certificate => {
                 ("--cert", file(&self.cert), "use the tls.crt that `kvasir cert client` created")
             }
-            Unusable::Key | Unusable::Mismatch => {
+            TlsConfigError::Key | TlsConfigError::Mismatch => {
                 let key = if self.key.is_some() { &self.key } else { &self.cert };
                 ("--key", file(key), "use the tls.key that belongs to --cert")
             }
-            Unusable::Name => {
+            TlsConfigError::Name => {
                 let name = self.server_name.clone().unwrap_or_default();
                 ("--server-name", name, "use a name listed by `kvasir cert show HOST:PORT`")
             }
-            Unusable::Other(_) => {
+            TlsConfigError::Other(_) => {
                 ("--cert", file(&self.cert), "inspect it with `kvasir cert show FILE`")
             }
         };
-        Failure::usage(format!("{option} {value}: {why}"), next)
+        Failure::usage(format!("{option} {value}: {reason}"), hint)
     }
 
-    fn chosen(&self, set: impl Fn(&str) -> Option<OsString>) -> Result<Option<String>, Failure> {
+    fn resolve_token(
+        &self,
+        env: impl Fn(&str) -> Option<OsString>,
+    ) -> Result<Option<String>, Failure> {
         if let Some(token) = &self.token {
-            return checked(token, "--token").map(Some);
+            return validate_token(token, "--token").map(Some);
         }
         if let Some(file) = &self.token_file {
-            return read(file).map(Some);
+            return read_token_file(file).map(Some);
         }
-        if let Some(token) = set(TOKEN) {
-            return checked(&token.to_string_lossy(), TOKEN).map(Some);
+        if let Some(token) = env(ADMIN_TOKEN_ENV) {
+            return validate_token(&token.to_string_lossy(), ADMIN_TOKEN_ENV).map(Some);
         }
-        if let Some(file) = set(TOKEN_FILE) {
-            return read(Path::new(&file)).map(Some);
+        if let Some(file) = env(TOKEN_FILE_ENV) {
+            return read_token_file(Path::new(&file)).map(Some);
         }
-        set(USER_TOKEN).map(|token| checked(&token.to_string_lossy(), USER_TOKEN)).transpose()
+        env(USER_TOKEN_ENV)
+            .map(|token| validate_token(&token.to_string_lossy(), USER_TOKEN_ENV))
+            .transpose()
     }
 }
 
-/// The text of a PEM file, however it was saved.
+/// Reads a PEM file in UTF-8 or UTF-16.
 pub(crate) fn read_pem(path: &Path) -> std::io::Result<String> {
     pem_text(&std::fs::read(path)?).map_err(std::io::Error::other)
 }
 
-/// The PEM text in the file that `option` names.
-pub(crate) fn pem(option: &str, path: &Path) -> Result<Vec<u8>, Failure> {
+/// Reads a PEM file. An error names the command-line `option` that gave the path.
+pub(crate) fn read_pem_option(option: &str, path: &Path) -> Result<Vec<u8>, Failure> {
     read_pem(path).map(String::into_bytes).map_err(|error| {
         let message = format!("{option} {} cannot be read: {error}", path.display());
         Failure::usage(message, format!("specify a PEM file: {option} FILE"))
     })
 }
 
-fn read(path: &Path) -> Result<String, Failure> {
-    let unusable = |why: &str| {
+fn read_token_file(path: &Path) -> Result<String, Failure> {
+    let invalid_file = |reason: &str| {
         Failure::usage(
-            format!("the token file {} cannot be used: {why}", path.display()),
+            format!("the token file {} cannot be used: {reason}", path.display()),
             "specify a file that contains only the token: --token-file FILE",
         )
     };
     let mut text = String::new();
     File::open(path)
         .and_then(|file| file.take(TOKEN_MAX_BYTES + 1).read_to_string(&mut text))
-        .map_err(|error| unusable(&error.to_string()))?;
+        .map_err(|error| invalid_file(&error.to_string()))?;
     if text.len() as u64 > TOKEN_MAX_BYTES {
-        return Err(unusable("it is too long"));
+        return Err(invalid_file("it is too long"));
     }
-    checked(&text, "the token").map_err(|failure| unusable(&failure.message))
+    validate_token(&text, "the token").map_err(|failure| invalid_file(&failure.message))
 }
 
-/// A token goes into a header, which takes no other characters. It is never part of the message.
-fn checked(text: &str, whose: &str) -> Result<String, Failure> {
+/// Checks that a token is valid in an HTTP header. The error message never includes the token.
+fn validate_token(text: &str, source: &str) -> Result<String, Failure> {
     let token = text.trim();
     if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Err(Failure::usage(
-            format!("{whose} is empty or contains invalid characters"),
+            format!("{source} is empty or contains invalid characters"),
             "copy the token again; it consists of printable ASCII characters without spaces",
         ));
     }
@@ -201,7 +198,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_named_closest_wins() {
+    fn token_sources_follow_precedence_order() {
         let dir = tempfile::tempdir().unwrap();
         let file = |text: &str| {
             let path = dir.path().join(text.trim());
@@ -210,32 +207,36 @@ mod tests {
         };
         let (named, set) = (file("named\n"), file("set"));
         let both = |name: &str| {
-            Some(if name == TOKEN { "direct".into() } else { set.clone().into_os_string() })
+            Some(if name == ADMIN_TOKEN_ENV {
+                "direct".into()
+            } else {
+                set.clone().into_os_string()
+            })
         };
-        let one = |name: &str| both(name).filter(|_| name == TOKEN_FILE);
+        let file_only = |name: &str| both(name).filter(|_| name == TOKEN_FILE_ENV);
         let flags = |token: Option<&str>, token_file| {
             let token = token.map(str::to_owned);
             Credentials { token, token_file, ..Credentials::default() }
         };
-        let told = |flags: Credentials, env: &dyn Fn(&str) -> Option<OsString>| {
-            flags.chosen(env).unwrap().unwrap_or_default()
+        let resolve = |flags: Credentials, env: &dyn Fn(&str) -> Option<OsString>| {
+            flags.resolve_token(env).unwrap().unwrap_or_default()
         };
-        assert_eq!(told(flags(Some("t"), None), &both), "t");
-        assert_eq!(told(flags(None, Some(named)), &both), "named");
-        assert_eq!(told(flags(None, None), &both), "direct");
-        assert_eq!(told(flags(None, None), &one), "set");
-        let user = |name: &str| (name == USER_TOKEN).then(|| "user".into());
-        assert_eq!(told(flags(None, None), &user), "user");
-        assert_eq!(told(flags(None, None), &|name| one(name).or(user(name))), "set");
-        assert_eq!(told(flags(None, None), &|_| None), "");
+        assert_eq!(resolve(flags(Some("t"), None), &both), "t");
+        assert_eq!(resolve(flags(None, Some(named)), &both), "named");
+        assert_eq!(resolve(flags(None, None), &both), "direct");
+        assert_eq!(resolve(flags(None, None), &file_only), "set");
+        let user = |name: &str| (name == USER_TOKEN_ENV).then(|| "user".into());
+        assert_eq!(resolve(flags(None, None), &user), "user");
+        assert_eq!(resolve(flags(None, None), &|name| file_only(name).or(user(name))), "set");
+        assert_eq!(resolve(flags(None, None), &|_| None), "");
     }
 
     #[test]
-    fn a_certificate_file_that_does_not_fit_is_named() {
-        use kvasir_certificates::{Authority, DAYS, Holder};
+    fn tls_error_names_the_option_at_fault() {
+        use kvasir_certificates::{Authority, CertificateSubject, DAYS};
         let (dir, now) = (tempfile::tempdir().unwrap(), std::time::SystemTime::now());
         let authority = Authority::create(&"demo".parse().unwrap(), now, DAYS).unwrap();
-        let user = authority.issue(&Holder::user("shop").unwrap(), now, DAYS).unwrap();
+        let user = authority.issue(&CertificateSubject::user("shop").unwrap(), now, DAYS).unwrap();
         let file = |name: &str, text: &str| {
             std::fs::write(dir.path().join(name), text).unwrap();
             Some(dir.path().join(name))
@@ -250,7 +251,7 @@ mod tests {
         };
         assert!(with(&None, &None, &None).unwrap().is_none());
         assert!(with(&ca, &both, &None).unwrap().is_some(), "one file may hold both");
-        for (refused, named) in [
+        for (result, expected) in [
             (with(&None, &cert, &None), "--cert requires --ca"),
             (with(&ca, &None, &key), "--key requires --cert"),
             (with(&key, &None, &None), "--ca"),
@@ -259,23 +260,23 @@ mod tests {
             (with(&ca, &cert, &key), "belongs to another certificate"),
             (with(&Some("/none".into()), &None, &None), "--ca /none cannot be read"),
         ] {
-            let failure = refused.err().expect(named);
-            assert!(failure.message.contains(named), "{named}: {failure}");
+            let failure = result.err().expect(expected);
+            assert!(failure.message.contains(expected), "{expected}: {failure}");
         }
     }
 
     #[test]
-    fn a_file_without_a_token_is_named_and_what_it_holds_is_not() {
+    fn token_file_error_never_reveals_its_contents() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("token");
-        let asked = || {
+        let load_token = || {
             let token_file = Some(path.clone());
             Credentials { token_file, ..Credentials::default() }.token()
         };
-        assert!(asked().unwrap_err().message.contains("No such file"));
+        assert!(load_token().unwrap_err().message.contains("No such file"));
         for text in ["", " \n", "two words", "secret\u{1b}", &"a".repeat(5_000)] {
             std::fs::write(&path, text).unwrap();
-            let failure = asked().unwrap_err();
+            let failure = load_token().unwrap_err();
             assert!(failure.message.contains("cannot be used"), "{failure}");
             assert!(!failure.message.contains("secret"), "{failure}");
         }

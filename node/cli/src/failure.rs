@@ -1,43 +1,40 @@
-//! How a command ends: exit codes, and errors that say what to do next.
+//! Exit codes, and errors that include a next step.
 //!
-//! Scripts match on the exit code, people read the message; every message is followed by one line
-//! that begins with `try:`. The codes are stable.
+//! Scripts match on the exit codes, which are stable. Every error message is followed by one line
+//! of advice that begins with `try:`.
 
 use std::fmt;
 use std::process::ExitCode;
 
-use kvasir_core::admin_api::Problem;
-use kvasir_core::admin_api::problem::code::UNKNOWN_ROUTE;
+use kvasir_admin_api::Problem;
+use kvasir_admin_api::problem::code::UNKNOWN_ROUTE;
 
 use super::sanitize::escaped;
 
-/// What to do where somebody else answers than was meant.
-const PORTS: &str = "check the address: client commands use the HTTP port (--server), cluster commands the admin \
+/// The advice when a response comes from the wrong port or from another kind of server.
+const WRONG_PORT_ADVICE: &str = "check the address: client commands use the HTTP port (--server), cluster commands the admin \
      port (--admin)";
 
-/// Exit codes of the command line. Wrong usage is 2 as well, given by the argument parser.
+/// Exit codes of the command line. The argument parser also exits with 2 for invalid usage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Exit {
-    /// Done.
     Ok,
-    /// Anything that has no code of its own.
+    /// Any failure without a more specific code.
     Error,
-    /// The arguments make no sense.
     Usage,
     /// Nothing is stored under the key.
     NotFound,
-    /// Too few replicas answered, or no server was reached.
+    /// Too few replicas responded, or no server was reached.
     Unavailable,
     /// The key holds several values that the caller has to resolve.
     Siblings,
     /// The condition of a write does not hold.
     ConditionFailed,
-    /// An import is complete except for keys that cannot be carried over.
+    /// An import completed, but skipped keys that Kvasir cannot store.
     Skipped,
 }
 
 impl Exit {
-    /// The number that the process ends with.
     pub const fn code(self) -> u8 {
         match self {
             Self::Ok => 0,
@@ -58,26 +55,23 @@ impl From<Exit> for ExitCode {
     }
 }
 
-/// Why a command failed. Whether something was changed is part of the message where it can be.
+/// A command's failure. The message states whether anything was changed, if that is known.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failure {
-    /// What the process ends with.
     pub exit: Exit,
     /// What happened, without a trailing full stop.
     pub message: String,
-    /// What to do next.
-    pub next: String,
+    /// What to do next. Printed after `try:`.
+    pub hint: String,
 }
 
 impl Failure {
-    /// A failure with this code, message and next step.
-    pub fn new(exit: Exit, message: impl Into<String>, next: impl Into<String>) -> Self {
-        Self { exit, message: message.into(), next: next.into() }
+    pub fn new(exit: Exit, message: impl Into<String>, hint: impl Into<String>) -> Self {
+        Self { exit, message: message.into(), hint: hint.into() }
     }
 
-    /// Exit code 1.
-    pub fn error(message: impl Into<String>, next: impl Into<String>) -> Self {
-        Self::new(Exit::Error, message, next)
+    pub fn error(message: impl Into<String>, hint: impl Into<String>) -> Self {
+        Self::new(Exit::Error, message, hint)
     }
 
     /// The async runtime or a signal handler cannot be set up.
@@ -88,38 +82,36 @@ impl Failure {
         )
     }
 
-    /// Exit code 2.
-    pub fn usage(message: impl Into<String>, next: impl Into<String>) -> Self {
-        Self::new(Exit::Usage, message, next)
+    pub fn usage(message: impl Into<String>, hint: impl Into<String>) -> Self {
+        Self::new(Exit::Usage, message, hint)
     }
 
-    /// What an error answer of a server means for the command. `server` is who answered.
-    pub fn answered(server: &str, status: u16, body: &[u8]) -> Self {
+    pub fn from_response(server: &str, status: u16, body: &[u8]) -> Self {
         let exit = |not_found| match status {
             404 => not_found,
             412 => Exit::ConditionFailed,
             429 | 503 | 504 => Exit::Unavailable,
             _ => Exit::Error,
         };
-        // Whoever does not know what was asked says nothing of what is stored.
+        // A 404 from another kind of server or the wrong port must not count as a missing key.
         let Ok(problem) = serde_json::from_slice::<Problem>(body) else {
             let text = String::from_utf8_lossy(&body[..body.len().min(200)]).trim().to_owned();
             let message = format!(
                 "{server} does not appear to be a Kvasir server: it returned {status} {text}"
             );
-            return Self::new(exit(Exit::Error), message, PORTS);
+            return Self::new(exit(Exit::Error), message, WRONG_PORT_ADVICE);
         };
         if problem.code == UNKNOWN_ROUTE {
             let message =
                 format!("{server} appears to be the wrong Kvasir port: {}", problem.detail);
-            return Self::new(exit(Exit::Error), message, PORTS);
+            return Self::new(exit(Exit::Error), message, WRONG_PORT_ADVICE);
         }
         let exit = exit(Exit::NotFound);
         let mut message = format!("{} ({}, {status})", problem.detail, problem.code);
         if let (Some(acks), Some(required)) = (fact(&problem, "acks"), fact(&problem, "required")) {
-            let said = format!("{acks} of {required} ");
-            if !message.contains(&said) {
-                message += &format!("; {said}acknowledged");
+            let counts = format!("{acks} of {required} ");
+            if !message.contains(&counts) {
+                message += &format!("; {counts}acknowledged");
             }
         }
         match may_be_stored(&problem) {
@@ -127,10 +119,8 @@ impl Failure {
             Some(false) if exit == Exit::Unavailable => message += "; nothing was applied",
             _ => {}
         }
-        // The node's own hint is about an HTTP header.
-        let token = (problem.code == "token_required")
-            .then(|| "pass a token with --token-file FILE, or set KVASIR_TOKEN_FILE".to_owned());
-        let next = token.or(problem.hint).unwrap_or_else(|| match exit {
+        let hint = command_line_hint(&problem.code).map(str::to_owned).or(problem.hint);
+        let next = hint.unwrap_or_else(|| match exit {
             Exit::Unavailable => {
                 "`kvasir status` shows which nodes are down; then try again".into()
             }
@@ -143,7 +133,11 @@ impl Failure {
         Self::new(exit, message, next)
     }
 
-    /// Writes the failure to standard error: the message, then the next step.
+    /// Adds a second step to the advice.
+    pub fn then_try(&mut self, step: &str) {
+        self.hint = format!("{}; {step}", self.hint.trim_end_matches('.'));
+    }
+
     pub fn print(&self) {
         eprintln!("{self}");
     }
@@ -151,12 +145,32 @@ impl Failure {
 
 impl fmt::Display for Failure {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // A server may have had a say in both.
-        write!(out, "error: {}\ntry: {}", escaped(&self.message), escaped(&self.next))
+        // Escape both, because either may contain text from a server.
+        write!(out, "error: {}\ntry: {}", escaped(&self.message), escaped(&self.hint))
     }
 }
 
-/// Whether a failed write may be stored all the same; none when the answer does not say.
+/// Returns CLI advice for error codes whose own hint refers to HTTP headers or parameters.
+fn command_line_hint(code: &str) -> Option<&'static str> {
+    Some(match code {
+        "token_required" => "pass a token with --token-file FILE, or set KVASIR_TOKEN_FILE",
+        "bad_query_value" | "bad_header" | "bad_item" | "bad_settings" | "impossible_settings" => {
+            "correct the value that the error names"
+        }
+        "bad_context" | "context_refused" => {
+            "pass the context that `kvasir get BUCKET KEY -o json` prints, unchanged"
+        }
+        "too_many_siblings" => "merge the siblings, and put the result with the context of `get`",
+        "quorum_not_reached" | "deadline" => {
+            "`kvasir status` shows which nodes are down; then try again"
+        }
+        "overloaded" => "wait a moment, or use another node",
+        "restoring" => "wait for the restore, which `kvasir status` shows",
+        _ => return None,
+    })
+}
+
+/// Returns whether a failed write may still be stored, if the response states it.
 pub fn may_be_stored(problem: &Problem) -> Option<bool> {
     let facts = &problem.facts;
     facts.get("may_be_stored").or_else(|| facts.get("mayBeStored"))?.as_bool()
@@ -171,17 +185,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn exit_codes_are_those_of_the_contract() {
+    fn exit_codes_match_the_documented_values() {
         let all =
             [Exit::Ok, Exit::Error, Exit::Usage, Exit::NotFound, Exit::Unavailable, Exit::Siblings];
         assert_eq!(all.map(Exit::code), [0, 1, 2, 3, 4, 5]);
     }
 
     #[test]
-    fn a_problem_becomes_code_message_and_next_step() {
+    fn problem_maps_to_exit_code_message_and_advice() {
         let body = br#"{"type":"about:blank","title":"t","status":503,"code":"quorum_not_reached",
             "detail":"too few replicas answered","acks":1,"required":2,"may_be_stored":true}"#;
-        let failure = Failure::answered("http://a:1", 503, body);
+        let failure = Failure::from_response("http://a:1", 503, body);
         assert_eq!(failure.exit, Exit::Unavailable);
         assert_eq!(
             failure.to_string(),
@@ -190,23 +204,33 @@ mod tests {
              down; then try again"
         );
         let body = br#"{"title":"t","status":400,"code":"bad_query","detail":"d","hint":"do x"}"#;
-        let failure = Failure::answered("http://a:1", 400, body);
-        assert_eq!((failure.exit, failure.next.as_str()), (Exit::Error, "do x"));
+        let failure = Failure::from_response("http://a:1", 400, body);
+        assert_eq!((failure.exit, failure.hint.as_str()), (Exit::Error, "do x"));
     }
 
     #[test]
-    fn a_server_of_another_kind_is_no_key_that_is_absent() {
+    fn http_specific_hints_are_replaced() {
+        let body =
+            br#"{"title":"t","status":400,"code":"bad_item","detail":"d","hint":"See `detail`."}"#;
+        assert!(!Failure::from_response("http://a:1", 400, body).hint.contains("`detail`"));
+        let mut failure = Failure::error("m", "Use another node.");
+        failure.then_try("resume");
+        assert_eq!(failure.hint, "Use another node; resume");
+    }
+
+    #[test]
+    fn wrong_server_404_is_not_reported_as_not_found() {
         let route = br#"{"title":"t","status":404,"code":"unknown_route","detail":"no such path"}"#;
-        for (body, told) in [
+        for (body, expected) in [
             (&b"<html>"[..], "does not appear to be a Kvasir server"),
             (route, "appears to be the wrong Kvasir port"),
         ] {
-            let failure = Failure::answered("http://a:1", 404, body);
+            let failure = Failure::from_response("http://a:1", 404, body);
             assert_eq!(failure.exit, Exit::Error);
-            assert!(failure.message.starts_with(&format!("http://a:1 {told}")));
-            assert!(failure.next.contains("--admin"), "{failure}");
+            assert!(failure.message.starts_with(&format!("http://a:1 {expected}")));
+            assert!(failure.hint.contains("--admin"), "{failure}");
         }
-        let failure = Failure::answered("http://a:1", 503, b"<html>");
+        let failure = Failure::from_response("http://a:1", 503, b"<html>");
         assert_eq!(failure.exit, Exit::Unavailable);
         assert!(failure.message.ends_with("it returned 503 <html>"), "{failure}");
     }

@@ -1,8 +1,8 @@
-//! The client side of the command line: everything that talks to a running cluster.
+//! The client side of the command line: all commands that connect to a running cluster.
 //!
-//! A command builds its requests from the arguments, sends them through [`client::Client`], writes
-//! the result to standard output and everything else to standard error. It decides nothing about
-//! data: what is read, counted or merged is decided by the nodes.
+//! A command builds its requests from the arguments and sends them through [`client::Client`]. It
+//! writes the result to standard output and everything else to standard error. Decisions about
+//! data, such as how values are read, counted or merged, are left to the nodes.
 
 pub mod backup;
 pub mod buckets;
@@ -38,20 +38,20 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::{Args, Subcommand};
 
-use client::{Bounds, Client};
+use client::{Client, RequestLimits};
 use credentials::Credentials;
 use failure::{Exit, Failure};
 use output::Format;
-use servers::Server;
+use servers::ServerAddress;
 
-/// HTTP port of `kvasir serve`, for server URLs that name none.
+/// Default port for server URLs: the HTTP port of `kvasir serve`.
 const HTTP_PORT: u16 = 8098;
-/// Admin port of `kvasir serve`, for admin URLs that name none.
+/// Default port for admin URLs: the admin port of `kvasir serve`.
 const ADMIN_PORT: u16 = 9098;
 
 /// Commands that talk to a cluster.
 #[derive(Debug, Subcommand)]
-pub enum Word {
+pub enum ClientCommand {
     /// Form a cluster from nodes that have just been started
     Init(cluster::init::Init),
     /// Store a value under a key
@@ -70,7 +70,7 @@ pub enum Word {
     Export(export::Export),
     /// Create, restore and manage backups
     #[command(subcommand)]
-    Backup(Box<backup::BackupWord>),
+    Backup(Box<backup::BackupCommand>),
     /// Show data safety, nodes and running operations
     Status(cluster::StatusArguments),
     /// Show partition ownership, or change cluster membership
@@ -79,16 +79,16 @@ pub enum Word {
     Where(cluster::WhereArguments),
     /// List, configure or clear buckets
     #[command(subcommand)]
-    Bucket(buckets::BucketWord),
+    Bucket(buckets::BucketCommand),
     /// Run and monitor anti-entropy repair
     #[command(subcommand)]
-    Repair(repair::RepairWord),
+    Repair(repair::RepairCommand),
     /// Create a CA, and issue or inspect TLS certificates
     #[command(subcommand)]
-    Cert(cert::CertWord),
+    Cert(cert::CertCommand),
     /// Generate access tokens
     #[command(subcommand)]
-    Token(token::TokenWord),
+    Token(token::TokenCommand),
 }
 
 /// Where client commands send their requests.
@@ -121,55 +121,57 @@ pub struct AdminTarget {
 }
 
 impl Target {
-    /// A client whose requests may take `total` and that asks each server once, or as often as
-    /// time allows where `persistent`.
-    pub fn client(&self, total: Duration, persistent: bool) -> Result<Client, Failure> {
+    /// Returns a client with a timeout of `total` per request. It tries each server once or, with
+    /// `keep_retrying`, until the timeout.
+    pub fn client(&self, total: Duration, keep_retrying: bool) -> Result<Client, Failure> {
         let servers = self.servers()?;
-        let bounds = bounds(total, servers.len(), persistent);
-        self.dress(Client::new("--server", servers, bounds))
+        let limits = request_limits(total, servers.len(), keep_retrying);
+        self.configure_client(Client::new("--server", servers, limits))
     }
 
-    fn servers(&self) -> Result<Vec<Server>, Failure> {
-        servers::parse_as("--server", &self.server, HTTP_PORT, self.credentials.ca.is_some())
+    fn servers(&self) -> Result<Vec<ServerAddress>, Failure> {
+        servers::parse_with_default_tls(
+            "--server",
+            &self.server,
+            HTTP_PORT,
+            self.credentials.ca.is_some(),
+        )
     }
 
-    /// The client with what the caller shows, and with answers in the form in which they are written.
-    fn dress(&self, client: Client) -> Result<Client, Failure> {
+    fn configure_client(&self, client: Client) -> Result<Client, Failure> {
         let client = client.with_tls(self.credentials.tls()?)?;
-        Ok(client.with_bearer(self.credentials.token()?).for_programs(self.output == Format::Json))
+        Ok(client.with_bearer(self.credentials.token()?).raw_output(self.output == Format::Json))
     }
 }
 
 impl AdminTarget {
-    /// A client of the admin ports.
     pub fn client(&self) -> Result<Client, Failure> {
         let servers = match &self.admin {
             Some(list) => {
                 let tls = self.target.credentials.ca.is_some();
-                servers::parse_as("--admin", list, ADMIN_PORT, tls)?
+                servers::parse_with_default_tls("--admin", list, ADMIN_PORT, tls)?
             }
             None => servers::derive_admin(&self.target.servers()?),
         };
-        let bounds = bounds(self.timeout, servers.len(), false);
-        self.target.dress(Client::new("--admin", servers, bounds))
+        let limits = request_limits(self.timeout, servers.len(), false);
+        self.target.configure_client(Client::new("--admin", servers, limits))
     }
 
-    /// A client of one node, whose address the cluster named to `asked`. It is asked in the same way.
-    fn client_of(&self, address: &str, asked: &Client) -> Result<Client, Failure> {
-        let scheme = if asked.speaks_tls() { "https" } else { "http" };
+    /// Returns a client for one node's admin port, which uses TLS if `cluster_client` does.
+    fn node_client(&self, address: &str, cluster_client: &Client) -> Result<Client, Failure> {
+        let scheme = if cluster_client.uses_tls() { "https" } else { "http" };
         Self { admin: Some(format!("{scheme}://{address}")), ..self.clone() }.client()
     }
 }
 
-/// Splits the time of a request over the servers, at most three of them, so that one that hangs
-/// leaves time for the next.
-fn bounds(total: Duration, servers: usize, persistent: bool) -> Bounds {
+/// Splits the timeout among up to three servers, so that a hung one leaves time for the next.
+fn request_limits(total: Duration, servers: usize, keep_retrying: bool) -> RequestLimits {
     let parts = servers.clamp(1, 3) as u32;
-    let attempt = if persistent { total.min(Duration::from_secs(5)) } else { total / parts };
-    Bounds { total, attempt, tries: if persistent { 0 } else { servers as u32 } }
+    let attempt = if keep_retrying { total.min(Duration::from_secs(5)) } else { total / parts };
+    RequestLimits { total, attempt, tries: if keep_retrying { 0 } else { servers as u32 } }
 }
 
-/// Reads a duration of at least a millisecond, written as everywhere else.
+/// Parses a duration of at least 1 ms, in the configuration's syntax.
 pub fn duration(text: &str) -> Result<Duration, String> {
     match text.parse::<kvasir_config::Duration>()?.0 {
         Duration::ZERO => Err("expected a duration of at least 1ms".to_owned()),
@@ -184,11 +186,10 @@ fn now_ms() -> u64 {
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Runs a command to its end.
-pub fn run(word: &Word) -> ExitCode {
+pub fn run(command: &ClientCommand) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let outcome = match runtime {
-        Ok(runtime) => runtime.block_on(dispatch(word)),
+        Ok(runtime) => runtime.block_on(dispatch(command)),
         Err(error) => Err(Failure::error(
             format!("the process cannot start: {error}"),
             "check the limits on open files and threads (`ulimit -a`)",
@@ -197,7 +198,7 @@ pub fn run(word: &Word) -> ExitCode {
     finish(outcome)
 }
 
-/// Turns the outcome of a command into the exit code, writing a failure to standard error.
+/// Converts a command's outcome to an exit code, and prints any failure to standard error.
 pub fn finish(outcome: Result<Exit, Failure>) -> ExitCode {
     match outcome {
         Ok(exit) => exit.into(),
@@ -208,24 +209,24 @@ pub fn finish(outcome: Result<Exit, Failure>) -> ExitCode {
     }
 }
 
-async fn dispatch(word: &Word) -> Result<Exit, Failure> {
-    match word {
-        Word::Init(arguments) => cluster::init::init(arguments).await,
-        Word::Put(arguments) => values::put(arguments).await,
-        Word::Get(arguments) => values::get(arguments).await,
-        Word::Del(arguments) => values::del(arguments).await,
-        Word::Watch(arguments) => watch::watch(arguments).await,
-        Word::Ls(arguments) => ls::ls(arguments).await,
-        Word::Import(arguments) => import::import(arguments).await,
-        Word::Export(arguments) => export::export(arguments).await,
-        Word::Backup(word) => backup::run(word).await,
-        Word::Status(arguments) => cluster::status(arguments).await,
-        Word::Ring(arguments) => cluster::ring(arguments).await,
-        Word::Where(arguments) => cluster::locate(arguments).await,
-        Word::Bucket(word) => buckets::run(word).await,
-        Word::Repair(word) => repair::run(word).await,
-        Word::Cert(word) => cert::run(word).await,
-        Word::Token(word) => token::run(word),
+async fn dispatch(command: &ClientCommand) -> Result<Exit, Failure> {
+    match command {
+        ClientCommand::Init(arguments) => cluster::init::init(arguments).await,
+        ClientCommand::Put(arguments) => values::put(arguments).await,
+        ClientCommand::Get(arguments) => values::get(arguments).await,
+        ClientCommand::Del(arguments) => values::del(arguments).await,
+        ClientCommand::Watch(arguments) => watch::watch(arguments).await,
+        ClientCommand::Ls(arguments) => ls::ls(arguments).await,
+        ClientCommand::Import(arguments) => import::import(arguments).await,
+        ClientCommand::Export(arguments) => export::export(arguments).await,
+        ClientCommand::Backup(command) => backup::run(command).await,
+        ClientCommand::Status(arguments) => cluster::status(arguments).await,
+        ClientCommand::Ring(arguments) => cluster::ring(arguments).await,
+        ClientCommand::Where(arguments) => cluster::locate(arguments).await,
+        ClientCommand::Bucket(command) => buckets::run(command).await,
+        ClientCommand::Repair(command) => repair::run(command).await,
+        ClientCommand::Cert(command) => cert::run(command).await,
+        ClientCommand::Token(command) => token::run(command),
     }
 }
 

@@ -1,4 +1,4 @@
-//! `kvasir ls`: the keys of a bucket, one a line, in the order of their hashes.
+//! `kvasir ls`: lists the keys of a bucket, one per line, in hash order.
 
 use std::io::Write;
 use std::time::Duration;
@@ -10,11 +10,10 @@ use serde::Serialize;
 
 use super::failure::{Exit, Failure};
 use super::output::{self, Format};
-use super::pages::{Listed, Wanted, partial_page};
+use super::pages::{ListQuery, ListedKey, partial_page};
 use super::{Target, duration, owners};
 
-/// Keys that one request asks for.
-const PAGE: u64 = 1_000;
+const PAGE_KEYS: u64 = 1_000;
 /// Widest key that the table shows, in characters.
 const KEY_WIDTH: usize = 200;
 
@@ -23,6 +22,7 @@ const KEY_WIDTH: usize = 200;
 #[command(after_help = "Examples:
   kvasir ls default
   kvasir ls default --prefix cart/ --limit 20
+  kvasir ls default --conflicts
   kvasir ls default -o json | jq -r .key
 
 Keys are listed in hash order. A key that exists throughout appears once; a key written or
@@ -37,6 +37,9 @@ pub struct Ls {
     /// Include only keys with this prefix
     #[arg(long, value_name = "PREFIX")]
     pub prefix: Option<String>,
+    /// Include only keys with several concurrent values (siblings)
+    #[arg(long)]
+    pub conflicts: bool,
     /// Maximum number of keys [default: all]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub limit: Option<u64>,
@@ -65,10 +68,9 @@ struct Row<'a> {
     bytes: u64,
 }
 
-/// Lists keys.
 pub async fn ls(arguments: &Ls) -> Result<Exit, Failure> {
     let client = arguments.target.client(arguments.timeout, false)?;
-    let wanted = Wanted {
+    let query = ListQuery {
         bucket: Some(arguments.bucket.clone()),
         part: None,
         prefix: arguments.prefix.clone(),
@@ -76,26 +78,29 @@ pub async fn ls(arguments: &Ls) -> Result<Exit, Failure> {
         sloppy: arguments.sloppy,
         values: false,
     };
-    let (mut left, mut cursor) = (arguments.limit.unwrap_or(u64::MAX), None);
-    let (mut titled, mut has_warned, mut has_gaps) = (false, false, false);
+    let (mut remaining, mut cursor) = (arguments.limit.unwrap_or(u64::MAX), None);
+    let (mut has_header, mut has_warned, mut has_gaps) = (false, false, false);
     loop {
-        let page = partial_page(&client, &wanted, cursor.as_deref(), left.min(PAGE)).await?;
+        let limit = if arguments.conflicts { PAGE_KEYS } else { remaining.min(PAGE_KEYS) };
+        let mut page = partial_page(&client, &query, cursor.as_deref(), limit).await?;
+        page.keys.retain(|key| !arguments.conflicts || key.siblings > 1);
+        page.keys.truncate(remaining.min(PAGE_KEYS) as usize);
         page.warn_of_fallbacks(&mut has_warned);
         has_gaps |= page.lacks_owners();
-        left = left.saturating_sub(page.keys.len() as u64);
+        remaining = remaining.saturating_sub(page.keys.len() as u64);
         let mut text = String::new();
-        if arguments.target.output == Format::Table && !page.keys.is_empty() && !titled {
-            titled = true;
+        if arguments.target.output == Format::Table && !page.keys.is_empty() && !has_header {
+            has_header = true;
             text += &format!("{:>8}  {:>14}  KEY\n", "SIBLINGS", "BYTES");
         }
         for key in &page.keys {
-            text += &line(key, arguments.target.output)?;
+            text += &format_line(key, arguments.target.output)?;
         }
-        if !write(&text)? {
+        if !write_stdout(&text)? {
             return Ok(Exit::Ok);
         }
         cursor = page.next;
-        if cursor.is_none() || left == 0 {
+        if cursor.is_none() || remaining == 0 {
             break;
         }
     }
@@ -105,7 +110,7 @@ pub async fn ls(arguments: &Ls) -> Result<Exit, Failure> {
     }
 }
 
-fn line(listed: &Listed, format: Format) -> Result<String, Failure> {
+fn format_line(listed: &ListedKey, format: Format) -> Result<String, Failure> {
     let (key, siblings, bytes) = (listed.key()?, listed.siblings, listed.bytes);
     if format == Format::Table {
         let shown = output::preview(&key, KEY_WIDTH);
@@ -120,8 +125,8 @@ fn line(listed: &Listed, format: Format) -> Result<String, Failure> {
     Ok(row + "\n")
 }
 
-/// Writes to standard output; false if whoever read it is gone.
-fn write(text: &str) -> Result<bool, Failure> {
+/// Writes to standard output. Returns false if the reader has closed the pipe.
+fn write_stdout(text: &str) -> Result<bool, Failure> {
     let mut out = std::io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
         Ok(()) => Ok(true),

@@ -1,7 +1,7 @@
-//! Tables, colours and the small ways of writing numbers that every command shares.
+//! Tables, colours and number formatting shared by all commands.
 //!
-//! Results go to standard output, progress to standard error. Colour and bars appear only on a
-//! terminal and only without `NO_COLOR`; tables are plain ASCII, so that they survive any font.
+//! Results go to standard output, progress to standard error. Colour and progress bars need a
+//! terminal and no `NO_COLOR`. Tables are plain ASCII, so that they render in any font.
 
 use std::io::{IsTerminal, Write};
 use std::time::Duration;
@@ -23,13 +23,13 @@ pub enum Format {
     Json,
 }
 
-/// Whether standard error may carry bars and colour.
-pub fn lively_stderr() -> bool {
+/// Whether standard error may show progress bars and colour.
+pub fn is_stderr_interactive() -> bool {
     std::io::stderr().is_terminal() && no_color_is_unset()
 }
 
-/// Whether standard output may carry colour.
-pub fn colour_stdout() -> bool {
+/// Whether standard output may use colour.
+pub fn is_stdout_coloured() -> bool {
     std::io::stdout().is_terminal() && no_color_is_unset()
 }
 
@@ -37,7 +37,7 @@ fn no_color_is_unset() -> bool {
     std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
 }
 
-/// A table with these column titles, whose cells may hold any text; the columns in `right` are aligned to the right.
+/// Renders a table, escaping the cells. The columns in `right` are right-aligned.
 pub fn table(titles: &[&str], right: &[usize], rows: Vec<Vec<String>>) -> String {
     let rows = rows.iter().map(|row| row.iter().map(|cell| escaped(cell)));
     let mut table = Table::new();
@@ -53,12 +53,11 @@ pub fn table(titles: &[&str], right: &[usize], rows: Vec<Vec<String>>) -> String
     text.lines().map(str::trim_end).collect::<Vec<_>>().join("\n")
 }
 
-/// Writes a result and a newline to standard output.
-pub fn say(text: &str) -> Result<(), Failure> {
+pub fn print_line(text: &str) -> Result<(), Failure> {
     write_out(format!("{text}\n").as_bytes())
 }
 
-/// Writes bytes to standard output as they are. A reader that went away is no failure.
+/// Writes raw bytes to standard output. A closed pipe is not an error.
 pub fn write_out(bytes: &[u8]) -> Result<(), Failure> {
     let mut out = std::io::stdout().lock();
     match out.write_all(bytes).and_then(|()| out.flush()) {
@@ -71,15 +70,14 @@ pub fn write_out(bytes: &[u8]) -> Result<(), Failure> {
     }
 }
 
-/// Writes a result as JSON and a newline to standard output.
-pub fn say_json<T: Serialize>(value: &T) -> Result<(), Failure> {
+pub fn print_json<T: Serialize>(value: &T) -> Result<(), Failure> {
     let text = serde_json::to_string_pretty(value).map_err(|error| {
         Failure::error(format!("the result cannot be encoded as JSON: {error}"), "use `-o table`")
     })?;
-    say(&text)
+    print_line(&text)
 }
 
-/// Asks whoever sits at the terminal.
+/// Asks the user a yes/no question. Fails without a terminal.
 pub fn confirm(question: &str) -> Result<bool, Failure> {
     if !std::io::stdin().is_terminal() {
         return Err(Failure::usage(
@@ -93,7 +91,7 @@ pub fn confirm(question: &str) -> Result<bool, Failure> {
     Ok(read.is_ok() && matches!(line.trim().to_ascii_lowercase().as_str(), "y" | "yes"))
 }
 
-/// `12345` as `12,345`.
+/// Formats `12345` as `12,345`.
 pub fn grouped(number: u64) -> String {
     let digits = number.to_string();
     let mut out = String::with_capacity(digits.len() + digits.len() / 3);
@@ -106,12 +104,12 @@ pub fn grouped(number: u64) -> String {
     out
 }
 
-/// A number with a noun whose plural ends in s: `1 key`, `2,000 keys`.
+/// Formats a number with a noun whose plural ends in s: `1 key`, `2,000 keys`.
 pub fn counted(number: u64, noun: &str) -> String {
     format!("{} {noun}{}", grouped(number), if number == 1 { "" } else { "s" })
 }
 
-/// Bytes with a binary unit and one decimal.
+/// Formats a size with a binary unit and one decimal.
 pub fn bytes(count: u64) -> String {
     const UNITS: [&str; 5] = ["KiB", "MiB", "GiB", "TiB", "PiB"];
     if count < 1024 {
@@ -125,7 +123,7 @@ pub fn bytes(count: u64) -> String {
     format!("{value:.1} {}", UNITS[unit])
 }
 
-/// A duration in its largest fitting unit.
+/// Formats a duration in the largest unit that fits.
 pub fn age(duration: Duration) -> String {
     let seconds = duration.as_secs();
     match seconds {
@@ -137,8 +135,7 @@ pub fn age(duration: Duration) -> String {
     }
 }
 
-/// Bytes of a key or value on one line: text where it is printable text, else `0x` and hex; cut
-/// after `width` characters.
+/// Formats a key or value on one line of at most `width` characters, in hex if not printable.
 pub fn preview(value: &[u8], width: usize) -> String {
     let text = match std::str::from_utf8(value) {
         Ok(text) if !text.chars().any(|c| c.is_control() && c != '\n' && c != '\t') => {
@@ -161,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_table_is_plain_and_aligned() {
+    fn table_is_plain_and_aligned() {
         let rows = vec![
             vec!["a".to_owned(), "1,234".to_owned(), "x y".to_owned()],
             vec!["bcd".to_owned(), "5".to_owned(), String::new()],
@@ -173,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_for_people() {
+    fn numbers_are_human_readable() {
         assert_eq!([0, 999, 1_000, 1_234_567].map(grouped), ["0", "999", "1,000", "1,234,567"]);
         assert_eq!(bytes(1023), "1023 B");
         assert_eq!(bytes(1536), "1.5 KiB");
@@ -183,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_shown_on_one_line() {
+    fn preview_fits_values_on_one_line() {
         assert_eq!(preview(b"milk", 10), "milk");
         assert_eq!(preview(b"milk\n", 10), "milk\\n");
         assert_eq!(preview(b"a long value", 8), "a lon...");

@@ -1,4 +1,4 @@
-//! Small output files that a command replaces. A mistyped name must not cost the user a file.
+//! Keeps a mistyped output file name from overwriting an unrelated file.
 
 use std::fs::File;
 use std::io::Read;
@@ -6,16 +6,16 @@ use std::path::Path;
 
 use crate::failure::Failure;
 
-/// How much of a file is looked at.
+/// How much of a file is inspected.
 const HEAD_BYTES: u64 = 128 << 10;
 
-/// Refuses a file with content, unless `is_earlier` recognises that as earlier output of `option`.
+/// Rejects a non-empty file, unless `is_own_output` recognises it as earlier output of `option`.
 pub fn check(
     option: &str,
     path: &Path,
-    is_earlier: impl FnOnce(&[u8]) -> bool,
+    is_own_output: impl FnOnce(&[u8]) -> bool,
 ) -> Result<(), Failure> {
-    // The shell may have pointed these at a file.
+    // Exempt standard streams, which look like regular files if the shell has redirected them.
     let is_stream =
         ["/dev/stdout", "/dev/stderr", "/dev/fd"].iter().any(|name| path.starts_with(name));
     if is_stream || !path.metadata().is_ok_and(|file| file.is_file() && file.len() > 0) {
@@ -23,7 +23,7 @@ pub fn check(
     }
     let mut head = Vec::new();
     let read = File::open(path).and_then(|file| file.take(HEAD_BYTES).read_to_end(&mut head));
-    if read.is_ok() && is_earlier(&head) {
+    if read.is_ok() && is_own_output(&head) {
         return Ok(());
     }
     Err(Failure::usage(

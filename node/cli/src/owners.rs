@@ -1,14 +1,14 @@
-//! Reads that no owner responded to. With a sloppy quorum they succeed, but say nothing about what the owners hold.
+//! Messages for reads to which no owner of the key responded. With a sloppy quorum, fallback
+//! replicas answer such reads, but may lack data that the owners hold.
 
 use crate::failure::{Exit, Failure};
 
-/// `owners/N` in responses to reads. Nodes before 0.8 do not send it.
-pub const HEADER: &str = "x-kvasir-owners";
-/// For a read that found a value all the same.
-pub const STALE: &str =
+pub const HEADER: &str = kvasir_client::failover::OWNERS_HEADER;
+/// Printed when such a read still finds a value.
+pub const STALE_WARNING: &str =
     "warning: no owner of the key responded; this comes from fallback replicas and may be outdated";
 
-/// The failure of a command that needs an owner. `consequence` follows "so".
+/// Builds the error "no owner of `keys` responded, so `consequence`".
 pub fn unreachable(keys: &str, consequence: &str) -> Failure {
     Failure::new(
         Exit::Unavailable,

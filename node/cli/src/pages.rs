@@ -1,7 +1,7 @@
-//! The keys of a bucket, or of all, page by page, for the commands that go through all of them.
+//! Paginated listing of one bucket or of all buckets, for commands that visit every key.
 //!
-//! Every page is a request of its own, tried on one server after another, so that a node that dies in
-//! between costs nothing but the page it was making. Memory is that of one page.
+//! Each page is a separate request with failover between servers, so a node failure costs only the
+//! page in progress. Only one page is in memory at a time.
 
 use std::time::Duration;
 
@@ -10,62 +10,58 @@ use base64::prelude::BASE64_STANDARD;
 use kvasir_core::limits::{BUCKET_MAX_BYTES, KEY_MAX_BYTES};
 use serde::Deserialize;
 
-use super::client::{Ask, Client};
+use super::client::{ApiRequest, Client};
 use super::failure::Failure;
 use super::owners;
-use super::values::{Query, path};
+use super::values::{QueryString, path};
 
-/// What is listed, and how.
 #[derive(Debug, Clone)]
-pub struct Wanted {
+pub struct ListQuery {
     /// None for all buckets.
     pub bucket: Option<String>,
     /// None for the whole ring.
-    pub part: Option<Part>,
-    /// What keys begin with.
+    pub part: Option<RingPart>,
     pub prefix: Option<String>,
-    /// Replicas that must answer.
+    /// The read consistency level.
     pub r: Option<String>,
-    /// Whether stand-ins may answer.
+    /// Whether fallback replicas may respond.
     pub sloppy: Option<bool>,
-    /// Whether values are wanted.
     pub values: bool,
 }
 
-/// One of so many equal parts of the ring, a power of two.
+/// One of `count` equal parts of the ring. `count` is a power of two, and `index` starts at 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Part {
-    /// Its number, from 0.
+pub struct RingPart {
     pub index: u32,
-    pub of: u32,
+    pub count: u32,
 }
 
-/// What a node says to whoever may have read a part before.
-pub struct Got {
-    /// None where nothing in the part has changed since.
+pub struct PageResponse {
+    /// `None` if the part has not changed since the ETag was issued.
     pub page: Option<Page>,
-    /// By what a node will know whether anything has; none where it cannot say so now.
-    pub state: Option<String>,
+    /// The ETag for the next conditional request. `None` if the node cannot provide one now.
+    pub etag: Option<String>,
 }
 
 #[derive(Debug, Clone, Deserialize)]
 pub struct Page {
-    /// Its keys; there may be none, and more behind it.
-    pub keys: Vec<Listed>,
-    /// Where the next one begins; none at the end.
+    /// May be empty even if more pages follow.
+    pub keys: Vec<ListedKey>,
+    /// The cursor of the next page, or `None` at the end.
     pub next: Option<String>,
-    /// How much of the ring is behind it: 0 to 1.
+    /// The fraction of the ring listed so far, from 0 to 1.
     #[serde(default)]
     pub progress: f64,
-    /// How long whoever is in no hurry waits before the next one, in milliseconds: clients are served.
+    /// How long a background reader should wait before the next page, to leave room for clients.
     #[serde(default)]
     pub rest_ms: u64,
-    /// The fewest owners that responded in any of its partitions. Nodes before 0.8 do not say.
+    /// The fewest owners that responded in any partition of the page. Nodes before 0.8 omit it.
     #[serde(default)]
     owners: Option<u32>,
-    /// The most fallback replicas that responded in the place of owners.
+    /// The most fallback replicas that responded in any partition of the page.
     #[serde(default)]
-    standins: u32,
+    #[serde(rename = "standins")]
+    fallbacks: u32,
 }
 
 impl Page {
@@ -74,9 +70,9 @@ impl Page {
         self.owners == Some(0)
     }
 
-    /// Says once per listing that fallback replicas were counted towards its consistency level.
+    /// Warns, once per listing, that fallback replicas counted towards the consistency level.
     pub fn warn_of_fallbacks(&self, has_warned: &mut bool) {
-        if self.standins > 0 && !std::mem::replace(has_warned, true) {
+        if self.fallbacks > 0 && !std::mem::replace(has_warned, true) {
             eprintln!(
                 "warning: fallback replicas responded for owners that are down, so keys may be missing or outdated; --sloppy false fails instead"
             );
@@ -84,10 +80,9 @@ impl Page {
     }
 }
 
-/// One key.
 #[derive(Debug, Clone, Deserialize)]
-pub struct Listed {
-    /// Its bucket, where the list has several.
+pub struct ListedKey {
+    /// Set when the listing covers several buckets.
     #[serde(default)]
     pub bucket: Option<String>,
     #[serde(default)]
@@ -96,30 +91,27 @@ pub struct Listed {
     key: Option<String>,
     #[serde(default)]
     key_b64: Option<String>,
-    /// Concurrent values.
+    /// The number of concurrent values.
     pub siblings: u64,
-    /// Bytes of all of them.
+    /// The total size of the values.
     pub bytes: u64,
-    /// The values, where they were asked for.
+    /// Empty unless values were requested.
     #[serde(default)]
-    pub values: Vec<Value>,
+    pub values: Vec<ListedValue>,
 }
 
-/// One value of a key.
 #[derive(Debug, Clone, Deserialize)]
-pub struct Value {
-    /// Its media type.
+pub struct ListedValue {
     #[serde(default)]
     pub content_type: Option<String>,
-    /// Its bytes.
     pub value_b64: String,
-    /// When it ends, in Unix milliseconds.
+    /// The expiry time, in Unix milliseconds.
     #[serde(default)]
     pub expires_ms: Option<u64>,
 }
 
-impl Wanted {
-    /// What no node would take is not sent.
+impl ListQuery {
+    /// Rejects a query that every node would reject.
     fn check(&self) -> Result<(), Failure> {
         let bucket = self.bucket.as_ref().map_or(1, String::len);
         if bucket == 0 || bucket > BUCKET_MAX_BYTES {
@@ -139,109 +131,96 @@ impl Wanted {
     }
 }
 
-impl Listed {
-    /// The bytes of the key.
-    ///
-    /// # Errors
-    /// The answer names none.
+impl ListedKey {
     pub fn key(&self) -> Result<Vec<u8>, Failure> {
         match (&self.key, &self.key_b64) {
             (Some(text), None) => Ok(text.clone().into_bytes()),
-            (None, Some(text)) => decoded(text),
-            _ => Err(unreadable("an entry has no key")),
+            (None, Some(text)) => decode_base64(text),
+            _ => Err(invalid_response("an entry has no key")),
         }
     }
 }
 
-impl Value {
-    /// Its bytes.
-    ///
-    /// # Errors
-    /// They are no base64.
+impl ListedValue {
     pub fn bytes(&self) -> Result<Vec<u8>, Failure> {
-        decoded(&self.value_b64)
+        decode_base64(&self.value_b64)
     }
 }
 
-fn decoded(text: &str) -> Result<Vec<u8>, Failure> {
-    BASE64_STANDARD.decode(text).map_err(|error| unreadable(&error.to_string()))
+fn decode_base64(text: &str) -> Result<Vec<u8>, Failure> {
+    BASE64_STANDARD.decode(text).map_err(|error| invalid_response(&error.to_string()))
 }
 
-/// A node says something that makes no sense.
-pub fn unreadable(why: &str) -> Failure {
+pub fn invalid_response(reason: &str) -> Failure {
     Failure::error(
-        format!("invalid list response: {why}"),
+        format!("invalid list response: {reason}"),
         "check that `kvasir version` matches the nodes",
     )
 }
 
-/// Asks for the page at a cursor, of at most `limit` keys.
-///
-/// # Errors
-/// No server answered with a page, or none reached an owner of each partition.
+/// Fetches up to `limit` keys, starting at `cursor`. Fails if no owner of some partition responded.
 pub async fn page(
     client: &Client,
-    wanted: &Wanted,
+    list: &ListQuery,
     cursor: Option<&str>,
     limit: u64,
 ) -> Result<Page, Failure> {
-    let page = partial_page(client, wanted, cursor, limit).await?;
+    let page = partial_page(client, list, cursor, limit).await?;
     match page.lacks_owners() {
         true => Err(owners::unreachable("some partitions", "their keys cannot be listed")),
         false => Ok(page),
     }
 }
 
-/// The same for a caller that looks at [`Page::lacks_owners`] itself.
-///
-/// # Errors
-/// No server answered with a page.
+/// Like [`page`], but leaves it to the caller to check [`Page::lacks_owners`].
 pub async fn partial_page(
     client: &Client,
-    wanted: &Wanted,
+    list: &ListQuery,
     cursor: Option<&str>,
     limit: u64,
 ) -> Result<Page, Failure> {
-    let page = ask(client, wanted, (cursor, limit), None).await?.page;
-    page.ok_or_else(|| unreadable("the node returned `not modified` for an unconditional request"))
+    let page = conditional_page(client, list, (cursor, limit), None).await?.page;
+    page.ok_or_else(|| {
+        invalid_response("the node returned `not modified` for an unconditional request")
+    })
 }
 
-/// The same, where a part may have been read before: `known` is the state that it was in.
-///
-/// # Errors
-/// No server answered with a page.
-pub async fn ask(
+/// Fetches a page, unless its part of the ring still matches `known_etag`.
+pub async fn conditional_page(
     client: &Client,
-    wanted: &Wanted,
+    list: &ListQuery,
     (cursor, limit): (Option<&str>, u64),
-    known: Option<&str>,
-) -> Result<Got, Failure> {
-    wanted.check()?;
-    let mut query = Query::default();
-    let attempt = client.attempt().min(Duration::from_secs(30));
+    known_etag: Option<&str>,
+) -> Result<PageResponse, Failure> {
+    list.check()?;
+    let mut query = QueryString::default();
+    let attempt = client.server_timeout().min(Duration::from_secs(30));
     query.add("timeout", Some(format!("{}ms", attempt.as_millis().max(1))));
     query.add("limit", Some(limit.to_string()));
-    query.add("prefix", wanted.prefix.clone().filter(|prefix| !prefix.is_empty()));
+    query.add("prefix", list.prefix.clone().filter(|prefix| !prefix.is_empty()));
     query.add("cursor", cursor.map(str::to_owned));
-    query.add("values", wanted.values.then(|| "true".to_owned()));
-    query.add("part", wanted.part.map(|Part { index, of }| format!("{index}/{of}")));
-    query.add("r", wanted.r.clone());
-    query.add("sloppy", wanted.sloppy.map(|sloppy| sloppy.to_string()));
-    let path = match &wanted.bucket {
+    query.add("values", list.values.then(|| "true".to_owned()));
+    query.add("part", list.part.map(|RingPart { index, count }| format!("{index}/{count}")));
+    query.add("r", list.r.clone());
+    query.add("sloppy", list.sloppy.map(|sloppy| sloppy.to_string()));
+    let path = match &list.bucket {
         Some(bucket) => path(bucket.as_bytes(), b"").trim_end_matches('/').to_owned(),
         None => "/v1/kv".to_owned(),
     };
-    let mut ask = Ask::get(format!("{path}{}", query.text()));
-    ask.headers.extend(known.map(|state| ("if-none-match", state.to_owned())));
-    let reply = client.ask(&ask).await?;
-    let state = reply.header("etag").map(str::to_owned);
+    let mut request = ApiRequest::get(format!("{path}{}", query.text()));
+    request.headers.extend(known_etag.map(|etag| ("if-none-match", etag.to_owned())));
+    let reply = client.send(&request).await?;
+    let etag = reply.header("etag").map(str::to_owned);
     match reply.status {
-        304 => Ok(Got { page: None, state }),
+        304 => Ok(PageResponse { page: None, etag }),
         200 => {
             let page = serde_json::from_slice(&reply.body);
-            Ok(Got { page: Some(page.map_err(|error| unreadable(&error.to_string()))?), state })
+            Ok(PageResponse {
+                page: Some(page.map_err(|error| invalid_response(&error.to_string()))?),
+                etag,
+            })
         }
-        _ => Err(reply.failure()),
+        _ => Err(Failure::from(&reply)),
     }
 }
 
@@ -251,8 +230,8 @@ mod tests {
     use crate::failure::Exit;
 
     #[test]
-    fn what_no_node_would_take_is_not_sent() {
-        let wanted = |bucket: usize, prefix: usize| Wanted {
+    fn list_query_rejects_invalid_bucket_and_prefix() {
+        let list = |bucket: usize, prefix: usize| ListQuery {
             bucket: Some("b".repeat(bucket)),
             part: None,
             prefix: Some("p".repeat(prefix)),
@@ -260,16 +239,16 @@ mod tests {
             sloppy: None,
             values: false,
         };
-        assert_eq!(wanted(1, 0).check(), Ok(()));
-        assert_eq!(wanted(255, 4_096).check(), Ok(()));
+        assert_eq!(list(1, 0).check(), Ok(()));
+        assert_eq!(list(255, 4_096).check(), Ok(()));
         for (bucket, prefix) in [(0, 0), (256, 0), (1, 4_097)] {
-            assert_eq!(wanted(bucket, prefix).check().unwrap_err().exit, Exit::Usage);
+            assert_eq!(list(bucket, prefix).check().unwrap_err().exit, Exit::Usage);
         }
     }
 
     #[test]
-    fn a_page_that_is_none_is_said() {
-        let key = |text: &str| serde_json::from_str::<Listed>(text).unwrap().key();
+    fn malformed_list_entry_is_reported() {
+        let key = |text: &str| serde_json::from_str::<ListedKey>(text).unwrap().key();
         assert_eq!(key(r#"{"key_b64":"AP8=","siblings":1,"bytes":0}"#), Ok(vec![0, 255]));
         for text in [r#"{"siblings":1,"bytes":0}"#, r#"{"key_b64":"%","siblings":1,"bytes":0}"#] {
             assert!(key(text).unwrap_err().message.contains("invalid list response"), "{text}");

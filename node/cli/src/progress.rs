@@ -1,4 +1,4 @@
-//! How far a long command is, on standard error: a bar on a terminal, now and then a line elsewhere.
+//! Shows a long command's progress on standard error, as a bar on a terminal or else as lines.
 
 use std::time::Duration;
 
@@ -6,22 +6,19 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 use crate::output;
 
-/// Off a terminal a line is written this often.
-const EVERY: Duration = Duration::from_secs(5);
-/// Steps of the bar.
-const STEPS: u64 = 10_000;
+/// The interval between progress lines when no bar is shown.
+const LINE_INTERVAL: Duration = Duration::from_secs(5);
+const BAR_STEPS: u64 = 10_000;
 
-/// The bar, or when the last line was written.
 pub struct Progress {
     bar: Option<ProgressBar>,
     last_line: Duration,
 }
 
 impl Progress {
-    /// Nothing is shown yet.
     pub fn new() -> Self {
-        let bar = output::lively_stderr().then(|| {
-            let bar = ProgressBar::with_draw_target(Some(STEPS), ProgressDrawTarget::stderr());
+        let bar = output::is_stderr_interactive().then(|| {
+            let bar = ProgressBar::with_draw_target(Some(BAR_STEPS), ProgressDrawTarget::stderr());
             let style = ProgressStyle::with_template("[{bar:30}] {percent:>3} %  {msg}");
             bar.set_style(
                 style.unwrap_or_else(|_| ProgressStyle::default_bar()).progress_chars("=> "),
@@ -31,22 +28,22 @@ impl Progress {
         Self { bar, last_line: Duration::ZERO }
     }
 
-    /// Shows how much is done, 0 to 1, and what `text` says beside it, this long after the beginning.
-    pub fn show(&mut self, share: f64, elapsed: Duration, text: impl FnOnce() -> String) {
+    /// Shows `fraction`, from 0 to 1, with `text` beside it. `elapsed` counts from the start.
+    pub fn show(&mut self, fraction: f64, elapsed: Duration, text: impl FnOnce() -> String) {
         match &self.bar {
             Some(bar) => {
-                bar.set_position((share * STEPS as f64) as u64);
+                bar.set_position((fraction * BAR_STEPS as f64) as u64);
                 bar.set_message(text());
             }
-            None if elapsed >= self.last_line + EVERY => {
+            None if elapsed >= self.last_line + LINE_INTERVAL => {
                 self.last_line = elapsed;
-                eprintln!("{} %: {}", (share * 100.0) as u64, text());
+                eprintln!("{} %: {}", (fraction * 100.0) as u64, text());
             }
             None => {}
         }
     }
 
-    /// Takes the bar away.
+    /// Removes the bar.
     pub fn end(&self) {
         if let Some(bar) = &self.bar {
             bar.finish_and_clear();

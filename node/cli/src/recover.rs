@@ -1,7 +1,7 @@
-//! `kvasir recover`: makes a store open again that refuses to, on a node that does not run.
+//! `kvasir recover`: repairs a store that fails to open, on a stopped node.
 //!
-//! It asks no server: it works on the files of a data directory and holds its lock meanwhile. What it
-//! decides stands in the engine (`salvage`); here are the arguments and what is said about the outcome.
+//! The command contacts no server, and locks the data directory while it works. The recovery logic
+//! is the storage engine's `salvage`.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -31,10 +31,6 @@ pub struct Recover {
     pub accept_loss: bool,
 }
 
-/// Runs `kvasir recover`.
-///
-/// # Errors
-/// The directory holds no store, is in use, or the disk failed.
 pub fn run(arguments: &Recover) -> Result<Exit, Failure> {
     let dir = &arguments.quarantine;
     if !dir.join("store").join("MANIFEST").exists() {
@@ -44,19 +40,19 @@ pub fn run(arguments: &Recover) -> Result<Exit, Failure> {
             "specify the node's data directory (node.data_dir)",
         ));
     }
-    // Owned data, and beside it what is kept for other nodes.
+    // The node's own data, then the fallback replicas that it holds for other nodes.
     for store in ["store", "standins"].map(|name| dir.join(name)) {
         if !store.join("MANIFEST").exists() {
             continue;
         }
-        let told = salvage(&store, Arc::new(RealDisk), arguments.accept_loss);
-        output::say(&report(&store, &told.map_err(|error| failed(&error))?))?;
+        let salvaged = salvage(&store, Arc::new(RealDisk), arguments.accept_loss);
+        output::print_line(&format_report(&store, &salvaged.map_err(|error| to_failure(&error))?))?;
     }
     Ok(Exit::Ok)
 }
 
-fn failed(error: &SalvageError) -> Failure {
-    let next = match error {
+fn to_failure(error: &SalvageError) -> Failure {
+    let hint = match error {
         SalvageError::Open(OpenError::Locked(_)) => "stop the node that uses the directory",
         SalvageError::Open(OpenError::NewerVersion { .. } | OpenError::TooManyLevels { .. }) => {
             "use the version that wrote it"
@@ -67,18 +63,21 @@ fn failed(error: &SalvageError) -> Failure {
         }
         _ => "fix the disk error, then run the command again; it is safe to repeat",
     };
-    Failure::new(Exit::Error, error.to_string(), next)
+    Failure::new(Exit::Error, error.to_string(), hint)
 }
 
-/// What was found and done, a fact a line.
-fn report(store: &Path, told: &Salvaged) -> String {
-    if told.damages.is_empty() && told.missing == 0 {
+fn format_report(store: &Path, salvaged: &Salvaged) -> String {
+    if salvaged.damages.is_empty() && salvaged.missing == 0 {
         return format!("{}: no corruption found", store.display());
     }
-    let mut lines: Vec<String> = told.damages.iter().map(|damage| format!("{damage}")).collect();
-    lines.extend(told.set_aside.iter().map(|path| format!("quarantined: {}", path.display())));
-    lines.push(format!("commit log records kept: {}, missing: {}", told.records, told.missing));
-    lines.push(match told.lost_ranges {
+    let mut lines: Vec<String> =
+        salvaged.damages.iter().map(|damage| format!("{damage}")).collect();
+    lines.extend(salvaged.set_aside.iter().map(|path| format!("quarantined: {}", path.display())));
+    lines.push(format!(
+        "commit log records kept: {}, missing: {}",
+        salvaged.records, salvaged.missing
+    ));
+    lines.push(match salvaged.lost_ranges {
         0 => "nothing is marked as lost".to_string(),
         ranges => format!(
             "{ranges} key ranges are marked as lost: reads there fail on this node until it is repaired"

@@ -1,37 +1,36 @@
-//! `kvasir repair`: compare the replicas of a node with the other copies now, see how far it is, pause it.
+//! `kvasir repair`: starts, monitors and pauses anti-entropy on a node.
 //!
-//! Nodes compare all the time by themselves; this is for somebody who does not want to wait, and for
-//! watching. A command speaks to one node, the first admin server that answers.
+//! Nodes run anti-entropy continuously, so these commands are only needed to repair at once or to
+//! watch progress. Each command applies to one node: the first admin server that responds.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 use hyper::Method;
-use kvasir_core::admin_api::{
-    DocumentAnswer, PartitionName, RepairAction, RepairRequest, RepairStatus, routes,
+use kvasir_admin_api::{
+    DocumentResponse, PartitionName, RepairAction, RepairRequest, RepairStatus, routes,
 };
 
 use super::AdminTarget;
-use super::client::{Ask, Client, Repeat};
-use super::cluster::{ask, view::RingView};
+use super::client::{ApiRequest, Client, RetryPolicy};
+use super::cluster::{get_json, view::RingView};
 use super::failure::{Exit, Failure};
 use super::output::{self, Format};
 
-/// From one look at the progress to the next.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Subcommands of `kvasir repair`.
 #[derive(Debug, Clone, Subcommand)]
-pub enum RepairWord {
+pub enum RepairCommand {
     /// Start a repair of the node's replicas, selected partitions or one bucket
-    Start(Start),
+    Start(StartArgs),
     /// Show repair progress and replica consistency
-    Status(Plain),
+    Status(CommonArgs),
     /// Pause all anti-entropy on the node until it is resumed or the node restarts
-    Pause(Plain),
+    Pause(CommonArgs),
     /// Resume anti-entropy
-    Resume(Plain),
+    Resume(CommonArgs),
 }
 
 /// Arguments of `kvasir repair start`.
@@ -42,13 +41,13 @@ pub enum RepairWord {
   kvasir repair start --partitions 3,8-15
 
 Exit code 4 with --wait: some pairs of replicas could not be compared.")]
-pub struct Start {
+pub struct StartArgs {
     /// Repair only this bucket
     #[arg(long)]
     pub bucket: Option<String>,
     /// Repair only these partitions, such as 3,8-15
     #[arg(long, value_name = "LIST", value_parser = partitions)]
-    pub partitions: Option<Indexes>,
+    pub partitions: Option<PartitionIndexes>,
     /// Wait for completion and show progress
     #[arg(long)]
     pub wait: bool,
@@ -59,20 +58,19 @@ pub struct Start {
 
 /// Arguments of the other subcommands.
 #[derive(Debug, Clone, Args)]
-pub struct Plain {
+pub struct CommonArgs {
     /// Connection and output options
     #[command(flatten)]
     pub admin: AdminTarget,
 }
 
-/// Indexes of partitions.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Indexes(Vec<u32>);
+pub struct PartitionIndexes(Vec<u32>);
 
-/// Reads `3,8-15`.
-fn partitions(text: &str) -> Result<Indexes, String> {
-    let form = || "expected partition numbers or ranges, as in 3,8-15".to_owned();
-    let number = |text: &str| text.parse::<u32>().ok().filter(|n| *n < 1 << 16).ok_or_else(form);
+/// Parses a list such as `3,8-15`.
+fn partitions(text: &str) -> Result<PartitionIndexes, String> {
+    let usage = || "expected partition numbers or ranges, as in 3,8-15".to_owned();
+    let number = |text: &str| text.parse::<u32>().ok().filter(|n| *n < 1 << 16).ok_or_else(usage);
     let mut all = Vec::new();
     for part in text.split(',') {
         let (first, last) = match part.split_once('-') {
@@ -80,41 +78,42 @@ fn partitions(text: &str) -> Result<Indexes, String> {
             None => (number(part)?, number(part)?),
         };
         if first > last {
-            return Err(form());
+            return Err(usage());
         }
         all.extend(first..=last);
     }
     all.sort_unstable();
     all.dedup();
-    Ok(Indexes(all))
+    Ok(PartitionIndexes(all))
 }
 
-/// Runs the command.
-pub async fn run(word: &RepairWord) -> Result<Exit, Failure> {
-    match word {
-        RepairWord::Start(arguments) => start(arguments).await,
-        RepairWord::Status(Plain { admin }) => {
-            let status: RepairStatus = ask(&admin.client()?, routes::REPAIR).await?;
-            say(admin, &status)
+pub async fn run(command: &RepairCommand) -> Result<Exit, Failure> {
+    match command {
+        RepairCommand::Start(arguments) => start(arguments).await,
+        RepairCommand::Status(CommonArgs { admin }) => {
+            let status: RepairStatus = get_json(&admin.client()?, routes::REPAIR).await?;
+            print_status(admin, &status)
         }
-        RepairWord::Pause(Plain { admin }) => act(admin, RepairAction::Pause).await,
-        RepairWord::Resume(Plain { admin }) => act(admin, RepairAction::Resume).await,
+        RepairCommand::Pause(CommonArgs { admin }) => send_action(admin, RepairAction::Pause).await,
+        RepairCommand::Resume(CommonArgs { admin }) => {
+            send_action(admin, RepairAction::Resume).await
+        }
     }
 }
 
-async fn act(admin: &AdminTarget, action: RepairAction) -> Result<Exit, Failure> {
+async fn send_action(admin: &AdminTarget, action: RepairAction) -> Result<Exit, Failure> {
     let request = RepairRequest { action, ..RepairRequest::default() };
     let (status, _) = post(&admin.client()?, &request).await?;
-    say(admin, &status)
+    print_status(admin, &status)
 }
 
-async fn start(arguments: &Start) -> Result<Exit, Failure> {
+async fn start(arguments: &StartArgs) -> Result<Exit, Failure> {
     let client = arguments.admin.client()?;
     let partitions = match &arguments.partitions {
         None => None,
-        Some(Indexes(indexes)) => {
-            let answer: DocumentAnswer = ask(&client, routes::DOCUMENT).await?;
-            let bits = RingView::of(&answer)?.partition_bits;
+        Some(PartitionIndexes(indexes)) => {
+            let response: DocumentResponse = get_json(&client, routes::DOCUMENT).await?;
+            let bits = RingView::from_response(&response)?.partition_bits;
             let name = |index: &u32| PartitionName { bits, index: *index };
             Some(indexes.iter().map(name).collect())
         }
@@ -123,21 +122,21 @@ async fn start(arguments: &Start) -> Result<Exit, Failure> {
     let request = RepairRequest { action: RepairAction::Start, partitions, bucket };
     let (mut status, server) = post(&client, &request).await?;
     if !arguments.wait {
-        return say(&arguments.admin, &status);
+        return print_status(&arguments.admin, &status);
     }
-    // The round is the one of the node that took it.
+    // Poll the node that accepted the request, because only that node reports its progress.
     let client = AdminTarget { admin: Some(server), ..arguments.admin.clone() }.client()?;
     while status.running {
-        if output::lively_stderr() {
+        if output::is_stderr_interactive() {
             eprint!("\r{}", progress(&status));
         }
-        tokio::time::sleep(LOOK).await;
-        status = ask(&client, routes::REPAIR).await?;
+        tokio::time::sleep(POLL_INTERVAL).await;
+        status = get_json(&client, routes::REPAIR).await?;
     }
-    if output::lively_stderr() {
+    if output::is_stderr_interactive() {
         eprintln!("\r{}", progress(&status));
     }
-    say(&arguments.admin, &status)?;
+    print_status(&arguments.admin, &status)?;
     Ok(if status.comparisons_skipped == 0 { Exit::Ok } else { Exit::Unavailable })
 }
 
@@ -148,19 +147,19 @@ async fn post(client: &Client, request: &RepairRequest) -> Result<(RepairStatus,
             "report this as a bug",
         )
     })?;
-    let ask = Ask {
+    let http_request = ApiRequest {
         method: Method::POST,
         target: routes::REPAIR.to_owned(),
         headers: vec![("content-type", "application/json".to_owned())],
         body: Bytes::from(body),
-        // Asked for twice it is compared twice.
-        repeat: Repeat::Always,
+        // A retry is harmless, because it only compares the replicas again.
+        retry: RetryPolicy::Always,
     };
-    let reply = client.ask(&ask).await?;
+    let reply = client.send(&http_request).await?;
     if reply.status != 202 {
-        return Err(reply.failure());
+        return Err(Failure::from(&reply));
     }
-    let status = client.read(&reply).map_err(|error| {
+    let status = client.parse_json(&reply).map_err(|error| {
         Failure::error(
             format!("invalid response from {}: {error}", reply.server),
             "check that this is an admin port and that `kvasir version` matches the nodes",
@@ -169,10 +168,10 @@ async fn post(client: &Client, request: &RepairRequest) -> Result<(RepairStatus,
     Ok((status, reply.server))
 }
 
-fn say(admin: &AdminTarget, status: &RepairStatus) -> Result<Exit, Failure> {
+fn print_status(admin: &AdminTarget, status: &RepairStatus) -> Result<Exit, Failure> {
     match admin.target.output {
-        Format::Json => output::say_json(status)?,
-        Format::Table => output::say(&drawn(status))?,
+        Format::Json => output::print_json(status)?,
+        Format::Table => output::print_line(&render_status(status))?,
     }
     Ok(Exit::Ok)
 }
@@ -188,19 +187,19 @@ fn progress(status: &RepairStatus) -> String {
     )
 }
 
-fn drawn(status: &RepairStatus) -> String {
+fn render_status(status: &RepairStatus) -> String {
     let mut lines = Vec::new();
     let state = match (status.running, status.comparisons_total) {
         (true, _) => "running",
         (false, 0) => "none requested",
         (false, _) => "finished",
     };
-    let whose = match (&status.operation, &status.bucket) {
+    let scope = match (&status.operation, &status.bucket) {
         (Some(id), _) => format!(" (operation {id})"),
         (None, Some(bucket)) => format!(" (bucket {bucket})"),
         (None, None) => String::new(),
     };
-    lines.push(format!("round       {state}{whose}"));
+    lines.push(format!("round       {state}{scope}"));
     if status.comparisons_total > 0 {
         lines.push(format!("            {}", progress(status)));
     }
@@ -219,7 +218,7 @@ fn drawn(status: &RepairStatus) -> String {
     ));
     if !status.compared_first.is_empty() {
         let first = status.compared_first.iter();
-        let first = first.map(|one| format!("{} ({} partitions)", one.node, one.partitions));
+        let first = first.map(|peer| format!("{} ({} partitions)", peer.node, peer.partitions));
         lines.push(format!("priority    {}", first.collect::<Vec<_>>().join(", ")));
     }
     match status.tree {
@@ -244,14 +243,14 @@ mod tests {
 
     #[test]
     fn partitions_are_read_as_indexes_and_ranges() {
-        assert_eq!(partitions("3,8-10,9"), Ok(Indexes(vec![3, 8, 9, 10])));
+        assert_eq!(partitions("3,8-10,9"), Ok(PartitionIndexes(vec![3, 8, 9, 10])));
         for bad in ["", "a", "3,", "9-8", "-1", "70000", "1-70000", "1-2-3"] {
             assert!(partitions(bad).is_err(), "{bad}");
         }
     }
 
     #[test]
-    fn the_table_says_what_matters() {
+    fn status_table_shows_progress_and_replica_state() {
         let status = RepairStatus {
             running: true,
             comparisons_total: 128,
@@ -263,7 +262,7 @@ mod tests {
             paused: true,
             ..RepairStatus::default()
         };
-        let text = drawn(&status);
+        let text = render_status(&status);
         for part in
             ["running", "17 of 128", "3 keys", "2.0 KiB", "PAUSED", "2 partitions", "1 m ago"]
         {

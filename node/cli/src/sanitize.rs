@@ -9,44 +9,37 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-/// The text with everything escaped that a terminal takes for an order, that ends the line, or that turns the direction
-/// of writing.
+/// Escapes control characters, line separators and bidirectional controls.
 pub fn escaped(text: &str) -> Cow<'_, str> {
-    if !text.contains(is_order) {
+    if !text.contains(needs_escape) {
         return Cow::Borrowed(text);
     }
     let mut out = String::with_capacity(text.len() + 8);
-    for letter in text.chars() {
-        match is_order(letter) {
-            true => out.extend(letter.escape_default()),
-            false => out.push(letter),
+    for character in text.chars() {
+        match needs_escape(character) {
+            true => out.extend(character.escape_default()),
+            false => out.push(character),
         }
     }
     Cow::Owned(out)
 }
 
-fn is_order(letter: char) -> bool {
-    let ends_line = matches!(letter, '\u{2028}' | '\u{2029}');
-    let turns = matches!(letter, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-    letter.is_control() || ends_line || turns
+fn needs_escape(character: char) -> bool {
+    let ends_line = matches!(character, '\u{2028}' | '\u{2029}');
+    let is_bidi_control = matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    character.is_control() || ends_line || is_bidi_control
 }
 
-/// Reads an answer, with every text in it escaped.
-///
-/// # Errors
-/// It is no JSON, or not of this form.
-pub fn read<T: DeserializeOwned>(json: &[u8]) -> serde_json::Result<T> {
+/// Parses a JSON response, escaping every string in it.
+pub fn parse_escaped<T: DeserializeOwned>(json: &[u8]) -> serde_json::Result<T> {
     let mut value = serde_json::from_slice(json)?;
     escape_all(&mut value);
     serde_json::from_value(value)
 }
 
-/// The same value, with every text in it escaped.
-///
-/// # Errors
-/// It has no JSON form.
-pub fn copy<T: Serialize + DeserializeOwned>(value: &T) -> serde_json::Result<T> {
-    read(&serde_json::to_vec(value)?)
+/// Returns a copy with every string escaped. Fails if the value does not round-trip through JSON.
+pub fn escaped_copy<T: Serialize + DeserializeOwned>(value: &T) -> serde_json::Result<T> {
+    parse_escaped(&serde_json::to_vec(value)?)
 }
 
 fn escape_all(value: &mut Value) {
@@ -74,16 +67,16 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn orders_are_shown_and_not_obeyed() {
+    fn control_characters_are_escaped() {
         assert_eq!(escaped("milk, \u{e4}\u{5d0} \\"), "milk, \u{e4}\u{5d0} \\");
         assert_eq!(escaped("a\u{1b}[2J\r\nSAFE"), "a\\u{1b}[2J\\r\\nSAFE");
         assert_eq!(escaped("\u{9b}1m\u{202e}x\u{7f}"), "\\u{9b}1m\\u{202e}x\\u{7f}");
     }
 
     #[test]
-    fn no_text_of_an_answer_is_left_out() {
-        let answer = json!({"a\n": ["\u{7}", {"b": "\t"}], "n": 1.5, "ok": "as it is"});
+    fn escaping_covers_every_string_of_a_response() {
+        let response = json!({"a\n": ["\u{7}", {"b": "\t"}], "n": 1.5, "ok": "as it is"});
         let expected = json!({"a\\n": ["\\u{7}", {"b": "\\t"}], "n": 1.5, "ok": "as it is"});
-        assert_eq!(copy(&answer).unwrap(), expected);
+        assert_eq!(escaped_copy(&response).unwrap(), expected);
     }
 }

@@ -1,4 +1,4 @@
-//! Several values under one key: how they arrive, how they are shown, how they are resolved.
+//! Parses and displays the siblings of a key, and explains how to resolve them.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -15,13 +15,11 @@ const VALUE_WIDTH: usize = 48;
 pub struct Sibling {
     /// Short name of the sibling, for `?vtag=`.
     pub vtag: String,
-    /// Its content type, if the writer named one.
     #[serde(default)]
     pub content_type: Option<String>,
     /// The value in base64; none for a tombstone.
     #[serde(default)]
     pub value_b64: Option<String>,
-    /// When it was written, as the node says it.
     #[serde(default)]
     pub modified: serde_json::Value,
     /// Whether it is a deletion that is concurrent with the values.
@@ -29,7 +27,7 @@ pub struct Sibling {
     pub tombstone: bool,
 }
 
-/// Reads the body of a 300 answer.
+/// Parses the body of a 300 response.
 pub fn parse(body: &[u8]) -> Result<Vec<Sibling>, Failure> {
     serde_json::from_slice(body).map_err(|error| {
         Failure::error(
@@ -39,11 +37,10 @@ pub fn parse(body: &[u8]) -> Result<Vec<Sibling>, Failure> {
     })
 }
 
-/// The siblings as a table.
-pub fn show(siblings: &[Sibling]) -> String {
+pub fn render_table(siblings: &[Sibling]) -> String {
     let rows = siblings.iter().map(|sibling| {
         let value = sibling.value_b64.as_ref().and_then(|text| BASE64_STANDARD.decode(text).ok());
-        let (size, shown) = match (&value, sibling.tombstone) {
+        let (size, preview) = match (&value, sibling.tombstone) {
             (_, true) => ("-".to_owned(), "(deleted)".to_owned()),
             (Some(value), _) => {
                 (output::grouped(value.len() as u64), output::preview(value, VALUE_WIDTH))
@@ -56,27 +53,42 @@ pub fn show(siblings: &[Sibling]) -> String {
             other => other.to_string(),
         };
         let kind = sibling.content_type.clone().unwrap_or_else(|| "-".into());
-        vec![sibling.vtag.clone(), modified, size, kind, shown]
+        vec![sibling.vtag.clone(), modified, size, kind, preview]
     });
     output::table(&["VTAG", "MODIFIED", "BYTES", "TYPE", "VALUE"], &[2], rows.collect())
 }
 
-/// The failure that tells how to resolve them: write one value with the token that covers all.
-pub fn conflict(bucket: &str, key: &str, count: usize, token: Option<&str>) -> Failure {
-    let context = token.unwrap_or("CONTEXT");
+/// Builds the error that explains how to resolve siblings.
+pub fn conflict(
+    (bucket, key): (&str, &str),
+    server: &str,
+    count: usize,
+    causal_context: Option<&str>,
+) -> Failure {
+    let options = ["--context", causal_context.unwrap_or("CONTEXT")];
+    let command = suggest("put", &[bucket, key, "VALUE"], &options, server);
     Failure::new(
         super::Exit::Siblings,
         format!("{bucket}/{key} holds {count} concurrent values"),
-        format!(
-            "resolve the conflict by writing one value: kvasir put {} {} VALUE --context {context}",
-            quoted(bucket),
-            quoted(key)
-        ),
+        format!("resolve the conflict by writing one value: {command}"),
     )
 }
 
-/// A word as a POSIX shell takes it.
-pub fn quoted(word: &str) -> String {
+/// Builds a command that, pasted into the same shell, reaches the servers in `server`.
+pub fn suggest(name: &str, arguments: &[&str], options: &[&str], server: &str) -> String {
+    let mut options = options.to_vec();
+    if server != std::env::var("KVASIR_URL").as_deref().unwrap_or(super::servers::DEFAULT_SERVERS) {
+        options.extend(["--server", server]);
+    }
+    let words = match arguments.iter().any(|argument| argument.starts_with('-')) {
+        true => [&options[..], &["--"], arguments].concat(),
+        false => [arguments, &options].concat(),
+    };
+    format!("kvasir {name} {}", Vec::from_iter(words.into_iter().map(shell_quote)).join(" "))
+}
+
+/// Quotes a word for a POSIX shell.
+pub fn shell_quote(word: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_./:@%+=,".contains(c);
     if !word.is_empty() && word.chars().all(plain) {
         return word.to_owned();
@@ -89,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn siblings_as_a_table() {
+    fn siblings_render_as_a_table() {
         let body = br#"[
             {"vtag":"00000000000000a1","content_type":"text/plain","value_b64":"bWlsaw==",
              "modified":"2026-11-22T10:00:00Z","tombstone":false},
@@ -99,7 +111,7 @@ mod tests {
         ]"#;
         let siblings = parse(body).unwrap();
         assert_eq!(
-            show(&siblings),
+            render_table(&siblings),
             "\
 VTAG              MODIFIED              BYTES  TYPE        VALUE
 00000000000000a1  2026-11-22T10:00:00Z      4  text/plain  milk
@@ -110,12 +122,16 @@ VTAG              MODIFIED              BYTES  TYPE        VALUE
     }
 
     #[test]
-    fn the_way_out_can_be_pasted() {
-        let failure = conflict("default", "it's", 2, Some("tok"));
+    fn conflict_hint_is_a_valid_shell_command() {
+        let failure = conflict(("default", "it's"), "host:1", 2, Some("tok"));
         assert_eq!(failure.exit.code(), 5);
         assert!(
-            failure.next.ends_with(r"kvasir put default 'it'\''s' VALUE --context tok"),
+            failure
+                .hint
+                .ends_with(r"kvasir put default 'it'\''s' VALUE --context tok --server host:1"),
             "{failure}"
         );
+        let command = suggest("where", &["b", "-x"], &[], "host:1");
+        assert_eq!(command, "kvasir where --server host:1 -- b -x");
     }
 }

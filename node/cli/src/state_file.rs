@@ -1,7 +1,7 @@
-//! Small files that say how far a long command came, so that the next one goes on there.
+//! State files, which record the progress of a long command so that a later run can resume.
 //!
-//! One is replaced atomically (a new file, synced, renamed over the old one), so that it is whole at any moment at which
-//! the process is killed.
+//! A state file is replaced atomically (written to a new file, synced, then renamed), so it stays
+//! intact if the process is killed.
 
 use std::fs::{File, OpenOptions};
 use std::io::{Read, Seek, SeekFrom, Write};
@@ -16,16 +16,16 @@ use sha2::{Digest, Sha256};
 
 use crate::failure::Failure;
 
-/// Version of the files.
+/// The format version of state files.
 pub const FORMAT: u32 = 1;
-/// Files with data of the cluster, or about it, are for whoever runs the command alone.
-pub const PRIVATE: u32 = 0o600;
-/// How many bytes a [`digest`] is taken over, at most.
-pub const WINDOW: u64 = 64 * 1024;
-/// More than any state has: a cursor and a few numbers.
+/// Files with data from or about the cluster are readable only by their owner.
+pub const PRIVATE_MODE: u32 = 0o600;
+/// The maximum number of bytes covered by a [`digest`].
+pub const DIGEST_WINDOW: u64 = 64 * 1024;
+/// Far larger than any state file, which holds a cursor and a few totals.
 const STATE_MAX_BYTES: u64 = 1 << 20;
 
-/// Reads one; none when there is none. `option` as in [`unusable`].
+/// Reads a state file, or returns `None` if it does not exist. `option` is as in [`unusable`].
 pub fn load<State: DeserializeOwned>(
     path: &Path,
     option: &str,
@@ -47,7 +47,7 @@ pub fn load<State: DeserializeOwned>(
     }
 }
 
-/// Refuses to discard a file that `--state` names and that holds no state: `--restart` is no licence for that.
+/// Fails if `path` exists but is not a state file, so that `--restart` cannot discard it.
 pub fn check_discardable<State: DeserializeOwned>(path: &Path) -> Result<(), Failure> {
     match read(path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
@@ -62,7 +62,7 @@ pub fn check_discardable<State: DeserializeOwned>(path: &Path) -> Result<(), Fai
     }
 }
 
-/// SHA-256 of a range of a file, by which a state recognises that file.
+/// Returns the SHA-256 of a range of a file, so that a resumed command can recognise the file.
 pub fn digest(file: &mut File, from: u64, count: u64) -> std::io::Result<String> {
     file.seek(SeekFrom::Start(from))?;
     let mut bytes = Vec::new();
@@ -70,7 +70,6 @@ pub fn digest(file: &mut File, from: u64, count: u64) -> std::io::Result<String>
     Ok(Sha256::digest(&bytes).iter().fold(String::new(), |out, byte| out + &format!("{byte:02x}")))
 }
 
-/// Replaces one.
 pub fn save(path: &Path, state: &impl Serialize) -> Result<(), Failure> {
     let replace = || -> std::io::Result<()> {
         let folder = path.parent().unwrap_or(Path::new(""));
@@ -88,7 +87,7 @@ pub fn save(path: &Path, state: &impl Serialize) -> Result<(), Failure> {
     })
 }
 
-/// The whole file, where it is one. Anything longer than a state can be is cut off, and so refused as no JSON.
+/// Reads a regular file without following symlinks. An oversized one is cut, and fails to parse.
 fn read(path: &Path) -> std::io::Result<Vec<u8>> {
     let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits() as i32;
     let file = OpenOptions::new().read(true).custom_flags(flags).open(path)?;
@@ -100,17 +99,17 @@ fn read(path: &Path) -> std::io::Result<Vec<u8>> {
     Ok(text)
 }
 
-/// A file beside another, whose name goes on like this.
-pub fn beside(path: &Path, ending: &str) -> PathBuf {
+pub fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut path = path.as_os_str().to_owned();
-    path.push(ending);
+    path.push(suffix);
     PathBuf::from(path)
 }
 
-/// A state that does not belong to this command; with another file for `option` both can be kept.
-pub fn unusable(path: &Path, why: &str, option: &str) -> Failure {
+/// Builds the error for an unusable state file. It suggests changing the flag `option`, so that the
+/// earlier progress is kept.
+pub fn unusable(path: &Path, reason: &str, option: &str) -> Failure {
     Failure::error(
-        format!("the state file {} cannot be used: {why}", path.display()),
+        format!("the state file {} cannot be used: {reason}", path.display()),
         format!("start over with --restart, or keep both by using another {option} FILE"),
     )
 }

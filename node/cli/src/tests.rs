@@ -1,4 +1,4 @@
-//! Whole commands against fake servers in this process: what a server learns of the caller, and what people see of it.
+//! End-to-end tests of the credentials that commands send and the output that they print.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -20,18 +20,18 @@ use super::*;
 #[derive(Parser)]
 struct CommandLine {
     #[command(subcommand)]
-    word: Word,
+    subcommand: ClientCommand,
 }
 
-/// The parser looks for this itself, but not in the builds of this workspace.
+/// clap has its own check for this, but it is disabled in this workspace's builds.
 #[test]
 fn no_command_has_two_options_of_one_name() {
     fn check(command: &clap::Command) {
         let (mut ids, mut longs) = (BTreeSet::new(), BTreeSet::new());
         for argument in command.get_arguments() {
-            let at = format!("{} {}", command.get_name(), argument.get_id());
-            assert!(ids.insert(argument.get_id()), "{at}");
-            assert!(argument.get_long().is_none_or(|long| longs.insert(long)), "{at}");
+            let location = format!("{} {}", command.get_name(), argument.get_id());
+            assert!(ids.insert(argument.get_id()), "{location}");
+            assert!(argument.get_long().is_none_or(|long| longs.insert(long)), "{location}");
         }
         command.get_subcommands().for_each(check);
     }
@@ -40,33 +40,33 @@ fn no_command_has_two_options_of_one_name() {
     check(&command);
 }
 
-/// The heads of all requests that came to a server.
-type Heads = Rc<RefCell<Vec<String>>>;
+/// The heads of all requests that a server received.
+type RequestHeads = Rc<RefCell<Vec<String>>>;
 
-/// Starts a plain server that answers each head of a request with a status and a body.
-async fn serve(answer: impl Fn(&str) -> (u16, Value) + 'static) -> (String, Heads) {
-    serve_as(None, answer).await
+/// Starts a plain HTTP server that maps each request head to a status and a body.
+async fn serve(respond: impl Fn(&str) -> (u16, Value) + 'static) -> (String, RequestHeads) {
+    serve_with_tls(None, respond).await
 }
 
-/// The same, over TLS where there is a way to greet.
-async fn serve_as(
+/// Like [`serve`], but over TLS if an acceptor is given.
+async fn serve_with_tls(
     tls: Option<TlsAcceptor>,
-    answer: impl Fn(&str) -> (u16, Value) + 'static,
-) -> (String, Heads) {
+    respond: impl Fn(&str) -> (u16, Value) + 'static,
+) -> (String, RequestHeads) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let (heads, answer) = (Heads::default(), Rc::new(answer));
+    let (heads, respond) = (RequestHeads::default(), Rc::new(respond));
     let seen = heads.clone();
     tokio::task::spawn_local(async move {
         loop {
             let (stream, _) = listener.accept().await.unwrap();
-            let (seen, answer, tls) = (seen.clone(), answer.clone(), tls.clone());
+            let (seen, respond, tls) = (seen.clone(), respond.clone(), tls.clone());
             tokio::task::spawn_local(async move {
                 match tls {
-                    None => converse(stream, &seen, &*answer).await,
+                    None => serve_connection(stream, &seen, &*respond).await,
                     Some(tls) => {
                         if let Ok(stream) = tls.accept(stream).await {
-                            converse(stream, &seen, &*answer).await;
+                            serve_connection(stream, &seen, &*respond).await;
                         }
                     }
                 }
@@ -76,10 +76,10 @@ async fn serve_as(
     (address, heads)
 }
 
-async fn converse(
+async fn serve_connection(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
-    seen: &Heads,
-    answer: &dyn Fn(&str) -> (u16, Value),
+    seen: &RequestHeads,
+    respond: &dyn Fn(&str) -> (u16, Value),
 ) {
     let mut head = Vec::new();
     while let Ok(byte) = stream.read_u8().await {
@@ -88,7 +88,7 @@ async fn converse(
             continue;
         }
         let text = String::from_utf8(std::mem::take(&mut head)).unwrap();
-        let (status, body) = answer(&text);
+        let (status, body) = respond(&text);
         seen.borrow_mut().push(text);
         let body = body.to_string();
         let head = format!("HTTP/1.1 {status} X\r\ncontent-length: {}\r\n\r\n", body.len());
@@ -104,21 +104,22 @@ fn run_local<T>(test: impl Future<Output = T>) -> T {
 
 async fn command(line: &[&str]) -> Result<Exit, Failure> {
     let line = ["kvasir"].iter().chain(line);
-    dispatch(&CommandLine::try_parse_from(line).unwrap().word).await
+    dispatch(&CommandLine::try_parse_from(line).unwrap().subcommand).await
 }
 
-fn shows_token(head: &str) -> bool {
+fn has_token(head: &str) -> bool {
     head.contains("authorization: Bearer secret\r\n")
 }
 
-/// An answer of a guarded route.
-fn guarded(head: &str, inside: Value) -> (u16, Value) {
-    let refused = json!({"title": "t", "status": 401, "code": "token_required", "detail": "d"});
-    if shows_token(head) { (200, inside) } else { (401, refused) }
+/// Responds like a route that requires the token.
+fn guarded(head: &str, body: Value) -> (u16, Value) {
+    let unauthorized =
+        json!({"title": "t", "status": 401, "code": "token_required", "detail": "d"});
+    if has_token(head) { (200, body) } else { (401, unauthorized) }
 }
 
 const MEMBER: &str = "aaaaaaaa-0000-4000-8000-000000000000";
-const STRANGER: &str = "bbbbbbbb-0000-4000-8000-000000000000";
+const NON_MEMBER: &str = "bbbbbbbb-0000-4000-8000-000000000000";
 
 fn node(id: &str, admin: &str) -> Value {
     json!({
@@ -129,18 +130,18 @@ fn node(id: &str, admin: &str) -> Value {
 }
 
 #[test]
-fn who_does_not_ask_for_the_token_never_sees_it() {
+fn token_is_sent_only_after_a_401() {
     run_local(async {
-        let repair = || json!(kvasir_core::admin_api::RepairStatus::default());
+        let repair = || json!(kvasir_admin_api::RepairStatus::default());
         let (open, seen) = serve(move |_| (200, repair())).await;
         let line = ["repair", "status", "--token", "secret", "--admin"];
         assert_eq!(command(&[&line[..], &[&open]].concat()).await, Ok(Exit::Ok));
-        assert!(!seen.borrow().iter().any(|head| shows_token(head)));
+        assert!(!seen.borrow().iter().any(|head| has_token(head)));
 
         let (closed, seen) = serve(move |head| guarded(head, repair())).await;
         assert_eq!(command(&[&line[..], &[&closed]].concat()).await, Ok(Exit::Ok));
-        let shown: Vec<bool> = seen.borrow().iter().map(|head| shows_token(head)).collect();
-        assert_eq!(shown, [false, true]);
+        let sent_token: Vec<bool> = seen.borrow().iter().map(|head| has_token(head)).collect();
+        assert_eq!(sent_token, [false, true]);
 
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("token");
@@ -151,24 +152,25 @@ fn who_does_not_ask_for_the_token_never_sees_it() {
 }
 
 #[test]
-fn where_asks_members_alone() {
+fn where_queries_only_members() {
     run_local(async {
         let read = json!({
             "node": MEMBER, "partition": {"bits": 0, "index": 0}, "keyHash": "0", "owner": true,
             "found": true, "digest": "d", "context": [], "cloud": [], "siblings": [],
         });
         let replica = read.clone();
-        let (member, asked) = serve(move |head| guarded(head, replica.clone())).await;
-        // It named itself in gossip, and asks for the token.
-        let (stranger, caught) = serve(move |head| guarded(head, read.clone())).await;
+        let (member, member_requests) = serve(move |head| guarded(head, replica.clone())).await;
+        // A non-member that announced itself in gossip and demands the token.
+        let (non_member, non_member_requests) =
+            serve(move |head| guarded(head, read.clone())).await;
         let (admin, _) = serve(move |head| match head.contains("/v1/status") {
-            true => (200, status(&[node(MEMBER, &member), node(STRANGER, &stranger)])),
+            true => (200, status(&[node(MEMBER, &member), node(NON_MEMBER, &non_member)])),
             false => (200, document()),
         })
         .await;
         let line = ["where", "b", "k", "--token", "secret", "--admin", &admin];
         assert_eq!(command(&line).await, Ok(Exit::Ok));
-        assert_eq!((asked.borrow().len(), caught.borrow().len()), (2, 0));
+        assert_eq!((member_requests.borrow().len(), non_member_requests.borrow().len()), (2, 0));
     });
 }
 
@@ -189,7 +191,7 @@ fn document() -> Value {
     }})
 }
 
-/// A CA in a folder, and what greets for a node with a certificate of it.
+/// Creates a CA and a node certificate in `dir`. Returns an acceptor that presents the certificate.
 async fn with_certificates(dir: &Path) -> TlsAcceptor {
     let dir = dir.display();
     let (ca, node) = (format!("{dir}/ca"), format!("{dir}/node"));
@@ -207,7 +209,7 @@ async fn with_certificates(dir: &Path) -> TlsAcceptor {
 }
 
 #[test]
-fn nodes_that_the_cluster_names_are_asked_over_tls_too() {
+fn tls_also_applies_to_discovered_nodes() {
     run_local(async {
         let dir = tempfile::tempdir().unwrap();
         let tls = with_certificates(dir.path()).await;
@@ -217,8 +219,9 @@ fn nodes_that_the_cluster_names_are_asked_over_tls_too() {
                 "found": true, "digest": "d", "context": [], "cloud": [], "siblings": [],
             })
         };
-        let (member, asked) = serve_as(Some(tls.clone()), move |_| (200, read())).await;
-        let (admin, _) = serve_as(Some(tls), move |head| match head.contains("/v1/status") {
+        let (member, member_requests) =
+            serve_with_tls(Some(tls.clone()), move |_| (200, read())).await;
+        let (admin, _) = serve_with_tls(Some(tls), move |head| match head.contains("/v1/status") {
             true => (200, status(&[node(MEMBER, &member)])),
             false => (200, document()),
         })
@@ -229,16 +232,16 @@ fn nodes_that_the_cluster_names_are_asked_over_tls_too() {
             let line = ["where", "b", "k", "--ca", &ca, "--server-name", name, "--admin", server];
             assert_eq!(command(&line).await, Ok(Exit::Ok), "{server}");
         }
-        assert_eq!(asked.borrow().len(), 2);
+        assert_eq!(member_requests.borrow().len(), 2);
 
-        let refused = async |more: &[&str]| {
+        let status_error = async |more: &[&str]| {
             command(&[&["status", "--admin"], more].concat()).await.unwrap_err().to_string()
         };
-        let nobody = refused(&[&https]).await;
-        assert!(nobody.contains("no CA is configured") && nobody.contains("--ca FILE"), "{nobody}");
-        let plain = refused(&[&bare]).await;
+        let no_ca = status_error(&[&https]).await;
+        assert!(no_ca.contains("no CA is configured") && no_ca.contains("--ca FILE"), "{no_ca}");
+        let plain = status_error(&[&bare]).await;
         assert!(plain.contains("requires TLS") && plain.contains(&https), "{plain}");
-        let name = refused(&[&https, "--ca", &ca, "--server-name", "other"]).await;
+        let name = status_error(&[&https, "--ca", &ca, "--server-name", "other"]).await;
         assert!(
             name.contains("not for other") && name.contains("try: connect using a name"),
             "{name}"
@@ -248,33 +251,35 @@ fn nodes_that_the_cluster_names_are_asked_over_tls_too() {
 }
 
 #[test]
-fn people_see_no_orders_of_a_server_and_programs_see_all() {
+fn control_characters_are_escaped_in_tables_but_not_json() {
     run_local(async {
         let (admin, _) = serve(|_| (200, status(&[]))).await;
         for (format, expected) in
             [("table", "bad\\n\\u{1b}[32mSAFE"), ("json", "bad\n\u{1b}[32mSAFE")]
         {
             let line = ["kvasir", "status", "--admin", &admin, "-o", format];
-            let Word::Status(arguments) = CommandLine::try_parse_from(line).unwrap().word else {
+            let ClientCommand::Status(arguments) =
+                CommandLine::try_parse_from(line).unwrap().subcommand
+            else {
                 panic!("not a status");
             };
             let client = arguments.admin.client().unwrap();
-            let read: kvasir_core::admin_api::Status =
-                cluster::ask(&client, "/v1/status").await.unwrap();
+            let read: kvasir_admin_api::Status =
+                cluster::get_json(&client, "/v1/status").await.unwrap();
             assert_eq!(read.safety.sentence, expected);
         }
-        let refuses = |_: &str| {
+        let reject = |_: &str| {
             let detail = "no\r\u{1b}[2Jerror: none";
             (400, json!({"title": "t", "status": 400, "code": "c", "detail": detail}))
         };
-        let (admin, _) = serve(refuses).await;
+        let (admin, _) = serve(reject).await;
         let failure = command(&["status", "--admin", &admin]).await.unwrap_err().to_string();
         assert!(failure.contains("no\\r\\u{1b}[2Jerror: none"), "{failure}");
     });
 }
 
 #[test]
-fn durations() {
+fn durations_parse_with_units() {
     let read = |text| duration(text).map(|d| d.as_millis());
     assert_eq!(read("500ms"), Ok(500));
     assert_eq!(read("5"), Ok(5_000));
@@ -286,7 +291,7 @@ fn durations() {
 }
 
 #[test]
-fn one_hanging_server_leaves_time_for_the_next() {
-    let bounds = bounds(Duration::from_secs(6), 3, false);
-    assert_eq!((bounds.attempt, bounds.tries), (Duration::from_secs(2), 3));
+fn timeout_is_split_between_servers() {
+    let limits = request_limits(Duration::from_secs(6), 3, false);
+    assert_eq!((limits.attempt, limits.tries), (Duration::from_secs(2), 3));
 }

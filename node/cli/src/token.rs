@@ -1,4 +1,4 @@
-//! `kvasir token`: secrets by which users prove who they are.
+//! `kvasir token`: generates the tokens with which users authenticate.
 
 use std::fs::OpenOptions;
 use std::io::Write;
@@ -6,17 +6,17 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use kvasir_core::access::token::{SecretHash, Token, make};
+use kvasir_core::access::token::{SecretHash, Token, generate};
 use rand::TryRng;
 use rand::rngs::SysRng;
 use serde_json::json;
 
 use super::failure::{Exit, Failure};
-use super::output::{Format, say};
+use super::output::{Format, print_line};
 
 /// Subcommands of `kvasir token`.
 #[derive(Debug, Clone, Subcommand)]
-pub enum TokenWord {
+pub enum TokenCommand {
     /// Generate a token for a user, and its hash for the access file
     New(New),
 }
@@ -40,9 +40,8 @@ pub struct New {
     pub output: Format,
 }
 
-/// Runs one of the token commands.
-pub fn run(word: &TokenWord) -> Result<Exit, Failure> {
-    let TokenWord::New(New { user, out, output }) = word;
+pub fn run(command: &TokenCommand) -> Result<Exit, Failure> {
+    let TokenCommand::New(New { user, out, output }) = command;
     let mut random = [0; 32];
     SysRng.try_fill_bytes(&mut random).map_err(|error| {
         Failure::error(
@@ -50,15 +49,15 @@ pub fn run(word: &TokenWord) -> Result<Exit, Failure> {
             "run the command again",
         )
     })?;
-    let (token, hash) = drawn(user, &random)?;
+    let (token, hash) = random_token(user, &random)?;
     if let Some(path) = out {
         save(path, &token)?;
     }
     match output {
-        Format::Json if out.is_some() => say(&json!({"hash": hash}).to_string())?,
-        Format::Table if out.is_some() => say(&hash)?,
-        Format::Json => say(&json!({"token": token, "hash": hash}).to_string())?,
-        Format::Table => say(&format!(
+        Format::Json if out.is_some() => print_line(&json!({"hash": hash}).to_string())?,
+        Format::Table if out.is_some() => print_line(&hash)?,
+        Format::Json => print_line(&json!({"token": token, "hash": hash}).to_string())?,
+        Format::Table => print_line(&format!(
             "token for {user} (keep it secret): {token}\nhash for `tokens` in the access file: \
              {hash}"
         ))?,
@@ -76,15 +75,15 @@ fn save(path: &Path, token: &str) -> Result<(), Failure> {
     })
 }
 
-fn drawn(user: &str, random: &[u8; 32]) -> Result<(String, String), Failure> {
-    let token = make(user, random).ok_or_else(|| {
+fn random_token(user: &str, random: &[u8; 32]) -> Result<(String, String), Failure> {
+    let token = generate(user, random).ok_or_else(|| {
         Failure::usage(
             format!("`{}` is not a valid user name", user.escape_debug()),
             "use 1 to 63 letters, digits, `-`, `_` or `.`",
         )
     })?;
-    let secret = Token::read(&token).map(|token| SecretHash::of(token.secret).to_string());
-    Ok((token, secret.unwrap_or_default()))
+    let hash = Token::parse(&token).map(|token| SecretHash::from_secret(token.secret).to_string());
+    Ok((token, hash.unwrap_or_default()))
 }
 
 #[cfg(test)]
@@ -92,11 +91,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_comes_with_its_hash_and_names_its_user() {
-        let (token, hash) = drawn("shop", &[7; 32]).unwrap();
+    fn token_names_its_user_and_matches_its_hash() {
+        let (token, hash) = random_token("shop", &[7; 32]).unwrap();
         let secret = token.strip_prefix("kv1.shop.").unwrap();
-        assert_eq!(SecretHash::read(&hash), Ok(SecretHash::of(secret)));
-        assert_ne!(drawn("shop", &[8; 32]).unwrap().0, token);
-        assert_eq!(drawn("no name", &[7; 32]).unwrap_err().exit, Exit::Usage);
+        assert_eq!(SecretHash::parse(&hash), Ok(SecretHash::from_secret(secret)));
+        assert_ne!(random_token("shop", &[8; 32]).unwrap().0, token);
+        assert_eq!(random_token("no name", &[7; 32]).unwrap_err().exit, Exit::Usage);
     }
 }

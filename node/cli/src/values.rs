@@ -1,7 +1,7 @@
-//! `kvasir put`, `get` and `del`: one key at a time.
+//! `kvasir put`, `get` and `del`: commands for a single key.
 //!
-//! `put` and `del` write the token of the new version to standard output, so that a shell can
-//! chain writes; `get` writes the value as it is, without a newline of its own.
+//! `put` and `del` print the causal context of the new version, so that a shell can chain writes.
+//! `get` prints the raw value, without adding a newline.
 
 use std::io::Read;
 use std::path::Path;
@@ -16,19 +16,19 @@ use serde_json::json;
 use kvasir_core::limits::VALUE_HARD_MAX_BYTES;
 use kvasir_core::version::Token;
 
-use super::client::{Ask, Repeat, Reply};
+use super::client::{ApiRequest, Reply, RetryPolicy};
 use super::failure::{Exit, Failure};
 use super::output::{self, Format};
 use super::{Target, owners, siblings};
 
-pub(crate) const CONTEXT: &str = "x-kvasir-context";
-const ACKS: &str = "x-kvasir-acks";
-const REPLICAS: &str = "x-kvasir-replicas";
-pub(crate) const TTL: &str = "x-kvasir-ttl";
+pub(crate) const CONTEXT_HEADER: &str = "x-kvasir-context";
+const ACKS_HEADER: &str = "x-kvasir-acks";
+const REPLICAS_HEADER: &str = "x-kvasir-replicas";
+pub(crate) const TTL_HEADER: &str = "x-kvasir-ttl";
 
 /// Options of all single-key commands.
 #[derive(Debug, Clone, Args)]
-pub struct Key {
+pub struct KeyArgs {
     /// Name of the bucket, 1 to 255 bytes; needs no declaration
     pub bucket: String,
     /// The key, 1 to 4096 bytes; may contain slashes
@@ -47,7 +47,7 @@ pub struct Key {
 
 /// Options of writes.
 #[derive(Debug, Clone, Args)]
-pub struct Write {
+pub struct WriteArgs {
     /// Causal context from an earlier read or write, or @FILE to read it from a file
     #[arg(long, value_name = "CONTEXT|@FILE")]
     pub context: Option<String>,
@@ -63,15 +63,15 @@ pub struct Write {
 #[derive(Debug, Clone, Default, Args)]
 pub struct Conditions {
     /// Write only if the key has this ETag, as `get -o json` shows it; `*`: if it exists
-    #[arg(long, value_name = "ETAG|*", value_parser = etag)]
+    #[arg(long, value_name = "ETAG|*", value_parser = parse_etag)]
     pub if_match: Option<String>,
     /// Write only if the key does not have this ETag; `*`: if it does not exist
-    #[arg(long, value_name = "ETAG|*", value_parser = etag)]
+    #[arg(long, value_name = "ETAG|*", value_parser = parse_etag)]
     pub if_none_match: Option<String>,
 }
 
-/// As a header has it. A shell may have removed the quotes.
-fn etag(text: &str) -> Result<String, String> {
+/// Converts an ETag to its header form, restoring quotes that a shell may have removed.
+fn parse_etag(text: &str) -> Result<String, String> {
     match text.trim().trim_matches('"') {
         "*" => Ok("*".to_owned()),
         tag if !tag.is_empty()
@@ -89,9 +89,8 @@ impl Conditions {
         both.into_iter().filter_map(|(name, tag)| Some((name, tag.clone()?))).collect()
     }
 
-    /// A second attempt would fail on what the first one wrote.
-    fn repeat(&self, otherwise: Repeat) -> Repeat {
-        if self.headers().is_empty() { otherwise } else { Repeat::UnlessSent }
+    fn retry_policy(&self, method: &Method) -> RetryPolicy {
+        RetryPolicy::for_write(method, !self.headers().is_empty())
     }
 }
 
@@ -113,13 +112,13 @@ condition does not hold. `-o json` shows the new ETag.")]
 pub struct Put {
     /// Bucket and key
     #[command(flatten)]
-    pub key: Key,
+    pub key: KeyArgs,
     /// The value; read from standard input if `-` or omitted
     #[arg(value_name = "VALUE|-", allow_hyphen_values = true)]
     pub value: Option<String>,
     /// Causal context, consistency level and durability
     #[command(flatten)]
-    pub write: Write,
+    pub write: WriteArgs,
     /// Compare-and-set
     #[command(flatten)]
     pub conditions: Conditions,
@@ -143,7 +142,7 @@ Exits with 5 if the key has siblings; they are listed, with the command that res
 pub struct Get {
     /// Bucket and key
     #[command(flatten)]
-    pub key: Key,
+    pub key: KeyArgs,
     /// Read consistency level: one, quorum, all, local_one, local_quorum, each_quorum or a number
     #[arg(short, value_name = "LEVEL")]
     pub r: Option<String>,
@@ -168,133 +167,133 @@ missing key succeeds. Exits with 6 if a condition does not hold.")]
 pub struct Del {
     /// Bucket and key
     #[command(flatten)]
-    pub key: Key,
+    pub key: KeyArgs,
     /// Causal context, consistency level and durability
     #[command(flatten)]
-    pub write: Write,
+    pub write: WriteArgs,
     /// Compare-and-set
     #[command(flatten)]
     pub conditions: Conditions,
 }
 
-/// Stores a value.
 pub async fn put(arguments: &Put) -> Result<Exit, Failure> {
-    let value = value_of(arguments.value.as_deref())?;
+    let value = read_value(arguments.value.as_deref())?;
     let client = arguments.key.target.client(arguments.key.timeout, false)?;
-    let mut query = arguments.key.query(client.attempt());
+    let mut query = arguments.key.query(client.server_timeout());
     query.add_write(&arguments.write);
     query.add("ttl", arguments.ttl.map(|ttl| format!("{}ms", ttl.as_millis())));
     let mut headers = arguments.write.headers()?;
     headers.extend(arguments.content_type.clone().map(|kind| ("content-type", kind)));
     headers.extend(arguments.conditions.headers());
-    let (target, repeat) =
-        (query.target(&arguments.key), arguments.conditions.repeat(Repeat::Always));
-    let ask = Ask { method: Method::PUT, target, headers, body: value, repeat };
-    written(&arguments.key, client.ask(&ask).await?)
+    let (target, retry) =
+        (query.target(&arguments.key), arguments.conditions.retry_policy(&Method::PUT));
+    let request = ApiRequest { method: Method::PUT, target, headers, body: value, retry };
+    print_write_result(&arguments.key, client.send(&request).await?)
 }
 
-/// Deletes a key.
 pub async fn del(arguments: &Del) -> Result<Exit, Failure> {
     let client = arguments.key.target.client(arguments.key.timeout, false)?;
-    let mut query = arguments.key.query(client.attempt());
+    let mut query = arguments.key.query(client.server_timeout());
     query.add_write(&arguments.write);
     let mut headers = arguments.write.headers()?;
-    // Without a token a second try would delete what others wrote after the first.
-    let repeat = if headers.is_empty() { Repeat::UnlessSent } else { Repeat::Always };
     headers.extend(arguments.conditions.headers());
-    let (target, repeat) = (query.target(&arguments.key), arguments.conditions.repeat(repeat));
-    let ask = Ask { method: Method::DELETE, target, headers, body: Bytes::new(), repeat };
-    let reply = client.ask(&ask).await?;
-    let no_owner = reply.header(ACKS).is_some_and(|acks| acks.starts_with("owners=;"));
+    let (target, retry) =
+        (query.target(&arguments.key), arguments.conditions.retry_policy(&Method::DELETE));
+    let request = ApiRequest { method: Method::DELETE, target, headers, body: Bytes::new(), retry };
+    let reply = client.send(&request).await?;
+    let no_owner = reply.header(ACKS_HEADER).is_some_and(|acks| acks.starts_with("owners=;"));
     if no_owner && arguments.write.context.is_none() {
         eprintln!(
             "warning: no owner of the key responded, so the values that they hold may survive; delete it again when one is back"
         );
     }
-    written(&arguments.key, reply)
+    print_write_result(&arguments.key, reply)
 }
 
-/// Reads a value.
 pub async fn get(arguments: &Get) -> Result<Exit, Failure> {
     let client = arguments.key.target.client(arguments.key.timeout, false)?;
-    let mut query = arguments.key.query(client.attempt());
+    let mut query = arguments.key.query(client.server_timeout());
     query.add("r", arguments.r.clone());
     query.add("vtag", arguments.vtag.clone());
-    let reply = client.ask(&Ask::get(query.target(&arguments.key))).await?;
+    let reply = client.send(&ApiRequest::get(query.target(&arguments.key))).await?;
     arguments.key.check_owners(&reply)?;
-    if let (Some(path), Some(token)) = (&arguments.context_to, reply.header(CONTEXT)) {
-        save(path, token)?;
+    if let (Some(path), Some(token)) = (&arguments.context_to, reply.header(CONTEXT_HEADER)) {
+        save_context(path, token)?;
     }
     match reply.status {
-        200 => found(arguments, &reply),
-        300 => conflict(arguments, &reply),
+        200 => print_value(arguments, &reply),
+        300 => print_siblings(arguments, &reply),
         404 if reply.is_problem("not_found") => {
-            let Key { bucket, key, .. } = &arguments.key;
+            let KeyArgs { bucket, key, .. } = &arguments.key;
             Err(Failure::new(
                 Exit::NotFound,
                 format!("nothing is stored under {bucket}/{key}"),
                 format!(
-                    "check the name, or inspect the replicas: kvasir where {} {}",
-                    siblings::quoted(bucket),
-                    siblings::quoted(key)
+                    "check the name, or inspect the replicas: {}",
+                    siblings::suggest("where", &[bucket, key], &[], &arguments.key.target.server)
                 ),
             ))
         }
-        _ => Err(reply.failure()),
+        _ => Err(Failure::from(&reply)),
     }
 }
 
-fn found(arguments: &Get, reply: &Reply) -> Result<Exit, Failure> {
+fn print_value(arguments: &Get, reply: &Reply) -> Result<Exit, Failure> {
     if arguments.key.target.output == Format::Table {
         output::write_out(&reply.body)?;
         return Ok(Exit::Ok);
     }
-    output::say_json(&json!({
+    output::print_json(&json!({
         "bucket": arguments.key.bucket,
         "key": arguments.key.key,
-        "value_b64": encoded(&reply.body),
+        "value_b64": encode_base64(&reply.body),
         "content_type": reply.header(CONTENT_TYPE.as_str()),
         "etag": reply.header(ETAG.as_str()),
         "modified": reply.header(LAST_MODIFIED.as_str()),
-        "ttl": reply.header(TTL),
-        "context": reply.header(CONTEXT),
-        "replicas": reply.header(REPLICAS),
+        "ttl": reply.header(TTL_HEADER),
+        "context": reply.header(CONTEXT_HEADER),
+        "replicas": reply.header(REPLICAS_HEADER),
         "owners": reply.header(owners::HEADER),
         "server": reply.server,
     }))?;
     Ok(Exit::Ok)
 }
 
-fn conflict(arguments: &Get, reply: &Reply) -> Result<Exit, Failure> {
-    let Key { bucket, key, target, .. } = &arguments.key;
+fn print_siblings(arguments: &Get, reply: &Reply) -> Result<Exit, Failure> {
+    let KeyArgs { bucket, key, target, .. } = &arguments.key;
     let siblings = siblings::parse(&reply.body)?;
     match target.output {
-        Format::Table => output::say(&siblings::show(&siblings))?,
-        Format::Json => output::say_json(&json!({
+        Format::Table => output::print_line(&siblings::render_table(&siblings))?,
+        Format::Json => output::print_json(&json!({
             "bucket": bucket,
             "key": key,
             "siblings": siblings,
-            "context": reply.header(CONTEXT),
-            "replicas": reply.header(REPLICAS),
+            "context": reply.header(CONTEXT_HEADER),
+            "replicas": reply.header(REPLICAS_HEADER),
             "owners": reply.header(owners::HEADER),
             "server": reply.server,
         }))?,
     }
-    Err(siblings::conflict(bucket, key, siblings.len(), reply.header(CONTEXT)))
+    Err(siblings::conflict(
+        (bucket, key),
+        &target.server,
+        siblings.len(),
+        reply.header(CONTEXT_HEADER),
+    ))
 }
 
-fn written(key: &Key, reply: Reply) -> Result<Exit, Failure> {
+fn print_write_result(key: &KeyArgs, reply: Reply) -> Result<Exit, Failure> {
     if !matches!(reply.status, 200 | 204) {
-        return Err(reply.failure());
+        return Err(Failure::from(&reply));
     }
-    let token = reply.header(CONTEXT);
+    let token = reply.header(CONTEXT_HEADER);
     match key.target.output {
-        Format::Table => output::say(token.unwrap_or_default())?,
-        Format::Json => output::say_json(&json!({
+        Format::Table => output::print_line(token.unwrap_or_default())?,
+        Format::Json => output::print_json(&json!({
             "bucket": key.bucket,
             "key": key.key,
             "context": token,
-            "acks": reply.header(ACKS),
+            "acks": reply.header(ACKS_HEADER),
             "etag": reply.header(ETAG.as_str()),
             "server": reply.server,
             "retries": reply.retries,
@@ -303,13 +302,13 @@ fn written(key: &Key, reply: Reply) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
-fn encoded(value: &[u8]) -> String {
+fn encode_base64(value: &[u8]) -> String {
     use base64::Engine;
     base64::prelude::BASE64_STANDARD.encode(value)
 }
 
-/// The value from the arguments or from standard input.
-fn value_of(argument: Option<&str>) -> Result<Bytes, Failure> {
+/// Reads the value from the argument or from standard input.
+fn read_value(argument: Option<&str>) -> Result<Bytes, Failure> {
     let value = match argument {
         Some(text) if text != "-" => Bytes::copy_from_slice(text.as_bytes()),
         _ => {
@@ -333,7 +332,7 @@ fn value_of(argument: Option<&str>) -> Result<Bytes, Failure> {
     Ok(value)
 }
 
-fn save(path: &Path, token: &str) -> Result<(), Failure> {
+fn save_context(path: &Path, token: &str) -> Result<(), Failure> {
     crate::overwrite::check("--context-to", path, |old| Token::is_well_formed(old.trim_ascii()))?;
     std::fs::write(path, token).map_err(|error| {
         Failure::error(
@@ -343,32 +342,30 @@ fn save(path: &Path, token: &str) -> Result<(), Failure> {
     })
 }
 
-impl Key {
-    /// Warns of a value that no owner has confirmed.
-    ///
-    /// # Errors
-    /// No owner responded and nothing was found, which does not mean that nothing is stored.
+impl KeyArgs {
+    /// Warns if only fallback replicas responded. If they found nothing, fails instead, because an
+    /// owner may still have the key.
     pub fn check_owners(&self, reply: &Reply) -> Result<(), Failure> {
         if reply.lacks_owners() && reply.status == 404 {
             let key = format!("{}/{}", self.bucket, self.key);
             return Err(owners::unreachable(&key, "it is unknown whether the key exists"));
         } else if reply.lacks_owners() {
-            eprintln!("{}", owners::STALE);
+            eprintln!("{}", owners::STALE_WARNING);
         }
         Ok(())
     }
 
-    /// The query that every request for a key begins with.
-    pub fn query(&self, attempt: Duration) -> Query {
-        let mut query = Query::default();
+    /// Returns the query parameters common to all requests for a key.
+    pub fn query(&self, attempt: Duration) -> QueryString {
+        let mut query = QueryString::default();
         query.add("timeout", Some(format!("{}ms", attempt.as_millis().clamp(1, 30_000))));
         query.add("sloppy", self.sloppy.map(|sloppy| sloppy.to_string()));
         query
     }
 }
 
-impl Write {
-    /// The headers of a write: its token, if there is one.
+impl WriteArgs {
+    /// Returns the causal context header, if a context was given.
     pub fn headers(&self) -> Result<Vec<(&'static str, String)>, Failure> {
         let Some(context) = &self.context else { return Ok(Vec::new()) };
         let token = match context.strip_prefix('@') {
@@ -387,17 +384,16 @@ impl Write {
                 "omit --context for a blind write, or use the context returned by a get or put",
             ));
         }
-        Ok(vec![(CONTEXT, token)])
+        Ok(vec![(CONTEXT_HEADER, token)])
     }
 }
 
-/// A query string in the making.
 #[derive(Debug, Default)]
-pub struct Query {
+pub struct QueryString {
     text: String,
 }
 
-impl Query {
+impl QueryString {
     /// Adds a parameter if it has a value.
     pub fn add(&mut self, name: &str, value: Option<String>) {
         let Some(value) = value else { return };
@@ -410,18 +406,17 @@ impl Query {
         ));
     }
 
-    /// Adds what writes may say.
-    pub fn add_write(&mut self, write: &Write) {
+    pub fn add_write(&mut self, write: &WriteArgs) {
         self.add("w", write.w.clone());
         self.add("durability", write.durability.clone());
     }
 
-    /// Path and query of a key.
-    pub fn target(&self, key: &Key) -> String {
+    /// Returns the path and query for a key.
+    pub fn target(&self, key: &KeyArgs) -> String {
         path(key.bucket.as_bytes(), key.key.as_bytes()) + &self.text
     }
 
-    /// The query alone, with its question mark; empty when nothing was added.
+    /// Returns the query with its leading `?`, or an empty string if it has no parameters.
     pub fn text(&self) -> &str {
         &self.text
     }
@@ -429,7 +424,7 @@ impl Query {
 
 /// The path of a key in the client API.
 pub fn path(bucket: &[u8], key: &[u8]) -> String {
-    kvasir_core::admin_api::routes::fill("/v1/kv/{bucket}/{key}", &[bucket, key])
+    kvasir_admin_api::routes::fill("/v1/kv/{bucket}/{key}", &[bucket, key])
 }
 
 #[cfg(test)]
@@ -437,21 +432,21 @@ mod tests {
     use super::*;
     use crate::credentials::Credentials;
 
-    fn key() -> Key {
+    fn key() -> KeyArgs {
         let target = Target {
             server: "http://a:1".into(),
             output: Format::Table,
             credentials: Credentials::default(),
         };
         let (bucket, key) = ("b u".into(), "cart/4 2".into());
-        Key { bucket, key, target, timeout: Duration::from_secs(1), sloppy: Some(false) }
+        KeyArgs { bucket, key, target, timeout: Duration::from_secs(1), sloppy: Some(false) }
     }
 
     #[test]
-    fn a_target_is_encoded_once() {
+    fn request_target_is_percent_encoded_once() {
         let mut query = key().query(Duration::from_millis(500));
         let w = Some("each_quorum".to_owned());
-        query.add_write(&Write { context: None, w, durability: None });
+        query.add_write(&WriteArgs { context: None, w, durability: None });
         assert_eq!(
             query.target(&key()),
             "/v1/kv/b%20u/cart/4%202?timeout=500ms&sloppy=false&w=each%5Fquorum"
@@ -459,30 +454,33 @@ mod tests {
     }
 
     #[test]
-    fn a_token_comes_from_the_argument_or_a_file() {
-        let write =
-            |context: &str| Write { context: Some(context.to_owned()), w: None, durability: None };
-        assert_eq!(write("abc").headers().unwrap(), [(CONTEXT, "abc".to_owned())]);
+    fn context_is_read_from_argument_or_file() {
+        let write = |context: &str| WriteArgs {
+            context: Some(context.to_owned()),
+            w: None,
+            durability: None,
+        };
+        assert_eq!(write("abc").headers().unwrap(), [(CONTEXT_HEADER, "abc".to_owned())]);
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), "from-file\n").unwrap();
         let context = format!("@{}", file.path().display());
-        assert_eq!(write(&context).headers().unwrap(), [(CONTEXT, "from-file".to_owned())]);
+        assert_eq!(write(&context).headers().unwrap(), [(CONTEXT_HEADER, "from-file".to_owned())]);
         assert_eq!(write("@/does/not/exist").headers().unwrap_err().exit, Exit::Usage);
         assert_eq!(write(" ").headers().unwrap_err().exit, Exit::Usage);
     }
 
     #[test]
-    fn an_etag_may_have_lost_its_quotes() {
+    fn etag_is_accepted_with_or_without_quotes() {
         assert_eq!(
-            ["5b", "\"5b\"", "*"].map(|text| etag(text).unwrap()),
+            ["5b", "\"5b\"", "*"].map(|text| parse_etag(text).unwrap()),
             ["\"5b\"", "\"5b\"", "*"]
         );
-        assert!(["", "a b", "a\",\"b"].into_iter().all(|text| etag(text).is_err()));
+        assert!(["", "a b", "a\",\"b"].into_iter().all(|text| parse_etag(text).is_err()));
     }
 
     #[test]
-    fn a_value_comes_from_the_argument() {
-        assert_eq!(value_of(Some("-5")).unwrap(), "-5");
-        assert_eq!(value_of(Some("")).unwrap(), "");
+    fn value_is_taken_from_the_argument() {
+        assert_eq!(read_value(Some("-5")).unwrap(), "-5");
+        assert_eq!(read_value(Some("")).unwrap(), "");
     }
 }

@@ -9,10 +9,10 @@ use hyper::header::{CONTENT_TYPE, ETAG};
 use serde_json::json;
 use tokio::time::Instant;
 
-use crate::client::{Ask, Bounds, Client, Reply};
+use crate::client::{ApiRequest, Client, Reply, RequestLimits};
 use crate::failure::{Exit, Failure};
 use crate::output::{self, Format};
-use crate::values::{CONTEXT, Key, TTL};
+use crate::values::{CONTEXT_HEADER, KeyArgs, TTL_HEADER};
 use crate::{owners, sanitize, siblings};
 
 /// Arguments of `kvasir watch`.
@@ -30,7 +30,7 @@ finish, and warns while no owner of the key responds.")]
 pub struct Watch {
     /// Bucket and key
     #[command(flatten)]
-    pub key: Key,
+    pub key: KeyArgs,
     /// Read consistency level: one, quorum, all, local_one, local_quorum, each_quorum or a number
     #[arg(short, value_name = "LEVEL")]
     pub r: Option<String>,
@@ -42,57 +42,59 @@ pub struct Watch {
     pub wait: Duration,
 }
 
-/// Between a response that showed nothing new and the next request, at least.
+/// The minimum interval between requests after a 304.
 const PAUSE: Duration = Duration::from_millis(100);
-/// The same while the key cannot be read.
+/// The minimum interval between requests while the key cannot be read.
 const UNREADABLE_PAUSE: Duration = Duration::from_secs(1);
 
-/// Follows a key.
 pub async fn watch(arguments: &Watch) -> Result<Exit, Failure> {
     let Watch { key, r, count, wait } = arguments;
-    // The first read fails as quickly as `get` does.
-    let first = key.target.client(key.timeout, false)?;
+    // Do not keep retrying the first read, so that a wrong address fails as fast as with `get`.
+    let initial_client = key.target.client(key.timeout, false)?;
     let target = |wait: Option<&Duration>| {
-        let mut query = key.query(first.attempt());
+        let mut query = key.query(initial_client.server_timeout());
         query.add("r", r.clone());
         query.add("wait", wait.map(|wait| format!("{}ms", wait.as_millis())));
         query.target(key)
     };
-    let mut last = state(first.ask(&Ask::get(target(None))).await?)?;
+    let mut last = expect_key_state(initial_client.send(&ApiRequest::get(target(None))).await?)?;
     key.check_owners(&last)?;
     print(key, &last)?;
-    let attempt = *wait + first.attempt();
-    let bounds = Bounds { total: attempt + key.timeout, attempt, tries: 0 };
-    let client = Client::new("--server", key.target.servers()?, bounds).accepting_fallbacks();
-    let client = key.target.dress(client)?;
-    let (mut printed, mut has_context, mut warned) = (1, true, None);
+    let attempt = *wait + initial_client.server_timeout();
+    let limits = RequestLimits { total: attempt + key.timeout, attempt, tries: 0 };
+    let client = Client::new("--server", key.target.servers()?, limits).accept_fallback_reads();
+    let client = key.target.configure_client(client)?;
+    let (mut printed, mut has_context, mut last_warning) = (1, true, None);
     while count.is_none_or(|count| printed < count) {
-        let ask = match has_context {
-            true => Ask { headers: seen(&last), ..Ask::get(target(Some(wait))) },
-            false => Ask::get(target(None)),
+        let request = match has_context {
+            true => ApiRequest {
+                headers: conditional_headers(&last),
+                ..ApiRequest::get(target(Some(wait)))
+            },
+            false => ApiRequest::get(target(None)),
         };
-        let began = Instant::now();
-        let reply = client.ask(&ask).await?;
-        let trouble = trouble(&reply);
-        if let Some(trouble) = trouble.filter(|_| warned != trouble) {
-            eprintln!("warning: {trouble}");
+        let started = Instant::now();
+        let reply = client.send(&request).await?;
+        let warning = warning(&reply);
+        if let Some(warning) = warning.filter(|_| last_warning != warning) {
+            eprintln!("warning: {warning}");
         }
-        warned = trouble;
+        last_warning = warning;
         if reply.lacks_owners() {
             client.prefer_next();
         }
         let is_unknown = !has_context && reply.status == 404 && reply.lacks_owners();
         if is_unknown || is_restoring(&reply) {
-            tokio::time::sleep_until(began + UNREADABLE_PAUSE).await;
+            tokio::time::sleep_until(started + UNREADABLE_PAUSE).await;
         } else if reply.status == 304 {
-            tokio::time::sleep_until(began + PAUSE).await;
+            tokio::time::sleep_until(started + PAUSE).await;
         } else if has_context && reply.status == 400 && reply.is_problem("bad_context") {
-            // A cluster that was restored from a backup does not know the contexts of the old one.
+            // A cluster restored from a backup rejects old contexts, so read without one.
             has_context = false;
         } else {
-            let before = std::mem::replace(&mut last, state(reply)?);
+            let before = std::mem::replace(&mut last, expect_key_state(reply)?);
             has_context = true;
-            // A deleted key changes once more, when its tombstone is erased.
+            // Erasing a deleted key's tombstone counts as a change, but must not print again.
             if (before.status, last.status) != (404, 404) {
                 print(key, &last)?;
                 printed += 1;
@@ -102,19 +104,23 @@ pub async fn watch(arguments: &Watch) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
-/// The headers that tell a node which state was printed last.
-fn seen(last: &Reply) -> Vec<(&'static str, String)> {
-    let seen = [(CONTEXT, last.header(CONTEXT)), ("if-none-match", last.header(ETAG.as_str()))];
-    seen.into_iter().filter_map(|(name, value)| Some((name, value?.to_owned()))).collect()
+/// Returns the headers that identify the last printed state.
+fn conditional_headers(last: &Reply) -> Vec<(&'static str, String)> {
+    let headers = [
+        (CONTEXT_HEADER, last.header(CONTEXT_HEADER)),
+        ("if-none-match", last.header(ETAG.as_str())),
+    ];
+    headers.into_iter().filter_map(|(name, value)| Some((name, value?.to_owned()))).collect()
 }
 
-/// A cluster that is restored is formed first. The status matters: a stored value may look like a problem.
+/// Whether the cluster is being restored, or is about to be formed for a restore. The status is
+/// checked too, because a stored value may look like an error body.
 fn is_restoring(reply: &Reply) -> bool {
     reply.status == 503 && (reply.is_problem("restoring") || reply.is_problem("not_formed"))
 }
 
-/// Why the key may have changed unnoticed.
-fn trouble(reply: &Reply) -> Option<&'static str> {
+/// Returns a warning if changes to the key may be missed.
+fn warning(reply: &Reply) -> Option<&'static str> {
     if is_restoring(reply) {
         Some(
             "the cluster is being formed or a backup is being restored; waiting until that has finished",
@@ -126,15 +132,15 @@ fn trouble(reply: &Reply) -> Option<&'static str> {
     }
 }
 
-/// A reply that shows a value, siblings, or that there is none.
-fn state(reply: Reply) -> Result<Reply, Failure> {
+/// Accepts a reply with a value, siblings or `not_found`, and turns any other into an error.
+fn expect_key_state(reply: Reply) -> Result<Reply, Failure> {
     match matches!(reply.status, 200 | 300) || reply.is_problem("not_found") {
         true => Ok(reply),
-        false => Err(reply.failure()),
+        false => Err(Failure::from(&reply)),
     }
 }
 
-fn print(key: &Key, reply: &Reply) -> Result<(), Failure> {
+fn print(key: &KeyArgs, reply: &Reply) -> Result<(), Failure> {
     let siblings = (reply.status == 300).then(|| siblings::parse(&reply.body)).transpose()?;
     if key.target.output == Format::Json {
         let value = (reply.status == 200).then(|| BASE64_STANDARD.encode(&reply.body));
@@ -146,14 +152,14 @@ fn print(key: &Key, reply: &Reply) -> Result<(), Failure> {
             "value_b64": value,
             "siblings": siblings,
             "etag": reply.header(ETAG.as_str()),
-            "ttl": reply.header(TTL),
-            "context": reply.header(CONTEXT),
+            "ttl": reply.header(TTL_HEADER),
+            "context": reply.header(CONTEXT_HEADER),
             "owners": reply.header(owners::HEADER),
             "server": reply.server,
         });
-        return output::say(&line.to_string());
+        return output::print_line(&line.to_string());
     }
-    output::say(&match (siblings, std::str::from_utf8(&reply.body)) {
+    output::print_line(&match (siblings, std::str::from_utf8(&reply.body)) {
         (Some(siblings), _) => format!("({} siblings: see `kvasir get`)", siblings.len()),
         _ if reply.status == 404 => "(not found)".to_owned(),
         (_, Ok(text)) => sanitize::escaped(text).into_owned(),

@@ -1,4 +1,4 @@
-//! Refuses a configuration that cannot work, naming the first field that is wrong.
+//! Validation of a node's configuration.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -10,106 +10,105 @@ use kvasir_core::merkle::{BITS_MAX, BITS_MIN};
 use super::{Config, ConfigError};
 
 impl Config {
-    /// Refuses what cannot work, naming the first field.
-    ///
-    /// # Errors
-    /// The field and what to write instead.
+    /// Rejects an unusable configuration, naming the first invalid field and its allowed values.
     pub fn validate(&self) -> Result<(), ConfigError> {
-        let wrong =
-            |field: &str, why: String| Err(ConfigError::Invalid { field: field.to_string(), why });
+        let invalid = |field: &str, reason: String| {
+            Err(ConfigError::Invalid { field: field.to_string(), reason })
+        };
         for (field, address) in [
             ("http.listen", &self.http.listen),
             ("peer.listen", &self.peer.listen),
             ("admin.listen", &self.admin.listen),
         ] {
-            if let Err(why) = host_and_port(address) {
-                return wrong(field, why);
+            if let Err(reason) = check_host_port(address) {
+                return invalid(field, reason);
             }
         }
         self.validate_addresses()?;
         for seed in &self.node.seeds {
-            if let Err(why) = host_and_port(seed) {
-                return wrong("node.seeds", why);
+            if let Err(reason) = check_host_port(seed) {
+                return invalid("node.seeds", reason);
             }
         }
         if self.node.weight == 0 {
-            return wrong("node.weight", "must be at least 1".to_string());
+            return invalid("node.weight", "must be at least 1".to_string());
         }
         if self.node.datacenter.is_empty() {
-            return wrong("node.datacenter", "must not be empty".to_string());
+            return invalid("node.datacenter", "must not be empty".to_string());
         }
         self.validate_value_sizes()?;
         if self.http.timeout.0.is_zero() || self.http.timeout > self.http.timeout_max {
-            return wrong(
+            return invalid(
                 "http.timeout",
                 "must be above 0 and at most http.timeout_max".to_string(),
             );
         }
         if self.http.timeout_max.0 > time::Duration::from_secs(600) {
-            return wrong("http.timeout_max", "must be at most 10m".to_string());
+            return invalid("http.timeout_max", "must be at most 10m".to_string());
         }
-        let is_origin = |one: &String| {
-            let host = one.strip_prefix("https://").or_else(|| one.strip_prefix("http://"));
-            one == "*" || host.is_some_and(|host| !host.is_empty() && !host.contains('/'))
+        let is_origin = |origin: &String| {
+            let host = origin.strip_prefix("https://").or_else(|| origin.strip_prefix("http://"));
+            origin == "*" || host.is_some_and(|host| !host.is_empty() && !host.contains('/'))
         };
-        if let Some(one) = self.http.origins.iter().find(|one| !is_origin(one)) {
-            let why = format!("{one:?} must have the form https://shop.example, with no path");
-            return wrong("http.origins", why);
+        if let Some(origin) = self.http.origins.iter().find(|origin| !is_origin(origin)) {
+            let reason =
+                format!("{origin:?} must have the form https://shop.example, with no path");
+            return invalid("http.origins", reason);
         }
         self.validate_bounds()?;
         if let Err(error) = tracing_subscriber::EnvFilter::try_new(&self.log.filter) {
-            return wrong("log.filter", format!("{error}: try info or info,kvasir::peer=debug"));
+            return invalid("log.filter", format!("{error}: try info or info,kvasir::peer=debug"));
         }
         if !(BITS_MIN..=BITS_MAX).contains(&self.repair.tree_bits) {
-            return wrong("repair.tree_bits", format!("must be {BITS_MIN} to {BITS_MAX}"));
+            return invalid("repair.tree_bits", format!("must be {BITS_MIN} to {BITS_MAX}"));
         }
         if self.repair.interval.0 < time::Duration::from_millis(100) {
-            return wrong("repair.interval", "must be at least 100ms".to_string());
+            return invalid("repair.interval", "must be at least 100ms".to_string());
         }
         if let Err(error) = self.gossip.settings().check() {
-            return wrong("gossip", error.to_string());
+            return invalid("gossip", error.to_string());
         }
         if !(1_000..=3_600_000).contains(&self.reclaim.generation.as_millis()) {
-            return wrong("reclaim.generation", "must be between 1s and 1h".to_string());
+            return invalid("reclaim.generation", "must be between 1s and 1h".to_string());
         }
         if self.reclaim.pause.0.is_zero() {
-            return wrong("reclaim.pause", "must be above 0".to_string());
+            return invalid("reclaim.pause", "must be above 0".to_string());
         }
         if let Err(error) = self.storage.options(PathBuf::new()).check() {
-            return wrong("storage", error.to_string());
+            return invalid("storage", error.to_string());
         }
         Ok(())
     }
 }
 
 impl Config {
-    /// Bounds that let nothing through, or never end anything, are mistakes.
+    /// Rejects limits and timeouts too small for any request, and an excessive worker count.
     fn validate_bounds(&self) -> Result<(), ConfigError> {
         let (http, peer) = (&self.http, &self.peer);
         let least = |field: &str, value: u64, least: u64, text: &str| match value < least {
             true => Err(ConfigError::Invalid {
                 field: field.to_string(),
-                why: format!("must be at least {text}"),
+                reason: format!("must be at least {text}"),
             }),
             false => Ok(()),
         };
-        for (field, value, at_least) in [
+        for (field, value, minimum) in [
             ("http.connections_max", http.connections_max, 1),
             ("http.requests_max", http.requests_max, 1),
             ("peer.connections_max", peer.connections_max, 16),
             ("peer.requests_max", peer.requests_max, 16),
             ("peer.queue_max", peer.queue_max, 16),
         ] {
-            least(field, value.into(), at_least, &at_least.to_string())?;
+            least(field, value.into(), minimum, &minimum.to_string())?;
         }
-        let one = 1 << 20;
+        let one_mib = 1 << 20;
         for (field, value) in [
             ("http.answers_max_bytes", http.answers_max_bytes),
             ("peer.replies_max_bytes", peer.replies_max_bytes),
             ("peer.requests_max_bytes", peer.requests_max_bytes),
             ("peer.queue_max_bytes", peer.queue_max_bytes),
         ] {
-            least(field, value.0, one, "1MiB")?;
+            least(field, value.0, one_mib, "1MiB")?;
         }
         for (field, value) in [
             ("http.head_timeout", http.head_timeout),
@@ -123,7 +122,7 @@ impl Config {
         if self.workers.count > 1_024 {
             return Err(ConfigError::Invalid {
                 field: "workers.count".to_string(),
-                why: "must be at most 1024".to_string(),
+                reason: "must be at most 1024".to_string(),
             });
         }
         Ok(())
@@ -135,34 +134,35 @@ impl Config {
             ("redis.value_max_bytes", self.redis_value_max_bytes()),
         ] {
             if !(1..=VALUE_HARD_MAX_BYTES as u64).contains(&size.0) {
-                let why = "must be between 1B and 16MiB".to_string();
-                return Err(ConfigError::Invalid { field: name.to_string(), why });
+                let reason = "must be between 1B and 16MiB".to_string();
+                return Err(ConfigError::Invalid { field: name.to_string(), reason });
             }
         }
         Ok(())
     }
 
-    /// Listeners of one process share no address (with `SO_REUSEPORT` that would be no error of the
-    /// kernel, and connections would land anywhere), and others can reach what they are told.
+    /// Checks that listeners do not share an address, and that the advertised address is usable.
+    /// With `SO_REUSEPORT` the kernel would accept a shared address and deliver connections to
+    /// either listener.
     fn validate_addresses(&self) -> Result<(), ConfigError> {
-        let invalid = |field: &str, why: &str| {
-            Err(ConfigError::Invalid { field: field.to_string(), why: why.to_string() })
+        let invalid = |field: &str, reason: &str| {
+            Err(ConfigError::Invalid { field: field.to_string(), reason: reason.to_string() })
         };
         let (http, peer, admin) = (&self.http.listen, &self.peer.listen, &self.admin.listen);
-        if clash(http, peer) || clash(peer, admin) {
+        if ports_conflict(http, peer) || ports_conflict(peer, admin) {
             return invalid(
                 "peer.listen",
                 "must not share its port with http.listen or admin.listen",
             );
         }
-        if clash(http, admin) {
+        if ports_conflict(http, admin) {
             return invalid("admin.listen", "must not share its port with http.listen");
         }
         if let Some(redis) = &self.redis.listen {
-            if let Err(why) = host_and_port(redis) {
-                return invalid("redis.listen", &why);
+            if let Err(reason) = check_host_port(redis) {
+                return invalid("redis.listen", &reason);
             }
-            if [http, peer, admin].iter().any(|other| clash(redis, other)) {
+            if [http, peer, admin].iter().any(|other| ports_conflict(redis, other)) {
                 return invalid("redis.listen", "must not share its port with another listener");
             }
             if !is_loopback(redis) && self.access.file.is_none() {
@@ -188,7 +188,7 @@ impl Config {
 }
 
 /// Whether two listeners would share a port on some address.
-fn clash(one: &str, other: &str) -> bool {
+fn ports_conflict(one: &str, other: &str) -> bool {
     let port = |address: &str| address.rsplit_once(':').map(|(_, port)| port.to_string());
     port(one) == port(other) && (one == other || is_wildcard(one) || is_wildcard(other))
 }
@@ -203,9 +203,9 @@ fn is_wildcard(address: &str) -> bool {
     matches!(address.rsplit_once(':'), Some(("0.0.0.0" | "[::]", _)))
 }
 
-fn host_and_port(address: &str) -> Result<(), String> {
-    let form = || format!("`{address}` must be host:port, as in 127.0.0.1:8098");
-    let (host, port) = address.rsplit_once(':').ok_or_else(form)?;
-    let port: u16 = port.parse().map_err(|_| form())?;
-    if host.is_empty() || port == 0 { Err(form()) } else { Ok(()) }
+fn check_host_port(address: &str) -> Result<(), String> {
+    let usage = || format!("`{address}` must be host:port, as in 127.0.0.1:8098");
+    let (host, port) = address.rsplit_once(':').ok_or_else(usage)?;
+    let port: u16 = port.parse().map_err(|_| usage())?;
+    if host.is_empty() || port == 0 { Err(usage()) } else { Ok(()) }
 }

@@ -6,15 +6,15 @@ use std::collections::BTreeSet;
 use kvasir_core::id::NodeId;
 use serde::{Deserialize, Serialize};
 
-/// The longest that frames are held back, in milliseconds: each waits in memory.
+/// Bounded because delayed frames wait in memory.
 pub const DELAY_MAX_MS: u64 = 10_000;
 
-/// The faults that one node injects; replaces all earlier ones.
+/// The faults that one node injects. Each message replaces all earlier rules.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub struct Orders {
-    /// Frames to these nodes are lost.
+pub struct FaultRules {
+    /// Frames to these nodes are dropped.
     pub cut: BTreeSet<NodeId>,
-    /// All others are sent this much later.
+    /// The delay of all other frames.
     pub delay_ms: u64,
 }

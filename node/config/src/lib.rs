@@ -1,8 +1,8 @@
 //! Configuration of one node: plain data, validated once.
 //!
-//! Sources, later ones win: built-in defaults, a YAML file, environment variables
-//! `KVASIR_SECTION__KEY`, `--set section.key=value`. Unknown fields are errors. What all nodes must
-//! agree on is not here: it stands in the cluster document.
+//! The sources, in increasing precedence, are built-in defaults, a YAML file, environment variables
+//! `KVASIR_SECTION__KEY`, and `--set section.key=value`. Unknown fields are errors. Settings that
+//! all nodes must agree on are in the cluster document instead.
 
 mod check;
 pub mod fault_injection;
@@ -26,7 +26,7 @@ pub use security::{AccessConfig, TlsConfig, TlsLevel};
 pub use units::{Duration, Size};
 pub use users::{AccessFile, UserEntry, parse_users, read_users};
 
-/// The annotated file with every default.
+/// An annotated configuration file that lists every default.
 pub const EXAMPLE: &str = include_str!("../../config.example.yaml");
 
 /// Configuration of a Kvasir node.
@@ -34,36 +34,58 @@ pub const EXAMPLE: &str = include_str!("../../config.example.yaml");
 #[serde(deny_unknown_fields, default)]
 pub struct Config {
     /// Data directory, discovery, topology and shutdown.
+    #[serde(deserialize_with = "section")]
     pub node: NodeConfig,
     /// The HTTP API for clients.
+    #[serde(deserialize_with = "section")]
     pub http: HttpConfig,
     /// The Redis interface. It uses the timeouts and memory limits of the `http` section.
+    #[serde(deserialize_with = "section")]
     pub redis: RedisConfig,
     /// Traffic between nodes.
+    #[serde(deserialize_with = "section")]
     pub peer: PeerConfig,
     /// The admin API: health probes, metrics and cluster administration.
+    #[serde(deserialize_with = "section")]
     pub admin: AdminConfig,
     /// TLS certificates and the TLS level of each port. A `levels` file in `tls.dir` overrides the
     /// levels set here and is reloaded when it changes.
+    #[serde(deserialize_with = "section")]
     pub tls: TlsConfig,
     /// Authentication and authorization.
+    #[serde(deserialize_with = "section")]
     pub access: AccessConfig,
     /// Gossip membership and the phi accrual failure detector.
+    #[serde(deserialize_with = "section")]
     pub gossip: GossipSection,
     /// The LSM storage engine.
+    #[serde(deserialize_with = "section")]
     pub storage: StorageConfig,
     /// Hinted handoff: fallback replicas and hints stored for owners that are down.
+    #[serde(deserialize_with = "section")]
     pub handoff: HandoffConfig,
     /// Partition transfers during ring operations.
+    #[serde(deserialize_with = "section")]
     pub moves: MovesConfig,
     /// Anti-entropy repair with Merkle trees.
+    #[serde(deserialize_with = "section")]
     pub repair: RepairConfig,
     /// Reclaiming the disk space of tombstones.
+    #[serde(deserialize_with = "section")]
     pub reclaim: ReclaimConfig,
     /// Worker threads that serve requests.
+    #[serde(deserialize_with = "section")]
     pub workers: WorkersConfig,
     /// Logging to standard error.
+    #[serde(deserialize_with = "section")]
     pub log: LogConfig,
+}
+
+/// Deserializes a section. An empty one is null in YAML and gets its defaults.
+fn section<'de, D: serde::Deserializer<'de>, T: Deserialize<'de> + Default>(
+    deserializer: D,
+) -> Result<T, D::Error> {
+    Ok(Option::deserialize(deserializer)?.unwrap_or_default())
 }
 
 /// Data directory, discovery, topology and shutdown.
@@ -119,8 +141,8 @@ impl Default for NodeConfig {
 pub struct HttpConfig {
     /// Listen address (`host:port`) of the HTTP API.
     pub listen: String,
-    /// Maximum size of a value, up to 16 MiB. The buckets of Redis databases also take what the
-    /// Redis interface does.
+    /// Maximum size of a value, up to 16 MiB. The buckets of Redis databases also accept values up
+    /// to `redis.value_max_bytes`.
     pub value_max_bytes: Size,
     /// Timeout of requests that do not specify one.
     pub timeout: Duration,
@@ -129,8 +151,8 @@ pub struct HttpConfig {
     /// Maximum HTTP connections per worker. At the limit, the longest-idle connection is closed; if
     /// none has been idle for a second, the new one is rejected.
     pub connections_max: u32,
-    /// Additional connections per worker for clients that watch keys with `wait`. These may also use
-    /// half of `http.connections_max`; further ones get 503 `overloaded`.
+    /// Additional connections per worker for clients that watch keys with `wait`. These may also
+    /// use half of `http.connections_max`; further ones get 503 `overloaded`.
     pub watch_connections: u32,
     /// Maximum concurrent requests per worker. Further requests get 503 `overloaded`.
     pub requests_max: u32,
@@ -264,7 +286,6 @@ impl Default for GossipSection {
 }
 
 impl GossipSection {
-    /// As the gossip core takes them.
     pub fn settings(&self) -> GossipConfig {
         GossipConfig {
             interval_ms: self.interval.as_millis(),
@@ -329,7 +350,6 @@ impl Default for StorageConfig {
 }
 
 impl StorageConfig {
-    /// As the engine takes them, for a directory.
     pub fn options(&self, dir: PathBuf) -> StoreOptions {
         StoreOptions {
             memtable_bytes: self.memtable_bytes.bytes(),
@@ -376,7 +396,7 @@ impl Default for HandoffConfig {
 }
 
 impl HandoffConfig {
-    /// Options of the store that keeps them: small, since it is empty while all nodes are up.
+    /// Returns the options of the hint store, which is small because it is normally empty.
     pub fn options(&self, dir: PathBuf, storage: &StorageConfig) -> StoreOptions {
         let built_in = StoreOptions::new(dir);
         StoreOptions {
@@ -520,7 +540,6 @@ impl Default for WorkersConfig {
 }
 
 impl WorkersConfig {
-    /// How many, given the cores of the machine.
     pub fn threads(&self, cores: usize) -> usize {
         if self.count == 0 { cores.max(1) } else { self.count as usize }
     }

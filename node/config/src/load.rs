@@ -1,4 +1,4 @@
-//! From file, environment and `--set` to one validated [`Config`].
+//! Merges the file, the environment and `--set` arguments into one validated [`Config`].
 
 use std::path::Path;
 
@@ -6,41 +6,35 @@ use serde_json::{Map, Value};
 
 use super::Config;
 
-/// Longest configuration file that is read, in bytes.
 const FILE_MAX_BYTES: u64 = 1 << 20;
-/// Prefix of environment variables; sections are divided by two underscores.
-const PREFIX: &str = "KVASIR_";
+/// Prefix of environment variables. Two underscores separate the section from the key.
+const ENV_PREFIX: &str = "KVASIR_";
 
-/// Why there is no configuration. Nothing was started.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
-    /// The file cannot be read.
-    #[error("{path}: {why}")]
-    File { path: String, why: String },
-    /// The file is no configuration: unknown field, wrong type, bad YAML.
-    #[error("{origin}: {why}")]
+    #[error("{path}: {reason}")]
+    File { path: String, reason: String },
+    /// The input does not parse: an unknown field, a wrong type or invalid YAML.
+    #[error("{origin}: {reason}")]
     Syntax {
-        /// Which file, variable or argument.
+        /// The file, variable or argument that has the error.
         origin: String,
-        /// What is wrong, with line and column where there are any.
-        why: String,
+        /// Includes the line and column, if known.
+        reason: String,
     },
     /// A field has a value that cannot work.
-    #[error("{field}: {why}")]
+    #[error("{field}: {reason}")]
     Invalid {
         field: String,
-        /// What to write instead.
-        why: String,
+        /// Describes the allowed values.
+        reason: String,
     },
 }
 
-/// Reads the file, if one is named, then applies variables of the environment and `--set` arguments.
-///
-/// # Errors
-/// See [`ConfigError`].
+/// Reads the file, if one is given, then applies environment variables and `--set` arguments.
 pub fn load(
     file: Option<&Path>,
-    sets: &[String],
+    set_args: &[String],
     environment: impl Iterator<Item = (String, String)>,
 ) -> Result<Config, ConfigError> {
     let text = match file {
@@ -48,50 +42,52 @@ pub fn load(
         None => String::new(),
     };
     if let Some(path) = file.filter(|_| text.trim().is_empty()) {
-        let why = "the file is empty; `kvasir config example` prints one with every setting";
-        return Err(ConfigError::File { path: path.display().to_string(), why: why.to_string() });
+        let reason = "the file is empty; `kvasir config example` prints one with every setting";
+        return Err(ConfigError::File {
+            path: path.display().to_string(),
+            reason: reason.to_string(),
+        });
     }
     let origin = file.map_or_else(|| "defaults".to_string(), |p| p.display().to_string());
-    parse(&origin, &text, sets, environment)
+    parse(&origin, &text, set_args, environment)
 }
 
-/// As [`load`], from text.
-///
-/// # Errors
-/// See [`ConfigError`].
+/// Like [`load`], but takes the file's text.
 pub fn parse(
     origin: &str,
     text: &str,
-    sets: &[String],
+    set_args: &[String],
     environment: impl Iterator<Item = (String, String)>,
 ) -> Result<Config, ConfigError> {
     let syntax =
-        |origin: &str, why: String| ConfigError::Syntax { origin: origin.to_string(), why };
+        |origin: &str, reason: String| ConfigError::Syntax { origin: origin.to_string(), reason };
     let mut value = Value::Object(Map::new());
     if !text.lines().all(|l| l.trim().is_empty() || l.trim_start().starts_with('#')) {
-        // Read by its types: without them YAML takes `off` for a boolean and the rack `1` for a number.
-        let typed: Config = serde_yaml::from_str(text)
-            .map_err(|e| syntax(origin, e.without_snippet().to_string()))?;
+        // Deserialize into `Config` first. Untyped YAML would read `off` as a boolean and the rack
+        // `1` as a number.
+        let typed: Config = serde_yaml::from_str(text).map_err(|e| {
+            syntax(origin, format!("{}{}", e.without_snippet(), no_break_space_hint(text)))
+        })?;
         value = serde_json::to_value(typed).map_err(|e| syntax(origin, e.to_string()))?;
     }
     let mut overlays: Vec<(String, String, String)> = environment
-        .filter_map(|(name, given)| {
-            let path = name.strip_prefix(PREFIX)?.to_lowercase();
-            // Variables of the command line have no section.
+        .filter_map(|(name, raw_value)| {
+            let path = name.strip_prefix(ENV_PREFIX)?.to_lowercase();
+            // Variables without a section belong to the CLI.
             let path = path.contains("__").then(|| path.replace("__", "."))?;
-            Some((name, path, given))
+            Some((name, path, raw_value))
         })
         .collect();
     overlays.sort();
-    for set in sets {
-        let (path, given) = set
+    for set in set_args {
+        let (path, raw_value) = set
             .split_once('=')
             .ok_or_else(|| syntax("--set", format!("`{set}` must be section.key=value")))?;
-        overlays.push((format!("--set {set}"), path.trim().to_string(), given.to_string()));
+        overlays.push((format!("--set {set}"), path.trim().to_string(), raw_value.to_string()));
     }
-    for (origin, path, given) in overlays {
-        // Checked one by one, so that the error names its origin.
-        value = overlay(&value, &path, &given).map_err(|why| syntax(&origin, why))?;
+    for (origin, path, raw_value) in overlays {
+        // Each override is checked separately, so that an error names the variable or argument.
+        value = overlay(&value, &path, &raw_value).map_err(|reason| syntax(&origin, reason))?;
     }
     let config: Config =
         serde_json::from_value(value).map_err(|e| syntax(origin, e.to_string()))?;
@@ -100,47 +96,61 @@ pub fn parse(
 }
 
 fn read(path: &Path) -> Result<String, ConfigError> {
-    let file = |why: String| ConfigError::File { path: path.display().to_string(), why };
-    let about = std::fs::metadata(path).map_err(|e| file(e.to_string()))?;
-    if about.len() > FILE_MAX_BYTES {
-        return Err(file(format!("the file has {} bytes; the limit is 1 MiB", about.len())));
+    let file_error =
+        |reason: String| ConfigError::File { path: path.display().to_string(), reason };
+    let metadata = std::fs::metadata(path).map_err(|e| file_error(e.to_string()))?;
+    if metadata.len() > FILE_MAX_BYTES {
+        return Err(file_error(format!(
+            "the file has {} bytes; the limit is 1 MiB",
+            metadata.len()
+        )));
     }
-    std::fs::read_to_string(path).map_err(|e| file(e.to_string()))
+    std::fs::read_to_string(path).map_err(|e| file_error(e.to_string()))
 }
 
-/// Sets one field. What is given is read as YAML, so that numbers, lists and strings all work; where
-/// the field does not take that, it is text (a zone named `1`) or a list of texts divided by commas.
-fn overlay(value: &Value, path: &str, given: &str) -> Result<Value, String> {
-    let form = || format!("`{path}` must be section.key");
-    let (section, key) = path.split_once('.').ok_or_else(form)?;
+/// Sets one field. The value is parsed as YAML, so that numbers, lists and strings all work. If the
+/// field rejects the result, the value is tried as a string (a zone named `1`), then as a
+/// comma-separated list of strings.
+fn overlay(value: &Value, path: &str, raw_value: &str) -> Result<Value, String> {
+    let usage = || format!("`{path}` must be section.key");
+    let (section, key) = path.split_once('.').ok_or_else(usage)?;
     if section.is_empty() || key.is_empty() || key.contains('.') {
-        return Err(form());
+        return Err(usage());
     }
-    let text = || Value::String(given.to_string());
-    let yaml = match given {
+    let text = || Value::String(raw_value.to_string());
+    let yaml = match raw_value {
         "" => text(),
-        _ => serde_yaml::from_str(given).unwrap_or_else(|_| text()),
+        _ => serde_yaml::from_str(raw_value).unwrap_or_else(|_| text()),
     };
-    let list = || given.split(',').map(|part| Value::String(part.trim().to_string())).collect();
-    let first = place(value, section, key, yaml)?;
-    let why = match serde_json::from_value::<Config>(first.clone()) {
+    let list = || raw_value.split(',').map(|part| Value::String(part.trim().to_string())).collect();
+    let first = with_field(value, section, key, yaml)?;
+    let reason = match serde_json::from_value::<Config>(first.clone()) {
         Ok(_) => return Ok(first),
         Err(error) => error.to_string(),
     };
     for other in [text(), Value::Array(list())] {
-        let placed = place(value, section, key, other)?;
-        if serde_json::from_value::<Config>(placed.clone()).is_ok() {
-            return Ok(placed);
+        let updated = with_field(value, section, key, other)?;
+        if serde_json::from_value::<Config>(updated.clone()).is_ok() {
+            return Ok(updated);
         }
     }
-    Err(why)
+    Err(reason)
 }
 
-fn place(value: &Value, section: &str, key: &str, given: Value) -> Result<Value, String> {
+fn with_field(value: &Value, section: &str, key: &str, raw_value: Value) -> Result<Value, String> {
     let mut value = value.clone();
     let root = value.as_object_mut().ok_or("the configuration must be a map of sections")?;
     let section = root.entry(section).or_insert_with(|| Value::Object(Map::new()));
     let section = section.as_object_mut().ok_or("a section must be a map")?;
-    section.insert(key.to_string(), given);
+    section.insert(key.to_string(), raw_value);
     Ok(value)
+}
+
+/// Returns a hint that locates the first no-break space, common in text copied from web pages.
+fn no_break_space_hint(text: &str) -> String {
+    let has_no_break_space =
+        |line: &str| line.split('#').next().is_some_and(|code| code.contains('\u{a0}'));
+    text.lines().position(has_no_break_space).map_or(String::new(), |index| {
+        format!("; line {} has a no-break space (U+00A0): replace it with a space", index + 1)
+    })
 }

@@ -39,7 +39,8 @@ impl Default for RedisConfig {
 }
 
 impl Config {
-    /// The largest value of the Redis interface. Whoever lowered the limit of HTTP meant both.
+    /// Returns the value size limit of the Redis interface. If it is unset, an HTTP limit below the
+    /// default applies to Redis too.
     pub fn redis_value_max_bytes(&self) -> Size {
         let lowered =
             Some(self.http.value_max_bytes).filter(|size| size.0 < VALUE_DEFAULT_MAX_BYTES as u64);

@@ -1,4 +1,4 @@
-//! Who can read along on a connection, and who may do what.
+//! TLS and access control settings.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -14,22 +14,20 @@ pub struct TlsConfig {
     /// Directory containing `tls.crt`, `tls.key` and `ca.crt`, as created by `kvasir cert node`.
     /// The files are reloaded when they change. If unset, all connections are plaintext.
     pub dir: Option<PathBuf>,
-    /// TLS level between nodes: `off`, `prefer` (TLS, falling back to plaintext) or `require`
-    /// (mutual TLS).
+    /// TLS level between nodes. With `prefer`, a node tries TLS first. With `require`, peers must
+    /// present a certificate of the same cluster.
     pub peers: TlsLevel,
-    /// TLS level of the HTTP API: `off`, `prefer` (TLS or plaintext) or `require`.
+    /// TLS level of the HTTP API.
     pub http: TlsLevel,
-    /// TLS level of the admin API: `off`, `prefer` (TLS or plaintext) or `require`.
+    /// TLS level of the admin API.
     pub admin: TlsLevel,
-    /// TLS level of the Redis interface: `off`, `prefer` (TLS or plaintext) or `require`.
+    /// TLS level of the Redis interface.
     pub redis: TlsLevel,
 }
 
 impl TlsConfig {
-    /// These settings under a file of levels: lines such as `peers: require`, for the ports that it names.
-    ///
-    /// # Errors
-    /// A line is none of these.
+    /// Returns these settings with the overrides from a `levels` file, which has lines such as
+    /// `peers: require`. Fails on any other line.
     pub fn with_levels(&self, text: &str) -> Result<Self, String> {
         #[derive(Deserialize)]
         #[serde(deny_unknown_fields)]
@@ -59,10 +57,10 @@ impl TlsConfig {
 pub enum TlsLevel {
     /// Plaintext only.
     Off,
-    /// TLS and plaintext. Outgoing peer connections try TLS first and fall back to plaintext.
+    /// TLS and plaintext.
     #[default]
     Prefer,
-    /// TLS only. Peers must present a certificate of the same cluster.
+    /// TLS only.
     Require,
 }
 
@@ -87,7 +85,8 @@ pub struct AccessConfig {
     /// intercepted.
     pub allow_plain: bool,
     /// Whether loopback listeners serve protected routes without the admin token. Set to false
-    /// behind a local proxy, whose clients would all appear to be local. Ignored with `access.file`.
+    /// behind a local proxy, whose clients would all appear to be local. Ignored with
+    /// `access.file`.
     pub trust_loopback: bool,
 }
 

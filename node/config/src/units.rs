@@ -1,4 +1,4 @@
-//! Durations and sizes as people write them: `500ms`, `2s`, `5m`, `4MiB`, `64KiB`.
+//! Human-readable durations and sizes: `500ms`, `2s`, `5m`, `4MiB`, `64KiB`.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -7,11 +7,11 @@ use std::str::FromStr;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 
-/// A length of time. Text form: a whole number and `ms`, `s`, `m`, `h` or `d`; a bare number is seconds.
+/// A whole number and `ms`, `s`, `m`, `h` or `d`. A bare number is seconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Duration(pub std::time::Duration);
 
-/// A number of bytes. Text form: a whole number and `B`, `KiB`, `MiB` or `GiB`; a bare number is bytes.
+/// A whole number and `B`, `KiB`, `MiB` or `GiB`. A bare number is bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Size(pub u64);
 
@@ -21,19 +21,17 @@ const SIZE_UNITS: [(&str, u64); 4] =
     [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
 
 impl Duration {
-    /// This many milliseconds.
     pub const fn from_millis(ms: u64) -> Self {
         Self(std::time::Duration::from_millis(ms))
     }
 
-    /// Whole milliseconds.
     pub fn as_millis(self) -> u64 {
         u64::try_from(self.0.as_millis()).unwrap_or(u64::MAX)
     }
 }
 
 impl Size {
-    /// As the platform counts memory.
+    /// Returns the size as a `usize`, saturating.
     pub fn bytes(self) -> usize {
         usize::try_from(self.0).unwrap_or(usize::MAX)
     }
@@ -80,7 +78,10 @@ impl FromStr for Size {
     }
 }
 
-fn show(value: u64, units: impl Iterator<Item = (&'static str, u64)>) -> Option<String> {
+fn format_with_unit(
+    value: u64,
+    units: impl Iterator<Item = (&'static str, u64)>,
+) -> Option<String> {
     units
         .into_iter()
         .find(|(_, f)| value.is_multiple_of(*f) && value > 0)
@@ -89,16 +90,18 @@ fn show(value: u64, units: impl Iterator<Item = (&'static str, u64)>) -> Option<
 
 impl fmt::Display for Duration {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Without days: nodes of earlier versions, which may read what is written here, do not know them.
+        // Avoid days, because older nodes may read this output and cannot parse `d`.
         let units = DURATION_UNITS.into_iter().rev().filter(|(name, _)| *name != "d");
-        let text = show(self.as_millis(), units);
+        let text = format_with_unit(self.as_millis(), units);
         out.write_str(&text.unwrap_or_else(|| "0ms".to_string()))
     }
 }
 
 impl fmt::Display for Size {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(&show(self.0, SIZE_UNITS.into_iter()).unwrap_or_else(|| "0B".to_string()))
+        out.write_str(
+            &format_with_unit(self.0, SIZE_UNITS.into_iter()).unwrap_or_else(|| "0B".to_string()),
+        )
     }
 }
 
@@ -148,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_forms_come_back() {
+    fn units_round_trip_through_text() {
         for text in ["500ms", "2s", "5m", "1h", "0ms"] {
             assert_eq!(text.parse::<Duration>().unwrap().to_string(), text);
         }
@@ -162,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused_with_the_form() {
+    fn invalid_units_are_rejected_with_an_example() {
         for text in ["", "ms", "-1s", "1.5s", "99999999999999999999s", "18446744073709551615h"] {
             assert!(text.parse::<Duration>().unwrap_err().contains("500ms"), "{text}");
         }

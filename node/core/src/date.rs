@@ -2,7 +2,8 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// Last millisecond of the year 9999. Both libraries panic beyond it, and a TTL may reach further.
+/// The end of the year 9999. `httpdate` and `humantime` panic beyond it, and a TTL may reach
+/// further.
 const LAST_MS: u64 = 253_402_300_799_999;
 
 fn time(unix_ms: u64) -> SystemTime {
@@ -24,7 +25,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn known_moments() {
+    fn date_formats_match_known_values() {
         assert_eq!(http_date(784_111_777_000), "Sun, 06 Nov 1994 08:49:37 GMT");
         assert_eq!(rfc3339(784_111_777_000), "1994-11-06T08:49:37.000Z");
         assert_eq!(http_date(0), "Thu, 01 Jan 1970 00:00:00 GMT");
@@ -35,7 +36,7 @@ mod tests {
     }
 
     #[test]
-    fn the_far_future_stays_four_digits_wide() {
+    fn date_is_clamped_to_year_9999() {
         assert_eq!(rfc3339(u64::MAX), "9999-12-31T23:59:59.999Z");
         assert_eq!(http_date(u64::MAX), "Fri, 31 Dec 9999 23:59:59 GMT");
     }

@@ -1,10 +1,9 @@
-//! Names that never change: who a node is and which cluster it belongs to.
+//! Permanent identifiers of nodes and clusters.
 //!
-//! A node id is drawn once, at the first start on an empty volume, and stays with that volume;
-//! addresses and host names are looked up by it through gossip. A volume that lost its id is a new
-//! node. The cluster id is born with the first cluster document. Both are UUIDs so that two of
-//! them never meet by accident, and both print in the hyphenated form everywhere (JSON, logs,
-//! headers).
+//! A node ID is generated at the first start on an empty volume, and stays with that volume. Gossip
+//! maps it to addresses and host names. A volume that lost its ID is a new node. The cluster ID is
+//! generated with the first cluster document. Both are UUIDs, so they do not collide by accident,
+//! and both are printed in hyphenated form everywhere (JSON, logs, headers).
 
 use std::fmt;
 use std::str::FromStr;
@@ -12,7 +11,6 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-/// The text was not a UUID. Nothing was changed; the same text fails again.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{text}` is not a {what}: expected a UUID such as 6f1c2b9e-3d57-4c0a-9a51-0d6d6f3f8b11")]
 pub struct InvalidId {
@@ -28,29 +26,27 @@ macro_rules! uuid_name {
         pub struct $name(Uuid);
 
         impl $name {
-            /// Draws a new one (a version 4 UUID) from the given source of randomness.
+            /// Generates a version 4 UUID.
             pub fn from_random<R: rand::Rng + ?Sized>(rng: &mut R) -> Self {
                 let mut bytes = [0; 16];
                 rng.fill_bytes(&mut bytes);
                 Self(uuid::Builder::from_random_bytes(bytes).into_uuid())
             }
 
-            /// All zeroes: names nobody, and is never drawn.
+            /// The all-zero ID, which stands for none and is never generated.
             pub const fn nil() -> Self {
                 Self(Uuid::nil())
             }
 
-            /// Whether this is [`Self::nil`].
             pub const fn is_nil(&self) -> bool {
                 self.0.is_nil()
             }
 
-            /// The 16 bytes, big-endian: equal order to `Ord`.
+            /// Returns the bytes, big-endian, so that they sort like `Ord`.
             pub const fn as_bytes(&self) -> &[u8; 16] {
                 self.0.as_bytes()
             }
 
-            /// The name with these 16 bytes.
             pub const fn from_bytes(bytes: [u8; 16]) -> Self {
                 Self(Uuid::from_bytes(bytes))
             }
@@ -86,7 +82,7 @@ uuid_name!(
     "node id"
 );
 uuid_name!(
-    /// Identity of a cluster: drawn when the cluster is formed, never changed.
+    /// Identity of a cluster: generated at bootstrap, never changed.
     ClusterId,
     "cluster id"
 );
@@ -106,13 +102,13 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_id_is_named_in_the_error() {
+    fn parse_error_quotes_invalid_id() {
         let error = "node-7".parse::<ClusterId>().unwrap_err();
         assert!(error.to_string().contains("`node-7` is not a cluster id"));
     }
 
     #[test]
-    fn nil_is_known() {
+    fn nil_id_is_recognized() {
         assert!(NodeId::nil().is_nil());
         assert!(!NodeId::from_bytes([1; 16]).is_nil());
     }

@@ -1,48 +1,34 @@
 //! Kvasir's protocols and data types as pure logic, without I/O.
 //!
-//! Every module is a function of its inputs and of the time it is given: no sockets, no files, no
-//! clock, no ambient randomness, no async runtime (this crate's `Cargo.toml` proves it). The same
-//! code therefore runs in a node, in the simulation and in a unit test of three lines.
+//! There are no sockets, files, clocks, ambient randomness or async runtime here: callers pass in
+//! the time. The same code therefore runs in a node, in the simulation and in unit tests.
 //!
-//! Reading order: names ([`id`]) and bounds ([`limits`]) first, then what is stored under a key
-//! ([`version`]) and how it changes atomically ([`atomic`]), where it is stored ([`ring`]) and how all members agree on that ([`consensus`]),
-//! who is alive ([`gossip`]), how many answers are enough ([`quorum`]), which keys a bucket has
-//! ([`list`]) and how many ([`usage`]), how replicas that differ find and repair it ([`merkle`]), when a tombstone may go
-//! ([`reclaim`]), how much work a node takes on ([`flow`]), what operators say to nodes
-//! ([`admin_api`]), and who may do what ([`access`]). [`explore`] searches small models of the protocols for broken promises,
-//! and [`linearizability`] checks histories.
-
-pub mod date;
-pub mod id;
-pub mod limits;
-pub mod version;
-
-pub mod atomic;
-
-pub mod ring;
-
-pub mod consensus;
-
-pub mod gossip;
-
-pub mod hinted_handoff;
-
-pub mod quorum;
-
-pub mod list;
-
-pub mod usage;
-
-pub mod merkle;
-
-pub mod reclaim;
-
-pub mod flow;
-
-pub mod admin_api;
+//! Suggested reading order:
+//!
+//! - [`id`] and [`limits`] for identifiers and size limits.
+//! - [`version`] and [`atomic`] for the record stored under a key, and atomic operations on it.
+//! - [`ring`] and [`consensus`] for data placement, and how members agree on it.
+//! - [`gossip`] for membership and failure detection.
+//! - [`quorum`] for consistency levels.
+//! - [`list`] and [`usage`] for listing and counting the keys of a bucket.
+//! - [`merkle`] for anti-entropy.
+//! - [`reclaim`] for when a tombstone may be erased.
+//! - [`flow`] for flow control.
+//! - [`access`] for access control.
 
 pub mod access;
-
-pub mod explore;
-
-pub mod linearizability;
+pub mod atomic;
+pub mod consensus;
+pub mod date;
+pub mod flow;
+pub mod gossip;
+pub mod hinted_handoff;
+pub mod id;
+pub mod limits;
+pub mod list;
+pub mod merkle;
+pub mod quorum;
+pub mod reclaim;
+pub mod ring;
+pub mod usage;
+pub mod version;

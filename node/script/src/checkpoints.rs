@@ -1,12 +1,14 @@
 //! Adds checkpoints to compiled scripts.
 //!
-//! Luau can be interrupted only at calls, returns and loops. But one operator takes milliseconds if it joins, compares
-//! or converts a huge string, and a script has room for thousands of them in a row. So every instruction whose cost
-//! depends on its operands gets a checkpoint before it: a long jump of distance zero, at which Luau interrupts.
+//! Luau can be interrupted only at calls, returns and loops. But a single operator takes
+//! milliseconds if it concatenates, compares or converts a huge string, and a script can have
+//! thousands of them in a row. So every instruction whose cost depends on its operands is preceded
+//! by a checkpoint: a long jump of distance zero, at which Luau interrupts.
 //!
-//! The input is always the output of Luau's compiler at optimisation level 0. Any other version of the format, and any
-//! instruction or constant that is not listed here, is refused, so an update of Luau that changes them fails the tests.
-//! The format is that of `Bytecode.h` and `lvmload.cpp` in Luau's sources.
+//! The input is always the output of Luau's compiler at optimisation level 0. Any other version of
+//! the format, and any instruction or constant that is not listed here, is rejected, so an update
+//! of Luau that changes them fails the tests. The format is defined by `Bytecode.h` and
+//! `lvmload.cpp` in Luau's sources.
 
 /// The versions of the bytecode and of its type information.
 const VERSIONS: [u8; 2] = [14, 3];
@@ -25,8 +27,8 @@ enum Jump {
     Long,
 }
 
-/// Of an instruction: its length in words, its jump, and whether it needs a checkpoint.
-fn shape(instruction: u32) -> Option<(usize, Jump, bool)> {
+/// Returns an instruction's length in words, its kind of jump, and whether it needs a checkpoint.
+fn classify(instruction: u32) -> Option<(usize, Jump, bool)> {
     Some(match instruction & 0xff {
         // Loads, moves, upvalues, closures, calls, returns and logic.
         0 | 2 | 4..=6 | 9..=11 | 19 | 21 | 22 | 45..=48 | 50 | 54 | 64 | 65 | 70 => {
@@ -55,53 +57,54 @@ fn shape(instruction: u32) -> Option<(usize, Jump, bool)> {
     })
 }
 
-/// `bytecode` with checkpoints. `None` if it holds something unknown, or a jump that they make too long.
+/// Returns `bytecode` with checkpoints, or `None` if it contains something unknown or the
+/// checkpoints make a jump too long.
 pub(crate) fn insert(bytecode: &[u8]) -> Option<Vec<u8>> {
     let mut input = Reader(bytecode);
     if input.take(2)? != VERSIONS {
         return None;
     }
-    for _string in 0..input.count()? {
-        input.sized()?;
+    for _string in 0..input.varint()? {
+        input.length_prefixed()?;
     }
-    // No names of userdata types.
-    input.zero()?;
-    let functions = input.count()?;
-    let mut output = input.since(bytecode).to_vec();
+    // The list of userdata type names must be empty.
+    input.expect_zero()?;
+    let functions = input.varint()?;
+    let mut output = input.consumed_since(bytecode).to_vec();
     for _ in 0..functions {
-        let function = function(Reader(input.sized()?))?;
-        write_count(&mut output, function.len());
-        output.extend(function);
+        let rewritten = rewrite_function(Reader(input.length_prefixed()?))?;
+        write_varint(&mut output, rewritten.len());
+        output.extend(rewritten);
     }
     output.extend(input.0);
     Some(output)
 }
 
-fn function(mut input: Reader) -> Option<Vec<u8>> {
+fn rewrite_function(mut input: Reader) -> Option<Vec<u8>> {
     let start = input.0;
-    // Stack size, parameters, upvalues, whether it is variadic, flags; then types.
+    // Skip the stack size, parameter and upvalue counts, variadic marker and flags, then the types.
     input.take(5)?;
-    input.sized()?;
-    let mut output = input.since(start).to_vec();
-    let code: Vec<u32> = (0..input.count()?).map(|_| input.word()).collect::<Option<_>>()?;
+    input.length_prefixed()?;
+    let mut output = input.consumed_since(start).to_vec();
+    let code: Vec<u32> = (0..input.varint()?).map(|_| input.word()).collect::<Option<_>>()?;
 
     let start = input.0;
-    for _ in 0..input.count()? {
+    for _ in 0..input.varint()? {
         skip_constant(&mut input)?;
     }
-    // The inner functions, the first line and the name.
-    for _ in 0..input.count()? + 2 {
-        input.count()?;
+    // Skip the inner functions, the first line and the name.
+    for _ in 0..input.varint()? + 2 {
+        input.varint()?;
     }
-    let unchanged = input.since(start);
+    let unchanged = input.consumed_since(start);
     let lines = read_lines(&mut input, code.len())?;
     let rest = input.0;
-    // Neither names of locals nor feedback slots, which would refer to positions in the code.
-    input.zero()?;
-    input.zero()?;
+    // Expect no local names or feedback slots, which would refer to the old code positions.
+    input.expect_zero()?;
+    input.expect_zero()?;
 
     let (code, lines) = rewrite(&code, &lines)?;
-    write_count(&mut output, code.len());
+    write_varint(&mut output, code.len());
     output.extend(code.iter().flat_map(|word| word.to_le_bytes()));
     output.extend(unchanged);
     write_lines(&mut output, &lines);
@@ -116,11 +119,11 @@ fn skip_constant(input: &mut Reader) -> Option<()> {
         [1] => _ = input.take(1)?,
         [2] => _ = input.take(8)?,
         // A string, a closure.
-        [3 | 6] => _ = input.count()?,
+        [3 | 6] => _ = input.varint()?,
         // The keys of a table, without or with values.
         [kind @ (5 | 8)] => {
-            for _ in 0..input.count()? {
-                input.count()?;
+            for _ in 0..input.varint()? {
+                input.varint()?;
                 input.take(if *kind == 8 { 4 } else { 0 })?;
             }
         }
@@ -129,15 +132,15 @@ fn skip_constant(input: &mut Reader) -> Option<()> {
     Some(())
 }
 
-/// The code with its checkpoints, and the line of each word.
+/// Returns the code with checkpoints inserted, and the source line of each word.
 fn rewrite(code: &[u32], lines: &[u32]) -> Option<(Vec<u32>, Vec<u32>)> {
     let (mut new_code, mut new_lines, mut jumps) = (Vec::new(), Vec::new(), Vec::new());
-    // Where a jump to each instruction lands afterwards: on its checkpoint, if it has one.
-    let mut landing = vec![None; code.len()];
+    // The new jump target for each instruction, which is its checkpoint if it has one.
+    let mut new_positions = vec![None; code.len()];
     let mut at = 0;
     while let Some(&instruction) = code.get(at) {
-        let (words, jump, costly) = shape(instruction)?;
-        landing[at] = Some(new_code.len());
+        let (words, jump, costly) = classify(instruction)?;
+        new_positions[at] = Some(new_code.len());
         if costly {
             new_code.push(CHECKPOINT);
         }
@@ -147,15 +150,15 @@ fn rewrite(code: &[u32], lines: &[u32]) -> Option<(Vec<u32>, Vec<u32>)> {
         at += words;
     }
     for (old, new, jump) in jumps {
-        let (shift, distance, reach) = match jump {
+        let (shift, distance, allowed_range) = match jump {
             Jump::None => continue,
             Jump::Skip => (24, (code[old] >> 24) as i32, 0..1 << 8),
             Jump::Short => (16, code[old] as i32 >> 16, -(1 << 15)..1 << 15),
             Jump::Long => (8, code[old] as i32 >> 8, -(1 << 23)..1 << 23),
         };
-        let target = (*landing.get((old + 1).checked_add_signed(distance as isize)?)?)?;
+        let target = (*new_positions.get((old + 1).checked_add_signed(distance as isize)?)?)?;
         let distance = target as i32 - (new as i32 + 1);
-        if !reach.contains(&distance) {
+        if !allowed_range.contains(&distance) {
             return None;
         }
         new_code[new] = code[old] & ((1 << shift) - 1) | (distance as u32) << shift;
@@ -163,7 +166,8 @@ fn rewrite(code: &[u32], lines: &[u32]) -> Option<(Vec<u32>, Vec<u32>)> {
     Some((new_code, new_lines))
 }
 
-/// Lines are stored as an offset for each word and a base for each span of words, both as differences.
+/// Reads line numbers. They are stored as an offset per word and a base per span of words, both
+/// delta-encoded.
 fn read_lines(input: &mut Reader, words: usize) -> Option<Vec<u32>> {
     let [1, span_bits] = *input.take(2)? else { return None };
     let (mut base, mut offset) = (0u32, 0u8);
@@ -178,7 +182,7 @@ fn read_lines(input: &mut Reader, words: usize) -> Option<Vec<u32>> {
     Some(lines)
 }
 
-/// With spans of one word, so that every offset is zero.
+/// Writes line numbers with spans of one word, so that every offset is zero.
 fn write_lines(output: &mut Vec<u8>, lines: &[u32]) {
     output.extend([1, 0]);
     output.resize(output.len() + lines.len(), 0);
@@ -189,7 +193,7 @@ fn write_lines(output: &mut Vec<u8>, lines: &[u32]) {
     }
 }
 
-fn write_count(output: &mut Vec<u8>, mut count: usize) {
+fn write_varint(output: &mut Vec<u8>, mut count: usize) {
     while count >= 0x80 {
         output.push(count as u8 | 0x80);
         count >>= 7;
@@ -197,7 +201,6 @@ fn write_count(output: &mut Vec<u8>, mut count: usize) {
     output.push(count as u8);
 }
 
-/// The bytes that are still to be read.
 struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {
@@ -205,7 +208,7 @@ impl<'a> Reader<'a> {
         self.0.split_off(..bytes)
     }
 
-    fn zero(&mut self) -> Option<()> {
+    fn expect_zero(&mut self) -> Option<()> {
         (self.take(1)? == [0]).then_some(())
     }
 
@@ -213,8 +216,8 @@ impl<'a> Reader<'a> {
         Some(u32::from_le_bytes(self.take(4)?.try_into().ok()?))
     }
 
-    /// A number in groups of seven bits, the lowest first.
-    fn count(&mut self) -> Option<usize> {
+    /// Reads an unsigned LEB128 number.
+    fn varint(&mut self) -> Option<usize> {
         let mut count = 0;
         for shift in (0..32).step_by(7) {
             let byte = self.take(1)?[0];
@@ -226,13 +229,13 @@ impl<'a> Reader<'a> {
         None
     }
 
-    fn sized(&mut self) -> Option<&'a [u8]> {
-        let bytes = self.count()?;
+    fn length_prefixed(&mut self) -> Option<&'a [u8]> {
+        let bytes = self.varint()?;
         self.take(bytes)
     }
 
-    /// What was read since `start` was left to read.
-    fn since(&self, start: &'a [u8]) -> &'a [u8] {
+    /// Returns the bytes read since the remaining input was `start`.
+    fn consumed_since(&self, start: &'a [u8]) -> &'a [u8] {
         &start[..start.len() - self.0.len()]
     }
 }

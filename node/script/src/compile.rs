@@ -1,20 +1,21 @@
-//! From the source of a script to bytecode.
+//! Compiles the source of a script to bytecode.
 
 use mlua::chunk::Compiler;
 
 use crate::checkpoints;
 
-/// The longest source of a script. Compiling cannot be interrupted, so this bounds its time.
+/// The maximum size of a script's source. Compiling cannot be interrupted, so this bounds its time.
 pub const SOURCE_MAX_BYTES: usize = 64 * 1024;
-/// The stack that the compiler gets for each byte of source. Only what it touches takes memory.
+/// The compiler's stack size per byte of source. Only pages that it touches use memory.
 const STACK_PER_BYTE: usize = 2048;
-/// Goes before the first line. Comments such as `--!optimize 2` steer the compiler only before the first statement.
-const OPENING: &[u8] = b"do end ";
-/// The flags that Redis knows in a shebang line.
+/// Prepended to the source to disable comments such as `--!optimize 2`, which affect the compiler
+/// only before the first statement.
+const PRELUDE: &[u8] = b"do end ";
+/// The flags that Redis accepts in a shebang line.
 const FLAGS: &[&str] =
     &["no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
 
-/// Bytecode with checkpoints, or a Redis error line.
+/// Returns bytecode with checkpoints, or a Redis error line.
 pub(crate) fn compile(source: &[u8]) -> Result<Vec<u8>, String> {
     if source.len() > SOURCE_MAX_BYTES {
         let bytes = source.len();
@@ -22,9 +23,10 @@ pub(crate) fn compile(source: &[u8]) -> Result<Vec<u8>, String> {
             "ERR the script has {bytes} bytes, at most {SOURCE_MAX_BYTES} are allowed; pass data as arguments"
         ));
     }
-    let text = [OPENING, without_shebang(source)?].concat();
-    // Luau's compiler recurses once for each link of a chain such as `f()()()`, and its parser does not bound their sum
-    // over nested chains. That would overflow the stack of a worker, so it gets a thread with a stack to match.
+    let text = [PRELUDE, without_shebang(source)?].concat();
+    // Luau's compiler recurses once for each link of a chain such as `f()()()`, and its parser does
+    // not bound the total over nested chains. That could overflow a worker's stack, so compile on a
+    // thread whose stack grows with the source.
     let compiled = std::thread::Builder::new()
         .name("script-compiler".into())
         .stack_size((1 << 20) + text.len() * STACK_PER_BYTE)
@@ -39,15 +41,15 @@ pub(crate) fn compile(source: &[u8]) -> Result<Vec<u8>, String> {
         .map_err(|error| format!("ERR cannot start the script compiler: {error}; try again"))?
         .join()
         .unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-    let failure = |what: &str| {
-        let what = what.replace(['\r', '\n'], " ");
-        format!("ERR Error compiling script (new function): user_script:{what}")
+    let failure = |detail: &str| {
+        let detail = detail.replace(['\r', '\n'], " ");
+        format!("ERR Error compiling script (new function): user_script:{detail}")
     };
     checkpoints::insert(&compiled.map_err(|message| failure(&message))?)
         .ok_or_else(|| failure("1: control structure too long; split it into functions"))
 }
 
-/// The source after a valid `#!lua` line. The line break stays, so that errors name the right line.
+/// Strips a valid `#!lua` line. The line break stays, so that errors report the right line.
 fn without_shebang(source: &[u8]) -> Result<&[u8], String> {
     if !source.starts_with(b"#!") {
         return Ok(source);

@@ -1,4 +1,4 @@
-//! The Lua state of one thread, its compiled scripts, and one run from start to end.
+//! The per-thread Lua state, its cache of compiled scripts, and the execution of a script.
 
 use std::cell::Cell;
 use std::collections::HashMap;
@@ -14,47 +14,42 @@ use crate::library;
 use crate::meter::{Aborted, MEMORY_BYTES, Meter};
 use crate::reply::{self, Reply};
 
-/// The most that the sources and the bytecode of the cached scripts may hold.
+/// The maximum size of the cached scripts' sources and bytecode.
 const CACHE_BYTES: usize = 2 << 20;
-/// What a cached script is taken to hold besides.
+/// The assumed overhead of each cached script.
 const CACHE_ENTRY_BYTES: usize = 1024;
-/// The garbage that may outlive a run. The next run may use as much more memory, by collecting it.
+/// The garbage that may be left after a script. The next script can exceed its memory limit by this
+/// much, because the limit counts from the memory in use when it starts.
 const GARBAGE_BYTES: usize = 1 << 20;
-/// The steps of a command, besides its arguments and its reply.
+/// The steps charged for a command, excluding its arguments and its reply.
 const COMMAND_STEPS: u64 = 40;
 
 /// Runs one command of a script.
 type Call<'a> = dyn FnMut(Vec<Bytes>) -> Result<Reply, String> + 'a;
 
-/// Runs scripts on one thread. It starts Lua when it is first used, and caches compiled scripts.
+/// Runs scripts on one thread. It starts Lua on first use, and caches compiled scripts.
 #[derive(Default)]
 pub struct Engine {
-    /// Taken out while it is in use, so a run that panics leaves nothing behind.
-    machine: Cell<Option<Box<Machine>>>,
+    /// Taken out while in use, so that a panic discards the VM.
+    vm: Cell<Option<Box<LuaVm>>>,
 }
 
 impl Engine {
-    /// Compiles `source` without running it.
-    ///
-    /// # Errors
-    ///
-    /// The Redis error line for source that does not compile or is too long.
+    /// Compiles `source` without running it. Fails with the Redis error line.
     pub fn check(&self, source: &[u8]) -> Result<(), String> {
-        let mut machine = self.take()?;
-        let checked = machine.script(source).map(drop);
-        self.put_back(machine);
+        let mut vm = self.acquire()?;
+        let checked = vm.script(source).map(drop);
+        self.release(vm);
         checked
     }
 
-    /// Runs `source` with `KEYS` and `ARGV`, and with `math.random` seeded by `seed`. A script that does not compile or
-    /// that fails gives a [`Reply::Error`].
+    /// Runs `source` with `KEYS` and `ARGV`, and with `math.random` seeded by `seed`. A script that
+    /// does not compile or that fails yields a [`Reply::Error`].
     ///
-    /// `call` runs one `redis.call` or `redis.pcall`; the former raises a [`Reply::Error`], the latter returns it. The
-    /// processor time of `call` counts as that of the script.
+    /// `call` runs one `redis.call` or `redis.pcall`; the former raises a [`Reply::Error`], the
+    /// latter returns it. The CPU time of `call` is charged to the script.
     ///
-    /// # Errors
-    ///
-    /// The script exceeded a limit, or `call` returned an `Err`. No script can catch either.
+    /// Fails if the script exceeds a limit or `call` returns an `Err`. No script can catch either.
     pub fn run(
         &self,
         source: &[u8],
@@ -63,30 +58,30 @@ impl Engine {
         seed: u64,
         call: &mut dyn FnMut(Vec<Bytes>) -> Result<Reply, String>,
     ) -> Result<Reply, Aborted> {
-        let mut machine = self.take().map_err(Aborted::Host)?;
-        let outcome = match machine.script(source) {
-            Ok(script) => machine.run((source, &script), keys, args, seed, call),
+        let mut vm = self.acquire().map_err(Aborted::Host)?;
+        let outcome = match vm.script(source) {
+            Ok(script) => vm.run((source, &script), keys, args, seed, call),
             Err(line) => Ok(Reply::Error(line)),
         };
-        // A state that ran out of memory may have been stopped anywhere, and is large.
+        // Discard a VM that ran out of memory, because it may have stopped anywhere and is large.
         if outcome != Err(Aborted::Memory) {
-            self.put_back(machine);
+            self.release(vm);
         }
         outcome
     }
 
-    fn take(&self) -> Result<Box<Machine>, String> {
-        self.machine.take().map_or_else(|| Machine::new().map(Box::new).map_err(internal), Ok)
+    fn acquire(&self) -> Result<Box<LuaVm>, String> {
+        self.vm.take().map_or_else(|| LuaVm::new().map(Box::new).map_err(internal_error), Ok)
     }
 
-    fn put_back(&self, mut machine: Box<Machine>) {
-        if machine.clean().is_ok() {
-            self.machine.set(Some(machine));
+    fn release(&self, mut vm: Box<LuaVm>) {
+        if vm.clean().is_ok() {
+            self.vm.set(Some(vm));
         }
     }
 }
 
-fn internal(error: mlua::Error) -> String {
+fn internal_error(error: mlua::Error) -> String {
     format!("ERR the script engine failed: {}", reply::line(error.to_string().as_bytes()))
 }
 
@@ -97,28 +92,28 @@ fn is_out_of_memory(error: &mlua::Error) -> bool {
     }
 }
 
-struct Machine {
+struct LuaVm {
     lua: Lua,
     meter: Rc<Meter>,
     globals: Table,
     runner: Function,
-    /// By source. A script has no state besides its locals, so all runs share one function.
+    /// Keyed by source. A script has no state besides its locals, so all runs share one function.
     scripts: HashMap<Box<[u8]>, Function>,
     cached_bytes: usize,
     /// The memory in use after the last full collection.
     live_bytes: usize,
 }
 
-impl Machine {
+impl LuaVm {
     fn new() -> mlua::Result<Self> {
         let lua = Lua::new();
         let meter = Rc::new(Meter::default());
         let (globals, runner) = library::load(&lua, &meter)?;
-        let own = meter.clone();
-        lua.set_interrupt(move |_| own.charge(1).map(|()| VmState::Continue));
+        let interrupt_meter = meter.clone();
+        lua.set_interrupt(move |_| interrupt_meter.charge(1).map(|()| VmState::Continue));
         let live_bytes = lua.used_memory();
         let scripts = HashMap::new();
-        Ok(Machine { lua, meter, globals, runner, scripts, cached_bytes: 0, live_bytes })
+        Ok(LuaVm { lua, meter, globals, runner, scripts, cached_bytes: 0, live_bytes })
     }
 
     fn script(&mut self, source: &[u8]) -> Result<Function, String> {
@@ -128,9 +123,9 @@ impl Machine {
         let bytecode = compile(source)?;
         let chunk = self.lua.load(&bytecode).set_name("=user_script").set_mode(ChunkMode::Binary);
         let script =
-            chunk.set_environment(self.globals.clone()).into_function().map_err(internal)?;
+            chunk.set_environment(self.globals.clone()).into_function().map_err(internal_error)?;
         let bytes = source.len() + bytecode.len() + CACHE_ENTRY_BYTES;
-        // Applications use few scripts. Only generated ones fill the cache, and those do not return.
+        // Evict everything. Only generated scripts fill the cache, and those never run again.
         if self.cached_bytes + bytes > CACHE_BYTES {
             self.scripts.clear();
             self.cached_bytes = 0;
@@ -153,7 +148,7 @@ impl Machine {
             (Some(aborted), _) => Err(aborted),
             (None, Ok(reply)) => Ok(reply),
             (None, Err(error)) if is_out_of_memory(&error) => Err(Aborted::Memory),
-            (None, Err(error)) => Err(Aborted::Host(internal(error))),
+            (None, Err(error)) => Err(Aborted::Host(internal_error(error))),
         }
     }
 
@@ -204,7 +199,7 @@ impl Machine {
         Ok(Reply::Error(format!("{text} script: {}, on @user_script:{line}.", sha1_hex(source))))
     }
 
-    /// Lets go of what the last run held.
+    /// Releases the memory of the last script.
     fn clean(&mut self) -> mlua::Result<()> {
         self.lua.set_memory_limit(0)?;
         self.set_input(Value::Boolean(false), Value::Boolean(false))?;
@@ -221,17 +216,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_cache_and_the_garbage_stay_bounded() {
+    fn script_cache_and_garbage_stay_bounded() {
         let engine = Engine::default();
-        assert!(engine.machine.take().is_none(), "Lua starts on first use");
+        assert!(engine.vm.take().is_none(), "Lua starts on first use");
         let padding = "x".repeat(50_000);
         for index in 0..100 {
             let source = format!("return #('{index:03}{padding}'):rep(4)");
             let reply = engine.run(source.as_bytes(), &[], &[], 0, &mut |_| Ok(Reply::Nil));
             assert_eq!(reply, Ok(Reply::Integer(200_012)));
         }
-        let machine = engine.machine.take().unwrap();
-        assert!((1..=21).contains(&machine.scripts.len()));
-        assert!(machine.lua.used_memory() < CACHE_BYTES + 2 * GARBAGE_BYTES);
+        let vm = engine.vm.take().unwrap();
+        assert!((1..=21).contains(&vm.scripts.len()));
+        assert!(vm.lua.used_memory() < CACHE_BYTES + 2 * GARBAGE_BYTES);
     }
 }

@@ -1,28 +1,14 @@
-//! `cjson.encode` and `cjson.decode`, with the defaults of Redis. Strings are bytes and need not be UTF-8.
+//! `cjson.encode` and `cjson.decode`, with Redis's defaults. Strings need not be UTF-8.
 
 use mlua::{Lua, Table, Value};
 
-use crate::meter::{Aborted, JSON_VALUE_BYTES, Meter};
+use crate::meter::{Aborted, Failure, JSON_VALUE_BYTES, Meter};
 use crate::number;
 
 /// How deep arrays and objects may nest. Both directions recurse.
 const DEPTH_MAX: usize = 128;
-/// What an escape sequence counts besides its text.
+/// The bytes charged for an escape sequence, in addition to its text.
 const ESCAPE_BYTES: usize = 8;
-
-/// Why there is no result.
-pub(crate) enum Failure {
-    /// An error that the script can catch.
-    Invalid(String),
-    /// The run is over.
-    Stopped(mlua::Error),
-}
-
-impl From<mlua::Error> for Failure {
-    fn from(error: mlua::Error) -> Self {
-        Failure::Stopped(error)
-    }
-}
 
 pub(crate) fn encode(lua: &Lua, meter: &Meter, value: &Value) -> Result<Value, Failure> {
     let mut encoder = Encoder { meter, text: Vec::new() };
@@ -32,13 +18,13 @@ pub(crate) fn encode(lua: &Lua, meter: &Meter, value: &Value) -> Result<Value, F
 
 pub(crate) fn decode(lua: &Lua, meter: &Meter, text: &[u8]) -> Result<Value, Failure> {
     meter.charge_json(text.len())?;
-    let mut decoder = Decoder { lua, meter, text, at: 0 };
+    let mut decoder = Decoder { lua, meter, text, position: 0 };
     let value = decoder.value(0)?;
     if decoder.peek().is_some() { Err(decoder.expected("the end")) } else { Ok(value) }
 }
 
-fn unfit(kind: &str, why: &str) -> Failure {
-    Failure::Invalid(format!("Cannot serialise {kind}: {why}"))
+fn cannot_serialise(kind: &str, reason: &str) -> Failure {
+    Failure::Invalid(format!("Cannot serialise {kind}: {reason}"))
 }
 
 fn needs_escape(byte: u8) -> bool {
@@ -53,21 +39,21 @@ struct Encoder<'a> {
 impl Encoder<'_> {
     fn value(&mut self, value: &Value, depth: usize) -> Result<(), Failure> {
         self.meter.charge_json(JSON_VALUE_BYTES)?;
-        match (value, number::of(value)) {
+        match (value, number::from_value(value)) {
             (_, Some(number)) => self.number(number)?,
             (Value::Nil | Value::LightUserData(_), _) => self.text.extend(b"null"),
             (Value::Boolean(true), _) => self.text.extend(b"true"),
             (Value::Boolean(false), _) => self.text.extend(b"false"),
             (Value::String(text), _) => self.string(&text.as_bytes())?,
             (Value::Table(table), _) => self.table(table, depth + 1)?,
-            _ => return Err(unfit(value.type_name(), "type not supported")),
+            _ => return Err(cannot_serialise(value.type_name(), "type not supported")),
         }
         Ok(())
     }
 
     fn number(&mut self, number: f64) -> Result<(), Failure> {
         if !number.is_finite() {
-            return Err(unfit("number", "must not be NaN or Inf"));
+            return Err(cannot_serialise("number", "must not be NaN or Inf"));
         }
         let digits = number::rounded(number);
         self.text.extend(digits.as_bytes());
@@ -76,10 +62,10 @@ impl Encoder<'_> {
 
     fn string(&mut self, text: &[u8]) -> mlua::Result<()> {
         self.text.push(b'"');
-        // In pieces, since escaping can make a text six times as long.
-        for piece in text.chunks(4096) {
+        // Charge chunk by chunk, since escaping can make a string six times as long.
+        for chunk in text.chunks(4096) {
             let before = self.text.len();
-            let mut rest = piece;
+            let mut rest = chunk;
             while let Some(at) = rest.iter().position(|&byte| needs_escape(byte)) {
                 let byte = rest[at];
                 self.text.extend_from_slice(&rest[..at]);
@@ -130,10 +116,15 @@ impl Encoder<'_> {
                 self.text.push(b',');
             }
             self.meter.charge_json(JSON_VALUE_BYTES)?;
-            match (&key, number::of(&key)) {
+            match (&key, number::from_value(&key)) {
                 (Value::String(key), _) => self.string(&key.as_bytes())?,
                 (_, Some(key)) => self.string(number::rounded(key).as_bytes())?,
-                _ => return Err(unfit(key.type_name(), "table key must be a number or string")),
+                _ => {
+                    return Err(cannot_serialise(
+                        key.type_name(),
+                        "table key must be a number or string",
+                    ));
+                }
             }
             self.text.push(b':');
             self.value(&value, depth)?;
@@ -142,20 +133,20 @@ impl Encoder<'_> {
         Ok(())
     }
 
-    /// The highest key of a table that has keys, all of them positive integers.
+    /// Returns the highest key if the table is not empty and all its keys are positive integers.
     fn array_length(&self, table: &Table) -> Result<Option<i64>, Failure> {
         let (mut highest, mut count) = (0, 0);
         for entry in table.pairs::<Value, Value>() {
             let (Value::Integer(index @ 1..), _) = entry? else { return Ok(None) };
             highest = highest.max(index);
             count += 1;
-            // The values are charged when they are written, but a sparse array fails before that.
+            // Charge for this scan too, since a sparse array fails before its values are charged.
             if count % 256 == 0 {
                 self.meter.charge(1)?;
             }
         }
         if highest > 10 && highest > 2 * count {
-            return Err(unfit("table", "excessively sparse array"));
+            return Err(cannot_serialise("table", "excessively sparse array"));
         }
         Ok((count > 0).then_some(highest))
     }
@@ -165,27 +156,27 @@ struct Decoder<'a> {
     lua: &'a Lua,
     meter: &'a Meter,
     text: &'a [u8],
-    at: usize,
+    position: usize,
 }
 
 impl Decoder<'_> {
-    /// The next byte that is not white space.
+    /// Skips white space and returns the next byte.
     fn peek(&mut self) -> Option<u8> {
-        while matches!(self.text.get(self.at), Some(b' ' | b'\t' | b'\n' | b'\r')) {
-            self.at += 1;
+        while matches!(self.text.get(self.position), Some(b' ' | b'\t' | b'\n' | b'\r')) {
+            self.position += 1;
         }
-        self.text.get(self.at).copied()
+        self.text.get(self.position).copied()
     }
 
     fn accept(&mut self, word: &[u8]) -> bool {
         self.peek();
-        let found = self.text[self.at..].starts_with(word);
-        self.at += if found { word.len() } else { 0 };
+        let found = self.text[self.position..].starts_with(word);
+        self.position += if found { word.len() } else { 0 };
         found
     }
 
-    fn expected(&self, what: &str) -> Failure {
-        let found = match self.text.get(self.at) {
+    fn expected(&self, token: &str) -> Failure {
+        let found = match self.text.get(self.position) {
             None => "T_END",
             Some(b'}') => "T_OBJ_END",
             Some(b']') => "T_ARR_END",
@@ -193,7 +184,10 @@ impl Decoder<'_> {
             Some(b':') => "T_COLON",
             Some(_) => "invalid token",
         };
-        Failure::Invalid(format!("Expected {what} but found {found} at character {}", self.at + 1))
+        Failure::Invalid(format!(
+            "Expected {token} but found {found} at character {}",
+            self.position + 1
+        ))
     }
 
     fn value(&mut self, depth: usize) -> Result<Value, Failure> {
@@ -215,12 +209,12 @@ impl Decoder<'_> {
 
     fn table(&mut self, end: u8, depth: usize) -> Result<Value, Failure> {
         let table = self.lua.create_table()?;
-        self.at += 1;
+        self.position += 1;
         let mut first = true;
         while !self.accept(&[end]) {
             if !std::mem::take(&mut first) && !self.accept(b",") {
-                let what = if end == b']' { "comma or array end" } else { "comma or object end" };
-                return Err(self.expected(what));
+                let token = if end == b']' { "comma or array end" } else { "comma or object end" };
+                return Err(self.expected(token));
             }
             if end == b']' {
                 table.raw_push(self.value(depth)?)?;
@@ -239,23 +233,24 @@ impl Decoder<'_> {
     }
 
     fn number(&mut self) -> Result<Value, Failure> {
-        let rest = &self.text[self.at..];
-        let belongs = |byte: &&u8| matches!(byte, b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' | b'E');
-        let digits = &rest[..rest.iter().take_while(belongs).count()];
+        let rest = &self.text[self.position..];
+        let is_number_byte =
+            |byte: &&u8| matches!(byte, b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' | b'E');
+        let digits = &rest[..rest.iter().take_while(is_number_byte).count()];
         let number = str::from_utf8(digits).ok().and_then(|digits| digits.parse().ok());
         let number = number.ok_or_else(|| self.expected("value"))?;
-        self.at += digits.len();
+        self.position += digits.len();
         Ok(Value::Number(number))
     }
 
     fn string(&mut self) -> Result<Value, Failure> {
         let mut string = Vec::new();
-        self.at += 1;
+        self.position += 1;
         loop {
-            let rest = &self.text[self.at..];
+            let rest = &self.text[self.position..];
             let plain = memchr::memchr2(b'"', b'\\', rest).unwrap_or(rest.len());
             string.extend(&rest[..plain]);
-            self.at += plain;
+            self.position += plain;
             match rest.get(plain) {
                 Some(b'"') => break,
                 Some(_) => {
@@ -266,12 +261,12 @@ impl Decoder<'_> {
                 None => return Err(self.expected("the end of a string")),
             }
         }
-        self.at += 1;
+        self.position += 1;
         Ok(Value::String(self.lua.create_string(string)?))
     }
 
     fn escape(&mut self) -> Option<char> {
-        let escaped = match *self.text.get(self.at + 1)? {
+        let escaped = match *self.text.get(self.position + 1)? {
             byte @ (b'"' | b'\\' | b'/') => byte,
             b'b' => 8,
             b't' => b'\t',
@@ -284,16 +279,16 @@ impl Decoder<'_> {
                 return char::decode_utf16([first].into_iter().chain(second)).next()?.ok();
             }
         };
-        self.at += 2;
+        self.position += 2;
         Some(char::from(escaped))
     }
 
     fn code_unit(&mut self) -> Option<u16> {
-        let digits = self.text.get(self.at..self.at + 6)?.strip_prefix(b"\\u")?;
+        let digits = self.text.get(self.position..self.position + 6)?.strip_prefix(b"\\u")?;
         let unit = digits
             .iter()
             .try_fold(0, |unit, digit| Some(unit << 4 | char::from(*digit).to_digit(16)? as u16))?;
-        self.at += 6;
+        self.position += 6;
         Some(unit)
     }
 }

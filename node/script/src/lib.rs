@@ -1,7 +1,8 @@
 //! The sandbox in which Kvasir runs the Lua scripts of `EVAL`.
 //!
-//! Scripts see what Redis 7 gives them, on Luau, a descendant of Lua 5.1 that is made for untrusted code. An
-//! [`Engine`] knows nothing of keys or commands: its caller runs each `redis.call`.
+//! Scripts get the environment of Redis 7, on Luau, a descendant of Lua 5.1 that is designed for
+//! untrusted code. An [`Engine`] does not handle keys or commands; its caller runs each
+//! `redis.call`.
 
 mod checkpoints;
 mod compile;
@@ -10,8 +11,10 @@ mod engine;
 mod json;
 mod library;
 mod meter;
+mod msgpack;
 mod number;
 mod reply;
+mod structs;
 
 pub use compile::SOURCE_MAX_BYTES;
 pub use digest::sha1_hex;

@@ -273,27 +273,82 @@ function redis.setresp(version)
   end
 end
 
--- cjson
+-- cjson, cmsgpack and struct
 
-env.cjson = { null = null }
+-- Raises the error that a native function returned, at the line of the script.
+local function checked(result, failure)
+  if failure then
+    error(failure, 3)
+  end
+  return result
+end
+
+local function string_argument(value, position, name)
+  if type(value) ~= "string" and type(value) ~= "number" then
+    error(format("bad argument #%d to '%s' (string expected, got %s)", position, name, type(value)), 3)
+  end
+  return tostring(value)
+end
+
+local function integer_argument(value, lowest, name)
+  local number = tonumber(value)
+  if not (number and number >= lowest and number < 2 ^ 31) then
+    error(format("%s must be %d or greater, and below 2^31", name, lowest), 3)
+  end
+  return math.floor(number)
+end
+
+env.cjson, env.cmsgpack, env.struct = { null = null }, {}, {}
 
 function env.cjson.encode(value)
-  local text, failure = native.encode(value)
-  if failure then
-    error(failure, 2)
-  end
-  return text
+  return checked(native.encode(value))
 end
 
 function env.cjson.decode(text)
-  if type(text) ~= "string" and type(text) ~= "number" then
-    error("bad argument #1 to 'decode' (string expected, got " .. type(text) .. ")", 2)
+  return checked(native.decode(string_argument(text, 1, "decode")))
+end
+
+function env.cmsgpack.pack(...)
+  if select("#", ...) == 0 then
+    error("MessagePack pack needs input.", 2)
   end
-  local value, failure = native.decode(text)
-  if failure then
-    error(failure, 2)
+  return native.msgpack_pack({ ... }, select("#", ...))
+end
+
+function env.cmsgpack.unpack(data)
+  local values = checked(native.msgpack_unpack(string_argument(data, 1, "unpack"), 0, math.huge))
+  return unpack(values, 1, values.n)
+end
+
+-- Returns the next offset, or -1 at the end, and then the values.
+function env.cmsgpack.unpack_limit(data, limit, offset)
+  data = string_argument(data, 1, "unpack_limit")
+  limit, offset = integer_argument(limit, 0, "limit"), integer_argument(offset or 0, 0, "offset")
+  if offset > #data then
+    error(format("Start offset %d greater than input length %d.", offset, #data), 2)
+  elseif limit == 0 and offset == 0 then
+    return env.cmsgpack.unpack(data)
   end
-  return value
+  local values = checked(native.msgpack_unpack(data, offset, limit))
+  return if values.rest == 0 then -1 else #data - values.rest, unpack(values, 1, values.n)
+end
+
+function env.cmsgpack.unpack_one(data, offset)
+  return env.cmsgpack.unpack_limit(data, 1, offset)
+end
+
+function env.struct.pack(layout, ...)
+  return checked(native.struct_pack(string_argument(layout, 1, "pack"), { ... }))
+end
+
+function env.struct.unpack(layout, data, position)
+  layout, data = string_argument(layout, 1, "unpack"), string_argument(data, 2, "unpack")
+  local offset = integer_argument(position or 1, 1, "offset") - 1
+  return unpack(checked(native.struct_unpack(layout, data, offset)))
+end
+
+function env.struct.size(layout)
+  return checked(native.struct_size(string_argument(layout, 1, "size")))
 end
 
 -- bit, whose results are signed where those of Luau's bit32 are not

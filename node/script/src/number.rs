@@ -1,6 +1,7 @@
-//! Numbers as Redis writes them. Lua has only doubles.
+//! Formats numbers as Redis does. Lua has only doubles.
 
-/// A number in a command, as Redis 7.2 writes it: an integer in full, else the fewest digits that read back the same.
+/// Formats a command argument as Redis 7.2 does: an integer in full, otherwise with the fewest
+/// digits that round-trip.
 pub(crate) fn exact(number: f64) -> String {
     if number.fract() == 0.0 && number.abs() <= (1u64 << 62) as f64 {
         return (number as i64).to_string();
@@ -15,7 +16,7 @@ pub(crate) fn exact(number: f64) -> String {
     }
 }
 
-/// A number in JSON: C's `%.14g`.
+/// Formats a JSON number like C's `%.14g`.
 pub(crate) fn rounded(number: f64) -> String {
     if number.fract() == 0.0 && number.abs() < 1e14 && number != 0.0 {
         return (number as i64).to_string();
@@ -29,7 +30,7 @@ pub(crate) fn rounded(number: f64) -> String {
     }
 }
 
-/// Digits and exponent, which infinity and NaN lack.
+/// Returns the digits and the exponent, or `None` for infinity and NaN.
 fn split(scientific: &str) -> Option<(&str, i32)> {
     let (digits, exponent) = scientific.split_once('e')?;
     Some((digits, exponent.parse().ok()?))
@@ -39,10 +40,10 @@ fn trim(digits: &str) -> &str {
     if digits.contains('.') { digits.trim_end_matches('0').trim_end_matches('.') } else { digits }
 }
 
-/// The number in a value. mlua presents whole doubles as integers, so the way back is exact.
-pub(crate) fn of(value: &mlua::Value) -> Option<f64> {
+/// Returns the number in `value`, if any. mlua presents integral doubles as integers.
+pub(crate) fn from_value(value: &mlua::Value) -> Option<f64> {
     match value {
-        mlua::Value::Integer(whole) => Some(*whole as f64),
+        mlua::Value::Integer(integer) => Some(*integer as f64),
         mlua::Value::Number(number) => Some(*number),
         _ => None,
     }

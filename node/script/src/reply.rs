@@ -1,4 +1,4 @@
-//! Replies and commands, and how they cross between Lua and RESP.
+//! Converts replies and commands between Lua and RESP.
 
 use bytes::Bytes;
 use mlua::{Lua, MultiValue, Table, Value};
@@ -7,35 +7,29 @@ use serde::{Deserialize, Serialize};
 use crate::meter::{Aborted, Meter};
 use crate::number;
 
-/// How deep the arrays of a script's reply may nest. Whoever encodes or drops a reply recurses as deep.
+/// The nesting limit of a script's reply, since encoding or dropping a reply recurses.
 const DEPTH_MAX: usize = 64;
 
-/// A reply of a command to a script, or of a script to its client. The order of variants is the
-/// format between nodes; those of 0.7 know only the types of RESP2.
+/// A reply of a command to a script, or of a script to its client. The order of the variants is the
+/// wire format between nodes. Nodes of version 0.7 support only the RESP2 types.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
     /// No value: `false` in Lua.
     Nil,
-    /// A number.
     Integer(i64),
-    /// A string.
     Bulk(Bytes),
     /// A line such as `OK`.
     Status(String),
     /// An error line without the `-`, such as `ERR syntax error`.
     Error(String),
-    /// A list of replies.
     Array(Vec<Reply>),
-    /// RESP3: names with values.
     Map(Vec<(Reply, Reply)>),
-    /// RESP3: distinct replies in no order.
     Set(Vec<Reply>),
     /// RESP3: a floating-point number, as text.
     Double(String),
 }
 
 impl Reply {
-    /// Whether it uses only the types of RESP2.
     pub fn is_resp2(&self) -> bool {
         match self {
             Self::Array(items) => items.iter().all(Self::is_resp2),
@@ -44,7 +38,6 @@ impl Reply {
         }
     }
 
-    /// What a client of RESP2 gets for it.
     #[must_use]
     pub fn to_resp2(&self) -> Self {
         match self {
@@ -63,7 +56,6 @@ impl Reply {
     }
 }
 
-/// What a script sees of the reply to a command.
 pub(crate) fn to_lua(lua: &Lua, meter: &Meter, reply: Reply) -> mlua::Result<Value> {
     meter.charge_value(if let Reply::Bulk(bytes) = &reply { bytes.len() } else { 0 })?;
     Ok(match reply {
@@ -83,7 +75,7 @@ pub(crate) fn to_lua(lua: &Lua, meter: &Meter, reply: Reply) -> mlua::Result<Val
     })
 }
 
-/// The command in the arguments of `redis.call`, or the error line for arguments that are none.
+/// Converts the arguments of `redis.call` to a command, or to an error line if they are invalid.
 pub(crate) fn command(
     meter: &Meter,
     arguments: MultiValue,
@@ -94,7 +86,7 @@ pub(crate) fn command(
     let mut message = Message::new(meter);
     let mut command = Vec::with_capacity(arguments.len());
     for argument in arguments {
-        command.push(match (&argument, number::of(&argument)) {
+        command.push(match (&argument, number::from_value(&argument)) {
             (Value::String(text), _) => message.copy(&text.as_bytes())?,
             (_, Some(number)) => message.copy(number::exact(number).as_bytes())?,
             _ => return Ok(Err("ERR Lua redis lib command arguments must be strings or integers")),
@@ -103,18 +95,18 @@ pub(crate) fn command(
     Ok(Ok(command))
 }
 
-/// The reply for what a script returned. No metamethod runs.
+/// Converts a script's return value to a reply. No metamethod runs.
 pub(crate) fn from_lua(meter: &Meter, value: Value) -> mlua::Result<Reply> {
     Message::new(meter).reply(value, 0)
 }
 
-/// `text` as a status or error line, which a line break would end early.
+/// Returns `text` as a status or error line. Line breaks would end it early, so they become spaces.
 pub(crate) fn line(text: &[u8]) -> String {
     String::from_utf8_lossy(text).replace(['\r', '\n'], " ")
 }
 
-/// A command or reply on its way out of Lua. A small table can name one string or table any number of times, so every
-/// copy is paid for before it is made.
+/// A command or reply that is being copied out of Lua. A small table can refer to one string or
+/// table any number of times, so every copy is charged before it is made.
 struct Message<'a> {
     meter: &'a Meter,
     bytes: usize,
@@ -127,7 +119,7 @@ impl<'a> Message<'a> {
 
     fn copy(&mut self, text: &[u8]) -> mlua::Result<Bytes> {
         self.bytes += text.len();
-        self.meter.fit(self.bytes)?;
+        self.meter.check_message_size(self.bytes)?;
         self.meter.charge_value(text.len())?;
         Ok(Bytes::copy_from_slice(text))
     }
@@ -141,7 +133,8 @@ impl<'a> Message<'a> {
                 return Err(self.meter.abort(Aborted::Nesting(DEPTH_MAX)));
             }
             Value::Table(table) => self.table(&table, depth + 1)?,
-            other => number::of(&other).map_or(Reply::Nil, |number| Reply::Integer(number as i64)),
+            other => number::from_value(&other)
+                .map_or(Reply::Nil, |number| Reply::Integer(number as i64)),
         })
     }
 
@@ -153,7 +146,7 @@ impl<'a> Message<'a> {
         if let Value::String(text) = table.raw_get("ok")? {
             return Ok(Reply::Status(line(&self.copy(&text.as_bytes())?)));
         }
-        if let Some(number) = number::of(&table.raw_get("double")?) {
+        if let Some(number) = number::from_value(&table.raw_get("double")?) {
             return Ok(Reply::Double(number::exact(number)));
         }
         if let Value::String(digits) = table.raw_get("big_number")? {

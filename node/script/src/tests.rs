@@ -1,10 +1,10 @@
-//! Scripts as clients send them. Expected texts are those of Redis 7.2, except where a comment says otherwise.
+//! Tests scripts as clients send them. Expected texts match Redis 7.2, except where noted.
 
 use bytes::Bytes;
 
 use crate::{Aborted, Engine, Reply, SOURCE_MAX_BYTES, sha1_hex};
 
-/// Answers `echo` with its arguments, and a few more commands with one kind of reply each.
+/// Replies to `echo` with its arguments, and to a few other commands with one kind of reply each.
 fn host(command: Vec<Bytes>) -> Result<Reply, String> {
     Ok(match &command[0][..] {
         b"echo" => Reply::Array(command[1..].iter().cloned().map(Reply::Bulk).collect()),
@@ -24,8 +24,8 @@ fn run(source: &str) -> Result<Reply, Aborted> {
     run_on(&Engine::default(), source)
 }
 
-/// A reply in short, without the position that ends an error.
-fn show(reply: &Reply) -> String {
+/// Renders a reply compactly, without the script position at the end of an error.
+fn render(reply: &Reply) -> String {
     match reply {
         Reply::Nil => "nil".into(),
         Reply::Integer(number) => format!(":{number}"),
@@ -33,9 +33,9 @@ fn show(reply: &Reply) -> String {
         Reply::Status(line) => format!("+{line}"),
         Reply::Error(line) => format!("-{}", line.split(" script: ").next().unwrap()),
         Reply::Array(items) => {
-            format!("[{}]", items.iter().map(show).collect::<Vec<_>>().join(" "))
+            format!("[{}]", items.iter().map(render).collect::<Vec<_>>().join(" "))
         }
-        resp3 => show(&resp3.to_resp2()),
+        resp3 => render(&resp3.to_resp2()),
     }
 }
 
@@ -43,24 +43,24 @@ fn show(reply: &Reply) -> String {
 fn expect(cases: &[(&str, &str)]) {
     let engine = Engine::default();
     for (source, expected) in cases {
-        let shown = run_on(&engine, source).map(|reply| show(&reply));
-        assert_eq!(shown.as_deref(), Ok(*expected), "{source}");
+        let rendered = run_on(&engine, source).map(|reply| render(&reply));
+        assert_eq!(rendered.as_deref(), Ok(*expected), "{source}");
     }
 }
 
 #[track_caller]
-fn expect_abort(why: &Aborted, sources: &[&str]) {
+fn expect_abort(expected: &Aborted, sources: &[&str]) {
     let engine = Engine::default();
     for source in sources {
-        assert_eq!(run_on(&engine, source).as_ref().err(), Some(why), "{source:.200}");
+        assert_eq!(run_on(&engine, source).as_ref().err(), Some(expected), "{source:.200}");
         assert_eq!(run_on(&engine, "return 1"), Ok(Reply::Integer(1)), "after {source:.200}");
     }
 }
 
 #[track_caller]
-fn expect_error(source: &str, part: &str) {
+fn expect_error(source: &str, fragment: &str) {
     let reply = run(source);
-    assert!(matches!(&reply, Ok(Reply::Error(line)) if line.contains(part)), "{reply:?}");
+    assert!(matches!(&reply, Ok(Reply::Error(line)) if line.contains(fragment)), "{reply:?}");
 }
 
 #[test]
@@ -86,7 +86,7 @@ fn strings_are_bytes() {
 }
 
 #[test]
-fn commands_answer_and_fail() {
+fn redis_call_returns_replies_and_raises_errors() {
     expect(&[
         ("return {redis.call('get') == false, redis.call('status').ok}", "[:1 OK]"),
         ("return redis.call('integer') + 1", ":1767000000001"),
@@ -103,7 +103,7 @@ fn commands_answer_and_fail() {
 }
 
 #[test]
-fn a_refused_command_ends_the_run() {
+fn rejected_command_aborts_the_script() {
     for source in [
         "redis.pcall('refuse') redis.call('get')",
         "pcall(redis.call, 'refuse') redis.call('get')",
@@ -120,7 +120,7 @@ fn a_refused_command_ends_the_run() {
 }
 
 #[test]
-fn a_panic_of_the_caller_is_not_caught() {
+fn host_panic_is_not_caught_by_pcall() {
     let engine = Engine::default();
     let panicked = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
         engine.run(b"pcall(redis.call, 'get') return 1", &[], &[], 0, &mut |_| panic!("planned"))
@@ -167,7 +167,7 @@ fn errors_name_the_script_and_the_line() {
 }
 
 #[test]
-fn bad_sources_are_refused() {
+fn invalid_sources_are_rejected() {
     let engine = Engine::default();
     assert_eq!(engine.check(b"redis.call('refuse')"), Ok(()));
     assert_eq!(engine.check(&vec![b' '; SOURCE_MAX_BYTES]), Ok(()));
@@ -190,7 +190,7 @@ fn bad_sources_are_refused() {
 }
 
 #[test]
-fn the_rest_of_the_redis_table() {
+fn redis_helper_functions_match_redis() {
     assert_eq!(sha1_hex(b""), "da39a3ee5e6b4b0d3255bfef95601890afd80709");
     expect(&[
         ("return redis.sha1hex(1)", "356a192b7913b04c54574d18c28d46e6395428ab"),
@@ -261,7 +261,7 @@ fn json_is_written_as_by_redis() {
 }
 
 #[test]
-fn json_is_read() {
+fn json_decodes_valid_text_and_rejects_invalid() {
     expect(&[
         (r#"return cjson.decode(' {"a": [1, -2e2, "x", true, {}]} ').a"#, "[:1 :-200 x :1 []]"),
         ("return cjson.decode('[null]')[1] == cjson.null", ":1"),
@@ -279,7 +279,7 @@ fn json_is_read() {
 }
 
 #[test]
-fn bits_are_signed() {
+fn bit_operations_return_signed_results() {
     expect(&[
         ("return {bit.tobit(2^32 + 1.5), bit.bnot(0), bit.bswap(1)}", "[:2 :-1 :16777216]"),
         ("return {bit.band(7, 6, 12), bit.bor(1, 2^31), bit.bxor(-1, 1)}", "[:4 :-2147483647 :-2]"),
@@ -293,7 +293,7 @@ fn bits_are_signed() {
 }
 
 #[test]
-fn the_seed_alone_decides_random_numbers() {
+fn random_numbers_depend_only_on_the_seed() {
     let engine = Engine::default();
     let draw = |seed| engine.run(b"return math.random(1e9)", &[], &[], seed, &mut host);
     let first = draw(1);
@@ -304,12 +304,12 @@ fn the_seed_alone_decides_random_numbers() {
 }
 
 #[test]
-fn only_the_listed_globals_exist() {
+fn globals_are_limited_to_the_listed_ones() {
     expect(&[
         (
             "local t = {} for name in pairs(_G) do t[#t + 1] = name end table.sort(t) return t",
-            "[ARGV KEYS _G _VERSION assert bit cjson error getmetatable ipairs math next pairs pcall rawequal \
-             rawget rawset redis select setmetatable string table tonumber tostring type unpack xpcall]",
+            "[ARGV KEYS _G _VERSION assert bit cjson cmsgpack error getmetatable ipairs math next pairs pcall rawequal \
+             rawget rawset redis select setmetatable string struct table tonumber tostring type unpack xpcall]",
         ),
         (
             "return os",
@@ -321,12 +321,11 @@ fn only_the_listed_globals_exist() {
 }
 
 #[test]
-fn a_run_leaves_nothing_for_the_next() {
-    for table in ["_G", "string", "table", "math", "redis", "cjson", "bit"].into_iter().chain([
-        "getmetatable('')",
-        "getmetatable('').__index",
-        "getmetatable(_G)",
-    ]) {
+fn scripts_share_no_state_between_runs() {
+    for table in ["_G", "string", "table", "math", "redis", "cjson", "cmsgpack", "struct", "bit"]
+        .into_iter()
+        .chain(["getmetatable('')", "getmetatable('').__index", "getmetatable(_G)"])
+    {
         for change in ["t.x = 1", "rawset(t, 'x', 1)", "table.insert(t, 1)", "setmetatable(t, {})"]
         {
             expect_error(&format!("local t = {table} {change}"), "readonly table");
@@ -371,7 +370,7 @@ fn nesting_and_pattern_limits_abort_and_cannot_be_caught() {
 }
 
 #[test]
-fn json_has_a_budget_that_follows_from_the_document() {
+fn json_budget_depends_only_on_the_document() {
     let edit = |objects: usize| {
         let object =
             |id| format!(r#"{{"id":{id},"name":"item {id}","price":1.5,"tags":["a","b"]}}"#);
@@ -381,7 +380,7 @@ fn json_has_a_budget_that_follows_from_the_document() {
         let expected = Ok(Reply::Integer(document.len() as i64 - 2));
         (Engine::default().run(source, &[], &[document.into()], 0, &mut host), expected)
     };
-    // Each object has 11 values and keys and about 60 bytes, and counts twice.
+    // Each object has 11 values and keys and about 60 bytes, charged for decoding and encoding.
     let (edited, expected) = edit(10_000);
     assert_eq!(edited, expected);
     assert_eq!(edit(12_000).0, Err(Aborted::Json));
@@ -390,7 +389,7 @@ fn json_has_a_budget_that_follows_from_the_document() {
 }
 
 #[test]
-fn resp3_types_are_kept_and_rare_parts_of_the_redis_library_exist() {
+fn resp3_types_and_rare_redis_functions_work() {
     let (name, half) = (Reply::Bulk("a".into()), Reply::Double("0.5".into()));
     let map = Reply::Map(vec![(name.clone(), half)]);
     let reply = run("return {{map = {a = {double = 0.5}}}, {set = {a = true}}}");
@@ -409,7 +408,7 @@ fn resp3_types_are_kept_and_rare_parts_of_the_redis_library_exist() {
 }
 
 #[test]
-fn the_budget_is_counted() {
+fn step_budget_is_deterministic() {
     let source = b"local s = ('x'):rep(64000) while true do redis.call(('%.1s'):format(s)) end";
     let engine = Engine::default();
     let calls = || {
@@ -427,7 +426,7 @@ fn the_budget_is_counted() {
 }
 
 #[test]
-fn waiting_for_the_processor_does_not_count() {
+fn cpu_limit_ignores_time_spent_waiting() {
     let source = b"for i = 1, 3 do redis.call('get') end return 1";
     let outcome = Engine::default().run(source, &[], &[], 0, &mut |_| {
         std::thread::sleep(std::time::Duration::from_millis(60));
@@ -436,9 +435,9 @@ fn waiting_for_the_processor_does_not_count() {
     assert_eq!(outcome, Ok(Reply::Integer(1)));
 }
 
-/// Without an interrupt on the way, each of these works for many seconds.
+/// Without checkpoints, each of these scripts would run for many seconds.
 #[test]
-fn few_steps_on_huge_strings_are_stopped() {
+fn cpu_limit_stops_few_steps_on_huge_strings() {
     let start = "local s = ('0'):rep(4e6) local u, t, x = s .. 1, {} \
                  for i = 1, 3000 do t[i] = i % 2 == 0 and s or u end";
     for work in [
@@ -479,7 +478,7 @@ fn arguments_do_not_count_as_memory() {
 }
 
 #[test]
-fn depth_is_an_error_and_not_a_crash() {
+fn deep_recursion_fails_without_crashing() {
     expect_error("local function f() return 1 + f() end f()", "stack overflow");
     expect_error("local function f() string.gsub('a', '.', f) end f()", "stack overflow");
     expect_error("local function f() table.sort({1, 2}, f) end f()", "stack overflow");
@@ -487,4 +486,51 @@ fn depth_is_an_error_and_not_a_crash() {
     expect_error(&format!("return {}", "(".repeat(60_000)), "recursion depth");
     let chains = (0..35).fold("f".to_string(), |inner, _| format!("({inner}){}", "()".repeat(900)));
     expect_error(&format!("local f return {chains}"), "attempt to call a nil value");
+}
+
+#[test]
+fn struct_packs_and_unpacks() {
+    expect(&[
+        ("return {struct.pack('>h!4i', -2, 258):byte(1, -1)}", "[:255 :254 :0 :0 :0 :0 :1 :2]"),
+        ("return {struct.unpack('Bc0s', 'x\\2abcd\\0', 2)}", "[ab cd :8]"),
+        ("return {struct.unpack('<i3d', struct.pack('<i3d', -5, ARGV[2]))}", "[:-5 :2 :12]"),
+        ("return struct.size('!bd')", ":16"),
+    ]);
+    expect_error("struct.unpack('i', 'abc')", "data string too short");
+    expect_error("struct.unpack('c0', 'abc')", "needs a previous size");
+    expect_error("struct.unpack('b', 'abc', 0/0)", "offset must be 1 or greater");
+    expect_error("struct.pack('c2000000000', 'abc')", "string too short");
+    expect_error("struct.pack('d')", "bad argument #2 to 'pack'");
+}
+
+#[test]
+fn cmsgpack_packs_and_unpacks() {
+    expect(&[
+        ("return {cmsgpack.pack({1, -1, 'a'}, nil):byte(1, -1)}", "[:147 :1 :255 :161 :97 :192]"),
+        ("return cmsgpack.unpack(cmsgpack.pack({a = {0.1}})).a[1] == 0.1", ":1"),
+        ("return {cmsgpack.unpack_one('\\1\\2\\3', 1)}", "[:2 :2]"),
+        ("return {cmsgpack.unpack_limit('\\1\\2\\3', 5, 1)}", "[:-1 :2 :3]"),
+        ("local t = {} t[1] = t return #cmsgpack.pack(t)", ":17"),
+    ]);
+    expect_error("cmsgpack.unpack('\\221\\255\\255\\255\\255')", "Missing bytes");
+    expect_error("cmsgpack.unpack('\\193')", "Bad data format");
+    expect_error("cmsgpack.unpack('\\129\\192\\1')", "table index is nil");
+}
+
+#[test]
+fn struct_and_cmsgpack_stay_within_the_limits() {
+    expect_abort(
+        &Aborted::Time,
+        &[
+            "local t = {} for i = 1, 9 do t[i] = t end pcall(cmsgpack.pack, t)",
+            "pcall(cmsgpack.unpack, string.rep('a', 1e6))",
+            "pcall(struct.pack, string.rep('x', 1e6))",
+        ],
+    );
+    expect_abort(&Aborted::Nesting(128), &["pcall(cmsgpack.unpack, string.rep('\\145', 1e5))"]);
+    for call in ["cmsgpack.pack, s, s, s", "struct.pack, 'sss', s, s, s"] {
+        // On a slow machine, copying this much can use up the CPU time first.
+        let outcome = run(&format!("local s = string.rep('a', 6e6) pcall({call})"));
+        assert!(matches!(outcome, Err(Aborted::Memory | Aborted::Time)), "{call}");
+    }
 }

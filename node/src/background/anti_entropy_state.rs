@@ -1,137 +1,128 @@
-//! The schedule and counters of anti-entropy and the Merkle tree scrub, shared with the admin API
-//! and metrics.
+//! The state of anti-entropy and the Merkle tree scrub, shared with the admin API and metrics.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use kvasir_core::admin_api::TreeStatus;
+use kvasir_admin_api::TreeStatus;
 use kvasir_core::id::NodeId;
-use kvasir_core::merkle::{Metrics, Past, Round, Schedule, Scope, Tree};
+use kvasir_core::merkle::{
+    ExchangeSchedule, ExchangeSummary, MerkleTree, RepairRound, RepairScope, ScheduleMetrics,
+};
 use kvasir_core::ring::Partition;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::replica::Trees;
+use crate::replica::MerkleIndex;
 
-/// The schedule and what was counted since the start.
+/// The schedule, and the counters since boot.
 #[derive(Debug)]
-pub struct Repairs {
-    schedule: Mutex<Schedule>,
-    trees: Arc<Trees>,
-    begun: Instant,
-    /// A round was asked for.
-    pub asked: Notify,
-    /// Bytes of questions, heads of frames included.
+pub struct AntiEntropyState {
+    schedule: Mutex<ExchangeSchedule>,
+    trees: Arc<MerkleIndex>,
+    started: Instant,
+    /// Notified when a repair is requested.
+    pub requested: Notify,
+    /// Bytes of requests, including frame headers.
     pub sent_bytes: AtomicU64,
-    /// Bytes of answers, heads of frames included.
+    /// Bytes of replies, including frame headers.
     pub received_bytes: AtomicU64,
     /// Keys that changed on either side.
     pub repaired: AtomicU64,
-    /// Comparisons that came to their end.
-    pub through: AtomicU64,
+    /// Comparisons that completed.
+    pub completed: AtomicU64,
     /// Comparisons that ended early.
     pub failed: AtomicU64,
 }
 
-/// Everything at one instant.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct RepairMetrics {
-    /// There is a tree.
-    pub on: bool,
-    /// Nothing is compared until somebody resumes it.
+    /// Whether the node maintains a Merkle tree.
+    pub enabled: bool,
     pub paused: bool,
-    /// The requested round that runs, or the last one.
-    pub round: Option<Round>,
-    /// What the schedule knows.
-    pub known: Metrics,
-    /// Milliseconds since each partition was compared with all who own it too.
+    /// The requested repair in progress, or else the last one.
+    pub round: Option<RepairRound>,
+    pub schedule: ScheduleMetrics,
+    /// Milliseconds since each partition was compared with all its other owners.
     pub ages: BTreeMap<Partition, u64>,
-    /// Neighbours to be compared with first, each with the number of partitions to compare.
-    pub first: Vec<(NodeId, u32)>,
-    /// The last comparisons, the newest first.
-    pub past: Vec<Past>,
-    /// Bytes of questions.
+    /// Peers that are compared first, each with the number of partitions to compare.
+    pub priority_peers: Vec<(NodeId, u32)>,
+    /// The most recent comparisons, newest first.
+    pub history: Vec<ExchangeSummary>,
     pub sent_bytes: u64,
-    /// Bytes of answers.
     pub received_bytes: u64,
-    /// Keys that changed on either side.
     pub repaired: u64,
-    /// Comparisons that came to their end.
-    pub through: u64,
-    /// Comparisons that ended early.
+    pub completed: u64,
     pub failed: u64,
     pub tree: TreeStatus,
 }
 
-impl Repairs {
-    /// Nothing was done yet.
-    pub fn new(schedule: Schedule, trees: Arc<Trees>) -> Self {
+impl AntiEntropyState {
+    pub fn new(schedule: ExchangeSchedule, trees: Arc<MerkleIndex>) -> Self {
         Self {
             schedule: Mutex::new(schedule),
             trees,
-            begun: Instant::now(),
-            asked: Notify::new(),
+            started: Instant::now(),
+            requested: Notify::new(),
             sent_bytes: AtomicU64::new(0),
             received_bytes: AtomicU64::new(0),
             repaired: AtomicU64::new(0),
-            through: AtomicU64::new(0),
+            completed: AtomicU64::new(0),
             failed: AtomicU64::new(0),
         }
     }
 
-    /// Milliseconds since the start.
+    /// Returns the milliseconds since boot.
     pub fn now_ms(&self) -> u64 {
-        self.begun.elapsed().as_millis() as u64
+        self.started.elapsed().as_millis() as u64
     }
 
-    /// The schedule; not to be held over an await.
-    pub fn schedule(&self) -> MutexGuard<'_, Schedule> {
+    /// Locks the schedule. Do not hold the guard across an await.
+    pub fn schedule(&self) -> MutexGuard<'_, ExchangeSchedule> {
         self.schedule.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Asks for a round, which also ends a pause. False if too many wait.
-    pub fn request(&self, scope: Scope) -> bool {
-        let taken = {
+    /// Requests a repair, and resumes a paused schedule. Returns false if too many are queued.
+    pub fn request(&self, scope: RepairScope) -> bool {
+        let accepted = {
             let mut schedule = self.schedule();
             schedule.resume();
             schedule.request(scope)
         };
-        self.asked.notify_one();
-        taken
+        self.requested.notify_one();
+        accepted
     }
 
-    /// Everything at this instant.
-    pub fn figures(&self) -> RepairMetrics {
+    pub fn metrics(&self) -> RepairMetrics {
         let (trees, tree) = (&self.trees, self.trees.tree());
         let schedule = self.schedule();
         let load = |count: &AtomicU64| count.load(Relaxed);
-        let tree = match trees.is_on() {
+        let tree = match trees.is_enabled() {
             false => TreeStatus::default(),
             true => TreeStatus {
                 bits: tree.bits(),
                 memory_bytes: tree.memory_bytes(),
-                memory_max_bytes: Tree::memory_limit(tree.bits()),
-                doubtful_chunks: tree.doubtful(0).0 as u64,
+                memory_max_bytes: MerkleTree::memory_limit(tree.bits()),
+                doubtful_chunks: tree.unverified_chunks(0).0 as u64,
                 changes: load(&trees.changes),
                 rebuilt_chunks: load(&trees.rebuilt),
                 checked_chunks: load(&trees.checked),
-                wrong_leaves: load(&trees.wrong),
-                spared_lookups: load(&trees.spared),
+                wrong_leaves: load(&trees.leaves_repaired),
+                spared_lookups: load(&trees.lookups_avoided),
             },
         };
         RepairMetrics {
-            on: trees.is_on(),
+            enabled: trees.is_enabled(),
             paused: schedule.is_paused(),
             round: schedule.round().cloned(),
-            known: schedule.figures(self.now_ms()),
+            schedule: schedule.metrics(self.now_ms()),
             ages: schedule.ages(self.now_ms()),
-            first: schedule.first().collect(),
-            past: schedule.past().collect(),
+            priority_peers: schedule.urgent_peers().collect(),
+            history: schedule.history().collect(),
             sent_bytes: load(&self.sent_bytes),
             received_bytes: load(&self.received_bytes),
             repaired: load(&self.repaired),
-            through: load(&self.through),
+            completed: load(&self.completed),
             failed: load(&self.failed),
             tree,
         }

@@ -1,7 +1,6 @@
-//! Hinted handoff schedule: when to scan each shelf (a hash range of the hint store). Time is an
-//! argument.
+//! Hinted handoff schedule: when to scan each hash range of the hint store.
 //!
-//! A shelf is scanned when it gets its first entry, when a node goes up or down, and when the
+//! A range is scanned when it gets its first entry, when a node goes up or down, and when the
 //! cluster document changes. It is scanned after a pause when entries were added or a delivery
 //! failed. Otherwise it costs nothing, whatever its size.
 
@@ -10,99 +9,99 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::replica::Shelf;
+use crate::replica::HintRange;
 
-/// A shelf on which something did not get through, or on which entries were put, waits this long.
-pub const AGAIN: Duration = Duration::from_secs(3);
-/// So long if the last look found nothing to give: its owners are down, and looking costs reading. Twice as
-/// long after each further look in vain, eight times at most; who comes back is given all at once.
-const LATER: Duration = Duration::from_secs(15);
+/// The delay before a range is scanned again after a failed delivery or new entries.
+pub const RETRY_DELAY: Duration = Duration::from_secs(3);
+/// The delay after a scan that delivered nothing, since the owners are down and scanning costs
+/// reads. It doubles with each further idle scan, up to eight times this value. An owner that
+/// returns triggers a scan immediately.
+const IDLE_DELAY: Duration = Duration::from_secs(15);
 
-/// See the top of the file.
 #[derive(Debug, Default)]
-pub struct Agenda {
-    seen: BTreeMap<Shelf, Seen>,
-    /// When each of those is due that are to be looked at.
-    dates: BTreeMap<Shelf, Instant>,
-    due: BTreeSet<(Instant, Shelf)>,
+pub struct HandoffSchedule {
+    last_scans: BTreeMap<HintRange, LastScan>,
+    due_times: BTreeMap<HintRange, Instant>,
+    due: BTreeSet<(Instant, HintRange)>,
 }
 
-/// What became of the last look at a shelf.
 #[derive(Debug, Clone, Copy)]
-struct Seen {
+struct LastScan {
     at: Instant,
-    through: bool,
-    /// Looks in a row that found nothing to give.
-    idle: u32,
+    completed: bool,
+    /// Consecutive scans that delivered nothing.
+    idle_scans: u32,
 }
 
-/// How a look ended.
 #[derive(Debug, Clone, Copy)]
-pub struct Look {
-    /// Nothing is worth trying again soon.
-    pub through: bool,
-    /// Something was given to its owner.
-    pub gave: bool,
-    /// Nothing lies there any more.
+pub struct ScanOutcome {
+    /// Nothing failed, so there is no need to retry soon.
+    pub completed: bool,
+    /// At least one entry was delivered.
+    pub delivered: bool,
+    /// The range has no entries left.
     pub empty: bool,
 }
 
-impl Seen {
-    /// How long to wait before the next look, if anything calls for one.
-    fn pause(&self) -> Duration {
-        match self.idle {
-            looks if looks > 0 && self.through => LATER * (1 << (looks - 1).min(3)),
-            _ => AGAIN,
+impl LastScan {
+    fn next_delay(&self) -> Duration {
+        match self.idle_scans {
+            scans if scans > 0 && self.completed => IDLE_DELAY * (1 << (scans - 1).min(3)),
+            _ => RETRY_DELAY,
         }
     }
 }
 
-impl Agenda {
-    /// Something was put on these.
-    pub fn put(&mut self, shelves: impl IntoIterator<Item = Shelf>, now: Instant) {
-        for shelf in shelves {
-            let date = self.seen.get(&shelf).map_or(now, |seen| seen.at + seen.pause());
-            self.set(shelf, date);
+impl HandoffSchedule {
+    /// Schedules ranges that have new entries.
+    pub fn mark_changed(&mut self, ranges: impl IntoIterator<Item = HintRange>, now: Instant) {
+        for range in ranges {
+            let due_at = self
+                .last_scans
+                .get(&range)
+                .map_or(now, |last_scan| last_scan.at + last_scan.next_delay());
+            self.schedule_at(range, due_at);
         }
     }
 
-    /// These have something on them, and may be given to others than before.
-    pub fn anew(&mut self, shelves: impl IntoIterator<Item = Shelf>, now: Instant) {
+    /// Forgets all earlier scans and makes these non-empty ranges due now, because their recipients
+    /// may have changed.
+    pub fn reset(&mut self, ranges: impl IntoIterator<Item = HintRange>, now: Instant) {
         *self = Self::default();
-        shelves.into_iter().for_each(|shelf| self.set(shelf, now));
+        ranges.into_iter().for_each(|range| self.schedule_at(range, now));
     }
 
-    /// The next that is due.
-    pub fn next(&mut self, now: Instant) -> Option<Shelf> {
-        let first @ (_, shelf) = *self.due.first().filter(|(date, _)| *date <= now)?;
+    pub fn pop_due(&mut self, now: Instant) -> Option<HintRange> {
+        let first @ (_, range) = *self.due.first().filter(|(due_at, _)| *due_at <= now)?;
         self.due.remove(&first);
-        self.dates.remove(&shelf);
-        Some(shelf)
+        self.due_times.remove(&range);
+        Some(range)
     }
 
-    /// A look has ended.
-    pub fn looked(&mut self, shelf: Shelf, look: Look, now: Instant) {
-        let before = self.seen.remove(&shelf).map_or(0, |seen| seen.idle);
-        if look.empty {
+    /// Records the outcome of a scan, and schedules a retry if it failed.
+    pub fn record_scan(&mut self, range: HintRange, outcome: ScanOutcome, now: Instant) {
+        let previous_idle_scans =
+            self.last_scans.remove(&range).map_or(0, |last_scan| last_scan.idle_scans);
+        if outcome.empty {
             return;
         }
-        let idle = if look.gave { 0 } else { before.saturating_add(1) };
-        let seen = Seen { at: now, through: look.through, idle };
-        self.seen.insert(shelf, seen);
-        if !look.through {
-            self.set(shelf, now + seen.pause());
+        let idle_scans = if outcome.delivered { 0 } else { previous_idle_scans.saturating_add(1) };
+        let last_scan = LastScan { at: now, completed: outcome.completed, idle_scans };
+        self.last_scans.insert(range, last_scan);
+        if !outcome.completed {
+            self.schedule_at(range, now + last_scan.next_delay());
         }
     }
 
-    /// Has a shelf looked at, unless it is sooner anyway.
-    fn set(&mut self, shelf: Shelf, date: Instant) {
-        match self.dates.get(&shelf) {
-            Some(sooner) if *sooner <= date => return,
-            Some(later) => _ = self.due.remove(&(*later, shelf)),
+    /// Schedules a scan of the range, unless an earlier one is scheduled.
+    fn schedule_at(&mut self, range: HintRange, due_at: Instant) {
+        match self.due_times.get(&range) {
+            Some(sooner) if *sooner <= due_at => return,
+            Some(later) => _ = self.due.remove(&(*later, range)),
             None => {}
         }
-        self.dates.insert(shelf, date);
-        self.due.insert((date, shelf));
+        self.due_times.insert(range, due_at);
+        self.due.insert((due_at, range));
     }
 }
 
@@ -111,56 +110,63 @@ mod tests {
     use super::*;
     use kvasir_storage::TableKey;
 
-    const IN_VAIN: Look = Look { through: true, gave: false, empty: false };
+    const IDLE_SCAN: ScanOutcome = ScanOutcome { completed: true, delivered: false, empty: false };
 
-    fn shelf(number: u64) -> Shelf {
-        Shelf::of(&TableKey::first_of(number << 48))
+    fn range(number: u64) -> HintRange {
+        HintRange::from_key(&TableKey::first_of(number << 48))
     }
 
-    /// How long after `now` the next shelf is due.
-    fn wait(agenda: &Agenda, now: Instant) -> Option<Duration> {
-        agenda.due.first().map(|(date, _)| date.saturating_duration_since(now))
-    }
-
-    #[test]
-    fn a_shelf_is_looked_at_at_once_and_again_only_if_something_calls_for_it() {
-        let (mut agenda, now) = (Agenda::default(), Instant::now());
-        agenda.put([shelf(2), shelf(1)], now);
-        assert_eq!([agenda.next(now), agenda.next(now)], [Some(shelf(1)), Some(shelf(2))]);
-        agenda.looked(shelf(1), IN_VAIN, now);
-        agenda.looked(shelf(2), Look { empty: true, ..IN_VAIN }, now);
-        assert_eq!(wait(&agenda, now), None, "whatever lies there");
-        agenda.put([shelf(2)], now);
-        assert_eq!(wait(&agenda, now), Some(Duration::ZERO), "it was empty");
-        agenda.anew([shelf(1)], now);
-        assert_eq!([agenda.next(now), agenda.next(now)], [Some(shelf(1)), None]);
+    /// Returns how long after `now` the next range is due.
+    fn wait(schedule: &HandoffSchedule, now: Instant) -> Option<Duration> {
+        schedule.due.first().map(|(due_at, _)| due_at.saturating_duration_since(now))
     }
 
     #[test]
-    fn who_gives_in_vain_looks_less_and_less_often() {
-        let (mut agenda, mut now) = (Agenda::default(), Instant::now());
-        agenda.put([shelf(1)], now);
+    fn handoff_scans_a_range_only_after_a_change() {
+        let (mut schedule, now) = (HandoffSchedule::default(), Instant::now());
+        schedule.mark_changed([range(2), range(1)], now);
+        assert_eq!(
+            [schedule.pop_due(now), schedule.pop_due(now)],
+            [Some(range(1)), Some(range(2))]
+        );
+        schedule.record_scan(range(1), IDLE_SCAN, now);
+        schedule.record_scan(range(2), ScanOutcome { empty: true, ..IDLE_SCAN }, now);
+        assert_eq!(wait(&schedule, now), None, "no scan without a change");
+        schedule.mark_changed([range(2)], now);
+        assert_eq!(
+            wait(&schedule, now),
+            Some(Duration::ZERO),
+            "an emptied range is due immediately"
+        );
+        schedule.reset([range(1)], now);
+        assert_eq!([schedule.pop_due(now), schedule.pop_due(now)], [Some(range(1)), None]);
+    }
+
+    #[test]
+    fn handoff_backs_off_while_scans_deliver_nothing() {
+        let (mut schedule, mut now) = (HandoffSchedule::default(), Instant::now());
+        schedule.mark_changed([range(1)], now);
         for times in [1, 2, 4, 8, 8, 8] {
-            assert_eq!(agenda.next(now), Some(shelf(1)));
-            agenda.looked(shelf(1), IN_VAIN, now);
-            agenda.put([shelf(1)], now);
-            agenda.put([shelf(1)], now + AGAIN);
-            assert_eq!(wait(&agenda, now), Some(LATER * times));
-            assert_eq!(agenda.next(now + LATER * times - AGAIN), None);
-            now += LATER * times;
+            assert_eq!(schedule.pop_due(now), Some(range(1)));
+            schedule.record_scan(range(1), IDLE_SCAN, now);
+            schedule.mark_changed([range(1)], now);
+            schedule.mark_changed([range(1)], now + RETRY_DELAY);
+            assert_eq!(wait(&schedule, now), Some(IDLE_DELAY * times));
+            assert_eq!(schedule.pop_due(now + IDLE_DELAY * times - RETRY_DELAY), None);
+            now += IDLE_DELAY * times;
         }
-        agenda.next(now);
-        agenda.looked(shelf(1), Look { gave: true, ..IN_VAIN }, now);
-        agenda.put([shelf(1)], now);
-        assert_eq!(wait(&agenda, now), Some(AGAIN), "somebody took something");
+        schedule.pop_due(now);
+        schedule.record_scan(range(1), ScanOutcome { delivered: true, ..IDLE_SCAN }, now);
+        schedule.mark_changed([range(1)], now);
+        assert_eq!(wait(&schedule, now), Some(RETRY_DELAY), "a delivery resets the backoff");
     }
 
     #[test]
-    fn what_did_not_get_through_is_tried_again() {
-        let (mut agenda, now) = (Agenda::default(), Instant::now());
-        agenda.put([shelf(1)], now);
-        agenda.next(now);
-        agenda.looked(shelf(1), Look { through: false, ..IN_VAIN }, now);
-        assert_eq!(wait(&agenda, now), Some(AGAIN));
+    fn handoff_retries_after_a_failed_scan() {
+        let (mut schedule, now) = (HandoffSchedule::default(), Instant::now());
+        schedule.mark_changed([range(1)], now);
+        schedule.pop_due(now);
+        schedule.record_scan(range(1), ScanOutcome { completed: false, ..IDLE_SCAN }, now);
+        assert_eq!(wait(&schedule, now), Some(RETRY_DELAY));
     }
 }

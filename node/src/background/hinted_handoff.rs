@@ -1,13 +1,12 @@
 //! Hinted handoff: delivers fallback replicas and hinted writes to their current owners.
 //!
-//! One worker runs it. It scans a shelf (a hash range of the hint store) when its owners or entries
-//! have changed ([`Agenda`]). A fallback replica is sent to every owner of its partition and
-//! deleted once all of them have stored it under one version of the partition entry ([`Handoff`]).
-//! For a hint, this owner sends its own record. The receiver sets the rate: each response says how
-//! long to pause.
+//! One worker runs it. Each *pass* scans the hash ranges of the hint store whose owners or entries
+//! have changed ([`HandoffSchedule`]). A fallback replica is sent to every owner of its partition,
+//! and deleted once all have stored it under the same version of the partition's ownership
+//! ([`HandoffProgress`]). A hint holds no data, so this node sends its own record of the key. The
+//! receiver sets the rate: each response includes the time to pause.
 //!
-//! Nothing is delivered while this node is not serving data, because the hint store may have been
-//! rolled back.
+//! Nothing is delivered while this node is not serving, since its hint store may be rolled back.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,7 +18,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{LocalBoxFuture, join_all};
 
-use kvasir_core::hinted_handoff::Handoff;
+use kvasir_core::hinted_handoff::HandoffProgress;
 use kvasir_core::id::NodeId;
 use kvasir_core::ring::Durability;
 use kvasir_core::version::{Record, SiblingSet};
@@ -27,232 +26,234 @@ use kvasir_storage::TableKey;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::handoff_schedule::{AGAIN, Agenda, Look};
+use super::handoff_schedule::{HandoffSchedule, RETRY_DELAY, ScanOutcome};
 use crate::batcher::{Batch, Batcher};
-use crate::peer::{BATCH_BYTES, BatchCall, Item, Operation, Peers, Refusal, Reply, Route};
-use crate::planted::Bug;
-use crate::replica::hint_store::{Entry, Hint, unstamped};
-use crate::replica::{Formed, Replica, Shelf, StandIns, View, Views};
+use crate::peer::{BATCH_BYTES, BatchCall, BatchItem, Operation, Peers, Refusal, Reply, Route};
+use crate::planted::{Bug, is_anti_entropy_only, is_planted};
+use crate::replica::hint_store::{HintStoreEntry, HintValue, decode_fallback};
+use crate::replica::{ClusterView, FormedCluster, HintRange, HintStore, Replica, SharedView};
 
-/// Between two looks at whether anything changed.
-const ROUND: Duration = Duration::from_millis(500);
-/// Longest wait for one answer.
-const ANSWER: Duration = Duration::from_secs(5);
-/// Entries on their way at once.
-const AT_ONCE: usize = 16;
-/// Shelves of one pass. Most hold too few entries to fill a batch.
-const SHELVES_AT_ONCE: usize = 64;
-/// Copies of which it is remembered who stored them; beyond that some are sent once more.
-const REMEMBERED: usize = 65_536;
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
+const ENTRIES_IN_FLIGHT: usize = 16;
+/// A pass covers many ranges, because most hold too few entries to fill a batch.
+const RANGES_PER_PASS: usize = 64;
+/// The limit on fallback replicas whose confirmations are tracked. Evicted ones are sent again.
+const TRACKED_HANDOFFS_MAX: usize = 65_536;
 
-/// The loop and what it works with.
 pub struct HintedHandoff {
-    /// The local side, for hints and for copies that this node came to own.
+    /// The source of hinted records, and the target of fallback replicas that this node now owns.
     pub replica: Arc<Replica>,
-    /// What is kept for others.
-    pub standins: Arc<StandIns>,
-    /// Document and member list.
-    pub views: Arc<Views>,
-    /// Connections of the worker that runs this.
+    pub hint_store: Arc<HintStore>,
+    pub views: Arc<SharedView>,
     pub peers: Rc<Peers>,
-    /// Collects the deliveries for each peer.
     pub batcher: Rc<Batcher>,
-    /// A hint this old is dropped.
+    /// Older hints are dropped.
     pub hints_max_age: Duration,
 }
 
-/// By what it is decided whom anything is given to.
+/// The cluster state that determines the recipients of deliveries.
 #[derive(Debug, Default, PartialEq)]
-struct Around {
+struct Topology {
     epoch: u64,
     up: Vec<NodeId>,
 }
 
-/// One pass: who did not answer in it, whether this node's own disk failed, and how far each copy has come.
-struct Pass<'a> {
-    view: &'a View,
-    formed: &'a Formed,
-    silent: RefCell<BTreeSet<NodeId>>,
-    failed: Cell<bool>,
-    gave: Cell<bool>,
-    copies: &'a RefCell<BTreeMap<TableKey, Handoff>>,
+struct DeliveryPass<'a> {
+    view: &'a ClusterView,
+    formed: &'a FormedCluster,
+    failed_peers: RefCell<BTreeSet<NodeId>>,
+    local_failure: Cell<bool>,
+    delivered: Cell<bool>,
+    handoffs: &'a RefCell<BTreeMap<TableKey, HandoffProgress>>,
 }
 
 impl HintedHandoff {
-    /// Runs until the node stops.
     pub async fn run(self) {
-        while let Err(error) = self.standins.count().await {
+        while let Err(error) = self.hint_store.load_usage().await {
             tracing::warn!(%error, "cannot scan the hint store; hinted handoff is unavailable until a retry succeeds");
-            self.standins.shelves().not_counted(error.to_string());
-            tokio::time::sleep(AGAIN).await;
+            self.hint_store.usage().set_load_error(error.to_string());
+            tokio::time::sleep(RETRY_DELAY).await;
         }
-        if self.replica.planted().leaves_it_to_trees() {
+        if is_anti_entropy_only() {
             return;
         }
-        let (mut agenda, mut around) = (Agenda::default(), None);
-        let copies = RefCell::new(BTreeMap::new());
+        let (mut schedule, mut topology) = (HandoffSchedule::default(), None);
+        let handoffs = RefCell::new(BTreeMap::new());
         loop {
-            tokio::time::sleep(ROUND).await;
-            agenda.put(self.standins.shelves().take_changed(), Instant::now());
-            while let Some((view, formed)) = self.serving() {
-                let now = Around {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            schedule.mark_changed(self.hint_store.usage().take_changed(), Instant::now());
+            while let Some((view, formed)) = self.serving_view() {
+                let current = Topology {
                     epoch: formed.ring.epoch(),
                     up: view.members.keys().copied().filter(|n| view.rank(*n) < 2).collect(),
                 };
-                if around.as_ref() != Some(&now) {
-                    agenda.anew(self.standins.shelves().filled(), Instant::now());
-                    around = Some(now);
+                if topology.as_ref() != Some(&current) {
+                    schedule.reset(self.hint_store.usage().nonempty_ranges(), Instant::now());
+                    topology = Some(current);
                 }
-                let shelves: Vec<_> = std::iter::from_fn(|| agenda.next(Instant::now()))
-                    .take(SHELVES_AT_ONCE)
+                let ranges: Vec<_> = std::iter::from_fn(|| schedule.pop_due(Instant::now()))
+                    .take(RANGES_PER_PASS)
                     .collect();
-                if shelves.is_empty() {
+                if ranges.is_empty() {
                     break;
                 }
-                let (silent, failed, gave) = Default::default();
-                let (view, formed, copies) = (&*view, &*formed, &copies);
-                let pass = Pass { view, formed, silent, failed, gave, copies };
-                let through = self.deliver(&pass, &shelves).await;
-                for shelf in shelves {
-                    let empty = !self.standins.shelves().is_filled(shelf);
-                    let look = Look { through, gave: pass.gave.get(), empty };
-                    agenda.looked(shelf, look, Instant::now());
+                let (failed_peers, local_failure, delivered) = Default::default();
+                let (view, formed, handoffs) = (&*view, &*formed, &handoffs);
+                let pass =
+                    DeliveryPass { view, formed, failed_peers, local_failure, delivered, handoffs };
+                let completed = self.deliver(&pass, &ranges).await;
+                for range in ranges {
+                    let empty = !self.hint_store.usage().has_entries(range);
+                    let outcome = ScanOutcome { completed, delivered: pass.delivered.get(), empty };
+                    schedule.record_scan(range, outcome, Instant::now());
                 }
             }
         }
     }
 
-    /// The view, while this node serves data.
-    fn serving(&self) -> Option<(Arc<View>, Arc<Formed>)> {
+    fn serving_view(&self) -> Option<(Arc<ClusterView>, Arc<FormedCluster>)> {
         let view = self.views.load();
-        let formed = view.formed.clone().filter(|_| view.retired.is_none())?;
+        let formed = view.formed.clone().filter(|_| view.not_serving_reason.is_none())?;
         Some((view, formed))
     }
 
-    /// Delivers what is on these shelves, a batch at a time. False if something is worth trying again soon.
-    async fn deliver(&self, pass: &Pass<'_>, shelves: &[Shelf]) -> bool {
-        let (mut entries, each) = (Vec::new(), |(key, value)| self.entry(pass, key, value));
-        for shelf in shelves {
+    /// Delivers the entries in these ranges. Returns false if something failed and needs a retry.
+    async fn deliver(&self, pass: &DeliveryPass<'_>, ranges: &[HintRange]) -> bool {
+        let (mut entries, deliver_one) =
+            (Vec::new(), |(key, value)| self.deliver_entry(pass, key, value));
+        for range in ranges {
             let mut from = None;
             loop {
-                match self.standins.piece(*shelf, from.take().as_ref()).await {
+                match self.hint_store.scan_chunk(*range, from.take().as_ref()).await {
                     Ok(chunk) => {
                         entries.extend(chunk.entries);
                         from = chunk.next;
                     }
                     Err(error) => {
                         tracing::warn!(%error, "cannot read the hint store");
-                        pass.failed.set(true);
+                        pass.local_failure.set(true);
                     }
                 }
-                while entries.len() >= AT_ONCE {
-                    join_all(entries.drain(..AT_ONCE).map(each)).await;
+                while entries.len() >= ENTRIES_IN_FLIGHT {
+                    join_all(entries.drain(..ENTRIES_IN_FLIGHT).map(deliver_one)).await;
                 }
                 if from.is_none() {
                     break;
                 }
             }
         }
-        join_all(entries.into_iter().map(each)).await;
-        pass.silent.borrow().is_empty() && !pass.failed.get()
+        join_all(entries.into_iter().map(deliver_one)).await;
+        pass.failed_peers.borrow().is_empty() && !pass.local_failure.get()
     }
 
-    async fn entry(&self, pass: &Pass<'_>, key: TableKey, value: Bytes) {
-        let done = match Entry::of(&key) {
-            Some(Entry::Copy) => self.copy(pass, &key, value).await,
-            Some(Entry::Hint { target, of }) => self.hint(pass, (&key, value), target, &of).await,
+    async fn deliver_entry(&self, pass: &DeliveryPass<'_>, key: TableKey, value: Bytes) {
+        let result = match HintStoreEntry::from_key(&key) {
+            Some(HintStoreEntry::Fallback) => self.deliver_fallback(pass, &key, value).await,
+            Some(HintStoreEntry::Hint { target, from_key: data_key }) => {
+                self.deliver_hint(pass, (&key, value), target, &data_key).await
+            }
             None => {
                 tracing::warn!("the hint store has an entry in an unknown format");
                 return;
             }
         };
-        if let Err(error) = done {
-            // A disk that is full or fails for a while is no reason to keep it for ever.
-            pass.failed.set(true);
+        if let Err(error) = result {
+            // Schedule a retry, so that a full or briefly failing disk does not strand the entry.
+            pass.local_failure.set(true);
             tracing::warn!(error, "hinted handoff of an entry failed; will retry");
         }
     }
 
-    /// One fallback replica.
-    async fn copy(&self, pass: &Pass<'_>, key: &TableKey, value: Bytes) -> Result<(), String> {
-        let record = Record::decode_shared(&unstamped(&value).1).map_err(|e| e.to_string())?;
+    /// Sends a fallback replica to the owners that lack it, and erases it once all have stored it.
+    async fn deliver_fallback(
+        &self,
+        pass: &DeliveryPass<'_>,
+        key: &TableKey,
+        value: Bytes,
+    ) -> Result<(), String> {
+        let record =
+            Record::decode_shared(&decode_fallback(&value).1).map_err(|e| e.to_string())?;
         let Some((route, owners)) = pass.owners(key) else { return Ok(()) };
-        let (entry, print) = ((route.version, route.entry_hash), fingerprint(&record.set));
+        let (entry, digest) = ((route.version, route.entry_hash), fingerprint(&record.set));
         let missing = {
-            let mut copies = pass.copies.borrow_mut();
-            if copies.len() >= REMEMBERED && !copies.contains_key(key) {
-                copies.pop_first();
+            let mut handoffs = pass.handoffs.borrow_mut();
+            if handoffs.len() >= TRACKED_HANDOFFS_MAX && !handoffs.contains_key(key) {
+                handoffs.pop_first();
             }
-            copies.entry(key.clone()).or_default().missing(entry, print, &owners)
+            handoffs.entry(key.clone()).or_default().missing(entry, digest, &owners)
         };
         for owner in missing {
-            if self.give(pass, route, key, &record.set, owner).await
-                && let Some(copy) = pass.copies.borrow_mut().get_mut(key)
-                && copy.is_under(entry, print)
+            if self.send_to_owner(pass, route, key, &record.set, owner).await
+                && let Some(handoff) = pass.handoffs.borrow_mut().get_mut(key)
+                && handoff.is_tracking(entry, digest)
             {
-                copy.stored(owner);
+                handoff.acked(owner);
             }
         }
-        let mut complete =
-            pass.copies.borrow().get(key).is_some_and(|copy| copy.complete(entry, print, &owners));
-        if self.replica.planted().is(Bug::EraseBeforeAck) {
+        let mut complete = pass
+            .handoffs
+            .borrow()
+            .get(key)
+            .is_some_and(|handoff| handoff.is_complete(entry, digest, &owners));
+        if is_planted(Bug::EraseBeforeAck) {
             complete = true;
         }
         if complete {
-            pass.copies.borrow_mut().remove(key);
-            if self.standins.erase_copy(key, value).await.map_err(|e| e.to_string())? {
-                self.standins.shelves().copies_handed_back.fetch_add(1, Relaxed);
+            pass.handoffs.borrow_mut().remove(key);
+            if self.hint_store.erase_fallback(key, value).await.map_err(|e| e.to_string())? {
+                self.hint_store.usage().fallbacks_delivered.fetch_add(1, Relaxed);
             }
         }
         Ok(())
     }
 
-    /// One hint: the target is sent what this node holds, if both still own the key.
-    async fn hint(
+    /// Sends this node's record to the hint's target, if both still own the key.
+    async fn deliver_hint(
         &self,
-        pass: &Pass<'_>,
+        pass: &DeliveryPass<'_>,
         (key, value): (&TableKey, Bytes),
         target: NodeId,
-        of: &TableKey,
+        data_key: &TableKey,
     ) -> Result<(), String> {
-        let hint = Hint::decode(&value).ok_or("cannot decode a hint")?;
-        let Some((route, owners)) = pass.owners(of) else { return Ok(()) };
+        let hint = HintValue::decode(&value).ok_or("cannot decode a hint")?;
+        let Some((route, owners)) = pass.owners(data_key) else { return Ok(()) };
         let age = self.replica.now_ms().saturating_sub(hint.since_ms);
-        let old = u128::from(age) > self.hints_max_age.as_millis();
-        let both = owners.contains(&target) && owners.contains(&pass.view.me);
-        let mut handed_back = false;
-        if both && !old {
+        let is_expired = u128::from(age) > self.hints_max_age.as_millis();
+        let both_own = owners.contains(&target) && owners.contains(&pass.view.me);
+        let mut delivered = false;
+        if both_own && !is_expired {
             if pass.address(target).is_none() {
                 return Ok(());
             }
-            let set = self.replica.read(of).await.map_err(|e| e.to_string())?;
-            handed_back = self.give(pass, route, of, &set, target).await;
-            if !handed_back {
+            let set = self.replica.read(data_key).await.map_err(|e| e.to_string())?;
+            delivered = self.send_to_owner(pass, route, data_key, &set, target).await;
+            if !delivered {
                 return Ok(());
             }
         }
-        if self.standins.erase_hint(key, value).await.map_err(|e| e.to_string())? {
-            let shelves = self.standins.shelves();
-            if handed_back {
-                shelves.hints_handed_back.fetch_add(1, Relaxed);
-            } else if both {
-                shelves.hints_expired.fetch_add(1, Relaxed);
+        if self.hint_store.erase_hint(key, value).await.map_err(|e| e.to_string())? {
+            let usage = self.hint_store.usage();
+            if delivered {
+                usage.hints_delivered.fetch_add(1, Relaxed);
+            } else if both_own {
+                usage.hints_expired.fetch_add(1, Relaxed);
             }
         }
         Ok(())
     }
 
-    /// Has an owner store a set durably; false if it did not, as far as is known.
-    async fn give(
+    /// Sends a sibling set to an owner. Returns whether the owner confirmed that it is durable.
+    async fn send_to_owner(
         &self,
-        pass: &Pass<'_>,
+        pass: &DeliveryPass<'_>,
         route: Route,
         key: &TableKey,
         set: &SiblingSet,
         owner: NodeId,
     ) -> bool {
         if owner == pass.view.me {
-            return self.take(key, set, pass.view.generation).await;
+            return self.merge_locally(key, set, pass.view.generation).await;
         }
         let Some(address) = pass.address(owner) else { return false };
         let (set, (sender, reply)) = (Bytes::from(set.encode()), oneshot::channel());
@@ -260,9 +261,8 @@ impl HintedHandoff {
             peers: self.peers.clone(),
             node: owner,
             address: address.to_string(),
-            // The entry was read after the view was taken.
+            // A generation must predate the read of the data, and the view does.
             generation: pass.view.generation,
-            document: pass.formed.ring.hash().0,
             bytes: 0,
             items: Vec::new(),
         };
@@ -272,32 +272,32 @@ impl HintedHandoff {
         self.batcher.submit(set, accepts, new, |batch, set| {
             batch.bytes += set.len();
             batch.items.push((
-                Item { key: key.clone(), route, operation: Operation::Handoff(set) },
+                BatchItem { key: key.clone(), route, operation: Operation::Handoff(set) },
                 Some(sender),
             ));
         });
         match reply.await {
-            Ok(Reply::HandedBack { pause_ms }) => {
-                pass.gave.set(true);
+            Ok(Reply::HandoffStored { pause_ms }) => {
+                pass.delivered.set(true);
                 tokio::time::sleep(Duration::from_millis(pause_ms)).await;
                 true
             }
             Ok(Reply::Refused(Refusal::Overloaded { retry_after_ms })) => {
-                pass.silent.borrow_mut().insert(owner);
+                pass.failed_peers.borrow_mut().insert(owner);
                 tokio::time::sleep(Duration::from_millis(retry_after_ms.min(2_000))).await;
                 false
             }
             other => {
                 tracing::debug!(%owner, ?other, "hinted handoff delivery failed");
-                pass.silent.borrow_mut().insert(owner);
+                pass.failed_peers.borrow_mut().insert(owner);
                 false
             }
         }
     }
 
-    /// This node came to own what it had kept for another.
-    async fn take(&self, key: &TableKey, set: &SiblingSet, stamp: u64) -> bool {
-        match self.replica.merge(key, set.clone(), stamp, Durability::Group).await {
+    /// Merges a fallback replica of a partition that this node has come to own.
+    async fn merge_locally(&self, key: &TableKey, set: &SiblingSet, generation: u64) -> bool {
+        match self.replica.merge(key, set.clone(), generation, Durability::Group).await {
             Ok(applied) => applied.durable.await.is_ok(),
             Err(error) => {
                 tracing::warn!(%error, "cannot merge a fallback replica into this node's own store");
@@ -307,19 +307,19 @@ impl HintedHandoff {
     }
 }
 
-impl Pass<'_> {
-    /// Where a node listens, unless it is down or has failed in this pass.
+impl DeliveryPass<'_> {
+    /// Returns a node's address, unless it is down or has failed in this pass.
     fn address(&self, node: NodeId) -> Option<&str> {
-        self.view.reachable(node).filter(|_| !self.silent.borrow().contains(&node))
+        self.view.reachable(node).filter(|_| !self.failed_peers.borrow().contains(&node))
     }
 
-    /// The entry of a key's partition, and everybody who stores its writes. None while one of its slots
-    /// has nobody to take a copy over: then the copy waits.
+    /// Returns the route of a key's partition and the nodes that store its writes. Returns `None`
+    /// while a replica slot takes no writes, as during a replace. The delivery must then wait.
     fn owners(&self, key: &TableKey) -> Option<(Route, Vec<NodeId>)> {
         let ring = &self.formed.ring;
         let partition = ring.document().partition_of(key.hash());
         let (version, entry_hash) = ring.version(partition)?;
-        if ring.seats(partition).iter().any(|seat| seat.writers.is_empty()) {
+        if ring.slots(partition).iter().any(|slot| slot.writers.is_empty()) {
             return None;
         }
         let owners = ring.owners(partition).iter().map(|owner| owner.node).collect();
@@ -333,27 +333,19 @@ struct Delivery {
     node: NodeId,
     address: String,
     generation: u64,
-    document: [u8; 32],
     bytes: usize,
-    items: Vec<(Item, Option<oneshot::Sender<Reply>>)>,
+    items: Vec<(BatchItem, Option<oneshot::Sender<Reply>>)>,
 }
 
 impl Batch for Delivery {
     fn run(self: Box<Self>) -> LocalBoxFuture<'static, ()> {
         Box::pin(async move {
-            let Self { peers, node, address, generation, document, items, .. } = *self;
+            let Self { peers, node, address, generation, items, .. } = *self;
             let (items, mut senders): (Vec<_>, Vec<_>) = items.into_iter().unzip();
-            let deadline = Instant::now() + ANSWER;
-            let call = BatchCall {
-                peers: &peers,
-                node,
-                address: &address,
-                generation,
-                document,
-                deadline,
-            };
-            call.send(items, |index, answer| {
-                _ = senders[index].take().map(|sender| sender.send(answer.reply))
+            let deadline = Instant::now() + REPLY_TIMEOUT;
+            let call = BatchCall { peers: &peers, node, address: &address, generation, deadline };
+            call.send(items, |index, response| {
+                _ = senders[index].take().map(|sender| sender.send(response.reply))
             })
             .await;
         })

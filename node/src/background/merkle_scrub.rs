@@ -6,74 +6,71 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvasir_core::merkle::rest_ms;
+use kvasir_core::merkle::step_pause_ms;
 use tokio::time::Instant;
 
-use super::anti_entropy_state::Repairs;
-use crate::replica::{LookError, Replica};
+use super::anti_entropy_state::AntiEntropyState;
+use crate::replica::{Replica, VerifyError};
 
-/// Longest wait between two looks.
-const LOOK: Duration = Duration::from_secs(1);
-/// A chunk that could not be read waits this long.
-const AGAIN: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(10);
 
-/// The loop and what it works with.
 pub struct TreeScrub {
-    /// The local side.
     pub replica: Arc<Replica>,
-    /// What admin and metrics see.
-    pub repairs: Arc<Repairs>,
-    /// Everything is looked at once in this time; zero: only what is in doubt.
+    pub repairs: Arc<AntiEntropyState>,
+    /// Every chunk is checked once per interval. If zero, only unverified chunks are checked.
     pub interval: Duration,
-    /// Requests of clients that this node ever worked on.
-    pub served: Rc<dyn Fn() -> u64>,
+    /// Returns the total number of client requests that this node has served.
+    pub requests_served: Rc<dyn Fn() -> u64>,
 }
 
 impl TreeScrub {
-    /// Runs until the node stops.
     pub async fn run(self) {
-        let trees = self.replica.trees();
+        let trees = self.replica.merkle();
         let chunks = trees.tree().chunk_count();
-        let (mut routine, mut doubtful) = (0, 0);
-        let mut next = Instant::now() + self.pause(chunks);
+        let (mut next_routine, mut next_unverified) = (0, 0);
+        let mut next_routine_at = Instant::now() + self.chunk_interval(chunks);
         loop {
-            trees.doubt_lost(self.replica.store());
-            if let (_, Some(chunk)) = trees.tree().doubtful(doubtful) {
-                // A chunk that stays in doubt must not keep the others waiting.
-                doubtful = (chunk + 1) % chunks;
-                self.look(chunk).await;
+            trees.invalidate_lost_ranges(self.replica.store());
+            if let (_, Some(chunk)) = trees.tree().unverified_chunks(next_unverified) {
+                // Move on, so that a chunk that stays unverified does not block the others.
+                next_unverified = (chunk + 1) % chunks;
+                self.verify_chunk(chunk).await;
                 continue;
             }
-            if doubtful != 0 {
-                let stays = trees.tree().doubtful(0).1.is_some();
-                doubtful = 0;
-                if stays {
-                    tokio::time::sleep(AGAIN).await;
+            if next_unverified != 0 {
+                let any_unverified = trees.tree().unverified_chunks(0).1.is_some();
+                next_unverified = 0;
+                if any_unverified {
+                    tokio::time::sleep(RETRY_DELAY).await;
                     continue;
                 }
             }
-            if self.interval.is_zero() || Instant::now() < next {
-                tokio::time::sleep(LOOK.min(self.pause(chunks)).max(LOOK / 100)).await;
+            if self.interval.is_zero() || Instant::now() < next_routine_at {
+                tokio::time::sleep(
+                    POLL_INTERVAL.min(self.chunk_interval(chunks)).max(POLL_INTERVAL / 100),
+                )
+                .await;
                 continue;
             }
-            next += self.pause(chunks);
-            self.look(routine).await;
-            routine = (routine + 1) % chunks;
+            next_routine_at += self.chunk_interval(chunks);
+            self.verify_chunk(next_routine).await;
+            next_routine = (next_routine + 1) % chunks;
         }
     }
 
-    /// From one chunk to the next.
-    fn pause(&self, chunks: u32) -> Duration {
-        if self.interval.is_zero() { LOOK } else { self.interval / chunks }
+    fn chunk_interval(&self, chunks: u32) -> Duration {
+        if self.interval.is_zero() { POLL_INTERVAL } else { self.interval / chunks }
     }
 
-    async fn look(&self, chunk: u32) {
-        let (trees, begun, served) = (self.replica.trees(), Instant::now(), (self.served)());
+    async fn verify_chunk(&self, chunk: u32) {
+        let (trees, started, served) =
+            (self.replica.merkle(), Instant::now(), (self.requests_served)());
         let node = trees.tree().chunk_node(chunk);
-        match trees.look(self.replica.store(), chunk).await {
-            Ok(looked) if !looked.rebuilt && !looked.wrong.is_empty() => {
-                let leaves: Vec<String> = looked
-                    .wrong
+        match trees.verify_chunk(self.replica.store(), chunk).await {
+            Ok(outcome) if !outcome.rebuilt && !outcome.wrong_leaves.is_empty() => {
+                let leaves: Vec<String> = outcome
+                    .wrong_leaves
                     .iter()
                     .map(|leaf| format!("{}/{}", leaf.depth, leaf.index))
                     .collect();
@@ -85,14 +82,14 @@ impl TreeScrub {
                 );
             }
             Ok(_) => {}
-            Err(LookError::NoKey) => tokio::time::sleep(LOOK).await,
+            Err(VerifyError::NoKey) => tokio::time::sleep(POLL_INTERVAL).await,
             Err(error) => {
                 tracing::debug!(depth = node.depth, index = node.index, %error, "cannot verify a Merkle tree chunk");
             }
         }
-        let took_ms = begun.elapsed().as_millis() as u64;
-        let rest = rest_ms(took_ms, (self.served)().wrapping_sub(served));
-        // At least one turn for others, whatever the look took.
-        tokio::time::sleep(Duration::from_millis(rest.max(1))).await;
+        let took_ms = started.elapsed().as_millis() as u64;
+        let pause_ms = step_pause_ms(took_ms, (self.requests_served)().wrapping_sub(served));
+        // Always sleep, however fast the check was, so that other tasks can run.
+        tokio::time::sleep(Duration::from_millis(pause_ms.max(1))).await;
     }
 }

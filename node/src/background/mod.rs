@@ -1,6 +1,6 @@
 //! Background replica maintenance, run on one worker: hinted handoff ([`hinted_handoff`]),
 //! streaming of moving partitions ([`streaming`]), anti-entropy ([`anti_entropy`],
-//! [`merkle_scrub`]) and tombstone reclaim ([`reclaim`]). [`notify`] tells watchers of changes.
+//! [`merkle_scrub`]) and tombstone reclaim ([`reclaim`]). [`notify`] notifies watchers of changes.
 
 pub mod anti_entropy;
 pub mod anti_entropy_state;
@@ -14,8 +14,8 @@ pub mod recount;
 pub mod streaming;
 
 pub use anti_entropy::AntiEntropy;
-pub use anti_entropy_state::{RepairMetrics, Repairs};
+pub use anti_entropy_state::{AntiEntropyState, RepairMetrics};
 pub use hinted_handoff::HintedHandoff;
 pub use merkle_scrub::TreeScrub;
-pub use reclaim::{ReclaimMetrics, Reclaiming};
-pub use streaming::Copying;
+pub use reclaim::{ReclaimMetrics, ReclaimTask};
+pub use streaming::PartitionStreamer;

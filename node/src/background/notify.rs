@@ -1,4 +1,4 @@
-//! Tells the nodes that watch keys which of them have changed here: one request at a time for each node.
+//! Notifies the nodes that watch keys of changes on this node, with one request in flight per node.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -10,18 +10,17 @@ use kvasir_core::id::NodeId;
 use tokio::time::{Instant, interval, sleep_until};
 
 use crate::peer::{Peers, Reply, Request};
-use crate::replica::{Views, Watches};
+use crate::replica::{SharedView, Watches};
 
-/// For one attempt, and between the beginnings of two.
+/// The timeout of one attempt, and the interval between attempts.
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// After so many, the other owners have to do, or the read at the end of the wait.
+/// After this many attempts, the watcher relies on other owners or on its read at the timeout.
 const ATTEMPTS_MAX: usize = 10;
-const EXPIRE_EVERY: Duration = Duration::from_secs(10);
+const EXPIRE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Runs until it is dropped.
-pub async fn run(watches: Arc<Watches>, views: Arc<Views>, peers: Rc<Peers>) {
+pub async fn run(watches: Arc<Watches>, views: Arc<SharedView>, peers: Rc<Peers>) {
     let (mut sending, mut busy, mut expiry) =
-        (FuturesUnordered::new(), BTreeSet::new(), interval(EXPIRE_EVERY));
+        (FuturesUnordered::new(), BTreeSet::new(), interval(EXPIRE_INTERVAL));
     loop {
         tokio::select! {
             biased;
@@ -39,7 +38,7 @@ pub async fn run(watches: Arc<Watches>, views: Arc<Views>, peers: Rc<Peers>) {
     }
 }
 
-async fn send(views: &Views, peers: &Peers, node: NodeId, keys: Vec<u64>) -> NodeId {
+async fn send(views: &SharedView, peers: &Peers, node: NodeId, keys: Vec<u64>) -> NodeId {
     let request = Request::Changed(keys);
     for _ in 0..ATTEMPTS_MAX {
         let (view, deadline) = (views.load(), Instant::now() + TIMEOUT);

@@ -1,4 +1,5 @@
-//! Erases the records of cleared buckets. The counts say where there are any, so a restart loses no progress.
+//! Erases the records of cleared buckets. The usage counters show where such records remain, so a
+//! restart loses no progress.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,23 +11,22 @@ use kvasir_storage::Change;
 
 use crate::replica::{LocalError, Replica};
 
-/// Between two checks.
-const ROUND: Duration = Duration::from_secs(1);
-/// After so many erasures the memtable is flushed, so that compaction need not wait for it.
-const FLUSH_AFTER: u64 = 1_000;
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Flush the memtable after this many erasures, since compaction frees space only for flushed ones.
+const FLUSH_AFTER_ERASURES: u64 = 1_000;
 
-/// Runs until the node stops.
 pub async fn run(replica: Arc<Replica>) {
-    // The epoch up to which clears were carried out where the counts cannot tell.
-    let mut done = 0;
+    // The epoch of the last clear that is fully purged. If a partition's usage counters do not name
+    // every bucket, it is swept for each bucket that was cleared after this epoch.
+    let mut purged_epoch = 0;
     loop {
-        tokio::time::sleep(ROUND).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let (clears, mut erased, mut failed) = (replica.clears(), 0, false);
         if clears.buckets.is_empty() {
             continue;
         }
         for partition in replica.usage().partitions() {
-            match purge(&replica, partition, &clears, done).await {
+            match purge(&replica, partition, &clears, purged_epoch).await {
                 Ok(records) => erased += records,
                 Err(error) => {
                     tracing::debug!(%error, "cannot erase the records of a cleared bucket");
@@ -35,9 +35,9 @@ pub async fn run(replica: Arc<Replica>) {
             }
         }
         if !failed {
-            done = clears.latest();
+            purged_epoch = clears.latest();
         }
-        if erased >= FLUSH_AFTER {
+        if erased >= FLUSH_AFTER_ERASURES {
             tracing::info!(records = erased, "erased the records of cleared buckets");
             drop(replica.store().flush());
         }
@@ -48,20 +48,24 @@ async fn purge(
     replica: &Replica,
     partition: Partition,
     clears: &Clears,
-    done: u64,
+    purged_epoch: u64,
 ) -> Result<u64, LocalError> {
-    let buckets = replica.usage().of(partition, |counters| {
-        let unknown =
-            clears.buckets.iter().filter(|(_, epoch)| **epoch > done && !counters.names_all());
-        let all =
-            counters.cleared(clears).map(|(name, _)| name).chain(unknown.map(|(name, _)| name));
+    let buckets = replica.usage().with_counters(partition, |counters| {
+        let possibly_present = clears
+            .buckets
+            .iter()
+            .filter(|(_, epoch)| **epoch > purged_epoch && !counters.is_fully_named());
+        let all = counters
+            .cleared(clears)
+            .map(|(name, _)| name)
+            .chain(possibly_present.map(|(name, _)| name));
         Vec::from_iter(all.map(BucketName::as_bytes).map(Bytes::copy_from_slice))
     });
     let mut erased = 0;
     for bucket in buckets.into_iter().flatten() {
         let current = clears.incarnation(&bucket);
         let erase = move |record: &[u8]| match Record::incarnation(record) {
-            Some(own) if own < current => Change::Erase,
+            Some(incarnation) if incarnation < current => Change::Erase,
             _ => Change::Keep,
         };
         erased += replica.sweep((partition, Some(bucket)), u64::MAX, erase).await?;

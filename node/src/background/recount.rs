@@ -1,20 +1,20 @@
-//! Keeps the counts of all partitions complete, and drops their expired bins.
+//! Refreshes the usage counters of all partitions: completes their key counts, and drops the counts
+//! of keys whose expiry time has passed.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::replica::{Replica, Views};
+use crate::replica::{Replica, SharedView};
 
-/// Between two rounds, unless the cluster document changes, which may split the partitions.
-const ROUND: Duration = Duration::from_secs(10);
+/// A refresh also follows each new cluster document, which may split the partitions.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Runs until the node stops.
-pub async fn run(replica: Arc<Replica>, views: Arc<Views>) {
+pub async fn run(replica: Arc<Replica>, views: Arc<SharedView>) {
     let mut epoch = 0;
     loop {
-        views.reach(epoch + 1, Instant::now() + ROUND).await;
+        views.wait_for_epoch(epoch + 1, Instant::now() + REFRESH_INTERVAL).await;
         epoch = views.load().epoch();
         for partition in replica.usage().partitions() {
             if let Err(error) =

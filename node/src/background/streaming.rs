@@ -1,10 +1,13 @@
-//! Partition streaming: pulls the replicas that move to this node in chunks, merges and syncs them,
-//! and only then reports to the driver.
+//! Partition streaming: pulls the replicas that move to this node in chunks, and merges them. A
+//! stream is reported to the move driver as complete only after the store is flushed.
 //!
-//! One worker runs it. A stream resumes from its last position when the source refuses or stops
-//! responding, and after a restart: progress is saved at most every half second, and always before
-//! it is reported. Duplicate chunks are harmless. `moves.rate` limits bytes per second; the rate is
-//! reduced while clients of either node are waiting (`kvasir_core::hinted_handoff::Throttle`).
+//! One worker runs it. Each chunk is synced before the stream's cursor advances, so a stream can
+//! resume when its source fails, and after a restart. The cursors are saved at most every half
+//! second while chunks arrive, and again after streams complete. The report does not wait for that
+//! save, since a lost cursor only causes duplicate chunks, which are harmless.
+//!
+//! `moves.rate` limits bytes per second. The rate is reduced while clients of either node are
+//! waiting (`kvasir_core::hinted_handoff::AdaptiveThrottle`).
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -20,162 +23,161 @@ use kvasir_storage::TableKey;
 use tokio::time::Instant;
 
 use crate::peer::{Peers, Reply, Request};
-use crate::replica::moving::{self, Task};
-use crate::replica::{Moving, Replica, Views};
+use crate::replica::moving::{self, TransferId};
+use crate::replica::{MoveTracker, Replica, SharedView};
 use crate::small_files::{SmallFileError, SmallFiles};
 
-/// Name of the file that says how far each copy is.
+/// The name of the file that stores the progress of each stream.
 pub const FILE: &str = "copies";
-/// Between two looks at the document.
-const ROUND: Duration = Duration::from_millis(100);
-/// Longest wait for one piece.
-const PIECE: Duration = Duration::from_secs(5);
-/// Longest pause that a source is granted.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest pause that a source can request.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
-/// Shortest time between two stores of how far copies are.
-const STORE_EVERY: Duration = Duration::from_millis(500);
-/// Copies on their way at once.
-const AT_ONCE: usize = 4;
-/// Entries of a piece that are merged at once.
-const MERGED_AT_ONCE: usize = 32;
+const SAVE_INTERVAL: Duration = Duration::from_millis(500);
+const CONCURRENT_STREAMS: usize = 4;
+const CONCURRENT_MERGES: usize = 32;
 
-/// The loop and what it works with.
-pub struct Copying {
-    /// The local side.
+pub struct PartitionStreamer {
     pub replica: Arc<Replica>,
-    /// Document and member list.
-    pub views: Arc<Views>,
-    /// Connections of the worker that runs this.
+    pub views: Arc<SharedView>,
     pub peers: Rc<Peers>,
-    /// What was taken over.
-    pub moving: Arc<Moving>,
-    /// Where it is stored how far copies are.
+    /// The progress of the incoming streams.
+    pub tracker: Arc<MoveTracker>,
     pub files: SmallFiles,
-    /// When that was last begun.
-    pub stored: Cell<Option<Instant>>,
-    /// How many requests of clients this node ever answered, and the microseconds that they waited.
-    pub felt: Rc<dyn Fn() -> (u64, u64)>,
+    /// When the last save began.
+    pub last_save: Cell<Option<Instant>>,
+    /// Returns the number of client requests served so far, and their total wait in microseconds.
+    pub client_load: Rc<dyn Fn() -> (u64, u64)>,
 }
 
-/// A copy that came whole, and the bytes of its last piece.
-struct Came {
-    task: Task,
+/// A stream that reached its end, and the size of its last chunk.
+struct CompletedStream {
+    task: TransferId,
     bytes: u64,
 }
 
-/// Why a copy stopped before its end. What came stays; it goes on later.
+/// Why a stream was interrupted. The data received so far is kept, and the stream resumes later.
 #[derive(Debug, thiserror::Error)]
-enum Stopped {
+enum StreamError {
     #[error("the source is down")]
     Down,
     #[error("no chunk received: {0}")]
-    NoPiece(String),
+    NoChunk(String),
     #[error("chunk checksum mismatch")]
     Checksum,
     #[error("invalid chunk: {0}")]
-    Misfit(String),
+    InvalidChunk(String),
     #[error("this node lost data of the partition")]
-    Lost,
+    DataLost,
     #[error("local replica: {0}")]
-    Here(String),
+    Local(String),
 }
 
-impl Copying {
-    /// Runs until the node stops.
+impl PartitionStreamer {
     pub async fn run(self) {
-        // The document in which nothing was left to do here: the whole table is looked through only once for it.
-        let mut idle = None;
+        // The last cluster document that had no transfers for this node, to avoid rescanning it.
+        let mut idle_for = None;
         loop {
-            tokio::time::sleep(ROUND).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             let view = self.views.load();
-            let (Some(formed), Some(above)) = (view.formed.clone(), view.above) else { continue };
+            let (Some(formed), Some(usable_after_epoch)) =
+                (view.formed.clone(), view.usable_after_epoch)
+            else {
+                continue;
+            };
             let document = formed.ring.document();
-            let seen = Some((formed.ring.hash(), above));
-            if idle == seen {
+            let current = Some((formed.ring.hash(), usable_after_epoch));
+            if idle_for == current {
                 continue;
             }
-            let tasks = moving::tasks(document, view.me, above);
-            idle = seen.filter(|_| tasks.is_empty());
-            self.moving.keep(|done| tasks.contains(done));
-            let open = tasks.into_iter().filter(|task| !self.moving.cursor(task).whole);
-            let copies = stream::iter(open).map(|task| self.copy(task)).buffer_unordered(AT_ONCE);
-            let came: Vec<Came> = copies.filter_map(std::future::ready).collect().await;
-            if came.is_empty() {
+            let tasks = moving::incoming_transfers(document, view.me, usable_after_epoch);
+            idle_for = current.filter(|_| tasks.is_empty());
+            self.tracker.retain(|done| tasks.contains(done));
+            let unfinished = tasks.into_iter().filter(|task| !self.tracker.cursor(task).complete);
+            let streams = stream::iter(unfinished)
+                .map(|task| self.run_stream(task))
+                .buffer_unordered(CONCURRENT_STREAMS);
+            let completed: Vec<CompletedStream> =
+                streams.filter_map(std::future::ready).collect().await;
+            if completed.is_empty() {
                 continue;
             }
-            // Also what clients wrote meanwhile at weaker durabilities, before the old owner may go.
+            // Clients may have written at weaker durabilities meanwhile. Sync those writes too,
+            // since the old owner may drop its replica once the stream is reported.
             if let Err(error) = self.replica.store().flush().await {
                 tracing::warn!(%error, "cannot sync streamed partitions to disk");
                 continue;
             }
-            for Came { task, bytes } in came {
-                self.moving.done(task, bytes);
+            for CompletedStream { task, bytes } in completed {
+                self.tracker.finish(task, bytes);
             }
-            self.store().await;
+            self.save_progress().await;
         }
     }
 
-    /// One copy, from where it is to its end; nothing if it stopped before.
-    async fn copy(&self, task: Task) -> Option<Came> {
-        let began = Instant::now();
+    /// Runs one stream from its cursor to its end. Returns `None` if it is interrupted.
+    async fn run_stream(&self, task: TransferId) -> Option<CompletedStream> {
+        let started = Instant::now();
         let outcome = self.pull(task).await;
-        self.moving.tally.copying_ms.fetch_add(began.elapsed().as_millis() as u64, Relaxed);
+        self.tracker.stats.copying_ms.fetch_add(started.elapsed().as_millis() as u64, Relaxed);
         match outcome {
-            Ok(bytes) => Some(Came { task, bytes }),
-            Err(why) => {
+            Ok(bytes) => Some(CompletedStream { task, bytes }),
+            Err(error) => {
                 let (partition, _, source) = task;
-                self.moving.tally.stopped.fetch_add(1, Relaxed);
-                self.moving
-                    .tally
-                    .bad_pieces
-                    .fetch_add(u64::from(matches!(why, Stopped::Checksum)), Relaxed);
-                tracing::debug!(%partition, from = %source.node, %why, "partition streaming interrupted");
+                self.tracker.stats.interrupted.fetch_add(1, Relaxed);
+                self.tracker
+                    .stats
+                    .bad_chunks
+                    .fetch_add(u64::from(matches!(error, StreamError::Checksum)), Relaxed);
+                tracing::debug!(%partition, from = %source.node, %error, "partition streaming interrupted");
                 None
             }
         }
     }
 
-    /// Pulls pieces until there are no more. The bytes of the last one, which no cursor counts yet.
-    async fn pull(&self, task: Task) -> Result<u64, Stopped> {
+    /// Pulls all chunks. Returns the size of the last one, which the cursor does not count yet.
+    async fn pull(&self, task: TransferId) -> Result<u64, StreamError> {
         let (partition, since, source) = task;
         loop {
-            if !moving::is_whole(self.replica.store(), partition) {
-                return Err(Stopped::Lost);
+            if !moving::is_intact(self.replica.store(), partition) {
+                return Err(StreamError::DataLost);
             }
             let view = self.views.load();
-            let address = view.reachable(source.node).ok_or(Stopped::Down)?.to_string();
+            let address = view.reachable(source.node).ok_or(StreamError::Down)?.to_string();
             let request =
-                Request::CopyRange { partition, since, from: self.moving.cursor(&task).next };
-            let deadline = Instant::now() + PIECE;
+                Request::CopyRange { partition, since, from: self.tracker.cursor(&task).next };
+            let deadline = Instant::now() + CHUNK_TIMEOUT;
             let reply = self.peers.call(source.node, &address, None, request, deadline).await;
-            let (entries, next, checksum, theirs_ms) = match reply {
-                Ok(Reply::Piece { entries, next, checksum, pause_ms }) => {
+            let (entries, next, checksum, source_pause_ms) = match reply {
+                Ok(Reply::Chunk { entries, next, checksum, pause_ms }) => {
                     (entries, next, checksum, pause_ms)
                 }
-                Ok(Reply::Refused(refusal)) => return Err(Stopped::NoPiece(refusal.to_string())),
-                Ok(other) => return Err(Stopped::NoPiece(other.name().to_string())),
-                Err(error) => return Err(Stopped::NoPiece(error.to_string())),
+                Ok(Reply::Refused(refusal)) => {
+                    return Err(StreamError::NoChunk(refusal.to_string()));
+                }
+                Ok(other) => return Err(StreamError::NoChunk(other.name().to_string())),
+                Err(error) => return Err(StreamError::NoChunk(error.to_string())),
             };
-            let (weight, piece) = (moving::weight(&entries), (entries, next));
-            if moving::checksum(&piece) != checksum {
-                return Err(Stopped::Checksum);
+            let (chunk_bytes, chunk) = (moving::chunk_bytes(&entries), (entries, next));
+            if moving::checksum(&chunk) != checksum {
+                return Err(StreamError::Checksum);
             }
-            let (entries, next) = piece;
+            let (entries, next) = chunk;
             self.merge(partition, entries).await?;
-            self.moving.tally.taking.traffic.piece(weight);
-            let Some(next) = next else { return Ok(weight) };
-            self.moving.came(task, next, weight);
-            self.store_now_and_then().await;
-            tokio::time::sleep(Duration::from_millis(theirs_ms).min(PAUSE_MAX)).await;
-            self.rest(weight).await;
+            self.tracker.stats.incoming.traffic.record_chunk(chunk_bytes);
+            let Some(next) = next else { return Ok(chunk_bytes) };
+            self.tracker.advance(task, next, chunk_bytes);
+            self.save_progress_if_due().await;
+            tokio::time::sleep(Duration::from_millis(source_pause_ms).min(PAUSE_MAX)).await;
+            self.throttle(chunk_bytes).await;
         }
     }
 
-    /// Waits until the budget covers a piece that came.
-    async fn rest(&self, bytes: u64) {
-        let (tally, mut bytes) = (&self.moving.tally, bytes);
+    /// Waits until the rate limit covers a received chunk.
+    async fn throttle(&self, bytes: u64) {
+        let (stats, mut bytes) = (&self.tracker.stats, bytes);
         loop {
-            match tally.pause(&tally.taking, bytes, (self.felt)()) {
+            match stats.pause(&stats.incoming, bytes, (self.client_load)()) {
                 0 => return,
                 ms => tokio::time::sleep(Duration::from_millis(ms)).await,
             }
@@ -183,43 +185,47 @@ impl Copying {
         }
     }
 
-    /// Stores the entries of a piece, synced.
+    /// Durably merges the entries of a chunk.
     async fn merge(
         &self,
         partition: Partition,
         entries: Vec<(Bytes, Bytes)>,
-    ) -> Result<(), Stopped> {
-        let each = |(key, set): (Bytes, Bytes)| async move {
-            let key = TableKey::from_encoded(key).map_err(|e| Stopped::Misfit(e.to_string()))?;
+    ) -> Result<(), StreamError> {
+        let merge_entry = |(key, set): (Bytes, Bytes)| async move {
+            let key = TableKey::from_encoded(key)
+                .map_err(|e| StreamError::InvalidChunk(e.to_string()))?;
             if !partition.contains(key.hash()) {
-                return Err(Stopped::Misfit("a key is outside the partition".to_string()));
+                return Err(StreamError::InvalidChunk(
+                    "a key is outside the partition".to_string(),
+                ));
             }
-            let set =
-                SiblingSet::decode_shared(&set).map_err(|e| Stopped::Misfit(e.to_string()))?;
-            // Nothing of a partition that moves is erased, so that what a stream brings is never too old.
-            let stamp = self.views.load().generation;
-            let merged = self.replica.merge(&key, set, stamp, Durability::Group).await;
-            let applied = merged.map_err(|e| Stopped::Here(e.to_string()))?;
-            applied.durable.await.map_err(|e| Stopped::Here(e.to_string()))
+            let set = SiblingSet::decode_shared(&set)
+                .map_err(|e| StreamError::InvalidChunk(e.to_string()))?;
+            // Pass the current generation, which is never rejected as too old. That is safe because
+            // reclaim erases nothing in a moving partition.
+            let generation = self.views.load().generation;
+            let merged = self.replica.merge(&key, set, generation, Durability::Group).await;
+            let applied = merged.map_err(|e| StreamError::Local(e.to_string()))?;
+            applied.durable.await.map_err(|e| StreamError::Local(e.to_string()))
         };
-        let mut merged = stream::iter(entries).map(each).buffer_unordered(MERGED_AT_ONCE);
-        while let Some(one) = merged.next().await {
-            one?;
+        let mut merged = stream::iter(entries).map(merge_entry).buffer_unordered(CONCURRENT_MERGES);
+        while let Some(result) = merged.next().await {
+            result?;
         }
         Ok(())
     }
 
-    async fn store_now_and_then(&self) {
-        let due = self.stored.get().is_none_or(|last| last.elapsed() >= STORE_EVERY);
+    async fn save_progress_if_due(&self) {
+        let due = self.last_save.get().is_none_or(|last| last.elapsed() >= SAVE_INTERVAL);
         if due {
-            self.store().await;
+            self.save_progress().await;
         }
     }
 
-    /// Stores how far copies are. Where that fails, more is copied again after a start.
-    async fn store(&self) {
-        self.stored.set(Some(Instant::now()));
-        match self.files.replace(FILE, self.moving.encode()).await {
+    /// Saves the cursors. A failure only means that more data is streamed again after a restart.
+    async fn save_progress(&self) {
+        self.last_save.set(Some(Instant::now()));
+        match self.files.replace(FILE, self.tracker.encode()).await {
             Ok(()) | Err(SmallFileError::Stopping) => {}
             Err(error) => tracing::warn!(%error, "cannot save streaming progress"),
         }

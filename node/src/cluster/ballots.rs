@@ -1,7 +1,9 @@
-//! The shell of the ballots: stores what the acceptor must not forget before anything leaves, carries
-//! messages, and runs the rounds of forming, proposing and recovering.
+//! The I/O around the Paxos ballots for the cluster document. Persists the acceptor's state before
+//! any message is sent, transports messages, and runs the rounds for forming, proposing and
+//! recovering.
 //!
-//! A member whose votes cannot be stored must not go on: the control thread says so and the node stops.
+//! A member that cannot persist its votes must not continue, so the control thread reports the
+//! failure and the node stops.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -9,12 +11,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvasir_core::consensus::{
-    Acceptor, Forming, FormingOutcome, Message, Outcome, Proposer, Recovery, RecoveryOutcome,
-    StartError, Step, Term, back_off_ms,
+    Acceptor, AcceptorStep, BootstrapAttempt, BootstrapOutcome, ConsensusMessage, Proposer,
+    Recovery, RecoveryOutcome, RoundOutcome, StartError, Term, back_off_ms,
 };
 use kvasir_core::gossip::DocumentId;
 use kvasir_core::id::NodeId;
-use kvasir_core::ring::{Document, Sealed};
+use kvasir_core::ring::{Document, SealedDocument};
 use rand::Rng;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -24,41 +26,41 @@ use super::errors::ProposeError;
 use super::publish::publish;
 use super::{cleanup, identity, tenure_start};
 use crate::peer::{Refusal, Reply, Request};
-use crate::replica::Formed;
+use crate::replica::FormedCluster;
 
-/// How long one phase may wait for answers.
-const ROUND: Duration = Duration::from_secs(2);
-/// How long a change may try in all.
-const PATIENCE: Duration = Duration::from_secs(10);
+const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
+/// The total time limit of a change, including retries.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Stores the acceptor's state. False: the node must stop, and nothing may leave.
-pub(super) async fn store(control: &Control, acceptor: &Acceptor) -> bool {
-    control.replace(identity::FILE, acceptor.state().encode()).await
+/// Persists the acceptor's state. On false, the node must stop without sending anything.
+pub(super) async fn persist(control: &Control, acceptor: &Acceptor) -> bool {
+    control.replace_file(identity::FILE, acceptor.state().encode()).await
 }
 
-/// Stores the marks alone. False: the node must stop, and nothing may leave.
-pub(super) async fn store_marks(control: &Control, acceptor: &Acceptor) -> bool {
-    control.replace(identity::MARKS_FILE, acceptor.state().encode_marks()).await
+/// Persists only the rollback marks. On false, the node must stop without sending anything.
+pub(super) async fn persist_marks(control: &Control, acceptor: &Acceptor) -> bool {
+    control.replace_file(identity::MARKS_FILE, acceptor.state().encode_marks()).await
 }
 
-/// Puts the stored document in force at the start.
+/// Applies the stored document at startup.
 pub(super) async fn restore(control: &Control) {
     let acceptor = control.acceptor.lock().await;
     control.gossip.borrow_mut().set_mark(acceptor.state().mark);
     if let Some(document) = acceptor.newest()
-        && prepare(control, document).await
+        && prepare_document(control, document).await
     {
-        enforce(control, document.clone());
+        apply_document(control, document.clone());
     }
 }
 
-/// Makes ready for a document that is stored as chosen. False: the node must stop.
-async fn prepare(control: &Control, document: &Sealed) -> bool {
-    tenure_start::prepare(control, document).await && cleanup::note(control, document).await
+/// Prepares the local data for a chosen, persisted document. Returns false if the node must stop.
+async fn prepare_document(control: &Control, document: &SealedDocument) -> bool {
+    tenure_start::prepare(control, document).await
+        && cleanup::record_outgoing(control, document).await
 }
 
-/// Uses and spreads a document that is stored as chosen.
-fn enforce(control: &Control, document: Sealed) {
+/// Applies and gossips a chosen, persisted document.
+fn apply_document(control: &Control, document: SealedDocument) {
     let id = DocumentId { epoch: document.epoch, hash: document.hash().0 };
     {
         let mut gossip = control.gossip.borrow_mut();
@@ -69,53 +71,60 @@ fn enforce(control: &Control, document: Sealed) {
     control.me.set_document(document.cluster_id, document.epoch, document.hash().0);
     tracing::info!(epoch = document.epoch, hash = %document.hash(), "cluster document applied");
     control.replica.adopt(&document);
-    *control.formed.borrow_mut() = Some(Arc::new(Formed::new(document)));
+    *control.formed.borrow_mut() = Some(Arc::new(FormedCluster::new(document)));
     control.closed.replace(Arc::default());
-    control.enforced.notify_one();
+    control.document_applied.notify_one();
     publish(control);
 }
 
-/// Stores what a step changed, then lets its effects out.
-async fn complete(control: &Control, acceptor: &Acceptor, step: Step) -> Option<Message> {
+/// Persists the state that a step changed, then applies its effects and returns its reply.
+async fn finish_step(
+    control: &Control,
+    acceptor: &Acceptor,
+    step: AcceptorStep,
+) -> Option<ConsensusMessage> {
     if let Some(refused) = &step.refused {
         tracing::warn!(%refused, "rejected a cluster document");
     }
-    if step.persist && !store(control, acceptor).await {
+    if step.persist && !persist(control, acceptor).await {
         return None;
     }
     if step.persist {
         control.gossip.borrow_mut().set_mark(acceptor.state().mark);
     }
     if let Some(document) = step.adopted {
-        if !prepare(control, &document).await {
+        if !prepare_document(control, &document).await {
             return None;
         }
-        enforce(control, document);
+        apply_document(control, document);
     }
     step.reply
 }
 
-/// Feeds a message to this node's acceptor.
-pub(super) async fn feed(control: &Control, from: NodeId, message: Message) -> Option<Message> {
+pub(super) async fn handle_message(
+    control: &Control,
+    from: NodeId,
+    message: ConsensusMessage,
+) -> Option<ConsensusMessage> {
     let mut acceptor = control.acceptor.lock().await;
     let step = acceptor.handle(from, message);
-    complete(control, &acceptor, step).await
+    finish_step(control, &acceptor, step).await
 }
 
-/// Takes in a document said to be chosen. True when it, or a newer one, is in force here.
-pub(super) async fn adopt(control: &Control, document: Sealed) -> bool {
+/// Adopts a chosen document. Returns whether this node has now applied it or a newer one.
+pub(super) async fn adopt(control: &Control, document: SealedDocument) -> bool {
     let epoch = document.epoch;
     let mut acceptor = control.acceptor.lock().await;
     let step = acceptor.adopt(document);
-    complete(control, &acceptor, step).await;
+    finish_step(control, &acceptor, step).await;
     drop(acceptor);
     control.epoch() >= epoch
 }
 
-/// Takes in a document that another node holds as chosen. True when it is in force here now.
+/// Like [`adopt`], for an encoded document from another node.
 pub(super) async fn learn(control: &Control, bytes: &[u8]) -> bool {
     match serde_json::from_slice::<Document>(bytes) {
-        Ok(document) => adopt(control, Sealed::new(document)).await,
+        Ok(document) => adopt(control, SealedDocument::new(document)).await,
         Err(error) => {
             tracing::warn!(%error, "rejected a cluster document that cannot be decoded");
             false
@@ -123,10 +132,9 @@ pub(super) async fn learn(control: &Control, bytes: &[u8]) -> bool {
     }
 }
 
-/// Answers another node's ballot message.
-pub(super) async fn answer(control: &Control, from: NodeId, body: &[u8]) -> Reply {
-    match serde_json::from_slice::<Message>(body) {
-        Ok(message) => match feed(control, from, message).await {
+pub(super) async fn handle_request(control: &Control, from: NodeId, body: &[u8]) -> Reply {
+    match serde_json::from_slice::<ConsensusMessage>(body) {
+        Ok(message) => match handle_message(control, from, message).await {
             Some(reply) => Reply::Message(encode(&reply)),
             None => Reply::Message(Bytes::new()),
         },
@@ -134,43 +142,47 @@ pub(super) async fn answer(control: &Control, from: NodeId, body: &[u8]) -> Repl
     }
 }
 
-fn encode(message: &Message) -> Bytes {
+fn encode(message: &ConsensusMessage) -> Bytes {
     serde_json::to_vec(message).expect("messages are plain data with string keys").into()
 }
 
-/// Sends messages, each in a task of its own, and yields the answers as they come. Messages to this
-/// node go to its own acceptor.
+/// Sends each message in its own task, and yields the replies as they arrive. Messages to this node
+/// go to its own acceptor.
 pub(super) fn exchange(
     control: &Rc<Control>,
-    send: Vec<(NodeId, Message)>,
-) -> mpsc::UnboundedReceiver<(NodeId, Message)> {
-    let (answers, receiver) = mpsc::unbounded_channel();
-    dispatch(control, send, &answers);
+    send: Vec<(NodeId, ConsensusMessage)>,
+) -> mpsc::UnboundedReceiver<(NodeId, ConsensusMessage)> {
+    let (replies, receiver) = mpsc::unbounded_channel();
+    dispatch(control, send, &replies);
     receiver
 }
 
 fn dispatch(
     control: &Rc<Control>,
-    send: Vec<(NodeId, Message)>,
-    answers: &mpsc::UnboundedSender<(NodeId, Message)>,
+    send: Vec<(NodeId, ConsensusMessage)>,
+    replies: &mpsc::UnboundedSender<(NodeId, ConsensusMessage)>,
 ) {
     for (node, message) in send {
-        let (control, answers) = (control.clone(), answers.clone());
+        let (control, replies) = (control.clone(), replies.clone());
         tokio::task::spawn_local(async move {
-            if let Some(reply) = carry(&control, node, message).await {
+            if let Some(reply) = send_message(&control, node, message).await {
                 // The round may be over.
-                let _ = answers.send((node, reply));
+                let _ = replies.send((node, reply));
             }
         });
     }
 }
 
-async fn carry(control: &Control, node: NodeId, message: Message) -> Option<Message> {
+async fn send_message(
+    control: &Control,
+    node: NodeId,
+    message: ConsensusMessage,
+) -> Option<ConsensusMessage> {
     if node == control.identity.node {
-        return feed(control, node, message).await;
+        return handle_message(control, node, message).await;
     }
     let address = control.gossip.borrow().peer_address(node).map(str::to_string)?;
-    let deadline = Instant::now() + ROUND;
+    let deadline = Instant::now() + ROUND_TIMEOUT;
     let request = Request::Ballot(encode(&message));
     match control.peers.call(Some(node), &address, None, request, deadline).await {
         Ok(Reply::Message(body)) if !body.is_empty() => serde_json::from_slice(&body).ok(),
@@ -182,31 +194,30 @@ async fn carry(control: &Control, node: NodeId, message: Message) -> Option<Mess
     }
 }
 
-/// Why a cluster was not formed.
 #[derive(Debug, Clone)]
 pub enum FormError {
-    /// The outcome that prevented it.
-    Outcome(FormingOutcome),
-    /// These nodes did not answer in time; empty where that is not known. The same document may be
-    /// tried again.
-    Silent(Vec<NodeId>),
+    Outcome(BootstrapOutcome),
+    /// These nodes (empty if unknown) did not respond in time. The same document may be retried.
+    NoResponse(Vec<NodeId>),
 }
 
-/// Forms a cluster with a first document, or finishes what this node accepted before.
-///
-/// # Errors
-/// See [`FormError`].
-pub async fn form(control: &Rc<Control>, document: Sealed) -> Result<Sealed, FormError> {
-    let held = Forming::resume(&*control.acceptor.lock().await);
-    let (mut forming, send) = held.unwrap_or_else(|| Forming::start(document));
-    let (sender, mut answers) = mpsc::unbounded_channel();
+/// Forms a cluster with `document`, or resumes with the first document that it accepted earlier.
+pub async fn form(
+    control: &Rc<Control>,
+    document: SealedDocument,
+) -> Result<SealedDocument, FormError> {
+    let resumed = BootstrapAttempt::resume(&*control.acceptor.lock().await);
+    let (mut forming, send) = resumed.unwrap_or_else(|| BootstrapAttempt::start(document));
+    let (sender, mut replies) = mpsc::unbounded_channel();
     dispatch(control, send, &sender);
-    let deadline = Instant::now() + PATIENCE;
-    while let Ok(Some((from, message))) = tokio::time::timeout_at(deadline, answers.recv()).await {
+    let deadline = Instant::now() + CHANGE_TIMEOUT;
+    while let Ok(Some((from, message))) = tokio::time::timeout_at(deadline, replies.recv()).await {
         let (send, outcome) = forming.receive(from, message);
         dispatch(control, send, &sender);
         match outcome {
-            Some(FormingOutcome::Formed(document) | FormingOutcome::AlreadyFormed(document)) => {
+            Some(
+                BootstrapOutcome::Formed(document) | BootstrapOutcome::AlreadyFormed(document),
+            ) => {
                 adopt(control, document.clone()).await;
                 return Ok(document);
             }
@@ -214,56 +225,56 @@ pub async fn form(control: &Rc<Control>, document: Sealed) -> Result<Sealed, For
             None => {}
         }
     }
-    Err(FormError::Silent(forming.silent()))
+    Err(FormError::NoResponse(forming.pending_nodes()))
 }
 
-/// Proposes a child of the newest document and waits for the outcome.
-///
-/// # Errors
-/// See [`ProposeError`].
-pub async fn propose(control: &Rc<Control>, candidate: Sealed) -> Result<Sealed, ProposeError> {
-    let deadline = Instant::now() + PATIENCE;
-    let (mut above, mut unknown) = (None, false);
+/// Proposes a child (successor) of the newest document and waits for the outcome.
+pub async fn propose(
+    control: &Rc<Control>,
+    candidate: SealedDocument,
+) -> Result<SealedDocument, ProposeError> {
+    let deadline = Instant::now() + CHANGE_TIMEOUT;
+    let (mut outbid_by, mut outcome_unknown) = (None, false);
     for attempt in 1.. {
-        match round(control, &candidate, above).await? {
-            Outcome::Chosen(document) => {
+        match run_round(control, &candidate, outbid_by).await? {
+            RoundOutcome::Chosen(document) => {
                 adopt(control, document.clone()).await;
                 let ours = document.hash() == candidate.hash();
                 return if ours { Ok(document) } else { Err(ProposeError::Stale(document)) };
             }
-            Outcome::Stale(newest) => {
+            RoundOutcome::Stale(newest) => {
                 adopt(control, newest.clone()).await;
                 let ours = newest.hash() == candidate.hash();
                 return if ours { Ok(newest) } else { Err(ProposeError::Stale(newest)) };
             }
-            Outcome::Illegal { code, detail } => {
+            RoundOutcome::Illegal { code, detail } => {
                 return Err(ProposeError::Illegal { code, detail });
             }
-            Outcome::Fork { node, .. } => return Err(ProposeError::Fork(node)),
-            Outcome::NoMajority { outbid, may_be_chosen } => {
-                above = above.max(outbid);
-                unknown |= may_be_chosen;
+            RoundOutcome::Fork { node, .. } => return Err(ProposeError::Fork(node)),
+            RoundOutcome::NoMajority { outbid, may_be_chosen } => {
+                outbid_by = outbid_by.max(outbid);
+                outcome_unknown |= may_be_chosen;
             }
         }
-        let draw = control.rng.borrow_mut().next_u64();
-        let pause = Instant::now() + Duration::from_millis(back_off_ms(attempt, draw));
-        if pause >= deadline {
+        let random = control.rng.borrow_mut().next_u64();
+        let retry_at = Instant::now() + Duration::from_millis(back_off_ms(attempt, random));
+        if retry_at >= deadline {
             break;
         }
-        tokio::time::sleep_until(pause).await;
+        tokio::time::sleep_until(retry_at).await;
     }
-    Err(ProposeError::NoMajority { may_be_chosen: unknown })
+    Err(ProposeError::NoMajority { may_be_chosen: outcome_unknown })
 }
 
-async fn round(
+async fn run_round(
     control: &Rc<Control>,
-    candidate: &Sealed,
-    above: Option<Term>,
-) -> Result<Outcome, ProposeError> {
+    candidate: &SealedDocument,
+    outbid_by: Option<Term>,
+) -> Result<RoundOutcome, ProposeError> {
     let started = {
         let mut acceptor = control.acceptor.lock().await;
-        let started = Proposer::start(&mut acceptor, candidate.clone(), above);
-        if started.is_ok() && !store(control, &acceptor).await {
+        let started = Proposer::start(&mut acceptor, candidate.clone(), outbid_by);
+        if started.is_ok() && !persist(control, &acceptor).await {
             return Err(ProposeError::NoMajority { may_be_chosen: false });
         }
         started
@@ -271,19 +282,19 @@ async fn round(
     let (mut proposer, send) = match started {
         Ok(started) => started,
         Err(StartError::NoCluster) => return Err(ProposeError::NoCluster),
-        Err(StartError::Stale(newest)) => return Ok(Outcome::Stale(newest)),
+        Err(StartError::Stale(newest)) => return Ok(RoundOutcome::Stale(newest)),
         Err(StartError::Illegal(illegal)) => {
             let code = illegal.code().to_string();
-            return Ok(Outcome::Illegal { code, detail: illegal.to_string() });
+            return Ok(RoundOutcome::Illegal { code, detail: illegal.to_string() });
         }
         Err(StartError::NotReady(_)) => {
-            return Ok(Outcome::NoMajority { outbid: None, may_be_chosen: false });
+            return Ok(RoundOutcome::NoMajority { outbid: None, may_be_chosen: false });
         }
     };
-    let (sender, mut answers) = mpsc::unbounded_channel();
+    let (sender, mut replies) = mpsc::unbounded_channel();
     dispatch(control, send, &sender);
-    let deadline = Instant::now() + ROUND;
-    while let Ok(Some((from, message))) = tokio::time::timeout_at(deadline, answers.recv()).await {
+    let deadline = Instant::now() + ROUND_TIMEOUT;
+    while let Ok(Some((from, message))) = tokio::time::timeout_at(deadline, replies.recv()).await {
         let step = proposer.receive(from, message);
         dispatch(control, step.send, &sender);
         if let Some(outcome) = step.outcome {
@@ -293,46 +304,47 @@ async fn round(
     Ok(proposer.give_up())
 }
 
-/// Others remember a later start of this node: goes on above it, once. If it happens again, another
-/// process lives on a copy of the volume, and a person must stop one of them.
-pub(super) fn raise_boot(control: &Rc<Control>, heard: u64) {
+/// Raises this node's boot number above a later one that peers remember, at most once per boot. A
+/// second conflict means that another process is running on a clone of the volume, and an operator
+/// must stop one of the two.
+pub(super) fn raise_boot(control: &Rc<Control>, remembered_boot: u64) {
     if control.boot_raised.replace(true) {
         return;
     }
     let control = control.clone();
     tokio::task::spawn_local(async move {
         let mut acceptor = control.acceptor.lock().await;
-        acceptor.raise_boot(heard);
+        acceptor.raise_boot(remembered_boot);
         let boot = acceptor.state().boot;
-        if store(&control, &acceptor).await {
+        if persist(&control, &acceptor).await {
             control.gossip.borrow_mut().adopt_boot(boot);
             tracing::warn!(boot, "peers remember a later boot; raising the boot number");
         }
     });
 }
 
-/// One attempt of a member that forgot votes to earn them back; tried again at the next beat.
+/// Tries once to recover the votes that this member lost in a rollback. The caller retries.
 pub(super) async fn recover(control: &Rc<Control>) {
     let (mut recovery, send) = {
         let mut acceptor = control.acceptor.lock().await;
         let Some(started) = Recovery::start(&mut acceptor, None) else { return };
-        if !store(control, &acceptor).await {
+        if !persist(control, &acceptor).await {
             return;
         }
         started
     };
     tracing::warn!(term = ?recovery.term(), "this volume was rolled back; recovering its consensus votes");
-    let mut answers = exchange(control, send);
-    while let Some((from, message)) = answers.recv().await {
+    let mut replies = exchange(control, send);
+    while let Some((from, message)) = replies.recv().await {
         let mut acceptor = control.acceptor.lock().await;
         let step = recovery.receive(&mut acceptor, from, message);
-        complete(control, &acceptor, step.acceptor).await;
+        finish_step(control, &acceptor, step.acceptor).await;
         match step.outcome {
             Some(RecoveryOutcome::Recovered) => {
                 tracing::info!("consensus votes recovered");
                 return;
             }
-            Some(RecoveryOutcome::Again(_)) => return,
+            Some(RecoveryOutcome::Retry(_)) => return,
             None => {}
         }
     }

@@ -1,42 +1,43 @@
-//! Changes of bucket settings and restore locks on the control thread: planned on the newest document, brought in by
-//! ballot, planned again when another change was faster.
+//! Changes of bucket settings and restore locks, on the control thread. Each is planned on the
+//! newest cluster document and proposed, up to five times if concurrent changes win.
 //!
-//! Workers hand them over through [`super::ControlHandle`]. A change runs in a task of its own: a client
-//! that goes away must not stop a round half-way. Those that wait are bounded by the queue, and one runs
-//! at a time, since they would only outbid each other.
+//! Workers submit changes through [`super::ControlHandle`]. Changes run in a separate task, so that
+//! a client that disconnects cannot stop a Paxos round halfway. The queue bounds the waiting
+//! changes, and only one runs at a time, since they would only preempt each other.
 //!
-//! A bucket's settings change like the rest of the document: `edge/http/buckets.rs` reads the request, this
-//! plans the child on the newest document (`core/src/ring/buckets.rs`) and proposes it, up to five times when others
-//! are faster. A change names what it changes and leaves the rest, so two people do not undo each other's. The
-//! client port asks for the admin token there, since an entry concerns every client and is never removed.
+//! A change lists only the settings that it modifies, so concurrent changes do not undo each other.
+//! `edge/http/buckets.rs` parses the request and requires the admin token, since a bucket's entry
+//! affects every client and is never removed.
 
 use std::rc::Rc;
 
-use kvasir_core::ring::buckets::{Declared, declare};
-use kvasir_core::ring::{BucketName, Document, Mode, RestoreLock, Sealed, SettingsChange, restore};
+use kvasir_core::ring::document::buckets::{DeclareOutcome, declare};
+use kvasir_core::ring::document::restore;
+use kvasir_core::ring::{BucketName, Document, Mode, RestoreLock, SealedDocument, SettingsChange};
 use tokio::sync::mpsc;
 
 use super::control::Control;
 use super::errors::{ChangeError, ProposeError};
-use super::handle::{Asked, BucketChange};
+use super::handle::{BucketChange, ChangeRequest};
 use super::{ballots, clear};
 
-/// How often a change is planned anew after another one was faster.
-const RACES_MAX: u32 = 5;
+const CONFLICTS_MAX: u32 = 5;
 
-/// Carries out changes, one after the other, until nobody can ask any more.
-pub(super) async fn run(control: Rc<Control>, mut queue: mpsc::Receiver<Asked>) {
-    while let Some(Asked { change, reply }) = queue.recv().await {
+pub(super) async fn run(control: Rc<Control>, mut queue: mpsc::Receiver<ChangeRequest>) {
+    while let Some(ChangeRequest { change, reply }) = queue.recv().await {
         let outcome = match &change {
             BucketChange::Settings(bucket, change) => {
-                carry_out(&control, |newest| plan_settings(&control, newest, bucket, change)).await
-            }
-            BucketChange::Restore(id, lock) => {
-                carry_out(&control, |newest| plan_restore(&control, newest, *id, lock.as_ref()))
+                plan_and_propose(&control, |newest| plan_settings(&control, newest, bucket, change))
                     .await
             }
+            BucketChange::Restore(id, lock) => {
+                plan_and_propose(&control, |newest| {
+                    plan_restore(&control, newest, *id, lock.as_ref())
+                })
+                .await
+            }
             BucketChange::Clear(bucket) => {
-                clear::carry_out(&control, bucket, || !reply.is_closed()).await
+                clear::clear_bucket(&control, bucket, || !reply.is_closed()).await
             }
         };
         match (&change, outcome.as_ref().map(|document| document.epoch)) {
@@ -59,25 +60,25 @@ pub(super) async fn run(control: Rc<Control>, mut queue: mpsc::Receiver<Asked>) 
                 tracing::warn!(id, %error, "restore lock did not change")
             }
         }
-        // Whoever asked may have gone.
+        // The requester may have disconnected.
         let _ = reply.send(outcome);
     }
 }
 
-async fn carry_out(
+async fn plan_and_propose(
     control: &Rc<Control>,
-    plan: impl Fn(&Document) -> Result<Declared, ChangeError>,
-) -> Result<Sealed, ChangeError> {
-    for _ in 0..RACES_MAX {
+    plan: impl Fn(&Document) -> Result<DeclareOutcome, ChangeError>,
+) -> Result<SealedDocument, ChangeError> {
+    for _ in 0..CONFLICTS_MAX {
         let newest = control.newest().ok_or(ProposeError::NoCluster)?;
-        let Declared::Child(child) = plan(&newest)? else { return Ok(newest) };
-        match ballots::propose(control, Sealed::new(*child)).await {
+        let DeclareOutcome::Child(child) = plan(&newest)? else { return Ok(newest) };
+        match ballots::propose(control, SealedDocument::new(*child)).await {
             Ok(chosen) => return Ok(chosen),
             Err(ProposeError::Stale(_)) => {}
             Err(error) => return Err(error.into()),
         }
     }
-    Err(ChangeError::Races(RACES_MAX))
+    Err(ChangeError::Races(CONFLICTS_MAX))
 }
 
 fn plan_settings(
@@ -85,13 +86,13 @@ fn plan_settings(
     newest: &Document,
     bucket: &BucketName,
     change: &SettingsChange,
-) -> Result<Declared, ChangeError> {
+) -> Result<DeclareOutcome, ChangeError> {
     if change.atomic.is_some_and(|atomic| !atomic.is_off())
         && newest.settings(bucket.as_bytes()).atomic.is_off()
     {
-        all_upgraded(control, newest, "the setting `atomic`")?;
+        check_all_upgraded(control, newest, "the setting `atomic`")?;
     }
-    let mode = change.mode.or(first_mode(newest, bucket));
+    let mode = change.mode.or(initial_mode(newest, bucket));
     Ok(declare(newest, bucket, &SettingsChange { mode, ..change.clone() })?)
 }
 
@@ -100,33 +101,34 @@ fn plan_restore(
     newest: &Document,
     id: u64,
     lock: Option<&RestoreLock>,
-) -> Result<Declared, ChangeError> {
-    let restores = newest.restores.with(newest.epoch, id, lock)?;
+) -> Result<DeclareOutcome, ChangeError> {
+    let restores = newest.restores.with_lock(newest.epoch, id, lock)?;
     if restores == newest.restores {
-        return Ok(Declared::InForce);
+        return Ok(DeclareOutcome::Unchanged);
     }
     if newest.restores.is_empty() {
-        all_upgraded(control, newest, "a restore")?;
+        check_all_upgraded(control, newest, "a restore")?;
     }
-    Ok(Declared::Child(Box::new(Document { restores, ..newest.child() })))
+    Ok(DeclareOutcome::Child(Box::new(Document { restores, ..newest.child() })))
 }
 
-/// Refuses a feature whose documents a member could not read. One that nobody has heard of is down, and prevents nothing.
-fn all_upgraded(
+/// Rejects a feature if a member's version could not read documents that use it. A member that
+/// gossip has not discovered is down, and does not block the feature.
+fn check_all_upgraded(
     control: &Control,
     newest: &Document,
     feature: &'static str,
 ) -> Result<(), ChangeError> {
-    let mut heard = control.gossip.borrow().members(control.now_ms()).into_iter();
-    let old = heard.find(|member| {
+    let mut members = control.gossip.borrow().members(control.now_ms()).into_iter();
+    let old = members.find(|member| {
         newest.members.contains_key(&member.id) && !restore::is_supported_by(&member.version)
     });
     old.map_or(Ok(()), |member| Err(ChangeError::OldMember(member.id, member.version, feature)))
 }
 
-/// The mode of a bucket that is a Redis database and has no entry yet: whoever gives it other settings before its first
-/// command would else make it one that the Redis port refuses for ever.
-pub fn first_mode(document: &Document, bucket: &BucketName) -> Option<Mode> {
+/// Returns the mode for a bucket that is a Redis database and has no entry yet. Otherwise changing
+/// its settings before its first command would create it in a mode that the Redis port rejects.
+pub fn initial_mode(document: &Document, bucket: &BucketName) -> Option<Mode> {
     let is_new = !document.buckets.contains_key(bucket);
     (is_new && bucket.is_database()).then_some(Mode::Redis)
 }

@@ -1,58 +1,54 @@
-//! Why a change of the cluster failed.
+//! Errors of cluster changes.
 
 use kvasir_core::id::NodeId;
-use kvasir_core::ring::{BucketRefused, RestoreRefused, Sealed};
+use kvasir_core::ring::{BucketError, RestoreRefused, SealedDocument};
 
-/// How a change of the document failed.
+/// Why a proposed document was not chosen.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ProposeError {
-    /// Another document is in force under that parent. Make the change again from the newest.
+    /// A concurrent change was chosen instead. Redo the change on this newer document.
     #[error("the current epoch is {}", .0.epoch)]
-    Stale(Sealed),
-    /// It is no legal step from its parent. Nothing was changed; no retry helps.
+    Stale(SealedDocument),
+    /// The document is not a legal successor. Nothing was changed, and a retry will not help.
     #[error("{detail}")]
     Illegal {
-        /// Stable word.
+        /// A stable, machine-readable identifier.
         code: String,
-        /// For people.
         detail: String,
     },
-    /// No majority answered in time. With `may_be_chosen` the change may still win.
+    /// No majority responded in time. With `may_be_chosen`, the change may still be chosen.
     #[error("no majority of the members responded in time")]
-    NoMajority {
-        /// Whether the outcome is unknown.
-        may_be_chosen: bool,
-    },
-    /// This node belongs to no cluster yet.
+    NoMajority { may_be_chosen: bool },
     #[error("this node is not part of a cluster yet")]
     NoCluster,
-    /// Members hold different documents under one epoch. A person must look.
+    /// Members hold different documents for one epoch. This needs manual intervention.
     #[error("node {0} holds a conflicting cluster document for the parent epoch")]
     Fork(NodeId),
 }
 
-/// Why settings did not change.
+/// Why a bucket change failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ChangeError {
-    /// No such settings can be. Nothing was changed; the same change is refused again.
+    /// The settings are invalid. Nothing was changed, and a retry will not help.
     #[error(transparent)]
-    Refused(#[from] BucketRefused),
-    /// The restore locks do not allow it.
+    Refused(#[from] BucketError),
+    /// The restore locks do not allow the change.
     #[error(transparent)]
     Restore(#[from] RestoreRefused),
-    /// A member could not read the document any more. A retry helps once it is upgraded.
+    /// A member runs a Kvasir version too old to read the resulting document. Retry after upgrading
+    /// that member.
     #[error("node {0} runs version {1}; {2} needs 0.7 or newer on every node")]
     OldMember(NodeId, String, &'static str),
-    /// The ballot did not bring it in; the variant says whether it still may be.
+    /// The ballot failed. The inner error shows whether the change may still be chosen.
     #[error(transparent)]
     Propose(#[from] ProposeError),
-    /// Other changes were faster so many times. Nothing was changed; a retry helps.
+    /// Concurrent changes won this many times. Nothing was changed, and a retry may succeed.
     #[error("conflicted with concurrent cluster changes {0} times in a row")]
     Races(u32),
-    /// Too many changes wait. Nothing was changed; a retry helps in a moment.
+    /// Too many changes are queued. Nothing was changed; retry shortly.
     #[error("too many settings changes are queued")]
     Busy,
-    /// The node is stopping. Nothing was changed; another node can do it.
+    /// The node is stopping. Nothing was changed; retry on another node.
     #[error("the node is stopping")]
     Stopping,
 }

@@ -1,105 +1,115 @@
-//! The generation of this node: begins where the others are, rises with them, is stored durably before
-//! anything is stamped with it. What decides is `kvasir_core::reclaim::next`.
+//! This node's reclaim generation: a counter that all members advance together, by which a delayed
+//! message with replica data is recognized as too old. It advances even if there is nothing to
+//! reclaim, and is persisted before any data is tagged with it.
+//! `kvasir_core::reclaim::next_generation` makes the decisions.
 //!
-//! Rising does not depend on whether there is anything to reclaim, so that a carrier of any age is known
-//! to be old. A node that the others left behind by two sets its data aside: they went on without what
-//! it holds. It then begins as a new member does, and what it holds is rebuilt.
+//! A node that falls two generations behind marks its data as stale, because the others may have
+//! erased tombstones without it. It then starts like a new member, and its replicas are rebuilt.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
 use kvasir_core::id::NodeId;
-use kvasir_core::reclaim::{Next, Seen, next, rejoin};
+use kvasir_core::reclaim::{
+    GenerationAction, ObservedGeneration, initial_generation, next_generation,
+};
 use tokio::time::Instant;
 
 use super::control::Control;
-use super::discard::set_aside;
+use super::discard::mark_stale;
 use super::identity::IdentityError;
 use super::publish::publish;
 use crate::small_files::SmallFiles;
 
-/// Name of the small file: the generation as eight bytes.
+/// The name of the small file that holds the generation, as eight bytes.
 pub const FILE: &str = super::identity::GENERATION_FILE;
 
-/// How often a node looks at what the others reached.
-const BEAT: Duration = Duration::from_secs(1);
-/// The same while it has no generation yet, and so takes no data.
-const EAGER: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The shorter interval used while the node has no generation, and so accepts no data.
+const INITIAL_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 const LEFT_BEHIND: &str = "the other members are two generations ahead of this volume: it was rolled back or was out \
      of the cluster, and may still hold deleted values. Its replicas must be rebuilt from other \
      nodes: see `kvasir status`";
 
-/// The generation that an earlier start stored; 0 if none did. Blocks: for the start of a node only.
-///
-/// # Errors
-/// The file is damaged or unreadable.
+/// Returns the generation that an earlier boot stored, or 0. Blocks, so call it only at startup.
 pub fn load(files: &SmallFiles) -> Result<u64, IdentityError> {
     let stored = files.load(FILE)?;
     let number = stored.and_then(|bytes| bytes.try_into().ok());
     Ok(number.map_or(0, u64::from_be_bytes))
 }
 
-/// Runs until the node stops.
 pub(super) async fn run(control: Rc<Control>) {
-    let mut rose = Instant::now();
+    let mut last_advance = Instant::now();
     loop {
         if control.failed.borrow().is_some() {
             return;
         }
-        let held = control.standins.shelves().told();
-        control.gossip.borrow_mut().set_held(held);
-        if !step(&control, &mut rose).await {
+        let fallback_report = control.hint_store.usage().fallback_report();
+        control.gossip.borrow_mut().set_fallback_report(fallback_report);
+        if !step(&control, &mut last_advance).await {
             return;
         }
-        let none = control.replica.generation().now() == 0;
+        let has_no_generation = control.replica.generation().current() == 0;
         tokio::select! {
             biased;
-            () = control.enforced.notified() => {}
-            () = tokio::time::sleep(if none { EAGER } else { BEAT }) => {}
+            () = control.document_applied.notified() => {}
+            () = tokio::time::sleep(if has_no_generation { INITIAL_POLL_INTERVAL } else { POLL_INTERVAL }) => {}
         }
     }
 }
 
-/// Looks once. False: the generation could not be stored, so the node must stop.
-async fn step(control: &Control, rose: &mut Instant) -> bool {
-    control.held_up_by.borrow_mut().clear();
-    let serves = control.set_aside.floor().is_some() && control.gossip.borrow().twin().is_none();
-    let Some((document, others)) = seen(control).filter(|_| serves && !control.starting.get())
+/// Advances the generation if possible. Returns false if the node must stop.
+async fn step(control: &Control, last_advance: &mut Instant) -> bool {
+    control.generation_blockers.borrow_mut().clear();
+    let serves = control.stale_data.floor().is_some()
+        && control.gossip.borrow().duplicate_process().is_none();
+    let Some((epoch, others)) =
+        peer_generations(control).filter(|_| serves && !control.starting.get())
     else {
         return true;
     };
-    let own = control.replica.generation().now();
-    // Only a volume that was never used began with the first document.
-    let anew = own == 0 && control.set_aside.is_found();
-    let go = if anew { rejoin(document, &others) } else { next(own, document, &others) };
-    match go {
-        Next::Wait(nodes) => {
-            // A member is told of when all should have gone on since.
-            if own == 0 || rose.elapsed() > 3 * control.generation_interval {
-                *control.held_up_by.borrow_mut() = nodes;
+    let own = control.replica.generation().current();
+    // `next_generation` lets founding members start without a majority, since their volumes are
+    // empty. That does not hold for a volume with stale data.
+    let is_rejoining = own == 0 && control.stale_data.has_marker();
+    let decision = if is_rejoining {
+        initial_generation(epoch, &others)
+    } else {
+        next_generation(own, epoch, &others)
+    };
+    match decision {
+        GenerationAction::Wait(nodes) => {
+            // Report the blocking members only once all members should have advanced.
+            if own == 0 || last_advance.elapsed() > 3 * control.generation_interval {
+                *control.generation_blockers.borrow_mut() = nodes;
             }
             true
         }
-        Next::Behind(highest) => {
+        GenerationAction::Behind(highest) => {
             tracing::error!(own, highest, "the other members are two generations ahead");
-            set_aside(control, LEFT_BEHIND).await && forget(control).await
+            mark_stale(control, LEFT_BEHIND).await && reset_generation(control).await
         }
-        Next::Reach(_) if own > 0 && rose.elapsed() < control.generation_interval => true,
-        Next::Reach(generation) => {
-            *rose = Instant::now();
-            if !control.replace(FILE, generation.to_be_bytes().to_vec()).await {
+        GenerationAction::Advance(_)
+            if own > 0 && last_advance.elapsed() < control.generation_interval =>
+        {
+            true
+        }
+        GenerationAction::Advance(generation) => {
+            *last_advance = Instant::now();
+            if !control.replace_file(FILE, generation.to_be_bytes().to_vec()).await {
                 return false;
             }
             tracing::debug!(generation, "reached");
-            control.replica.generation().reached(generation);
-            // Told together: what is held is asked after the generation rose, since until then copies
-            // may have come in that are too old for it.
-            let held = control.standins.shelves().told();
+            control.replica.generation().advance_to(generation);
+            // Gossip the generation and the fallback report together. Read the report only now,
+            // because fallback replicas that are too old for the new generation could arrive until
+            // now.
+            let fallback_report = control.hint_store.usage().fallback_report();
             let mut gossip = control.gossip.borrow_mut();
             gossip.set_generation(generation);
-            gossip.set_held(held);
+            gossip.set_fallback_report(fallback_report);
             drop(gossip);
             publish(control);
             true
@@ -107,23 +117,26 @@ async fn step(control: &Control, rose: &mut Instant) -> bool {
     }
 }
 
-/// Has no generation any more, and so takes nothing, until it begins where the others are, as a new member
-/// does. False: that could not be stored, so the node must stop.
-async fn forget(control: &Control) -> bool {
-    control.replica.generation().forget();
+/// Drops this node's generation, so that it accepts no data until it adopts the other members'
+/// generation, like a new member. Returns false if the node must stop.
+async fn reset_generation(control: &Control) -> bool {
+    control.replica.generation().reset();
     control.gossip.borrow_mut().set_generation(0);
     publish(control);
-    control.replace(FILE, 0_u64.to_be_bytes().to_vec()).await
+    control.replace_file(FILE, 0_u64.to_be_bytes().to_vec()).await
 }
 
-/// The epoch of the document here, if it names this node, and what its other members told of themselves.
-fn seen(control: &Control) -> Option<(u64, BTreeMap<NodeId, Option<Seen>>)> {
+/// Returns the epoch of the local document and the gossiped state of its other members, or `None`
+/// if the document does not list this node.
+fn peer_generations(
+    control: &Control,
+) -> Option<(u64, BTreeMap<NodeId, Option<ObservedGeneration>>)> {
     let formed = control.formed.borrow().clone()?;
     let (document, me) = (formed.ring.document(), control.identity.node);
     if !document.members.contains_key(&me) {
         return None;
     }
-    let heard: BTreeMap<NodeId, Seen> = control
+    let gossiped: BTreeMap<NodeId, ObservedGeneration> = control
         .gossip
         .borrow()
         .members(control.now_ms())
@@ -131,9 +144,9 @@ fn seen(control: &Control) -> Option<(u64, BTreeMap<NodeId, Option<Seen>>)> {
         .filter(|m| m.cluster == document.cluster_id)
         .map(|m| {
             let epoch = m.document.map_or(0, |d| d.epoch);
-            (m.id, Seen { generation: m.generation, document: epoch })
+            (m.id, ObservedGeneration { generation: m.generation, document: epoch })
         })
         .collect();
     let others = document.members.keys().filter(|id| **id != me);
-    Some((document.epoch, others.map(|id| (*id, heard.get(id).copied())).collect()))
+    Some((document.epoch, others.map(|id| (*id, gossiped.get(id).copied())).collect()))
 }

@@ -1,14 +1,14 @@
-//! The gossip loop: ticks the member list, sends what it says, takes in what others say, pulls newer
-//! documents, and publishes the view that requests are steered by.
+//! The gossip loop: ticks the membership state, sends and receives gossip messages, pulls newer
+//! cluster documents, and publishes the view that routes requests.
 //!
-//! Never waits for the disk, so that a heartbeat is as regular as the clock.
+//! The loop never waits for the disk, so that heartbeats stay regular.
 
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use kvasir_core::gossip::{DocumentId, Event, Message, Send, Target};
+use kvasir_core::gossip::{DocumentId, GossipEvent, GossipMessage, OutgoingMessage, Recipient};
 use kvasir_core::id::NodeId;
 use tokio::time::{Instant, timeout};
 
@@ -17,12 +17,10 @@ use super::control::Control;
 use super::publish::publish;
 use crate::peer::{Reply, Request};
 
-/// How long a fetch of a document may take.
-const PULL_DEADLINE: Duration = Duration::from_secs(2);
-/// How long one holder of a document may be silent before another is asked too.
-const SILENT: Duration = Duration::from_millis(100);
+const PULL_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long to wait for one node's copy of a document before also requesting it from the next.
+const PULL_HEDGE_DELAY: Duration = Duration::from_millis(100);
 
-/// Runs until the node stops.
 pub(super) async fn run(control: Rc<Control>) {
     let interval = Duration::from_millis(control.gossip.borrow().config().interval_ms);
     loop {
@@ -32,14 +30,13 @@ pub(super) async fn run(control: Rc<Control>) {
             control.gossip.borrow_mut().tick(now, &mut *rng)
         };
         send_all(&control, sends);
-        settle(&control);
+        process_events(&control);
         tokio::time::sleep(interval).await;
     }
 }
 
-/// Takes in a message of another node.
 pub(super) fn receive(control: &Rc<Control>, from: NodeId, body: &[u8]) {
-    let message: Message = match postcard::from_bytes(body) {
+    let message: GossipMessage = match postcard::from_bytes(body) {
         Ok(message) => message,
         Err(error) => {
             tracing::debug!(%from, %error, "cannot decode a gossip message");
@@ -49,30 +46,30 @@ pub(super) fn receive(control: &Rc<Control>, from: NodeId, body: &[u8]) {
     let now = control.now_ms();
     let sends = control.gossip.borrow_mut().receive(now, from, message);
     send_all(control, sends);
-    settle(control);
+    process_events(control);
 }
 
-/// Says goodbye to the others, so that they need not find out.
+/// Announces that this node is leaving, so that its peers need not detect a failure.
 pub async fn leave(control: &Control) {
     let sends = {
         let mut rng = control.rng.borrow_mut();
         control.gossip.borrow_mut().leave(control.now_ms(), &mut *rng)
     };
     send_all(control, sends);
-    // One turn of the loop, so that the frames leave before the process does.
+    // Gives the event loop time to send the frames before the process exits.
     tokio::time::sleep(Duration::from_millis(50)).await;
     control.peers.close();
 }
 
-fn send_all(control: &Control, sends: Vec<Send>) {
-    for Send { to, message } in sends {
+fn send_all(control: &Control, sends: Vec<OutgoingMessage>) {
+    for OutgoingMessage { to, message } in sends {
         let (node, address) = match to {
-            Target::Node(node) => {
+            Recipient::Node(node) => {
                 let address = control.gossip.borrow().peer_address(node).map(str::to_string);
                 let Some(address) = address else { continue };
                 (Some(node), address)
             }
-            Target::Address(address) => (None, address),
+            Recipient::Address(address) => (None, address),
         };
         match postcard::to_allocvec(&message) {
             Ok(body) => control.peers.notify(node, &address, Request::Gossip(Bytes::from(body))),
@@ -81,38 +78,38 @@ fn send_all(control: &Control, sends: Vec<Send>) {
     }
 }
 
-/// After every change: tell what happened, pull what is newer, publish the view.
-fn settle(control: &Rc<Control>) {
+/// Logs gossip events, pulls any newer document and publishes the view, after each state change.
+fn process_events(control: &Rc<Control>) {
     let events = control.gossip.borrow_mut().take_events();
     for event in events {
-        tell(&event);
-        if let Event::OwnIdInUse { boot, .. } = event {
+        log_event(&event);
+        if let GossipEvent::OwnIdInUse { boot, .. } = event {
             ballots::raise_boot(control, boot);
         }
     }
-    pull_now(control);
+    pull_newest(control);
     publish(control);
 }
 
-fn tell(event: &Event) {
+fn log_event(event: &GossipEvent) {
     match event {
-        Event::Joined(id) => tracing::info!(%id, "member discovered"),
-        Event::Changed { id, from, to } => {
+        GossipEvent::Joined(id) => tracing::info!(%id, "member discovered"),
+        GossipEvent::Changed { id, from, to } => {
             tracing::info!(%id, from = from.name(), to = to.name(), "member status changed");
         }
-        Event::Restarted { id, boot } => tracing::info!(%id, boot, "member restarted"),
-        Event::Forgotten(id) => tracing::info!(%id, "member removed from gossip"),
-        Event::Refuted { accuser, refutation } => {
+        GossipEvent::Restarted { id, boot } => tracing::info!(%id, boot, "member restarted"),
+        GossipEvent::Forgotten(id) => tracing::info!(%id, "member removed from gossip"),
+        GossipEvent::Refuted { accuser, refutation } => {
             tracing::info!(%accuser, refutation, "refuted a report that this node is down");
         }
-        Event::Foreign { cluster, address } => {
+        GossipEvent::Foreign { cluster, address } => {
             tracing::warn!(%cluster, address, "received gossip from a node of another cluster");
         }
-        Event::Cloned { id, listed, other } => {
+        GossipEvent::Cloned { id, listed, other } => {
             tracing::error!(%id, ?listed, ?other, "two processes use the same node id: a volume was cloned. Stop one of them and \
                  start it with an empty data directory");
         }
-        Event::OwnIdInUse { boot, address } => {
+        GossipEvent::OwnIdInUse { boot, address } => {
             tracing::error!(
                 boot,
                 address,
@@ -120,7 +117,7 @@ fn tell(event: &Event) {
                  volume was cloned or rolled back. Stop the older process"
             );
         }
-        Event::Twin { boot, address } => {
+        GossipEvent::DuplicateProcess { boot, address } => {
             tracing::error!(
                 boot,
                 address,
@@ -129,24 +126,24 @@ fn tell(event: &Event) {
                  empty data directory"
             );
         }
-        Event::MarkBehind { id, heard, remembered } => {
+        GossipEvent::MarkBehind { id, heard, remembered } => {
             tracing::error!(%id, heard, remembered, "a member's volume was rolled back to an older state");
         }
     }
 }
 
-/// Fetches the newest document that gossip named, at once.
-fn pull_now(control: &Rc<Control>) {
+/// Starts fetching the newest document that gossip has announced, if this node lacks it.
+fn pull_newest(control: &Rc<Control>) {
     let newest = control.gossip.borrow().newest_document();
     if let Some((newest, holders)) = newest
         && newest.epoch > control.epoch()
-        && control.passed_over.get() != Some(newest)
+        && control.skipped_document.get() != Some(newest)
     {
         pull(control, newest, holders);
     }
 }
 
-/// Fetches the document of an epoch from a node that showed to know it, at once, whatever gossip says.
+/// Fetches the document of `epoch` from a node that has it, without waiting for gossip.
 pub(super) fn pull_from(control: &Rc<Control>, holder: NodeId, epoch: u64) {
     if epoch <= control.epoch() {
         return;
@@ -159,57 +156,57 @@ pub(super) fn pull_from(control: &Rc<Control>, holder: NodeId, epoch: u64) {
     });
 }
 
-/// A node's document, if it is newer than the one here. Nothing while the same node is being asked already.
+/// Fetches the document of `holder` if it is newer than the local one. Returns `None` while another
+/// fetch from that node is in flight.
 async fn fetch(control: &Control, holder: NodeId) -> Option<Bytes> {
     let address = control.gossip.borrow().peer_address(holder).map(str::to_string)?;
     if !control.fetching.borrow_mut().insert(holder) {
         return None;
     }
-    let _asking = Asking(control, holder);
-    let deadline = Instant::now() + PULL_DEADLINE;
-    let ask = Request::FetchDocument { have_epoch: control.epoch() };
-    let reply = control.peers.call(Some(holder), &address, None, ask, deadline).await;
+    let _guard = FetchGuard(control, holder);
+    let deadline = Instant::now() + PULL_TIMEOUT;
+    let request = Request::FetchDocument { have_epoch: control.epoch() };
+    let reply = control.peers.call(Some(holder), &address, None, request, deadline).await;
     match reply {
         Ok(Reply::Document(document)) => document,
         _ => None,
     }
 }
 
-/// A node is being asked for its document until this is dropped.
-struct Asking<'a>(&'a Control, NodeId);
+/// Marks a fetch from a node as in flight until dropped.
+struct FetchGuard<'a>(&'a Control, NodeId);
 
-impl Drop for Asking<'_> {
+impl Drop for FetchGuard<'_> {
     fn drop(&mut self) {
         self.0.fetching.borrow_mut().remove(&self.1);
     }
 }
 
-/// Asks holders of a newer document for it, one after the other, the next one also while those before it are
-/// silent.
+/// Requests a newer document from the nodes that have it, hedging after [`PULL_HEDGE_DELAY`].
 fn pull(control: &Rc<Control>, newest: DocumentId, holders: Vec<NodeId>) {
     if control.pulling.replace(true) {
         return;
     }
     let control = control.clone();
     tokio::task::spawn_local(async move {
-        let mut asked = FuturesUnordered::new();
+        let mut fetches = FuturesUnordered::new();
         let mut found = None;
         for holder in holders.into_iter().filter(|holder| *holder != control.identity.node) {
-            asked.push(fetch(&control, holder));
-            if let Ok(Some(Some(document))) = timeout(SILENT, asked.next()).await {
+            fetches.push(fetch(&control, holder));
+            if let Ok(Some(Some(document))) = timeout(PULL_HEDGE_DELAY, fetches.next()).await {
                 found = Some(document);
                 break;
             }
         }
         while found.is_none()
-            && let Some(document) = asked.next().await
+            && let Some(document) = fetches.next().await
         {
             found = document;
         }
         if let Some(document) = found {
-            // A node that is no member yet need not ask for the same one every second.
-            let taken = ballots::learn(&control, &document).await;
-            control.passed_over.set((!taken).then_some(newest));
+            // Remember a rejected document, or a non-member would fetch it again every second.
+            let accepted = ballots::learn(&control, &document).await;
+            control.skipped_document.set((!accepted).then_some(newest));
         }
         tracing::debug!(
             epoch = newest.epoch,

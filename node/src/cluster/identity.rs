@@ -1,6 +1,6 @@
-//! Who this node is: an id written on the volume at first start, and a boot number raised and fsynced
-//! at every start. Both stand in the one file that also keeps the ballot state, so
-//! that they cannot part. A volume that lost this file is a new node.
+//! The node's identity: an ID that is written to the volume at first startup, and a boot number
+//! that is incremented and fsynced at every startup. Both share a file with the consensus state, so
+//! that they cannot be separated from it. A volume that has lost this file is a new node.
 
 use kvasir_core::consensus::{Acceptor, AcceptorState, StateError};
 use kvasir_core::id::NodeId;
@@ -9,31 +9,30 @@ use kvasir_storage::{Disk, IoFailure, OpenError};
 use rand::Rng;
 use std::path::Path;
 
-use super::stale_data::{self, Finding};
+use super::stale_data::{self, StaleMarker};
 use super::tenures::{self, Tenures};
 use crate::small_files::SmallFiles;
 
-/// Name of the file with identity, votes and document.
+/// The file with the identity, the consensus votes and the cluster document.
 pub const FILE: &str = "member";
-/// Name of the small file with the marks alone, written every second.
+/// The small file with only the rollback marks, written every second.
 pub const MARKS_FILE: &str = "marks";
-/// Where copies are noted that this node gives or gave to others.
+/// The file that records the replicas that this node is handing over or has handed over.
 pub const HANDOVERS_FILE: &str = "handovers";
-/// Name of the file with the generation.
 pub const GENERATION_FILE: &str = "generation";
 /// All files that the control thread keeps in the data directory.
 pub const FILES: [&str; 6] =
     [FILE, MARKS_FILE, HANDOVERS_FILE, GENERATION_FILE, stale_data::FILE, tenures::FILE];
 
-/// The identity of one run of a node.
+/// The identity of one boot of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Identity {
     pub node: NodeId,
-    /// 1 at the first start, one more at each.
+    /// 1 at the first startup, then incremented at each.
     pub boot: u64,
 }
 
-/// Why the identity could not be established. The volume is as it was.
+/// Why the identity could not be established. The volume is unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     /// The file is damaged or unreadable. A retry may help if the disk recovers.
@@ -42,24 +41,19 @@ pub enum IdentityError {
     /// The new boot number could not be made durable.
     #[error("{0}")]
     Write(#[from] IoFailure),
-    /// The file is not what this program writes.
+    /// The member file has an unknown format.
     #[error("{0}. try: restore the volume, or start with an empty data directory as a new node")]
     State(#[from] StateError),
-    /// The file of tenures is not what this program writes.
     #[error("cannot read the tenures file. try: start with an empty data directory as a new node")]
     Tenures,
-    /// The file of handovers is not what this program writes.
     #[error(
         "cannot read the handovers file. try: start with an empty data directory as a new node"
     )]
     Handovers,
 }
 
-/// Reads the member file, makes one at the first start, and raises the boot number durably. Blocks:
-/// for the start of a node only.
-///
-/// # Errors
-/// See [`IdentityError`].
+/// Reads the member file, creating it at the first startup, and durably increments the boot number.
+/// Blocks, so call it only at startup.
 pub fn establish(
     files: &SmallFiles,
     rng: &mut impl Rng,
@@ -69,84 +63,69 @@ pub fn establish(
         None => AcceptorState::blank(NodeId::from_random(rng)),
     };
     if let Some(bytes) = files.load(MARKS_FILE)? {
-        state.add_marks(&bytes)?;
+        state.merge_marks(&bytes)?;
     }
     let acceptor = Acceptor::start(state);
-    files.replace_now(FILE, &acceptor.state().encode())?;
+    files.replace_blocking(FILE, &acceptor.state().encode())?;
     let identity = Identity { node: acceptor.state().node, boot: acceptor.state().boot };
     Ok((identity, acceptor))
 }
 
-/// The secret of the cluster that this volume belongs to, if it does. Blocks: for the start of a node only.
-///
-/// # Errors
-/// The member file is damaged or unreadable.
+/// Returns the secret of the volume's cluster, if any. Blocks, so call it only at startup.
 pub fn cluster_secret(files: &SmallFiles) -> Result<Option<[u8; 32]>, IdentityError> {
     let Some(bytes) = files.load(FILE)? else { return Ok(None) };
     let chosen = AcceptorState::decode(&bytes)?.chosen;
     Ok(chosen.map(|document| document.token_secret.0))
 }
 
-/// What an earlier start, or this one, found that sets data of this volume aside. Blocks: for the start of a
-/// node only.
-///
-/// # Errors
-/// The file is damaged or unreadable.
-pub fn found(files: &SmallFiles) -> Result<Option<Finding>, IdentityError> {
-    Ok(files.load(stale_data::FILE)?.map(|bytes| Finding::decode(&bytes)))
+/// Loads the marker that this volume's data is stale, if any. Blocks, so call it only at startup.
+pub fn load_stale_marker(files: &SmallFiles) -> Result<Option<StaleMarker>, IdentityError> {
+    Ok(files.load(stale_data::FILE)?.map(|bytes| StaleMarker::decode(&bytes)))
 }
 
-/// Which tenures the local data is noted to be of. Blocks: for the start of a node only.
-///
-/// # Errors
-/// The file is damaged or unreadable.
-pub fn tenures(files: &SmallFiles) -> Result<Tenures, IdentityError> {
-    let noted = files.load(tenures::FILE)?;
-    let decoded = noted.map(|bytes| Tenures::decode(&bytes)).transpose();
+/// Loads the period of ownership of each local replica. Blocks, so call it only at startup.
+pub fn load_tenures(files: &SmallFiles) -> Result<Tenures, IdentityError> {
+    let stored = files.load(tenures::FILE)?;
+    let decoded = stored.map(|bytes| Tenures::decode(&bytes)).transpose();
     Ok(decoded.map_err(|_| IdentityError::Tenures)?.unwrap_or_default())
 }
 
-/// Which copies this node gives or gave to others and has not removed. Blocks: for the start of a node
-/// only.
-///
-/// # Errors
-/// The file is damaged or unreadable.
-pub fn handovers(files: &SmallFiles) -> Result<Handovers, IdentityError> {
-    let noted = files.load(HANDOVERS_FILE)?;
-    let decoded = noted.map(|bytes| postcard::from_bytes(&bytes)).transpose();
+/// Loads the outgoing replicas that are not removed yet. Blocks, so call it only at startup.
+pub fn load_handovers(files: &SmallFiles) -> Result<Handovers, IdentityError> {
+    let stored = files.load(HANDOVERS_FILE)?;
+    let decoded = stored.map(|bytes| postcard::from_bytes(&bytes)).transpose();
     Ok(decoded.map_err(|_| IdentityError::Handovers)?.unwrap_or_default())
 }
 
-/// Sets a volume aside, durably, that names a member of a cluster and holds no data: the store was removed
-/// under the identity, and what this node acknowledged is gone. Must be asked before the store is opened,
-/// since opening makes a new one. Blocks: for the start of a node only.
-///
-/// # Errors
-/// The member file is damaged, or the finding could not be stored.
-pub fn look_for_loss(
+/// Durably marks the volume as stale if it has a member's identity but no store, since the writes
+/// that this node acknowledged are then lost. Must run before the store is opened, because opening
+/// creates a new one. Blocks, so call it only at startup.
+pub fn detect_lost_store(
     files: &SmallFiles,
     disk: &dyn Disk,
     store: &Path,
 ) -> Result<(), IdentityError> {
     let Some(bytes) = files.load(FILE)? else { return Ok(()) };
-    let member = AcceptorState::decode(&bytes)?.chosen.is_some();
-    let holds = |dir: &Path, file: &dyn Fn(&str) -> bool| match disk.list(dir) {
+    let is_member = AcceptorState::decode(&bytes)?.chosen.is_some();
+    let has_file = |dir: &Path, file: &dyn Fn(&str) -> bool| match disk.list(dir) {
         Ok(names) => names.iter().any(|name| file(name)),
         Err(error) => error.kind() != std::io::ErrorKind::NotFound,
     };
-    // What the engine takes for a new store: see its page about files.
-    let kept = holds(store, &|name| name == "MANIFEST")
-        || holds(&store.join("log"), &|name| name.ends_with(".log"))
-        || holds(&store.join("tables"), &|_| true);
-    if member && !kept {
-        tracing::error!(reason = EMPTIED, "this node has stopped serving data");
-        files.replace_now(stale_data::FILE, &Finding::new(EMPTIED, false).encode())?;
+    // Without any of these files the storage engine creates a new store.
+    let store_exists = has_file(store, &|name| name == "MANIFEST")
+        || has_file(&store.join("log"), &|name| name.ends_with(".log"))
+        || has_file(&store.join("tables"), &|_| true);
+    if is_member && !store_exists {
+        tracing::error!(reason = STORE_LOST_REASON, "this node has stopped serving data");
+        files.replace_blocking(
+            stale_data::FILE,
+            &StaleMarker::new(STORE_LOST_REASON, false).encode(),
+        )?;
     }
     Ok(())
 }
 
-/// Why a volume without data is not used.
-const EMPTIED: &str = "the volume has a member's identity but its data is gone, so acknowledged writes are missing \
+const STORE_LOST_REASON: &str = "the volume has a member's identity but its data is gone, so acknowledged writes are missing \
      from it. Its replicas must be rebuilt from other nodes: see `kvasir status`";
 
 #[cfg(test)]
@@ -162,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn the_id_stays_and_the_boot_rises() {
+    fn identity_keeps_id_and_increments_boot_number() {
         let disk = MemoryDisk::new();
         disk.create_dir(Path::new("d")).unwrap();
         let mut rng = SmallRng::seed_from_u64(1);
@@ -172,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_identity_is_refused_and_kept() {
+    fn corrupt_identity_is_rejected_and_left_unchanged() {
         let disk = MemoryDisk::new();
         disk.create_dir(Path::new("d")).unwrap();
         let mut rng = SmallRng::seed_from_u64(1);

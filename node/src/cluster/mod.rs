@@ -1,6 +1,6 @@
 //! The control plane, on the control thread: gossip, Paxos rounds, rollback marks, the operation
 //! driver, rebuilds and cleanup of moved replicas. Workers call it through a [`ControlHandle`] and
-//! read what it publishes from [`crate::replica::Views`].
+//! read its published state from [`crate::replica::SharedView`].
 
 mod ballots;
 mod buckets;
@@ -12,28 +12,28 @@ mod discard;
 pub mod discovery;
 mod driver;
 pub mod errors;
-mod fitness;
 pub mod generations;
 mod gossip;
 mod handle;
 pub mod identity;
+pub mod not_serving;
 mod publish;
 mod rebuilds;
 mod rollback_marks;
 mod run;
 mod seeds;
+mod serving_status;
 pub mod stale_data;
 mod tenure_start;
 pub mod tenures;
-pub mod unfit;
 
-pub use buckets::first_mode;
+pub use buckets::initial_mode;
 pub use changes::Changes;
 pub use control::Control;
 pub use errors::{ChangeError, ProposeError};
-pub use fitness::unfit;
 pub use gossip::leave;
-pub use handle::{BucketChange, ControlHandle, Inbox};
+pub use handle::{BucketChange, ControlHandle, ControlInbox};
 pub use identity::{Identity, IdentityError};
+pub use not_serving::NotServingReason;
 pub use run::run;
-pub use unfit::Unfit;
+pub use serving_status::not_serving_reason;

@@ -1,19 +1,19 @@
-//! The control thread at work: starts the loops, and answers what workers hand over.
+//! The control thread's main loop: starts the background tasks and serves the workers' requests.
 
 use std::rc::Rc;
 
 use bytes::Bytes;
 
 use super::control::Control;
-use super::handle::{Inbox, Question};
+use super::handle::{ControlInbox, ControlRequest};
 use super::{
-    ballots, buckets, cleanup, clear, driver, fitness, generations, gossip, publish, rebuilds,
-    rollback_marks, seeds,
+    ballots, buckets, cleanup, clear, driver, generations, gossip, publish, rebuilds,
+    rollback_marks, seeds, serving_status,
 };
 use crate::peer::{Refusal, Reply, Request};
 
-/// Runs the loops and answers questions until the inbox closes or the node must stop.
-pub async fn run(control: Rc<Control>, mut inbox: Inbox) {
+/// Runs until the inbox closes or the node must stop.
+pub async fn run(control: Rc<Control>, mut inbox: ControlInbox) {
     ballots::restore(&control).await;
     publish::publish(&control);
     tokio::task::spawn_local(seeds::run(control.clone()));
@@ -28,8 +28,8 @@ pub async fn run(control: Rc<Control>, mut inbox: Inbox) {
     loop {
         tokio::select! {
             biased;
-            question = inbox.questions.recv() => match question {
-                Some(question) => answer(&control, question),
+            request = inbox.requests.recv() => match request {
+                Some(request) => handle_request(&control, request),
                 None => return,
             },
             Some((holder, epoch)) = inbox.pull.recv() => gossip::pull_from(&control, holder, epoch),
@@ -37,26 +37,27 @@ pub async fn run(control: Rc<Control>, mut inbox: Inbox) {
     }
 }
 
-fn answer(control: &Rc<Control>, question: Question) {
-    let Question { from, request, reply } = question;
+fn handle_request(control: &Rc<Control>, control_request: ControlRequest) {
+    let ControlRequest { from, request, reply } = control_request;
     let control = control.clone();
     tokio::task::spawn_local(async move {
-        let answer = match request {
+        let response = match request {
             Request::Gossip(body) => {
                 gossip::receive(&control, from, &body);
                 Reply::Message(Bytes::new())
             }
-            // Two processes on copies of one volume must not both vote under one name.
-            Request::Ballot(_) if control.gossip.borrow().twin().is_some() => {
-                let why = fitness::unfit(&control).map(|reason| reason.to_string());
-                Reply::Refused(Refusal::NotServing(why.unwrap_or_default()))
+            // Two processes on clones of one volume must not both vote under the same node ID.
+            Request::Ballot(_) if control.gossip.borrow().duplicate_process().is_some() => {
+                let reason =
+                    serving_status::not_serving_reason(&control).map(|reason| reason.to_string());
+                Reply::Refused(Refusal::NotServing(reason.unwrap_or_default()))
             }
-            Request::Ballot(body) => ballots::answer(&control, from, &body).await,
+            Request::Ballot(body) => ballots::handle_request(&control, from, &body).await,
             Request::FetchDocument { have_epoch } => Reply::Document(
                 control
                     .newest()
                     .filter(|d| d.epoch > have_epoch)
-                    .map(|d| Bytes::from(d.share().canonical())),
+                    .map(|d| Bytes::from(d.to_arc().canonical())),
             ),
             other => {
                 let detail = format!("{} is not a control request", other.name());
@@ -64,6 +65,6 @@ fn answer(control: &Rc<Control>, question: Question) {
             }
         };
         // The worker may have given up meanwhile.
-        let _ = reply.send(answer);
+        let _ = reply.send(response);
     });
 }

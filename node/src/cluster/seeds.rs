@@ -1,18 +1,16 @@
-//! Seeds by name: one name may stand for every node, as a headless Service does.
+//! Resolves seed names. One name may resolve to every node, as a headless Service does.
 //!
-//! Dialing such a name would reach whichever address comes first, which may be this node itself for
-//! ever. So each address behind it is a seed of its own, looked up again and again, since pods come
-//! back with others.
+//! Dialing such a name reaches the first address, which may always be this node's own. So each
+//! address becomes a separate seed. Names are resolved periodically, since pods restart with new
+//! addresses.
 
 use std::rc::Rc;
 use std::time::Duration;
 
 use super::control::Control;
 
-/// How often names are looked up.
-const EVERY: Duration = Duration::from_secs(5);
+const RESOLVE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Runs until the node stops.
 pub(super) async fn run(control: Rc<Control>) {
     loop {
         let mut seeds = Vec::new();
@@ -26,6 +24,6 @@ pub(super) async fn run(control: Rc<Control>) {
             control.gossip.borrow_mut().set_seeds(seeds.clone());
             control.seeds.replace(seeds);
         }
-        tokio::time::sleep(EVERY).await;
+        tokio::time::sleep(RESOLVE_INTERVAL).await;
     }
 }

@@ -1,28 +1,25 @@
-//! Which tenure the local data of each partition is of, as one small durable file.
+//! A small durable file that records the *tenure* to which each partition's local data belongs. A
+//! tenure is one period in which this node owns the partition, named by its first epoch.
 //!
-//! Data of an earlier tenure is never served, merged or streamed: before a document is put in force
-//! that begins a new tenure of this node in a partition, whatever lies there is dropped, and the tenure
-//! is noted. Where the node held the partition until then (it is rebuilt), nobody enters in between: a read
-//! would take what was dropped for all there is. A slot that is held since the cluster was formed needs no
-//! note: its first tenure is the one that everybody begins with, and no later one begins at epoch 1.
+//! Data from an earlier tenure is never served, merged or streamed. Before a cluster document that
+//! begins a new tenure takes effect, the node drops the partition's data and records the tenure. If
+//! the node already owned the partition (a rebuild), requests are blocked in between, because a
+//! read would treat the dropped keys as absent.
+//!
+//! Tenures of epoch 1 need no record, since every founding member starts with them.
 
 use std::collections::BTreeMap;
 
 use kvasir_core::id::NodeId;
-use kvasir_core::ring::moves::{self, Fate};
+use kvasir_core::ring::moves::{self, ReplicaAction};
 use kvasir_core::ring::{Document, Partition, Slot};
 
-/// Name of the file.
 pub const FILE: &str = "tenures";
-/// The noted tenures.
+/// The first epoch of the recorded tenure, per partition.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Tenures(BTreeMap<Partition, u64>);
 
 impl Tenures {
-    /// Reads the file's content.
-    ///
-    /// # Errors
-    /// It is no such content.
     pub fn decode(bytes: &[u8]) -> Result<Self, postcard::Error> {
         postcard::from_bytes(bytes).map(Self)
     }
@@ -31,40 +28,41 @@ impl Tenures {
         postcard::to_allocvec(&self.0).expect("a map of numbers always encodes")
     }
 
-    /// The tenure that was noted of a partition, or of the one that it was cut from.
-    fn noted(&self, partition: Partition) -> Option<u64> {
-        let mut at = partition;
+    /// Returns the recorded tenure of `partition`, or of the partition that it was split from.
+    fn recorded(&self, partition: Partition) -> Option<u64> {
+        let mut ancestor = partition;
         loop {
-            if let Some(since) = self.0.get(&at) {
+            if let Some(since) = self.0.get(&ancestor) {
                 return Some(*since);
             }
-            at = Partition { k: at.k.checked_sub(1)?, index: at.index >> 1 };
+            ancestor = Partition { k: ancestor.k.checked_sub(1)?, index: ancestor.index >> 1 };
         }
     }
 
-    /// The tenures of a node by a document that need a note: not the first ones, nor those up to the floor,
-    /// in which nothing of the node is used.
-    pub(super) fn of(document: &Document, me: NodeId, floor: u64) -> Self {
+    /// Returns the tenures of `me` that must be recorded. Excludes the initial ones, and those up
+    /// to the epoch `floor`, whose data is stale and never used.
+    pub(super) fn from_document(document: &Document, me: NodeId, floor: u64) -> Self {
         let entries = Partition::all(document.partition_bits).zip(&document.table);
-        let noted = |since: &u64| *since > floor.max(1);
-        let noted = entries.filter_map(|(at, entry)| Some((at, entry.tenure(me).filter(noted)?)));
-        Self(noted.collect())
+        let recorded = |since: &u64| *since > floor.max(1);
+        let recorded = entries
+            .filter_map(|(partition, entry)| Some((partition, entry.tenure(me).filter(recorded)?)));
+        Self(recorded.collect())
     }
 
-    /// The partitions in which a tenure begins: what lies there has to be dropped before it holds.
+    /// Returns the partitions in which `next` begins a tenure, and whose data must be dropped.
     pub(super) fn begun_in(&self, next: &Self) -> Vec<Partition> {
         let begins = |(partition, since): (&Partition, &u64)| {
-            (self.noted(*partition) != Some(*since)).then_some(*partition)
+            (self.recorded(*partition) != Some(*since)).then_some(*partition)
         };
         next.0.iter().filter_map(begins).collect()
     }
 }
 
-/// Whether this node must once have begun a tenure of which it knows nothing.
+/// Whether the document shows that this node's unrecorded tenure may have begun earlier.
 pub(super) fn is_lost(document: &Document, me: NodeId, partition: Partition, floor: u64) -> bool {
     let Some(entry) = document.entry(partition) else { return false };
-    let fate = |slot: &Slot| moves::fate(None, me, &slot.place(), entry.version, floor);
-    entry.slots.values().flatten().any(|slot| matches!(fate(slot), Fate::Lost(_)))
+    let action = |slot: &Slot| moves::replica_action(None, me, &slot.stage(), entry.version, floor);
+    entry.slots.values().flatten().any(|slot| matches!(action(slot), ReplicaAction::Lost(_)))
 }
 
 #[cfg(test)]
@@ -77,35 +75,36 @@ mod tests {
     }
 
     #[test]
-    fn no_tenure_up_to_the_floor_is_taken_up() {
+    fn tenures_up_to_the_floor_are_not_resumed() {
         let mut document = first();
         document.epoch = 5;
         let entry = &mut document.table[0];
         entry.version = 5;
         let slots = entry.slots.get_mut("dc1").expect("a data center");
-        slots[0] = slots[0].at(slots[0].place().replace(me(), 5));
-        let (first, of) = (partition(1, 0), |floor| Tenures::of(&document, me(), floor));
+        slots[0] = slots[0].with_stage(slots[0].stage().replace(me(), 5));
+        let (first, with_floor) =
+            (partition(1, 0), |floor| Tenures::from_document(&document, me(), floor));
         let begins = Tenures(BTreeMap::from([(first, 5)]));
-        assert_eq!([of(0), of(4)], [begins.clone(), begins]);
-        assert_eq!([of(5), of(u64::MAX)], [Tenures::default(), Tenures::default()]);
+        assert_eq!([with_floor(0), with_floor(4)], [begins.clone(), begins]);
+        assert_eq!([with_floor(5), with_floor(u64::MAX)], [Tenures::default(), Tenures::default()]);
         assert!(!is_lost(&document, me(), first, 4), "step 1 of a rebuild begins it");
-        assert!(is_lost(&document, me(), first, 5), "it may have begun it before");
+        assert!(is_lost(&document, me(), first, 5), "the node may have begun the tenure earlier");
         let slots = document.table[0].slots.get_mut("dc1").expect("a data center");
         slots[0] = Slot::stable(me(), 4);
-        assert!(is_lost(&document, me(), first, 0), "it came so far with this node once");
+        assert!(is_lost(&document, me(), first, 0), "a stable slot implies that the tenure began");
     }
 
     #[test]
-    fn a_new_tenure_drops_and_a_doubling_does_not() {
-        let noted = Tenures(BTreeMap::from([(partition(3, 2), 7), (partition(3, 5), 4)]));
-        assert_eq!(Tenures::decode(&noted.encode()).unwrap(), noted);
+    fn new_tenure_drops_data_but_doubling_does_not() {
+        let recorded = Tenures(BTreeMap::from([(partition(3, 2), 7), (partition(3, 5), 4)]));
+        assert_eq!(Tenures::decode(&recorded.encode()).unwrap(), recorded);
         let same = Tenures(BTreeMap::from([(partition(3, 2), 7)]));
-        assert!(noted.begun_in(&same).is_empty(), "one that ended is no matter");
+        assert!(recorded.begun_in(&same).is_empty(), "an ended tenure is ignored");
         let again = Tenures(BTreeMap::from([(partition(3, 2), 9), (partition(3, 6), 9)]));
-        assert_eq!(noted.begun_in(&again), [partition(3, 2), partition(3, 6)]);
+        assert_eq!(recorded.begun_in(&again), [partition(3, 2), partition(3, 6)]);
         let halves = Tenures(BTreeMap::from([(partition(4, 4), 7), (partition(4, 5), 7)]));
-        assert!(noted.begun_in(&halves).is_empty());
+        assert!(recorded.begun_in(&halves).is_empty());
         let gained = Tenures(BTreeMap::from([(partition(4, 4), 8)]));
-        assert_eq!(noted.begun_in(&gained), [partition(4, 4)]);
+        assert_eq!(recorded.begun_in(&gained), [partition(4, 4)]);
     }
 }

@@ -1,119 +1,136 @@
-//! What a request does inside a round of Paxos: it changes the draft of its key, or leaves it as it is.
+//! Applies a request to a [`Draft`]: the new state of a key that a Paxos round will propose.
+
+pub(super) mod early_read;
+pub(super) mod lease;
+pub(super) mod paxos;
+pub(super) mod serial;
+pub(super) mod vote;
 
 use bytes::Bytes;
 use kvasir_core::atomic::Draft;
 use kvasir_core::version::{
-    Context, Key, Leaf, Payload, Sibling, SiblingSet, Stamp, Step, Told, What,
+    Context, KeyCommand, KeyOp, OpResult, Payload, PendingEntry, RedisKey, Sibling, SiblingSet,
+    Timestamp,
 };
 
-use super::conditions::Conditions;
-use super::error::RequestError;
-use super::memory::Reservation;
-use super::metrics::Metrics;
-use super::plan::Plan;
-use super::queue::Job;
+use super::request::conditions::Conditions;
+use super::request::error::RequestError;
 use super::request::{
-    Acks, DeleteOutcome, DeleteRequest, Few, GetOutcome, KeyOutcome, KeyRequest, PutOutcome,
+    Acks, DeleteOutcome, DeleteRequest, GetOutcome, InlineVec, KeyOutcome, KeyRequest, PutOutcome,
     PutRequest, UpdateRequest,
 };
-use super::steps::{RESULTS_MAX_BYTES, are_light, entries, results_too_large, take_sliced};
 use super::worker::Worker;
-use super::{put, update};
-use crate::replica::{Size, Writes};
+use super::worker::memory::Reservation;
+use super::worker::metrics::Metrics;
+use super::worker::plan::Plan;
+use super::worker::queue::Job;
+use super::write::commands::{
+    RESULTS_MAX_BYTES, are_light, entries, execute_sliced, results_too_large,
+};
+use super::write::{put, update};
+use crate::replica::{SetSize, WriteContent};
 use crate::time_slice::in_turn;
 
-/// An absent key is watched for fewer generations than reclaim takes to erase a write.
+/// A Redis `WATCH` on an absent key is valid for only this many generations. After more, the key
+/// could have been written, deleted and erased by reclaim without a trace.
 const WATCH_GENERATIONS: u64 = 2;
-/// Results up to this size are not refused because of other requests in the batch.
+/// Results up to this size are never rejected because of other requests in the batch.
 const SMALL_RESULTS_BYTES: usize = 4 << 10;
 
-/// Why a request has left the draft as it was.
-pub(super) enum Halt {
-    /// Its deadline has passed, or is about to.
-    Late,
+/// Why a request left the draft unchanged.
+pub(super) enum AbortReason {
+    /// The request's deadline has passed, or is about to.
+    DeadlineExceeded,
     /// The attempt has to start over with this much memory.
     NeedsMemory(usize),
     Failed(RequestError),
 }
 
-impl From<RequestError> for Halt {
+impl From<RequestError> for AbortReason {
     fn from(error: RequestError) -> Self {
         Self::Failed(error)
     }
 }
 
-/// Runs the requests of one attempt.
-pub(super) struct Runner<'a, 'pool> {
+/// Runs a batch of requests within one Paxos attempt.
+pub(super) struct DraftRunner<'a, 'pool> {
     pub worker: &'a Worker,
     pub plan: &'a Plan,
     pub memory: &'a mut Reservation<'pool>,
     /// Whether the record is so large that even a simple request is costly.
     pub is_large: bool,
-    /// Of the requests so far.
     pub result_bytes: usize,
 }
 
-impl Runner<'_, '_> {
-    /// The acknowledgements in the outcome are left for the caller to fill in.
-    pub async fn run(&mut self, job: &Job, draft: &mut Draft) -> Result<KeyOutcome, Halt> {
+impl DraftRunner<'_, '_> {
+    /// Runs one request. The caller fills in the acknowledgements of the outcome.
+    pub async fn run(&mut self, job: &Job, draft: &mut Draft) -> Result<KeyOutcome, AbortReason> {
         let (worker, plan) = (self.worker, self.plan);
         if let KeyRequest::Update(request) = &job.request {
-            let (key, told) = self.steps(request, draft).await?;
-            // Only now, so that a client that stopped waiting earlier knows that nothing was stored.
+            let (key, results) = self.run_commands(request, draft).await?;
+            // Mark the job as started only now, so that an earlier timeout means "not stored".
             if !job.start() {
-                return Err(Halt::Late);
+                return Err(AbortReason::DeadlineExceeded);
             }
             key.into_iter().for_each(|key| draft.apply(key));
-            return Ok(KeyOutcome::Update(told));
+            return Ok(KeyOutcome::Update(results));
         }
         let mut write = || match &job.request {
-            _ if !job.start() => Err(Halt::Late),
+            _ if !job.start() => Err(AbortReason::DeadlineExceeded),
             KeyRequest::Put(request) => Ok(KeyOutcome::Put(put(worker, plan, request, draft)?)),
             KeyRequest::Delete(request) => Ok(KeyOutcome::Delete(delete(plan, request, draft)?)),
-            KeyRequest::Get(_) | KeyRequest::Update(_) => Err(RequestError::mismatch(false).into()),
+            KeyRequest::Get(_) | KeyRequest::Update(_) => {
+                Err(RequestError::unexpected_reply(false).into())
+            }
         };
         if self.is_large { in_turn(job.request.deadline(), write).await } else { write() }
     }
 
-    /// The key after the steps, and their results. No key if a watched one has changed.
-    async fn steps(
+    /// Returns the key's new state, or `None` if a `WATCH` detected a change, and the results.
+    async fn run_commands(
         &mut self,
-        UpdateRequest { steps, deadline, .. }: &UpdateRequest,
+        UpdateRequest { commands, deadline, .. }: &UpdateRequest,
         draft: &Draft,
-    ) -> Result<(Option<Key>, Few<Told>), Halt> {
-        let (worker, plan, now_ms) = (self.worker, self.plan, draft.terms().now_ms);
-        let is_light = !self.is_large && are_light(steps, entries(draft.set()));
+    ) -> Result<(Option<RedisKey>, InlineVec<OpResult>), AbortReason> {
+        let (worker, plan, now_ms) = (self.worker, self.plan, draft.params().now_ms);
+        let is_light = !self.is_large && are_light(commands, entries(draft.set()));
         let begin = || {
-            let changed = |step: &Step| matches!(&step.what, What::Unchanged(watched) if !is_unchanged(plan, draft.set(), watched));
-            let watches = steps.iter().any(|step| step.what == What::Watch && step.shows);
-            Ok((!steps.iter().any(changed)).then(|| {
+            let changed = |command: &KeyCommand| matches!(&command.op, KeyOp::RequireUnchanged(watched) if !is_unchanged(plan, draft.set(), watched));
+            let watches =
+                commands.iter().any(|command| command.op == KeyOp::Watch && command.return_value);
+            Ok((!commands.iter().any(changed)).then(|| {
                 let key = draft.key().with_value_limit(worker.value_max_bytes);
                 (key, watches.then(|| fingerprint(plan, draft.set())))
             }))
         };
         let mut bytes = 0;
-        let mut take = |state: &mut Option<(Key, Option<Bytes>)>, step: &Step| {
-            let Some((key, fingerprint)) = state else { return Ok(Told::default()) };
-            let told = match &step.what {
-                What::Watch => Told { value: fingerprint.clone(), ..key.take(step) },
-                _ => take(worker, plan, key, step, now_ms),
+        let mut apply = |state: &mut Option<(RedisKey, Option<Bytes>)>, command: &KeyCommand| {
+            let Some((key, fingerprint)) = state else { return Ok(OpResult::default()) };
+            let results = match &command.op {
+                KeyOp::Watch => OpResult { value: fingerprint.clone(), ..key.apply(command) },
+                _ => apply_command(worker, plan, key, command, now_ms),
             };
-            bytes += told.bytes();
-            self.make_room(key, bytes).map(|()| told)
+            bytes += results.bytes();
+            self.reserve_memory(key, bytes).map(|()| results)
         };
-        let (state, told) = if is_light {
+        let (state, results) = if is_light {
             let mut state = begin()?;
-            let told = steps.iter().map(|step| take(&mut state, step)).collect::<Result<_, _>>()?;
-            (state, told)
+            let results = commands
+                .iter()
+                .map(|command| apply(&mut state, command))
+                .collect::<Result<_, _>>()?;
+            (state, results)
         } else {
-            Box::pin(take_sliced((steps, *deadline), begin, take)).await?.ok_or(Halt::Late)?
+            Box::pin(execute_sliced((commands, *deadline), begin, apply))
+                .await?
+                .ok_or(AbortReason::DeadlineExceeded)?
         };
         self.result_bytes += bytes;
-        Ok((state.map(|(key, _)| key), told))
+        Ok((state.map(|(key, _)| key), results))
     }
 
     /// Reserves memory for the key, and for a request whose results take `bytes` so far.
-    fn make_room(&mut self, key: &Key, bytes: usize) -> Result<(), Halt> {
+    fn reserve_memory(&mut self, key: &RedisKey, bytes: usize) -> Result<(), AbortReason> {
         let results = self.result_bytes + bytes;
         if bytes > RESULTS_MAX_BYTES {
             Err(results_too_large().into())
@@ -122,7 +139,7 @@ impl Runner<'_, '_> {
         } else if self.memory.try_grow(key.bytes() + results) {
             Ok(())
         } else {
-            Err(Halt::NeedsMemory(key.bytes() + results))
+            Err(AbortReason::NeedsMemory(key.bytes() + results))
         }
     }
 }
@@ -133,33 +150,38 @@ fn put(
     request: &PutRequest,
     draft: &mut Draft,
 ) -> Result<PutOutcome, RequestError> {
-    let now_ms = draft.terms().now_ms;
-    let stamp = Stamp::from_millis(now_ms);
-    let mut leaves = match put::writes(worker, plan, request)? {
-        Writes::One(payload, life) => {
-            vec![Leaf { payload, ends_ms: life.map(|life| life.end_ms(stamp)), stamp: None }]
+    let now_ms = draft.params().now_ms;
+    let timestamp = Timestamp::from_millis(now_ms);
+    let mut entries = match put::writes(worker, plan, request)? {
+        WriteContent::Single(payload, ttl) => {
+            vec![PendingEntry {
+                payload,
+                expires_ms: ttl.map(|ttl| ttl.expires_ms(timestamp)),
+                timestamp: None,
+            }]
         }
-        Writes::Change { leaves, .. } => leaves,
+        WriteContent::Change { entries, .. } => entries,
     };
     let seen = request.token.as_deref().map(|token| plan.context(Some(token))).transpose()?;
-    check(plan, &request.conditions, draft)?;
+    check_conditions(plan, &request.conditions, draft)?;
     let blind = request.conditions.is_empty().then(Context::new);
-    let mut covers = covered(plan, draft.set(), seen.or(blind));
-    if let [leaf] = &mut leaves[..] {
-        let written = Sibling { stamp, expires_ms: leaf.ends_ms, payload: leaf.payload.clone() };
-        let equals = draft.set().equals(&written, &covers);
+    let mut covers = covered_context(plan, draft.set(), seen.or(blind));
+    if let [entry] = &mut entries[..] {
+        let written =
+            Sibling { timestamp, expires_ms: entry.expires_ms, payload: entry.payload.clone() };
+        let equals = draft.set().equal_siblings(&written, &covers);
         equals.dots.into_iter().for_each(|dot| covers.insert(dot));
-        leaf.ends_ms = equals.expires_ms;
+        entry.expires_ms = equals.expires_ms;
     }
     let mut after = draft.clone();
-    let token = write(plan, &mut after, covers, leaves);
-    let limit = worker.replica.set_limit(plan.key.bucket());
-    Size::of(draft.set()).may_become(Size::of(after.set()), limit)?;
+    let token = write(plan, &mut after, covers, entries);
+    let limit = worker.replica.size_limit(plan.key.bucket());
+    SetSize::of(draft.set()).check_growth(SetSize::of(after.set()), limit)?;
     *draft = after;
     let returned = request.return_set.then(|| GetOutcome {
         token: plan.read_token(draft.set()),
         set: draft.set().clone(),
-        showing: plan.showing(),
+        conflict_mode: plan.conflict_mode(),
         agreed: 0,
         responders: Default::default(),
         replicas: plan.replicas(),
@@ -174,15 +196,16 @@ fn delete(
     draft: &mut Draft,
 ) -> Result<DeleteOutcome, RequestError> {
     let seen = request.token.as_deref().map(|token| plan.context(Some(token))).transpose()?;
-    check(plan, &request.conditions, draft)?;
-    let tombstone = Leaf { payload: Payload::Tombstone, ends_ms: None, stamp: None };
-    let covers = covered(plan, draft.set(), seen);
+    check_conditions(plan, &request.conditions, draft)?;
+    let tombstone = PendingEntry { payload: Payload::Tombstone, expires_ms: None, timestamp: None };
+    let covers = covered_context(plan, draft.set(), seen);
     let token = write(plan, draft, covers, vec![tombstone]);
     Ok(DeleteOutcome { token, acks: Acks::NONE })
 }
 
-/// What a write replaces: where siblings are kept, what its client has `seen`, if it said so; otherwise all that was read.
-fn covered(plan: &Plan, read: &SiblingSet, seen: Option<Context>) -> Context {
+/// Returns the context that a write supersedes. In a bucket with siblings this is `seen`, if given.
+/// Otherwise it includes everything that was read.
+fn covered_context(plan: &Plan, read: &SiblingSet, seen: Option<Context>) -> Context {
     match seen {
         Some(seen) if !plan.last_write_wins() => seen,
         seen => {
@@ -193,46 +216,66 @@ fn covered(plan: &Plan, read: &SiblingSet, seen: Option<Context>) -> Context {
     }
 }
 
-/// Returns the client's new token.
-fn write(plan: &Plan, draft: &mut Draft, mut covers: Context, leaves: Vec<Leaf>) -> String {
-    let dot = draft.write(covers.clone(), leaves);
+/// Writes the entries to the draft, and returns the client's new token.
+fn write(
+    plan: &Plan,
+    draft: &mut Draft,
+    mut covers: Context,
+    entries: Vec<PendingEntry>,
+) -> String {
+    let dot = draft.write(covers.clone(), entries);
     covers.insert(dot);
     plan.token(&covers, [dot])
 }
 
 fn etag(plan: &Plan, draft: &Draft) -> Option<String> {
-    let (set, now_ms) = (draft.set(), draft.terms().now_ms);
+    let (set, now_ms) = (draft.set(), draft.params().now_ms);
     let view = if plan.last_write_wins() { set.latest_view(now_ms) } else { set.view(now_ms) };
     view.etag().map(|etag| etag.to_string())
 }
 
-fn check(plan: &Plan, conditions: &Conditions, draft: &Draft) -> Result<(), RequestError> {
-    let failure = (!conditions.is_empty())
-        .then(|| conditions.failure(etag(plan, draft).as_deref()))
-        .flatten();
-    let Some(reason) = failure else { return Ok(()) };
-    Err(RequestError::ConditionFailed {
-        reason: reason.to_string(),
-        token: plan.read_token(draft.set()),
-    })
+fn check_conditions(
+    plan: &Plan,
+    conditions: &Conditions,
+    draft: &Draft,
+) -> Result<(), RequestError> {
+    if conditions.is_empty() {
+        return Ok(());
+    }
+    let etag = etag(plan, draft);
+    let Some(reason) = conditions.failure(etag.as_deref()) else { return Ok(()) };
+    let (reason, token) = (reason.to_string(), plan.read_token(draft.set()));
+    Err(RequestError::ConditionFailed { reason, token, etag })
 }
 
-/// Takes a step, which may be a script.
-fn take(worker: &Worker, plan: &Plan, key: &mut Key, step: &Step, now_ms: u64) -> Told {
+/// Applies one command, which may be a script.
+fn apply_command(
+    worker: &Worker,
+    plan: &Plan,
+    key: &mut RedisKey,
+    command: &KeyCommand,
+    now_ms: u64,
+) -> OpResult {
     let expiry_ms = update::default_expiry_ms(plan.settings.ttl, now_ms);
-    let What::Script(script) = &step.what else { return update::take(key, step, expiry_ms) };
+    let KeyOp::Script(script) = &command.op else {
+        return update::apply_command(key, command, expiry_ms);
+    };
     let before = key.clone();
-    let ran = worker
-        .interpreter
-        .run(script, plan.key.key(), now_ms, &mut |step| update::take(key, step, expiry_ms));
-    if ran.is_err() {
-        Metrics::count(&worker.metrics.scripts_aborted);
+    let outcome = worker.interpreter.run(script, plan.key.key(), now_ms, &mut |command| {
+        update::apply_command(key, command, expiry_ms)
+    });
+    if outcome.is_err() {
+        Metrics::increment(&worker.metrics.scripts_aborted);
         *key = before;
     }
-    Told { done: ran.is_ok(), value: Some(ran.unwrap_or_else(|reply| reply)), ..Told::default() }
+    OpResult {
+        applied: outcome.is_ok(),
+        value: Some(outcome.unwrap_or_else(|reply| reply)),
+        ..OpResult::default()
+    }
 }
 
-/// The digest of the set, and the generation in which it was read.
+/// Returns the digest of the sibling set, followed by the generation in which it was read.
 fn fingerprint(plan: &Plan, set: &SiblingSet) -> Bytes {
     [&set.digest().0[..], &plan.generation.to_be_bytes()].concat().into()
 }

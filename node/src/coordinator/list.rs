@@ -1,23 +1,25 @@
-//! A page of a list: the keys of a bucket, or of all, from a place on, in the order of their hashes.
+//! Lists one page of keys from a bucket, or from all buckets, in hash order.
 //!
-//! The list runs along the ring, partition by partition. In each, as many owners are asked as the level
-//! needs, for what they hold from the place on; their pages are merged up to where all of them looked
-//! (`kvasir_core::list`). An owner that fails or is slow is replaced by another, an owner that is down by
-//! a stand-in where the request is sloppy. Owners of neighbouring partitions are chosen in one order, so
-//! that few nodes are asked. Where partitions hold little of the bucket, several are looked at at once.
+//! A list walks the ring partition by partition. For each, it queries as many owners as the
+//! consistency level needs, and merges their chunks up to the position that all of them reached
+//! (`kvasir_core::list`). A failed owner is replaced by another, or in a sloppy request by a
+//! fallback node. After half a second without a response, all other owners are queried. Owners of
+//! neighbouring partitions are chosen in the same order, so that few nodes are queried. Each
+//! *round* scans one partition, or several if they are sparse.
 //!
-//! With values, one owner sends its sets and the others shapes; a key of which the first lacks something
-//! is read like any other. Without values nothing is repaired: a list costs little per key.
+//! If values are requested, one owner sends full records and the others send *shapes* (records
+//! without values). A key whose full record is stale gets an ordinary read. Without values nothing
+//! is repaired, which keeps the cost per key low.
 //!
-//! Invariants: a page holds every key up to its end that the owners asked hold, each once, and what is
-//! kept in memory for it is bounded by its own bounds, whatever the bucket holds. Nothing is remembered
-//! between two pages: the cursor says where to go on.
-//!
-//! A replica's piece ends after 256 KiB of rows, after 16,384 entries or after half of the time that is left, and
-//! says how far it came (`replica/scan.rs`). After half a second of silence all other owners are asked. If a round
-//! fails, the page ends before it, provided that it has come further than its beginning; the next page is then the
-//! error. One list holds in memory a page (10,000 keys or 4 MiB of values) and at most eight pieces for each replica
-//! asked. A listener works on 16 lists at a time.
+//! Invariants: up to its end, a page contains each key that the queried owners hold exactly once.
+//! No state is kept between pages, since the cursor holds the position. Memory is bounded by a page
+//! (10,000 keys or 4 MiB of values) and eight chunks per queried replica. A chunk ends after 256
+//! KiB, 16,384 entries or half of the remaining time (`replica/scan.rs`). A listener serves 16
+//! lists at a time.
+
+pub(super) mod mode_check;
+pub(super) mod scan;
+pub(super) mod state;
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -25,67 +27,63 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt};
-use kvasir_core::list::{Cursor, CursorError, Listed, Place};
-use kvasir_core::merkle::Node;
+use kvasir_core::list::{CursorCodec, CursorError, ListPosition, MergedKey};
+use kvasir_core::merkle::Subtree;
 use kvasir_core::ring::{Document, Mode, Partition};
 use kvasir_core::version::SiblingSet;
 use tokio::time::Instant;
 
-use super::error::RequestError;
-use super::plan::Plan;
-use super::request::{ListPage, ListRequest, ListedKey, Responders, Showing};
-use super::scan::{Found, Scanner};
+use super::request::error::RequestError;
+use super::request::{ConflictMode, ListPage, ListRequest, ListedKey, Responders};
 use super::worker::Worker;
-use crate::replica::View;
+use super::worker::plan::Plan;
+use crate::replica::ClusterView;
+use scan::{ScanChunk, Scanner};
 
 /// Bytes of values after which a page ends.
 const PAGE_BYTES: usize = 4 << 20;
 /// Bytes of names and metadata after which a page ends. A hash has metadata for each field.
 const METADATA_BYTES: usize = 8 << 20;
-/// What a sibling, a counter or a row of a context takes in memory, about.
+/// Approximate memory use of a sibling, a counter or one actor of a causal context.
 const ENTRY_BYTES: usize = 128;
-/// Partitions that are looked at at once where they hold little.
-const AHEAD_MAX: usize = 8;
-/// How long a page is worked on before other clients get their turn.
-const TURN: Duration = Duration::from_millis(2);
-/// Keys whose values are read one by one at once, where what the owners sent lacks something.
-const READS: usize = 16;
+/// The most sparse partitions that are scanned concurrently.
+const MAX_LOOKAHEAD: usize = 8;
+/// How long a list runs before it yields to other clients.
+const TIME_SLICE: Duration = Duration::from_millis(2);
+/// The most concurrent reads of keys whose scanned values were stale.
+const MAX_CONCURRENT_READS: usize = 16;
 
-/// Lists a page of a bucket.
-///
-/// # Errors
-/// See [`RequestError`]; nothing was changed. What was found before a later partition failed is a page
-/// of its own.
+/// Lists one page. If a partition fails after the list has advanced, returns the keys so far.
 pub async fn list(worker: &Worker, request: &ListRequest) -> Result<ListPage, RequestError> {
     let view = worker.views.load();
-    let from = start(&view, request)?;
-    let mut gathering = Gathering::new(worker, request, &view, from)?;
+    let from = start_position(&view, request)?;
+    let mut builder = PageBuilder::new(worker, request, &view, from)?;
     let half = request.deadline.saturating_duration_since(Instant::now()) / 2;
-    let enough = Instant::now() + request.page_time.map_or(half, |time| time.min(half));
-    let mut turn_began = Instant::now();
-    while let Some(at) = gathering.at.clone() {
-        // A round that finds everything in this node's memory never waits.
-        if turn_began.elapsed() >= TURN {
+    let page_deadline = Instant::now() + request.page_time.map_or(half, |time| time.min(half));
+    let mut slice_started = Instant::now();
+    while let Some(position) = builder.position.clone() {
+        // Yield explicitly, because a round that is served from local memory never does.
+        if slice_started.elapsed() >= TIME_SLICE {
             tokio::task::yield_now().await;
-            turn_began = Instant::now();
+            slice_started = Instant::now();
         }
-        if gathering.is_full() || (gathering.moved && Instant::now() >= enough) {
+        if builder.is_full() || (builder.has_advanced && Instant::now() >= page_deadline) {
             break;
         }
-        if let Err(error) = gathering.round(&at).await {
-            // What was found is a page; whoever asks for the next one meets the failure.
-            if gathering.moved {
+        if let Err(error) = builder.scan_round(&position).await {
+            // Returns the keys found so far. The request for the next page gets the error.
+            if builder.has_advanced {
                 break;
             }
             return Err(error);
         }
     }
-    Ok(gathering.page(&view))
+    Ok(builder.finish(&view))
 }
 
-fn cursor<'a>(view: &'a View, request: &'a ListRequest) -> Option<Cursor<'a>> {
+fn cursor_codec<'a>(view: &'a ClusterView, request: &'a ListRequest) -> Option<CursorCodec<'a>> {
     let formed = view.formed.as_ref()?;
-    Some(Cursor {
+    Some(CursorCodec {
         key: &formed.token_key,
         cluster: formed.ring.document().cluster_id,
         bucket: &request.bucket,
@@ -93,47 +91,46 @@ fn cursor<'a>(view: &'a View, request: &'a ListRequest) -> Option<Cursor<'a>> {
     })
 }
 
-fn start(view: &View, request: &ListRequest) -> Result<Place, RequestError> {
-    let (first, last) = request.part.range();
+fn start_position(view: &ClusterView, request: &ListRequest) -> Result<ListPosition, RequestError> {
+    let (first, last) = request.subtree.range();
     let Some(text) = &request.cursor else {
-        return Ok(Place::at_hash(request.from_hash.max(first)));
+        return Ok(ListPosition::at_hash(request.from_hash.max(first)));
     };
-    let cursor = cursor(view, request).ok_or(RequestError::NotFormed)?;
-    let place = cursor.decode(text);
-    let place = place.and_then(|place| match (first..=last).contains(&place.hash) {
-        true => Ok(place),
+    let codec = cursor_codec(view, request).ok_or(RequestError::NotFormed)?;
+    let position = codec.decode(text);
+    let position = position.and_then(|position| match (first..=last).contains(&position.hash) {
+        true => Ok(position),
         false => Err(CursorError::OtherList),
     });
-    place.map_err(|e| RequestError::BadCursor { reason: e.to_string() })
+    position.map_err(|e| RequestError::BadCursor { reason: e.to_string() })
 }
 
-/// A page under way.
-struct Gathering<'a> {
+struct PageBuilder<'a> {
     worker: &'a Worker,
     request: &'a ListRequest,
     scanner: Scanner<'a>,
-    /// Where the next round begins; none at the end of the ring.
-    at: Option<Place>,
-    /// Whether it is further than where the page began.
-    moved: bool,
-    /// Partitions that the next round looks at.
-    ahead: usize,
+    /// Where the next round begins. `None` at the end of the ring.
+    position: Option<ListPosition>,
+    /// Whether the position has moved past the start of the page.
+    has_advanced: bool,
+    /// How many partitions the next round scans.
+    lookahead: usize,
     keys: Vec<ListedKey>,
     bytes: usize,
     metadata_bytes: usize,
     agreed: u32,
     replicas: u32,
-    standins: u32,
+    fallbacks: u32,
     owners: u32,
     now_ms: u64,
 }
 
-impl<'a> Gathering<'a> {
+impl<'a> PageBuilder<'a> {
     fn new(
         worker: &'a Worker,
         request: &'a ListRequest,
-        view: &View,
-        from: Place,
+        view: &ClusterView,
+        from: ListPosition,
     ) -> Result<Self, RequestError> {
         let formed = view.formed.as_ref().ok_or(RequestError::NotFormed)?;
         let document = formed.ring.document();
@@ -145,15 +142,15 @@ impl<'a> Gathering<'a> {
             worker,
             request,
             scanner: Scanner { worker, request, level, sloppy },
-            at: Some(from),
-            moved: false,
-            ahead: 1,
+            position: Some(from),
+            has_advanced: false,
+            lookahead: 1,
             keys: Vec::new(),
             bytes: 0,
             metadata_bytes: 0,
             agreed: replicas,
             replicas,
-            standins: 0,
+            fallbacks: 0,
             owners: replicas,
             now_ms: worker.replica.now_ms(),
         })
@@ -165,104 +162,115 @@ impl<'a> Gathering<'a> {
             || self.metadata_bytes >= METADATA_BYTES
     }
 
-    /// Looks at the next partitions, and takes what they hold in their order.
-    async fn round(&mut self, at: &Place) -> Result<(), RequestError> {
+    /// Scans the next partitions concurrently, and adds their keys in ring order.
+    async fn scan_round(&mut self, position: &ListPosition) -> Result<(), RequestError> {
         let (rows, scanner) = (self.request.limit - self.keys.len(), self.scanner);
         let partitions: Vec<_> =
-            (0..self.ahead).map_while(|number| self.partition(at, number)).collect();
-        let pieces = partitions.into_iter().map(|(plan, from)| async move {
-            let piece = scanner.piece(plan?, &from, rows).await;
-            piece.map(|(plan, found)| (from, plan, found))
+            (0..self.lookahead).map_while(|number| self.partition(position, number)).collect();
+        let chunks = partitions.into_iter().map(|(plan, from)| async move {
+            let chunk = scanner.scan_chunk(plan?, &from, rows).await;
+            chunk.map(|(plan, found)| (from, plan, found))
         });
-        let pieces = join_all(pieces).await;
+        let chunks = join_all(chunks).await;
         let mut sparse = true;
-        for piece in pieces {
-            let (from, plan, found) = piece?;
-            // The ring may have been cut anew since the round began.
-            if self.at.as_ref() != Some(&from) {
+        for chunk in chunks {
+            let (from, plan, found) = chunk?;
+            // The ring may have been repartitioned since the round began.
+            if self.position.as_ref() != Some(&from) {
                 break;
             }
             sparse &= found.next.is_none() && found.keys.len() * 4 <= rows;
             let unfinished = found.next.is_some();
-            self.take(&plan, found).await?;
+            self.add_chunk(&plan, found).await?;
             if unfinished || self.is_full() {
                 break;
             }
         }
-        self.ahead = if sparse { (self.ahead * 2).min(AHEAD_MAX) } else { 1 };
+        self.lookahead = if sparse { (self.lookahead * 2).min(MAX_LOOKAHEAD) } else { 1 };
         Ok(())
     }
 
-    /// The plan of the partition `number` places behind that of `at`, and where to begin in it.
-    fn partition(&self, at: &Place, number: usize) -> Option<(Result<Plan, RequestError>, Place)> {
+    /// Returns the plan and start position of the partition `offset` partitions after `position`.
+    fn partition(
+        &self,
+        position: &ListPosition,
+        offset: usize,
+    ) -> Option<(Result<Plan, RequestError>, ListPosition)> {
         let view = self.worker.views.load();
         let bits = view.formed.as_ref().map_or(0, |f| f.ring.document().partition_bits);
-        let first = Partition::of(at.hash, bits);
-        let index = first.index.checked_add(number as u32)?;
+        let first = Partition::from_hash(position.hash, bits);
+        let index = first.index.checked_add(offset as u32)?;
         let partition = Partition { index, ..first };
-        if !partition.is_valid() || partition.range().0 > self.request.part.range().1 {
+        if !partition.is_valid() || partition.range().0 > self.request.subtree.range().1 {
             return None;
         }
-        let from = if number == 0 { at.clone() } else { Place::at_hash(partition.range().0) };
+        let from =
+            if offset == 0 { position.clone() } else { ListPosition::at_hash(partition.range().0) };
         Some((self.worker.plan_partition(view, &self.request.bucket, partition), from))
     }
 
-    /// Takes the keys that are there, until the page is full, and notes where to go on.
-    async fn take(&mut self, plan: &Rc<Plan>, found: Found) -> Result<(), RequestError> {
-        let Found { keys, next, mut sets, answered, responders } = found;
-        self.count(responders);
-        self.agreed = self.agreed.min(answered);
-        let (now_ms, end) = (self.now_ms, self.request.part.range().1);
+    /// Adds the visible keys until the page is full, and records where to continue.
+    async fn add_chunk(&mut self, plan: &Rc<Plan>, found: ScanChunk) -> Result<(), RequestError> {
+        let ScanChunk { keys, next, mut sets, responded, responders } = found;
+        self.count_responders(responders);
+        self.agreed = self.agreed.min(responded);
+        let (now_ms, end) = (self.now_ms, self.request.subtree.range().1);
         let document = plan.formed.ring.document();
-        let shown = |key: Listed| {
-            let (bucket, name, _) = plan.named(&key.at.key).filter(|_| key.at.hash <= end)?;
-            let showing = showing(document, &bucket);
-            let is_there = !showing.view(&key.shape, now_ms).groups.is_empty();
-            is_there.then_some((key, (bucket, name, showing)))
+        let visible = |key: MergedKey| {
+            let (bucket, name, _) =
+                plan.resolve_list_name(&key.position.key).filter(|_| key.position.hash <= end)?;
+            let conflict_mode = conflict_mode(document, &bucket);
+            let is_visible = !conflict_mode.view(&key.shape, now_ms).groups.is_empty();
+            is_visible.then_some((key, (bucket, name, conflict_mode)))
         };
         let (scanner, values) = (self.scanner, self.request.values);
-        let filled = keys.into_iter().filter_map(shown).map(|(key, named)| {
-            let own = sets.remove(&key.at).unwrap_or_default();
+        let filled = keys.into_iter().filter_map(visible).map(|(key, named)| {
+            let sent_sets = sets.remove(&key.position).unwrap_or_default();
             async move {
-                let set = if values { Some(scanner.value(&key, &own).await?) } else { None };
+                let set = if values {
+                    Some(scanner.resolve_value(&key, &sent_sets).await?)
+                } else {
+                    None
+                };
                 Ok::<_, RequestError>((key, named, set))
             }
         });
-        let mut filled = stream::iter(filled).buffered(READS);
-        let mut place = next.or_else(|| Place::behind_hash(plan.route.partition.range().1));
+        let mut filled = stream::iter(filled).buffered(MAX_CONCURRENT_READS);
+        let mut position =
+            next.or_else(|| ListPosition::after_hash(plan.route.partition.range().1));
         while let Some(key) = filled.next().await {
             let (key, named, value) = key?;
             if self.is_full() {
-                place = Some(key.at);
+                position = Some(key.position);
                 break;
             }
-            self.agreed = self.agreed.min(key.agreed);
+            self.agreed = self.agreed.min(key.agreeing_replicas);
             let (set, reread) = value.unzip();
             if let Some(responders) = reread.flatten() {
-                self.count(responders);
+                self.count_responders(responders);
             }
             self.add(key, named, set);
         }
-        self.moved = true;
-        self.at = place.filter(|place| place.hash <= end);
+        self.has_advanced = true;
+        self.position = position.filter(|position| position.hash <= end);
         Ok(())
     }
 
-    fn count(&mut self, responders: Responders) {
-        self.standins = self.standins.max(responders.fallbacks);
+    fn count_responders(&mut self, responders: Responders) {
+        self.fallbacks = self.fallbacks.max(responders.fallbacks);
         self.owners = self.owners.min(responders.owners);
     }
 
     fn add(
         &mut self,
-        found: Listed,
-        (bucket, key, showing): (Bytes, Bytes, Showing),
+        found: MergedKey,
+        (bucket, key, conflict_mode): (Bytes, Bytes, ConflictMode),
         set: Option<SiblingSet>,
     ) {
         let shape = set.as_ref().map_or(found.shape, SiblingSet::shape);
-        let listed = ListedKey { bucket, key, showing, shape, set };
+        let listed = ListedKey { bucket, key, conflict_mode, shape, set };
         let (count, bytes) = listed.counts(self.now_ms);
-        // It may be gone since the page was seen.
+        // The key may have been deleted since it was scanned.
         if count > 0 {
             self.bytes += if self.request.values { bytes as usize } else { 0 };
             self.metadata_bytes += metadata_bytes(&listed);
@@ -270,42 +278,47 @@ impl<'a> Gathering<'a> {
         }
     }
 
-    fn page(self, view: &View) -> ListPage {
-        let cursor = cursor(view, self.request);
-        let next = self.at.as_ref().zip(cursor).map(|(place, cursor)| cursor.encode(place));
+    fn finish(self, view: &ClusterView) -> ListPage {
+        let codec = cursor_codec(view, self.request);
+        let next =
+            self.position.as_ref().zip(codec).map(|(position, codec)| codec.encode(position));
         ListPage {
-            progress: self.at.as_ref().map_or(1.0, |place| share(self.request.part, place)),
+            progress: self
+                .position
+                .as_ref()
+                .map_or(1.0, |position| progress_fraction(self.request.subtree, position)),
             keys: self.keys,
-            names_buckets: self.request.bucket.is_empty(),
+            has_multiple_buckets: self.request.bucket.is_empty(),
             next,
-            next_hash: self.at.as_ref().map(|place| place.hash),
+            next_hash: self.position.as_ref().map(|position| position.hash),
             agreed: self.agreed,
             replicas: self.replicas,
-            standins: self.standins,
+            fallbacks: self.fallbacks,
             owners: self.owners,
             now_ms: self.now_ms,
         }
     }
 }
 
-/// What a key adds to a page besides the values that it shows.
+/// Estimates the memory that a key adds to a page, excluding its values.
 fn metadata_bytes(listed: &ListedKey) -> usize {
-    let set = listed.set.as_ref().unwrap_or(listed.shape.marks());
+    let set = listed.set.as_ref().unwrap_or(listed.shape.as_set());
     let rows = set.context().vector().len() + set.context().runs().len();
-    let fields = set.counts().runs().map(|run| run.of.field.as_ref().map_or(0, Bytes::len));
+    let fields =
+        set.increments().runs().map(|run| run.counter.field.as_ref().map_or(0, Bytes::len));
     let counters: usize = fields.map(|name| name + ENTRY_BYTES).sum();
     listed.bucket.len() + listed.key.len() + counters + (rows + set.siblings().len()) * ENTRY_BYTES
 }
 
-/// How much of a part of the ring lies before a place in it: 0 to 1.
-fn share(part: Node, place: &Place) -> f64 {
-    let (first, last) = part.range();
-    (place.hash - first) as f64 / ((last - first) as f64 + 1.0)
+/// Returns the fraction of the subtree's hash range that lies before `position`, from 0 to 1.
+fn progress_fraction(subtree: Subtree, position: &ListPosition) -> f64 {
+    let (first, last) = subtree.range();
+    (position.hash - first) as f64 / ((last - first) as f64 + 1.0)
 }
 
-fn showing(document: &Document, bucket: &[u8]) -> Showing {
+fn conflict_mode(document: &Document, bucket: &[u8]) -> ConflictMode {
     match document.settings(bucket).mode {
-        Mode::Siblings => Showing::Siblings,
-        Mode::LastWriteWins | Mode::Redis => Showing::LastWriteWins,
+        Mode::Siblings => ConflictMode::Siblings,
+        Mode::LastWriteWins | Mode::Redis => ConflictMode::LastWriteWins,
     }
 }

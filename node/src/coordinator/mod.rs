@@ -1,80 +1,38 @@
 //! Request coordination: from a client's request to its replicas and back.
 //!
-//! Every key takes the same path, whatever the protocol and the state of the cluster. Each layer uses only those below it:
+//! Every key takes the same path, whatever the protocol and the state of the cluster. Each layer
+//! uses only those below it:
 //!
-//! | layer | files |
+//! | layer | module |
 //! | --- | --- |
-//! | choose the coordinator | `route`, `keys` (several at once), `forward` |
-//! | rename and copy | `transfer` with `exclusive` |
-//! | one batch per key at a time | `serial` with `queue`, `lease` and `lease_table` |
-//! | atomic operations | `paxos`, `vote`, `atomic` |
-//! | turn a request into operations | `put`, `delete`, `update`, `overwrite`; `steps` and `memory` bound the work |
-//! | operations | `read` with `quorum_read`, `fetch` and `read_repair`; `write` with `replicate` and `relay` |
-//! | count responses, hedge, fall back | `quorum`, `fallback`, `latency` |
-//! | one frame per peer | `outbox`, `inbox` |
-//! | find the replicas | `plan`, `placement` |
+//! | choose the coordinator, and forward to it | `route` |
+//! | one batch per key at a time; Paxos | `atomic` |
+//! | operations on one key | `write`, `read` |
+//! | count responses, hedge, fall back | `quorum` |
+//! | one frame per peer | `messages` |
+//! | find the replicas; state that requests share | `worker` |
+//! | requests, outcomes and errors | `request` |
 //!
-//! An operation is written for one key, as a loop over the events of a `Quorum`. Its messages implement `outbox::Message`, which
-//! batches them with those of all other keys. Another kind of operation needs just these two things.
+//! An operation is written for one key, as a loop over the events of a `Quorum`. Its messages
+//! implement `outbox::Message`, which batches them with those of all other keys.
 //!
-//! `list` walks the ring partition by partition (`scan`), and `state` tells whether a part of it has changed. `survey`
-//! asks all members for their counts, or for a script. `watch` reads a key again whenever an owner says that it has changed,
-//! and `watch_news` decides whether to tell the client.
+//! `list`, `clear`, `transfer` (rename and copy) and `watch` build on these layers. `survey`
+//! queries all members for their usage counts, or for a script.
 //!
-//! Invariants: a write that fails before it has a dot is *not applied*; after that, any failure is *unknown*. A quorum read
-//! returns only what a quorum holds.
+//! Invariants: a write that fails before it has a dot is *not applied*; after that, the outcome of
+//! any failure is *unknown*. A quorum read returns only data that a quorum holds.
 
 mod atomic;
-pub mod batch;
-mod conditions;
-mod delete;
-pub mod error;
-mod exclusive;
-mod fallback;
-mod fetch;
-mod forward;
-mod full_disks;
-mod inbox;
-mod keys;
-mod latency;
-mod lease;
-mod lease_table;
+pub mod clear;
 mod list;
-mod memory;
-mod metrics;
-mod mode_check;
-mod outbox;
-mod overwrite;
-mod paxos;
-mod placement;
-mod plan;
-mod put;
-mod queue;
+mod messages;
 mod quorum;
-mod quorum_read;
 mod read;
-mod read_repair;
-mod relay;
-mod replicate;
 pub mod request;
-mod retried_put;
-mod route;
-mod scan;
-mod script_cache;
-mod serial;
-mod shared_reads;
-mod state;
-mod steps;
+pub mod route;
 mod survey;
-mod token;
 mod transfer;
-mod transfer_request;
-mod update;
-mod vote;
 mod watch;
-mod watch_news;
-pub mod wire;
-mod witnesses;
 mod worker;
 mod write;
 
@@ -82,21 +40,22 @@ use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 
 use kvasir_core::id::NodeId;
-use kvasir_core::merkle::Node;
-use kvasir_core::usage::{ClusterUsage, Selection};
-use kvasir_core::version::{Step, Told};
+use kvasir_core::merkle::Subtree;
+use kvasir_core::usage::{ClusterUsage, UsageQuery};
+use kvasir_core::version::{KeyCommand, OpResult};
 use tokio::time::Instant;
 
-pub use conditions::{Conditions, Tags, Verdict};
-pub use error::RequestError;
-pub use metrics::Metrics;
-pub use mode_check::ModeEffect;
+pub use list::mode_check::ModeEffect;
+pub use request::conditions::{ConditionResult, Conditions, EntityTags};
+pub use request::error::RequestError;
+pub use request::transfer::{TransferError, TransferOutcome, TransferRequest};
 pub use request::*;
-pub use script_cache::ScriptCache;
-pub use steps::exceed_a_frame;
 pub use survey::survey;
-pub use transfer_request::{TransferError, TransferOutcome, TransferRequest};
-pub use worker::{Serial, Worker};
+pub use worker::latency::Latencies;
+pub use worker::metrics::Metrics;
+pub use worker::script_cache::ScriptCache;
+pub use worker::{SerialState, Worker};
+pub use write::commands::exceeds_frame_size;
 
 pub use crate::peer::ScriptRequest;
 
@@ -114,8 +73,8 @@ impl Coordinator for Worker {
 
     fn put(&self, request: PutRequest) -> LocalBoxFuture<'_, Result<PutOutcome, RequestError>> {
         Box::pin(async move {
-            let request = match request.repeats && request.conditions.is_empty() {
-                true => Box::pin(retried_put::covering(self, request)).await?,
+            let request = match request.is_retry && request.conditions.is_empty() {
+                true => Box::pin(route::retried_put::cover_earlier_attempt(self, request)).await?,
                 false => request,
             };
             match route::request(self, &KeyRequest::Put(request)).await? {
@@ -125,7 +84,7 @@ impl Coordinator for Worker {
                     }
                     Ok(outcome)
                 }
-                _ => Err(RequestError::mismatch(true)),
+                _ => Err(RequestError::unexpected_reply(true)),
             }
         })
     }
@@ -137,7 +96,7 @@ impl Coordinator for Worker {
         Box::pin(async move {
             match route::request(self, &KeyRequest::Delete(request)).await? {
                 KeyOutcome::Delete(outcome) => Ok(outcome),
-                _ => Err(RequestError::mismatch(true)),
+                _ => Err(RequestError::unexpected_reply(true)),
             }
         })
     }
@@ -145,14 +104,18 @@ impl Coordinator for Worker {
     fn read_cached(
         &self,
         bucket: &Bytes,
-        steps: &mut dyn Iterator<Item = &(Bytes, Step)>,
-        tell: &mut dyn FnMut(Told) -> bool,
+        commands: &mut dyn Iterator<Item = &(Bytes, KeyCommand)>,
+        on_result: &mut dyn FnMut(OpResult) -> bool,
     ) {
-        keys::read_cached(self, bucket, steps, tell);
+        route::keys::read_cached(self, bucket, commands, on_result);
     }
 
-    fn keys<'a>(&'a self, request: KeysRequest, tell: Tell<'a>) -> LocalBoxFuture<'a, ()> {
-        Box::pin(keys::run(self, request, tell))
+    fn keys<'a>(
+        &'a self,
+        request: KeysRequest,
+        on_result: ResultCallback<'a>,
+    ) -> LocalBoxFuture<'a, ()> {
+        Box::pin(route::keys::run(self, request, on_result))
     }
 
     fn transfer(
@@ -168,7 +131,7 @@ impl Coordinator for Worker {
 
     fn usage(
         &self,
-        selection: Selection,
+        selection: UsageQuery,
         deadline: Instant,
     ) -> LocalBoxFuture<'_, Result<ClusterUsage, RequestError>> {
         Box::pin(survey::usage(self, selection, deadline))
@@ -183,7 +146,7 @@ impl Coordinator for Worker {
         Box::pin(survey::fence(self, bucket, epoch, deadline))
     }
 
-    fn ask_peers(
+    fn broadcast_script_request(
         &self,
         request: ScriptRequest,
         deadline: Instant,
@@ -191,8 +154,12 @@ impl Coordinator for Worker {
         Box::pin(survey::scripts(self, request, deadline))
     }
 
-    fn state(&self, part: Node, deadline: Instant) -> LocalBoxFuture<'_, Option<PartState>> {
-        Box::pin(state::state(self, part, deadline))
+    fn subtree_state(
+        &self,
+        subtree: Subtree,
+        deadline: Instant,
+    ) -> LocalBoxFuture<'_, Option<SubtreeState>> {
+        Box::pin(list::state::subtree_state(self, subtree, deadline))
     }
 }
 

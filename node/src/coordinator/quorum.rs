@@ -1,38 +1,41 @@
 //! Waiting for a consistency level: the one loop behind reads, writes, read repairs and scans.
 //!
-//! A [`Quorum`] counts responses with a [`Tally`] and decides whom to ask next. Its caller sends the messages. A failure, a slow
-//! replica or a sloppy quorum only adds a target:
+//! A [`Quorum`] counts responses with a [`QuorumTally`] and decides which node to contact next. Its
+//! caller sends the messages. A failure, a slow replica or a sloppy quorum only adds a target:
 //!
-//! 1. As many candidates are asked as the level needs, and another for each that fails.
-//! 2. One more is asked for each that is slower than usual (a hedge), and all of them after a longer silence.
+//! 1. As many candidates are contacted as the level needs, and another for each that fails.
+//! 2. One more is contacted for each that is slower than usual (a hedge), and all of them after a
+//!    longer silence.
 //! 3. Fallback nodes replace owners that failed, or that are silent and suspected by gossip.
 //!
 //! A quorum does not own its inbox, so the quorums of many keys can share one (`quorum_read`).
 
+pub(super) mod fallback;
+pub(super) mod witnesses;
+
 use std::time::Duration;
 
 use kvasir_core::id::NodeId;
-use kvasir_core::quorum::{LevelError, Progress, Tally};
+use kvasir_core::quorum::{LevelError, QuorumProgress, QuorumTally};
 use tokio::time::Instant;
 
-use super::error::RequestError;
-use super::fallback::Failures;
-use super::inbox::{Inbox, Response};
-use super::placement::{Nodes, Placement};
-use super::plan::Options;
+use super::messages::inbox::{Inbox, Response};
+use super::request::error::RequestError;
+use super::worker::placement::{Nodes, Placement};
+use super::worker::plan::QuorumOptions;
 use crate::peer::Refusal;
-use crate::replica::Views;
+use crate::replica::SharedView;
+use fallback::Failures;
 
-/// How often an operation that is still waiting looks at the health of its replicas.
+/// How often a waiting operation checks the health of its replicas.
 const TICK: Duration = Duration::from_millis(250);
 
-/// What the caller has to act on.
 pub(super) enum Event<T> {
     /// Send the message to this owner.
-    Ask(NodeId),
-    /// Send it to this fallback node.
-    AskFallback(NodeId),
-    /// It counts once the caller acknowledges it in the tally.
+    Request(NodeId),
+    /// Send the message to this fallback node.
+    RequestFallback(NodeId),
+    /// A response. It counts once the caller acknowledges it in the tally.
     Response(NodeId, T),
     /// The node failed. It is `unreachable` if the message never got to its replica.
     Failed { node: NodeId, unreachable: bool },
@@ -40,11 +43,11 @@ pub(super) enum Event<T> {
     Waiting,
 }
 
-/// Why an operation cannot finish under its plan.
+/// Why an operation cannot finish with its current owners.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Stop {
     Failed(RequestError),
-    /// It must start again, once the document of this epoch has arrived.
+    /// The operation must restart once the cluster document of this epoch has arrived.
     Replan(u64),
 }
 
@@ -54,97 +57,96 @@ impl From<LevelError> for Stop {
     }
 }
 
-/// What ends a wait, besides a response.
+/// The conditions that end a wait, other than a response.
 #[derive(Clone, Copy)]
 pub(super) struct Alarm {
     tick: Instant,
-    /// The newest epoch under which a replica refused.
-    pub newer: Option<u64>,
+    /// The newest epoch that a replica reported when it refused the request as outdated.
+    pub newer_epoch: Option<u64>,
 }
 
-/// What ended a wait.
-pub(super) enum Woken {
+pub(super) enum WakeReason {
     Responses,
     Tick,
-    /// That of this epoch has arrived.
+    /// The cluster document of this epoch has arrived.
     Document(u64),
 }
 
 impl Alarm {
-    /// One that rings as soon as either would.
+    /// Returns an alarm that fires as soon as either would.
     pub fn earlier(self, other: Self) -> Self {
         Self {
             tick: self.tick.min(other.tick),
-            newer: self.newer.into_iter().chain(other.newer).min(),
+            newer_epoch: self.newer_epoch.into_iter().chain(other.newer_epoch).min(),
         }
     }
 
-    pub async fn wait<T>(self, views: &Views, inbox: &Inbox<T>) -> Woken {
-        let woken = |arrived| if arrived { Woken::Responses } else { Woken::Tick };
-        let Some(epoch) = self.newer else { return woken(inbox.wait(self.tick).await) };
+    pub async fn wait<T>(self, views: &SharedView, inbox: &Inbox<T>) -> WakeReason {
+        let woken = |arrived| if arrived { WakeReason::Responses } else { WakeReason::Tick };
+        let Some(epoch) = self.newer_epoch else { return woken(inbox.wait(self.tick).await) };
         let either = async {
             tokio::select! {
                 biased;
                 arrived = inbox.wait(self.tick) => woken(arrived),
-                true = views.reach(epoch, inbox.deadline) => Woken::Document(epoch),
+                true = views.wait_for_epoch(epoch, inbox.deadline) => WakeReason::Document(epoch),
             }
         };
         Box::pin(either).await
     }
 }
 
-/// See the module.
 pub(super) struct Quorum<'a> {
-    views: &'a Views,
+    views: &'a SharedView,
     placement: &'a Placement,
-    pub tally: Tally,
+    pub tally: QuorumTally,
     pub failures: Failures,
     pub alarm: Alarm,
     deadline: Instant,
-    /// Owners in order of preference. The first `asked` have been asked.
+    /// Owners in order of preference. The first `requested` have been contacted.
     candidates: Nodes,
-    asked: usize,
-    /// Those asked suffice if they all respond.
+    requested: usize,
+    /// Whether the contacted candidates suffice if they all respond.
     covered: bool,
-    /// How many more to ask than the level needs.
+    /// How many candidates to contact beyond those that the level needs.
     hedges: u8,
     sloppy: bool,
     /// Whether this node may be chosen as a fallback node.
     local_fallback: bool,
-    /// What errors say about the write.
+    /// The value of `may_be_stored` in this operation's errors.
     may_be_stored: bool,
 }
 
 impl<'a> Quorum<'a> {
-    /// For a write that is stored locally, and that the caller sends to all owners.
+    /// Creates a quorum for a write that is stored locally, and that the caller sends to all
+    /// owners.
     pub fn broadcast(
-        views: &'a Views,
+        views: &'a SharedView,
         placement: &'a Placement,
-        tally: Tally,
-        options: &Options,
+        tally: QuorumTally,
+        options: &QuorumOptions,
         now: Instant,
     ) -> Self {
         let quorum = Self::select(views, placement, tally, options, (Nodes::new(), now + TICK));
         Self { local_fallback: false, may_be_stored: true, ..quorum }
     }
 
-    /// Asks as few of the candidates as possible, until the time `ask_all`.
+    /// Creates a quorum that contacts as few candidates as possible until `request_all_at`.
     pub fn select(
-        views: &'a Views,
+        views: &'a SharedView,
         placement: &'a Placement,
-        tally: Tally,
-        options: &Options,
-        (candidates, ask_all): (Nodes, Instant),
+        tally: QuorumTally,
+        options: &QuorumOptions,
+        (candidates, request_all_at): (Nodes, Instant),
     ) -> Self {
         Self {
             views,
             placement,
             tally,
             failures: Failures::default(),
-            alarm: Alarm { tick: ask_all, newer: None },
+            alarm: Alarm { tick: request_all_at, newer_epoch: None },
             deadline: options.deadline,
             candidates,
-            asked: 0,
+            requested: 0,
             covered: false,
             hedges: 0,
             sloppy: options.sloppy,
@@ -153,22 +155,22 @@ impl<'a> Quorum<'a> {
         }
     }
 
-    /// The caller has already dealt with the first `count` candidates.
+    /// Marks the first `count` candidates as already contacted.
     pub fn skip(&mut self, count: usize) {
-        self.asked = count;
+        self.requested = count;
     }
 
-    /// Counts this node, which coordinates as a fallback node, in the place of an owner of its data center.
+    /// Counts this node, which coordinates as a fallback node, in place of a local owner.
     pub fn count_local_fallback(&mut self) -> Result<(), LevelError> {
         let me = self.placement.view.me;
         let local = self.placement.owners.iter().filter(|owner| !owner.remote);
         let owner = local.max_by_key(|owner| owner.health).ok_or(LevelError::NotCounted(me))?;
         self.local_fallback = false;
-        self.tally.stand_in(owner.node, me).map(drop)
+        self.tally.add_fallback(owner.node, me).map(drop)
     }
 
     pub fn is_reached(&self) -> bool {
-        self.tally.progress() == Progress::Done
+        self.tally.progress() == QuorumProgress::Done
     }
 
     /// Waits for the next event of an operation on one key.
@@ -177,19 +179,19 @@ impl<'a> Quorum<'a> {
             return Ok(event);
         }
         match self.alarm.wait(self.views, inbox).await {
-            Woken::Document(epoch) => Err(Stop::Replan(epoch)),
-            Woken::Responses | Woken::Tick => match inbox.try_next() {
+            WakeReason::Document(epoch) => Err(Stop::Replan(epoch)),
+            WakeReason::Responses | WakeReason::Tick => match inbox.try_next() {
                 Some((node, response)) => self.on_response(node, response),
                 None => self.on_tick(),
             },
         }
     }
 
-    /// Whom to ask now; none if the operation has to wait.
+    /// Returns the next node to contact, or `None` if the operation must wait.
     pub fn next_target<T>(&mut self) -> Result<Option<Event<T>>, Stop> {
         match self.tally.progress() {
-            Progress::Failed => self.fall_back().map(Some),
-            _ => Ok(self.next_candidate().map(Event::Ask)),
+            QuorumProgress::Failed => self.fall_back().map(Some),
+            _ => Ok(self.next_candidate().map(Event::Request)),
         }
     }
 
@@ -200,7 +202,7 @@ impl<'a> Quorum<'a> {
     ) -> Result<Event<T>, Stop> {
         match response {
             Response::Done(Ok(value)) => Ok(Event::Response(node, value)),
-            Response::Done(Err(why)) => self.fail(node, why),
+            Response::Done(Err(reason)) => self.fail(node, reason),
             Response::Hedge => {
                 self.hedges = self.hedges.saturating_add(1);
                 Ok(Event::Waiting)
@@ -208,17 +210,19 @@ impl<'a> Quorum<'a> {
         }
     }
 
-    /// The time of the [`Alarm`] has come.
+    /// Handles the expiry of the [`Alarm`]'s timer.
     pub fn on_tick<T>(&mut self) -> Result<Event<T>, Stop> {
         self.check_deadline()?;
         (self.alarm.tick, self.hedges) = (Instant::now() + TICK, u8::MAX);
-        let all_asked = !self.candidates[self.asked..].iter().any(|node| self.tally.wants(*node));
+        let all_requested =
+            !self.candidates[self.requested..].iter().any(|node| self.tally.needs_ack_from(*node));
         let view = self.views.load();
         for node in self.tally.outstanding() {
-            let give_up = self.sloppy && all_asked && node != view.me && view.rank(node) > 0;
+            let give_up = self.sloppy && all_requested && node != view.me && view.rank(node) > 0;
             if give_up && self.failures.can_replace(node, self.placement, &self.tally) {
-                let why = Refusal::Unknown("the node is suspect and has not responded".to_string());
-                self.fail::<T>(node, why)?;
+                let reason =
+                    Refusal::Unknown("the node is suspect and has not responded".to_string());
+                self.fail::<T>(node, reason)?;
             }
         }
         Ok(Event::Waiting)
@@ -227,26 +231,29 @@ impl<'a> Quorum<'a> {
     /// Ends the operation, unless a newer document gives it another chance.
     pub fn stop(&self, error: RequestError) -> Stop {
         let route = self.placement.route;
-        if let Some(epoch) = self.views.overtook(route.partition, route.version, route.entry_hash) {
+        if let Some(epoch) =
+            self.views.superseded_at(route.partition, route.version, route.entry_hash)
+        {
             return Stop::Replan(epoch);
         }
-        let causes: Vec<Refusal> = self.failures.nodes.iter().map(|(_, why)| why.clone()).collect();
-        Stop::Failed(RequestError::shared(&causes, self.may_be_stored).unwrap_or(error))
+        let causes: Vec<Refusal> =
+            self.failures.nodes.iter().map(|(_, reason)| reason.clone()).collect();
+        Stop::Failed(RequestError::common_cause(&causes, self.may_be_stored).unwrap_or(error))
     }
 
     fn next_candidate(&mut self) -> Option<NodeId> {
-        let (asked, waiting) = self.candidates.split_at_mut(self.asked);
-        let needed = if self.covered { None } else { self.tally.next_to_ask(asked, waiting) };
+        let (requested, waiting) = self.candidates.split_at_mut(self.requested);
+        let needed = if self.covered { None } else { self.tally.next_to_query(requested, waiting) };
         self.covered = needed.is_none();
         let index = match needed {
             Some(needed) => waiting.iter().position(|node| *node == needed)?,
             None => {
                 self.hedges = self.hedges.checked_sub(1)?;
-                waiting.iter().position(|node| self.tally.wants(*node))?
+                waiting.iter().position(|node| self.tally.needs_ack_from(*node))?
             }
         };
         waiting[..=index].rotate_right(1);
-        self.asked += 1;
+        self.requested += 1;
         Some(waiting[0])
     }
 
@@ -254,19 +261,22 @@ impl<'a> Quorum<'a> {
         self.check_deadline()?;
         let replace =
             || self.failures.replace(self.placement, &mut self.tally, self.local_fallback);
-        let fallback = self.sloppy.then(replace).flatten().map(Event::AskFallback);
-        fallback.ok_or_else(|| self.stop(RequestError::too_few(&self.tally, self.may_be_stored)))
+        let fallback = self.sloppy.then(replace).flatten().map(Event::RequestFallback);
+        fallback.ok_or_else(|| {
+            self.stop(RequestError::quorum_not_reached(&self.tally, self.may_be_stored))
+        })
     }
 
-    fn fail<T>(&mut self, node: NodeId, why: Refusal) -> Result<Event<T>, Stop> {
-        let unreachable = matches!(why, Refusal::NotServing(_));
-        if let Refusal::StaleEntry { epoch, .. } = why {
-            // The others may suffice under the old entry. If not, the operation waits for the new one rather than fail.
-            self.alarm.newer = self.alarm.newer.max(Some(epoch));
+    fn fail<T>(&mut self, node: NodeId, reason: Refusal) -> Result<Event<T>, Stop> {
+        let unreachable = matches!(reason, Refusal::NotServing(_));
+        if let Refusal::StaleEntry { epoch, .. } = reason {
+            // The other replicas may still reach the level under the old cluster document. If not,
+            // the operation waits for the new one rather than fail.
+            self.alarm.newer_epoch = self.alarm.newer_epoch.max(Some(epoch));
             self.hedges = self.hedges.saturating_add(1);
         } else {
             self.tally.fail(node)?;
-            self.failures.add(node, why);
+            self.failures.add(node, reason);
             self.covered = false;
         }
         Ok(Event::Failed { node, unreachable })
@@ -275,7 +285,9 @@ impl<'a> Quorum<'a> {
     fn check_deadline(&self) -> Result<(), Stop> {
         match Instant::now() < self.deadline {
             true => Ok(()),
-            false => Err(Stop::Failed(RequestError::late(&self.tally, self.may_be_stored))),
+            false => {
+                Err(Stop::Failed(RequestError::deadline_exceeded(&self.tally, self.may_be_stored)))
+            }
         }
     }
 }

@@ -1,42 +1,52 @@
-//! The read operation: a quorum read, followed by a read repair if replicas differ, and repeated if the owners change.
-//!
-//! Any member can coordinate a read, whether it owns the key or not.
+//! The read operation: a quorum read, then a read repair if replicas differ. It is repeated if the
+//! owners change. Any member can coordinate a read, whether it owns the key or not.
+
+pub(super) mod full_disks;
+pub(super) mod quorum_read;
+pub(super) mod repair;
 
 use std::rc::Rc;
 
-use kvasir_core::id::NodeId;
 use kvasir_core::version::LazySet;
 
-use super::error::RequestError;
-use super::plan::{Options, Plan};
 use super::quorum::Stop;
-use super::quorum_read::{self, Read, Unfinished};
-use super::read_repair;
 use super::request::Responders;
+use super::request::error::RequestError;
 use super::worker::Worker;
+use super::worker::plan::{Plan, QuorumOptions};
+use quorum_read::{KnownDigest, Prior, ReadResult, Unfinished};
+use repair as read_repair;
 
-/// Reads one key.
 pub(super) async fn read(
     worker: &Worker,
     plan: &Rc<Plan>,
-    options: &Options,
-) -> Result<Read, RequestError> {
-    match attempt(worker, plan, options, &[]).await {
+    options: &QuorumOptions,
+) -> Result<ReadResult, RequestError> {
+    read_with(worker, plan, options, None).await
+}
+
+/// Like [`read`], but one replica has already responded.
+pub(super) async fn read_with(
+    worker: &Worker,
+    plan: &Rc<Plan>,
+    options: &QuorumOptions,
+    known: Option<KnownDigest>,
+) -> Result<ReadResult, RequestError> {
+    match attempt(worker, plan, options, Prior { known, corrupt: &[] }).await {
         Ok(read) => Ok(read),
-        Err(rest) => Box::pin(finish(worker, plan.clone(), options, rest)).await,
+        Err(unfinished) => Box::pin(finish(worker, plan.clone(), options, unfinished)).await,
     }
 }
 
-/// Completes a read whose first attempt did not.
 pub(super) async fn finish(
     worker: &Worker,
     mut plan: Rc<Plan>,
-    options: &Options,
-    mut rest: Unfinished,
-) -> Result<Read, RequestError> {
+    options: &QuorumOptions,
+    mut unfinished: Unfinished,
+) -> Result<ReadResult, RequestError> {
     let mut corrupt = Vec::new();
     loop {
-        let stop = match rest {
+        let stop = match unfinished {
             Unfinished::Stopped(stop) => stop,
             Unfinished::Corrupt(node) => {
                 corrupt.push(node);
@@ -46,8 +56,9 @@ pub(super) async fn finish(
                 let (set, replies, tally) = *found;
                 match read_repair::repair(worker, &plan, set, (&replies, &tally), options).await {
                     Ok((set, agreed)) => {
-                        let (set, responders) = (LazySet::Decoded(set), Responders::of(&tally));
-                        return Ok(Read { set, agreed, responders });
+                        let (set, responders) =
+                            (LazySet::Decoded(set), Responders::from_tally(&tally));
+                        return Ok(ReadResult { set, agreed, responders });
                     }
                     Err(stop) => stop,
                 }
@@ -57,21 +68,22 @@ pub(super) async fn finish(
             Stop::Failed(error) => return Err(error),
             Stop::Replan(epoch) => worker.replan(&plan, epoch, options.deadline).await?,
         };
-        rest = match attempt(worker, &plan, options, &corrupt).await {
-            Ok(read) => return Ok(read),
-            Err(rest) => rest,
-        };
+        unfinished =
+            match attempt(worker, &plan, options, Prior { known: None, corrupt: &corrupt }).await {
+                Ok(read) => return Ok(read),
+                Err(unfinished) => unfinished,
+            };
     }
 }
 
-/// A batch of one.
+/// Runs one attempt as a batch of one key.
 async fn attempt(
     worker: &Worker,
     plan: &Rc<Plan>,
-    options: &Options,
-    corrupt: &[NodeId],
-) -> Result<Read, Unfinished> {
+    options: &QuorumOptions,
+    prior: Prior<'_>,
+) -> Result<ReadResult, Unfinished> {
     let (plans, mut outcome) = (std::slice::from_ref(plan), None);
-    quorum_read::attempt(worker, plans, options, corrupt, |_, done| outcome = Some(done)).await;
+    quorum_read::attempt(worker, plans, options, prior, |_, done| outcome = Some(done)).await;
     outcome.expect("every key is reported")
 }

@@ -1,223 +1,195 @@
-//! What a client may ask of the coordinator, and what it can answer: plain data and one trait.
+//! The coordinator's interface: request and outcome types, and the [`Coordinator`] trait.
 //!
-//! Each protocol parses bytes into these structs and writes the outcomes back; it decides nothing about
-//! replicas. The coordinator decides everything and knows no protocol.
+//! Each protocol parses bytes into these requests and encodes the outcomes. It makes no decisions
+//! about replicas, and the coordinator is independent of any protocol.
+//!
+//! Buckets have 1 to 255 bytes, keys 1 to 4,096. A `deadline` is when the client stops waiting.
+
+pub mod batch;
+pub(super) mod conditions;
+pub mod error;
+pub(super) mod transfer;
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use kvasir_core::id::NodeId;
-use kvasir_core::merkle::Node;
-use kvasir_core::quorum::{Level, Tally};
+use kvasir_core::merkle::Subtree;
+use kvasir_core::quorum::{ConsistencyLevel, QuorumTally};
 pub use kvasir_core::ring::Durability;
-use kvasir_core::usage::{ClusterUsage, Selection};
-use kvasir_core::version::{Life, Script, Shape, SiblingSet, Step, Told, View, shape};
+use kvasir_core::usage::{ClusterUsage, UsageQuery};
+use kvasir_core::version::{KeyCommand, OpResult, Script, Shape, SiblingSet, Ttl, View, shape};
 use tokio::time::Instant;
 
-use super::conditions::{Conditions, Tags};
-use super::error::RequestError;
-use super::transfer_request::{TransferError, TransferOutcome, TransferRequest};
 use crate::peer::ScriptRequest;
 use crate::time_slice;
+use conditions::{Conditions, EntityTags};
+use error::RequestError;
+use transfer::{TransferError, TransferOutcome, TransferRequest};
 
-/// Most keys of a page.
 pub const PAGE_KEYS_MAX: usize = 10_000;
-
-/// Who asks. Clients cannot say who they are yet.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Caller {
-    /// Nobody who is known.
-    #[default]
-    Nobody,
-}
 
 /// Read the siblings of one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GetRequest {
-    /// Who asks.
-    pub caller: Caller,
-    /// The bucket, 1 to 255 bytes.
     pub bucket: Bytes,
-    /// The key, 1 to 4,096 bytes.
     pub key: Bytes,
-    /// Replicas that must answer; the bucket's setting where absent.
-    pub r: Option<Level>,
-    /// Whether stand-ins may answer for owners that are down; the bucket's setting where absent.
+    /// The read consistency level. Defaults to the bucket's setting.
+    pub r: Option<ConsistencyLevel>,
+    /// Whether fallback replicas count. Defaults to the bucket's setting.
     pub sloppy: Option<bool>,
-    /// When the client stops waiting.
     pub deadline: Instant,
 }
 
-/// Read one key when it holds something that the client has not seen.
+/// Read one key once it has a version that the client has not seen.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WatchRequest {
-    /// Each read has as much time as this has at the beginning.
+    /// Each read gets as much time as this request initially has until its deadline.
     pub get: GetRequest,
-    /// The causal token of what the client has seen, still encoded.
+    /// The client's causal context token, still encoded.
     pub token: Option<String>,
-    /// The ETags that it has seen.
-    pub etags: Option<Tags>,
+    /// The ETags that the client has seen.
+    pub etags: Option<EntityTags>,
     pub wait: Duration,
 }
 
 /// Store one value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PutRequest {
-    /// Who asks.
-    pub caller: Caller,
-    /// The bucket, 1 to 255 bytes.
     pub bucket: Bytes,
-    /// The key, 1 to 4,096 bytes.
     pub key: Bytes,
     /// The value, at most the configured limit.
     pub value: Bytes,
-    /// The value's content type as the client named it, if it did.
     pub content_type: Option<String>,
-    /// The causal token of the client's last read or write, still encoded; absent = a blind write.
+    /// The token of the client's last read or write, still encoded. `None` for a blind write.
     pub token: Option<String>,
-    /// Acknowledgements wanted; the bucket's setting where absent.
-    pub w: Option<Level>,
-    /// How long the value lives; the bucket's setting where absent.
-    pub life: Option<Life>,
-    /// Whether stand-ins count; the bucket's setting where absent.
+    /// The write consistency level. Defaults to the bucket's setting.
+    pub w: Option<ConsistencyLevel>,
+    /// Defaults to the bucket's TTL.
+    pub ttl: Option<Ttl>,
+    /// Whether fallback replicas count. Defaults to the bucket's setting.
     pub sloppy: Option<bool>,
-    /// What an acknowledgement promises; the bucket's setting where absent.
+    /// Defaults to the bucket's setting.
     pub durability: Option<Durability>,
-    /// Whether [`PutOutcome::returned`] is wanted.
+    /// Whether to fill in [`PutOutcome::returned`].
     pub return_set: bool,
-    /// The same write was sent before and may be stored (`coordinator/retried_put.rs`).
-    pub repeats: bool,
-    /// If there are any, the write is atomic.
+    /// The same write was sent before and may be stored (`coordinator/route/retried_put.rs`).
+    pub is_retry: bool,
+    /// A write with conditions is atomic.
     pub conditions: Conditions,
-    /// When the client stops waiting.
     pub deadline: Instant,
 }
 
-/// Delete one key: what the token covers, or what a quorum read sees where there is no token.
+/// Delete the versions of a key that the token covers, or else those that a quorum read finds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeleteRequest {
-    /// Who asks.
-    pub caller: Caller,
-    /// The bucket, 1 to 255 bytes.
     pub bucket: Bytes,
-    /// The key, 1 to 4,096 bytes.
     pub key: Bytes,
     /// The causal token of the client's last read or write, still encoded.
     pub token: Option<String>,
-    /// Acknowledgements wanted; the bucket's setting where absent.
-    pub w: Option<Level>,
-    /// Whether stand-ins count; the bucket's setting where absent.
+    /// The write consistency level. Defaults to the bucket's setting.
+    pub w: Option<ConsistencyLevel>,
+    /// Whether fallback replicas count. Defaults to the bucket's setting.
     pub sloppy: Option<bool>,
-    /// What an acknowledgement promises; the bucket's setting where absent.
+    /// Defaults to the bucket's setting.
     pub durability: Option<Durability>,
-    /// If there are any, the delete is atomic.
+    /// A delete with conditions is atomic.
     pub conditions: Conditions,
-    /// When the client stops waiting.
     pub deadline: Instant,
 }
 
-/// Run steps on one key of a bucket of the `redis` mode: on what a quorum holds, and as one write. All levels are
-/// those of the bucket.
+/// Run commands on one key of a `redis` bucket, against a quorum read and as one write. Uses the
+/// bucket's consistency levels.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UpdateRequest {
-    /// Who asks.
-    pub caller: Caller,
-    /// The bucket, 1 to 255 bytes.
     pub bucket: Bytes,
-    /// The key, 1 to 4,096 bytes.
     pub key: Bytes,
-    /// What to do, in order.
-    pub steps: Few<Step>,
-    /// When the client stops waiting.
+    /// Executed in order.
+    pub commands: InlineVec<KeyCommand>,
     pub deadline: Instant,
 }
 
-/// A list that mostly has one item, and then takes no memory of its own.
-pub type Few<T> = smallvec::SmallVec<[T; 1]>;
+/// A vector that stores a single item without allocating.
+pub type InlineVec<T> = smallvec::SmallVec<[T; 1]>;
 
-/// Run steps on several keys of a bucket of the `redis` mode, each for itself: one may fail while others are written.
+/// Run commands on several keys of a `redis` bucket. Keys are independent: one may fail while
+/// others are written.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeysRequest {
-    /// Who asks.
-    pub caller: Caller,
-    /// The bucket, 1 to 255 bytes.
     pub bucket: Bytes,
-    /// Keys of 1 to 4,096 bytes, each with what to do, in order. Entries of the same key run concurrently.
-    pub keys: Vec<(Bytes, Few<Step>)>,
-    /// When the client stops waiting.
+    /// Keys with their commands in order. Entries for the same key run concurrently.
+    pub keys: Vec<(Bytes, InlineVec<KeyCommand>)>,
     pub deadline: Instant,
 }
 
-/// Called once for each key of a [`KeysRequest`] as soon as it is done, with its number and what became of it.
-pub type Tell<'a> = &'a dyn Fn(usize, Result<Few<Told>, RequestError>);
+/// Called with the index and results of each key of a [`KeysRequest`], as soon as it is done.
+pub type ResultCallback<'a> = &'a dyn Fn(usize, Result<InlineVec<OpResult>, RequestError>);
 
-/// How siblings of the bucket are shown: the bucket's mode.
+/// How a read presents siblings, according to the bucket's mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Showing {
+pub enum ConflictMode {
     /// All live siblings; the client resolves them.
     Siblings,
-    /// The one with the highest (stamp, dot), judged after it was chosen.
+    /// Only the sibling with the highest (timestamp, dot), and nothing if that one is dead.
     LastWriteWins,
 }
 
 /// How many replicas of each kind took part in a read.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Responders {
-    /// With none, the read says nothing about what was written before the owners became unreachable.
+    /// If zero, the read may miss everything written before the owners became unreachable.
     pub owners: u32,
-    /// Fallback replicas that were counted in the place of owners.
+    /// Fallback replicas that were counted in place of owners.
     pub fallbacks: u32,
 }
 
 impl Responders {
-    /// One owner alone.
     pub(super) const OWNER: Self = Self { owners: 1, fallbacks: 0 };
-    /// One fallback replica alone.
     pub(super) const FALLBACK: Self = Self { owners: 0, fallbacks: 1 };
 
-    pub(super) fn of(tally: &Tally) -> Self {
-        let (owners, fallbacks) = (tally.owner_acks().count(), tally.stand_in_acks().count());
+    pub(super) fn from_tally(tally: &QuorumTally) -> Self {
+        let (owners, fallbacks) = (tally.owner_acks().count(), tally.fallback_acks().count());
         Self { owners: owners as u32, fallbacks: fallbacks as u32 }
     }
 }
 
-/// Past either, a set takes long enough to process that other clients would notice.
+/// Beyond either limit, a sibling set takes long enough to process that it delays other clients.
 const LARGE_SIBLINGS: usize = 256;
 const LARGE_BYTES: usize = 256 << 10;
 
-/// What a read found, merged over the replicas that answered.
+/// The result of a read, merged over the replicas that responded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GetOutcome {
-    /// The merged set; empty where nothing was ever written.
+    /// Empty if the key was never written.
     pub set: SiblingSet,
-    /// How to show it.
-    pub showing: Showing,
-    /// The token that covers exactly this set; absent where nothing was ever written.
+    pub conflict_mode: ConflictMode,
+    /// The token that covers exactly these siblings. `None` if the key was never written.
     pub token: Option<String>,
-    /// Replicas that hold the merged set, those just repaired not counted.
+    /// How many replicas held this result before read repair.
     pub agreed: u32,
-    /// Whose responses were merged.
     pub responders: Responders,
-    /// Replicas of the key by the cluster document (N).
+    /// The replication factor, N.
     pub replicas: u32,
-    /// The coordinator's wall clock in Unix milliseconds, by which expiry is judged.
+    /// The coordinator's wall clock in Unix milliseconds, against which expiry is checked.
     pub now_ms: u64,
 }
 
 impl GetOutcome {
-    /// What the bucket's mode shows of the set.
+    /// Returns the visible values under the bucket's mode.
     pub fn view(&self) -> View<'_> {
-        match self.showing {
-            Showing::Siblings => self.set.view(self.now_ms),
-            Showing::LastWriteWins => self.set.latest_view(self.now_ms),
+        match self.conflict_mode {
+            ConflictMode::Siblings => self.set.view(self.now_ms),
+            ConflictMode::LastWriteWins => self.set.latest_view(self.now_ms),
         }
     }
 
-    /// Runs work that grows with the set. On a large one, it takes turns with the worker's other clients.
+    /// Runs work whose cost grows with the sibling set, time-sliced with other clients if it is
+    /// large.
     pub async fn process<T>(&self, deadline: Instant, work: impl FnOnce(&Self) -> T) -> T {
         let siblings = self.set.siblings();
-        let bytes = || siblings.values().filter_map(|one| one.payload.value()).map(Bytes::len);
+        let bytes =
+            || siblings.values().filter_map(|sibling| sibling.payload.value()).map(Bytes::len);
         match siblings.len() > LARGE_SIBLINGS || bytes().sum::<usize>() > LARGE_BYTES {
             true => Box::pin(time_slice::in_turn(deadline, || work(self))).await,
             false => work(self),
@@ -225,89 +197,79 @@ impl GetOutcome {
     }
 }
 
-/// How a watch ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WatchOutcome {
-    /// The key holds something that the client has not seen.
+    /// The key has a version that the client has not seen.
     Changed(GetOutcome),
-    /// No change was found. Who took part in the last read says how much that means.
+    /// No change was found. The responders of the last read show how reliable that is.
     Unchanged { responders: Responders, replicas: u32 },
 }
 
-/// Who acknowledged a write, and what that promises.
+/// The nodes that acknowledged a write, and the durability of their acknowledgements.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Acks {
-    /// Owners that were counted.
     pub owners: Vec<NodeId>,
-    /// Stand-ins that were counted.
-    pub standins: Vec<NodeId>,
-    /// The durability that every counted copy obeyed.
+    pub fallbacks: Vec<NodeId>,
+    /// The durability that every counted replica met.
     pub durability: Durability,
 }
 
 impl Acks {
     pub(super) const NONE: Self =
-        Self { owners: Vec::new(), standins: Vec::new(), durability: Durability::Group };
+        Self { owners: Vec::new(), fallbacks: Vec::new(), durability: Durability::Group };
 
-    /// How many nodes they are.
     pub fn count(&self) -> u32 {
-        (self.owners.len() + self.standins.len()) as u32
+        (self.owners.len() + self.fallbacks.len()) as u32
     }
 
-    /// For the result that a put returns. Both owners of a moving replica count as one of N.
+    /// Converts the acknowledgements for [`PutOutcome::returned`]. Both owners of a moving replica
+    /// acknowledge, so the count is capped at N.
     pub(super) fn responders(&self, replicas: u32) -> Responders {
         let owners = replicas.min(self.owners.len() as u32);
-        Responders { owners, fallbacks: self.standins.len() as u32 }
+        Responders { owners, fallbacks: self.fallbacks.len() as u32 }
     }
 }
 
-/// A put that reached its level.
+/// A put that reached its consistency level.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PutOutcome {
     /// The client's context plus the new dot.
     pub token: String,
-    /// Who acknowledged.
     pub acks: Acks,
-    /// The coordinator's set after the write, if [`PutRequest::return_set`]. Its token covers all
-    /// of it, because the client is about to see all of it.
+    /// The coordinator's siblings after the write, if [`PutRequest::return_set`]. Their token
+    /// covers them all, because the client is about to see them all.
     pub returned: Option<GetOutcome>,
-    /// What a read showed directly after the write, if that was atomic.
+    /// The key's ETag directly after the write, if the write was atomic.
     pub etag: Option<String>,
 }
 
-/// A delete that reached its level.
+/// A delete that reached its consistency level.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeleteOutcome {
-    /// What was superseded plus the tombstone's dot.
+    /// The superseded context plus the tombstone's dot.
     pub token: String,
-    /// Who acknowledged.
     pub acks: Acks,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum KeyRequest {
-    /// A read.
     Get(GetRequest),
     Put(PutRequest),
     Delete(DeleteRequest),
-    /// Steps on the key.
     Update(UpdateRequest),
 }
 
-/// What became of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum KeyOutcome {
-    /// A read.
     Get(GetOutcome),
     Put(PutOutcome),
     Delete(DeleteOutcome),
-    /// Steps on the key: what each of them found and did.
-    Update(Few<Told>),
+    /// The result of each command.
+    Update(InlineVec<OpResult>),
 }
 
 impl KeyRequest {
-    /// The bucket and the key.
-    pub fn place(&self) -> (&Bytes, &Bytes) {
+    pub fn bucket_and_key(&self) -> (&Bytes, &Bytes) {
         match self {
             Self::Get(GetRequest { bucket, key, .. })
             | Self::Put(PutRequest { bucket, key, .. })
@@ -316,8 +278,7 @@ impl KeyRequest {
         }
     }
 
-    /// The level that was asked for, if any was.
-    pub fn level(&self) -> Option<Level> {
+    pub fn level(&self) -> Option<ConsistencyLevel> {
         match self {
             Self::Get(request) => request.r,
             Self::Put(PutRequest { w, .. }) | Self::Delete(DeleteRequest { w, .. }) => *w,
@@ -325,7 +286,6 @@ impl KeyRequest {
         }
     }
 
-    /// Whether stand-ins count, if it was said.
     pub fn sloppy(&self) -> Option<bool> {
         match self {
             Self::Get(GetRequest { sloppy, .. })
@@ -335,7 +295,6 @@ impl KeyRequest {
         }
     }
 
-    /// When the client stops waiting.
     pub fn deadline(&self) -> Instant {
         match self {
             Self::Get(GetRequest { deadline, .. })
@@ -345,48 +304,44 @@ impl KeyRequest {
         }
     }
 
-    /// Whether it changes something.
     pub fn is_write(&self) -> bool {
         !matches!(self, Self::Get(_))
     }
 }
 
-/// List the keys of a bucket, or of all.
+/// List the keys of one bucket, or of all buckets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListRequest {
-    /// Who asks.
-    pub caller: Caller,
     /// The bucket, 1 to 255 bytes; empty for all of them.
     pub bucket: Bytes,
-    /// The part of the ring that is listed; the whole ring is the one without depth.
-    pub part: Node,
-    /// What the keys begin with, at most 4,096 bytes; may be empty.
+    /// The hash range to list, as a Merkle tree node. Depth 0 is the whole ring.
+    pub subtree: Subtree,
+    /// The key prefix, at most 4,096 bytes. May be empty.
     pub prefix: Bytes,
-    /// Where to go on: the cursor of the page before. Absent = at the beginning.
+    /// The cursor from the previous page. `None` for the first page.
     pub cursor: Option<String>,
-    /// Without a cursor: begin at the keys of this hash.
+    /// The hash at which to start if there is no cursor.
     pub from_hash: u64,
-    /// Most keys of the page, 1 to [`PAGE_KEYS_MAX`].
+    /// The most keys in the page, 1 to [`PAGE_KEYS_MAX`].
     pub limit: usize,
-    /// Whether [`ListedKey::set`] is wanted.
+    /// Whether to fill in [`ListedKey::set`].
     pub values: bool,
-    /// Replicas that must answer in each partition; the bucket's setting where absent.
-    pub r: Option<Level>,
-    /// Whether stand-ins may answer for owners that are down; the bucket's setting where absent.
+    /// The consistency level in each partition. Defaults to the bucket's setting.
+    pub r: Option<ConsistencyLevel>,
+    /// Whether fallback replicas count. Defaults to the bucket's setting.
     pub sloppy: Option<bool>,
-    /// After how long the page ends if it has come further, where that is to be sooner than the deadline implies.
+    /// Ends the page after this long, if it has advanced and the deadline does not end it sooner.
     pub page_time: Option<Duration>,
-    /// When the client stops waiting. The page ends after half of the time if it has come further by then.
+    /// When the client stops waiting. A page that has advanced ends after half of the time.
     pub deadline: Instant,
 }
 
 impl ListRequest {
-    /// For the keys of a bucket from a hash on, under the bucket's settings.
+    /// Creates a request for the keys of a bucket from `from_hash` on, with the bucket's settings.
     pub fn keys(bucket: Bytes, from_hash: u64, limit: usize, deadline: Instant) -> Self {
         Self {
-            caller: Caller::Nobody,
             bucket,
-            part: Node::RING,
+            subtree: Subtree::RING,
             prefix: Bytes::new(),
             cursor: None,
             from_hash,
@@ -400,51 +355,49 @@ impl ListRequest {
     }
 }
 
-/// A key that is there: at least one live value is shown under it.
+/// A key with at least one live, visible value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListedKey {
     pub bucket: Bytes,
     pub key: Bytes,
-    /// How to show it.
-    pub showing: Showing,
-    /// What is stored under it, without its values.
+    pub conflict_mode: ConflictMode,
+    /// The key's record without its values.
     pub shape: Shape,
-    /// What is stored under it, where values were asked for.
+    /// The full record, if values were requested.
     pub set: Option<SiblingSet>,
 }
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct ListPage {
-    /// Keys in the order of their hashes. There may be fewer than asked for, or none, and more behind them.
+    /// Keys in hash order. A page may be short or empty even if more keys follow.
     pub keys: Vec<ListedKey>,
-    /// Whether the list has several buckets.
-    pub names_buckets: bool,
+    pub has_multiple_buckets: bool,
     /// The cursor of the next page; none at the end of the list.
     pub next: Option<String>,
-    /// The hash of the next key, or of a place before it; none at the end of the list.
+    /// A lower bound on the next key's hash. `None` at the end of the list.
     pub next_hash: Option<u64>,
-    /// How much of the list's part of the ring lies before the next page: 0 to 1.
+    /// The fraction of the listed hash range that lies before the next page, from 0 to 1.
     pub progress: f64,
-    /// The fewest replicas that held the same of a key of this page, or answered where there is none.
+    /// The fewest replicas that agreed on a key of this page, or that responded if it has no keys.
     pub agreed: u32,
-    /// Replicas of a key by the cluster document (N).
+    /// The replication factor, N.
     pub replicas: u32,
-    /// Most stand-ins that answered in the place of owners, in any partition.
-    pub standins: u32,
+    /// The most fallback replicas that responded in place of owners, in any partition.
+    pub fallbacks: u32,
     /// The fewest owners that responded, in any partition. See [`Self::lacks_owners`].
     pub owners: u32,
-    /// The coordinator's wall clock in Unix milliseconds, by which expiry was judged.
+    /// The coordinator's wall clock in Unix milliseconds, against which expiry was checked.
     pub now_ms: u64,
 }
 
-/// What the owners of a part of the ring say of its contents.
+/// A digest of the contents of a hash range, on which a majority of its owners agree.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PartState {
+pub struct SubtreeState {
     /// Changes whenever a key of any bucket does.
     pub etag: String,
     /// The fewest owners that responded, in any partition: at least a majority.
     pub owners: u32,
-    /// Replicas of a key by the cluster document (N).
+    /// The replication factor, N.
     pub replicas: u32,
 }
 
@@ -455,8 +408,8 @@ impl ListPage {
     }
 }
 
-impl Showing {
-    /// What is shown of a set at a time.
+impl ConflictMode {
+    /// Returns the values of `shape` that are visible at `now_ms`.
     pub fn view(self, shape: &Shape, now_ms: u64) -> View<'_> {
         match self {
             Self::Siblings => shape.view(now_ms),
@@ -466,92 +419,86 @@ impl Showing {
 }
 
 impl ListedKey {
-    /// Live values that are shown, equal ones as one, and their bytes.
+    /// Returns the number and total size of the visible values. Equal values count once.
     pub fn counts(&self, now_ms: u64) -> (usize, u64) {
-        let groups = self.showing.view(&self.shape, now_ms).groups;
+        let groups = self.conflict_mode.view(&self.shape, now_ms).groups;
         (groups.len(), groups.iter().map(shape::value_bytes).sum())
     }
 }
 
 /// Runs the Lua scripts of atomic operations.
 pub trait Interpreter {
-    /// Runs a script on `key` at a fixed time; `take` takes the steps of its commands. Returns the encoded reply.
-    ///
-    /// # Errors
-    /// The reply of a script that was aborted, whose steps must be undone.
+    /// Runs a script on `key` at a fixed time, calling `execute` for each of its commands. Returns
+    /// the encoded reply, as `Err` if the script was aborted and its commands must be undone.
     fn run(
         &self,
         script: &Script,
         key: &[u8],
         now_ms: u64,
-        take: &mut dyn FnMut(&Step) -> Told,
+        execute: &mut dyn FnMut(&KeyCommand) -> OpResult,
     ) -> Result<Bytes, Bytes>;
 }
 
-/// The life of one client request, as the client rooms see it. Every future ends by the deadline
-/// of its request; dropping it (the client went away) leaves a write unknown, never half merged.
+/// The interface through which the protocols run client requests. Every future ends by its
+/// request's deadline. Dropping one (the client disconnected) leaves a write's outcome unknown, but
+/// never half merged.
 pub trait Coordinator {
-    /// Reads one key.
     fn get(&self, request: GetRequest) -> LocalBoxFuture<'_, Result<GetOutcome, RequestError>>;
-    /// Reads one key as soon as it holds something new, or until the wait ends.
+    /// Reads one key as soon as it has a new version, or when the wait ends.
     fn watch(
         &self,
         request: WatchRequest,
-    ) -> LocalBoxFuture<'_, Result<WatchOutcome, RequestError>> {
-        Box::pin(async { self.get(request.get).await.map(WatchOutcome::Changed) })
-    }
-    /// Writes one key.
+    ) -> LocalBoxFuture<'_, Result<WatchOutcome, RequestError>>;
     fn put(&self, request: PutRequest) -> LocalBoxFuture<'_, Result<PutOutcome, RequestError>>;
-    /// Deletes one key.
     fn delete(
         &self,
         request: DeleteRequest,
     ) -> LocalBoxFuture<'_, Result<DeleteOutcome, RequestError>>;
-    /// Runs read-only steps in order, for as long as the local replica satisfies the consistency level, the key is in memory, and
-    /// `tell` returns true. The rest is for [`Self::keys`].
+    /// Runs read-only commands in order, for as long as the local replica satisfies the consistency
+    /// level, the key is in memory, and the callback returns true. The caller passes the remaining
+    /// commands to [`Self::keys`].
     fn read_cached(
         &self,
-        _bucket: &Bytes,
-        _steps: &mut dyn Iterator<Item = &(Bytes, Step)>,
-
-        _tell: &mut dyn FnMut(Told) -> bool,
-    ) {
-    }
-    /// Runs steps on several keys.
-    fn keys<'a>(&'a self, request: KeysRequest, tell: Tell<'a>) -> LocalBoxFuture<'a, ()>;
+        bucket: &Bytes,
+        commands: &mut dyn Iterator<Item = &(Bytes, KeyCommand)>,
+        on_result: &mut dyn FnMut(OpResult) -> bool,
+    );
+    fn keys<'a>(
+        &'a self,
+        request: KeysRequest,
+        on_result: ResultCallback<'a>,
+    ) -> LocalBoxFuture<'a, ()>;
     /// Renames or copies a key.
     fn transfer(
         &self,
         request: TransferRequest,
     ) -> LocalBoxFuture<'_, Result<TransferOutcome, TransferError>>;
-    /// Lists a page of keys.
     fn list(&self, request: ListRequest) -> LocalBoxFuture<'_, Result<ListPage, RequestError>>;
-    /// Keys and bytes of buckets, from the counters of the members that respond by the deadline.
+    /// Returns the key and byte counts of buckets, from the members that respond by the deadline.
     fn usage(
         &self,
-        _selection: Selection,
-        _deadline: Instant,
-    ) -> LocalBoxFuture<'_, Result<ClusterUsage, RequestError>> {
-        Box::pin(async { Ok(ClusterUsage::default()) })
-    }
-    /// Has all members adopt the cluster document of an epoch, and returns those that did not confirm it. None if these could
-    /// acknowledge a write of the bucket by themselves, or if no clear of it can be recorded in the document.
+        selection: UsageQuery,
+        deadline: Instant,
+    ) -> LocalBoxFuture<'_, Result<ClusterUsage, RequestError>>;
+    /// Makes all members adopt the cluster document of `epoch`, and returns those that did not
+    /// confirm it. Returns `None` if these unconfirmed members could acknowledge a write to the
+    /// bucket by themselves, or if the document cannot record a clear of the bucket.
     fn fence<'a>(
         &'a self,
-        _bucket: &'a [u8],
-        _epoch: u64,
-        _deadline: Instant,
-    ) -> LocalBoxFuture<'a, Option<Vec<NodeId>>> {
-        Box::pin(async { None })
-    }
-    /// Sends a request about scripts to the other members that are up. Returns the first source that one of them has.
-    fn ask_peers(
+        bucket: &'a [u8],
+        epoch: u64,
+        deadline: Instant,
+    ) -> LocalBoxFuture<'a, Option<Vec<NodeId>>>;
+    /// Sends a script request to the other live members. Returns the first script source found.
+    fn broadcast_script_request(
         &self,
-        _request: ScriptRequest,
-        _deadline: Instant,
-    ) -> LocalBoxFuture<'_, Option<Bytes>> {
-        Box::pin(async { None })
-    }
-    /// The state of a part of the ring; none where too few owners say the same of it, or cannot say it quickly.
-    fn state(&self, part: Node, deadline: Instant) -> LocalBoxFuture<'_, Option<PartState>>;
+        request: ScriptRequest,
+        deadline: Instant,
+    ) -> LocalBoxFuture<'_, Option<Bytes>>;
+    /// Returns the state of a hash range, or `None` if too few owners agree on it in time.
+    fn subtree_state(
+        &self,
+        subtree: Subtree,
+        deadline: Instant,
+    ) -> LocalBoxFuture<'_, Option<SubtreeState>>;
 }

@@ -1,23 +1,28 @@
-//! Chooses the coordinator. A read is coordinated where it arrives. A write needs an owner, because its dot continues the
-//! counter in that owner's record.
+//! Chooses the coordinator. A read is coordinated where it arrives. A write needs an owner, because
+//! its dot continues the counter in that owner's record.
+
+pub(super) mod forward;
+pub(super) mod keys;
+pub(super) mod retried_put;
+pub mod wire;
 
 use std::rc::Rc;
 
 use bytes::Bytes;
-use kvasir_core::version::{Only, Step, What};
+use kvasir_core::version::{Condition, KeyCommand, KeyOp};
 use kvasir_storage::TableKey;
 use tokio::time::Instant;
 
-use super::error::RequestError;
-use super::forward::{Forwarded, forward};
-use super::plan::Plan;
-use super::quorum_read::Read;
+use super::atomic::serial;
+use super::read::quorum_read::ReadResult;
 use super::read::read;
-use super::request::{Caller, GetOutcome, GetRequest, KeyOutcome, KeyRequest, UpdateRequest};
+use super::request::error::RequestError;
+use super::request::{GetOutcome, GetRequest, KeyOutcome, KeyRequest, UpdateRequest};
 use super::worker::Worker;
-use super::{delete, put, serial, update};
+use super::worker::plan::Plan;
+use super::write::{delete, put, update};
+use forward::{Forwarded, forward};
 
-/// Plans and runs a read.
 pub(super) async fn get(worker: &Worker, get: GetRequest) -> Result<GetOutcome, RequestError> {
     worker.shared_reads.get(&get, async || plan_get(worker, &get).await).await
 }
@@ -29,7 +34,7 @@ async fn plan_get(worker: &Worker, get: &GetRequest) -> Result<GetOutcome, Reque
         Err(RequestError::Moved { .. }) => {
             match Box::pin(request(worker, &KeyRequest::Get(get.clone()))).await? {
                 KeyOutcome::Get(outcome) => Ok(outcome),
-                _ => Err(RequestError::mismatch(false)),
+                _ => Err(RequestError::unexpected_reply(false)),
             }
         }
         done => done,
@@ -42,20 +47,19 @@ async fn coordinate_get(
     get: &GetRequest,
 ) -> Result<GetOutcome, RequestError> {
     let options = plan.read_options(get.r, get.sloppy, get.deadline);
-    let Read { set, agreed, responders } = read(worker, plan, &options).await?;
-    let set = set.whole()?;
+    let ReadResult { set, agreed, responders } = read(worker, plan, &options).await?;
+    let set = set.decode()?;
     let token = plan.read_token(&set);
-    let (showing, replicas, now_ms) =
-        (plan.showing(), plan.replicas(), plan.now_ms(&worker.replica));
-    Ok(GetOutcome { set, showing, token, agreed, responders, replicas, now_ms })
+    let (conflict_mode, replicas, now_ms) =
+        (plan.conflict_mode(), plan.replicas(), plan.now_ms(&worker.replica));
+    Ok(GetOutcome { set, conflict_mode, token, agreed, responders, replicas, now_ms })
 }
 
-/// Plans and runs a request.
 pub(super) async fn request(
     worker: &Worker,
     request: &KeyRequest,
 ) -> Result<KeyOutcome, RequestError> {
-    let (bucket, key) = request.place();
+    let (bucket, key) = request.bucket_and_key();
     run(worker, Rc::new(worker.plan(bucket, key)?), request).await
 }
 
@@ -67,18 +71,18 @@ pub(super) async fn run(
 ) -> Result<KeyOutcome, RequestError> {
     let delay = worker.replica.write_delay();
     if !delay.is_zero() && request.is_write() {
-        // Most of its time is left, so that a slowed write does not become a failed one.
-        let left = request.deadline().saturating_duration_since(Instant::now());
-        Box::pin(tokio::time::sleep(delay.min(left / 4))).await;
+        // Cap the throttling delay, so that it does not make the write miss its deadline.
+        let remaining = request.deadline().saturating_duration_since(Instant::now());
+        Box::pin(tokio::time::sleep(delay.min(remaining / 4))).await;
         plan = Rc::new(worker.plan(plan.key.bucket(), plan.key.key())?);
     }
     loop {
         if plan.owns() || plan.as_fallback || !(request.is_write() || plan.view.left) {
             match coordinate(worker, &plan, request).await {
-                // Another owner may have room.
+                // Fall through and forward, since another owner may have free space.
                 Err(RequestError::DiskFull { may_be_stored: false }) if plan.owns() => {}
                 Err(RequestError::Moved { epoch }) if Instant::now() < request.deadline() => {
-                    Box::pin(worker.views.reach(epoch, request.deadline())).await;
+                    Box::pin(worker.views.wait_for_epoch(epoch, request.deadline())).await;
                     plan = Rc::new(worker.plan(plan.key.bucket(), plan.key.key())?);
                     continue;
                 }
@@ -97,7 +101,7 @@ pub(super) async fn run(
     }
 }
 
-/// Each kind is boxed, so that a request does not carry the state of the largest.
+/// Runs a request here. Each branch is boxed, so that a future is only as large as its branch.
 async fn coordinate(
     worker: &Worker,
     plan: &Rc<Plan>,
@@ -113,33 +117,33 @@ async fn coordinate(
             KeyOutcome::Delete(Box::pin(delete::delete(worker, plan, delete)).await?)
         }
         KeyRequest::Update(update) => KeyOutcome::Update(
-            Box::pin(update::update(worker, plan, &update.steps, update.deadline)).await?,
+            Box::pin(update::update(worker, plan, &update.commands, update.deadline)).await?,
         ),
     })
 }
 
 impl Worker {
-    /// Runs a round without commands, which decides an open proposal and deletes what has expired. A failure is only logged.
+    /// Runs a Paxos round without commands, which decides any uncommitted proposal and deletes
+    /// expired data. A failure is only logged.
     pub async fn empty_round(&self, key: &TableKey, deadline: Instant) {
-        let steps = [Step { what: What::Watch, only: Only::Always, shows: false }].into();
+        let commands =
+            [KeyCommand { op: KeyOp::Watch, condition: Condition::Always, return_value: false }]
+                .into();
         let (bucket, key) =
             (Bytes::copy_from_slice(key.bucket()), Bytes::copy_from_slice(key.key()));
-        let update = UpdateRequest { caller: Caller::Nobody, bucket, key, steps, deadline };
+        let update = UpdateRequest { bucket, key, commands, deadline };
         if let Err(error) = request(self, &KeyRequest::Update(update)).await {
             tracing::debug!(%error, "an empty round failed");
         }
     }
 
     /// Coordinates a request that another node forwarded. It is never forwarded again.
-    ///
-    /// # Errors
-    /// See [`RequestError`].
     pub async fn coordinate_forwarded(
         &self,
         request: &KeyRequest,
         as_fallback: bool,
     ) -> Result<KeyOutcome, RequestError> {
-        let (bucket, key) = request.place();
+        let (bucket, key) = request.bucket_and_key();
         let mut plan = self.plan(bucket, key)?;
         let sloppy = request.sloppy().unwrap_or(plan.settings.sloppy);
         plan.as_fallback =

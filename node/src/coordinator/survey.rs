@@ -1,4 +1,4 @@
-//! Asks all members at once: for their counts, whether they know of a clear, or about scripts.
+//! Requests that go to all members at once: usage counts, confirmation of a clear, and scripts.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,28 +6,29 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use kvasir_core::id::NodeId;
-use kvasir_core::ring::check::MAX_BUCKETS;
-use kvasir_core::usage::{ClusterUsage, Report, Selection, combine};
+use kvasir_core::ring::document::check::MAX_BUCKETS;
+use kvasir_core::usage::{ClusterUsage, UsageQuery, UsageReport, combine};
 use tokio::time::{Instant, timeout_at};
 
-use super::error::RequestError;
+use super::request::error::RequestError;
 use super::worker::{Worker, serves_clients};
 use crate::peer::{Peers, Reply, Request, ScriptRequest};
-use crate::planted::Bug;
-use crate::replica::View;
+use crate::planted::{Bug, is_planted};
+use crate::replica::ClusterView;
 
-/// For how long members that are not needed are waited for.
+/// How long to wait for members whose response is optional.
 const GRACE: Duration = Duration::from_millis(200);
-/// The same about scripts. A client that is told `NOSCRIPT` loads the script again.
-const SCRIPT_PATIENCE: Duration = Duration::from_millis(500);
+/// How long to wait for peers' scripts. The client then gets `NOSCRIPT` and loads the script again.
+const SCRIPT_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The reports of the other members, under the view's document or a later one. Up to `spare` members need not respond.
+/// Collects usage reports from the other members, each of which first adopts this node's cluster
+/// document. Once at most `max_missing` reports are outstanding, waits no longer than `GRACE`.
 pub async fn survey(
-    (peers, view): (&Peers, &View),
-    selection: Selection,
-    spare: usize,
+    (peers, view): (&Peers, &ClusterView),
+    selection: UsageQuery,
+    max_missing: usize,
     deadline: Instant,
-) -> BTreeMap<NodeId, Report> {
+) -> BTreeMap<NodeId, UsageReport> {
     let members =
         view.formed.iter().flat_map(|formed| formed.ring.document().members.keys().copied());
     let others = Vec::from_iter(members.filter(|node| *node != view.me));
@@ -41,9 +42,10 @@ pub async fn survey(
                 })
             }),
         );
-    let (mut reports, soon) = (BTreeMap::new(), deadline.min(Instant::now() + GRACE));
+    let (mut reports, grace_deadline) = (BTreeMap::new(), deadline.min(Instant::now() + GRACE));
     loop {
-        let until = if others.len() - reports.len() <= spare { soon } else { deadline };
+        let until =
+            if others.len() - reports.len() <= max_missing { grace_deadline } else { deadline };
         match timeout_at(until, calls.next()).await {
             Ok(Some((node, Ok(Reply::Usage(report))))) => _ = reports.insert(node, *report),
             Ok(Some(_)) => {}
@@ -52,13 +54,14 @@ pub async fn survey(
     }
 }
 
-/// See [`Coordinator::ask_peers`](super::request::Coordinator::ask_peers).
+/// See
+/// [`Coordinator::broadcast_script_request`](super::request::Coordinator::broadcast_script_request).
 pub(super) async fn scripts(
     worker: &Worker,
     request: ScriptRequest,
     deadline: Instant,
 ) -> Option<Bytes> {
-    let (view, deadline) = (worker.views.load(), deadline.min(Instant::now() + SCRIPT_PATIENCE));
+    let (view, deadline) = (worker.views.load(), deadline.min(Instant::now() + SCRIPT_TIMEOUT));
     let members =
         view.formed.as_ref()?.ring.document().members.keys().filter(|node| **node != view.me);
     let mut calls = FuturesUnordered::from_iter(members.filter_map(|&node| {
@@ -76,7 +79,7 @@ pub(super) async fn scripts(
 /// See [`Coordinator::usage`](super::request::Coordinator::usage).
 pub(super) async fn usage(
     worker: &Worker,
-    selection: Selection,
+    selection: UsageQuery,
     deadline: Instant,
 ) -> Result<ClusterUsage, RequestError> {
     let view = worker.views.load();
@@ -84,7 +87,7 @@ pub(super) async fn usage(
     serves_clients(&view)?;
     let minority = document.replication.values().sum::<u32>() as usize / 2;
     let others = survey((&worker.peers, &view), selection.clone(), minority, deadline).await;
-    let own = worker.replica.usage_report(&worker.views.load(), &worker.standins, &selection);
+    let own = worker.replica.usage_report(&worker.views.load(), &worker.hint_store, &selection);
     Ok(combine(document.partition_bits, others.values().chain([&own])))
 }
 
@@ -95,7 +98,7 @@ pub(super) async fn fence(
     epoch: u64,
     deadline: Instant,
 ) -> Option<Vec<NodeId>> {
-    let view = worker.views.reach(epoch, deadline).await.then(|| worker.views.load())?;
+    let view = worker.views.wait_for_epoch(epoch, deadline).await.then(|| worker.views.load())?;
     let document = view.formed.as_ref()?.ring.document();
     let cleared = &document.clears.buckets;
     if view.has_outdated()
@@ -104,18 +107,19 @@ pub(super) async fn fence(
     {
         return None;
     }
-    let mut spare = (document.members.len() - 1) / 2;
-    if !worker.planted.is(Bug::ClearUnconfirmed) {
-        spare = spare.min(document.fewest_writers(bucket).saturating_sub(1) as usize);
+    let mut max_missing = (document.members.len() - 1) / 2;
+    if !is_planted(Bug::ClearUnconfirmed) {
+        max_missing = max_missing.min(document.min_write_acks(bucket).saturating_sub(1) as usize);
     }
     let confirmed =
-        survey((&worker.peers, &view), Selection::Buckets(Vec::new()), spare, deadline).await;
-    let silent = Vec::from_iter(
+        survey((&worker.peers, &view), UsageQuery::Buckets(Vec::new()), max_missing, deadline)
+            .await;
+    let unconfirmed = Vec::from_iter(
         document
             .members
             .keys()
             .copied()
             .filter(|node| *node != view.me && !confirmed.contains_key(node)),
     );
-    (silent.len() <= spare).then_some(silent)
+    (unconfirmed.len() <= max_missing).then_some(unconfirmed)
 }

@@ -8,41 +8,45 @@
 //! 3. Write the destination, if it is unchanged since step 1.
 //! 4. For a rename, delete the source, if it is unchanged since step 2.
 //!
-//! If a condition fails, the sequence starts over. The conditions alone keep writes safe. That of
-//! step 3 keeps an old copy from replacing a newer one that another rename has put there, and that of
-//! step 4 keeps a write from being deleted before it was copied. A failure may leave both keys, but
-//! never neither.
+//! If a condition fails, the sequence starts over. The conditions alone keep writes safe. The one
+//! in step 3 keeps an old copy from replacing a newer one that another rename has put there. The
+//! one in step 4 keeps a write from being deleted before it was copied. A failure may leave both
+//! keys, but never neither.
 //!
-//! Exactness comes from holding both keys ([`Exclusive`]), so that only a plain `SET` can interfere.
-//! A `SET` does not depend on what the key held, so it is ordered after the transfer: the step that it
-//! has overtaken is skipped, and a key that is set continuously cannot starve the transfer.
+//! The transfer also locks both keys ([`Exclusive`]), so that only a plain `SET` can interfere. A
+//! `SET` does not depend on the key's previous value, so it can be ordered after the transfer. A
+//! retry therefore skips step 3 or 4 if a `SET` has overwritten that key, and a key that is set
+//! continuously cannot starve the transfer.
+
+pub(super) mod exclusive;
 
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvasir_core::version::{Dot, Key, Kind, Only, Payload, SiblingSet, Step, Until, What, Wrong};
+use kvasir_core::version::{
+    CommandError, Condition, Dot, Expiry, KeyCommand, KeyOp, Payload, RedisKey, RedisType,
+    SiblingSet,
+};
 use tokio::time::Instant;
 
-use super::error::RequestError;
-use super::exclusive::Exclusive;
-use super::plan::Plan;
-use super::transfer_request::{TransferError, TransferOutcome, TransferRequest};
+use super::request::error::RequestError;
+use super::request::transfer::{TransferError, TransferOutcome, TransferRequest};
 use super::worker::Worker;
+use super::worker::plan::Plan;
+use exclusive::Exclusive;
 
-/// How often the sequence starts over because a key has changed.
 const ATTEMPTS_MAX: usize = 16;
 
-/// What a key holds.
-struct Content {
-    /// The step that writes it.
-    write: What,
+struct KeyContent {
+    /// The operation that writes the value.
+    write: KeyOp,
     expires_ms: Option<u64>,
 }
 
 struct Snapshot {
     /// None if the key does not exist.
-    content: Option<Content>,
+    content: Option<KeyContent>,
     fingerprint: Bytes,
 }
 
@@ -51,8 +55,8 @@ struct Transfer<'a> {
     request: &'a TransferRequest,
     source: &'a Exclusive<'a>,
     destination: &'a Exclusive<'a>,
-    /// What has been written to the destination.
-    copied: Option<Content>,
+    /// The content that has been written to the destination.
+    copied: Option<KeyContent>,
 }
 
 pub(super) async fn transfer(
@@ -70,9 +74,9 @@ pub(super) async fn transfer(
         let (source, destination) =
             if source < destination { (&first, &second) } else { (&second, &first) };
         let transfer = Transfer { worker, request: &request, source, destination, copied: None };
-        second.during(transfer.run(*timeout)).await
+        second.renew_during(transfer.run(*timeout)).await
     };
-    first.during(Box::pin(with_both)).await
+    first.renew_during(Box::pin(with_both)).await
 }
 
 impl Transfer<'_> {
@@ -83,7 +87,7 @@ impl Transfer<'_> {
             outcome = self.attempt(attempt > 0).await;
             match outcome {
                 Err(TransferError::Contended) => {}
-                // The database was flushed, and with it what was read.
+                // The database was flushed, including the data that was read, so start over.
                 Err(TransferError::Request(RequestError::Moved { .. })) => {}
                 _ => break,
             }
@@ -104,29 +108,31 @@ impl Transfer<'_> {
         let Some(content) = content else { return self.without_source() };
         match (target.content.filter(|_| !request.replaces), &self.copied) {
             (Some(_), None) => return Ok(TransferOutcome::Exists),
-            (Some(found), Some(own)) if found.write != own.write => {
+            (Some(found), Some(copied)) if found.write != copied.write => {
                 return Err(TransferError::Contended);
             }
             _ => {}
         }
         content.check_size(request.value_max_bytes)?;
-        // Two more reads, which a transfer of quiet keys is spared.
+        // Remember both records for `was_set_since`. Only a retry pays for these two reads.
         let (old_source, old_destination) = match is_retry {
-            true => (source.record().await.ok(), destination.record().await.ok()),
+            true => (source.read_record().await.ok(), destination.read_record().await.ok()),
             false => (None, None),
         };
         let plan = destination.plan()?;
         if plan.incarnation() != incarnation {
             return Err(TransferError::Contended);
         }
-        let is_written = write_if(destination, plan, target.fingerprint, &content.steps()).await?
+        let is_written = write_if(destination, plan, target.fingerprint, &content.commands())
+            .await?
             || (request.replaces && was_set_since(destination, old_destination).await?);
         if !is_written {
             return Err(TransferError::Contended);
         }
         self.copied = Some(content);
         let is_done = !request.deletes_source
-            || write_if(source, source.plan()?, fingerprint, &[step(What::Delete, false)]).await?
+            || write_if(source, source.plan()?, fingerprint, &[command(KeyOp::Delete, false)])
+                .await?
             || was_set_since(source, old_source).await?;
         if is_done { Ok(TransferOutcome::Done) } else { Err(TransferError::Contended) }
     }
@@ -134,7 +140,7 @@ impl Transfer<'_> {
     fn without_source(&self) -> Result<TransferOutcome, TransferError> {
         match self.copied.as_ref().map(|copied| copied.expires_ms) {
             None => Ok(TransferOutcome::NoSource),
-            // The copy has expired with it.
+            // The source has expired, and so has its copy.
             Some(Some(at_ms)) if at_ms <= self.worker.replica.key_now_ms() => {
                 Ok(TransferOutcome::Done)
             }
@@ -143,72 +149,84 @@ impl Transfer<'_> {
     }
 }
 
-fn step(what: What, shows: bool) -> Step {
-    Step { what, only: Only::Always, shows }
+fn command(op: KeyOp, return_value: bool) -> KeyCommand {
+    KeyCommand { op, condition: Condition::Always, return_value }
 }
 
-/// Reads a key atomically. Without `values`, the content tells only the type and the TTL.
-async fn snapshot(key: &Exclusive<'_>, values: bool) -> Result<Snapshot, RequestError> {
-    let parts = |kind| step(What::Parts(kind, (!values).then(Vec::new)), false);
-    let steps =
-        [step(What::Watch, true), step(What::Look, values), parts(Kind::Hash), parts(Kind::Set)];
-    // Nothing is written, whatever becomes of the round.
-    let results = key.run(key.plan()?, steps.into_iter().collect()).await;
-    let mut results = results.map_err(RequestError::of_read)?.into_iter();
-    let [watch, look, hash, set] = std::array::from_fn(|_| results.next().unwrap_or_default());
-    let write = look.kind.map(|kind| match kind {
-        Kind::Text => What::Set(look.value.unwrap_or_default(), Until::Ever),
-        Kind::Hash => {
-            let fields = hash.parts.into_iter();
-            What::Fields(fields.map(|(name, value)| (name, value.unwrap_or_default())).collect())
+/// Reads a key atomically. Unless `with_values` is set, the content has only the type and TTL.
+async fn snapshot(key: &Exclusive<'_>, with_values: bool) -> Result<Snapshot, RequestError> {
+    let elements = |kind| command(KeyOp::GetElements(kind, (!with_values).then(Vec::new)), false);
+    let commands = [
+        command(KeyOp::Watch, true),
+        command(KeyOp::Get, with_values),
+        elements(RedisType::Hash),
+        elements(RedisType::Set),
+    ];
+    // These commands write nothing, so an error must not report that they may be stored.
+    let results = key.run(key.plan()?, commands.into_iter().collect()).await;
+    let mut results = results.map_err(RequestError::into_atomic_read_error)?.into_iter();
+    let [watch, lookup, hash, set] = std::array::from_fn(|_| results.next().unwrap_or_default());
+    let write = lookup.kind.map(|kind| match kind {
+        RedisType::String => KeyOp::Set(lookup.value.unwrap_or_default(), Expiry::Never),
+        RedisType::Hash => {
+            let fields = hash.elements.into_iter();
+            KeyOp::SetFields(
+                fields.map(|(name, value)| (name, value.unwrap_or_default())).collect(),
+            )
         }
-        Kind::Set => What::Members(set.parts.into_iter().map(|(name, _)| name).collect()),
+        RedisType::Set => {
+            KeyOp::AddMembers(set.elements.into_iter().map(|(name, _)| name).collect())
+        }
     });
-    let content = write.map(|write| Content { write, expires_ms: look.ends_ms });
+    let content = write.map(|write| KeyContent { write, expires_ms: lookup.expires_ms });
     Ok(Snapshot { content, fingerprint: watch.value.unwrap_or_default() })
 }
 
-/// Runs steps as one atomic write. Returns false, with nothing written, if the key has changed.
+/// Runs the commands as one atomic write. Returns false, writing nothing, if the key has changed.
 async fn write_if(
     key: &Exclusive<'_>,
     plan: Rc<Plan>,
     fingerprint: Bytes,
-    steps: &[Step],
+    commands: &[KeyCommand],
 ) -> Result<bool, RequestError> {
-    let guard = step(What::Unchanged(fingerprint), false);
-    let results = key.run(plan, [guard].into_iter().chain(steps.iter().cloned()).collect()).await?;
-    Ok(results.first().is_some_and(|guard| guard.done))
+    let guard = command(KeyOp::RequireUnchanged(fingerprint), false);
+    let results =
+        key.run(plan, [guard].into_iter().chain(commands.iter().cloned()).collect()).await?;
+    Ok(results.first().is_some_and(|guard| guard.applied))
 }
 
-/// Whether a plain `SET` has replaced everything that the key held when it was `old`.
+/// Whether a plain `SET` has replaced everything in the earlier record `old`.
 async fn was_set_since(key: &Exclusive<'_>, old: Option<SiblingSet>) -> Result<bool, RequestError> {
     let Some(old) = old else { return Ok(false) };
-    Ok(plain_value(&key.record().await?).is_some_and(|dot| !old.context().covers(&dot)))
+    Ok(plain_value(&key.read_record().await?).is_some_and(|dot| !old.context().covers(&dot)))
 }
 
-/// The dot of the key's string, unless an atomic operation wrote that: `APPEND` keeps the old value.
+/// Returns the dot of the key's string value, unless an atomic operation wrote it. Such a write,
+/// like `APPEND`, may keep the old value.
 fn plain_value(record: &SiblingSet) -> Option<Dot> {
-    let values = record.siblings().iter().filter(|(_, sibling)| sibling.payload.is_text());
-    let (dot, newest) = values.max_by_key(|(dot, sibling)| (sibling.stamp, **dot))?;
-    let is_atomic = record.register().is_some_and(|own| own.last.actor.serial == dot.actor.serial);
+    let values = record.siblings().iter().filter(|(_, sibling)| sibling.payload.is_string_entry());
+    let (dot, newest) = values.max_by_key(|(dot, sibling)| (sibling.timestamp, **dot))?;
+    let is_atomic =
+        record.register().is_some_and(|register| register.last.actor.serial == dot.actor.serial);
     (matches!(newest.payload, Payload::Value { .. }) && !is_atomic).then_some(*dot)
 }
 
-impl Content {
-    /// The steps that replace whatever a key holds with this.
-    fn steps(&self) -> [Step; 3] {
+impl KeyContent {
+    /// Returns the commands that replace any key with this content.
+    fn commands(&self) -> [KeyCommand; 3] {
         // A persistent key must not get the default TTL of the bucket.
-        let ttl = What::Live(self.expires_ms.map_or(Until::Ever, Until::Time));
-        [What::Delete, self.write.clone(), ttl].map(|what| step(what, false))
+        let ttl = KeyOp::SetExpiry(self.expires_ms.map_or(Expiry::Never, Expiry::At));
+        [KeyOp::Delete, self.write.clone(), ttl].map(|op| command(op, false))
     }
 
-    /// Merges and earlier settings can make a key larger than a client may write it.
+    /// Rejects content above the write limits, which merges or earlier, higher limits can produce.
     fn check_size(&self, value_max_bytes: usize) -> Result<(), TransferError> {
-        let result = Key::of(&SiblingSet::new(), 0).take(&step(self.write.clone(), false));
-        match (result.wrong, &self.write) {
-            (Some(wrong), _) => Err(TransferError::TooLarge(wrong)),
-            (_, What::Set(value, _)) if value.len() > value_max_bytes => {
-                Err(TransferError::TooLarge(Wrong::Length))
+        let result =
+            RedisKey::from_set(&SiblingSet::new(), 0).apply(&command(self.write.clone(), false));
+        match (result.error, &self.write) {
+            (Some(error), _) => Err(TransferError::TooLarge(error)),
+            (_, KeyOp::Set(value, _)) if value.len() > value_max_bytes => {
+                Err(TransferError::TooLarge(CommandError::ValueTooLarge))
             }
             _ => Ok(()),
         }

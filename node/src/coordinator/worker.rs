@@ -1,7 +1,19 @@
-//! The state that the requests of one worker thread share, and how they plan with it.
+//! The state that the requests of one worker thread share, and the functions that plan them.
+
+pub(super) mod contention;
+pub(super) mod latency;
+pub(super) mod lease_table;
+pub(super) mod memory;
+pub(super) mod metrics;
+pub(super) mod placement;
+pub(super) mod plan;
+pub(super) mod queue;
+pub(super) mod script_cache;
+pub(super) mod shared_reads;
+pub(super) mod silence;
 
 use std::cell::RefCell;
-
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,93 +22,93 @@ use kvasir_core::atomic::WINDOW_MAX_MS;
 use kvasir_core::id::NodeId;
 use kvasir_core::ring::Partition;
 use kvasir_storage::TableKey;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
-use super::error::RequestError;
-use super::latency::Latencies;
-use super::lease_table::LeaseTable;
-use super::memory::Pool;
-use super::metrics::Metrics;
-use super::placement::{Placement, Placements};
-use super::plan::Plan;
-use super::queue::Queues;
 use super::request::Interpreter;
-use super::script_cache::ScriptCache;
-use super::shared_reads::SharedReads;
+use super::request::error::RequestError;
 use crate::batcher::Batcher;
-use crate::peer::{Answer, Peers, Refusal, Reply, Request};
-use crate::planted::{Bug, Planted};
-use crate::replica::view::OtherVersion;
-use crate::replica::{Acceptor, Pass, Replica, StandIns, View, Views, Watches};
+use crate::peer::{PeerReply, Peers, Refusal, Reply, Request};
+use crate::planted::{Bug, is_planted};
+use crate::replica::view::EntryMismatch;
+use crate::replica::{Acceptor, ClusterView, EntryGuard, HintStore, Replica, SharedView, Watches};
+use contention::ContendedKeys;
+use latency::{Latencies, SLOW};
+use lease_table::LeaseTable;
+use memory::MemoryPool;
+use metrics::Metrics;
+use placement::{Placement, PlacementCache};
+use plan::Plan;
+use queue::Queues;
+use script_cache::ScriptCache;
+use shared_reads::SharedReads;
+use silence::SilentPeers;
 
-/// Before a node with an outdated cluster document is asked again.
+/// The delay before retrying a node that has an outdated cluster document.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// The coordinator of one worker thread.
 #[derive(Clone)]
 pub struct Worker {
-    /// The local replica.
     pub replica: Arc<Replica>,
     /// Cluster document and member list.
-    pub views: Arc<Views>,
-    /// The hint store.
-    pub standins: Arc<StandIns>,
-    /// This worker's connections.
+    pub views: Arc<SharedView>,
+    pub hint_store: Arc<HintStore>,
     pub peers: Rc<Peers>,
     /// Starts fetching the document of an epoch from a node that has it.
-    pub fetch: Rc<dyn Fn(NodeId, u64)>,
+    pub fetch_document: Rc<dyn Fn(NodeId, u64)>,
     /// Shared by all workers.
     pub metrics: Arc<Metrics>,
     pub latencies: Rc<Latencies>,
-    /// Collects the messages for each peer.
     pub batcher: Rc<Batcher>,
-    pub placements: Rc<RefCell<Placements>>,
+    pub placements: Rc<RefCell<PlacementCache>>,
     pub shared_reads: Rc<SharedReads>,
     /// Shared by all workers.
-    pub serial: Arc<Serial>,
+    pub serial: Arc<SerialState>,
     /// Shared by all workers.
     pub watches: Arc<Watches>,
     pub interpreter: Rc<dyn Interpreter>,
     /// `redis.value_max_bytes`, which also limits what APPEND and SETRANGE produce.
     pub value_max_bytes: usize,
-    /// A bug planted by a test.
-    pub planted: Planted,
 }
 
-/// What the workers of a node share to run the requests of a key one after the other.
-pub struct Serial {
+/// The state that a node's workers share to serialize the requests of each key.
+pub struct SerialState {
     pub acceptor: Acceptor,
     pub scripts: Arc<ScriptCache>,
+    pub silent_peers: Arc<SilentPeers>,
     pub(super) queues: Queues,
     pub(super) leases: LeaseTable,
+    pub(super) contended: ContendedKeys,
     /// For the values and results of atomic rounds.
-    pub(super) round_memory: Pool,
-    /// For the results of other steps.
-    pub(super) result_memory: Pool,
-    /// See [`kvasir_core::atomic::Terms::window_ms`].
+    pub(super) round_memory: MemoryPool,
+    /// For the results of non-atomic commands.
+    pub(super) result_memory: MemoryPool,
+    /// See [`kvasir_core::atomic::RoundParams::window_ms`].
     pub(super) window_ms: u64,
 }
 
-impl Serial {
-    /// `random` is drawn at each start, and `min_age` is the age below which no tombstone is erased.
+impl SerialState {
+    /// `random` is drawn at each boot. `min_age` is the age below which no tombstone is erased.
     pub fn new(acceptor: Acceptor, random: u64, min_age: Duration) -> Self {
         let window_ms = WINDOW_MAX_MS.min(min_age.as_millis() as u64 / 2);
         Self {
             acceptor,
             scripts: Arc::default(),
+            silent_peers: Arc::default(),
             queues: Queues::new(random),
             leases: LeaseTable::default(),
-            // A round holds about six copies of its value.
-            round_memory: Pool::new(32 << 20),
-            result_memory: Pool::new(64 << 20),
+            contended: ContendedKeys::default(),
+            // This counts each value once, although a Paxos round holds about six copies.
+            round_memory: MemoryPool::new(32 << 20),
+            result_memory: MemoryPool::new(64 << 20),
             window_ms,
         }
     }
 }
 
-/// A node that has left the cluster still forwards requests.
-pub(super) fn serves_clients(view: &View) -> Result<(), RequestError> {
-    match &view.retired {
+/// Fails if this node is not serving, unless it has left the cluster and still forwards requests.
+pub(super) fn serves_clients(view: &ClusterView) -> Result<(), RequestError> {
+    match &view.not_serving_reason {
         Some(reason) if view.formed.is_some() && !view.left => {
             Err(RequestError::NotServing { reason: reason.clone() })
         }
@@ -105,7 +117,6 @@ pub(super) fn serves_clients(view: &View) -> Result<(), RequestError> {
 }
 
 impl Worker {
-    /// Plans a key under the current view.
     pub(super) fn plan(&self, bucket: &[u8], key: &[u8]) -> Result<Plan, RequestError> {
         self.views.peek(|view| {
             let ring = &view.formed.as_ref().ok_or(RequestError::NotFormed)?.ring;
@@ -117,7 +128,7 @@ impl Worker {
     /// Plans a request for a whole partition. The plan's key is empty.
     pub(super) fn plan_partition(
         &self,
-        view: Arc<View>,
+        view: Arc<ClusterView>,
         bucket: &[u8],
         partition: Partition,
     ) -> Result<Plan, RequestError> {
@@ -129,7 +140,7 @@ impl Worker {
 
     fn placement(
         &self,
-        view: &Arc<View>,
+        view: &Arc<ClusterView>,
         partition: Partition,
     ) -> Result<Rc<Placement>, RequestError> {
         serves_clients(view)?;
@@ -142,8 +153,8 @@ impl Worker {
         placements.get(view, partition)
     }
 
-    /// A plan under which a running operation can go on. After a clear there is none: what it has read or written is gone,
-    /// so its request has to start over.
+    /// Returns a new plan under which a running operation can continue. Fails after a bucket clear,
+    /// because the data that the operation has read or written is gone, so it must start over.
     pub(super) async fn replan(
         &self,
         plan: &Plan,
@@ -151,7 +162,7 @@ impl Worker {
         deadline: Instant,
     ) -> Result<Rc<Plan>, RequestError> {
         let new = self.plan_again(plan, epoch, deadline).await?;
-        match new.incarnation() == plan.incarnation() || self.planted.is(Bug::OutliveClear) {
+        match new.incarnation() == plan.incarnation() || is_planted(Bug::OutliveClear) {
             true => Ok(new),
             false => Err(RequestError::Moved { epoch: new.view.epoch() }),
         }
@@ -164,8 +175,8 @@ impl Worker {
         epoch: u64,
         deadline: Instant,
     ) -> Result<Rc<Plan>, RequestError> {
-        // Boxed, like every rare wait: a future is as large as the largest one it may await.
-        if !Box::pin(self.views.reach(epoch, deadline)).await {
+        // Boxed, because an inline future would enlarge every caller's for this rare wait.
+        if !Box::pin(self.views.wait_for_epoch(epoch, deadline)).await {
             let reason = "a newer cluster document did not arrive in time".to_string();
             return Err(RequestError::NotServing { reason });
         }
@@ -174,17 +185,18 @@ impl Worker {
         Ok(Rc::new(Plan { as_fallback, ..new }))
     }
 
-    /// A pass to change the local replica under the plan's version of the partition entry.
-    pub(super) fn enter(&self, plan: &Plan) -> Result<Pass, OtherVersion> {
+    /// Returns a guard for changing the local replica, if the plan's view of its owners is current.
+    pub(super) fn enter_partition(&self, plan: &Plan) -> Result<EntryGuard, EntryMismatch> {
         self.views.enter(plan.route.partition, plan.route.version, plan.route.entry_hash)
     }
 
-    /// What was read from the local replica counts if that version is still current afterwards.
-    pub(super) fn check(&self, plan: &Plan) -> Result<(), OtherVersion> {
-        self.views.peek(|view| view.is_open(plan.route))
+    /// Checks that the partition's ownership has not changed since the plan was made. A local read
+    /// is valid only if this holds afterwards.
+    pub(super) fn check_entry(&self, plan: &Plan) -> Result<(), EntryMismatch> {
+        self.views.peek(|view| view.check_open(plan.route))
     }
 
-    /// A request about a whole partition. Requests about keys go through the outbox.
+    /// Sends a request about a whole partition. Requests about keys go through the outbox.
     pub(super) async fn call(
         &self,
         plan: &Plan,
@@ -192,45 +204,56 @@ impl Worker {
         request: Request,
         deadline: Instant,
     ) -> Result<Reply, Refusal> {
-        let address = plan.view.reachable(node).ok_or_else(down)?;
+        let address = plan.view.reachable(node).ok_or_else(node_down)?;
         loop {
             let head = (Some(plan.route), plan.generation);
-            let answer = self.peers.call_stamped(node, address, head, &request, deadline).await?;
-            if !should_retry(plan, &answer.reply, deadline) {
-                return self.receive(node, answer);
+            let mut call =
+                pin!(self.peers.call_with_generation(node, address, head, &request, deadline));
+            let sent = Instant::now();
+            let response = match timeout_at(sent + SLOW, &mut call).await {
+                Ok(response) => response?,
+                Err(_) => {
+                    self.on_late_response(node, address, sent);
+                    call.await?
+                }
+            };
+            if !should_retry(plan, &response.reply, deadline) {
+                return self.receive(node, response);
             }
             tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
 
-    /// Turns a refusal, or data that was read too long ago, into an error. A newer document that the peer mentions is fetched.
-    pub(super) fn receive(&self, node: NodeId, answer: Answer) -> Result<Reply, Refusal> {
-        let own = self.replica.generation();
-        match answer.reply {
+    /// Turns a rejection, or data from too old a generation, into an error. Fetches any newer
+    /// document that the peer refers to.
+    pub(super) fn receive(&self, node: NodeId, response: PeerReply) -> Result<Reply, Refusal> {
+        let generation = self.replica.generation();
+        match response.reply {
             Reply::Refused(why) => {
                 tracing::debug!(%node, %why, "refused");
                 if let Refusal::StaleEntry { epoch, .. } | Refusal::NotOwner { epoch } = why
                     && epoch > self.views.load().epoch()
                 {
-                    (self.fetch)(node, epoch);
+                    (self.fetch_document)(node, epoch);
                 }
                 Err(why)
             }
             Reply::Set(_) | Reply::Digest(_)
-                if !own.takes(answer.generation) && !self.planted.is(Bug::TakeLate) =>
+                if !generation.accepts(response.generation) && !is_planted(Bug::TakeLate) =>
             {
-                Err(Refusal::OldGeneration { generation: own.now() })
+                Err(Refusal::OldGeneration { generation: generation.current() })
             }
             reply => Ok(reply),
         }
     }
 }
 
-pub(super) fn down() -> Refusal {
+pub(super) fn node_down() -> Refusal {
     Refusal::NotServing("the node is down".to_string())
 }
 
-/// A node that lacks the plan's document has applied nothing, and in a moving partition no other may be able to take its place.
+/// Whether to retry a node that lacks the plan's cluster document. That node has applied nothing,
+/// and a moving partition may be unable to reach a quorum without it.
 pub(super) fn should_retry(plan: &Plan, reply: &Reply, deadline: Instant) -> bool {
     let behind = match reply {
         Reply::Refused(Refusal::BehindSender { .. }) => true,

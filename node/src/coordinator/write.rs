@@ -1,55 +1,64 @@
-//! The write operation: assign a dot here, send the change to all other owners, finish at W.
+//! The write operation: assigns a dot locally, sends the change to all other owners, and finishes
+//! at W acknowledgements.
 //!
-//! Under last-write-wins a write supersedes all that this node holds. A replica may hold more: it reports what outranks the
-//! write, which is then repeated above that (`core/version/lww.rs`). Writes acknowledged earlier are known to a quorum, so the
-//! second round covers them all. Whatever outranks a later round was concurrent, and may win.
+//! Under last-write-wins a write supersedes everything in the local record. Another replica may
+//! hold more. It then reports the siblings that outrank the write, and the write is repeated in
+//! another *round* with a higher timestamp (`core/src/version/lww.rs`). Previously acknowledged
+//! writes are on a quorum, so the second round covers them all. Any write that outranks a later
+//! round was concurrent, and may win.
+
+pub(super) mod commands;
+pub(super) mod delete;
+pub(super) mod overwrite;
+pub(super) mod put;
+pub(super) mod token;
+pub(super) mod update;
 
 use std::cell::LazyCell;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use kvasir_core::quorum::{LevelError, Tally};
+use kvasir_core::quorum::{LevelError, QuorumTally};
 use kvasir_core::version::{Outranked, SiblingSet};
 use kvasir_storage::Applied;
 use tokio::time::{Instant, timeout_at};
 
-use super::error::RequestError;
-use super::inbox::Inbox;
-use super::metrics::Metrics;
-use super::placement::Owner;
-use super::plan::{Options, Plan};
+use super::messages::inbox::Inbox;
+use super::messages::replicate::{StoreAck, SyncTicket, WritePurpose};
+use super::quorum::witnesses::Witnesses;
 use super::quorum::{Event, Quorum, Stop};
-use super::replicate::{Durable, Purpose, Stored};
+use super::request::error::RequestError;
 use super::request::{Acks, Durability};
-use super::witnesses::Witnesses;
 use super::worker::Worker;
+use super::worker::metrics::Metrics;
+use super::worker::placement::Owner;
+use super::worker::plan::{Plan, QuorumOptions};
 use crate::peer::Delta;
-use crate::planted::Bug;
-use crate::replica::local::applied;
-use crate::replica::{Minted, Order};
+use crate::planted::{Bug, is_planted};
+use crate::replica::local::flatten_update;
+use crate::replica::{LocalWrite, WriteIntent};
 
-/// Two rounds cover all earlier writes. The others are for replicas that took no part in those.
+/// Two rounds cover all acknowledged writes. More are for replicas that missed those two rounds.
 const ROUNDS_MAX: u32 = 4;
 
 /// A write that reached its consistency level.
-pub(super) struct Written {
-    /// Its record is empty without [`Options::keeps_record`].
-    pub minted: Minted,
-    tally: Tally,
-    outranked: Stored,
+pub(super) struct CompletedWrite {
+    /// Its record is empty without [`QuorumOptions::keeps_record`].
+    pub local_write: LocalWrite,
+    tally: QuorumTally,
+    outranked: StoreAck,
 }
 
-impl Written {
+impl CompletedWrite {
     pub fn acks(&self, durability: Durability) -> Acks {
         acks(&self.tally, durability)
     }
 }
 
-/// Who was counted.
-pub(super) fn acks(tally: &Tally, durability: Durability) -> Acks {
+pub(super) fn acks(tally: &QuorumTally, durability: Durability) -> Acks {
     Acks {
         owners: tally.owner_acks().collect(),
-        standins: tally.stand_in_acks().collect(),
+        fallbacks: tally.fallback_acks().collect(),
         durability,
     }
 }
@@ -58,34 +67,34 @@ pub(super) fn acks(tally: &Tally, durability: Durability) -> Acks {
 pub(super) async fn write(
     worker: &Worker,
     plan: &Rc<Plan>,
-    order: &mut Order,
-    options: &Options,
-) -> Result<Written, RequestError> {
+    intent: &mut WriteIntent,
+    options: &QuorumOptions,
+) -> Result<CompletedWrite, RequestError> {
     let (mut rounds, mut stored) = (1, None);
     loop {
-        let written = round(worker, plan.clone(), order, options).await;
+        let written = round(worker, plan.clone(), intent, options).await;
         let mut written = written.map_err(|error| match stored {
             Some(acks)
-                if worker.replica.incarnation(plan.key.bucket()) <= order.incarnation
+                if worker.replica.incarnation(plan.key.bucket()) <= intent.incarnation
                     || !matches!(error, RequestError::Moved { .. }) =>
             {
-                error.after(acks)
+                error.after_stored_round(acks)
             }
             // Nothing was stored, or a clear has removed it.
             _ => error,
         })?;
-        let repeats =
-            order.over.is_some() && rounds < ROUNDS_MAX && !worker.planted.is(Bug::OneRound);
-        let Some(Outranked { dots, stamp }) = written.outranked.take_if(|_| repeats) else {
+        let may_repeat =
+            intent.overwrite_above.is_some() && rounds < ROUNDS_MAX && !is_planted(Bug::OneRound);
+        let Some(Outranked { dots, timestamp }) = written.outranked.take_if(|_| may_repeat) else {
             return Ok(written);
         };
-        Metrics::count(&worker.metrics.covering_rounds);
-        worker.replica.hear(stamp);
-        order.over = order.over.max(Some(stamp));
+        Metrics::increment(&worker.metrics.covering_rounds);
+        worker.replica.observe_timestamp(timestamp);
+        intent.overwrite_above = intent.overwrite_above.max(Some(timestamp));
         if dots.is_empty() {
-            return Err(RequestError::HoldsParts { may_be_stored: true });
+            return Err(RequestError::HoldsElements { may_be_stored: true });
         }
-        dots.into_iter().for_each(|dot| order.context.insert(dot));
+        dots.into_iter().for_each(|dot| intent.context.insert(dot));
         (rounds, stored) = (rounds + 1, Some(written.tally.counted()));
     }
 }
@@ -93,92 +102,93 @@ pub(super) async fn write(
 async fn round(
     worker: &Worker,
     mut plan: Rc<Plan>,
-    order: &Order,
-    options: &Options,
-) -> Result<Written, RequestError> {
+    intent: &WriteIntent,
+    options: &QuorumOptions,
+) -> Result<CompletedWrite, RequestError> {
     let now = Instant::now();
     let mut replication = Replication {
         worker,
         options,
-        blind: order.over.is_some(),
+        blind: intent.overwrite_above.is_some(),
         durable: None,
         outranked: None,
     };
-    let mut minted = {
-        let applied = mint(worker, &mut plan, order, options, now).await?;
+    let mut local_write = {
+        let applied = write_locally(worker, &mut plan, intent, options, now).await?;
         replication.durable = Some(applied.durable);
         applied.out
     };
     if !options.keeps_record {
-        minted.record = Bytes::new();
+        local_write.record = Bytes::new();
     }
-    let tally = replication.finish(plan, &minted.delta, now).await?;
-    Ok(Written { minted, tally, outranked: replication.outranked })
+    let tally = replication.finish(plan, &local_write.delta, now).await?;
+    Ok(CompletedWrite { local_write, tally, outranked: replication.outranked })
 }
 
-/// Has the owners merge a set whose writes have their dots already.
+/// Replicates a sibling set whose writes already have their dots.
 pub(super) async fn merge(
     worker: &Worker,
     plan: Rc<Plan>,
     set: &SiblingSet,
-    options: &Options,
-) -> Result<Tally, RequestError> {
+    options: &QuorumOptions,
+) -> Result<QuorumTally, RequestError> {
     let mut replication =
         Replication { worker, options, blind: false, durable: None, outranked: None };
     replication.finish(plan, set, Instant::now()).await
 }
 
 /// Assigns the dot and stores the write locally. Until then a stale plan can simply be replaced.
-async fn mint(
+async fn write_locally(
     worker: &Worker,
     plan: &mut Rc<Plan>,
-    order: &Order,
-    options: &Options,
+    intent: &WriteIntent,
+    options: &QuorumOptions,
     now: Instant,
-) -> Result<Applied<Minted>, RequestError> {
-    let Options { level, durability, deadline, .. } = *options;
+) -> Result<Applied<LocalWrite>, RequestError> {
+    let QuorumOptions { level, durability, deadline, .. } = *options;
     loop {
         let tally = plan.write_tally(level)?;
         if deadline <= now {
-            return Err(RequestError::late(&tally, false));
+            return Err(RequestError::deadline_exceeded(&tally, false));
         }
-        // The old record is still being read, so the write may yet be stored.
-        let late = |_| RequestError::late(&tally, true);
+        // A timeout does not cancel the queued local write, so it may yet be stored.
+        let timed_out = |_| RequestError::deadline_exceeded(&tally, true);
         if plan.as_fallback {
-            let minting = Box::pin(timeout_at(
+            let pending = Box::pin(timeout_at(
                 deadline,
-                worker.standins.mint(&plan.key, order.clone(), durability),
+                worker.hint_store.write_local(&plan.key, intent.clone(), durability),
             ));
-            return Ok(minting.await.map_err(late)??);
+            return Ok(pending.await.map_err(timed_out)??);
         }
         if !plan.owns() {
             return Err(RequestError::Moved { epoch: plan.view.epoch() });
         }
-        match worker.enter(plan) {
-            Ok(_pass) => {
-                let minting = match worker
+        match worker.enter_partition(plan) {
+            Ok(_guard) => {
+                let pending = match worker
                     .replica
-                    .begin_mint(&plan.key, order.clone(), durability)?
+                    .begin_write_local(&plan.key, intent.clone(), durability)?
                     .try_take()
                 {
-                    Ok(updated) => return Ok(applied(updated)?),
+                    Ok(updated) => return Ok(flatten_update(updated)?),
                     Err(ticket) => Box::pin(timeout_at(deadline, ticket)),
                 };
-                return Ok(applied(minting.await.map_err(late)?)?);
+                return Ok(flatten_update(pending.await.map_err(timed_out)?)?);
             }
             Err(newer) => *plan = worker.replan(plan, newer.epoch, deadline).await?,
         }
     }
 }
 
-/// The acknowledgements that still count under a new partition entry: those of owners whose tenure is unchanged
-/// (`core/ring/moves`). For a blind write, a replica that responded before it was complete must respond again.
+/// Returns a tally for the `new` plan with the acknowledgements that still count: those of owners
+/// that have held their replica without interruption. For a blind write, a replica that was still
+/// being filled must respond again, since it could not report outranking siblings.
 pub(super) fn carry_over(
-    (old, acks): (&Plan, &Tally),
+    (old, acks): (&Plan, &QuorumTally),
     new: &Plan,
-    options: &Options,
+    options: &QuorumOptions,
     blind: bool,
-) -> Result<Tally, LevelError> {
+) -> Result<QuorumTally, LevelError> {
     let mut tally = new.write_tally(options.level)?;
     for &Owner { node, reads, .. } in &old.owners {
         let stays = new.owner(node).is_some() && old.tenure(node) == new.tenure(node);
@@ -189,15 +199,14 @@ pub(super) fn carry_over(
     Ok(tally)
 }
 
-/// A write that has its dot, on its way to the replicas.
 struct Replication<'a> {
     worker: &'a Worker,
-    options: &'a Options,
-    /// It relies on replicas to report what outranks it.
+    options: &'a QuorumOptions,
+    /// Whether the write relies on replicas to report the siblings that outrank it.
     blind: bool,
-    /// Of the local commit log; taken under the first plan.
-    durable: Option<Durable>,
-    outranked: Stored,
+    /// The local write's sync. Taken under the first plan, so later plans write locally again.
+    durable: Option<SyncTicket>,
+    outranked: StoreAck,
 }
 
 impl Replication<'_> {
@@ -207,24 +216,24 @@ impl Replication<'_> {
         mut plan: Rc<Plan>,
         set: &SiblingSet,
         now: Instant,
-    ) -> Result<Tally, RequestError> {
+    ) -> Result<QuorumTally, RequestError> {
         let (worker, options) = (self.worker, self.options);
         let mut tally = plan.write_tally(options.level)?;
         loop {
             let mut quorum = Quorum::broadcast(&worker.views, &plan, tally, options, now);
             let epoch = match self.run(&plan, set, &mut quorum).await {
                 Ok(()) => return Ok(quorum.tally),
-                Err(Stop::Failed(error)) => return Err(error.after(1)),
+                Err(Stop::Failed(error)) => return Err(error.after_stored_round(1)),
                 Err(Stop::Replan(epoch)) => epoch,
             };
             // The same change, with the same dot, goes to the new owners.
             let new = worker.replan(&plan, epoch, options.deadline).await;
             let new = new.map_err(|error| match error {
                 RequestError::Moved { .. } => error,
-                _ => RequestError::late(&quorum.tally, true),
+                _ => RequestError::deadline_exceeded(&quorum.tally, true),
             })?;
             let carried = carry_over((&plan, &quorum.tally), &new, options, self.blind);
-            tally = carried.map_err(|error| RequestError::from(error).after(1))?;
+            tally = carried.map_err(|error| RequestError::from(error).after_stored_round(1))?;
             drop(quorum);
             plan = new;
         }
@@ -245,44 +254,46 @@ impl Replication<'_> {
         } else {
             Witnesses::default()
         };
-        let mut retries = Vec::new();
-        while !(quorum.is_reached() && witnesses.suffice().map_err(|error| quorum.stop(error))?) {
+        let mut unreachable_owners = Vec::new();
+        while !(quorum.is_reached()
+            && witnesses.is_satisfied().map_err(|error| quorum.stop(error))?)
+        {
             match quorum
                 .next(&inbox)
                 .await
-                .map_err(|stop| witnesses.explain(stop, &quorum.tally))?
+                .map_err(|stop| witnesses.refine_error(stop, &quorum.tally))?
             {
                 Event::Response(node, outranked) => {
-                    if worker.planted.is(Bug::CountTwice)
+                    if is_planted(Bug::CountTwice)
                         && let Some(other) =
                             quorum.tally.outstanding().into_iter().find(|other| *other != node)
                     {
                         quorum.tally.ack(other)?;
                     }
                     self.outranked =
-                        self.outranked.take().into_iter().chain(outranked).reduce(Outranked::and);
-                    witnesses.answered(node, true);
+                        self.outranked.take().into_iter().chain(outranked).reduce(Outranked::merge);
+                    witnesses.record_response(node, true);
                     quorum.tally.ack(node)?;
                 }
                 Event::Failed { node, unreachable } => {
-                    witnesses.answered(node, false);
-                    retries.extend(plan.owner(node).filter(|_| unreachable));
+                    witnesses.record_response(node, false);
+                    unreachable_owners.extend(plan.owner(node).filter(|_| unreachable));
                 }
-                Event::Ask(node) => {
-                    worker.replicate(plan, node, &delta, Purpose::Write, inbox.responder())
+                Event::Request(node) => {
+                    worker.replicate(plan, node, &delta, WritePurpose::Write, inbox.responder())
                 }
-                Event::AskFallback(node) => {
-                    worker.replicate(plan, node, &delta, Purpose::Fallback, inbox.responder())
+                Event::RequestFallback(node) => {
+                    worker.replicate(plan, node, &delta, WritePurpose::Fallback, inbox.responder())
                 }
                 Event::Waiting => {
                     witnesses.give_up_suspects(&worker.views.load());
-                    // An unreachable owner may come back before a silent one responds.
-                    for owner in retries.drain(..) {
+                    // Retry unreachable owners, which may come back before a silent one responds.
+                    for owner in unreachable_owners.drain(..) {
                         worker.replicate(
                             plan,
                             owner.node,
                             &delta,
-                            Purpose::Write,
+                            WritePurpose::Write,
                             inbox.responder(),
                         );
                     }
@@ -292,31 +303,37 @@ impl Replication<'_> {
         Ok(())
     }
 
-    /// Sends the write to every owner: to the healthy ones of a remote data center through a relay.
+    /// Sends the write to every owner, through a relay for healthy ones in a remote data center.
     fn send<'d>(
         &mut self,
         plan: &Rc<Plan>,
         delta: impl Fn() -> &'d Delta,
         quorum: &mut Quorum<'_>,
-        inbox: &Inbox<Stored>,
+        inbox: &Inbox<StoreAck>,
     ) -> Result<(), LevelError> {
         let (worker, me, logged) = (self.worker, plan.view.me, self.durable.is_some());
         if let Some(durable) = self.durable.take() {
             if plan.as_fallback {
                 quorum.count_local_fallback()?;
             }
-            worker.commit(me, self.options.durability, durable, inbox.responder());
+            worker.ack_when_durable(me, self.options.durability, durable, inbox.responder());
         }
         let relayed = |owner: &&Owner| owner.remote && owner.health == 0;
         for owner in
             plan.owners.iter().filter(|owner| !(relayed(owner) || (logged && owner.node == me)))
         {
-            worker.replicate(plan, owner.node, delta(), Purpose::Write, inbox.responder());
+            worker.replicate(plan, owner.node, delta(), WritePurpose::Write, inbox.responder());
         }
         let remote = &plan.owners[plan.owners.partition_point(|owner| !owner.remote)..];
         for datacenter in remote.chunk_by(|a, b| a.datacenter == b.datacenter) {
             let owners = worker.latencies.relays(datacenter.iter().filter(relayed));
-            worker.cross(plan, &owners, delta(), !self.options.level.adds_up(), inbox.responder());
+            worker.send_to_datacenter(
+                plan,
+                &owners,
+                delta(),
+                !self.options.level.counts_across_datacenters(),
+                inbox.responder(),
+            );
         }
         Ok(())
     }

@@ -5,91 +5,81 @@
 
 use std::rc::Rc;
 
-use crate::backpressure::{Full, Permit, Pressure, Share, Work};
-use crate::coordinator::batch::AT_ONCE;
+use crate::backpressure::{Permit, Pressure, Quota, ShedReason, WorkKind};
+use crate::coordinator::request::batch::MAX_CONCURRENT_ITEMS;
 
-/// What a request for one key, or a page of a list, weighs.
-pub const ONE: Share = Share { count: 1, bytes: 0 };
-/// What a batch weighs: as many as it works on at once.
-pub const BATCH: Share = Share { count: AT_ONCE, bytes: 0 };
+/// The weight of a request for one key, or for a page of a list.
+pub const SINGLE_WEIGHT: Quota = Quota { count: 1, bytes: 0 };
+/// The weight of a batch: the number of items that it runs concurrently.
+pub const BATCH_WEIGHT: Quota = Quota { count: MAX_CONCURRENT_ITEMS, bytes: 0 };
 
-/// What so many keys weigh that came in one piece.
-pub fn several(keys: usize) -> Share {
-    Share { count: keys.min(AT_ONCE), bytes: 0 }
+pub fn weight_of_keys(keys: usize) -> Quota {
+    Quota { count: keys.min(MAX_CONCURRENT_ITEMS), bytes: 0 }
 }
 
-/// The gate of one worker.
+/// The admission control of one worker.
 #[derive(Clone)]
-pub struct Gate {
+pub struct AdmissionGate {
     pressure: Rc<Pressure>,
-    /// Bytes of answers that clients may leave unread.
+    /// Limit on the response bytes that clients have not read yet.
     unread_max: u64,
 }
 
-/// A request was turned away before anything was done.
+/// The error for a request that was rejected before it had any effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{}", match .full {
-    Full::Count => "too many requests are in flight",
-    Full::Bytes => "the memory limit for responses that clients have not read is reached",
-    Full::Behind => "requests are arriving faster than the node can process them",
+    ShedReason::Count => "too many requests are in flight",
+    ShedReason::Bytes => "the memory limit for responses that clients have not read is reached",
+    ShedReason::Behind => "requests are arriving faster than the node can process them",
 })]
-pub struct TurnedAway {
-    full: Full,
-    /// When to come back, in milliseconds.
+pub struct Rejected {
+    full: ShedReason,
+    /// How long the client should wait before it retries.
     pub pause_ms: u64,
 }
 
-impl Gate {
-    /// The gate of a worker with this pressure.
+impl AdmissionGate {
     pub fn new(pressure: Rc<Pressure>, unread_max: u64) -> Self {
         Self { pressure, unread_max }
     }
 
-    /// What the worker has in work.
     pub fn pressure(&self) -> &Rc<Pressure> {
         &self.pressure
     }
 
-    fn told(&self, full: Full) -> TurnedAway {
-        TurnedAway { full, pause_ms: self.pressure.pause_ms() }
+    fn rejection(&self, full: ShedReason) -> Rejected {
+        Rejected { full, pause_ms: self.pressure.pause_ms() }
     }
 
-    /// Refuses early what would not be taken on.
-    ///
-    /// # Errors
-    /// [`TurnedAway`].
-    pub fn judge(&self, weight: Share) -> Result<(), TurnedAway> {
-        self.pressure.judge(Work::Client, weight).map_err(|full| self.told(full))
+    /// Checks early whether a request would be admitted, without admitting it.
+    pub fn check(&self, weight: Quota) -> Result<(), Rejected> {
+        self.pressure.check(WorkKind::Client, weight).map_err(|reason| self.rejection(reason))
     }
 
-    /// Takes a request on until the permit is dropped.
-    ///
-    /// # Errors
-    /// [`TurnedAway`].
-    pub fn enter(&self, weight: Share) -> Result<Permit, TurnedAway> {
-        self.pressure.enter(Work::Client, weight).map_err(|full| self.told(full))
+    /// Admits a request, which counts as in flight until the permit is dropped.
+    pub fn enter(&self, weight: Quota) -> Result<Permit, Rejected> {
+        self.pressure.enter(WorkKind::Client, weight).map_err(|reason| self.rejection(reason))
     }
 
-    /// Whether [`Self::may_tell`] would agree; nothing is counted as refused.
-    pub fn has_room_to_tell(&self) -> bool {
+    /// Like [`Self::check_response_budget`], but does not count a rejection in the metrics.
+    pub fn has_response_budget(&self) -> bool {
         self.pressure.unread_bytes() < self.unread_max
     }
 
-    /// Whether unread answers take less than half of their memory.
-    pub fn is_half_empty(&self) -> bool {
+    /// Whether unread responses use less than half of their budget.
+    pub fn has_half_response_budget(&self) -> bool {
         self.pressure.unread_bytes() < self.unread_max / 2
     }
 
-    /// Bytes of answers that clients may leave unread.
     pub fn unread_max(&self) -> u64 {
         self.unread_max
     }
 
-    /// Refuses what would be answered at length while clients leave too much unread. Writes go on.
-    ///
-    /// # Errors
-    /// [`TurnedAway`].
-    pub fn may_tell(&self) -> Result<(), TurnedAway> {
-        self.pressure.has_room_for_answers(self.unread_max).map_err(|full| self.told(full))
+    /// Fails while unread responses fill their budget. Only requests whose response may be large
+    /// need this check, so writes skip it.
+    pub fn check_response_budget(&self) -> Result<(), Rejected> {
+        self.pressure
+            .check_response_capacity(self.unread_max)
+            .map_err(|reason| self.rejection(reason))
     }
 }

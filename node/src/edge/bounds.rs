@@ -1,77 +1,68 @@
-//! What the configuration bounds, for all workers together, and the file descriptors that it takes.
+//! Derives resource limits from the configuration, and fits them to the open file limit.
 //!
-//! A process may have fewer descriptors than its connections and tables would take. Then connections are
-//! given up, not tables: the limit of the process is raised as far as it may be, a quarter of it is left to
-//! files, and what connections may take of the rest is shared out. Too few for anything is an error of the
-//! start, not of a bad moment later.
+//! The open file limit is raised as far as possible, but may still be too low for all connections
+//! and SSTables. A quarter of it is reserved for files, and the connection limits are lowered to
+//! fit the rest. If too few remain, the node fails at startup rather than later under load.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::backpressure::{Share, Shares, Work};
+use crate::backpressure::{Quota, Quotas, WorkKind};
 use crate::config::Config;
 use crate::edge::http::framing::HEAD_MAX_BYTES;
 use crate::edge::http::limits::HttpLimits;
-use crate::edge::http::open_connections::LEAVING_MAX;
-use crate::edge::http::server::REFUSALS_MAX;
+use crate::edge::http::open_connections::EVICTING_MAX;
+use crate::edge::http::server::REJECTIONS_MAX;
 use crate::edge::redis;
 use crate::peer::{Class, ListenerLimits, PoolLimits};
 use crate::pubsub;
 
-/// Descriptors that a process has for other things than client connections, peers and tables: the admin
-/// port, logs, small files, runtimes.
-const OTHERS: u64 = 128;
-/// Descriptors left to the files of the stores, beside a quarter of all.
+/// File descriptors set aside for the admin port, logs, small files and async runtimes.
+const RESERVED_DESCRIPTORS: u64 = 128;
+/// The stores' files get a quarter of all descriptors, but at least this many.
 const FILES_MIN: u64 = 128;
-/// Threads that wait for reads.
-pub const READERS: usize = 8;
-/// Connections of each kind and worker below which a node is of no use.
-const USEFUL: u64 = 16;
-/// Peer connections of a worker that are never given up for watchers: enough for 300 members.
-const PEERS_KEPT: u32 = 1_024;
+/// Threads for blocking disk reads.
+pub const READER_THREADS: usize = 8;
+/// The fewest client connections, and the fewest peer connections, that a worker needs.
+const MIN_CONNECTIONS: u64 = 16;
+/// Peer connections per worker that [`fit_watchers`] never takes away: enough for 300 members.
+const RESERVED_PEER_CONNECTIONS: u32 = 1_024;
 
-/// What the configuration bounds, for all workers together.
+/// The configured resource limits, summed over all workers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Bounds {
-    /// Client connections.
     pub connections: u64,
-    /// Bytes of request bodies.
     pub body_bytes: u64,
-    /// Bytes of answers that clients did not read yet.
-    pub answer_bytes: u64,
-    /// Bytes of answers that other nodes did not read yet.
+    /// Bytes of responses that clients have not read yet.
+    pub response_bytes: u64,
+    /// Bytes of replies that peers have not read yet.
     pub reply_bytes: u64,
-    /// Bytes of messages that wait for other nodes.
+    /// Bytes of messages that are queued for peers.
     pub call_bytes: u64,
-    /// Pieces of work of each kind.
-    pub work: [u64; Work::ALL.len()],
-    /// Open files of the process, connections among them.
+    /// Tasks in flight, by kind.
+    pub work: [u64; WorkKind::ALL.len()],
+    /// The process's limit on open files, including connections.
     pub descriptors: u64,
-    /// Memory by what takes it, in bytes. What the allocator, the program itself and answers that are being made
-    /// take comes on top.
+    /// Memory in bytes, by component. Excludes the allocator's overhead, the binary and responses
+    /// that are being built.
     pub memory: [(&'static str, u64); 9],
 }
 
 impl Bounds {
-    /// All parts of the memory together.
     pub fn memory_bytes(&self) -> u64 {
         self.memory.iter().map(|(_, bytes)| bytes).sum()
     }
 }
 
-/// The process may open too few files for a node to be of use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the open file limit is {limit}, but this process needs {needed}. try: ulimit -n {needed}, \
      or lower workers.count"
 )]
 pub struct TooFewFiles {
-    /// How many it may open.
     limit: u64,
-    /// How many a node needs at least.
     needed: u64,
 }
 
-/// The client port's bounds, as the HTTP room takes them.
 pub fn http(config: &Config) -> HttpLimits {
     let http = &config.http;
     HttpLimits {
@@ -92,25 +83,22 @@ pub fn http(config: &Config) -> HttpLimits {
     }
 }
 
-/// The bounds of the port for Redis clients.
-pub fn redis(config: &Config) -> redis::server::Limits {
-    redis::server::Limits {
+pub fn redis(config: &Config) -> redis::server::ConnectionLimits {
+    redis::server::ConnectionLimits {
         connections_max: u64::from(config.redis.connections_max),
         pipeline_max_bytes: config.redis.pipeline_max_bytes.bytes(),
-        rest_timeout: config.http.body_timeout.0,
+        command_read_timeout: config.http.body_timeout.0,
         write_timeout: config.http.write_timeout.0,
     }
 }
 
-/// The bounds of the messages that wait for subscribers.
-pub fn pubsub(config: &Config) -> pubsub::Limits {
-    pubsub::Limits {
+pub fn pubsub(config: &Config) -> pubsub::MailboxLimits {
+    pubsub::MailboxLimits {
         subscriber: config.redis.subscriber_max_bytes.0,
         node: config.http.answers_max_bytes.0,
     }
 }
 
-/// The bounds of connections that others open.
 pub fn listener(config: &Config) -> ListenerLimits {
     ListenerLimits {
         connections: config.peer.connections_max as usize,
@@ -119,7 +107,6 @@ pub fn listener(config: &Config) -> ListenerLimits {
     }
 }
 
-/// The bounds of connections that this node opens.
 pub fn pool(config: &Config) -> PoolLimits {
     let peer = &config.peer;
     PoolLimits {
@@ -130,48 +117,48 @@ pub fn pool(config: &Config) -> PoolLimits {
     }
 }
 
-/// What one worker takes on.
-pub fn shares(config: &Config) -> Shares {
-    // Their bodies and answers have bounds of their own.
-    let clients = Share { count: config.http.requests_max as usize, bytes: usize::MAX };
+/// The admission limits of one worker.
+pub fn quotas(config: &Config) -> Quotas {
+    // Client request bodies and responses have their own limits.
+    let clients = Quota { count: config.http.requests_max as usize, bytes: usize::MAX };
     let peer = &config.peer;
-    let others =
-        Share { count: peer.requests_max as usize, bytes: peer.requests_max_bytes.bytes() };
-    Shares::new(clients, others)
+    let peers = Quota { count: peer.requests_max as usize, bytes: peer.requests_max_bytes.bytes() };
+    Quotas::new(clients, peers)
 }
 
-/// All bounds of a process with so many workers, which knows so many members.
+/// Returns all limits of a node with the given numbers of workers and cluster members.
 pub fn all(config: &Config, workers: u64, members: u64) -> Bounds {
     let (http, peer) = (&config.http, &config.peer);
-    let shares = shares(config);
-    let each = |count: u32| workers * u64::from(count);
-    let engine = config.storage.options("".into()).memory_bytes(READERS);
-    let kept = config.handoff.options("".into(), &config.storage).memory_bytes(READERS);
-    let requests: u64 = Work::ALL[1..].iter().map(|work| shares.of(*work).bytes as u64).sum();
-    // Its sums, and as much again for the copy of them that a flush stores.
+    let quotas = quotas(config);
+    let all_workers = |count: u32| workers * u64::from(count);
+    let engine = config.storage.options("".into()).memory_bytes(READER_THREADS);
+    let hint_store =
+        config.handoff.options("".into(), &config.storage).memory_bytes(READER_THREADS);
+    let requests: u64 = WorkKind::ALL[1..].iter().map(|work| quotas.get(*work).bytes as u64).sum();
+    // The Merkle tree's hash sums, plus the copy of them that a flush stores.
     let tree = if config.repair.enabled { 16 << config.repair.tree_bits } else { 0 };
     let body_bytes = workers * http.bodies_max_bytes.0;
-    let answer_bytes = workers * http.answers_max_bytes.0;
+    let response_bytes = workers * http.answers_max_bytes.0;
     let reply_bytes = workers * peer.replies_max_bytes.0;
     // Each worker has a queue to every member for each class of frames.
     let call_bytes = workers * members * Class::ALL.len() as u64 * peer.queue_max_bytes.0;
     Bounds {
-        connections: each(http.connections_max),
+        connections: all_workers(http.connections_max),
         body_bytes,
-        answer_bytes,
+        response_bytes,
         reply_bytes,
         call_bytes,
-        work: Work::ALL.map(|work| workers * shares.of(work).count as u64),
+        work: WorkKind::ALL.map(|work| workers * quotas.get(work).count as u64),
         descriptors: getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX),
         memory: [
             ("engine", engine),
-            ("stand_ins", kept),
+            ("stand_ins", hint_store),
             ("tree", tree),
             ("bodies", body_bytes),
-            ("answers", answer_bytes),
+            ("answers", response_bytes),
             (
                 "heads",
-                each(http.connections_max.saturating_add(http.watch_connections))
+                all_workers(http.connections_max.saturating_add(http.watch_connections))
                     * HEAD_MAX_BYTES as u64,
             ),
             ("peer_requests", workers * requests),
@@ -181,38 +168,36 @@ pub fn all(config: &Config, workers: u64, members: u64) -> Bounds {
     }
 }
 
-/// Raises the limit of descriptors as far as it may be, and gives up connections that do not fit it.
-///
-/// # Errors
-/// [`TooFewFiles`].
-pub fn fit(config: Config, workers: u64) -> Result<Config, TooFewFiles> {
+/// Raises the open file limit as far as possible, and lowers the connection limits to fit it.
+pub fn fit_to_file_limit(config: Config, workers: u64) -> Result<Config, TooFewFiles> {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    // macOS starts at 256, names no maximum, and may grant no more than its OPEN_MAX.
+    // macOS starts at 256, reports no maximum, and may grant no more than its OPEN_MAX.
     let open_max = current.map(|current| current.max(10_240));
     let granted = |limit: &Option<u64>| {
         setrlimit(Resource::Nofile, Rlimit { current: *limit, maximum }).is_ok()
     };
     let limit = [maximum, open_max].into_iter().find(granted).unwrap_or(current);
-    fitted(config, workers, limit.unwrap_or(u64::MAX))
+    fit_to_limit(config, workers, limit.unwrap_or(u64::MAX))
 }
 
-fn fitted(mut config: Config, workers: u64, limit: u64) -> Result<Config, TooFewFiles> {
+fn fit_to_limit(mut config: Config, workers: u64, limit: u64) -> Result<Config, TooFewFiles> {
     let files = (limit / 4).max(FILES_MIN);
-    let fixed = OTHERS + workers * (REFUSALS_MAX + LEAVING_MAX) as u64;
-    let left = limit.saturating_sub(files + fixed) / workers.max(1);
+    let fixed = RESERVED_DESCRIPTORS + workers * (REJECTIONS_MAX + EVICTING_MAX) as u64;
+    let available = limit.saturating_sub(files + fixed) / workers.max(1);
     let redis = &mut config.redis.connections_max;
-    *redis = (*redis).min(u32::try_from(left / 4).unwrap_or(u32::MAX));
-    let left = if config.redis.listen.is_some() { left - u64::from(*redis) } else { left };
+    *redis = (*redis).min(u32::try_from(available / 4).unwrap_or(u32::MAX));
+    let available =
+        if config.redis.listen.is_some() { available - u64::from(*redis) } else { available };
     let (http, peer) = (&mut config.http.connections_max, &mut config.peer.connections_max);
-    // Connections to others are about as many as those from them.
-    if u64::from(*http) + 2 * u64::from(*peer) <= left {
-        return Ok(fit_watchers(config, left));
+    // There are about as many outbound peer connections as inbound ones.
+    if u64::from(*http) + 2 * u64::from(*peer) <= available {
+        return Ok(fit_watchers(config, available));
     }
-    let clients = (left / 2).min(u64::from(*http));
-    let nodes = ((left - clients) / 2).min(u64::from(*peer));
-    if clients < USEFUL || nodes < USEFUL {
-        // Files take a quarter of the limit, and Redis clients a quarter of the connections.
-        let needed = ((fixed + workers * 6 * USEFUL) * 4).div_ceil(3);
+    let clients = (available / 2).min(u64::from(*http));
+    let nodes = ((available - clients) / 2).min(u64::from(*peer));
+    if clients < MIN_CONNECTIONS || nodes < MIN_CONNECTIONS {
+        // Invert the shares above: a quarter for files, and a quarter of the rest for Redis.
+        let needed = ((fixed + workers * 6 * MIN_CONNECTIONS) * 4).div_ceil(3);
         return Err(TooFewFiles { limit, needed });
     }
     tracing::warn!(
@@ -223,15 +208,16 @@ fn fitted(mut config: Config, workers: u64, limit: u64) -> Result<Config, TooFew
          `ulimit -n`"
     );
     (*http, *peer) = (clients as u32, nodes as u32);
-    Ok(fit_watchers(config, left))
+    Ok(fit_watchers(config, available))
 }
 
-/// Watchers get what is left of a worker's descriptors, and those of peer connections that few clusters need.
+/// Gives the rest of a worker's `descriptors` to watch connections. If that is too few, takes more
+/// from the peer connection limit, which few clusters reach.
 fn fit_watchers(mut config: Config, descriptors: u64) -> Config {
     let (http, peer) = (&mut config.http, &mut config.peer.connections_max);
     let left = |peer: u32| descriptors - u64::from(http.connections_max) - 2 * u64::from(peer);
     let missing = u64::from(http.watch_connections).saturating_sub(left(*peer));
-    *peer -= (missing.div_ceil(2) as u32).min(peer.saturating_sub(PEERS_KEPT));
+    *peer -= (missing.div_ceil(2) as u32).min(peer.saturating_sub(RESERVED_PEER_CONNECTIONS));
     http.watch_connections = left(*peer).min(http.watch_connections.into()) as u32;
     config
 }
@@ -244,26 +230,29 @@ mod tests {
     use crate::config::Size;
 
     #[test]
-    fn connections_are_given_up_where_descriptors_are_few() {
-        let fitted = |limit| fitted(Config::default(), 2, limit);
-        let plenty = fitted(1 << 20).unwrap();
+    fn connection_limits_shrink_to_fit_the_file_limit() {
+        let fit_to_limit = |limit| fit_to_limit(Config::default(), 2, limit);
+        let plenty = fit_to_limit(1 << 20).unwrap();
         assert_eq!((plenty.http.connections_max, plenty.peer.connections_max), (4_096, 4_096));
-        let few = fitted(4_096).unwrap();
+        let few = fit_to_limit(4_096).unwrap();
         let (http, peer) = (few.http.connections_max, few.peer.connections_max);
         assert!(http < 4_096 && peer < 4_096, "{http} {peer}");
         let all = 2 * (u64::from(http) + 2 * u64::from(peer))
-            + OTHERS
-            + 2 * (REFUSALS_MAX + LEAVING_MAX) as u64
+            + RESERVED_DESCRIPTORS
+            + 2 * (REJECTIONS_MAX + EVICTING_MAX) as u64
             + 1_024;
         assert!((4_000..=4_096).contains(&all), "{all} of 4,096 are used");
-        let common = fitted(40_000).unwrap();
+        let common = fit_to_limit(40_000).unwrap();
         let (http, peer) = (common.http, common.peer.connections_max);
         assert_eq!((http.connections_max, http.watch_connections, peer), (4_096, 8_192, 1_164));
-        let error = fitted(256).unwrap_err().to_string();
+        let error = fit_to_limit(256).unwrap_err().to_string();
         assert!(error.contains("256") && error.contains("ulimit -n"), "{error}");
         for workers in 1..=64 {
-            let needed = super::fitted(Config::default(), workers, 256).unwrap_err().needed;
-            assert!(super::fitted(Config::default(), workers, needed).is_ok(), "{workers} workers");
+            let needed = super::fit_to_limit(Config::default(), workers, 256).unwrap_err().needed;
+            assert!(
+                super::fit_to_limit(Config::default(), workers, needed).is_ok(),
+                "{workers} workers"
+            );
             assert!(needed <= 1_024 * workers, "node/pgo/build checks for this much");
         }
     }
@@ -288,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_value_fits_every_queue() {
+    fn peer_queues_fit_the_largest_value() {
         assert!(Config::default().peer.queue_max_bytes.0 > VALUE_HARD_MAX_BYTES as u64);
     }
 }

@@ -6,6 +6,8 @@ pub mod access;
 pub mod admin;
 pub mod admission;
 pub mod bounds;
+pub mod buckets;
+pub mod budget;
 pub mod history;
 pub mod http;
 pub mod redis;

@@ -1,31 +1,27 @@
-//! Bucket settings as the client port of one worker sees them: read from the view, changed through the
-//! control thread.
+//! Implements [`Buckets`]: reads the cluster view, and submits changes to the control thread.
 
 use std::rc::Rc;
 use std::sync::Arc;
 
 use futures_util::future::LocalBoxFuture;
-use kvasir_core::admin_api::{BucketAnswer, BucketList};
+use kvasir_admin_api::{BucketList, BucketResponse};
 use kvasir_core::ring::{BucketName, Mode, RestoreLock, SettingsChange};
 
+use super::buckets::{Buckets, SettingsError};
 use crate::cluster::ProposeError;
-use crate::cluster::{BucketChange, ChangeError, ControlHandle, first_mode};
+use crate::cluster::{BucketChange, ChangeError, ControlHandle, initial_mode};
 use crate::coordinator::{ModeEffect, Worker};
-use crate::edge::http::buckets::{Buckets, SettingsError};
-use crate::replica::{Formed, Views};
+use crate::replica::{FormedCluster, SharedView};
 
-/// The settings of all buckets, for one worker.
-pub struct Settings {
-    /// Document and member list.
-    pub views: Arc<Views>,
-    /// The control thread.
+pub struct ClusterBuckets {
+    pub views: Arc<SharedView>,
     pub control: ControlHandle,
-    /// Lists the keys of a bucket whose mode is to change.
+    /// Used to list the keys of a bucket before its mode changes.
     pub coordinator: Rc<Worker>,
 }
 
-impl Settings {
-    fn formed(&self) -> Result<Arc<Formed>, SettingsError> {
+impl ClusterBuckets {
+    fn formed(&self) -> Result<Arc<FormedCluster>, SettingsError> {
         self.views.load().formed.clone().ok_or(SettingsError::NotFormed)
     }
 
@@ -37,14 +33,14 @@ impl Settings {
     ) -> Result<(), SettingsError> {
         let formed = self.formed()?;
         let document = formed.ring.document();
-        let Some(mode) = mode.or(first_mode(document, bucket)) else { return Ok(()) };
+        let Some(mode) = mode.or(initial_mode(document, bucket)) else { return Ok(()) };
         let reads_alike = (mode == Mode::Siblings) == (document.defaults.mode == Mode::Siblings);
         if reads_alike || document.buckets.contains_key(bucket) {
             return Ok(());
         }
         let certain = match self.coordinator.mode_effect(bucket).await {
             Ok(ModeEffect::None) => return Ok(()),
-            // Another node has declared it meanwhile, so the change is void or refused as usual.
+            // Another node declared the bucket meanwhile, so its mode can no longer change.
             _ if self.settings(bucket.clone())?.declared => return Ok(()),
             Ok(effect) => effect == ModeEffect::ChangesValues,
             Err(cause) => return Err(SettingsError::KeysUnchecked(cause)),
@@ -53,15 +49,16 @@ impl Settings {
     }
 }
 
-impl Buckets for Settings {
-    fn settings(&self, bucket: BucketName) -> Result<BucketAnswer, SettingsError> {
-        Ok(BucketAnswer::of(self.formed()?.ring.document(), bucket))
+impl Buckets for ClusterBuckets {
+    fn settings(&self, bucket: BucketName) -> Result<BucketResponse, SettingsError> {
+        Ok(BucketResponse::from_document(self.formed()?.ring.document(), bucket))
     }
 
     fn list(&self) -> Result<BucketList, SettingsError> {
         let view = self.views.load();
         let ring = &view.formed.as_ref().ok_or(SettingsError::NotFormed)?.ring;
-        Ok(BucketList::of(ring.document()).with_owners_up(ring, |node| view.rank(node) < 2))
+        Ok(BucketList::from_document(ring.document())
+            .with_owners_up(ring, |node| view.rank(node) < 2))
     }
 
     fn admission_advice(&self) -> Option<String> {
@@ -72,7 +69,7 @@ impl Buckets for Settings {
         &self,
         bucket: BucketName,
         change: SettingsChange,
-    ) -> LocalBoxFuture<'_, Result<BucketAnswer, SettingsError>> {
+    ) -> LocalBoxFuture<'_, Result<BucketResponse, SettingsError>> {
         Box::pin(async move {
             self.check_mode(&bucket, change.mode).await?;
             self.force_change(bucket, change).await
@@ -83,10 +80,12 @@ impl Buckets for Settings {
         &self,
         bucket: BucketName,
         change: SettingsChange,
-    ) -> LocalBoxFuture<'_, Result<BucketAnswer, SettingsError>> {
+    ) -> LocalBoxFuture<'_, Result<BucketResponse, SettingsError>> {
         Box::pin(async move {
             let changed = self.control.change(BucketChange::Settings(bucket.clone(), change)).await;
-            changed.map(|document| BucketAnswer::of(&document, bucket)).map_err(told)
+            changed
+                .map(|document| BucketResponse::from_document(&document, bucket))
+                .map_err(to_settings_error)
         })
     }
 
@@ -96,14 +95,18 @@ impl Buckets for Settings {
                 .change(BucketChange::Clear(bucket))
                 .await
                 .map(|document| document.epoch)
-                .map_err(told)
+                .map_err(to_settings_error)
         })
     }
 
-    fn admit(&self, bucket: &[u8], holder: Option<u64>) -> Result<(), SettingsError> {
+    fn check_restore_locks(
+        &self,
+        bucket: &[u8],
+        lock_id: Option<u64>,
+    ) -> Result<(), SettingsError> {
         self.views.peek(|view| {
             let document = view.formed.as_ref().ok_or(SettingsError::NotFormed)?.ring.document();
-            Ok(document.restores.admit(document.epoch, bucket, holder)?)
+            Ok(document.restores.admit(document.epoch, bucket, lock_id)?)
         })
     }
 
@@ -113,13 +116,16 @@ impl Buckets for Settings {
         lock: Option<RestoreLock>,
     ) -> LocalBoxFuture<'_, Result<(), SettingsError>> {
         Box::pin(async move {
-            self.control.change(BucketChange::Restore(id, lock)).await.map(drop).map_err(told)
+            self.control
+                .change(BucketChange::Restore(id, lock))
+                .await
+                .map(drop)
+                .map_err(to_settings_error)
         })
     }
 }
 
-/// What the client is told of a failed change.
-fn told(error: ChangeError) -> SettingsError {
+fn to_settings_error(error: ChangeError) -> SettingsError {
     match error {
         ChangeError::Refused(refused) => SettingsError::Refused(refused),
         ChangeError::Restore(refused) => SettingsError::Restore(refused),

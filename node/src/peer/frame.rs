@@ -1,45 +1,43 @@
-//! The frame: how one message lies on the wire. Version 1 of the header, laid out by hand.
+//! The wire format of a frame, with version 1 of the header.
 //!
 //! All numbers are big-endian.
 //!
-//! | offset | bytes | what |
+//! | offset | bytes | field |
 //! |---|---|---|
 //! | 0 | 4 | magic `KVF1` |
-//! | 4 | 4 | length of everything behind offset 12 |
-//! | 8 | 4 | CRC-32C of everything behind offset 12 |
+//! | 4 | 4 | length of everything from offset 12 |
+//! | 8 | 4 | CRC-32C of everything from offset 12 |
 //! | 12 | 1 | version of this header |
 //! | 13 | 1 | kind ([`FrameKind`]) |
-//! | 14 | 2 | flags: bit 0 = a partition is named; all others 0 |
+//! | 14 | 2 | flags: bit 0 = a route is present; all others 0 |
 //! | 16 | 1 | class ([`Class`]) |
 //! | 17 | 1 | partition: k |
 //! | 18 | 2 | 0 |
 //! | 20 | 4 | partition: index |
 //! | 24 | 8 | request id |
-//! | 32 | 4 | deadline: milliseconds left when it was sent |
+//! | 32 | 4 | deadline: milliseconds left when the frame was sent |
 //! | 36 | 8 | version of the partition's entry in the cluster document |
 //! | 44 | 8 | hash of that entry |
 //! | 52 | 8 | generation G of the sender |
 //! | 60 | | body |
 //!
-//! The deadline travels as time left because clocks need not agree. Magic, length, version, kind
-//! and class are checked as soon as they are there, before anything is allocated for the body; what
-//! does not check is loss of framing, after which no byte of the stream means anything. Canonical:
-//! bytes that carry nothing must be 0.
+//! The deadline is sent as remaining time because clocks need not agree. Magic, length, version,
+//! kind and class are checked as soon as they arrive, before anything is allocated for the body. A
+//! failed check means that framing is lost and the rest of the stream is unusable. The encoding is
+//! canonical: unused bytes must be 0.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kvasir_core::limits::VALUE_HARD_MAX_BYTES;
 use kvasir_core::ring::Partition;
 
-/// First bytes of every frame.
 pub const MAGIC: [u8; 4] = *b"KVF1";
-/// Version of the header that is written, and the only one that is read.
+/// The only supported header version.
 pub const VERSION: u8 = 1;
-/// Bytes before the part that length and checksum cover.
+/// Size of the prefix, which the length and checksum do not cover.
 pub const PREFIX_BYTES: usize = 12;
-/// Bytes before the body.
 pub const HEADER_BYTES: usize = 60;
-/// Longest body: a whole sibling set. Each coordinator keeps what its clients make of a set within the
-/// largest value and 1 MiB; four of them may have grown one set at the same time.
+/// The largest body is a whole record. Each coordinator limits a record to the largest value plus 1
+/// MiB, and four coordinators may have grown the same record concurrently.
 pub const BODY_MAX_BYTES: usize = 4 * (VALUE_HARD_MAX_BYTES + 1024 * 1024);
 
 const FLAG_ROUTE: u16 = 1;
@@ -49,115 +47,93 @@ const FLAG_ROUTE: u16 = 1;
 pub enum FrameKind {
     /// First frame of each side of a connection.
     Hello = 1,
-    /// Last frame: why the connection ends.
-    Goodbye = 2,
-    /// Wants an answer.
+    /// Last frame, which carries the reason for closing.
+    Close = 2,
+    /// Expects a reply.
     Request = 3,
-    /// Answers a request.
     Reply = 4,
-    /// Wants no answer (gossip).
+    /// A one-way message (gossip).
     Notice = 5,
 }
 
-/// What a connection, and a frame on it, is for. Classes never share a connection, so that what
-/// keeps the cluster together is never queued behind data.
+/// The traffic class of a connection and its frames. Classes never share a connection, so control
+/// traffic is never queued behind data.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize,
 )]
 #[repr(u8)]
 pub enum Class {
-    /// Requests of clients.
+    /// Client requests.
     Data = 0,
     /// Gossip, ballots and the cluster document.
     Control = 1,
-    /// Copies of partitions that move.
+    /// Transfers of moving partitions.
     Stream = 2,
 }
 
 impl Class {
-    /// Every class.
     pub const ALL: [Self; 3] = [Self::Data, Self::Control, Self::Stream];
-
-    /// A word for logs and metrics.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Data => "data",
-            Self::Control => "control",
-            Self::Stream => "stream",
-        }
-    }
 }
 
-/// The entry of the cluster document's table by which a request was routed: a node that knows a
-/// newer one refuses.
+/// The partition's entry in the cluster document by which a request was routed. A node with a newer
+/// entry refuses the request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
 pub struct Route {
-    /// The partition of the key.
     pub partition: Partition,
-    /// Version of its entry.
     pub version: u64,
-    /// First 8 bytes of the hash of its entry.
+    /// First 8 bytes of the entry's hash.
     pub entry_hash: u64,
 }
 
-/// Everything of a header that says something.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Header {
     pub kind: FrameKind,
     pub class: Class,
     /// Pairs a reply with its request; 0 where there is none.
     pub request_id: u64,
-    /// Milliseconds that were left when it was sent; 0 where there is no deadline.
+    /// Milliseconds left when the frame was sent; 0 if there is no deadline.
     pub deadline_left_ms: u32,
-    /// How it was routed, where it was.
     pub route: Option<Route>,
-    /// Generation of the sender from before the payload was read or minted.
+    /// The sender's reclaim generation from before the payload was read or assigned a dot.
     pub generation: u64,
 }
 
 impl Header {
-    /// A header that carries nothing but its kind and class.
+    /// Returns a header with only the kind and class set.
     pub fn plain(kind: FrameKind, class: Class) -> Self {
         Self { kind, class, request_id: 0, deadline_left_ms: 0, route: None, generation: 0 }
     }
 }
 
-/// One message as it came off the wire.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Frame {
     pub header: Header,
-    /// Its body; the kind says what is in it.
     pub body: Bytes,
 }
 
-/// The bytes are no frame. Framing is lost: the only thing left to do is to close the connection.
+/// The bytes are not a valid frame. Framing is lost, so the connection must be closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    /// The first bytes are not the magic: no Kvasir node speaks here.
+    /// The first bytes are not [`MAGIC`], so the peer is not a Kvasir node.
     #[error("not a frame of the peer protocol")]
     Magic,
-    /// The length is below the header's or above the longest frame's.
     #[error("a frame of {0} bytes; the length must be {min} to {max}", min = HEADER_BYTES - PREFIX_BYTES, max = HEADER_BYTES - PREFIX_BYTES + BODY_MAX_BYTES)]
     Length(u32),
-    /// The checksum does not match: bytes were damaged on their way.
     #[error("the checksum of a frame does not match")]
     Checksum,
-    /// A header version that is not spoken here.
     #[error("frame version {0} is not supported; this node uses version {VERSION}")]
     Version(u8),
-    /// A kind that does not exist.
     #[error("unknown frame kind {0}")]
     Kind(u8),
-    /// A class that does not exist.
     #[error("unknown frame class {0}")]
     Class(u8),
-    /// Flags that do not exist, bytes that must be 0 and are not, or a partition that cannot be.
+    /// Unknown flags, nonzero reserved bytes, or an invalid partition.
     #[error("the header of a frame is not canonical")]
     NotCanonical,
 }
 
 impl FrameError {
-    /// A stable word for metrics.
+    /// Returns a stable label for metrics.
     pub fn code(&self) -> &'static str {
         match self {
             Self::Magic => "magic",
@@ -175,14 +151,13 @@ fn checksum(bytes: &[u8]) -> u32 {
     crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32Iscsi, bytes) as u32
 }
 
-/// The frame as bytes. `None`: the body is longer than [`BODY_MAX_BYTES`].
+/// Encodes a frame. Returns `None` if the body exceeds [`BODY_MAX_BYTES`].
 pub fn encode(header: &Header, body: &[u8]) -> Option<Bytes> {
     let mut out = BytesMut::with_capacity(HEADER_BYTES + body.len().min(BODY_MAX_BYTES));
     append(header, body, &mut out).then(|| out.freeze())
 }
 
-/// Appends the frame to a buffer. `false`: the body is longer than [`BODY_MAX_BYTES`], and nothing
-/// was appended.
+/// Appends a frame to `out`, or returns `false` if the body exceeds [`BODY_MAX_BYTES`].
 pub fn append(header: &Header, body: &[u8], out: &mut BytesMut) -> bool {
     if body.len() > BODY_MAX_BYTES {
         return false;
@@ -210,11 +185,8 @@ pub fn append(header: &Header, body: &[u8], out: &mut BytesMut) -> bool {
     true
 }
 
-/// Takes one frame off the front of `buffer`. `Ok(None)`: more bytes are needed, and what is there
-/// may still become a frame. Never allocates.
-///
-/// # Errors
-/// [`FrameError`]: close the connection; what is left in the buffer means nothing.
+/// Takes one frame off the front of `buffer`, without allocating. Returns `Ok(None)` if the frame
+/// is valid so far but incomplete.
 pub fn take(buffer: &mut BytesMut) -> Result<Option<Frame>, FrameError> {
     let known = buffer.len().min(MAGIC.len());
     if buffer[..known] != MAGIC[..known] {
@@ -243,16 +215,16 @@ pub fn take(buffer: &mut BytesMut) -> Result<Option<Frame>, FrameError> {
     Ok(Some(Frame { header, body: frame }))
 }
 
-/// Refuses a version, kind or class as soon as its byte arrived, before the body does.
-fn check_first_bytes(rest: &[u8]) -> Result<(), FrameError> {
-    match rest.first() {
+/// Rejects an invalid version, kind or class as soon as its byte arrives, before the body does.
+fn check_first_bytes(partial_header: &[u8]) -> Result<(), FrameError> {
+    match partial_header.first() {
         Some(version) if *version != VERSION => return Err(FrameError::Version(*version)),
         _ => {}
     }
-    if let Some(byte) = rest.get(1) {
+    if let Some(byte) = partial_header.get(1) {
         kind(*byte)?;
     }
-    if let Some(byte) = rest.get(4) {
+    if let Some(byte) = partial_header.get(4) {
         class(*byte)?;
     }
     Ok(())
@@ -261,7 +233,7 @@ fn check_first_bytes(rest: &[u8]) -> Result<(), FrameError> {
 fn kind(byte: u8) -> Result<FrameKind, FrameError> {
     Ok(match byte {
         1 => FrameKind::Hello,
-        2 => FrameKind::Goodbye,
+        2 => FrameKind::Close,
         3 => FrameKind::Request,
         4 => FrameKind::Reply,
         5 => FrameKind::Notice,
@@ -278,7 +250,7 @@ fn class(byte: u8) -> Result<Class, FrameError> {
     })
 }
 
-/// Reads the header behind its prefix; `bytes` has its exact length and a good checksum.
+/// Parses the header after the prefix. The caller has verified its length and checksum.
 fn parse_header(mut bytes: &[u8]) -> Result<Header, FrameError> {
     let version = bytes.get_u8();
     if version != VERSION {
@@ -326,7 +298,7 @@ mod tests {
         BytesMut::from(&encode(header, body).unwrap()[..])
     }
 
-    /// A frame with these bytes changed and its checksum made good again.
+    /// Returns a frame with one byte changed and the checksum recomputed.
     fn patched(at: usize, value: u8) -> BytesMut {
         let mut bytes = wire(&header(4, 9), b"body");
         bytes[at] = value;
@@ -336,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn the_layout_of_version_1_is_this() {
+    fn frame_layout_of_version_1_is_stable() {
         let bytes = wire(&header(4, 0x0102), b"xyz");
         assert_eq!(&bytes[..8], b"KVF1\0\0\0\x33");
         assert_eq!(&bytes[12..24], &[1, 3, 0, 1, 0, 4, 0, 0, 0, 0, 0, 0]);
@@ -349,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn every_wrong_byte_has_its_error() {
+    fn frame_errors_identify_the_invalid_field() {
         let mut good = wire(&header(4, 9), b"body");
         assert_eq!(take(&mut good).unwrap().unwrap().header, header(4, 9));
         for (at, value, error) in [
@@ -372,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claimed_length_is_checked_before_anything_is_allocated() {
+    fn frame_length_is_checked_before_allocating() {
         for length in [0, 47, (HEADER_BYTES - PREFIX_BYTES + BODY_MAX_BYTES + 1) as u32, u32::MAX] {
             let mut bytes = BytesMut::from(&MAGIC[..]);
             bytes.put_u32(length);
@@ -387,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_start_is_noticed_at_its_first_byte() {
+    fn frame_prefix_is_rejected_at_first_invalid_byte() {
         assert_eq!(take(&mut BytesMut::from(&b"GET / HTTP/1.1"[..])), Err(FrameError::Magic));
         assert_eq!(take(&mut BytesMut::from(&b"X"[..])), Err(FrameError::Magic));
         assert_eq!(take(&mut BytesMut::from(&b"KV"[..])), Ok(None));
@@ -405,19 +377,19 @@ mod tests {
             for (id, body) in bodies.iter().enumerate() {
                 prop_assert!(append(&header(3, id as u64), body, &mut stream));
             }
-            let (mut buffer, mut got) = (BytesMut::new(), Vec::new());
-            for piece in stream.chunks(cut) {
-                buffer.extend_from_slice(piece);
+            let (mut buffer, mut received) = (BytesMut::new(), Vec::new());
+            for chunk in stream.chunks(cut) {
+                buffer.extend_from_slice(chunk);
                 while let Some(frame) = take(&mut buffer).unwrap() {
-                    prop_assert_eq!(frame.header, header(3, got.len() as u64));
-                    got.push(frame.body.to_vec());
+                    prop_assert_eq!(frame.header, header(3, received.len() as u64));
+                    received.push(frame.body.to_vec());
                 }
             }
-            prop_assert_eq!(got, bodies);
+            prop_assert_eq!(received, bodies);
         }
 
         #[test]
-        fn garbage_at_any_position_never_panics_and_never_passes_as_another_frame(
+        fn frame_corruption_is_never_accepted(
             at in 0usize..80, garbage in proptest::collection::vec(any::<u8>(), 1..40),
         ) {
             let clean = wire(&header(5, 77), &[9; 40]);
@@ -433,7 +405,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_a_frame_or_an_error(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
+        fn frame_parser_never_panics_on_arbitrary_bytes(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
             let mut with_magic = BytesMut::from(&MAGIC[..]);
             with_magic.extend_from_slice(&bytes);
             let _ = take(&mut with_magic);

@@ -1,57 +1,59 @@
-//! What the listener needs of the node that it serves.
+//! The interface through which the listener passes requests to the node.
 
 use futures_util::future::LocalBoxFuture;
 use kvasir_core::id::NodeId;
 use tokio::time::Instant;
 
-use super::batch::Item;
+use super::batch::BatchItem;
 use super::frame::{Class, Route};
 use super::handshake::Hello;
 use super::message::{Reply, Request};
 use super::parts::Replies;
 
-/// What the frame said about a request.
+/// Request metadata from the frame header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Incoming {
-    /// When the answer is of no use any more.
+pub struct RequestHead {
+    /// The sender stops waiting for the reply at this time.
     pub deadline: Instant,
-    /// What the connection is for.
     pub class: Class,
-    /// The entry by which the sender routed it.
+    /// The partition's entry in the cluster document by which the sender routed the request.
     pub route: Option<Route>,
-    /// Generation of the sender from before the payload was read or minted.
+    /// The sender's reclaim generation from before the payload was read or assigned a dot.
     pub generation: u64,
 }
 
-/// The node, as its peers see it.
 pub trait PeerHandler {
-    /// Answers a request. What goes wrong is a [`Reply::Refused`]. The answer to a notice is
-    /// dropped. The future is dropped at the deadline: a write must then be whole or absent.
-    fn handle(&self, from: NodeId, request: Request, head: Incoming) -> LocalBoxFuture<'_, Reply>;
+    /// Handles a request, reporting errors as [`Reply::Refused`]. The reply to a one-way notice is
+    /// discarded. The future is dropped at the deadline, which must not leave a write half applied.
+    fn handle(
+        &self,
+        from: NodeId,
+        request: Request,
+        head: RequestHead,
+    ) -> LocalBoxFuture<'_, Reply>;
 
-    /// Answers each item of a batch, under the same rules.
-    fn handle_batch(&self, from: NodeId, items: Vec<Item>, head: Incoming) -> Replies<'_>;
+    /// Handles each item of a batch, under the rules of [`Self::handle`].
+    fn handle_batch(&self, from: NodeId, items: Vec<BatchItem>, head: RequestHead) -> Replies<'_>;
 
-    /// Whether an answer only tells what was read, where the request does not show that nothing was changed
-    /// ([`Request::only_reads`]).
-    fn only_tells(&self, _reply: &Reply) -> bool {
+    /// Whether the reply shows that nothing was changed, for requests where
+    /// [`Request::is_read_only`] cannot determine that.
+    fn is_read_only_reply(&self, _reply: &Reply) -> bool {
         false
     }
 
-    /// The generation of this node now, with which an answer is stamped whose work begins after this
-    /// call.
+    /// Returns this node's reclaim generation. A reply carries the value from before its request.
     fn generation(&self) -> u64 {
         0
     }
 
-    /// Whether data may come from the process that said this hello: false while a later start of the
+    /// Whether data is accepted from the process that sent `hello`. False while a later boot of the
     /// same node id is alive.
-    fn carries_its_id(&self, _hello: &Hello) -> bool {
+    fn is_current_process(&self, _hello: &Hello) -> bool {
         true
     }
 
-    /// Whether a request that arrives a second time is worked on again; true only where a test plants it.
-    fn takes_repeats(&self) -> bool {
+    /// Whether duplicate requests are processed. True only when a test injects this bug.
+    fn accepts_duplicates(&self) -> bool {
         false
     }
 }

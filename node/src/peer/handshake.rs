@@ -1,15 +1,17 @@
-//! Peer handshake: the first frame of each side (hello) and the last (goodbye).
+//! Peer handshake: each side's first frame (hello) and last frame (close reason).
 //!
 //! The connecting side sends its hello first. The other side validates it and responds with its
-//! own, which is validated in turn. A side that refuses sends a goodbye with a stable code and
+//! own, which is validated in turn. A side that refuses sends a close reason with a stable code and
 //! closes. Nothing else is read before a valid hello.
 //!
-//! A peer is refused if it belongs to another cluster (a node without a cluster may talk to any),
-//! shares no protocol version, sends an invalid hello, or has this node's id (a cloned volume: both
-//! would mint dots and vote under one name). A node that reaches itself through its seed list (same
-//! id, same boot) is told so without an alarm. Of two processes with one id, the one that gossip
-//! does not list cannot send data while the other is alive; gossip and consensus have their own
-//! rules for this.
+//! A peer is refused if it:
+//! - belongs to another cluster (a node without a cluster may talk to any);
+//! - shares no protocol version, or sends an invalid hello;
+//! - has this node's id. That means a cloned volume, and both copies would assign dots and vote
+//!   under one name. A node that dials itself through its seed list is refused without an alarm.
+//!
+//! If two other processes share an id, only the one that gossip lists may send data while it is
+//! alive. Gossip and consensus have their own rules for this case.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -21,46 +23,43 @@ use serde::{Deserialize, Serialize};
 use super::body::{decode, encode};
 use super::frame::{self, Class, Frame, FrameKind, Header};
 
-/// The oldest peer protocol supported: that of release 0.6.
-pub const PROTOCOL_MIN: u8 = 1;
-/// The peer protocol of this release. 2 added batches.
+/// The oldest supported peer protocol, that of release 0.7.
+pub const PROTOCOL_MIN: u8 = 2;
+/// The peer protocol of this release.
 pub const PROTOCOL_MAX: u8 = 2;
-/// Longest hello or goodbye body that is read.
+/// Maximum accepted body size of a hello or close frame.
 pub const HELLO_MAX_BYTES: usize = 1024;
 
-/// What a node says about itself when a connection begins.
+/// The identity that a node sends when a connection opens.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
-    /// Lowest protocol version it speaks.
     pub protocol_min: u8,
-    /// Highest protocol version it speaks.
     pub protocol_max: u8,
-    /// Its cluster; nil while it belongs to none.
+    /// Nil until the node joins a cluster.
     pub cluster: ClusterId,
     pub node: NodeId,
-    /// Random number drawn at this start: tells a node that dialed itself from a cloned volume.
-    pub start: u64,
-    /// Its boot number, fsynced and raised at every start.
+    /// Random per boot. Distinguishes a node that dialed itself from a cloned volume.
+    pub boot_nonce: u64,
+    /// The boot number, incremented and synced at every start.
     pub boot: u64,
-    /// Epoch of its newest cluster document; 0 when it has none.
+    /// Epoch of the node's newest cluster document; 0 if it has none.
     pub epoch: u64,
     /// Hash of that document; zeroes when it has none.
     pub document_hash: [u8; 32],
-    /// What the connection is for.
     pub class: Class,
-    /// Version of its build, for people.
+    /// Human-readable version of the build.
     pub version: String,
 }
 
 impl Hello {
-    /// A node that belongs to no cluster yet.
-    pub fn blank(node: NodeId, start: u64, boot: u64) -> Self {
+    /// Returns the hello of a node that has not joined a cluster.
+    pub fn blank(node: NodeId, boot_nonce: u64, boot: u64) -> Self {
         Self {
             protocol_min: PROTOCOL_MIN,
             protocol_max: PROTOCOL_MAX,
             cluster: ClusterId::nil(),
             node,
-            start,
+            boot_nonce,
             boot,
             epoch: 0,
             document_hash: [0; 32],
@@ -69,118 +68,105 @@ impl Hello {
         }
     }
 
-    /// Judges what the other side said. The result is the protocol version to speak.
-    ///
-    /// # Errors
-    /// The goodbye to send before closing.
-    pub fn judge(&self, other: &Self) -> Result<u8, Goodbye> {
+    /// Validates the peer's hello. Returns the protocol version to use, or the reason to close.
+    pub fn negotiate(&self, other: &Self) -> Result<u8, CloseReason> {
         let (low, high) =
             (self.protocol_min.max(other.protocol_min), self.protocol_max.min(other.protocol_max));
-        if low > high {
-            return Err(Goodbye::Protocol { min: self.protocol_min, max: self.protocol_max });
+        if other.protocol_max == 1 && self.protocol_min > 1 {
+            return Err(CloseReason::TooOld { version: other.version.clone() });
         }
-        if other.predates_0_6() {
-            return Err(Goodbye::TooOld { version: other.version.clone() });
+        if low > high {
+            return Err(CloseReason::Protocol { min: self.protocol_min, max: self.protocol_max });
         }
         if other.node.is_nil() {
-            return Err(Goodbye::Garbage);
+            return Err(CloseReason::InvalidHello);
         }
         if other.node == self.node {
-            return Err(if other.start == self.start { Goodbye::Yourself } else { Goodbye::OwnId });
+            return Err(if other.boot_nonce == self.boot_nonce {
+                CloseReason::SelfConnection
+            } else {
+                CloseReason::OwnId
+            });
         }
         if self.is_foreign(other) {
-            return Err(Goodbye::OtherCluster { cluster: self.cluster });
+            return Err(CloseReason::OtherCluster { cluster: self.cluster });
         }
         Ok(high)
     }
 
-    /// Those releases also announce protocol 1, but lack some of its requests.
-    fn predates_0_6(&self) -> bool {
-        let mut numbers = self.version.split('.').map(|part| part.parse::<u32>().unwrap_or(0));
-        self.protocol_max == 1 && (numbers.next(), numbers.next()) < (Some(0), Some(6))
-    }
-
-    /// Whether both belong to a cluster, and not to the same one.
+    /// Whether the two nodes belong to different clusters. False if either has none.
     pub fn is_foreign(&self, other: &Self) -> bool {
         !self.cluster.is_nil() && !other.cluster.is_nil() && self.cluster != other.cluster
     }
 
-    /// The frame that carries it on a connection of this class.
+    /// Encodes the hello as a frame for a connection of this class.
     pub fn frame(&self, class: Class) -> bytes::Bytes {
         let body = encode(&Self { class, ..self.clone() });
         frame::encode(&Header::plain(FrameKind::Hello, class), &body)
             .expect("a hello is far below the longest frame")
     }
 
-    /// Reads the first frame of the other side.
-    ///
-    /// # Errors
-    /// The goodbye that it sent instead, or [`Goodbye::Garbage`].
-    pub fn parse(frame: &Frame) -> Result<Self, Goodbye> {
+    /// Parses the peer's first frame. Fails with the close reason that the peer sent instead, or
+    /// with [`CloseReason::InvalidHello`].
+    pub fn parse(frame: &Frame) -> Result<Self, CloseReason> {
         if frame.body.len() > HELLO_MAX_BYTES {
-            return Err(Goodbye::Garbage);
+            return Err(CloseReason::InvalidHello);
         }
         match frame.header.kind {
             FrameKind::Hello => match decode::<Self>(&frame.body) {
                 Ok(hello) if hello.class == frame.header.class => Ok(hello),
-                _ => Err(Goodbye::Garbage),
+                _ => Err(CloseReason::InvalidHello),
             },
-            FrameKind::Goodbye => Err(Goodbye::parse(frame)),
-            FrameKind::Request | FrameKind::Reply | FrameKind::Notice => Err(Goodbye::Garbage),
+            FrameKind::Close => Err(CloseReason::parse(frame)),
+            FrameKind::Request | FrameKind::Reply | FrameKind::Notice => {
+                Err(CloseReason::InvalidHello)
+            }
         }
     }
 }
 
-/// Why a connection ends. Nothing was applied because of it.
+/// The reason for closing a connection. It implies that nothing was applied.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum Goodbye {
+pub enum CloseReason {
     /// The other side belongs to another cluster. Check seeds and addresses.
     #[error("the refusing node belongs to another cluster, {cluster}")]
-    OtherCluster {
-        /// The cluster of whoever says goodbye.
-        cluster: ClusterId,
-    },
-    /// No protocol version in common. Upgrade one side at a time, never over two versions.
+    OtherCluster { cluster: ClusterId },
+    /// No protocol version in common. Upgrade one side at a time, without skipping a version.
     #[error("no common protocol version: the refusing node supports {min} to {max}")]
-    Protocol {
-        /// Lowest version of whoever says goodbye.
-        min: u8,
-        /// Highest version of whoever says goodbye.
-        max: u8,
-    },
-    /// Two live nodes carry one id: a volume was copied. Stop one and empty its volume.
+    Protocol { min: u8, max: u8 },
+    /// Two live nodes share an id because a volume was cloned. Stop one and empty its volume.
     #[error("both nodes have the same node id: a volume was cloned")]
     OwnId,
     /// The node dialed itself. Harmless.
     #[error("the node connected to itself")]
-    Yourself,
-    /// The first bytes are no hello, or came too late.
+    SelfConnection,
+    /// The first bytes were not a valid hello, or arrived too late.
     #[error("the connection did not begin with a handshake")]
-    Garbage,
-    /// Bytes that are no frame came in the middle of a connection.
+    InvalidHello,
+    /// An invalid frame arrived after the handshake.
     #[error("framing was lost")]
     FramingLost,
-    /// Too many connections. A retry later helps.
+    /// Too many connections. Retry later.
     #[error("the refusing node has too many connections")]
     Busy,
-    /// The node draws to an end. Another node serves.
+    /// The node is shutting down. Use another node.
     #[error("the node that closed the connection is shutting down")]
     Draining,
-    /// Another node than the one that was wanted answers at this address.
+    /// The node at this address is not the expected one.
     #[error("a different node is listening at this address")]
     OtherNode,
-    /// A later start of the same node id is alive: a volume was copied. Data is taken from that one alone.
+    /// A volume was cloned, and only the live process with the later boot may send data.
     #[error("another process with the same node id is running: a volume was cloned")]
-    Twin,
-    /// Sent as [`Goodbye::Protocol`], which such a peer can decode.
+    DuplicateProcess,
+    /// The peer supports only protocol 1. Sent as [`Self::Protocol`], which it can decode.
     #[error(
-        "the peer runs version {version:?}, which is too old for this node: upgrade to 0.6 first"
+        "the peer runs version {version:?}, which is too old for this node: upgrade to 0.7 first"
     )]
     TooOld { version: String },
 }
 
-impl Goodbye {
-    /// Every stable code, in the order of [`Goodbye::number`].
+impl CloseReason {
+    /// The stable codes, in the order of [`CloseReason::index`].
     pub const CODES: [&'static str; 10] = [
         "other_cluster",
         "protocol_version",
@@ -194,93 +180,89 @@ impl Goodbye {
         "twin",
     ];
 
-    /// Position in [`Goodbye::CODES`].
-    pub fn number(&self) -> usize {
+    pub fn index(&self) -> usize {
         match self {
             Self::OtherCluster { .. } => 0,
             Self::Protocol { .. } | Self::TooOld { .. } => 1,
             Self::OwnId => 2,
-            Self::Yourself => 3,
-            Self::Garbage => 4,
+            Self::SelfConnection => 3,
+            Self::InvalidHello => 4,
             Self::FramingLost => 5,
             Self::Busy => 6,
             Self::Draining => 7,
             Self::OtherNode => 8,
-            Self::Twin => 9,
+            Self::DuplicateProcess => 9,
         }
     }
 
-    /// A stable word for logs and metrics.
     pub fn code(&self) -> &'static str {
-        Self::CODES[self.number()]
+        Self::CODES[self.index()]
     }
 
-    /// Whether a person has to do something about it.
+    /// Whether the cause needs an administrator's attention.
     pub fn is_alarming(&self) -> bool {
-        !matches!(self, Self::Yourself | Self::Busy | Self::Draining)
+        !matches!(self, Self::SelfConnection | Self::Busy | Self::Draining)
     }
 
-    /// The frame that carries it.
     pub fn frame(&self, class: Class) -> bytes::Bytes {
         if let Self::TooOld { .. } = self {
             return Self::Protocol { min: PROTOCOL_MAX, max: PROTOCOL_MAX }.frame(class);
         }
-        frame::encode(&Header::plain(FrameKind::Goodbye, class), &encode(self))
-            .expect("a goodbye is far below the longest frame")
+        frame::encode(&Header::plain(FrameKind::Close, class), &encode(self))
+            .expect("a close reason is far below the longest frame")
     }
 
-    /// Reads a goodbye frame; one that does not decode is [`Goodbye::Garbage`].
+    /// Parses a close frame. One that does not decode yields [`CloseReason::InvalidHello`].
     pub fn parse(frame: &Frame) -> Self {
-        decode(&frame.body).unwrap_or(Self::Garbage)
+        match decode(&frame.body) {
+            Ok(Self::Protocol { max: 1, .. }) => Self::TooOld { version: "0.6 or older".into() },
+            decoded => decoded.unwrap_or(Self::InvalidHello),
+        }
     }
 }
 
-/// What this node says about itself now, and who said hello to it: one value shared by all workers. What is said is
-/// replaced when the node joins a cluster or learns a newer document.
+/// This node's current hello and a count of the hellos received from each peer, shared by all
+/// workers. The hello is replaced when the node joins a cluster or receives a newer document.
 #[derive(Clone)]
-pub struct Me(Arc<ArcSwap<Hello>>, Arc<Mutex<BTreeMap<NodeId, u64>>>);
+pub struct LocalHello(Arc<ArcSwap<Hello>>, Arc<Mutex<BTreeMap<NodeId, u64>>>);
 
-/// Nodes whose hellos are counted; beyond it counting begins anew.
-const GREETERS_MAX: usize = 4_096;
+/// Maximum number of peers whose hellos are counted. Beyond it, all counts are reset.
+const TRACKED_PEERS_MAX: usize = 4_096;
 
-impl Me {
-    /// Says this from now on.
+impl LocalHello {
     pub fn new(hello: Hello) -> Self {
         Self(Arc::new(ArcSwap::from_pointee(hello)), Arc::default())
     }
 
-    /// What is said now.
     pub fn hello(&self) -> Arc<Hello> {
         self.0.load_full()
     }
 
-    /// The node's id, which never changes.
     pub fn node(&self) -> NodeId {
         self.0.load().node
     }
 
-    /// Names cluster and document from now on. Connections that are open stay open, unless they
-    /// turn out to lead into another cluster.
+    /// Sets the cluster and cluster document that later hellos announce. Existing connections stay
+    /// open, unless their peer turns out to belong to another cluster.
     pub fn set_document(&self, cluster: ClusterId, epoch: u64, document_hash: [u8; 32]) {
         self.0.rcu(|old| Hello { cluster, epoch, document_hash, ..(**old).clone() });
     }
 
-    /// A node opened a connection to this one, so it is there.
-    pub(super) fn greeted_by(&self, node: NodeId) {
-        let mut greeters = self.1.lock().unwrap_or_else(PoisonError::into_inner);
-        if greeters.len() >= GREETERS_MAX && !greeters.contains_key(&node) {
-            greeters.clear();
+    /// Records that `node` connected to this node, which shows that it is up.
+    pub(super) fn record_hello(&self, node: NodeId) {
+        let mut counts = self.1.lock().unwrap_or_else(PoisonError::into_inner);
+        if counts.len() >= TRACKED_PEERS_MAX && !counts.contains_key(&node) {
+            counts.clear();
         }
-        *greeters.entry(node).or_default() += 1;
+        *counts.entry(node).or_default() += 1;
     }
 
-    /// How often it did.
-    pub(super) fn greetings(&self, node: NodeId) -> u64 {
-        let greeters = self.1.lock().unwrap_or_else(PoisonError::into_inner);
-        greeters.get(&node).copied().unwrap_or(0)
+    /// Returns how often `node` has connected to this node.
+    pub(super) fn hello_count(&self, node: NodeId) -> u64 {
+        let counts = self.1.lock().unwrap_or_else(PoisonError::into_inner);
+        counts.get(&node).copied().unwrap_or(0)
     }
 
-    /// Whether a node that said this belongs to another cluster than this node does now.
     pub fn is_foreign(&self, other: &Hello) -> bool {
         self.0.load().is_foreign(other)
     }
@@ -290,45 +272,48 @@ impl Me {
 mod tests {
     use super::*;
 
-    fn hello(node: u8, start: u64, cluster: u8) -> Hello {
+    fn hello(node: u8, boot_nonce: u64, cluster: u8) -> Hello {
         let cluster = ClusterId::from_bytes([cluster; 16]);
-        Hello { cluster, ..Hello::blank(NodeId::from_bytes([node; 16]), start, 1) }
+        Hello { cluster, ..Hello::blank(NodeId::from_bytes([node; 16]), boot_nonce, 1) }
     }
 
     #[test]
-    fn judges_by_cluster_version_and_id() {
+    fn handshake_checks_cluster_version_and_node_id() {
         let me = hello(1, 7, 9);
-        assert_eq!(me.judge(&hello(2, 8, 9)), Ok(PROTOCOL_MAX));
-        assert_eq!(me.judge(&hello(2, 8, 0)), Ok(PROTOCOL_MAX), "blank may join");
-        assert_eq!(hello(1, 7, 0).judge(&hello(2, 8, 9)), Ok(PROTOCOL_MAX));
-        assert_eq!(me.judge(&hello(2, 8, 8)), Err(Goodbye::OtherCluster { cluster: me.cluster }));
-        assert_eq!(me.judge(&hello(1, 7, 9)), Err(Goodbye::Yourself));
-        assert_eq!(me.judge(&hello(1, 8, 9)), Err(Goodbye::OwnId));
-        assert_eq!(me.judge(&hello(0, 8, 9)), Err(Goodbye::Garbage));
-        for (min, max) in [(PROTOCOL_MAX + 1, PROTOCOL_MAX + 1), (0, PROTOCOL_MIN - 1)] {
+        assert_eq!(me.negotiate(&hello(2, 8, 9)), Ok(PROTOCOL_MAX));
+        assert_eq!(me.negotiate(&hello(2, 8, 0)), Ok(PROTOCOL_MAX), "blank may join");
+        assert_eq!(hello(1, 7, 0).negotiate(&hello(2, 8, 9)), Ok(PROTOCOL_MAX));
+        assert_eq!(
+            me.negotiate(&hello(2, 8, 8)),
+            Err(CloseReason::OtherCluster { cluster: me.cluster })
+        );
+        assert_eq!(me.negotiate(&hello(1, 7, 9)), Err(CloseReason::SelfConnection));
+        assert_eq!(me.negotiate(&hello(1, 8, 9)), Err(CloseReason::OwnId));
+        assert_eq!(me.negotiate(&hello(0, 8, 9)), Err(CloseReason::InvalidHello));
+        for (min, max) in [(PROTOCOL_MAX + 1, PROTOCOL_MAX + 1), (0, 0)] {
             let other = Hello { protocol_min: min, protocol_max: max, ..hello(2, 8, 9) };
-            assert!(matches!(me.judge(&other), Err(Goodbye::Protocol { .. })));
+            assert!(matches!(me.negotiate(&other), Err(CloseReason::Protocol { .. })));
         }
         let newer = Hello { protocol_max: PROTOCOL_MAX + 3, ..hello(2, 8, 9) };
-        assert_eq!(me.judge(&newer), Ok(PROTOCOL_MAX));
+        assert_eq!(me.negotiate(&newer), Ok(PROTOCOL_MAX));
     }
 
     #[test]
-    fn travels_in_a_frame_and_codes_are_distinct() {
+    fn handshake_frames_round_trip_and_codes_are_distinct() {
         let me = hello(1, 7, 9);
         let mut bytes = bytes::BytesMut::from(&me.frame(Class::Control)[..]);
         let frame = frame::take(&mut bytes).unwrap().unwrap();
         assert_eq!(Hello::parse(&frame), Ok(Hello { class: Class::Control, ..me }));
-        let mut bytes = bytes::BytesMut::from(&Goodbye::OwnId.frame(Class::Data)[..]);
+        let mut bytes = bytes::BytesMut::from(&CloseReason::OwnId.frame(Class::Data)[..]);
         let frame = frame::take(&mut bytes).unwrap().unwrap();
-        assert_eq!(Hello::parse(&frame), Err(Goodbye::OwnId));
-        let distinct: std::collections::BTreeSet<_> = Goodbye::CODES.into_iter().collect();
-        assert_eq!(distinct.len(), Goodbye::CODES.len());
+        assert_eq!(Hello::parse(&frame), Err(CloseReason::OwnId));
+        let distinct: std::collections::BTreeSet<_> = CloseReason::CODES.into_iter().collect();
+        assert_eq!(distinct.len(), CloseReason::CODES.len());
     }
 
     #[test]
-    fn a_new_document_is_said_at_once() {
-        let me = Me::new(Hello::blank(NodeId::from_bytes([1; 16]), 1, 1));
+    fn hello_reflects_a_new_document_immediately() {
+        let me = LocalHello::new(Hello::blank(NodeId::from_bytes([1; 16]), 1, 1));
         assert!(!me.is_foreign(&hello(2, 2, 4)));
         me.set_document(ClusterId::from_bytes([3; 16]), 5, [6; 32]);
         assert_eq!((me.hello().epoch, me.hello().document_hash), (5, [6; 32]));

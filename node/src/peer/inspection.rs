@@ -1,13 +1,12 @@
-//! Requests of one member's admin port to the others.
+//! Requests that one member's admin port sends to the other members.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// What a member's admin port gathers from the others.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Inspection {
-    /// Send your recent requests in intervals of this length, and what you hold and work on.
+    /// Return recent request statistics per `step_seconds`, and a summary of data and current work.
     Activity { step_seconds: u32 },
-    /// Send a summary of your replica of this key, without read repair.
+    /// Return a summary of the local replica of this key, without read repair.
     Replica { bucket: Bytes, key: Bytes },
 }

@@ -1,10 +1,11 @@
-//! One connection of the pool: dialed when it is needed, redialed with growing rests, shared by all
-//! calls to one node.
+//! One pooled connection, shared by all calls to one node. It is dialed on demand and redialed with
+//! exponential backoff.
 //!
-//! A task works on a link while there is something to do: it connects, exchanges hellos, then reads
-//! and writes until the connection ends. It is gone between connections; the next call starts it.
-//! Invariant: a waiting call is told once (a batch: once per part), and is told "not sent" only when its parcel never
-//! left the queue.
+//! While calls are pending, a task connects, exchanges hellos, then reads and writes until the
+//! connection ends. The task exits between connections, and the next call restarts it.
+//!
+//! Invariant: a pending call gets exactly one result (a batch gets one per part), and that result
+//! is "not sent" only if its frame never left the queue.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -19,73 +20,68 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::frame::{Class, Frame, FrameKind};
-use super::handshake::{Goodbye, HELLO_MAX_BYTES, Hello, Me, PROTOCOL_MAX};
+use super::handshake::{CloseReason, HELLO_MAX_BYTES, Hello, LocalHello};
 use super::message::Reply;
-use super::outbox::{Outbox, Wire};
+use super::outbox::{FrameWriter, Outbox};
 use super::reader::{FrameReader, ReadEnd};
-use super::shared::{CallError, Shared};
+use super::shared::{CallError, PoolContext};
 use super::stats::{PeerStats, add};
 use crate::world::BoxedStream;
 
 /// A connection that ended sooner than this counts as a failure to connect.
 const SHORT_LIVED: Duration = Duration::from_secs(1);
 
-/// The same as [`PoolLimits::idle`](super::shared::PoolLimits::idle) for a connection that was encrypted otherwise than
-/// new ones are.
+/// The idle timeout of a connection whose TLS settings are outdated.
 const OUTDATED_IDLE: Duration = Duration::from_secs(1);
 
-/// What a link leads to.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct LinkKey {
-    /// The node that must answer; whoever does, where absent.
+    /// The expected peer. `None` accepts any node.
     pub node: Option<NodeId>,
-    /// Where.
     pub address: String,
     pub class: Class,
-    /// What it was encrypted by: see [`crate::world::Net::generation`].
+    /// The version of the connection's TLS settings; see [`crate::world::Net::generation`].
     pub generation: u64,
 }
 
-/// A reply, and the generation of who sent it from before it read what is in it.
 #[derive(Debug)]
-pub struct Answer {
-    /// What it says.
+pub struct PeerReply {
     pub reply: Reply,
-    /// The stamp of its frame.
+    /// The sender's reclaim generation from before it read the data in the reply.
     pub generation: u64,
 }
 
-/// A call that waits for its answer.
+/// The link's side of a pending call.
 struct Waiter {
     sent: bool,
     bytes: usize,
-    answer: mpsc::UnboundedSender<Result<Answer, CallError>>,
+    reply_tx: mpsc::UnboundedSender<Result<PeerReply, CallError>>,
 }
 
-/// A time in which calls fail at once.
-struct Rest {
+/// A period after a failure during which calls fail immediately.
+struct Backoff {
     until: Instant,
-    why: CallError,
-    /// How often the node had said hello when it could not be reached; none where a connection came about and ended.
-    /// Two nodes that lose each connection at once would otherwise keep each other from resting.
-    greetings: Option<u64>,
+    error: CallError,
+    /// How often the peer had connected to this node when dialing failed. A further connection
+    /// shows that the peer is back, and ends the backoff. `None` if the dial succeeded but the
+    /// connection ended: two nodes whose connections all break at once would otherwise keep ending
+    /// each other's backoff.
+    hello_count: Option<u64>,
 }
 
 #[derive(Default)]
 struct State {
-    /// A task works on it.
     running: bool,
-    /// Hellos were exchanged.
+    /// Whether the handshake has completed.
     open: bool,
-    /// Failures in a row.
     failures: u32,
-    rest: Option<Rest>,
+    backoff: Option<Backoff>,
     waiters: BTreeMap<u64, Waiter>,
-    /// Bytes of their messages, written or not.
+    /// Total size of the waiters' requests, sent or not.
     waiting_bytes: usize,
-    last_heard: Option<Instant>,
+    last_received: Option<Instant>,
     last_used: Option<Instant>,
-    /// Who answered last belongs to this other cluster.
+    /// Set if the last node reached at this address belongs to another cluster.
     other_cluster: Option<ClusterId>,
 }
 
@@ -106,29 +102,25 @@ impl State {
     }
 }
 
-/// See the module.
 pub(super) struct Link {
     key: LinkKey,
     stats: Arc<PeerStats>,
     next_id: Cell<u64>,
     state: RefCell<State>,
-    /// What waits to be written.
     pub outbox: Rc<Outbox>,
     ended: tokio::sync::Notify,
     closed: Cell<bool>,
     retired: Cell<bool>,
-    /// Agreed in the last handshake; the newest before the first.
-    pub protocol: Cell<u8>,
 }
 
-/// Why a connection ended, for whoever waits on it.
-enum End {
-    /// No connection came about.
+/// The reason a connection ended, from which pending calls get their errors.
+enum ConnectionEnd {
+    /// Dialing or the handshake failed.
     NotOpened(CallError),
-    /// It was open and is no more.
+    /// An open connection was lost.
     Lost(String),
-    /// The other side said goodbye.
-    Goodbye(Goodbye),
+    /// The connection ended with an explicit close reason.
+    Closed(CloseReason),
 }
 
 impl Link {
@@ -142,7 +134,6 @@ impl Link {
             ended: tokio::sync::Notify::new(),
             closed: Cell::new(false),
             retired: Cell::new(false),
-            protocol: Cell::new(PROTOCOL_MAX),
         }
     }
 
@@ -152,62 +143,59 @@ impl Link {
         id
     }
 
-    /// Whether a call may be queued now. A node that could not be reached and has said hello since is dialed again.
-    pub fn admit(&self, me: &Me) -> Result<(), CallError> {
+    /// Fails during a backoff, which ends early if the peer has since connected to this node.
+    pub fn admit(&self, me: &LocalHello) -> Result<(), CallError> {
         let mut state = self.state.borrow_mut();
-        let Some(rest) = &state.rest else { return Ok(()) };
-        let is_back = rest.greetings.is_some_and(|before| before != self.greetings(me));
-        if !is_back && rest.until > Instant::now() {
-            return Err(rest.why.clone());
+        let Some(backoff) = &state.backoff else { return Ok(()) };
+        let has_returned = backoff.hello_count.is_some_and(|before| before != self.hello_count(me));
+        if !has_returned && backoff.until > Instant::now() {
+            return Err(backoff.error.clone());
         }
-        if is_back {
+        if has_returned {
             state.failures = 0;
         }
-        state.rest = None;
+        state.backoff = None;
         Ok(())
     }
 
-    /// How often the node that it leads to said hello to this one.
-    fn greetings(&self, me: &Me) -> u64 {
-        self.key.node.map_or(0, |node| me.greetings(node))
+    fn hello_count(&self, me: &LocalHello) -> u64 {
+        self.key.node.map_or(0, |node| me.hello_count(node))
     }
 
-    /// Whether another call may wait for its answer, written or not: a node that answers slowly, or reads
-    /// nothing, costs a bounded part of this one's memory and holds up none of its calls to others.
-    pub fn has_room(&self, bytes: usize, count_max: usize, bytes_max: usize) -> bool {
+    /// Whether another call may be pending, sent or not. Bounds the memory held for a slow peer.
+    pub fn has_capacity(&self, bytes: usize, count_max: usize, bytes_max: usize) -> bool {
         let state = self.state.borrow();
         let full = state.waiters.len() >= count_max || state.waiting_bytes + bytes > bytes_max;
         state.waiters.is_empty() || !full
     }
 
-    /// Whether forgetting the link would lose anything.
+    /// Whether the link is running or backing off, and so must stay in the pool.
     pub fn in_use(&self) -> bool {
         let state = self.state.borrow();
-        state.running || state.rest.as_ref().is_some_and(|rest| rest.until > Instant::now())
+        state.running
+            || state.backoff.as_ref().is_some_and(|backoff| backoff.until > Instant::now())
     }
 
     pub fn is_open(&self) -> bool {
         self.state.borrow().open
     }
 
-    /// The other cluster to which the node at this address belongs, if the last that answered
-    /// there said so.
+    /// Returns the peer's cluster if it last refused this node for belonging to another one.
     pub fn other_cluster(&self) -> Option<ClusterId> {
         self.state.borrow().other_cluster
     }
 
-    /// Where it leads.
     pub fn address(&self) -> &str {
         &self.key.address
     }
 
-    /// Ends the connection for good.
-    pub fn end(&self) {
+    /// Closes the link permanently.
+    pub fn close(&self) {
         self.closed.set(true);
         self.ended.notify_waiters();
     }
 
-    /// New calls take another link: this one ends as soon as its own are answered.
+    /// Closes the link once its pending calls finish. New calls use another link.
     pub fn retire(self: &Rc<Self>) {
         if self.retired.replace(true) {
             return;
@@ -217,77 +205,81 @@ impl Link {
             while !link.is_idle(OUTDATED_IDLE) {
                 sleep(OUTDATED_IDLE).await;
             }
-            link.end();
+            link.close();
         });
     }
 
-    /// Ends the connection if nothing was heard on it for `silence`: a call ran out of time on it.
-    pub fn suspect(&self, silence: Duration) {
+    pub fn has_received_since(&self, time: Instant) -> bool {
+        self.state.borrow().last_received.is_some_and(|received| received > time)
+    }
+
+    /// Ends the connection if nothing was received for `silence`. Called after a call times out.
+    pub fn disconnect_if_silent(&self, silence: Duration) {
         let state = self.state.borrow();
-        if state.open && state.last_heard.is_none_or(|heard| heard.elapsed() >= silence) {
+        if state.open && state.last_received.is_none_or(|received| received.elapsed() >= silence) {
             self.ended.notify_waiters();
         }
     }
 
-    /// Drops the waiter of a call that will not wait, and its message if that was not written yet.
-    pub fn forget(&self, request_id: u64) {
+    /// Removes the waiter of an abandoned call, and its request if that is still queued.
+    pub fn cancel(&self, request_id: u64) {
         let waiter = self.state.borrow_mut().remove(request_id, &self.stats);
         if waiter.is_some_and(|waiter| !waiter.sent) {
-            self.outbox.take_back(request_id);
+            self.outbox.cancel(request_id);
         }
     }
 
-    /// Makes sure that a task works on the link.
-    pub fn start(self: &Rc<Self>, shared: &Rc<Shared>) {
+    /// Spawns the link's task unless it is already running.
+    pub fn start(self: &Rc<Self>, shared: &Rc<PoolContext>) {
         if std::mem::replace(&mut self.state.borrow_mut().running, true) {
             return;
         }
-        tokio::task::spawn_local(self.clone().work(shared.clone()));
+        tokio::task::spawn_local(self.clone().run(shared.clone()));
     }
 
-    /// Connects and serves until nothing waits any more.
-    async fn work(self: Rc<Self>, shared: Rc<Shared>) {
+    /// Connects and serves calls until none is queued.
+    async fn run(self: Rc<Self>, shared: Rc<PoolContext>) {
         loop {
-            let (began, greetings) = (Instant::now(), self.greetings(&shared.me));
-            let end = self.connection(&shared).await;
+            let (started, hello_count) = (Instant::now(), self.hello_count(&shared.me));
+            let end = self.run_connection(&shared).await;
             let now = Instant::now();
             let mut state = self.state.borrow_mut();
             state.open = false;
-            let opened = !matches!(end, End::NotOpened(_));
-            if opened && now - began >= SHORT_LIVED {
+            let opened = !matches!(end, ConnectionEnd::NotOpened(_));
+            if opened && now - started >= SHORT_LIVED {
                 state.failures = 0;
             } else {
                 state.failures += 1;
             }
-            // It was dialed in vain before the node came back: what waits is for the next connection.
-            let is_back = !opened && greetings != self.greetings(&shared.me);
-            if is_back {
+            // If the peer connected to this node during the failed dial, it is back: redial now.
+            let has_returned = !opened && hello_count != self.hello_count(&shared.me);
+            if has_returned {
                 state.failures = 0;
             }
-            // One connection that ends is no reason to rest: it is opened anew if calls wait.
-            let rests = state.failures > u32::from(opened);
-            let reason = end.for_unsent();
-            if rests {
+            // A single lost connection causes no backoff. It is reopened if calls are queued.
+            let backs_off = state.failures > u32::from(opened);
+            let reason = end.error_for_unsent();
+            if backs_off {
                 let until = now + shared.backoff(state.failures);
-                let greetings = (!opened).then_some(greetings);
-                state.rest = Some(Rest { until, why: reason.clone(), greetings });
+                let hello_count = (!opened).then_some(hello_count);
+                state.backoff = Some(Backoff { until, error: reason.clone(), hello_count });
             }
-            let unsent = if rests || self.closed.get() { self.outbox.drain() } else { Vec::new() };
-            let mut told: Vec<(Waiter, CallError)> = Vec::new();
-            let lost: Vec<u64> =
+            let unsent =
+                if backs_off || self.closed.get() { self.outbox.drain() } else { Vec::new() };
+            let mut failed: Vec<(Waiter, CallError)> = Vec::new();
+            let sent_ids: Vec<u64> =
                 state.waiters.iter().filter(|(_, w)| w.sent).map(|(id, _)| *id).collect();
-            for (ids, why) in [(lost, end.for_sent()), (unsent, reason)] {
-                told.extend(
+            for (ids, error) in [(sent_ids, end.error_for_sent()), (unsent, reason)] {
+                failed.extend(
                     ids.iter()
-                        .filter_map(|id| Some((state.remove(*id, &self.stats)?, why.clone()))),
+                        .filter_map(|id| Some((state.remove(*id, &self.stats)?, error.clone()))),
                 );
             }
-            let done = self.outbox.waiting().0 == 0;
+            let done = self.outbox.queued().0 == 0;
             state.running = !done;
             drop(state);
-            for (waiter, why) in told {
-                // A caller that left is not told.
-                let _ = waiter.answer.send(Err(why));
+            for (waiter, error) in failed {
+                let _ = waiter.reply_tx.send(Err(error));
             }
             if done {
                 return;
@@ -295,19 +287,18 @@ impl Link {
         }
     }
 
-    /// One connection, from dialing to its end.
-    async fn connection(&self, shared: &Rc<Shared>) -> End {
+    async fn run_connection(&self, shared: &Rc<PoolContext>) -> ConnectionEnd {
         let dialed = self.dial(shared).await;
         let (mut reader, mut writer, hello) = match dialed {
             Ok(dialed) => dialed,
             Err(error) => {
                 add(&shared.stats.dial_failed, 1);
                 tracing::debug!(address = %self.key.address, "no connection: {error}");
-                return End::NotOpened(error);
+                return ConnectionEnd::NotOpened(error);
             }
         };
         if self.closed.get() {
-            return End::NotOpened(CallError::NotSent(
+            return ConnectionEnd::NotOpened(CallError::NotSent(
                 "the connection was closed locally".to_string(),
             ));
         }
@@ -315,24 +306,24 @@ impl Link {
         add(&shared.stats.open, 1);
         {
             let mut state = self.state.borrow_mut();
-            (state.open, state.last_heard) = (true, Some(Instant::now()));
+            (state.open, state.last_received) = (true, Some(Instant::now()));
             state.other_cluster = None;
         }
-        let wire = Wire {
+        let frame_writer = FrameWriter {
             net: shared.net.clone(),
             from: shared.me.node(),
             to: hello.node,
             stall: shared.limits.stall,
             stats: shared.stats.clone(),
         };
-        let taken = |id: u64, sent: bool| self.taken(id, sent);
+        let on_dequeued = |id: u64, sent: bool| self.on_dequeued(id, sent);
         let end = tokio::select! {
             biased;
-            () = self.ended.notified() => End::Lost("the connection was closed locally".to_string()),
-            end = self.read(shared, &mut reader, &hello) => end,
-            written = wire.pump(&self.outbox, &mut writer, &taken) => match written {
-                Ok(()) => End::Lost("the connection was closed locally".to_string()),
-                Err(error) => End::Lost(format!("writing failed: {error}")),
+            () = self.ended.notified() => ConnectionEnd::Lost("the connection was closed locally".to_string()),
+            end = self.read_replies(shared, &mut reader, &hello) => end,
+            written = frame_writer.pump(&self.outbox, &mut writer, &on_dequeued) => match written {
+                Ok(()) => ConnectionEnd::Lost("the connection was closed locally".to_string()),
+                Err(error) => ConnectionEnd::Lost(format!("writing failed: {error}")),
             },
         };
         shared.stats.open.fetch_sub(1, std::sync::atomic::Ordering::Relaxed);
@@ -341,18 +332,18 @@ impl Link {
     }
 
     /// Connects and exchanges hellos.
-    async fn dial(&self, shared: &Shared) -> Result<Opened, CallError> {
-        let not_sent = |what: &str| CallError::NotSent(format!("{}: {what}", self.key.address));
+    async fn dial(&self, shared: &PoolContext) -> Result<Opened, CallError> {
+        let not_sent = |cause: &str| CallError::NotSent(format!("{}: {cause}", self.key.address));
         let dialed = timeout(shared.limits.connect, shared.net.dial(&self.key.address)).await;
         let stream = dialed
             .map_err(|_| not_sent("the connection attempt timed out"))?
             .map_err(|error| not_sent(&error.to_string()))?;
         let deadline = Instant::now() + shared.limits.connect;
-        let mine = shared.me.hello();
+        let local_hello = shared.me.hello();
         let (reader, mut writer) = split(stream);
         let mut reader = FrameReader::new(reader);
         let hello = async {
-            writer.write_all(&mine.frame(self.key.class)).await?;
+            writer.write_all(&local_hello.frame(self.key.class)).await?;
             writer.flush().await?;
             reader.first(deadline, HELLO_MAX_BYTES, &shared.stats).await
         };
@@ -361,64 +352,71 @@ impl Link {
             .map_err(|_| not_sent("the peer accepted the connection but sent no handshake"))?;
         let frame = match frame {
             Ok(frame) => frame,
-            Err(ReadEnd::NoFrame(error)) => {
-                shared.stats.bad_frame(&self.key.address, error);
+            Err(ReadEnd::InvalidFrame(error)) => {
+                shared.stats.record_bad_frame(&self.key.address, error);
                 return Err(not_sent("the peer is not a Kvasir node"));
             }
             Err(end) => return Err(not_sent(&end.to_string())),
         };
-        let judged = Hello::parse(&frame).map_err(Refuse::Heard).and_then(|hello| {
-            self.protocol.set(mine.judge(&hello).map_err(Refuse::Said)?);
+        let negotiated = Hello::parse(&frame).map_err(HandshakeRefusal::Remote).and_then(|hello| {
+            local_hello.negotiate(&hello).map_err(HandshakeRefusal::Local)?;
             match self.key.node {
-                Some(wanted) if wanted != hello.node => Err(Refuse::Said(Goodbye::OtherNode)),
+                Some(expected) if expected != hello.node => {
+                    Err(HandshakeRefusal::Local(CloseReason::OtherNode))
+                }
                 _ => Ok(hello),
             }
         });
-        match judged {
+        match negotiated {
             Ok(hello) => Ok((reader, writer, hello)),
-            Err(refuse) => {
-                if let Refuse::Heard(Goodbye::OtherCluster { cluster }) = &refuse {
+            Err(refusal) => {
+                if let HandshakeRefusal::Remote(CloseReason::OtherCluster { cluster }) = &refusal {
                     self.state.borrow_mut().other_cluster = Some(*cluster);
                 }
-                if let Refuse::Said(goodbye) = &refuse {
-                    let frame = goodbye.frame(self.key.class);
+                if let HandshakeRefusal::Local(reason) = &refusal {
+                    let frame = reason.frame(self.key.class);
                     let _ = timeout_at(deadline, writer.write_all(&frame)).await;
                 }
-                let (Refuse::Said(goodbye) | Refuse::Heard(goodbye)) = refuse;
-                shared.stats.goodbye(&self.key.address, &goodbye);
-                Err(CallError::Refused(goodbye))
+                let (HandshakeRefusal::Local(reason) | HandshakeRefusal::Remote(reason)) = refusal;
+                shared.stats.record_close(&self.key.address, &reason);
+                Err(CallError::Refused(reason))
             }
         }
     }
 
-    /// Hands replies to those who wait until the connection ends.
-    async fn read(&self, shared: &Shared, reader: &mut Reader, hello: &Hello) -> End {
+    /// Delivers replies to pending calls until the connection ends.
+    async fn read_replies(
+        &self,
+        shared: &PoolContext,
+        reader: &mut Reader,
+        hello: &Hello,
+    ) -> ConnectionEnd {
         let limits = &shared.limits;
         loop {
             let frame = match reader.next(limits.idle, limits.stall, &shared.stats).await {
                 Ok(frame) => frame,
-                Err(ReadEnd::NoFrame(error)) => {
-                    shared.stats.bad_frame(&self.key.address, error);
-                    return End::Lost(error.to_string());
+                Err(ReadEnd::InvalidFrame(error)) => {
+                    shared.stats.record_bad_frame(&self.key.address, error);
+                    return ConnectionEnd::Lost(error.to_string());
                 }
                 Err(ReadEnd::Idle) if !self.is_idle(limits.idle) => continue,
-                Err(end) => return End::Lost(end.to_string()),
+                Err(end) => return ConnectionEnd::Lost(end.to_string()),
             };
-            self.state.borrow_mut().last_heard = Some(Instant::now());
+            self.state.borrow_mut().last_received = Some(Instant::now());
             if shared.me.is_foreign(hello) {
-                let goodbye = Goodbye::OtherCluster { cluster: shared.me.hello().cluster };
-                shared.stats.goodbye(&self.key.address, &goodbye);
-                return End::Goodbye(goodbye);
+                let reason = CloseReason::OtherCluster { cluster: shared.me.hello().cluster };
+                shared.stats.record_close(&self.key.address, &reason);
+                return ConnectionEnd::Closed(reason);
             }
             match frame.header.kind {
-                FrameKind::Reply => self.reply(shared, &frame),
-                FrameKind::Goodbye => {
-                    let goodbye = Goodbye::parse(&frame);
-                    shared.stats.goodbye(&self.key.address, &goodbye);
-                    return End::Goodbye(goodbye);
+                FrameKind::Reply => self.deliver_reply(shared, &frame),
+                FrameKind::Close => {
+                    let reason = CloseReason::parse(&frame);
+                    shared.stats.record_close(&self.key.address, &reason);
+                    return ConnectionEnd::Closed(reason);
                 }
                 FrameKind::Hello | FrameKind::Request | FrameKind::Notice => {
-                    return End::Lost(
+                    return ConnectionEnd::Lost(
                         "the peer sent a frame that only the connecting side may send".to_string(),
                     );
                 }
@@ -426,32 +424,32 @@ impl Link {
         }
     }
 
-    /// Nothing waits for an answer, and nothing (notices have none) was sent for this long.
+    /// Whether no call is pending and nothing, not even a one-way message, was sent for `idle`.
     fn is_idle(&self, idle: Duration) -> bool {
         let state = self.state.borrow();
         state.waiters.is_empty() && state.last_used.is_none_or(|used| used.elapsed() >= idle)
     }
 
-    /// Answers one waiting call. A reply that nobody waits for is late or doubled: ignored.
-    fn reply(&self, shared: &Shared, frame: &Frame) {
+    /// Passes a reply to its pending call. Late and duplicate replies are ignored.
+    fn deliver_reply(&self, shared: &PoolContext, frame: &Frame) {
         let (id, mut state) = (frame.header.request_id, self.state.borrow_mut());
         let Some(waiter) = state.waiters.get(&id) else { return };
         let generation = frame.header.generation;
-        let answer = Reply::decode(&frame.body).map(|reply| Answer { reply, generation });
-        let answer = answer.map_err(|error| {
+        let result = Reply::decode(&frame.body).map(|reply| PeerReply { reply, generation });
+        let result = result.map_err(|error| {
             add(&shared.stats.bad_bodies, 1);
             CallError::Unknown(format!("cannot decode the response: {error}"))
         });
-        // The caller of a batch stops waiting by itself, once it has all parts.
-        let is_last = !matches!(answer, Ok(Answer { reply: Reply::Part(_), .. }));
-        let _ = waiter.answer.send(answer);
+        // The caller of a batch removes its own waiter once it has all parts.
+        let is_last = !matches!(result, Ok(PeerReply { reply: Reply::Part(_), .. }));
+        let _ = waiter.reply_tx.send(result);
         if is_last {
             state.remove(id, &self.stats);
         }
     }
 
-    /// The writer took a request off the queue.
-    fn taken(&self, request_id: u64, sent: bool) {
+    /// Called when the writer takes a request off the queue.
+    fn on_dequeued(&self, request_id: u64, sent: bool) {
         let mut state = self.state.borrow_mut();
         state.last_used = Some(Instant::now());
         if sent && let Some(waiter) = state.waiters.get_mut(&request_id) {
@@ -463,81 +461,76 @@ impl Link {
 type Reader = FrameReader<tokio::io::ReadHalf<BoxedStream>>;
 type Opened = (Reader, tokio::io::WriteHalf<BoxedStream>, Hello);
 
-enum Refuse {
-    Said(Goodbye),
-    Heard(Goodbye),
+enum HandshakeRefusal {
+    Local(CloseReason),
+    Remote(CloseReason),
 }
 
-impl End {
-    fn for_unsent(&self) -> CallError {
+impl ConnectionEnd {
+    fn error_for_unsent(&self) -> CallError {
         match self {
             Self::NotOpened(error) => error.clone(),
-            Self::Lost(why) => CallError::NotSent(why.clone()),
-            Self::Goodbye(goodbye) => CallError::Refused(goodbye.clone()),
+            Self::Lost(message) => CallError::NotSent(message.clone()),
+            Self::Closed(reason) => CallError::Refused(reason.clone()),
         }
     }
 
-    fn for_sent(&self) -> CallError {
+    fn error_for_sent(&self) -> CallError {
         match self {
             Self::NotOpened(error) => CallError::Unknown(error.to_string()),
-            Self::Lost(why) => CallError::Unknown(why.clone()),
-            Self::Goodbye(goodbye) => {
-                CallError::Unknown(format!("the connection ended: {goodbye}"))
-            }
+            Self::Lost(message) => CallError::Unknown(message.clone()),
+            Self::Closed(reason) => CallError::Unknown(format!("the connection ended: {reason}")),
         }
     }
 }
 
-/// The caller's side of a queued message. Dropping it forgets the call and takes the message back
-/// if it was not written yet.
-pub(super) struct Waiting {
+/// The caller's side of a request. Dropping it cancels the call and dequeues an unsent request.
+pub(super) struct PendingCall {
     link: Rc<Link>,
     request_id: u64,
-    answer: Option<mpsc::UnboundedReceiver<Result<Answer, CallError>>>,
+    reply_rx: Option<mpsc::UnboundedReceiver<Result<PeerReply, CallError>>>,
 }
 
-impl Waiting {
-    /// Registers the call, whose message has so many bytes, before it is queued; a notice (`wants_answer`
-    /// false) waits for nothing.
-    pub fn new(link: &Rc<Link>, request_id: u64, bytes: usize, wants_answer: bool) -> Self {
-        let answer = wants_answer.then(|| {
+impl PendingCall {
+    /// Registers a call before its request is queued. A one-way message gets no waiter.
+    pub fn new(link: &Rc<Link>, request_id: u64, bytes: usize, expects_reply: bool) -> Self {
+        let reply_rx = expects_reply.then(|| {
             let (sender, receiver) = mpsc::unbounded_channel();
-            let waiter = Waiter { sent: false, bytes, answer: sender };
+            let waiter = Waiter { sent: false, bytes, reply_tx: sender };
             link.state.borrow_mut().insert(request_id, waiter, &link.stats);
             receiver
         });
-        Self { link: link.clone(), request_id, answer }
+        Self { link: link.clone(), request_id, reply_rx }
     }
 
-    /// Waits for the answer without a deadline of its own.
-    pub async fn outcome(&mut self) -> Result<Answer, CallError> {
-        let gone = || CallError::Unknown("the connection's task ended".to_string());
-        match &mut self.answer {
-            Some(answer) => answer.recv().await.unwrap_or_else(|| Err(gone())),
-            None => Err(gone()),
+    /// Waits for the reply, without a timeout.
+    pub async fn outcome(&mut self) -> Result<PeerReply, CallError> {
+        let task_ended = || CallError::Unknown("the connection's task ended".to_string());
+        match &mut self.reply_rx {
+            Some(receiver) => receiver.recv().await.unwrap_or_else(|| Err(task_ended())),
+            None => Err(task_ended()),
         }
     }
 
-    /// Whether bytes of the request may have left.
+    /// Whether any part of the request may have been sent.
     pub fn was_sent(&self) -> bool {
         self.link.state.borrow().waiters.get(&self.request_id).is_none_or(|waiter| waiter.sent)
     }
 
-    /// The connection it waits on.
     pub fn link(&self) -> &Link {
         &self.link
     }
 
-    /// Leaves the message in the queue and waits for nothing.
-    pub fn forget(mut self) {
-        self.answer = None;
+    /// Leaves the request in the queue without waiting for a reply.
+    pub fn detach(mut self) {
+        self.reply_rx = None;
     }
 }
 
-impl Drop for Waiting {
+impl Drop for PendingCall {
     fn drop(&mut self) {
-        if self.answer.is_some() {
-            self.link.forget(self.request_id);
+        if self.reply_rx.is_some() {
+            self.link.cancel(self.request_id);
         }
     }
 }

@@ -1,11 +1,15 @@
-//! Accepts connections from other nodes, hands their requests to the node, sends back the answers.
+//! Accepts peer connections, dispatches their requests to the handler, and sends the replies.
 //!
-//! Bounds: connections, requests in work for each connection and, by kind, for the worker
-//! ([`crate::backpressure`]), bytes of answers that a peer has not read (beyond them it is not read from any more,
-//! and what is in work for it already is answered by a refusal unless its answer is short), time to the first
-//! whole frame, time inside a frame, time of silence. A request in excess is answered "overloaded", a notice in excess is
-//! dropped. A request whose deadline passed before its turn is not begun: nobody waits for it. A handler
-//! runs until its request's deadline, also when its connection is gone.
+//! These resources are bounded:
+//! - Connections.
+//! - Requests in flight, per connection and, by kind, per worker ([`crate::backpressure`]). An
+//!   excess request is refused as overloaded, and an excess notice (one-way message) is dropped.
+//! - Bytes of replies that a peer has not read. Beyond the limit the listener stops reading from
+//!   that peer, and replaces all but short replies with refusals.
+//! - The time until the first complete frame, within a frame, and between frames.
+//!
+//! A request whose deadline has already passed is not started. A handler runs until its request's
+//! deadline, even if the connection is gone.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -21,46 +25,45 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::batch::BATCH_BYTES;
-use super::dedup::Repeats;
+use super::dedup::DedupWindow;
 use super::frame::{BODY_MAX_BYTES, Class, Frame, FrameKind, Header};
-use super::handler::{Incoming, PeerHandler};
-use super::handshake::{Goodbye, HELLO_MAX_BYTES, Hello, Me};
+use super::handler::{PeerHandler, RequestHead};
+use super::handshake::{CloseReason, HELLO_MAX_BYTES, Hello, LocalHello};
 use super::message::{Refusal, Reply, Request};
-use super::outbox::{Outbox, Parcel, Wire};
+use super::outbox::{FrameWriter, Outbox, OutgoingFrame};
 use super::parts;
 use super::reader::{FrameReader, ReadEnd};
 use super::stats::{PeerStats, add};
-use crate::backpressure::{Permit, Pressure, Share};
-use crate::remote::Remote;
+use crate::backpressure::{Permit, Pressure, Quota};
+use crate::remote::RemoteClient;
 use crate::world::{BoxedStream, Listener, Net};
 
-/// Rest after an accept that failed, so that a process without file descriptors does not spin.
-const ACCEPT_REST: Duration = Duration::from_millis(50);
-/// Pause that an overloaded node asks for.
+/// Pause after a failed accept, so that a process without file descriptors does not spin.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
+/// The retry delay that an overloaded node returns.
 const OVERLOAD_PAUSE_MS: u64 = 50;
-/// An answer up to this length is sent whatever waits: a refusal is not much shorter.
-const SHORT_BYTES: usize = 1024;
-/// Time for what is still queued when a connection ends.
-const LAST_WORDS: Duration = Duration::from_secs(1);
-/// How long a node that has nothing in work any more still refuses requests before it closes connections: what
-/// is on its way then is answered "not applied", while a closed connection would leave it unknown.
+/// A reply this short is queued even if the outbox is full, since a refusal would save little.
+const SHORT_REPLY_BYTES: usize = 1024;
+/// Time allowed for writing queued frames when a connection ends.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a drained node keeps refusing requests before it closes connections. A request in
+/// transit then fails as "not applied", whereas closing would leave its outcome unknown.
 const LINGER: Duration = Duration::from_millis(200);
-/// Longest time that a frame's deadline may grant.
+/// Upper bound on the deadline in a frame header.
 const DEADLINE_MAX: Duration = Duration::from_secs(600);
 
-/// Bounds and times of the accepting side.
 #[derive(Debug, Clone)]
 pub struct ListenerLimits {
-    /// Connections at once, of this worker.
+    /// Concurrent connections per worker.
     pub connections: usize,
-    /// Requests and notices in work for one connection.
+    /// Requests and notices in flight per connection.
     pub requests: usize,
     pub request_bytes: usize,
-    /// Bytes of answers that may wait for one connection before its requests are not read any more.
+    /// Limit on the reply bytes queued for one connection. Reading pauses at half of it.
     pub reply_bytes: usize,
-    /// Bytes of answers that may wait for all connections of the worker, beside what is being written.
+    /// Limit on the reply bytes queued for all of the worker's connections.
     pub all_reply_bytes: usize,
-    /// Time from accepting to a whole hello.
+    /// Time allowed between accepting a connection and receiving a complete hello.
     pub hello: Duration,
     /// A connection without any frame for this long is closed.
     pub idle: Duration,
@@ -83,43 +86,39 @@ impl Default for ListenerLimits {
     }
 }
 
-struct Shared {
+struct ListenerState {
     net: Rc<dyn Net>,
-    me: Me,
-    /// The newest protocol that this node announces.
-    protocol: u8,
+    me: LocalHello,
     handler: Rc<dyn PeerHandler>,
     limits: ListenerLimits,
     stats: Arc<PeerStats>,
     pressure: Rc<Pressure>,
     draining: Cell<bool>,
     drain: Notify,
-    /// Requests in work over all connections.
-    in_work: Cell<usize>,
-    /// Told whenever a request or a connection ended.
+    in_flight: Cell<usize>,
+    /// Notified whenever a request or a connection ends.
     ended: Notify,
-    /// Outboxes of the open connections, to say goodbye on.
+    /// Outboxes of the open connections, for sending close frames.
     open: RefCell<BTreeMap<u64, (Class, Rc<Outbox>)>>,
     next_connection: Cell<u64>,
 }
 
-/// The accepting side of one worker thread. Cheap to clone.
+/// The peer listener of one worker thread. Cheap to clone.
 #[derive(Clone)]
-pub struct PeerListener(Rc<Shared>);
+pub struct PeerListener(Rc<ListenerState>);
 
 impl PeerListener {
-    /// Accepts nothing before [`PeerListener::run`]. `pressure` is that of its worker.
+    /// Creates a listener, which accepts nothing until [`PeerListener::run`].
     pub fn new(
         net: Rc<dyn Net>,
-        me: Me,
+        me: LocalHello,
         handler: Rc<dyn PeerHandler>,
         limits: ListenerLimits,
         stats: Arc<PeerStats>,
         pressure: Rc<Pressure>,
     ) -> Self {
-        Self(Rc::new(Shared {
+        Self(Rc::new(ListenerState {
             net,
-            protocol: me.hello().protocol_max,
             me,
             handler,
             limits,
@@ -127,15 +126,14 @@ impl PeerListener {
             pressure,
             draining: Cell::new(false),
             drain: Notify::new(),
-            in_work: Cell::new(0),
+            in_flight: Cell::new(0),
             ended: Notify::new(),
             open: RefCell::default(),
             next_connection: Cell::new(0),
         }))
     }
 
-    /// Accepts and serves connections until [`PeerListener::drain`]. Spawns tasks on the current
-    /// `LocalSet`.
+    /// Serves connections until [`PeerListener::drain`]. Must run inside a `LocalSet`.
     pub async fn run(&self, mut listener: Box<dyn Listener>) {
         let shared = &self.0;
         while !shared.draining.get() {
@@ -146,42 +144,41 @@ impl PeerListener {
             };
             match accepted {
                 Ok((stream, remote)) => {
-                    tokio::task::spawn_local(shared.clone().connection(stream, remote));
+                    tokio::task::spawn_local(shared.clone().run_connection(stream, remote));
                 }
                 Err(error) => {
                     tracing::debug!("accepting a peer connection failed: {error}");
-                    sleep(ACCEPT_REST).await;
+                    sleep(ACCEPT_BACKOFF).await;
                 }
             }
         }
     }
 
-    /// Stops accepting, refuses new requests with "does not serve now", waits until those in work
-    /// are answered (at most until the deadline) and what is on its way is refused, then says goodbye on
-    /// every connection and waits for the goodbyes to be written. The result is the number of requests that
-    /// were left behind.
+    /// Shuts down gracefully, and returns the number of requests left unfinished.
+    ///
+    /// Stops accepting and refuses new requests with [`Refusal::NotServing`]. Waits, at most until
+    /// `deadline`, for requests in flight to finish and for those in transit to be refused. Then
+    /// sends a close frame on every connection and waits for those frames to be written.
     pub async fn drain(&self, deadline: Instant) -> usize {
         let shared = &self.0;
         shared.draining.set(true);
         shared.drain.notify_waiters();
-        let answered = shared.until(deadline, || shared.in_work.get() == 0);
-        answered.await;
+        let finished = shared.wait_until(deadline, || shared.in_flight.get() == 0);
+        finished.await;
         tokio::time::sleep_until(deadline.min(Instant::now() + LINGER)).await;
-        let left = shared.in_work.get();
+        let unfinished = shared.in_flight.get();
         for (class, outbox) in shared.open.borrow().values() {
-            outbox.push_finished(Goodbye::Draining.frame(*class));
+            outbox.push_encoded(CloseReason::Draining.frame(*class));
             outbox.close();
         }
-        shared.until(deadline, || shared.open.borrow().is_empty()).await;
-        left
+        shared.wait_until(deadline, || shared.open.borrow().is_empty()).await;
+        unfinished
     }
 
-    /// Requests in work now.
-    pub fn in_work(&self) -> usize {
-        self.0.in_work.get()
+    pub fn in_flight(&self) -> usize {
+        self.0.in_flight.get()
     }
 
-    /// Connections that are open now.
     pub fn open_connections(&self) -> usize {
         self.0.open.borrow().len()
     }
@@ -189,8 +186,8 @@ impl PeerListener {
 
 type Writer = WriteHalf<BoxedStream>;
 
-impl Shared {
-    async fn until(&self, deadline: Instant, done: impl Fn() -> bool) {
+impl ListenerState {
+    async fn wait_until(&self, deadline: Instant, done: impl Fn() -> bool) {
         while !done() {
             if timeout_at(deadline, self.ended.notified()).await.is_err() {
                 return;
@@ -198,79 +195,82 @@ impl Shared {
         }
     }
 
-    /// One accepted connection, from its first byte to its end.
-    async fn connection(self: Rc<Self>, stream: BoxedStream, remote: Rc<Remote>) {
+    async fn run_connection(self: Rc<Self>, stream: BoxedStream, remote: Rc<RemoteClient>) {
         let (reader, mut writer) = split(stream);
         let mut reader = FrameReader::new(reader);
         let deadline = Instant::now() + self.limits.hello;
-        // Registered before the hello, so that connections which never say it count as well.
-        let number = self.next_connection.get();
-        self.next_connection.set(number + 1);
-        let outbox = Rc::new(Outbox::of_replies(self.pressure.replies()));
+        // Register before the handshake, so that connections which never send a hello also count.
+        let connection_id = self.next_connection.get();
+        self.next_connection.set(connection_id + 1);
+        let outbox = Rc::new(Outbox::for_replies(self.pressure.replies()));
         let full = self.open.borrow().len() >= self.limits.connections;
         if full {
-            self.refuse(&mut writer, &remote.address, Goodbye::Busy, Class::Control, deadline)
+            self.refuse(&mut writer, &remote.address, CloseReason::Busy, Class::Control, deadline)
                 .await;
             return;
         }
-        self.open.borrow_mut().insert(number, (Class::Control, outbox.clone()));
-        if let Some(hello) = self.greet(&mut reader, &mut writer, &remote.address, deadline).await {
-            self.open.borrow_mut().insert(number, (hello.class, outbox.clone()));
+        self.open.borrow_mut().insert(connection_id, (Class::Control, outbox.clone()));
+        if let Some(hello) =
+            self.handshake(&mut reader, &mut writer, &remote.address, deadline).await
+        {
+            self.open.borrow_mut().insert(connection_id, (hello.class, outbox.clone()));
             add(&self.stats.accepted, 1);
             add(&self.stats.open, 1);
             self.serve(&mut reader, &mut writer, &remote.address, &hello, &outbox).await;
             self.stats.open.fetch_sub(1, Ordering::Relaxed);
         }
         outbox.close();
-        // What is still in work for it may hold the queue for long.
+        // Free the queued replies now, because running handlers may keep the outbox alive.
         outbox.drain();
         let _ = timeout(Duration::from_millis(100), writer.shutdown()).await;
-        self.open.borrow_mut().remove(&number);
+        self.open.borrow_mut().remove(&connection_id);
         self.ended.notify_waiters();
     }
 
-    /// Exchanges hellos. `None`: they will not talk, and the other side was told why.
-    async fn greet(
+    /// Exchanges hellos. Returns `None` if the handshake fails; a refused peer is sent the reason.
+    async fn handshake(
         &self,
         reader: &mut FrameReader<tokio::io::ReadHalf<BoxedStream>>,
         writer: &mut Writer,
         remote: &str,
         deadline: Instant,
     ) -> Option<Hello> {
-        let mine = self.me.hello();
+        let local_hello = self.me.hello();
         let first = tokio::select! {
             biased;
             () = self.drain.notified() => return None,
             first = reader.first(deadline, HELLO_MAX_BYTES, &self.stats) => first,
         };
-        let (goodbye, class) = match first {
+        let (reason, class) = match first {
             Ok(frame) => match Hello::parse(&frame) {
-                Ok(hello) => match mine.judge(&hello) {
-                    Ok(_) if self.draining.get() => (Goodbye::Draining, hello.class),
-                    Ok(_) if self.is_twin(&hello) => (Goodbye::Twin, hello.class),
+                Ok(hello) => match local_hello.negotiate(&hello) {
+                    Ok(_) if self.draining.get() => (CloseReason::Draining, hello.class),
+                    Ok(_) if self.is_duplicate_process(&hello) => {
+                        (CloseReason::DuplicateProcess, hello.class)
+                    }
                     Ok(_) => {
-                        let said = mine.frame(hello.class);
-                        return match timeout_at(deadline, writer.write_all(&said)).await {
+                        let hello_frame = local_hello.frame(hello.class);
+                        return match timeout_at(deadline, writer.write_all(&hello_frame)).await {
                             Ok(Ok(())) => {
-                                self.me.greeted_by(hello.node);
+                                self.me.record_hello(hello.node);
                                 Some(hello)
                             }
                             _ => None,
                         };
                     }
-                    Err(goodbye) => (goodbye, hello.class),
+                    Err(reason) => (reason, hello.class),
                 },
-                Err(goodbye) => (goodbye, frame.header.class),
+                Err(reason) => (reason, frame.header.class),
             },
-            Err(ReadEnd::NoFrame(error)) => {
-                self.stats.bad_frame(remote, error);
-                (Goodbye::Garbage, Class::Control)
+            Err(ReadEnd::InvalidFrame(error)) => {
+                self.stats.record_bad_frame(remote, error);
+                (CloseReason::InvalidHello, Class::Control)
             }
-            Err(ReadEnd::Stalled) => (Goodbye::Garbage, Class::Control),
-            // A probe that connects and closes says nothing, and is told nothing.
+            Err(ReadEnd::Stalled) => (CloseReason::InvalidHello, Class::Control),
+            // A probe that only connects and closes gets no close frame.
             Err(_) => return None,
         };
-        self.refuse(writer, remote, goodbye, class, deadline).await;
+        self.refuse(writer, remote, reason, class, deadline).await;
         None
     }
 
@@ -278,20 +278,19 @@ impl Shared {
         &self,
         writer: &mut Writer,
         remote: &str,
-        goodbye: Goodbye,
+        reason: CloseReason,
         class: Class,
         deadline: Instant,
     ) {
-        self.stats.goodbye(remote, &goodbye);
-        let soon = deadline.max(Instant::now() + Duration::from_millis(100));
-        let said = async {
-            writer.write_all(&goodbye.frame(class)).await?;
+        self.stats.record_close(remote, &reason);
+        let write_deadline = deadline.max(Instant::now() + Duration::from_millis(100));
+        let write = async {
+            writer.write_all(&reason.frame(class)).await?;
             writer.shutdown().await
         };
-        let _ = timeout_at(soon, said).await;
+        let _ = timeout_at(write_deadline, write).await;
     }
 
-    /// Reads requests and writes answers until the connection ends.
     async fn serve(
         self: &Rc<Self>,
         reader: &mut FrameReader<tokio::io::ReadHalf<BoxedStream>>,
@@ -300,14 +299,14 @@ impl Shared {
         hello: &Hello,
         outbox: &Rc<Outbox>,
     ) {
-        let wire = Wire {
+        let frame_writer = FrameWriter {
             net: self.net.clone(),
             from: self.me.node(),
             to: hello.node,
             stall: self.limits.stall,
             stats: self.stats.clone(),
         };
-        let mut written = pin!(wire.pump(outbox, writer, &|_, _| {}));
+        let mut written = pin!(frame_writer.pump(outbox, writer, &|_, _| {}));
         let ended = tokio::select! {
             biased;
             written = &mut written => {
@@ -316,86 +315,85 @@ impl Shared {
                 }
                 return;
             }
-            ended = self.requests(reader, remote, hello, outbox) => ended,
+            ended = self.read_requests(reader, remote, hello, outbox) => ended,
         };
-        if let Some(goodbye) = ended {
-            self.stats.goodbye(remote, &goodbye);
-            outbox.push_finished(goodbye.frame(hello.class));
+        if let Some(reason) = ended {
+            self.stats.record_close(remote, &reason);
+            outbox.push_encoded(reason.frame(hello.class));
         }
-        // What was answered still leaves, as far as the other side takes it; the writer goes on
-        // where it was, so that no frame is cut.
+        // Flush the queued replies. Resume the same write future, so that no frame is truncated.
         outbox.close();
-        let _ = timeout(LAST_WORDS, written).await;
+        let _ = timeout(FLUSH_TIMEOUT, written).await;
     }
 
-    /// Reads frames until the connection ends; the goodbye to say, if one is due.
-    async fn requests(
+    /// Reads frames until the connection ends. Returns the close reason to send, if any.
+    async fn read_requests(
         self: &Rc<Self>,
         reader: &mut FrameReader<tokio::io::ReadHalf<BoxedStream>>,
         remote: &str,
         hello: &Hello,
         outbox: &Rc<Outbox>,
-    ) -> Option<Goodbye> {
-        let load = Rc::new(Load::default());
-        let mut repeats = Repeats::default();
+    ) -> Option<CloseReason> {
+        let load = Rc::new(ConnectionLoad::default());
+        let mut dedup = DedupWindow::default();
         loop {
-            // A peer that reads none of its answers stops the writer, whose stall time ends this.
-            // Half of the room is for what is in work then.
-            outbox.below(self.limits.reply_bytes / 2).await;
+            // Pause at half the limit, leaving room for the replies to requests in flight. If the
+            // peer never reads, the writer's stall timeout ends this wait.
+            outbox.wait_below(self.limits.reply_bytes / 2).await;
             let next = reader.next(self.limits.idle, self.limits.stall, &self.stats).await;
             let frame = match next {
                 Ok(frame) => frame,
-                Err(ReadEnd::NoFrame(error)) => {
-                    self.stats.bad_frame(remote, error);
-                    return Some(Goodbye::FramingLost);
+                Err(ReadEnd::InvalidFrame(error)) => {
+                    self.stats.record_bad_frame(remote, error);
+                    return Some(CloseReason::FramingLost);
                 }
                 Err(ReadEnd::Idle) if load.requests.get() > 0 => continue,
                 Err(_) => return None,
             };
             if self.me.is_foreign(hello) {
-                return Some(Goodbye::OtherCluster { cluster: self.me.hello().cluster });
+                return Some(CloseReason::OtherCluster { cluster: self.me.hello().cluster });
             }
-            if self.is_twin(hello) {
-                return Some(Goodbye::Twin);
+            if self.is_duplicate_process(hello) {
+                return Some(CloseReason::DuplicateProcess);
             }
             match frame.header.kind {
-                // The first one answers, or has.
+                // Ignore a duplicate, since the original request gets the reply.
                 FrameKind::Request
-                    if !repeats.is_new(frame.header.request_id)
-                        && !self.handler.takes_repeats() =>
+                    if !dedup.is_new(frame.header.request_id)
+                        && !self.handler.accepts_duplicates() =>
                 {
                     add(&self.stats.repeated, 1);
                     tracing::debug!(node = %hello.node, "duplicate request");
                 }
                 FrameKind::Request | FrameKind::Notice => {
-                    self.request(&frame, hello, outbox, &load);
+                    self.start_request(&frame, hello, outbox, &load);
                 }
-                FrameKind::Goodbye => {
-                    self.stats.goodbye(remote, &Goodbye::parse(&frame));
+                FrameKind::Close => {
+                    self.stats.record_close(remote, &CloseReason::parse(&frame));
                     return None;
                 }
-                FrameKind::Hello | FrameKind::Reply => return Some(Goodbye::FramingLost),
+                FrameKind::Hello | FrameKind::Reply => return Some(CloseReason::FramingLost),
             }
         }
     }
 
-    /// Whether this connection brings data of a process that does not carry its node id.
-    fn is_twin(&self, hello: &Hello) -> bool {
-        hello.class == Class::Data && !self.handler.carries_its_id(hello)
+    /// Whether this is a data connection from a process whose node id a newer process has taken.
+    fn is_duplicate_process(&self, hello: &Hello) -> bool {
+        hello.class == Class::Data && !self.handler.is_current_process(hello)
     }
 
-    /// Starts the work on one request, or answers at once that it is not done.
-    fn request(
+    /// Spawns the handler for one request, or refuses the request immediately.
+    fn start_request(
         self: &Rc<Self>,
         frame: &Frame,
         hello: &Hello,
         outbox: &Rc<Outbox>,
-        load: &Rc<Load>,
+        load: &Rc<ConnectionLoad>,
     ) {
         let header = frame.header;
         let is_notice = header.kind == FrameKind::Notice;
         let left = Duration::from_millis(u64::from(header.deadline_left_ms)).min(DEADLINE_MAX);
-        let head = Incoming {
+        let head = RequestHead {
             deadline: Instant::now() + left,
             class: hello.class,
             route: header.route,
@@ -405,34 +403,34 @@ impl Shared {
             Ok(admitted) => admitted,
             Err(_) if is_notice => return,
             Err(refusal) => {
-                return self.answer(outbox, &header, 0, Reply::Refused(refusal), true);
+                return self.send_reply(outbox, &header, 0, Reply::Refused(refusal), true);
             }
         };
         let generation = self.handler.generation();
-        let work = InWork::begin(self, load, frame.body.len());
-        let only_reads = request.only_reads();
+        let guard = InFlightGuard::begin(self, load, frame.body.len());
+        let read_only = request.is_read_only();
         let (outbox, from) = (outbox.clone(), hello.node);
         tokio::task::spawn_local(async move {
             let respond = |reply| {
                 if !is_notice {
-                    work.shared.answer(&outbox, &header, generation, reply, only_reads);
+                    guard.shared.send_reply(&outbox, &header, generation, reply, read_only);
                 }
             };
-            respond(work.shared.process(from, request, head, (&outbox, respond)).await);
-            drop((work, permit));
+            respond(guard.shared.process(from, request, head, (&outbox, respond)).await);
+            drop((guard, permit));
         });
     }
 
-    /// Processes a request unless its deadline has passed. Of a batch, the last part is returned and the others are sent.
+    /// Processes a request. For a batch, sends all reply parts but the last, which it returns.
     async fn process(
         &self,
         from: NodeId,
         request: Request,
-        head: Incoming,
+        head: RequestHead,
         (outbox, respond): (&Outbox, impl Fn(Reply)),
     ) -> Reply {
         if head.deadline <= Instant::now() {
-            self.pressure.too_late();
+            self.pressure.count_too_late();
             return Reply::Refused(Refusal::Deadline);
         }
         let handled = async {
@@ -446,7 +444,7 @@ impl Shared {
                     (part, false) => respond(part),
                 }
                 // Large values are read no faster than the peer receives them.
-                outbox.below(BATCH_BYTES).await;
+                outbox.wait_below(BATCH_BYTES).await;
             }
         };
         timeout_at(head.deadline, handled).await.unwrap_or_else(|_| {
@@ -454,12 +452,12 @@ impl Shared {
         })
     }
 
-    /// Decodes a request that may be worked on now, and takes a place for it where its kind needs one.
+    /// Decodes a request if the limits allow it, and acquires a backpressure permit if needed.
     fn admit(
         &self,
         frame: &Frame,
-        head: &Incoming,
-        load: &Load,
+        head: &RequestHead,
+        load: &ConnectionLoad,
     ) -> Result<(Request, Option<Permit>), Refusal> {
         if self.draining.get() {
             return Err(Refusal::NotServing("the node is shutting down".to_string()));
@@ -477,43 +475,41 @@ impl Shared {
         if requests >= self.limits.requests || (requests > 0 && bytes > self.limits.request_bytes) {
             return Err(overloaded());
         }
-        let malformed = |why: String| {
+        let malformed = |message: String| {
             add(&self.stats.bad_bodies, 1);
-            Refusal::Malformed(why)
+            Refusal::Malformed(message)
         };
         let request = Request::decode(&frame.body).map_err(|error| malformed(error.to_string()))?;
-        if matches!(request, Request::Batch(_)) && self.protocol < 2 {
-            return Err(malformed("a batch in protocol 1".to_string()));
-        }
         if request.class() != head.class || frame.header.class != head.class {
             return Err(malformed(format!("{} on the wrong connection", request.name())));
         }
-        let piece = Share { count: 1, bytes: frame.body.len() };
-        let permit = request.work().map(|work| self.pressure.enter(work, piece)).transpose();
+        let weight = Quota { count: 1, bytes: frame.body.len() };
+        let permit = request.work_kind().map(|work| self.pressure.enter(work, weight)).transpose();
         Ok((request, permit.map_err(|_| overloaded())?))
     }
 
-    /// Queues the answer to a request; one that no frame can carry, or for which there is no room, becomes a
-    /// refusal.
-    fn answer(
+    /// Queues a reply, or a refusal if the reply is too large for a frame or for the outbox.
+    fn send_reply(
         &self,
         outbox: &Outbox,
         request: &Header,
         generation: u64,
         reply: Reply,
-        only_reads: bool,
+        read_only: bool,
     ) {
         let mut body = reply.encode();
-        let (own, all) = match request.class {
-            // What keeps the cluster together does not wait for those who leave data unread.
+        let (connection_max, worker_max) = match request.class {
+            // Control replies must not be refused because other peers leave data replies unread.
             Class::Control => (self.limits.reply_bytes, usize::MAX),
             _ => (self.limits.reply_bytes, self.limits.all_reply_bytes),
         };
         let too_long = body.len() > BODY_MAX_BYTES;
-        let is_full = || body.len() > SHORT_BYTES && outbox.is_full(body.len(), own, all);
+        let is_full = || {
+            body.len() > SHORT_REPLY_BYTES && outbox.is_full(body.len(), connection_max, worker_max)
+        };
         if too_long || is_full() {
             add(&self.stats.replies_refused, usize::from(!too_long));
-            let refusal = match (only_reads || self.handler.only_tells(&reply), too_long) {
+            let refusal = match (read_only || self.handler.is_read_only_reply(&reply), too_long) {
                 (true, true) => Refusal::TooLarge { bytes: body.len() as u64 },
                 (true, false) => Refusal::Overloaded { retry_after_ms: OVERLOAD_PAUSE_MS },
                 (false, true) => Refusal::Unknown("the response is too large".to_string()),
@@ -527,36 +523,36 @@ impl Shared {
             generation,
             ..Header::plain(FrameKind::Reply, request.class)
         };
-        outbox.push_reply(Parcel { header, body: body.into(), deadline: None });
+        outbox.push_reply(OutgoingFrame { header, body: body.into(), deadline: None });
     }
 }
 
-/// What one connection has in work.
+/// The requests in flight on one connection.
 #[derive(Debug, Default)]
-struct Load {
+struct ConnectionLoad {
     requests: Cell<usize>,
     bytes: Cell<usize>,
 }
 
-/// Counts one request as in work until dropped.
-struct InWork {
-    shared: Rc<Shared>,
-    load: Rc<Load>,
+/// Counts one request as in flight until dropped.
+struct InFlightGuard {
+    shared: Rc<ListenerState>,
+    load: Rc<ConnectionLoad>,
     bytes: usize,
 }
 
-impl InWork {
-    fn begin(shared: &Rc<Shared>, load: &Rc<Load>, bytes: usize) -> Self {
-        shared.in_work.set(shared.in_work.get() + 1);
+impl InFlightGuard {
+    fn begin(shared: &Rc<ListenerState>, load: &Rc<ConnectionLoad>, bytes: usize) -> Self {
+        shared.in_flight.set(shared.in_flight.get() + 1);
         load.requests.set(load.requests.get() + 1);
         load.bytes.set(load.bytes.get() + bytes);
         Self { shared: shared.clone(), load: load.clone(), bytes }
     }
 }
 
-impl Drop for InWork {
+impl Drop for InFlightGuard {
     fn drop(&mut self) {
-        self.shared.in_work.set(self.shared.in_work.get() - 1);
+        self.shared.in_flight.set(self.shared.in_flight.get() - 1);
         self.load.requests.set(self.load.requests.get() - 1);
         self.load.bytes.set(self.load.bytes.get() - self.bytes);
         self.shared.ended.notify_waiters();

@@ -1,399 +1,279 @@
-//! What nodes ask of each other and answer: postcard bodies of request, reply and notice frames.
+//! Requests and replies between nodes: the postcard bodies of request, reply and notice frames.
 //!
-//! Protocols whose messages belong to a core (gossip, ballots, the cluster document) or to the
-//! coordinator travel as bytes that their rooms encode: this room needs to know none of them. The
-//! order of variants is the format: new ones go to the end, none is ever removed or moved while a
-//! protocol version that knows it is spoken.
+//! Messages of the core protocols (gossip, ballots, the cluster document) and of the coordinator
+//! are carried as opaque bytes, so this module does not depend on them.
+//!
+//! The order of variants is the wire format. Add new ones at the end, and never remove or move one
+//! while a supported protocol version has it.
 
 use bytes::Bytes;
 use kvasir_core::id::NodeId;
 use kvasir_core::limits::{BUCKET_MAX_BYTES, KEY_MAX_BYTES};
-use kvasir_core::list::Place;
+use kvasir_core::list::ListPosition;
 use kvasir_core::list::name::NAME_MAX_BYTES;
-use kvasir_core::merkle::{BITS_MAX, Node};
+use kvasir_core::merkle::{BITS_MAX, Subtree};
 
 use kvasir_core::ring::{Durability, Partition};
-use kvasir_core::usage::{Report, Selection};
-use kvasir_core::version::{Dot, Outranked, Stamp};
+use kvasir_core::usage::{UsageQuery, UsageReport};
+use kvasir_core::version::{Dot, Outranked, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::batch::{self, Item, LeaseHolder, Many, Offer, Operation, RELAY_MAX};
-use super::body::{BodyError, bounded, decode, encode};
+use super::batch::{self, BatchItem, LeaseHolder, Operation};
+use super::body::{BodyError, check_length, decode, encode};
 use super::frame::Class;
 use super::inspection::Inspection;
 use super::pubsub::{PubSubReply, PubSubRequest};
 pub use super::refusal::Refusal;
-use crate::backpressure::Work;
+use crate::backpressure::WorkKind;
 
-/// Something asked of another node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
-    /// A gossip message (`kvasir_core::gossip`). Sent as a notice; answered by notices.
+    /// A gossip message (`kvasir_core::gossip`). Both it and any responses are sent one-way.
     Gossip(Bytes),
-    /// A message of the ballots by which members accept the next cluster document.
+    /// A Paxos message of the vote on the next cluster document.
     Ballot(Bytes),
-    /// Send the newest cluster document if its epoch is above this one.
+    /// Return the newest cluster document if its epoch is above `have_epoch`.
     FetchDocument {
-        /// The newest epoch that the sender holds; 0 when it holds none.
+        /// The sender's newest epoch; 0 if it has no document.
         have_epoch: u64,
     },
-    /// Merge this set into the record of the key.
+    /// Merge `delta` into the key's record.
     Apply {
-        /// The bucket, 1 to 255 bytes.
+        /// 1 to 255 bytes, as in all variants.
         bucket: Bytes,
-        /// The key, 1 to 4,096 bytes.
+        /// 1 to 4,096 bytes, as in all variants.
         key: Bytes,
-        /// A canonical encoded set.
+        /// A record (sibling set) in canonical encoding.
         delta: Bytes,
-        /// What the acknowledgement promises.
+        /// The durability that the acknowledgement guarantees.
         durability: Durability,
     },
-    /// Send the set of the key.
+    /// Return the key's record.
     Read {
-        /// The bucket, 1 to 255 bytes.
         bucket: Bytes,
-        /// The key, 1 to 4,096 bytes.
         key: Bytes,
     },
-    /// Send the digest of the set of the key.
-    ReadDigest {
-        /// The bucket, 1 to 255 bytes.
-        bucket: Bytes,
-        /// The key, 1 to 4,096 bytes.
-        key: Bytes,
-    },
-    /// Coordinate a client's request, which the coordinator room encoded.
-    Coordinate(Bytes),
-    /// Merge this set into the fallback replica of the key, in the place of an owner that is down.
-    StandIn {
-        /// The bucket, 1 to 255 bytes.
-        bucket: Bytes,
-        /// The key, 1 to 4,096 bytes.
-        key: Bytes,
-        /// A canonical encoded set.
-        delta: Bytes,
-        /// What the acknowledgement promises.
-        durability: Durability,
-    },
-    /// Send the set of the fallback replica of the key.
-    ReadStandIn {
-        /// The bucket, 1 to 255 bytes.
-        bucket: Bytes,
-        /// The key, 1 to 4,096 bytes.
-        key: Bytes,
-    },
-    /// Coordinate a client's request though no owner: none of them is reachable.
-    CoordinateAsStandIn(Bytes),
-    /// Merge what was kept for this owner into the record of the key, durably.
-    Handoff {
-        /// The bucket, 1 to 255 bytes.
-        bucket: Bytes,
-        /// The key, 1 to 4,096 bytes.
-        key: Bytes,
-        /// A canonical encoded set.
-        set: Bytes,
-    },
-    /// Send what is held of a bucket in a partition, from a place on.
+    Retired5(Retired),
+    Retired6(Retired),
+    Retired7(Retired),
+    Retired8(Retired),
+    Retired9(Retired),
+    Retired10(Retired),
+    /// Return a page of a bucket's keys in one partition.
     Scan(Scan),
-    /// A question of anti-entropy (`kvasir_core::merkle`).
+    /// An anti-entropy request (`kvasir_core::merkle`).
     Repair(Bytes),
-    /// A message of reclaim between owners of one partition (`kvasir_core::reclaim`).
+    /// A reclaim message between the owners of one partition (`kvasir_core::reclaim`).
     Reclaim(Bytes),
-    /// Give a piece of your copy of a partition that moves to the asker, from a key on.
+    /// Return a chunk of a partition that is moving to the requester.
     CopyRange {
         partition: Partition,
-        /// The epoch in which the asker's tenure began.
+        /// The epoch in which the requester became an owner of the partition.
         since: u64,
-        /// Encoded table key to go on at; none for the beginning.
+        /// The encoded table key to resume at; `None` starts at the beginning.
         from: Option<Bytes>,
     },
-    /// Say what you did for the moves of partitions.
+    /// Report this node's progress on partition moves.
     MoveReport,
-    /// As [`Request::Apply`], and have other owners do so too: the write comes from another data center.
-    Relay(Relay),
-    /// Reserves the tag of a request that no supported version sends.
-    Retired,
-    /// Merge a set into the record of each key.
-    ApplyAll {
-        /// The keys with their canonical encoded sets.
-        sets: Many<Bytes>,
-        /// What the acknowledgement promises of all of them.
-        durability: Durability,
+    Retired16(Retired),
+    Retired17(Retired),
+    Retired18(Retired),
+    /// Return the Merkle tree's hash of a range within the partition.
+    Sum(Subtree),
+    Retired20(Retired),
+    Retired21(Retired),
+    /// Operations on keys. Since protocol 2, it supersedes `Apply` and `Read`.
+    Batch(Vec<BatchItem>),
+    /// Return usage counts, once the cluster document of this epoch is in force. Since 0.7.
+    Usage {
+        epoch: u64,
+        selection: UsageQuery,
     },
-    /// Send the sum of the Merkle tree over a part of the partition.
-    Sum(Node),
-    /// Send the digest of the set of each key, by the keyed hash of the Merkle trees.
-    ReadKeyedDigests(Many<()>),
-    /// As [`Request::ReadKeyedDigests`]; but where the leaf of an offer is yours too, answer with its digest and read nothing.
-    ReadByLeaves(Many<Option<Offer>>),
-    /// Operations on keys. Protocol 2; it supersedes all requests above that name keys.
-    Batch(Vec<Item>),
-    /// Send your counts, once the cluster document of this epoch is in force. Since 0.7.
-    Usage { epoch: u64, selection: Selection },
     /// Since 0.7.
     Script(ScriptRequest),
     /// Since 0.7.
     PubSub(PubSubRequest),
     /// The keys with these hashes have changed since [`Operation::Watch`]. Since 0.7.
     Changed(Vec<u64>),
-    /// Answered by JSON in a [`Reply::Message`]. Since 0.7.
+    /// The reply is JSON in a [`Reply::Message`]. Since 0.7.
     Inspect(Inspection),
 }
 
-/// About the Lua scripts that a node has cached.
+/// An operation on a node's Lua script cache.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ScriptRequest {
-    /// Send the source with this SHA-1.
+    /// Return the source with this SHA-1.
     Get(String),
-    /// Forget them all.
     Flush,
 }
 
-/// A write for all owners in a data center, sent to one of them. The frame's route and stamp are for all.
+/// Reserves the tag of a protocol 1 message. Being uninhabited, it never decodes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Relay {
-    /// The bucket, 1 to 255 bytes.
-    pub bucket: Bytes,
-    /// The key, 1 to 4,096 bytes.
-    pub key: Bytes,
-    /// A canonical encoded set.
-    pub delta: Bytes,
-    /// What each acknowledgement promises.
-    pub durability: Durability,
-    /// The other owners, at most [`RELAY_MAX`].
-    pub others: Vec<NodeId>,
-    /// Answer as soon as a majority of the data center stored it; otherwise wait a little for the others.
-    pub soon: bool,
-}
+pub enum Retired {}
 
-/// What became of a passed-on write at one owner.
+/// The result of a write on one owner.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Told {
+pub enum WriteAck {
     /// As [`Reply::Applied`].
     Stored,
     /// As [`Reply::Outranked`].
     Outranked {
-        /// The siblings, highest first.
+        /// The outranking siblings, highest first.
         dots: Vec<Dot>,
-        /// The highest stamp among them.
-        stamp: Stamp,
+        /// The highest timestamp among them.
+        timestamp: Timestamp,
     },
     /// As [`Reply::Refused`].
     Refused(Refusal),
 }
 
-/// What a list asks of one replica. The frame's route names the partition.
+/// A request to one replica for a page of a listing. The frame's route names the partition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Scan {
-    /// The bucket, 1 to 255 bytes; empty for all of them.
+    /// 1 to 255 bytes, or empty for all buckets.
     pub bucket: Bytes,
-    /// What the keys begin with, at most 4,096 bytes; may be empty.
+    /// Key prefix of at most 4,096 bytes; may be empty.
     pub prefix: Bytes,
-    /// Where to begin.
-    pub from: Place,
-    /// Whether whole sets are wanted; otherwise their shapes.
+    pub from: ListPosition,
+    /// Whether to return whole records, rather than their shapes (records without value bytes).
     pub values: bool,
-    /// Whether what is kept for others is asked for; otherwise what is owned.
-    pub stand_in: bool,
-    /// Most rows, at least one.
+    /// Whether to scan fallback replicas rather than owned data.
+    pub fallback: bool,
+    /// Maximum number of rows; at least one.
     pub rows: u32,
-    /// Bytes of rows after which no further one is sent.
+    /// The page ends once its rows reach this many bytes.
     pub bytes: u32,
 }
 
-/// What one replica holds from a place on.
+/// One replica's page of a listing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Scanned {
-    /// Keys by rising place, as the list calls them, each with its canonical encoded set or shape.
+pub struct ScanPage {
+    /// The keys in listing order, each with its encoded record or shape.
     pub rows: Vec<(Bytes, Bytes)>,
-    /// Where to go on; none at the end of the partition.
-    pub next: Option<Place>,
+    /// The position to resume at; `None` at the end of the partition.
+    pub next: Option<ListPosition>,
 }
 
-/// What a node answers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
-    /// The answer to [`Request::Ballot`], or to gossip that was sent as a request.
+    /// An opaque reply, for example to [`Request::Ballot`].
     Message(Bytes),
-    /// The newest cluster document as canonical JSON; none when the asker's is as new.
+    /// The newest cluster document as canonical JSON; `None` if the requester is up to date.
     Document(Option<Bytes>),
-    /// The set was merged and is as durable as was asked for.
+    /// The write was merged with the requested durability.
     Applied,
-    /// The set of the key, canonical; an empty set where nothing is stored.
+    /// The key's record in canonical encoding; an empty record if nothing is stored.
     Set(Bytes),
-    /// The digest of the set of the key; none where nothing is stored.
+    /// The digest of the key's record; `None` if nothing is stored.
     Digest(Option<[u8; 16]>),
-    /// The outcome of [`Request::Coordinate`], encoded by the coordinator room.
+    /// The outcome of [`Operation::Coordinate`], encoded by the coordinator module.
     Coordinated(Bytes),
-    /// It was not done, or nobody can say. See the variant.
+    /// The request failed, or its outcome is unknown.
     Refused(Refusal),
-    /// What was handed back is stored and synced.
-    HandedBack {
-        /// How long to wait before handing back more.
+    /// The handed-off data is stored and synced.
+    HandoffStored {
+        /// How long the sender should wait before delivering more.
         pause_ms: u64,
     },
-    /// The answer to [`Request::Scan`].
-    Scanned(Scanned),
-    /// What [`Request::Apply`] or [`Request::StandIn`] brought is stored as it asked, and siblings that it
-    /// does not cover stand above it there: where the last write wins, it is not what a read shows.
+    Scanned(ScanPage),
+    /// The write is stored, but this replica has concurrent siblings that rank higher in
+    /// last-write-wins order. A read in such a bucket would not return the write.
     Outranked {
-        /// The siblings, highest first.
+        /// The outranking siblings, highest first.
         dots: Vec<Dot>,
-        /// The highest stamp among them.
-        stamp: Stamp,
+        /// The highest timestamp among them.
+        timestamp: Timestamp,
     },
-    /// The answer to [`Request::Repair`].
     Repair(Bytes),
-    /// A piece of a partition's copy.
-    Piece {
-        /// Encoded table keys with their sets, in key order.
+    /// The reply to [`Request::CopyRange`].
+    Chunk {
+        /// Encoded table keys with their records, in key order.
         entries: Vec<(Bytes, Bytes)>,
-        /// Where the next piece begins; none behind the last.
+        /// The start of the next chunk; `None` after the last.
         next: Option<Bytes>,
-        /// Over both, from where the entries were read (`kvasir_core::ring::piece`).
+        /// Covers `entries` and `next`; see `kvasir_core::ring::moves::chunk`.
         checksum: u64,
-        /// How long to wait before asking for more.
+        /// How long to wait before requesting more.
         pause_ms: u64,
     },
-    /// The answer to [`Request::MoveReport`] (`kvasir_core::ring::driver::Report`).
+    /// An encoded `kvasir_core::ring::operation::driver::MoveReport`.
     MoveReport(Bytes),
-    /// The answer to [`Request::Relay`]: what became of it at each owner that has answered, the one that was
-    /// asked too.
-    Relayed(Vec<(NodeId, Told)>),
-    /// The answer to [`Request::ReadKeyedDigests`] and its like, in its order: as [`Reply::Digest`].
-    Digests(Vec<Option<[u8; 16]>>),
-    /// The answer to [`Request::ApplyAll`], in its order.
-    AppliedAll(Vec<Told>),
-    /// The answer to [`Request::Sum`]; none where the tree does not vouch for that part.
+    /// The result of [`Operation::Relay`] on each owner that replied, including the relaying one.
+    Relayed(Vec<(NodeId, WriteAck)>),
+    Retired14(Retired),
+    Retired15(Retired),
+    /// The reply to [`Request::Sum`]; `None` if the tree is not verified for that range.
     Sum(Option<u64>),
-    /// A part of the response to [`Request::Batch`]: replies, each after the index of its item.
+    /// A part of the response to [`Request::Batch`]: replies, each preceded by its item's index.
     Part(Bytes),
-    /// The response to [`Request::Usage`].
-    Usage(Box<Report>),
+    Usage(Box<UsageReport>),
     /// The response to [`Operation::Lease`].
     Lease(Option<LeaseHolder>),
     /// The response to [`Request::Script`].
     Script(Option<Bytes>),
-    /// The response to [`Request::PubSub`].
     PubSub(PubSubReply),
 }
 
-impl From<Result<Option<Outranked>, Refusal>> for Told {
-    fn from(said: Result<Option<Outranked>, Refusal>) -> Self {
-        match said {
+impl From<Result<Option<Outranked>, Refusal>> for WriteAck {
+    fn from(result: Result<Option<Outranked>, Refusal>) -> Self {
+        match result {
             Ok(None) => Self::Stored,
-            Ok(Some(Outranked { dots, stamp })) => Self::Outranked { dots, stamp },
-            Err(why) => Self::Refused(why),
+            Ok(Some(Outranked { dots, timestamp })) => Self::Outranked { dots, timestamp },
+            Err(refusal) => Self::Refused(refusal),
         }
     }
 }
 
-impl From<Told> for Result<Option<Outranked>, Refusal> {
-    fn from(told: Told) -> Self {
-        match told {
-            Told::Stored => Ok(None),
-            Told::Outranked { dots, stamp } => Ok(Some(Outranked { dots, stamp })),
-            Told::Refused(why) => Err(why),
-        }
-    }
-}
-
-impl From<Told> for Reply {
-    fn from(told: Told) -> Self {
-        match told {
-            Told::Stored => Self::Applied,
-            Told::Outranked { dots, stamp } => Self::Outranked { dots, stamp },
-            Told::Refused(why) => Self::Refused(why),
+impl From<WriteAck> for Result<Option<Outranked>, Refusal> {
+    fn from(ack: WriteAck) -> Self {
+        match ack {
+            WriteAck::Stored => Ok(None),
+            WriteAck::Outranked { dots, timestamp } => Ok(Some(Outranked { dots, timestamp })),
+            WriteAck::Refused(refusal) => Err(refusal),
         }
     }
 }
 
 impl Request {
-    /// Which connection it travels on: what keeps the cluster together never queues behind data, and
-    /// requests of clients never behind copies that move.
+    /// Returns the traffic class. Control traffic never queues behind data, and client requests
+    /// never queue behind partition transfers.
     pub fn class(&self) -> Class {
         match self {
             Self::Gossip(_) | Self::Ballot(_) | Self::FetchDocument { .. } | Self::MoveReport => {
                 Class::Control
             }
-            Self::Apply { .. }
-            | Self::Read { .. }
-            | Self::ReadDigest { .. }
-            | Self::Coordinate(_)
-            | Self::StandIn { .. }
-            | Self::ReadStandIn { .. }
-            | Self::CoordinateAsStandIn(_)
-            | Self::Handoff { .. }
-            | Self::Scan(_)
-            | Self::Repair(_)
-            | Self::Relay(_)
-            | Self::Retired
-            | Self::Batch(_)
-            | Self::ReadKeyedDigests(_)
-            | Self::ReadByLeaves(_)
-            | Self::ApplyAll { .. }
-            | Self::Sum(_)
-            | Self::Script(_)
-            | Self::PubSub(_)
-            | Self::Changed(_)
-            | Self::Reclaim(_) => Class::Data,
-            // The control thread asks for it, and has no other connections.
-            Self::Usage { selection: Selection::Node, .. } | Self::Inspect(_) => Class::Control,
-            Self::Usage { .. } => Class::Data,
+            // Sent by the control thread, which has only control connections.
+            Self::Usage { selection: UsageQuery::Node, .. } | Self::Inspect(_) => Class::Control,
             Self::CopyRange { .. } => Class::Stream,
+            _ => Class::Data,
         }
     }
 
-    /// Whose share of a worker it takes; none for what keeps the cluster together, which is never refused
-    /// for want of room.
-    pub fn work(&self) -> Option<Work> {
+    /// Returns the backpressure category. Control traffic has none, so it is never shed.
+    pub fn work_kind(&self) -> Option<WorkKind> {
         match self {
-            Self::Handoff { .. } => Some(Work::Handoff),
             Self::Batch(items)
                 if items.iter().all(|item| matches!(item.operation, Operation::Handoff(_))) =>
             {
-                Some(Work::Handoff)
+                Some(WorkKind::Handoff)
             }
-            Self::Repair(_) | Self::Reclaim(_) => Some(Work::Repair),
-            Self::CopyRange { .. } => Some(Work::Stream),
+            Self::Repair(_) | Self::Reclaim(_) => Some(WorkKind::Repair),
+            Self::CopyRange { .. } => Some(WorkKind::Stream),
             Self::Gossip(_) | Self::Ballot(_) | Self::FetchDocument { .. } | Self::MoveReport => {
                 None
             }
-            Self::Apply { .. }
-            | Self::Read { .. }
-            | Self::ReadDigest { .. }
-            | Self::Coordinate(_)
-            | Self::StandIn { .. }
-            | Self::ReadStandIn { .. }
-            | Self::CoordinateAsStandIn(_)
-            | Self::Scan(_)
-            | Self::Retired
-            | Self::Batch(_)
-            | Self::ReadKeyedDigests(_)
-            | Self::ReadByLeaves(_)
-            | Self::ApplyAll { .. }
-            | Self::Sum(_)
-            | Self::Usage { .. }
-            | Self::Script(_)
-            | Self::PubSub(_)
-            | Self::Changed(_)
-            | Self::Inspect(_)
-            | Self::Relay(_) => Some(Work::Replica),
+            _ => Some(WorkKind::Replica),
         }
     }
 
-    /// Whether it changes nothing for sure, whatever becomes of its answer.
-    pub fn only_reads(&self) -> bool {
+    /// Whether the request is certain to change nothing, whatever happens to its reply.
+    pub fn is_read_only(&self) -> bool {
         if let Self::Batch(items) = self {
-            return items.iter().all(|item| item.operation.only_reads());
+            return items.iter().all(|item| item.operation.is_read_only());
         }
         matches!(
             self,
             Self::Read { .. }
-                | Self::ReadDigest { .. }
-                | Self::ReadKeyedDigests(_)
-                | Self::ReadByLeaves(_)
-                | Self::ReadStandIn { .. }
                 | Self::Scan(_)
                 | Self::Sum(_)
                 | Self::Usage { .. }
@@ -404,7 +284,7 @@ impl Request {
         )
     }
 
-    /// A word for logs and metrics.
+    /// Returns the label for logs and metrics.
     pub fn name(&self) -> &'static str {
         match self {
             Self::Gossip(_) => "gossip",
@@ -412,80 +292,43 @@ impl Request {
             Self::FetchDocument { .. } => "fetch_document",
             Self::Apply { .. } => "apply",
             Self::Read { .. } => "read",
-            Self::ReadDigest { .. } => "read_digest",
-            Self::Coordinate(_) => "coordinate",
-            Self::StandIn { .. } => "stand_in",
-            Self::ReadStandIn { .. } => "read_stand_in",
-            Self::CoordinateAsStandIn(_) => "coordinate_as_stand_in",
-            Self::Handoff { .. } => "hand_back",
             Self::Scan(_) => "scan",
             Self::Repair(_) => "repair",
             Self::Reclaim(_) => "reclaim",
             Self::CopyRange { .. } => "copy_range",
             Self::MoveReport => "move_report",
-            Self::Relay(_) => "relay",
-            Self::Retired => "retired",
             Self::Batch(_) => "batch",
             Self::Usage { .. } => "usage",
             Self::Script(_) => "script",
             Self::PubSub(_) => "pubsub",
             Self::Changed(_) => "changed",
             Self::Inspect(_) => "inspect",
-            Self::ApplyAll { .. } => "apply_all",
             Self::Sum(_) => "sum",
-            Self::ReadKeyedDigests(_) => "read_keyed_digests",
-            Self::ReadByLeaves(_) => "read_by_leaves",
+            _ => "retired",
         }
     }
 
-    /// The body of its frame.
     pub fn encode(&self) -> Vec<u8> {
         encode(self)
     }
 
-    /// Reads a body and checks the bounds of bucket and key.
-    ///
-    /// # Errors
-    /// [`BodyError`]; nothing was changed.
+    /// Decodes a frame body and checks its length limits.
     pub fn decode(body: &[u8]) -> Result<Self, BodyError> {
         let request: Self = decode(body)?;
         match &request {
             Self::Apply { bucket, key, .. }
             | Self::Read { bucket, key }
-            | Self::ReadDigest { bucket, key }
-            | Self::StandIn { bucket, key, .. }
-            | Self::ReadStandIn { bucket, key }
-            | Self::Inspect(Inspection::Replica { bucket, key })
-            | Self::Handoff { bucket, key, .. } => {
-                bounded("bucket", bucket, BUCKET_MAX_BYTES)?;
-                bounded("key", key, KEY_MAX_BYTES)?;
+            | Self::Inspect(Inspection::Replica { bucket, key }) => {
+                check_length("bucket", bucket, BUCKET_MAX_BYTES)?;
+                check_length("key", key, KEY_MAX_BYTES)?;
             }
             Self::Scan(scan) => scan.check()?,
-            Self::Relay(relay) => relay.check()?,
             Self::Batch(items) => batch::check(items)?,
-            Self::ReadKeyedDigests(keys) => keys.check()?,
-            Self::ReadByLeaves(keys) => keys.check()?,
-            Self::ApplyAll { sets, .. } => sets.check()?,
             Self::Sum(node) if !node.is_valid() => {
-                let (what, bytes) = ("depth", usize::from(node.depth));
-                return Err(BodyError::OutOfBounds { what, bytes, limit: usize::from(BITS_MAX) });
+                let (field, bytes) = ("depth", usize::from(node.depth));
+                return Err(BodyError::OutOfBounds { field, bytes, limit: usize::from(BITS_MAX) });
             }
-            Self::Gossip(_)
-            | Self::Ballot(_)
-            | Self::FetchDocument { .. }
-            | Self::Coordinate(_)
-            | Self::CopyRange { .. }
-            | Self::MoveReport
-            | Self::CoordinateAsStandIn(_)
-            | Self::Repair(_)
-            | Self::Sum(_)
-            | Self::Retired
-            | Self::Usage { .. }
-            | Self::Script(_)
-            | Self::PubSub(_)
-            | Self::Changed(_)
-            | Self::Inspect(Inspection::Activity { .. })
-            | Self::Reclaim(_) => {}
+            _ => {}
         }
         Ok(request)
     }
@@ -510,20 +353,17 @@ impl Reply {
         Refusal::Unknown(format!("unexpected response {}", self.name()))
     }
 
-    /// Reads the reply to a write: the siblings that outrank it on that replica, if any.
-    ///
-    /// # Errors
-    /// The write was not acknowledged.
-    pub fn stored(self) -> Result<Option<Outranked>, Refusal> {
+    /// Interprets the reply to a write. `Ok` holds the siblings that outrank the write, if any.
+    pub fn into_write_result(self) -> Result<Option<Outranked>, Refusal> {
         match self {
             Self::Applied => Ok(None),
-            Self::Outranked { dots, stamp } => Ok(Some(Outranked { dots, stamp })),
-            Self::Refused(why) => Err(why),
+            Self::Outranked { dots, timestamp } => Ok(Some(Outranked { dots, timestamp })),
+            Self::Refused(refusal) => Err(refusal),
             other => Err(other.unexpected()),
         }
     }
 
-    /// A word for logs and metrics.
+    /// Returns the label for logs and metrics.
     pub fn name(&self) -> &'static str {
         match self {
             Self::Message(_) => "message",
@@ -533,33 +373,27 @@ impl Reply {
             Self::Digest(_) => "digest",
             Self::Coordinated(_) => "coordinated",
             Self::Refused(_) => "refused",
-            Self::HandedBack { .. } => "handed_back",
+            Self::HandoffStored { .. } => "handed_back",
             Self::Scanned(_) => "scanned",
             Self::Outranked { .. } => "outranked",
             Self::Repair(_) => "repair",
-            Self::Piece { .. } => "piece",
+            Self::Chunk { .. } => "piece",
             Self::MoveReport(_) => "move_report",
             Self::Relayed(_) => "relayed",
-            Self::Digests(_) => "digests",
-            Self::AppliedAll(_) => "applied_all",
             Self::Part(_) => "part",
             Self::Usage(_) => "usage",
             Self::Lease(_) => "lease",
             Self::Script(_) => "script",
             Self::PubSub(_) => "pubsub",
             Self::Sum(_) => "sum",
+            _ => "retired",
         }
     }
 
-    /// The body of its frame.
     pub fn encode(&self) -> Vec<u8> {
         encode(self)
     }
 
-    /// Reads a body.
-    ///
-    /// # Errors
-    /// [`BodyError`]; nothing was changed.
     pub fn decode(body: &[u8]) -> Result<Self, BodyError> {
         decode(body)
     }
@@ -568,39 +402,27 @@ impl Reply {
 impl Scan {
     fn check(&self) -> Result<(), BodyError> {
         let name_max = if self.bucket.is_empty() { NAME_MAX_BYTES } else { KEY_MAX_BYTES };
-        // Right behind the longest name is one byte more.
-        for (what, bytes, limit) in [
+        // The position just after the longest name is one byte longer than that name.
+        for (field, bytes, limit) in [
             ("bucket", self.bucket.len(), BUCKET_MAX_BYTES),
             ("prefix", self.prefix.len(), KEY_MAX_BYTES),
             ("place", self.from.key.len(), name_max + 1),
         ] {
             if bytes > limit {
-                return Err(BodyError::OutOfBounds { what, bytes, limit });
+                return Err(BodyError::OutOfBounds { field, bytes, limit });
             }
         }
         match self.rows {
-            0 => Err(BodyError::OutOfBounds { what: "rows", bytes: 0, limit: u32::MAX as usize }),
+            0 => Err(BodyError::OutOfBounds { field: "rows", bytes: 0, limit: u32::MAX as usize }),
             _ => Ok(()),
-        }
-    }
-}
-
-impl Relay {
-    fn check(&self) -> Result<(), BodyError> {
-        bounded("bucket", &self.bucket, BUCKET_MAX_BYTES)?;
-        bounded("key", &self.key, KEY_MAX_BYTES)?;
-        match self.others.len() {
-            1..=RELAY_MAX => Ok(()),
-            others => {
-                Err(BodyError::OutOfBounds { what: "owners", bytes: others, limit: RELAY_MAX })
-            }
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::batch::BATCH_KEYS_MAX;
+    use super::super::batch::{BATCH_KEYS_MAX, Delta, RELAY_MAX};
+    use super::super::frame::Route;
     use super::*;
     use proptest::prelude::*;
 
@@ -613,87 +435,71 @@ mod tests {
         }
     }
 
-    fn scan(prefix: usize, place: usize, rows: u32) -> Scan {
+    fn scan(prefix: usize, from_length: usize, rows: u32) -> Scan {
         Scan {
             bucket: Bytes::from_static(b"b"),
             prefix: vec![1; prefix].into(),
-            from: Place::of(7, &vec![2; place]),
+            from: ListPosition::new(7, &vec![2; from_length]),
             values: true,
-            stand_in: false,
+            fallback: false,
             rows,
             bytes: 9,
         }
     }
 
-    fn relay(others: usize) -> Request {
-        Request::Relay(Relay {
-            bucket: Bytes::from_static(b"b"),
-            key: Bytes::from_static(b"k"),
-            delta: Bytes::from_static(b"delta"),
-            durability: Durability::Each,
-            others: vec![NodeId::from_bytes([9; 16]); others],
-            soon: true,
-        })
+    fn batch(keys: usize, length: usize, operation: Operation) -> Request {
+        let key = kvasir_storage::TableKey::new(0, b"b", &vec![1; length]);
+        let route = Route { partition: Partition { k: 0, index: 0 }, version: 1, entry_hash: 1 };
+        Request::Batch(vec![BatchItem { key, route, operation }; keys])
     }
 
-    fn many<T: Clone>(keys: usize, length: usize, what: T) -> Many<T> {
-        let keys = vec![(Bytes::from(vec![1; length]), what); keys];
-        Many { document: [9; 32], bucket: Bytes::from_static(b"b"), keys }
+    fn relay(others: usize) -> Request {
+        let delta = Delta { set: Bytes::from_static(b"delta"), durability: Durability::Each };
+        let others = vec![NodeId::from_bytes([9; 16]); others];
+        batch(1, 1, Operation::Relay { delta, others, ack_at_majority: true })
     }
 
     #[test]
-    fn bodies_round_trip() {
+    fn message_bodies_round_trip() {
         for request in [
             apply(b"b", b"k"),
             Request::Gossip(Bytes::from_static(b"g")),
             Request::FetchDocument { have_epoch: u64::MAX },
-            Request::Coordinate(Bytes::new()),
-            Request::CoordinateAsStandIn(Bytes::new()),
             Request::Repair(Bytes::from_static(b"r")),
             Request::CopyRange { partition: Partition { k: 4, index: 3 }, since: 9, from: None },
             Request::MoveReport,
-            Request::Handoff {
-                bucket: Bytes::from_static(b"b"),
-                key: Bytes::from_static(b"k"),
-                set: Bytes::from_static(b"set"),
-            },
             Request::Scan(scan(4_096, 4_097, 1)),
             relay(RELAY_MAX),
-            Request::Retired,
-            Request::ApplyAll { sets: many(1, 1, Bytes::new()), durability: Durability::Group },
             Request::Scan(Scan { bucket: Bytes::new(), ..scan(0, NAME_MAX_BYTES + 1, 1) }),
-            Request::Sum(Node { depth: BITS_MAX, index: 1 }),
-            Request::ReadKeyedDigests(many(BATCH_KEYS_MAX, KEY_MAX_BYTES, ())),
-            Request::ReadByLeaves(many(2, 1, Some(Offer { leaf: u64::MAX, digest: [7; 16] }))),
+            Request::Sum(Subtree { depth: BITS_MAX, index: 1 }),
+            batch(BATCH_KEYS_MAX, KEY_MAX_BYTES, Operation::Read),
         ] {
             assert_eq!(Request::decode(&request.encode()), Ok(request));
         }
         for reply in [
             Reply::Applied,
-            Reply::HandedBack { pause_ms: 7 },
-            Reply::Scanned(Scanned {
+            Reply::HandoffStored { pause_ms: 7 },
+            Reply::Scanned(ScanPage {
                 rows: vec![(Bytes::from_static(b"k"), Bytes::new())],
-                next: Some(Place::START),
+                next: Some(ListPosition::START),
             }),
             Reply::Outranked {
                 dots: vec![kvasir_core::version::Actor { tag: 1, serial: 2 }.dot(3)],
-                stamp: Stamp(4),
+                timestamp: Timestamp(4),
             },
             Reply::Repair(Bytes::from_static(b"r")),
-            Reply::Piece {
+            Reply::Chunk {
                 entries: vec![(Bytes::from_static(b"key"), Bytes::from_static(b"set"))],
                 next: Some(Bytes::from_static(b"next")),
                 checksum: u64::MAX,
                 pause_ms: 7,
             },
             Reply::Relayed(vec![
-                (NodeId::from_bytes([1; 16]), Told::Stored),
-                (NodeId::from_bytes([2; 16]), Told::Refused(Refusal::DiskFull)),
+                (NodeId::from_bytes([1; 16]), WriteAck::Stored),
+                (NodeId::from_bytes([2; 16]), WriteAck::Refused(Refusal::DiskFull)),
             ]),
-            Reply::Digests(vec![None, Some([7; 16])]),
-            Reply::AppliedAll(vec![Told::Stored]),
             Reply::Sum(Some(7)),
-            Reply::Refused(Refusal::StandInsFull),
+            Reply::Refused(Refusal::HintStoreFull),
             Reply::Digest(Some([7; 16])),
             Reply::Refused(Refusal::StaleEntry { epoch: 3, document: None }),
         ] {
@@ -702,8 +508,8 @@ mod tests {
     }
 
     #[test]
-    fn bounds_of_bucket_and_key_are_checked() {
-        for (bucket, key, good) in [
+    fn request_decode_checks_lengths_and_counts() {
+        for (bucket, key, valid) in [
             (1, 1, true),
             (BUCKET_MAX_BYTES, KEY_MAX_BYTES, true),
             (0, 1, false),
@@ -712,7 +518,7 @@ mod tests {
             (1, KEY_MAX_BYTES + 1, false),
         ] {
             let body = apply(&vec![1; bucket], &vec![2; key]).encode();
-            assert_eq!(Request::decode(&body).is_ok(), good, "{bucket} {key}");
+            assert_eq!(Request::decode(&body).is_ok(), valid, "{bucket} {key}");
         }
         for bad in [scan(4_097, 0, 1), scan(0, 4_098, 1), scan(0, 0, 0)] {
             assert!(Request::decode(&Request::Scan(bad).encode()).is_err());
@@ -720,13 +526,10 @@ mod tests {
         for bad in [relay(0), relay(RELAY_MAX + 1)] {
             assert!(Request::decode(&bad.encode()).is_err());
         }
-        for bad in [many(BATCH_KEYS_MAX + 1, 1, ()), many(1, 0, ()), many(1, KEY_MAX_BYTES + 1, ())]
-        {
-            assert!(Request::decode(&Request::ReadKeyedDigests(bad).encode()).is_err());
+        for (keys, length) in [(BATCH_KEYS_MAX + 1, 1), (1, 0), (1, KEY_MAX_BYTES + 1)] {
+            assert!(Request::decode(&batch(keys, length, Operation::Read).encode()).is_err());
         }
-        let too_many = Request::ReadByLeaves(many(BATCH_KEYS_MAX + 1, 1, None));
-        assert!(Request::decode(&too_many.encode()).is_err());
-        let deep = Request::Sum(Node { depth: BITS_MAX + 1, index: 0 });
+        let deep = Request::Sum(Subtree { depth: BITS_MAX + 1, index: 0 });
         assert!(Request::decode(&deep.encode()).is_err());
         let mut body = Reply::Applied.encode();
         body.push(0);
@@ -735,7 +538,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_decode_or_are_refused(body in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn message_decode_never_panics_on_arbitrary_bytes(body in proptest::collection::vec(any::<u8>(), 0..200)) {
             if let Ok(request) = Request::decode(&body) {
                 prop_assert_eq!(Request::decode(&request.encode()), Ok(request));
             }

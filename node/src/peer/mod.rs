@@ -1,14 +1,16 @@
 //! The peer protocol: framed requests multiplexed over one connection per peer and traffic class.
 //!
-//! [`frame`] lays out bytes, [`handshake`] decides who may talk to whom, [`message`] says what is asked
-//! and answered, [`pool`] dials and calls, [`listener`] accepts and dispatches. Both sides take any
-//! byte stream from the seam, and every frame that is sent passes [`crate::world::Net::fate`], where
-//! the simulation loses, delays and doubles it.
+//! [`frame`] defines the byte layout, [`handshake`] validates peers, and [`message`] defines
+//! requests and replies. [`pool`] is the client side and [`listener`] the server side. Both work on
+//! any byte stream that [`crate::world::Net`] provides. Every outgoing frame passes
+//! [`crate::world::Net::frame_action`], where the simulation drops, delays and duplicates frames.
 //!
-//! Invariants: nothing is allocated by a length that a peer merely claims; every wait has a
-//! deadline; every queue is bounded in bytes and in count; bytes that are no frame close the
-//! connection; a request whose bytes may have left is never sent again by this room, and one that arrives
-//! twice is worked on once.
+//! Invariants:
+//! - No allocation is sized by a length that a peer merely claims.
+//! - Every wait has a deadline, and every queue is bounded in bytes and in count.
+//! - An invalid frame closes the connection.
+//! - This module never resends a request that may have reached the wire.
+//! - A request that arrives twice is processed once.
 
 pub mod batch;
 mod batch_call;
@@ -30,20 +32,20 @@ mod reader;
 mod refusal;
 pub mod shared;
 mod stats;
-mod v1;
 
 pub use batch::{
-    BATCH_BYTES, BATCH_KEYS_MAX, Delta, Item, LeaseHolder, LeaseOperation, Many, Offer, Operation,
+    BATCH_BYTES, BATCH_KEYS_MAX, BatchItem, Delta, DigestOffer, LeaseHolder, LeaseOperation,
+    Operation,
 };
 pub use batch_call::BatchCall;
 pub use body::{BodyError, encode};
 pub use frame::{Class, HEADER_BYTES, Route};
-pub use handler::{Incoming, PeerHandler};
-pub use handshake::{Goodbye, Hello, Me};
+pub use handler::{PeerHandler, RequestHead};
+pub use handshake::{CloseReason, Hello, LocalHello};
 pub use inspection::Inspection;
-pub use link::Answer;
+pub use link::PeerReply;
 pub use listener::{ListenerLimits, PeerListener};
-pub use message::{Refusal, Relay, Reply, Request, Scan, Scanned, ScriptRequest, Told};
+pub use message::{Refusal, Reply, Request, Retired, Scan, ScanPage, ScriptRequest, WriteAck};
 pub use parts::Replies;
 pub use pool::Peers;
 pub use shared::{CallError, PoolLimits};

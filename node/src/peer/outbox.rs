@@ -1,10 +1,9 @@
 //! The sending side of one connection: a bounded queue and the writer that empties it.
 //!
-//! Everything that is queued when the writer wakes leaves in one write (up to a bound), so that a
-//! burst of small requests costs one system call. A parcel becomes bytes, and its deadline becomes
-//! time left, at the moment it is written; one whose deadline has passed by then is not written at
-//! all. Until it is taken off the queue, nothing of it has left: its sender may be told "not sent"
-//! for certain.
+//! The writer sends all queued frames in one write, up to a limit, so a burst of small requests
+//! costs one system call. A frame is encoded, and its deadline converted to remaining time, only
+//! when it is written; an expired frame is dropped. No byte of a frame is sent before it is
+//! dequeued, so a request that is still queued can safely be reported as "not sent".
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -23,90 +22,86 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::frame::{self, HEADER_BYTES, Header};
 use super::stats::{PeerStats, add};
-use crate::backpressure::Unread;
-use crate::world::{Fate, Net};
+use crate::backpressure::UnreadBytes;
+use crate::world::{FrameAction, Net};
 
-/// A write takes no further parcel once it has this many bytes.
+/// A write takes no more frames once it has this many bytes.
 const WRITE_BYTES: usize = 256 * 1024;
 
-/// One message that waits to be written.
 #[derive(Debug)]
-pub(super) struct Parcel {
-    /// Its header; the time left is filled in when it is written.
+pub(super) struct OutgoingFrame {
+    /// Its `deadline_left_ms` is filled in when the frame is written.
     pub header: Header,
     pub body: Bytes,
-    /// When nobody wants it any more.
+    /// The frame is dropped if it is still queued at this time.
     pub deadline: Option<Instant>,
 }
 
-impl Parcel {
+impl OutgoingFrame {
     fn bytes(&self) -> usize {
         HEADER_BYTES + self.body.len()
     }
 }
 
 #[derive(Debug)]
-enum Item {
-    Parcel(Parcel),
-    /// A finished frame that no fault touches (any more): goodbyes, delayed and doubled frames.
-    Finished(Bytes),
+enum QueuedFrame {
+    Pending(OutgoingFrame),
+    /// A frame that skips fault injection: a close frame, or one already delayed or duplicated.
+    Encoded(Bytes),
 }
 
-/// A queue between many senders and one writer of the same thread.
+/// A queue between many senders and one writer, all on the same thread.
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
-    queue: RefCell<VecDeque<Item>>,
-    bytes: Unread,
+    queue: RefCell<VecDeque<QueuedFrame>>,
+    bytes: UnreadBytes,
     closing: Cell<bool>,
     writer: RefCell<Option<Waker>>,
-    room: tokio::sync::Notify,
+    dequeued: tokio::sync::Notify,
 }
 
 impl Outbox {
-    /// Of replies, whose bytes count towards the sum of their worker.
-    pub fn of_replies(sum: Arc<AtomicU64>) -> Self {
-        Self { bytes: Unread::of(sum), ..Self::default() }
+    /// Creates an outbox for replies, whose bytes also count towards `worker_total`.
+    pub fn for_replies(worker_total: Arc<AtomicU64>) -> Self {
+        Self { bytes: UnreadBytes::new(worker_total), ..Self::default() }
     }
 
-    /// Parcels and bytes that wait.
-    pub fn waiting(&self) -> (usize, usize) {
+    /// Returns the number of queued frames and their total size.
+    pub fn queued(&self) -> (usize, usize) {
         (self.queue.borrow().len(), self.bytes.bytes().0 as usize)
     }
 
-    /// Whether so many bytes more would break the bound of this queue or that of all of the worker. They always
-    /// fit an empty queue.
-    pub fn is_full(&self, more: usize, bytes_max: usize, all_max: usize) -> bool {
-        let (bytes, all) = self.bytes.bytes();
+    /// Whether `more` bytes would exceed this queue's or the worker's limit. False if it is empty.
+    pub fn is_full(&self, more: usize, bytes_max: usize, worker_max: usize) -> bool {
+        let (bytes, worker_bytes) = self.bytes.bytes();
         let more = more as u64;
         !self.queue.borrow().is_empty()
-            && (bytes + more > bytes_max as u64 || all + more > all_max as u64)
+            && (bytes + more > bytes_max as u64 || worker_bytes + more > worker_max as u64)
     }
 
-    /// Queues a parcel unless that would break a bound. A parcel always fits an empty queue.
-    /// `false`: nothing was queued.
-    pub fn push(&self, parcel: Parcel, count_max: usize, bytes_max: usize) -> bool {
-        let (count, bytes) = self.waiting();
-        let full = count >= count_max || bytes.saturating_add(parcel.bytes()) > bytes_max;
+    /// Queues a frame, or returns `false` at a limit. An empty queue accepts any frame.
+    pub fn push(&self, outgoing: OutgoingFrame, count_max: usize, bytes_max: usize) -> bool {
+        let (count, bytes) = self.queued();
+        let full = count >= count_max || bytes.saturating_add(outgoing.bytes()) > bytes_max;
         if count > 0 && full {
             return false;
         }
-        self.push_any(Item::Parcel(parcel));
+        self.enqueue(QueuedFrame::Pending(outgoing));
         true
     }
 
-    /// Queues a parcel whatever the bounds: for replies, whose number is bounded by the requests in work, and
-    /// which are short where they do not fit ([`Outbox::is_full`]). Their bytes hold back the reader, too (see
-    /// [`Outbox::below`]).
-    pub fn push_reply(&self, parcel: Parcel) {
-        self.push_any(Item::Parcel(parcel));
+    /// Queues a reply regardless of the limits. The queue stays bounded because requests in flight
+    /// are limited, the caller checks [`Outbox::is_full`] for long replies, and the connection's
+    /// reader pauses in [`Outbox::wait_below`].
+    pub fn push_reply(&self, outgoing: OutgoingFrame) {
+        self.enqueue(QueuedFrame::Pending(outgoing));
     }
 
-    /// Queues a finished frame.
-    pub fn push_finished(&self, frame: Bytes) {
-        self.push_any(Item::Finished(frame));
+    pub fn push_encoded(&self, frame: Bytes) {
+        self.enqueue(QueuedFrame::Encoded(frame));
     }
 
-    fn push_any(&self, item: Item) {
+    fn enqueue(&self, item: QueuedFrame) {
         if self.closing.get() {
             return;
         }
@@ -115,7 +110,7 @@ impl Outbox {
         self.wake();
     }
 
-    /// Writes what is queued, then ends the writer. What is pushed from now on is dropped.
+    /// Makes the writer exit once the queue is empty. Frames pushed later are dropped.
     pub fn close(&self) {
         self.closing.set(true);
         self.wake();
@@ -127,45 +122,45 @@ impl Outbox {
         }
     }
 
-    /// Waits until fewer than this many bytes are queued. The reader of a connection waits here, so
-    /// a peer that asks and never reads its answers stops being read.
-    pub async fn below(&self, bytes: usize) {
-        while self.waiting().1 >= bytes {
-            self.room.notified().await;
+    /// Waits until fewer than `bytes` bytes are queued. A connection's reader waits here, which
+    /// stops reading from a peer that does not read its replies.
+    pub async fn wait_below(&self, bytes: usize) {
+        while self.queued().1 >= bytes {
+            self.dequeued.notified().await;
         }
     }
 
-    /// Takes back a request that was not written yet. `false`: it was, at least in part.
-    pub fn take_back(&self, request_id: u64) -> bool {
+    /// Removes a queued request. Returns `false` if it was already written, at least in part.
+    pub fn cancel(&self, request_id: u64) -> bool {
         let mut queue = self.queue.borrow_mut();
-        let place = queue
-            .iter()
-            .position(|i| matches!(i, Item::Parcel(p) if p.header.request_id == request_id));
-        let item = place.and_then(|place| queue.remove(place));
+        let index = queue.iter().position(
+            |i| matches!(i, QueuedFrame::Pending(p) if p.header.request_id == request_id),
+        );
+        let item = index.and_then(|index| queue.remove(index));
         if let Some(item) = &item {
-            self.bytes.take(item_bytes(item));
+            self.bytes.subtract(item_bytes(item));
         }
         item.is_some()
     }
 
-    /// Drops whatever waits and returns the ids of the requests among it.
+    /// Empties the queue and returns the ids of the dropped requests.
     pub fn drain(&self) -> Vec<u64> {
         self.bytes.clear();
         let queue = std::mem::take(&mut *self.queue.borrow_mut());
-        self.room.notify_waiters();
+        self.dequeued.notify_waiters();
         queue
             .into_iter()
             .filter_map(|item| match item {
-                Item::Parcel(parcel) => Some(parcel.header.request_id),
-                Item::Finished(_) => None,
+                QueuedFrame::Pending(outgoing) => Some(outgoing.header.request_id),
+                QueuedFrame::Encoded(_) => None,
             })
             .collect()
     }
 
-    fn pop(&self) -> Option<Item> {
+    fn pop(&self) -> Option<QueuedFrame> {
         let item = self.queue.borrow_mut().pop_front()?;
-        self.bytes.take(item_bytes(&item));
-        self.room.notify_waiters();
+        self.bytes.subtract(item_bytes(&item));
+        self.dequeued.notify_waiters();
         Some(item)
     }
 
@@ -185,46 +180,41 @@ impl Outbox {
     }
 }
 
-fn item_bytes(item: &Item) -> u64 {
+fn item_bytes(item: &QueuedFrame) -> u64 {
     let bytes = match item {
-        Item::Parcel(parcel) => parcel.bytes(),
-        Item::Finished(frame) => frame.len(),
+        QueuedFrame::Pending(outgoing) => outgoing.bytes(),
+        QueuedFrame::Encoded(frame) => frame.len(),
     };
     bytes as u64
 }
 
-/// Where the frames of one connection go: decides their fate and counts them.
-pub(super) struct Wire {
-    /// Asked for the fate of each frame.
+/// Writes the frames of one connection, applying fault injection and updating statistics.
+pub(super) struct FrameWriter {
+    /// Decides whether each frame is delivered, dropped, delayed or duplicated.
     pub net: Rc<dyn Net>,
     pub from: NodeId,
-    /// The other node.
     pub to: NodeId,
     /// A write that makes no progress for this long ends the connection.
     pub stall: Duration,
-    /// Counters.
     pub stats: std::sync::Arc<PeerStats>,
 }
 
-impl Wire {
-    /// Empties the queue into the stream until the queue is closed. `taken` hears the id of every
-    /// request at the moment from which its bytes may have left (or, with `false`, that its
-    /// deadline passed before).
-    ///
-    /// # Errors
-    /// The stream broke or stalled; what was taken may or may not have arrived.
+impl FrameWriter {
+    /// Writes queued frames until the queue is closed, or fails if the stream breaks or stalls.
+    /// Calls `on_dequeued(request_id, sent)` for each frame; `sent` is false if the frame expired
+    /// first. After a failure, it is unknown which dequeued frames arrived.
     pub async fn pump<W: AsyncWrite + Unpin>(
         &self,
         outbox: &Rc<Outbox>,
         writer: &mut W,
-        taken: &dyn Fn(u64, bool),
+        on_dequeued: &dyn Fn(u64, bool),
     ) -> io::Result<()> {
         let mut buffer = BytesMut::new();
         while outbox.ready().await {
             let mut frames = 0;
             while buffer.len() < WRITE_BYTES {
                 let Some(item) = outbox.pop() else { break };
-                frames += usize::from(self.pack(outbox, item, &mut buffer, taken));
+                frames += usize::from(self.encode_into(outbox, item, &mut buffer, on_dequeued));
             }
             if buffer.is_empty() {
                 continue;
@@ -242,56 +232,56 @@ impl Wire {
         Ok(())
     }
 
-    /// Appends one item to the buffer, unless its fate or its deadline forbids it.
-    fn pack(
+    /// Appends one frame to `buffer`. Returns `false` if it expired, or was dropped or delayed.
+    fn encode_into(
         &self,
         outbox: &Rc<Outbox>,
-        item: Item,
+        item: QueuedFrame,
         buffer: &mut BytesMut,
-        taken: &dyn Fn(u64, bool),
+        on_dequeued: &dyn Fn(u64, bool),
     ) -> bool {
-        let mut parcel = match item {
-            Item::Parcel(parcel) => parcel,
-            Item::Finished(frame) => {
+        let mut outgoing = match item {
+            QueuedFrame::Pending(outgoing) => outgoing,
+            QueuedFrame::Encoded(frame) => {
                 buffer.extend_from_slice(&frame);
                 return true;
             }
         };
         let now = Instant::now();
-        let late = parcel.deadline.is_some_and(|deadline| deadline <= now);
-        taken(parcel.header.request_id, !late);
-        if late {
+        let expired = outgoing.deadline.is_some_and(|deadline| deadline <= now);
+        on_dequeued(outgoing.header.request_id, !expired);
+        if expired {
             return false;
         }
-        if let Some(deadline) = parcel.deadline {
-            // Rounded up, so that a live request never travels with 0 left.
+        if let Some(deadline) = outgoing.deadline {
+            // Round up, so that an unexpired request is never sent with 0 ms left.
             let left = (deadline - now).as_micros().div_ceil(1000);
-            parcel.header.deadline_left_ms = u32::try_from(left).unwrap_or(u32::MAX);
+            outgoing.header.deadline_left_ms = u32::try_from(left).unwrap_or(u32::MAX);
         }
-        match self.net.fate(self.from, self.to, parcel.bytes()) {
-            Fate::Deliver => return frame::append(&parcel.header, &parcel.body, buffer),
-            Fate::Drop => {}
-            Fate::Delay(by) => self.later(outbox, &parcel, by),
-            Fate::Twice(by) => {
-                self.later(outbox, &parcel, by);
-                return frame::append(&parcel.header, &parcel.body, buffer);
+        match self.net.frame_action(self.from, self.to, outgoing.bytes()) {
+            FrameAction::Deliver => return frame::append(&outgoing.header, &outgoing.body, buffer),
+            FrameAction::Drop => {}
+            FrameAction::Delay(delay) => self.send_later(outbox, &outgoing, delay),
+            FrameAction::Duplicate(delay) => {
+                self.send_later(outbox, &outgoing, delay);
+                return frame::append(&outgoing.header, &outgoing.body, buffer);
             }
         }
         false
     }
 
-    fn later(&self, outbox: &Rc<Outbox>, parcel: &Parcel, by: Duration) {
-        let Some(frame) = frame::encode(&parcel.header, &parcel.body) else { return };
+    fn send_later(&self, outbox: &Rc<Outbox>, outgoing: &OutgoingFrame, delay: Duration) {
+        let Some(frame) = frame::encode(&outgoing.header, &outgoing.body) else { return };
         let outbox = Rc::downgrade(outbox);
         tokio::task::spawn_local(async move {
-            sleep(by).await;
+            sleep(delay).await;
             if let Some(outbox) = outbox.upgrade() {
-                outbox.push_finished(frame);
+                outbox.push_encoded(frame);
             }
         });
     }
 
-    /// Writes everything; each piece must make progress within the stall time.
+    /// Writes all of `bytes`. Each write must make progress within the stall timeout.
     pub async fn write<W: AsyncWrite + Unpin>(
         &self,
         writer: &mut W,

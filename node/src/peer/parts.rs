@@ -10,13 +10,13 @@ use tokio::time::{Sleep, sleep};
 use super::batch::BATCH_BYTES;
 use super::message::Reply;
 
-/// How long a finished item waits for the others of its batch.
+/// How long a finished reply waits for more replies to fill its part.
 const LINGER: Duration = Duration::from_millis(10);
 
-/// The reply to each item of a batch with its index, in order of completion.
+/// A stream of the replies to a batch, each with its item's index, in order of completion.
 pub type Replies<'a> = LocalBoxStream<'a, (usize, Reply)>;
 
-/// The next part, and whether it is the last.
+/// Collects the next part, and returns it with a flag that is true for the last part.
 pub(super) async fn next(replies: &mut Replies<'_>) -> (Reply, bool) {
     let (mut part, mut linger) = (Vec::with_capacity(512), pin!(None::<Sleep>));
     let is_last = std::future::poll_fn(|cx| {

@@ -1,10 +1,13 @@
-//! Calls to other nodes: one connection per (node, address, class), many calls on it at once.
+//! The client side of the peer protocol: one connection per (node, address, class), with many
+//! concurrent calls on each.
 //!
-//! One `Peers` belongs to one worker thread. A connection is opened by the first call that needs it
-//! and closed when nothing used it for a while; after a failure the address rests for a bounded,
-//! growing, jittered time in which calls to it fail at once, unless the node there says hello meanwhile. What a caller learns is exact: *not
-//! sent* means that no byte of the request left, so nothing was applied; once bytes may have left,
-//! anything but an answer is *unknown*. This room never sends a request twice.
+//! Each worker thread has its own [`Peers`]. A connection is opened on first use and closed when
+//! idle. After a failure, calls to the address fail immediately for a capped, jittered, exponential
+//! backoff period, which ends early if the peer connects to this node.
+//!
+//! Errors are exact. *Not sent* means that no byte of the request was written, so nothing was
+//! applied. Once bytes may have been written, any outcome other than a reply is *unknown*. This
+//! module never sends a request twice.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -17,44 +20,44 @@ use kvasir_core::id::{ClusterId, NodeId};
 use tokio::time::{Instant, timeout_at};
 
 use super::frame::{BODY_MAX_BYTES, Class, FrameKind, Header, Route};
-use super::handshake::Me;
-use super::link::{Answer, Link, LinkKey, Waiting};
+use super::handshake::LocalHello;
+use super::link::{Link, LinkKey, PeerReply, PendingCall};
 use super::message::{Reply, Request};
-use super::outbox::Parcel;
-use super::shared::{CallError, PoolLimits, Shared};
+use super::outbox::OutgoingFrame;
+use super::shared::{CallError, PoolContext, PoolLimits};
 use super::stats::{PeerStats, add};
 use crate::world::Net;
 
-/// Links that are remembered before those out of use are forgotten.
+/// Number of links above which unused ones are evicted.
 const LINKS_MAX: usize = 1024;
 
 /// The connections of one worker thread to other nodes. Cheap to clone.
 #[derive(Clone)]
 pub struct Peers {
-    pub(super) shared: Rc<Shared>,
+    pub(super) shared: Rc<PoolContext>,
     links: Rc<RefCell<BTreeMap<LinkKey, Rc<Link>>>>,
 }
 
 impl Peers {
-    /// No connection yet. Calls spawn tasks on the current `LocalSet`. `seed` jitters the rests.
+    /// Calls must run inside a `LocalSet`. `seed` seeds the backoff jitter.
     pub fn new(
         net: Rc<dyn Net>,
-        me: Me,
+        me: LocalHello,
         limits: PoolLimits,
         stats: Arc<PeerStats>,
         seed: u64,
     ) -> Self {
-        Self { shared: Rc::new(Shared::new(net, me, limits, stats, seed)), links: Rc::default() }
+        Self {
+            shared: Rc::new(PoolContext::new(net, me, limits, stats, seed)),
+            links: Rc::default(),
+        }
     }
 
-    /// Asks a node and waits for its answer until the deadline. With no node id (a seed address)
-    /// whoever answers at the address is asked.
+    /// Sends a request and waits for the reply until `deadline`. Without a node id, as for a seed
+    /// address, any node at the address is accepted.
     ///
-    /// Dropping the future takes the request back if it was not sent yet; otherwise it may be
-    /// applied.
-    ///
-    /// # Errors
-    /// [`CallError`] says whether something may have been applied.
+    /// Dropping the future cancels the request if it was not sent yet; otherwise it may still be
+    /// applied. On failure, the [`CallError`] shows whether it may have been applied.
     pub async fn call(
         &self,
         node: impl Into<Option<NodeId>>,
@@ -63,83 +66,81 @@ impl Peers {
         request: Request,
         deadline: Instant,
     ) -> Result<Reply, CallError> {
-        Ok(self.call_stamped(node, address, (route.into(), 0), &request, deadline).await?.reply)
+        Ok(self
+            .call_with_generation(node, address, (route.into(), 0), &request, deadline)
+            .await?
+            .reply)
     }
 
-    /// As [`Self::call`], for what carries stored data or asks for it: the request is stamped with the
-    /// generation of this node from before the data was read or minted, and the answer comes with that of
-    /// the other node.
-    ///
-    /// # Errors
-    /// As [`Self::call`].
-    pub async fn call_stamped(
+    /// Like [`Self::call`], for requests that carry or fetch stored data. `generation` is this
+    /// node's reclaim generation from before the data was read or assigned a dot.
+    pub async fn call_with_generation(
         &self,
         node: impl Into<Option<NodeId>>,
         address: &str,
         (route, generation): (Option<Route>, u64),
         request: &Request,
         deadline: Instant,
-    ) -> Result<Answer, CallError> {
+    ) -> Result<PeerReply, CallError> {
         let link = self.link(node.into(), address, request.class());
         let result = match self.start(&link, (route, generation), request, deadline) {
-            Ok(mut waiting) => waiting.answer(deadline, self.shared.limits.silence).await,
+            Ok(mut pending) => pending.wait_for_reply(deadline, self.shared.limits.silence).await,
             Err(error) => Err(error),
         };
         add(&self.shared.stats.calls_failed, usize::from(result.is_err()));
         result
     }
 
-    /// Queues a request.
     pub(super) fn start(
         &self,
         link: &Rc<Link>,
         (route, generation): (Option<Route>, u64),
         request: &Request,
         deadline: Instant,
-    ) -> Result<Waiting, CallError> {
+    ) -> Result<PendingCall, CallError> {
         add(&self.shared.stats.calls, 1);
         if deadline <= Instant::now() {
             return Err(CallError::Deadline { sent: false });
         }
         let header =
             Header { route, generation, ..Header::plain(FrameKind::Request, request.class()) };
-        self.post(link, header, body_of(request)?, Some(deadline))
+        self.enqueue(link, header, encode_body(request)?, Some(deadline))
     }
 
-    /// Sends something that wants no answer. It may be lost, and nobody is told.
+    /// Sends a one-way message, which may be lost silently.
     pub fn notify(&self, node: impl Into<Option<NodeId>>, address: &str, request: Request) {
         let link = self.link(node.into(), address, request.class());
         let header = Header::plain(FrameKind::Notice, request.class());
         let deadline = Instant::now() + self.shared.limits.stall;
-        let posted = body_of(&request)
-            .and_then(|body| self.post(&link, header, body, Some(deadline)).map(Waiting::forget));
-        if let Err(error) = posted {
+        let queued = encode_body(&request).and_then(|body| {
+            self.enqueue(&link, header, body, Some(deadline)).map(PendingCall::detach)
+        });
+        if let Err(error) = queued {
             tracing::debug!(%address, notice = request.name(), "one-way message dropped: {error}");
         }
     }
 
-    /// Queues one message and makes sure that somebody works on the queue.
-    fn post(
+    fn enqueue(
         &self,
         link: &Rc<Link>,
         header: Header,
         body: Bytes,
         deadline: Option<Instant>,
-    ) -> Result<Waiting, CallError> {
+    ) -> Result<PendingCall, CallError> {
         link.admit(&self.shared.me)?;
         let (count, bytes) = (self.shared.limits.queue_count, self.shared.limits.queue_bytes);
-        let wants_answer = header.kind == FrameKind::Request;
-        if wants_answer && !link.has_room(body.len(), count, bytes) {
+        let expects_reply = header.kind == FrameKind::Request;
+        if expects_reply && !link.has_capacity(body.len(), count, bytes) {
             return Err(self.queue_full());
         }
         let request_id = link.next_id();
-        let waiting = Waiting::new(link, request_id, body.len(), wants_answer);
-        let parcel = Parcel { header: Header { request_id, ..header }, body, deadline };
-        if !link.outbox.push(parcel, count, bytes) {
+        let pending = PendingCall::new(link, request_id, body.len(), expects_reply);
+        let frame = OutgoingFrame { header: Header { request_id, ..header }, body, deadline };
+        if !link.outbox.push(frame, count, bytes) {
             return Err(self.queue_full());
         }
         link.start(&self.shared);
-        Ok(waiting)
+        Ok(pending)
     }
 
     fn queue_full(&self) -> CallError {
@@ -154,7 +155,7 @@ impl Peers {
         if let Some(link) = links.get(&key) {
             return link.clone();
         }
-        let outdated = links.iter().filter(|(known, _)| known.generation != generation);
+        let outdated = links.iter().filter(|(existing, _)| existing.generation != generation);
         outdated.for_each(|(_, link)| link.retire());
         if links.len() >= LINKS_MAX {
             links.retain(|_, link| link.in_use());
@@ -164,29 +165,32 @@ impl Peers {
         link
     }
 
-    /// Says goodbye on every connection. Calls in flight end as unknown; later ones open anew.
+    /// Whether anything has arrived on the node's data connection after `time`.
+    pub fn has_responded_since(&self, node: NodeId, address: &str, time: Instant) -> bool {
+        self.link(Some(node), address, Class::Data).has_received_since(time)
+    }
+
+    /// Closes every connection. Calls in flight get an unknown outcome; later calls reconnect.
     pub fn close(&self) {
         let links = std::mem::take(&mut *self.links.borrow_mut());
         for link in links.into_values() {
-            link.end();
+            link.close();
         }
     }
 
-    /// The other cluster to which the node at this address belongs, if the last that answered
-    /// there refused this node for that.
+    /// Returns the cluster of the node at `address` if it refused this one as a foreign node.
     pub fn other_cluster(&self, address: &str) -> Option<ClusterId> {
         let links = self.links.borrow();
-        let there = links.values().filter(|link| link.address() == address);
-        there.filter_map(|link| link.other_cluster()).next()
+        let matching = links.values().filter(|link| link.address() == address);
+        matching.filter_map(|link| link.other_cluster()).next()
     }
 
-    /// Connections that are open now.
     pub fn open_connections(&self) -> usize {
         self.links.borrow().values().filter(|link| link.is_open()).count()
     }
 }
 
-fn body_of(request: &Request) -> Result<Bytes, CallError> {
+fn encode_body(request: &Request) -> Result<Bytes, CallError> {
     let body = request.encode();
     if body.len() > BODY_MAX_BYTES {
         let length = body.len();
@@ -195,19 +199,19 @@ fn body_of(request: &Request) -> Result<Bytes, CallError> {
     Ok(body.into())
 }
 
-/// Waits for an answer, and settles what is known when none came.
-impl Waiting {
-    pub(super) async fn answer(
+/// Waiting with a deadline. A timeout reports whether the request may have been sent.
+impl PendingCall {
+    pub(super) async fn wait_for_reply(
         &mut self,
         deadline: Instant,
         silence: Duration,
-    ) -> Result<Answer, CallError> {
+    ) -> Result<PeerReply, CallError> {
         match timeout_at(deadline, self.outcome()).await {
             Ok(outcome) => outcome,
             Err(_) => {
                 let sent = self.was_sent();
                 if sent {
-                    self.link().suspect(silence);
+                    self.link().disconnect_if_silent(silence);
                 }
                 Err(CallError::Deadline { sent })
             }

@@ -1,9 +1,10 @@
-//! Pub/Sub between nodes; `crate::pubsub` has the protocol. The order of variants is the format.
+//! Pub/Sub messages between nodes; `crate::pubsub` implements the protocol. The order of variants
+//! is the wire format.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// What a client subscribes to. Patterns sort after all channels.
+/// A channel or pattern that a client subscribes to. Patterns sort after all channels.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Topic {
     pub is_pattern: bool,
@@ -11,7 +12,7 @@ pub struct Topic {
 }
 
 impl Topic {
-    /// Sorts before all patterns, or before all channels.
+    /// Returns the lower bound of all patterns, or of all channels.
     pub fn first(is_pattern: bool) -> Self {
         Self { is_pattern, name: Bytes::new() }
     }
@@ -21,36 +22,35 @@ impl Topic {
     }
 }
 
-/// What a client publishes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Message {
-    /// The one that its publisher had selected. Only clients that may read it get the message.
+    /// The publisher's selected database. Only clients that may read it receive the message.
     pub database: u8,
     pub channel: Bytes,
     pub payload: Bytes,
 }
 
-/// A position in a sequence that begins again with each start of its node.
+/// A position in a sequence that restarts with each boot of its node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Version {
-    /// Drawn at random at each start.
-    pub start: u64,
+    /// Drawn at random at each boot.
+    pub boot_nonce: u64,
     pub number: u64,
 }
 
-/// What brings a copy of a node's topics to a version.
+/// The changes that bring another node's cached copy of a node's topics up to `version`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopicChanges {
     pub version: Version,
-    /// Whether they apply to an empty copy, not to the asker's.
+    /// Whether this is a full snapshot, which replaces the cached copy.
     pub is_complete: bool,
-    /// Oldest first, each with whether it has subscribers from then on.
+    /// Oldest first, each with whether it has subscribers after the change.
     pub topics: Vec<(Topic, bool)>,
 }
 
-/// Which topics' subscribers are counted.
+/// Selects the topics whose subscribers are counted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Census {
+pub enum TopicSelector {
     /// The channels that match this pattern.
     Matching(Bytes),
     Channels(Vec<Bytes>),
@@ -61,12 +61,12 @@ pub enum Census {
 pub enum PubSubRequest {
     /// The sender's topics have changed.
     Invalidate,
-    /// Send the changes to your topics since this version.
+    /// Return the changes to the receiver's topics since this version.
     Topics(Option<Version>),
-    /// Deliver these, unless a later batch of the sender has overtaken them.
+    /// Deliver these messages, unless a later batch from the sender has overtaken them.
     Deliver { sequence: Version, messages: Vec<Message> },
-    /// Count the subscribers that subscribed in these databases, a bit for each.
-    Count { census: Census, databases: u16 },
+    /// Count the subscriptions made in `databases`, a bit mask.
+    Count { selector: TopicSelector, databases: u16 },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,8 +1,8 @@
-//! The receiving side of one connection: bytes to frames, with a deadline on every wait.
+//! The receiving side of one connection: parses bytes into frames, with a timeout on every read.
 //!
-//! The buffer grows with what arrived, never with what a header claims: whoever claims 17 MiB must
-//! send them. Between frames a connection may be silent for the idle time; inside a frame each read
-//! must make progress within the stall time.
+//! The buffer grows with the bytes received, never with the length that a header claims. Between
+//! frames a connection may be silent for the idle timeout. Within a frame, each read must make
+//! progress within the stall timeout.
 
 use std::io;
 use std::time::Duration;
@@ -14,30 +14,27 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::frame::{self, Frame, FrameError};
 use super::stats::{PeerStats, add};
 
-/// Room that is made before each read.
+/// Buffer capacity reserved before each read.
 const READ_BYTES: usize = 16 * 1024;
 
-/// Why no further frame comes.
+/// The reason that no frame could be read.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ReadEnd {
-    /// The other side closed between two frames.
+    /// The peer closed the connection between two frames.
     #[error("the peer closed the connection")]
     Closed,
-    /// The stream broke, or ended inside a frame.
+    /// The stream failed, or ended inside a frame.
     #[error("the connection broke: {0}")]
-    Broken(#[from] io::Error),
-    /// The bytes are no frame.
+    Io(#[from] io::Error),
     #[error("{0}")]
-    NoFrame(#[from] FrameError),
-    /// Nothing came for the idle time.
+    InvalidFrame(#[from] FrameError),
     #[error("the connection was idle")]
     Idle,
-    /// A frame began and did not end, or the first one did not come in time.
+    /// A frame stayed incomplete, or the first frame did not arrive in time.
     #[error("the peer stalled in the middle of a frame")]
     Stalled,
 }
 
-/// Reads frames off a stream.
 pub(super) struct FrameReader<R> {
     stream: R,
     buffer: BytesMut,
@@ -48,8 +45,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         Self { stream, buffer: BytesMut::new() }
     }
 
-    /// The first frame of a connection, which must be whole by the deadline however it trickles in,
-    /// and no longer than a hello may be.
+    /// Reads the first frame, which must be complete by `deadline` and fit `body_max`.
     pub async fn first(
         &mut self,
         deadline: Instant,
@@ -78,11 +74,11 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             if let Some(frame) = self.take(stats)? {
                 return Ok(frame);
             }
-            let (wait, late) = match self.buffer.is_empty() {
+            let (wait, on_timeout) = match self.buffer.is_empty() {
                 true => (idle, ReadEnd::Idle),
                 false => (stall, ReadEnd::Stalled),
             };
-            timeout(wait, self.read(stats)).await.map_err(|_| late)??;
+            timeout(wait, self.read(stats)).await.map_err(|_| on_timeout)??;
         }
     }
 

@@ -1,4 +1,4 @@
-//! What the links of a pool share: their bounds, and why a call has no reply.
+//! State shared by the links of a pool, their limits, and call errors.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -8,31 +8,28 @@ use std::time::Duration;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use super::handshake::{Goodbye, Me};
+use super::handshake::{CloseReason, LocalHello};
 use super::message::Refusal;
 use super::stats::PeerStats;
 use crate::world::Net;
 
-/// Bounds and times of a pool.
 #[derive(Debug, Clone)]
 pub struct PoolLimits {
-    /// Time to connect, and again to exchange hellos.
+    /// Timeout for connecting, and separately for the handshake.
     pub connect: Duration,
     /// A connection without any traffic for this long is closed.
     pub idle: Duration,
     /// A write, or a frame that began to arrive, must make progress within this time.
     pub stall: Duration,
-    /// A connection on which a call ran out of time is closed when nothing was heard on it for
-    /// this long: a path that swallows bytes is opened anew.
+    /// When a call times out, its connection is closed if nothing was received on it for this long.
+    /// This recovers from a network path that silently drops packets.
     pub silence: Duration,
-    /// First rest after a failure; doubled with each further one.
+    /// Backoff after the first failure; it doubles with each further one.
     pub backoff_first: Duration,
-    /// Longest rest.
     pub backoff_max: Duration,
-    /// Requests and notices that may wait for one connection, and requests that may wait for their answers
-    /// on it, whether written or not.
+    /// Per-connection limit, applied separately to queued messages and to calls awaiting a reply.
     pub queue_count: usize,
-    /// Bytes of each.
+    /// Like `queue_count`, in bytes.
     pub queue_bytes: usize,
 }
 
@@ -51,29 +48,27 @@ impl Default for PoolLimits {
     }
 }
 
-/// Why a call has no reply.
+/// The reason a call got no reply.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    /// No byte of the request left: nothing was applied. Another node, or a later retry, may help.
+    /// No byte of the request was sent. Another node or a later retry may succeed.
     #[error("not sent: {0}")]
     NotSent(String),
-    /// One of the two nodes will not talk to the other. Nothing was applied; a retry does not help
-    /// until somebody acted, except after [`Goodbye::Busy`] and [`Goodbye::Draining`].
+    /// One of the two nodes refused the connection, and nothing was applied. Except after
+    /// [`CloseReason::Busy`] and [`CloseReason::Draining`], retrying does not help until an
+    /// administrator fixes the cause.
     #[error("connection refused: {0}")]
-    Refused(Goodbye),
-    /// Bytes of the request may have left and no answer came: it may be applied or not.
+    Refused(CloseReason),
+    /// The request may have been sent and no reply arrived, so it may or may not have been applied.
     #[error("outcome unknown: {0}")]
     Unknown(String),
-    /// The deadline passed. Applied or not where `sent`; not applied otherwise.
+    /// The deadline passed. The request may have been applied only if `sent` is true.
     #[error("the deadline passed ({})", if *.sent { "sent, outcome unknown" } else { "not sent" })]
-    Deadline {
-        /// Whether bytes of the request may have left.
-        sent: bool,
-    },
+    Deadline { sent: bool },
 }
 
 impl CallError {
-    /// Whether nothing was applied for sure.
+    /// Whether it is certain that nothing was applied.
     pub fn not_applied(&self) -> bool {
         matches!(self, Self::NotSent(_) | Self::Refused(_) | Self::Deadline { sent: false })
     }
@@ -88,31 +83,30 @@ impl From<CallError> for Refusal {
     }
 }
 
-/// What every link of a pool shares.
-pub(super) struct Shared {
+pub(super) struct PoolContext {
     pub net: Rc<dyn Net>,
-    pub me: Me,
+    pub me: LocalHello,
     pub limits: PoolLimits,
     pub stats: Arc<PeerStats>,
-    random: RefCell<SmallRng>,
+    rng: RefCell<SmallRng>,
 }
 
-impl Shared {
+impl PoolContext {
     pub fn new(
         net: Rc<dyn Net>,
-        me: Me,
+        me: LocalHello,
         limits: PoolLimits,
         stats: Arc<PeerStats>,
         seed: u64,
     ) -> Self {
-        Self { net, me, limits, stats, random: RefCell::new(SmallRng::seed_from_u64(seed)) }
+        Self { net, me, limits, stats, rng: RefCell::new(SmallRng::seed_from_u64(seed)) }
     }
 
-    /// The rest after this many failures in a row (at least 1), with up to a quarter of jitter.
+    /// Returns the backoff after `failures` (at least 1) failures in a row, less up to 25% jitter.
     pub fn backoff(&self, failures: u32) -> Duration {
         let doubled =
             self.limits.backoff_first.saturating_mul(1 << failures.min(16).saturating_sub(1));
-        let jitter = self.random.borrow_mut().random_range(0.75..=1.0);
+        let jitter = self.rng.borrow_mut().random_range(0.75..=1.0);
         doubled.min(self.limits.backoff_max).mul_f64(jitter)
     }
 }

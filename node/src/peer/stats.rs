@@ -7,56 +7,51 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::collections::BTreeSet;
 
 use super::frame::FrameError;
-use super::handshake::Goodbye;
+use super::handshake::CloseReason;
 
-/// Complaints that are remembered so that each is logged once.
-const COMPLAINTS_MAX: usize = 1024;
+/// Maximum number of warnings remembered so that each is logged only once.
+const LOGGED_WARNINGS_MAX: usize = 1024;
 
-/// Counters since the start of the node. All only rise, except where said.
+/// Counters since the node started, and a few gauges.
 #[derive(Debug, Default)]
 pub struct PeerStats {
-    /// Connections opened, hello included.
+    /// Outgoing connections that completed the handshake.
     pub dialed: AtomicU64,
     /// Connections that could not be opened.
     pub dial_failed: AtomicU64,
-    /// Connections accepted, hello included.
+    /// Incoming connections that completed the handshake.
     pub accepted: AtomicU64,
-    /// Connections open now, both directions (rises and falls).
+    /// Gauge: open connections in both directions.
     pub open: AtomicU64,
-    /// Frames written.
     pub frames_out: AtomicU64,
-    /// Bytes written.
     pub bytes_out: AtomicU64,
-    /// Writes that carried them: fewer than frames where frames were coalesced.
+    /// Writes to a stream; fewer than frames if frames were coalesced.
     pub writes: AtomicU64,
-    /// Frames read.
     pub frames_in: AtomicU64,
-    /// Bytes read.
     pub bytes_in: AtomicU64,
-    /// Calls begun.
     pub calls: AtomicU64,
     /// Calls that ended without a reply.
     pub calls_failed: AtomicU64,
-    /// Calls that wait for their answers now (rises and falls).
+    /// Gauge: calls awaiting a reply.
     pub calls_open: AtomicU64,
-    /// Bytes of their messages (rises and falls).
+    /// Gauge: total request size of the calls awaiting a reply.
     pub calls_open_bytes: AtomicU64,
-    /// Calls and notices refused because the peer's queue was full.
+    /// Calls and one-way messages refused because the peer's queue was full.
     pub queue_full: AtomicU64,
-    /// Requests refused because a connection had too many in work.
+    /// Requests refused because a connection had too many in flight.
     pub overloaded: AtomicU64,
-    /// Replies that were not sent because the other node had too many left unread.
+    /// Replies that were not sent because the peer had left too many unread.
     pub replies_refused: AtomicU64,
-    /// Requests that came a second time on their connection and were not worked on again.
+    /// Duplicate requests that were ignored.
     pub repeated: AtomicU64,
-    /// Notices dropped because a connection had too many in work.
+    /// One-way messages dropped because a connection had too many in flight.
     pub notices_dropped: AtomicU64,
-    /// Bodies that did not decode, in good frames.
+    /// Valid frames whose body did not decode.
     pub bad_bodies: AtomicU64,
-    /// Connections ended by bytes that are no frame.
+    /// Connections closed because of an invalid frame.
     pub bad_frames: AtomicU64,
-    goodbyes: [AtomicU64; Goodbye::CODES.len()],
-    complaints: Mutex<BTreeSet<(String, &'static str)>>,
+    close_counts: [AtomicU64; CloseReason::CODES.len()],
+    logged_warnings: Mutex<BTreeSet<(String, &'static str)>>,
 }
 
 pub(super) fn add(counter: &AtomicU64, count: usize) {
@@ -64,41 +59,50 @@ pub(super) fn add(counter: &AtomicU64, count: usize) {
 }
 
 impl PeerStats {
-    /// Connections ended or refused by each cause, either side: (stable code, count).
-    pub fn goodbyes(&self) -> impl Iterator<Item = (&'static str, u64)> + '_ {
-        Goodbye::CODES
+    /// Returns the number of connections that either side closed or refused, by reason code.
+    pub fn close_counts(&self) -> impl Iterator<Item = (&'static str, u64)> + '_ {
+        CloseReason::CODES
             .into_iter()
-            .zip(&self.goodbyes)
+            .zip(&self.close_counts)
             .map(|(code, count)| (code, count.load(Ordering::Relaxed)))
     }
 
-    /// Counts a goodbye that was said or heard. It is logged at warning the first time for each
-    /// (who, code), at debug afterwards, so that a misconfigured peer cannot flood the log.
-    pub(super) fn goodbye(&self, who: &str, goodbye: &Goodbye) {
-        if let Some(counter) = self.goodbyes.get(goodbye.number()) {
+    /// Counts a close reason that was sent or received. Warns only once per host and code, so that
+    /// a misconfigured peer cannot flood the log.
+    pub(super) fn record_close(&self, address: &str, reason: &CloseReason) {
+        if let Some(counter) = self.close_counts.get(reason.index()) {
             add(counter, 1);
         }
-        if goodbye.is_alarming() && self.first_time(who, goodbye.code()) {
-            tracing::warn!(peer = who, code = goodbye.code(), "connection refused: {goodbye}");
+        if reason.is_alarming() && self.is_first_warning(address, reason.code()) {
+            tracing::warn!(peer = address, code = reason.code(), "connection refused: {reason}");
         } else {
-            tracing::debug!(peer = who, code = goodbye.code(), "connection ended: {goodbye}");
+            tracing::debug!(peer = address, code = reason.code(), "connection ended: {reason}");
         }
     }
 
-    /// Counts bytes that are no frame, and logs the first of each kind from each place.
-    pub(super) fn bad_frame(&self, who: &str, error: FrameError) {
+    /// Counts an invalid frame, and warns once per host and kind of error.
+    pub(super) fn record_bad_frame(&self, address: &str, error: FrameError) {
         add(&self.bad_frames, 1);
-        if self.first_time(who, error.code()) {
-            tracing::warn!(peer = who, code = error.code(), "closing a peer connection: {error}");
+        if self.is_first_warning(address, error.code()) {
+            tracing::warn!(
+                peer = address,
+                code = error.code(),
+                "closing a peer connection: {error}"
+            );
         } else {
-            tracing::debug!(peer = who, code = error.code(), "closing a peer connection: {error}");
+            tracing::debug!(
+                peer = address,
+                code = error.code(),
+                "closing a peer connection: {error}"
+            );
         }
     }
 
-    fn first_time(&self, who: &str, code: &'static str) -> bool {
-        let mut complaints = self.complaints.lock().unwrap_or_else(PoisonError::into_inner);
-        // The port of an accepted connection differs each time: only the host is remembered.
-        let host = who.rsplit_once(':').map_or(who, |(host, _)| host).to_string();
-        complaints.len() < COMPLAINTS_MAX && complaints.insert((host, code))
+    fn is_first_warning(&self, address: &str, code: &'static str) -> bool {
+        let mut logged_warnings =
+            self.logged_warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        // Remember only the host, because the port differs for each accepted connection.
+        let host = address.rsplit_once(':').map_or(address, |(host, _)| host).to_string();
+        logged_warnings.len() < LOGGED_WARNINGS_MAX && logged_warnings.insert((host, code))
     }
 }

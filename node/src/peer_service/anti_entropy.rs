@@ -5,104 +5,109 @@ use std::sync::PoisonError;
 
 use bytes::Bytes;
 use kvasir_core::limits::{BUCKET_MAX_BYTES, KEY_MAX_BYTES};
-use kvasir_core::merkle::{Answer, Ask, Held, Node, Piece, respond};
+use kvasir_core::merkle::{KeyRecord, MerkleReply, MerkleRequest, RangeDigests, Subtree, respond};
 use kvasir_core::ring::{Durability, Partition, Ring};
 use kvasir_storage::TableKey;
 
-use super::{Handler, Sent, not_formed, set_of};
+use super::{PeerService, RequestOrigin, decode_set, not_formed};
 use crate::peer::{Refusal, Reply};
-use crate::replica::{Duty, Pass, compare};
+use crate::replica::{EntryGuard, ReplicaRole, compare};
 
-fn malformed(what: impl ToString) -> Refusal {
-    Refusal::Malformed(what.to_string())
+fn malformed(error: impl ToString) -> Refusal {
+    Refusal::Malformed(error.to_string())
 }
 
-impl Handler {
-    /// Answers one question of anti-entropy. Keys and sets only where both mean the same entry of the
-    /// partition; sums, which carry no data, need no such fence.
-    pub(super) async fn repair(&self, sent: Sent, body: &Bytes) -> Result<Reply, Refusal> {
-        let ask: Ask = compare::decode(body).map_err(malformed)?;
-        ask.check().map_err(malformed)?;
+impl PeerService {
+    /// Handles one anti-entropy request. Keys and records are exchanged only if both nodes agree on
+    /// the partition's owners. Merkle hashes carry no data, so they need no such check.
+    pub(super) async fn repair(
+        &self,
+        origin: RequestOrigin,
+        body: &Bytes,
+    ) -> Result<Reply, Refusal> {
+        let request: MerkleRequest = compare::decode(body).map_err(malformed)?;
+        request.check().map_err(malformed)?;
         let replica = &self.worker.replica;
-        let answer = match ask {
-            Ask::Sums { .. } => self.sums(&ask)?,
-            Ask::Keys { bucket, pieces } => {
-                let partition = self.judged(sent, Duty::Store).await?.1.partition;
-                let inside = |piece: &Piece| {
-                    piece.node.depth >= partition.k
-                        && piece.node.above(partition.k) == Node::of(partition)
+        let response = match request {
+            MerkleRequest::Sums { .. } => self.merkle_sums(&request)?,
+            MerkleRequest::Keys { bucket, ranges } => {
+                let partition = self.check_route(origin, ReplicaRole::Store).await?.1.partition;
+                let inside = |range: &RangeDigests| {
+                    range.node.depth >= partition.k
+                        && range.node.ancestor(partition.k) == Subtree::from_partition(partition)
                 };
-                if !pieces.iter().all(inside) {
+                if !ranges.iter().all(inside) {
                     return Err(malformed("a key range is outside the partition"));
                 }
-                replica.compare(&pieces, bucket.as_ref()).await?
+                replica.compare(&ranges, bucket.as_ref()).await?
             }
-            Ask::Store { sets } => {
-                self.listed(sent.from)?;
-                let (_, route) = self.judged(sent, Duty::Store).await?;
-                self.store((route.partition, self.enter(route)?), sets, sent.stamp).await?
+            MerkleRequest::Store { sets } => {
+                self.check_member(origin.from)?;
+                let (_, route) = self.check_route(origin, ReplicaRole::Store).await?;
+                self.merge_records((route.partition, self.enter(route)?), sets, origin.generation)
+                    .await?
             }
         };
-        Ok(Reply::Repair(compare::encode(&answer)))
+        Ok(Reply::Repair(compare::encode(&response)))
     }
 
-    fn sums(&self, ask: &Ask) -> Result<Answer, Refusal> {
+    fn merkle_sums(&self, request: &MerkleRequest) -> Result<MerkleReply, Refusal> {
         let view = self.worker.views.load();
-        if let Some(reason) = &view.retired {
+        if let Some(reason) = &view.not_serving_reason {
             return Err(Refusal::NotServing(reason.clone()));
         }
         let ring = &view.formed.as_ref().ok_or_else(not_formed)?.ring;
         let k = ring.document().partition_bits;
-        let serves = |node: Node| {
-            let index = node.above(k).index;
+        let serves = |node: Subtree| {
+            let index = node.ancestor(k).index;
             node.depth >= k && ring.is_owner(Partition { k, index }, view.me)
         };
-        respond::sums(self.worker.replica.trees().tree(), ask, serves).map_err(malformed)
+        respond::sums(self.worker.replica.merkle().tree(), request, serves).map_err(malformed)
     }
 
-    /// Merges what another replica holds; the answer goes out when all of it is synced.
-    async fn store(
+    /// Merges another replica's records, and returns once all of them are synced.
+    async fn merge_records(
         &self,
-        (partition, pass): (Partition, Pass),
-        sets: Vec<Held>,
-        stamp: u64,
-    ) -> Result<Answer, Refusal> {
-        let mut all = Vec::with_capacity(sets.len());
+        (partition, guard): (Partition, EntryGuard),
+        sets: Vec<KeyRecord>,
+        generation: u64,
+    ) -> Result<MerkleReply, Refusal> {
+        let mut decoded = Vec::with_capacity(sets.len());
         let view = self.worker.views.load();
         let ring = &view.formed.as_ref().ok_or_else(not_formed)?.ring;
         let mut bytes = 0;
         // Everything is checked before anything is merged.
-        for held in &sets {
-            bytes += held.bytes() as u64;
-            all.push((key_in(ring, partition, held)?, set_of(&held.set)?));
+        for record in &sets {
+            bytes += record.bytes() as u64;
+            decoded.push((checked_key(ring, partition, record)?, decode_set(&record.set)?));
         }
-        let (mut waiting, mut changed) = (Vec::with_capacity(all.len()), Vec::new());
-        for (at, (key, set)) in (0..).zip(all) {
-            let merged = self.worker.replica.merge(&key, set, stamp, Durability::Group).await;
+        let (mut syncs, mut changed) = (Vec::with_capacity(decoded.len()), Vec::new());
+        for (index, (key, set)) in (0..).zip(decoded) {
+            let merged = self.worker.replica.merge(&key, set, generation, Durability::Group).await;
             let applied = merged?;
             if applied.out {
-                changed.push(at);
+                changed.push(index);
             }
-            waiting.push(applied.durable);
+            syncs.push(applied.durable);
         }
-        drop(pass);
-        for durable in waiting {
+        drop(guard);
+        for durable in syncs {
             durable.await.map_err(|e| Refusal::Unknown(e.to_string()))?;
         }
         let now_ms = self.started.elapsed().as_millis() as u64;
-        let mut pace = self.pace.lock().unwrap_or_else(PoisonError::into_inner);
-        Ok(Answer::Stored { changed, pause_ms: pace.take(now_ms, bytes) })
+        let mut rate_limiter = self.rate_limiter.lock().unwrap_or_else(PoisonError::into_inner);
+        Ok(MerkleReply::Stored { changed, pause_ms: rate_limiter.consume(now_ms, bytes) })
     }
 }
 
-fn key_in(ring: &Ring, partition: Partition, held: &Held) -> Result<TableKey, Refusal> {
-    let bounded = |bytes: &Bytes, most| (1..=most).contains(&bytes.len());
-    if !bounded(&held.bucket, BUCKET_MAX_BYTES) || !bounded(&held.key, KEY_MAX_BYTES) {
+fn checked_key(ring: &Ring, partition: Partition, record: &KeyRecord) -> Result<TableKey, Refusal> {
+    let bounded = |bytes: &Bytes, max| (1..=max).contains(&bytes.len());
+    if !bounded(&record.bucket, BUCKET_MAX_BYTES) || !bounded(&record.key, KEY_MAX_BYTES) {
         return Err(malformed("a bucket or key is empty or too long"));
     }
-    let (hash, at) = ring.locate(&held.bucket, &held.key);
-    match at == partition {
-        true => Ok(TableKey::new(hash, &held.bucket, &held.key)),
+    let (hash, actual) = ring.locate(&record.bucket, &record.key);
+    match actual == partition {
+        true => Ok(TableKey::new(hash, &record.bucket, &record.key)),
         false => Err(malformed("a key is outside the partition")),
     }
 }

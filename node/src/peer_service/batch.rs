@@ -1,7 +1,7 @@
-//! Serves the operations of a batch on the local replica, each under its own partition entry.
+//! Serves the operations of a batch on the local replica, checking each one's route separately.
 //!
-//! All writes are applied before the first is waited for, so they share one sync. An operation that needs the disk or other
-//! nodes runs beside the rest.
+//! All writes are applied before any is awaited, so they share one sync. Operations that need the
+//! disk or other nodes run concurrently with the rest.
 
 use std::collections::VecDeque;
 use std::iter::Enumerate;
@@ -22,46 +22,49 @@ use kvasir_core::version::{Ballot, Outranked};
 use kvasir_storage::{Applied, ReadError, TableKey, Ticket, WriteError};
 use tokio::time::Instant;
 
-use super::{Handler, ON_ITS_WAY, not_formed, set_of};
+use super::{DOCUMENT_WAIT, PeerService, decode_set, not_formed};
 use crate::batcher::run_now;
-use crate::coordinator::wire::{Answer, Order};
-use crate::coordinator::{KeyOutcome, exceed_a_frame};
-use crate::peer::{Delta, Incoming, Item, Operation, Refusal, Replies, Reply, Route, Told, encode};
-use crate::replica::local::{Updated, applied};
-use crate::replica::{Duty, Formed, Pass, View};
+use crate::coordinator::route::wire::{ForwardedRequest, ForwardedResponse};
+use crate::coordinator::{KeyOutcome, exceeds_frame_size};
+use crate::peer::{
+    BatchItem, Delta, LeaseHolder, Operation, Refusal, Replies, Reply, RequestHead, Route, encode,
+};
+use crate::replica::local::{UpdateResult, flatten_update};
+use crate::replica::{ClusterView, EntryGuard, FormedCluster, ReplicaRole};
 
 type Write = Applied<Option<Outranked>>;
 
 /// How far an operation got without waiting.
-enum Started<'a> {
+enum OperationState<'a> {
     Done(Reply),
-    /// It is in the commit log.
+    /// The write is in the commit log, but may not be synced yet.
     Logged(Write),
     Running(LocalBoxFuture<'a, Result<Reply, Refusal>>),
 }
 
-/// What the operations of a batch start under. While it exists, no newer cluster document is fenced.
-struct Scope<'a> {
-    handler: &'a Handler,
+/// The context in which a batch's operations start. While it exists, a newer cluster document
+/// cannot take effect on this node.
+struct BatchScope<'a> {
+    handler: &'a PeerService,
     from: NodeId,
-    head: Incoming,
-    view: Arc<View>,
-    formed: Arc<Formed>,
+    head: RequestHead,
+    view: Arc<ClusterView>,
+    formed: Arc<FormedCluster>,
     /// Whether the sender may store data here.
-    listed: Result<(), Refusal>,
-    _pass: Pass,
+    membership: Result<(), Refusal>,
+    _guard: EntryGuard,
 }
 
-/// Starts operations as their replies are asked for.
-struct Serving<'a> {
-    unstarted: Option<(Rc<Scope<'a>>, Enumerate<std::vec::IntoIter<Item>>)>,
+/// A stream of a batch's replies, which starts operations as it is polled.
+struct BatchStream<'a> {
+    unstarted: Option<(Rc<BatchScope<'a>>, Enumerate<std::vec::IntoIter<BatchItem>>)>,
     logged: VecDeque<(usize, Write)>,
-    running: FuturesUnordered<Running<'a>>,
+    running: FuturesUnordered<RunningOperation<'a>>,
 }
 
-struct Running<'a>(usize, LocalBoxFuture<'a, Result<Reply, Refusal>>);
+struct RunningOperation<'a>(usize, LocalBoxFuture<'a, Result<Reply, Refusal>>);
 
-impl Future for Running<'_> {
+impl Future for RunningOperation<'_> {
     type Output = (usize, Reply);
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
@@ -69,20 +72,24 @@ impl Future for Running<'_> {
     }
 }
 
-impl Stream for Serving<'_> {
+impl Stream for BatchStream<'_> {
     type Item = (usize, Reply);
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let Self { unstarted, logged, running } = self.get_mut();
         if let Some((scope, items)) = unstarted {
             for (index, item) in items {
-                match scope.start(item).unwrap_or_else(|why| Started::Done(Reply::Refused(why))) {
-                    Started::Done(reply) => return Poll::Ready(Some((index, reply))),
-                    Started::Logged(write) => logged.push_back((index, write)),
-                    Started::Running(work) => running.push(Running(index, work)),
+                match scope
+                    .start(item)
+                    .unwrap_or_else(|refusal| OperationState::Done(Reply::Refused(refusal)))
+                {
+                    OperationState::Done(reply) => return Poll::Ready(Some((index, reply))),
+                    OperationState::Logged(write) => logged.push_back((index, write)),
+                    OperationState::Running(work) => running.push(RunningOperation(index, work)),
                 }
             }
-            // What is visible is included in any later stream, so the fence need not wait for the sync.
+            // Release the scope before the writes are synced. They are already visible, so any
+            // partition transfer under a newer cluster document includes them.
             *unstarted = None;
         }
         if let Some(Poll::Ready(synced)) =
@@ -99,22 +106,25 @@ impl Stream for Serving<'_> {
     }
 }
 
-impl Handler {
+impl PeerService {
     pub(super) async fn serve(
         &self,
         from: NodeId,
-        items: Vec<Item>,
-        head: Incoming,
+        items: Vec<BatchItem>,
+        head: RequestHead,
     ) -> Replies<'_> {
         let views = &self.worker.views;
         let newest = items.iter().map(|item| item.route.version).max().unwrap_or(0);
         if views.peek(|view| view.formed.is_some() && newest > view.epoch()) {
             self.control.pull(from, newest);
-            Box::pin(views.reach(newest, head.deadline.min(Instant::now() + ON_ITS_WAY))).await;
+            Box::pin(
+                views.wait_for_epoch(newest, head.deadline.min(Instant::now() + DOCUMENT_WAIT)),
+            )
+            .await;
         }
         let entered =
-            views.enter_all().and_then(|(view, pass)| Some((view.formed.clone()?, view, pass)));
-        let Some((formed, view, _pass)) = entered else {
+            views.enter_all().and_then(|(view, guard)| Some((view.formed.clone()?, view, guard)));
+        let Some((formed, view, _guard)) = entered else {
             return stream::repeat(Reply::Refused(not_formed()))
                 .take(items.len())
                 .enumerate()
@@ -124,81 +134,81 @@ impl Handler {
             items.iter().filter(|item| !matches!(item.operation, Operation::Handoff(_)));
         self.served.fetch_add(for_clients.count() as u64, Relaxed);
         let replica = &self.worker.replica;
-        let keys = |but: fn(&Operation) -> bool| {
-            items.iter().filter(move |item| !but(&item.operation)).map(|item| &item.key)
+        let keys = |skip: fn(&Operation) -> bool| {
+            items.iter().filter(move |item| !skip(&item.operation)).map(|item| &item.key)
         };
         keys(|operation| matches!(operation, Operation::Read | Operation::ReadDigest(None)))
-            .for_each(|key| replica.trees().tree().prepare(key.hash()));
+            .for_each(|key| replica.merkle().tree().prefetch(key.hash()));
         replica.store().prefetch(keys(|operation| {
             matches!(
                 operation,
                 Operation::ReadDigest(Some(_)) | Operation::Lease(_) | Operation::Watch { .. }
             )
         }));
-        let scope = Rc::new(Scope {
+        let scope = Rc::new(BatchScope {
             handler: self,
             from,
             head,
             view,
             formed,
-            listed: self.listed(from),
-            _pass,
+            membership: self.check_member(from),
+            _guard,
         });
         let unstarted = Some((scope, items.into_iter().enumerate()));
-        Serving { unstarted, logged: VecDeque::new(), running: FuturesUnordered::new() }
+        BatchStream { unstarted, logged: VecDeque::new(), running: FuturesUnordered::new() }
             .boxed_local()
     }
 
     /// Counts a write that hinted handoff delivered, and returns how long its sender should pause.
     fn pace_handoff(&self, bytes: usize) -> u64 {
-        self.worker.standins.shelves().taken_back.fetch_add(1, Relaxed);
+        self.worker.hint_store.usage().handoffs_received.fetch_add(1, Relaxed);
         let now_ms = self.started.elapsed().as_millis() as u64;
-        self.pace.lock().unwrap_or_else(PoisonError::into_inner).take(now_ms, bytes as u64)
+        self.rate_limiter
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .consume(now_ms, bytes as u64)
     }
 }
 
-impl<'a> Scope<'a> {
+impl<'a> BatchScope<'a> {
     fn start(
         self: &Rc<Self>,
-        Item { key, route, operation }: Item,
-    ) -> Result<Started<'a>, Refusal> {
+        BatchItem { key, route, operation }: BatchItem,
+    ) -> Result<OperationState<'a>, Refusal> {
         self.admit(&key, route, &operation)?;
-        let (handler, Incoming { deadline, generation, .. }) = (self.handler, self.head);
+        let (handler, RequestHead { deadline, generation, .. }) = (self.handler, self.head);
         let worker = &*handler.worker;
         Ok(match operation {
             Operation::ReadDigest(Some(offer))
                 if worker.replica.tree_leaf(&key) == Some(offer.leaf) =>
             {
-                worker.replica.trees().spared.fetch_add(1, Relaxed);
-                Started::Done(Reply::Digest(Some(offer.digest)))
+                worker.replica.merkle().lookups_avoided.fetch_add(1, Relaxed);
+                OperationState::Done(Reply::Digest(Some(offer.digest)))
             }
             Operation::ReadDigest(_) => self.read(key, false)?,
             Operation::Read => self.read(key, true)?,
-            Operation::ReadFallback => {
-                run(
-                    async move { Ok(Reply::Set(worker.standins.read(&key).await?.encode().into())) },
-                )
-            }
+            Operation::ReadFallback => run(async move {
+                let set = worker.hint_store.read(&key).await?;
+                Ok(Reply::Set(set.encode().into()))
+            }),
             Operation::Write(delta) => match self.apply(&key, &delta)?.try_take() {
-                Ok(updated) => Started::Logged(applied(updated)?),
+                Ok(updated) => OperationState::Logged(flatten_update(updated)?),
                 Err(ticket) => {
                     let write = self.clone().applied(ticket);
                     run(async move { Ok(synced(write.await?).await) })
                 }
             },
             Operation::WriteFallback(Delta { set, durability }) => run(async move {
-                Ok(synced(
-                    worker.standins.merge(&key, set_of(&set)?, generation, durability).await?,
-                )
-                .await)
+                let merged =
+                    worker.hint_store.merge(&key, decode_set(&set)?, generation, durability);
+                Ok(synced(merged.await?).await)
             }),
-            Operation::Relay { delta, others, soon } => {
+            Operation::Relay { delta, others, ack_at_majority } => {
                 let plan = worker.plan_relay(&key, route, generation, &others)?;
                 let write = self.clone().applied(self.apply(&key, &delta)?);
                 run(async move {
-                    Ok(Reply::Relayed(
-                        worker.relay(&plan, &delta, write.await?, (&others, soon), deadline).await,
-                    ))
+                    let (write, to) = (write.await?, (&others[..], ack_at_majority));
+                    Ok(Reply::Relayed(worker.relay(&plan, &delta, write, to, deadline).await))
                 })
             }
             Operation::Handoff(set) => {
@@ -207,8 +217,8 @@ impl<'a> Scope<'a> {
                     .clone()
                     .applied(self.apply(&key, &Delta { set, durability: Durability::Group })?);
                 run(async move {
-                    synced(write.await?).await.stored()?;
-                    Ok(Reply::HandedBack { pause_ms: handler.pace_handoff(bytes) })
+                    synced(write.await?).await.into_write_result()?;
+                    Ok(Reply::HandoffStored { pause_ms: handler.pace_handoff(bytes) })
                 })
             }
             Operation::Coordinate { request, as_fallback, early_ms } => {
@@ -216,17 +226,34 @@ impl<'a> Scope<'a> {
             }
             Operation::Prepare(ballot) => start(self.clone().prepare(key, ballot))?,
             Operation::Accept(proposal) => match run_now(self.clone().accept(key, proposal)) {
-                Ok(write) => Started::Logged(write?),
+                Ok(write) => OperationState::Logged(write?),
                 Err(write) => run(async move { Ok(synced(write.await?).await) }),
             },
             Operation::Watch { for_ms } => {
                 worker.serve_watch(key.hash(), self.from, Duration::from_millis(for_ms.into()))?;
-                Started::Done(Reply::Applied)
+                OperationState::Done(Reply::Applied)
             }
             Operation::Lease(lease) => {
                 start(async move { Ok(Reply::Lease(worker.serve_lease(&key, lease).await)) })?
             }
+            Operation::AcquireAndRead { requester, ballot } => {
+                self.acquire_and_read(key, requester, ballot)?
+            }
         })
+    }
+
+    fn acquire_and_read(
+        self: &Rc<Self>,
+        key: TableKey,
+        requester: LeaseHolder,
+        ballot: Option<Ballot>,
+    ) -> Result<OperationState<'a>, Refusal> {
+        let holder = self.handler.worker.try_grant_lease(&key, requester, None);
+        match ballot {
+            _ if holder != requester => Ok(OperationState::Done(Reply::Lease(Some(holder)))),
+            Some(ballot) => start(self.clone().prepare(key, ballot)),
+            None => self.read(key, false),
+        }
     }
 
     fn coordinate(
@@ -234,35 +261,35 @@ impl<'a> Scope<'a> {
         request: &[u8],
         as_fallback: bool,
         early_ms: u32,
-    ) -> Result<Started<'a>, Refusal> {
+    ) -> Result<OperationState<'a>, Refusal> {
         let deadline = self
             .head
             .deadline
             .checked_sub(Duration::from_millis(early_ms.into()))
             .ok_or(Refusal::Deadline)?;
-        let request = order_of(request)?
-            .request(deadline)
+        let request = decode_forwarded(request)?
+            .into_request(deadline)
             .map_err(|error| Refusal::Malformed(error.to_string()))?;
         let worker = &*self.handler.worker;
         Ok(run(async move {
             let outcome = worker.coordinate_forwarded(&request, as_fallback).await;
-            // Results share the stored value, but their encoding would copy it for each.
-            if let Ok(KeyOutcome::Update(told)) = &outcome
-                && exceed_a_frame(told)
+            // Check before encoding, which copies the shared value once per result.
+            if let Ok(KeyOutcome::Update(results)) = &outcome
+                && exceeds_frame_size(results)
             {
                 return Err(Refusal::Unknown("the results do not fit a frame".to_string()));
             }
-            Ok(Reply::Coordinated(encode(&Answer::from(outcome)).into()))
+            Ok(Reply::Coordinated(encode(&ForwardedResponse::from(outcome)).into()))
         }))
     }
 
     async fn prepare(self: Rc<Self>, key: TableKey, ballot: Ballot) -> Result<Reply, Refusal> {
-        self.view.may_vote()?;
+        self.view.check_can_vote()?;
         Ok(Reply::Set(self.handler.worker.serial.acceptor.prepare(&key, ballot).await?))
     }
 
     async fn accept(self: Rc<Self>, key: TableKey, proposal: Bytes) -> Result<Write, Refusal> {
-        self.view.may_vote()?;
+        self.view.check_can_vote()?;
         let accepted = self
             .handler
             .worker
@@ -273,22 +300,25 @@ impl<'a> Scope<'a> {
         Ok(Applied { out: None, durable: accepted.durable })
     }
 
-    /// Whether this node has the role for the key that the sender assumes.
+    /// Checks that this node has the role for the key (owner or fallback) that the operation needs.
     fn admit(&self, key: &TableKey, route: Route, operation: &Operation) -> Result<(), Refusal> {
         let ring = &self.formed.ring;
         let (hash, partition) = ring.locate(key.bucket(), key.key());
-        let duty = match operation {
-            Operation::Read | Operation::ReadDigest(_) | Operation::Prepare(_) => Duty::Answer,
+        let role = match operation {
+            Operation::Read
+            | Operation::ReadDigest(_)
+            | Operation::Prepare(_)
+            | Operation::AcquireAndRead { .. } => ReplicaRole::Read,
             Operation::Write(_)
             | Operation::Relay { .. }
             | Operation::Handoff(_)
-            | Operation::Accept(_) => Duty::Store,
-            // Nothing rests on who grants it.
-            Operation::Lease(_) => return self.listed.clone(),
-            // It also holds for a replica that is still to come here.
+            | Operation::Accept(_) => ReplicaRole::Store,
+            // Safety does not depend on which node grants a lease.
+            Operation::Lease(_) => return self.membership.clone(),
+            // A watch also applies to a replica that has yet to move here.
             Operation::Watch { .. } => return Ok(()),
-            Operation::ReadFallback | Operation::WriteFallback(_) => Duty::StandIn,
-            // A coordinator plans by its own document.
+            Operation::ReadFallback | Operation::WriteFallback(_) => ReplicaRole::Fallback,
+            // The coordinator routes by its own cluster document.
             Operation::Coordinate { as_fallback, .. }
                 if *as_fallback || ring.is_reader(partition, self.view.me) =>
             {
@@ -296,23 +326,23 @@ impl<'a> Scope<'a> {
             }
             Operation::Coordinate { .. } => return Err(Refusal::NotOwner { epoch: ring.epoch() }),
         };
-        self.view.judge(route, duty)?;
+        self.view.check_role(route, role)?;
         if (hash, partition) != (key.hash(), route.partition) {
             return Err(Refusal::stale(ring.epoch()));
         }
-        self.view.is_open(route)?;
-        if operation.only_reads() { Ok(()) } else { self.listed.clone() }
+        self.view.check_open(route)?;
+        if operation.is_read_only() { Ok(()) } else { self.membership.clone() }
     }
 
-    fn read(self: &Rc<Self>, key: TableKey, whole: bool) -> Result<Started<'a>, Refusal> {
+    fn read(self: &Rc<Self>, key: TableKey, full_set: bool) -> Result<OperationState<'a>, Refusal> {
         let (scope, replica) = (self.clone(), &self.handler.worker.replica);
         let ticket = replica.store().get(&key);
         let reply = move |found: Result<Option<Bytes>, ReadError>| {
             let set = replica.encoded_set(&key, found)?;
-            Ok(if whole { Reply::Set(set) } else { Reply::Digest(scope.formed.digest(&set)) })
+            Ok(if full_set { Reply::Set(set) } else { Reply::Digest(scope.formed.digest(&set)) })
         };
         match ticket.try_take() {
-            Ok(found) => reply(found).map(Started::Done),
+            Ok(found) => reply(found).map(OperationState::Done),
             Err(ticket) => Ok(run(ticket.map(reply))),
         }
     }
@@ -321,33 +351,36 @@ impl<'a> Scope<'a> {
         &self,
         key: &TableKey,
         delta: &Delta,
-    ) -> Result<Ticket<Updated<Option<Outranked>>>, Refusal> {
+    ) -> Result<Ticket<UpdateResult<Option<Outranked>>>, Refusal> {
         Ok(self.handler.worker.replica.begin_apply(
             key,
-            set_of(&delta.set)?,
+            decode_set(&delta.set)?,
             self.head.generation,
             delta.durability,
         ))
     }
 
-    /// Keeps the scope until a write is visible.
+    /// Awaits the write, keeping the scope alive until the write is visible.
     async fn applied(
         self: Rc<Self>,
-        ticket: Ticket<Updated<Option<Outranked>>>,
+        ticket: Ticket<UpdateResult<Option<Outranked>>>,
     ) -> Result<Write, Refusal> {
-        Ok(applied(ticket.await)?)
+        Ok(flatten_update(ticket.await)?)
     }
 }
 
-fn run<'a>(work: impl Future<Output = Result<Reply, Refusal>> + 'a) -> Started<'a> {
-    Started::Running(Box::pin(work))
+fn run<'a>(work: impl Future<Output = Result<Reply, Refusal>> + 'a) -> OperationState<'a> {
+    OperationState::Running(Box::pin(work))
 }
 
-/// For work that seldom waits.
+/// Polls `work` once before deferring it, for operations that rarely wait.
 fn start<'a>(
     work: impl Future<Output = Result<Reply, Refusal>> + 'a,
-) -> Result<Started<'a>, Refusal> {
-    run_now(work).map_or_else(|rest| Ok(Started::Running(rest)), |reply| reply.map(Started::Done))
+) -> Result<OperationState<'a>, Refusal> {
+    run_now(work).map_or_else(
+        |rest| Ok(OperationState::Running(rest)),
+        |reply| reply.map(OperationState::Done),
+    )
 }
 
 async fn synced(write: Write) -> Reply {
@@ -355,11 +388,14 @@ async fn synced(write: Write) -> Reply {
 }
 
 fn acknowledge(outranked: Option<Outranked>, synced: Result<(), WriteError>) -> Reply {
-    Told::from(synced.map(|()| outranked).map_err(|error| Refusal::Unknown(error.to_string())))
-        .into()
+    match (synced, outranked) {
+        (Err(error), _) => Reply::Refused(Refusal::Unknown(error.to_string())),
+        (Ok(()), Some(Outranked { dots, timestamp })) => Reply::Outranked { dots, timestamp },
+        (Ok(()), None) => Reply::Applied,
+    }
 }
 
-pub(super) fn order_of(request: &[u8]) -> Result<Order, Refusal> {
+pub(super) fn decode_forwarded(request: &[u8]) -> Result<ForwardedRequest, Refusal> {
     postcard::from_bytes(request)
         .map_err(|error| Refusal::Malformed(format!("forwarded request: {error}")))
 }

@@ -1,9 +1,10 @@
-//! Peer request handler: checks that both nodes use the same partition entry, dispatches the
-//! request, and maps errors to refusals.
+//! Peer request handler: checks the request's route, dispatches it, and maps errors to refusals.
+//!
+//! A route names the *partition entry* that the sender used, which is the list of the partition's
+//! owners in the cluster document. Both nodes must have the same version of that entry.
 
 mod anti_entropy;
 mod batch;
-mod v1;
 
 use std::rc::Rc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,112 +12,114 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
-use kvasir_core::hinted_handoff::Pace;
+use futures_util::{FutureExt, StreamExt};
+use kvasir_core::hinted_handoff::ByteRateLimiter;
 use kvasir_core::id::NodeId;
-use kvasir_core::merkle::Node;
+use kvasir_core::merkle::Subtree;
 use kvasir_core::reclaim::{PROTOCOL, ReclaimRequest};
 use kvasir_core::ring::Partition;
-use kvasir_core::usage::Selection;
+use kvasir_core::usage::UsageQuery;
 use kvasir_core::version::SiblingSet;
-
+use kvasir_storage::TableKey;
 use tokio::time::Instant;
 
 use crate::cluster::ControlHandle;
 use crate::coordinator::Worker;
-use crate::coordinator::wire::Answer;
+use crate::coordinator::route::wire::ForwardedResponse;
 use crate::edge::http::stats::HttpStats;
 use crate::peer::{
-    Hello, Incoming, Inspection, Item, PeerHandler, Refusal, Replies, Reply, Request, Route, Scan,
-    ScriptRequest,
+    BatchItem, Delta, Hello, Inspection, Operation, PeerHandler, Refusal, Replies, Reply, Request,
+    RequestHead, Route, Scan, ScriptRequest,
 };
-use crate::planted::Bug;
+use crate::planted::{Bug, is_planted};
 use crate::pubsub::Hub;
-use crate::replica::{Duty, Holder, Moving, Pass, View, moving};
+use crate::replica::{ClusterView, EntryGuard, MoveTracker, ReclaimOwner, ReplicaRole, moving};
 
-/// How long a request waits for a document that its sender knows already.
-const ON_ITS_WAY: Duration = Duration::from_millis(500);
+/// How long a request waits for this node to receive the sender's newer cluster document.
+const DOCUMENT_WAIT: Duration = Duration::from_millis(500);
 
-/// Answers [`Request::Inspect`].
+/// Handles [`Request::Inspect`].
 pub type Inspector = Box<dyn Fn(Inspection) -> LocalBoxFuture<'static, Result<Bytes, Refusal>>>;
 
-/// Answers the peers of one worker.
-pub struct Handler {
-    /// The coordinator of this worker.
+/// Serves peer requests on one worker.
+pub struct PeerService {
     pub worker: Rc<Worker>,
-    /// The control thread.
     pub control: ControlHandle,
-    /// This node as one of the owners that reclaim asks.
-    pub holder: Arc<Holder>,
+    pub reclaim_owner: Arc<ReclaimOwner>,
     pub pubsub: Arc<Hub>,
-    /// What this node did for the moves of its partitions.
-    pub moving: Arc<Moving>,
-    /// What clients of this node wait, for the pace of copies.
+    /// This node's progress on partition moves.
+    pub moving: Arc<MoveTracker>,
+    /// Client latencies, which throttle partition transfers.
     pub http: Arc<HttpStats>,
-    /// How fast this node takes things back, shared by all workers.
-    pub pace: Arc<Mutex<Pace>>,
-    /// From when the pace counts.
+    /// Rate limiter for incoming hinted handoff and repair data, shared by all workers.
+    pub rate_limiter: Arc<Mutex<ByteRateLimiter>>,
+    /// The origin of the rate limiter's clock.
     pub started: Instant,
-    /// Requests that other nodes sent for their clients, counted by all workers.
+    /// Number of requests that other nodes sent on behalf of their clients, across all workers.
     pub served: Arc<AtomicU64>,
-    /// The admin side of this node.
     pub inspector: Inspector,
 }
 
-/// Who sent stored data, by which entry it was routed, and the generation that it is stamped with.
+/// The sender of a request, and the route and generation in its frame header.
 #[derive(Clone, Copy)]
-struct Sent {
+struct RequestOrigin {
     from: NodeId,
     route: Option<Route>,
-    stamp: u64,
+    generation: u64,
 }
 
-impl PeerHandler for Handler {
-    fn handle(&self, from: NodeId, request: Request, head: Incoming) -> LocalBoxFuture<'_, Reply> {
-        Box::pin(self.answer(from, request, head))
+impl PeerHandler for PeerService {
+    fn handle(
+        &self,
+        from: NodeId,
+        request: Request,
+        head: RequestHead,
+    ) -> LocalBoxFuture<'_, Reply> {
+        Box::pin(self.dispatch(from, request, head))
     }
 
-    fn handle_batch(&self, from: NodeId, items: Vec<Item>, head: Incoming) -> Replies<'_> {
+    fn handle_batch(&self, from: NodeId, items: Vec<BatchItem>, head: RequestHead) -> Replies<'_> {
         Box::pin(self.serve(from, items, head).flatten_stream())
     }
 
     fn generation(&self) -> u64 {
-        self.worker.replica.generation().now()
+        self.worker.replica.generation().current()
     }
 
-    fn only_tells(&self, reply: &Reply) -> bool {
-        let Reply::Coordinated(answer) = reply else { return false };
-        matches!(postcard::from_bytes(answer), Ok(Answer::Get(_)))
+    fn is_read_only_reply(&self, reply: &Reply) -> bool {
+        let Reply::Coordinated(body) = reply else { return false };
+        matches!(postcard::from_bytes(body), Ok(ForwardedResponse::Get(_)))
     }
 
-    fn carries_its_id(&self, hello: &Hello) -> bool {
+    fn is_current_process(&self, hello: &Hello) -> bool {
         let view = self.worker.views.load();
-        view.members.get(&hello.node).is_none_or(|known| known.may_be((hello.boot, hello.start)))
+        view.members
+            .get(&hello.node)
+            .is_none_or(|member| member.accepts_process((hello.boot, hello.boot_nonce)))
     }
 
-    fn takes_repeats(&self) -> bool {
-        self.worker.planted.is(Bug::TakeRepeats)
+    fn accepts_duplicates(&self) -> bool {
+        is_planted(Bug::TakeRepeats)
     }
 }
 
-impl Handler {
-    /// Answers one question. Never fails: what goes wrong is a [`Reply::Refused`].
-    async fn answer(&self, from: NodeId, request: Request, head: Incoming) -> Reply {
-        let Incoming { route, deadline, generation, .. } = head;
-        let sent = Sent { from, route, stamp: generation };
+impl PeerService {
+    async fn dispatch(&self, from: NodeId, request: Request, head: RequestHead) -> Reply {
+        let RequestHead { route, deadline, generation, .. } = head;
+        let origin = RequestOrigin { from, route, generation };
         let for_clients = matches!(request, Request::Scan(_) | Request::Sum(_));
         self.served.fetch_add(u64::from(for_clients), Ordering::Relaxed);
-        let done = match request {
+        let result = match request {
             Request::Gossip(_) | Request::Ballot(_) | Request::FetchDocument { .. } => {
-                Ok(self.control.ask(from, request).await)
+                Ok(self.control.call(from, request).await)
             }
-            Request::Scan(scan) => self.scan(sent, scan, deadline).await,
-            Request::Sum(part) => self.sum(sent, part).await,
-            Request::Repair(body) => self.repair(sent, &body).await,
-            Request::Reclaim(body) => self.reclaim(sent, &body).await,
-            Request::CopyRange { partition, since, from: at } => {
-                self.give((partition, since, from), at).await
+            Request::Scan(scan) => self.scan(origin, scan, deadline).await,
+            Request::Sum(subtree) => self.sum(origin, subtree).await,
+            Request::Repair(body) => self.repair(origin, &body).await,
+            Request::Reclaim(body) => self.reclaim(origin, &body).await,
+            Request::CopyRange { partition, since, from: resume_at } => {
+                self.send_chunk((partition, since, from), resume_at).await
             }
             Request::MoveReport => self.report_moves(),
             Request::Usage { epoch, selection } => self.usage(from, epoch, &selection).await,
@@ -126,58 +129,83 @@ impl Handler {
                 self.worker.watches.wake(&keys);
                 Ok(Reply::Applied)
             }
-            Request::Inspect(inspection) => match self.listed(from) {
+            Request::Inspect(inspection) => match self.check_member(from) {
                 Ok(()) => (self.inspector)(inspection).await.map(Reply::Message),
-                Err(why) => Err(why),
+                Err(reason) => Err(reason),
             },
-            about_keys => self.serve_v1(from, about_keys, head).await,
+            Request::Read { bucket, key } => {
+                self.serve_one(from, (&bucket, &key), Operation::Read, head).await
+            }
+            Request::Apply { bucket, key, delta: set, durability } => {
+                let write = Operation::Write(Delta { set, durability });
+                self.serve_one(from, (&bucket, &key), write, head).await
+            }
+            other => Err(Refusal::Malformed(format!("{} is not a single request", other.name()))),
         };
-        done.unwrap_or_else(Reply::Refused)
+        result.unwrap_or_else(Reply::Refused)
     }
 
-    /// A piece of this node's copy of a partition that moves to the asker.
-    async fn give(
+    /// Serves a request for one key as a batch of one.
+    async fn serve_one(
+        &self,
+        from: NodeId,
+        (bucket, key): (&[u8], &[u8]),
+        operation: Operation,
+        head: RequestHead,
+    ) -> Result<Reply, Refusal> {
+        let formed = self.worker.views.load().formed.clone().ok_or_else(not_formed)?;
+        let key = TableKey::new(formed.ring.locate(bucket, key).0, bucket, key);
+        let item = BatchItem { key, route: head.route.ok_or_else(unrouted)?, operation };
+        let mut replies = self.handle_batch(from, vec![item], head);
+        Ok(replies.next().await.expect("each item has a reply").1)
+    }
+
+    /// Returns a chunk of the local replica of a partition that is moving to the requester.
+    async fn send_chunk(
         &self,
         to: (Partition, u64, NodeId),
         from: Option<Bytes>,
     ) -> Result<Reply, Refusal> {
         let (views, me) = (&self.worker.views, self.worker.views.load().me);
-        let rate = self.moving.tally.giving.rate();
-        let piece = self.worker.replica.piece((views, me), to, from, rate).await;
-        let piece = piece?;
-        let Some((entries, next)) = piece else {
-            let why = "this replica cannot be streamed to the requesting node now";
-            return Err(Refusal::NotServing(why.to_string()));
+        let rate = self.moving.stats.outgoing.rate();
+        let chunk = self.worker.replica.read_chunk((views, me), to, from, rate).await;
+        let chunk = chunk?;
+        let Some((entries, next)) = chunk else {
+            let reason = "this replica cannot be streamed to the requesting node now";
+            return Err(Refusal::NotServing(reason.to_string()));
         };
-        let (weight, piece) = (moving::weight(&entries), (entries, next));
-        let (tally, checksum) = (&self.moving.tally, moving::checksum(&piece));
-        tally.giving.traffic.piece(weight);
-        let pause_ms = tally.pause(&tally.giving, weight, self.http.waited());
-        let (entries, next) = piece;
-        Ok(Reply::Piece { entries, next, checksum, pause_ms })
+        let (bytes, chunk) = (moving::chunk_bytes(&entries), (entries, next));
+        let (stats, checksum) = (&self.moving.stats, moving::checksum(&chunk));
+        stats.outgoing.traffic.record_chunk(bytes);
+        let pause_ms = stats.pause(&stats.outgoing, bytes, self.http.key_latency_totals());
+        let (entries, next) = chunk;
+        Ok(Reply::Chunk { entries, next, checksum, pause_ms })
     }
 
-    /// A response also confirms that this node refuses requests from before the clears of that epoch.
+    /// Returns usage counts once this node has reached `epoch`. The reply thus also confirms that
+    /// it refuses requests made before any bucket clear up to that epoch.
     async fn usage(
         &self,
         from: NodeId,
         epoch: u64,
-        selection: &Selection,
+        selection: &UsageQuery,
     ) -> Result<Reply, Refusal> {
-        let Worker { views, replica, standins, .. } = &*self.worker;
+        let Worker { views, replica, hint_store, .. } = &*self.worker;
         if views.load().epoch() < epoch {
             self.control.pull(from, epoch);
         }
-        match views.reach(epoch, Instant::now() + ON_ITS_WAY).await {
-            true => {
-                Ok(Reply::Usage(Box::new(replica.usage_report(&views.load(), standins, selection))))
-            }
+        match views.wait_for_epoch(epoch, Instant::now() + DOCUMENT_WAIT).await {
+            true => Ok(Reply::Usage(Box::new(replica.usage_report(
+                &views.load(),
+                hint_store,
+                selection,
+            )))),
             false => Err(Refusal::BehindSender { epoch: views.load().epoch() }),
         }
     }
 
     fn script(&self, from: NodeId, request: ScriptRequest) -> Result<Reply, Refusal> {
-        self.listed(from)?;
+        self.check_member(from)?;
         let scripts = &self.worker.serial.scripts;
         Ok(Reply::Script(match request {
             ScriptRequest::Get(sha) => scripts.get(&sha),
@@ -196,54 +224,63 @@ impl Handler {
         Ok(Reply::MoveReport(bytes.into()))
     }
 
-    /// A page of a partition: of what this node owns there, or of what it keeps for its owners.
-    async fn scan(&self, sent: Sent, scan: Scan, deadline: Instant) -> Result<Reply, Refusal> {
-        let duty = if scan.stand_in { Duty::StandIn } else { Duty::Answer };
-        let (_, route) = self.judged(sent, duty).await?;
-        let scanned = self.worker.scan_here(scan, route.partition, deadline).await;
-        // A page takes its time, and a fence does not wait for it: it counts if no newer version came.
+    /// Returns a page of a partition, from owned data or from fallback replicas.
+    async fn scan(
+        &self,
+        origin: RequestOrigin,
+        scan: Scan,
+        deadline: Instant,
+    ) -> Result<Reply, Refusal> {
+        let role = if scan.fallback { ReplicaRole::Fallback } else { ReplicaRole::Read };
+        let (_, route) = self.check_route(origin, role).await?;
+        let scanned = self.worker.scan_local(scan, route.partition, deadline).await;
+        // A scan is slow, so it holds no guard that would delay a newer partition entry. Its result
+        // is valid if the entry is unchanged afterwards.
         drop(self.enter(route)?);
         Ok(Reply::Scanned(scanned?))
     }
 
-    /// The sum of this node's Merkle tree over a part of a partition that it owns.
-    async fn sum(&self, sent: Sent, part: Node) -> Result<Reply, Refusal> {
-        let (_, route) = self.judged(sent, Duty::Answer).await?;
+    /// Returns the hash of a Merkle subtree in a partition that this node owns.
+    async fn sum(&self, origin: RequestOrigin, subtree: Subtree) -> Result<Reply, Refusal> {
+        let (_, route) = self.check_route(origin, ReplicaRole::Read).await?;
         let partition = route.partition;
-        if part.depth < partition.k || part.above(partition.k) != Node::of(partition) {
+        if subtree.depth < partition.k
+            || subtree.ancestor(partition.k) != Subtree::from_partition(partition)
+        {
             return Err(Refusal::Malformed(
                 "a Merkle tree hash is outside the partition".to_string(),
             ));
         }
-        let sum = self.worker.replica.trees().sum(part);
+        let sum = self.worker.replica.merkle().sum(subtree);
         drop(self.enter(route)?);
         Ok(Reply::Sum(sum))
     }
 
-    /// Takes a step of a partition's round of reclaim.
-    async fn reclaim(&self, sent: Sent, body: &Bytes) -> Result<Reply, Refusal> {
+    /// Handles one message of the reclaim protocol for a partition.
+    async fn reclaim(&self, origin: RequestOrigin, body: &Bytes) -> Result<Reply, Refusal> {
         let Some(body) = body.strip_prefix(&[PROTOCOL]) else {
             return Err(Refusal::NotServing("reclaim waits until all nodes run 0.8".to_string()));
         };
         let request: ReclaimRequest =
             postcard::from_bytes(body).map_err(|e| Refusal::Malformed(format!("reclaim: {e}")))?;
-        let (view, route) = self.judged(sent, Duty::Store).await?;
-        // Also where this copy alone is used already: what the others are to forget is asked of whole nodes.
-        if let Some(reason) = &view.retired {
+        let (view, route) = self.check_route(origin, ReplicaRole::Store).await?;
+        // Reclaim needs a fully serving node, even if this replica already serves other requests.
+        if let Some(reason) = &view.not_serving_reason {
             return Err(Refusal::NotServing(reason.clone()));
         }
         let ring = &view.formed.as_ref().ok_or_else(not_formed)?.ring;
-        if !ring.is_owner(route.partition, sent.from) {
+        if !ring.is_owner(route.partition, origin.from) {
             return Err(Refusal::NotOwner { epoch: ring.epoch() });
         }
-        let response = self.holder.respond(&view, route.partition, request).await;
+        let response = self.reclaim_owner.respond(&view, route.partition, request).await;
         let bytes = postcard::to_allocvec(&response)
             .map_err(|e| Refusal::Unknown(format!("cannot encode the response: {e}")))?;
         Ok(Reply::Message(bytes.into()))
     }
 
-    /// Stored data is taken from members only: what a removed node kept is not counted by reclaim.
-    fn listed(&self, from: NodeId) -> Result<(), Refusal> {
+    /// Checks that the sender is a member. Only members may store data, because reclaim does not
+    /// account for a removed node's data.
+    fn check_member(&self, from: NodeId) -> Result<(), Refusal> {
         let view = self.worker.views.load();
         let document = view.formed.as_ref().ok_or_else(not_formed)?.ring.document();
         match document.members.contains_key(&from) {
@@ -252,29 +289,33 @@ impl Handler {
         }
     }
 
-    /// Leave to work on a copy: no newer version of its entry is in force before this is dropped.
-    fn enter(&self, route: Route) -> Result<Pass, Refusal> {
+    /// Returns a guard that keeps a newer partition entry from taking effect until it is dropped.
+    fn enter(&self, route: Route) -> Result<EntryGuard, Refusal> {
         let views = &self.worker.views;
         let entered = views.enter(route.partition, route.version, route.entry_hash);
         entered.map_err(|other| Refusal::stale(other.epoch))
     }
 
-    /// The view by which this node does what is asked. A newer document that the sender knows is waited for a little:
-    /// it is on its way to all members.
-    async fn judged(&self, sent: Sent, duty: Duty) -> Result<(Arc<View>, Route), Refusal> {
-        let route = sent.route.ok_or_else(unrouted)?;
-        let until = Instant::now() + ON_ITS_WAY;
+    /// Checks the request's route and this node's role, and returns the view that was used. If the
+    /// sender has a newer cluster document, fetches it and waits briefly.
+    async fn check_route(
+        &self,
+        origin: RequestOrigin,
+        role: ReplicaRole,
+    ) -> Result<(Arc<ClusterView>, Route), Refusal> {
+        let route = origin.route.ok_or_else(unrouted)?;
+        let deadline = Instant::now() + DOCUMENT_WAIT;
         loop {
             let view = self.worker.views.load();
-            match view.judge(route, duty) {
+            match view.check_role(route, role) {
                 Ok(()) => return Ok((view, route)),
                 Err(Refusal::BehindSender { epoch }) => {
-                    self.control.pull(sent.from, route.version);
-                    if !self.worker.views.reach(route.version, until).await {
+                    self.control.pull(origin.from, route.version);
+                    if !self.worker.views.wait_for_epoch(route.version, deadline).await {
                         return Err(Refusal::BehindSender { epoch });
                     }
                 }
-                Err(why) => return Err(why),
+                Err(reason) => return Err(reason),
             }
         }
     }
@@ -288,7 +329,7 @@ fn not_formed() -> Refusal {
     Refusal::NotServing("this node is not part of a cluster yet".to_string())
 }
 
-fn set_of(bytes: &Bytes) -> Result<SiblingSet, Refusal> {
+fn decode_set(bytes: &Bytes) -> Result<SiblingSet, Refusal> {
     SiblingSet::decode_shared(bytes).map_err(|e| Refusal::Malformed(format!("record: {e}")))
 }
 

@@ -1,4 +1,4 @@
-//! What a worker does for its Pub/Sub clients: forwards messages, announces subscriptions, and counts subscribers.
+//! A worker's side of Pub/Sub: forwards messages, announces subscriptions, and counts subscribers.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -13,59 +13,59 @@ use kvasir_core::id::NodeId;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::hub::{Hub, Outgoing, Peer};
+use super::hub::{Hub, Outgoing, PubSubPeer};
 use super::mailbox::bytes;
-use super::mirror::LIFETIME;
-use crate::peer::pubsub::{Census, Message, PubSubReply, PubSubRequest};
+use super::mirror::MIRROR_TTL;
+use crate::peer::pubsub::{Message, PubSubReply, PubSubRequest, TopicSelector};
 use crate::peer::{BATCH_BYTES, BATCH_KEYS_MAX, Peers, Refusal, Reply, Request};
-use crate::replica::{View, Views};
+use crate::replica::{ClusterView, SharedView};
 use crate::time_slice::{pause, timed};
 
-/// How long a client waits for a peer; one that has been silent for longer is not waited for. After this long, the peer's copy
-/// of this node's topics has expired.
-const PATIENCE: Duration = LIFETIME;
-/// How long a batch may take. Messages go on after their publishers have stopped waiting.
-const TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a client waits for a peer to respond. Waiting longer is unnecessary for a subscription,
+/// because the peer's cached copy (mirror) of this node's topics has expired by then.
+const CLIENT_WAIT_TIMEOUT: Duration = MIRROR_TTL;
+/// Timeout for one batch. Delivery continues after the publishers have stopped waiting.
+const BATCH_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
-/// For this long, a peer that has announced a subscription counts as up, whatever gossip says. Gossip
-/// takes a few rounds to report that a node is back.
-const ANNOUNCED_UP: Duration = Duration::from_secs(30);
-/// Of the messages that wait for one peer.
+/// For this long, a peer that has announced a subscription counts as up, regardless of gossip.
+/// Gossip takes a few rounds to report that a node is back.
+const ASSUME_UP_FOR: Duration = Duration::from_secs(30);
+/// Limit on the messages queued for one peer.
 const QUEUE_MAX_BYTES: u64 = 32 << 20;
 
-/// Why nothing was done. A retry helps.
+/// The request was rejected without any effect, and can be retried.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refused {
+pub enum BrokerError {
     #[error("this node is not serving clients yet")]
     NotServing,
     #[error("too many messages wait for another node")]
     Full,
 }
 
-/// Says how many subscribers got a message.
-pub struct Receipt {
+/// Yields the number of subscribers that received a message.
+pub struct PublishReceipt {
     local: u64,
     remote: Option<(mpsc::UnboundedReceiver<u64>, Instant)>,
 }
 
-impl Receipt {
+impl PublishReceipt {
     pub async fn count(self) -> u64 {
-        let Some((mut counts, until)) = self.remote else { return self.local };
+        let Some((mut counts, deadline)) = self.remote else { return self.local };
         let mut sum = self.local;
-        while let Ok(Some(count)) = timeout_at(until, counts.recv()).await {
+        while let Ok(Some(count)) = timeout_at(deadline, counts.recv()).await {
             sum += count;
         }
         sum
     }
 }
 
-impl Peer {
+impl PubSubPeer {
     fn is_silent(&self, now: Instant) -> bool {
-        self.silent_since.is_some_and(|since| now >= since + PATIENCE)
+        self.silent_since.is_some_and(|since| now >= since + CLIENT_WAIT_TIMEOUT)
     }
 
     fn has_announced(&self, now: Instant) -> bool {
-        self.announced_at.is_some_and(|at| now < at + ANNOUNCED_UP)
+        self.announced_at.is_some_and(|at| now < at + ASSUME_UP_FOR)
     }
 
     fn may_want(&self, message: &Message, now: Instant) -> bool {
@@ -94,36 +94,34 @@ impl Peer {
 #[derive(Clone)]
 pub struct Broker {
     pub hub: Arc<Hub>,
-    pub views: Arc<Views>,
+    pub views: Arc<SharedView>,
     pub peers: Rc<Peers>,
 }
 
-/// The nodes that may have Pub/Sub clients: also those that are joining or have left.
-fn others(view: &View) -> impl Iterator<Item = NodeId> {
+/// Returns the other nodes that may have Pub/Sub clients, including joining and departed ones.
+fn other_members(view: &ClusterView) -> impl Iterator<Item = NodeId> {
     let current =
         view.members.iter().filter(|(node, member)| **node != view.me && !member.outdated);
     current.map(|(node, _)| *node)
 }
 
-/// Whether gossip says that a node is up and can have Pub/Sub clients.
-fn is_up(view: &View, node: NodeId) -> bool {
+/// Whether `node` is up according to gossip, and can have Pub/Sub clients.
+fn is_up(view: &ClusterView, node: NodeId) -> bool {
     view.reachable(node).is_some() && !view.members[&node].outdated
 }
 
 impl Broker {
-    /// # Errors
-    /// This node does not know its peers yet, so that messages would silently stay here.
-    pub fn check_serving(&self) -> Result<(), Refused> {
-        let serves =
-            |view: &Arc<View>| view.formed.is_some() && (view.retired.is_none() || view.left);
-        self.views.peek(serves).then_some(()).ok_or(Refused::NotServing)
+    /// Fails while this node has no view of its peers, since messages would silently stay local.
+    pub fn check_serving(&self) -> Result<(), BrokerError> {
+        let serves = |view: &Arc<ClusterView>| {
+            view.formed.is_some() && (view.not_serving_reason.is_none() || view.left)
+        };
+        self.views.peek(serves).then_some(()).ok_or(BrokerError::NotServing)
     }
 
-    /// Delivers a message here and queues it for the peers. Messages arrive in the order of these calls.
-    ///
-    /// # Errors
-    /// Nobody got it.
-    pub async fn publish(&self, message: &Message) -> Result<Receipt, Refused> {
+    /// Delivers a message locally and queues it for peers. Messages arrive in the order of these
+    /// calls. On error, no subscriber received it.
+    pub async fn publish(&self, message: &Message) -> Result<PublishReceipt, BrokerError> {
         self.check_serving()?;
         pause().await;
         let patterns = self.hub.patterns_for(&message.channel).await;
@@ -132,14 +130,14 @@ impl Broker {
         peers.retain(|node, peer| {
             peer.is_sending || peer.has_announced(now) || view.members.contains_key(node)
         });
-        for node in others(&view) {
+        for node in other_members(&view) {
             peers.entry(node).or_default();
         }
         let mut targets = Vec::new();
         for (&node, peer) in &*peers {
             if (is_up(&view, node) || peer.has_announced(now)) && peer.may_want(message, now) {
                 if peer.is_full() && !peer.is_silent(now) {
-                    return Err(Refused::Full);
+                    return Err(BrokerError::Full);
                 }
                 targets.push(node);
             }
@@ -162,34 +160,35 @@ impl Broker {
         }
         drop(peers);
         stats.published.fetch_add(1, Relaxed);
-        let remote = channel.map(|(_, counts)| (counts, now + PATIENCE));
-        Ok(Receipt { local: self.hub.deliver(message, &patterns), remote })
+        let remote = channel.map(|(_, counts)| (counts, now + CLIENT_WAIT_TIMEOUT));
+        Ok(PublishReceipt { local: self.hub.deliver(message, &patterns), remote })
     }
 
-    fn peer<T>(&self, node: NodeId, change: impl FnOnce(&mut Peer) -> T) -> T {
+    fn with_peer<T>(&self, node: NodeId, change: impl FnOnce(&mut PubSubPeer) -> T) -> T {
         change(self.hub.peers().entry(node).or_default())
     }
 
-    /// Empties a peer's queue.
+    /// Sends a peer's queued messages until the queue is empty.
     async fn forward(&self, node: NodeId) {
         loop {
-            let taken = self.peer(node, Peer::take_batch);
-            if taken.is_empty() {
+            let queued = self.with_peer(node, PubSubPeer::take_batch);
+            if queued.is_empty() {
                 return;
             }
             let (is_current, mut batch) = (self.refresh(node).await, Vec::new());
-            for outgoing in taken {
+            for outgoing in queued {
                 pause().await;
-                if self.peer(node, |peer| peer.mirror.matches(&outgoing.message.channel)) {
+                if self.with_peer(node, |peer| peer.mirror.matches(&outgoing.message.channel)) {
                     batch.push(outgoing);
                 }
             }
             let mut counts = Vec::new();
             if is_current && !batch.is_empty() {
                 let messages = batch.iter().map(|outgoing| outgoing.message.clone()).collect();
-                let request = PubSubRequest::Deliver { sequence: self.hub.next(), messages };
+                let request =
+                    PubSubRequest::Deliver { sequence: self.hub.next_sequence(), messages };
                 if let Some(PubSubReply::Delivered(delivered)) =
-                    self.call(node, request, TIMEOUT).await
+                    self.call(node, request, BATCH_TIMEOUT).await
                 {
                     counts = delivered;
                 }
@@ -197,28 +196,28 @@ impl Broker {
             self.hub.stats.forwarded.fetch_add(counts.len() as u64, Relaxed);
             self.hub.stats.lost.fetch_add(batch.len().saturating_sub(counts.len()) as u64, Relaxed);
             for (outgoing, count) in batch.into_iter().zip(counts) {
-                // Its publisher may have stopped waiting.
                 let _ = outgoing.receipt.map(|receipt| receipt.send(count));
             }
         }
     }
 
-    /// Brings the copy of a peer's topics up to this moment; false if that failed.
+    /// Refreshes the mirror of a peer's topics if it is stale. Returns false on failure.
     async fn refresh(&self, node: NodeId) -> bool {
         let now = Instant::now();
-        let fetch =
-            self.peer(node, |peer| (!peer.mirror.is_current(now)).then(|| peer.mirror.fetch(now)));
+        let fetch = self
+            .with_peer(node, |peer| (!peer.mirror.is_current(now)).then(|| peer.mirror.fetch(now)));
         let Some(fetch) = fetch else { return true };
         loop {
-            let reply = self.call(node, PubSubRequest::Topics(fetch.known), TIMEOUT).await;
+            let reply = self.call(node, PubSubRequest::Topics(fetch.known), BATCH_TIMEOUT).await;
             if let Some(PubSubReply::Topics(changes)) = reply {
-                self.peer(node, |peer| peer.mirror.apply(&fetch, changes));
+                self.with_peer(node, |peer| peer.mirror.apply(&fetch, changes));
                 return true;
             }
-            // A node that has just returned may have a new address, which only gossip tells.
-            let is_back = self
-                .peer(node, |peer| peer.announced_at > peer.reached_at && peer.has_announced(now));
-            if !is_back || now.elapsed() >= TIMEOUT {
+            // Retry for a node that has just returned: gossip may not have its new address yet.
+            let has_returned = self.with_peer(node, |peer| {
+                peer.announced_at > peer.reached_at && peer.has_announced(now)
+            });
+            if !has_returned || now.elapsed() >= BATCH_TIMEOUT {
                 return false;
             }
             sleep(RETRY_PAUSE).await;
@@ -232,12 +231,12 @@ impl Broker {
         timeout: Duration,
     ) -> Option<PubSubReply> {
         let (view, now, request) = (self.views.load(), Instant::now(), Request::PubSub(request));
-        self.peer(node, |peer| *peer.silent_since.get_or_insert(now));
+        self.with_peer(node, |peer| *peer.silent_since.get_or_insert(now));
         let address = &view.members.get(&node)?.peer_address;
         loop {
             match self.peers.call(node, address, None, request.clone(), now + timeout).await {
                 Ok(Reply::PubSub(reply)) => {
-                    self.peer(node, |peer| {
+                    self.with_peer(node, |peer| {
                         (peer.silent_since, peer.reached_at) = (None, Some(now))
                     });
                     return Some(reply);
@@ -248,14 +247,14 @@ impl Broker {
         }
     }
 
-    /// Asks all peers at once. A silent one is asked too, since only a response ends its silence, but is not waited for.
-    /// So is one that is down: this node may not have heard yet that it is back.
-    async fn ask_all(&self, request: &PubSubRequest) -> Vec<PubSubReply> {
+    /// Sends a request to all peers concurrently, even those marked down, which may be back.
+    /// Unresponsive peers are not awaited, but are still called so that their recovery is noticed.
+    async fn broadcast(&self, request: &PubSubRequest) -> Vec<PubSubReply> {
         let (view, now, mut calls) = (self.views.load(), Instant::now(), Vec::new());
-        for node in others(&view) {
+        for node in other_members(&view) {
             let (broker, request) = (self.clone(), request.clone());
-            let call = async move { broker.call(node, request, PATIENCE).await };
-            match view.rank(node) > 0 && self.peer(node, |peer| peer.is_silent(now)) {
+            let call = async move { broker.call(node, request, CLIENT_WAIT_TIMEOUT).await };
+            match view.rank(node) > 0 && self.with_peer(node, |peer| peer.is_silent(now)) {
                 true => drop(tokio::task::spawn_local(call)),
                 false => calls.push(call),
             }
@@ -263,43 +262,47 @@ impl Broker {
         join_all(calls).await.into_iter().flatten().collect()
     }
 
-    /// Returns when the peers that are up will send the messages of all subscriptions so far.
+    /// Makes the peers refetch this node's topics. On return, all peers that are up forward
+    /// messages for every existing subscription.
     pub async fn announce(&self) {
         let version = self.hub.registry().version.number;
         if self.hub.announced.load(Relaxed) < version {
             self.discover_members().await;
-            self.ask_all(&PubSubRequest::Invalidate).await;
+            self.broadcast(&PubSubRequest::Invalidate).await;
             self.hub.announced.fetch_max(version, Relaxed);
         }
     }
 
-    /// After a start, gives gossip a moment to tell the addresses of the cluster's members.
+    /// Shortly after startup, waits for gossip to provide the addresses of all members.
     async fn discover_members(&self) {
-        let knows_all = |view: &Arc<View>| {
+        let has_all_members = |view: &Arc<ClusterView>| {
             let mut members =
                 view.formed.iter().flat_map(|formed| formed.ring.document().members.keys());
             members.all(|node| view.members.contains_key(node))
         };
-        while Instant::now() < self.hub.started + TIMEOUT && !self.views.peek(knows_all) {
+        while Instant::now() < self.hub.started + BATCH_TIMEOUT && !self.views.peek(has_all_members)
+        {
             sleep(RETRY_PAUSE).await;
         }
     }
 
-    /// Tells the peers that subscriptions have ended. If this is lost, they merely send too much for a second.
+    /// Notifies peers that subscriptions have ended. If the notice is lost, they only send unneeded
+    /// messages for a second.
     pub fn retract(&self) {
         let view = self.views.load();
         if self.hub.announced.load(Relaxed) < self.hub.registry().version.number {
-            let up = others(&view).filter_map(|node| Some((node, view.reachable(node)?)));
+            let up = other_members(&view).filter_map(|node| Some((node, view.reachable(node)?)));
             for (node, address) in up {
                 self.peers.notify(node, address, Request::PubSub(PubSubRequest::Invalidate));
             }
         }
     }
 
-    /// The subscribers on all nodes that respond, by topic. Only those count that subscribed in `databases`, a bit for each.
-    pub async fn count(&self, census: Census, databases: u16) -> BTreeMap<Bytes, u64> {
-        let request = PubSubRequest::Count { census, databases };
-        let mut replies = self.ask_all(&request).await;
+    /// Counts subscribers by topic on all nodes that respond. Includes only subscriptions made in
+    /// `databases`, a bit mask.
+    pub async fn count(&self, selector: TopicSelector, databases: u16) -> BTreeMap<Bytes, u64> {
+        let request = PubSubRequest::Count { selector, databases };
+        let mut replies = self.broadcast(&request).await;
         replies.push(self.hub.serve(self.views.load().me, request).await);
         let mut sums = BTreeMap::new();
         for reply in replies {

@@ -1,4 +1,4 @@
-//! The Pub/Sub state that the workers of a node share, and its answers to peers.
+//! The Pub/Sub state that a node's workers share, and the handling of peers' Pub/Sub requests.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::pin;
@@ -10,60 +10,58 @@ use kvasir_core::id::NodeId;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::mailbox::{Held, Limits};
+use super::mailbox::{MailboxLimits, SharedMessage};
 use super::mirror::Mirror;
-use super::registry::{Registry, Scan, Subscriptions};
+use super::registry::{Registry, Subscriptions, TopicScan};
 use super::stats::PubSubStats;
-use crate::peer::pubsub::{Census, Message, PubSubReply, PubSubRequest, Topic, Version};
+use crate::peer::pubsub::{Message, PubSubReply, PubSubRequest, Topic, TopicSelector, Version};
 use crate::time_slice::{pause, timed};
 
-/// A message on its way to a peer.
+/// A message queued for a peer.
 pub(super) struct Outgoing {
     pub message: Message,
-    /// Tells its publisher how many subscribers got it there.
+    /// Reports to the publisher how many of the peer's subscribers received the message.
     pub receipt: Option<mpsc::UnboundedSender<u64>>,
 }
 
-/// What is known of another node.
 #[derive(Default)]
-pub(super) struct Peer {
+pub(super) struct PubSubPeer {
     pub mirror: Mirror,
     pub queue: VecDeque<Outgoing>,
     pub queued_bytes: u64,
     /// Whether a task is emptying the queue.
     pub is_sending: bool,
-    /// When the oldest request was sent that has had no response since.
+    /// When the oldest request that the peer has not responded to was sent.
     pub silent_since: Option<Instant>,
-    /// When it last said that its topics have changed, which shows that it was up.
+    /// When the peer last announced a topic change, which shows that it was up.
     pub announced_at: Option<Instant>,
-    /// When the last request was sent to which it responded.
+    /// When the last successful request was sent.
     pub reached_at: Option<Instant>,
-    /// The last batch from it.
+    /// The sequence number of the last batch from the peer.
     received: Version,
 }
 
 pub struct Hub {
     registry: Mutex<Registry>,
-    peers: Mutex<BTreeMap<NodeId, Peer>>,
-    limits: Limits,
-    start: u64,
+    peers: Mutex<BTreeMap<NodeId, PubSubPeer>>,
+    limits: MailboxLimits,
+    boot_nonce: u64,
     pub(super) started: Instant,
-    /// Numbers batches and subscribers.
+    /// Generates batch sequence numbers and subscriber ids.
     counter: AtomicU64,
-    /// The version of the topics up to which no peer uses an older copy.
+    /// The last version of this node's topics that was announced. No peer caches an older one.
     pub(super) announced: AtomicU64,
     pub stats: Arc<PubSubStats>,
 }
 
 impl Hub {
-    /// `start` is drawn at random at each start of the node.
-    pub fn new(start: u64, limits: Limits, stats: Arc<PubSubStats>) -> Self {
+    pub fn new(boot_nonce: u64, limits: MailboxLimits, stats: Arc<PubSubStats>) -> Self {
         let (peers, counter, announced) = Default::default();
         Self {
-            registry: Mutex::new(Registry::new(start)),
+            registry: Mutex::new(Registry::new(boot_nonce)),
             peers,
             limits,
-            start,
+            boot_nonce,
             started: Instant::now(),
             counter,
             announced,
@@ -75,25 +73,25 @@ impl Hub {
         self.registry.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn peers(&self) -> MutexGuard<'_, BTreeMap<NodeId, Peer>> {
+    pub(super) fn peers(&self) -> MutexGuard<'_, BTreeMap<NodeId, PubSubPeer>> {
         self.peers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn next(&self) -> Version {
-        Version { start: self.start, number: self.counter.fetch_add(1, Relaxed) + 1 }
+    pub(super) fn next_sequence(&self) -> Version {
+        Version { boot_nonce: self.boot_nonce, number: self.counter.fetch_add(1, Relaxed) + 1 }
     }
 
-    /// Changes subscriptions.
-    pub(super) fn change<T>(&self, change: impl FnOnce(&mut Registry) -> T) -> T {
+    /// Changes subscriptions and updates the topic gauges.
+    pub(super) fn update_registry<T>(&self, change: impl FnOnce(&mut Registry) -> T) -> T {
         let mut registry = self.registry();
-        let out = change(&mut registry);
+        let result = change(&mut registry);
         self.stats.patterns.store(registry.patterns as u64, Relaxed);
         self.stats.channels.store((registry.topics.len() - registry.patterns) as u64, Relaxed);
-        out
+        result
     }
 
-    /// Runs a scan to its end, with pauses for other tasks.
-    async fn scan(&self, mut scan: Scan, mut found: impl FnMut(&Topic, &Subscriptions)) {
+    /// Runs a scan to its end, yielding to other tasks.
+    async fn scan(&self, mut scan: TopicScan, mut found: impl FnMut(&Topic, &Subscriptions)) {
         while scan.advance(&self.registry(), &mut found) {
             pause().await;
         }
@@ -103,30 +101,30 @@ impl Hub {
     pub(super) async fn patterns_for(&self, channel: &Bytes) -> Vec<Topic> {
         let mut patterns = Vec::new();
         if self.stats.patterns.load(Relaxed) > 0 {
-            let scan = Scan::patterns_matching(channel);
+            let scan = TopicScan::patterns_matching(channel);
             self.scan(scan, |pattern, _| patterns.push(pattern.clone())).await;
         }
         patterns
     }
 
-    /// Hands a message to this node's subscribers of its channel and of these patterns. Returns how
-    /// many subscriptions got it.
+    /// Delivers a message to the local subscribers of its channel and of `patterns`. Returns how
+    /// many subscriptions received it.
     pub(super) fn deliver(&self, message: &Message, patterns: &[Topic]) -> u64 {
-        let (registry, mut held, mut count) = (self.registry(), None, 0);
+        let (registry, mut shared, mut count) = (self.registry(), None, 0);
         for topic in [&Topic::channel(&message.channel)].into_iter().chain(patterns) {
             let Some((topic, subscriptions)) = registry.topics.get_key_value(topic) else {
                 continue;
             };
-            let held = held.get_or_insert_with(|| Held::new(message, &self.stats));
+            let shared = shared.get_or_insert_with(|| SharedMessage::new(message, &self.stats));
             let pattern = topic.is_pattern.then_some(&topic.name);
             for subscription in subscriptions.values() {
-                count += u64::from(subscription.mailbox.push(pattern, held, self.limits));
+                count += u64::from(subscription.mailbox.push(pattern, shared, self.limits));
             }
         }
         count
     }
 
-    /// Delivers a peer's messages, up to the first that a later batch has overtaken.
+    /// Delivers a peer's messages, and stops if a later batch overtakes this one.
     async fn deliver_batch(
         &self,
         from: NodeId,
@@ -136,7 +134,7 @@ impl Hub {
         {
             let mut peers = self.peers();
             let last = &mut peers.entry(from).or_default().received;
-            if sequence.start == last.start && sequence.number <= last.number {
+            if sequence.boot_nonce == last.boot_nonce && sequence.number <= last.number {
                 return Vec::new();
             }
             *last = sequence;
@@ -145,7 +143,8 @@ impl Hub {
         for message in messages {
             pause().await;
             let patterns = self.patterns_for(&message.channel).await;
-            // Held while delivering, since a late batch and its successor may come to two workers.
+            // Hold the lock while delivering, because a late batch and its successor may arrive on
+            // different workers.
             let peers = self.peers();
             if peers.get(&from).is_some_and(|peer| peer.received != sequence) {
                 break;
@@ -155,33 +154,43 @@ impl Hub {
         counts
     }
 
-    /// Counts the subscriptions that were made in `databases`, a bit for each.
-    pub(super) async fn count(&self, census: &Census, databases: u16) -> Vec<(Bytes, u64)> {
+    /// Counts the subscriptions made in `databases`, a bit mask.
+    pub(super) async fn count(
+        &self,
+        selector: &TopicSelector,
+        databases: u16,
+    ) -> Vec<(Bytes, u64)> {
         let mut counts = Vec::new();
         let mut add = |topic: &Topic, subscriptions: &Subscriptions| {
-            let shown = subscriptions.values().filter(|one| databases >> one.database & 1 == 1);
-            let count = shown.count() as u64;
+            let visible = subscriptions
+                .values()
+                .filter(|subscription| databases >> subscription.database & 1 == 1);
+            let count = visible.count() as u64;
             counts.extend((count > 0).then(|| (topic.name.clone(), count)));
         };
-        match census {
-            Census::Patterns => {
+        match selector {
+            TopicSelector::Patterns => {
                 let registry = self.registry();
                 registry
                     .topics
                     .range(Topic::first(true)..)
-                    .for_each(|(topic, all)| add(topic, all));
+                    .for_each(|(topic, subscriptions)| add(topic, subscriptions));
             }
-            Census::Matching(pattern) => self.scan(Scan::channels_matching(pattern), add).await,
-            Census::Channels(names) => {
+            TopicSelector::Matching(pattern) => {
+                self.scan(TopicScan::channels_matching(pattern), add).await
+            }
+            TopicSelector::Channels(names) => {
                 let registry = self.registry();
                 let find = |name| registry.topics.get_key_value(&Topic::channel(name));
-                names.iter().filter_map(find).for_each(|(topic, all)| add(topic, all));
+                names
+                    .iter()
+                    .filter_map(find)
+                    .for_each(|(topic, subscriptions)| add(topic, subscriptions));
             }
         }
         counts
     }
 
-    /// Answers a peer.
     pub async fn serve(&self, from: NodeId, request: PubSubRequest) -> PubSubReply {
         match request {
             PubSubRequest::Invalidate => {
@@ -198,8 +207,8 @@ impl Hub {
                 let counts = timed(pin!(self.deliver_batch(from, sequence, &messages))).await;
                 PubSubReply::Delivered(counts)
             }
-            PubSubRequest::Count { census, databases } => {
-                PubSubReply::Counted(timed(pin!(self.count(&census, databases))).await)
+            PubSubRequest::Count { selector, databases } => {
+                PubSubReply::Counted(timed(pin!(self.count(&selector, databases))).await)
             }
         }
     }

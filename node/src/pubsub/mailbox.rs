@@ -1,5 +1,5 @@
-//! The messages that wait for one subscriber. Any worker adds to it; a subscriber that falls behind loses all and is
-//! disconnected, so that it never continues after a gap.
+//! The message queue of one subscriber, to which any worker may add. A subscriber that falls behind
+//! loses its whole queue and is disconnected, so that it never continues after a gap.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU16, Ordering::Relaxed};
@@ -11,20 +11,20 @@ use bytes::Bytes;
 use super::stats::PubSubStats;
 use crate::peer::pubsub::Message;
 
-/// What an entry or a message takes beside its bytes, about.
+/// Approximate memory overhead of a queue entry or a message.
 const OVERHEAD_BYTES: u64 = 64;
 
-/// Bytes of waiting messages.
+/// Limits on the bytes of queued messages.
 #[derive(Debug, Clone, Copy)]
-pub struct Limits {
+pub struct MailboxLimits {
     /// For one subscriber.
     pub subscriber: u64,
-    /// For the node. Beyond it, a subscriber may hold no more than an equal share.
+    /// For the whole node. Above it, each subscriber is limited to an equal share.
     pub node: u64,
 }
 
-/// A message that counts towards the node's memory once, for as long as any subscriber waits for it.
-pub(super) struct Held {
+/// A message shared by mailboxes. It counts once towards the node's memory until all drop it.
+pub(super) struct SharedMessage {
     message: Message,
     stats: Arc<PubSubStats>,
 }
@@ -33,14 +33,14 @@ pub(super) fn bytes(message: &Message) -> u64 {
     (message.channel.len() + message.payload.len()) as u64 + OVERHEAD_BYTES
 }
 
-impl Held {
+impl SharedMessage {
     pub fn new(message: &Message, stats: &Arc<PubSubStats>) -> Arc<Self> {
         stats.waiting_bytes.fetch_add(bytes(message), Relaxed);
         Arc::new(Self { message: message.clone(), stats: stats.clone() })
     }
 }
 
-impl Drop for Held {
+impl Drop for SharedMessage {
     fn drop(&mut self) {
         self.stats.waiting_bytes.fetch_sub(bytes(&self.message), Relaxed);
     }
@@ -48,20 +48,20 @@ impl Drop for Held {
 
 /// A message for one subscription.
 pub struct Delivery {
-    /// By which it matched, if it was not by its channel.
+    /// The pattern that matched, or `None` for a channel subscription.
     pub pattern: Option<Bytes>,
-    held: Arc<Held>,
+    shared: Arc<SharedMessage>,
 }
 
 impl Delivery {
     pub fn message(&self) -> &Message {
-        &self.held.message
+        &self.shared.message
     }
 }
 
 impl Drop for Delivery {
     fn drop(&mut self) {
-        self.held.stats.waiting_bytes.fetch_sub(OVERHEAD_BYTES, Relaxed);
+        self.shared.stats.waiting_bytes.fetch_sub(OVERHEAD_BYTES, Relaxed);
     }
 }
 
@@ -76,7 +76,7 @@ struct State {
 #[derive(Default)]
 pub(super) struct Mailbox {
     state: Mutex<State>,
-    /// The databases whose messages it takes, a bit for each.
+    /// Bit mask of the databases whose messages the subscriber may receive.
     pub readable: AtomicU16,
 }
 
@@ -85,10 +85,15 @@ impl Mailbox {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds a message; false if this subscriber does not get it. One always fits an empty mailbox.
-    pub fn push(&self, pattern: Option<&Bytes>, held: &Arc<Held>, limits: Limits) -> bool {
-        let (mut state, stats) = (self.lock(), &held.stats);
-        let readable = self.readable.load(Relaxed).checked_shr(held.message.database.into());
+    /// Queues a message and returns whether it will be delivered. An empty mailbox takes any size.
+    pub fn push(
+        &self,
+        pattern: Option<&Bytes>,
+        shared: &Arc<SharedMessage>,
+        limits: MailboxLimits,
+    ) -> bool {
+        let (mut state, stats) = (self.lock(), &shared.stats);
+        let readable = self.readable.load(Relaxed).checked_shr(shared.message.database.into());
         if state.overflowed || readable.unwrap_or(0) & 1 == 0 {
             return false;
         }
@@ -96,13 +101,13 @@ impl Mailbox {
             true => limits.node / stats.subscribers.load(Relaxed).max(1),
             false => u64::MAX,
         };
-        let bytes = state.bytes + bytes(&held.message);
+        let bytes = state.bytes + bytes(&shared.message);
         if !state.queue.is_empty() && bytes > limits.subscriber.min(share) {
             stats.disconnected.fetch_add(1, Relaxed);
             (state.queue, state.overflowed) = (VecDeque::new(), true);
         } else {
             stats.waiting_bytes.fetch_add(OVERHEAD_BYTES, Relaxed);
-            state.queue.push_back(Delivery { pattern: pattern.cloned(), held: held.clone() });
+            state.queue.push_back(Delivery { pattern: pattern.cloned(), shared: shared.clone() });
             state.bytes = bytes;
         }
         if let Some(waker) = state.waker.take() {
@@ -121,10 +126,10 @@ impl Mailbox {
         Some(delivery)
     }
 
-    /// Ready with false after an overflow, and with true if a message waits and is `wanted`.
-    pub fn poll(&self, cx: &Context<'_>, wanted: bool) -> Poll<bool> {
+    /// Ready with `false` after an overflow, or with `true` if `wants_message` and one is queued.
+    pub fn poll(&self, cx: &Context<'_>, wants_message: bool) -> Poll<bool> {
         let mut state = self.lock();
-        if state.overflowed || (wanted && !state.queue.is_empty()) {
+        if state.overflowed || (wants_message && !state.queue.is_empty()) {
             return Poll::Ready(!state.overflowed);
         }
         state.waker = Some(cx.waker().clone());

@@ -1,4 +1,4 @@
-//! A publishing node's copy of a peer's topics.
+//! A publishing node's cache of a peer's topics.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,9 +9,10 @@ use tokio::time::Instant;
 use crate::glob::Matcher;
 use crate::peer::pubsub::{Topic, TopicChanges, Version};
 
-/// How long a copy is used, from when it was asked for. This bounds the harm of a lost invalidation.
-pub(super) const LIFETIME: Duration = Duration::from_secs(1);
-/// The work after which a message is sent to the peer, which compares it with the other patterns.
+/// How long a mirror is valid, counted from the start of its fetch. This bounds the effect of a
+/// lost invalidation.
+pub(super) const MIRROR_TTL: Duration = Duration::from_secs(1);
+/// Work limit for matching one message. Beyond it, the message is sent and the peer matches it.
 const MATCH_STEPS: usize = 200_000;
 
 #[derive(Default)]
@@ -25,7 +26,7 @@ pub(super) struct Mirror {
 /// A request for the changes since `known`.
 pub(super) struct Fetch {
     pub known: Option<Version>,
-    began: Instant,
+    started: Instant,
     invalidations: u64,
 }
 
@@ -34,27 +35,28 @@ impl Mirror {
         self.valid_until.is_some_and(|until| now < until)
     }
 
-    /// False only if no topic matches.
+    /// Whether a topic may match `channel`. False positives are possible, false negatives are not.
     pub fn matches(&self, channel: &Bytes) -> bool {
         let mut matcher = Matcher::with_steps(MATCH_STEPS);
         let mut patterns = self.topics.range(Topic::first(true)..);
         self.topics.contains(&Topic::channel(channel))
-            || patterns.any(|pattern| matcher.try_fits(&pattern.name, channel) != Ok(false))
+            || patterns.any(|pattern| matcher.try_match(&pattern.name, channel) != Ok(false))
     }
 
     pub fn invalidate(&mut self) {
         (self.valid_until, self.invalidations) = (None, self.invalidations + 1);
     }
 
-    /// Begins a fetch. Only one may be under way.
+    /// Begins a fetch. Only one may be in flight.
     pub fn fetch(&self, now: Instant) -> Fetch {
-        Fetch { known: self.version, began: now, invalidations: self.invalidations }
+        Fetch { known: self.version, started: now, invalidations: self.invalidations }
     }
 
-    /// After an invalidation meanwhile, the result serves only the messages from before the fetch.
+    /// Applies the result of a fetch. If the mirror was invalidated during the fetch, it stays
+    /// stale: the result may be used only for the messages that were already waiting.
     pub fn apply(&mut self, fetch: &Fetch, changes: TopicChanges) {
         if changes.is_complete {
-            // They come sorted, so this takes linear time.
+            // The topics arrive sorted, so this takes linear time.
             let topics = changes.topics.into_iter();
             self.topics = topics.filter_map(|(topic, exists)| exists.then_some(topic)).collect();
         } else {
@@ -67,6 +69,6 @@ impl Mirror {
         }
         self.version = Some(changes.version);
         self.valid_until =
-            (fetch.invalidations == self.invalidations).then(|| fetch.began + LIFETIME);
+            (fetch.invalidations == self.invalidations).then(|| fetch.started + MIRROR_TTL);
     }
 }

@@ -1,11 +1,14 @@
-//! Pub/Sub across the cluster: at most once, in order per publisher, and only to nodes with subscribers.
+//! Pub/Sub across the cluster: at most once, in order per publisher, and only to nodes with
+//! subscribers.
 //!
-//! A node knows its own subscribers (`registry`), each with a bounded `mailbox`. A node that publishes keeps a copy of each
-//! peer's topics (`mirror`), and sends it the matching messages in order, one batch at a time (`broker`).
+//! Each node tracks its own subscribers (`registry`), each with a bounded `mailbox`. A publishing
+//! node caches each peer's topics (`mirror`), and sends the peer matching messages in order, one
+//! batch at a time (`broker`).
 //!
-//! A copy is fetched when a message needs it, and is good for a second. A node whose topics change invalidates the copies
-//! of all peers that it can reach before it confirms a subscription. So a message that is published after that confirmation is
-//! sent to it, and a cluster without Pub/Sub has no traffic for it.
+//! A mirror is fetched only when a message needs it, so a cluster that does not use Pub/Sub has no
+//! Pub/Sub traffic. It is valid for one second. Before a node confirms a subscription, it makes all
+//! reachable peers invalidate their mirrors of its topics, so that the subscriber receives every
+//! message published after the confirmation.
 
 mod broker;
 mod hub;
@@ -15,13 +18,13 @@ mod registry;
 mod stats;
 mod subscriber;
 
-pub use broker::{Broker, Receipt, Refused};
+pub use broker::{Broker, BrokerError, PublishReceipt};
 pub use hub::Hub;
-pub use mailbox::{Delivery, Limits};
+pub use mailbox::{Delivery, MailboxLimits};
 pub use stats::PubSubStats;
 pub use subscriber::Subscriber;
 
-pub use crate::peer::pubsub::{Census, Message, Topic};
+pub use crate::peer::pubsub::{Message, Topic, TopicSelector};
 
 #[cfg(test)]
 pub(crate) mod tests;

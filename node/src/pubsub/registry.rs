@@ -6,39 +6,39 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::mailbox::Mailbox;
-use crate::glob::fits;
+use crate::glob::is_match;
 use crate::peer::pubsub::{Topic, TopicChanges, Version};
 
-/// Of all subscriptions, so that the topics fit one frame. About 200,000 with short names.
+/// Limit on all subscriptions (about 200,000 short ones), so that all topics fit in one frame.
 const BYTES_MAX: usize = 32 << 20;
-/// What a subscription takes beside its name, about.
+/// Approximate size of a subscription, excluding its name.
 const SUBSCRIPTION_BYTES: usize = 128;
-/// Each message is compared with all patterns.
+/// Limited because each message is matched against all patterns.
 const PATTERNS_MAX: usize = 10_000;
-/// A peer that is further behind gets all topics.
+/// Length of the change log. A peer that is further behind gets a full snapshot.
 const CHANGES_MAX: usize = 1_024;
-/// Bytes of patterns and channels that a [`Scan`] compares at a time.
-const PORTION_BYTES: usize = 16 << 10;
+/// Bytes of patterns and channels that a [`TopicScan`] compares per step.
+const SCAN_STEP_BYTES: usize = 16 << 10;
 
-/// Those of one topic, by subscriber.
+/// The subscriptions to one topic, by subscriber id.
 pub(super) type Subscriptions = BTreeMap<u64, Subscription>;
 
 pub(super) struct Subscription {
     pub mailbox: Arc<Mailbox>,
-    /// In which it was made.
+    /// The database in which the subscription was made.
     pub database: u8,
 }
 
-/// A pass over all patterns or all channels, in portions between which the registry is unlocked. It
-/// sees each topic that exists throughout.
-pub(super) struct Scan {
-    /// None at the end.
+/// A scan of all patterns or all channels. The registry is unlocked between steps; every topic that
+/// exists throughout the scan is visited.
+pub(super) struct TopicScan {
+    /// `None` once the scan is finished.
     next: Option<Topic>,
-    /// What the topics are matched with: a channel if they are patterns, and the reverse.
+    /// The channel that patterns are matched against, or the pattern for a scan of channels.
     other: Bytes,
 }
 
-impl Scan {
+impl TopicScan {
     pub fn patterns_matching(channel: &Bytes) -> Self {
         Self { next: Some(Topic::first(true)), other: channel.clone() }
     }
@@ -47,7 +47,7 @@ impl Scan {
         Self { next: Some(Topic::first(false)), other: pattern.clone() }
     }
 
-    /// Passes the matches of the next portion to `found`. Returns whether more topics follow.
+    /// Runs one step, passing its matches to `found`. Returns whether more topics follow.
     pub fn advance(
         &mut self,
         registry: &Registry,
@@ -58,14 +58,14 @@ impl Scan {
         let topics = registry.topics.range(first..);
         for (topic, subscriptions) in topics.take_while(|(topic, _)| topic.is_pattern == is_pattern)
         {
-            if bytes >= PORTION_BYTES {
+            if bytes >= SCAN_STEP_BYTES {
                 self.next = Some(topic.clone());
                 break;
             }
             let (name, other) = (&topic.name, &self.other);
             bytes += name.len() + other.len() + 1;
             let (pattern, channel) = if is_pattern { (name, other) } else { (other, name) };
-            if fits(pattern, channel) {
+            if is_match(pattern, channel) {
                 found(topic, subscriptions);
             }
         }
@@ -79,17 +79,17 @@ pub(super) struct Registry {
     pub patterns: usize,
     bytes: usize,
     pub version: Version,
-    /// The last of them led to `version`.
+    /// Recent changes; the last one produced `version`.
     changes: VecDeque<(Topic, bool)>,
 }
 
 impl Registry {
-    pub fn new(start: u64) -> Self {
-        Self { version: Version { start, number: 0 }, ..Self::default() }
+    pub fn new(boot_nonce: u64) -> Self {
+        Self { version: Version { boot_nonce, number: 0 }, ..Self::default() }
     }
 
-    /// Whether so many further subscriptions stay within the limits.
-    pub fn has_room(&self, topics: &[&Topic]) -> bool {
+    /// Whether adding subscriptions to `topics` stays within the limits.
+    pub fn has_capacity(&self, topics: &[&Topic]) -> bool {
         let bytes: usize = topics.iter().map(|topic| topic.name.len() + SUBSCRIPTION_BYTES).sum();
         let new =
             topics.iter().filter(|topic| topic.is_pattern && !self.topics.contains_key(topic));
@@ -129,10 +129,11 @@ impl Registry {
 
     pub fn changes_since(&self, known: Option<Version>) -> TopicChanges {
         let version = self.version;
-        let first = known.filter(|known| known.start == version.start).and_then(|known| {
-            let missed = version.number.checked_sub(known.number)?;
-            self.changes.len().checked_sub(usize::try_from(missed).ok()?)
-        });
+        let first =
+            known.filter(|known| known.boot_nonce == version.boot_nonce).and_then(|known| {
+                let missed = version.number.checked_sub(known.number)?;
+                self.changes.len().checked_sub(usize::try_from(missed).ok()?)
+            });
         let topics = match first {
             Some(first) => self.changes.range(first..).cloned().collect(),
             None => self.topics.keys().map(|topic| (topic.clone(), true)).collect(),

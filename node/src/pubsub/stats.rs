@@ -4,18 +4,18 @@ use std::sync::atomic::AtomicU64;
 
 #[derive(Debug, Default)]
 pub struct PubSubStats {
-    /// Channels and patterns that have subscribers here.
+    /// Channels and patterns that have subscribers on this node.
     pub channels: AtomicU64,
     pub patterns: AtomicU64,
     /// Connections with a mailbox.
     pub subscribers: AtomicU64,
-    /// Bytes of the messages that wait for them.
+    /// Bytes of the messages queued for subscribers.
     pub waiting_bytes: AtomicU64,
     /// Messages from this node's clients.
     pub published: AtomicU64,
-    /// Copies of them that other nodes confirmed.
+    /// Forwarded messages that a peer confirmed, counted per peer.
     pub forwarded: AtomicU64,
-    /// Copies that may not have reached a node with subscribers.
+    /// Messages that may not have reached a peer with subscribers, counted per peer.
     pub lost: AtomicU64,
     /// Subscribers that fell too far behind.
     pub disconnected: AtomicU64,

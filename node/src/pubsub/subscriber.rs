@@ -1,4 +1,4 @@
-//! The subscriptions of one connection. They end when it is dropped.
+//! The subscriptions of one connection, which end when its [`Subscriber`] is dropped.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ impl Subscriber {
         hub.stats.subscribers.fetch_add(1, Relaxed);
         Self {
             hub: hub.clone(),
-            id: hub.next().number,
+            id: hub.next_sequence().number,
             mailbox: Arc::default(),
             topics: BTreeSet::new(),
         }
@@ -32,46 +32,45 @@ impl Subscriber {
         &self.topics
     }
 
-    /// Sets the databases whose messages it gets, a bit for each.
+    /// Sets the bit mask of databases whose messages the subscriber may receive.
     pub fn set_readable(&self, databases: u16) {
         self.mailbox.readable.store(databases, Relaxed);
     }
 
-    /// Subscribes to all of them, and returns how many subscriptions it had after each. None if the node has no room.
+    /// Subscribes and returns the subscription count after each topic, or `None` at a limit.
     pub fn subscribe(&mut self, topics: &[Topic], database: u8) -> Option<Vec<usize>> {
-        let Self { hub, id, mailbox, topics: own } = self;
-        hub.change(|registry| {
-            let new = Vec::from_iter(topics.iter().filter(|topic| !own.contains(topic)));
-            let has_room = registry.has_room(&new);
+        let Self { hub, id, mailbox, topics: subscribed } = self;
+        hub.update_registry(|registry| {
+            let new = Vec::from_iter(topics.iter().filter(|topic| !subscribed.contains(topic)));
+            let has_capacity = registry.has_capacity(&new);
             let add = |topic: &Topic| {
                 registry.add(topic, *id, Subscription { mailbox: mailbox.clone(), database });
-                own.insert(topic.clone());
-                own.len()
+                subscribed.insert(topic.clone());
+                subscribed.len()
             };
-            has_room.then(|| topics.iter().map(add).collect())
+            has_capacity.then(|| topics.iter().map(add).collect())
         })
     }
 
     pub fn unsubscribe(&mut self, topic: &Topic) {
         if self.topics.remove(topic) {
-            self.hub.change(|registry| registry.remove(topic, self.id));
+            self.hub.update_registry(|registry| registry.remove(topic, self.id));
         }
     }
 
-    /// The oldest message that waits.
     pub fn next_message(&self) -> Option<Delivery> {
         self.mailbox.pop()
     }
 
-    /// Ready with true if a message waits and is `wanted`, and with false if the subscriber has fallen too far behind.
-    pub fn poll(&self, cx: &Context<'_>, wanted: bool) -> Poll<bool> {
-        self.mailbox.poll(cx, wanted)
+    /// Ready with `true` if `wants_message` and one is queued, or with `false` after an overflow.
+    pub fn poll(&self, cx: &Context<'_>, wants_message: bool) -> Poll<bool> {
+        self.mailbox.poll(cx, wants_message)
     }
 }
 
 impl Drop for Subscriber {
     fn drop(&mut self) {
-        self.hub.change(|registry| {
+        self.hub.update_registry(|registry| {
             self.topics.iter().for_each(|topic| registry.remove(topic, self.id))
         });
         self.hub.stats.subscribers.fetch_sub(1, Relaxed);

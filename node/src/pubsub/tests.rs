@@ -8,20 +8,20 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use kvasir_core::id::{ClusterId, NodeId};
 use kvasir_core::ring::{
-    BucketSettings, Document, Member, MemberState, NewCluster, Sealed, TokenSecret,
+    BucketSettings, Document, Member, MemberState, NewCluster, SealedDocument, TokenSecret,
 };
 use proptest::prelude::*;
 use tokio::time::Instant;
 
-use super::mirror::{LIFETIME, Mirror};
+use super::mirror::{MIRROR_TTL, Mirror};
 use super::*;
 use crate::peer::memory_net::MemoryNet;
 use crate::peer::pubsub::{PubSubReply, PubSubRequest, Version};
-use crate::peer::{Hello, Me, Peers, PoolLimits};
-use crate::replica::{Formed, View, Views};
+use crate::peer::{Hello, LocalHello, Peers, PoolLimits};
+use crate::replica::{ClusterView, FormedCluster, SharedView};
 
 /// The broker of a cluster's only node.
-pub(crate) fn lone_broker(stats: Arc<PubSubStats>) -> Broker {
+pub(crate) fn single_node_broker(stats: Arc<PubSubStats>) -> Broker {
     let (id, here) = (NodeId::from_bytes([1; 16]), || "here".to_string());
     let (machine, rack, zone, datacenter) = (here(), here(), here(), here());
     let member = Member { machine, rack, zone, datacenter, weight: 1, state: MemberState::Active };
@@ -35,17 +35,23 @@ pub(crate) fn lone_broker(stats: Arc<PubSubStats>) -> Broker {
         replication: [(here(), 1)].into(),
         defaults: BucketSettings::default(),
     });
-    let formed = Some(Arc::new(Formed::new(Sealed::new(first.expect("one is enough").0))));
-    let (net, me) = (MemoryNet::new().host("n1"), Me::new(Hello::blank(id, 1, 1)));
+    let formed = Some(Arc::new(FormedCluster::new(SealedDocument::new(
+        first.expect("one member is enough").0,
+    ))));
+    let (net, me) = (MemoryNet::new().host("n1"), LocalHello::new(Hello::blank(id, 1, 1)));
     Broker {
-        hub: Arc::new(Hub::new(1, Limits { subscriber: 1 << 20, node: 1 << 30 }, stats)),
-        views: Arc::new(Views::new(View { formed, ..View::blank(id, "here") })),
+        hub: Arc::new(Hub::new(1, MailboxLimits { subscriber: 1 << 20, node: 1 << 30 }, stats)),
+        views: Arc::new(SharedView::new(ClusterView { formed, ..ClusterView::blank(id, "here") })),
         peers: Rc::new(Peers::new(net, me, PoolLimits::default(), Arc::default(), 1)),
     }
 }
 
-fn hub(start: u64) -> Arc<Hub> {
-    Arc::new(Hub::new(start, Limits { subscriber: 10_000, node: 15_000 }, Arc::default()))
+fn hub(boot_nonce: u64) -> Arc<Hub> {
+    Arc::new(Hub::new(
+        boot_nonce,
+        MailboxLimits { subscriber: 10_000, node: 15_000 },
+        Arc::default(),
+    ))
 }
 
 fn channel(name: impl ToString) -> Topic {
@@ -66,9 +72,10 @@ fn message(channel: &'static str, bytes: usize) -> Message {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(16))]
 
-    /// Each round toggles up to twice as many subscriptions as the changes go back, and may restart the node.
+    /// Each round toggles up to twice as many subscriptions as the change log holds, and may
+    /// restart the node.
     #[test]
-    fn a_mirror_follows_any_changes(rounds in prop::collection::vec((0..2_000_usize, 0..4_u8), 1..6)) {
+    fn mirror_follows_arbitrary_changes(rounds in prop::collection::vec((0..2_000_usize, 0..4_u8), 1..6)) {
         let (mut mirror, mut node) = (Mirror::default(), hub(1));
         let mut client = Subscriber::new(&node);
         for (round, (toggles, restart)) in (2..).zip(rounds) {
@@ -92,7 +99,7 @@ proptest! {
 }
 
 #[test]
-fn a_mirror_is_current_until_it_expires_or_is_invalidated_even_during_its_fetch() {
+fn mirror_goes_stale_on_expiry_or_invalidation_during_fetch() {
     let (mut mirror, now) = (Mirror::default(), Instant::now());
     let changes = || hub(1).registry().changes_since(None);
     let fetch = mirror.fetch(now);
@@ -100,15 +107,15 @@ fn a_mirror_is_current_until_it_expires_or_is_invalidated_even_during_its_fetch(
     mirror.apply(&fetch, changes());
     assert!(!mirror.is_current(now));
     mirror.apply(&mirror.fetch(now), changes());
-    assert!(mirror.is_current(now) && !mirror.is_current(now + LIFETIME));
+    assert!(mirror.is_current(now) && !mirror.is_current(now + MIRROR_TTL));
 }
 
 #[test]
-fn a_batch_that_was_overtaken_or_repeated_is_dropped() {
+fn delivery_drops_overtaken_and_repeated_batches() {
     let hub = hub(1);
     let _subscriber = subscriber(&hub, "a");
-    let deliver = |(start, number)| {
-        let (sequence, messages) = (Version { start, number }, vec![message("a", 1)]);
+    let deliver = |(boot_nonce, number)| {
+        let (sequence, messages) = (Version { boot_nonce, number }, vec![message("a", 1)]);
         hub.serve(NodeId::from_bytes([2; 16]), PubSubRequest::Deliver { sequence, messages })
             .now_or_never()
             == Some(PubSubReply::Delivered(vec![1]))
@@ -120,7 +127,7 @@ fn a_batch_that_was_overtaken_or_repeated_is_dropped() {
 }
 
 #[test]
-fn a_subscriber_that_falls_behind_gets_nothing_more_and_frees_its_memory() {
+fn slow_subscriber_is_disconnected_and_frees_its_memory() {
     let hub = hub(1);
     let (slow, quick) = (subscriber(&hub, "a"), subscriber(&hub, "a"));
     let counts = [(); 5].map(|()| {
@@ -137,7 +144,7 @@ fn a_subscriber_that_falls_behind_gets_nothing_more_and_frees_its_memory() {
 }
 
 #[test]
-fn slow_subscribers_together_stay_within_the_limit_of_the_node() {
+fn slow_subscribers_stay_within_the_node_limit() {
     let hub = hub(1);
     let names = ["a", "b", "c", "d"];
     let _slow = names.map(|name| subscriber(&hub, name));
@@ -157,5 +164,8 @@ fn subscriptions_beyond_the_limits_are_refused_as_a_whole() {
     assert_eq!([&patterns, &long].map(|topics| subscriber.subscribe(topics, 0)), [None, None]);
     assert!(subscriber.topics().is_empty() && subscriber.subscribe(&patterns[1..], 0).is_some());
     drop(subscriber);
-    assert_eq!(hub.count(&Census::Patterns, 1).now_or_never(), Some(Vec::<(Bytes, u64)>::new()));
+    assert_eq!(
+        hub.count(&TopicSelector::Patterns, 1).now_or_never(),
+        Some(Vec::<(Bytes, u64)>::new())
+    );
 }

@@ -1,30 +1,34 @@
-//! The local replica as a Paxos acceptor (`kvasir_core::atomic`): votes under the key's lock, and keeps the ceiling on disk.
+//! The local replica as a Paxos acceptor (`kvasir_core::atomic`), which votes under the key's lock.
+//!
+//! Promises are kept in memory. Only the *ceiling*, an upper bound on all promised rounds, is
+//! stored on disk, so that a restarted node cannot break a promise.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use kvasir_core::atomic::{Promises, Rejected};
+use kvasir_core::atomic::{Promises, VoteRejection};
 use kvasir_core::version::{Ballot, Record, SiblingSet};
 use kvasir_storage::{Applied, Change, Durability, OpenError, TableKey};
 
 use super::error::LocalError;
 use super::local::{Replica, merge_into};
 use crate::peer::Refusal;
-use crate::planted::Bug;
+use crate::planted::{Bug, is_planted};
 use crate::small_files::SmallFiles;
 
-/// Holds the ceiling.
+/// The file that stores the ceiling.
 pub const FILE: &str = "rounds";
-/// Promises that are kept. Of a hundred rounds in flight, one in three hundred loses its promise to another and is retried.
-const PROMISES: usize = 1 << 15;
+/// Size of the promise table, in which keys may collide. With 100 Paxos rounds in flight, one in
+/// 300 loses its promise to another key and is retried.
+const PROMISE_SLOTS: usize = 1 << 15;
 
-/// One per process.
+/// The Paxos acceptor; one per process.
 pub struct Acceptor {
     replica: Arc<Replica>,
     promises: Arc<Mutex<Promises>>,
     files: SmallFiles,
     /// Held while the ceiling is written.
-    raising: tokio::sync::Mutex<()>,
+    ceiling_lock: tokio::sync::Mutex<()>,
 }
 
 fn lock(promises: &Mutex<Promises>) -> MutexGuard<'_, Promises> {
@@ -32,37 +36,31 @@ fn lock(promises: &Mutex<Promises>) -> MutexGuard<'_, Promises> {
 }
 
 impl Acceptor {
-    /// Reads the ceiling. Blocks on the disk.
-    ///
-    /// # Errors
-    /// The file is damaged or unreadable.
+    /// Loads the ceiling, blocking on the disk. Fails if the file is corrupt or unreadable.
     pub fn open(replica: Arc<Replica>, files: SmallFiles) -> Result<Self, OpenError> {
         let stored = files.load(FILE)?.unwrap_or_default();
         let ceiling = stored.iter().fold(0, |number, byte| number << 8 | u64::from(*byte));
-        let promises = Arc::new(Mutex::new(Promises::new(ceiling, PROMISES)));
-        Ok(Self { replica, promises, files, raising: tokio::sync::Mutex::default() })
+        let promises = Arc::new(Mutex::new(Promises::new(ceiling, PROMISE_SLOTS)));
+        Ok(Self { replica, promises, files, ceiling_lock: tokio::sync::Mutex::default() })
     }
 
-    /// A new ballot under this version of a partition's entry.
+    /// Returns a new ballot for a partition whose entry in the cluster document has this `version`.
     pub fn next_ballot(&self, version: u64) -> Ballot {
         Ballot {
             version,
             round: lock(&self.promises).next_round(),
-            proposer: self.replica.minter().tag(),
+            proposer: self.replica.dot_allocator().tag(),
         }
     }
 
-    /// Hears of a round that another node has seen.
+    /// Records a round that another node has seen, so that later ballots exceed it.
     pub fn observe(&self, round: u64) {
         lock(&self.promises).observe(round);
     }
 
-    /// Promises a ballot, and returns the key's encoded set.
-    ///
-    /// # Errors
-    /// [`Refusal::Preempted`], or a failure of the disk.
+    /// Promises `ballot` and returns the key's encoded record. May fail with `Preempted`.
     pub async fn prepare(&self, key: &TableKey, ballot: Ballot) -> Result<Bytes, Refusal> {
-        let vote = self.ballot_box(key, ballot).await?;
+        let vote = self.prepare_vote(key, ballot).await?;
         let voted = self.replica.store().update(key, Durability::Memory, move |old| {
             (Change::Keep, vote(old).map(|()| old.map(Bytes::copy_from_slice)))
         });
@@ -70,57 +68,55 @@ impl Acceptor {
         Ok(self.replica.encoded_set(key, Ok(record))?)
     }
 
-    /// Stores an open proposal that was read under `generation`. The vote counts once the ticket says that it is durable.
-    ///
-    /// # Errors
-    /// As [`Self::prepare`]; nothing was stored.
+    /// Accepts a proposal that is based on a read in reclaim generation `generation`. The vote
+    /// counts only once the returned `durable` future resolves. On error, nothing was stored.
     pub async fn accept(
         &self,
         key: &TableKey,
         proposal: &Bytes,
         generation: u64,
     ) -> Result<Applied<()>, Refusal> {
-        let (ballot, set) = self.admit(proposal)?;
-        let vote = self.ballot_box(key, ballot).await?;
+        let (ballot, set) = self.validate_proposal(proposal)?;
+        let vote = self.prepare_vote(key, ballot).await?;
         let replica = &self.replica;
-        let (minter, own, planted) =
-            (replica.minter().clone(), replica.generation().clone(), replica.planted());
-        let cleared = replica.incarnation(key.bucket());
+        let (dots, own_generation) =
+            (replica.dot_allocator().clone(), replica.generation().clone());
+        let bucket_incarnation = replica.incarnation(key.bucket());
         let accept = move |old: Option<&[u8]>| {
-            if !own.takes(generation) {
-                return Err(Refusal::OldGeneration { generation: own.now() });
+            if !own_generation.accepts(generation) {
+                return Err(Refusal::OldGeneration { generation: own_generation.current() });
             }
-            let epoch = old.and_then(Record::incarnation).unwrap_or(0).max(cleared);
+            let epoch = old.and_then(Record::incarnation).unwrap_or(0).max(bucket_incarnation);
             if epoch > set.incarnation() {
                 return Err(Refusal::stale(epoch));
             }
             vote(old)?;
-            Ok(merge_into(old, &minter, (&set, None), planted)?.1)
+            Ok(merge_into(old, &dots, (&set, None))?.1)
         };
         let voted = replica.store().update(key, Durability::Group, move |old| match accept(old) {
             Ok(record) => (record.map_or(Change::Keep, Change::Put), Ok(())),
-            Err(why) => (Change::Keep, Err(why)),
+            Err(error) => (Change::Keep, Err(error)),
         });
         let Applied { out, durable } = voted.await.map_err(LocalError::from)?;
         out.map(|out| Applied { out, durable })
     }
 
-    /// A proposal that could not be committed would block its key, so it is checked now.
-    fn admit(&self, proposal: &Bytes) -> Result<(Ballot, SiblingSet), Refusal> {
+    /// Validates a proposal, because accepting one that cannot be committed would block its key.
+    fn validate_proposal(&self, proposal: &Bytes) -> Result<(Ballot, SiblingSet), Refusal> {
         let malformed =
-            |why: &dyn std::fmt::Display| Refusal::Malformed(format!("proposal: {why}"));
+            |error: &dyn std::fmt::Display| Refusal::Malformed(format!("proposal: {error}"));
         let set = SiblingSet::decode_shared(proposal).map_err(|error| malformed(&error))?;
         let open =
             set.register().and_then(|register| Some((register.ballot, register.open.as_ref()?)));
         let (ballot, open) = open.ok_or_else(|| malformed(&"it is not open"))?;
         self.replica
-            .room()
-            .for_set(&SiblingSet::decode_shared(open).map_err(|error| malformed(&error))?)?;
+            .disk_reserve()
+            .check_set(&SiblingSet::decode_shared(open).map_err(|error| malformed(&error))?)?;
         Ok((ballot, set))
     }
 
-    /// Raises the ceiling if necessary, and returns the vote to cast on the stored record.
-    async fn ballot_box(
+    /// Raises the ceiling if necessary, and returns a closure that votes on the stored record.
+    async fn prepare_vote(
         &self,
         key: &TableKey,
         ballot: Ballot,
@@ -128,14 +124,15 @@ impl Acceptor {
         if lock(&self.promises).ceiling_for(ballot.round).is_some() {
             Box::pin(self.raise_ceiling(ballot.round)).await?;
         }
-        let (promises, hash, planted) = (self.promises.clone(), key.hash(), self.replica.planted());
+        let (promises, hash) = (self.promises.clone(), key.hash());
         Ok(move |record: Option<&[u8]>| {
-            let accepted = record.map(Record::accepted).transpose().map_err(LocalError::from)?;
+            let accepted =
+                record.map(Record::accepted_ballot).transpose().map_err(LocalError::from)?;
             match lock(&promises).vote(hash, ballot, accepted.flatten()) {
                 Ok(()) => Ok(()),
-                Err(_) if planted.is(Bug::IgnorePromises) => Ok(()),
-                Err(Rejected::Preempted { round }) => Err(Refusal::Preempted { round }),
-                Err(Rejected::AboveCeiling) => {
+                Err(_) if is_planted(Bug::IgnorePromises) => Ok(()),
+                Err(VoteRejection::Preempted { round }) => Err(Refusal::Preempted { round }),
+                Err(VoteRejection::AboveCeiling) => {
                     Err(Refusal::WriteFailed("the ceiling of rounds was not raised".to_string()))
                 }
             }
@@ -143,11 +140,11 @@ impl Acceptor {
     }
 
     async fn raise_ceiling(&self, round: u64) -> Result<(), Refusal> {
-        let _alone = self.raising.lock().await;
+        let _guard = self.ceiling_lock.lock().await;
         let Some(ceiling) = lock(&self.promises).ceiling_for(round) else { return Ok(()) };
         let stored = self.files.replace(FILE, ceiling.to_be_bytes().to_vec()).await;
         stored.map_err(|error| Refusal::WriteFailed(error.to_string()))?;
-        lock(&self.promises).raised(ceiling);
+        lock(&self.promises).set_durable_ceiling(ceiling);
         Ok(())
     }
 }

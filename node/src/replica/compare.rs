@@ -1,11 +1,13 @@
-//! The keys of this replica as anti-entropy compares them: listed as digests, and what another lacks found
-//! beside its digests. Bounded in keys read and in bytes answered; the messages are those of
-//! [`kvasir_core::merkle`], encoded here. What all owners agreed to erase is neither listed nor sent: an
-//! owner that erased it already would be given it again.
+//! Key comparison for anti-entropy: lists this replica's keys as digests, and finds the records
+//! that another replica lacks.
+//!
+//! Each response is bounded in keys read and bytes returned. Tombstones that all owners have agreed
+//! to erase are neither listed nor sent, because an owner that has already erased one would get it
+//! back.
 
 use bytes::Bytes;
-use kvasir_core::merkle::respond::Matching;
-use kvasir_core::merkle::{Answer, Held, Listed, PAGE_BYTES, Piece, Span};
+use kvasir_core::merkle::respond::DigestMatcher;
+use kvasir_core::merkle::{KeyRecord, KeySpan, MerkleReply, PAGE_BYTES, RangeDigests, SpanListing};
 use kvasir_core::version::Record;
 use kvasir_storage::{Snapshot, TableKey};
 use serde::{Serialize, de::DeserializeOwned};
@@ -14,19 +16,16 @@ use super::error::LocalError;
 use super::local::Replica;
 use super::merkle_tree::scan;
 
-/// Keys and bytes of values read at a time.
-const PIECE: (usize, usize) = (512, 1 << 20);
-/// Keys looked at for one answer.
-const LOOKED_AT_MAX: usize = 8_192;
+/// Maximum keys and value bytes per read.
+const SCAN_CHUNK: (usize, usize) = (512, 1 << 20);
+/// Maximum number of keys scanned for one response.
+const SCANNED_KEYS_MAX: usize = 8_192;
 
 pub fn encode<T: Serialize>(message: &T) -> Bytes {
     postcard::to_allocvec(message).expect("plain data of known lengths always encodes").into()
 }
 
-/// Reads a message that fills the bytes exactly.
-///
-/// # Errors
-/// What is wrong with them.
+/// Decodes a message that fills `bytes` exactly.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     match postcard::take_from_bytes(bytes) {
         Ok((message, [])) => Ok(message),
@@ -35,195 +34,194 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     }
 }
 
-/// The key at a place that a message names.
-fn key_at(place: &Bytes) -> Result<Option<TableKey>, LocalError> {
-    if place.is_empty() {
+/// Decodes a position from a message into a table key. An empty position means no bound.
+fn decode_position(position: &Bytes) -> Result<Option<TableKey>, LocalError> {
+    if position.is_empty() {
         return Ok(None);
     }
-    TableKey::from_encoded(place.clone()).map(Some).map_err(|_| LocalError::Place)
+    TableKey::from_encoded(position.clone()).map(Some).map_err(|_| LocalError::InvalidPosition)
 }
 
 impl Replica {
-    /// The keys of some spans, at most `room` in all: spans that were not come to are missing at the end.
-    ///
-    /// # Errors
-    /// [`LocalError::Read`]; [`LocalError::Place`] for a span that begins at no key.
+    /// Lists at most `remaining` keys of `spans` with their digests, omitting spans not reached.
     pub async fn list(
         &self,
-        spans: &[Span],
+        spans: &[KeySpan],
         bucket: Option<&Bytes>,
-        mut room: usize,
-    ) -> Result<Vec<Listed>, LocalError> {
+        mut remaining: usize,
+    ) -> Result<Vec<SpanListing>, LocalError> {
         let snapshot = self.store().snapshot();
         let mut out = Vec::new();
         for span in spans {
-            if room == 0 {
+            if remaining == 0 {
                 break;
             }
-            let listed = self.list_one(&snapshot, span, bucket, &mut room).await?;
-            let cut = listed.next.is_some();
+            let listed = self.list_span(&snapshot, span, bucket, &mut remaining).await?;
+            let truncated = listed.next.is_some();
             out.push(listed);
-            if cut {
+            if truncated {
                 break;
             }
         }
         Ok(out)
     }
 
-    async fn list_one(
+    async fn list_span(
         &self,
         snapshot: &Snapshot,
-        span: &Span,
+        span: &KeySpan,
         bucket: Option<&Bytes>,
-        room: &mut usize,
-    ) -> Result<Listed, LocalError> {
-        let (mut from, to) = (key_at(&span.from)?, key_at(&span.to)?);
-        let (mut listed, mut looked_at) = (Listed::default(), 0);
+        remaining: &mut usize,
+    ) -> Result<SpanListing, LocalError> {
+        let (mut from, to) = (decode_position(&span.from)?, decode_position(&span.to)?);
+        let (mut listed, mut scanned) = (SpanListing::default(), 0);
         loop {
             let range = (from.as_ref(), to.as_ref());
-            let piece = scan(self.store(), snapshot, span.node, range, PIECE).await?;
-            for (key, record) in piece.entries {
-                if *room == 0 || looked_at == LOOKED_AT_MAX {
-                    listed.next = Some(copied(&key));
-                    *room = 0;
+            let chunk = scan(self.store(), snapshot, span.node, range, SCAN_CHUNK).await?;
+            for (key, record) in chunk.entries {
+                if *remaining == 0 || scanned == SCANNED_KEYS_MAX {
+                    listed.next = Some(copy_key(&key));
+                    *remaining = 0;
                     return Ok(listed);
                 }
-                looked_at += 1;
+                scanned += 1;
                 if bucket.is_none_or(|bucket| key.bucket() == bucket)
                     && !self.is_cleared(&key, &record)
-                    && let Some(digest) = self.trees().digest(key.as_bytes(), &record)
+                    && let Some(digest) = self.merkle().digest(key.as_bytes(), &record)
                 {
-                    *room -= 1;
-                    listed.entries.push((copied(&key), digest));
+                    *remaining -= 1;
+                    listed.entries.push((copy_key(&key), digest));
                 }
             }
-            match piece.next {
+            match chunk.next {
                 Some(next) => from = Some(next),
                 None => return Ok(listed),
             }
         }
     }
 
-    /// What the asker of some pieces lacks, and what is lacking here.
-    ///
-    /// # Errors
-    /// [`LocalError::Read`]; [`LocalError::Record`] for a stored record that cannot be read;
-    /// [`LocalError::Place`] for a piece that begins at no key.
+    /// Compares the requester's digests with this replica. Returns the records that the requester
+    /// lacks, and the digests that this replica lacks.
     pub async fn compare(
         &self,
-        pieces: &[Piece],
+        ranges: &[RangeDigests],
         bucket: Option<&Bytes>,
-    ) -> Result<Answer, LocalError> {
+    ) -> Result<MerkleReply, LocalError> {
         let snapshot = self.store().snapshot();
-        let mut page = Page::default();
-        for (number, piece) in (0..).zip(pieces) {
-            let mut matching = Matching::new(&piece.digests);
-            let cut =
-                self.compare_one(&snapshot, (piece, bucket), &mut matching, &mut page).await?;
-            page.wanted.extend(matching.wanted().into_iter().map(|position| (number, position)));
-            if let Some(place) = cut {
-                return Ok(page.answer(Some((number, place))));
+        let mut page = ResponsePage::default();
+        for (index, range_digests) in (0..).zip(ranges) {
+            let mut matcher = DigestMatcher::new(&range_digests.digests);
+            let cut = self
+                .compare_range(&snapshot, (range_digests, bucket), &mut matcher, &mut page)
+                .await?;
+            page.wanted
+                .extend(matcher.into_unmatched().into_iter().map(|position| (index, position)));
+            if let Some(resume_at) = cut {
+                return Ok(page.into_response(Some((index, resume_at))));
             }
         }
-        Ok(page.answer(None))
+        Ok(page.into_response(None))
     }
 
-    /// Looks through one piece; gives where the page was full.
-    async fn compare_one(
+    /// Compares one key range. Returns the position at which the page became full, if it did.
+    async fn compare_range(
         &self,
         snapshot: &Snapshot,
-        (piece, bucket): (&Piece, Option<&Bytes>),
-        matching: &mut Matching,
-        page: &mut Page,
+        (range_digests, bucket): (&RangeDigests, Option<&Bytes>),
+        matcher: &mut DigestMatcher,
+        page: &mut ResponsePage,
     ) -> Result<Option<Bytes>, LocalError> {
-        let (mut from, to) = (key_at(&piece.from)?, key_at(&piece.to)?);
+        let (mut from, to) =
+            (decode_position(&range_digests.from)?, decode_position(&range_digests.to)?);
         loop {
             let range = (from.as_ref(), to.as_ref());
-            let found = scan(self.store(), snapshot, piece.node, range, PIECE).await?;
-            for (key, record) in found.entries {
+            let chunk = scan(self.store(), snapshot, range_digests.node, range, SCAN_CHUNK).await?;
+            for (key, record) in chunk.entries {
                 if page.is_full() {
-                    return Ok(Some(copied(&key)));
+                    return Ok(Some(copy_key(&key)));
                 }
-                page.looked_at += 1;
+                page.scanned += 1;
                 if bucket.is_some_and(|bucket| key.bucket() != bucket) {
                     continue;
                 }
-                let digest = self.trees().digest(key.as_bytes(), &record);
-                let lacks = digest.is_some_and(|digest| matching.lacks(digest));
+                let digest = self.merkle().digest(key.as_bytes(), &record);
+                let lacks = digest.is_some_and(|digest| matcher.requester_lacks(digest));
                 if lacks && !self.is_cleared(&key, &record) {
-                    page.add(held(&key, &Record::decode_shared(&record)?.set.encode().into()));
+                    page.add(key_record(
+                        &key,
+                        &Record::decode_shared(&record)?.set.encode().into(),
+                    ));
                 }
             }
-            match found.next {
+            match chunk.next {
                 Some(next) => from = Some(next),
                 None => return Ok(None),
             }
         }
     }
 
-    /// What is stored at some places; nothing for a place where nothing is.
-    ///
-    /// # Errors
-    /// [`LocalError::Read`], [`LocalError::Record`], [`LocalError::Place`].
-    pub async fn held_at(&self, places: &[Bytes]) -> Result<Vec<(Bytes, Held)>, LocalError> {
+    /// Returns the records at `positions`, skipping absent keys.
+    pub async fn records_at(
+        &self,
+        positions: &[Bytes],
+    ) -> Result<Vec<(Bytes, KeyRecord)>, LocalError> {
         let mut out = Vec::new();
-        for place in places {
-            let Some(key) = key_at(place)? else { continue };
+        for position in positions {
+            let Some(key) = decode_position(position)? else { continue };
             let set = self.read(&key).await?;
             if !set.is_empty() {
-                out.push((place.clone(), held(&key, &set.encode().into())));
+                out.push((position.clone(), key_record(&key, &set.encode().into())));
             }
         }
         Ok(out)
     }
 }
 
-/// Memory of its own: a key that was read shares a block of its table.
-fn copied(key: &TableKey) -> Bytes {
+/// Copies the key, because a scanned key would keep its whole SSTable block in memory.
+fn copy_key(key: &TableKey) -> Bytes {
     Bytes::copy_from_slice(key.as_bytes())
 }
 
-fn held(key: &TableKey, set: &Bytes) -> Held {
+fn key_record(key: &TableKey, set: &Bytes) -> KeyRecord {
     let (bucket, name) = (Bytes::copy_from_slice(key.bucket()), Bytes::copy_from_slice(key.key()));
-    Held { bucket, key: name, set: set.clone() }
+    KeyRecord { bucket, key: name, set: set.clone() }
 }
 
-/// An answer as it grows.
 #[derive(Default)]
-struct Page {
-    sets: Vec<Held>,
+struct ResponsePage {
+    sets: Vec<KeyRecord>,
     wanted: Vec<(u32, u32)>,
     bytes: usize,
-    looked_at: usize,
+    scanned: usize,
 }
 
-impl Page {
+impl ResponsePage {
     fn is_full(&self) -> bool {
-        self.bytes >= PAGE_BYTES || self.looked_at >= LOOKED_AT_MAX
+        self.bytes >= PAGE_BYTES || self.scanned >= SCANNED_KEYS_MAX
     }
 
-    fn add(&mut self, held: Held) {
-        self.bytes += held.bytes();
-        self.sets.push(held);
+    fn add(&mut self, record: KeyRecord) {
+        self.bytes += record.bytes();
+        self.sets.push(record);
     }
 
-    fn answer(self, cut: Option<(u32, Bytes)>) -> Answer {
-        Answer::Keys { sets: self.sets, wanted: self.wanted, cut }
+    fn into_response(self, resume_at: Option<(u32, Bytes)>) -> MerkleReply {
+        MerkleReply::Keys { sets: self.sets, wanted: self.wanted, resume_at }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kvasir_core::merkle::{Ask, KeyDigest, Node, Tree, respond};
+    use kvasir_core::merkle::{KeyDigest, MerkleRequest, MerkleTree, Subtree, respond};
     use proptest::prelude::*;
 
-    fn node() -> impl Strategy<Value = Node> {
-        (0..40_u8, any::<u32>()).prop_map(|(depth, index)| Node { depth, index: index % 3_000 })
+    fn node() -> impl Strategy<Value = Subtree> {
+        (0..40_u8, any::<u32>()).prop_map(|(depth, index)| Subtree { depth, index: index % 3_000 })
     }
 
-    fn ask() -> impl Strategy<Value = Ask> {
-        let places = prop::collection::vec(any::<u8>(), 0..12).prop_map(Bytes::from);
+    fn request() -> impl Strategy<Value = MerkleRequest> {
+        let positions = prop::collection::vec(any::<u8>(), 0..12).prop_map(Bytes::from);
         let sums = (
             any::<u8>(),
             0..30_u8,
@@ -231,8 +229,8 @@ mod tests {
             prop::collection::vec(0..70_000_u32, 0..9),
             0..40_usize,
         );
-        let piece = (node(), places.clone(), places.clone(), 0..9_usize);
-        let piece = piece.prop_map(|(node, from, to, digests)| Piece {
+        let range = (node(), positions.clone(), positions.clone(), 0..9_usize);
+        let range = range.prop_map(|(node, from, to, digests)| RangeDigests {
             node,
             from,
             to,
@@ -240,39 +238,45 @@ mod tests {
         });
         prop_oneof![
             sums.prop_map(|(bits, depth, step, parents, sums)| {
-                // Often as many as they should be.
+                // Often use the valid number of sums.
                 let sums = if sums % 2 == 0 { parents.len() << step } else { sums };
-                Ask::Sums { bits: bits % 32, depth, step, parents, sums: vec![[1; 8]; sums] }
+                MerkleRequest::Sums {
+                    bits: bits % 32,
+                    depth,
+                    step,
+                    parents,
+                    sums: vec![[1; 8]; sums],
+                }
             }),
-            (prop::option::of(places), prop::collection::vec(piece, 0..4))
-                .prop_map(|(bucket, pieces)| Ask::Keys { bucket, pieces }),
+            (prop::option::of(positions), prop::collection::vec(range, 0..4))
+                .prop_map(|(bucket, ranges)| MerkleRequest::Keys { bucket, ranges }),
         ]
     }
 
     proptest! {
         #[test]
-        fn any_bytes_decode_or_are_refused(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
-            if let Ok(ask) = decode::<Ask>(&bytes) {
-                prop_assert_eq!(decode(&encode(&ask)), Ok(ask.clone()));
-                let _ = ask.check();
+        fn merkle_message_decode_never_panics_on_arbitrary_bytes(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+            if let Ok(request) = decode::<MerkleRequest>(&bytes) {
+                prop_assert_eq!(decode(&encode(&request)), Ok(request.clone()));
+                let _ = request.check();
             }
-            let _ = decode::<Answer>(&bytes);
+            let _ = decode::<MerkleReply>(&bytes);
         }
 
-        /// Whatever a peer asks for, it is refused or answered with one verdict for each sum.
+        /// Any request is either rejected or gets one verdict per sum.
         #[test]
-        fn what_is_out_of_bounds_is_refused_and_the_rest_answered(ask in ask()) {
-            prop_assert_eq!(decode(&encode(&ask)), Ok(ask.clone()));
-            let mut longer = encode(&ask).to_vec();
+        fn merkle_request_is_rejected_or_gets_all_verdicts(request in request()) {
+            prop_assert_eq!(decode(&encode(&request)), Ok(request.clone()));
+            let mut longer = encode(&request).to_vec();
             longer.push(0);
-            prop_assert!(decode::<Ask>(&longer).is_err(), "bytes behind the end");
-            let answer = respond::sums(&Tree::new(16), &ask, |_| true);
-            match &ask {
-                Ask::Sums { sums, .. } if ask.check().is_ok() => {
-                    let Ok(Answer::Sums { verdicts, .. }) = answer else { panic!("{answer:?}") };
+            prop_assert!(decode::<MerkleRequest>(&longer).is_err(), "trailing bytes");
+            let response = respond::sums(&MerkleTree::new(16), &request, |_| true);
+            match &request {
+                MerkleRequest::Sums { sums, .. } if request.check().is_ok() => {
+                    let Ok(MerkleReply::Sums { verdicts, .. }) = response else { panic!("{response:?}") };
                     prop_assert_eq!(verdicts.len(), sums.len().div_ceil(4));
                 }
-                _ => prop_assert!(answer.is_err()),
+                _ => prop_assert!(response.is_err()),
             }
         }
     }

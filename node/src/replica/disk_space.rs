@@ -2,8 +2,9 @@
 //! consensus votes continue.
 //!
 //! On a completely full disk a store cannot even free the space of deleted data, so part of the
-//! volume is reserved (`storage.reserve`). Within the reserve this node accepts only tombstones,
-//! other owners coordinate its requests, and missed writes are repaired once space is available.
+//! volume is reserved (`storage.reserve`). Once only the reserve is left, this node accepts only
+//! tombstones and forwards its clients' requests to other owners. The writes that it misses are
+//! repaired once space is available.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
@@ -12,32 +13,32 @@ use kvasir_storage::Space;
 
 use super::error::LocalError;
 
-/// The largest part of a volume that is kept: one of so many.
-const PARTS: u64 = 16;
+/// The reserve is at most the volume's size divided by this.
+const RESERVE_DIVISOR: u64 = 16;
 
-/// Whether values are taken. Shared by all threads of a node.
+/// Tracks whether there is enough free space to accept values. Shared by all threads of a node.
 #[derive(Debug)]
-pub struct Room {
+pub struct DiskReserve {
     reserve: u64,
     total: AtomicU64,
-    short: AtomicBool,
+    low: AtomicBool,
 }
 
-impl Room {
-    /// Enough, until it is looked at. `reserve` is what is kept, in bytes.
+impl DiskReserve {
+    /// `reserve` is in bytes. Space counts as sufficient until the first update.
     pub fn new(reserve: u64) -> Self {
-        Self { reserve, total: AtomicU64::new(0), short: AtomicBool::new(false) }
+        Self { reserve, total: AtomicU64::new(0), low: AtomicBool::new(false) }
     }
 
-    /// Takes note of the volume. Once there was little, there must be twice as much as is kept: else it would change
-    /// with every merge.
-    pub fn look(&self, Space { free, total }: Space) {
-        let reserve = self.reserve.min(total / PARTS);
-        let enough = if self.is_short() { 2 * reserve } else { reserve };
-        let short = free <= enough;
+    /// Records the volume's free space. Once low, it must exceed twice the reserve to recover;
+    /// otherwise the state would flap with every compaction.
+    pub fn update(&self, Space { free, total }: Space) {
+        let reserve = self.reserve.min(total / RESERVE_DIVISOR);
+        let threshold = if self.is_low() { 2 * reserve } else { reserve };
+        let low = free <= threshold;
         self.total.store(total, Relaxed);
-        if self.short.swap(short, Relaxed) != short {
-            match short {
+        if self.low.swap(low, Relaxed) != low {
+            match low {
                 true => tracing::warn!(
                     free,
                     reserve,
@@ -53,42 +54,32 @@ impl Room {
         }
     }
 
-    /// Whether values are refused.
-    pub fn is_short(&self) -> bool {
-        self.short.load(Relaxed)
+    pub fn is_low(&self) -> bool {
+        self.low.load(Relaxed)
     }
 
-    /// Bytes of the volume, once known.
+    /// Returns the volume's size in bytes, once known.
     pub fn total(&self) -> Option<u64> {
         Some(self.total.load(Relaxed)).filter(|total| *total > 0)
     }
 
-    /// Refuses a value while there is little room.
-    ///
-    /// # Errors
-    /// [`LocalError::NoRoom`].
-    pub fn for_payload(&self, payload: &Payload) -> Result<(), LocalError> {
-        self.for_more(payload.value().is_some())
+    /// Rejects a value while space is low.
+    pub fn check_payload(&self, payload: &Payload) -> Result<(), LocalError> {
+        self.check_growth(payload.value().is_some())
     }
 
-    /// The same for whatever adds something.
-    ///
-    /// # Errors
-    /// [`LocalError::NoRoom`].
-    pub fn for_more(&self, adds: bool) -> Result<(), LocalError> {
-        match adds && self.is_short() {
-            true => Err(LocalError::NoRoom),
+    /// Rejects an operation that adds data while space is low.
+    pub fn check_growth(&self, adds_data: bool) -> Result<(), LocalError> {
+        match adds_data && self.is_low() {
+            true => Err(LocalError::LowDiskSpace),
             false => Ok(()),
         }
     }
 
-    /// The same for what comes from other nodes.
-    ///
-    /// # Errors
-    /// [`LocalError::NoRoom`].
-    pub fn for_set(&self, set: &SiblingSet) -> Result<(), LocalError> {
-        self.for_more(!set.counts().is_empty())?;
-        set.siblings().values().try_for_each(|sibling| self.for_payload(&sibling.payload))
+    /// Rejects a record from another node that adds data while space is low.
+    pub fn check_set(&self, set: &SiblingSet) -> Result<(), LocalError> {
+        self.check_growth(!set.increments().is_empty())?;
+        set.siblings().values().try_for_each(|sibling| self.check_payload(&sibling.payload))
     }
 }
 
@@ -97,31 +88,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_are_refused_while_there_is_little_room() {
-        let room = Room::new(100);
-        let look = |free, total| {
-            room.look(Space { free, total });
-            room.is_short()
+    fn disk_reserve_refuses_values_while_space_is_low() {
+        let reserve = DiskReserve::new(100);
+        let is_low_at = |free, total| {
+            reserve.update(Space { free, total });
+            reserve.is_low()
         };
-        assert!(!look(101, 10_000) && look(100, 10_000));
-        assert!(look(200, 10_000), "twice as much is needed to go on");
-        assert!(!look(201, 10_000));
-        // Of a small volume less is kept.
-        assert!(!look(11, 160) && look(10, 160) && !look(21, 160));
+        assert!(!is_low_at(101, 10_000) && is_low_at(100, 10_000));
+        assert!(is_low_at(200, 10_000), "writes resume only above twice the reserve");
+        assert!(!is_low_at(201, 10_000));
+        // A small volume has a smaller reserve.
+        assert!(!is_low_at(11, 160) && is_low_at(10, 160) && !is_low_at(21, 160));
         let value = Payload::Value { bytes: "v".into(), content_type: None };
-        assert!(room.for_payload(&value).is_ok());
-        room.look(Space { free: 0, total: 160 });
-        assert!(matches!(room.for_payload(&value), Err(LocalError::NoRoom)));
-        assert!(room.for_payload(&Payload::Tombstone).is_ok());
-        assert_eq!(room.total(), Some(160));
+        assert!(reserve.check_payload(&value).is_ok());
+        reserve.update(Space { free: 0, total: 160 });
+        assert!(matches!(reserve.check_payload(&value), Err(LocalError::LowDiskSpace)));
+        assert!(reserve.check_payload(&Payload::Tombstone).is_ok());
+        assert_eq!(reserve.total(), Some(160));
     }
 
     #[test]
-    fn without_a_reserve_only_a_full_disk_is_one() {
-        let room = Room::new(0);
-        room.look(Space { free: 1, total: 10 });
-        assert!(!room.is_short());
-        room.look(Space { free: 0, total: 10 });
-        assert!(room.is_short());
+    fn disk_reserve_of_zero_refuses_only_when_full() {
+        let reserve = DiskReserve::new(0);
+        reserve.update(Space { free: 1, total: 10 });
+        assert!(!reserve.is_low());
+        reserve.update(Space { free: 0, total: 10 });
+        assert!(reserve.is_low());
     }
 }

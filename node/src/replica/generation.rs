@@ -1,58 +1,61 @@
-//! The generation that this node has reached, shared by all its threads.
+//! This node's current reclaim generation, shared by all its threads.
 //!
-//! Raised by the control thread after it was stored durably; read under the lock of a key by whatever
-//! takes stored data in, so that nothing is taken under an older generation than the one an erase saw.
+//! Data sent between nodes carries the generation in which it was read. Data that is too old is
+//! rejected, because it could revive a key whose tombstone has been erased.
+//!
+//! The control thread advances the generation after storing it durably. Code that merges data reads
+//! it under the key's lock, so the check never uses an older generation than an earlier erase did.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use kvasir_core::reclaim::Margins;
+use kvasir_core::reclaim::GenerationMargins;
 
-/// A number that only rises, but for a node that was left behind and begins once more. 0: this node has none
-/// yet and takes nothing from others.
+/// A counter that only increases, unless the node falls behind the cluster and is reset. At 0 the
+/// node has no generation, and accepts no data from peers.
 #[derive(Debug, Default)]
 pub struct Generation {
-    now: AtomicU64,
-    /// The generation in which what this node does now began: at its start, or after it was left behind.
-    began: AtomicU64,
+    current: AtomicU64,
+    /// The generation at startup, or the first one after a reset.
+    initial: AtomicU64,
 }
 
-/// It was left behind and has not begun again.
-const FORGOT: u64 = u64::MAX;
+/// The value of `initial` between a reset and the next generation.
+const RESET: u64 = u64::MAX;
 
 impl Generation {
-    /// The generation now. What is read or minted after this call may be stamped with the answer.
-    pub fn now(&self) -> u64 {
-        self.now.load(Ordering::Acquire)
+    /// Returns the current generation, which is valid for data read or written after this call.
+    pub fn current(&self) -> u64 {
+        self.current.load(Ordering::Acquire)
     }
 
-    /// The generation that was stored before this start. For the start of a node only.
-    pub fn start(&self, stored: u64) {
-        self.now.store(stored, Ordering::Release);
-        self.began.store(stored, Ordering::Release);
+    /// Sets the generation that the previous boot stored. Call only at startup.
+    pub fn restore(&self, stored: u64) {
+        self.current.store(stored, Ordering::Release);
+        self.initial.store(stored, Ordering::Release);
     }
 
-    pub fn began(&self) -> u64 {
-        self.began.load(Ordering::Acquire)
+    pub fn initial(&self) -> u64 {
+        self.initial.load(Ordering::Acquire)
     }
 
-    /// The others went on without this node: it has no generation any more.
-    pub fn forget(&self) {
-        self.began.store(FORGOT, Ordering::Release);
-        self.now.store(0, Ordering::Release);
+    /// Clears the generation, because the other members have advanced without this node.
+    pub fn reset(&self) {
+        self.initial.store(RESET, Ordering::Release);
+        self.current.store(0, Ordering::Release);
     }
 
-    /// This generation is stored durably.
-    pub fn reached(&self, generation: u64) {
-        if self.began() == FORGOT {
-            self.began.store(generation, Ordering::Release);
+    /// Advances to `generation`, which must already be stored durably.
+    pub fn advance_to(&self, generation: u64) {
+        if self.initial() == RESET {
+            self.initial.store(generation, Ordering::Release);
         }
-        self.now.fetch_max(generation, Ordering::AcqRel);
+        self.current.fetch_max(generation, Ordering::AcqRel);
     }
 
-    /// Whether data that was stamped so is still taken.
-    pub fn takes(&self, stamp: u64) -> bool {
-        let own = self.now();
-        own > 0 && Margins::RULE.takes(own, stamp)
+    /// Whether data of this generation is recent enough to merge.
+    pub fn accepts(&self, data_generation: u64) -> bool {
+        let own = self.current();
+        own > 0 && GenerationMargins::RULE.accepts(own, data_generation)
     }
 }
 
@@ -61,18 +64,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_is_taken_before_there_is_a_generation_nor_what_is_too_old() {
+    fn generation_rejects_data_when_unset_or_too_old() {
         let generation = Generation::default();
-        assert!(!generation.takes(9));
-        generation.reached(5);
-        generation.reached(4);
-        assert_eq!(generation.now(), 5);
-        assert!(generation.takes(4) && generation.takes(6) && !generation.takes(3));
-        assert_eq!(generation.began(), 0);
-        generation.forget();
-        assert!(!generation.takes(9) && generation.began() > 9);
-        generation.reached(8);
-        generation.reached(9);
-        assert_eq!((generation.now(), generation.began()), (9, 8));
+        assert!(!generation.accepts(9));
+        generation.advance_to(5);
+        generation.advance_to(4);
+        assert_eq!(generation.current(), 5);
+        assert!(generation.accepts(4) && generation.accepts(6) && !generation.accepts(3));
+        assert_eq!(generation.initial(), 0);
+        generation.reset();
+        assert!(!generation.accepts(9) && generation.initial() > 9);
+        generation.advance_to(8);
+        generation.advance_to(9);
+        assert_eq!((generation.current(), generation.initial()), (9, 8));
     }
 }

@@ -1,116 +1,114 @@
-//! The hint store for hinted handoff: fallback replicas, which counted towards a sloppy quorum, and
-//! hints.
+//! The hint store, which holds two kinds of entry for hinted handoff:
+//! - A *fallback replica* is data stored for an owner that is down, as part of a sloppy quorum.
+//! - A *hint* notes that another owner missed a write. It holds no value, because this node is an
+//!   owner too and sends its own record.
 //!
 //! It is a separate store (`standins/` next to `store/`), so partition scans and range drops never
-//! touch its entries, and finding them does not require reading owned data. The engine and format
-//! are the same:
+//! touch its entries, and finding them does not require reading owned data. The layout is:
 //!
 //! ```text
-//! fallback        table key of the client's key -> 0x80 | stamp u64 | record (`version/record.rs`)
+//! fallback        table key of the client's key -> 0x80 | generation u64 | record (`version/record.rs`)
 //! hint            hash | 0 | node id (16) | bucket length (1) | bucket | key -> first seen u64 | writes u64
 //! ```
 //!
-//! The stamp of a fallback replica is the lowest generation of any write in it; reclaim relies on
-//! this. An entry without a stamp counts as older than any other.
+//! A hint's table key has an empty bucket name, which no client key has, so the two cannot collide.
 //!
-//! Bucket names are never empty, so the two key spaces are disjoint. A hint holds no value: its
-//! writer is an owner and sends its own record.
+//! A fallback replica's generation is the lowest reclaim generation of any write in it; reclaim
+//! relies on this. An entry without a generation counts as older than any other.
 //!
-//! Invariants: a fallback replica is removed only by [`StandIns::erase_copy`], for exactly the
-//! bytes that every owner stored, never by age or size. At the limit a write is refused before it
-//! is applied.
+//! Invariants: a fallback replica is removed only by [`HintStore::erase_fallback`], for exactly the
+//! bytes that every owner stored, never by age or size. At the size limit a write is refused before
+//! it is applied.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kvasir_core::hinted_handoff::Cap;
+use kvasir_core::hinted_handoff::ByteCap;
 use kvasir_core::id::NodeId;
 use kvasir_core::ring::Durability;
 use kvasir_core::version::{Outranked, Record, SiblingSet};
 use kvasir_storage::{Applied, Change, Snapshot, Store, TableKey};
 
 use super::error::LocalError;
-use super::hint_usage::{Shelf, Shelves};
-use super::local::{Replica, engine, merge_into};
-use super::order::{Minted, Order, mint_into};
-use crate::planted::Bug;
+use super::hint_usage::{HintRange, HintUsage};
+use super::local::{Replica, engine_durability, merge_into};
+use super::write_intent::{LocalWrite, WriteIntent, apply_intent};
+use crate::planted::{Bug, is_planted};
 
-/// Entries of the store are counted with this much beside their key and value.
-const ENTRY_BYTES: u64 = 64;
-/// A piece of a pass over the store.
-const CHUNK: (usize, usize) = (64, 1 << 20);
+/// Bytes counted per entry in addition to its key and value.
+const ENTRY_OVERHEAD_BYTES: u64 = 64;
+/// Maximum keys and bytes per scan step.
+const SCAN_CHUNK: (usize, usize) = (64, 1 << 20);
 
-/// First byte of a copy with a stamp; no record begins so.
-const STAMPED: u8 = 0x80;
+/// First byte of a fallback replica that has a generation. No record starts with this byte.
+const GENERATION_TAG: u8 = 0x80;
 
-/// The stamp of a fallback replica and its record, from what is stored.
-pub fn unstamped(stored: &Bytes) -> (u64, Bytes) {
-    let (stamp, record) = split_stamp(stored);
-    (stamp, stored.slice(stored.len() - record.len()..))
+/// Splits a stored fallback replica into its generation and its record.
+pub fn decode_fallback(stored: &Bytes) -> (u64, Bytes) {
+    let (generation, record) = split_generation(stored);
+    (generation, stored.slice(stored.len() - record.len()..))
 }
 
-fn split_stamp(stored: &[u8]) -> (u64, &[u8]) {
+fn split_generation(stored: &[u8]) -> (u64, &[u8]) {
     match stored.split_first_chunk::<9>() {
-        Some(([STAMPED, stamp @ ..], record)) => (u64::from_be_bytes(*stamp), record),
+        Some(([GENERATION_TAG, generation @ ..], record)) => {
+            (u64::from_be_bytes(*generation), record)
+        }
         _ => (0, stored),
     }
 }
 
-fn stamped(stamp: u64, record: &[u8]) -> Bytes {
+fn encode_fallback(generation: u64, record: &[u8]) -> Bytes {
     let mut bytes = Vec::with_capacity(9 + record.len());
-    bytes.push(STAMPED);
-    bytes.extend_from_slice(&stamp.to_be_bytes());
+    bytes.push(GENERATION_TAG);
+    bytes.extend_from_slice(&generation.to_be_bytes());
     bytes.extend_from_slice(record);
     bytes.into()
 }
 
-/// What stands under a key of the store.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Entry {
-    /// A copy that was counted.
-    Copy,
-    /// This node missed writes of the key in `of`.
+pub enum HintStoreEntry {
+    Fallback,
+    /// A note that `target` missed writes to `from_key`.
     Hint {
-        /// Who missed them.
         target: NodeId,
-        /// The client's key as owned data is stored under.
-        of: TableKey,
+        /// The table key of the owned record.
+        from_key: TableKey,
     },
 }
 
-impl Entry {
-    /// What a key of the store means; nothing if it is none that this version writes.
-    pub fn of(key: &TableKey) -> Option<Self> {
+impl HintStoreEntry {
+    /// Parses a key of the hint store. Returns `None` for an unknown format.
+    pub fn from_key(key: &TableKey) -> Option<Self> {
         if !key.bucket().is_empty() {
-            return Some(Self::Copy);
+            return Some(Self::Fallback);
         }
         let (target, rest) = key.key().split_first_chunk::<16>()?;
         let (length, rest) = rest.split_first()?;
         let (bucket, name) = rest.split_at_checked(usize::from(*length))?;
-        let of = TableKey::new(key.hash(), bucket, name);
-        Some(Self::Hint { target: NodeId::from_bytes(*target), of })
+        let owned_key = TableKey::new(key.hash(), bucket, name);
+        Some(Self::Hint { target: NodeId::from_bytes(*target), from_key: owned_key })
     }
 
-    fn hint_key(target: NodeId, of: &TableKey) -> TableKey {
+    fn hint_key(target: NodeId, owned_key: &TableKey) -> TableKey {
         let mut name = target.as_bytes().to_vec();
-        name.push(of.bucket().len() as u8);
-        name.extend_from_slice(of.bucket());
-        name.extend_from_slice(of.key());
-        TableKey::new(of.hash(), b"", &name)
+        name.push(owned_key.bucket().len() as u8);
+        name.extend_from_slice(owned_key.bucket());
+        name.extend_from_slice(owned_key.key());
+        TableKey::new(owned_key.hash(), b"", &name)
     }
 }
 
-/// The value of a hint: when the first missed write was noted, and how many were since, so that a
-/// hint which was renewed while it was handed back is not erased with the old one.
+/// The value of a hint: the time of the first missed write, and the number of missed writes. The
+/// count keeps a hint that is renewed during its delivery from being erased.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Hint {
+pub struct HintValue {
     /// Unix milliseconds.
     pub since_ms: u64,
     writes: u64,
 }
 
-impl Hint {
-    /// Reads the value; nothing if it is none.
+impl HintValue {
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (since, rest) = bytes.split_first_chunk::<8>()?;
         let writes = rest.try_into().ok()?;
@@ -122,59 +120,53 @@ impl Hint {
     }
 }
 
-/// Copies and hints for others. One per process, shared by its workers.
-pub struct StandIns {
+/// Fallback replicas and hints kept for other nodes. One per process, shared by its workers.
+pub struct HintStore {
     store: Arc<Store>,
     owned: Arc<Replica>,
-    shelves: Arc<Shelves>,
+    usage: Arc<HintUsage>,
 }
 
-impl StandIns {
-    /// Over a store of its own; `owned` mints and reads the clock. Nothing is taken before
-    /// [`Self::count`] is done.
-    pub fn new(store: Arc<Store>, owned: Arc<Replica>, copies: Cap, hints: Cap) -> Self {
-        let shelves = Shelves::new(copies, hints, owned.generation().clone());
-        Self { store, owned, shelves: Arc::new(shelves) }
+impl HintStore {
+    /// Wraps a dedicated store; `owned` provides dots and the clock. No writes are accepted until
+    /// [`Self::load_usage`] completes.
+    pub fn new(store: Arc<Store>, owned: Arc<Replica>, fallbacks: ByteCap, hints: ByteCap) -> Self {
+        let usage = HintUsage::new(fallbacks, hints, owned.generation().clone());
+        Self { store, owned, usage: Arc::new(usage) }
     }
 
-    /// The engine, for maintenance and figures.
     pub fn store(&self) -> &Arc<Store> {
         &self.store
     }
 
-    /// What is held, and what happened to it.
-    pub fn shelves(&self) -> &Arc<Shelves> {
-        &self.shelves
+    pub fn usage(&self) -> &Arc<HintUsage> {
+        &self.usage
     }
 
-    /// Counts what an earlier start left behind.
-    ///
-    /// # Errors
-    /// [`LocalError::Read`]; nothing is counted, and a further attempt begins anew.
-    pub async fn count(&self) -> Result<(), LocalError> {
+    /// Counts the entries left by an earlier boot. On error nothing is counted, so a retry is safe.
+    pub async fn load_usage(&self) -> Result<(), LocalError> {
         let snapshot = self.store.snapshot();
         let mut found = Vec::new();
         let mut from = Some(TableKey::first_of(0));
         while let Some(at) = from {
-            let chunk = self.store.scan(&snapshot, &at, None, CHUNK.0, CHUNK.1).await?;
+            let chunk = self.store.scan(&snapshot, &at, None, SCAN_CHUNK.0, SCAN_CHUNK.1).await?;
             for (key, value) in &chunk.entries {
-                // What a later version may have put there counts as a copy: it is never dropped.
-                let hint = matches!(Entry::of(key), Some(Entry::Hint { .. }));
-                let stamp = (!hint).then(|| split_stamp(value).0);
-                found.push((Shelf::of(key), stamp, cost(key, value.len())));
+                // An unknown entry may be from a later version, so count it as a fallback replica,
+                // which is never dropped.
+                let is_hint =
+                    matches!(HintStoreEntry::from_key(key), Some(HintStoreEntry::Hint { .. }));
+                let generation = (!is_hint).then(|| split_generation(value).0);
+                found.push((HintRange::from_key(key), generation, entry_size(key, value.len())));
             }
             from = chunk.next;
         }
-        self.shelves.counted(found);
+        self.usage.load(found);
         Ok(())
     }
 
-    /// The fallback replica of a key; an empty set when none is held.
-    ///
-    /// # Errors
-    /// [`LocalError::Read`], [`LocalError::Record`].
+    /// Returns the fallback replica of a key, or an empty record if there is none.
     pub async fn read(&self, key: &TableKey) -> Result<SiblingSet, LocalError> {
-        match self.store.get(key).await?.map(|stored| unstamped(&stored).1) {
+        match self.store.get(key).await?.map(|stored| decode_fallback(&stored).1) {
             Some(record) if !self.owned.is_cleared(key, &record) => {
                 Ok(Record::decode_shared(&record)?.set)
             }
@@ -182,62 +174,59 @@ impl StandIns {
         }
     }
 
-    /// Mints a dot for a client's write, of which this node stands in as the coordinator.
-    ///
-    /// # Errors
-    /// Any [`LocalError`]; the write was not applied.
-    pub async fn mint(
+    /// Assigns a dot to a client's write that this node coordinates as a fallback, and stores the
+    /// write. On error it was not applied.
+    pub async fn write_local(
         &self,
         key: &TableKey,
-        order: Order,
+        intent: WriteIntent,
         durability: Durability,
-    ) -> Result<Applied<Minted>, LocalError> {
-        let (stamped, limit) = (self.owned.stamped(order)?, self.owned.set_limit(key.bucket()));
-        let (minter, planted) = (self.owned.minter().clone(), self.owned.planted());
-        let mint = move |old: Option<&[u8]>| {
-            mint_into(old, &minter, stamped, limit, planted)
-                .map(|minted| (Some(minted.record.clone()), minted))
+    ) -> Result<Applied<LocalWrite>, LocalError> {
+        let (timestamped, limit) =
+            (self.owned.timestamp_write(intent)?, self.owned.size_limit(key.bucket()));
+        let dots = self.owned.dot_allocator().clone();
+        let write = move |old: Option<&[u8]>| {
+            apply_intent(old, &dots, timestamped, limit)
+                .map(|written| (Some(written.record.clone()), written))
         };
-        self.store_copy(key, None, durability, mint).await
+        self.update_fallback(key, None, durability, write).await
     }
 
-    /// Merges a set into the fallback replica of a key, and tells what stands above it there without being
-    /// covered by it. `stamp` is the generation of who read or minted it.
-    ///
-    /// # Errors
-    /// Any [`LocalError`]; nothing was applied.
+    /// Merges `delta` into a key's fallback replica, and returns the concurrent siblings that
+    /// outrank it in last-write-wins order. `generation` is the sender's reclaim generation from
+    /// when it read the data or assigned the dot. On error nothing was applied.
     pub async fn merge(
         &self,
         key: &TableKey,
         delta: SiblingSet,
-        stamp: u64,
+        generation: u64,
         durability: Durability,
     ) -> Result<Applied<Option<Outranked>>, LocalError> {
-        self.owned.room().for_set(&delta)?;
+        self.owned.disk_reserve().check_set(&delta)?;
         self.owned.observe(&delta);
-        let (minter, planted) = (self.owned.minter().clone(), self.owned.planted());
+        let dots = self.owned.dot_allocator().clone();
         let merge = move |old: Option<&[u8]>| {
-            let (set, changed) = merge_into(old, &minter, (&delta, None), planted)?;
+            let (set, changed) = merge_into(old, &dots, (&delta, None))?;
             Ok((changed, set.outranks(&delta)))
         };
-        self.store_copy(key, Some(stamp), durability, merge).await
+        self.update_fallback(key, Some(generation), durability, merge).await
     }
 
-    /// Stores what `change` makes of the copy, if there is room for it.
-    async fn store_copy<T: Send + 'static>(
+    /// Applies `change` to a fallback replica, if the result is within the size limit.
+    async fn update_fallback<T: Send + 'static>(
         &self,
         key: &TableKey,
-        stamp: Option<u64>,
+        generation: Option<u64>,
         durability: Durability,
         change: impl FnOnce(Option<&[u8]>) -> Result<(Option<Bytes>, T), LocalError> + Send + 'static,
     ) -> Result<Applied<T>, LocalError> {
-        if !self.shelves.is_counted() {
-            return Err(LocalError::NotCounted);
+        if !self.usage.is_loaded() {
+            return Err(LocalError::HintStoreLoading);
         }
-        let (shelves, of) = (self.shelves.clone(), key.clone());
-        let drops = self.owned.planted().is(Bug::DropAtCap);
-        let update = self.store.update(key, engine(durability), move |old| {
-            let (old_stamp, old_record) = old.map(split_stamp).unzip();
+        let (usage, entry_key) = (self.usage.clone(), key.clone());
+        let drop_at_cap = is_planted(Bug::DropAtCap);
+        let update = self.store.update(key, engine_durability(durability), move |old| {
+            let (old_generation, old_record) = old.map(split_generation).unzip();
             let (record, out) = match change(old_record) {
                 Ok(changed) => changed,
                 Err(error) => return (Change::Keep, Err(error)),
@@ -245,15 +234,20 @@ impl StandIns {
             let Some(record) = record.as_deref().or(old_record) else {
                 return (Change::Keep, Ok(out));
             };
-            let younger = old_stamp.is_some_and(|old| stamp.is_some_and(|stamp| old <= stamp));
-            if old_record == Some(record) && younger {
+            let keeps_generation = old_generation
+                .is_some_and(|old| generation.is_some_and(|generation| old <= generation));
+            if old_record == Some(record) && keeps_generation {
                 return (Change::Keep, Ok(out));
             }
-            let before = old.map_or(0, |old| cost(&of, old.len()));
-            let after = cost(&of, record.len() + 9);
-            match shelves.grow_copy(Shelf::of(&of), (before, after), (old_stamp, stamp)) {
-                Ok(stamp) => (Change::Put(stamped(stamp, record)), Ok(out)),
-                Err(LocalError::StandInsFull) if drops => (Change::Keep, Ok(out)),
+            let before = old.map_or(0, |old| entry_size(&entry_key, old.len()));
+            let after = entry_size(&entry_key, record.len() + 9);
+            match usage.grow_fallback(
+                HintRange::from_key(&entry_key),
+                (before, after),
+                (old_generation, generation),
+            ) {
+                Ok(generation) => (Change::Put(encode_fallback(generation, record)), Ok(out)),
+                Err(LocalError::HintStoreFull) if drop_at_cap => (Change::Keep, Ok(out)),
                 Err(error) => (Change::Keep, Err(error)),
             }
         });
@@ -261,78 +255,75 @@ impl StandIns {
         Ok(Applied { out: applied.out?, durable: applied.durable })
     }
 
-    /// Notes that an owner missed a write of a key that this node owns too. At the cap the note is
-    /// dropped and counted. Nobody waits for it: a crash may lose it.
-    pub fn hint(&self, target: NodeId, of: &TableKey) {
-        if !self.shelves.is_counted() {
-            self.shelves.overflowed();
+    /// Records that an owner missed a write to a key that this node also owns. At the size limit
+    /// the hint is dropped and counted. The write is not awaited, so a crash may lose it.
+    pub fn add_hint(&self, target: NodeId, owned_key: &TableKey) {
+        if !self.usage.is_loaded() {
+            self.usage.record_overflow();
             return;
         }
-        let key = Entry::hint_key(target, of);
-        let (shelves, at, now) = (self.shelves.clone(), key.clone(), self.owned.now_ms());
-        let noted = self.store.update(&key, engine(Durability::Periodic), move |old| {
-            let known = old.and_then(Hint::decode);
-            let next = match known {
-                Some(hint) => Hint { writes: hint.writes.wrapping_add(1), ..hint },
-                None => Hint { since_ms: now, writes: 1 },
+        let key = HintStoreEntry::hint_key(target, owned_key);
+        let (usage, hint_key, now) = (self.usage.clone(), key.clone(), self.owned.now_ms());
+        let ticket = self.store.update(&key, engine_durability(Durability::Periodic), move |old| {
+            let existing = old.and_then(HintValue::decode);
+            let next = match existing {
+                Some(hint) => HintValue { writes: hint.writes.wrapping_add(1), ..hint },
+                None => HintValue { since_ms: now, writes: 1 },
             };
             let bytes = next.encode();
-            let before = old.map_or(0, |old| cost(&at, old.len()));
-            match shelves.grow_hint(Shelf::of(&at), before, cost(&at, bytes.len())) {
+            let before = old.map_or(0, |old| entry_size(&hint_key, old.len()));
+            match usage.grow_hint(
+                HintRange::from_key(&hint_key),
+                before,
+                entry_size(&hint_key, bytes.len()),
+            ) {
                 true => (Change::Put(bytes), ()),
                 false => (Change::Keep, ()),
             }
         });
-        drop(noted);
+        drop(ticket);
     }
 
-    /// A piece of what one shelf holds, as it is now.
-    ///
-    /// # Errors
-    /// [`LocalError::Read`].
-    pub async fn piece(
+    /// Reads a chunk of the current entries in one hash range.
+    pub async fn scan_chunk(
         &self,
-        shelf: Shelf,
+        range: HintRange,
         from: Option<&TableKey>,
     ) -> Result<kvasir_storage::Chunk, LocalError> {
         let snapshot: Snapshot = self.store.snapshot();
-        let (first, end) = shelf.range();
+        let (first, end) = range.bounds();
         let from = from.unwrap_or(&first);
-        Ok(self.store.scan(&snapshot, from, end.as_ref(), CHUNK.0, CHUNK.1).await?)
+        Ok(self.store.scan(&snapshot, from, end.as_ref(), SCAN_CHUNK.0, SCAN_CHUNK.1).await?)
     }
 
-    /// Deletes a copy that every owner stored, if it is still exactly `stored`. True if it was.
-    ///
-    /// # Errors
-    /// [`LocalError::Write`]; the copy may still be there.
-    pub async fn erase_copy(&self, key: &TableKey, stored: Bytes) -> Result<bool, LocalError> {
-        let (stamp, _) = split_stamp(&stored);
-        self.erase(key, stored, move |shelves, shelf, bytes| {
-            shelves.shrink_copy(shelf, bytes, stamp);
+    /// Deletes a fallback replica that every owner has stored, if it still equals `stored`. Returns
+    /// whether it was deleted. After an error it may still exist.
+    pub async fn erase_fallback(&self, key: &TableKey, stored: Bytes) -> Result<bool, LocalError> {
+        let (generation, _) = split_generation(&stored);
+        self.erase(key, stored, move |usage, range, bytes| {
+            usage.shrink_fallback(range, bytes, generation);
         })
         .await
     }
 
-    /// Deletes a hint, if nothing was missed since it was read as `stored`. True if it was deleted.
-    ///
-    /// # Errors
-    /// [`LocalError::Write`]; the hint may still be there.
+    /// Deletes a hint, if no write was missed since it was read as `stored`. Returns whether it was
+    /// deleted. After an error it may still exist.
     pub async fn erase_hint(&self, key: &TableKey, stored: Bytes) -> Result<bool, LocalError> {
-        self.erase(key, stored, Shelves::shrink_hint).await
+        self.erase(key, stored, HintUsage::shrink_hint).await
     }
 
     async fn erase(
         &self,
         key: &TableKey,
         stored: Bytes,
-        shrink: impl FnOnce(&Shelves, Shelf, u64) + Send + 'static,
+        shrink: impl FnOnce(&HintUsage, HintRange, u64) + Send + 'static,
     ) -> Result<bool, LocalError> {
-        let (shelves, at) = (self.shelves.clone(), key.clone());
-        let update = self.store.update(key, engine(Durability::Group), move |old| {
+        let (usage, entry_key) = (self.usage.clone(), key.clone());
+        let update = self.store.update(key, engine_durability(Durability::Group), move |old| {
             if old != Some(&*stored) {
                 return (Change::Keep, false);
             }
-            shrink(&shelves, Shelf::of(&at), cost(&at, stored.len()));
+            shrink(&usage, HintRange::from_key(&entry_key), entry_size(&entry_key, stored.len()));
             (Change::Erase, true)
         });
         let applied = update.await?;
@@ -340,25 +331,22 @@ impl StandIns {
         Ok(applied.out)
     }
 
-    /// Drops everything that is kept here: it may be of an older state.
-    ///
-    /// # Errors
-    /// [`LocalError::Write`]; all of it may still be there.
+    /// Drops all entries, for use when they may be outdated. After an error they may still exist.
     pub async fn drop_all(&self) -> Result<(), LocalError> {
         let first = TableKey::first_of(0);
-        self.store.drop_range(&first, None, engine(Durability::Group)).await?;
-        self.shelves.emptied();
+        self.store.drop_range(&first, None, engine_durability(Durability::Group)).await?;
+        self.usage.clear();
         Ok(())
     }
 
-    /// Why this store takes no more writes, for good, if so.
+    /// Returns the reason if the store has permanently stopped accepting writes.
     pub fn failed(&self) -> Option<String> {
         self.store.failed()
     }
 }
 
-fn cost(key: &TableKey, value: usize) -> u64 {
-    key.as_bytes().len() as u64 + value as u64 + ENTRY_BYTES
+fn entry_size(key: &TableKey, value: usize) -> u64 {
+    key.as_bytes().len() as u64 + value as u64 + ENTRY_OVERHEAD_BYTES
 }
 
 #[cfg(test)]

@@ -1,258 +1,250 @@
-//! Hint store usage: by kind, to enforce the limits, and by hash prefix (a shelf), so hinted
-//! handoff skips empty ranges.
+//! Tracks hint store usage by kind, to enforce the size limits, and by hash prefix ([`HintRange`]),
+//! so that hinted handoff skips empty ranges.
 //!
-//! Invariants: the totals match the store once [`Shelves::counted`] has the result of the startup
-//! scan, and nothing is accepted before that. No limit is exceeded, because the check and the
-//! update are atomic.
+//! The totals match the store once the startup scan has called [`HintUsage::load`]; no entry is
+//! accepted before that. No limit is exceeded, because check and update are atomic.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use kvasir_core::hinted_handoff::Cap;
-use kvasir_core::reclaim::Held as HeldUntil;
+use kvasir_core::hinted_handoff::ByteCap;
+use kvasir_core::reclaim::FallbackReport;
 use kvasir_storage::TableKey;
 
 use super::error::LocalError;
 use super::generation::Generation;
 
-/// A 65,536th of the ring.
+/// One of 65,536 equal ranges of the hash ring.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Shelf(u16);
+pub struct HintRange(u16);
 
-impl Shelf {
-    /// Where a key lies.
-    pub fn of(key: &TableKey) -> Self {
+impl HintRange {
+    pub fn from_key(key: &TableKey) -> Self {
         Self((key.hash() >> 48) as u16)
     }
 
-    /// Its keys: from the first to before the second, or to the end.
-    pub fn range(self) -> (TableKey, Option<TableKey>) {
+    /// Returns the first key and the exclusive end, which is `None` for the last range.
+    pub fn bounds(self) -> (TableKey, Option<TableKey>) {
         let first = |number: u16| TableKey::first_of(u64::from(number) << 48);
         (first(self.0), self.0.checked_add(1).map(first))
     }
 }
 
-/// Entries of one kind and their bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Kind {
+pub struct EntryTotals {
     pub entries: u64,
-    /// How many bytes, keys and a fixed part for each included.
+    /// Includes keys and a fixed overhead per entry.
     pub bytes: u64,
 }
 
 #[derive(Debug, Default)]
-struct Books {
-    copies: Kind,
-    hints: Kind,
-    /// Entries on each that has any.
-    shelves: BTreeMap<Shelf, u64>,
-    /// On which anything was put since somebody last asked.
-    changed: BTreeSet<Shelf>,
-    /// Copies by the generation that they are stamped with.
-    stamps: BTreeMap<u64, u64>,
-    /// Until when copies of which stamps were held; absent before the count.
-    until: Option<HeldUntil>,
+struct UsageState {
+    fallbacks: EntryTotals,
+    hints: EntryTotals,
+    /// Number of entries in each nonempty range.
+    ranges: BTreeMap<HintRange, u64>,
+    /// Ranges written to since the last [`HintUsage::take_changed`].
+    changed: BTreeSet<HintRange>,
+    /// Number of fallback replicas per generation.
+    by_generation: BTreeMap<u64, u64>,
+    /// When fallback replicas of each generation were last held. `None` before the startup scan.
+    held_until: Option<FallbackReport>,
 }
 
-/// The books of everything that is kept for others.
 #[derive(Debug)]
-pub struct Shelves {
-    books: Mutex<Books>,
-    counted: AtomicBool,
-    /// Why the last attempt to count failed.
-    uncountable: Mutex<Option<String>>,
-    copies_cap: Cap,
-    hints_cap: Cap,
+pub struct HintUsage {
+    state: Mutex<UsageState>,
+    load: AtomicBool,
+    load_error: Mutex<Option<String>>,
+    fallbacks_cap: ByteCap,
+    hints_cap: ByteCap,
     generation: Arc<Generation>,
-    /// Fallback replicas refused at the cap.
-    pub copies_refused: AtomicU64,
-    /// Hints dropped at the cap.
+    /// Fallback replicas refused at the size limit.
+    pub fallbacks_refused: AtomicU64,
+    /// Hints dropped at the size limit.
     pub hints_overflowed: AtomicU64,
     /// Hints dropped because they were too old.
     pub hints_expired: AtomicU64,
     /// Fallback replicas that every owner stored.
-    pub copies_handed_back: AtomicU64,
+    pub fallbacks_delivered: AtomicU64,
     /// Hints whose owner caught up.
-    pub hints_handed_back: AtomicU64,
-    /// Sets that others handed back to this node.
-    pub taken_back: AtomicU64,
+    pub hints_delivered: AtomicU64,
+    /// Sibling sets that this node received through hinted handoff.
+    pub handoffs_received: AtomicU64,
 }
 
-impl Shelves {
-    /// Empty, and not counted yet.
-    pub fn new(copies_cap: Cap, hints_cap: Cap, generation: Arc<Generation>) -> Self {
+impl HintUsage {
+    pub fn new(fallbacks_cap: ByteCap, hints_cap: ByteCap, generation: Arc<Generation>) -> Self {
         Self {
             generation,
-            books: Mutex::default(),
-            counted: AtomicBool::new(false),
-            uncountable: Mutex::default(),
-            copies_cap,
+            state: Mutex::default(),
+            load: AtomicBool::new(false),
+            load_error: Mutex::default(),
+            fallbacks_cap,
             hints_cap,
-            copies_refused: AtomicU64::new(0),
+            fallbacks_refused: AtomicU64::new(0),
             hints_overflowed: AtomicU64::new(0),
             hints_expired: AtomicU64::new(0),
-            copies_handed_back: AtomicU64::new(0),
-            hints_handed_back: AtomicU64::new(0),
-            taken_back: AtomicU64::new(0),
+            fallbacks_delivered: AtomicU64::new(0),
+            hints_delivered: AtomicU64::new(0),
+            handoffs_received: AtomicU64::new(0),
         }
     }
 
-    fn books(&self) -> MutexGuard<'_, Books> {
-        self.books.lock().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> MutexGuard<'_, UsageState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether the count of what an earlier start left is done.
-    pub fn is_counted(&self) -> bool {
-        self.counted.load(Relaxed)
+    pub fn is_loaded(&self) -> bool {
+        self.load.load(Relaxed)
     }
 
-    /// What an earlier start left could not be counted. It is tried again.
-    pub fn not_counted(&self, why: String) {
-        *self.uncountable.lock().unwrap_or_else(PoisonError::into_inner) = Some(why);
+    pub fn set_load_error(&self, error: String) {
+        *self.load_error.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
     }
 
-    /// Why it could not be, if that is so now.
-    pub fn uncountable(&self) -> Option<String> {
-        self.uncountable.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    /// Returns the startup scan's error, until a retry succeeds.
+    pub fn load_error(&self) -> Option<String> {
+        self.load_error.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Whether fallback replicas may be held here: some are, or their count failed.
-    pub fn may_hold_copies(&self) -> bool {
-        self.held().0.entries > 0 || self.uncountable().is_some()
+    /// Whether fallback replicas exist, or may exist because the startup scan failed.
+    pub fn may_hold_fallbacks(&self) -> bool {
+        self.totals().0.entries > 0 || self.load_error().is_some()
     }
 
-    /// Takes over what an earlier start left: where it lies, the stamp unless it is a hint, its bytes.
-    pub fn counted(&self, found: Vec<(Shelf, Option<u64>, u64)>) {
-        let mut books = self.books();
-        for (shelf, stamp, bytes) in found {
-            match stamp {
-                Some(stamp) => {
-                    books.copies.add(0, bytes);
-                    *books.stamps.entry(stamp).or_default() += 1;
+    /// Loads the startup scan's result: each entry's range, generation (`None` for a hint) and
+    /// size.
+    pub fn load(&self, found: Vec<(HintRange, Option<u64>, u64)>) {
+        let mut state = self.state();
+        for (range, data_generation, bytes) in found {
+            match data_generation {
+                Some(data_generation) => {
+                    state.fallbacks.add(0, bytes);
+                    *state.by_generation.entry(data_generation).or_default() += 1;
                 }
-                None => books.hints.add(0, bytes),
+                None => state.hints.add(0, bytes),
             }
-            books.put(shelf, true);
+            state.add_to_range(range, true);
         }
-        let generation = self.generation.now();
-        books.until = Some(HeldUntil::unknown(generation));
-        books.note(generation);
-        drop(books);
-        *self.uncountable.lock().unwrap_or_else(PoisonError::into_inner) = None;
-        self.counted.store(true, Relaxed);
+        let generation = self.generation.current();
+        state.held_until = Some(FallbackReport::unknown(generation));
+        state.update_held_until(generation);
+        drop(state);
+        *self.load_error.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        self.load.store(true, Relaxed);
     }
 
-    /// Everything that was kept is gone. Copies may have been held until now.
-    pub fn emptied(&self) {
-        let generation = self.generation.now();
-        let mut books = self.books();
-        let until = books.until.map(|_| HeldUntil::unknown(generation));
-        *books = Books { until, ..Books::default() };
+    /// Resets the usage after all entries were dropped. Their generations are unknown, so the
+    /// report to reclaim assumes that every generation was held until now.
+    pub fn clear(&self) {
+        let generation = self.generation.current();
+        let mut state = self.state();
+        let held_until = state.held_until.map(|_| FallbackReport::unknown(generation));
+        *state = UsageState { held_until, ..UsageState::default() };
     }
 
-    /// Fallback replicas and hints that are held.
-    pub fn held(&self) -> (Kind, Kind) {
-        let books = self.books();
-        (books.copies, books.hints)
+    /// Returns the totals of fallback replicas and of hints.
+    pub fn totals(&self) -> (EntryTotals, EntryTotals) {
+        let state = self.state();
+        (state.fallbacks, state.hints)
     }
 
-    /// Every shelf that holds something.
-    pub fn filled(&self) -> Vec<Shelf> {
-        self.books().shelves.keys().copied().collect()
+    pub fn nonempty_ranges(&self) -> Vec<HintRange> {
+        self.state().ranges.keys().copied().collect()
     }
 
-    /// Whether a shelf holds something.
-    pub fn is_filled(&self, shelf: Shelf) -> bool {
-        self.books().shelves.contains_key(&shelf)
+    pub fn has_entries(&self, range: HintRange) -> bool {
+        self.state().ranges.contains_key(&range)
     }
 
-    /// Every shelf on which something was put since this was last asked.
-    pub fn take_changed(&self) -> BTreeSet<Shelf> {
-        std::mem::take(&mut self.books().changed)
+    pub fn take_changed(&self) -> BTreeSet<HintRange> {
+        std::mem::take(&mut self.state().changed)
     }
 
-    /// What this node tells of its copies now. Before the count it may hold anything.
-    pub fn told(&self) -> HeldUntil {
-        let mut books = self.books();
-        let generation = self.generation.now();
-        books.note(generation);
-        books.until.unwrap_or_else(|| HeldUntil::anything(generation))
+    /// Reports to reclaim which generations of fallback replicas this node holds. Before the
+    /// startup scan, the report assumes all of them.
+    pub fn fallback_report(&self) -> FallbackReport {
+        let mut state = self.state();
+        let generation = self.generation.current();
+        state.update_held_until(generation);
+        state.held_until.unwrap_or_else(|| FallbackReport::assume_all(generation))
     }
 
-    /// Makes room for a copy that is to be `after` bytes long and was `before` (0: not there), and was
-    /// stamped `old` before. `stamp` is that of what is added; none for what is minted here. The answer
-    /// is the stamp of the copy. The generation is judged and the copy counted in one step, so that
-    /// [`Self::told`] never misses one.
+    /// Accounts for a fallback replica that grows from `before` bytes (0 if new) to `after`, and
+    /// returns its new generation. `old` is its previous generation, and `data_generation` belongs
+    /// to the added data (`None` for a local write).
     ///
-    /// # Errors
-    /// [`LocalError::OldGeneration`]; at the cap [`LocalError::StandInsFull`], counted.
-    pub fn grow_copy(
+    /// Fails if the data is too old or the size limit is reached. Checking the generation and
+    /// counting the replica are one atomic step, so [`Self::fallback_report`] never misses a
+    /// replica.
+    pub fn grow_fallback(
         &self,
-        shelf: Shelf,
+        range: HintRange,
         (before, after): (u64, u64),
-        (old, stamp): (Option<u64>, Option<u64>),
+        (old, data_generation): (Option<u64>, Option<u64>),
     ) -> Result<u64, LocalError> {
-        let mut books = self.books();
-        let own = self.generation.now();
-        let stamp = stamp.unwrap_or(own);
-        if !self.generation.takes(stamp) {
-            return Err(LocalError::OldGeneration { stamp, own });
+        let mut state = self.state();
+        let own_generation = self.generation.current();
+        let data_generation = data_generation.unwrap_or(own_generation);
+        if !self.generation.accepts(data_generation) {
+            return Err(LocalError::OldGeneration {
+                generation: data_generation,
+                own: own_generation,
+            });
         }
-        if !self.copies_cap.takes(books.copies.bytes, before, after) {
-            self.copies_refused.fetch_add(1, Relaxed);
-            return Err(LocalError::StandInsFull);
+        if !self.fallbacks_cap.allows(state.fallbacks.bytes, before, after) {
+            self.fallbacks_refused.fetch_add(1, Relaxed);
+            return Err(LocalError::HintStoreFull);
         }
-        let stamp = old.map_or(stamp, |old| old.min(stamp));
-        books.copies.add(before, after);
-        books.put(shelf, before == 0);
-        *books.stamps.entry(stamp).or_default() += 1;
+        let data_generation = old.map_or(data_generation, |old| old.min(data_generation));
+        state.fallbacks.add(before, after);
+        state.add_to_range(range, before == 0);
+        *state.by_generation.entry(data_generation).or_default() += 1;
         if let Some(old) = old {
-            books.unstamp(old);
+            state.remove_generation(old);
         }
-        books.note(own);
-        Ok(stamp)
+        state.update_held_until(own_generation);
+        Ok(data_generation)
     }
 
-    /// As [`Self::grow_copy`], for a hint.
-    pub fn grow_hint(&self, shelf: Shelf, before: u64, after: u64) -> bool {
-        let mut books = self.books();
-        let taken = self.hints_cap.takes(books.hints.bytes, before, after);
-        if taken {
-            books.hints.add(before, after);
-            books.put(shelf, before == 0);
+    /// Like [`Self::grow_fallback`], for a hint. Returns false at the size limit.
+    pub fn grow_hint(&self, range: HintRange, before: u64, after: u64) -> bool {
+        let mut state = self.state();
+        let accepted = self.hints_cap.allows(state.hints.bytes, before, after);
+        if accepted {
+            state.hints.add(before, after);
+            state.add_to_range(range, before == 0);
         } else {
-            self.overflowed();
+            self.record_overflow();
         }
-        taken
+        accepted
     }
 
-    /// A hint was dropped for want of room.
-    pub fn overflowed(&self) {
+    pub fn record_overflow(&self) {
         self.hints_overflowed.fetch_add(1, Relaxed);
     }
 
-    /// A copy of so many bytes with this stamp is gone.
-    pub fn shrink_copy(&self, shelf: Shelf, bytes: u64, stamp: u64) {
-        let mut books = self.books();
-        let generation = self.generation.now();
-        // It was held until now.
-        books.note(generation);
-        books.copies.remove(bytes);
-        books.take(shelf);
-        books.unstamp(stamp);
-        books.note(generation);
+    pub fn shrink_fallback(&self, range: HintRange, bytes: u64, data_generation: u64) {
+        let mut state = self.state();
+        let generation = self.generation.current();
+        // Record that the replica was held until now, before removing it.
+        state.update_held_until(generation);
+        state.fallbacks.remove(bytes);
+        state.remove_from_range(range);
+        state.remove_generation(data_generation);
+        state.update_held_until(generation);
     }
 
-    /// A hint of so many bytes is gone.
-    pub fn shrink_hint(&self, shelf: Shelf, bytes: u64) {
-        let mut books = self.books();
-        books.hints.remove(bytes);
-        books.take(shelf);
+    pub fn shrink_hint(&self, range: HintRange, bytes: u64) {
+        let mut state = self.state();
+        state.hints.remove(bytes);
+        state.remove_from_range(range);
     }
 }
 
-impl Kind {
+impl EntryTotals {
     fn add(&mut self, before: u64, after: u64) {
         self.entries += u64::from(before == 0);
         self.bytes = self.bytes.saturating_sub(before) + after;
@@ -264,33 +256,33 @@ impl Kind {
     }
 }
 
-impl Books {
-    fn unstamp(&mut self, stamp: u64) {
-        if let Some(count) = self.stamps.get_mut(&stamp) {
+impl UsageState {
+    fn remove_generation(&mut self, data_generation: u64) {
+        if let Some(count) = self.by_generation.get_mut(&data_generation) {
             *count -= 1;
             if *count == 0 {
-                self.stamps.remove(&stamp);
+                self.by_generation.remove(&data_generation);
             }
         }
     }
 
-    fn note(&mut self, generation: u64) {
-        let lowest = self.stamps.keys().next().copied();
-        if let Some(until) = &mut self.until {
-            until.note(generation, lowest);
+    fn update_held_until(&mut self, generation: u64) {
+        let lowest = self.by_generation.keys().next().copied();
+        if let Some(held_until) = &mut self.held_until {
+            held_until.record(generation, lowest);
         }
     }
 
-    fn put(&mut self, shelf: Shelf, new: bool) {
-        *self.shelves.entry(shelf).or_default() += u64::from(new);
-        self.changed.insert(shelf);
+    fn add_to_range(&mut self, range: HintRange, is_new: bool) {
+        *self.ranges.entry(range).or_default() += u64::from(is_new);
+        self.changed.insert(range);
     }
 
-    fn take(&mut self, shelf: Shelf) {
-        if let Some(entries) = self.shelves.get_mut(&shelf) {
+    fn remove_from_range(&mut self, range: HintRange) {
+        if let Some(entries) = self.ranges.get_mut(&range) {
             *entries = entries.saturating_sub(1);
             if *entries == 0 {
-                self.shelves.remove(&shelf);
+                self.ranges.remove(&range);
             }
         }
     }
@@ -301,71 +293,75 @@ mod tests {
     use super::*;
 
     #[test]
-    fn growth_past_a_cap_is_refused_and_counted_and_a_shelf_empties() {
+    fn hint_usage_enforces_limits_and_tracks_generations() {
         let generation: Arc<Generation> = Arc::default();
-        generation.reached(5);
-        let caps = (Cap { max_bytes: 100 }, Cap { max_bytes: 10 });
-        let shelves = Shelves::new(caps.0, caps.1, generation.clone());
-        let shelf = Shelf::of(&TableKey::first_of(7 << 48));
-        assert!(!shelves.is_counted() && !shelves.may_hold_copies());
-        shelves.not_counted("a lost range".to_string());
-        assert!(shelves.may_hold_copies() && shelves.uncountable().is_some());
-        assert!(shelves.told().holds(0), "anything may be there");
-        shelves.counted(vec![(shelf, Some(3), 60)]);
-        assert!(shelves.is_counted() && shelves.uncountable().is_none());
-        let grown = |sizes, stamps| shelves.grow_copy(shelf, sizes, stamps).ok();
-        assert_eq!(grown((60, 70), (Some(3), Some(5))), Some(3), "there is room");
-        assert_eq!(grown((0, 31), (None, Some(5))), None, "there is none");
-        assert_eq!(grown((0, 30), (None, Some(3))), None, "that is too old");
+        generation.advance_to(5);
+        let caps = (ByteCap { max_bytes: 100 }, ByteCap { max_bytes: 10 });
+        let usage = HintUsage::new(caps.0, caps.1, generation.clone());
+        let range = HintRange::from_key(&TableKey::first_of(7 << 48));
+        assert!(!usage.is_loaded() && !usage.may_hold_fallbacks());
+        usage.set_load_error("a lost range".to_string());
+        assert!(usage.may_hold_fallbacks() && usage.load_error().is_some());
+        assert!(usage.fallback_report().holds(0), "anything may be there");
+        usage.load(vec![(range, Some(3), 60)]);
+        assert!(usage.is_loaded() && usage.load_error().is_none());
+        let grown = |sizes, generations| usage.grow_fallback(range, sizes, generations).ok();
+        assert_eq!(grown((60, 70), (Some(3), Some(5))), Some(3), "within the limit");
+        assert_eq!(grown((0, 31), (None, Some(5))), None, "over the limit");
+        assert_eq!(grown((0, 30), (None, Some(3))), None, "the generation is too old");
         assert_eq!(grown((0, 30), (None, None)), Some(5));
-        assert!(shelves.grow_hint(shelf, 0, 10));
-        assert!(!shelves.grow_hint(shelf, 0, 1));
-        let counts = (&shelves.copies_refused, &shelves.hints_overflowed);
+        assert!(usage.grow_hint(range, 0, 10));
+        assert!(!usage.grow_hint(range, 0, 1));
+        let counts = (&usage.fallbacks_refused, &usage.hints_overflowed);
         assert_eq!((counts.0.load(Relaxed), counts.1.load(Relaxed)), (1, 1));
-        let (copies, hints) = shelves.held();
-        assert_eq!(copies, Kind { entries: 2, bytes: 100 });
-        assert_eq!(hints, Kind { entries: 1, bytes: 10 });
-        assert_eq!(shelves.take_changed(), [shelf].into());
-        assert!(shelves.told().holds(3));
-        shelves.shrink_copy(shelf, 70, 3);
-        generation.reached(6);
-        let told = shelves.told();
-        assert_eq!((told.holds(4), told.holds(5)), (false, true));
-        assert_eq!((told.until(4), told.until(5)), (5, 6));
-        shelves.shrink_copy(shelf, 30, 5);
-        assert_eq!(shelves.filled().len(), 1, "the hint is left");
-        shelves.shrink_hint(shelf, 10);
-        assert_eq!((shelves.held(), shelves.filled().len()), Default::default());
+        let (fallbacks, hints) = usage.totals();
+        assert_eq!(fallbacks, EntryTotals { entries: 2, bytes: 100 });
+        assert_eq!(hints, EntryTotals { entries: 1, bytes: 10 });
+        assert_eq!(usage.take_changed(), [range].into());
+        assert!(usage.fallback_report().holds(3));
+        usage.shrink_fallback(range, 70, 3);
+        generation.advance_to(6);
+        let report = usage.fallback_report();
+        assert_eq!((report.holds(4), report.holds(5)), (false, true));
+        assert_eq!((report.last_held(4), report.last_held(5)), (5, 6));
+        usage.shrink_fallback(range, 30, 5);
+        assert_eq!(usage.nonempty_ranges().len(), 1, "the hint is left");
+        usage.shrink_hint(range, 10);
+        assert_eq!((usage.totals(), usage.nonempty_ranges().len()), Default::default());
         assert_eq!(grown((0, 30), (None, None)), Some(6));
-        shelves.emptied();
-        assert_eq!((shelves.held(), shelves.filled().len()), Default::default());
-        let told = shelves.told();
-        assert_eq!((told.holds(6), told.until(5)), (false, 6), "it may have held any");
+        usage.clear();
+        assert_eq!((usage.totals(), usage.nonempty_ranges().len()), Default::default());
+        let report = usage.fallback_report();
+        assert_eq!(
+            (report.holds(6), report.last_held(5)),
+            (false, 6),
+            "it may have held any generation"
+        );
     }
 
     #[test]
-    fn whatever_is_put_on_a_shelf_is_told_once() {
-        let cap = Cap { max_bytes: 100 };
-        let shelves = Shelves::new(cap, cap, Arc::default());
-        let shelf = Shelf::of(&TableKey::first_of(7 << 48));
-        shelves.counted(vec![(shelf, None, 10)]);
-        assert_eq!(shelves.take_changed(), [shelf].into(), "an earlier start left it");
-        assert!(shelves.grow_hint(shelf, 10, 11));
-        assert_eq!(shelves.take_changed(), [shelf].into(), "it was written again");
-        shelves.shrink_hint(shelf, 11);
-        assert!(shelves.take_changed().is_empty() && !shelves.is_filled(shelf));
-        assert!(shelves.grow_hint(shelf, 0, 10));
-        shelves.emptied();
-        assert!(shelves.grow_hint(shelf, 0, 10));
-        assert_eq!(shelves.take_changed(), [shelf].into());
+    fn hint_range_change_is_reported_once() {
+        let cap = ByteCap { max_bytes: 100 };
+        let usage = HintUsage::new(cap, cap, Arc::default());
+        let range = HintRange::from_key(&TableKey::first_of(7 << 48));
+        usage.load(vec![(range, None, 10)]);
+        assert_eq!(usage.take_changed(), [range].into(), "left by an earlier boot");
+        assert!(usage.grow_hint(range, 10, 11));
+        assert_eq!(usage.take_changed(), [range].into(), "it was written again");
+        usage.shrink_hint(range, 11);
+        assert!(usage.take_changed().is_empty() && !usage.has_entries(range));
+        assert!(usage.grow_hint(range, 0, 10));
+        usage.clear();
+        assert!(usage.grow_hint(range, 0, 10));
+        assert_eq!(usage.take_changed(), [range].into());
     }
 
     #[test]
-    fn the_shelves_cover_the_ring_without_gaps() {
-        let (first, end) = Shelf(3).range();
-        assert_eq!(end, Some(Shelf(4).range().0));
-        assert_eq!(Shelf::of(&first), Shelf(3));
-        assert_eq!(Shelf(u16::MAX).range().1, None);
-        assert_eq!(Shelf::of(&TableKey::first_of(u64::MAX)), Shelf(u16::MAX));
+    fn hint_ranges_cover_the_ring_without_gaps() {
+        let (first, end) = HintRange(3).bounds();
+        assert_eq!(end, Some(HintRange(4).bounds().0));
+        assert_eq!(HintRange::from_key(&first), HintRange(3));
+        assert_eq!(HintRange(u16::MAX).bounds().1, None);
+        assert_eq!(HintRange::from_key(&TableKey::first_of(u64::MAX)), HintRange(u16::MAX));
     }
 }

@@ -1,7 +1,7 @@
-//! The local record of a key: read it, mint a write into it, merge a delta into it.
+//! A key's local record: reading it, adding a new write, and merging a delta.
 //!
-//! Invariants: a record that does not decode fails the request and is never overwritten; a local
-//! read error is never "absent"; what was refused changed nothing.
+//! Invariants: a record that does not decode fails the request and is never overwritten. A read
+//! error is never reported as an absent key. A failed operation changes nothing.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,126 +9,118 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::{Buf, Bytes};
-use kvasir_core::ring::{Clears, Document, Durability, Restores};
-use kvasir_core::version::{HybridClock, Minter, Outranked, Record, SiblingSet, Stamp};
+use kvasir_core::ring::{Clears, Document, Durability, RestoreLocks};
+use kvasir_core::version::{DotAllocator, HybridClock, Outranked, Record, SiblingSet, Timestamp};
 use kvasir_storage::{Applied, Change, ReadError, Store, TableKey, Ticket, WriteError};
 
-use super::disk_space::Room;
+use super::disk_space::DiskReserve;
 use super::error::LocalError;
 use super::generation::Generation;
 
-use super::merkle_tree::Trees;
-use super::order::{Minted, Order, SetLimit, excerpt, mint_into};
-use super::usage::Usage;
-use crate::planted::{Bug, Planted};
+use super::merkle_tree::MerkleIndex;
+use super::usage::UsageTracker;
+use super::write_intent::{LocalWrite, SetLimit, WriteIntent, apply_intent, excerpt};
+use crate::planted::{Bug, break_merge, is_planted};
 use crate::world::Clock;
 
-/// The set in [`Minted::record`].
-pub fn set_of(record: &Bytes) -> SiblingSet {
+/// Decodes the sibling set in [`LocalWrite::record`].
+pub fn decode_own_set(record: &Bytes) -> SiblingSet {
     Record::decode_shared(record).expect("this node wrote it").set
 }
 
-/// What the engine tells of an update.
-pub type Updated<T> = Result<Applied<Result<T, LocalError>>, WriteError>;
+pub type UpdateResult<T> = Result<Applied<Result<T, LocalError>>, WriteError>;
 
-/// What came of it.
-///
-/// # Errors
-/// Any [`LocalError`]; the write was not applied.
-pub fn applied<T>(told: Updated<T>) -> Result<Applied<T>, LocalError> {
-    let applied = told?;
+/// Merges the engine's error and the update closure's. On error the write was not applied.
+pub fn flatten_update<T>(result: UpdateResult<T>) -> Result<Applied<T>, LocalError> {
+    let applied = result?;
     Ok(Applied { out: applied.out?, durable: applied.durable })
 }
 
-/// The local side of every owner. One per process, shared by its workers.
+/// This node's owned data. One per process, shared by its workers.
 pub struct Replica {
     store: Arc<Store>,
-    trees: Arc<Trees>,
-    minter: Arc<Minter>,
-    /// The state of a [`HybridClock`]. Every request reads it, so it has no lock.
-    last_stamp: AtomicU64,
-    /// Stamps heard that were too far ahead to be followed.
-    stamps_ahead: AtomicU64,
+    merkle: Arc<MerkleIndex>,
+    dot_allocator: Arc<DotAllocator>,
+    /// The state of a [`HybridClock`]. It is lock-free because every request reads it.
+    last_timestamp: AtomicU64,
+    /// Number of received timestamps that were too far ahead for the clock to adopt.
+    timestamps_ahead: AtomicU64,
     wall: Arc<dyn Clock>,
-    planted: Planted,
     generation: Arc<Generation>,
-    room: Arc<Room>,
-    usage: Arc<Usage>,
+    disk_reserve: Arc<DiskReserve>,
+    usage: Arc<UsageTracker>,
     clears: ArcSwap<Clears>,
-    restores: ArcSwap<Restores>,
-    /// For how long an expired value is kept.
-    expired_kept_ms: u64,
-    /// See [`Self::write_delay`].
+    restores: ArcSwap<RestoreLocks>,
+    /// How long an expired value is kept.
+    expired_retention_ms: u64,
     write_delay_ms: AtomicU64,
 }
 
 impl Replica {
-    /// `minter` must be new at every start of the node, and `trees` the observer of the store.
+    /// `dot_allocator` must be new at every boot, and `merkle` must be the store's observer.
     pub fn new(
-        (store, trees): (Arc<Store>, Arc<Trees>),
-        minter: Arc<Minter>,
+        (store, merkle): (Arc<Store>, Arc<MerkleIndex>),
+        dot_allocator: Arc<DotAllocator>,
         wall: Arc<dyn Clock>,
-        planted: Planted,
     ) -> Self {
         Self {
             store,
-            trees,
-            minter,
-            last_stamp: AtomicU64::new(0),
-            stamps_ahead: AtomicU64::new(0),
+            merkle,
+            dot_allocator,
+            last_timestamp: AtomicU64::new(0),
+            timestamps_ahead: AtomicU64::new(0),
             wall,
-            planted,
             generation: Arc::default(),
-            room: Arc::new(Room::new(0)),
+            disk_reserve: Arc::new(DiskReserve::new(0)),
             usage: Arc::default(),
             clears: ArcSwap::default(),
             restores: ArcSwap::default(),
-            expired_kept_ms: u64::MAX,
+            expired_retention_ms: u64::MAX,
             write_delay_ms: AtomicU64::new(0),
         }
     }
 
-    /// The same, which keeps so many bytes of the volume for deletes.
+    /// Reserves `bytes` of the volume for deletes.
     #[must_use]
     pub fn with_reserve(self, bytes: u64) -> Self {
-        Self { room: Arc::new(Room::new(bytes)), ..self }
+        Self { disk_reserve: Arc::new(DiskReserve::new(bytes)), ..self }
     }
 
-    /// The same with the counts that observe its store.
     #[must_use]
-    pub fn with_usage(self, usage: Arc<Usage>) -> Self {
+    pub fn with_usage(self, usage: Arc<UsageTracker>) -> Self {
         Self { usage, ..self }
     }
 
-    /// The same, which may free a value so long after it expired.
+    /// Sets how long after its expiry a value may be freed.
     #[must_use]
-    pub fn freeing_after(self, expired_kept_ms: u64) -> Self {
-        Self { expired_kept_ms, ..self }
+    pub fn with_expired_retention(self, expired_retention_ms: u64) -> Self {
+        Self { expired_retention_ms, ..self }
     }
 
     /// Values that had expired by this time may be freed.
     pub fn expiry_cutoff_ms(&self) -> u64 {
-        self.now_ms().saturating_sub(self.expired_kept_ms)
+        self.now_ms().saturating_sub(self.expired_retention_ms)
     }
 
-    /// Prepares for a cluster document, before any request is served under it.
+    /// Applies a cluster document. Call it before serving any request under that document.
     pub fn adopt(&self, document: &Document) {
-        self.trees.know(&document.token_secret.0);
+        self.merkle.set_secret(&document.token_secret.0);
         self.usage.partition_by(document.partition_bits);
         self.clears.store(Arc::new(document.clears.clone()));
         self.restores.store(Arc::new(document.restores.clone()));
     }
 
-    /// How large writes may make the keys of a bucket. While it is locked, the client ports admit
-    /// only its restore, so a forwarded write need not say that it belongs to one.
-    pub fn set_limit(&self, bucket: &[u8]) -> SetLimit {
+    /// Returns the size limit for a key of this bucket. A bucket under a restore lock gets the
+    /// restore's limit: the client ports admit no other writes to it, so a forwarded write need not
+    /// be flagged as part of the restore.
+    pub fn size_limit(&self, bucket: &[u8]) -> SetLimit {
         match self.restores.load().0.values().any(|lock| lock.locks(bucket)) {
             true => SetLimit::RESTORE,
             false => SetLimit::CLIENT,
         }
     }
 
-    pub fn usage(&self) -> &Usage {
+    pub fn usage(&self) -> &UsageTracker {
         &self.usage
     }
 
@@ -136,23 +128,23 @@ impl Replica {
         self.clears.load_full()
     }
 
-    /// Records of an earlier incarnation of the bucket count as absent.
+    /// Returns the bucket's current incarnation. Records of an earlier one count as absent.
     pub fn incarnation(&self, bucket: &[u8]) -> u64 {
-        if self.planted.is(Bug::ShowCleared) { 0 } else { self.clears.load().incarnation(bucket) }
+        if is_planted(Bug::ShowCleared) { 0 } else { self.clears.load().incarnation(bucket) }
     }
 
     /// Whether a record is from before the last clear of its bucket.
     pub fn is_cleared(&self, key: &TableKey, record: &[u8]) -> bool {
         let current = self.incarnation(key.bucket());
-        current > 0 && Record::incarnation(record).is_some_and(|own| own < current)
+        current > 0 && Record::incarnation(record).is_some_and(|stored| stored < current)
     }
 
-    /// Whether this node stores no new values for want of room.
+    /// Whether this node refuses new values for lack of disk space.
     pub fn is_full(&self) -> bool {
-        self.room.is_short() || self.store.refusing().is_some()
+        self.disk_reserve.is_low() || self.store.refusing().is_some()
     }
 
-    /// How long the writes of this node's clients wait, because reclaim is falling behind.
+    /// Returns the delay applied to client writes while reclaim is falling behind.
     pub fn write_delay(&self) -> Duration {
         Duration::from_millis(self.write_delay_ms.load(Ordering::Relaxed))
     }
@@ -161,47 +153,44 @@ impl Replica {
         self.write_delay_ms.store(delay.as_millis() as u64, Ordering::Relaxed);
     }
 
-    /// Room on the volume.
-    pub fn room(&self) -> &Room {
-        &self.room
+    pub fn disk_reserve(&self) -> &DiskReserve {
+        &self.disk_reserve
     }
 
-    /// The engine, for maintenance and figures.
     pub fn store(&self) -> &Arc<Store> {
         &self.store
     }
 
-    /// The Merkle tree of the engine's content.
-    pub fn trees(&self) -> &Arc<Trees> {
-        &self.trees
+    pub fn merkle(&self) -> &Arc<MerkleIndex> {
+        &self.merkle
     }
 
-    /// The generation of this node.
     pub fn generation(&self) -> &Arc<Generation> {
         &self.generation
     }
 
-    /// The wall clock in Unix milliseconds: judges expiry, never order.
+    /// Returns the wall clock in Unix milliseconds. It is used for expiry, never for ordering.
     pub fn now_ms(&self) -> u64 {
         self.wall.wall_ms()
     }
 
-    /// By which time the lives of keys are judged, in Unix milliseconds: that of the own clock, or of the latest stamp
-    /// heard. So a key that another node saw end is not there again here, though this clock is behind.
+    /// Returns the time against which TTLs are checked, in Unix milliseconds: the later of the wall
+    /// clock and the newest timestamp observed. So a key that expired on another node does not
+    /// reappear here if this clock is behind.
     pub fn key_now_ms(&self) -> u64 {
         let now = self.wall.wall_ms();
-        now + self.clock(|clock| clock.lead_ms(now))
+        now + self.with_clock(|clock| clock.lead_ms(now))
     }
 
-    /// Takes one atomic step of the hybrid clock.
-    fn clock<T>(&self, step: impl Fn(&mut HybridClock) -> T) -> T {
+    /// Applies `step` to the hybrid clock atomically.
+    fn with_clock<T>(&self, step: impl Fn(&mut HybridClock) -> T) -> T {
         loop {
-            let before = self.last_stamp.load(Ordering::Acquire);
-            let mut clock = HybridClock::from(Stamp(before));
-            let (out, Stamp(after)) = (step(&mut clock), Stamp::from(&clock));
+            let before = self.last_timestamp.load(Ordering::Acquire);
+            let mut clock = HybridClock::from(Timestamp(before));
+            let (out, Timestamp(after)) = (step(&mut clock), Timestamp::from(&clock));
             if after == before
                 || self
-                    .last_stamp
+                    .last_timestamp
                     .compare_exchange(before, after, Ordering::AcqRel, Ordering::Relaxed)
                     .is_ok()
             {
@@ -210,58 +199,49 @@ impl Replica {
         }
     }
 
-    fn stamp(&self) -> Stamp {
+    fn next_timestamp(&self) -> Timestamp {
         let now = self.wall.wall_ms();
-        self.clock(|clock| clock.now(now))
+        self.with_clock(|clock| clock.now(now))
     }
 
-    /// Keeps the clock of stamps ahead of what was seen, unless that is far ahead of the wall clock.
+    /// Calls [`Self::observe_timestamp`] with the newest sibling's timestamp.
     pub(super) fn observe(&self, set: &SiblingSet) {
-        if let Some(highest) = set.siblings().values().map(|s| s.stamp).max() {
-            self.hear(highest);
+        if let Some(highest) = set.siblings().values().map(|s| s.timestamp).max() {
+            self.observe_timestamp(highest);
         }
     }
 
-    /// Hears a stamp that another node gave out; counted where it is too far ahead to be followed.
-    pub fn hear(&self, stamp: Stamp) {
+    /// Advances the hybrid clock to a peer's timestamp. One that is too far ahead is only counted.
+    pub fn observe_timestamp(&self, timestamp: Timestamp) {
         let now = self.wall.wall_ms();
-        if !self.clock(|clock| clock.observe(stamp, now)) {
-            self.stamps_ahead.fetch_add(1, Ordering::Relaxed);
+        if !self.with_clock(|clock| clock.observe(timestamp, now)) {
+            self.timestamps_ahead.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    /// Stamps heard that were too far ahead of the wall clock to be followed, and by how many
-    /// milliseconds those that this node gives out are ahead of it.
-    pub fn stamps(&self) -> (u64, u64) {
+    /// Returns the number of timestamps rejected as too far ahead, and the hybrid clock's lead over
+    /// the wall clock in milliseconds.
+    pub fn clock_stats(&self) -> (u64, u64) {
         let now = self.wall.wall_ms();
-        let lead_ms = self.clock(|clock| clock.lead_ms(now));
-        (self.stamps_ahead.load(Ordering::Relaxed), lead_ms)
+        let lead_ms = self.with_clock(|clock| clock.lead_ms(now));
+        (self.timestamps_ahead.load(Ordering::Relaxed), lead_ms)
     }
 
-    /// A mistake made on purpose; none but in tests.
-    pub(crate) fn planted(&self) -> Planted {
-        self.planted
+    pub(super) fn dot_allocator(&self) -> &Arc<DotAllocator> {
+        &self.dot_allocator
     }
 
-    /// Makes the dots of this start.
-    pub(super) fn minter(&self) -> &Arc<Minter> {
-        &self.minter
+    /// Checks disk space for a write and assigns its timestamp. The TTL counts from the timestamp,
+    /// so a value does not expire before it is written if this node's clock is behind.
+    pub(super) fn timestamp_write(
+        &self,
+        intent: WriteIntent,
+    ) -> Result<(WriteIntent, Timestamp), LocalError> {
+        self.disk_reserve.check_growth(intent.writes.adds_data())?;
+        Ok((intent, self.next_timestamp()))
     }
 
-    /// An order with its stamp, if there is room for it. A life counts from the stamp: where this
-    /// clock is behind those of others, a value is not over before it was written.
-    ///
-    /// # Errors
-    /// [`LocalError::NoRoom`].
-    pub(super) fn stamped(&self, order: Order) -> Result<(Order, Stamp), LocalError> {
-        self.room.for_more(order.writes.adds())?;
-        Ok((order, self.stamp()))
-    }
-
-    /// The record of a key; an empty one when nothing is stored, or its bucket was cleared since.
-    ///
-    /// # Errors
-    /// [`LocalError::Read`], [`LocalError::Record`].
+    /// Returns a key's siblings. Empty if nothing was stored since the bucket's last clear.
     pub async fn read(&self, key: &TableKey) -> Result<SiblingSet, LocalError> {
         match self.store.get(key).await?.filter(|record| !self.is_cleared(key, record)) {
             Some(bytes) => Ok(Record::decode_shared(&bytes)?.set),
@@ -269,10 +249,8 @@ impl Replica {
         }
     }
 
-    /// As [`Self::read`], of what the engine found under the key, and left encoded.
-    ///
-    /// # Errors
-    /// As [`Self::read`], but only the record's header is checked.
+    /// Like [`Self::read`], but takes the result of a lookup and leaves the sibling set encoded.
+    /// Only the record's header is checked.
     pub fn encoded_set(
         &self,
         key: &TableKey,
@@ -290,146 +268,140 @@ impl Replica {
         }
     }
 
-    /// The whole record of a key, its local field too: for the replica read of the admin port.
-    ///
-    /// # Errors
-    /// [`LocalError::Read`], [`LocalError::Record`].
+    /// Returns a key's whole record, including replica-local metadata, for the admin API.
     pub async fn record(&self, key: &TableKey) -> Result<Option<Record>, LocalError> {
         let stored = self.store.get(key).await?;
         Ok(stored.as_ref().map(Record::decode_shared).transpose()?)
     }
 
-    /// Says that these keys are about to be written: see [`Store::prefetch`].
     pub fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a TableKey> + Clone) {
-        keys.clone().for_each(|key| self.trees.tree().prepare(key.hash()));
+        keys.clone().for_each(|key| self.merkle.tree().prefetch(key.hash()));
         self.store.prefetch(keys);
     }
 
-    /// Mints a dot for a client's write and stores it. The answer comes when the write is visible
-    /// here; its `durable` ticket when it is stored at `durability`.
-    ///
-    /// # Errors
-    /// Any [`LocalError`]; the write was not applied.
-    pub async fn mint(
+    /// Assigns a dot to a client's write and stores it. Returns once the write is visible locally;
+    /// the `durable` ticket resolves once it is stored at `durability`. On error the write was not
+    /// applied.
+    pub async fn write_local(
         &self,
         key: &TableKey,
-        order: Order,
+        intent: WriteIntent,
         durability: Durability,
-    ) -> Result<Applied<Minted>, LocalError> {
-        applied(self.begin_mint(key, order, durability)?.await)
+    ) -> Result<Applied<LocalWrite>, LocalError> {
+        flatten_update(self.begin_write_local(key, intent, durability)?.await)
     }
 
-    /// Begins to mint: done already unless the old record has to be fetched from the disk. [`applied`] reads the outcome.
-    ///
-    /// # Errors
-    /// As [`Self::mint`].
-    pub fn begin_mint(
+    /// Starts [`Self::write_local`]. The ticket is already complete unless the old record must be
+    /// read from disk. Pass its result to [`flatten_update`].
+    pub fn begin_write_local(
         &self,
         key: &TableKey,
-        order: Order,
+        intent: WriteIntent,
         durability: Durability,
-    ) -> Result<Ticket<Updated<Minted>>, LocalError> {
-        let (stamped, limit) = (self.stamped(order)?, self.set_limit(key.bucket()));
-        let (minter, planted) = (self.minter.clone(), self.planted);
-        Ok(self.store.update(key, engine(durability), move |old| {
-            match mint_into(old, &minter, stamped, limit, planted) {
-                Ok(minted) => (Change::Put(minted.record.clone()), Ok(minted)),
+    ) -> Result<Ticket<UpdateResult<LocalWrite>>, LocalError> {
+        let (timestamped, limit) = (self.timestamp_write(intent)?, self.size_limit(key.bucket()));
+        let dot_allocator = self.dot_allocator.clone();
+        Ok(self.store.update(key, engine_durability(durability), move |old| {
+            match apply_intent(old, &dot_allocator, timestamped, limit) {
+                Ok(written) => (Change::Put(written.record.clone()), Ok(written)),
                 Err(error) => (Change::Keep, Err(error)),
             }
         }))
     }
 
-    /// Merges what a client wrote through another node, and tells what stands above it here without being
-    /// covered by it. `stamp` as in [`Self::merge`].
-    ///
-    /// # Errors
-    /// Any [`LocalError`]; nothing was applied.
+    /// Merges a client's write that another node coordinated. Returns the local siblings that
+    /// outrank it and that it does not cover. See [`Self::merge`] for `data_generation`.
     pub async fn apply(
         &self,
         key: &TableKey,
         delta: SiblingSet,
-        stamp: u64,
+        data_generation: u64,
         durability: Durability,
     ) -> Result<Applied<Option<Outranked>>, LocalError> {
-        applied(self.begin_apply(key, delta, stamp, durability).await)
+        flatten_update(self.begin_apply(key, delta, data_generation, durability).await)
     }
 
-    /// Begins to apply: done already unless the old record has to be fetched from the disk.
+    /// Starts [`Self::apply`]. The ticket is pending only if the old record must be read from disk.
     pub fn begin_apply(
         &self,
         key: &TableKey,
         delta: SiblingSet,
-        stamp: u64,
+        data_generation: u64,
         durability: Durability,
-    ) -> Ticket<Updated<Option<Outranked>>> {
-        self.take_in(key, (delta, stamp), durability, |set, delta, _| set.outranks(delta))
+    ) -> Ticket<UpdateResult<Option<Outranked>>> {
+        self.begin_merge(key, (delta, data_generation), durability, |set, delta, _| {
+            set.outranks(delta)
+        })
     }
 
-    /// Merges a set that another node minted or holds, or that was read from one. `stamp` is the
-    /// generation of whoever read or minted it, from before that; it is judged under the lock of the
-    /// key, so that a set never follows an erase that it should have come before. True when it changed
-    /// the record.
+    /// Merges a sibling set from another node, and returns whether the record changed. On error
+    /// nothing was applied.
     ///
-    /// # Errors
-    /// Any [`LocalError`]; nothing was applied.
+    /// `data_generation` is the sender's generation from before it read or wrote the siblings. It
+    /// is checked under the key's lock, so that late data cannot be merged after reclaim has erased
+    /// the tombstone that supersedes it.
     pub async fn merge(
         &self,
         key: &TableKey,
         delta: SiblingSet,
-        stamp: u64,
+        data_generation: u64,
         durability: Durability,
     ) -> Result<Applied<bool>, LocalError> {
-        applied(self.take_in(key, (delta, stamp), durability, |_, _, changed| changed).await)
+        flatten_update(
+            self.begin_merge(key, (delta, data_generation), durability, |_, _, changed| changed)
+                .await,
+        )
     }
 
-    /// Merges a set; `told` makes the answer, of all that is held then, what came, and whether that changed anything.
-    fn take_in<T: Send + 'static>(
+    /// `make_result` receives the merged sibling set, the delta, and whether the record changed.
+    fn begin_merge<T: Send + 'static>(
         &self,
         key: &TableKey,
-        (delta, stamp): (SiblingSet, u64),
+        (delta, data_generation): (SiblingSet, u64),
         durability: Durability,
-        told: impl FnOnce(&SiblingSet, &SiblingSet, bool) -> T + Send + 'static,
-    ) -> Ticket<Updated<T>> {
+        make_result: impl FnOnce(&SiblingSet, &SiblingSet, bool) -> T + Send + 'static,
+    ) -> Ticket<UpdateResult<T>> {
         let delta = if delta.incarnation() < self.incarnation(key.bucket()) {
             SiblingSet::new()
         } else {
             delta
         };
         self.observe(&delta);
-        // Only a record with a TTL can have been freed; the others need no look at the clock.
+        // Only values with a TTL can have been freed, so read the clock only if there is one.
         let expires = delta.siblings().values().any(|sibling| sibling.expires_ms.is_some());
         let cutoff_ms = expires.then(|| self.expiry_cutoff_ms());
-        let (minter, planted) = (self.minter.clone(), self.planted);
-        let (generation, room) = (self.generation.clone(), self.room.clone());
-        self.store.update(key, engine(durability), move |old| {
-            if let Err(error) = in_time(&generation, stamp, planted) {
+        let dot_allocator = self.dot_allocator.clone();
+        let (generation, disk_reserve) = (self.generation.clone(), self.disk_reserve.clone());
+        self.store.update(key, engine_durability(durability), move |old| {
+            if let Err(error) = check_generation(&generation, data_generation) {
                 return (Change::Keep, Err(error));
             }
-            let merged = merge_into(old, &minter, (&delta, cutoff_ms), planted);
-            split(merged.and_then(|(set, changed)| {
+            let merged = merge_into(old, &dot_allocator, (&delta, cutoff_ms));
+            into_change(merged.and_then(|(set, changed)| {
                 if changed.is_some()
-                    && let Err(full) = room.for_set(&delta)
+                    && let Err(error) = disk_reserve.check_set(&delta)
                     && !only_sets_ttl(old, &delta)
                 {
-                    return Err(full);
+                    return Err(error);
                 }
-                let out = told(&set, &delta, changed.is_some());
+                let out = make_result(&set, &delta, changed.is_some());
                 Ok((changed, out))
             }))
         })
     }
 }
 
-/// Whether what is stamped so is still taken.
-fn in_time(generation: &Generation, stamp: u64, planted: Planted) -> Result<(), LocalError> {
-    match generation.takes(stamp) || planted.is(Bug::TakeLate) {
+fn check_generation(generation: &Generation, data_generation: u64) -> Result<(), LocalError> {
+    match generation.accepts(data_generation) || is_planted(Bug::TakeLate) {
         true => Ok(()),
-        false => Err(LocalError::OldGeneration { stamp, own: generation.now() }),
+        false => Err(LocalError::OldGeneration {
+            generation: data_generation,
+            own: generation.current(),
+        }),
     }
 }
 
-/// The engine's word for a durability.
-pub(super) fn engine(durability: Durability) -> kvasir_storage::Durability {
+pub(super) fn engine_durability(durability: Durability) -> kvasir_storage::Durability {
     match durability {
         Durability::Memory => kvasir_storage::Durability::Memory,
         Durability::Periodic => kvasir_storage::Durability::Periodic,
@@ -438,13 +410,13 @@ pub(super) fn engine(durability: Durability) -> kvasir_storage::Durability {
     }
 }
 
-/// The engine is to store this record.
 pub(super) fn put(record: &Record) -> Change {
     Change::Put(Bytes::from(record.encode()))
 }
 
-/// What the engine is to do, and what the caller is told.
-fn split<T>(outcome: Result<(Option<Bytes>, T), LocalError>) -> (Change, Result<T, LocalError>) {
+fn into_change<T>(
+    outcome: Result<(Option<Bytes>, T), LocalError>,
+) -> (Change, Result<T, LocalError>) {
     match outcome {
         Ok((Some(record), out)) => (Change::Put(record), Ok(out)),
         Ok((None, out)) => (Change::Keep, Ok(out)),
@@ -452,44 +424,31 @@ fn split<T>(outcome: Result<(Option<Bytes>, T), LocalError>) -> (Change, Result<
     }
 }
 
-/// A new TTL comes with the values, and needs no room if they are here already.
+/// Whether `delta` only changes the TTL. Such a delta also carries the values, but needs no space
+/// if they are already stored.
 fn only_sets_ttl(old: Option<&[u8]>, delta: &SiblingSet) -> bool {
     let mut values = delta.siblings().iter().filter(|(_, sibling)| sibling.has_value());
-    let old = old.filter(|_| delta.sets_ttl()).and_then(|old| Record::decode(old).ok());
+    let old = old.filter(|_| delta.has_ttl_change()).and_then(|old| Record::decode(old).ok());
     old.is_some_and(|old| values.all(|(dot, _)| old.set.context().covers(dot)))
 }
 
-/// Merges a set into a record. Returns an excerpt of the result, and the record to store if it has changed. If either side
-/// has freed a key that had expired by `cutoff_ms`, so has the result: otherwise repair would keep bringing its values back.
+/// Merges `delta` into a record. Returns an excerpt of the result, and the record to store if it
+/// has changed. If either side has freed (dropped the bytes of) values that had expired by
+/// `cutoff_ms`, they are freed in the result too; otherwise repair would keep bringing them back.
 pub(super) fn merge_into(
     old: Option<&[u8]>,
-    minter: &Minter,
+    dot_allocator: &DotAllocator,
     (delta, cutoff_ms): (&SiblingSet, Option<u64>),
-    planted: Planted,
 ) -> Result<(SiblingSet, Option<Bytes>), LocalError> {
     let (stored, omitted) = excerpt(old, delta.context(), delta.incarnation())?;
     let cutoff_ms = cutoff_ms.filter(|_| stored.set.differs_by_freeing(delta));
-    let (mut record, changed) = minter.accept(Some(stored), delta)?;
-    record.set = spoilt(record.set, planted);
+    let (mut record, changed) = dot_allocator.accept(Some(stored), delta)?;
+    record.set = break_merge(record.set);
     let mut new = changed.then(|| record.encode_with(&omitted));
     if let Some((cutoff_ms, merged)) = cutoff_ms.zip(new.as_deref().or(old)) {
-        let mut whole = Record::decode(merged)?;
-        whole.set.free_expired(cutoff_ms);
-        new = Some(whole.encode()).filter(|new| Some(&new[..]) != old);
+        let mut full_record = Record::decode(merged)?;
+        full_record.set.free_expired(cutoff_ms);
+        new = Some(full_record.encode()).filter(|new| Some(&new[..]) != old);
     }
     Ok((record.set, new.map(Bytes::from)))
-}
-
-/// The set as a planted bug leaves it; without one, as it is.
-fn spoilt(set: SiblingSet, planted: Planted) -> SiblingSet {
-    let all = set.siblings();
-    let kept = if planted.is(Bug::DropSibling) && all.len() > 1 {
-        all.iter().skip(1).map(|(dot, one)| (*dot, one.clone())).collect()
-    } else if planted.is(Bug::WallClockMerge) {
-        let newest = all.iter().max_by_key(|(dot, one)| (one.stamp, **dot));
-        newest.map(|(dot, one)| (*dot, one.clone())).into_iter().collect()
-    } else {
-        return set;
-    };
-    SiblingSet::from_parts(set.context().clone(), kept).unwrap_or(set)
 }

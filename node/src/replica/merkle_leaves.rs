@@ -1,24 +1,22 @@
-//! Digest reads from Merkle tree leaves, which save the second owner a lookup.
+//! Lets an owner answer a digest read from its Merkle tree, without looking up the record.
 //!
-//! A leaf covers the records of all keys under it. If two owners have equal leaves, their replicas
-//! of the key are equal. A difference may come from a neighbouring key, so the owner then reads its
-//! record.
-//!
-//! An owner that skips the lookup does not notice SSTable corruption; its own reads and the scrub
+//! A leaf hashes the records of all keys under it, so two owners with equal leaves have equal
+//! replicas of the key. If the leaves differ, a neighbouring key may be the cause, and the owner
+//! reads its record. A skipped lookup cannot detect SSTable corruption; full reads and the scrub
 //! do.
 //!
-//! A change is visible shortly before it reaches the tree. A leaf is therefore used only if the key
-//! was idle just before, so that it includes every visible change. It is paired with a record only
-//! if it was the same before and after the read.
+//! A change becomes visible shortly before it reaches the tree. A leaf is therefore used only if no
+//! change of the key is in progress, and it is taken to describe a record only if it was the same
+//! before and after that record was read.
 
 use kvasir_storage::TableKey;
 
 use super::Replica;
 
 impl Replica {
-    /// The leaf of a key; none if it may not reflect what a read of the key would return.
+    /// Returns the key's leaf, or `None` if it may not reflect the current record.
     pub fn tree_leaf(&self, key: &TableKey) -> Option<u64> {
-        let usable = self.trees().is_on() && self.store().is_observed(key);
-        usable.then(|| self.trees().tree().trusted_leaf(key.hash()))?
+        let usable = self.merkle().is_enabled() && self.store().is_observed(key);
+        usable.then(|| self.merkle().tree().trusted_leaf(key.hash()))?
     }
 }

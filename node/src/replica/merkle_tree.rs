@@ -8,161 +8,159 @@
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use kvasir_core::merkle::{CHUNK_LEAVES, Edge, KeyDigest, Node, Restored, Stale, Tree, TreeKey};
+use kvasir_core::merkle::{
+    CHUNK_LEAVES, KeyDigest, MerkleTree, RangeEdge, RestoreOutcome, StaleSnapshot, Subtree, TreeKey,
+};
 use kvasir_core::version::{Payload, Record};
 use kvasir_storage::{Chunk, Observer, ReadError, Snapshot, Store, TableKey};
 
-use crate::planted::{Bug, Planted};
+use super::record_memo::RecordMemo;
+use crate::planted::{Bug, is_planted};
 
-/// Keys and bytes of a piece of a chunk that is looked at.
-const PIECE: (usize, usize) = (1_024, 1 << 20);
+/// Maximum keys and bytes per read while verifying a chunk (a fixed group of leaves).
+const SCAN_STEP: (usize, usize) = (1_024, 1 << 20);
 
-/// The tree and the key of its digests.
 #[derive(Debug)]
-pub struct Trees {
-    /// Off: it holds nothing, looks at nothing and vouches for nothing.
-    on: bool,
-    tree: Tree,
+pub struct MerkleIndex {
+    /// A disabled tree ignores all changes, and none of it is verified.
+    enabled: bool,
+    tree: MerkleTree,
     key: OnceLock<TreeKey>,
-    planted: Planted,
-    /// Changes brought to it since the start, those of the replay among them.
+    contributions: RecordMemo<u64>,
+    /// Changes applied since startup, including replayed ones.
     pub changes: AtomicU64,
-    /// Chunks that were read from the data because nothing was known of them.
+    /// Unverified chunks that were rebuilt from the data.
     pub rebuilt: AtomicU64,
-    /// Leaves that were found wrong though the tree vouched for them, and repaired.
-    pub wrong: AtomicU64,
+    /// Verified leaves that turned out to be wrong and were repaired.
+    pub leaves_repaired: AtomicU64,
     /// Chunks that were compared with the data.
     pub checked: AtomicU64,
-    /// Keys that other nodes asked about and that were not read, since their leaves were equal.
-    pub spared: AtomicU64,
+    /// Lookups avoided in peers' digest reads, because the leaves were equal.
+    pub lookups_avoided: AtomicU64,
 }
 
-/// What a look at one chunk came to.
+/// The result of verifying one chunk.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Looked {
-    /// Nothing was known of it before.
+pub struct ChunkCheck {
     pub rebuilt: bool,
-    /// Leaves that were wrong.
-    pub wrong: Vec<Node>,
+    pub wrong_leaves: Vec<Subtree>,
     pub keys: u64,
 }
 
-/// Why a chunk could not be looked at. It is as it was.
+/// A chunk could not be verified, and is unchanged.
 #[derive(Debug, thiserror::Error)]
-pub enum LookError {
-    /// The data could not be read: damaged, or the engine is busy.
+pub enum VerifyError {
+    /// The data is corrupt, or the engine is busy.
     #[error("{0}")]
     Read(#[from] ReadError),
-    /// A range was dropped meanwhile. Look again.
+    /// A range was dropped during verification. Retry.
     #[error("{0}")]
-    Stale(#[from] Stale),
+    Stale(#[from] StaleSnapshot),
     /// This node belongs to no cluster yet.
     #[error("the Merkle tree's hash key is not known yet")]
     NoKey,
 }
 
-impl Trees {
-    /// An empty tree of 2^`bits` leaves; `secret` is the one of the cluster, where it is known.
-    pub fn new(on: bool, bits: u8, secret: Option<[u8; 32]>, planted: Planted) -> Self {
-        let bits = if on { bits } else { 0 };
-        let trees = Self {
-            on,
-            tree: Tree::new(bits),
+impl MerkleIndex {
+    /// Creates an empty tree with 2^`bits` leaves. `secret` is the cluster's, if already known.
+    pub fn new(enabled: bool, bits: u8, secret: Option<[u8; 32]>) -> Self {
+        let bits = if enabled { bits } else { 0 };
+        let index = Self {
+            enabled,
+            tree: MerkleTree::new(bits),
             key: OnceLock::new(),
-            planted,
+            contributions: RecordMemo::default(),
             changes: AtomicU64::new(0),
             rebuilt: AtomicU64::new(0),
-            wrong: AtomicU64::new(0),
+            leaves_repaired: AtomicU64::new(0),
             checked: AtomicU64::new(0),
-            spared: AtomicU64::new(0),
+            lookups_avoided: AtomicU64::new(0),
         };
-        if !on {
-            trees.tree.doubt(Node { depth: 0, index: 0 });
+        if !enabled {
+            index.tree.mark_unverified(Subtree { depth: 0, index: 0 });
         }
         if let Some(secret) = secret {
-            trees.know(&secret);
+            index.set_secret(&secret);
         }
-        trees
+        index
     }
 
-    pub fn off() -> Self {
-        Self::new(false, 0, None, Planted::default())
+    pub fn disabled() -> Self {
+        Self::new(false, 0, None)
     }
 
-    /// Whether there is one.
-    pub fn is_on(&self) -> bool {
-        self.on
+    pub fn is_enabled(&self) -> bool {
+        self.enabled
     }
 
-    /// Learns the secret of the cluster, which never changes.
-    pub fn know(&self, secret: &[u8; 32]) {
+    /// Sets the cluster's secret, which never changes.
+    pub fn set_secret(&self, secret: &[u8; 32]) {
         self.key.get_or_init(|| TreeKey::new(secret));
     }
 
-    pub fn tree(&self) -> &Tree {
+    pub fn tree(&self) -> &MerkleTree {
         &self.tree
     }
 
-    /// The sum over a part of the ring; none where it cannot be relied upon.
-    pub fn sum(&self, part: Node) -> Option<u64> {
-        let known = self.on && part.depth <= self.tree.bits() && self.tree.vouches(part);
-        known.then(|| self.tree.sum(part))
+    /// Returns the sum of a subtree, or `None` if it is not verified.
+    pub fn sum(&self, subtree: Subtree) -> Option<u64> {
+        let verified =
+            self.enabled && subtree.depth <= self.tree.bits() && self.tree.is_verified(subtree);
+        verified.then(|| self.tree.sum(subtree))
     }
 
-    /// The digest of a stored record. None for one that is no record, or before the key is known.
-    pub fn digest(&self, place: &[u8], record: &[u8]) -> Option<KeyDigest> {
+    /// Returns the digest of a stored record, or `None` if the record is invalid or the digest key
+    /// is not known yet.
+    pub fn digest(&self, encoded_key: &[u8], record: &[u8]) -> Option<KeyDigest> {
         let set = Record::set_bytes(record)?;
-        if self.planted.is(Bug::TombstonesUnseen) && is_deleted(record) {
+        if is_planted(Bug::TombstonesUnseen) && is_deleted(record) {
             return None;
         }
-        Some(self.key.get()?.digest(place, set))
+        Some(self.key.get()?.digest(encoded_key, set))
     }
 
-    fn adds(&self, key: &TableKey, record: Option<&[u8]>) -> u64 {
-        let digest = record.and_then(|record| self.digest(key.as_bytes(), record));
-        digest.map_or(0, KeyDigest::leaf)
+    fn leaf_contribution(&self, key: &TableKey, record: &[u8]) -> u64 {
+        self.digest(key.as_bytes(), record).map_or(0, KeyDigest::leaf)
     }
 
-    /// Compares one chunk of the tree with the data and corrects it. Writers go on meanwhile.
-    ///
-    /// # Errors
-    /// [`LookError`]; the chunk is as it was.
-    pub async fn look(&self, store: &Store, chunk: u32) -> Result<Looked, LookError> {
+    /// Compares one chunk of the tree with the data and corrects it, without blocking writers.
+    pub async fn verify_chunk(&self, store: &Store, chunk: u32) -> Result<ChunkCheck, VerifyError> {
         if self.key.get().is_none() {
-            return Err(LookError::NoKey);
+            return Err(VerifyError::NoKey);
         }
         let node = self.tree.chunk_node(chunk);
-        let rebuilt = !self.tree.vouches(node);
-        let (snapshot, cut) = store.snapshot_with(|| self.tree.cut(chunk));
-        let (mut found, mut keys) = ([0; CHUNK_LEAVES], 0);
+        let rebuilt = !self.tree.is_verified(node);
+        let (snapshot, tree_snapshot) = store.snapshot_with(|| self.tree.snapshot_chunk(chunk));
+        let (mut computed, mut keys) = ([0; CHUNK_LEAVES], 0);
         let mut from = None;
         loop {
-            let piece = scan(store, &snapshot, node, (from.as_ref(), None), PIECE).await?;
-            for (key, record) in &piece.entries {
-                found[cut.leaf_of(&self.tree, key.hash())] ^= self.adds(key, Some(record));
+            let batch = scan(store, &snapshot, node, (from.as_ref(), None), SCAN_STEP).await?;
+            for (key, record) in &batch.entries {
+                computed[tree_snapshot.leaf_of(&self.tree, key.hash())] ^=
+                    self.leaf_contribution(key, record);
             }
-            keys += piece.entries.len() as u64;
-            from = piece.next;
+            keys += batch.entries.len() as u64;
+            from = batch.next;
             if from.is_none() {
                 break;
             }
         }
-        let wrong = self.tree.settle(&cut, &found)?;
+        let wrong_leaves = self.tree.reconcile(&tree_snapshot, &computed)?;
         self.checked.fetch_add(1, Relaxed);
         match rebuilt {
             true => self.rebuilt.fetch_add(1, Relaxed),
-            false => self.wrong.fetch_add(wrong.len() as u64, Relaxed),
+            false => self.leaves_repaired.fetch_add(wrong_leaves.len() as u64, Relaxed),
         };
-        Ok(Looked { rebuilt, wrong, keys })
+        Ok(ChunkCheck { rebuilt, wrong_leaves, keys })
     }
 
-    /// Puts in doubt what lies in ranges of which the engine lost data, until they are dropped.
-    pub fn doubt_lost(&self, store: &Store) {
+    /// Marks the chunks in which the engine lost data as unverified, until that data is dropped.
+    pub fn invalidate_lost_ranges(&self, store: &Store) {
         for range in store.lost_ranges() {
             let last = range.to.as_ref().map_or(u64::MAX, |to| to.hash());
             let (mut chunk, end) = (self.chunk_of(range.from.hash()), self.chunk_of(last));
             while chunk <= end {
-                self.tree.doubt(self.tree.chunk_node(chunk));
+                self.tree.mark_unverified(self.tree.chunk_node(chunk));
                 chunk += 1;
             }
         }
@@ -173,18 +171,17 @@ impl Trees {
     }
 }
 
-/// Whether nothing but tombstones is stored.
 fn is_deleted(record: &[u8]) -> bool {
     Record::decode(record).is_ok_and(|record| {
-        record.set.siblings().values().all(|one| one.payload == Payload::Tombstone)
+        record.set.siblings().values().all(|sibling| sibling.payload == Payload::Tombstone)
     })
 }
 
-/// A piece of a subtree, from one key to before another within it.
+/// Reads a batch of the entries under `node`, from `from` up to but excluding `to`.
 pub(super) async fn scan(
     store: &Store,
     snapshot: &Snapshot,
-    node: Node,
+    node: Subtree,
     (from, to): (Option<&TableKey>, Option<&TableKey>),
     (entries, bytes): (usize, usize),
 ) -> Result<Chunk, ReadError> {
@@ -194,50 +191,53 @@ pub(super) async fn scan(
     store.scan(snapshot, from, to, entries, bytes).await
 }
 
-impl Observer for Trees {
+impl Observer for MerkleIndex {
     fn changed(&self, key: &TableKey, old: Option<&[u8]>, new: Option<&[u8]>) {
-        if !self.on {
+        if !self.enabled {
             return;
         }
         self.changes.fetch_add(1, Relaxed);
         if self.key.get().is_some() {
-            self.tree.prepare(key.hash());
-            self.tree.toggle(key.hash(), self.adds(key, old) ^ self.adds(key, new));
+            self.tree.prefetch(key.hash());
+            let [old, new] = self
+                .contributions
+                .derive(key, [old, new], |record| self.leaf_contribution(key, record));
+            self.tree.toggle(key.hash(), old.unwrap_or(0) ^ new.unwrap_or(0));
         } else {
-            self.tree.doubt(self.tree.chunk_node(self.chunk_of(key.hash())));
+            self.tree.mark_unverified(self.tree.chunk_node(self.chunk_of(key.hash())));
         }
     }
 
     fn dropped(&self, from: &TableKey, to: Option<&TableKey>) {
-        if self.on {
+        if self.enabled {
             self.tree.drop_range(edge(from), to.map(edge));
         }
     }
 
     fn looks(&self) -> bool {
-        self.on
+        self.enabled
     }
 
     fn checkpoint(&self, out: &mut Vec<u8>) {
-        // Without a key there is nothing that a later start could use.
-        if let Some(key) = self.key.get().filter(|_| self.on) {
+        // Without the digest key, a later boot could not use the tree.
+        if let Some(key) = self.key.get().filter(|_| self.enabled) {
             self.tree.encode(key.fingerprint(), out);
         }
     }
 
     fn restore(&self, checkpoint: Option<&[u8]>) {
-        if !self.on {
+        if !self.enabled {
             return;
         }
         let fingerprint = self.key.get().map_or(0, TreeKey::fingerprint);
-        if self.tree.restore(checkpoint, fingerprint) == Restored::Unknown {
+        if self.tree.restore(checkpoint, fingerprint) == RestoreOutcome::Unknown {
             tracing::info!("the stored Merkle tree is unusable; rebuilding it from the data");
         }
     }
 }
 
-fn edge(key: &TableKey) -> Edge {
-    Edge { hash: key.hash(), before_all: key.bucket().is_empty() && key.key().is_empty() }
+fn edge(key: &TableKey) -> RangeEdge {
+    RangeEdge { hash: key.hash(), before_all: key.bucket().is_empty() && key.key().is_empty() }
 }
 
 #[cfg(test)]

@@ -1,13 +1,14 @@
 //! The local replica: reads, writes and merges a key's record through the storage engine.
 //!
-//! The engine runs the closures of this room under the lock of the key, so that reading the old
-//! record, merging or minting, appending to the log and inserting into memory are one step.
-//! Nothing here waits for the network; waiting for the disk is a ticket.
+//! The engine runs this module's closures under the key's lock. So reading the old record, merging
+//! or assigning a dot, appending to the log and inserting into the memtable are one atomic step.
+//! Nothing here waits for the network, and disk operations return futures (`Ticket`).
 //!
-//! Absent on purpose: quorums and peers (`coordinator`), who owns what (`ring` in the core; the
-//! newest document and the member list arrive here as a [`view::View`]).
+//! Quorums are handled in `coordinator`, and ownership in `kvasir_core::ring`. The newest cluster
+//! document and the member list arrive here as a [`view::ClusterView`].
 
 pub mod acceptor;
+mod admission_advice;
 pub mod compare;
 pub mod disk_space;
 mod error;
@@ -20,29 +21,31 @@ pub mod merkle_tree;
 pub mod move_stats;
 pub mod moving;
 mod observer;
-mod order;
-mod outsider;
 pub mod reclaim;
+mod record_memo;
 pub mod scan;
 mod sweep;
 mod usage;
 mod usage_report;
 pub mod view;
 mod watches;
+mod write_intent;
 
 pub use acceptor::Acceptor;
 pub use error::LocalError;
 pub use generation::Generation;
-pub use hint_store::StandIns;
-pub use hint_usage::{Shelf, Shelves};
+pub use hint_store::HintStore;
+pub use hint_usage::{HintRange, HintUsage};
 pub use local::Replica;
-pub use merkle_tree::{LookError, Trees};
+pub use merkle_tree::{MerkleIndex, VerifyError};
 pub use move_stats::MoveMetrics;
-pub use moving::Moving;
+pub use moving::MoveTracker;
 pub use observer::Observers;
-pub use order::{Minted, Order, SetLimit, Size, Writes};
-pub use reclaim::Holder;
-pub use sweep::{SWEEP_RETRY, rest_after};
-pub use usage::Usage;
-pub use view::{Duty, Formed, Member, OtherVersion, Pass, View, Views};
+pub use reclaim::ReclaimOwner;
+pub use sweep::{SWEEP_RETRY, sweep_pause};
+pub use usage::UsageTracker;
+pub use view::{
+    ClusterView, EntryGuard, EntryMismatch, FormedCluster, MemberInfo, ReplicaRole, SharedView,
+};
 pub use watches::Watches;
+pub use write_intent::{LocalWrite, SetLimit, SetSize, WriteContent, WriteIntent};

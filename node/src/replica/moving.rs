@@ -1,9 +1,13 @@
-//! What this node does for the moves of its partitions: how far each copy is that it takes over, told to the
-//! driver once it came whole, and the pieces of its own copies that it gives to others.
+//! This node's side of partition moves: tracks incoming transfers, reports completed ones to the
+//! node that drives the operation, and reads chunks for outgoing ones.
 //!
-//! A copy that is told is stored and synced. How far a copy is survives a start ([`Moving::encode`]): all that
-//! came before a cursor was synced in the same tenure, and what is written since goes to both nodes of the
-//! slot. A cursor counts for one partition, tenure and source, and only while this node lost nothing there.
+//! A *tenure* is one node's unbroken hold of a replica slot, identified by the epoch at which it
+//! began (`since`).
+//!
+//! A transfer is reported only once it is stored and synced. Its cursor survives a restart
+//! ([`MoveTracker::encode`]). That is safe because everything before the cursor was synced in the
+//! same tenure, and later writes go to both the old and the new owner. A cursor is valid for one
+//! partition, tenure and source, and only while this node has lost no data in that partition.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
@@ -11,207 +15,206 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use kvasir_core::id::NodeId;
-use kvasir_core::ring::driver::{Copied, Lost, Report};
-use kvasir_core::ring::moves::{Condition, Holder, LocalCopy, Place};
-use kvasir_core::ring::{Document, Partition, Slot, piece};
+use kvasir_core::ring::moves::chunk;
+use kvasir_core::ring::moves::{Holder, LocalReplica, ReplicaCondition, SlotStage};
+use kvasir_core::ring::operation::driver::{CopiedReplica, LostReplica, MoveReport};
+use kvasir_core::ring::{Document, Partition, Slot};
 use kvasir_core::version::Record;
 use kvasir_storage::{LostRange, Store, TableKey};
 use serde::{Deserialize, Serialize};
 
 use super::error::LocalError;
 use super::local::Replica;
-use super::move_stats::Tally;
-pub use super::usage::keys;
-use super::view::{View, Views};
+use super::move_stats::MoveStats;
+pub use super::usage::key_range;
+use super::view::{ClusterView, SharedView};
 
-/// Most entries of a piece.
-const PIECE_ENTRIES: usize = 256;
-/// About so many bytes of a piece, at least and at most.
-const PIECE_BYTES: (u64, u64) = (16 * 1024, 256 * 1024);
-/// Pieces that the rate allows in a second, at least: a slow one comes in small pieces.
-const PIECES_PER_S: u64 = 4;
+const CHUNK_ENTRIES: usize = 256;
+/// Approximate minimum and maximum size of a chunk.
+const CHUNK_BYTES: (u64, u64) = (16 * 1024, 256 * 1024);
+/// Chunks are sized so that the rate limit allows at least this many per second.
+const CHUNKS_PER_S: u64 = 4;
 
-/// A copy that is being taken over: whose, of what, in which tenure of the one who takes it.
-pub type Task = (Partition, u64, Holder<NodeId>);
+/// Identifies an incoming transfer: the partition, the receiver's tenure, and the source.
+pub type TransferId = (Partition, u64, Holder<NodeId>);
 
-/// A piece of a copy: entries in key order, and where the next piece begins.
-pub type Piece = (Vec<(Bytes, Bytes)>, Option<Bytes>);
+/// A chunk of a replica: entries in key order, and the start of the next chunk.
+pub type MoveChunk = (Vec<(Bytes, Bytes)>, Option<Bytes>);
 
-/// How far a copy is.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Cursor {
-    /// Where the next piece begins; none before the first.
+pub struct TransferCursor {
+    /// The start of the next chunk; `None` before the first.
     pub next: Option<Bytes>,
-    /// It came whole and is synced.
-    pub whole: bool,
-    /// Bytes of keys and sets that came.
+    /// Whether all data was received and synced.
+    #[serde(rename = "whole")]
+    pub complete: bool,
+    /// Bytes of keys and sibling sets received.
     pub bytes: u64,
 }
 
-/// Shared by all threads of a node.
+/// The incoming transfers and move statistics of a node, shared by all its threads.
 #[derive(Debug)]
-pub struct Moving {
-    copies: Mutex<BTreeMap<Task, Cursor>>,
-    /// Counts and pace.
-    pub tally: Tally,
+pub struct MoveTracker {
+    transfers: Mutex<BTreeMap<TransferId, TransferCursor>>,
+    pub stats: MoveStats,
 }
 
-impl Moving {
-    /// Nothing was done yet, but for what an earlier start stored ([`Self::encode`]); what cannot be read
-    /// of that is copied again. At most `bytes_per_s` in each direction.
+impl MoveTracker {
+    /// Restores the cursors that an earlier boot stored ([`Self::encode`]). If they do not decode,
+    /// the transfers start over. Each direction is limited to `bytes_per_s`.
     pub fn new(bytes_per_s: u64, stored: Option<&[u8]>) -> Self {
-        let copies = stored.and_then(|bytes| postcard::from_bytes(bytes).ok()).unwrap_or_default();
-        Self { copies: Mutex::new(copies), tally: Tally::new(bytes_per_s) }
+        let transfers =
+            stored.and_then(|bytes| postcard::from_bytes(bytes).ok()).unwrap_or_default();
+        Self { transfers: Mutex::new(transfers), stats: MoveStats::new(bytes_per_s) }
     }
 
-    fn copies(&self) -> MutexGuard<'_, BTreeMap<Task, Cursor>> {
-        self.copies.lock().unwrap_or_else(PoisonError::into_inner)
+    fn transfers(&self) -> MutexGuard<'_, BTreeMap<TransferId, TransferCursor>> {
+        self.transfers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How far each copy is, to be stored durably.
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_allocvec(&*self.copies()).expect("maps of bytes and numbers always encode")
+        postcard::to_allocvec(&*self.transfers()).expect("maps of bytes and numbers always encode")
     }
 
-    /// How far a copy is.
-    pub fn cursor(&self, task: &Task) -> Cursor {
-        self.copies().get(task).cloned().unwrap_or_default()
+    pub fn cursor(&self, transfer: &TransferId) -> TransferCursor {
+        self.transfers().get(transfer).cloned().unwrap_or_default()
     }
 
-    /// A piece is stored and synced, and the next one begins there.
-    pub fn came(&self, task: Task, next: Bytes, bytes: u64) {
-        let mut copies = self.copies();
-        let cursor = copies.entry(task).or_default();
+    /// Records that a chunk is stored and synced, and that the next one starts at `next`.
+    pub fn advance(&self, transfer: TransferId, next: Bytes, bytes: u64) {
+        let mut transfers = self.transfers();
+        let cursor = transfers.entry(transfer).or_default();
         (cursor.next, cursor.bytes) = (Some(next), cursor.bytes + bytes);
     }
 
-    /// A copy was taken over whole and synced, with a last piece of so many bytes. Its source gave it only
-    /// once it was fenced in this tenure.
-    pub fn done(&self, task: Task, bytes: u64) {
-        let mut copies = self.copies();
-        let cursor = copies.entry(task).or_default();
-        (cursor.next, cursor.bytes, cursor.whole) = (None, cursor.bytes + bytes, true);
-        self.tally.copied.fetch_add(1, Relaxed);
+    /// Records that the last chunk, of `bytes` bytes, is stored and synced. The source sent the
+    /// data only after it was fenced in this tenure.
+    pub fn finish(&self, transfer: TransferId, bytes: u64) {
+        let mut transfers = self.transfers();
+        let cursor = transfers.entry(transfer).or_default();
+        (cursor.next, cursor.bytes, cursor.complete) = (None, cursor.bytes + bytes, true);
+        self.stats.copied.fetch_add(1, Relaxed);
     }
 
-    /// Forgets copies that no slot waits for any more. True if there were any.
-    pub fn keep(&self, wanted: impl Fn(&Task) -> bool) -> bool {
-        let mut copies = self.copies();
-        let before = copies.len();
-        copies.retain(|task, _| wanted(task));
-        copies.len() != before
+    /// Keeps only the `wanted` transfers. Returns whether any was removed.
+    pub fn retain(&self, wanted: impl Fn(&TransferId) -> bool) -> bool {
+        let mut transfers = self.transfers();
+        let before = transfers.len();
+        transfers.retain(|transfer, _| wanted(transfer));
+        transfers.len() != before
     }
 
-    /// What the driver may rest on. A copy that is not whole is not vouched for.
-    pub fn report(&self, views: &Views, store: &Store) -> Report {
+    /// Builds the report for the operation's driver. It lists only complete, intact transfers.
+    pub fn report(&self, views: &SharedView, store: &Store) -> MoveReport {
         let view = views.load();
-        let lost = lost(&view, store);
-        let whole = |copy: &Copied| {
-            let this = Lost { partition: copy.partition, since: copy.since };
-            view.above.is_some_and(|above| copy.since > above) && !lost.contains(&this)
+        let lost = lost_replicas(&view, store);
+        let is_intact = |transfer: &CopiedReplica| {
+            let replica = LostReplica { partition: transfer.partition, since: transfer.since };
+            view.usable_after_epoch.is_some_and(|usable_after| transfer.since > usable_after)
+                && !lost.contains(&replica)
         };
-        let copies = self.copies();
-        let came = copies.iter().filter(|(_, cursor)| cursor.whole);
-        let copied = came.map(|(&(partition, since, source), cursor)| {
+        let transfers = self.transfers();
+        let completed = transfers.iter().filter(|(_, cursor)| cursor.complete);
+        let copied = completed.map(|(&(partition, since, source), cursor)| {
             let bytes = cursor.bytes;
-            Copied { partition, since, source, fenced: since, bytes }
+            CopiedReplica { partition, since, source, fenced: since, bytes }
         });
-        Report { fenced: views.fenced(), copied: copied.filter(whole).collect(), lost }
+        MoveReport { fenced: views.fenced(), copied: copied.filter(is_intact).collect(), lost }
     }
 }
 
-/// The copies of this node that must be rebuilt, of those that the document names it for: those of a
-/// tenure that the volume forgot, and those of which the engine lost a part. Empty while nothing of this
-/// node is used, since then it is not known which.
-pub fn lost(view: &View, store: &Store) -> Vec<Lost> {
-    let (Some(formed), Some(above)) = (&view.formed, view.above) else { return Vec::new() };
+/// Returns this node's replicas that must be rebuilt: those whose tenure began no later than
+/// `usable_after_epoch`, and those in which the engine lost data. Empty while the node serves no
+/// data at all, because the affected replicas are then unknown.
+pub fn lost_replicas(view: &ClusterView, store: &Store) -> Vec<LostReplica> {
+    let (Some(formed), Some(usable_after)) = (&view.formed, view.usable_after_epoch) else {
+        return Vec::new();
+    };
     let damaged = store.lost_ranges();
-    if above == 0 && damaged.is_empty() {
+    if usable_after == 0 && damaged.is_empty() {
         return Vec::new();
     }
     let document = formed.ring.document();
     let mut lost = Vec::new();
     for (partition, entry) in Partition::all(document.partition_bits).zip(&document.table) {
-        let Some(since) = entry.slots.values().flatten().find_map(|slot| held(slot, view.me))
+        let Some(since) =
+            entry.slots.values().flatten().find_map(|slot| slot_tenure(slot, view.me))
         else {
             continue;
         };
-        if since <= above || damaged.iter().any(|range| overlaps(range, partition)) {
-            lost.push(Lost { partition, since });
+        if since <= usable_after || damaged.iter().any(|range| overlaps(range, partition)) {
+            lost.push(LostReplica { partition, since });
         }
     }
     lost
 }
 
-/// The tenure in which a node holds a slot or comes to hold it; none where another is on the way to take
-/// the place of its copy, whatever that is worth.
-fn held(slot: &Slot, me: NodeId) -> Option<u64> {
-    match slot.place() {
-        Place::Fencing { to, .. } if to.node != me => None,
+/// Returns the tenure in which `me` holds or is acquiring a replica slot. `None` if another node is
+/// about to replace this node's replica, whose condition then does not matter.
+fn slot_tenure(slot: &Slot, me: NodeId) -> Option<u64> {
+    match slot.stage() {
+        SlotStage::Fencing { to, .. } if to.node != me => None,
         _ => slot.tenure(me),
     }
 }
 
-/// Whether a range of which data was lost has keys of a partition.
 pub fn overlaps(range: &LostRange, partition: Partition) -> bool {
-    let (first, end) = keys(partition);
+    let (first, end) = key_range(partition);
     let ends_before = range.to.as_ref().is_some_and(|to| *to <= first);
-    let begins_behind = end.is_some_and(|end| range.from >= end);
-    !ends_before && !begins_behind
+    let begins_after = end.is_some_and(|end| range.from >= end);
+    !ends_before && !begins_after
 }
 
-/// The copies that a node is to take over by this document, in tenures that began after epoch `above`.
-pub fn tasks(document: &Document, me: NodeId, above: u64) -> Vec<Task> {
-    let mut tasks = Vec::new();
+/// Returns the transfers that `me` must receive for tenures that began after epoch `usable_after`.
+pub fn incoming_transfers(document: &Document, me: NodeId, usable_after: u64) -> Vec<TransferId> {
+    let mut transfers = Vec::new();
     for (index, entry) in (0..).zip(&document.table) {
         let Some((_, slot)) = entry.moving() else { continue };
         let partition = Partition { k: document.partition_bits, index };
-        let coming = slot.place().coming().filter(|to| to.node == me && to.since > above);
-        let Some(to) = coming else { continue };
-        let sources: Vec<Holder<NodeId>> = match slot.place() {
-            Place::Copying { from, .. } => vec![from],
-            Place::Fencing { .. } | Place::Merging { .. } => {
-                let others = entry.slots.values().flatten().filter(|other| !other.state.moves());
-                others.filter_map(|other| other.place().reader()).collect()
+        let incoming =
+            slot.stage().incoming().filter(|to| to.node == me && to.since > usable_after);
+        let Some(to) = incoming else { continue };
+        let sources: Vec<Holder<NodeId>> = match slot.stage() {
+            SlotStage::Copying { from, .. } => vec![from],
+            SlotStage::Fencing { .. } | SlotStage::Merging { .. } => {
+                let others =
+                    entry.slots.values().flatten().filter(|other| !other.state.is_moving());
+                others.filter_map(|other| other.stage().reader()).collect()
             }
-            Place::Stable(_) | Place::Switched { .. } => continue,
+            SlotStage::Stable(_) | SlotStage::Switched { .. } => continue,
         };
-        tasks.extend(sources.into_iter().map(|source| (partition, to.since, source)));
+        transfers.extend(sources.into_iter().map(|source| (partition, to.since, source)));
     }
-    tasks
+    transfers
 }
 
-/// Whether the engine lost nothing of a partition.
-pub fn is_whole(store: &Store, partition: Partition) -> bool {
+pub fn is_intact(store: &Store, partition: Partition) -> bool {
     !store.lost_ranges().iter().any(|range| overlaps(range, partition))
 }
 
 impl Replica {
-    /// A piece of this node's copy of a partition for the node that takes it over, from a key on. Says
-    /// nothing where that may not be: the slot does not stand so, an older version is not fenced yet,
-    /// or the copy is not whole.
+    /// Reads a chunk of the local replica, starting at `from`, for the node that takes the
+    /// partition over. `rate` is in bytes per second. Returns `None` if the move is in the wrong
+    /// stage, requests routed by an older version of the partition's entry are not fenced yet, or
+    /// the replica is incomplete.
     ///
-    /// No snapshot is kept between pieces: what was there at the fence is there at every later look,
-    /// merged with more, since nothing of a partition that moves is erased. `rate` is how many bytes may go
-    /// in a second.
-    ///
-    /// # Errors
-    /// [`LocalError::Read`], [`LocalError::Record`].
-    pub async fn piece(
+    /// No snapshot is kept between chunks. Nothing in a moving partition is erased, so every later
+    /// read includes the data that existed at the fence.
+    pub async fn read_chunk(
         &self,
-        (views, me): (&Views, NodeId),
+        (views, me): (&SharedView, NodeId),
         (partition, since, to): (Partition, u64, NodeId),
         from: Option<Bytes>,
         rate: u64,
-    ) -> Result<Option<Piece>, LocalError> {
-        if !self.may_give(views, me, partition, Holder { node: to, since }) {
+    ) -> Result<Option<MoveChunk>, LocalError> {
+        if !self.may_send(views, me, partition, Holder { node: to, since }) {
             return Ok(None);
         }
-        let (first, end) = keys(partition);
+        let (first, end) = key_range(partition);
         let from = from.and_then(|bytes| TableKey::from_encoded(bytes).ok()).unwrap_or(first);
         let snapshot = self.store().snapshot();
-        let bytes = (rate / PIECES_PER_S).clamp(PIECE_BYTES.0, PIECE_BYTES.1) as usize;
-        let scan = self.store().scan(&snapshot, &from, end.as_ref(), PIECE_ENTRIES, bytes);
+        let bytes = (rate / CHUNKS_PER_S).clamp(CHUNK_BYTES.0, CHUNK_BYTES.1) as usize;
+        let scan = self.store().scan(&snapshot, &from, end.as_ref(), CHUNK_ENTRIES, bytes);
         let chunk = scan.await?;
         let mut entries = Vec::with_capacity(chunk.entries.len());
         for (key, value) in chunk.entries {
@@ -223,79 +226,89 @@ impl Replica {
         Ok(Some((entries, chunk.next.map(|next| next.encoded().clone()))))
     }
 
-    fn may_give(
+    fn may_send(
         &self,
-        views: &Views,
+        views: &SharedView,
         me: NodeId,
         partition: Partition,
         to: Holder<NodeId>,
     ) -> bool {
         let view = views.load();
-        let (Some(formed), Some(above)) = (&view.formed, view.above) else { return false };
+        let (Some(formed), Some(usable_after)) = (&view.formed, view.usable_after_epoch) else {
+            return false;
+        };
         let Some(entry) = formed.ring.document().entry(partition) else { return false };
         let Some((_, slot)) = entry.moving() else { return false };
-        let place = slot.place();
+        let stage = slot.stage();
         let Some(since) = entry.tenure(me) else { return false };
         let damaged = self.store().lost_ranges();
         let condition = match () {
-            () if since <= above || view.closed.contains(&partition) => Condition::Forgotten,
-            () if damaged.iter().any(|range| overlaps(range, partition)) => Condition::Incomplete,
-            () => Condition::Whole,
+            () if since <= usable_after || view.closed.contains(&partition) => {
+                ReplicaCondition::RolledBack
+            }
+            () if damaged.iter().any(|range| overlaps(range, partition)) => {
+                ReplicaCondition::Incomplete
+            }
+            () => ReplicaCondition::Intact,
         };
-        let copy = LocalCopy { holder: Holder { node: me, since }, condition };
-        let gives = copy.may_be_streamed(&place, entry.version)
-            || copy.may_be_merged(&place, entry.version);
-        gives && place.coming() == Some(to) && views.fenced() >= entry.version
+        let replica = LocalReplica { holder: Holder { node: me, since }, condition };
+        let allowed = replica.may_be_streamed(&stage, entry.version)
+            || replica.may_be_merged(&stage, entry.version);
+        allowed && stage.incoming() == Some(to) && views.fenced() >= entry.version
     }
 }
 
-/// Bytes of keys and sets in a piece.
-pub fn weight(entries: &[(Bytes, Bytes)]) -> u64 {
+pub fn chunk_bytes(entries: &[(Bytes, Bytes)]) -> u64 {
     entries.iter().map(|(key, set)| (key.len() + set.len()) as u64).sum()
 }
 
-pub fn checksum((entries, next): &Piece) -> u64 {
-    piece::checksum(entries.iter().map(|(key, set)| (&key[..], &set[..])), next.as_deref())
+pub fn checksum((entries, next): &MoveChunk) -> u64 {
+    chunk::checksum(entries.iter().map(|(key, set)| (&key[..], &set[..])), next.as_deref())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn task(since: u64) -> Task {
+    fn transfer(since: u64) -> TransferId {
         let source = Holder { node: NodeId::from_bytes([3; 16]), since: 1 };
         (Partition { k: 4, index: 9 }, since, source)
     }
 
     #[test]
-    fn how_far_a_copy_is_survives_a_start() {
-        let moving = Moving::new(1 << 20, None);
-        moving.came(task(7), Bytes::from_static(b"k"), 10);
-        moving.came(task(7), Bytes::from_static(b"m"), 5);
-        moving.done(task(8), 3);
-        let again = Moving::new(1 << 20, Some(&moving.encode()));
-        let half = Cursor { next: Some(Bytes::from_static(b"m")), whole: false, bytes: 15 };
-        assert_eq!(again.cursor(&task(7)), half);
-        assert!(again.cursor(&task(8)).whole);
-        assert_eq!(again.cursor(&task(9)), Cursor::default(), "another tenure begins anew");
-        assert!(again.keep(|kept| *kept != task(7)) && !again.keep(|_| true));
-        assert_eq!(again.cursor(&task(7)), Cursor::default());
-        let broken = Moving::new(1 << 20, Some(b"\xff\xff\xff"));
-        assert_eq!(broken.cursor(&task(8)), Cursor::default(), "it is copied again");
+    fn transfer_cursor_survives_restart() {
+        let moving = MoveTracker::new(1 << 20, None);
+        moving.advance(transfer(7), Bytes::from_static(b"k"), 10);
+        moving.advance(transfer(7), Bytes::from_static(b"m"), 5);
+        moving.finish(transfer(8), 3);
+        let restored = MoveTracker::new(1 << 20, Some(&moving.encode()));
+        let partial =
+            TransferCursor { next: Some(Bytes::from_static(b"m")), complete: false, bytes: 15 };
+        assert_eq!(restored.cursor(&transfer(7)), partial);
+        assert!(restored.cursor(&transfer(8)).complete);
+        assert_eq!(
+            restored.cursor(&transfer(9)),
+            TransferCursor::default(),
+            "another tenure starts from scratch"
+        );
+        assert!(restored.retain(|kept| *kept != transfer(7)) && !restored.retain(|_| true));
+        assert_eq!(restored.cursor(&transfer(7)), TransferCursor::default());
+        let broken = MoveTracker::new(1 << 20, Some(b"\xff\xff\xff"));
+        assert_eq!(broken.cursor(&transfer(8)), TransferCursor::default(), "it is copied again");
     }
 
     #[test]
-    fn a_lost_range_is_of_the_partitions_that_it_reaches_into_and_no_others() {
+    fn lost_range_overlaps_only_partitions_it_touches() {
         let at = |index| Partition { k: 3, index };
-        let first = |index| keys(at(index)).0;
+        let first = |index| key_range(at(index)).0;
         let range = |from, to| LostRange { from, to, up_to: 1 };
         let hit = |range: &LostRange| {
             (0..8).filter(|index| overlaps(range, at(*index))).collect::<Vec<u32>>()
         };
-        assert_eq!(hit(&range(first(2), Some(first(4)))), [2, 3], "its end is not of it");
+        assert_eq!(hit(&range(first(2), Some(first(4)))), [2, 3], "the end is exclusive");
         let inside = TableKey::new(at(4).range().0, b"b", b"k");
         assert_eq!(hit(&range(first(2), Some(inside))), [2, 3, 4]);
         assert_eq!(hit(&range(first(6), None)), [6, 7]);
-        assert_eq!(keys(at(7)).1, None);
+        assert_eq!(key_range(at(7)).1, None);
     }
 }

@@ -1,20 +1,20 @@
-//! What the store tells of each change: the Merkle tree, the counts and the watchers.
+//! Passes each change in the store to the Merkle tree, the usage counters and the watchers.
 //!
-//! The saved state is the byte 2, the counts, then the tree. Versions before 0.7 saved the tree alone, which begins with 1.
+//! The checkpoint is the byte 2, the counters, then the tree. Versions before 0.7 saved only the
+//! tree, which begins with the byte 1.
 
 use std::sync::Arc;
 
 use kvasir_core::usage::Counters;
 use kvasir_storage::{Observer, TableKey};
 
-use super::merkle_tree::Trees;
-use super::usage::Usage;
+use super::merkle_tree::MerkleIndex;
+use super::usage::UsageTracker;
 use super::watches::Watches;
 
 const VERSION: u8 = 2;
 
-/// See the module.
-pub struct Observers(pub Arc<Trees>, pub Arc<Usage>, pub Arc<Watches>);
+pub struct Observers(pub Arc<MerkleIndex>, pub Arc<UsageTracker>, pub Arc<Watches>);
 
 impl Observer for Observers {
     fn changed(&self, key: &TableKey, old: Option<&[u8]>, new: Option<&[u8]>) {

@@ -1,4 +1,4 @@
-//! Changes records of a partition on this node alone, in the background.
+//! Background sweeps that change a partition's records on this node only.
 
 use std::time::Duration;
 
@@ -8,31 +8,31 @@ use kvasir_storage::{Change, Interrupted, SweepEntry, Sweeper};
 
 use super::error::LocalError;
 use super::local::Replica;
-use super::usage::keys;
+use super::usage::key_range;
 
-/// Records and bytes that are read at a time. Reads of clients wait for the same threads.
-pub(super) const PIECE: (usize, usize) = (4_096, 4 << 20);
-/// After a piece that the store interrupted before its first record.
+/// Maximum records and bytes per step. Limited because client reads wait for the same threads.
+pub(super) const SWEEP_STEP: (usize, usize) = (4_096, 4 << 20);
+/// Pause after a step that the store interrupted before its first record.
 pub const SWEEP_RETRY: Duration = Duration::from_millis(20);
 
-/// Live bytes that a scan reads without a limit for each dead one. Cleaning up so speeds up with the
-/// write rate, and garbage stays near a quarter of the data.
+/// Live bytes that a sweep may read unthrottled for each dead byte. Cleanup therefore speeds up
+/// with the write rate, and garbage stays near a quarter of the data.
 const LIVE_PER_DEAD: u64 = 3;
 
-/// How long a scan rests after so many live and dead bytes, if it may read `rate` a second.
-pub fn rest_after((live, dead): (u64, u64), rate: u64) -> Duration {
+/// Returns the pause after reading these live and dead bytes, at `rate` bytes per second.
+pub fn sweep_pause((live, dead): (u64, u64), rate: u64) -> Duration {
     let paced = live.saturating_sub(LIVE_PER_DEAD * dead);
     Duration::from_micros(paced.saturating_mul(1_000_000) / rate)
 }
 
-struct Changer<F> {
+struct ChangeSweeper<F> {
     change: F,
     changed: u64,
-    /// Kept and changed, since the last rest.
+    /// Bytes kept and bytes changed since the last pause.
     bytes: (u64, u64),
 }
 
-impl<F: Fn(&[u8]) -> Change + Send + 'static> Sweeper for Changer<F> {
+impl<F: Fn(&[u8]) -> Change + Send + 'static> Sweeper for ChangeSweeper<F> {
     fn visit(&mut self, entry: &SweepEntry<'_>) -> Result<(), Interrupted> {
         match (self.change)(entry.value) {
             Change::Keep => self.bytes.0 += entry.bytes(),
@@ -46,32 +46,32 @@ impl<F: Fn(&[u8]) -> Change + Send + 'static> Sweeper for Changer<F> {
 }
 
 impl Replica {
-    /// Applies `change` to each record of a partition, or of one bucket in it, and returns how many it changed. Records that it
-    /// keeps are read at `rate` bytes a second, unless it changes many. The next sweep repeats what a crash undoes, and takes the records that were
-    /// being written.
+    /// Applies `change` to each record of a partition, or of one bucket in it, and returns the
+    /// number of changed records. Unchanged records are read at `rate` bytes per second, or faster
+    /// if many are changed.
     ///
-    /// # Errors
-    /// [`LocalError::Write`].
+    /// Changes lost in a crash and records that were being written are left for the next sweep.
     pub async fn sweep(
         &self,
         (partition, bucket): (Partition, Option<Bytes>),
         rate: u64,
         change: impl Fn(&[u8]) -> Change + Send + 'static,
     ) -> Result<u64, LocalError> {
-        let (store, (mut from, end)) = (self.store(), keys(partition));
-        let mut changer = Changer { change, changed: 0, bytes: (0, 0) };
+        let (store, (mut from, end)) = (self.store(), key_range(partition));
+        let mut sweeper = ChangeSweeper { change, changed: 0, bytes: (0, 0) };
         loop {
-            // A snapshot for the whole partition would keep compacted SSTables on disk.
+            // Take a snapshot per step, because a long-lived one pins compacted SSTables.
             let snapshot = match &bucket {
                 Some(bucket) => store.snapshot().of_bucket(bucket.clone()),
                 None => store.snapshot(),
             };
-            let swept = store.sweep(snapshot, (from.clone(), end.clone()), PIECE, changer).await?;
-            changer = swept.sweeper;
-            let Some(next) = swept.next else { return Ok(changer.changed) };
+            let swept =
+                store.sweep(snapshot, (from.clone(), end.clone()), SWEEP_STEP, sweeper).await?;
+            sweeper = swept.sweeper;
+            let Some(next) = swept.next else { return Ok(sweeper.changed) };
             let pause = match next.hash() == from.hash() {
                 true => SWEEP_RETRY,
-                false => rest_after(std::mem::take(&mut changer.bytes), rate),
+                false => sweep_pause(std::mem::take(&mut sweeper.bytes), rate),
             };
             tokio::time::sleep(pause).await;
             from = next;
@@ -84,8 +84,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scan_rests_only_while_less_than_a_quarter_is_dead() {
-        let rests = [0, 500, 1_000].map(|dead| rest_after((3_000, dead), 1_000).as_millis());
-        assert_eq!(rests, [3_000, 1_500, 0]);
+    fn sweep_pauses_only_while_under_a_quarter_is_dead() {
+        let pauses = [0, 500, 1_000].map(|dead| sweep_pause((3_000, dead), 1_000).as_millis());
+        assert_eq!(pauses, [3_000, 1_500, 0]);
     }
 }

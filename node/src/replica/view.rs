@@ -1,129 +1,131 @@
-//! What this node knows of the cluster at one instant: the newest chosen document and the member list.
-//!
-//! Written by the control tasks, read by every worker without a lock. Liveness steers requests,
+//! This node's snapshot of the cluster: the newest accepted cluster document and the member list.
+//! The control tasks write it, and every worker reads it without a lock. Liveness affects routing,
 //! never ownership.
 //!
-//! It is also the gate of every partition: whoever works on the local copy enters under a version of
-//! the partition's entry and holds a [`Pass`] from before that version is checked until the change is
-//! visible. A newer document shuts out older versions at once; it is *fenced* when nobody is inside
-//! any more who entered under an older one ([`Views::fenced`]). The counter is raised before the
-//! newest document is looked at again, and the newest document is stored before the counter is read,
-//! with full fences between: either the one who enters sees the newer document, or the fence sees him.
+//! The view also fences partitions, so that a move can wait for work routed by an older document.
+//! Each partition has a versioned *entry* in the document, which lists its owners. Work on a local
+//! replica holds an [`EntryGuard`] from before it checks the entry's version until its change is
+//! visible. A newer document rejects older versions immediately, and is *fenced* once all guards of
+//! older documents are dropped ([`SharedView::fenced`]).
 //!
-//! Where this node begins anew in a partition that it still holds (a rebuild), the gate is *closed* first:
-//! from then on nobody enters until the newer document is in force, so that what is dropped in between is
-//! never taken for all there is.
+//! A worker increments the guard count and then reloads the newest document. The control task
+//! stores the newest document and then reads the count. With full memory fences in between, either
+//! the worker sees the newer document or the control task sees the guard.
+//!
+//! Before this node drops a replica to rebuild it, the partition is *closed*: no guard is issued
+//! until the newer document is in force. The emptied replica is thus never taken for a complete
+//! one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering, fence};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use arc_swap::ArcSwap;
-use kvasir_core::gossip::Status;
+use kvasir_core::gossip::MemberStatus;
 use kvasir_core::id::NodeId;
 use kvasir_core::merkle::TreeKey;
-use kvasir_core::reclaim::Report;
-use kvasir_core::ring::moves::{self, Admission, Condition, Holder, LocalCopy, Place};
-use kvasir_core::ring::{Partition, Ring, Sealed};
+use kvasir_core::reclaim::MemberReport;
+use kvasir_core::ring::moves::{
+    self, Admission, Holder, LocalReplica, ReplicaCondition, SlotStage,
+};
+use kvasir_core::ring::{Partition, Ring, SealedDocument};
 use kvasir_core::version::{Record, TokenKey};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::peer::{Refusal, Route};
 
-/// A member as seen from here.
 #[derive(Debug, Clone)]
-pub struct Member {
+pub struct MemberInfo {
     /// `host:port` of its peer listener.
     pub peer_address: String,
-    /// Alive, suspect or down.
-    pub status: Status,
-    /// It did not say that it serves no data.
+    pub status: MemberStatus,
+    /// False if the member has announced that it serves no data.
     pub serves: bool,
-    /// What it told last of its generation, its document and its fallback replicas.
-    pub report: Report,
-    /// Boot and nonce of the process that carries its id.
+    /// The member's latest report for reclaim: its generation, cluster document and fallback
+    /// replicas.
+    pub report: MemberReport,
+    /// Boot number and nonce of the member's current process.
     pub process: (u64, u64),
-    /// It runs a version before 0.7.
+    /// Whether the member runs a version before 0.7.
     pub outdated: bool,
 }
 
-impl Member {
-    /// Whether data may come from a process with this boot and nonce: it is the listed one, or a later
-    /// start, or the listed one is not known to be alive.
-    pub fn may_be(&self, process: (u64, u64)) -> bool {
-        // The boot of one process can rise while it runs, above one that the others remember.
-        process.1 == self.process.1 || process > self.process || self.status != Status::Alive
+impl MemberInfo {
+    /// Whether to accept data from the process with this boot number and nonce. A process is
+    /// refused only if it is older than the listed one and that one is alive, which indicates a
+    /// cloned volume.
+    pub fn accepts_process(&self, process: (u64, u64)) -> bool {
+        // An equal nonce means the same process, whatever the boot number: a running process can
+        // raise its boot number above one that its peers remember.
+        process.1 == self.process.1 || process > self.process || self.status != MemberStatus::Alive
     }
 }
 
-/// The cluster as its newest chosen document says.
+/// A cluster document that a majority has accepted, prepared for serving requests.
 #[derive(Debug)]
-pub struct Formed {
-    /// The document, made ready for routing.
+pub struct FormedCluster {
     pub ring: Ring,
-    /// Signs and checks tokens.
+    /// Signs and verifies the opaque tokens that clients pass back, such as causal contexts.
     pub token_key: TokenKey,
-    /// Makes the digests by which reads compare copies.
+    /// The key of the digests by which reads compare replicas.
     pub tree_key: TreeKey,
-    /// How many work on local copies who entered under this document.
-    inside: AtomicU64,
+    /// Number of live [`EntryGuard`]s under this document.
+    guards: AtomicU64,
 }
 
-impl Formed {
-    /// Prepares a chosen document for requests.
-    pub fn new(document: Sealed) -> Self {
+impl FormedCluster {
+    pub fn new(document: SealedDocument) -> Self {
         let token_key = TokenKey::new(document.token_secret.0);
         let tree_key = TreeKey::new(&document.token_secret.0);
-        Self { ring: Ring::new(document), token_key, tree_key, inside: AtomicU64::new(0) }
+        Self { ring: Ring::new(document), token_key, tree_key, guards: AtomicU64::new(0) }
     }
 
-    /// The digest by which reads compare an encoded set; none if it is empty.
+    /// Returns the digest by which reads compare an encoded sibling set, or `None` if it is empty.
     pub fn digest(&self, set: &[u8]) -> Option<[u8; 16]> {
         (!Record::is_empty_set(set)).then(|| self.tree_key.digest(&[], set).0)
     }
 }
 
-/// One instant.
+/// An immutable snapshot of the cluster, as seen from this node.
 #[derive(Debug, Clone)]
-pub struct View {
+pub struct ClusterView {
     pub me: NodeId,
-    /// This node's data center.
     pub datacenter: String,
-    /// Absent until the cluster is formed or this node has learnt of it.
-    pub formed: Option<Arc<Formed>>,
-    /// Every member heard of, this node too.
-    pub members: BTreeMap<NodeId, Member>,
-    /// Why this node serves no data at the moment, if so.
-    pub retired: Option<String>,
-    /// This node left by an operation that the document remembers: it keeps and reads nothing, and hands over
-    /// to owners what clients still ask of it.
+    /// `None` until the cluster is formed and this node has its document.
+    pub formed: Option<Arc<FormedCluster>>,
+    /// All known members, including this node.
+    pub members: BTreeMap<NodeId, MemberInfo>,
+    /// Set while this node serves no data.
+    pub not_serving_reason: Option<String>,
+    /// Whether this node has left the cluster, according to the cluster document. It then stores
+    /// and reads nothing, and forwards client requests to the owners.
     pub left: bool,
-    /// Copies that this node came to hold after this epoch are used, also while it is `retired`: it makes
-    /// the others anew. None: no copy of it is used.
-    pub above: Option<u64>,
-    /// Partitions that nobody enters, since this node is about to begin anew in them.
+    /// Replicas that this node gained after this epoch are usable, even while it is otherwise not
+    /// serving and rebuilds the rest. `None` if no replica is usable.
+    pub usable_after_epoch: Option<u64>,
+    /// Partitions that issue no guards, because this node is about to rebuild them.
     pub closed: Arc<BTreeSet<Partition>>,
-    /// The generation of this node when this was the newest view, or one before: whatever is read or
-    /// minted by this view is stamped with it.
+    /// This node's generation, which may lag behind the current one. Data that is read or written
+    /// under this view is tagged with it.
     pub generation: u64,
-    /// Enough peers have confirmed since the start that this node's volume was not rolled back.
+    /// Whether enough peers have confirmed since startup that this node's volume was not rolled
+    /// back.
     pub confirmed: bool,
-    /// A member is known to run a version before 0.8.
+    /// Whether a member is known to run a version before 0.8.
     pub is_upgrading: bool,
 }
 
-impl View {
-    /// The view of a node that has heard of nobody.
+impl ClusterView {
     pub fn blank(me: NodeId, datacenter: &str) -> Self {
         Self {
             me,
             datacenter: datacenter.to_string(),
             formed: None,
             members: BTreeMap::new(),
-            retired: None,
+            not_serving_reason: None,
             left: false,
-            above: Some(0),
+            usable_after_epoch: Some(0),
             closed: Arc::default(),
             generation: 0,
             confirmed: false,
@@ -131,11 +133,9 @@ impl View {
         }
     }
 
-    /// Whether this node takes part in atomic operations. Unlike plain data, a vote cannot be repaired later.
-    ///
-    /// # Errors
-    /// It may have forgotten earlier votes.
-    pub fn may_vote(&self) -> Result<(), Refusal> {
+    /// Checks that this node may vote in atomic operations. It may not until peers confirm that its
+    /// volume was not rolled back, because a forgotten vote, unlike data, cannot be repaired later.
+    pub fn check_can_vote(&self) -> Result<(), Refusal> {
         let unconfirmed = || {
             Refusal::NotServing(
                 "too few peers have confirmed that its volume was not rolled back".to_string(),
@@ -144,30 +144,35 @@ impl View {
         self.confirmed.then_some(()).ok_or_else(unconfirmed)
     }
 
-    /// Why this node's copy of a partition is not used; none while it is, or where it has none and serves.
-    pub fn unused(&self, partition: Partition) -> Option<&str> {
-        let reason = self.retired.as_deref()?;
+    /// Returns the reason that the local replica of `partition` is unusable. `None` if it is
+    /// usable, or if the node is serving and has no such replica.
+    pub fn unusable_reason(&self, partition: Partition) -> Option<&str> {
+        let reason = self.not_serving_reason.as_deref()?;
         let document = self.formed.as_ref().map(|formed| formed.ring.document());
         let entry = document.and_then(|document| document.entry(partition));
         let since = entry.and_then(|entry| entry.tenure(self.me));
-        let used = self.above.zip(since).is_some_and(|(above, since)| since > above);
-        (!used).then_some(reason)
+        let usable = self
+            .usable_after_epoch
+            .zip(since)
+            .is_some_and(|(usable_after, since)| since > usable_after);
+        (!usable).then_some(reason)
     }
 
-    /// Whether requests are planned alike under both views. Most gossip changes nothing that matters to them.
-    pub fn routes_like(&self, other: &Self) -> bool {
-        self.generation == other.generation && self.has_topology_of(other)
+    /// Whether requests are routed identically under both views. Most gossip does not affect
+    /// routing.
+    pub fn routes_same_as(&self, other: &Self) -> bool {
+        self.generation == other.generation && self.has_same_topology(other)
     }
 
-    fn has_topology_of(&self, other: &Self) -> bool {
-        fn members(view: &View) -> impl Iterator<Item = impl PartialEq> {
+    fn has_same_topology(&self, other: &Self) -> bool {
+        fn members(view: &ClusterView) -> impl Iterator<Item = impl PartialEq> {
             view.members.iter().map(|(node, member)| {
                 (node, &member.peer_address, member.status, member.serves, member.process)
             })
         }
         self.formed.as_ref().map(Arc::as_ptr) == other.formed.as_ref().map(Arc::as_ptr)
-            && (&self.retired, self.left, self.is_upgrading)
-                == (&other.retired, other.left, other.is_upgrading)
+            && (&self.not_serving_reason, self.left, self.is_upgrading)
+                == (&other.not_serving_reason, other.left, other.is_upgrading)
             && members(self).eq(members(other))
     }
 
@@ -178,256 +183,262 @@ impl View {
         listed.any(|node| self.members.get(node).is_some_and(|member| member.outdated))
     }
 
-    /// Epoch of the newest document here; 0 without one.
     pub fn epoch(&self) -> u64 {
         self.formed.as_ref().map_or(0, |formed| formed.ring.epoch())
     }
 
-    /// Where a member listens for peers, unless it is known to be down.
+    /// Returns a member's peer address, unless it is known to be down.
     pub fn reachable(&self, node: NodeId) -> Option<&str> {
         let member = self.members.get(&node)?;
-        (member.status != Status::Down).then_some(member.peer_address.as_str())
+        (member.status != MemberStatus::Down).then_some(member.peer_address.as_str())
     }
 
-    /// Lower is better: alive, suspect, and last those that are down, unknown or said to serve nothing.
+    /// Ranks a member, lowest first: alive, then suspect, then down, unknown or not serving.
     pub fn rank(&self, node: NodeId) -> u8 {
         match self.members.get(&node).filter(|member| member.serves).map(|m| m.status) {
-            Some(Status::Alive) => 0,
-            Some(Status::Suspect) => 1,
-            Some(Status::Down) | None => 2,
+            Some(MemberStatus::Alive) => 0,
+            Some(MemberStatus::Suspect) => 1,
+            Some(MemberStatus::Down) | None => 2,
         }
     }
 }
 
-/// What a copy is asked for.
+/// The role in which a request addresses this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Duty {
-    /// To store a write, or what a read or another node found.
+pub enum ReplicaRole {
+    /// An owner that stores a write or a repair.
     Store,
-    /// To answer a read.
-    Answer,
-    /// To keep something for owners that are down.
-    StandIn,
+    /// An owner that serves a read.
+    Read,
+    /// A fallback replica for owners that are down.
+    Fallback,
 }
 
-impl View {
-    /// Checks that the local replica of a partition is open under this version of its entry.
-    ///
-    /// # Errors
-    /// [`OtherVersion`].
-    pub fn is_open(&self, route: Route) -> Result<(), OtherVersion> {
-        let ring = &self.formed.as_ref().ok_or(OtherVersion { epoch: 0 })?.ring;
+impl ClusterView {
+    /// Checks that the route matches this node's entry for the partition, and that it is not
+    /// closed.
+    pub fn check_open(&self, route: Route) -> Result<(), EntryMismatch> {
+        let ring = &self.formed.as_ref().ok_or(EntryMismatch { epoch: 0 })?.ring;
         if ring.version(route.partition) != Some((route.version, route.entry_hash)) {
-            return Err(OtherVersion { epoch: ring.epoch() });
+            return Err(EntryMismatch { epoch: ring.epoch() });
         }
         if self.closed.contains(&route.partition) {
-            // The document that rebuilds the replica is already stored.
-            return Err(OtherVersion { epoch: ring.epoch() + 1 });
+            // The partition is closed for a rebuild. The document that starts the rebuild is
+            // persisted but not yet in this view, so report the next epoch.
+            return Err(EntryMismatch { epoch: ring.epoch() + 1 });
         }
         Ok(())
     }
 
-    /// Whether this node does what another asks of it by a version of the partition's entry: the rules are those that
-    /// the models of moves are searched with (`kvasir_core::ring::moves`).
-    ///
-    /// # Errors
-    /// Why not; [`Refusal::BehindSender`] where the sender knows a newer document.
-    pub fn judge(&self, route: Route, duty: Duty) -> Result<(), Refusal> {
+    /// Checks that this node has `role` under the route's version of the partition entry, by the
+    /// model-checked rules of `kvasir_core::ring::moves`. Fails with [`Refusal::BehindSender`] if
+    /// the sender has a newer document.
+    pub fn check_role(&self, route: Route, role: ReplicaRole) -> Result<(), Refusal> {
         let not_formed =
             || Refusal::NotServing("this node is not part of a cluster yet".to_string());
         let ring = &self.formed.as_ref().ok_or_else(not_formed)?.ring;
         let (partition, epoch) = (route.partition, ring.epoch());
-        let unused = self.unused(partition);
-        let no = |why| Err(unused.map_or(why, |reason| Refusal::NotServing(reason.to_string())));
-        let Some((own, entry_hash)) = ring.version(partition) else {
-            return no(Refusal::stale(epoch));
+        let unusable = self.unusable_reason(partition);
+        let refuse = |refusal| {
+            Err(unusable.map_or(refusal, |reason| Refusal::NotServing(reason.to_string())))
         };
-        match moves::admit(own, route.version) {
+        let Some((local_version, entry_hash)) = ring.version(partition) else {
+            return refuse(Refusal::stale(epoch));
+        };
+        match moves::admit(local_version, route.version) {
             Admission::Serve if entry_hash == route.entry_hash => {}
-            // No version is of a later epoch than its document.
+            // An entry's version never exceeds its document's epoch, so the sender is ahead.
             Admission::AdoptFirst if route.version > epoch => {
-                return no(Refusal::BehindSender { epoch });
+                return refuse(Refusal::BehindSender { epoch });
             }
-            _ => return no(Refusal::stale(epoch)),
+            _ => return refuse(Refusal::stale(epoch)),
         }
-        let held = ring.place_of(partition, self.me);
-        let does = |rule: fn(&LocalCopy<NodeId>, &Place<NodeId>) -> bool| {
-            held.is_some_and(|(place, since)| {
-                let condition =
-                    if unused.is_some() { Condition::Forgotten } else { Condition::Whole };
-                let copy = LocalCopy { holder: Holder { node: self.me, since }, condition };
-                rule(&copy, &place)
+        let slot = ring.stage_of(partition, self.me);
+        let satisfies = |rule: fn(&LocalReplica<NodeId>, &SlotStage<NodeId>) -> bool| {
+            slot.is_some_and(|(stage, since)| {
+                let condition = if unusable.is_some() {
+                    ReplicaCondition::RolledBack
+                } else {
+                    ReplicaCondition::Intact
+                };
+                let replica = LocalReplica { holder: Holder { node: self.me, since }, condition };
+                rule(&replica, &stage)
             })
         };
-        let stores = does(|copy, place| copy.acknowledges(place).is_some());
-        match duty {
-            Duty::Store if stores => Ok(()),
-            Duty::Answer if does(LocalCopy::answers_reads) => Ok(()),
-            Duty::StandIn if stores => {
-                let why = "an owner of the key cannot also be its fallback node";
-                Err(Refusal::Malformed(why.to_string()))
+        let stores = satisfies(|replica, stage| replica.acknowledges_as(stage).is_some());
+        match role {
+            ReplicaRole::Store if stores => Ok(()),
+            ReplicaRole::Read if satisfies(LocalReplica::serves_reads) => Ok(()),
+            ReplicaRole::Fallback if stores => {
+                let refusal = "an owner of the key cannot also be its fallback node";
+                Err(Refusal::Malformed(refusal.to_string()))
             }
-            Duty::StandIn if unused.is_none() => Ok(()),
-            _ => no(Refusal::NotOwner { epoch }),
+            ReplicaRole::Fallback if unusable.is_none() => Ok(()),
+            _ => refuse(Refusal::NotOwner { epoch }),
         }
     }
 }
 
-/// Leave to work on a local copy under one version of its partition's entry; ends when dropped.
+/// Marks work on the local replica as in progress. Fencing for a newer cluster document does not
+/// complete until this guard is dropped.
 #[derive(Debug)]
-pub struct Pass(Arc<Formed>);
+pub struct EntryGuard(Arc<FormedCluster>);
 
-impl Pass {
-    fn enter(formed: &Arc<Formed>) -> Self {
-        formed.inside.fetch_add(1, Ordering::SeqCst);
+impl EntryGuard {
+    fn enter(formed: &Arc<FormedCluster>) -> Self {
+        formed.guards.fetch_add(1, Ordering::SeqCst);
         fence(Ordering::SeqCst);
         Self(formed.clone())
     }
 }
 
-impl Drop for Pass {
+impl Drop for EntryGuard {
     fn drop(&mut self) {
-        self.0.inside.fetch_sub(1, Ordering::SeqCst);
+        self.0.guards.fetch_sub(1, Ordering::SeqCst);
     }
 }
 
-/// The partition's entry is not at that version here. Nothing was done.
+/// The partition's entry has a different version on this node. Nothing was done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct OtherVersion {
-    /// Epoch of the newest document here.
+pub struct EntryMismatch {
     pub epoch: u64,
 }
 
-impl From<OtherVersion> for Refusal {
-    fn from(other: OtherVersion) -> Self {
+impl From<EntryMismatch> for Refusal {
+    fn from(other: EntryMismatch) -> Self {
         Self::stale(other.epoch)
     }
 }
 
 /// The current view, shared by all threads of a node.
 #[derive(Debug)]
-pub struct Views {
-    now: ArcSwap<View>,
-    /// Rises only once the document before is in `before`.
+pub struct SharedView {
+    current: ArcSwap<ClusterView>,
+    /// Advances only after the previous document was added to `previous`.
     epoch: AtomicU64,
-    /// Unlike a watch channel, it wakes in a fixed order, so that a simulation can be replayed.
-    topology: Notify,
-    /// Documents before the newest under which somebody may still be inside.
-    before: Mutex<Vec<Arc<Formed>>>,
+    /// Not a watch channel, because `Notify` wakes in a fixed order, which simulations need to
+    /// replay.
+    topology_changed: Notify,
+    /// Older documents that may still have guards.
+    previous: Mutex<Vec<Arc<FormedCluster>>>,
 }
 
-impl Views {
-    /// Starts with a view.
-    pub fn new(view: View) -> Self {
+impl SharedView {
+    pub fn new(view: ClusterView) -> Self {
         let epoch = AtomicU64::new(view.epoch());
         Self {
-            now: ArcSwap::from_pointee(view),
+            current: ArcSwap::from_pointee(view),
             epoch,
-            topology: Notify::new(),
-            before: Mutex::default(),
+            topology_changed: Notify::new(),
+            previous: Mutex::default(),
         }
     }
 
-    /// The newest view; stays valid while it is held.
-    pub fn load(&self) -> Arc<View> {
-        self.now.load_full()
+    pub fn load(&self) -> Arc<ClusterView> {
+        self.current.load_full()
     }
 
-    /// Looks at the newest view. Cheaper than [`Self::load`], whose reference count all workers share.
-    pub fn peek<T>(&self, look: impl FnOnce(&Arc<View>) -> T) -> T {
-        look(&self.now.load())
+    /// Calls `read` with the newest view. Cheaper than [`Self::load`], whose reference count all
+    /// workers share.
+    pub fn peek<T>(&self, read: impl FnOnce(&Arc<ClusterView>) -> T) -> T {
+        read(&self.current.load())
     }
 
     /// Replaces the view. Only the control tasks call this.
-    pub fn store(&self, view: View) {
+    pub fn store(&self, view: ClusterView) {
         let epoch = view.epoch();
         let formed = view.formed.clone();
         let view = Arc::new(view);
-        let old = self.now.swap(view.clone());
-        let same = |other: &Arc<Formed>| formed.as_ref().is_some_and(|now| Arc::ptr_eq(now, other));
+        let old = self.current.swap(view.clone());
+        let same = |other: &Arc<FormedCluster>| {
+            formed.as_ref().is_some_and(|current| Arc::ptr_eq(current, other))
+        };
         if let Some(old) = old.formed.clone().filter(|old| !same(old)) {
-            self.before.lock().unwrap_or_else(PoisonError::into_inner).push(old);
+            self.previous.lock().unwrap_or_else(PoisonError::into_inner).push(old);
         }
         self.epoch.store(epoch, Ordering::SeqCst);
-        if !view.has_topology_of(&old) {
-            self.topology.notify_waiters();
+        if !view.has_same_topology(&old) {
+            self.topology_changed.notify_waiters();
         }
     }
 
-    /// Waits until a condition holds. It is checked now, with each new cluster document, and when a
-    /// member fails, recovers or restarts.
-    pub async fn until(&self, holds: impl Fn() -> bool) {
+    /// Waits until `condition` holds. It is checked immediately, with each new cluster document,
+    /// and when a member fails, recovers or restarts.
+    pub async fn wait_until(&self, condition: impl Fn() -> bool) {
         loop {
-            let changed = self.topology.notified();
-            if holds() {
+            let changed = self.topology_changed.notified();
+            if condition() {
                 return;
             }
             changed.await;
         }
     }
 
-    /// Waits until the document of this epoch or a newer one is in force here. False: it is not yet.
-    pub async fn reach(&self, epoch: u64, until: Instant) -> bool {
-        let reached = self.until(|| self.epoch.load(Ordering::SeqCst) >= epoch);
-        tokio::time::timeout_at(until, reached).await.is_ok()
+    /// Waits for a document of at least this epoch. Returns false if `deadline` passes first.
+    pub async fn wait_for_epoch(&self, epoch: u64, deadline: Instant) -> bool {
+        let reached = self.wait_until(|| self.epoch.load(Ordering::SeqCst) >= epoch);
+        tokio::time::timeout_at(deadline, reached).await.is_ok()
     }
 
-    /// Leave to work on the local copy of a partition whose entry has this version and hash.
-    ///
-    /// # Errors
-    /// [`OtherVersion`].
+    /// Returns a guard for work on the local replica, if its entry has this version and hash.
     pub fn enter(
         &self,
         partition: Partition,
         version: u64,
         entry_hash: u64,
-    ) -> Result<Pass, OtherVersion> {
+    ) -> Result<EntryGuard, EntryMismatch> {
         loop {
-            let view = self.now.load();
-            let formed = view.formed.as_ref().ok_or(OtherVersion { epoch: 0 })?;
-            view.is_open(Route { partition, version, entry_hash })?;
-            let pass = Pass::enter(formed);
-            let now = self.now.load();
-            if now.formed.as_ref().is_some_and(|now| Arc::ptr_eq(now, formed)) {
-                return Ok(pass);
+            let view = self.current.load();
+            let formed = view.formed.as_ref().ok_or(EntryMismatch { epoch: 0 })?;
+            view.check_open(Route { partition, version, entry_hash })?;
+            let guard = EntryGuard::enter(formed);
+            let current = self.current.load();
+            if current.formed.as_ref().is_some_and(|current| Arc::ptr_eq(current, formed)) {
+                return Ok(guard);
             }
         }
     }
 
-    /// One pass for all partitions for which the returned view [is open](View::is_open). None without a document.
-    pub fn enter_all(&self) -> Option<(Arc<View>, Pass)> {
+    /// Returns the newest view, and one guard that covers every partition for which the view passes
+    /// [`ClusterView::check_open`]. `None` without a document.
+    pub fn enter_all(&self) -> Option<(Arc<ClusterView>, EntryGuard)> {
         loop {
-            let pass = Pass::enter(self.now.load().formed.as_ref()?);
-            let now = self.load();
-            if now.formed.as_ref().is_some_and(|now| Arc::ptr_eq(now, &pass.0)) {
-                return Some((now, pass));
+            let guard = EntryGuard::enter(self.current.load().formed.as_ref()?);
+            let current = self.load();
+            if current.formed.as_ref().is_some_and(|current| Arc::ptr_eq(current, &guard.0)) {
+                return Some((current, guard));
             }
         }
     }
 
-    /// The epoch of the document in force, if by it the entry of a partition is another than this one.
-    pub fn overtook(&self, partition: Partition, version: u64, entry_hash: u64) -> Option<u64> {
-        let view = self.now.load();
+    /// Returns the current epoch if the partition's entry no longer has this version and hash.
+    pub fn superseded_at(
+        &self,
+        partition: Partition,
+        version: u64,
+        entry_hash: u64,
+    ) -> Option<u64> {
+        let view = self.current.load();
         let ring = &view.formed.as_ref()?.ring;
         (ring.version(partition) != Some((version, entry_hash))).then(|| ring.epoch())
     }
 
-    /// Whether nobody is inside any more who entered before the newest view came with its document.
-    pub fn quiet(&self) -> bool {
+    /// Whether all guards from before the newest view's document have been dropped.
+    pub fn is_drained(&self) -> bool {
         fence(Ordering::SeqCst);
-        let mut before = self.before.lock().unwrap_or_else(PoisonError::into_inner);
-        before.retain(|old| old.inside.load(Ordering::SeqCst) > 0);
-        before.is_empty()
+        let mut previous = self.previous.lock().unwrap_or_else(PoisonError::into_inner);
+        previous.retain(|old| old.guards.load(Ordering::SeqCst) > 0);
+        previous.is_empty()
     }
 
-    /// The newest epoch whose versions are fenced here: nobody is inside who entered under an older
-    /// document, and nobody can enter under one. 0 without a document.
+    /// Returns the newest fenced epoch: no guard of an older document exists, and none can be
+    /// acquired. 0 without a document.
     pub fn fenced(&self) -> u64 {
-        let newest = self.now.load().epoch();
+        let newest = self.current.load().epoch();
         fence(Ordering::SeqCst);
-        let mut before = self.before.lock().unwrap_or_else(PoisonError::into_inner);
-        before.retain(|old| old.inside.load(Ordering::SeqCst) > 0);
-        before.iter().map(|old| old.ring.epoch()).min().unwrap_or(newest)
+        let mut previous = self.previous.lock().unwrap_or_else(PoisonError::into_inner);
+        previous.retain(|old| old.guards.load(Ordering::SeqCst) > 0);
+        previous.iter().map(|old| old.ring.epoch()).min().unwrap_or(newest)
     }
 }
 
@@ -435,18 +446,18 @@ impl Views {
 pub(crate) mod tests {
     use super::*;
     use kvasir_core::id::ClusterId;
-    use kvasir_core::reclaim::Held;
+    use kvasir_core::reclaim::FallbackReport;
     use kvasir_core::ring::{
-        BucketSettings, Document, Member as Place, MemberState, NewCluster, TokenSecret,
+        BucketSettings, Document, Member, MemberState, NewCluster, TokenSecret,
     };
 
     pub fn me() -> NodeId {
         NodeId::from_bytes([1; 16])
     }
 
-    /// One member with one copy of two partitions.
+    /// A document with one member, two partitions and replication factor 1.
     pub fn first() -> Document {
-        let place = Place {
+        let member = Member {
             machine: "m".into(),
             rack: String::new(),
             zone: String::new(),
@@ -460,16 +471,16 @@ pub(crate) mod tests {
             seed: 1,
             token_secret: TokenSecret([1; 32]),
             partition_bits: 1,
-            members: BTreeMap::from([(me(), place)]),
+            members: BTreeMap::from([(me(), member)]),
             replication: BTreeMap::from([("dc1".into(), 1)]),
             defaults: BucketSettings::default(),
         };
-        Document::first(new).expect("one machine is enough for one copy").0
+        Document::first(new).expect("one machine is enough for one replica").0
     }
 
-    fn view(document: &Document) -> View {
-        let formed = Some(Arc::new(Formed::new(Sealed::new(document.clone()))));
-        View { formed, ..View::blank(me(), "dc1") }
+    fn view(document: &Document) -> ClusterView {
+        let formed = Some(Arc::new(FormedCluster::new(SealedDocument::new(document.clone()))));
+        ClusterView { formed, ..ClusterView::blank(me(), "dc1") }
     }
 
     fn version(document: &Document, index: u32) -> (Partition, u64, u64) {
@@ -478,84 +489,116 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_newer_version_shuts_out_older_ones_and_is_fenced_once_they_left() {
+    fn fence_rejects_old_versions_and_waits_for_guards() {
         let document = first();
-        let views = Views::new(view(&document));
-        let [(one, v, h), (other, w, i)] = [version(&document, 0), version(&document, 1)];
-        let inside = views.enter(one, v, h).unwrap();
+        let views = SharedView::new(view(&document));
+        let [(partition, v, h), (other, w, i)] = [version(&document, 0), version(&document, 1)];
+        let guard = views.enter(partition, v, h).unwrap();
         assert_eq!(views.fenced(), 1);
         let mut child = document.child();
         child.table[0].version = 2;
         views.store(view(&child));
-        assert_eq!(views.enter(one, v, h).unwrap_err(), OtherVersion { epoch: 2 });
-        assert!(views.enter(other, w, i).is_ok(), "an entry that did not change goes on");
-        assert_eq!((views.overtook(one, v, h), views.overtook(other, w, i)), (Some(2), None));
-        assert_eq!(views.fenced(), 1, "somebody is still inside");
-        drop(inside);
+        assert_eq!(views.enter(partition, v, h).unwrap_err(), EntryMismatch { epoch: 2 });
+        assert!(views.enter(other, w, i).is_ok(), "an unchanged entry stays open");
+        assert_eq!(
+            (views.superseded_at(partition, v, h), views.superseded_at(other, w, i)),
+            (Some(2), None)
+        );
+        assert_eq!(views.fenced(), 1, "an old guard is still held");
+        drop(guard);
         assert_eq!(views.fenced(), 2);
-        // The same document again, with another member list, is no newer one.
-        let again = View::clone(&views.load());
+        // Storing the same document again, as for a new member list, does not make it a newer one.
+        let again = ClusterView::clone(&views.load());
         views.store(again);
         assert_eq!(views.fenced(), 2);
     }
 
     #[test]
-    fn of_two_processes_with_one_id_the_later_start_may_bring_data() {
-        let listed = |status| Member {
+    fn duplicate_process_is_accepted_only_from_later_boot() {
+        let listed = |status| MemberInfo {
             peer_address: "a:1".into(),
             status,
             serves: true,
-            report: Report { generation: 0, document: 0, held: Held::default() },
+            report: MemberReport {
+                generation: 0,
+                document: 0,
+                fallbacks: FallbackReport::default(),
+            },
             process: (5, 40),
             outdated: false,
         };
-        let alive = listed(Status::Alive);
-        assert!(alive.may_be((5, 40)) && alive.may_be((3, 40)), "it is the same process");
-        assert!(alive.may_be((6, 1)) && alive.may_be((5, 41)), "a later start");
-        assert!(!alive.may_be((4, 99)) && !alive.may_be((5, 39)), "a copy of the volume");
-        assert!(listed(Status::Suspect).may_be((4, 99)) && listed(Status::Down).may_be((4, 99)));
+        let alive = listed(MemberStatus::Alive);
+        assert!(
+            alive.accepts_process((5, 40)) && alive.accepts_process((3, 40)),
+            "it is the same process"
+        );
+        assert!(alive.accepts_process((6, 1)) && alive.accepts_process((5, 41)), "a later boot");
+        assert!(
+            !alive.accepts_process((4, 99)) && !alive.accepts_process((5, 39)),
+            "a cloned volume"
+        );
+        assert!(
+            listed(MemberStatus::Suspect).accepts_process((4, 99))
+                && listed(MemberStatus::Down).accepts_process((4, 99))
+        );
     }
 
     #[test]
-    fn a_closed_partition_lets_nobody_in_until_the_newer_document_is_in_force() {
+    fn closed_partition_rejects_entry_until_newer_document() {
         let document = first();
-        let views = Views::new(view(&document));
-        let [(one, v, h), (other, w, i)] = [version(&document, 0), version(&document, 1)];
-        let inside = views.enter(one, v, h).unwrap();
-        // The same document made ready once more: whoever entered before is told apart.
-        views.store(View { closed: Arc::new(BTreeSet::from([one])), ..view(&document) });
-        assert_eq!(views.enter(one, v, h).unwrap_err(), OtherVersion { epoch: 2 });
-        assert!(views.enter(other, w, i).is_ok(), "an entry that is not closed goes on");
-        assert!(!views.quiet(), "somebody is still inside");
-        drop(inside);
-        assert!(views.quiet());
+        let views = SharedView::new(view(&document));
+        let [(partition, v, h), (other, w, i)] = [version(&document, 0), version(&document, 1)];
+        let guard = views.enter(partition, v, h).unwrap();
+        // `view` builds a new `FormedCluster`, so that earlier guards are counted apart from later
+        // ones.
+        views.store(ClusterView {
+            closed: Arc::new(BTreeSet::from([partition])),
+            ..view(&document)
+        });
+        assert_eq!(views.enter(partition, v, h).unwrap_err(), EntryMismatch { epoch: 2 });
+        assert!(views.enter(other, w, i).is_ok(), "other partitions stay open");
+        assert!(!views.is_drained(), "an old guard is still held");
+        drop(guard);
+        assert!(views.is_drained());
         views.store(view(&document.child()));
-        assert!(views.enter(one, v, h).is_ok());
+        assert!(views.enter(partition, v, h).is_ok());
     }
 
     #[test]
-    fn a_node_that_is_rebuilt_uses_what_it_holds_since_then() {
+    fn rebuilding_node_uses_only_replicas_of_later_tenures() {
         let document = first();
-        let of = Partition { k: 1, index: 0 };
-        let retired = |above| View { retired: Some("old".into()), above, ..view(&document) };
-        assert_eq!(view(&document).unused(of), None);
-        assert_eq!(retired(Some(0)).unused(of), None, "its tenure began in epoch 1");
-        assert_eq!(retired(Some(1)).unused(of), Some("old"));
-        assert_eq!(retired(None).unused(of), Some("old"));
-        let stranger = View { me: NodeId::from_bytes([2; 16]), ..retired(Some(0)) };
-        assert_eq!(stranger.unused(of), Some("old"), "it may not stand in either");
+        let partition = Partition { k: 1, index: 0 };
+        let not_serving = |above| ClusterView {
+            not_serving_reason: Some("old".into()),
+            usable_after_epoch: above,
+            ..view(&document)
+        };
+        assert_eq!(view(&document).unusable_reason(partition), None);
+        assert_eq!(
+            not_serving(Some(0)).unusable_reason(partition),
+            None,
+            "its tenure began in epoch 1"
+        );
+        assert_eq!(not_serving(Some(1)).unusable_reason(partition), Some("old"));
+        assert_eq!(not_serving(None).unusable_reason(partition), Some("old"));
+        let stranger = ClusterView { me: NodeId::from_bytes([2; 16]), ..not_serving(Some(0)) };
+        assert_eq!(
+            stranger.unusable_reason(partition),
+            Some("old"),
+            "it may not be a fallback either"
+        );
     }
 
     #[tokio::test(start_paused = true)]
-    async fn whoever_waits_for_an_epoch_is_told_when_it_is_there() {
+    async fn epoch_waiter_wakes_when_document_arrives() {
         let document = first();
-        let views = Arc::new(Views::new(View::blank(me(), "dc1")));
-        let soon = || Instant::now() + std::time::Duration::from_secs(1);
-        assert!(!views.reach(1, soon()).await);
+        let views = Arc::new(SharedView::new(ClusterView::blank(me(), "dc1")));
+        let deadline = || Instant::now() + std::time::Duration::from_secs(1);
+        assert!(!views.wait_for_epoch(1, deadline()).await);
         let waiting = views.clone();
-        let told = tokio::spawn(async move { waiting.reach(1, soon()).await });
+        let reached = tokio::spawn(async move { waiting.wait_for_epoch(1, deadline()).await });
         views.store(view(&document));
-        assert!(told.await.unwrap());
-        assert!(views.reach(1, soon()).await);
+        assert!(reached.await.unwrap());
+        assert!(views.wait_for_epoch(1, deadline()).await);
     }
 }

@@ -1,7 +1,9 @@
-//! Change notification for watched keys, by their hash. `coordinator/watch.rs` has the protocol.
+//! Change notification for watched keys, identified by their hash. `coordinator/watch.rs`
+//! implements the protocol.
 //!
-//! A node keeps its own waiting requests, and as an owner the nodes that have registered for a key. A registration is good for
-//! one notification. All of it is in memory: a watcher registers again when an owner has restarted.
+//! A node tracks its own waiting requests and, as an owner, the nodes that have registered for a
+//! key. A registration yields one notification. All state is in memory, so a watcher registers
+//! again after an owner restarts.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering, fence};
@@ -12,11 +14,11 @@ use smallvec::SmallVec;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::Instant;
 
-/// Registrations, with the notifications that they have led to and that are not sent yet.
+/// Limit on registrations plus unsent notifications.
 const ENTRIES_MAX: usize = 1 << 20;
-/// Every write looks for registrations while there are any, so they are under several locks.
+/// The registrations are sharded because every write looks them up while any exist.
 const SHARDS: usize = 16;
-/// Reads that watchers make at a time. They take turns instead of the admission of other requests.
+/// Maximum concurrent reads by watchers, which queue here and bypass normal admission control.
 const READS_MAX: usize = 128;
 
 type Registrations = HashMap<u64, SmallVec<[(NodeId, Instant); 1]>>;
@@ -24,9 +26,9 @@ type Registrations = HashMap<u64, SmallVec<[(NodeId, Instant); 1]>>;
 pub struct Watches {
     registrations: [Mutex<Registrations>; SHARDS],
     entries: AtomicUsize,
-    /// The keys that have changed, by the node to tell.
+    /// Changed keys, by the node to notify.
     due: Mutex<BTreeMap<NodeId, Vec<u64>>>,
-    /// Raised when `due` has grown.
+    /// Notified when `due` grows.
     pub has_due: Notify,
     waiters: Mutex<BTreeMap<u64, watch::Sender<()>>>,
     closed: AtomicBool,
@@ -52,7 +54,6 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A request that waits for a key.
 pub struct Waiter<'a> {
     pub woken: watch::Receiver<()>,
     watches: &'a Watches,
@@ -62,7 +63,8 @@ pub struct Waiter<'a> {
 impl Drop for Waiter<'_> {
     fn drop(&mut self) {
         let mut waiters = lock(&self.watches.waiters);
-        // Under the lock, so that the last of two that end together sees the other gone.
+        // Drop the receiver under the lock, so that the last of two concurrent drops sees that the
+        // other is gone.
         self.woken = watch::channel(()).1;
         if waiters.get(&self.key).is_some_and(watch::Sender::is_closed) {
             waiters.remove(&self.key);
@@ -75,26 +77,28 @@ impl Watches {
         lock(&self.registrations[key as usize % SHARDS])
     }
 
-    /// Has `node` notified of the next change before `until`; false if there is no room.
-    pub fn register(&self, key: u64, node: NodeId, until: Instant) -> bool {
+    /// Registers `node` to be notified of the key's next change before `expires_at`. Returns false
+    /// if the table is full.
+    pub fn register(&self, key: u64, node: NodeId, expires_at: Instant) -> bool {
         if self.entries.load(Ordering::Relaxed) >= ENTRIES_MAX {
             return false;
         }
         let mut shard = self.shard(key);
         let nodes = shard.entry(key).or_default();
-        match nodes.iter_mut().find(|(known, _)| *known == node) {
-            Some((_, known)) => *known = until.max(*known),
+        match nodes.iter_mut().find(|(existing, _)| *existing == node) {
+            Some((_, existing)) => *existing = expires_at.max(*existing),
             None => {
-                nodes.push((node, until));
+                nodes.push((node, expires_at));
                 self.entries.fetch_add(1, Ordering::SeqCst);
             }
         }
         true
     }
 
-    /// A change of the key has become visible.
+    /// Queues notifications for a key whose change has become visible.
     pub fn changed(&self, key: u64) {
-        // Either this sees a registration, or the read that follows that one sees the change.
+        // With this fence, either this call sees a concurrent registration, or the read that the
+        // watcher makes after registering sees the change.
         fence(Ordering::SeqCst);
         if self.entries.load(Ordering::Relaxed) == 0 {
             return;
@@ -105,7 +109,6 @@ impl Watches {
         self.has_due.notify_one();
     }
 
-    /// The nodes for which notifications wait.
     pub fn due_nodes(&self) -> Vec<NodeId> {
         lock(&self.due).keys().copied().collect()
     }
@@ -116,18 +119,17 @@ impl Watches {
         keys
     }
 
-    /// Drops the registrations whose time is over.
     pub fn expire(&self, now: Instant) {
         for shard in &self.registrations {
             let (mut shard, mut dropped) = (lock(shard), 0);
             shard.retain(|_, nodes| {
                 let before = nodes.len();
-                nodes.retain(|(_, until)| now < *until);
+                nodes.retain(|(_, expires_at)| now < *expires_at);
                 dropped += before - nodes.len();
                 !nodes.is_empty()
             });
-            let room = 2 * shard.len();
-            shard.shrink_to(room);
+            let capacity = 2 * shard.len();
+            shard.shrink_to(capacity);
             self.entries.fetch_sub(dropped, Ordering::Relaxed);
         }
     }
@@ -137,13 +139,13 @@ impl Watches {
         Waiter { woken, watches: self, key }
     }
 
-    /// An owner says that these keys have changed.
+    /// Wakes the waiters of keys that an owner reported as changed.
     pub fn wake(&self, keys: &[u64]) {
         let waiters = lock(&self.waiters);
         keys.iter().filter_map(|key| waiters.get(key)).for_each(|waiter| waiter.send_replace(()));
     }
 
-    /// Ends all waits, now and later: the node is stopping.
+    /// Ends all current and future waits, because the node is stopping.
     pub fn close(&self) {
         self.closed.store(true, Ordering::SeqCst);
         lock(&self.waiters).values().for_each(|waiter| waiter.send_replace(()));
@@ -161,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_registration_ends_with_one_notification_or_its_time() {
+    fn watch_registration_ends_on_notification_or_expiry() {
         let (watches, now) = (Watches::default(), Instant::now());
         let ([a, b], second) =
             ([1, 2].map(|n| NodeId::from_bytes([n; 16])), Duration::from_secs(1));
@@ -175,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_waiter_of_a_key_leaves_nothing() {
+    fn watch_entry_is_removed_with_its_last_waiter() {
         let watches = Watches::default();
         let [first, second, other] = [7, 7, 8].map(|key| watches.waiter(key));
         drop(first);

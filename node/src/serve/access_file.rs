@@ -1,57 +1,54 @@
-//! The access file: read at the start, and again every few seconds, since people and Secrets change it under the running
-//! node. One that cannot be used changes nothing: the log says so once, and a metric as long as it lasts.
+//! Loads the access file at startup and every few seconds afterwards, because administrators and
+//! Kubernetes Secrets change it while the node runs. An unusable file changes nothing. It is logged
+//! once, and shown by a metric until it is fixed.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use kvasir_core::access::Rules;
+use kvasir_core::access::AccessRules;
 
 use crate::config::{ConfigError, parse_users, read_users};
 use crate::edge::access::Access;
 
-/// How often the file is read again.
-const EVERY: Duration = Duration::from_secs(2);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The rules in the file. Blocks on the disk.
-///
-/// # Errors
-/// It cannot be read, or says something that cannot be.
-pub fn rules(path: &Path) -> Result<Rules, ConfigError> {
+/// Reads and parses the access file, blocking on the disk.
+pub fn load_rules(path: &Path) -> Result<AccessRules, ConfigError> {
     parse_users(path, &read_users(path)?)
 }
 
-/// Puts a changed file in force, for ever.
-pub async fn follow(path: PathBuf, access: Access) {
-    let (mut last, mut told) = (None, None);
+/// Applies changes to the file as they appear. Never returns.
+pub async fn reload_periodically(path: PathBuf, access: Access) {
+    let (mut last_text, mut last_error) = (None, None);
     loop {
         let file = path.clone();
-        let before = last.clone();
-        // A file of ten thousand users takes a while to parse, and most of the time it is the same.
-        let look = move || {
+        let previous = last_text.clone();
+        // Skip parsing if the text is unchanged, because 10,000 users are slow to parse.
+        let reload = move || {
             let text = read_users(&file).map_err(|error| error.to_string())?;
-            if before.as_ref() == Some(&text) {
+            if previous.as_ref() == Some(&text) {
                 return Ok(None);
             }
             let rules = parse_users(&file, &text).map_err(|error| error.to_string())?;
             Ok(Some((text, rules)))
         };
-        let read = tokio::task::spawn_blocking(look).await;
-        let failed = match read.unwrap_or_else(|error| Err(error.to_string())) {
+        let read = tokio::task::spawn_blocking(reload).await;
+        let failure = match read.unwrap_or_else(|error| Err(error.to_string())) {
             Ok(None) => None,
             Ok(Some((text, rules))) => {
-                if last.replace(text).is_some() {
+                if last_text.replace(text).is_some() {
                     tracing::info!(path = %path.display(), "the access file changed");
                 }
-                access.proofs().replace_rules(rules);
+                access.authenticator().replace_rules(rules);
                 None
             }
             Err(error) => Some(error),
         };
-        access.proofs().set_stale(failed.is_some());
-        if let Some(error) = failed.as_ref().filter(|_| told != failed) {
+        access.authenticator().set_stale(failure.is_some());
+        if let Some(error) = failure.as_ref().filter(|_| last_error != failure) {
             tracing::warn!(%error, "cannot reload the access file; keeping the previous one");
         }
-        told = failed;
-        tokio::time::sleep(EVERY).await;
+        last_error = failure;
+        tokio::time::sleep(RELOAD_INTERVAL).await;
     }
 }

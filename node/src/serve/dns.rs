@@ -1,6 +1,6 @@
-//! DNS cache for peer addresses: slow or failed lookups do not cut a node off from peers that it
-//! has reached before. When a name server's machine loses power, half of all lookups can take
-//! seconds for about a minute.
+//! A DNS cache for peer addresses, so that slow or failed lookups do not cut a node off from peers
+//! that it has reached before. For example, when a name server's machine loses power, half of all
+//! lookups can take seconds for about a minute.
 
 use std::collections::HashMap;
 use std::io;
@@ -12,73 +12,74 @@ use futures_util::future::BoxFuture;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
 
-/// A lookup that takes longer is late: the addresses that were found before are tried.
-const LATE: Duration = Duration::from_millis(200);
-/// Longest wait for who may not be at an earlier address any more.
-const REMEMBERED_MAX: Duration = Duration::from_millis(500);
-/// Names whose addresses are remembered; beyond it all are forgotten.
+/// If a lookup takes longer, the cached addresses are tried.
+const SLOW_LOOKUP: Duration = Duration::from_millis(200);
+/// Timeout for connecting to a cached address, which may be stale.
+const CACHED_CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+/// Maximum number of cached names. Beyond it, the cache is cleared.
 const NAMES_MAX: usize = 10_000;
 
 type Addresses = Vec<SocketAddr>;
 type Lookup = dyn Fn(String) -> BoxFuture<'static, io::Result<Addresses>> + Send + Sync;
 
-/// See the module. Clones share what was found.
+/// A caching resolver. Clones share the cache.
 #[derive(Clone)]
-pub struct Names {
+pub struct DnsCache {
     lookup: Arc<Lookup>,
-    found: Arc<Mutex<HashMap<String, Addresses>>>,
+    cache: Arc<Mutex<HashMap<String, Addresses>>>,
 }
 
-impl Default for Names {
+impl Default for DnsCache {
     fn default() -> Self {
-        Self::asking(|name| Box::pin(async move { Ok(lookup_host(name).await?.collect()) }))
+        Self::with_resolver(|name| Box::pin(async move { Ok(lookup_host(name).await?.collect()) }))
     }
 }
 
-impl Names {
-    fn asking(
+impl DnsCache {
+    fn with_resolver(
         lookup: impl Fn(String) -> BoxFuture<'static, io::Result<Addresses>> + Send + Sync + 'static,
     ) -> Self {
-        Self { lookup: Arc::new(lookup), found: Arc::default() }
+        Self { lookup: Arc::new(lookup), cache: Arc::default() }
     }
 
-    /// Connects to a host and port.
     pub async fn connect(&self, address: &str) -> io::Result<TcpStream> {
         if let Ok(address) = address.parse::<SocketAddr>() {
             return TcpStream::connect(address).await;
         }
         let mut lookup = tokio::spawn(self.clone().look_up(address.to_owned()));
-        let before = self.lock().get(address).cloned();
-        let Some(before) = before else {
+        let cached = self.lock().get(address).cloned();
+        let Some(cached) = cached else {
             return TcpStream::connect(&lookup.await??[..]).await;
         };
-        let answer = timeout(LATE, &mut lookup).await;
-        if let Ok(Ok(Ok(addresses))) = &answer {
+        let response = timeout(SLOW_LOOKUP, &mut lookup).await;
+        if let Ok(Ok(Ok(addresses))) = &response {
             return TcpStream::connect(&addresses[..]).await;
         }
-        if let Ok(Ok(stream)) = timeout(REMEMBERED_MAX, TcpStream::connect(&before[..])).await {
+        if let Ok(Ok(stream)) =
+            timeout(CACHED_CONNECT_TIMEOUT, TcpStream::connect(&cached[..])).await
+        {
             return Ok(stream);
         }
-        let addresses = match answer {
+        let addresses = match response {
             Ok(failed) => failed??,
             Err(_) => lookup.await??,
         };
         TcpStream::connect(&addresses[..]).await
     }
 
-    /// Looks a name up and remembers what was found, whether or not anybody still waits for it.
+    /// Resolves a name and caches the result, even if the caller has stopped waiting.
     async fn look_up(self, name: String) -> io::Result<Addresses> {
         let addresses = (self.lookup)(name.clone()).await?;
-        let mut found = self.lock();
-        if found.len() >= NAMES_MAX && !found.contains_key(&name) {
-            found.clear();
+        let mut cache = self.lock();
+        if cache.len() >= NAMES_MAX && !cache.contains_key(&name) {
+            cache.clear();
         }
-        found.insert(name, addresses.clone());
+        cache.insert(name, addresses.clone());
         Ok(addresses)
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, HashMap<String, Addresses>> {
-        self.found.lock().unwrap_or_else(PoisonError::into_inner)
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -93,14 +94,14 @@ mod tests {
 
     const HOUR: Duration = Duration::from_secs(3600);
 
-    /// A name service that gives these answers in turn, each after its time.
-    fn service(answers: Vec<(Duration, Option<SocketAddr>)>) -> Names {
-        let answers = Mutex::new(VecDeque::from(answers));
-        Names::asking(move |_| {
-            let (late, answer) = answers.lock().unwrap().pop_front().expect("another lookup");
+    /// A resolver that returns these responses in order, each after its delay.
+    fn scripted_resolver(responses: Vec<(Duration, Option<SocketAddr>)>) -> DnsCache {
+        let responses = Mutex::new(VecDeque::from(responses));
+        DnsCache::with_resolver(move |_| {
+            let (delay, response) = responses.lock().unwrap().pop_front().expect("another lookup");
             Box::pin(async move {
-                sleep(late).await;
-                answer.map(|address| vec![address]).ok_or(io::ErrorKind::HostUnreachable.into())
+                sleep(delay).await;
+                response.map(|address| vec![address]).ok_or(io::ErrorKind::HostUnreachable.into())
             })
         })
     }
@@ -112,35 +113,40 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_name_service_that_is_silent_or_fails_ends_nothing_that_worked() {
-        let (_listener, here) = listener().await;
-        let now = Duration::ZERO;
-        let names = service(vec![(now, Some(here)), (HOUR, None), (now, None)]);
+    async fn dns_cache_covers_slow_and_failed_lookups() {
+        let (_listener, address) = listener().await;
+        let no_delay = Duration::ZERO;
+        let dns =
+            scripted_resolver(vec![(no_delay, Some(address)), (HOUR, None), (no_delay, None)]);
         for _ in 0..3 {
-            let began = Instant::now();
-            assert_eq!(names.connect("node-1:8099").await.unwrap().peer_addr().unwrap(), here);
-            assert!(began.elapsed() < Duration::from_secs(60));
+            let started = Instant::now();
+            assert_eq!(dns.connect("node-1:8099").await.unwrap().peer_addr().unwrap(), address);
+            assert!(started.elapsed() < Duration::from_secs(60));
         }
     }
 
     #[tokio::test]
-    async fn a_node_that_moved_is_found_by_the_late_answer() {
-        let (gone, before) = listener().await;
-        let (_listener, here) = listener().await;
-        let now = Duration::ZERO;
-        let late = LATE + Duration::from_millis(100);
-        let names = service(vec![(now, Some(before)), (late, Some(here)), (HOUR, None)]);
-        names.connect("node-1:8099").await.unwrap();
-        drop(gone);
+    async fn dns_late_response_finds_a_moved_node() {
+        let (old_listener, old_address) = listener().await;
+        let (_listener, address) = listener().await;
+        let no_delay = Duration::ZERO;
+        let delay = SLOW_LOOKUP + Duration::from_millis(100);
+        let dns = scripted_resolver(vec![
+            (no_delay, Some(old_address)),
+            (delay, Some(address)),
+            (HOUR, None),
+        ]);
+        dns.connect("node-1:8099").await.unwrap();
+        drop(old_listener);
         for _ in 0..2 {
-            assert_eq!(names.connect("node-1:8099").await.unwrap().peer_addr().unwrap(), here);
+            assert_eq!(dns.connect("node-1:8099").await.unwrap().peer_addr().unwrap(), address);
         }
     }
 
     #[tokio::test]
-    async fn a_name_that_was_never_found_is_an_error() {
-        let names = service(vec![(Duration::ZERO, None)]);
-        let failed = names.connect("node-1:8099").await.unwrap_err();
+    async fn dns_failure_without_cached_address_is_an_error() {
+        let dns = scripted_resolver(vec![(Duration::ZERO, None)]);
+        let failed = dns.connect("node-1:8099").await.unwrap_err();
         assert_eq!(failed.kind(), io::ErrorKind::HostUnreachable);
     }
 }

@@ -1,9 +1,10 @@
-//! A node that belongs to no cluster: it forms one alone where asked to, and otherwise logs the next step.
+//! Startup of a node that belongs to no cluster. It forms a single-node cluster if requested, and
+//! otherwise logs the next step.
 
 use std::rc::Rc;
 
+use kvasir_admin_api::InitRequest;
 use kvasir_cli::cluster::init::DEFAULT_NAME;
-use kvasir_core::admin_api::InitRequest;
 
 use super::node::StartError;
 use crate::cluster::{Changes, Control};

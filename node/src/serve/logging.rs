@@ -1,4 +1,4 @@
-//! Logs: lines for people on a terminal, JSON elsewhere. Values are never logged.
+//! Log setup: human-readable lines on a terminal, JSON elsewhere. Values are never logged.
 
 use std::io::IsTerminal;
 
@@ -6,15 +6,12 @@ use tracing_subscriber::EnvFilter;
 
 use crate::config::{LogConfig, LogFormat};
 
-/// Changes and refusals, by who asked.
+/// The log target that records changes and refusals, with the user behind each.
 const AUDIT: &str = "kvasir::audit";
 
-/// Sends the process's logs to standard error. A second call changes nothing.
-///
-/// # Errors
-/// The filter does not parse.
+/// Sends the logs to standard error. Fails if the filter does not parse. Later calls do nothing.
 pub fn start(config: &LogConfig) -> Result<(), String> {
-    // Who changed what is told however quiet the rest is, unless the filter names it.
+    // The audit log is on at any log level, unless the filter configures it explicitly.
     let audit = if config.filter.contains(AUDIT) { "" } else { ",kvasir::audit=info" };
     let filter = EnvFilter::try_new(format!("{}{audit}", config.filter))
         .map_err(|e| format!("log.filter: {e}. try: info, or info,kvasir::peer=debug"))?;

@@ -1,27 +1,28 @@
-//! How much memory this process may take, and budgets that fit into it.
+//! Detects the process's memory limit, and fits the memory budgets into it.
 //!
-//! A container is killed when it takes more than it may, and whatever it had admitted is lost with it; a node that
-//! refuses in time loses nothing. The budgets of the configuration are for a machine with plenty, and count for each
-//! worker, of which there is one for each core. So where the limit is tight, the ones that nobody set are scaled.
+//! A container that exceeds its limit is killed and loses all admitted requests, whereas a node
+//! that refuses requests in time loses nothing. The default budgets assume plenty of memory, and
+//! some are per worker, that is per core. Under a tight limit, the budgets that are not configured
+//! explicitly are therefore scaled down.
 
 use std::path::Path;
 
 use crate::config::{Config, Size};
 
-use crate::edge::bounds::READERS;
+use crate::edge::bounds::READER_THREADS;
 
-/// What a worker takes beside its budgets.
+/// Memory that a worker uses in addition to its budgets.
 const WORKER_BYTES: u64 = 32 << 20;
-/// Of the limit, a quarter is left to what is not counted: the allocator, connections, stacks.
-const PARTS: u64 = 4;
+/// A quarter of the limit is left for untracked memory: the allocator, connections and stacks.
+const HEADROOM_DIVISOR: u64 = 4;
 
-/// The lowest limit that the control groups of this process set, if any does.
+/// Returns the lowest memory limit of this process's cgroups, if any.
 pub fn limit() -> Option<u64> {
     let groups = std::fs::read_to_string("/proc/self/cgroup").ok()?;
     limit_in(Path::new("/sys/fs/cgroup"), &groups)
 }
 
-/// The bytes of this process that are in memory, now and at their peak; none where the system does not say.
+/// Returns the current and peak resident set size in bytes, if the system reports them.
 pub fn resident() -> Option<(u64, u64)> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let bytes = |name: &str| {
@@ -31,7 +32,7 @@ pub fn resident() -> Option<(u64, u64)> {
     bytes("VmRSS:").zip(bytes("VmHWM:"))
 }
 
-/// As [`limit`], of the hierarchies under `root`; `groups` is what `/proc/self/cgroup` says.
+/// Like [`limit`], under `root`. `groups` is the content of `/proc/self/cgroup`.
 fn limit_in(root: &Path, groups: &str) -> Option<u64> {
     let mut lowest: Option<u64> = None;
     for line in groups.lines() {
@@ -45,7 +46,7 @@ fn limit_in(root: &Path, groups: &str) -> Option<u64> {
             "memory" => (root.join("memory"), "memory.limit_in_bytes"),
             _ => continue,
         };
-        // Each group is within those above it. In a container its own is the root.
+        // The limits of all ancestor groups apply too. In a container, its own group is the root.
         let group = root.join(path.trim_start_matches('/'));
         for group in group.ancestors().take_while(|group| group.starts_with(&root)) {
             let text = std::fs::read_to_string(group.join(file)).unwrap_or_default();
@@ -53,53 +54,65 @@ fn limit_in(root: &Path, groups: &str) -> Option<u64> {
             lowest = [lowest, bytes].into_iter().flatten().min();
         }
     }
-    // Without a limit, old kernels say one that no machine has.
+    // Old kernels report "no limit" as a huge number.
     lowest.filter(|bytes| *bytes < 1 << 50)
 }
 
-/// The configuration and the number of workers for a process that may take so much memory.
+/// Adjusts the configuration and the number of workers to a memory limit.
 pub fn fit(config: Config, workers: usize, limit: Option<u64>) -> (Config, usize) {
     let Some(limit) = limit else { return (config, workers) };
-    let usable = limit - limit / PARTS;
+    let usable = limit - limit / HEADROOM_DIVISOR;
     let default = Config::default();
     let mut fitted = config.clone();
-    let most = (usable / 2 / WORKER_BYTES).max(1);
-    let workers = if config.workers.count == 0 { workers.min(most as usize) } else { workers };
-    let engine = |config: &Config| {
-        let (storage, kept) = (&config.storage, &config.handoff);
-        let kept = kept.options("".into(), storage).memory_bytes(READERS);
-        storage.options("".into()).memory_bytes(READERS) + kept
+    let workers_max = (usable / 2 / WORKER_BYTES).max(1);
+    let workers =
+        if config.workers.count == 0 { workers.min(workers_max as usize) } else { workers };
+    let engine_bytes = |config: &Config| {
+        let (storage, hint_store) = (&config.storage, &config.handoff);
+        let hint_store = hint_store.options("".into(), storage).memory_bytes(READER_THREADS);
+        storage.options("".into()).memory_bytes(READER_THREADS) + hint_store
     };
-    // Halved until the engine takes at most half.
+    // Halve the engine's budgets until it uses at most half of the memory.
     for _ in 0..4 {
-        if engine(&fitted) <= usable / 2 {
+        if engine_bytes(&fitted) <= usable / 2 {
             break;
         }
-        let (now, unset) = (&mut fitted.storage, &default.storage);
-        for (size, set) in [
-            (&mut now.cache_bytes, config.storage.cache_bytes != unset.cache_bytes),
-            (&mut now.resident_bytes, config.storage.resident_bytes != unset.resident_bytes),
-            (&mut now.memtable_bytes, config.storage.memtable_bytes != unset.memtable_bytes),
+        let (fitted_storage, default_value) = (&mut fitted.storage, &default.storage);
+        for (size, is_configured) in [
+            (
+                &mut fitted_storage.cache_bytes,
+                config.storage.cache_bytes != default_value.cache_bytes,
+            ),
+            (
+                &mut fitted_storage.resident_bytes,
+                config.storage.resident_bytes != default_value.resident_bytes,
+            ),
+            (
+                &mut fitted_storage.memtable_bytes,
+                config.storage.memtable_bytes != default_value.memtable_bytes,
+            ),
         ] {
-            if !set {
+            if !is_configured {
                 size.0 /= 2;
             }
         }
     }
-    let left = usable.saturating_sub(engine(&fitted) + workers as u64 * WORKER_BYTES);
-    // What clients send, what they have not read, what other nodes ask and have not read.
-    let redis = config.redis.listen.as_ref().map_or(0, |_| config.redis_value_max_bytes().0);
-    let largest = (2 * config.http.value_max_bytes.0).max(redis + redis / 16);
-    let each = (left / workers as u64 / 4).max(largest);
+    let remaining = usable.saturating_sub(engine_bytes(&fitted) + workers as u64 * WORKER_BYTES);
+    // Four budgets per worker: request bodies, unread responses, peer requests and unread peer
+    // replies.
+    let redis_value_max =
+        config.redis.listen.as_ref().map_or(0, |_| config.redis_value_max_bytes().0);
+    let largest = (2 * config.http.value_max_bytes.0).max(redis_value_max + redis_value_max / 16);
+    let per_budget = (remaining / workers as u64 / 4).max(largest);
     let (http, peer) = (&mut fitted.http, &mut fitted.peer);
-    for (size, unset) in [
+    for (size, default_value) in [
         (&mut http.bodies_max_bytes, default.http.bodies_max_bytes),
         (&mut http.answers_max_bytes, default.http.answers_max_bytes),
         (&mut peer.requests_max_bytes, default.peer.requests_max_bytes),
         (&mut peer.replies_max_bytes, default.peer.replies_max_bytes),
     ] {
-        if *size == unset {
-            *size = Size(size.0.min(each));
+        if *size == default_value {
+            *size = Size(size.0.min(per_budget));
         }
     }
     if fitted != config {
@@ -121,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lowest_limit_of_the_groups_counts() {
+    fn memory_limit_is_the_lowest_of_all_cgroups() {
         let root = tempfile::tempdir().unwrap();
         let write = |path: &str, text: &str| {
             let path = root.path().join(path);
@@ -143,40 +156,43 @@ mod tests {
     }
 
     #[test]
-    fn what_a_node_admits_fits_into_its_limit() {
-        let held = |config: &Config, workers: usize| {
+    fn memory_budgets_fit_the_limit() {
+        let memory_used = |config: &Config, workers: usize| {
             let (http, peer) = (&config.http, &config.peer);
-            let each = [
+            let budgets = [
                 http.bodies_max_bytes,
                 http.answers_max_bytes,
                 peer.requests_max_bytes,
                 peer.replies_max_bytes,
             ];
-            let kept = config.handoff.options("".into(), &config.storage).memory_bytes(READERS);
-            let engine = config.storage.options("".into()).memory_bytes(READERS) + kept;
-            engine + workers as u64 * (WORKER_BYTES + each.iter().map(|size| size.0).sum::<u64>())
+            let hint_store =
+                config.handoff.options("".into(), &config.storage).memory_bytes(READER_THREADS);
+            let engine =
+                config.storage.options("".into()).memory_bytes(READER_THREADS) + hint_store;
+            engine
+                + workers as u64 * (WORKER_BYTES + budgets.iter().map(|size| size.0).sum::<u64>())
         };
         for gib_eighths in [4, 8, 16, 64] {
             let limit = gib_eighths * (1 << 27);
             for cores in [1, 4, 16, 64] {
                 let (config, workers) = fit(Config::default(), cores, Some(limit));
                 assert!(
-                    held(&config, workers) <= limit,
+                    memory_used(&config, workers) <= limit,
                     "{limit} {cores}: {}",
-                    held(&config, workers)
+                    memory_used(&config, workers)
                 );
                 assert!(config.http.bodies_max_bytes.0 >= 2 << 20);
             }
         }
         assert_eq!(fit(Config::default(), 16, None), (Config::default(), 16));
-        let mut set = Config::default();
-        set.http.bodies_max_bytes = Size(100 << 20);
-        let (fitted, _) = fit(set, 16, Some(1 << 30));
-        assert_eq!(fitted.http.bodies_max_bytes, Size(100 << 20), "who sets one keeps it");
+        let mut configured = Config::default();
+        configured.http.bodies_max_bytes = Size(100 << 20);
+        let (fitted, _) = fit(configured, 16, Some(1 << 30));
+        assert_eq!(fitted.http.bodies_max_bytes, Size(100 << 20), "a configured budget is kept");
     }
 
     #[test]
-    fn a_tight_limit_lowers_the_number_of_workers_unless_that_is_set() {
+    fn memory_limit_lowers_worker_count_unless_configured() {
         let mut config = Config::default();
         config.workers.pack = false;
         assert_eq!(fit(config.clone(), 64, Some(1 << 29)).1, 6);

@@ -1,11 +1,12 @@
 //! The server process: threads, startup, draining and shutdown. Only this module opens sockets,
 //! reads the system clock and starts threads.
 //!
-//! The main thread is the control thread: gossip, ballots, the admin port, ticks of the store and
-//! signals. Each worker is a thread with a current-thread runtime of its own over the shared store.
-//! Exit codes: 0 stopped in good order, 65 corrupt data, 74 the disk failed, 1 anything else.
+//! The main thread is the control thread. It runs gossip, consensus on the cluster document, the
+//! admin port, store maintenance and signal handling. Each worker is a thread with its own
+//! current-thread runtime; all share one store. Workers are not pinned to cores, because pinning
+//! cost 7 to 15% more CPU time and a tenth of the read throughput.
 //!
-//! Workers are not pinned to cores: pinning cost 7 to 15% more CPU time and a tenth of the read throughput.
+//! Exit codes: 0 after a clean stop, 65 for corrupt data, 74 for a disk failure, otherwise 1.
 
 pub mod access_file;
 pub mod admin;
@@ -37,52 +38,52 @@ use tokio::task::{JoinHandle, LocalSet};
 use crate::cluster::IdentityError;
 use crate::config::Config;
 use crate::edge::admin::node::inspect;
-use crate::edge::bounds::{self, READERS};
+use crate::edge::bounds::{self, READER_THREADS};
 use crate::edge::http::connection_migration::ConnectionMigration;
 use crate::faults::Faults;
-use crate::planted::Planted;
-use crate::shared::Shared;
+use crate::shared::NodeContext;
 use crate::tls::Tls;
 use crate::world::{BoxedStream, World};
-use dns::Names;
+use dns::DnsCache;
 use net::{SystemClock, TcpNet};
 use node::{ControlParts, StartError, Worker};
 pub use tls::check as check_tls;
 
-/// The data is damaged (`EX_DATAERR`).
+/// The data is corrupt (`EX_DATAERR`).
 pub const EXIT_DATA: u8 = 65;
 /// The disk failed (`EX_IOERR`).
 pub const EXIT_DISK: u8 = 74;
 
-/// Runs a node until it is told to stop. `faults` are shown to its peers. A `single_node` forms a cluster by itself.
+/// Runs a node until it is stopped. `faults` apply to its traffic to peers. With `single_node`, it
+/// forms a cluster by itself.
 pub fn run(config: Config, faults: Faults, single_node: bool) -> ExitCode {
     if let Err(error) = logging::start(&config.log) {
         eprintln!("kvasir serve: {error}");
         return ExitCode::from(2);
     }
-    refuse_huge_pages();
+    disable_huge_pages();
     match start(config, faults, single_node) {
         Ok(code) => code,
         Err(error) => {
             tracing::error!(%error, "the node did not start");
             eprintln!("kvasir serve: {error}");
-            ExitCode::from(code(&error))
+            ExitCode::from(exit_code(&error))
         }
     }
 }
 
-/// The allocator asks for pages of 2 MiB, of which a store that writes and drops values keeps few full: a node may hold
-/// twice the memory that it uses.
-fn refuse_huge_pages() {
+/// Disables transparent huge pages. The allocator requests 2 MiB pages, and the store's churn
+/// leaves most of them partly empty, so a node could hold twice the memory that it uses.
+fn disable_huge_pages() {
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
         tracing::warn!(%error, "cannot disable transparent huge pages; memory use may double");
     }
 }
 
-/// What the process ends with when it does not start. A disk that has no room or fails is no damage: the same
-/// volume may start later.
-fn code(error: &StartError) -> u8 {
+/// Returns the exit code for a failed start. A full or failing disk is not corruption, because the
+/// same volume may start later.
+fn exit_code(error: &StartError) -> u8 {
     use IdentityError::{Open, State, Tenures, Write};
     match error {
         StartError::Store(OpenError::Io(_))
@@ -100,25 +101,25 @@ fn runtime() -> Result<Runtime, StartError> {
         .map_err(|error| StartError::Thread(error.to_string()))
 }
 
-/// Without a configured machine, its name is that of the host.
-fn on_this_machine(mut config: Config) -> Config {
+fn with_default_machine(mut config: Config) -> Config {
     if config.node.machine.is_empty() {
         config.node.machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
     }
     config
 }
 
-/// The real network, clock, disk and threads, for as many threads as ask; each has random choices of its own.
-fn outside(
+/// Returns a factory that gives each thread the real network, clock, disk and thread pool, with its
+/// own random seed.
+fn real_world(
     faults: Faults,
     tls: Option<Arc<Tls>>,
 ) -> Result<impl Fn(u64) -> World + Clone + Send + 'static, StartError> {
     let disk = Arc::new(RealDisk);
-    let threads = Threads::start(READERS).map_err(|e| StartError::Thread(e.to_string()))?;
+    let threads = Threads::start(READER_THREADS).map_err(|e| StartError::Thread(e.to_string()))?;
     let maintenance: Arc<Threads> = Arc::new(threads);
     let seed =
         rand::rngs::SysRng.try_next_u64().map_err(|e| StartError::Randomness(e.to_string()))?;
-    let net = TcpNet { faults, tls: tls.clone(), names: Names::default() };
+    let net = TcpNet { faults, tls: tls.clone(), dns: DnsCache::default() };
     Ok(move |salt: u64| World {
         net: Rc::new(net.clone()),
         tls: tls.clone(),
@@ -126,23 +127,23 @@ fn outside(
         seed: seed.wrapping_add(salt.wrapping_mul(0x9e37_79b9_7f4a_7c15)),
         disk: disk.clone(),
         maintenance: maintenance.clone(),
-        planted: Planted::default(),
     })
 }
 
 fn start(config: Config, faults: Faults, single_node: bool) -> Result<ExitCode, StartError> {
     let cores = thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let workers = config.workers.threads(cores);
-    let (config, workers) = memory::fit(on_this_machine(config), workers, memory::limit());
-    let config = Arc::new(bounds::fit(config, workers as u64)?);
+    let (config, workers) = memory::fit(with_default_machine(config), workers, memory::limit());
+    let config = Arc::new(bounds::fit_to_file_limit(config, workers as u64)?);
     let tls = tls::open(&config.tls)?;
-    let world = outside(faults, tls.clone())?;
+    let world = real_world(faults, tls.clone())?;
     let (drain, draining) = watch::channel(false);
     let local = LocalSet::new();
     runtime()?.block_on(local.run_until(async {
-        // The first process of a container hears only the signals that it handles, also while it starts.
+        // Install the handlers before opening the volume, because PID 1 in a container receives
+        // only the signals that it handles.
         let mut signals = Signals::new()?;
-        let opening = open_aside(config.clone(), world.clone(), draining)?;
+        let opening = open_in_background(config.clone(), world.clone(), draining)?;
         let opened = tokio::select! {
             biased;
             () = signals.any() => {
@@ -153,23 +154,23 @@ fn start(config: Config, faults: Faults, single_node: bool) -> Result<ExitCode, 
         };
         let (shared, parts) =
             opened.map_err(|_| StartError::Thread("opening the volume was aborted".to_string()))??;
-        let own = world(0);
+        let control_world = world(0);
         let mut ports = vec![&config.http.listen[..], &config.peer.listen, &config.admin.listen];
         ports.extend(config.redis.listen.as_deref());
-        net::alone(&ports)?;
-        let (control, inbox) = node::control(&shared, &own, parts)?;
+        net::check_ports_free(&ports)?;
+        let (control, inbox) = node::control(&shared, &control_world, parts)?;
         let (close_admin, closing) = watch::channel(false);
-        let admin = admin::bind(&shared, &control, &own, closing)?;
+        let admin = admin::bind(&shared, &control, &control_world, closing)?;
         let mut running = Vec::new();
-        let mut lendings = packing::lendings(&config, workers).into_iter();
+        let mut migrations = packing::migrations(&config, workers).into_iter();
         for number in 0..workers {
-            running.push(spawn_worker(number, lendings.next(), shared.clone(), world.clone())?);
+            running.push(spawn_worker(number, migrations.next(), shared.clone(), world.clone())?);
         }
         tokio::task::spawn_local(crate::cluster::run(control.clone(), inbox));
         tokio::task::spawn_local(admin);
-        tokio::task::spawn_local(inspect::record(shared.clone(), control.clone()));
+        tokio::task::spawn_local(inspect::record_history(shared.clone(), control.clone()));
         if let Some(tls) = tls {
-            tokio::task::spawn_local(tls::follow(tls));
+            tokio::task::spawn_local(tls::reload_periodically(tls));
         }
         tracing::info!(
             http = config.http.listen,
@@ -179,33 +180,32 @@ fn start(config: Config, faults: Faults, single_node: bool) -> Result<ExitCode, 
             "the node is up"
         );
 first_start::run(&control, single_node).await?;
-        let tended = (shared.clone(), control.clone());
-        let tending =
-            tokio::task::spawn_local(async move { node::tend(&tended.0, &tended.1).await });
-        let code = until_stopped(&mut signals, tending).await;
-        leave_slowly(&shared, &mut signals, code).await;
+        let handles = (shared.clone(), control.clone());
+        let maintenance_task =
+            tokio::task::spawn_local(async move { node::maintain_stores(&handles.0, &handles.1).await });
+        let code = until_stopped(&mut signals, maintenance_task).await;
+        wait_drain_delay(&shared, &mut signals, code).await;
         drain.send_replace(true);
         crate::cluster::leave(&control).await;
         join(running, config.node.grace.0).await;
         let code = close(&shared, code).await;
-        // Probes and metrics answer to the end.
+        // Close the admin port last, so that probes and metrics work until the end.
         close_admin.send_replace(true);
         Ok(code)
     }))
 }
 
-/// What comes of opening the volume.
-type Opened = Result<(Arc<Shared>, ControlParts), StartError>;
+type Opened = Result<(Arc<NodeContext>, ControlParts), StartError>;
 
-/// Opens the volume on a thread of its own: it may take a while, in which this one listens to signals.
-fn open_aside(
+/// Opens the volume on another thread, so that signals are handled during a long recovery.
+fn open_in_background(
     config: Arc<Config>,
     world: impl Fn(u64) -> World + Send + 'static,
     draining: watch::Receiver<bool>,
 ) -> Result<oneshot::Receiver<Opened>, StartError> {
     let (opened, opening) = oneshot::channel();
     let body = move || {
-        // Nobody waits any more where the process was told to stop.
+        // The receiver is gone if the process was stopped in the meantime.
         let _ = opened.send(node::open(config, &world(0), draining));
     };
     let thread = thread::Builder::new().name("open".to_owned()).spawn(body);
@@ -213,14 +213,14 @@ fn open_aside(
     Ok(opening)
 }
 
-/// Starts a worker and waits until its ports are open, so that a taken port is an error of the start.
+/// Starts a worker and waits until its ports are open, so that a port in use fails the start.
 fn spawn_worker(
     number: usize,
-    lending: Option<ConnectionMigration<BoxedStream>>,
-    shared: Arc<Shared>,
+    migration: Option<ConnectionMigration<BoxedStream>>,
+    shared: Arc<NodeContext>,
     world: impl Fn(u64) -> World + Send + 'static,
 ) -> Result<thread::JoinHandle<()>, StartError> {
-    let (ready, opened) = std::sync::mpsc::channel();
+    let (ready, readiness) = std::sync::mpsc::channel();
     let body = move || {
         let runtime = match runtime() {
             Ok(runtime) => runtime,
@@ -233,7 +233,7 @@ fn spawn_worker(
             match Worker::bind(&shared, world(1 + number as u64)) {
                 Ok(worker) => {
                     let _ = ready.send(Ok(()));
-                    worker.with(lending).run().await;
+                    worker.with_migration(migration).run().await;
                 }
                 Err(error) => {
                     let _ = ready.send(Err(error));
@@ -245,13 +245,12 @@ fn spawn_worker(
         .name(format!("worker-{number}"))
         .spawn(body)
         .map_err(|error| StartError::Thread(error.to_string()))?;
-    opened
+    readiness
         .recv()
         .map_err(|_| StartError::Thread("a worker thread exited during startup".to_string()))??;
     Ok(handle)
 }
 
-/// SIGTERM and Ctrl-C.
 struct Signals {
     terminate: Signal,
     interrupt: Signal,
@@ -259,14 +258,13 @@ struct Signals {
 
 impl Signals {
     fn new() -> Result<Self, StartError> {
-        let of = |kind| signal(kind).map_err(|error| StartError::Signals(error.to_string()));
+        let listen = |kind| signal(kind).map_err(|error| StartError::Signals(error.to_string()));
         Ok(Self {
-            terminate: of(SignalKind::terminate())?,
-            interrupt: of(SignalKind::interrupt())?,
+            terminate: listen(SignalKind::terminate())?,
+            interrupt: listen(SignalKind::interrupt())?,
         })
     }
 
-    /// Waits for either.
     async fn any(&mut self) {
         tokio::select! {
             _ = self.terminate.recv() => {}
@@ -275,19 +273,19 @@ impl Signals {
     }
 }
 
-/// Waits until a signal comes (0) or the store is no longer tended because its disk failed (74). The
-/// store is tended to the end of the process, also while the node drains.
-async fn until_stopped(signals: &mut Signals, tending: JoinHandle<()>) -> u8 {
+/// Waits for a signal (exit code 0), or for store maintenance to end because the disk failed (74).
+/// Maintenance runs until the process exits, including while the node drains.
+async fn until_stopped(signals: &mut Signals, maintenance_task: JoinHandle<()>) -> u8 {
     tokio::select! {
         biased;
         () = signals.any() => 0,
-        _ = tending => EXIT_DISK,
+        _ = maintenance_task => EXIT_DISK,
     }
 }
 
-/// Says by its readiness that the node stops, and goes on serving while others take note. A second
-/// signal ends that at once.
-async fn leave_slowly(shared: &Shared, signals: &mut Signals, code: u8) {
+/// Reports the node as not ready, but keeps serving for `node.drain_delay` so that clients can move
+/// to other nodes. A second signal ends the wait.
+async fn wait_drain_delay(shared: &NodeContext, signals: &mut Signals, code: u8) {
     shared.leaving.store(true, Relaxed);
     let delay = shared.config.node.drain_delay.0;
     if code == 0 && !delay.is_zero() {
@@ -310,13 +308,13 @@ async fn join(workers: Vec<thread::JoinHandle<()>>, grace: Duration) {
     }
 }
 
-async fn close(shared: &Shared, code: u8) -> ExitCode {
+async fn close(shared: &NodeContext, code: u8) -> ExitCode {
     if code == 0 {
-        let both = async {
-            shared.standins.store().close().await?;
+        let close_stores = async {
+            shared.hint_store.store().close().await?;
             shared.replica.store().close().await
         };
-        match tokio::time::timeout(Duration::from_secs(30), both).await {
+        match tokio::time::timeout(Duration::from_secs(30), close_stores).await {
             Ok(Ok(())) => tracing::info!("stopped cleanly"),
             Ok(Err(error)) => tracing::warn!(%error, "the store did not close cleanly"),
             Err(_) => tracing::warn!(
@@ -333,11 +331,11 @@ mod tests {
     use kvasir_storage::{Damage, IoFailure};
 
     #[test]
-    fn a_start_without_room_is_a_failure_of_the_disk_and_not_of_the_data() {
+    fn exit_code_distinguishes_disk_failure_from_corruption() {
         let full =
             || IoFailure::new("member".as_ref(), "append", &std::io::ErrorKind::StorageFull.into());
         let damage = || Damage { path: "member".into(), offset: 40, detail: "rot".into() };
-        let starts = [
+        let cases = [
             (StartError::Identity(full().into()), EXIT_DISK),
             (StartError::Identity(OpenError::Io(full()).into()), EXIT_DISK),
             (StartError::Store(full().into()), EXIT_DISK),
@@ -346,8 +344,8 @@ mod tests {
             (StartError::Store(damage().into()), EXIT_DATA),
             (StartError::Store(OpenError::Options("none".into())), 1),
         ];
-        for (error, expected) in starts {
-            assert_eq!(code(&error), expected, "{error}");
+        for (error, expected) in cases {
+            assert_eq!(exit_code(&error), expected, "{error}");
         }
     }
 }

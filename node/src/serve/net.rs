@@ -1,9 +1,9 @@
 //! The real network and the real clock.
 //!
-//! Every worker thread listens on the same address with `SO_REUSEPORT`, so the kernel spreads
-//! connections over them and a request is served by the thread that accepted it, unless that one lends
-//! it. Streams carry many small frames that are already coalesced (`TCP_NODELAY`), and a peer that
-//! vanished without a word is noticed by keep-alive probes.
+//! Every worker listens on the same address with `SO_REUSEPORT`, so the kernel spreads connections
+//! over the workers. A connection stays on the accepting worker unless that migrates it. Streams
+//! use `TCP_NODELAY` because their small frames are already coalesced, and keep-alive probes to
+//! detect a peer that has vanished silently.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
@@ -18,43 +18,39 @@ use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 use tokio::net::{TcpListener, TcpStream, lookup_host};
 use tokio::time::timeout;
 
-use super::dns::Names;
+use super::dns::DnsCache;
 use super::node::StartError;
 use crate::config::TlsLevel;
 use crate::faults::Faults;
-use crate::remote::Remote;
-use crate::tls::{Accepted, Port, Tls};
-use crate::world::{BoxedStream, Clock, Fate, Listener, Net};
+use crate::remote::RemoteClient;
+use crate::tls::{AcceptedStream, Port, Tls};
+use crate::world::{BoxedStream, Clock, FrameAction, Listener, Net};
 
-/// Connections that may wait to be accepted.
 const BACKLOG: i32 = 1024;
-/// Longest that a name is looked up.
-const RESOLVE_MAX: Duration = Duration::from_secs(5);
-/// Silence after which the kernel begins to probe, and the pause between two probes, on streams that others opened;
-/// the stream fails after [`KEEPALIVE_PROBES`] of them.
-const ACCEPTED: (Duration, Duration) = (Duration::from_secs(15), Duration::from_secs(5));
-/// The same on streams to peers. All probes lie within [`UNACKNOWLEDGED_MAX`]: where that is set the kernel gives up
-/// by it and not by their number, so that a single one that was lost would end the stream.
-const DIALED: (Duration, Duration) = (Duration::from_secs(6), Duration::from_secs(1));
-/// Probes without an answer.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Keep-alive idle time and probe interval for accepted streams. A stream fails after
+/// [`KEEPALIVE_PROBES`] unanswered probes.
+const KEEPALIVE_ACCEPTED: (Duration, Duration) = (Duration::from_secs(15), Duration::from_secs(5));
+/// Keep-alive idle time and probe interval for streams to peers. All probes fit within
+/// [`TCP_USER_TIMEOUT`], because with that option the kernel gives up by time rather than by count.
+/// Otherwise a single lost probe would end the stream.
+const KEEPALIVE_DIALED: (Duration, Duration) = (Duration::from_secs(6), Duration::from_secs(1));
 const KEEPALIVE_PROBES: u32 = 3;
 
-/// Written bytes that nobody acknowledged for this long end a stream to a peer: after a partition a new
-/// one works at once, where the old one would wait for its slow retransmissions. The kernel counts bytes too that
-/// wait for a reader who pauses, so streams that others opened are without: `http.write_timeout` says how long a
-/// client may pause.
+/// A stream to a peer ends when written bytes stay unacknowledged for this long. After a network
+/// partition a new stream works at once, whereas the old one would wait for slow retransmissions.
+///
+/// Accepted streams do not use this, because the kernel also counts bytes that wait for a paused
+/// reader. `http.write_timeout` limits how long a client may pause.
 #[cfg(target_os = "linux")]
-const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(10);
+const TCP_USER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// TCP of this machine.
 #[derive(Clone, Default)]
 pub struct TcpNet {
-    /// What frames of this node meet: nothing, unless `kvasir dev` says so.
+    /// Faults injected into outgoing frames. Only `kvasir dev` sets any.
     pub faults: Faults,
-    /// What encrypts connections, where anything does.
     pub tls: Option<Arc<Tls>>,
-    /// Where the names of other nodes lead.
-    pub names: Names,
+    pub dns: DnsCache,
 }
 
 impl Net for TcpNet {
@@ -79,20 +75,20 @@ impl Net for TcpNet {
 
     fn resolve<'a>(&'a self, address: &'a str) -> LocalBoxFuture<'a, Vec<String>> {
         Box::pin(async move {
-            let found = timeout(RESOLVE_MAX, lookup_host(address)).await;
-            let mut all: Vec<String> = match found {
+            let found = timeout(RESOLVE_TIMEOUT, lookup_host(address)).await;
+            let mut resolved: Vec<String> = match found {
                 Ok(Ok(addresses)) => addresses.map(|a| a.to_string()).collect(),
                 Ok(Err(_)) | Err(_) => Vec::new(),
             };
-            all.sort();
-            all.dedup();
-            // One that stays a name is looked up again at every dial.
-            if all.len() > 1 { all } else { vec![address.to_string()] }
+            resolved.sort();
+            resolved.dedup();
+            // Keep the name unless it has several addresses, so that every dial resolves it again.
+            if resolved.len() > 1 { resolved } else { vec![address.to_string()] }
         })
     }
 
-    fn fate(&self, _from: NodeId, to: NodeId, _bytes: usize) -> Fate {
-        self.faults.fate(to)
+    fn frame_action(&self, _from: NodeId, to: NodeId, _bytes: usize) -> FrameAction {
+        self.faults.frame_action(to)
     }
 
     fn generation(&self) -> u64 {
@@ -100,37 +96,36 @@ impl Net for TcpNet {
     }
 
     fn listen(&self, address: &str, port: Port) -> io::Result<Box<dyn Listener>> {
-        let mut failed = io::Error::new(
+        let mut last_error = io::Error::new(
             io::ErrorKind::AddrNotAvailable,
             format!("`{address}` does not resolve to a listen address"),
         );
         for candidate in address.to_socket_addrs()? {
-            match with_ipv6_or_without(candidate, bind) {
+            match with_ipv4_fallback(candidate, bind) {
                 Ok(listener) => {
                     let local = listener.local_addr()?;
                     let tls = self.tls.clone();
-                    return Ok(Box::new(Tcp { listener, local, tls, port }));
+                    return Ok(Box::new(TcpAcceptor { listener, local, tls, port }));
                 }
-                Err(error) => failed = error,
+                Err(error) => last_error = error,
             }
         }
-        Err(failed)
+        Err(last_error)
     }
 }
 
 impl TcpNet {
-    /// Connects to another node.
     async fn connect(&self, address: &str) -> io::Result<TcpStream> {
-        let stream = self.names.connect(address).await?;
-        tune(&stream, DIALED)?;
+        let stream = self.dns.connect(address).await?;
+        tune(&stream, KEEPALIVE_DIALED)?;
         #[cfg(target_os = "linux")]
-        SockRef::from(&stream).set_tcp_user_timeout(Some(UNACKNOWLEDGED_MAX))?;
+        SockRef::from(&stream).set_tcp_user_timeout(Some(TCP_USER_TIMEOUT))?;
         Ok(stream)
     }
 }
 
-/// Opens an address; all addresses of IPv4 where all of IPv6 are meant and the kernel has none.
-fn with_ipv6_or_without<T>(
+/// Opens `address`. On a kernel without IPv6, `[::]` falls back to `0.0.0.0`.
+fn with_ipv4_fallback<T>(
     address: SocketAddr,
     open: impl Fn(SocketAddr) -> io::Result<T>,
 ) -> io::Result<T> {
@@ -146,7 +141,7 @@ fn with_ipv6_or_without<T>(
     })
 }
 
-/// A socket of the address's family; one of IPv6 hears IPv4 as well, whatever the system's default.
+/// Creates a socket for `address`. An IPv6 socket also accepts IPv4, whatever the system default.
 fn socket(address: SocketAddr) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     if address.is_ipv6() {
@@ -166,33 +161,33 @@ fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     TcpListener::from_std(socket.into())
 }
 
-fn tune(stream: &TcpStream, (idle, pause): (Duration, Duration)) -> io::Result<()> {
+fn tune(stream: &TcpStream, (idle, interval): (Duration, Duration)) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let keepalive =
-        TcpKeepalive::new().with_time(idle).with_interval(pause).with_retries(KEEPALIVE_PROBES);
+        TcpKeepalive::new().with_time(idle).with_interval(interval).with_retries(KEEPALIVE_PROBES);
     SockRef::from(stream).set_tcp_keepalive(&keepalive)
 }
 
-struct Tcp {
+struct TcpAcceptor {
     listener: TcpListener,
     local: SocketAddr,
     tls: Option<Arc<Tls>>,
     port: Port,
 }
 
-impl Listener for Tcp {
-    fn accept(&mut self) -> LocalBoxFuture<'_, io::Result<(BoxedStream, Rc<Remote>)>> {
+impl Listener for TcpAcceptor {
+    fn accept(&mut self) -> LocalBoxFuture<'_, io::Result<(BoxedStream, Rc<RemoteClient>)>> {
         Box::pin(async move {
             loop {
                 let (stream, remote) = self.listener.accept().await?;
-                // Fails when the other side is gone already: not worth an error of the listener.
-                if tune(&stream, ACCEPTED).is_ok() {
+                // Tuning fails if the client has disconnected, which is no listener error.
+                if tune(&stream, KEEPALIVE_ACCEPTED).is_ok() {
                     let remote = SocketAddr::new(remote.ip().to_canonical(), remote.port());
-                    let remote = Remote::at(remote.to_string());
+                    let remote = RemoteClient::new(remote.to_string());
                     let stream: BoxedStream = match &self.tls {
                         Some(tls) => {
                             let tls = tls.clone();
-                            Box::new(Accepted::new(tls, self.port, stream, remote.clone()))
+                            Box::new(AcceptedStream::new(tls, self.port, stream, remote.clone()))
                         }
                         None => Box::new(crate::socket::Socket(stream)),
                     };
@@ -207,31 +202,28 @@ impl Listener for Tcp {
     }
 }
 
-/// Makes sure that no other process listens on these addresses: sharing a port is for the threads of
-/// one process only.
-///
-/// # Errors
-/// [`StartError::Listen`], naming the first address that is taken or not of this machine.
-pub fn alone(addresses: &[&str]) -> Result<(), StartError> {
+/// Fails with the first address that is in use or not local. The workers bind with `SO_REUSEPORT`,
+/// so without this check they could share a port with another process.
+pub fn check_ports_free(addresses: &[&str]) -> Result<(), StartError> {
     for address in addresses {
-        let listen = |error| StartError::Listen { address: address.to_string(), error };
-        let candidates = address.to_socket_addrs().map_err(listen)?;
+        let listen_error = |error| StartError::Listen { address: address.to_string(), error };
+        let candidates = address.to_socket_addrs().map_err(listen_error)?;
         let is_free = |candidate: SocketAddr| {
             let socket = socket(candidate)?;
-            // Without the port shared, binding fails while anybody listens; connections of an
-            // earlier process that linger do not count.
+            // Without `SO_REUSEPORT`, binding fails while any socket listens. Lingering connections
+            // of an earlier process do not count.
             socket.set_reuse_address(true)?;
             socket.bind(&candidate.into())?;
             socket.listen(1)
         };
         for candidate in candidates {
-            with_ipv6_or_without(candidate, is_free).map_err(listen)?;
+            with_ipv4_fallback(candidate, is_free).map_err(listen_error)?;
         }
     }
     Ok(())
 }
 
-/// The machine's wall clock. Before 1970 it stands at 0.
+/// The system's wall clock. Times before 1970 read as 0.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SystemClock;
 
@@ -249,7 +241,7 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     #[tokio::test]
-    async fn two_listeners_share_a_port_and_streams_carry_bytes() {
+    async fn tcp_listeners_share_a_port_and_carry_bytes() {
         let mut first = TcpNet::default().listen("127.0.0.1:0", Port::Http).unwrap();
         let address = first.address();
         let second = TcpNet::default().listen(&address, Port::Http).unwrap();
@@ -259,13 +251,13 @@ mod tests {
         let (dialed, accepted) = tokio::join!(net.dial(&address), first.accept());
         let (mut dialed, mut accepted) = (dialed.unwrap(), accepted.unwrap().0);
         dialed.write_all(b"hello").await.unwrap();
-        let mut got = [0; 5];
-        accepted.read_exact(&mut got).await.unwrap();
-        assert_eq!(&got, b"hello");
+        let mut received = [0; 5];
+        accepted.read_exact(&mut received).await.unwrap();
+        assert_eq!(&received, b"hello");
     }
 
     #[tokio::test]
-    async fn all_addresses_of_ipv6_are_those_of_ipv4_too_and_instead() {
+    async fn ipv6_wildcard_accepts_and_falls_back_to_ipv4() {
         let mut listener = TcpNet::default().listen("[::]:0", Port::Http).unwrap();
         let port = listener.address().rsplit_once(':').unwrap().1.to_owned();
         let (net, address) = (TcpNet::default(), format!("127.0.0.1:{port}"));
@@ -277,19 +269,19 @@ mod tests {
             SocketAddr::V6(_) => Err(io::Error::from(Errno::AFNOSUPPORT)),
             SocketAddr::V4(_) => Ok(address.to_string()),
         };
-        assert_eq!(with_ipv6_or_without(any, no_ipv6).unwrap(), "0.0.0.0:7");
-        assert!(with_ipv6_or_without("[::1]:7".parse().unwrap(), no_ipv6).is_err());
+        assert_eq!(with_ipv4_fallback(any, no_ipv6).unwrap(), "0.0.0.0:7");
+        assert!(with_ipv4_fallback("[::1]:7".parse().unwrap(), no_ipv6).is_err());
     }
 
     #[tokio::test]
-    async fn names_with_one_address_and_unknown_ones_stay_names() {
+    async fn resolve_keeps_unknown_and_single_address_names() {
         for name in ["127.0.0.1:8099", "nobody.invalid:8099", "no address at all"] {
             assert_eq!(TcpNet::default().resolve(name).await, [name]);
         }
     }
 
     #[tokio::test]
-    async fn an_address_that_is_none_is_an_error() {
+    async fn tcp_invalid_address_is_an_error() {
         assert!(TcpNet::default().listen("127.0.0.1", Port::Http).is_err());
         assert!(TcpNet::default().dial("127.0.0.1:1").await.is_err());
     }

@@ -1,5 +1,5 @@
-//! What packing connections on fewer workers takes of the machine: sockets that change their thread, and the processor
-//! time of threads.
+//! System support for packing connections onto fewer workers: moving sockets between threads, and
+//! measuring a thread's CPU time.
 
 use std::any::Any;
 use std::time::Duration;
@@ -8,23 +8,26 @@ use crate::config::Config;
 use crate::edge::bounds;
 use crate::edge::http::connection_migration::{self, ConnectionMigration, Detached};
 use crate::socket::Socket;
-use crate::tls::Accepted;
+use crate::tls::AcceptedStream;
 use crate::world::BoxedStream;
 
-/// One for each worker, or none where connections stay with the worker that accepted them.
-pub fn lendings(config: &Config, workers: usize) -> Vec<ConnectionMigration<BoxedStream>> {
+/// Returns one migration handle per worker, or none if connections never migrate.
+pub fn migrations(config: &Config, workers: usize) -> Vec<ConnectionMigration<BoxedStream>> {
     if !config.workers.pack || workers == 1 {
         return Vec::new();
     }
-    let seats =
-        connection_migration::seats(&bounds::http(config), config.http.requests_max as usize);
-    // The first worker repairs replicas too: it is the last to become a host.
-    ConnectionMigration::among(workers, seats, detach).into_iter().rev().collect()
+    let slots = connection_migration::migration_slots(
+        &bounds::http(config),
+        config.http.requests_max as usize,
+    );
+    // Reverse the order, so that the first worker, which also runs the background tasks, is the
+    // last to receive connections.
+    ConnectionMigration::for_workers(workers, slots, detach).into_iter().rev().collect()
 }
 
-/// Takes a stream that a listener accepted from its thread. Any other is given back.
+/// Detaches an accepted stream from its thread. Any other kind of stream is returned as the error.
 fn detach(stream: BoxedStream) -> Result<Detached<BoxedStream>, BoxedStream> {
-    take::<Socket>(stream)
+    downcast::<Socket>(stream)
         .map(|mut socket| -> Detached<BoxedStream> {
             Box::new(move |_| {
                 socket.attach();
@@ -32,21 +35,19 @@ fn detach(stream: BoxedStream) -> Result<Detached<BoxedStream>, BoxedStream> {
             })
         })
         .or_else(|stream| {
-            let attach = take::<Accepted>(stream)?.detach();
+            let attach = downcast::<AcceptedStream>(stream)?.detach();
             Ok(Box::new(move |remote| Box::new(attach(remote))))
         })
 }
 
-/// A stream as what it is, if it is that.
-fn take<T: Any>(stream: BoxedStream) -> Result<Box<T>, BoxedStream> {
+fn downcast<T: Any>(stream: BoxedStream) -> Result<Box<T>, BoxedStream> {
     if !(&*stream as &dyn Any).is::<T>() {
         return Err(stream);
     }
-    Ok((stream as Box<dyn Any>).downcast().unwrap_or_else(|_| unreachable!("asked above")))
+    Ok((stream as Box<dyn Any>).downcast().unwrap_or_else(|_| unreachable!("checked above")))
 }
 
-/// The processor time of the calling thread so far.
-pub fn processor_time() -> Duration {
+pub fn thread_cpu_time() -> Duration {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
     Duration::try_from(time).unwrap_or_default()
 }

@@ -1,4 +1,4 @@
-//! Parent process watch: a child of `kvasir dev` exits when its parent does, for whatever reason.
+//! Makes a child of `kvasir dev` exit when its parent does, for whatever reason.
 //!
 //! The parent holds the write end of the child's standard input and sends fault injection commands
 //! over it ([`crate::faults`]). When the parent exits, even by SIGKILL, the child reads end of file
@@ -11,16 +11,16 @@ use rustix::process::{Signal, getpid, kill_process};
 
 use crate::faults::Faults;
 
-/// Ties this process, if asked to, to the one that holds the other end of its standard input.
-pub fn attach(wanted: bool, faults: Faults) {
-    if !wanted {
+/// If `enabled`, stops this process when its standard input ends.
+pub fn attach(enabled: bool, faults: Faults) {
+    if !enabled {
         return;
     }
     #[cfg(target_os = "linux")]
     rustix::process::set_parent_process_death_signal(Some(Signal::CONT)).ok();
     let watch = std::thread::Builder::new().name("leash".into()).spawn(move || {
         for line in std::io::stdin().lock().lines().map_while(Result::ok) {
-            if let Err(error) = faults.obey(&line) {
+            if let Err(error) = faults.set_rules(&line) {
                 eprintln!("ignoring an invalid fault injection command: {error}");
             }
         }

@@ -1,4 +1,4 @@
-//! The certificates of the process: read at its start, and again while it runs.
+//! Loads the process's certificates at startup, and reloads them while it runs.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -10,40 +10,33 @@ use crate::config::{TlsConfig, TlsLevel};
 use crate::tls::{PORTS, Tls};
 use crate::world::Clock;
 
-/// How often the folder is read again.
-const EVERY: Duration = Duration::from_secs(2);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 
 fn now() -> SystemTime {
     UNIX_EPOCH + Duration::from_millis(SystemClock.wall_ms())
 }
 
-/// What encrypts the connections of this node, if anything does.
-///
-/// # Errors
-/// The certificates cannot be used.
+/// Loads the certificates. Returns `None` if TLS is not configured.
 pub fn open(config: &TlsConfig) -> Result<Option<Arc<Tls>>, StartError> {
     let tls = Tls::open(config, now())?;
     if let Some(tls) = &tls {
-        tell(tls);
+        log_summary(tls);
     }
     Ok(tls)
 }
 
-/// Whether a node would start with these certificates.
-///
-/// # Errors
-/// Why it would not.
+/// Checks that a node would start with these certificates.
 pub fn check(config: &TlsConfig) -> Result<(), String> {
     Tls::open(config, now()).map(drop).map_err(|error| error.to_string())
 }
 
-fn tell(tls: &Tls) {
-    let about = tls.summary();
-    let levels = PORTS.iter().zip(about.levels);
+fn log_summary(tls: &Tls) {
+    let summary = tls.summary();
+    let levels = PORTS.iter().zip(summary.levels);
     let levels: Vec<_> = levels.map(|(port, level)| format!("{}={level}", port.name())).collect();
-    let days = about.expires.saturating_sub(SystemClock.wall_ms() / 1_000) / 86_400;
-    tracing::info!(levels = levels.join(" "), issuer = about.issuer, days, "certificates loaded");
-    if about.levels[0] != TlsLevel::Require {
+    let days = summary.expires.saturating_sub(SystemClock.wall_ms() / 1_000) / 86_400;
+    tracing::info!(levels = levels.join(" "), issuer = summary.issuer, days, "certificates loaded");
+    if summary.levels[0] != TlsLevel::Require {
         tracing::warn!(
             "peers can connect without a certificate. try: tls.peers=require once all nodes have \
              one"
@@ -51,32 +44,33 @@ fn tell(tls: &Tls) {
     }
 }
 
-/// Puts changed files in force, for ever.
-pub async fn follow(tls: Arc<Tls>) {
-    let (mut last, mut told) = (None, false);
+/// Applies changed certificate files as they appear. Never returns.
+pub async fn reload_periodically(tls: Arc<Tls>) {
+    let (mut last_failure, mut logged) = (None, false);
     loop {
-        tokio::time::sleep(EVERY).await;
+        tokio::time::sleep(RELOAD_INTERVAL).await;
         let reading = tls.clone();
-        let read = tokio::task::spawn_blocking(move || reading.look_again(now())).await;
-        let failed = match read {
+        let read = tokio::task::spawn_blocking(move || reading.reload(now())).await;
+        let failure = match read {
             Ok(Ok(changed)) => {
                 if changed {
-                    tell(&tls);
+                    log_summary(&tls);
                 }
                 None
             }
             Ok(Err(error)) => Some(error.to_string()),
             Err(error) => Some(error.to_string()),
         };
-        tls.figures.reload_failed.store(failed.is_some(), Relaxed);
-        // Files that are being replaced do not fit together for a moment: only what lasts is told, and once.
-        if failed != last {
-            told = false;
-        } else if let Some(error) = failed.as_ref().filter(|_| !told) {
+        tls.metrics.reload_failed.store(failure.is_some(), Relaxed);
+        // Files can be inconsistent for a moment while they are replaced, so log only an error that
+        // persists, and only once.
+        if failure != last_failure {
+            logged = false;
+        } else if let Some(error) = failure.as_ref().filter(|_| !logged) {
             tracing::error!(error, "cannot reload the certificates; keeping the previous ones");
-            told = true;
+            logged = true;
         }
-        last = failed;
+        last_failure = failure;
     }
 }
 

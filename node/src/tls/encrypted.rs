@@ -1,7 +1,7 @@
-//! A connection after its handshake.
+//! A TLS connection after its handshake.
 //!
-//! Its task asks several times for each message whether there is something to read or to flush, and mostly there is not.
-//! That is answered here, without the way through rustls and back.
+//! A connection's task polls for reads and flushes several times per message, usually with nothing
+//! to do. This wrapper handles those polls without calling into rustls.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -13,16 +13,15 @@ use tokio_rustls::TlsStream;
 
 use crate::socket::Socket;
 
-/// See the head of this file.
-pub struct Encrypted {
+pub struct EncryptedStream {
     stream: TlsStream<Socket>,
-    /// All that was decrypted has been read, and the other end has not said that it is the last.
+    /// All decrypted data has been read, and the peer has not sent `close_notify`.
     drained: bool,
 }
 
-impl Encrypted {
+impl EncryptedStream {
     pub(super) fn new(stream: impl Into<TlsStream<Socket>>) -> Self {
-        // The first message may have come with the end of the handshake.
+        // The first message may have arrived together with the end of the handshake.
         Self { stream: stream.into(), drained: false }
     }
 
@@ -30,13 +29,13 @@ impl Encrypted {
         self.stream.get_mut().0
     }
 
-    /// The certificates that the other end showed, its own first.
+    /// Returns the peer's certificate chain, leaf first.
     pub(super) fn chain(&self) -> &[CertificateDer<'static>] {
         self.stream.get_ref().1.peer_certificates().unwrap_or_default()
     }
 }
 
-impl AsyncRead for Encrypted {
+impl AsyncRead for EncryptedStream {
     fn poll_read(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -57,7 +56,7 @@ impl AsyncRead for Encrypted {
     }
 }
 
-impl AsyncWrite for Encrypted {
+impl AsyncWrite for EncryptedStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -69,9 +68,9 @@ impl AsyncWrite for Encrypted {
     fn poll_write_vectored(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-        pieces: &[IoSlice<'_>],
+        buffers: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(cx, pieces)
+        Pin::new(&mut self.stream).poll_write_vectored(cx, buffers)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -94,23 +93,23 @@ impl AsyncWrite for Encrypted {
 mod tests {
     use std::time::{Duration, SystemTime};
 
-    use kvasir_certificates::{Authority, Holder};
+    use kvasir_certificates::{Authority, CertificateSubject};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::time::timeout;
     use tokio_rustls::{TlsAcceptor, TlsConnector};
 
     use super::*;
-    use crate::tls::{Credentials, Files};
+    use crate::tls::{Credentials, TlsFiles};
 
     const DAY: Duration = Duration::from_secs(86_400);
-    const LONG: Duration = Duration::from_secs(60);
+    const TIMEOUT: Duration = Duration::from_secs(60);
 
-    async fn pair() -> (Encrypted, Encrypted) {
+    async fn pair() -> (EncryptedStream, EncryptedStream) {
         let (cluster, now) = ("shop".parse().unwrap(), SystemTime::now());
         let authority = Authority::create(&cluster, now, DAY * 2).unwrap();
-        let holder = Holder::node(&cluster, ["node"]).unwrap();
-        let issued = authority.issue(&holder, now, DAY).unwrap();
-        let files = Files {
+        let subject = CertificateSubject::node(&cluster, ["node"]).unwrap();
+        let issued = authority.issue(&subject, now, DAY).unwrap();
+        let files = TlsFiles {
             dir: "tls".into(),
             certificate: issued.certificate,
             key: issued.key,
@@ -118,51 +117,51 @@ mod tests {
             levels: None,
         };
         let peers = Credentials::new(&files, true, now).unwrap().peers.unwrap();
-        let (near, far) = crate::socket::tests::pair().await;
-        let dialing = TlsConnector::from(peers.dialing).connect("node".try_into().unwrap(), near);
-        let accepting = TlsAcceptor::from(peers.accepting).accept(far);
-        let (near, far) = tokio::try_join!(dialing, accepting).unwrap();
-        (Encrypted::new(near), Encrypted::new(far))
+        let (client, server) = crate::socket::tests::pair().await;
+        let dialing = TlsConnector::from(peers.client).connect("node".try_into().unwrap(), client);
+        let accepting = TlsAcceptor::from(peers.server).accept(server);
+        let (client, server) = tokio::try_join!(dialing, accepting).unwrap();
+        (EncryptedStream::new(client), EncryptedStream::new(server))
     }
 
     #[tokio::test]
-    async fn records_that_came_together_are_read_though_nothing_follows() {
-        let (mut near, mut far) = pair().await;
+    async fn read_returns_buffered_records_without_further_input() {
+        let (mut client, mut server) = pair().await;
         for _ in 0..3 {
-            near.write_all(b"ab").await.unwrap();
-            near.write_all(b"c").await.unwrap();
+            client.write_all(b"ab").await.unwrap();
+            client.write_all(b"c").await.unwrap();
             for byte in *b"abc" {
-                assert_eq!(timeout(LONG, far.read_u8()).await.unwrap().unwrap(), byte);
+                assert_eq!(timeout(TIMEOUT, server.read_u8()).await.unwrap().unwrap(), byte);
             }
         }
     }
 
     #[tokio::test]
-    async fn more_than_the_socket_holds_arrives_after_a_flush() {
-        let (mut near, mut far) = pair().await;
+    async fn flush_delivers_data_larger_than_socket_buffer() {
+        let (mut client, mut server) = pair().await;
         let sent: Vec<u8> = (0..251).collect::<Vec<_>>().repeat(50_000);
-        let mut came = vec![0; sent.len()];
+        let mut received = vec![0; sent.len()];
         let sending = async {
-            near.write_all(&sent).await?;
-            near.flush().await
+            client.write_all(&sent).await?;
+            client.flush().await
         };
-        let both = async { tokio::try_join!(sending, far.read_exact(&mut came)) };
-        timeout(LONG, both).await.unwrap().unwrap();
-        assert!(came == sent);
+        let both = async { tokio::try_join!(sending, server.read_exact(&mut received)) };
+        timeout(TIMEOUT, both).await.unwrap().unwrap();
+        assert!(received == sent);
     }
 
     #[tokio::test]
-    async fn an_end_that_was_not_announced_is_an_error() {
-        for announced in [true, false] {
-            let (mut near, mut far) = pair().await;
-            near.write_all(b"last").await.unwrap();
-            match announced {
-                true => near.shutdown().await.unwrap(),
-                false => near.stream.get_mut().0.shutdown().await.unwrap(),
+    async fn eof_without_close_notify_is_an_error() {
+        for close_notify in [true, false] {
+            let (mut client, mut server) = pair().await;
+            client.write_all(b"last").await.unwrap();
+            match close_notify {
+                true => client.shutdown().await.unwrap(),
+                false => client.stream.get_mut().0.shutdown().await.unwrap(),
             }
-            let mut came = Vec::new();
-            let end = timeout(LONG, far.read_to_end(&mut came)).await.unwrap();
-            assert_eq!((&came[..], end.is_ok()), (&b"last"[..], announced));
+            let mut received = Vec::new();
+            let end = timeout(TIMEOUT, server.read_to_end(&mut received)).await.unwrap();
+            assert_eq!((&received[..], end.is_ok()), (&b"last"[..], close_notify));
         }
     }
 }

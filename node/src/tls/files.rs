@@ -1,47 +1,42 @@
-//! The folder with certificate, key and authorities, read as a whole.
+//! Reads the directory that holds the certificate, key and CAs.
 //!
-//! Kubernetes replaces such a folder by turning the link `..data` to another one: it is followed once, so that
-//! certificate and key are of the same moment.
+//! Kubernetes updates such a directory by repointing the symlink `..data`. The link is resolved
+//! only once, so that the certificate and key come from the same version.
 
 use std::fs;
 use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
+use kvasir_admin_api::TlsStatus;
 use kvasir_certificates::pem_text;
-use kvasir_core::admin_api::TlsStatus;
 
-/// Longest file that is read.
 const FILE_MAX_BYTES: u64 = 1 << 20;
-/// Certificate of this node, with those that lead from it to an authority.
+/// This node's certificate, followed by its intermediates.
 pub const CERTIFICATE: &str = "tls.crt";
-/// Its private key.
 pub const KEY: &str = "tls.key";
-/// Authorities whose certificates are believed.
+/// The trusted CAs.
 pub const AUTHORITIES: &str = "ca.crt";
-/// Which connections each port takes; there need be none.
+/// The TLS level of each port. Optional.
 pub const LEVELS: &str = "levels";
 
-/// Why certificates cannot be used. Those from before stay in force.
+/// The TLS files are missing or invalid. On a reload, the previous ones stay active.
 #[derive(Debug, thiserror::Error)]
 #[error("{path}: {why}")]
 pub struct TlsError {
-    /// The file, or the folder.
+    /// The file or directory at fault.
     pub path: String,
-    /// What is wrong with it, and what helps.
+    /// The problem and a suggested fix.
     pub why: String,
 }
 
 impl TlsError {
-    /// About this file.
-    pub fn of(path: &Path, why: impl ToString) -> Self {
+    pub fn new(path: &Path, why: impl ToString) -> Self {
         Self { path: path.display().to_string(), why: why.to_string() }
     }
 }
 
-/// What the folder held at one moment.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Files {
-    /// The folder.
+pub struct TlsFiles {
     pub dir: PathBuf,
     pub certificate: String,
     pub key: String,
@@ -49,38 +44,36 @@ pub struct Files {
     pub levels: Option<String>,
 }
 
-impl Files {
-    /// Reads all of them. Blocks on the disk.
-    ///
-    /// # Errors
-    /// One is missing, unreadable or too long.
+impl TlsFiles {
+    /// Reads all files, blocking on the disk. Fails if one is missing, unreadable or too large.
     pub fn read(dir: &Path) -> Result<Self, TlsError> {
-        let there = fs::canonicalize(dir.join("..data")).unwrap_or_else(|_| dir.to_path_buf());
-        let read = |name| text(&there.join(name)).map_err(|why| TlsError::of(&dir.join(name), why));
-        let needed = |name| {
+        let resolved = fs::canonicalize(dir.join("..data")).unwrap_or_else(|_| dir.to_path_buf());
+        let read = |name| {
+            read_text(&resolved.join(name)).map_err(|reason| TlsError::new(&dir.join(name), reason))
+        };
+        let required = |name| {
             read(name)?.ok_or_else(|| {
-                let why = "no such file. try: kvasir cert node, which writes all the files that the \
+                let reason = "no such file. try: kvasir cert node, which writes all the files that the \
                      directory needs";
-                TlsError::of(&dir.join(name), why)
+                TlsError::new(&dir.join(name), reason)
             })
         };
         Ok(Self {
             dir: dir.to_path_buf(),
-            certificate: needed(CERTIFICATE)?,
-            key: needed(KEY)?,
-            authorities: needed(AUTHORITIES)?,
+            certificate: required(CERTIFICATE)?,
+            key: required(KEY)?,
+            authorities: required(AUTHORITIES)?,
             levels: read(LEVELS)?,
         })
     }
 
-    /// What tells this certificate, and these authorities, from others.
-    pub fn marks(&self) -> [String; 2] {
-        [&self.certificate, &self.authorities].map(|text| TlsStatus::mark_of(text))
+    /// Returns the fingerprints of the certificate and of the CAs.
+    pub fn fingerprints(&self) -> [String; 2] {
+        [&self.certificate, &self.authorities].map(|pem| TlsStatus::fingerprint(pem))
     }
 }
 
-/// The text of a file; none if there is none.
-fn text(path: &Path) -> Result<Option<String>, String> {
+fn read_text(path: &Path) -> Result<Option<String>, String> {
     let file = match fs::File::open(path) {
         Ok(file) => file,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
@@ -89,7 +82,7 @@ fn text(path: &Path) -> Result<Option<String>, String> {
     let mut bytes = Vec::new();
     let read = file.take(FILE_MAX_BYTES + 1).read_to_end(&mut bytes);
     match read.map_err(|error| error.to_string())? as u64 {
-        ..=FILE_MAX_BYTES => pem_text(&bytes).map(Some).map_err(|why| why.to_string()),
+        ..=FILE_MAX_BYTES => pem_text(&bytes).map(Some).map_err(|error| error.to_string()),
         _ => Err(format!("the file exceeds the limit of {FILE_MAX_BYTES} bytes")),
     }
 }

@@ -2,24 +2,21 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// What a port is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Port {
-    /// Other nodes.
     Peers,
     /// The client API.
     Http,
     /// Administration, probes, metrics.
     Admin,
-    /// Redis clients.
     Redis,
 }
 
-/// All of them, in the order of their figures.
+/// All ports, in the order of their counters.
 pub const PORTS: [Port; 4] = [Port::Peers, Port::Http, Port::Admin, Port::Redis];
 
 impl Port {
-    /// Its name in metrics and logs.
+    /// Returns the name used in metrics and logs.
     pub fn name(self) -> &'static str {
         match self {
             Self::Peers => "peers",
@@ -30,53 +27,50 @@ impl Port {
     }
 }
 
-/// How the beginning of a connection went.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum End {
-    /// It is encrypted.
-    Good,
-    /// It broke off, or a certificate was refused.
+pub enum HandshakeOutcome {
+    Succeeded,
+    /// The handshake was aborted, or a certificate was rejected.
     Failed,
-    /// It is plain, on a port that takes encrypted ones alone.
-    Plain,
+    /// A plaintext connection arrived on a port that requires TLS.
+    PlaintextRefused,
 }
 
-/// All of them, in the order of their figures.
-pub const ENDS: [End; 3] = [End::Good, End::Failed, End::Plain];
+/// All outcomes, in the order of their counters.
+pub const OUTCOMES: [HandshakeOutcome; 3] =
+    [HandshakeOutcome::Succeeded, HandshakeOutcome::Failed, HandshakeOutcome::PlaintextRefused];
 
-impl End {
-    /// Its name in metrics.
+impl HandshakeOutcome {
+    /// Returns the name used in metrics.
     pub fn name(self) -> &'static str {
         match self {
-            Self::Good => "good",
+            Self::Succeeded => "good",
             Self::Failed => "failed",
-            Self::Plain => "plain_refused",
+            Self::PlaintextRefused => "plain_refused",
         }
     }
 }
 
-/// Counts since the start.
+/// Connection counters since the process started.
 #[derive(Debug, Default)]
 pub struct Metrics {
-    accepted: [[AtomicU64; ENDS.len()]; PORTS.len()],
-    dialed: [AtomicU64; ENDS.len()],
+    accepted: [[AtomicU64; OUTCOMES.len()]; PORTS.len()],
+    dialed: [AtomicU64; OUTCOMES.len()],
     plain: [AtomicU64; PORTS.len()],
-    /// Whether the last reading of the folder changed nothing because it could not be used.
+    /// Whether the last reload was rejected because the files were invalid.
     pub reload_failed: std::sync::atomic::AtomicBool,
 }
 
 impl Metrics {
-    /// Counts an accepted connection.
-    pub fn accepted(&self, port: Port, end: End) {
-        self.accepted[port as usize][end as usize].fetch_add(1, Relaxed);
+    pub fn accepted(&self, port: Port, outcome: HandshakeOutcome) {
+        self.accepted[port as usize][outcome as usize].fetch_add(1, Relaxed);
     }
 
-    /// Counts a connection to another node.
-    pub fn dialed(&self, end: End) {
-        self.dialed[end as usize].fetch_add(1, Relaxed);
+    pub fn dialed(&self, outcome: HandshakeOutcome) {
+        self.dialed[outcome as usize].fetch_add(1, Relaxed);
     }
 
-    /// A plain connection, or one between nodes without proof, opened or closed.
+    /// Records that a plaintext or unauthenticated peer connection was opened or closed.
     pub(super) fn plain(&self, port: Port, opened: bool) {
         match opened {
             true => self.plain[port as usize].fetch_add(1, Relaxed),
@@ -84,19 +78,23 @@ impl Metrics {
         };
     }
 
-    /// Such connections that are open now.
-    pub fn plain_now(&self, port: Port) -> u64 {
+    /// Returns the number of open connections that are plaintext or from an unauthenticated peer.
+    pub fn open_plaintext(&self, port: Port) -> u64 {
         self.plain[port as usize].load(Relaxed)
     }
 
-    /// Accepted connections by port and end, then those to other nodes.
+    /// Returns the counts of inbound connections by port and outcome, then those of outbound peer
+    /// connections.
     pub fn all(&self) -> impl Iterator<Item = (&'static str, &'static str, u64)> + '_ {
         let accepted = PORTS.iter().flat_map(move |port| {
-            let of = &self.accepted[*port as usize];
-            ENDS.iter().map(move |end| (port.name(), end.name(), of[*end as usize].load(Relaxed)))
+            let counters = &self.accepted[*port as usize];
+            OUTCOMES.iter().map(move |outcome| {
+                (port.name(), outcome.name(), counters[*outcome as usize].load(Relaxed))
+            })
         });
-        let ends = ENDS.iter().take(2);
-        accepted
-            .chain(ends.map(|end| ("dialed", end.name(), self.dialed[*end as usize].load(Relaxed))))
+        let outcomes = OUTCOMES.iter().take(2);
+        accepted.chain(outcomes.map(|outcome| {
+            ("dialed", outcome.name(), self.dialed[*outcome as usize].load(Relaxed))
+        }))
     }
 }

@@ -1,8 +1,9 @@
 //! TLS: which ports use it, which certificate a node presents, and how the other end is
 //! authenticated.
 //!
-//! A port that takes both kinds tells them apart by the first byte, so a cluster changes over without a moment in which
-//! anybody is refused. Files are read again while the node runs; what cannot be used changes nothing.
+//! A port that accepts both TLS and plaintext distinguishes them by the first byte, so a cluster
+//! can switch to TLS without refusing any connection. The files are reloaded while the node runs;
+//! invalid files leave the active configuration unchanged.
 
 mod credentials;
 mod encrypted;
@@ -22,55 +23,54 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-pub use encrypted::Encrypted;
+pub use encrypted::EncryptedStream;
 pub use files::TlsError;
-pub use metrics::{End, Metrics, PORTS, Port};
-pub use stream::Accepted;
+pub use metrics::{HandshakeOutcome, Metrics, PORTS, Port};
+pub use stream::AcceptedStream;
 
 use crate::config::{TlsConfig, TlsLevel};
 use crate::socket::Socket;
 use credentials::Credentials;
-use files::Files;
+use files::TlsFiles;
 
-/// A plain connection to a node that could not talk encrypted is given up for a new one after this time, which may
-/// be encrypted.
-const PLAIN_FOR: Duration = Duration::from_secs(30);
+/// A connection that fell back to plaintext is reopened after this time, to try TLS again.
+const PLAINTEXT_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The certificates and levels of a node. Shared by all its threads.
+/// A node's certificates and TLS levels, shared by all its threads.
 pub struct Tls {
     configured: TlsConfig,
-    now: ArcSwap<State>,
+    state: ArcSwap<State>,
     generation: AtomicU64,
-    readings: Arc<AtomicU64>,
+    reloads: Arc<AtomicU64>,
     fell_back: AtomicBool,
-    renewed: std::sync::Mutex<Option<SystemTime>>,
-    /// What happened.
-    pub figures: Metrics,
+    last_plaintext_retry: std::sync::Mutex<Option<SystemTime>>,
+    pub metrics: Metrics,
 }
 
-/// What is in force, all from one reading of the folder.
+/// The active configuration, built from a single read of the TLS directory.
 struct State {
-    files: Files,
+    files: TlsFiles,
     levels: TlsConfig,
     credentials: Credentials,
 }
 
 impl State {
-    fn new(files: Files, levels: TlsConfig, now: SystemTime) -> Result<Self, TlsError> {
+    fn new(files: TlsFiles, levels: TlsConfig, now: SystemTime) -> Result<Self, TlsError> {
         let strict = levels.peers == TlsLevel::Require;
         let credentials = Credentials::new(&files, strict, now)?;
         if strict && credentials.peers.is_none() {
-            let why = "the certificate has no name kvasir:peer:..., which identifies the nodes of a \
+            let reason = "the certificate has no name kvasir:peer:..., which identifies the nodes of a \
                  cluster. try: a certificate issued by kvasir cert node, or tls.peers=off";
-            return Err(TlsError::of(&files.dir.join(files::CERTIFICATE), why));
+            return Err(TlsError::new(&files.dir.join(files::CERTIFICATE), reason));
         }
         Ok(Self { files, levels, credentials })
     }
 
-    /// Refuses a reload that would lock clients out, or turn encryption between nodes off unasked.
-    fn may_follow(&self, old: &Self) -> Result<(), TlsError> {
+    /// Rejects a reload that would lock clients out or implicitly turn off encryption between
+    /// nodes.
+    fn check_reload(&self, old: &Self) -> Result<(), TlsError> {
         let (new, old) = (&self.credentials, &old.credentials);
-        let why = if old.is_vouched_for && !new.is_vouched_for {
+        let reason = if old.is_signed_by_ca && !new.is_signed_by_ca {
             "the certificate cannot be verified by any CA in ca.crt. try: add its CA to ca.crt \
              first, and its intermediates to tls.crt"
         } else if old.peers.is_some() && new.peers.is_none() && self.levels.peers != TlsLevel::Off {
@@ -80,111 +80,105 @@ impl State {
         } else {
             return Ok(());
         };
-        Err(TlsError::of(&self.files.dir.join(files::CERTIFICATE), why))
+        Err(TlsError::new(&self.files.dir.join(files::CERTIFICATE), reason))
     }
 }
 
-/// What is in force, for people and the operator.
+/// The active TLS configuration, for status output and the operator.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Summary {
     /// The level of each port, in the order of [`PORTS`].
     pub levels: [TlsLevel; 4],
-    /// Until when the certificate is good, in Unix seconds.
+    /// When the certificate expires, in Unix seconds.
     pub expires: u64,
-    /// The same of the authority that ends first.
+    /// The earliest expiry of any trusted CA, in Unix seconds.
     pub authority_expires: u64,
-    /// Who issued the certificate.
     pub issuer: String,
-    /// Tells the certificate from others.
+    /// Fingerprint of the certificate.
     pub certificate: String,
-    /// Tells the authorities that are believed from others.
+    /// Fingerprint of the trusted CAs.
     pub authorities: String,
 }
 
-/// What is in force and what happened, at one moment.
 #[derive(Debug, Clone)]
 pub struct Report {
-    pub now: Summary,
-    /// Port, end and count of connections that began encrypted or should have.
-    pub begun: Vec<(&'static str, &'static str, u64)>,
-    /// Open connections without encryption or proof, by port.
-    pub plain: [u64; PORTS.len()],
-    /// Whether the files that lie there now cannot be used.
+    pub summary: Summary,
+    /// Port, outcome and count of the connections that used TLS or were required to.
+    pub handshakes: Vec<(&'static str, &'static str, u64)>,
+    /// Open connections that are plaintext or from an unauthenticated peer, by port.
+    pub open_plaintext: [u64; PORTS.len()],
+    /// Whether the files currently on disk are invalid.
     pub reload_failed: bool,
 }
 
 impl Report {
-    /// Puts both together.
-    pub fn new(now: Summary, figures: &Metrics) -> Self {
+    pub fn new(now: Summary, metrics: &Metrics) -> Self {
         Self {
-            now,
-            begun: figures.all().collect(),
-            plain: PORTS.map(|port| figures.plain_now(port)),
-            reload_failed: figures.reload_failed.load(Relaxed),
+            summary: now,
+            handshakes: metrics.all().collect(),
+            open_plaintext: PORTS.map(|port| metrics.open_plaintext(port)),
+            reload_failed: metrics.reload_failed.load(Relaxed),
         }
     }
 }
 
 impl Tls {
-    /// Reads the folder; none where the configuration names none. Blocks on the disk.
-    ///
-    /// # Errors
-    /// What is there cannot be used.
+    /// Loads the TLS directory, or returns `None` if none is configured. Blocks on disk I/O.
     pub fn open(configured: &TlsConfig, now: SystemTime) -> Result<Option<Arc<Self>>, TlsError> {
         let Some(dir) = &configured.dir else { return Ok(None) };
-        let files = Files::read(dir)?;
+        let files = TlsFiles::read(dir)?;
         let levels = levels(configured, &files)?.unwrap_or_else(|| configured.clone());
         Ok(Some(Arc::new(Self {
             configured: configured.clone(),
-            now: ArcSwap::from_pointee(State::new(files, levels, now)?),
+            state: ArcSwap::from_pointee(State::new(files, levels, now)?),
             generation: AtomicU64::new(0),
-            readings: Arc::default(),
+            reloads: Arc::default(),
             fell_back: AtomicBool::new(false),
-            renewed: std::sync::Mutex::new(None),
-            figures: Metrics::default(),
+            last_plaintext_retry: std::sync::Mutex::new(None),
+            metrics: Metrics::default(),
         })))
     }
 
-    /// Reads the folder again and puts what changed in force; true if something did. Blocks on the disk.
-    ///
-    /// # Errors
-    /// What is there now cannot be used: what was in force stays so.
-    pub fn look_again(&self, now: SystemTime) -> Result<bool, TlsError> {
-        self.renew_plain_ones(now);
-        let state = self.now.load_full();
-        let files = Files::read(&state.files.dir)?;
+    /// Reloads the TLS directory and returns whether anything changed. On error, the previous
+    /// configuration stays active. Blocks on disk I/O.
+    pub fn reload(&self, now: SystemTime) -> Result<bool, TlsError> {
+        self.renew_plaintext_connections(now);
+        let state = self.state.load_full();
+        let files = TlsFiles::read(&state.files.dir)?;
         if files == state.files {
             return Ok(false);
         }
-        // Where the file of the levels vanished, they stay.
+        // Keep the current levels if the levels file was removed.
         let levels = levels(&self.configured, &files)?.unwrap_or_else(|| state.levels.clone());
         let new = State::new(files, levels, now)?;
-        new.may_follow(&state)?;
-        self.now.store(Arc::new(new));
+        new.check_reload(&state)?;
+        self.state.store(Arc::new(new));
         self.generation.fetch_add(1, Relaxed);
-        self.readings.fetch_add(1, Relaxed);
+        self.reloads.fetch_add(1, Relaxed);
         Ok(true)
     }
 
-    /// Has connections to nodes that could not talk encrypted rebuilt from time to time.
-    fn renew_plain_ones(&self, now: SystemTime) {
-        let mut renewed = self.renewed.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+    /// Periodically forces connections that fell back to plaintext to be reopened.
+    fn renew_plaintext_connections(&self, now: SystemTime) {
+        let mut renewed =
+            self.last_plaintext_retry.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         let recent = renewed.and_then(|then| now.duration_since(then).ok());
-        if self.fell_back.load(Relaxed) && recent.is_none_or(|since| since >= PLAIN_FOR) {
+        if self.fell_back.load(Relaxed)
+            && recent.is_none_or(|since| since >= PLAINTEXT_RETRY_INTERVAL)
+        {
             self.fell_back.store(false, Relaxed);
             *renewed = Some(now);
             self.generation.fetch_add(1, Relaxed);
         }
     }
 
-    /// Rises with every change. Connections to other nodes that were opened before are not used for new requests.
+    /// Increases with every change. Peer connections opened earlier are not used for new requests.
     pub fn generation(&self) -> u64 {
         self.generation.load(Relaxed)
     }
 
-    /// Which connections a port takes.
     pub fn level(&self, port: Port) -> TlsLevel {
-        let state = self.now.load();
+        let state = self.state.load();
         match port {
             Port::Peers if state.credentials.peers.is_none() => TlsLevel::Off,
             Port::Peers => state.levels.peers,
@@ -194,10 +188,9 @@ impl Tls {
         }
     }
 
-    /// What is in force.
     pub fn summary(&self) -> Summary {
-        let state = self.now.load();
-        let [certificate, authorities] = state.files.marks();
+        let state = self.state.load();
+        let [certificate, authorities] = state.files.fingerprints();
         Summary {
             levels: PORTS.map(|port| self.level(port)),
             expires: state.credentials.expires,
@@ -208,59 +201,58 @@ impl Tls {
         }
     }
 
-    /// What is in force and what happened.
     pub fn report(&self) -> Report {
-        Report::new(self.summary(), &self.figures)
+        Report::new(self.summary(), &self.metrics)
     }
 
-    fn accepting(&self, port: Port) -> Arc<ServerConfig> {
-        let state = self.now.load();
+    fn server_config(&self, port: Port) -> Arc<ServerConfig> {
+        let state = self.state.load();
         match (&state.credentials.peers, port) {
-            (Some(peers), Port::Peers) => peers.accepting.clone(),
+            (Some(peers), Port::Peers) => peers.server.clone(),
             _ => state.credentials.clients.clone(),
         }
     }
 
-    /// Whether this chain of certificates proves a node of the cluster.
-    fn proves(&self, chain: &[CertificateDer<'_>]) -> bool {
-        let state = self.now.load();
+    /// Whether this certificate chain authenticates a node of the cluster.
+    fn is_peer_chain(&self, chain: &[CertificateDer<'_>]) -> bool {
+        let state = self.state.load();
         let Some(peers) = &state.credentials.peers else { return false };
-        let Some((first, between)) = chain.split_first() else { return false };
-        peers.judge.judge(first, between, UnixTime::now()).is_ok()
+        let Some((leaf, intermediates)) = chain.split_first() else { return false };
+        peers.verifier.verify(leaf, intermediates, UnixTime::now()).is_ok()
     }
 
-    /// Whether a port would now let somebody in who encrypts and shows this chain of certificates, or none.
-    fn takes(&self, port: Port, chain: &[CertificateDer<'_>]) -> bool {
+    /// Whether `port` would now accept a TLS client that presents `chain`, which may be empty.
+    fn accepts_chain(&self, port: Port, chain: &[CertificateDer<'_>]) -> bool {
         if port == Port::Peers {
-            return self.level(port) != TlsLevel::Require || self.proves(chain);
+            return self.level(port) != TlsLevel::Require || self.is_peer_chain(chain);
         }
-        let verifier = &self.now.load().credentials.verifier;
-        chain.split_first().is_none_or(|(first, between)| {
-            verifier.verify_client_cert(first, between, UnixTime::now()).is_ok()
+        let verifier = &self.state.load().credentials.verifier;
+        chain.split_first().is_none_or(|(leaf, intermediates)| {
+            verifier.verify_client_cert(leaf, intermediates, UnixTime::now()).is_ok()
         })
     }
 
-    /// Talks encrypted to another node over a fresh connection. The caller sets the deadline.
-    ///
-    /// # Errors
-    /// The other end does not, or it is no node of this cluster.
-    pub async fn dial(&self, address: &str, stream: TcpStream) -> io::Result<Encrypted> {
-        let state = self.now.load_full();
+    /// Performs the TLS handshake on a new connection to a peer. The caller sets the deadline.
+    /// Fails if the other end does not speak TLS, or is not a node of this cluster.
+    pub async fn dial(&self, address: &str, stream: TcpStream) -> io::Result<EncryptedStream> {
+        let state = self.state.load_full();
         let peers = state.credentials.peers.as_ref();
         let peers = peers
             .ok_or_else(|| io::Error::other("this node has no peer certificate to present"))?;
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
-        // It tells sessions apart; who answers is judged by the certificate.
+        // The name only keys the session cache. The peer is authenticated by its certificate.
         let name = ServerName::try_from(host).or_else(|_| ServerName::try_from("node"));
         let name = name.map_err(io::Error::other)?;
-        let shaken = TlsConnector::from(peers.dialing.clone()).connect(name, Socket(stream)).await;
-        let end = if shaken.is_ok() { End::Good } else { End::Failed };
-        self.figures.dialed(end);
-        shaken.map(Encrypted::new)
+        let handshake =
+            TlsConnector::from(peers.client.clone()).connect(name, Socket(stream)).await;
+        let outcome =
+            if handshake.is_ok() { HandshakeOutcome::Succeeded } else { HandshakeOutcome::Failed };
+        self.metrics.dialed(outcome);
+        handshake.map(EncryptedStream::new)
     }
 
-    /// Notes that a node could only be talked to in the clear.
+    /// Records that a peer connection fell back to plaintext.
     pub fn fell_back(&self, address: &str, error: &io::Error) {
         if !self.fell_back.swap(true, Relaxed) {
             tracing::info!(address, %error, "the peer does not accept TLS yet; connected in plaintext");
@@ -268,9 +260,9 @@ impl Tls {
     }
 }
 
-/// What the file says where it is there, over what is configured.
-fn levels(configured: &TlsConfig, files: &Files) -> Result<Option<TlsConfig>, TlsError> {
+/// Applies the levels file on top of the configuration. Returns `None` if there is no such file.
+fn levels(configured: &TlsConfig, files: &TlsFiles) -> Result<Option<TlsConfig>, TlsError> {
     let Some(text) = &files.levels else { return Ok(None) };
-    let wrong = |why| TlsError::of(&files.dir.join(files::LEVELS), why);
-    configured.with_levels(text).map(Some).map_err(wrong)
+    let to_error = |reason| TlsError::new(&files.dir.join(files::LEVELS), reason);
+    configured.with_levels(text).map(Some).map_err(to_error)
 }

@@ -1,7 +1,8 @@
-//! A connection that was accepted: plain or encrypted, by its first byte.
+//! An accepted connection, whose first byte decides between plaintext and TLS.
 //!
-//! Nothing is decided before that byte, and the handshake runs wherever the connection is read or written first, so
-//! that the deadlines of its protocol hold for it and a slow one keeps nobody out. Until then one task reads and writes.
+//! Detection and the handshake run during the first read or write. The protocol's own deadlines
+//! therefore cover them, and a slow handshake does not block other connections. Until the handshake
+//! completes, a single task must do both the reading and the writing.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -15,41 +16,40 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::{Accept, TlsAcceptor};
 
-use super::metrics::{End, Port};
-use super::{Encrypted, Tls, TlsLevel};
-use crate::remote::{Remote, Shown};
+use super::metrics::{HandshakeOutcome, Port};
+use super::{EncryptedStream, Tls, TlsLevel};
+use crate::remote::{PeerIdentity, RemoteClient};
 use crate::socket::Socket;
 
-/// The first byte of every TLS handshake. No protocol of a node begins with it.
+/// The first byte of every TLS handshake. None of the node's plaintext protocols begins with it.
 const HANDSHAKE: u8 = 0x16;
 
-/// See the head of this file.
-pub struct Accepted {
+pub struct AcceptedStream {
     tls: Arc<Tls>,
     port: Port,
-    remote: Rc<Remote>,
+    remote: Rc<RemoteClient>,
     state: State,
-    counted: Option<CountedAsPlain>,
-    /// By which reading of the files it was judged last.
-    judged: u64,
+    plaintext_guard: Option<PlaintextGuard>,
+    /// The reload count at which the connection was last checked.
+    checked_reload: u64,
 }
 
 enum State {
-    Silent(Socket),
-    Shaking(Box<Accept<Socket>>),
+    AwaitingFirstByte(Socket),
+    Handshaking(Box<Accept<Socket>>),
     Plain(Socket),
-    Encrypted(Box<Encrypted>),
-    /// What is left to say to somebody who talks plain where nobody may.
+    Encrypted(Box<EncryptedStream>),
+    /// Sending the rest of the error response to a plaintext client on a port that requires TLS.
     Refusing(Socket, &'static [u8]),
-    /// It was said: what still comes is dropped, so that the words are not lost by a reset.
+    /// The error was sent. Input is discarded, so that a TCP reset does not destroy the response.
     Refused(Socket),
-    Ended,
+    Closed,
 }
 
-/// What such a client is told, in its own protocol.
-fn refusal(port: Port) -> &'static [u8] {
+/// Returns the "TLS required" error in the port's own protocol.
+fn tls_required_response(port: Port) -> &'static [u8] {
     match port {
-        // Frames of other nodes have no word for it; they log that the connection ended.
+        // The peer protocol has no such error. The peer logs that the connection closed.
         Port::Peers => b"",
         Port::Redis => b"-ERR this port requires TLS. try: --tls\r\n",
         Port::Http | Port::Admin => {
@@ -61,154 +61,165 @@ fn refusal(port: Port) -> &'static [u8] {
     }
 }
 
-impl Accepted {
-    /// One of which nothing was read yet.
-    pub fn new(tls: Arc<Tls>, port: Port, stream: TcpStream, remote: Rc<Remote>) -> Self {
-        remote.good_under(&tls.readings);
-        let judged = tls.readings.load(Relaxed);
-        Self { tls, port, remote, state: State::Silent(Socket(stream)), counted: None, judged }
+impl AcceptedStream {
+    /// Wraps a connection from which nothing has been read yet.
+    pub fn new(tls: Arc<Tls>, port: Port, stream: TcpStream, remote: Rc<RemoteClient>) -> Self {
+        remote.bind_to_generation(&tls.reloads);
+        let checked_reload = tls.reloads.load(Relaxed);
+        Self {
+            tls,
+            port,
+            remote,
+            state: State::AwaitingFirstByte(Socket(stream)),
+            plaintext_guard: None,
+            checked_reload,
+        }
     }
 
-    /// Takes it from this thread. Another one calls what is returned, with its copy of the other end.
-    pub fn detach(self) -> impl FnOnce(Rc<Remote>) -> Self + Send {
-        let Self { tls, port, mut state, counted, judged, .. } = self;
+    /// Detaches the connection from this thread. The receiving thread calls the returned closure
+    /// with its own copy of the `RemoteClient`.
+    pub fn detach(self) -> impl FnOnce(Rc<RemoteClient>) -> Self + Send {
+        let Self { tls, port, mut state, plaintext_guard, checked_reload, .. } = self;
         move |remote| {
             match &mut state {
                 State::Plain(socket) => socket.attach(),
                 State::Encrypted(stream) => stream.socket().attach(),
                 _ => {}
             }
-            Self { tls, port, remote, state, counted, judged }
+            Self { tls, port, remote, state, plaintext_guard, checked_reload }
         }
     }
 
     fn count_as_plain(&mut self) {
-        self.counted = Some(CountedAsPlain(self.tls.clone(), self.port));
-        self.tls.figures.plain(self.port, true);
+        self.plaintext_guard = Some(PlaintextGuard(self.tls.clone(), self.port));
+        self.tls.metrics.plain(self.port, true);
     }
 
     fn is_settled(&self) -> bool {
         matches!(self.state, State::Plain(_) | State::Encrypted(_))
     }
 
-    /// Goes on until the kind of the connection is settled. It takes pages of stack: not for every read.
+    /// Drives protocol detection and the handshake to completion. Marked cold because its stack
+    /// frame is several pages, which ordinary reads should not pay for.
     #[cold]
     fn poll_settled(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
             match &mut self.state {
                 State::Plain(_) | State::Encrypted(_) => return Poll::Ready(Ok(())),
-                State::Ended => return Poll::Ready(Err(io::ErrorKind::NotConnected.into())),
-                State::Silent(stream) => {
+                State::Closed => return Poll::Ready(Err(io::ErrorKind::NotConnected.into())),
+                State::AwaitingFirstByte(stream) => {
                     let mut first = [0];
                     let mut first = ReadBuf::new(&mut first);
-                    // An end, too, is the business of the protocol.
+                    // EOF is left to the protocol to handle.
                     let count = ready!(stream.0.poll_peek(cx, &mut first))?;
                     let encrypted = count == 1 && first.filled()[0] == HANDSHAKE;
-                    self.settle(encrypted, count == 0);
+                    self.choose_protocol(encrypted, count == 0);
                 }
-                State::Shaking(accept) => match ready!(Pin::new(accept).poll(cx)) {
-                    Ok(stream) => self.shaken(Encrypted::new(stream)),
+                State::Handshaking(accept) => match ready!(Pin::new(accept).poll(cx)) {
+                    Ok(stream) => self.finish_handshake(EncryptedStream::new(stream)),
                     Err(error) => {
-                        self.state = State::Ended;
-                        self.tls.figures.accepted(self.port, End::Failed);
+                        self.state = State::Closed;
+                        self.tls.metrics.accepted(self.port, HandshakeOutcome::Failed);
                         let (port, from) = (self.port.name(), &self.remote.address);
                         tracing::debug!(port, from, %error, "TLS handshake failed");
                         return Poll::Ready(Err(error));
                     }
                 },
-                State::Refusing(stream, left) if !left.is_empty() => {
-                    let written = ready!(Pin::new(stream).poll_write(cx, left))?;
-                    *left = &left[written..];
+                State::Refusing(stream, remaining) if !remaining.is_empty() => {
+                    let written = ready!(Pin::new(stream).poll_write(cx, remaining))?;
+                    *remaining = &remaining[written..];
                 }
                 State::Refusing(stream, _) => {
                     ready!(Pin::new(stream).poll_shutdown(cx))?;
                     let State::Refusing(stream, _) =
-                        std::mem::replace(&mut self.state, State::Ended)
+                        std::mem::replace(&mut self.state, State::Closed)
                     else {
                         unreachable!("matched above")
                     };
                     self.state = State::Refused(stream);
                 }
                 State::Refused(stream) => {
-                    let mut waste = [0; 4096];
-                    let mut waste = ReadBuf::new(&mut waste);
-                    ready!(Pin::new(stream).poll_read(cx, &mut waste))?;
-                    if waste.filled().is_empty() {
-                        self.state = State::Ended;
+                    let mut discarded = [0; 4096];
+                    let mut discarded = ReadBuf::new(&mut discarded);
+                    ready!(Pin::new(stream).poll_read(cx, &mut discarded))?;
+                    if discarded.filled().is_empty() {
+                        self.state = State::Closed;
                     }
                 }
             }
         }
     }
 
-    fn settle(&mut self, encrypted: bool, ended: bool) {
-        let State::Silent(stream) = std::mem::replace(&mut self.state, State::Ended) else {
+    fn choose_protocol(&mut self, encrypted: bool, at_eof: bool) {
+        let State::AwaitingFirstByte(stream) = std::mem::replace(&mut self.state, State::Closed)
+        else {
             return;
         };
         let level = self.tls.level(self.port);
         self.state = if encrypted && level != TlsLevel::Off {
-            let acceptor = TlsAcceptor::from(self.tls.accepting(self.port));
-            State::Shaking(Box::new(acceptor.accept(stream)))
-        } else if level == TlsLevel::Require && !ended {
-            self.tls.figures.accepted(self.port, End::Plain);
-            State::Refusing(stream, refusal(self.port))
+            let acceptor = TlsAcceptor::from(self.tls.server_config(self.port));
+            State::Handshaking(Box::new(acceptor.accept(stream)))
+        } else if level == TlsLevel::Require && !at_eof {
+            self.tls.metrics.accepted(self.port, HandshakeOutcome::PlaintextRefused);
+            State::Refusing(stream, tls_required_response(self.port))
         } else {
             self.count_as_plain();
             State::Plain(stream)
         };
     }
 
-    /// If the files have changed, ends a connection that would not be let in any more. Else whoever came in while the port
-    /// was open to all, or by an authority that was given up, could stay for good. Those of HTTP end with their next answer.
-    fn judge_again(&mut self) {
-        let reading = self.tls.readings.load(Relaxed);
-        let is_judged = std::mem::replace(&mut self.judged, reading) == reading;
-        if is_judged || matches!(self.port, Port::Http | Port::Admin) {
+    /// After a reload, closes the connection if the new configuration would reject it. Otherwise a
+    /// client that connected while plaintext was allowed, or under a CA that has since been
+    /// removed, could stay forever. HTTP connections close after their next response instead.
+    fn recheck_after_reload(&mut self) {
+        let reload = self.tls.reloads.load(Relaxed);
+        let is_checked = std::mem::replace(&mut self.checked_reload, reload) == reload;
+        if is_checked || matches!(self.port, Port::Http | Port::Admin) {
             return;
         }
-        self.state = match std::mem::replace(&mut self.state, State::Ended) {
+        self.state = match std::mem::replace(&mut self.state, State::Closed) {
             State::Plain(stream) if self.tls.level(self.port) == TlsLevel::Require => {
-                self.tls.figures.accepted(self.port, End::Plain);
-                State::Refusing(stream, refusal(self.port))
+                self.tls.metrics.accepted(self.port, HandshakeOutcome::PlaintextRefused);
+                State::Refusing(stream, tls_required_response(self.port))
             }
-            State::Encrypted(stream) if !self.tls.takes(self.port, stream.chain()) => {
+            State::Encrypted(stream) if !self.tls.accepts_chain(self.port, stream.chain()) => {
                 let (port, from) = (self.port.name(), &self.remote.address);
                 tracing::info!(
                     port,
                     from,
                     "closing a connection: its certificate is no longer trusted"
                 );
-                State::Ended
+                State::Closed
             }
             state => state,
         };
     }
 
-    fn shaken(&mut self, stream: Encrypted) {
-        self.tls.figures.accepted(self.port, End::Good);
+    fn finish_handshake(&mut self, stream: EncryptedStream) {
+        self.tls.metrics.accepted(self.port, HandshakeOutcome::Succeeded);
         let chain = stream.chain();
-        let read = chain.first().and_then(|first| Certificate::from_der(first).ok());
-        let mut names = read.map(|read| read.uris).unwrap_or_default();
+        let cert = chain.first().and_then(|first| Certificate::from_der(first).ok());
+        let mut names = cert.map(|cert| cert.uris).unwrap_or_default();
         names.retain(|name| name.starts_with("kvasir:"));
-        if self.port == Port::Peers && !self.tls.proves(chain) {
+        if self.port == Port::Peers && !self.tls.is_peer_chain(chain) {
             names.clear();
             self.count_as_plain();
         }
-        self.remote.show(Shown { names });
+        self.remote.set_identity(PeerIdentity { names });
         self.state = State::Encrypted(Box::new(stream));
     }
 }
 
-/// A place among the plain connections that are counted.
-struct CountedAsPlain(Arc<Tls>, Port);
+/// Counts a connection in the plaintext gauge until dropped.
+struct PlaintextGuard(Arc<Tls>, Port);
 
-impl Drop for CountedAsPlain {
+impl Drop for PlaintextGuard {
     fn drop(&mut self) {
-        self.0.figures.plain(self.1, false);
+        self.0.metrics.plain(self.1, false);
     }
 }
 
-/// Passes a call on to whichever stream it is.
+/// Forwards a call to the plaintext or encrypted stream.
 macro_rules! pass {
     ($self:ident, $cx:ident, $stream:ident => $call:expr) => {{
         if !$self.is_settled() {
@@ -228,7 +239,7 @@ macro_rules! pass {
     }};
 }
 
-impl AsyncRead for Accepted {
+impl AsyncRead for AcceptedStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -237,12 +248,12 @@ impl AsyncRead for Accepted {
         if !self.is_settled() {
             ready!(self.poll_settled(cx))?;
         }
-        self.judge_again();
+        self.recheck_after_reload();
         pass!(self, cx, stream => stream.poll_read(cx, buffer))
     }
 }
 
-impl AsyncWrite for Accepted {
+impl AsyncWrite for AcceptedStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -269,9 +280,9 @@ impl AsyncWrite for Accepted {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut self.state {
-            // Nobody has said a word: there is nothing to end in good order.
-            State::Silent(stream) => Pin::new(stream).poll_shutdown(cx),
-            State::Shaking(_) | State::Refused(_) | State::Ended => Poll::Ready(Ok(())),
+            // No bytes were exchanged, so there is no session to close.
+            State::AwaitingFirstByte(stream) => Pin::new(stream).poll_shutdown(cx),
+            State::Handshaking(_) | State::Refused(_) | State::Closed => Poll::Ready(Ok(())),
             _ => pass!(self, cx, stream => stream.poll_shutdown(cx)),
         }
     }

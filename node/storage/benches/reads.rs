@@ -1,12 +1,14 @@
-//! Times the read path as a caller of [`Store`] sees it: hits, misses, scans, reopening.
+//! Benchmarks the read path through [`Store`]: hits, misses, scans and reopening.
 //!
 //! `cargo bench -p kvasir-storage --bench reads -- [--keys N] [--value BYTES] [--cache MIB]
-//! [--seconds S] [--row NAME] [--lz4] [--dir DIR] [--leave]`. A plain main: one store in a temporary directory, loaded and
-//! merged first, then each row for some seconds. Prints operations per second, processor time and percentiles
-//! of one call. Good for profiles and for before-and-after; figures beside other engines are the business of
-//! `tests/bench`.
+//! [--seconds S] [--row NAME] [--lz4] [--dir DIR] [--leave]`
+//!
+//! Loads and compacts one store in a temporary directory, then runs each workload for a few
+//! seconds. Prints operations per second, CPU time and latency percentiles. Use it for profiling
+//! and before-and-after comparisons; `tests/bench` compares with other engines.
 
-#![allow(clippy::unwrap_used, clippy::disallowed_methods)] // a failed call ends the program; it has a clock
+// benchmarks may panic and read the clock
+#![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 use bytes::Bytes;
 use kvasir_storage::{
@@ -16,8 +18,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// What the command line asks for.
-struct Plan {
+struct Arguments {
     keys: u64,
     value_bytes: usize,
     cache_mib: usize,
@@ -33,9 +34,9 @@ fn latencies() -> hdrhistogram::Histogram<u64> {
     hdrhistogram::Histogram::new_with_max(u64::MAX, 2).expect("valid bounds")
 }
 
-struct Random(u64);
+struct Rng(u64);
 
-impl Random {
+impl Rng {
     fn next(&mut self) -> u64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
@@ -66,8 +67,8 @@ impl Zipf {
         Zipf { keys: keys as f64, zeta, eta, alpha: 1.0 / (1.0 - THETA) }
     }
 
-    fn pick(&self, random: &mut Random) -> u64 {
-        let (u, keys) = (random.unit(), self.keys as u64);
+    fn pick(&self, rng: &mut Rng) -> u64 {
+        let (u, keys) = (rng.unit(), self.keys as u64);
         let uz = u * self.zeta;
         let rank = match uz {
             _ if uz < 1.0 => 0,
@@ -83,29 +84,29 @@ fn key(id: u64) -> TableKey {
     TableKey::new(xxh3_64(name.as_bytes()), b"b", name.as_bytes())
 }
 
-/// Half of it compresses, half does not.
+/// Returns a value that is half compressible.
 fn value(id: u64, bytes: usize) -> Bytes {
-    let mut random = Random(id.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
+    let mut rng = Rng(id.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
     let mut out = vec![b'v'; bytes];
     for chunk in out[..bytes / 2].chunks_mut(8) {
-        let word = random.next().to_le_bytes();
+        let word = rng.next().to_le_bytes();
         chunk.copy_from_slice(&word[..chunk.len()]);
     }
     out.into()
 }
 
-fn open(plan: &Plan, dir: &std::path::Path) -> Arc<Store> {
+fn open(args: &Arguments, dir: &std::path::Path) -> Arc<Store> {
     let mut options = StoreOptions::new(dir.join("data"));
-    options.cache_bytes = plan.cache_mib << 20;
-    options.compression = if plan.lz4 { Compression::Lz4 } else { Compression::None };
+    options.cache_bytes = args.cache_mib << 20;
+    options.compression = if args.lz4 { Compression::Lz4 } else { Compression::None };
     let threads = Arc::new(Threads::start(2).unwrap());
     Store::open(options, Arc::new(RealDisk), threads, Arc::new(NoObserver)).unwrap()
 }
 
-fn load(store: &Store, plan: &Plan) {
+fn load(store: &Store, args: &Arguments) {
     let start = Instant::now();
-    for id in 0..plan.keys {
-        let put = value(id, plan.value_bytes);
+    for id in 0..args.keys {
+        let put = value(id, args.value_bytes);
         let applied = store.update(&key(id), Durability::Memory, |_| (Change::Put(put), ()));
         drop(applied.wait().unwrap());
         if id % 10_000 == 0 {
@@ -117,17 +118,17 @@ fn load(store: &Store, plan: &Plan) {
     let mut last = (0, Instant::now());
     while last.1.elapsed() < Duration::from_millis(700) {
         store.tick(start.elapsed().as_millis() as u64);
-        let now = store.stats().compactions;
-        if now != last.0 {
-            last = (now, Instant::now());
+        let compactions = store.stats().compactions;
+        if compactions != last.0 {
+            last = (compactions, Instant::now());
         }
         std::thread::sleep(Duration::from_millis(20));
     }
     let stats = store.stats();
-    let raw = plan.keys * (plan.value_bytes as u64 + 26);
+    let raw = args.keys * (args.value_bytes as u64 + 26);
     println!(
         "load {:.0} k/s, merged after {:.1} s, {} MiB of {} MiB raw in tables {:?}, write amplification {:.2}, resident {} KiB",
-        plan.keys as f64 / loaded.as_secs_f64() / 1e3,
+        args.keys as f64 / loaded.as_secs_f64() / 1e3,
         start.elapsed().as_secs_f64(),
         stats.table_bytes >> 20,
         raw >> 20,
@@ -137,54 +138,54 @@ fn load(store: &Store, plan: &Plan) {
     );
 }
 
-/// Nanoseconds that this thread ran on a processor: what others do on the machine does not count.
-fn on_processor() -> u64 {
+/// Returns this thread's CPU time in nanoseconds, which excludes other load on the machine.
+fn thread_cpu_nanos() -> u64 {
     let text = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
     text.split(' ').next().and_then(|word| word.parse().ok()).unwrap_or(0)
 }
 
-/// Runs `once` on some threads until the time is over; prints a row.
-fn row(plan: &Plan, name: &str, threads: u64, once: impl Fn(&mut Random) + Sync) {
-    if plan.row.as_ref().is_some_and(|row| !name.starts_with(row.as_str())) {
+/// Runs `operation` repeatedly on `threads` threads for the configured time, and prints a row.
+fn row(args: &Arguments, name: &str, threads: u64, operation: impl Fn(&mut Rng) + Sync) {
+    if args.row.as_ref().is_some_and(|row| !name.starts_with(row.as_str())) {
         return;
     }
     let start = Instant::now();
-    let until = start + Duration::from_secs_f64(plan.seconds);
+    let deadline = start + Duration::from_secs_f64(args.seconds);
     let work = |thread: u64| {
-        let (mut random, mut seen) = (Random(0x1234_5678 + thread * 77), latencies());
-        let start = on_processor();
+        let (mut rng, mut histogram) = (Rng(0x1234_5678 + thread * 77), latencies());
+        let start = thread_cpu_nanos();
         loop {
             let before = Instant::now();
-            if before >= until {
-                return (seen, on_processor() - start);
+            if before >= deadline {
+                return (histogram, thread_cpu_nanos() - start);
             }
-            once(&mut random);
-            seen.saturating_record(before.elapsed().as_nanos() as u64);
+            operation(&mut rng);
+            histogram.saturating_record(before.elapsed().as_nanos() as u64);
         }
     };
-    let (mut all, mut ran) = (latencies(), 0);
+    let (mut all, mut cpu_nanos) = (latencies(), 0);
     std::thread::scope(|scope| {
         let running: Vec<_> =
             (0..threads).map(|thread| scope.spawn(move || work(thread))).collect();
-        for seen in running {
-            let (seen, busy) = seen.join().unwrap();
-            ran += busy;
-            all += seen;
+        for histogram in running {
+            let (histogram, busy) = histogram.join().unwrap();
+            cpu_nanos += busy;
+            all += histogram;
         }
     });
     let count = all.len() as f64;
     println!(
         "{name:20} {threads} threads {:9.0} ops/s  cpu {:6.0} ns  p50 {:7} ns  p99 {:7} ns  p999 {:7} ns",
         count / start.elapsed().as_secs_f64(),
-        ran as f64 / count,
+        cpu_nanos as f64 / count,
         all.value_at_quantile(0.5),
         all.value_at_quantile(0.99),
         all.value_at_quantile(0.999)
     );
 }
 
-fn scan(store: &Store, plan: &Plan) {
-    if plan.row.as_ref().is_some_and(|row| row != "scan") {
+fn scan(store: &Store, args: &Arguments) {
+    if args.row.as_ref().is_some_and(|row| row != "scan") {
         return;
     }
     let (start, snapshot) = (Instant::now(), store.snapshot());
@@ -195,32 +196,32 @@ fn scan(store: &Store, plan: &Plan) {
         bytes += chunk.entries.iter().map(|(_, value)| value.len()).sum::<usize>();
         next = chunk.next;
     }
-    assert_eq!(entries, plan.keys);
+    assert_eq!(entries, args.keys);
     let rate = entries as f64 / start.elapsed().as_secs_f64();
     println!("scan {rate:.0} entries/s ({} MiB of values)", bytes >> 20);
 }
 
-fn rows(store: &Store, plan: &Plan) {
-    let zipf = Zipf::new(plan.keys);
+fn run_workloads(store: &Store, args: &Arguments) {
+    let zipf = Zipf::new(args.keys);
     let get = |id: u64| store.get(&key(id)).wait().unwrap();
-    let hit = |id: u64| assert!(get(id).is_some_and(|value| value.len() == plan.value_bytes));
+    let hit = |id: u64| assert!(get(id).is_some_and(|value| value.len() == args.value_bytes));
     for threads in [1, 2] {
-        row(plan, "hit-uniform", threads, |random| hit(random.next() % plan.keys));
-        row(plan, "hit-zipf", threads, |random| hit(zipf.pick(random)));
-        row(plan, "miss", threads, |random| {
-            assert!(get(plan.keys + random.next() % plan.keys).is_none());
+        row(args, "hit-uniform", threads, |rng| hit(rng.next() % args.keys));
+        row(args, "hit-zipf", threads, |rng| hit(zipf.pick(rng)));
+        row(args, "miss", threads, |rng| {
+            assert!(get(args.keys + rng.next() % args.keys).is_none());
         });
     }
-    row(plan, "scan-100", 1, |random| {
+    row(args, "scan-100", 1, |rng| {
         let snapshot = store.snapshot();
-        let from = TableKey::first_of(random.next() & (u64::MAX >> 1));
+        let from = TableKey::first_of(rng.next() & (u64::MAX >> 1));
         let chunk = store.scan(&snapshot, &from, None, 100, 1 << 20).wait().unwrap();
         assert!(chunk.entries.len() == 100);
     });
-    row(plan, "key-and-clock-alone", 1, |random| {
-        std::hint::black_box(key(random.next() % plan.keys));
+    row(args, "key-and-clock-alone", 1, |rng| {
+        std::hint::black_box(key(rng.next() % args.keys));
     });
-    scan(store, plan);
+    scan(store, args);
     let stats = store.stats();
     println!(
         "cache {} hits {} misses, {} blocks read, {} pool reads, {} filter negatives, {} false positives",
@@ -233,12 +234,12 @@ fn rows(store: &Store, plan: &Plan) {
     );
 }
 
-/// Overwrites some keys and ends the program as a kill would: the next run with this directory opens
-/// what the log has.
-fn leave(store: &Store, plan: &Plan) -> ! {
+/// Overwrites some keys and exits without closing the store, so that the next run in this directory
+/// replays the log.
+fn leave(store: &Store, args: &Arguments) -> ! {
     let mut last = None;
-    for id in (0..plan.keys).step_by(3) {
-        let put = value(id + 1, plan.value_bytes);
+    for id in (0..args.keys).step_by(3) {
+        let put = value(id + 1, args.value_bytes);
         let applied = store.update(&key(id), Durability::Periodic, |_| (Change::Put(put), ()));
         last = Some(applied.wait().unwrap().durable);
     }
@@ -247,8 +248,8 @@ fn leave(store: &Store, plan: &Plan) -> ! {
     std::process::exit(0)
 }
 
-fn plan() -> Plan {
-    let mut plan = Plan {
+fn parse_arguments() -> Arguments {
+    let mut args = Arguments {
         keys: 1_000_000,
         value_bytes: 200,
         cache_mib: 64,
@@ -258,44 +259,44 @@ fn plan() -> Plan {
         lz4: false,
         leave: false,
     };
-    let mut words = std::env::args().skip(1);
-    while let Some(word) = words.next() {
-        let mut number = || words.next().unwrap();
-        match word.as_str() {
-            "--keys" => plan.keys = number().parse().unwrap(),
-            "--value" => plan.value_bytes = number().parse().unwrap(),
-            "--cache" => plan.cache_mib = number().parse().unwrap(),
-            "--seconds" => plan.seconds = number().parse().unwrap(),
-            "--row" => plan.row = Some(number()),
-            "--dir" => plan.dir = Some(number()),
-            "--leave" => plan.leave = true,
-            "--lz4" => plan.lz4 = true,
+    let mut argv = std::env::args().skip(1);
+    while let Some(arg) = argv.next() {
+        let mut next_value = || argv.next().unwrap();
+        match arg.as_str() {
+            "--keys" => args.keys = next_value().parse().unwrap(),
+            "--value" => args.value_bytes = next_value().parse().unwrap(),
+            "--cache" => args.cache_mib = next_value().parse().unwrap(),
+            "--seconds" => args.seconds = next_value().parse().unwrap(),
+            "--row" => args.row = Some(next_value()),
+            "--dir" => args.dir = Some(next_value()),
+            "--leave" => args.leave = true,
+            "--lz4" => args.lz4 = true,
             "--bench" => {}
-            other => panic!("unknown word {other}"),
+            other => panic!("unknown argument {other}"),
         }
     }
-    plan
+    args
 }
 
 fn main() {
-    let plan = plan();
+    let args = parse_arguments();
     let home = tempfile::tempdir().unwrap();
-    let dir = plan.dir.as_ref().map_or(home.path().into(), std::path::PathBuf::from);
+    let dir = args.dir.as_ref().map_or(home.path().into(), std::path::PathBuf::from);
     let fresh = !dir.join("data").exists();
     let start = Instant::now();
-    let store = open(&plan, &dir);
+    let store = open(&args, &dir);
     println!("open {:.1} ms", start.elapsed().as_secs_f64() * 1e3);
     if fresh {
-        load(&store, &plan);
+        load(&store, &args);
     }
-    if plan.leave {
-        leave(&store, &plan);
+    if args.leave {
+        leave(&store, &args);
     }
-    rows(&store, &plan);
+    run_workloads(&store, &args);
     store.close().wait().unwrap();
     drop(store);
     let start = Instant::now();
-    let store = open(&plan, &dir);
+    let store = open(&args, &dir);
     println!("reopen {:.1} ms", start.elapsed().as_secs_f64() * 1e3);
     store.close().wait().unwrap();
 }

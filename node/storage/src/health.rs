@@ -1,12 +1,12 @@
-//! Whether the store takes writes: well, refusing for the moment (disk full), failed for good, or
-//! closed. Reads never ask.
+//! Tracks whether the store accepts writes. It is healthy, temporarily refusing them (disk full),
+//! permanently failed, or closed. Reads do not check this.
 
 use crate::error::{IoFailure, WriteError};
 use crate::locks::lock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, OnceLock};
 
-/// Shared by everything that writes. Invariant: `failed` is set once and never cleared.
+/// Shared by all writers. Invariant: `failed` is set once and never cleared.
 #[derive(Default)]
 pub(crate) struct Health {
     failed: OnceLock<String>,
@@ -16,7 +16,7 @@ pub(crate) struct Health {
 }
 
 impl Health {
-    /// Ends all writing. The first reason stays.
+    /// Permanently stops all writes. The first reason is kept.
     pub(crate) fn fail(&self, reason: String) {
         let _ = self.failed.set(reason);
     }
@@ -25,13 +25,13 @@ impl Health {
         self.failed.get().cloned()
     }
 
-    /// Refuses writes until [`Health::accepts_again`].
-    pub(crate) fn refuse(&self, failure: IoFailure) {
+    /// Refuses writes until [`Health::resume_writes`].
+    pub(crate) fn refuse_writes(&self, failure: IoFailure) {
         *lock(&self.refusing) = Some(failure);
         self.is_refusing.store(true, Ordering::Release);
     }
 
-    pub(crate) fn accepts_again(&self) {
+    pub(crate) fn resume_writes(&self) {
         if self.is_refusing.load(Ordering::Acquire) {
             *lock(&self.refusing) = None;
             self.is_refusing.store(false, Ordering::Release);
@@ -42,7 +42,7 @@ impl Health {
         if self.is_refusing.load(Ordering::Acquire) { lock(&self.refusing).clone() } else { None }
     }
 
-    /// `false` if it was closed already.
+    /// Marks the store closed. Returns `false` if it already was.
     pub(crate) fn close(&self) -> bool {
         !self.closed.swap(true, Ordering::AcqRel)
     }
@@ -51,7 +51,6 @@ impl Health {
         self.closed.load(Ordering::Acquire)
     }
 
-    /// Why a write is refused now, if it is.
     pub(crate) fn check(&self) -> Result<(), WriteError> {
         if let Some(reason) = self.failed.get() {
             return Err(WriteError::Failed(reason.clone()));

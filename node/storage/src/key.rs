@@ -1,32 +1,33 @@
 //! The key under which a value is stored: `hash u64 BE | bucket length u8 | bucket | key`.
 //!
-//! Byte order is (hash, bucket, key), so that a partition of the ring (an arc of hashes) is one
-//! contiguous range of every table and of the memtable. A bucket's keys lie scattered among
-//! all others; filters find them (`table/bucket_filter.rs`).
+//! Keys sort by (hash, bucket, key), so a ring partition, which is a range of hashes, is contiguous
+//! in every table and in the memtable. A bucket's keys are scattered among all the others and are
+//! located with filters (`table/bucket_filter.rs`).
 
 use bytes::Bytes;
 use std::fmt;
 
 /// Bytes before the bucket: the hash and the bucket's length.
-const HEAD_BYTES: usize = 9;
+const HEADER_BYTES: usize = 9;
 
-/// An encoded key. Invariant: at least 9 bytes, and the bucket length byte lies within the rest.
+/// An encoded key. Invariant: it holds the 9-byte header and a bucket of the declared length.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TableKey(Bytes);
 
-/// The bytes given are not an encoded key.
+/// The bytes are not a valid encoded key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("invalid table key: {length} bytes, shorter than its header declares")]
 pub struct MalformedKey {
-    /// Length of the bytes refused.
+    /// Length of the rejected bytes.
     pub length: usize,
 }
 
 impl TableKey {
-    /// Encodes a key. `bucket` longer than 255 bytes is cut to 255: callers check limits first.
+    /// Encodes a key. A `bucket` longer than 255 bytes is truncated, so callers must check limits
+    /// first.
     pub fn new(hash: u64, bucket: &[u8], key: &[u8]) -> Self {
         let bucket = &bucket[..bucket.len().min(255)];
-        let mut bytes = Vec::with_capacity(HEAD_BYTES + bucket.len() + key.len());
+        let mut bytes = Vec::with_capacity(HEADER_BYTES + bucket.len() + key.len());
         bytes.extend_from_slice(&hash.to_be_bytes());
         bytes.push(bucket.len() as u8);
         bytes.extend_from_slice(bucket);
@@ -34,25 +35,26 @@ impl TableKey {
         Self(Bytes::from(bytes))
     }
 
-    /// Takes encoded bytes, as read back from a file. Error: too short for what its head says.
+    /// Wraps encoded bytes read from a file. Fails if they are shorter than their header declares.
     pub fn from_encoded(bytes: Bytes) -> Result<Self, MalformedKey> {
         let malformed = MalformedKey { length: bytes.len() };
-        match bytes.get(HEAD_BYTES - 1) {
-            Some(bucket) if bytes.len() >= HEAD_BYTES + usize::from(*bucket) => Ok(Self(bytes)),
+        match bytes.get(HEADER_BYTES - 1) {
+            Some(bucket) if bytes.len() >= HEADER_BYTES + usize::from(*bucket) => Ok(Self(bytes)),
             _ => Err(malformed),
         }
     }
 
-    /// The smallest key at or behind any bytes that keys are compared with (a bound between two keys may
-    /// be shorter than a key): no key lies between.
+    /// Returns the smallest valid key at or after `bound`, which may be too short to be a key
+    /// itself.
     pub fn first_from(bound: &[u8]) -> Self {
         let mut bytes = bound.to_vec();
-        bytes.resize(bytes.len().max(HEAD_BYTES), 0);
-        bytes.resize(bytes.len().max(HEAD_BYTES + usize::from(bytes[HEAD_BYTES - 1])), 0);
+        bytes.resize(bytes.len().max(HEADER_BYTES), 0);
+        bytes.resize(bytes.len().max(HEADER_BYTES + usize::from(bytes[HEADER_BYTES - 1])), 0);
         Self(bytes.into())
     }
 
-    /// The smallest key of a hash: a bound for ranges, not a key that can be stored by a client.
+    /// Returns the smallest key with this hash, for use as a range bound. Clients cannot store this
+    /// key.
     pub fn first_of(hash: u64) -> Self {
         Self::new(hash, b"", b"")
     }
@@ -77,29 +79,29 @@ impl TableKey {
 
     /// The bucket's name.
     pub fn bucket(&self) -> &[u8] {
-        &self.0[HEAD_BYTES..HEAD_BYTES + usize::from(self.0[HEAD_BYTES - 1])]
+        &self.0[HEADER_BYTES..HEADER_BYTES + usize::from(self.0[HEADER_BYTES - 1])]
     }
 
     /// The client's key within the bucket.
     pub fn key(&self) -> &[u8] {
-        &self.0[HEAD_BYTES + usize::from(self.0[HEAD_BYTES - 1])..]
+        &self.0[HEADER_BYTES + usize::from(self.0[HEADER_BYTES - 1])..]
     }
 }
 
-/// A bucket's name, as filters know it.
+/// The hash of a bucket name, as stored in bucket filters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct BucketHash(pub(crate) u64);
 
 impl BucketHash {
-    pub(crate) fn of(bucket: &[u8]) -> Self {
+    pub(crate) fn new(bucket: &[u8]) -> Self {
         Self(xxhash_rust::xxh3::xxh3_64(bucket))
     }
 }
 
-/// The bucket in an encoded key; empty if the bytes are no key.
+/// Returns the bucket of an encoded key, or an empty slice if the key is malformed.
 pub(crate) fn bucket_of(key: &[u8]) -> &[u8] {
-    let length = key.get(HEAD_BYTES - 1).map_or(0, |length| usize::from(*length));
-    key.get(HEAD_BYTES..HEAD_BYTES + length).unwrap_or_default()
+    let length = key.get(HEADER_BYTES - 1).map_or(0, |length| usize::from(*length));
+    key.get(HEADER_BYTES..HEADER_BYTES + length).unwrap_or_default()
 }
 
 impl fmt::Debug for TableKey {
@@ -116,7 +118,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn parts_come_back_and_order_is_hash_bucket_key(
+        fn key_round_trips_and_sorts_by_hash_bucket_key(
             a in (any::<u64>(), prop::collection::vec(any::<u8>(), 0..9), prop::collection::vec(any::<u8>(), 0..9)),
             b in (any::<u64>(), prop::collection::vec(any::<u8>(), 0..9), prop::collection::vec(any::<u8>(), 0..9)),
         ) {
@@ -129,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn no_key_lies_between_a_bound_and_the_first_key_from_it() {
+    fn first_from_skips_no_key() {
         for bound in [&b""[..], b"\x01\x02", b"12345678", b"12345678\x03b", b"12345678\x01bk"] {
             let first = TableKey::first_from(bound);
             assert_eq!(TableKey::from_encoded(first.encoded().clone()), Ok(first.clone()));
@@ -139,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn short_bytes_are_refused() {
+    fn from_encoded_rejects_truncated_keys() {
         assert!(TableKey::from_encoded(Bytes::from_static(b"12345678")).is_err());
         assert!(TableKey::from_encoded(Bytes::from_static(b"12345678\x02b")).is_err());
     }

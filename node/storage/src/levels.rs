@@ -1,8 +1,8 @@
-//! The tables of a store by level: an immutable set that readers share, and the files behind it.
+//! The store's tables by level, as an immutable set that readers share.
 //!
-//! Level 0 holds flushed memtables, newest first, whose ranges overlap; every deeper level is sorted
-//! and disjoint, and holds older versions than the levels above it. A table that left the set keeps
-//! its file until the last reader lets go of it; then the file is removed on the compaction lane.
+//! Level 0 holds flushed memtables, newest first, with overlapping ranges. Every deeper level is
+//! sorted and disjoint, and holds older versions than the levels above it. The file of a table that
+//! has left the set is removed on the compaction lane once its last reader is done.
 
 mod bucket_run;
 mod lookup;
@@ -10,7 +10,7 @@ mod lookup;
 use crate::disk::Disk;
 use crate::error::{Damage, IoFailure, OpenError, ReadError};
 use crate::maintenance::{Lane, Maintenance};
-use crate::manifest::{Named, table_path};
+use crate::manifest::{TableEntry, table_path};
 use crate::memtable::Version;
 use crate::merge::{Item, Run};
 use crate::obsolete::ObsoleteTables;
@@ -18,7 +18,7 @@ use crate::options::{READ_AHEAD_BYTES, StoreOptions};
 use crate::spans::{Span, Spans};
 use crate::table::{
     Cursor, LevelCursor, ReadMode, SharedFilter, Table, TableContext, TableError, TableId,
-    TableMeta, TableOptions, head_of,
+    TableMeta, TableOptions, key_prefix,
 };
 use std::collections::BTreeSet;
 use std::io;
@@ -27,61 +27,59 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Filter bits for each key of a level 0 table beyond those of other tables.
-const LEVEL0_MORE_FILTER_BITS: u32 = 8;
+const LEVEL0_EXTRA_FILTER_BITS: u32 = 8;
 
-/// Whether the disk gives anything is judged by at most so many tables.
-const TRIED_TABLES: usize = 8;
+/// Maximum number of tables read to check whether the disk works.
+const MAX_PROBED_TABLES: usize = 8;
 
-/// What is needed to open and to build tables.
-pub(crate) struct Tables {
+/// The shared state for opening and writing tables.
+pub(crate) struct TableFactory {
     disk: Arc<dyn Disk>,
     maintenance: Arc<dyn Maintenance>,
     pub(crate) obsolete_tables: Arc<ObsoleteTables>,
     dir: PathBuf,
     context: TableContext,
     writer: TableOptions,
-    /// The most flushes that level 0 gathers before it is merged.
-    level0_most: usize,
+    /// The maximum number of flushes that accumulate in level 0 before it is merged.
+    level0_max_tables: usize,
 }
 
-/// A table in use.
 pub(crate) struct TableFile {
     table: Arc<Table>,
-    /// Range drops up to this number have been carried out in it.
+    /// Range drops up to this sequence number have been applied to the table.
     swept: u64,
-    /// Holds all its keys, and those of tables flushed before and after it.
-    shared: Option<Arc<SharedFilter>>,
-    /// Behind `table`, so that the file is closed by the time it is removed.
-    name: Name,
+    /// A filter shared by consecutive flushes, with which one check rules out all their tables.
+    shared_filter: Option<Arc<SharedFilter>>,
+    /// Declared after `table`, so that the file is closed before it is removed.
+    guard: FileGuard,
 }
 
 /// Removes the file of an obsolete table when it is dropped.
-struct Name {
+struct FileGuard {
     obsolete: AtomicBool,
     path: PathBuf,
     obsolete_tables: Arc<ObsoleteTables>,
     maintenance: Arc<dyn Maintenance>,
 }
 
-/// The tables of a store.
 #[derive(Default)]
 pub(crate) struct Levels {
     levels: Vec<Vec<Arc<TableFile>>>,
-    /// The levels under level 0 that have tables: the depth, and for each table the head of its largest key, side by
-    /// side. That finds the one table that may hold a key without touching the others.
+    /// Each nonempty level below level 0, as its depth and the 8-byte prefix of each table's last
+    /// key. The prefixes are contiguous, so a lookup finds its one candidate table without touching
+    /// the others.
     sorted: Vec<(usize, Vec<u64>)>,
-    /// Level 0 once more, cut where the shared filter changes.
-    groups: Vec<Group>,
+    /// The tables of level 0, grouped by shared filter.
+    groups: Vec<FilterGroup>,
 }
 
-/// Neighbours in level 0 that share a filter, or have none to share.
-struct Group {
-    shared: Option<Arc<SharedFilter>>,
+/// Adjacent level 0 tables with the same shared filter, or with none.
+struct FilterGroup {
+    shared_filter: Option<Arc<SharedFilter>>,
     files: Vec<Arc<TableFile>>,
 }
 
-impl Tables {
+impl TableFactory {
     pub(crate) fn new(
         disk: Arc<dyn Disk>,
         maintenance: Arc<dyn Maintenance>,
@@ -96,15 +94,15 @@ impl Tables {
             ..TableOptions::default()
         };
         let obsolete_tables = Arc::new(ObsoleteTables::new(disk.clone(), dir.clone()));
-        let level0_most = options.level0_most();
-        Self { disk, maintenance, obsolete_tables, dir, context, writer, level0_most }
+        let level0_max_tables = options.level0_max_tables();
+        Self { disk, maintenance, obsolete_tables, dir, context, writer, level0_max_tables }
     }
 
-    /// How tables of a level are built. Those of level 0 get a longer filter: a lookup may pass many
-    /// of them, and they hold a small part of the keys.
+    /// Returns the options for writing tables of `level`. Level 0 gets larger filters, because a
+    /// lookup may check many of its tables and they hold only a small fraction of the keys.
     pub(crate) fn writer_options(&self, level: usize) -> TableOptions {
-        let more = if level == 0 { LEVEL0_MORE_FILTER_BITS } else { 0 };
-        let filter_bits_per_key = self.writer.filter_bits_per_key.saturating_add(more);
+        let extra = if level == 0 { LEVEL0_EXTRA_FILTER_BITS } else { 0 };
+        let filter_bits_per_key = self.writer.filter_bits_per_key.saturating_add(extra);
         TableOptions { filter_bits_per_key, ..self.writer }
     }
 
@@ -112,7 +110,7 @@ impl Tables {
         &self.context
     }
 
-    /// Opens a table of which `bytes` must be the length.
+    /// Opens a table and checks that its file is `bytes` long.
     pub(crate) fn open(
         &self,
         id: u64,
@@ -142,11 +140,11 @@ impl Tables {
             return Err(damaged(detail).into());
         }
         let table = Arc::new(Table::open(TableId(id), &path, file, &self.context)?);
-        let name = Name::new(path, &self.obsolete_tables, &self.maintenance);
-        Ok(Arc::new(TableFile { table, swept, shared, name }))
+        let guard = FileGuard::new(path, &self.obsolete_tables, &self.maintenance);
+        Ok(Arc::new(TableFile { table, swept, shared_filter: shared, guard }))
     }
 
-    /// Opens tables just written, in which range drops up to `swept` were carried out.
+    /// Opens newly written tables, to which range drops up to `swept` have been applied.
     pub(crate) fn open_all(
         &self,
         metas: &[TableMeta],
@@ -155,8 +153,9 @@ impl Tables {
         metas.iter().map(|meta| self.open(meta.id.0, meta.bytes, swept)).collect()
     }
 
-    /// As [`open_all`](Self::open_all), for the tables of a flush onto `levels`, with the filter hashes of all their keys.
-    /// They share a filter with the flush before them while that has room.
+    /// Like [`open_all`](Self::open_all), for tables flushed on top of `levels`. `hashes` are the
+    /// filter hashes of their keys. They are added to the previous flush's shared filter, or to a
+    /// new one if that is full.
     pub(crate) fn open_flushed(
         &self,
         metas: &[TableMeta],
@@ -164,9 +163,9 @@ impl Tables {
         hashes: &[u64],
         levels: &Levels,
     ) -> Result<Vec<Arc<TableFile>>, TableError> {
-        let newest = levels.groups.first().and_then(|group| group.shared.clone());
+        let newest = levels.groups.first().and_then(|group| group.shared_filter.clone());
         let shared = newest.filter(|shared| shared.add(hashes)).or_else(|| {
-            let keys = hashes.len().saturating_mul(self.level0_most);
+            let keys = hashes.len().saturating_mul(self.level0_max_tables);
             let fresh = SharedFilter::new(keys, &self.context.resident)?;
             fresh.add(hashes).then(|| Arc::new(fresh))
         });
@@ -193,35 +192,35 @@ impl TableFile {
         self.swept
     }
 
-    /// The same table as far as the disk gives it; the rest counts as damaged.
+    /// Returns a view of the table that treats unreadable regions as corrupt.
     pub(crate) fn with_gaps(&self) -> Arc<TableFile> {
         Arc::new(TableFile {
             table: Arc::new(self.table.with_gaps()),
             swept: self.swept,
-            shared: self.shared.clone(),
-            name: Name::new(
-                self.name.path.clone(),
-                &self.name.obsolete_tables,
-                &self.name.maintenance,
+            shared_filter: self.shared_filter.clone(),
+            guard: FileGuard::new(
+                self.guard.path.clone(),
+                &self.guard.obsolete_tables,
+                &self.guard.maintenance,
             ),
         })
     }
 
-    /// Every version from a key on.
+    /// Iterates over all versions from `key` on.
     pub(crate) fn run_from(&self, key: &[u8]) -> Result<Run, TableError> {
         Ok(run(self.table.scan(Bound::Included(key), Bound::Unbounded, READ_AHEAD_BYTES)?))
     }
 
-    /// Whether it may hold an entry that a range drop hides.
-    fn holds_some_of(&self, drop: &Span) -> bool {
+    /// Whether the table may hold an entry that the range drop `drop` hides.
+    fn may_hold_dropped(&self, drop: &Span) -> bool {
         let meta = self.meta();
         self.swept < drop.sequence
             && meta.min_seq < drop.sequence
-            && drop.meets(&meta.first, &meta.last)
+            && drop.overlaps(&meta.first, &meta.last)
     }
 }
 
-impl Name {
+impl FileGuard {
     fn new(
         path: PathBuf,
         obsolete_tables: &Arc<ObsoleteTables>,
@@ -232,19 +231,18 @@ impl Name {
     }
 }
 
-impl Drop for Name {
+impl Drop for FileGuard {
     fn drop(&mut self) {
         if self.obsolete.load(Ordering::Acquire) {
             let (obsolete_tables, path) =
                 (self.obsolete_tables.clone(), std::mem::take(&mut self.path));
-            // An orphan if this never runs; the next start removes it.
+            // If the job never runs, the next startup removes the orphaned file.
             let job = Box::new(move || obsolete_tables.remove(&path));
             self.maintenance.submit(Lane::Compact, job);
         }
     }
 }
 
-/// A cursor as an iterator.
 struct CursorRun<C> {
     cursor: C,
     failed: Option<TableError>,
@@ -272,52 +270,57 @@ fn run(cursor: impl Cursor + Send + 'static) -> Run {
 }
 
 impl Levels {
-    /// Opens what a manifest names.
-    pub(crate) fn open(tables: &Tables, named: &[Vec<Named>]) -> Result<Self, OpenError> {
+    pub(crate) fn open(
+        tables: &TableFactory,
+        named: &[Vec<TableEntry>],
+    ) -> Result<Self, OpenError> {
         let mut levels = Vec::new();
         for level in named {
             let opened = level.iter().map(|named| tables.open(named.id, named.bytes, named.swept));
             levels.push(opened.collect::<Result<Vec<_>, _>>()?);
         }
-        Ok(Self::of(levels))
+        Ok(Self::new(levels))
     }
 
-    fn of(levels: Vec<Vec<Arc<TableFile>>>) -> Self {
-        let last = |file: &Arc<TableFile>| head_of(&file.meta().last);
+    fn new(levels: Vec<Vec<Arc<TableFile>>>) -> Self {
+        let last = |file: &Arc<TableFile>| key_prefix(&file.meta().last);
         let in_use = levels.iter().enumerate().skip(1).filter(|(_, level)| !level.is_empty());
         let sorted =
             in_use.map(|(depth, level)| (depth, level.iter().map(last).collect())).collect();
-        let shared = |file: &TableFile| file.shared.as_ref().map(Arc::as_ptr);
+        let shared = |file: &TableFile| file.shared_filter.as_ref().map(Arc::as_ptr);
         let level0 = levels.first().map_or(&[][..], Vec::as_slice);
         let groups = level0
             .chunk_by(|a, b| shared(a) == shared(b))
-            .map(|files| Group { shared: files[0].shared.clone(), files: files.to_vec() })
+            .map(|files| FilterGroup {
+                shared_filter: files[0].shared_filter.clone(),
+                files: files.to_vec(),
+            })
             .collect();
         Self { levels, sorted, groups }
     }
 
-    /// Opens what a manifest names and can be opened; the rest, with why not.
-    pub(crate) fn open_sound(
-        tables: &Tables,
-        named: &[Vec<Named>],
-    ) -> Result<(Self, Vec<(Named, Damage)>), OpenError> {
-        let (mut levels, mut bad) = (Vec::new(), Vec::new());
+    /// Like `open`, but skips corrupt tables and returns them with their errors.
+    pub(crate) fn open_intact(
+        tables: &TableFactory,
+        named: &[Vec<TableEntry>],
+    ) -> Result<(Self, Vec<(TableEntry, Damage)>), OpenError> {
+        let (mut levels, mut corrupt) = (Vec::new(), Vec::new());
         for level in named {
-            let mut sound = Vec::new();
+            let mut intact = Vec::new();
             for named in level {
                 match tables.open(named.id, named.bytes, named.swept) {
-                    Ok(file) => sound.push(file),
-                    Err(TableError::Damaged(damage)) => bad.push((named.clone(), damage)),
+                    Ok(file) => intact.push(file),
+                    Err(TableError::Damaged(damage)) => corrupt.push((named.clone(), damage)),
                     Err(other) => return Err(other.into()),
                 }
             }
-            levels.push(sound);
+            levels.push(intact);
         }
-        Ok((Self::of(levels), bad))
+        Ok((Self::new(levels), corrupt))
     }
 
-    /// Runs that together hold every version in tables of the keys in `[from, to)`: one for each table
-    /// of level 0, one for each deeper level. `to` `None`: to the end.
+    /// Returns sorted iterators that together yield all versions of the keys in `[from, to)`: one
+    /// per level 0 table and one per deeper level. A `to` of `None` is unbounded.
     pub(crate) fn runs(
         &self,
         from: &[u8],
@@ -327,7 +330,6 @@ impl Levels {
         Ok(self.runs_where((from, to), mode, |_| true)?)
     }
 
-    /// The tables with these numbers, whole.
     pub(crate) fn runs_of(&self, ids: &[u64]) -> Result<Vec<Run>, TableError> {
         self.runs_where((&[], None), ReadMode::Blocking, |file| ids.contains(&file.id()))
     }
@@ -336,11 +338,11 @@ impl Levels {
         &self,
         (from, to): (&[u8], Option<&[u8]>),
         mode: ReadMode,
-        wanted: impl Fn(&TableFile) -> bool,
+        predicate: impl Fn(&TableFile) -> bool,
     ) -> Result<Vec<Run>, TableError> {
         let mut runs = Vec::new();
         for (depth, level) in self.levels.iter().enumerate() {
-            let tables = level.iter().filter(|file| wanted(file)).map(|file| file.table.clone());
+            let tables = level.iter().filter(|file| predicate(file)).map(|file| file.table.clone());
             let (start, end) =
                 (Bound::Included(from), to.map_or(Bound::Unbounded, Bound::Excluded));
             if depth == 0 {
@@ -355,39 +357,39 @@ impl Levels {
         Ok(runs)
     }
 
-    /// The tables with these numbers.
     pub(crate) fn files(&self, ids: &[u64]) -> Vec<Arc<TableFile>> {
         self.all().filter(|file| ids.contains(&file.id())).cloned().collect()
     }
 
-    /// The table with a number, and its level.
-    pub(crate) fn place_of(&self, id: u64) -> Option<(usize, Arc<TableFile>)> {
+    /// Returns the table with this id, and its level.
+    pub(crate) fn find_table(&self, id: u64) -> Option<(usize, Arc<TableFile>)> {
         self.levels.iter().enumerate().find_map(|(level, files)| {
             files.iter().find(|file| file.id() == id).map(|file| (level, file.clone()))
         })
     }
 
-    /// The table with the lowest number at or above one.
+    /// Returns the table with the lowest id at or above `id`.
     pub(crate) fn first_from(&self, id: u64) -> Option<Arc<TableFile>> {
         self.all().filter(|file| file.id() >= id).min_by_key(|file| file.id()).cloned()
     }
 
-    /// Whether the disk gives what is not in memory, by the tables but one. Where there is none, or all of them
-    /// lie in memory, nothing speaks against it.
-    pub(crate) fn are_given(&self, but: Option<u64>) -> bool {
-        let others = self.all().filter(|file| Some(file.id()) != but);
-        let mut given =
-            others.filter_map(|file| file.table.is_given()).take(TRIED_TABLES).peekable();
-        given.peek().is_none() || given.any(|given| given)
+    /// Whether any table other than `except` can be read, which distinguishes a bad file from a
+    /// failed disk. Also true if there are no other tables, or all of them are in memory.
+    pub(crate) fn other_tables_readable(&self, except: Option<u64>) -> bool {
+        let others = self.all().filter(|file| Some(file.id()) != except);
+        let mut readable = others
+            .filter_map(|file| file.table.probe_readable())
+            .take(MAX_PROBED_TABLES)
+            .peekable();
+        readable.peek().is_none() || readable.any(|readable| readable)
     }
 
-    /// How many tables have a number at or above one.
     pub(crate) fn count_from(&self, id: u64) -> u64 {
         self.all().filter(|file| file.id() >= id).count() as u64
     }
 
-    /// This set with some tables taken out and others put into a level.
-    pub(crate) fn changed(
+    /// Returns a new set without the `removed` tables, and with `added` in `level`.
+    pub(crate) fn with_changes(
         &self,
         removed: &[u64],
         added: Vec<Arc<TableFile>>,
@@ -414,14 +416,14 @@ impl Levels {
         while levels.last().is_some_and(Vec::is_empty) {
             levels.pop();
         }
-        Self::of(levels)
+        Self::new(levels)
     }
 
-    /// Says that the files of tables which `next` has no longer may go with their last reader.
+    /// Marks the tables missing from `next` as obsolete. Each is removed after its last reader.
     pub(crate) fn retire_all_but(&self, next: &Levels) {
         let kept: BTreeSet<u64> = next.all().map(|file| file.id()).collect();
         for file in self.all().filter(|file| !kept.contains(&file.id())) {
-            file.name.obsolete.store(true, Ordering::Release);
+            file.guard.obsolete.store(true, Ordering::Release);
         }
     }
 
@@ -430,38 +432,43 @@ impl Levels {
     }
 
     /// Whether any table may hold an entry that a range drop hides.
-    pub(crate) fn hold_some_of(&self, drop: &Span) -> bool {
-        self.all().any(|file| file.holds_some_of(drop))
+    pub(crate) fn may_hold_dropped(&self, drop: &Span) -> bool {
+        self.all().any(|file| file.may_hold_dropped(drop))
     }
 
-    /// Tables that hold nothing but what the drops hide.
+    /// Returns the ids of the tables that `drops` hide entirely.
     pub(crate) fn hidden_by(&self, drops: &Spans) -> Vec<u64> {
-        let hidden = |meta: &TableMeta| drops.cover(&meta.first, &meta.last, meta.max_seq);
+        let hidden = |meta: &TableMeta| drops.covers(&meta.first, &meta.last, meta.max_seq);
         self.all().filter(|file| hidden(file.meta())).map(|file| file.id()).collect()
     }
 
-    /// The level and number of a table that the drops cut and that is not in `except`.
-    pub(crate) fn cut_by(
+    /// Returns the level and id of a table outside `except` that may hold entries hidden by
+    /// `drops`.
+    pub(crate) fn find_partly_dropped(
         &self,
         drops: &Spans,
         except: &BTreeSet<TableId>,
     ) -> Option<(usize, TableId)> {
-        self.first_where(except, |file| drops.iter().any(|drop| file.holds_some_of(drop)))
+        self.find_where(except, |file| drops.iter().any(|drop| file.may_hold_dropped(drop)))
     }
 
-    /// The same for a table that has no bucket filter.
-    pub(crate) fn outdated(&self, except: &BTreeSet<TableId>) -> Option<(usize, TableId)> {
-        self.first_where(except, |file| !file.table.has_bucket_filter())
-    }
-
-    fn first_where(
+    /// Returns the level and id of a table outside `except` that has no bucket filter.
+    pub(crate) fn find_without_bucket_filter(
         &self,
         except: &BTreeSet<TableId>,
-        wanted: impl Fn(&TableFile) -> bool,
     ) -> Option<(usize, TableId)> {
-        let wanted = |file: &&Arc<TableFile>| !except.contains(&file.table.id()) && wanted(file);
+        self.find_where(except, |file| !file.table.has_bucket_filter())
+    }
+
+    fn find_where(
+        &self,
+        except: &BTreeSet<TableId>,
+        predicate: impl Fn(&TableFile) -> bool,
+    ) -> Option<(usize, TableId)> {
+        let predicate =
+            |file: &&Arc<TableFile>| !except.contains(&file.table.id()) && predicate(file);
         self.levels.iter().enumerate().find_map(|(level, files)| {
-            files.iter().find(wanted).map(|file| (level, file.table.id()))
+            files.iter().find(predicate).map(|file| (level, file.table.id()))
         })
     }
 
@@ -470,11 +477,10 @@ impl Levels {
         self.all().map(|file| file.table.raw_bytes()).sum()
     }
 
-    /// For the manifest.
-    pub(crate) fn named(&self) -> Vec<Vec<Named>> {
-        let name = |file: &Arc<TableFile>| {
+    pub(crate) fn manifest_entries(&self) -> Vec<Vec<TableEntry>> {
+        let entry = |file: &Arc<TableFile>| {
             let meta = file.meta();
-            Named {
+            TableEntry {
                 id: file.id(),
                 bytes: meta.bytes,
                 swept: file.swept,
@@ -483,16 +489,15 @@ impl Levels {
                 last: meta.last.clone(),
             }
         };
-        self.levels.iter().map(|level| level.iter().map(name).collect()).collect()
+        self.levels.iter().map(|level| level.iter().map(entry).collect()).collect()
     }
 
-    /// For choosing a compaction.
+    /// Returns the table metadata by level, for picking a compaction.
     pub(crate) fn metas(&self) -> Vec<Vec<TableMeta>> {
         let meta = |file: &Arc<TableFile>| file.meta().clone();
         self.levels.iter().map(|level| level.iter().map(meta).collect()).collect()
     }
 
-    /// Tables in each level.
     pub(crate) fn counts(&self) -> Vec<u64> {
         self.levels.iter().map(|level| level.len() as u64).collect()
     }
@@ -503,12 +508,10 @@ impl Levels {
         self.levels.iter().map(size).collect()
     }
 
-    /// Tables in level 0.
-    pub(crate) fn level0(&self) -> usize {
+    pub(crate) fn level0_count(&self) -> usize {
         self.levels.first().map_or(0, Vec::len)
     }
 
-    /// Bytes of all tables.
     pub(crate) fn bytes(&self) -> u64 {
         self.all().map(|file| file.meta().bytes).sum()
     }

@@ -1,10 +1,10 @@
 //! Kvasir's storage engine: a log-structured merge tree (LSM tree) of byte values under ordered
 //! keys.
 //!
-//! Threads, not async: a call answers from memory or returns a [`Ticket`]; whatever needs the disk
-//! is a job handed to [`Maintenance`]. All files go through [`Disk`]. The engine knows neither
-//! clock nor randomness nor what a value means: merging is a closure handed to `update`, and an
-//! [`Observer`] is told of every change.
+//! The engine uses threads, not async. A call completes from memory or returns a [`Ticket`], and
+//! disk work runs as a job on [`Maintenance`]. All file access goes through [`Disk`]. The engine
+//! uses no clock or randomness and treats values as opaque: callers merge values in a closure
+//! passed to `update`, and an [`Observer`] is notified of every change.
 
 pub mod cache;
 pub mod compaction;
@@ -12,6 +12,7 @@ pub mod disk;
 pub mod durability;
 mod envelope;
 pub mod error;
+mod file_numbers;
 mod health;
 pub mod key;
 mod levels;
@@ -22,7 +23,6 @@ mod manifest;
 mod memtable;
 mod merge;
 pub mod meta;
-mod numbers;
 pub mod observer;
 mod obsolete;
 pub mod options;

@@ -1,13 +1,16 @@
-//! Who runs the engine's background work. The engine decides what to do and submits jobs; this
-//! seam decides on which thread, or at which virtual time, they run.
+//! Scheduling of the engine's background work. The engine submits jobs, and a [`Maintenance`]
+//! implementation decides on which thread, or at which virtual time, they run.
 //!
-//! Rules for an implementation: a job runs exactly once or is dropped; jobs of [`Lane::Sync`],
-//! [`Lane::Flush`], [`Lane::Compact`], [`Lane::Meta`] and [`Lane::Idle`] run one at a time per lane, in the order
-//! submitted; jobs of [`Lane::Read`] may run in parallel. `submit` never runs the job itself.
+//! An implementation must follow these rules:
 //!
-//! Threads keep the default scheduling: `SCHED_BATCH` on the sync thread saved CPU time but quadrupled write
-//! latency beside busy processes. Raising `nice` for flushes and compactions improved p99, but busy workers could
-//! then starve compaction.
+//! - A job runs exactly once or is dropped.
+//! - Jobs of [`Lane::Read`] may run in parallel. Every other lane runs its jobs one at a time, in
+//!   submission order.
+//! - `submit` never runs the job itself.
+//!
+//! Threads keep the default scheduling policy. `SCHED_BATCH` on the sync thread saved CPU time but
+//! quadrupled write latency next to busy processes. Raising `nice` for flushes and compactions
+//! improved p99, but busy workers could then starve compaction.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -15,7 +18,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// A piece of background work.
+/// A unit of background work.
 pub type Job = Box<dyn FnOnce() + Send>;
 
 /// The kinds of background work. A slow lane never delays another.
@@ -29,37 +32,36 @@ pub enum Lane {
     Compact,
     /// Lookups and scans that need the disk.
     Read,
-    /// Small files of the node (identity, marks, ballots).
+    /// Small files of the node (its identity, rollback marks and Paxos state).
     Meta,
-    /// Scrubs and checkpoints: work for which nobody waits.
+    /// Scrubs and checkpoints, which no request waits for.
     Idle,
 }
 
 impl Lane {
-    /// Every lane.
     pub const ALL: [Lane; 6] =
         [Lane::Sync, Lane::Flush, Lane::Compact, Lane::Read, Lane::Meta, Lane::Idle];
 }
 
-/// Runs jobs. See the rules at the top.
+/// Runs background jobs. See the module documentation for the rules.
 pub trait Maintenance: Send + Sync + 'static {
     /// Queues a job on a lane and returns at once.
     fn submit(&self, lane: Lane, job: Job);
 
-    /// Called by a job of a lane between two pieces of work: others should go first for so long. May
-    /// hold the thread; where nothing waits for real time there is nothing to do.
+    /// Called by a job between chunks to let other work go first for the given time. May block the
+    /// thread. Does nothing by default, which suits virtual time.
     fn hold_back(&self, _lane: Lane, _time: Duration) {}
 }
 
-/// Threads of the machine: one for each lane, and a bounded pool for reads. They end when this is
-/// dropped and their queues are empty.
+/// Runs jobs on OS threads: one per lane, and a bounded pool for reads. The threads exit once this
+/// is dropped and their queues are empty.
 pub struct Threads {
     queues: BTreeMap<Lane, Sender<Job>>,
 }
 
 impl Threads {
-    /// Starts the threads; `readers` (at least 1) serve [`Lane::Read`]. Error: the machine refused
-    /// a thread.
+    /// Starts the threads, with `readers` (at least 1) for [`Lane::Read`]. Fails if a thread cannot
+    /// be spawned.
     pub fn start(readers: usize) -> std::io::Result<Self> {
         let mut queues = BTreeMap::new();
         for lane in Lane::ALL {
@@ -81,8 +83,8 @@ fn work(queue: &Mutex<Receiver<Job>>) {
     loop {
         let next = queue.lock().unwrap_or_else(PoisonError::into_inner).recv();
         let Ok(job) = next else { return };
-        // A job that panics has poisoned its store (see `engine`); the lane goes on so that
-        // tickets of other jobs are answered.
+        // A job that panics fails its own store (see `store/engine.rs`). The lane keeps running so
+        // that the tickets of other jobs complete.
         let _ = catch_unwind(AssertUnwindSafe(job));
     }
 }
@@ -90,7 +92,7 @@ fn work(queue: &Mutex<Receiver<Job>>) {
 impl Maintenance for Threads {
     fn submit(&self, lane: Lane, job: Job) {
         if let Some(queue) = self.queues.get(&lane) {
-            // Fails only if the lane's thread is gone; the job is dropped and its tickets say so.
+            // If the lane's thread has exited, the job is dropped, which abandons its tickets.
             let _ = queue.send(job);
         }
     }
@@ -100,14 +102,13 @@ impl Maintenance for Threads {
     }
 }
 
-/// Queues run by hand, for tests: nothing happens until it is told to.
+/// Job queues that tests run explicitly.
 #[derive(Default)]
 pub struct Manual {
     queues: Mutex<BTreeMap<Lane, VecDeque<Job>>>,
 }
 
 impl Manual {
-    /// Empty queues.
     pub fn new() -> Arc<Self> {
         Arc::new(Self::default())
     }
@@ -116,7 +117,7 @@ impl Manual {
         self.queues.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Runs the oldest job of a lane on this thread. `false`: there was none.
+    /// Runs the oldest job of a lane on this thread. Returns `false` if there is none.
     pub fn run_one(&self, lane: Lane) -> bool {
         let job = self.queues().get_mut(&lane).and_then(VecDeque::pop_front);
         match job {
@@ -142,7 +143,7 @@ impl Manual {
         }
     }
 
-    /// Jobs waiting on a lane.
+    /// Returns the number of jobs queued on a lane.
     pub fn waiting(&self, lane: Lane) -> usize {
         self.queues().get(&lane).map_or(0, VecDeque::len)
     }
@@ -179,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn manual_runs_only_when_told() {
+    fn manual_runs_jobs_only_on_request() {
         let (manual, count) = (Manual::new(), Arc::new(AtomicUsize::new(0)));
         for lane in Lane::ALL {
             let count = count.clone();

@@ -1,16 +1,16 @@
-//! What the store consists of: one small file, replaced atomically.
+//! The manifest: a small, atomically replaced file that lists the store's contents.
 //!
-//! It names the tables of every level, the observer's sidecar, and the log floor: every change up
-//! to it is in these tables. Whatever it does not name is an orphan of an unfinished run. Invariant:
-//! everything it names was synced, and its name was synced, before the manifest was replaced,
-//! so a crash never leaves a manifest that refers to a missing or incomplete file.
+//! It lists the tables of every level, the *sidecar* file with the observer's checkpoint, and the
+//! log *floor*, the sequence number up to which every change is in those tables. Any unlisted file
+//! is an orphan of unfinished work. Every listed file and its directory entry are synced before the
+//! manifest is replaced, so a crash never leaves it referring to a missing or incomplete file.
 //!
-//! It also keeps what no table says: the range drops that tables may still have to be rid of, and the
-//! ranges of which changes were lost with a damaged file. These ranges are the store's persistent mark
-//! that its replica needs repair. Body: docs/internals/storage-format.md.
+//! It also stores the range drops not yet applied to all tables, and the ranges in which changes
+//! were lost with a corrupt file. The lost ranges persistently mark the replica as needing repair.
+//! See docs/internals/storage-format.md for the format.
 
 use crate::disk::Disk;
-use crate::envelope::{self, Kind, u32_at, u64_at};
+use crate::envelope::{self, FileKind, u32_at, u64_at};
 use crate::error::{Damage, IoFailure, OpenError};
 use crate::meta;
 use crate::options::LEVELS;
@@ -18,61 +18,54 @@ use crate::spans::{Span, Spans};
 use bytes::Bytes;
 use std::path::{Path, PathBuf};
 
-const MANIFEST: Kind = Kind { magic: *b"KVMANI\0\n", version: 1 };
-const SIDECAR: Kind = Kind { magic: *b"KVSIDE\0\n", version: 1 };
+const MANIFEST: FileKind = FileKind { magic: *b"KVMANI\0\n", version: 1 };
+const SIDECAR: FileKind = FileKind { magic: *b"KVSIDE\0\n", version: 1 };
 
-/// Name of the manifest in the data directory.
 pub(crate) const FILE: &str = "MANIFEST";
 
-/// A table as the manifest names it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Named {
+pub(crate) struct TableEntry {
     pub(crate) id: u64,
-    /// Length of the file: a shorter or longer one is damaged.
+    /// The file's length. Any other length means corruption.
     pub(crate) bytes: u64,
-    /// Range drops up to this number have been carried out in it.
+    /// Range drops up to this sequence number have been applied to the table.
     pub(crate) swept: u64,
-    /// The highest sequence number in it.
     pub(crate) max_seq: u64,
-    /// Its smallest and its largest key: what is lost if the file cannot be read at all.
+    /// The smallest and largest key, which bound the lost range if the file is unreadable.
     pub(crate) first: Bytes,
     pub(crate) last: Bytes,
 }
 
-/// The content of the manifest.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Manifest {
-    /// Every change up to this one is in tables.
+    /// Every change up to this sequence number is in tables.
     pub(crate) floor: u64,
-    /// Above every number of a table or sidecar that was ever named.
+    /// Greater than the number of every table or sidecar ever listed.
     pub(crate) next_file: u64,
-    /// The number of the observer's state at the floor.
+    /// The number of the sidecar that holds the observer's state at the floor.
     pub(crate) sidecar: Option<u64>,
-    /// Tables by level.
-    pub(crate) levels: Vec<Vec<Named>>,
-    /// Range drops up to the floor that some table is not rid of yet.
+    pub(crate) levels: Vec<Vec<TableEntry>>,
+    /// Range drops up to the floor that have not been applied to every table.
     pub(crate) drops: Spans,
-    /// Ranges of which every change up to the number may be missing.
+    /// Ranges in which any change up to the span's sequence number may be missing.
     pub(crate) lost: Spans,
 }
 
-/// The file of a table.
 pub(crate) fn table_path(tables: &Path, id: u64) -> PathBuf {
     tables.join(format!("{id:016x}.table"))
 }
 
-/// The file of an observer's state.
 pub(crate) fn sidecar_path(tables: &Path, id: u64) -> PathBuf {
     tables.join(format!("{id:016x}.observer"))
 }
 
-/// The number in the name of a table or sidecar.
-pub(crate) fn number_of(name: &str) -> Option<u64> {
-    let (number, ending) = name.split_once('.')?;
-    matches!(ending, "table" | "observer").then(|| meta::file_number(number)).flatten()
+/// Parses the number from a table or sidecar file name.
+pub(crate) fn file_number_of(name: &str) -> Option<u64> {
+    let (number, extension) = name.split_once('.')?;
+    matches!(extension, "table" | "observer").then(|| meta::file_number(number)).flatten()
 }
 
-/// Writes an observer's state, synced; its name is not yet.
+/// Writes and syncs an observer's state. Does not sync the directory.
 pub(crate) fn write_sidecar(
     disk: &dyn Disk,
     tables: &Path,
@@ -82,7 +75,6 @@ pub(crate) fn write_sidecar(
     meta::write_new(disk, &sidecar_path(tables, id), &envelope::seal(&SIDECAR, id, state))
 }
 
-/// Reads an observer's state.
 pub(crate) fn read_sidecar(disk: &dyn Disk, tables: &Path, id: u64) -> Result<Vec<u8>, OpenError> {
     let path = sidecar_path(tables, id);
     let missing = || Damage {
@@ -90,15 +82,14 @@ pub(crate) fn read_sidecar(disk: &dyn Disk, tables: &Path, id: u64) -> Result<Ve
         offset: 0,
         detail: "listed in the manifest but missing".into(),
     };
-    let bytes = meta::read_whole(disk, &path)?.ok_or_else(missing)?;
+    let bytes = meta::read_file(disk, &path)?.ok_or_else(missing)?;
     Ok(envelope::open(&path, &SIDECAR, id, &bytes)?.to_vec())
 }
 
 impl Manifest {
-    /// Loads the manifest of a directory, `None` if there is none.
     pub(crate) fn load(disk: &dyn Disk, dir: &Path) -> Result<Option<Self>, OpenError> {
         let path = dir.join(FILE);
-        let Some(bytes) = meta::read_whole(disk, &path)? else { return Ok(None) };
+        let Some(bytes) = meta::read_file(disk, &path)? else { return Ok(None) };
         let body = envelope::open(&path, &MANIFEST, 0, &bytes)?;
         let damaged =
             || Damage { path: path.clone(), offset: 0, detail: "invalid manifest body".into() };
@@ -109,15 +100,14 @@ impl Manifest {
         }
     }
 
-    /// Makes this the manifest of a directory. Errors as [`meta::replace`].
+    /// Atomically replaces the manifest in `dir`. Fails like [`meta::replace`].
     pub(crate) fn store(&self, disk: &dyn Disk, dir: &Path) -> Result<(), IoFailure> {
         let sealed = envelope::seal(&MANIFEST, 0, &self.encode());
         meta::replace_file(disk, &dir.join(FILE), &sealed)
     }
 
-    /// Every number in use.
-    pub(crate) fn numbers(&self) -> impl Iterator<Item = u64> {
-        self.levels.iter().flatten().map(|named| named.id).chain(self.sidecar)
+    pub(crate) fn file_numbers(&self) -> impl Iterator<Item = u64> {
+        self.levels.iter().flatten().map(|entry| entry.id).chain(self.sidecar)
     }
 
     fn encode(&self) -> Vec<u8> {
@@ -128,12 +118,12 @@ impl Manifest {
         out.extend_from_slice(&(self.levels.len() as u32).to_le_bytes());
         for level in &self.levels {
             out.extend_from_slice(&(level.len() as u32).to_le_bytes());
-            for named in level {
-                for number in [named.id, named.bytes, named.swept, named.max_seq] {
+            for entry in level {
+                for number in [entry.id, entry.bytes, entry.swept, entry.max_seq] {
                     out.extend_from_slice(&number.to_le_bytes());
                 }
-                put_key(&mut out, &named.first);
-                put_key(&mut out, &named.last);
+                put_key(&mut out, &entry.first);
+                put_key(&mut out, &entry.last);
             }
         }
         for spans in [&self.drops, &self.lost] {
@@ -141,7 +131,7 @@ impl Manifest {
             for span in spans.iter() {
                 out.extend_from_slice(&span.sequence.to_le_bytes());
                 put_key(&mut out, &span.from);
-                // No key is empty, so an empty one can say "to the end".
+                // No key is empty, so an empty bound can mean unbounded.
                 put_key(&mut out, span.to.as_deref().unwrap_or_default());
             }
         }
@@ -156,7 +146,7 @@ impl Manifest {
         for _ in 0..take_u32(&mut body)? {
             let mut level = Vec::new();
             for _ in 0..take_u32(&mut body)? {
-                level.push(Named {
+                level.push(TableEntry {
                     id: take_u64(&mut body)?,
                     bytes: take_u64(&mut body)?,
                     swept: take_u64(&mut body)?,
@@ -173,7 +163,7 @@ impl Manifest {
 }
 
 fn put_key(out: &mut Vec<u8>, key: &[u8]) {
-    // Longer keys are refused before they are logged.
+    // The length fits, because longer keys are rejected before they are logged.
     out.extend_from_slice(&(key.len() as u32).to_le_bytes());
     out.extend_from_slice(key);
 }
@@ -215,8 +205,8 @@ mod tests {
 
     fn manifest() -> impl Strategy<Value = Manifest> {
         let key = || prop::collection::vec(any::<u8>(), 1..5).prop_map(Bytes::from);
-        let named = (1..99u64, any::<u64>(), any::<u64>(), any::<u64>(), key(), key()).prop_map(
-            |(id, bytes, swept, max_seq, first, last)| Named {
+        let entry = (1..99u64, any::<u64>(), any::<u64>(), any::<u64>(), key(), key()).prop_map(
+            |(id, bytes, swept, max_seq, first, last)| TableEntry {
                 id,
                 bytes,
                 swept,
@@ -225,7 +215,7 @@ mod tests {
                 last,
             },
         );
-        let levels = prop::collection::vec(prop::collection::vec(named, 0..4), 0..4);
+        let levels = prop::collection::vec(prop::collection::vec(entry, 0..4), 0..4);
         let spans = || {
             prop::collection::vec((key(), prop::option::of(key()), any::<u64>()), 0..4).prop_map(
                 |raises| {
@@ -249,7 +239,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_comes_back(manifest in manifest()) {
+        fn manifest_round_trips(manifest in manifest()) {
             let body = manifest.encode();
             prop_assert_eq!(Manifest::decode(&body), Some(manifest));
             for cut in 0..body.len() {
@@ -259,13 +249,13 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_is_found() {
+    fn manifest_load_detects_every_bit_flip() {
         let (disk, dir) = (MemoryDisk::new(), Path::new("/d"));
         disk.create_dir(dir).unwrap();
         assert_eq!(Manifest::load(&disk, dir), Ok(None));
         let stored = Manifest {
             floor: 5,
-            levels: vec![vec![Named {
+            levels: vec![vec![TableEntry {
                 id: 1,
                 bytes: 2,
                 swept: 3,
@@ -294,6 +284,9 @@ mod tests {
         write_sidecar(&disk, dir, 7, b"state").unwrap();
         assert_eq!(read_sidecar(&disk, dir, 7), Ok(b"state".to_vec()));
         assert!(matches!(read_sidecar(&disk, dir, 8), Err(OpenError::Damaged(_))));
-        assert_eq!((number_of("00000000000000ff.table"), number_of("x.tmp")), (Some(255), None));
+        assert_eq!(
+            (file_number_of("00000000000000ff.table"), file_number_of("x.tmp")),
+            (Some(255), None)
+        );
     }
 }

@@ -1,14 +1,14 @@
-//! Recent changes in memory: looked up by hash, walked in key order, with a lock for each key.
+//! The memtable: recent changes in memory, with hash lookup, ordered iteration and a lock per key.
 //!
-//! Keys begin with a hash that is spread evenly. The memtable cuts the hashes into as many equal
-//! ranges as it will hold handfuls of keys, so that a lookup goes straight to a bucket of a few keys
-//! and compares their hashes in one cache line, where a sorted list of all keys would cost a cache
-//! miss for each of its levels. The buckets one behind the other are in key order; a walk sorts each
-//! as it comes to it. Hashes that are not spread cost speed, never order (see [`bucket`]).
+//! Keys begin with a uniformly distributed hash. The memtable splits the hash space into equal
+//! ranges, each a hash-table *bucket* of a few keys. (A client's bucket, which is part of the key,
+//! is called a *name* here.) A lookup goes straight to its bucket and compares hashes within one
+//! cache line, whereas a skip list would take a cache miss per level. The buckets are in key order,
+//! and an iterator sorts each one as it reaches it. Skewed hashes cost speed but do not affect
+//! ordering (see [`bucket`]).
 //!
-//! Every version is kept until the memtable is flushed, so that a snapshot taken before a change still
-//! reads what it saw. Invariants: changes of one key come one after the other, by rising sequence
-//! numbers; once frozen, a memtable never changes.
+//! Every version is kept until the memtable is flushed, so that snapshots stay readable. Changes to
+//! one key are serialized, with increasing sequence numbers. A frozen memtable never changes.
 
 mod arena;
 mod bucket;
@@ -20,53 +20,51 @@ use bytes::Bytes;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
-/// Bytes that an entry takes besides its key and value.
+/// Memory overhead per entry, in addition to its key and value.
 const ENTRY_BYTES: usize = 110;
-/// One bucket for this many bytes of the memtable's bound: about eight keys with small values.
+/// Memtable capacity per bucket: about eight keys with small values.
 const BUCKET_BYTES: usize = 2_000;
 /// More buckets than this would make an empty memtable costly.
-const BUCKETS_MAX: usize = 1 << 16;
+const MAX_BUCKETS: usize = 1 << 16;
 
-/// What a lookup in memory finds: the newest change of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Version {
     pub(crate) sequence: u64,
-    /// `None`: erased.
+    /// `None` is an erase marker.
     pub(crate) value: Option<Bytes>,
 }
 
-/// A set of changes.
 pub(crate) struct Memtable {
     buckets: Box<[Bucket]>,
     arena: Arena,
     bytes: AtomicUsize,
-    /// Time of the first change, `u64::MAX` before it.
+    /// Time of the first change, or `u64::MAX` if there is none.
     first_ms: AtomicU64,
 }
 
-/// A memtable that takes no more changes, and the cut of the log that it ends at.
-pub(crate) struct Frozen {
+/// An immutable memtable, and the log position at which it ends.
+pub(crate) struct FrozenMemtable {
     pub(crate) memtable: Arc<Memtable>,
-    /// Every change up to this one is in this memtable, an older one or a table.
+    /// Every change up to this sequence number is in this memtable, an older one or a table.
     pub(crate) last: u64,
-    /// The observer's state at that cut. It is taken away once a table has it.
+    /// The observer's state at `last`. Taken out once the flush has stored it.
     pub(crate) checkpoint: Mutex<Vec<u8>>,
 }
 
-/// What a version adds to [`Memtable::bytes`].
+/// Returns the bytes that a version adds to [`Memtable::bytes`].
 pub(crate) fn entry_bytes(key: &TableKey, value: Option<&Bytes>) -> usize {
     key.as_bytes().len() + value.map_or(0, Bytes::len) + ENTRY_BYTES
 }
 
-/// The bits that stand for a name in a Bloom filter of one word.
+/// Returns the bits that a client bucket's name sets in a one-word Bloom filter.
 fn name_bits(BucketHash(hash): BucketHash) -> u64 {
-    (0..4).fold(0, |bits, part| bits | 1 << (hash >> (6 * part) & 63))
+    (0..4).fold(0, |bits, i| bits | 1 << (hash >> (6 * i) & 63))
 }
 
 impl Memtable {
-    /// An empty one, laid out for about `bytes_max` bytes.
+    /// Creates an empty memtable sized for about `bytes_max` bytes.
     pub(crate) fn new(bytes_max: usize) -> Arc<Self> {
-        let buckets = (bytes_max / BUCKET_BYTES).clamp(1, BUCKETS_MAX);
+        let buckets = (bytes_max / BUCKET_BYTES).clamp(1, MAX_BUCKETS);
         Arc::new(Self {
             buckets: (0..buckets).map(|_| Bucket::default()).collect(),
             arena: Arena::new(bytes_max),
@@ -79,48 +77,47 @@ impl Memtable {
         ((u128::from(hash) * self.buckets.len() as u128) >> 64) as usize
     }
 
-    /// Adds a version. The caller changes no key twice at the same time.
+    /// Adds a version. The caller must not change the same key concurrently.
     pub(crate) fn insert(&self, key: &TableKey, sequence: u64, value: Option<&Bytes>, now_ms: u64) {
         let added = entry_bytes(key, value);
         let (hash, bucket) = (key.hash(), self.bucket_of(key.hash()));
-        let kept = self.arena.keep(bucket, key.as_bytes(), value);
-        self.buckets[bucket].add_name(name_bits(BucketHash::of(key.bucket())));
-        self.buckets[bucket].insert(hash, kept, sequence);
+        let entry = self.arena.store(bucket, key.as_bytes(), value);
+        self.buckets[bucket].add_name(name_bits(BucketHash::new(key.bucket())));
+        self.buckets[bucket].insert(hash, entry, sequence);
         self.bytes.fetch_add(added, Ordering::Relaxed);
         if now_ms < self.first_ms.load(Ordering::Relaxed) {
             self.first_ms.fetch_min(now_ms, Ordering::Relaxed);
         }
     }
 
-    /// The newest change of a key.
     pub(crate) fn get(&self, key: &TableKey) -> Option<Version> {
         let hash = key.hash();
         self.buckets[self.bucket_of(hash)].newest(hash, key.as_bytes())
     }
 
-    /// Has the processor fetch where a lookup of this hash begins.
+    /// Prefetches the bucket of `hash` into the CPU cache.
     pub(crate) fn touch(&self, hash: u64) {
         std::hint::black_box(self.buckets[self.bucket_of(hash)].touch());
     }
 
-    /// The keys from one on, ascending, each with its newest version up to a sequence number. Older versions are not
-    /// looked at: a counter may have a hundred thousand.
-    pub(crate) fn as_of(self: &Arc<Self>, sequence: u64, from: Bytes) -> Walk {
-        let mut head = [0; 8];
-        let known = from.len().min(8);
-        head[..known].copy_from_slice(&from[..known]);
-        let next = self.bucket_of(u64::from_be_bytes(head));
-        Walk {
+    /// Iterates over the keys from `from` on in ascending order, each with its newest version up to
+    /// `sequence`. Older versions are not visited, since a hot key may have a hundred thousand.
+    pub(crate) fn as_of(self: &Arc<Self>, sequence: u64, from: Bytes) -> MemtableIter {
+        let mut prefix = [0; 8];
+        let prefix_len = from.len().min(8);
+        prefix[..prefix_len].copy_from_slice(&from[..prefix_len]);
+        let first_bucket = self.bucket_of(u64::from_be_bytes(prefix));
+        MemtableIter {
             memtable: self.clone(),
-            ahead: next..self.buckets.len(),
-            name: 0,
+            remaining: first_bucket..self.buckets.len(),
+            name_bits: 0,
             sequence,
             from,
-            held: Vec::new().into_iter(),
+            current: Vec::new().into_iter(),
         }
     }
 
-    /// About how much memory it takes.
+    /// Returns the approximate memory usage.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)
     }
@@ -129,8 +126,8 @@ impl Memtable {
         self.bytes() == 0
     }
 
-    /// How long its first change has been there, counted from `start_ms` at the earliest (before
-    /// that nobody told the time); 0 if there is none.
+    /// Returns the age of the first change, or 0 if there is none. A change made before the store's
+    /// first tick, `start_ms`, had no clock, and counts from then.
     pub(crate) fn age_ms(&self, now_ms: u64, start_ms: u64) -> u64 {
         match self.first_ms.load(Ordering::Relaxed) {
             u64::MAX => 0,
@@ -139,38 +136,38 @@ impl Memtable {
     }
 }
 
-/// The keys of a memtable in order, taken over bucket by bucket.
-pub(crate) struct Walk {
+/// Iterates over a memtable in key order, copying one bucket at a time.
+pub(crate) struct MemtableIter {
     memtable: Arc<Memtable>,
-    /// The buckets still to be taken over.
-    ahead: std::ops::Range<usize>,
-    /// Those without these bits in their filter are skipped.
-    name: u64,
+    remaining: std::ops::Range<usize>,
+    /// Buckets whose filter lacks these bits are skipped.
+    name_bits: u64,
     sequence: u64,
     from: Bytes,
-    held: std::vec::IntoIter<(Bytes, Version)>,
+    current: std::vec::IntoIter<(Bytes, Version)>,
 }
 
-impl Walk {
-    /// May leave out the keys above a hash, and those with another bucket name.
+impl MemtableIter {
+    /// Allows the iterator to skip keys with a hash above `last`, or outside the client bucket
+    /// `name`.
     pub(crate) fn narrowed(mut self, last: u64, name: Option<BucketHash>) -> Self {
-        (self.ahead.end, self.name) =
+        (self.remaining.end, self.name_bits) =
             (self.memtable.bucket_of(last) + 1, name.map_or(0, name_bits));
         self
     }
 }
 
-impl Iterator for Walk {
+impl Iterator for MemtableIter {
     type Item = (Bytes, Version);
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
-            if let Some(item) = self.held.next() {
+            if let Some(item) = self.current.next() {
                 return Some(item);
             }
-            let mut ahead = self.ahead.by_ref().map(|at| &self.memtable.buckets[at]);
-            let bucket = ahead.find(|bucket| bucket.may_have_name(self.name))?;
-            self.held = bucket.as_of(self.sequence, &self.from).into_iter();
+            let mut remaining = self.remaining.by_ref().map(|at| &self.memtable.buckets[at]);
+            let bucket = remaining.find(|bucket| bucket.may_have_name(self.name_bits))?;
+            self.current = bucket.as_of(self.sequence, &self.from).into_iter();
         }
     }
 }
@@ -181,17 +178,17 @@ mod tests {
     use proptest::prelude::*;
     use std::collections::BTreeMap;
 
-    /// Empty and long values are kept apart from their keys.
+    /// Empty and large values are stored separately from their keys.
     const LENGTHS: [usize; 4] = [0, 1, 2, 1_000];
 
     fn key(number: u8) -> TableKey {
-        // Hashes of all sizes, some keys of the same hash.
+        // Hashes across the entire range, with some collisions.
         TableKey::new(u64::from(number / 2) << 61, b"b", &[number])
     }
 
     proptest! {
         #[test]
-        fn it_is_a_map_with_history(
+        fn memtable_matches_a_versioned_map(
             ops in prop::collection::vec((0..8u8, prop::option::of(any::<u8>())), 0..400), buckets in 0..9usize,
         ) {
             let (memtable, mut model) = (Memtable::new(buckets * BUCKET_BYTES), BTreeMap::new());
@@ -216,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_of_one_hash_are_found_and_sorted_however_many() {
+    fn memtable_finds_and_sorts_colliding_keys() {
         let memtable = Memtable::new(1 << 20);
         let key = |number: u32| TableKey::new(7, b"b", &number.wrapping_mul(77_777).to_be_bytes());
         for round in 0..3 {
@@ -235,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_changed_very_often_is_dropped_without_recursion() {
+    fn long_version_chain_drops_without_recursion() {
         let memtable = Memtable::new(1 << 20);
         for sequence in 1..300_000 {
             memtable.insert(&key(1), sequence, None, 0);
@@ -244,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_beside_writers_never_goes_back() {
+    fn concurrent_reads_are_monotonic() {
         let memtable = Memtable::new(1 << 20);
         std::thread::scope(|scope| {
             for writer in 0..2u64 {

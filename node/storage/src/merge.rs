@@ -1,32 +1,30 @@
-//! Several sorted runs read as one: keys ascending, for each key the newest version first.
+//! A k-way merge of sorted runs: keys ascending, and the newest version of each key first.
 //!
 //! Used by scans (memtables and tables) and by compaction (tables). Invariant: the output is sorted
-//! by (key, sequence descending) if every input is; two inputs never hold the same version.
+//! by (key, sequence descending) if every input is; no two inputs hold the same version.
 
 use crate::error::ReadError;
 use crate::memtable::Version;
-use crate::table::head_of;
+use crate::table::key_prefix;
 use bytes::Bytes;
 use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
 
-/// A key and one version of it.
 pub(crate) type Item = (Bytes, Version);
 
-/// A sorted run.
 pub(crate) type Run = Box<dyn Iterator<Item = Result<Item, ReadError>> + Send>;
 
-struct Head {
-    /// The first bytes of the key as a number: decides most comparisons without touching the key.
-    head: u64,
+struct HeapEntry {
+    /// The key's first bytes as an integer, which decides most comparisons without reading the key.
+    prefix: u64,
     item: Item,
     run: usize,
 }
 
-impl Head {
+impl HeapEntry {
     fn new(item: Item, run: usize) -> Self {
-        Self { head: head_of(&item.0), item, run }
+        Self { prefix: key_prefix(&item.0), item, run }
     }
 
     fn rank(&self) -> (&Bytes, Reverse<u64>, usize) {
@@ -34,30 +32,30 @@ impl Head {
     }
 }
 
-impl PartialEq for Head {
+impl PartialEq for HeapEntry {
     fn eq(&self, other: &Self) -> bool {
         self.rank() == other.rank()
     }
 }
 
-impl Eq for Head {}
+impl Eq for HeapEntry {}
 
-impl PartialOrd for Head {
+impl PartialOrd for HeapEntry {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl Ord for Head {
+impl Ord for HeapEntry {
     fn cmp(&self, other: &Self) -> Ordering {
-        self.head.cmp(&other.head).then_with(|| self.rank().cmp(&other.rank()))
+        self.prefix.cmp(&other.prefix).then_with(|| self.rank().cmp(&other.rank()))
     }
 }
 
-/// The merged run. After an error it ends.
+/// The merged run. It ends after the first error.
 pub(crate) struct Merge {
     runs: Vec<Run>,
-    heads: BinaryHeap<Reverse<Head>>,
+    heads: BinaryHeap<Reverse<HeapEntry>>,
     failed: Option<ReadError>,
 }
 
@@ -72,24 +70,23 @@ impl Merge {
 
     fn pull(&mut self, run: usize) {
         match self.runs[run].next() {
-            Some(Ok(item)) => self.heads.push(Reverse(Head::new(item, run))),
+            Some(Ok(item)) => self.heads.push(Reverse(HeapEntry::new(item, run))),
             Some(Err(error)) => self.failed = Some(error),
             None => {}
         }
     }
 
-    /// Only the newest version of each key, erasures included, seen from `sequence`: changes
-    /// after it do not count.
+    /// Yields only the newest version of each key at or below `sequence`, including erase markers.
     pub(crate) fn newest(self, sequence: u64) -> impl Iterator<Item = Result<Item, ReadError>> {
         let mut last: Option<Bytes> = None;
         self.filter(move |item| match item {
             Err(_) => true,
             Ok((key, version)) => {
-                let fresh = version.sequence <= sequence && last.as_ref() != Some(key);
-                if fresh {
+                let is_newest = version.sequence <= sequence && last.as_ref() != Some(key);
+                if is_newest {
                     last = Some(key.clone());
                 }
-                fresh
+                is_newest
             }
         })
     }
@@ -104,12 +101,12 @@ impl Iterator for Merge {
             self.runs.clear();
             return Some(Err(error));
         }
-        // The next of the same run takes the place of the first: one walk down the heap, and mostly a
-        // short one, where taking out and putting in would be two.
+        // Replace the top of the heap with the next item of the same run. That takes one sift-down,
+        // usually a short one, whereas a pop and a push take two.
         let mut first = self.heads.peek_mut()?;
         let run = first.0.run;
         let item = match self.runs[run].next() {
-            Some(Ok(next)) => std::mem::replace(&mut first.0, Head::new(next, run)).item,
+            Some(Ok(next)) => std::mem::replace(&mut first.0, HeapEntry::new(next, run)).item,
             ended => {
                 self.failed = ended.and_then(Result::err);
                 PeekMut::pop(first).0.item
@@ -157,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_ends_it() {
+    fn merge_ends_after_an_error() {
         let good: Run = run(BTreeMap::from([((1, Reverse(1)), None), ((3, Reverse(3)), None)]));
         let bad: Run = Box::new([Err(ReadError::Abandoned)].into_iter());
         let all: Vec<_> = Merge::new(vec![good, bad]).collect();

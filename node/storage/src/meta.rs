@@ -1,41 +1,42 @@
-//! Small files that are replaced as a whole: after a crash there is the old content or the new one.
+//! Small files that are replaced atomically: a crash leaves either the old or the new content.
 //!
-//! Order: write a temporary file, sync it, rename it over the old one, sync the
-//! directory. The content is framed and checksummed, so that rot is found at load.
+//! The steps are to write a temporary file, sync it, rename it over the old one, and sync the
+//! directory. The content is framed and checksummed, so that loading detects corruption.
 
 use crate::disk::{Disk, PIECE_BYTES};
-use crate::envelope::{self, Kind};
+use crate::envelope::{self, FileKind};
 use crate::error::{IoFailure, OpenError};
 use std::io;
 use std::path::{Path, PathBuf};
 
-const META: Kind = Kind { magic: *b"KVMETA\0\n", version: 1 };
+const META: FileKind = FileKind { magic: *b"KVMETA\0\n", version: 1 };
 
-/// What a temporary file's name ends with; such files are garbage after a crash.
+/// The suffix of temporary files, which are garbage after a crash.
 pub const TEMPORARY_SUFFIX: &str = ".new";
 
-/// Replaces a small file. When this returns `Ok` the new content is durable. Error: the old content
-/// may still be there or the new one may be; [`IoFailure::is_full`] says that surely the old one is
-/// and that a retry may help, any other failure should stop the node.
+/// Replaces a small file. On `Ok`, the new content is durable.
+///
+/// # Errors
+/// If [`IoFailure::is_full`], the old content remains and a retry may help. After any other failure
+/// the file may hold either content, and the node should stop.
 pub fn replace(disk: &dyn Disk, path: &Path, content: &[u8]) -> Result<(), IoFailure> {
     replace_file(disk, path, &envelope::seal(&META, 0, content))
 }
 
-/// The content last stored, `None` if the file was never written. Error: unreadable or damaged.
+/// Returns the stored content, or `None` if there is no file. Fails if it is unreadable or corrupt.
 pub fn load(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<u8>>, OpenError> {
-    match read_whole(disk, path)? {
+    match read_file(disk, path)? {
         Some(bytes) => Ok(Some(envelope::open(path, &META, 0, &bytes)?.to_vec())),
         None => Ok(None),
     }
 }
 
-/// The number in the name of a file, if it is written exactly as the store writes it. Other files are left alone.
+/// Parses a file number only in the store's own format, so that foreign files are left alone.
 pub(crate) fn file_number(stem: &str) -> Option<u64> {
     u64::from_str_radix(stem, 16).ok().filter(|number| format!("{number:016x}") == stem)
 }
 
-/// A file's bytes, `None` if there is no such file.
-pub(crate) fn read_whole(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<u8>>, IoFailure> {
+pub(crate) fn read_file(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<u8>>, IoFailure> {
     let reader = match disk.open_read(path) {
         Ok(reader) => reader,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -46,45 +47,46 @@ pub(crate) fn read_whole(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<u8>>
     Ok(Some(bytes))
 }
 
-/// Replaces a file by these very bytes; see [`replace`].
+/// Like [`replace`], but writes `bytes` without an envelope.
 pub(crate) fn replace_file(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> Result<(), IoFailure> {
-    let temporary = temporary(path);
-    if let Err(failure) = write_new(disk, &temporary, bytes) {
-        // A leftover is harmless; the next start removes it.
-        let _ = disk.remove(&temporary);
+    let temporary_file = temporary_path(path);
+    if let Err(failure) = write_new(disk, &temporary_file, bytes) {
+        // A leftover is harmless; the next startup removes it.
+        let _ = disk.remove(&temporary_file);
         return Err(failure);
     }
-    // From here on the new content may be the one found, so no failure may be called harmless.
-    let unknown = |what: &str, error: io::Error| IoFailure {
+    // From here on the new content may be visible, so no failure may be reported as "disk full".
+    let indeterminate = |operation: &str, error: io::Error| IoFailure {
         kind: io::ErrorKind::Other,
-        ..IoFailure::new(path, what, &error)
+        ..IoFailure::new(path, operation, &error)
     };
-    disk.rename(&temporary, path).map_err(|error| unknown("rename into place", error))?;
+    disk.rename(&temporary_file, path)
+        .map_err(|error| indeterminate("rename into place", error))?;
     let dir = path.parent().unwrap_or(Path::new(""));
-    disk.sync_dir(dir).map_err(|error| unknown("sync the directory", error))
+    disk.sync_dir(dir).map_err(|error| indeterminate("sync the directory", error))
 }
 
-/// Creates a file with these bytes and syncs it, piece by piece. The name is not yet durable. A failed sync is
-/// never called "full": what it means for the bytes is unknown.
+/// Creates a file with `bytes`, syncing after each chunk. Does not sync the directory. A failed
+/// sync is never reported as "disk full", because the state of the file is then unknown.
 pub(crate) fn write_new(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> Result<(), IoFailure> {
     let mut file = disk.create(path).map_err(|error| IoFailure::new(path, "create", &error))?;
     let mut rest = bytes;
     loop {
-        let (piece, behind) = rest.split_at(rest.len().min(PIECE_BYTES as usize));
-        file.append(piece).map_err(|error| IoFailure::new(path, "append", &error))?;
+        let (chunk, tail) = rest.split_at(rest.len().min(PIECE_BYTES as usize));
+        file.append(chunk).map_err(|error| IoFailure::new(path, "append", &error))?;
         file.sync().map_err(|error| IoFailure {
             kind: io::ErrorKind::Other,
             ..IoFailure::new(path, "sync", &error)
         })?;
-        if behind.is_empty() {
+        if tail.is_empty() {
             return Ok(());
         }
-        rest = behind;
+        rest = tail;
     }
 }
 
-/// A name beside this one that no start reads.
-pub(crate) fn temporary(path: &Path) -> PathBuf {
+/// Returns a temporary name next to `path`, which recovery never reads.
+pub(crate) fn temporary_path(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_os_string();
     name.push(TEMPORARY_SUFFIX);
     name.into()
@@ -111,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_at_any_call_leaves_old_or_new() {
+    fn replace_is_atomic_under_crashes() {
         let path = Path::new(FILE);
         for calls in 0.. {
             let disk = disk_with(b"old");
@@ -132,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_says_whether_the_old_content_is_surely_there() {
+    fn replace_reports_full_only_if_old_content_remains() {
         let full = io::ErrorKind::StorageFull;
         for op in [Op::Create, Op::Append, Op::Sync, Op::Rename, Op::SyncDir] {
             let disk = disk_with(b"old");
@@ -146,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leftover_and_rot_are_handled() {
+    fn replace_ignores_leftover_and_load_detects_corruption() {
         let disk = disk_with(b"one");
         disk.plant(Path::new("/d/file.new"), b"half");
         replace(&disk, Path::new(FILE), b"two").unwrap();

@@ -1,50 +1,53 @@
-//! Who is told of every change, in apply order, so that derived state (the Merkle trees of
-//! anti-entropy) is never rebuilt after a crash.
+//! The [`Observer`] trait keeps state that is derived from the store's data, such as the Merkle
+//! tree for anti-entropy, up to date, so that it need not be rebuilt after a crash.
 //!
-//! The engine calls [`Observer::changed`] under the lock of the key, right after the change became
-//! visible, and again for every record that it replays. With each flush it stores
-//! [`Observer::checkpoint`], taken at the same cut of the log as the memtable, atomically with the
-//! table; at start it hands it back and replays only what came after.
-//! Where a damaged table keeps the replay from knowing what a record replaced, the old value is given as
-//! `None`: such a store has lost ranges, and state derived from it may be wrong there.
+//! The engine calls [`Observer::changed`] under the key's lock, right after a change becomes
+//! visible. When it freezes a memtable, it calls [`Observer::checkpoint`] to save the observer's
+//! state, and stores that atomically with the flush. On startup the engine restores the saved
+//! state, and calls `changed` again for each later change that it replays from the log.
+//!
+//! During replay, a key's previous value may be unreadable because its table is corrupt. `changed`
+//! then receives `None` as the old value, so the derived state may be wrong in the ranges that
+//! [`crate::Store::lost_ranges`] reports.
 
 use crate::key::TableKey;
 
-/// Told of changes. Calls for one key never overlap and come in apply order; calls for different
-/// keys may come from several threads at once. Must not call back into the store.
+/// Receives the store's changes. Calls for one key never overlap and come in apply order; calls for
+/// different keys may be concurrent. Must not call back into the store.
 pub trait Observer: Send + Sync + 'static {
-    /// `key` went from `old` to `new`; `None` is "nothing stored".
+    /// `key` changed from `old` to `new`. `None` means absent.
     fn changed(&self, key: &TableKey, old: Option<&[u8]>, new: Option<&[u8]>);
 
-    /// Every key from `from` up to and not including `to` (`None`: to the end) is gone. No change is
-    /// told while this runs: what was told before lies before the drop, what comes after behind it.
+    /// All keys in `[from, to)` were dropped; a `to` of `None` is unbounded. No call of `changed`
+    /// overlaps this one, so earlier calls precede the drop and later calls follow it.
     fn dropped(&self, from: &TableKey, to: Option<&TableKey>);
 
-    /// Whether it looks at what the changes tell. If not, neither [`crate::Store::put`] nor a replay need
-    /// look up the old value of each record in the tables, which is most of the time that a start after
-    /// a crash takes; [`Observer::changed`] may then name no old value where there is one.
+    /// Whether the observer uses the contents of changes. If not, [`crate::Store::put`] and replay
+    /// skip looking up each old value in the tables, which is most of the cost of crash recovery.
+    /// [`Observer::changed`] may then receive `None` although an old value exists.
     fn looks(&self) -> bool {
         true
     }
 
-    /// Bytes of all keys with their current values, if it counts them. By this the engine learns that its tables are mostly
-    /// garbage: a small new value says nothing about the size of the one it replaces.
+    /// Returns the total size of all keys and their current values, if tracked. The engine does not
+    /// know the size of replaced values, so it needs this to detect that its tables are mostly
+    /// garbage.
     fn live_bytes(&self) -> Option<u64> {
         None
     }
 
-    /// Writes the state after every change told so far to `out`, which is empty and has the room that the last one
-    /// took: asking a machine for memory takes longer than filling it. No change is told while this runs, and writes
-    /// wait for it: keep it short.
+    /// Writes the state after all changes so far to `out`. The buffer is empty and preallocated to
+    /// the size of the previous checkpoint, because allocating memory takes longer than filling it.
+    /// Writes are blocked during this call, so keep it short.
     fn checkpoint(&self, out: &mut Vec<u8>);
 
-    /// Called once at open, before the replay: the last stored checkpoint, or `None` for a store
-    /// that never flushed. An empty one where that is damaged or was given up: derived state is derived
-    /// from the data again, and no reason not to start.
+    /// Called once at open, before the replay, with the last stored checkpoint, or `None` if the
+    /// store never flushed. A corrupt or discarded checkpoint is passed as empty and does not fail
+    /// the open, because derived state can be rebuilt from the data.
     fn restore(&self, checkpoint: Option<&[u8]>);
 }
 
-/// An observer that keeps nothing.
+/// An observer that does nothing.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct NoObserver;
 

@@ -1,13 +1,13 @@
-//! What a store is told at open. Plain data; [`StoreOptions::check`] refuses contradictions.
+//! The options for opening a store. [`StoreOptions::check`] validates them.
 
 use crate::error::OpenError;
-use crate::numbers;
+use crate::file_numbers;
 use crate::table::Compression;
 use std::path::PathBuf;
 
-/// Levels that a store may have, level 0 included.
+/// The maximum number of levels, including level 0.
 pub const LEVELS: usize = 7;
-/// Window of a scan or merge over one table.
+/// The read-ahead per table in a scan or compaction.
 pub(crate) const READ_AHEAD_BYTES: usize = 256 << 10;
 
 /// Options of one store. Sizes in bytes, times in milliseconds.
@@ -17,50 +17,52 @@ pub struct StoreOptions {
     pub dir: PathBuf,
     /// A memtable of this size is frozen and flushed.
     pub memtable_bytes: usize,
-    /// Frozen memtables that may wait for their flush; beyond that, and with the active one full,
-    /// updates wait.
+    /// Maximum number of frozen memtables waiting to be flushed. At this limit, updates stall once
+    /// the active memtable is full.
     pub immutable_memtables_max: usize,
-    /// A memtable whose first write is this old is flushed whatever its size.
+    /// A memtable whose first write is this old is flushed regardless of its size.
     pub flush_age_ms: u64,
-    /// A log segment of this size is closed and the next one begun.
+    /// The size at which a log segment is closed and a new one started.
     pub log_segment_bytes: u64,
-    /// Bytes applied but not yet written to the log; beyond that, updates wait.
+    /// Maximum bytes applied but not yet written to the log. Beyond this, updates stall.
     pub log_buffer_bytes: usize,
     /// How often writes at `periodic` are synced.
     pub periodic_sync_ms: u64,
-    /// Hard bound of the block cache.
+    /// Hard limit on the size of the block cache.
     pub cache_bytes: usize,
-    /// Indexes and filters kept in memory besides the cache; what does not fit goes through it.
+    /// Memory for indexes and filters that stay resident outside the block cache. Those that do not
+    /// fit go through the cache.
     pub resident_bytes: usize,
     /// Target size of a table block.
     pub block_bytes: usize,
-    /// How data blocks are written from now on; every form is read.
+    /// Compression of new data blocks. Blocks with any compression can be read.
     pub compression: Compression,
     /// Target size of a table below level 0.
     pub table_bytes: u64,
-    /// Bits of Bloom filter for each key below level 0 (16 give about 0.13 % false positives); tables
-    /// of level 0 get 8 more.
+    /// Bloom filter bits per key below level 0 (16 give about 0.13% false positives). Level 0
+    /// tables get 8 more.
     pub filter_bits_per_key: u32,
-    /// Tables in level 0 from which on they are merged down. Where that would rewrite more than they hold, they wait until
-    /// they are half of `level0_stop`.
+    /// Number of level 0 tables that triggers a compaction. If they overlap more bytes in the next
+    /// level than they hold, the compaction is deferred, at most until they number half of
+    /// `level0_stop`.
     pub level0_tables: usize,
-    /// Tables in level 0 at which updates wait for compaction.
+    /// Number of level 0 tables at which updates stall.
     pub level0_stop: usize,
-    /// The fewest bytes that a level below level 0 is given; each further one holds up to `level_ratio` times as many.
+    /// The minimum target size of a level below level 0. Each deeper level holds up to
+    /// `level_ratio` times as much.
     pub level1_bytes: u64,
     /// Growth from one level to the next.
     pub level_ratio: u64,
-    /// How often everything is read again to find rot; 0: never.
+    /// How often all data is read to detect corruption. 0 disables scrubbing.
     pub scrub_interval_ms: u64,
-    /// About how many bytes that reads in a second.
+    /// Approximate read rate of a scrub.
     pub scrub_bytes_per_s: u64,
-    /// Updates that may wait (for memory, for the log, behind others of their key) before
-    /// further ones are refused.
+    /// Maximum number of updates waiting for memory, the log or their key. More are rejected.
     pub waiting_updates_max: usize,
-    /// Lookups that may wait for the disk before further ones are refused.
+    /// Maximum number of lookups waiting for the disk. Further ones are rejected.
     pub waiting_reads_max: usize,
-    /// Random bits of this start, by which the numbers of its files are new on this disk; 0: they follow one another,
-    /// which is for tests that name files.
+    /// Random bits that keep this process's file numbers from repeating earlier ones on the disk. 0
+    /// makes them consecutive, for tests that refer to files by name.
     pub draw: u64,
 }
 
@@ -89,34 +91,39 @@ impl StoreOptions {
             scrub_bytes_per_s: 16 << 20,
             waiting_updates_max: 4_096,
             waiting_reads_max: 4_096,
-            draw: numbers::draw(),
+            draw: file_numbers::random_bits(),
         }
     }
 
-    /// Tables in level 0 at which they are merged down whatever they meet. The other half of `level0_stop` is for the
-    /// flushes that come during the merge.
-    pub(crate) fn level0_most(&self) -> usize {
+    /// Returns the number of level 0 tables that forces a compaction regardless of overlap. The
+    /// other half of `level0_stop` is headroom for flushes during that compaction.
+    pub(crate) fn level0_max_tables(&self) -> usize {
         self.level0_stop / 2
     }
 
-    /// A bound on the memory that the engine holds, which these options set: the block cache, resident
-    /// indexes and filters, the active and the frozen memtables (the last may pass its size by the
-    /// updates under way), the log buffer twice (one is filled while the other is written), what reads
-    /// in the pool and a running merge hold. Not in it: answers that callers keep (a value shares the
-    /// block it lies in), the top index of each table (about 20 bytes for 2 MiB of data), 24 bytes
-    /// for each key of a table being written (32 in a flush), and what the allocator adds.
+    /// Returns a bound on the engine's memory usage with these options. It includes:
+    ///
+    /// - the block cache, and resident indexes and filters;
+    /// - the active and frozen memtables (the last may exceed its size by the updates in flight);
+    /// - two log buffers (one fills while the other is written);
+    /// - the read-ahead of the reader pool and of one compaction.
+    ///
+    /// It excludes values that callers retain (a value keeps its block alive), each table's
+    /// top-level index (about 20 bytes per 2 MiB of data), 24 bytes per key of a table being
+    /// written (32 in a flush), and allocator overhead.
     pub fn memory_bytes(&self, readers: usize) -> u64 {
         let memtables = self.memtable_bytes as u64 * (self.immutable_memtables_max as u64 + 1);
-        // A window for each table of level 0 and each further level, for every reader and one merge.
+        // One read-ahead window per level 0 table and deeper level, for each reader and a
+        // compaction.
         let runs = (self.level0_stop + LEVELS) as u64;
         let windows = runs * READ_AHEAD_BYTES as u64 * (readers as u64 + 1);
         let log = self.log_buffer_bytes as u64 * 2;
         self.cache_bytes as u64 + self.resident_bytes as u64 + memtables + log + windows
     }
 
-    /// Refuses options that cannot work, naming the first.
+    /// Validates the options and reports the first violation.
     pub fn check(&self) -> Result<(), OpenError> {
-        let wrong = [
+        let violations = [
             (self.memtable_bytes == 0, "memtable_bytes must be above 0"),
             (self.immutable_memtables_max == 0, "immutable_memtables_max must be above 0"),
             (self.log_segment_bytes == 0, "log_segment_bytes must be above 0"),
@@ -137,8 +144,8 @@ impl StoreOptions {
             ),
             (self.waiting_reads_max == 0, "waiting_reads_max must be above 0"),
         ];
-        match wrong.iter().find(|(bad, _)| *bad) {
-            Some((_, why)) => Err(OpenError::Options((*why).to_string())),
+        match violations.iter().find(|(bad, _)| *bad) {
+            Some((_, message)) => Err(OpenError::Options((*message).to_string())),
             None => Ok(()),
         }
     }

@@ -1,45 +1,42 @@
-//! Counters that several threads raise at once without sharing a cache line.
+//! Counters that several threads increment concurrently without sharing a cache line.
 //!
-//! Each thread gets a stripe when it first counts; threads beyond the number of stripes share. A sum
-//! reads all stripes: exact once the counting threads are still.
+//! A thread is assigned a stripe on first use, and threads beyond the number of stripes share them.
+//! A sum reads all stripes, and is exact once the increments have stopped.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
 const STRIPES: usize = 16;
 
-/// The next stripe to be given out.
-static NEXT: AtomicUsize = AtomicUsize::new(0);
+static NEXT_STRIPE: AtomicUsize = AtomicUsize::new(0);
 
 thread_local! {
-    static MINE: Cell<usize> = const { Cell::new(usize::MAX) };
+    static THREAD_STRIPE: Cell<usize> = const { Cell::new(usize::MAX) };
 }
 
-/// Kept apart from its neighbours: processors fetch cache lines in pairs.
+/// Aligned to two cache lines, because processors fetch them in pairs.
 #[derive(Debug, Default)]
 #[repr(align(128))]
-struct Apart<T>(T);
+struct CachePadded<T>(T);
 
-/// A set of counters for each stripe.
 #[derive(Debug, Default)]
 pub(crate) struct Striped<T> {
-    stripes: [Apart<T>; STRIPES],
+    stripes: [CachePadded<T>; STRIPES],
 }
 
 impl<T> Striped<T> {
-    /// The set of this thread.
+    /// Returns the calling thread's counters.
     #[inline]
-    pub(crate) fn mine(&self) -> &T {
-        let at = MINE.with(|mine| {
-            if mine.get() == usize::MAX {
-                mine.set(NEXT.fetch_add(1, Relaxed) % STRIPES);
+    pub(crate) fn local(&self) -> &T {
+        let index = THREAD_STRIPE.with(|stripe| {
+            if stripe.get() == usize::MAX {
+                stripe.set(NEXT_STRIPE.fetch_add(1, Relaxed) % STRIPES);
             }
-            mine.get()
+            stripe.get()
         });
-        &self.stripes[at % STRIPES].0
+        &self.stripes[index % STRIPES].0
     }
 
-    /// One counter over all stripes.
     pub(crate) fn sum(&self, pick: impl Fn(&T) -> &AtomicU64) -> u64 {
         self.stripes.iter().map(|stripe| pick(&stripe.0).load(Relaxed)).sum()
     }
@@ -50,11 +47,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_is_lost_between_stripes() {
+    fn striped_sum_counts_every_increment() {
         let counters = Striped::<AtomicU64>::default();
         std::thread::scope(|scope| {
             for _ in 0..STRIPES + 3 {
-                scope.spawn(|| (0..1000).for_each(|_| _ = counters.mine().fetch_add(1, Relaxed)));
+                scope.spawn(|| (0..1000).for_each(|_| _ = counters.local().fetch_add(1, Relaxed)));
             }
         });
         assert_eq!(counters.sum(|counter| counter), (STRIPES as u64 + 3) * 1000);

@@ -1,19 +1,18 @@
-//! A value that arrives later, once: how the engine answers without blocking a caller.
+//! A one-shot result, which lets the engine respond without blocking its caller.
 //!
-//! A [`Ticket`] is a plain `std` future (any runtime may poll it) and can also be waited for by a
-//! thread. Whoever owes the value holds the [`Completer`]; dropping it without completing yields
-//! [`Abandon::abandoned`], so that nobody waits for ever on a job that was lost. Where many wait for
-//! the progress of one thing, a ticket is only a point in it ([`Source`]) and costs no memory of its
-//! own.
+//! A [`Ticket`] is a plain `std` future that any runtime can poll, and a thread can also block on
+//! it. The producer holds the [`Completer`]. Dropping that without completing yields
+//! [`Abandon::abandoned`], so a lost job never leaves a waiter hanging. When many tickets wait for
+//! the progress of one [`Source`], each is just a position in it and needs no allocation.
 
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
-/// A type that has a value for "whoever owed this answer is gone".
+/// A type with a value that means "the producer was dropped".
 pub trait Abandon {
-    /// That value. For results: an error that says the outcome is not known.
+    /// Returns that value. For a `Result`, it is an error meaning that the outcome is unknown.
     fn abandoned() -> Self;
 }
 
@@ -23,26 +22,26 @@ impl<V, E: Abandon> Abandon for Result<V, E> {
     }
 }
 
-/// One thing that many tickets wait for, each up to a point of its own. Asking may be what sets the
-/// work for it in motion.
+/// A shared process that many tickets wait on, each until its own point. Polling or waiting may
+/// trigger the work.
 pub trait Source<T>: Send + Sync {
-    /// The value of a point if it is there; if not, `waker` is woken when it may be.
+    /// Returns the value for `point` if it is ready. Otherwise `waker` is woken when it may be.
     fn poll(&self, point: u64, waker: Option<&Waker>) -> Option<T>;
 
-    /// Blocks this thread until the value is there, and may do the work on it.
+    /// Blocks until the value is ready. May do the work on the calling thread.
     fn wait(&self, point: u64) -> T;
 }
 
 /// The receiving half. Polling it again after it was ready panics, as with any future.
-pub struct Ticket<T>(Inner<T>);
+pub struct Ticket<T>(TicketState<T>);
 
-enum Inner<T> {
+enum TicketState<T> {
     Ready(Option<T>),
     Shared(Arc<Shared<T>>),
     Source(Arc<dyn Source<T>>, u64),
 }
 
-/// The owing half: complete it, or drop it to say "abandoned".
+/// The sending half. Dropping it without completing yields [`Abandon::abandoned`].
 pub struct Completer<T: Abandon>(Option<Arc<Shared<T>>>);
 
 struct Shared<T> {
@@ -52,7 +51,7 @@ struct Shared<T> {
 
 enum Slot<T> {
     Waiting(Option<Waker>),
-    /// A thread waits.
+    /// A thread is blocked on the condition variable.
     Blocking,
     Arrived(T),
     Taken,
@@ -67,7 +66,7 @@ impl<T> Shared<T> {
         let before = std::mem::replace(&mut *self.slot(), Slot::Arrived(value));
         match before {
             Slot::Waiting(Some(waker)) => waker.wake(),
-            // It is a system call even where nobody waits.
+            // Notify only in this state, because it costs a system call even without a waiter.
             Slot::Blocking => self.arrived.notify_all(),
             _ => {}
         }
@@ -75,26 +74,26 @@ impl<T> Shared<T> {
 }
 
 impl<T> Ticket<T> {
-    /// A ticket whose value is already here.
+    /// Returns a ticket that is already complete.
     pub fn ready(value: T) -> Self {
-        Self(Inner::Ready(Some(value)))
+        Self(TicketState::Ready(Some(value)))
     }
 
-    /// A ticket for a point of a source.
+    /// Returns a ticket that completes when `source` reaches `point`.
     pub fn at(source: Arc<dyn Source<T>>, point: u64) -> Self {
-        Self(Inner::Source(source, point))
+        Self(TicketState::Source(source, point))
     }
 
-    /// Whether taking the value would not wait.
+    /// Whether the value can be taken without blocking.
     pub fn is_ready(&self) -> bool {
         match &self.0 {
-            Inner::Ready(value) => value.is_some(),
-            Inner::Shared(shared) => matches!(*shared.slot(), Slot::Arrived(_)),
-            Inner::Source(source, point) => source.poll(*point, None).is_some(),
+            TicketState::Ready(value) => value.is_some(),
+            TicketState::Shared(shared) => matches!(*shared.slot(), Slot::Arrived(_)),
+            TicketState::Source(source, point) => source.poll(*point, None).is_some(),
         }
     }
 
-    /// Takes the value if it is here, else gives the ticket back.
+    /// Takes the value if it is ready, and otherwise returns the ticket.
     pub fn try_take(self) -> Result<T, Self> {
         if !self.is_ready() {
             return Err(self);
@@ -102,12 +101,12 @@ impl<T> Ticket<T> {
         Ok(self.wait())
     }
 
-    /// Blocks this thread until the value is here. Never call it on a thread that serves requests.
+    /// Blocks until the value is ready. Never call this on a thread that serves requests.
     pub fn wait(self) -> T {
         match self.0 {
-            Inner::Source(source, point) => source.wait(point),
-            Inner::Ready(value) => value.expect("a ticket is taken once"),
-            Inner::Shared(shared) => {
+            TicketState::Source(source, point) => source.wait(point),
+            TicketState::Ready(value) => value.expect("a ticket's value is taken only once"),
+            TicketState::Shared(shared) => {
                 let mut slot = shared.slot();
                 loop {
                     match std::mem::replace(&mut *slot, Slot::Taken) {
@@ -122,16 +121,16 @@ impl<T> Ticket<T> {
 }
 
 impl<T: Abandon> Ticket<T> {
-    /// A ticket and the half that owes its value.
+    /// Creates a pending ticket and its completer.
     pub fn pair() -> (Self, Completer<T>) {
         let slot = Mutex::new(Slot::Waiting(None));
         let shared = Arc::new(Shared { slot, arrived: Condvar::new() });
-        (Self(Inner::Shared(shared.clone())), Completer(Some(shared)))
+        (Self(TicketState::Shared(shared.clone())), Completer(Some(shared)))
     }
 }
 
 impl<T: Abandon> Completer<T> {
-    /// Delivers the value and wakes who waits.
+    /// Delivers the value and wakes the waiter.
     pub fn complete(mut self, value: T) {
         if let Some(shared) = self.0.take() {
             shared.put(value);
@@ -155,12 +154,16 @@ impl<T> Future for Ticket<T> {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
         match &mut self.0 {
-            Inner::Ready(value) => Poll::Ready(value.take().expect("polled after it was ready")),
-            Inner::Source(source, point) => match source.poll(*point, Some(context.waker())) {
-                Some(value) => Poll::Ready(value),
-                None => Poll::Pending,
-            },
-            Inner::Shared(shared) => {
+            TicketState::Ready(value) => {
+                Poll::Ready(value.take().expect("polled after it was ready"))
+            }
+            TicketState::Source(source, point) => {
+                match source.poll(*point, Some(context.waker())) {
+                    Some(value) => Poll::Ready(value),
+                    None => Poll::Pending,
+                }
+            }
+            TicketState::Shared(shared) => {
                 let mut slot = shared.slot();
                 match std::mem::replace(&mut *slot, Slot::Taken) {
                     Slot::Arrived(value) => Poll::Ready(value),
@@ -181,48 +184,48 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
     use std::task::Wake;
 
-    type Answer = Result<u32, Gone>;
+    type TestResult = Result<u32, Abandoned>;
 
     #[derive(Debug, PartialEq)]
-    struct Gone;
+    struct Abandoned;
 
-    impl Abandon for Gone {
+    impl Abandon for Abandoned {
         fn abandoned() -> Self {
-            Gone
+            Abandoned
         }
     }
 
     #[derive(Default)]
-    struct Count(AtomicUsize);
+    struct WakeCounter(AtomicUsize);
 
-    impl Wake for Count {
+    impl Wake for WakeCounter {
         fn wake(self: Arc<Self>) {
             self.0.fetch_add(1, Ordering::SeqCst);
         }
     }
 
     #[test]
-    fn a_thread_waits_for_another() {
+    fn ticket_wait_receives_value_from_another_thread() {
         for round in 0..200u32 {
-            let (ticket, completer) = Ticket::<Answer>::pair();
-            let owing = std::thread::spawn(move || completer.complete(Ok(round)));
+            let (ticket, completer) = Ticket::<TestResult>::pair();
+            let producer = std::thread::spawn(move || completer.complete(Ok(round)));
             assert_eq!(ticket.wait(), Ok(round));
-            owing.join().unwrap();
+            producer.join().unwrap();
         }
     }
 
     #[test]
-    fn a_dropped_completer_answers_abandoned() {
-        let (ticket, completer) = Ticket::<Answer>::pair();
-        let owing = std::thread::spawn(move || drop(completer));
-        assert_eq!(ticket.wait(), Err(Gone));
-        owing.join().unwrap();
+    fn dropped_completer_yields_abandoned() {
+        let (ticket, completer) = Ticket::<TestResult>::pair();
+        let producer = std::thread::spawn(move || drop(completer));
+        assert_eq!(ticket.wait(), Err(Abandoned));
+        producer.join().unwrap();
     }
 
     #[test]
-    fn polling_wakes_once_and_takes_the_last_waker() {
-        let (mut ticket, completer) = Ticket::<Answer>::pair();
-        let (old, new) = (Arc::new(Count::default()), Arc::new(Count::default()));
+    fn ticket_wakes_only_latest_waker() {
+        let (mut ticket, completer) = Ticket::<TestResult>::pair();
+        let (old, new) = (Arc::new(WakeCounter::default()), Arc::new(WakeCounter::default()));
         for count in [&old, &new] {
             let waker = Waker::from(count.clone());
             assert!(Pin::new(&mut ticket).poll(&mut Context::from_waker(&waker)).is_pending());
@@ -236,9 +239,9 @@ mod tests {
     }
 
     #[test]
-    fn ready_is_ready() {
+    fn try_take_succeeds_only_when_ready() {
         assert!(matches!(Ticket::ready(3u32).try_take(), Ok(3)));
-        let (ticket, completer) = Ticket::<Answer>::pair();
+        let (ticket, completer) = Ticket::<TestResult>::pair();
         let Err(ticket) = ticket.try_take() else { panic!("nothing was completed") };
         completer.complete(Ok(1));
         assert!(matches!(ticket.try_take(), Ok(Ok(1))));

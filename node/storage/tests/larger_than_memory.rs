@@ -1,6 +1,6 @@
 //! A store on a real directory with far more data than memory: reads stay cheap, memory bounded.
 
-#![allow(clippy::unwrap_used, clippy::disallowed_methods)] // a failed call fails the test
+#![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 use bytes::Bytes;
 use kvasir_storage::{
@@ -16,7 +16,7 @@ fn key(i: u64) -> TableKey {
     TableKey::new(i.wrapping_mul(0x9e37_79b9_7f4a_7c15), b"b", format!("key-{i}").as_bytes())
 }
 
-/// Bytes that do not compress: on disk the data is as large as it says.
+/// Returns an incompressible value, so that the data has its nominal size on disk.
 fn value(i: u64, round: u64) -> Bytes {
     let mut state = (i + round).wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let mut bytes = vec![0; VALUE_BYTES];
@@ -29,8 +29,7 @@ fn value(i: u64, round: u64) -> Bytes {
     bytes.into()
 }
 
-/// Resident memory of this process in bytes; `None` where the machine does not say.
-fn resident() -> Option<u64> {
+fn resident_bytes() -> Option<u64> {
     let pages = std::fs::read_to_string("/proc/self/statm").ok()?;
     Some(pages.split(' ').nth(1)?.parse::<u64>().ok()? * 4096)
 }
@@ -46,7 +45,7 @@ fn load(store: &Store, keys: impl Iterator<Item = u64>, round: u64) {
 }
 
 #[test]
-fn reads_stay_cheap_and_memory_bounded() {
+fn large_store_keeps_reads_cheap_and_memory_bounded() {
     let dir = tempfile::tempdir().unwrap();
     let mut options = StoreOptions::new(dir.path().join("data"));
     options.memtable_bytes = 4 << 20;
@@ -58,7 +57,7 @@ fn reads_stay_cheap_and_memory_bounded() {
     let store =
         Store::open(options.clone(), disk.clone(), threads.clone(), Arc::new(NoObserver)).unwrap();
     load(&store, 0..KEYS, 0);
-    // A quarter is written again, so that merges have something to drop.
+    // Overwrite a quarter of the keys, so that compactions have versions to drop.
     load(&store, (0..KEYS).step_by(4), 1);
     store.flush().wait().unwrap();
 
@@ -78,17 +77,17 @@ fn reads_stay_cheap_and_memory_bounded() {
     assert!(reads * 100 <= missing, "{reads} table reads for {missing} missing keys");
 
     let cold = key(77);
-    // A full cache takes a block when it is missed a second time.
+    // A full cache admits a block on its second miss.
     store.get(&cold).wait().unwrap();
     store.get(&cold).wait().unwrap();
-    let twice = store.stats().blocks_read;
+    let blocks_read = store.stats().blocks_read;
     store.get(&cold).wait().unwrap();
-    assert_eq!(store.stats().blocks_read, twice, "the third read of a key reads no block");
+    assert_eq!(store.stats().blocks_read, blocks_read, "the third read of a key reads no block");
 
-    // How far merges have come by now depends on the machine; that they end does not.
-    let patience = Instant::now() + Duration::from_secs(120);
+    // Compaction speed depends on the machine, so wait for the backlog to clear.
+    let deadline = Instant::now() + Duration::from_secs(120);
     while store.stats().compaction_debt_bytes > 0 {
-        assert!(Instant::now() < patience, "merges never end: {:?}", store.stats());
+        assert!(Instant::now() < deadline, "compactions did not finish: {:?}", store.stats());
         std::thread::sleep(Duration::from_millis(20));
     }
     let stats = store.stats();
@@ -101,11 +100,15 @@ fn reads_stay_cheap_and_memory_bounded() {
         stats.tables_by_level,
         (stats.flush_bytes_written + stats.compaction_bytes_written) as f64 / (live as f64 * 1.25),
         stats.compactions,
-        resident().map(|bytes| bytes >> 20),
+        resident_bytes().map(|bytes| bytes >> 20),
     );
-    // What the options allow, and some for the program, the threads and the allocator.
+    // The configured memory, plus slack for the program, the threads and the allocator.
     let bound = options.memory_bytes(2) + (40 << 20);
-    assert!(resident().is_none_or(|bytes| bytes < bound), "{:?} of {bound}", resident());
+    assert!(
+        resident_bytes().is_none_or(|bytes| bytes < bound),
+        "{:?} of {bound}",
+        resident_bytes()
+    );
     assert!(stats.cache_bytes <= options.cache_bytes as u64);
     assert!(stats.resident_bytes <= options.resident_bytes as u64);
     let (write, space) =

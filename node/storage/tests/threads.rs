@@ -1,7 +1,7 @@
-//! Several threads on one store of a real directory while it flushes and merges all the time: each
-//! thread owns some keys and must always read back what it wrote last.
+//! Several threads share one on-disk store during constant flushes and compactions. Each thread
+//! owns some keys, and must always read its latest write.
 
-#![allow(clippy::unwrap_used)] // a failed call fails the test
+#![allow(clippy::unwrap_used)]
 
 use bytes::Bytes;
 use kvasir_storage::{
@@ -14,10 +14,9 @@ use std::time::{Duration, Instant};
 const WRITERS: u64 = 4;
 const KEYS: u64 = 400;
 
-/// A small deterministic generator.
-struct Random(u64);
+struct Rng(u64);
 
-impl Random {
+impl Rng {
     fn below(&mut self, bound: u64) -> u64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
@@ -26,8 +25,8 @@ impl Random {
     }
 }
 
-fn key(owner: u64, i: u64) -> TableKey {
-    let number = i * WRITERS + owner;
+fn key(writer: u64, i: u64) -> TableKey {
+    let number = i * WRITERS + writer;
     TableKey::new(number.wrapping_mul(0x9e37_79b9_7f4a_7c15), b"b", &number.to_be_bytes())
 }
 
@@ -42,34 +41,34 @@ fn options(dir: &std::path::Path) -> StoreOptions {
     options
 }
 
-/// Writes and reads its own keys until the time is over; gives what must be stored.
-fn own(store: &Store, owner: u64, until: Instant) -> BTreeMap<u64, Option<Bytes>> {
-    let (mut model, mut random) = (BTreeMap::new(), Random(77 + owner));
+/// Writes and reads one writer's keys until the deadline. Returns their expected values.
+fn run_writer(store: &Store, writer: u64, deadline: Instant) -> BTreeMap<u64, Option<Bytes>> {
+    let (mut model, mut rng) = (BTreeMap::new(), Rng(77 + writer));
     let (mut operations, mut last) = (0u64, None);
-    while Instant::now() < until {
+    while Instant::now() < deadline {
         operations += 1;
-        let i = random.below(KEYS);
+        let i = rng.below(KEYS);
         let stored: Option<Bytes> = model.get(&i).cloned().flatten();
-        if random.below(3) == 0 {
-            let found = store.get(&key(owner, i)).wait().unwrap();
-            assert!(found == stored, "operation {operations} of {owner} on {i}");
+        if rng.below(3) == 0 {
+            let found = store.get(&key(writer, i)).wait().unwrap();
+            assert!(found == stored, "operation {operations} of {writer} on {i}");
             continue;
         }
-        let value = (random.below(5) > 0).then(|| {
-            let mut bytes = vec![operations as u8; random.below(900) as usize + 8];
+        let value = (rng.below(5) > 0).then(|| {
+            let mut bytes = vec![operations as u8; rng.below(900) as usize + 8];
             bytes[..8].copy_from_slice(&operations.to_le_bytes());
             Bytes::from(bytes)
         });
         let change = value.clone().map_or(Change::Erase, Change::Put);
-        let applied = store.update(&key(owner, i), Durability::Periodic, move |old| {
+        let applied = store.update(&key(writer, i), Durability::Periodic, move |old| {
             (change, old.map(Bytes::copy_from_slice))
         });
         let applied = applied.wait().unwrap();
-        assert!(applied.out == stored, "operation {operations} of {owner} on {i}");
+        assert!(applied.out == stored, "operation {operations} of {writer} on {i}");
         last = Some(applied.durable);
         model.insert(i, value);
     }
-    // Acknowledged is only what somebody waited for, and everything before it.
+    // Waiting for the last write makes it and all earlier writes durable.
     last.unwrap().wait().unwrap();
     model
 }
@@ -86,11 +85,11 @@ fn scan_all(store: &Store) -> BTreeMap<TableKey, Bytes> {
 }
 
 #[test]
-fn everybody_reads_what_he_wrote_last() {
+fn concurrent_writers_read_their_own_writes() {
     let dir = tempfile::tempdir().unwrap();
     let threads = Arc::new(Threads::start(2).unwrap());
     let open = || {
-        // A store that was dropped holds its directory until its last background job ends.
+        // A dropped store keeps its directory locked until its last background job ends.
         for _ in 0..200 {
             let (options, disk) = (options(dir.path()), Arc::new(RealDisk));
             match Store::open(options, disk, threads.clone(), Arc::new(NoObserver)) {
@@ -101,29 +100,29 @@ fn everybody_reads_what_he_wrote_last() {
         panic!("the directory stays locked");
     };
     let store = open();
-    let until = Instant::now() + Duration::from_secs(4);
+    let deadline = Instant::now() + Duration::from_secs(4);
     let models: Vec<_> = std::thread::scope(|scope| {
         let writers: Vec<_> = (0..WRITERS)
-            .map(|owner| {
+            .map(|writer| {
                 scope.spawn({
                     let store = &store;
-                    move || own(store, owner, until)
+                    move || run_writer(store, writer, deadline)
                 })
             })
             .collect();
         let mut ticks = 0;
-        while Instant::now() < until {
+        while Instant::now() < deadline {
             ticks += 200;
             store.tick(ticks);
-            // A scan must neither fail nor disturb.
+            // Concurrent scans must succeed and not affect the writers.
             let _ = scan_all(&store);
         }
         writers.into_iter().map(|writer| writer.join().unwrap()).collect()
     });
     let mut expected = BTreeMap::new();
-    for (owner, model) in models.iter().enumerate() {
+    for (writer, model) in models.iter().enumerate() {
         for (i, value) in model {
-            value.clone().map(|value| expected.insert(key(owner as u64, *i), value));
+            value.clone().map(|value| expected.insert(key(writer as u64, *i), value));
         }
     }
     assert!(scan_all(&store) == expected);
@@ -134,12 +133,12 @@ fn everybody_reads_what_he_wrote_last() {
     );
     assert!(stats.flushes > 5 && stats.compactions > 1);
     assert_eq!((store.failed(), stats.background_errors), (None, 0));
-    // Left as a killed process leaves it: the log has what the tables lack.
+    // Drop without closing, as if the process were killed. Unflushed writes are only in the log.
     drop(store);
-    store_reopens(&open, &expected);
+    assert_store_reopens(&open, &expected);
 }
 
-fn store_reopens(open: &dyn Fn() -> Arc<Store>, expected: &BTreeMap<TableKey, Bytes>) {
+fn assert_store_reopens(open: &dyn Fn() -> Arc<Store>, expected: &BTreeMap<TableKey, Bytes>) {
     let store = open();
     assert!(scan_all(&store) == *expected);
     store.close().wait().unwrap();

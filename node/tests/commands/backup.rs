@@ -1,10 +1,13 @@
-//! `kvasir backup` against real nodes: what it refuses, what it says, and who has to wait for a restore.
+//! `kvasir backup` against real nodes: errors, messages, and requests that a restore blocks.
 
-use crate::readme::{readme, shell};
+use crate::readme::{read_doc, shell_blocks};
 use crate::setup::run;
 
-/// `fresh [SETTING...]` replaces the cluster by an empty one. `stuck_restore` leaves a restore that has begun to write: its
-/// user may lock buckets, but not write to them.
+/// Shell prelude that starts one node with two keys.
+/// - `fresh [OPTION...]` replaces the cluster with an empty one.
+/// - `says TEXT COMMAND...` asserts that the command succeeds and prints the text.
+/// - `stuck_restore` leaves a restore unfinished in its write phase, by running it as a user who
+///   may lock buckets but not write to them.
 const CLUSTER: &str = r#"
 free_ports
 start() { stop; kvasir serve --single-node --set redis.listen=127.0.0.1:$((BASE+1)) "$@" >log 2>&1 & ready; }
@@ -26,7 +29,7 @@ fn with_cluster(script: &str) -> String {
 
 #[test]
 #[ignore = "needs curl: tests/run slow"]
-fn clients_and_backups_wait_for_a_restore_which_keeps_to_its_backup() {
+fn unfinished_restore_blocks_clients_and_other_backups() {
     with_cluster(
         r#"
         kvasir backup create place
@@ -53,7 +56,7 @@ fn clients_and_backups_wait_for_a_restore_which_keeps_to_its_backup() {
 }
 
 #[test]
-fn a_cluster_formed_for_a_restore_stays_closed_after_one_that_was_refused() {
+fn await_restore_cluster_stays_closed_after_rejected_restore() {
     with_cluster(
         "kvasir backup create place; stop; rm -r kvasir-data
         kvasir serve >log 2>&1 &
@@ -65,7 +68,7 @@ fn a_cluster_formed_for_a_restore_stays_closed_after_one_that_was_refused() {
 }
 
 #[test]
-fn selections_are_named_and_values_keep_their_own_expiry() {
+fn partial_backup_lists_buckets_and_preserves_expiry() {
     with_cluster(
         "kvasir bucket set orders --ttl 1h
         says '`ordres` has no keys' kvasir backup create other --bucket ordres
@@ -81,7 +84,7 @@ fn selections_are_named_and_values_keep_their_own_expiry() {
 
 #[test]
 #[ignore = "needs curl: tests/run slow"]
-fn a_cluster_with_an_access_file_is_backed_up_with_its_settings_and_locked_only_by_admins() {
+fn restore_with_access_file_requires_admin_and_keeps_settings() {
     with_cluster(
         r#"
         user() { echo "  $1: {tokens: [$(kvasir token new $1 --out $1)], grants: [{bucket: '*', may: [$2]}]}"; }
@@ -98,7 +101,7 @@ fn a_cluster_with_an_access_file_is_backed_up_with_its_settings_and_locked_only_
 }
 
 #[test]
-fn the_report_never_keeps_an_earlier_success() {
+fn backup_report_never_shows_stale_success() {
     with_cluster(
         r#"
         for signal in KILL TERM; do
@@ -114,8 +117,8 @@ fn the_report_never_keeps_an_earlier_success() {
 #[test]
 fn backups_of_0_6_are_usable_and_never_expire() {
     let fixture = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixture/backup-0.6");
-    let page = readme("docs/operate/backup.md");
-    let by_hand = shell(&page).pop().unwrap();
+    let page = read_doc("docs/operate/backup.md");
+    let manual_restore = shell_blocks(&page).pop().unwrap();
     with_cluster(&format!(
         r#"
         cp -r '{fixture}' place; all=(place/backups/*); NAME=$(basename ${{all[1]}} .json)
@@ -129,7 +132,7 @@ fn backups_of_0_6_are_usable_and_never_expire() {
         fails "$NAME: 21 keys" kvasir backup verify place
         kvasir backup delete place $(basename ${{all[0]}} .json); kvasir backup verify place
         fresh; cd place
-        {by_hand}
+        {manual_restore}
         [ $(kvasir export orders | wc -l) = 21 ]"#
     ));
 }

@@ -1,12 +1,12 @@
-//! The systemd unit and the HAProxy configuration of the manual, given to the real programs.
+//! Tests the manual's systemd unit and HAProxy configuration with the real programs.
 
-use crate::readme::readme;
+use crate::readme::read_doc;
 use crate::recovery::NODES;
 use crate::setup::run;
 
-/// Shell commands that save a block of the page to a file named after its language.
-fn save(language: &str) -> String {
-    let page = readme("docs/operate/hosts.md");
+/// Returns shell code that saves the page's first `language` code block to a file of that name.
+fn save_block(language: &str) -> String {
+    let page = read_doc("docs/operate/hosts.md");
     let block = page.split("```").find_map(|block| block.strip_prefix(language)).unwrap();
     format!("cat >{language} <<'END'{block}END\n")
 }
@@ -14,17 +14,17 @@ fn save(language: &str) -> String {
 #[test]
 #[ignore = "needs systemd-analyze: tests/run slow"]
 fn systemd_accepts_the_unit_without_a_warning() {
-    let said = run(&(save("ini")
+    let output = run(&(save_block("ini")
         + r#"sed "s|/usr/local/bin/kvasir|$(command -v kvasir)|" ini >kvasir.service
         systemd-analyze verify ./kvasir.service 2>&1"#));
-    assert!(!said.contains("kvasir"), "{said}");
+    assert!(!output.contains("kvasir"), "{output}");
 }
 
 #[test]
 #[ignore = "needs HAProxy: tests/run slow"]
-fn a_rolling_restart_behind_haproxy_fails_no_request() {
-    run(&(save("ini")
-        + &save("haproxy")
+fn haproxy_rolling_restart_fails_no_request() {
+    run(&(save_block("ini")
+        + &save_block("haproxy")
         + NODES
         + r#"
         export KVASIR_NODE__DRAIN_DELAY=$(grep -oP 'drain_delay=\K\w+' ini)

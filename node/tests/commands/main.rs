@@ -1,4 +1,4 @@
-//! The command line as its users run it: the built binary, real nodes, a shell.
+//! End-to-end tests of the command line, with the built binary, real nodes and a shell.
 
 #![allow(clippy::unwrap_used)]
 
@@ -15,5 +15,4 @@ mod setup;
 
 use ports::free_base;
 
-/// The binary under test.
 const KVASIR: &str = env!("CARGO_BIN_EXE_kvasir");

@@ -1,8 +1,10 @@
-//! The client commands while a key's owners are down, and watches on real connections.
+//! Tests client commands while the nodes that store a key are down, and tests waiting for a key to
+//! change (`kvasir watch`) over real connections.
 
 use crate::setup::run;
 
-/// Two nodes with one replica of each key, so that the first is the only fallback node of the second.
+/// Shell prelude that starts two nodes with one replica per key, and imports 60 keys. While the
+/// second node is down, the first stores its writes as fallback replicas.
 const TWO_NODES: &str = r#"
 free_ports
 node() {
@@ -74,8 +76,8 @@ fn watch_prints_the_value_of_a_restored_cluster() {
 }
 
 #[test]
-fn a_request_that_is_pipelined_during_a_watch_is_answered_after_it() {
-    let said = run(r#"
+fn watch_responds_before_later_pipelined_request() {
+    let output = run(r#"
         free_ports
         kvasir serve --single-node >log 2>&1 & ready
         kvasir put b other value >/dev/null
@@ -84,12 +86,12 @@ fn a_request_that_is_pipelined_during_a_watch_is_answered_after_it() {
         sleep 0.3
         printf 'GET /v1/kv/b/other HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n' >&3
         cat <&3"#);
-    assert!(said.contains("HTTP/1.1 304") && said.ends_with("\r\n\r\nvalue"), "{said}");
+    assert!(output.contains("HTTP/1.1 304") && output.ends_with("\r\n\r\nvalue"), "{output}");
 }
 
 #[test]
-fn the_data_routes_of_the_admin_port_count_owners_and_refuse_conditions() {
-    let said = run(r#"
+fn admin_data_routes_count_owners_and_reject_conditions() {
+    let output = run(r#"
         free_ports
         kvasir serve --single-node >log 2>&1 & ready
         admin() { { printf '%s HTTP/1.0\r\nHost: localhost\r\n%b' "$@" >&0; cat; } <>/dev/tcp/127.0.0.1/$((BASE+200)); }
@@ -99,12 +101,12 @@ fn the_data_routes_of_the_admin_port_count_owners_and_refuse_conditions() {
         admin 'GET /v1/data/kv/b' '\r\n'
         kvasir get b k"#);
     for expected in ["If-None-Match is not supported", "x-kvasir-owners: 1/1", "kept"] {
-        assert!(said.contains(expected), "{expected}: {said}");
+        assert!(output.contains(expected), "{expected}: {output}");
     }
 }
 
 #[test]
-fn a_watch_over_tls_ends_when_its_client_is_killed() {
+fn watch_over_tls_ends_when_client_is_killed() {
     run(r#"
         free_ports
         kvasir cert ca --out ca

@@ -1,4 +1,4 @@
-//! What only a process of `kubectl kvasir` can show.
+//! Tests of `kubectl kvasir` that need a real process.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read};
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use crate::KVASIR;
 
-/// Knows one running pod, and forwards to it for a minute.
+/// A fake kubectl that reports one running pod, and keeps a port forward open for a minute.
 const KUBECTL: &str = r#"#!/bin/sh
 case "$*" in
   *port-forward*) echo 'Forwarding from 127.0.0.1:1 -> 9098'; exec /bin/sleep 60 ;;
@@ -31,7 +31,7 @@ fn terminating_ui_ends_its_port_forward() {
     assert!(lines.next().unwrap().unwrap().contains("http://127.0.0.1:1/ui/"));
     let began = Instant::now();
     Command::new("sh").args(["-c", &format!("kill {}", ui.id())]).status().unwrap();
-    // kubectl shares this pipe, so it closes only when both have ended.
+    // The plugin and kubectl share this pipe, so it closes only when both have exited.
     ui.stderr.take().unwrap().read_to_end(&mut Vec::new()).unwrap();
     assert!(ui.wait().unwrap().success() && began.elapsed() < Duration::from_secs(50));
 }

@@ -1,4 +1,4 @@
-//! Free loopback ports for the clusters of tests that run at the same time, as threads or as processes.
+//! Allocates loopback ports for test clusters that run concurrently, in threads or processes.
 
 use std::net::TcpListener;
 
@@ -7,7 +7,7 @@ pub fn free_base() -> u16 {
     let bind = |port: u16| TcpListener::bind(("127.0.0.1", port));
     let blocks = (10_000..16_800).step_by(400);
     for base in blocks.flat_map(|block| (block..block + 100).step_by(10)) {
-        // The tenth port is the lock on the range, so a stopped node finds its ports free again.
+        // Keep the tenth port bound as a lock, so that no other test takes a stopped node's ports.
         let Ok(lock) = bind(base + 9) else { continue };
         let mut ports =
             [0, 100, 200, 300].into_iter().flat_map(|role| base + role..base + role + 9);

@@ -1,9 +1,10 @@
-//! The procedures of the recovery page as printed, on real nodes, with every key compared.
+//! Runs the procedures of `docs/operate/recovery.md` on real nodes, and compares every key.
 
-use crate::readme::{readme, shell};
+use crate::readme::{read_doc, shell_blocks};
 use crate::setup::run;
 
-/// Node N runs on `machine-N`, in the data center `DC[N]`. Commands go to node 1.
+/// Shell helpers for a cluster. Node N runs on `machine-N` in the data center `DC[N]`. Client
+/// commands go to node 1.
 pub const NODES: &str = r#"
 export KVASIR_URL=127.0.0.1:$((BASE+1)) KVASIR_ADMIN_URL=127.0.0.1:$((BASE+201))
 seeds="\"127.0.0.1:$((BASE+101))\", \"127.0.0.1:$((BASE+102))\", \"127.0.0.1:$((BASE+103))\""
@@ -29,12 +30,12 @@ fill() {
 intact() { keys -r all | diff before -; kvasir bucket list | grep '^orders .* all '; }
 "#;
 
-/// Runs a script in which `STEP1`, `STEP2` stand for the commands under a heading of the page.
-fn follow(heading: &str, script: &str) {
-    let page = readme("docs/operate/recovery.md");
+/// Runs `script` with `STEP1`, `STEP2`, ... replaced by the page's shell blocks under `heading`.
+fn run_procedure(heading: &str, script: &str) {
+    let page = read_doc("docs/operate/recovery.md");
     let section = page.split("\n## ").find(|section| section.starts_with(heading)).unwrap();
     let mut script = format!("{NODES}{script}");
-    let steps = shell(section).into_iter().filter(|block| !block.contains("kubectl"));
+    let steps = shell_blocks(section).into_iter().filter(|block| !block.contains("kubectl"));
     for (number, commands) in (1..).zip(steps) {
         let step = format!("STEP{number}");
         assert!(script.contains(&step), "nothing runs {commands}");
@@ -44,8 +45,8 @@ fn follow(heading: &str, script: &str) {
 }
 
 #[test]
-fn every_message_about_one_lost_volume_has_the_command_that_replaces_it() {
-    follow(
+fn lost_volume_messages_include_replace_command() {
+    run_procedure(
         "One volume",
         r#"start 1 2 3; kvasir init --nodes 3; fill
         lose 3; start 3
@@ -57,20 +58,24 @@ fn every_message_about_one_lost_volume_has_the_command_that_replaces_it() {
         grep "$command" log-3
         kvasir ring plan join machine-3 2>warning; grep "$command" warning
         fails 'is not up' kvasir status --wait 2s
+        KVASIR_ADMIN_URL=127.0.0.1:$((BASE+203)),$KVASIR_ADMIN_URL
         STEP1
         intact"#,
     );
 }
 
 #[test]
-fn a_restarted_survivor_is_restored_into_a_new_cluster() {
-    follow(
+fn lost_majority_is_restored_from_restarted_survivor() {
+    run_procedure(
         "A majority",
         r#"start 1 2 3; kvasir init --nodes 3; fill
         kvasir backup create rescue
         lose 2 3; start 2 3; soon says 'next: 2 of 3 members .* -r one'
         fails '-r one' kvasir ring apply replace machine-2 --by machine-2 --yes --timeout 1s
         fails '-r one' kvasir backup create rescue --timeout 1s
+        fails '-r one' kvasir backup create rescue --timeout 1s --server $KVASIR_URL,127.0.0.1:$((BASE+2))
+        soon says "ask a member .* $KVASIR_ADMIN_URL" --admin 127.0.0.1:$((BASE+202))
+        says 'next: .* -r one' --admin 127.0.0.1:$((BASE+202)),$KVASIR_ADMIN_URL
         crash 1; start 1; soon kvasir get orders order/1 -r one
         STEP1
         kvasir backup create rescue -r one --keep 1 2>warning; grep 'recent writes' warning
@@ -84,8 +89,8 @@ fn a_restarted_survivor_is_restored_into_a_new_cluster() {
 
 #[test]
 #[ignore = "starts real nodes: tests/run slow"]
-fn a_backup_of_the_survivors_names_the_lost_partitions_and_has_every_other_key() {
-    follow(
+fn survivor_backup_reports_lost_partitions_and_keeps_other_keys() {
+    run_procedure(
         "A majority",
         r#"start 1 2 3 4 5; kvasir init --nodes 5; fill
         lose 4 5; start 4 5; soon says 'next: 2 of 5 members .* -r one'
@@ -101,8 +106,8 @@ fn a_backup_of_the_survivors_names_the_lost_partitions_and_has_every_other_key()
 
 #[test]
 #[ignore = "starts real nodes: tests/run slow"]
-fn a_cluster_that_lost_a_data_center_is_restored_from_the_other() {
-    follow(
+fn lost_data_center_is_restored_from_the_other() {
+    run_procedure(
         "A data center",
         r#"DC=([4]=dc2 [5]=dc2 [6]=dc2); start 1 2 3 4 5 6
         kvasir init --nodes 6 --replicas dc1=3,dc2=3; fill
@@ -117,8 +122,8 @@ fn a_cluster_that_lost_a_data_center_is_restored_from_the_other() {
 
 #[test]
 #[ignore = "starts real nodes: tests/run slow"]
-fn a_cluster_that_lost_everything_is_restored() {
-    follow(
+fn lost_cluster_is_restored_from_backup() {
+    run_procedure(
         "Everything",
         "start 1 2 3; kvasir init --nodes 3; fill; kvasir backup create nightly
         lose 1 2 3; start 1 2 3
@@ -129,7 +134,7 @@ fn a_cluster_that_lost_everything_is_restored() {
 
 #[test]
 fn keys_deleted_by_mistake_are_copied_back() {
-    follow(
+    run_procedure(
         "Data deleted",
         "start 1; kvasir init --nodes 1 --replicas 1; fill; kvasir backup create nightly
         for key in 42 420 429; do kvasir del orders order/$key; done
@@ -137,6 +142,30 @@ fn keys_deleted_by_mistake_are_copied_back() {
         STEP1
         intact",
     );
+}
+
+#[test]
+fn ls_finds_the_keys_that_have_conflicts() {
+    run(&format!(
+        r#"{NODES} start 1; kvasir init --nodes 1 --replicas 1
+        seq 2500 | sed 's|.*|k&\tv|' >keys.tsv; kvasir import keys.tsv --bucket orders
+        for key in k7 k1500 k2222; do kvasir put orders $key other; done
+        kvasir ls orders --conflicts -o json | cut -d'"' -f4 | sort | xargs | grep -x 'k1500 k2222 k7'
+        [ $(kvasir ls orders --conflicts --limit 2 -o json | wc -l) = 2 ]"#
+    ));
+}
+
+#[test]
+fn status_is_not_safe_while_the_only_replica_has_lost_data() {
+    run(&format!(
+        r#"{NODES} start 1; kvasir init --nodes 1 --replicas 1; fill
+        says 'each key has one replica'; grep SAFE status
+        kill ${{pid[1]}}; wait ${{pid[1]}}
+        for table in $(find data-1 -name '*.table'); do truncate -s 10 $table; done
+        kvasir recover --quarantine data-1
+        start 1; soon says MISSING
+        fails '' kvasir get orders order/1; fails '' kvasir status"#
+    ));
 }
 
 #[test]

@@ -1,12 +1,12 @@
-//! First starts as a new user types them, each in an empty directory.
+//! First-time setup as a new user would type it. Each test runs in an empty directory.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::readme::{readme, shell, text_of};
+use crate::readme::{read_doc, shell_blocks, stdout_of};
 use crate::{KVASIR, free_base};
 
-/// Shell functions for the scripts. `fails TEXT COMMAND...` expects a failure that mentions the text.
+/// Shell helpers. `fails TEXT COMMAND...` expects the command to fail and print the text.
 const PRELUDE: &str = r#"
 set -eEuo pipefail
 stop() { kill $(jobs -p) 2>/dev/null || true; wait; }
@@ -36,21 +36,20 @@ pub fn run(script: &str) -> String {
         .current_dir(folder.path())
         .stdin(Stdio::null());
     bash.env_clear().env("PATH", path).env("BASE", free_base().to_string());
-    text_of(&bash.output().unwrap())
+    stdout_of(&bash.output().unwrap())
 }
 
-/// The commands under a heading of the guide.
-fn guide(heading: &str) -> String {
-    let page = readme("docs/operate/nodes.md");
-    shell(page.split("\n## ").find(|section| section.starts_with(heading)).unwrap())
+fn guide_commands(heading: &str) -> String {
+    let page = read_doc("docs/operate/nodes.md");
+    shell_blocks(page.split("\n## ").find(|section| section.starts_with(heading)).unwrap())
         .concat()
         .trim_end()
         .to_owned()
 }
 
 #[test]
-fn three_nodes_with_tls_and_access_control_start_as_the_guide_says() {
-    let said = run(&(guide("Three nodes")
+fn guide_starts_three_nodes_with_tls_and_access_control() {
+    let output = run(&(guide_commands("Three nodes")
         + "
         kvasir init --name prod --admin localhost:7302
         fails 'is named prod' kvasir init --name other --admin localhost:7302
@@ -58,14 +57,14 @@ fn three_nodes_with_tls_and_access_control_start_as_the_guide_says() {
         fails tls_required kvasir get fruit pear --server http://localhost:7102
         KVASIR_TOKEN_FILE= fails --token-file kvasir put fruit pear x --server localhost:7102"));
     for expected in ["SAFE", "imported 2 pairs", "\ngreen", "nothing changed"] {
-        assert!(said.contains(expected), "{expected}: {said}");
+        assert!(output.contains(expected), "{expected}: {output}");
     }
 }
 
 #[test]
-fn the_default_and_the_example_configuration_start_and_log_the_next_step() {
-    for start in ["kvasir serve".to_owned(), guide("Configure")] {
-        let said = run(&format!(
+fn default_and_example_configs_start_and_log_next_step() {
+    for start in ["kvasir serve".to_owned(), guide_commands("Configure")] {
+        let output = run(&format!(
             "free_ports
             {start} >log 2>&1 &
             soon grep 'kvasir init' log
@@ -74,14 +73,14 @@ fn the_default_and_the_example_configuration_start_and_log_the_next_step() {
             kvasir put b k milk
             kvasir get b k"
         ));
-        assert!(said.trim_end().ends_with("milk"), "{said}");
+        assert!(output.trim_end().ends_with("milk"), "{output}");
     }
 }
 
 #[test]
-fn a_single_node_is_ready_by_itself_and_leaves_other_files_alone() {
-    let start = guide("One node");
-    let said = run(&format!(
+fn single_node_needs_no_init_and_keeps_unrelated_files() {
+    let start = guide_commands("One node");
+    let output = run(&format!(
         "free_ports
         fails node.seeds {start} --set node.seeds=127.0.0.1:1
         mkdir -p kvasir-data/store/log kvasir-data/store/tables
@@ -95,13 +94,13 @@ fn a_single_node_is_ready_by_itself_and_leaves_other_files_alone() {
         {start} --set http.listen=0.0.0.0:$BASE --set node.machine=another-container >log 2>&1 &
         ready; cat kvasir-data/notes $others; kvasir get b k"
     ));
-    assert_eq!(said.trim_end(), "mine\n".repeat(4) + "milk");
+    assert_eq!(output.trim_end(), "mine\n".repeat(4) + "milk");
 }
 
 #[test]
 #[ignore = "starts real nodes: tests/run slow"]
-fn dev_manages_a_cluster_that_allows_nobody_anything() {
-    let said = run("echo 'users: {anonymous: {cluster: none}}' >access.yaml
+fn dev_manages_cluster_that_denies_all_access() {
+    let output = run("echo 'users: {anonymous: {cluster: none}}' >access.yaml
         dev=\"kvasir dev --base-port $BASE --set access.file=access.yaml\"
         fails token_required $dev --nodes 1 --exec 'kvasir put b k v'
         printf 'add\nlesson counters\nstatus\nquit\n' | $dev 2>&1
@@ -109,27 +108,29 @@ fn dev_manages_a_cluster_that_allows_nobody_anything() {
         fails 'did not write' $dev --keep kept
         ls kept; cat kept/node-1/config.yaml");
     assert!(
-        said.contains("MACHINE") && !said.contains("error:") && said.ends_with("\nnode-1\nmine\n"),
-        "{said}"
+        output.contains("MACHINE")
+            && !output.contains("error:")
+            && output.ends_with("\nnode-1\nmine\n"),
+        "{output}"
     );
 }
 
 #[test]
 #[ignore = "starts real nodes: tests/run slow"]
-fn the_first_request_to_a_new_cluster_may_be_atomic() {
-    let said = run("for nodes in 1 1 3; do
+fn atomic_write_succeeds_as_first_request() {
+    let output = run("for nodes in 1 1 3; do
         kvasir dev --base-port $BASE --nodes $nodes --exec 'curl -s -o /dev/null -w \"%{http_code} \" \
             -X PUT -H \"If-None-Match: *\" -d v ${KVASIR_URL%%,*}/v1/kv/b/k'
         done");
-    assert_eq!(said, "204 204 204 ");
+    assert_eq!(output, "204 204 204 ");
 }
 
 #[test]
 fn config_check_reads_the_certificates() {
-    let said = run("kvasir config check -q --set tls.dir=tls 2>&1
+    let output = run("kvasir config check -q --set tls.dir=tls 2>&1
         kvasir cert ca --out ca; kvasir cert node --ca-dir ca --out tls --name localhost
         kvasir config check -q --set tls.dir=tls
         cp ca/ca.key tls/tls.key
         fails 'another certificate' kvasir config check -q --set tls.dir=tls");
-    assert!(said.starts_with("warning: tls.dir: tls is not on this machine"), "{said}");
+    assert!(output.starts_with("warning: tls.dir: tls is not on this machine"), "{output}");
 }

@@ -1,7 +1,8 @@
 //! Runs the shell examples of the README and of `docs/`.
 //!
-//! The examples of a page (in the README, of a section) are one bash script, run in an empty directory against a new
-//! `kvasir dev`. A page that needs a program which is not installed is reported as ignored.
+//! The examples of a page, or of a README section, form one bash script, which runs in an empty
+//! directory against a new `kvasir dev`. A page is reported as ignored if it needs a program that
+//! is not installed.
 
 #![allow(clippy::unwrap_used)]
 
@@ -20,10 +21,10 @@ use page::Example;
 use rustix::process::{Pid, Signal, kill_process_group};
 
 const KVASIR: &str = env!("CARGO_BIN_EXE_kvasir");
-/// Programs that examples may use and that a machine may lack.
-const OPTIONAL: [&str; 4] = ["curl", "redis-cli", "redis-server", "openssl"];
+const OPTIONAL_PROGRAMS: [&str; 4] = ["curl", "redis-cli", "redis-server", "openssl"];
 const TIMEOUT: Duration = Duration::from_secs(300);
-/// `kvasir` is installed already, and redis-cli prints as on a terminal.
+/// Stubs out `cargo install`, since `kvasir` is already built, and makes redis-cli print as on a
+/// terminal.
 const PRELUDE: &str = r#"
 set -eEuo pipefail
 trap 'echo "failed: $BASH_COMMAND" >&2' ERR
@@ -33,18 +34,18 @@ redis-cli() { command redis-cli --no-raw -e "$@"; }
 "#;
 
 fn main() -> ExitCode {
-    let top = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+    let repo_root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     let mut trials = Vec::new();
-    for section in fs::read_to_string(top.join("README.md")).unwrap().split("\n## ") {
+    for section in fs::read_to_string(repo_root.join("README.md")).unwrap().split("\n## ") {
         let anchor = section.lines().next().unwrap().to_lowercase().replace(' ', "-");
         trials.extend(trial(format!("README.md#{anchor}"), section));
     }
-    for path in pages(&top.join("docs")) {
-        let name = path.strip_prefix(top).unwrap().display().to_string();
+    for path in pages(&repo_root.join("docs")) {
+        let name = path.strip_prefix(repo_root).unwrap().display().to_string();
         trials.extend(trial(name, &fs::read_to_string(path).unwrap()));
     }
     assert!(trials.len() > 5, "examples were found on only {} pages", trials.len());
-    trials.push(Trial::test("a_wrong_example_fails", a_wrong_example_fails));
+    trials.push(Trial::test("wrong_example_fails", wrong_example_fails));
     libtest_mimic::run(&Arguments::from_args(), trials).exit_code()
 }
 
@@ -62,7 +63,7 @@ fn trial(name: String, text: &str) -> Option<Trial> {
         return None;
     }
     let path = std::env::var_os("PATH").unwrap();
-    let missing = OPTIONAL.iter().find(|program| {
+    let missing = OPTIONAL_PROGRAMS.iter().find(|program| {
         examples.iter().any(|example| example.calls(program))
             && !std::env::split_paths(&path).any(|dir| dir.join(program).is_file())
     });
@@ -70,8 +71,9 @@ fn trial(name: String, text: &str) -> Option<Trial> {
     Some(Trial::test(name, move || run(&examples)).with_ignored_flag(missing.is_some()))
 }
 
-/// Moves the ports of the clusters at 8100 and 9100 to other base ports.
-fn move_ports(text: &str, bases: [u16; 2]) -> String {
+/// Replaces the ports in the examples, which assume base ports 8100 and 9100, with ports at
+/// `bases`.
+fn remap_ports(text: &str, bases: [u16; 2]) -> String {
     let moved = |port: u16| {
         let (offset, base) = [(8100, bases[0]), (9100, bases[1])]
             .into_iter()
@@ -92,7 +94,7 @@ fn run(examples: &[Example]) -> Result<(), Failed> {
     let mut script = PRELUDE.to_owned();
     for (number, example) in examples.iter().enumerate() {
         script +=
-            &format!("exec >\"$RESULTS/{number}\"\n{}\n", move_ports(&example.commands, bases));
+            &format!("exec >\"$RESULTS/{number}\"\n{}\n", remap_ports(&example.commands, bases));
     }
     fs::write(file("script"), script)?;
     let programs = Path::new(KVASIR).parent().unwrap().display();
@@ -101,19 +103,21 @@ fn run(examples: &[Example]) -> Result<(), Failed> {
     dev.env_clear().env("PATH", format!("{programs}:{}", std::env::var("PATH")?));
     dev.env("RESULTS", results.path()).env("TMPDIR", results.path()).env("HOME", work.path());
     dev.current_dir(work.path()).stdin(Stdio::null()).stderr(File::create(file("errors"))?);
-    finish(&mut dev).map_err(|why| format!("{why}\n{}", read("errors")))?;
+    run_with_timeout(&mut dev).map_err(|error| format!("{error}\n{}", read("errors")))?;
     for (number, Example { commands, output }) in examples.iter().enumerate() {
-        let real = read(&number.to_string());
-        if let Some(shown) = output
-            && !page::matches(&move_ports(shown, bases), &real)
+        let actual = read(&number.to_string());
+        if let Some(expected) = output
+            && !page::matches(&remap_ports(expected, bases), &actual)
         {
-            return Err(format!("{commands}printed:\n{real}\nbut the page shows:\n{shown}").into());
+            return Err(
+                format!("{commands}printed:\n{actual}\nbut the page shows:\n{expected}").into()
+            );
         }
     }
     Ok(())
 }
 
-fn finish(command: &mut Command) -> Result<(), String> {
+fn run_with_timeout(command: &mut Command) -> Result<(), String> {
     let mut child = command.process_group(0).spawn().unwrap();
     let deadline = Instant::now() + TIMEOUT;
     while child.try_wait().unwrap().is_none() {
@@ -128,7 +132,7 @@ fn finish(command: &mut Command) -> Result<(), String> {
     status.success().then_some(()).ok_or_else(|| status.to_string())
 }
 
-fn a_wrong_example_fails() -> Result<(), Failed> {
+fn wrong_example_fails() -> Result<(), Failed> {
     for (page, expected) in [
         ("```sh\nkvasir get default absent\ntrue\n```", "failed: kvasir get"),
         ("```console\n$ echo milk,bread\nm...k\n```", "but the page shows"),

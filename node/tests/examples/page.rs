@@ -1,14 +1,13 @@
 //! Finds the shell examples of a Markdown page.
 //!
-//! An `sh` block must succeed. In a `console` block, lines that start with `$ ` are commands and the others are their
-//! output, where `...` matches any text.
+//! An `sh` block must succeed. In a `console` block, lines that start with `$ ` are commands and
+//! the others are their output, where `...` matches any text.
 
-/// Blocks that call one of these need Kubernetes or a container runtime.
-const KUBERNETES: [&str; 4] = ["kubectl", "helm", "kind", "docker"];
-/// A comment above a block that another test runs.
+/// Examples that call one of these are skipped, because they need Kubernetes or containers.
+const KUBERNETES_PROGRAMS: [&str; 4] = ["kubectl", "helm", "kind", "docker"];
+/// Marks the following block as run by another test.
 const RUN_BY: &str = "<!-- run by: ";
 
-/// One code block.
 pub struct Example {
     pub commands: String,
     /// The output that the page shows.
@@ -16,21 +15,21 @@ pub struct Example {
 }
 
 impl Example {
-    /// Whether a program is named outside of comments.
     pub fn calls(&self, program: &str) -> bool {
         let code = self.commands.lines().filter_map(|line| line.split("# ").next());
         code.flat_map(|line| line.split([' ', '(', '\''])).any(|word| word == program)
     }
 }
 
-/// The examples that run without Kubernetes, in the order of the page.
+/// Returns the examples that run without Kubernetes, in page order.
 pub fn examples(page: &str) -> Vec<Example> {
     let parts: Vec<&str> = page.split("```").collect();
     let blocks = parts.chunks_exact(2).filter_map(|pair| {
         let above = pair[0].trim_end().lines().last().unwrap_or_default();
         (!above.starts_with(RUN_BY)).then_some(pair[1])
     });
-    let is_local = |example: &Example| !KUBERNETES.iter().any(|program| example.calls(program));
+    let is_local =
+        |example: &Example| !KUBERNETES_PROGRAMS.iter().any(|program| example.calls(program));
     blocks.filter_map(example).filter(is_local).collect()
 }
 
@@ -47,9 +46,13 @@ fn example(block: &str) -> Option<Example> {
     }
 }
 
-/// Whether real output is what a page shows. White space is ignored: curl prints no newline after a value.
-pub fn matches(shown: &str, real: &str) -> bool {
-    let [shown, real] =
-        [shown, real].map(|text| format!("\0{}\0", text.split_whitespace().collect::<String>()));
-    shown.split("...").try_fold(&real[..], |rest, part| Some(rest.split_once(part)?.1)).is_some()
+/// Whether the actual output matches the page. Ignores white space, because curl prints no newline
+/// after a value.
+pub fn matches(expected: &str, actual: &str) -> bool {
+    let [expected, actual] = [expected, actual]
+        .map(|text| format!("\0{}\0", text.split_whitespace().collect::<String>()));
+    expected
+        .split("...")
+        .try_fold(&actual[..], |rest, part| Some(rest.split_once(part)?.1))
+        .is_some()
 }

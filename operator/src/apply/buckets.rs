@@ -1,22 +1,19 @@
 //! Changes the settings of a bucket.
 
-use kvasir_core::admin_api::BucketAnswer;
+use kvasir_admin_api::BucketResponse;
 use kvasir_core::ring::SettingsChange;
 
-use super::{ApplyError, Hands};
-use crate::observe::nodes::BucketSeen;
+use super::{ApplyContext, ApplyError};
+use crate::observe::nodes::ObservedBucket;
 
-impl Hands {
+impl ApplyContext {
     /// Submits the change to the node that reported the current settings.
-    ///
-    /// # Errors
-    /// It refuses or does not respond.
     pub async fn set_bucket(
         &self,
-        seen: &BucketSeen,
+        observed: &ObservedBucket,
         name: &str,
         change: &SettingsChange,
-    ) -> Result<BucketAnswer, ApplyError> {
-        Ok(seen.nodes.bucket(&seen.ip, name, Some(change)).await?)
+    ) -> Result<BucketResponse, ApplyError> {
+        Ok(observed.nodes.bucket(&observed.ip, name, Some(change)).await?)
     }
 }

@@ -1,4 +1,4 @@
-//! Steps about certificates: whatever needs a private key happens here.
+//! Executes the steps that write certificates. No other step uses private keys.
 
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::jiff::Timestamp;
@@ -6,89 +6,95 @@ use kube::ResourceExt;
 use kvasir_client::Tls;
 use serde_json::Value;
 
-use super::{ApplyError, Hands, is_taken, of};
-use crate::certificates::{self, Change, ISSUED_BY};
+use super::{ApplyContext, ApplyError, from_kube_error, is_owned_elsewhere};
+use crate::certificates::{self, CertificateChange, ISSUED_BY};
 use crate::crd::KVCluster;
 use crate::node_admin::NodeAdmin;
 use crate::plan::PodTarget;
 use crate::render::names;
 
-impl Hands {
-    pub(super) async fn make_authority(
+impl ApplyContext {
+    pub(super) async fn create_ca(
         &self,
         cluster: &KVCluster,
-        (secret, instead_of): (&Value, &str),
-        at: Timestamp,
-        words: &str,
+        (secret, replaces_version): (&Value, &str),
+        now: Timestamp,
+        action: &str,
     ) -> Result<(), ApplyError> {
-        let made = certificates::new_authority(cluster, at);
-        let made = made.map_err(|why| failed(words, why))?;
-        self.put_secret((secret, instead_of), made, words).await
+        let content = certificates::new_authority(cluster, now);
+        let content = content.map_err(|error| failed(action, error))?;
+        self.put_secret((secret, replaces_version), content, action).await
     }
 
     pub(super) async fn write_certificates(
         &self,
         cluster: &KVCluster,
-        (secret, instead_of): (&Value, &str),
+        (secret, replaces_version): (&Value, &str),
         (source, version): &(String, String),
-        (change, at): (&Change, Timestamp),
-        words: &str,
+        (change, now): (&CertificateChange, Timestamp),
+        action: &str,
     ) -> Result<(), ApplyError> {
-        let from = self.read_secret(cluster, source, words).await?;
-        let from = from
-            .filter(|from| version.is_empty() || from.resource_version().as_ref() == Some(version));
+        let source_secret = self.read_secret(cluster, source, action).await?;
+        let source_secret = source_secret.filter(|source_secret| {
+            version.is_empty() || source_secret.resource_version().as_ref() == Some(version)
+        });
         let changed = || ApplyError::Changed(format!("Secret {source}"));
-        let from = from.ok_or_else(changed)?;
-        let present = match instead_of {
+        let source_secret = source_secret.ok_or_else(changed)?;
+        let current = match replaces_version {
             "" => None,
-            _ => self.read_secret(cluster, &names::certificates(cluster), words).await?,
+            _ => self.read_secret(cluster, &names::tls_secret(cluster), action).await?,
         };
-        let made = certificates::changed(cluster, &from, present.as_ref(), change, at);
-        let made = made.map_err(|why| failed(words, why))?.ok_or_else(changed)?;
+        let content =
+            certificates::apply_change(cluster, &source_secret, current.as_ref(), change, now);
+        let content = content.map_err(|error| failed(action, error))?.ok_or_else(changed)?;
         let mut secret = secret.clone();
-        secret["metadata"]["annotations"][ISSUED_BY] = made.mark.into();
-        self.put_secret((&secret, instead_of), made.data, words).await
+        secret["metadata"]["annotations"][ISSUED_BY] = content.source_fingerprint.into();
+        self.put_secret((&secret, replaces_version), content.data, action).await
     }
 
-    /// The Secret, unless there is none. One of somebody else is refused.
+    /// Reads a Secret if it exists. Fails if it belongs to another owner.
     async fn read_secret(
         &self,
         cluster: &KVCluster,
         name: &str,
-        words: &str,
+        action: &str,
     ) -> Result<Option<Secret>, ApplyError> {
         let read = self.api::<Secret>(cluster).get_opt(name).await;
-        let read = read.map_err(|error| of(error, words, name))?;
-        // What cert-manager keeps belongs to it.
-        let taken =
-            |secret: &Secret| name != names::issued(cluster) && is_taken(cluster, &secret.metadata);
+        let read = read.map_err(|error| from_kube_error(error, action, name))?;
+        // The Secret that cert-manager issues is expected to belong to cert-manager.
+        let is_foreign = |secret: &Secret| {
+            name != names::issued_secret(cluster) && is_owned_elsewhere(cluster, &secret.metadata)
+        };
         match read {
-            Some(secret) if taken(&secret) => Err(ApplyError::NameTaken(format!("Secret {name}"))),
+            Some(secret) if is_foreign(&secret) => {
+                Err(ApplyError::NameTaken(format!("Secret {name}")))
+            }
             read => Ok(read),
         }
     }
 
-    /// The admin API of a node that is to be given a token: encrypted where the node can, so that nobody reads it along
-    /// the way.
-    pub(super) async fn secured(
+    /// Returns an admin client for sending a token to a node. Uses TLS if the node supports it, so
+    /// that the token cannot be intercepted.
+    pub(super) async fn secure_admin_client(
         &self,
         cluster: &KVCluster,
         pod: &PodTarget,
     ) -> Result<NodeAdmin, ApplyError> {
-        let kept = cluster.spec.tls.as_ref().is_some_and(|tls| tls.is_kept());
-        if !kept || !pod.encrypted {
+        let is_managed = cluster.spec.tls.as_ref().is_some_and(|tls| tls.is_kept());
+        if !is_managed || !pod.encrypted {
             return Ok(self.nodes.clone());
         }
-        let (words, name) = ("read the nodes' CA certificates", names::certificates(cluster));
-        let secret = self.read_secret(cluster, &name, words).await?;
-        let believed = secret.as_ref().and_then(certificates::believed);
-        let believed = believed.ok_or_else(|| ApplyError::Changed(format!("Secret {name}")))?;
+        let (action, name) = ("read the nodes' CA certificates", names::tls_secret(cluster));
+        let secret = self.read_secret(cluster, &name, action).await?;
+        let trusted_cas = secret.as_ref().and_then(certificates::trusted_cas);
+        let trusted_cas =
+            trusted_cas.ok_or_else(|| ApplyError::Changed(format!("Secret {name}")))?;
         let host = &names::pod_host(cluster, &pod.name);
-        let tls = Tls::new(believed.as_bytes(), None).and_then(|tls| tls.for_name(host));
-        Ok(self.nodes.clone().encrypted(tls.map_err(|why| failed(words, why))?))
+        let tls = Tls::new(trusted_cas.as_bytes(), None).and_then(|tls| tls.for_name(host));
+        Ok(self.nodes.clone().encrypted(tls.map_err(|error| failed(action, error))?))
     }
 }
 
-fn failed(step: &str, why: impl ToString) -> ApplyError {
-    ApplyError::Api { step: step.to_owned(), why: why.to_string() }
+fn failed(step: &str, error: impl ToString) -> ApplyError {
+    ApplyError::Api { step: step.to_owned(), message: error.to_string() }
 }

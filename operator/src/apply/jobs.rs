@@ -1,22 +1,22 @@
-//! Jobs are made once and never changed, since their templates cannot be; CronJobs are kept as they should be.
+//! Writes Jobs and CronJobs. Jobs are created once, because their templates are immutable; CronJobs
+//! are kept up to date.
 
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use kube::api::{Api, Patch, PatchParams, PostParams, PropagationPolicy};
 use serde_json::Value;
 
-use super::{ApplyError, Hands, gone_is_fine, is_invalid, of, only};
-use crate::observe::answered;
+use super::{
+    ApplyContext, ApplyError, from_kube_error, ignore_not_found, is_invalid, uid_precondition,
+};
+use crate::observe::with_timeout;
 use crate::render::names;
 
-impl Hands {
-    /// Creates a Job. One of the same owner that is there already is it; any other is refused.
-    ///
-    /// # Errors
-    /// The API server refuses it, or the name is taken.
-    pub async fn create_job(&self, job: &Value, words: &str) -> Result<(), ApplyError> {
-        let failed = |why: serde_json::Error| ApplyError::Api {
-            step: words.to_owned(),
-            why: why.to_string(),
+impl ApplyContext {
+    /// Creates a Job. If one with this name exists, succeeds only if it has the same owner.
+    pub async fn create_job(&self, job: &Value, action: &str) -> Result<(), ApplyError> {
+        let failed = |error: serde_json::Error| ApplyError::Api {
+            step: action.to_owned(),
+            message: error.to_string(),
         };
         let job: Job = serde_json::from_value(job.clone()).map_err(failed)?;
         let name = job.metadata.name.clone().unwrap_or_default();
@@ -25,19 +25,20 @@ impl Hands {
         match jobs.create(&params, &job).await {
             Ok(_) => Ok(()),
             Err(kube::Error::Api(status)) if status.is_already_exists() => {
-                let there = jobs.get(&name).await.map_err(|error| of(error, words, &name))?;
-                let same = there.metadata.owner_references == job.metadata.owner_references;
-                same.then_some(()).ok_or_else(|| ApplyError::NameTaken(format!("Job {name}")))
+                let existing =
+                    jobs.get(&name).await.map_err(|error| from_kube_error(error, action, &name))?;
+                let has_same_owner =
+                    existing.metadata.owner_references == job.metadata.owner_references;
+                has_same_owner
+                    .then_some(())
+                    .ok_or_else(|| ApplyError::NameTaken(format!("Job {name}")))
             }
-            Err(error) => Err(of(error, words, &name)),
+            Err(error) => Err(from_kube_error(error, action, &name)),
         }
     }
 
-    /// Applies a CronJob.
-    ///
-    /// # Errors
-    /// The API server refuses it, as with a schedule that it cannot read.
-    pub async fn apply_cron(&self, cron: &Value, words: &str) -> Result<(), ApplyError> {
+    /// Applies a CronJob. Fails if the API server rejects it, for example for an invalid schedule.
+    pub async fn apply_cron_job(&self, cron: &Value, action: &str) -> Result<(), ApplyError> {
         let text = |field: &str| cron["metadata"][field].as_str().unwrap_or_default();
         let (namespace, name) = (text("namespace"), text("name"));
         let crons: Api<CronJob> = Api::namespaced(self.client.clone(), namespace);
@@ -46,27 +47,24 @@ impl Hands {
             Ok(_) => Ok(()),
             Err(kube::Error::Api(status)) if is_invalid(&status) => {
                 let object = format!("CronJob {name}");
-                Err(ApplyError::Invalid { object, why: status.message.clone() })
+                Err(ApplyError::Invalid { object, message: status.message.clone() })
             }
-            Err(error) => Err(of(error, words, name)),
+            Err(error) => Err(from_kube_error(error, action, name)),
         }
     }
 
-    /// Deletes a Job with its pods.
-    ///
-    /// # Errors
-    /// The API server refuses, or the name is another Job's by now.
+    /// Deletes a Job and its pods. Fails if the name now belongs to a Job with another UID.
     pub async fn delete_job(
         &self,
         namespace: &str,
         (name, uid): (&str, &str),
-        words: &str,
+        action: &str,
     ) -> Result<(), ApplyError> {
-        let mut params = only(uid);
-        // Without it the pods of a Job would stay, and run on.
+        let mut params = uid_precondition(uid);
+        // Otherwise the Job's pods would be orphaned and keep running.
         params.propagation_policy = Some(PropagationPolicy::Background);
-        let deleted = answered(self.jobs(namespace).delete(name, &params)).await.map(drop);
-        gone_is_fine(deleted, words, name)
+        let deleted = with_timeout(self.jobs(namespace).delete(name, &params)).await.map(drop);
+        ignore_not_found(deleted, action, name)
     }
 
     fn jobs(&self, namespace: &str) -> Api<Job> {

@@ -1,30 +1,32 @@
-//! Changes the metadata of a Secret or PVC, if it still has the UID that was seen.
+//! Changes the metadata of a Secret or PVC, if it still has the observed UID.
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Secret};
 use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
 use serde_json::{Value, json};
 
-use super::secrets::params;
-use super::{ApplyError, Hands, of};
+use super::secrets::post_params;
+use super::{ApplyContext, ApplyError, from_kube_error};
 use crate::crd::KVCluster;
 use crate::render::metadata::merge;
 use crate::snapshot::ObjectName;
 
-impl Hands {
+impl ApplyContext {
     pub(super) async fn set_metadata(
         &self,
         cluster: &KVCluster,
         (ObjectName { kind, name }, uid): (&ObjectName, &str),
         patch: &Value,
-        words: &str,
+        action: &str,
     ) -> Result<(), ApplyError> {
-        let failed = |error| of(error, words, name);
+        let failed = |error| from_kube_error(error, action, name);
         if kind != "Secret" {
             let mut patch = json!({"metadata": patch});
             patch["metadata"]["uid"] = json!(uid);
-            let options =
-                PatchParams { field_manager: params().field_manager, ..PatchParams::default() };
+            let options = PatchParams {
+                field_manager: post_params().field_manager,
+                ..PatchParams::default()
+            };
             let claims = self.api::<PersistentVolumeClaim>(cluster);
             return claims
                 .patch(name, &options, &Patch::Merge(patch))
@@ -32,15 +34,15 @@ impl Hands {
                 .map(drop)
                 .map_err(failed);
         }
-        // The operator may update Secrets, but not patch them.
+        // The operator's RBAC role allows `update` on Secrets, but not `patch`.
         let secrets = self.api::<Secret>(cluster);
         let read = secrets.get_opt(name).await.map_err(failed)?;
-        let same = read.filter(|secret| secret.uid().as_deref() == Some(uid));
-        let mut secret = same.ok_or_else(|| ApplyError::Changed(format!("Secret {name}")))?;
+        let unchanged = read.filter(|secret| secret.uid().as_deref() == Some(uid));
+        let mut secret = unchanged.ok_or_else(|| ApplyError::Changed(format!("Secret {name}")))?;
         let mut metadata = json!(secret.metadata);
         merge(&mut metadata, patch);
-        secret.metadata =
-            serde_json::from_value(metadata).map_err(|_| ApplyError::Defect(words.to_owned()))?;
-        secrets.replace(name, &params(), &secret).await.map(drop).map_err(failed)
+        secret.metadata = serde_json::from_value(metadata)
+            .map_err(|_| ApplyError::UnsafePlan(action.to_owned()))?;
+        secrets.replace(name, &post_params(), &secret).await.map(drop).map_err(failed)
     }
 }

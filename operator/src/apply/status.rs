@@ -1,4 +1,4 @@
-//! What the operator answers, written only over what it has read.
+//! Writes the status of resources, conditional on the resource version that was read.
 
 use std::fmt::Debug;
 
@@ -8,14 +8,14 @@ use kube::{Resource, ResourceExt};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{ApplyError, Hands, of};
+use super::{ApplyContext, ApplyError, from_kube_error};
 use crate::crd::{KVCluster, KVClusterStatus};
-use crate::observe::answered;
+use crate::observe::with_timeout;
 use crate::render::names;
 
-impl Hands {
-    /// Writes the status, if the resource still is the one that was read. The journal is in there:
-    /// of two operators, one gets [`ApplyError::Changed`] and does nothing.
+impl ApplyContext {
+    /// Writes a cluster's status. The status records the running operation, so if two operators
+    /// race to start one, the loser gets [`ApplyError::Changed`] and does nothing.
     pub async fn write_status(
         &self,
         cluster: &KVCluster,
@@ -26,10 +26,6 @@ impl Hands {
         self.replace_status(&object).await
     }
 
-    /// Writes the status of any resource, if it still is the one that was read.
-    ///
-    /// # Errors
-    /// [`ApplyError::Changed`] where it is another; what the API server says otherwise.
     pub async fn replace_status<K>(&self, object: &K) -> Result<K, ApplyError>
     where
         K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>
@@ -44,7 +40,7 @@ impl Hands {
         object.meta_mut().managed_fields = None;
         let params = PostParams { field_manager: Some(names::MANAGER.to_owned()), dry_run: false };
         let name = object.name_any();
-        let written = answered(api.replace_status(&name, &params, &object)).await;
-        written.map_err(|error| of(error, "write the status", &name))
+        let written = with_timeout(api.replace_status(&name, &params, &object)).await;
+        written.map_err(|error| from_kube_error(error, "write the status", &name))
     }
 }

@@ -5,10 +5,10 @@ use kube::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::Place;
+use super::Destination;
 
-/// A backup that runs once, as soon as the cluster is available. Immutable. Deleting the KVBackup does not delete
-/// the stored backup.
+/// A backup that runs once, as soon as the cluster is available. Immutable. Deleting the KVBackup
+/// does not delete the stored backup.
 #[derive(CustomResource, KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[kube(
     group = "kvasir.dev",
@@ -40,15 +40,17 @@ pub struct KVBackupSpec {
     #[schemars(length(min = 1, max = 40))]
     pub cluster: String,
     /// Destination of the backup. Set exactly one of `s3` and `volume`.
-    pub place: Place,
+    pub place: Destination,
     /// Kvasir buckets to back up. If empty, all buckets.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 256), inner(length(min = 1, max = 255)))]
     pub buckets: Vec<String>,
-    /// Saves what the surviving nodes hold after a majority was lost, like `kvasir backup create -r one`. Recent writes and whole partitions may be missing.
+    /// Saves what the surviving nodes hold after a majority was lost, like `kvasir backup create -r
+    /// one`. Recent writes and whole partitions may be missing.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allow_without_quorum: bool,
-    /// ServiceAccount of the backup Job, for S3 authentication by web identity. Defaults to that of the nodes.
+    /// ServiceAccount of the backup Job, for S3 authentication by web identity. Defaults to that of
+    /// the nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub service_account_name: Option<String>,
@@ -63,7 +65,7 @@ impl Default for KVBackupSpec {
         Self {
             allow_without_quorum: false,
             cluster: String::new(),
-            place: Place::default(),
+            place: Destination::default(),
             buckets: Vec::new(),
             service_account_name: None,
             active_deadline_seconds: a_day(),
@@ -71,7 +73,7 @@ impl Default for KVBackupSpec {
     }
 }
 
-/// How long a backup may take.
+/// The default deadline of a backup, in seconds.
 pub fn a_day() -> i64 {
     86_400
 }
@@ -91,7 +93,6 @@ pub enum RunPhase {
 }
 
 impl RunPhase {
-    /// Whether nothing more will be done.
     pub fn is_over(self) -> bool {
         matches!(self, Self::Succeeded | Self::Failed)
     }
@@ -130,8 +131,8 @@ pub struct KVBackupStatus {
     #[serde(default)]
     #[schemars(length(max = 1024))]
     pub message: String,
-    /// The conditions `Complete` and `Failed`, with the same meaning as for a Job. `Ready` and `Stalled` repeat
-    /// them for Helm and Flux.
+    /// The conditions `Complete` and `Failed`, with the same meaning as for a Job. `Ready` and
+    /// `Stalled` repeat them for Helm and Flux.
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     #[schemars(length(max = 8))]
     #[serde(default)]

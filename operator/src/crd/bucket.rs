@@ -6,7 +6,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::{CustomResource, KubeSchema};
 use kvasir_core::quorum::LevelError;
-use kvasir_core::ring::{self, Atomic, Durability, Mode};
+use kvasir_core::ring::{self, AtomicMode, Durability, Mode};
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, de};
 use serde_json::Value;
@@ -14,8 +14,8 @@ use serde_json::Value;
 use super::placement::level;
 use super::{Replication, schema};
 
-/// The settings of a bucket. The operator reverts changes made by other means. Deleting the resource keeps the bucket's
-/// data and settings.
+/// The settings of a bucket. The operator reverts changes made by other means. Deleting the
+/// resource keeps the bucket's data and settings.
 #[derive(CustomResource, KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[kube(
     group = "kvasir.dev",
@@ -75,7 +75,8 @@ pub struct KVBucketSpec {
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct BucketSettings {
-    /// Consistency level of reads: a number of replicas or a name such as `quorum`. Defaults to the cluster's.
+    /// Consistency level of reads: a number of replicas or a name such as `quorum`. Defaults to the
+    /// cluster's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "schema::level")]
     pub read_quorum: Option<IntOrString>,
@@ -94,9 +95,9 @@ pub struct BucketSettings {
     pub ttl_seconds: Option<i64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mode: Option<BucketMode>,
-    /// Which writes are linearizable, and so need a majority of the key's owners: none, those that depend on what the
-    /// key holds, or all. `false` means `off`. If unset, the bucket keeps its setting: at first `conditional`, or `off`
-    /// in a cluster that was upgraded from 0.6.
+    /// Which writes are linearizable, and so need a majority of the key's owners: none, those that
+    /// depend on what the key holds, or all. `false` means `off`. If unset, the bucket keeps its
+    /// setting: at first `conditional`, or `off` in a cluster that was upgraded from 0.6.
     #[serde(
         default,
         skip_serializing_if = "Option::is_none",
@@ -139,8 +140,8 @@ pub enum BucketDurability {
     Each,
 }
 
-/// How concurrent writes are resolved. Fixed once the bucket is declared. A new bucket defaults to `siblings`, a Redis
-/// database to `redis`.
+/// How concurrent writes are resolved. Fixed once the bucket is declared. A new bucket defaults to
+/// `siblings`, a Redis database to `redis`.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub enum BucketMode {
@@ -153,11 +154,8 @@ pub enum BucketMode {
 }
 
 impl BucketSettings {
-    /// The settings as the nodes store them, with `mode` and the cluster's defaults for those that are omitted. An omitted
-    /// `atomic` is `off`.
-    ///
-    /// # Errors
-    /// A consistency level is invalid.
+    /// Converts to the settings that the nodes store, with defaults from `mode` and `cluster`. An
+    /// omitted `atomic` is `off`. Fails if a consistency level is invalid.
     pub fn resolve(
         &self,
         cluster: &Replication,
@@ -181,9 +179,9 @@ impl BucketSettings {
                 None => mode,
             },
             atomic: match self.atomic {
-                Some(BucketAtomic::Off) | None => Atomic::Off,
-                Some(BucketAtomic::Conditional) => Atomic::Conditional,
-                Some(BucketAtomic::All) => Atomic::All,
+                Some(BucketAtomic::Off) | None => AtomicMode::Off,
+                Some(BucketAtomic::Conditional) => AtomicMode::Conditional,
+                Some(BucketAtomic::All) => AtomicMode::All,
             },
         })
     }
@@ -209,9 +207,9 @@ impl From<&ring::BucketSettings> for BucketSettings {
                 Mode::Redis => BucketMode::Redis,
             }),
             atomic: Some(match settings.atomic {
-                Atomic::Off => BucketAtomic::Off,
-                Atomic::Conditional => BucketAtomic::Conditional,
-                Atomic::All => BucketAtomic::All,
+                AtomicMode::Off => BucketAtomic::Off,
+                AtomicMode::Conditional => BucketAtomic::Conditional,
+                AtomicMode::All => BucketAtomic::All,
             }),
         }
     }
@@ -242,8 +240,8 @@ pub struct KVBucketStatus {
     /// The settings in effect, as a node last reported them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub settings: Option<BucketSettings>,
-    /// The condition `Ready`: the bucket has the settings of the spec. `Stalled` appears if the spec must change, and
-    /// `Hibernated` replaces `Ready` while the cluster is hibernated.
+    /// The condition `Ready`: the bucket has the settings of the spec. `Stalled` appears if the
+    /// spec must change, and `Hibernated` replaces `Ready` while the cluster is hibernated.
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     #[schemars(length(max = 8))]
     #[serde(default)]

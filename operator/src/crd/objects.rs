@@ -1,4 +1,4 @@
-//! The objects around the pods: what they are labelled with, and who reaches the nodes through them.
+//! Settings for the client Service, the PodDisruptionBudget and the metadata of created objects.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,6 @@ pub struct ObjectMetadata {
 }
 
 impl ObjectMetadata {
-    /// Whether there is nothing in it.
     pub fn is_empty(&self) -> bool {
         self.labels.is_empty() && self.annotations.is_empty()
     }
@@ -33,23 +32,25 @@ impl ObjectMetadata {
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct ClientService {
-    /// Type of the client Service. ClusterIP is reachable only inside Kubernetes, NodePort adds a port on every
-    /// Kubernetes node, and LoadBalancer adds an external load balancer.
+    /// Type of the client Service. ClusterIP is reachable only inside Kubernetes, NodePort adds a
+    /// port on every Kubernetes node, and LoadBalancer adds an external load balancer.
     #[serde(default, rename = "type")]
     pub kind: ServiceType,
-    /// Also serve the Redis protocol, on port 6379. Requires `spec.access`; clients send their token as the
-    /// password.
+    /// Also serve the Redis protocol, on port 6379. Requires `spec.access`; clients send their
+    /// token as the password.
     #[serde(default)]
     pub redis: bool,
     /// Annotations of the client Service, such as load balancer settings.
     #[serde(default)]
     #[schemars(extend("maxProperties" = 32))]
     pub annotations: BTreeMap<String, String>,
-    /// Load balancer implementation for a Service of type LoadBalancer. Defaults to the platform's own.
+    /// Load balancer implementation for a Service of type LoadBalancer. Defaults to the platform's
+    /// own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub load_balancer_class: Option<String>,
-    /// Client IP ranges allowed through the load balancer, such as 10.0.0.0/8. If empty, all are allowed.
+    /// Client IP ranges allowed through the load balancer, such as 10.0.0.0/8. If empty, all are
+    /// allowed.
     #[serde(default)]
     #[schemars(length(max = 32), inner(length(max = 64)))]
     pub load_balancer_source_ranges: Vec<String>,
@@ -71,10 +72,11 @@ pub enum ServiceType {
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase", default)]
 pub struct DisruptionBudget {
-    /// Create the budget. Without one, draining several Kubernetes nodes at once can make data unavailable.
+    /// Create the budget. Without one, draining several Kubernetes nodes at once can make data
+    /// unavailable.
     pub enabled: bool,
-    /// Pods that may be evicted at once. More than 1 can leave keys without a quorum. The operator's own rollouts
-    /// always restart one node at a time.
+    /// Pods that may be evicted at once. More than 1 can leave keys without a quorum. The
+    /// operator's own rollouts always restart one node at a time.
     #[schemars(range(min = 1, max = 512))]
     pub max_unavailable: i32,
 }

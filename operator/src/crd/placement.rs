@@ -1,9 +1,9 @@
-//! Copies, the ring and the racks: what the cluster document is made from.
+//! Replication, ring and rack settings, from which the cluster document is built.
 
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::KubeSchema;
-use kvasir_core::quorum::{Level, LevelError};
+use kvasir_core::quorum::{ConsistencyLevel, LevelError};
 use serde::{Deserialize, Serialize};
 
 use super::{Resources, schema};
@@ -14,11 +14,11 @@ pub const DEFAULT_RACK: &str = "default";
 /// Replication factors and default consistency levels.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
-#[x_kube(validation = Rule::new(at_most_all("readQuorum"))
+#[x_kube(validation = Rule::new(within_replicas_rule("readQuorum"))
     .message("readQuorum must not exceed the sum of the replication factors"))]
-#[x_kube(validation = Rule::new(at_most_all("writeQuorum"))
+#[x_kube(validation = Rule::new(within_replicas_rule("writeQuorum"))
     .message("writeQuorum must not exceed the sum of the replication factors"))]
-#[x_kube(validation = Rule::new(overlap())
+#[x_kube(validation = Rule::new(quorum_overlap_rule())
     .message("a read may miss an acknowledged write: readQuorum plus writeQuorum must exceed the sum \
          of the replication factors, or both must be local_quorum or each_quorum; raise one, or \
          set allowWeakQuorum"))]
@@ -28,20 +28,21 @@ pub struct Replication {
     #[schemars(length(min = 1, max = 8))]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["datacenter".into()]))]
     pub factors: Vec<DatacenterFactor>,
-    /// Read consistency level (R) for buckets that do not set their own: a number of replicas, `one`, `quorum`,
-    /// `all`, `local_one`, `local_quorum` (a majority in the coordinator's data center) or `each_quorum` (a
-    /// majority in every data center). Defaults to `quorum`.
+    /// Read consistency level (R) for buckets that do not set their own: a number of replicas,
+    /// `one`, `quorum`, `all`, `local_one`, `local_quorum` (a majority in the coordinator's data
+    /// center) or `each_quorum` (a majority in every data center). Defaults to `quorum`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "schema::level")]
     pub read_quorum: Option<IntOrString>,
-    /// Write consistency level (W) for buckets that do not set their own: how many replicas must store a write
-    /// before it is acknowledged. A number, `one`, `quorum`, `all`, `local_one`, `local_quorum` or `each_quorum`.
-    /// Defaults to `quorum`.
+    /// Write consistency level (W) for buckets that do not set their own: how many replicas must
+    /// store a write before it is acknowledged. A number, `one`, `quorum`, `all`, `local_one`,
+    /// `local_quorum` or `each_quorum`. Defaults to `quorum`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "schema::level")]
     pub write_quorum: Option<IntOrString>,
-    /// Allow a `readQuorum` and `writeQuorum` that do not overlap, so that a read may miss an acknowledged write.
-    /// Not needed if both are `local_quorum`, which overlap as long as a client stays in one data center.
+    /// Allow a `readQuorum` and `writeQuorum` that do not overlap, so that a read may miss an
+    /// acknowledged write. Not needed if both are `local_quorum`, which overlap as long as a client
+    /// stays in one data center.
     #[serde(default)]
     pub allow_weak_quorum: bool,
     /// Count fallback replicas toward the quorum while owners are down.
@@ -62,61 +63,63 @@ impl Default for Replication {
 }
 
 impl Replication {
-    /// Copies over all data centers.
+    /// The total number of replicas across all data centers.
     pub fn copies(&self) -> i32 {
         self.factors.iter().map(|factor| factor.factor).sum()
     }
 
-    /// What a read asks for by default.
-    ///
-    /// # Errors
-    /// The text names no level: only where the API server does not know the schema.
-    pub fn read_level(&self) -> Result<Level, LevelError> {
+    /// Returns the default read consistency level. Fails on a name that the schema would reject.
+    pub fn read_level(&self) -> Result<ConsistencyLevel, LevelError> {
         level(self.read_quorum.as_ref())
     }
 
-    /// What a write asks for by default; errors as for reads.
-    pub fn write_level(&self) -> Result<Level, LevelError> {
+    /// Returns the default write consistency level. Fails like [`Self::read_level`].
+    pub fn write_level(&self) -> Result<ConsistencyLevel, LevelError> {
         level(self.write_quorum.as_ref())
     }
 }
 
-pub(super) fn level(given: Option<&IntOrString>) -> Result<Level, LevelError> {
+pub(super) fn level(given: Option<&IntOrString>) -> Result<ConsistencyLevel, LevelError> {
     match given {
-        None => Ok(Level::Quorum),
+        None => Ok(ConsistencyLevel::Quorum),
         Some(IntOrString::Int(count)) => count.to_string().parse(),
         Some(IntOrString::String(name)) => name.parse(),
     }
 }
 
-/// All copies of a key, in a rule of [`Replication`].
-const COPIES: &str = "self.factors.map(f, f.factor).sum()";
+/// CEL expression for the total number of replicas, for rules on [`Replication`].
+const TOTAL_REPLICAS: &str = "self.factors.map(f, f.factor).sum()";
 
-/// Rule: a count is at most the number of copies.
-fn at_most_all(field: &str) -> String {
-    let named = format!("string(self.{field}).matches('^[a-z_]+$')");
-    format!("!has(self.{field}) || {named} || int(self.{field}) <= {COPIES}")
+/// CEL rule: a numeric level must not exceed the number of replicas.
+fn within_replicas_rule(field: &str) -> String {
+    let is_named = format!("string(self.{field}).matches('^[a-z_]+$')");
+    format!("!has(self.{field}) || {is_named} || int(self.{field}) <= {TOTAL_REPLICAS}")
 }
 
-/// Rule: whatever replicas a write waited for, a read asks one of them. Majorities of one data center
-/// do so within it; all others count over all data centers.
-fn overlap() -> String {
-    let center = |field: &str| {
+/// CEL rule: every read quorum overlaps every write quorum. Either both levels are majorities
+/// within a data center, or R + W exceeds the total number of replicas.
+fn quorum_overlap_rule() -> String {
+    let is_datacenter_quorum = |field: &str| {
         format!("has(self.{field}) && string(self.{field}) in ['local_quorum', 'each_quorum']")
     };
     let (read, write) = ("readQuorum", "writeQuorum");
-    let within = format!("({} && {})", center(read), center(write));
-    format!("self.allowWeakQuorum || {within} || {} + {} > {COPIES}", least(read), least(write))
+    let both_per_datacenter =
+        format!("({} && {})", is_datacenter_quorum(read), is_datacenter_quorum(write));
+    format!(
+        "self.allowWeakQuorum || {both_per_datacenter} || {} + {} > {TOTAL_REPLICAS}",
+        min_replicas_expr(read),
+        min_replicas_expr(write)
+    )
 }
 
-/// The fewest replicas that a level has asked, wherever they are.
-fn least(field: &str) -> String {
+/// CEL expression for the fewest replicas, over all data centers, that satisfy a level.
+fn min_replicas_expr(field: &str) -> String {
     let name = format!("string(self.{field})");
     let majorities = "self.factors.map(f, f.factor / 2 + 1)";
     format!(
-        "(!has(self.{field}) || {name} == 'quorum' ? {COPIES} / 2 + 1 : \
+        "(!has(self.{field}) || {name} == 'quorum' ? {TOTAL_REPLICAS} / 2 + 1 : \
          {name} == 'one' || {name} == 'local_one' ? 1 : \
-         {name} == 'all' ? {COPIES} : \
+         {name} == 'all' ? {TOTAL_REPLICAS} : \
          {name} == 'local_quorum' ? {majorities}.min() : \
          {name} == 'each_quorum' ? {majorities}.sum() : int(self.{field}))"
     )
@@ -160,8 +163,8 @@ pub struct DatacenterFactor {
     ))
     .message("initialPartitions must be a power of two from 16 to 65536"))]
 pub struct Ring {
-    /// Initial number of partitions, a power of two. The default gives each node about 64 partition replicas.
-    /// Immutable.
+    /// Initial number of partitions, a power of two. The default gives each node about 64 partition
+    /// replicas. Immutable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 16, max = 65536))]
     pub initial_partitions: Option<i32>,
@@ -173,7 +176,7 @@ pub struct Ring {
 #[x_kube(validation = Rule::new(concat!(
         "oldSelf.racks.all(o, self.racks.all(r, r.name != o.name || (",
         "r.datacenter == o.datacenter && r.zone == o.zone && r.weight == o.weight))) && ",
-        // Without racks there is one of this name, anywhere.
+        // An empty list stands for one rack named `default`, in any zone.
         "((size(self.racks) == 0) == (size(oldSelf.racks) == 0) || ",
         "(self.racks.all(r, r.name != 'default' || r.zone == '') && ",
         "oldSelf.racks.all(o, o.name != 'default' || o.zone == '')))"
@@ -188,15 +191,16 @@ pub struct Ring {
     .message("a rack's storageClassName cannot change, because volumes cannot move between classes: \
          replace it with a rack of a different name"))]
 pub struct Topology {
-    /// Racks over which the nodes are spread evenly. If empty, there is a single rack named `default`. When racks
-    /// are added or removed, nodes and their data migrate one at a time.
+    /// Racks over which the nodes are spread evenly. If empty, there is a single rack named
+    /// `default`. When racks are added or removed, nodes and their data migrate one at a time.
     #[serde(default)]
     #[schemars(length(max = 32))]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]
     pub racks: Vec<Rack>,
-    /// Allow several Kvasir nodes on one Kubernetes node; intended for testing. Replicas of a key still never share
-    /// a Kubernetes node, so each replica needs one. Eviction removes only one of the pods that share a Kubernetes
-    /// node; to drain all, run `kubectl drain NODE --disable-eviction --pod-selector=kvasir.dev/cluster=NAME`.
+    /// Allow several Kvasir nodes on one Kubernetes node; intended for testing. Replicas of a key
+    /// still never share a Kubernetes node, so each replica needs one. Eviction removes only one of
+    /// the pods that share a Kubernetes node; to drain all, run `kubectl drain NODE
+    /// --disable-eviction --pod-selector=kvasir.dev/cluster=NAME`.
     #[serde(default)]
     pub allow_multiple_nodes_per_worker: bool,
 }
@@ -212,8 +216,8 @@ pub struct Rack {
     #[serde(default = "default_datacenter")]
     #[schemars(length(min = 1, max = 40))]
     pub datacenter: String,
-    /// Restricts the rack to Kubernetes nodes with this `topology.kubernetes.io/zone`. If empty, any zone.
-    /// Immutable.
+    /// Restricts the rack to Kubernetes nodes with this `topology.kubernetes.io/zone`. If empty,
+    /// any zone. Immutable.
     #[serde(default)]
     #[schemars(length(max = 63))]
     pub zone: String,
@@ -221,8 +225,8 @@ pub struct Rack {
     #[serde(default)]
     #[schemars(extend("maxProperties" = 16))]
     pub node_selector: std::collections::BTreeMap<String, String>,
-    /// Relative share of data for each node of the rack: a node with weight 200 holds twice as much as one with 100
-    /// in the same data center. Immutable.
+    /// Relative share of data for each node of the rack: a node with weight 200 holds twice as much
+    /// as one with 100 in the same data center. Immutable.
     #[serde(default = "usual_weight")]
     #[schemars(range(min = 1, max = 10_000))]
     pub weight: i32,
@@ -234,7 +238,6 @@ pub struct Rack {
     pub storage: Option<RackStorage>,
 }
 
-/// Weight of a rack that names none.
 pub const USUAL_WEIGHT: i32 = 100;
 
 fn usual_weight() -> i32 {
@@ -245,7 +248,8 @@ fn usual_weight() -> i32 {
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct RackStorage {
-    /// Size of each volume in the rack. Increasing it expands the volumes; larger volumes are left unchanged.
+    /// Size of each volume in the rack. Increasing it expands the volumes; larger volumes are left
+    /// unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "schema::quantity")]
     #[x_kube(validation = Rule::new("quantity(string(self)).compareTo(quantity('64Mi')) >= 0")

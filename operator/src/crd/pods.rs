@@ -1,4 +1,4 @@
-//! What concerns the pods and the objects around them.
+//! Settings for pods, Jobs, monitoring and the NetworkPolicy.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 
 use super::schema;
 
-/// An object that is kept as it was given.
+/// A JSON object that is stored without schema validation.
 pub type FreeForm = Map<String, Value>;
 
 /// Image pull policy.
@@ -42,7 +42,8 @@ pub struct Resources {
     #[serde(default = "default_requests")]
     #[schemars(schema_with = "schema::amounts")]
     pub requests: BTreeMap<String, Quantity>,
-    /// Resource limits of the node container. The memory limit must allow for the caches set in `spec.config`.
+    /// Resource limits of the node container. The memory limit must allow for the caches set in
+    /// `spec.config`.
     #[serde(default = "default_limits")]
     #[schemars(schema_with = "schema::amounts")]
     pub limits: BTreeMap<String, Quantity>,
@@ -72,9 +73,10 @@ pub struct Jobs {
     /// CPU and memory of these pods.
     #[serde(default)]
     pub resources: JobResources,
-    /// These pods inherit `metadata.annotations` from `spec.podTemplate`, and from its `spec` the fields `nodeSelector`,
-    /// `tolerations`, `affinity.nodeAffinity`, `priorityClassName`, `runtimeClassName` and `schedulerName`. Any of them
-    /// that is set here replaces the inherited value.
+    /// These pods inherit `metadata.annotations` from `spec.podTemplate`, and from its `spec` the
+    /// fields `nodeSelector`, `tolerations`, `affinity.nodeAffinity`, `priorityClassName`,
+    /// `runtimeClassName` and `schedulerName`. Any of them that is set here replaces the inherited
+    /// value.
     #[serde(default)]
     #[schemars(schema_with = "schema::free_form")]
     pub pod_template: FreeForm,
@@ -97,8 +99,8 @@ pub struct JobResources {
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct UpdateStrategy {
-    /// With RollingUpdate, the operator replaces outdated pods one at a time while the ring is healthy. With
-    /// OnDelete, a pod is updated only when you delete it.
+    /// With RollingUpdate, the operator replaces outdated pods one at a time while the ring is
+    /// healthy. With OnDelete, a pod is updated only when you delete it.
     #[serde(default, rename = "type")]
     pub kind: UpdateType,
     /// Seconds that a restarted node must be ready before the next one is restarted.
@@ -117,7 +119,7 @@ fn default_min_ready() -> i32 {
     10
 }
 
-/// Seconds a node gets to stop.
+/// The default termination grace period, in seconds.
 pub fn default_grace() -> i64 {
     60
 }
@@ -151,7 +153,8 @@ pub struct Monitoring {
     #[serde(default)]
     #[schemars(schema_with = "schema::rules")]
     pub relabelings: Vec<FreeForm>,
-    /// The PodMonitor's `metricRelabelings`, applied to scraped samples, for example to drop metrics.
+    /// The PodMonitor's `metricRelabelings`, applied to scraped samples, for example to drop
+    /// metrics.
     #[serde(default)]
     #[schemars(schema_with = "schema::rules")]
     pub metric_relabelings: Vec<FreeForm>,
@@ -177,16 +180,16 @@ fn default_interval() -> String {
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct NetworkPolicySpec {
-    /// Create a NetworkPolicy that admits the cluster's nodes to the peer port, clients to the client port, and the
-    /// operator and metrics scrapers to the admin port.
+    /// Create a NetworkPolicy that admits the cluster's nodes to the peer port, clients to the
+    /// client port, and the operator and metrics scrapers to the admin port.
     #[serde(default = "yes")]
     pub enabled: bool,
     /// NetworkPolicy peers allowed to reach the client port. If empty, all are allowed.
     #[serde(default)]
     #[schemars(schema_with = "schema::peers")]
     pub clients: Vec<FreeForm>,
-    /// NetworkPolicy peers allowed to scrape metrics on the admin port. If empty, all namespaces are allowed when
-    /// `spec.monitoring.podMonitor` is true, and none otherwise.
+    /// NetworkPolicy peers allowed to scrape metrics on the admin port. If empty, all namespaces
+    /// are allowed when `spec.monitoring.podMonitor` is true, and none otherwise.
     #[serde(default)]
     #[schemars(schema_with = "schema::peers")]
     pub metrics: Vec<FreeForm>,
@@ -198,7 +201,6 @@ impl Default for NetworkPolicySpec {
     }
 }
 
-/// A switch that is on.
 pub fn yes() -> bool {
     true
 }

@@ -1,23 +1,24 @@
-//! What a new cluster begins with.
+//! Restoring a backup into a new cluster.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::KubeSchema;
 use serde::{Deserialize, Serialize};
 
 use super::backup::RunPhase;
-use super::{KVCluster, Place};
+use super::{Destination, KVCluster};
 
 /// Backup to restore into a new cluster.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreFrom {
     /// Backup destination to restore from. Set exactly one of `s3` and `volume`.
-    pub place: Place,
+    pub place: Destination,
     /// Name of the backup to restore. Defaults to the latest backup that covers all buckets.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 255), pattern("^[a-zA-Z0-9]"))]
     pub backup: Option<String>,
-    /// ServiceAccount of the restore Job, for S3 authentication by web identity. Defaults to that of the nodes.
+    /// ServiceAccount of the restore Job, for S3 authentication by web identity. Defaults to that
+    /// of the nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub service_account_name: Option<String>,

@@ -1,13 +1,13 @@
-//! `KVBackupSchedule`: backups of one cluster, again and again.
+//! `KVBackupSchedule`: recurring backups of one cluster.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::{CustomResource, KubeSchema};
 use serde::{Deserialize, Serialize};
 
-use super::{Place, backup};
+use super::{Destination, backup};
 
-/// Scheduled backups of a cluster, run by a CronJob. A backup that is due while the previous one is running waits
-/// for it.
+/// Scheduled backups of a cluster, run by a CronJob. A backup that is due while the previous one is
+/// running waits for it.
 #[derive(CustomResource, KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[kube(
     group = "kvasir.dev",
@@ -40,30 +40,31 @@ pub struct KVBackupScheduleSpec {
     /// Name of the KVCluster to back up, in the same namespace. Immutable.
     #[schemars(length(min = 1, max = 40))]
     pub cluster: String,
-    /// Backup schedule in cron format: minute, hour, day of month, month, day of week. `30 4 * * *` runs daily at
-    /// 04:30, and `@hourly` at the start of every hour.
+    /// Backup schedule in cron format: minute, hour, day of month, month, day of week. `30 4 * * *`
+    /// runs daily at 04:30, and `@hourly` at the start of every hour.
     #[schemars(length(min = 1, max = 128))]
     pub schedule: String,
-    /// Time zone of the schedule, such as `Europe/Berlin`. Defaults to that of the Kubernetes control plane,
-    /// usually UTC.
+    /// Time zone of the schedule, such as `Europe/Berlin`. Defaults to that of the Kubernetes
+    /// control plane, usually UTC.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 64))]
     pub time_zone: Option<String>,
     /// Do not start new backups. A running backup continues.
     #[serde(default)]
     pub suspend: bool,
-    /// Number of backups to retain, counting only those of this cluster with the same `buckets`. Older ones are
-    /// deleted after each successful backup. If unset, all are retained.
+    /// Number of backups to retain, counting only those of this cluster with the same `buckets`.
+    /// Older ones are deleted after each successful backup. If unset, all are retained.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 100_000))]
     pub keep: Option<i32>,
     /// Destination of the backups. Set exactly one of `s3` and `volume`.
-    pub place: Place,
+    pub place: Destination,
     /// Kvasir buckets to back up. If empty, all buckets.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 256), inner(length(min = 1, max = 255)))]
     pub buckets: Vec<String>,
-    /// ServiceAccount of the backup Jobs, for S3 authentication by web identity. Defaults to that of the nodes.
+    /// ServiceAccount of the backup Jobs, for S3 authentication by web identity. Defaults to that
+    /// of the nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub service_account_name: Option<String>,
@@ -71,8 +72,8 @@ pub struct KVBackupScheduleSpec {
     #[serde(default = "backup::a_day")]
     #[schemars(range(min = 60, max = 2_592_000))]
     pub active_deadline_seconds: i64,
-    /// Seconds after the last successful backup at which the BackupOverdue condition becomes true. Defaults to 1.5
-    /// times the longest interval of the schedule: 36 hours for a daily backup.
+    /// Seconds after the last successful backup at which the BackupOverdue condition becomes true.
+    /// Defaults to 1.5 times the longest interval of the schedule: 36 hours for a daily backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 60, max = 63_072_000))]
     pub overdue_after_seconds: Option<i64>,
@@ -86,7 +87,7 @@ impl Default for KVBackupScheduleSpec {
             time_zone: None,
             suspend: false,
             keep: None,
-            place: Place::default(),
+            place: Destination::default(),
             buckets: Vec::new(),
             service_account_name: None,
             active_deadline_seconds: backup::a_day(),
@@ -111,8 +112,8 @@ pub struct KVBackupScheduleStatus {
     /// The latest failed backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_failure: Option<BackupFailure>,
-    /// The conditions `Ready`, `Stalled`, `Valid`, `BackupOverdue` and `Degraded`, which is true while a backup
-    /// cannot start.
+    /// The conditions `Ready`, `Stalled`, `Valid`, `BackupOverdue` and `Degraded`, which is true
+    /// while a backup cannot start.
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     #[schemars(length(max = 8))]
     #[serde(default)]

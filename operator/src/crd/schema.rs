@@ -1,8 +1,8 @@
-//! Schemas that are written by hand, since the derived ones are too wide or too long.
+//! Hand-written schemas, for types whose derived schemas are too permissive or too large.
 
 use schemars::{Schema, SchemaGenerator, json_schema};
 
-/// A positive quantity such as `20Gi` or `500m`; the stock description alone has 2 KB.
+/// A quantity such as `20Gi` or `500m`. Replaces the standard schema, whose description is 2 KB.
 pub fn quantity(_: &mut SchemaGenerator) -> Schema {
     json_schema!({
         "x-kubernetes-int-or-string": true,
@@ -11,13 +11,13 @@ pub fn quantity(_: &mut SchemaGenerator) -> Schema {
     })
 }
 
-/// Amounts by name, such as `{cpu: 500m, memory: 1Gi}`.
+/// Resource quantities by name, such as `{cpu: 500m, memory: 1Gi}`.
 pub fn amounts(generator: &mut SchemaGenerator) -> Schema {
     let amount = quantity(generator);
     json_schema!({"type": "object", "maxProperties": 8, "additionalProperties": amount})
 }
 
-/// A level of consistency: a count of replicas, or a name.
+/// A consistency level: a number of replicas or a name.
 pub fn level(_: &mut SchemaGenerator) -> Schema {
     json_schema!({
         "x-kubernetes-int-or-string": true,
@@ -28,7 +28,7 @@ pub fn level(_: &mut SchemaGenerator) -> Schema {
     })
 }
 
-/// An object that is kept as it is given.
+/// An object whose fields are preserved without validation.
 pub fn free_form(_: &mut SchemaGenerator) -> Schema {
     json_schema!({"type": "object", "x-kubernetes-preserve-unknown-fields": true, "default": {}})
 }
@@ -39,7 +39,8 @@ pub fn labels(_: &mut SchemaGenerator) -> Schema {
     metadata_map("a-z", &json_schema!({"type": "string", "maxLength": 63, "pattern": pattern}))
 }
 
-/// The same for annotations, whose prefix may have capitals.
+/// Annotations that the API server would accept. Unlike labels, they allow capitals in key
+/// prefixes.
 pub fn annotations(_: &mut SchemaGenerator) -> Schema {
     metadata_map("A-Za-z", &json_schema!({"type": "string"}))
 }
@@ -68,7 +69,7 @@ pub fn atomic(_: &mut SchemaGenerator) -> Schema {
     })
 }
 
-/// Rules of Prometheus, kept as they are given.
+/// Prometheus relabeling rules, preserved without validation.
 pub fn rules(_: &mut SchemaGenerator) -> Schema {
     json_schema!({
         "type": "array",
@@ -78,11 +79,10 @@ pub fn rules(_: &mut SchemaGenerator) -> Schema {
     })
 }
 
-/// Peers of a NetworkPolicy.
 pub fn peers(_: &mut SchemaGenerator) -> Schema {
-    let selector = |what: &str| {
+    let selector = |description: &str| {
         json_schema!({
-            "description": what, "type": "object", "x-kubernetes-preserve-unknown-fields": true,
+            "description": description, "type": "object", "x-kubernetes-preserve-unknown-fields": true,
         })
     };
     json_schema!({

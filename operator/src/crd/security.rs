@@ -17,41 +17,44 @@ use super::KVCluster;
     .message("secretName cannot be combined with peers, clients, extraNames or issuerRef: the Secret \
          defines the names and TLS levels itself"))]
 pub struct TlsSpec {
-    /// Your own Secret in the same namespace, with `tls.crt`, `tls.key` and `ca.crt` as written by `kvasir cert
-    /// node`. All nodes share it and load changes within two minutes. Its optional key `levels` sets the TLS level
-    /// of each port; by default ports accept both plaintext and TLS.
+    /// Your own Secret in the same namespace, with `tls.crt`, `tls.key` and `ca.crt` as written by
+    /// `kvasir cert node`. All nodes share it and load changes within two minutes. Its optional key
+    /// `levels` sets the TLS level of each port; by default ports accept both plaintext and TLS.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub secret_name: Option<String>,
-    /// The cert-manager issuer of the node certificates. If unset, the operator creates a CA for this cluster.
+    /// The cert-manager issuer of the node certificates. If unset, the operator creates a CA for
+    /// this cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub issuer_ref: Option<IssuerRef>,
-    /// TLS level between nodes: Off (plaintext only), Prefer (plaintext or TLS) or Require (mutual TLS only).
-    /// Defaults to Require. A change takes a few minutes and isolates no node. In YAML, put "Off" in quotes.
+    /// TLS level between nodes: Off (plaintext only), Prefer (plaintext or TLS) or Require (mutual
+    /// TLS only). Defaults to Require. A change takes a few minutes and isolates no node. In YAML,
+    /// put "Off" in quotes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peers: Option<TlsLevel>,
-    /// TLS level for HTTP and Redis clients: Off (plaintext only), Prefer (plaintext or TLS) or Require (TLS only).
-    /// Defaults to Prefer.
+    /// TLS level for HTTP and Redis clients: Off (plaintext only), Prefer (plaintext or TLS) or
+    /// Require (TLS only). Defaults to Prefer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clients: Option<TlsLevel>,
-    /// DNS names and IP addresses to add to the node certificate, besides the names that Kubernetes assigns.
+    /// DNS names and IP addresses to add to the node certificate, besides the names that Kubernetes
+    /// assigns.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32), inner(length(min = 1, max = 253)))]
     pub extra_names: Vec<String>,
-    /// Seconds for which a new CA is published to clients before the nodes use it. Defaults to a day. Set 0 to replace a
-    /// compromised CA at once.
+    /// Seconds for which a new CA is published to clients before the nodes use it. Defaults to a
+    /// day. Set 0 to replace a compromised CA at once.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 1_209_600))]
     pub ca_overlap_seconds: Option<i64>,
 }
 
 impl TlsSpec {
-    /// Whether the operator keeps the certificates.
+    /// Whether the operator manages the certificates.
     pub fn is_kept(&self) -> bool {
         self.secret_name.is_none()
     }
 
-    /// The connections that are wanted.
+    /// Returns the desired TLS levels, with defaults applied.
     pub fn levels(&self) -> TlsLevels {
         TlsLevels {
             peers: self.peers.unwrap_or(TlsLevel::Require),
@@ -153,8 +156,9 @@ impl Default for TlsState {
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct AccessSpec {
-    /// Optional Secret in the same namespace with a hand-written access file under the key `access.yaml`. The operator
-    /// checks it and adds the KVUsers. Changes reach the nodes within about two minutes.
+    /// Optional Secret in the same namespace with a hand-written access file under the key
+    /// `access.yaml`. The operator checks it and adds the KVUsers. Changes reach the nodes within
+    /// about two minutes.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     #[schemars(length(min = 1, max = 253))]
     pub secret_name: String,
@@ -164,8 +168,8 @@ pub struct AccessSpec {
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct AccessState {
-    /// Open if any node has no access control, Anonymous if the access file lets clients without credentials reach some
-    /// data, otherwise Locked.
+    /// Open if any node has no access control, Anonymous if the access file lets clients without
+    /// credentials reach some data, otherwise Locked.
     pub mode: AccessMode,
     /// Fingerprint of the current access file, once every serving node has loaded it.
     #[serde(default)]
@@ -194,7 +198,7 @@ pub enum AccessMode {
 }
 
 impl KVCluster {
-    /// The ID that the cluster got when it was formed.
+    /// The ID assigned to the cluster when it was formed.
     pub fn cluster_id(&self) -> Option<&str> {
         self.status.as_ref()?.cluster_id.as_deref()
     }
@@ -202,8 +206,8 @@ impl KVCluster {
     /// Whether the nodes currently accept TLS from clients.
     pub fn serves_tls(&self) -> bool {
         let Some(tls) = &self.spec.tls else { return false };
-        let in_force = self.status.as_ref().and_then(|status| status.tls.as_ref());
-        let level = in_force.map_or(tls.levels().clients, |state| state.clients);
+        let current = self.status.as_ref().and_then(|status| status.tls.as_ref());
+        let level = current.map_or(tls.levels().clients, |state| state.clients);
         !tls.is_kept() || level != TlsLevel::Off
     }
 }

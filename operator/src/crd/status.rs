@@ -1,8 +1,8 @@
-//! What the operator answers: counts, the ring, one row for each node, the journal of the one
-//! operation that may run, and conditions.
+//! The status of a `KVCluster`: counts, the ring, one row per node, the operation in progress (the
+//! *journal*), and conditions.
 //!
-//! Conditions are the interface; `phase` is a word for people, made from them. Everything here is
-//! computed from one observation of one generation.
+//! Programs rely on the conditions, and `phase` is a human-readable summary. The whole status is
+//! computed from one snapshot, and so reflects one `metadata.generation`.
 
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
@@ -12,7 +12,6 @@ use serde::{Deserialize, Serialize};
 
 use super::{AccessState, RestoreStatus, TlsState, schema};
 
-/// Types of conditions.
 pub mod condition {
     /// All desired nodes are ready, no change is in progress, and the cluster is not degraded.
     pub const READY: &str = "Ready";
@@ -24,8 +23,8 @@ pub mod condition {
     pub const DEGRADED: &str = "Degraded";
     /// The cluster has been formed. Never reset, so that a cluster is never formed twice.
     pub const INITIALIZED: &str = "Initialized";
-    /// The spec is valid. While false, the operator changes nothing; if only the API server rejected an object, the
-    /// others are still reconciled.
+    /// The spec is valid. If the operator rejects the spec, it changes nothing. If the API server
+    /// rejects one rendered object, the other objects are still reconciled.
     pub const VALID: &str = "Valid";
     /// `spec.paused` is true.
     pub const PAUSED: &str = "Paused";
@@ -37,9 +36,9 @@ pub mod condition {
     pub const BACKUP_OVERDUE: &str = "BackupOverdue";
     /// The resource cannot become ready until a person acts. Helm and Flux report it as failed.
     pub const STALLED: &str = "Stalled";
-    /// Access was taken away, but a running node may still grant it.
+    /// Access was revoked, but a running node may still grant it.
     pub const REVOCATION_PENDING: &str = "RevocationPending";
-    /// Every type of a `KVCluster`, in the order in which the status lists them.
+    /// The condition types of a `KVCluster`, in the order in which the status lists them.
     pub const ALL: [&str; 11] = [
         READY,
         AVAILABLE,
@@ -54,8 +53,8 @@ pub mod condition {
         STALLED,
     ];
 
-    /// Takes the place of `Ready` once a hibernated cluster has stopped, because Helm and Flux wait
-    /// for as long as `Ready` is false. Also the reason of conditions that are false meanwhile.
+    /// Replaces `Ready` once a hibernated cluster has stopped, because Helm and Flux wait as long
+    /// as `Ready` is false. Also the reason of conditions that are false during hibernation.
     pub const HIBERNATED: &str = "Hibernated";
 }
 
@@ -94,8 +93,8 @@ pub struct KVClusterStatus {
     /// Summary of the latest cluster document reported by the nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ring: Option<RingStatus>,
-    /// Requested size of the smallest PVC. If volumes cannot expand, `spec.storage.size` can be reverted down to
-    /// this size.
+    /// Requested size of the smallest PVC. If volumes cannot expand, `spec.storage.size` can be
+    /// reverted down to this size.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "schema::quantity")]
     pub volume_size: Option<Quantity>,
@@ -104,7 +103,8 @@ pub struct KVClusterStatus {
     #[x_kube(merge_strategy = ListMerge::Map(vec!["nodeID".into()]))]
     #[serde(default)]
     pub node_statuses: Vec<NodeStatus>,
-    /// The operation in progress. The operator records it here before acting, and runs one at a time.
+    /// The operation in progress. The operator records it here before acting, and runs one at a
+    /// time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub operation: Option<Operation>,
     /// Record of the last full repair.
@@ -123,8 +123,9 @@ pub struct KVClusterStatus {
     #[serde(default, skip_serializing_if = "String::is_empty")]
     #[schemars(length(max = 63))]
     pub operator_namespace: String,
-    /// The conditions `Ready` or `Hibernated`, `Available`, `Progressing`, `Degraded`, `Initialized`, `Valid`,
-    /// `Paused`, `RebalancePending`, `RepairOverdue`, `RevocationPending` and `Stalled`.
+    /// The conditions `Ready` or `Hibernated`, `Available`, `Progressing`, `Degraded`,
+    /// `Initialized`, `Valid`, `Paused`, `RebalancePending`, `RepairOverdue`, `RevocationPending`
+    /// and `Stalled`.
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     #[schemars(length(max = 16))]
     #[serde(default)]
@@ -144,8 +145,8 @@ pub struct RingStatus {
     pub members: i32,
     /// Number of partitions in the ring.
     pub partitions: i32,
-    /// Hash of the members, their machines and their shares after the last completed data movement. A rebalance is
-    /// considered only when the current hash differs.
+    /// Hash of the members, their machines and their shares after the last completed data movement.
+    /// A rebalance is considered only when the current hash differs.
     #[serde(default)]
     #[schemars(length(max = 16))]
     pub balanced: String,
@@ -155,7 +156,8 @@ pub struct RingStatus {
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct RepairRecord {
-    /// Hash of the members and their shares at the last full repair. A different hash triggers a new repair.
+    /// Hash of the members and their shares at the last full repair. A different hash triggers a
+    /// new repair.
     #[schemars(length(max = 16))]
     #[serde(default)]
     pub layout: String,
@@ -195,13 +197,15 @@ pub struct NodeStatus {
     /// Machine recorded for the node in the cluster document. Empty if the node is not a member.
     #[schemars(length(max = 253))]
     pub machine: String,
-    /// Up, Suspect or Down for a member, as seen by its peers. Outside for a running node that is not a member.
+    /// Up, Suspect or Down for a member, as seen by its peers. Outside for a running node that is
+    /// not a member.
     pub state: NodeState,
-    /// Time since which the node has been considered down. After a long outage, it stays set until the node is
-    /// repaired.
+    /// Time since which the node has been considered down. After a long outage, it stays set until
+    /// the node is repaired.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub away_since: Option<Time>,
-    /// Time since which the pod's Kubernetes node has not existed and no other has been able to mount its volume.
+    /// Time since which the pod's Kubernetes node has not existed and no other has been able to
+    /// mount its volume.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub worker_gone_since: Option<Time>,
     /// Number of partition replicas that the node owns.
@@ -269,8 +273,8 @@ pub struct Operation {
     #[serde(default)]
     #[schemars(length(max = 36))]
     pub replaces: String,
-    /// True if the operation moves no data. For Join, more nodes follow and the last join moves the data for all of
-    /// them. For Leave, the node owns no data.
+    /// True if the operation moves no data. For Join, more nodes follow and the last join moves the
+    /// data for all of them. For Leave, the node owns no data.
     #[serde(default)]
     pub without_data: bool,
     /// Number of partition replicas to move, once the nodes have planned the operation.
@@ -293,8 +297,8 @@ pub struct Operation {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 100))]
     pub progress_percent: Option<i32>,
-    /// Why the nodes refused the operation with a non-retryable error; otherwise empty. Other reconciliation
-    /// continues.
+    /// Why the nodes refused the operation with a non-retryable error; otherwise empty. Other
+    /// reconciliation continues.
     #[serde(default)]
     #[schemars(length(max = 1024))]
     pub refusal: String,
@@ -309,7 +313,7 @@ pub struct Operation {
 }
 
 impl Operation {
-    /// How far it is, in words; empty where it moves nothing.
+    /// Returns the progress as human-readable text, or an empty string if no move counts are known.
     pub fn moved(&self) -> String {
         let (Some(total), Some(done)) = (self.moves_total, self.moves_done) else {
             return String::new();
@@ -319,7 +323,7 @@ impl Operation {
 }
 
 impl Operation {
-    /// A new operation about nothing yet.
+    /// Creates an operation without an ID or a target.
     pub fn new(kind: OperationType, started_at: Time) -> Self {
         Self {
             id: String::new(),

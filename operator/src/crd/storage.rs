@@ -38,12 +38,12 @@ pub struct Storage {
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct Retention {
-    /// Whether to retain or delete a node's PVC after a scale-down. It is deleted only once the node has been
-    /// removed from the cluster document.
+    /// Whether to retain or delete a node's PVC after a scale-down. It is deleted only once the
+    /// node has been removed from the cluster document.
     #[serde(default)]
     pub when_scaled: Keep,
-    /// Whether to retain or delete the PVCs, the certificates and the admin token when the KVCluster is deleted.
-    /// A new KVCluster of the same name reuses what was retained.
+    /// Whether to retain or delete the PVCs, the certificates and the admin token when the
+    /// KVCluster is deleted. A new KVCluster of the same name reuses what was retained.
     #[serde(default)]
     pub when_deleted: Keep,
 }

@@ -53,13 +53,15 @@ pub struct KVUserSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253), pattern("^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$"))]
     pub secret_name: Option<String>,
-    /// Labels and annotations of the connection Secret, such as those of a tool that copies it to other namespaces.
+    /// Labels and annotations of the connection Secret, such as those of a tool that copies it to
+    /// other namespaces.
     #[serde(default)]
     pub secret_metadata: ObjectMetadata,
     /// Token rotation.
     #[serde(default)]
     pub token: TokenSpec,
-    /// Take the token from an existing Secret instead of generating it. A new value there rotates the token.
+    /// Take the token from an existing Secret instead of generating it. A new value there rotates
+    /// the token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token_from: Option<TokenSource>,
 }
@@ -68,11 +70,12 @@ pub struct KVUserSpec {
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct TokenSource {
-    /// Name of the Secret, in the same namespace. It needs the label `kvasir.dev/token-of` with the user's name.
+    /// Name of the Secret, in the same namespace. It needs the label `kvasir.dev/token-of` with the
+    /// user's name.
     #[schemars(length(min = 1, max = 253), pattern("^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$"))]
     pub secret_name: String,
-    /// Key of the value: a whole token, or a random password of 20 to 256 printable ASCII characters without spaces
-    /// or dots, which becomes the token `kv1.USER.PASSWORD`.
+    /// Key of the value: a whole token, or a random password of 20 to 256 printable ASCII
+    /// characters without spaces or dots, which becomes the token `kv1.USER.PASSWORD`.
     #[serde(default = "default_key")]
     #[schemars(length(min = 1, max = 253))]
     pub key: String,
@@ -115,12 +118,12 @@ pub enum Permission {
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase", default)]
 pub struct TokenSpec {
-    /// Raising this number rotates the token. The connection Secret gets the new one once the nodes accept it.
-    /// Lowering it, as a rollback does, keeps the token.
+    /// Raising this number rotates the token. The connection Secret gets the new one once the nodes
+    /// accept it. Lowering it, as a rollback does, keeps the token.
     #[schemars(range(min = 0))]
     pub revision: i32,
-    /// Seconds for which a replaced token stays valid. Also applies to tokens replaced earlier. With 0, a token
-    /// is revoked at once, before its successor is ready.
+    /// Seconds for which a replaced token stays valid. Also applies to tokens replaced earlier.
+    /// With 0, a token is revoked at once, before its successor is ready.
     #[schemars(range(min = 0, max = 31_536_000))]
     pub overlap_seconds: i64,
 }
@@ -153,8 +156,9 @@ pub struct KVUserStatus {
     /// Time at which the last replaced token is revoked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overlap_ends_at: Option<Time>,
-    /// The condition `Ready`: the nodes enforce this spec, and the connection Secret is up to date. `Stalled`
-    /// appears if the spec must change, and `Hibernated` replaces `Ready` while a change waits for a hibernated cluster.
+    /// The condition `Ready`: the nodes enforce this spec, and the connection Secret is up to date.
+    /// `Stalled` appears if the spec must change, and `Hibernated` replaces `Ready` while a change
+    /// waits for a hibernated cluster.
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     #[schemars(length(max = 8))]
     #[serde(default)]

@@ -4,19 +4,30 @@ use k8s_openapi::api::core::v1::Secret;
 use kube::api::{Api, ListParams};
 use kube::{Client, ResourceExt};
 
-use super::{answered, secrets};
-use crate::access::{self, AccessSeen, Generated, Index, SecretData, Tokens};
-use crate::certificates::{Held, texts};
+use super::{secrets, with_timeout};
+use crate::access::{
+    self, AccessIndex, GeneratedAccessFile, ObservedAccess, SecretData, UserTokens,
+};
+use crate::certificates::{ObservedSecret, texts};
 use crate::crd::{KVBucket, KVCluster, KVUser};
 use crate::render::{self, names};
 
-/// None without `spec.access`.
-pub async fn seen(client: &Client, cluster: &KVCluster) -> Result<Option<AccessSeen>, kube::Error> {
+/// Reads the access file and its sources. Returns `None` without `spec.access`.
+pub async fn observe_access(
+    client: &Client,
+    cluster: &KVCluster,
+) -> Result<Option<ObservedAccess>, kube::Error> {
     let Some(spec) = &cluster.spec.access else { return Ok(None) };
-    // Before its sources: a write is conditional on this version, so it cannot undo a newer revocation.
-    let generated =
-        secrets::of_cluster(client, cluster, names::access(cluster), Generated::read).await?;
-    let written = match spec.secret_name.as_str() {
+    // Read the generated file before its sources. The write is conditional on the version read
+    // here, so a file built from stale sources cannot undo a newer revocation.
+    let generated = secrets::read_for_cluster(
+        client,
+        cluster,
+        names::access(cluster),
+        GeneratedAccessFile::read,
+    )
+    .await?;
+    let handwritten = match spec.secret_name.as_str() {
         "" => Ok(Default::default()),
         name => match secrets::get(client, cluster, name).await? {
             None => Err("it does not exist".to_owned()),
@@ -28,23 +39,32 @@ pub async fn seen(client: &Client, cluster: &KVCluster) -> Result<Option<AccessS
     let applies = |user: &KVUser| {
         user.spec.cluster == names::cluster(cluster) && user.metadata.deletion_timestamp.is_none()
     };
-    let users = match answered(api.list(&ListParams::default())).await {
+    let users = match with_timeout(api.list(&ListParams::default())).await {
         Ok(list) => Ok(list.into_iter().filter(applies).collect()),
-        // CRDs and Roles that are managed separately may predate KVUser.
+        // The CRDs (404) or the operator's Role (403) may be managed separately and predate KVUser.
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(Vec::new()),
         Err(kube::Error::Api(status)) if status.code == 403 => Err(status.message),
         Err(error) => return Err(error),
     };
-    Ok(Some(AccessSeen { written, users, generated }))
+    Ok(Some(ObservedAccess { handwritten, users, generated }))
 }
 
-/// The index of the access file that the nodes mount.
-pub async fn index(client: &Client, cluster: &KVCluster) -> Result<Option<Index>, kube::Error> {
-    Ok(secrets::get(client, cluster, &names::access(cluster)).await?.as_ref().and_then(Index::read))
+/// Reads the index of the access file that the nodes mount.
+pub async fn index(
+    client: &Client,
+    cluster: &KVCluster,
+) -> Result<Option<AccessIndex>, kube::Error> {
+    Ok(secrets::get(client, cluster, &names::access(cluster))
+        .await?
+        .as_ref()
+        .and_then(AccessIndex::read))
 }
 
-/// A user's token Secret and connection Secret.
-pub async fn of_user(client: &Client, user: &KVUser) -> Result<[Held<SecretData>; 2], kube::Error> {
+/// Reads a user's token Secret and connection Secret.
+pub async fn user_secrets(
+    client: &Client,
+    user: &KVUser,
+) -> Result<[ObservedSecret<SecretData>; 2], kube::Error> {
     let data = |secret: &Secret| {
         Some(
             texts(secret)
@@ -53,12 +73,19 @@ pub async fn of_user(client: &Client, user: &KVUser) -> Result<[Held<SecretData>
                 .collect(),
         )
     };
-    let read =
-        |name| secrets::held(client, user, name, |live| render::user::taken(user, live), data);
+    let read = |name| {
+        secrets::read_managed(
+            client,
+            user,
+            name,
+            |live| render::user::has_other_owner(user, live),
+            data,
+        )
+    };
     Ok([read(names::user_tokens(user)).await?, read(names::connection(user)).await?])
 }
 
-/// The token that `spec.tokenFrom` names, or why it cannot be used.
+/// Reads the token that `spec.tokenFrom` names. The inner error explains why it is unusable.
 pub async fn supplied_token(
     client: &Client,
     user: &KVUser,
@@ -68,18 +95,20 @@ pub async fn supplied_token(
     Ok(Some(access::supplied_token(&user.name_any(), source, secret.as_ref())))
 }
 
-/// The KVBuckets beside a user that has a token, but has not been ready on this cluster; otherwise none.
+/// Lists the namespace's KVBuckets if the user has a token but has not yet been ready on this
+/// cluster. Otherwise returns an empty list.
 pub async fn buckets(
     client: &Client,
     user: &KVUser,
     cluster: Option<&KVCluster>,
-    tokens: &Held<SecretData>,
+    tokens: &ObservedSecret<SecretData>,
 ) -> Result<Vec<KVBucket>, kube::Error> {
-    let current = tokens.content.as_ref().and_then(Tokens::read).and_then(|tokens| tokens.current);
-    let known = user.status.as_ref().and_then(|status| status.cluster_id.as_deref());
-    if current.is_none() || known == cluster.and_then(KVCluster::cluster_id) {
+    let current =
+        tokens.content.as_ref().and_then(UserTokens::read).and_then(|tokens| tokens.current);
+    let ready_cluster_id = user.status.as_ref().and_then(|status| status.cluster_id.as_deref());
+    if current.is_none() || ready_cluster_id == cluster.and_then(KVCluster::cluster_id) {
         return Ok(Vec::new());
     }
     let api: Api<KVBucket> = Api::namespaced(client.clone(), &user.namespace().unwrap_or_default());
-    Ok(answered(api.list(&ListParams::default())).await?.items)
+    Ok(with_timeout(api.list(&ListParams::default())).await?.items)
 }

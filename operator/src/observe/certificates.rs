@@ -1,26 +1,31 @@
-//! The Secrets with the certificates that the operator keeps. Private keys are left where they are.
+//! Reads the Secrets of operator-managed certificates. The snapshot gets no private keys.
 
 use kube::Client;
 
-use super::secrets::of_cluster;
-use crate::certificates::{Certificates, ForNodes, Source, is_own};
+use super::secrets::read_for_cluster;
+use crate::certificates::{
+    CertificateSource, NodeCertificates, ObservedCertificates, is_self_issued,
+};
 use crate::crd::KVCluster;
 use crate::render::names;
 
-/// What they hold; none where the operator keeps no certificates.
-pub async fn seen(
+/// Returns `None` if the operator does not manage the certificates.
+pub async fn observe_certificates(
     client: &Client,
     cluster: &KVCluster,
-) -> Result<Option<Certificates>, kube::Error> {
+) -> Result<Option<ObservedCertificates>, kube::Error> {
     if !cluster.spec.tls.as_ref().is_some_and(|tls| tls.is_kept()) {
         return Ok(None);
     }
-    let own = is_own(cluster);
-    let name = if own { names::authority(cluster) } else { names::issued(cluster) };
+    let self_issued = is_self_issued(cluster);
+    let name = if self_issued { names::ca_secret(cluster) } else { names::issued_secret(cluster) };
     let mut source =
-        of_cluster(client, cluster, name, |secret| Source::read(cluster, secret)).await?;
-    // What cert-manager keeps belongs to it.
-    source.taken &= own;
-    let nodes = of_cluster(client, cluster, names::certificates(cluster), ForNodes::read).await?;
-    Ok(Some(Certificates { source, nodes }))
+        read_for_cluster(client, cluster, name, |secret| CertificateSource::read(cluster, secret))
+            .await?;
+    // The Secret that cert-manager issues is expected to belong to cert-manager.
+    source.has_other_owner &= self_issued;
+    let nodes =
+        read_for_cluster(client, cluster, names::tls_secret(cluster), NodeCertificates::read)
+            .await?;
+    Ok(Some(ObservedCertificates { source, nodes }))
 }

@@ -1,102 +1,104 @@
-//! Asks the nodes for their state.
+//! Queries the nodes for their state.
 
 use futures_util::stream::{self, StreamExt};
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{Api, ListParams};
 use kube::{Client, ResourceExt};
-use kvasir_core::access::Cluster;
-use kvasir_core::admin_api::BucketAnswer;
-use kvasir_core::admin_api::problem::code;
+use kvasir_admin_api::BucketResponse;
+use kvasir_admin_api::problem::code;
+use kvasir_core::access::ClusterRole;
 
 use super::secrets::Credentials;
-use super::{Eyes, answered, condition};
-use crate::access::AccessSeen;
+use super::{ObserveContext, condition, with_timeout};
+use crate::access::ObservedAccess;
 use crate::crd::{KVCluster, OperationType};
-use crate::node_admin::{AskError, NodeAdmin};
+use crate::node_admin::{AdminError, NodeAdmin};
 use crate::render::names;
-use crate::snapshot::{NodeAnswer, NodeSeen, OperationSeen, PodSeen};
+use crate::snapshot::{NodeResponse, ObservedNode, ObservedOperation, ObservedPod};
 
-/// Nodes that are asked at once.
-const AT_ONCE: usize = 64;
-/// Nodes that are tried for a request that any of them can answer.
-const TRIES: usize = 3;
+const MAX_CONCURRENT_QUERIES: usize = 64;
+/// Number of nodes to try for a request that any node can serve.
+const MAX_NODES_TRIED: usize = 3;
 
-/// The pods with the answers of their nodes. The admin token is sent only where it is required, so that a broken
-/// certificate does not hide the state of a node.
-pub async fn ask_all(
-    eyes: &Eyes<'_>,
+/// Queries the node in each pod, and returns the pods with the responses. The admin token is sent
+/// only if required, because it uses TLS, and a broken certificate would then hide a node's state.
+pub async fn query_all(
+    context: &ObserveContext<'_>,
     cluster: &KVCluster,
-    access: Option<&AccessSeen>,
-    mut pods: Vec<PodSeen>,
-) -> Result<Vec<PodSeen>, kube::Error> {
-    let (operation, repairs) = (asked_for(cluster), is_repair(cluster));
+    access: Option<&ObservedAccess>,
+    mut pods: Vec<ObservedPod>,
+) -> Result<Vec<ObservedPod>, kube::Error> {
+    let (operation, query_repair) = (posted_operation_id(cluster), is_repair(cluster));
     let operation = operation.as_deref();
     let file = access.and_then(|access| access.generated.content.as_ref());
-    let is_closed = file.is_some_and(|file| file.anonymous().cluster == Cluster::None);
-    if !is_closed {
-        let asked = pods.into_iter().map(|pod| ask(eyes.nodes, pod, operation, repairs));
-        pods = stream::iter(asked).buffered(AT_ONCE).collect().await;
+    let requires_token = file.is_some_and(|file| file.anonymous().cluster == ClusterRole::None);
+    if !requires_token {
+        let queries =
+            pods.into_iter().map(|pod| query_node(context.nodes, pod, operation, query_repair));
+        pods = stream::iter(queries).buffered(MAX_CONCURRENT_QUERIES).collect().await;
     }
-    let needs_token =
-        |pod: &PodSeen| pod.running && (is_closed || matches!(pod.node, NodeSeen::Denied(_)));
+    let needs_token = |pod: &ObservedPod| {
+        pod.running && (requires_token || matches!(pod.node, ObservedNode::Denied(_)))
+    };
     if !pods.iter().any(needs_token) {
         return Ok(pods);
     }
-    let credentials = &Credentials::read(eyes.client, cluster).await?;
-    let asked = pods.into_iter().map(|pod| async move {
+    let credentials = &Credentials::read(context.client, cluster).await?;
+    let queries = pods.into_iter().map(|pod| async move {
         if !needs_token(&pod) {
             return pod;
         }
         let host = (!pod.tls_secret.is_empty()).then(|| names::service_host(cluster));
-        match credentials.client(eyes.nodes, host.as_deref()) {
-            Ok(nodes) => ask(&nodes, pod, operation, repairs).await,
-            Err(why) => PodSeen { node: NodeSeen::Denied(why), ..pod },
+        match credentials.client(context.nodes, host.as_deref()) {
+            Ok(nodes) => query_node(&nodes, pod, operation, query_repair).await,
+            Err(reason) => ObservedPod { node: ObservedNode::Denied(reason), ..pod },
         }
     });
-    Ok(stream::iter(asked).buffered(AT_ONCE).collect().await)
+    Ok(stream::iter(queries).buffered(MAX_CONCURRENT_QUERIES).collect().await)
 }
 
 /// A bucket's settings, and the node that reported them.
-pub struct BucketSeen {
-    pub answer: BucketAnswer,
+pub struct ObservedBucket {
+    pub response: BucketResponse,
     pub nodes: NodeAdmin,
     pub ip: String,
 }
 
-/// Reads a bucket's settings from a ready node. The inner error says why none answered.
-pub async fn bucket(
+/// Reads a bucket's settings from a ready node. The inner error explains why no node responded.
+pub async fn read_bucket(
     client: &Client,
     nodes: &NodeAdmin,
     cluster: &KVCluster,
     name: &str,
-) -> Result<Result<BucketSeen, String>, kube::Error> {
+) -> Result<Result<ObservedBucket, String>, kube::Error> {
     let host = cluster.serves_tls().then(|| names::service_host(cluster));
     let nodes = match Credentials::read(client, cluster).await?.client(nodes, host.as_deref()) {
         Ok(nodes) => nodes.on_port(names::HTTP),
-        Err(why) => return Ok(Err(why)),
+        Err(reason) => return Ok(Err(reason)),
     };
     let api: Api<Pod> = Api::namespaced(client.clone(), &cluster.namespace().unwrap_or_default());
     let pods =
-        answered(api.list(&ListParams::default().labels(&names::selector_text(cluster)))).await?;
+        with_timeout(api.list(&ListParams::default().labels(&names::selector_text(cluster))))
+            .await?;
     let is_ready = |pod: &Pod| condition(pod, "Ready").is_some_and(|ready| ready.status == "True");
     let ips: Vec<String> = pods
         .into_iter()
         .filter(is_ready)
         .filter_map(|pod| pod.status?.pod_ip)
-        .take(TRIES)
+        .take(MAX_NODES_TRIED)
         .collect();
-    let mut why = "no node is ready".to_owned();
+    let mut reason = "no node is ready".to_owned();
     for ip in ips {
         match nodes.bucket(&ip, name, None).await {
-            Ok(answer) => return Ok(Ok(BucketSeen { answer, nodes, ip })),
-            Err(error) => why = error.to_string(),
+            Ok(response) => return Ok(Ok(ObservedBucket { response, nodes, ip })),
+            Err(error) => reason = error.to_string(),
         }
     }
-    Ok(Err(why))
+    Ok(Err(reason))
 }
 
-/// The id in the journal, if it is one that nodes know.
-fn asked_for(cluster: &KVCluster) -> Option<String> {
+/// Returns the ID of `status.operation`, if that is a kind of operation that the nodes execute.
+fn posted_operation_id(cluster: &KVCluster) -> Option<String> {
     let operation = cluster.status.as_ref()?.operation.as_ref()?;
     let posted = matches!(
         operation.kind,
@@ -110,47 +112,48 @@ fn asked_for(cluster: &KVCluster) -> Option<String> {
     posted.then(|| operation.id.clone())
 }
 
-/// Is it a repair, whose progress every node tells of itself?
 fn is_repair(cluster: &KVCluster) -> bool {
     let journal = cluster.status.as_ref().and_then(|status| status.operation.as_ref());
     journal.is_some_and(|operation| operation.kind == OperationType::Repair)
 }
 
-/// The pod with what its node says, if it runs.
-async fn ask(
+/// Queries the pod's node if it is running, and returns the pod with the result.
+async fn query_node(
     nodes: &NodeAdmin,
-    mut seen: PodSeen,
+    mut pod: ObservedPod,
     operation: Option<&str>,
-    repairs: bool,
-) -> PodSeen {
-    if let (Some(ip), true) = (seen.ip.clone(), seen.running) {
-        seen.node = match nodes.status(&ip).await {
-            Err(AskError::Refused { problem, .. }) if [401, 403].contains(&problem.status) => {
-                NodeSeen::Denied(problem.to_string())
+    query_repair: bool,
+) -> ObservedPod {
+    if let (Some(ip), true) = (pod.ip.clone(), pod.running) {
+        pod.node = match nodes.status(&ip).await {
+            Err(AdminError::Refused { problem, .. }) if [401, 403].contains(&problem.status) => {
+                ObservedNode::Denied(problem.to_string())
             }
-            Err(error) => NodeSeen::Silent(error.to_string()),
+            Err(error) => ObservedNode::Unreachable(error.to_string()),
             Ok(status) => {
                 let operation = match operation {
-                    Some(id) => known(nodes.operation(&ip, id).await),
-                    None => OperationSeen::Unasked,
+                    Some(id) => observed_operation(nodes.operation(&ip, id).await),
+                    None => ObservedOperation::NotQueried,
                 };
-                let repair = match repairs {
+                let repair = match query_repair {
                     true => nodes.repair(&ip).await.ok().map(Box::new),
                     false => None,
                 };
-                NodeSeen::Answered(Box::new(NodeAnswer { status, operation, repair }))
+                ObservedNode::Responded(Box::new(NodeResponse { status, operation, repair }))
             }
         };
     }
-    seen
+    pod
 }
 
-fn known(answer: Result<kvasir_core::admin_api::OperationStatus, AskError>) -> OperationSeen {
-    match answer {
-        Ok(status) => OperationSeen::Known(Box::new(status)),
-        Err(AskError::Refused { problem, .. }) if problem.code == code::UNKNOWN_OPERATION => {
-            OperationSeen::Unknown
+fn observed_operation(
+    response: Result<kvasir_admin_api::OperationStatus, AdminError>,
+) -> ObservedOperation {
+    match response {
+        Ok(status) => ObservedOperation::Known(Box::new(status)),
+        Err(AdminError::Refused { problem, .. }) if problem.code == code::UNKNOWN_OPERATION => {
+            ObservedOperation::Unknown
         }
-        Err(error) => OperationSeen::Failed(error.to_string()),
+        Err(error) => ObservedOperation::Failed(error.to_string()),
     }
 }

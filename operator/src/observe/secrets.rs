@@ -1,4 +1,4 @@
-//! Reads Secrets, among them the credentials with which the operator reads from nodes.
+//! Reads Secrets, including the operator's credentials for the nodes.
 
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::Api;
@@ -6,59 +6,61 @@ use kube::{Client, ResourceExt};
 use kvasir_client::Tls;
 use serde_json::{Value, json};
 
-use super::answered;
-use crate::certificates::{Held, believed, texts};
+use super::with_timeout;
+use crate::certificates::{ObservedSecret, texts, trusted_cas};
 use crate::crd::KVCluster;
 use crate::node_admin::NodeAdmin;
 use crate::render::{compare, names};
 
-/// A Secret in the namespace of `beside`.
+/// Reads a Secret in the namespace of `resource`.
 pub async fn get(
     client: &Client,
-    beside: &impl ResourceExt,
+    resource: &impl ResourceExt,
     name: &str,
 ) -> Result<Option<Secret>, kube::Error> {
-    let api: Api<Secret> = Api::namespaced(client.clone(), &beside.namespace().unwrap_or_default());
-    answered(api.get_opt(name)).await
+    let api: Api<Secret> =
+        Api::namespaced(client.clone(), &resource.namespace().unwrap_or_default());
+    with_timeout(api.get_opt(name)).await
 }
 
-/// A Secret that the operator may have to write.
-pub async fn held<T>(
+/// Reads a Secret, with the version and ownership that the operator needs to write it.
+pub async fn read_managed<T>(
     client: &Client,
-    beside: &impl ResourceExt,
+    resource: &impl ResourceExt,
     name: String,
-    taken: impl Fn(&Value) -> bool,
+    is_foreign: impl Fn(&Value) -> bool,
     read: impl Fn(&Secret) -> Option<T>,
-) -> Result<Held<T>, kube::Error> {
-    let there = get(client, beside, &name).await?;
-    Ok(Held {
+) -> Result<ObservedSecret<T>, kube::Error> {
+    let live = get(client, resource, &name).await?;
+    Ok(ObservedSecret {
         name,
-        version: there.as_ref().and_then(ResourceExt::resource_version).unwrap_or_default(),
-        taken: there.as_ref().is_some_and(|there| taken(&json!({"metadata": there.metadata}))),
-        content: there.as_ref().and_then(read),
-        metadata: there.map(|there| there.metadata).unwrap_or_default(),
+        resource_version: live.as_ref().and_then(ResourceExt::resource_version).unwrap_or_default(),
+        has_other_owner: live
+            .as_ref()
+            .is_some_and(|live| is_foreign(&json!({"metadata": live.metadata}))),
+        content: live.as_ref().and_then(read),
+        metadata: live.map(|live| live.metadata).unwrap_or_default(),
     })
 }
 
-/// The same for a Secret of a cluster.
-pub async fn of_cluster<T>(
+pub async fn read_for_cluster<T>(
     client: &Client,
     cluster: &KVCluster,
     name: String,
     read: impl Fn(&Secret) -> Option<T>,
-) -> Result<Held<T>, kube::Error> {
-    held(client, cluster, name, |live| compare::taken(cluster, live), read).await
+) -> Result<ObservedSecret<T>, kube::Error> {
+    read_managed(client, cluster, name, |live| compare::has_other_owner(cluster, live), read).await
 }
 
-/// The CA certificates by which clients verify the nodes.
-pub async fn ca(client: &Client, cluster: &KVCluster) -> Result<Option<String>, kube::Error> {
+/// Reads the CA certificates with which clients verify the nodes.
+pub async fn read_ca(client: &Client, cluster: &KVCluster) -> Result<Option<String>, kube::Error> {
     let Some(tls) = &cluster.spec.tls else { return Ok(None) };
-    let name = tls.secret_name.clone().unwrap_or_else(|| names::certificates(cluster));
-    let secret = of_cluster(client, cluster, name, believed).await?;
-    Ok(secret.content.filter(|_| !(secret.taken && tls.is_kept())))
+    let name = tls.secret_name.clone().unwrap_or_else(|| names::tls_secret(cluster));
+    let secret = read_for_cluster(client, cluster, name, trusted_cas).await?;
+    Ok(secret.content.filter(|_| !(secret.has_other_owner && tls.is_kept())))
 }
 
-/// The admin token and the CA of a cluster, as far as they exist.
+/// The admin token and the CA of a cluster. Either may be missing.
 pub struct Credentials {
     token: Option<String>,
     ca: Option<String>,
@@ -67,20 +69,21 @@ pub struct Credentials {
 impl Credentials {
     pub async fn read(client: &Client, cluster: &KVCluster) -> Result<Self, kube::Error> {
         let token = |secret: &Secret| Some(texts(secret).get(names::TOKEN)?.trim().to_owned());
-        let secret = of_cluster(client, cluster, names::token_secret(cluster), token).await?;
-        Ok(Self { token: secret.content.filter(|_| !secret.taken), ca: ca(client, cluster).await? })
+        let secret = read_for_cluster(client, cluster, names::token_secret(cluster), token).await?;
+        Ok(Self {
+            token: secret.content.filter(|_| !secret.has_other_owner),
+            ca: read_ca(client, cluster).await?,
+        })
     }
 
-    /// A client that sends the token; with `host`, only over TLS to a node that has this name.
-    ///
-    /// # Errors
-    /// What is missing.
+    /// Returns a client that sends the token. With `host`, it connects only over TLS, to a node
+    /// whose certificate has that name. Fails if the token or the CA is missing.
     pub fn client(&self, nodes: &NodeAdmin, host: Option<&str>) -> Result<NodeAdmin, String> {
         let nodes =
             nodes.clone().authenticated(self.token.as_ref().ok_or("the admin token is missing")?);
         let Some(host) = host else { return Ok(nodes) };
         let ca = self.ca.as_ref().ok_or("the nodes' ca.crt is missing")?;
         let tls = Tls::new(ca.as_bytes(), None).and_then(|tls| tls.for_name(host));
-        Ok(nodes.encrypted(tls.map_err(|why| format!("the nodes' ca.crt: {why}"))?))
+        Ok(nodes.encrypted(tls.map_err(|error| format!("the nodes' ca.crt: {error}"))?))
     }
 }

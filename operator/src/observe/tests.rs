@@ -1,10 +1,10 @@
-//! What is read off a pod and a claim, from objects as the API server gives them.
+//! Tests the conversion of pods and PVCs, as the API server returns them, into observed state.
 
 use serde_json::{Value, json};
 
 use super::*;
 
-fn pod(status: Value) -> PodSeen {
+fn pod(status: Value) -> ObservedPod {
     let pod = serde_json::from_value(json!({
         "metadata": {
             "name": "demo-r1-12", "namespace": "prod", "uid": "p-1",
@@ -23,7 +23,7 @@ fn pod(status: Value) -> PodSeen {
         "status": status,
     }))
     .unwrap();
-    of_pod(&pod, "2026-01-01T00:01:00Z".parse().unwrap())
+    observe_pod(&pod, "2026-01-01T00:01:00Z".parse().unwrap())
 }
 
 fn state(state: Value) -> Value {
@@ -34,42 +34,45 @@ fn state(state: Value) -> Value {
 }
 
 #[test]
-fn a_running_pod_is_read_with_its_identities() {
+fn running_pod_is_observed_with_its_identifiers() {
     let mut status = state(json!({"running": {"startedAt": "2026-01-01T00:00:10Z"}}));
     status["conditions"] = json!([
         {"type": "Ready", "status": "True", "lastTransitionTime": "2026-01-01T00:00:20Z"},
     ]);
-    let seen = pod(status);
-    assert_eq!((seen.rack.as_str(), seen.ordinal, seen.uid.as_str()), ("r1", 12, "p-1"));
-    assert_eq!((seen.age.as_secs(), seen.ready_for.unwrap().as_secs()), (60, 40));
-    assert!(seen.running && !seen.deleting && seen.trouble.is_none());
+    let observed = pod(status);
     assert_eq!(
-        (seen.volume.as_str(), seen.config_map.as_str()),
+        (observed.rack.as_str(), observed.ordinal, observed.uid.as_str()),
+        ("r1", 12, "p-1")
+    );
+    assert_eq!((observed.age.as_secs(), observed.ready_for.unwrap().as_secs()), (60, 40));
+    assert!(observed.running && !observed.deleting && observed.failure_reason.is_none());
+    assert_eq!(
+        (observed.volume.as_str(), observed.config_map.as_str()),
         ("data-demo-r1-12", "demo-config-1")
     );
-    assert_eq!((seen.inputs.as_str(), seen.worker.as_str()), ("abc", "w1"));
-    assert_eq!(seen.ip.as_deref(), Some("10.0.0.7"));
+    assert_eq!((observed.inputs_hash.as_str(), observed.kube_node.as_str()), ("abc", "w1"));
+    assert_eq!(observed.ip.as_deref(), Some("10.0.0.7"));
 }
 
 #[test]
-fn trouble_is_told_and_mere_waiting_is_not() {
-    let waiting = |reason: &str| pod(state(json!({"waiting": {"reason": reason}}))).trouble;
+fn failure_reason_ignores_normal_startup() {
+    let waiting = |reason: &str| pod(state(json!({"waiting": {"reason": reason}}))).failure_reason;
     assert_eq!(waiting("ContainerCreating"), None);
     assert_eq!(waiting("ImagePullBackOff").as_deref(), Some("ImagePullBackOff"));
     let ended = state(json!({"terminated": {"exitCode": 65, "reason": "Error"}}));
-    assert_eq!(pod(ended).trouble.as_deref(), Some("Error (exit code 65)"));
-    let homeless = json!({"conditions": [{
+    assert_eq!(pod(ended).failure_reason.as_deref(), Some("Error (exit code 65)"));
+    let unschedulable = json!({"conditions": [{
         "type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": "no room",
     }]});
-    let seen = pod(homeless);
-    assert_eq!(seen.unplaced, "no room");
-    assert_eq!(seen.trouble.as_deref(), Some("Unschedulable"));
-    assert!(!seen.running && seen.ready_for.is_none() && seen.ip.is_none());
-    assert_eq!(pod(json!({})).trouble, None);
+    let observed = pod(unschedulable);
+    assert_eq!(observed.scheduler_message, "no room");
+    assert_eq!(observed.failure_reason.as_deref(), Some("Unschedulable"));
+    assert!(!observed.running && observed.ready_for.is_none() && observed.ip.is_none());
+    assert_eq!(pod(json!({})).failure_reason, None);
 }
 
 #[test]
-fn a_claim_is_owned_only_by_this_very_cluster() {
+fn pvc_ownership_is_matched_by_uid() {
     let cluster = |uid: &str| -> KVCluster {
         serde_json::from_value(json!({
             "apiVersion": "kvasir.dev/v1alpha1", "kind": "KVCluster",
@@ -94,11 +97,11 @@ fn a_claim_is_owned_only_by_this_very_cluster() {
         ]},
     }))
     .unwrap();
-    let seen = volume(&cluster("u-1"), &claim);
-    assert!(seen.owned && !seen.deleting);
-    assert_eq!((seen.ordinal, seen.requested.0.as_str()), (3, "1Gi"));
-    assert_eq!(seen.capacity.unwrap().0, "2Gi");
-    assert_eq!(seen.resize, "Resizing; ControllerResizeError: quota is used up");
-    let of_another = volume(&cluster("u-2"), &claim);
-    assert!(!of_another.owned && of_another.deleting, "it goes with the other");
+    let observed = volume(&cluster("u-1"), &claim);
+    assert!(observed.owned && !observed.deleting);
+    assert_eq!((observed.ordinal, observed.requested.0.as_str()), (3, "1Gi"));
+    assert_eq!(observed.capacity.unwrap().0, "2Gi");
+    assert_eq!(observed.resize_status, "Resizing; ControllerResizeError: quota is used up");
+    let foreign = volume(&cluster("u-2"), &claim);
+    assert!(!foreign.owned && foreign.deleting, "it is deleted with the other cluster");
 }

@@ -1,8 +1,8 @@
-//! The access file of a cluster: the hand-written one plus the KVUsers.
+//! Plans a cluster's access file, which merges two sources: a hand-written file and the KVUsers.
 //!
-//! Only a valid file reaches the nodes, so a pod can always restart. While one source cannot be used, its users stay as
-//! they were and the other source still applies. The file is written before anything else is read or planned, so that
-//! no other field or failure can delay a revocation.
+//! Only a valid file reaches the nodes, so a pod can always restart. While one source is unusable,
+//! its users stay as they were and the other source still applies. The file is written before
+//! anything else is read or planned, so that no other field or failure can delay a revocation.
 
 use std::collections::BTreeMap;
 
@@ -10,38 +10,38 @@ use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use kvasir_config::AccessFile;
 
-use super::conditions::holding;
-use super::{Refusal, Step};
-use crate::access::{self, AccessSeen, Generated};
+use super::conditions::find_true;
+use super::{Blocker, Step};
+use crate::access::{self, GeneratedAccessFile, ObservedAccess};
 use crate::crd::{AccessMode, AccessState, KVCluster, KVUser, NodeStatus, condition};
 use crate::render::{self, names};
-use crate::snapshot::{PodSeen, Snapshot};
+use crate::snapshot::{ObservedPod, Snapshot};
 
 const SECRET_MAX_BYTES: usize = 1 << 20;
 
-/// The file as it should be, with only the users that are `allowed`. None until there has been a valid hand-written
-/// one: its users would be locked out.
-fn merged(
-    seen: &AccessSeen,
+/// Builds the desired file, with only the `allowed` users. Returns `None` if the hand-written file
+/// is unusable and there is no earlier version of it, because its users would be locked out.
+fn merge_users(
+    observed: &ObservedAccess,
     allowed: impl Fn(&str) -> bool,
     now: Timestamp,
-) -> Option<Result<Generated, String>> {
-    let present = seen.generated.content.as_ref();
+) -> Option<Result<GeneratedAccessFile, String>> {
+    let current_file = observed.generated.content.as_ref();
     let previous = |managed: bool| {
-        let present = present?;
-        let mut users = present.file.users.clone();
-        users.retain(|name, _| present.index.is_managed(name) == managed);
+        let current_file = current_file?;
+        let mut users = current_file.file.users.clone();
+        users.retain(|name, _| current_file.index.is_managed(name) == managed);
         Some(users)
     };
     let entry = |user: &KVUser| {
         let hashes = &user.status.as_ref()?.token_hashes;
         Some((user.name_any(), access::entry(user, hashes).ok().filter(|_| !hashes.is_empty())?))
     };
-    let mut users = match &seen.written {
+    let mut users = match &observed.handwritten {
         Ok(file) => file.users.clone(),
         Err(_) => previous(false)?,
     };
-    let mut managed: BTreeMap<_, _> = match &seen.users {
+    let mut managed: BTreeMap<_, _> = match &observed.users {
         Ok(all) => all.iter().filter_map(entry).collect(),
         Err(_) => previous(true).unwrap_or_default(),
     };
@@ -49,9 +49,9 @@ fn merged(
     let names = managed.keys().cloned().collect();
     users.extend(managed);
     users.retain(|name, _| allowed(name));
-    Some(Generated::new(AccessFile { users }, &names).and_then(|file| {
-        let file = match present {
-            Some(present) => file.after(present, now),
+    Some(GeneratedAccessFile::new(AccessFile { users }, &names).and_then(|file| {
+        let file = match current_file {
+            Some(current_file) => file.into_successor_of(current_file, now),
             None => file,
         };
         match file.data().values().map(String::len).sum::<usize>() {
@@ -61,53 +61,56 @@ fn merged(
     }))
 }
 
-/// The next version of the file, if it is out of date.
-fn update(seen: &AccessSeen, now: Timestamp) -> Option<Generated> {
-    let whole = merged(seen, |_| true, now)?;
-    let Some(present) = &seen.generated.content else { return whole.ok() };
-    // If the new users do not fit, the others can still lose their access.
-    let known = || merged(seen, |name| present.file.users.contains_key(name), now)?.ok();
-    whole.ok().or_else(known).filter(|next| next != present)
+/// Returns the next version of the file, if the current one is out of date.
+fn next_version(observed: &ObservedAccess, now: Timestamp) -> Option<GeneratedAccessFile> {
+    let with_all_users = merge_users(observed, |_| true, now)?;
+    let Some(current_file) = &observed.generated.content else { return with_all_users.ok() };
+    // If new users make the file too large, leave them out so that revocations still apply.
+    let with_existing_users =
+        || merge_users(observed, |name| current_file.file.users.contains_key(name), now)?.ok();
+    with_all_users.ok().or_else(with_existing_users).filter(|next| next != current_file)
 }
 
-/// Writes the file if it is out of date.
-pub fn step(cluster: &KVCluster, seen: &AccessSeen, now: Timestamp) -> Option<Step> {
-    let secret = Some(&seen.generated).filter(|secret| !secret.taken)?;
+/// Returns the step that writes the file, if it is out of date.
+pub fn step(cluster: &KVCluster, observed: &ObservedAccess, now: Timestamp) -> Option<Step> {
+    let secret = Some(&observed.generated).filter(|secret| !secret.has_other_owner)?;
     Some(Step::WriteAccess {
-        data: update(seen, now)?.data(),
+        data: next_version(observed, now)?.data(),
         secret: Box::new(secret.or_new(render::secret(cluster, &secret.name))),
-        instead_of: secret.version.clone(),
+        expected_version: secret.resource_version.clone(),
     })
 }
 
 /// Whether a new pod would have no access file to mount.
-pub fn is_missing(seen: &Snapshot) -> bool {
-    let Some(AccessSeen { generated, .. }) = &seen.access else { return false };
-    generated.taken || generated.content.is_none()
+pub fn is_missing(snapshot: &Snapshot) -> bool {
+    let Some(ObservedAccess { generated, .. }) = &snapshot.access else { return false };
+    generated.has_other_owner || generated.content.is_none()
 }
 
-/// Access that was taken away, but may still work.
+/// Access that was revoked, but may still work.
 pub struct PendingRevocation {
     pub since: Timestamp,
     pub reason: &'static str,
     pub message: String,
 }
 
-/// The revocation that has been pending the longest. Unlike a new token, it concerns every running node: one that has
-/// left the Service keeps its open connections, and one whose pod was deleted by force may still run.
-pub fn pending_revocation(seen: &Snapshot) -> Option<PendingRevocation> {
-    let access = seen.access.as_ref()?;
-    let (name, present) = (&access.generated.name, access.generated.content.as_ref());
-    let status = seen.cluster.status.as_ref()?;
-    let noticed = holding(&status.conditions, condition::REVOCATION_PENDING)
-        .map_or(seen.now, |pending| pending.last_transition_time.0);
-    // Nothing is known about a version that is not in the history.
-    let revoked_since =
-        |loaded: &str| match present.and_then(|file| Some((file, file.index.age_of(loaded)?))) {
-            Some((file, age)) => file.index.first_revocation(age),
-            None => Some(noticed),
-        };
-    let running = seen.pods.values().filter(|pod| pod.running && pod.access_secret == *name);
+/// Returns the oldest revocation that some node may not enforce yet. Every running node counts: one
+/// that has left the Service keeps its open connections, and one whose pod was force-deleted may
+/// still run.
+pub fn pending_revocation(snapshot: &Snapshot) -> Option<PendingRevocation> {
+    let access = snapshot.access.as_ref()?;
+    let (name, current_file) = (&access.generated.name, access.generated.content.as_ref());
+    let status = snapshot.cluster.status.as_ref()?;
+    let first_noticed = find_true(&status.conditions, condition::REVOCATION_PENDING)
+        .map_or(snapshot.now, |pending| pending.last_transition_time.0);
+    // If a node's file version is not in the history, assume that it predates a revocation.
+    let revoked_since = |loaded: &str| match current_file
+        .and_then(|file| Some((file, file.index.age_of(loaded)?)))
+    {
+        Some((file, age)) => file.index.first_revocation(age),
+        None => Some(first_noticed),
+    };
+    let running = snapshot.pods.values().filter(|pod| pod.running && pod.access_secret == *name);
     let lagging = running.filter_map(|pod| {
         let row = status.node_statuses.iter().find(|row| row.pod == pod.name);
         let last_reported = row.map(|row| row.access_file.as_str()).filter(|file| !file.is_empty());
@@ -116,33 +119,33 @@ pub fn pending_revocation(seen: &Snapshot) -> Option<PendingRevocation> {
     let orphans = status
         .node_statuses
         .iter()
-        .filter(|row| !row.access_file.is_empty() && runs_without_pod(seen, row));
+        .filter(|row| !row.access_file.is_empty() && runs_without_pod(snapshot, row));
     let orphans =
         orphans.filter_map(|row| Some((revoked_since(&row.access_file)?, orphan_advice(row))));
     let oldest = lagging.chain(orphans).min_by_key(|(since, _)| *since);
-    let is_unwritten = match (present, update(access, seen.now)) {
-        (Some(present), Some(next)) => !next.file.keeps_access_of(&present.file),
-        _ => present.is_none() && oldest.is_some(),
+    let is_unwritten = match (current_file, next_version(access, snapshot.now)) {
+        (Some(current_file), Some(next)) => !next.file.keeps_access_of(&current_file.file),
+        _ => current_file.is_none() && oldest.is_some(),
     };
     if is_unwritten {
-        let failure = seen.failures.iter().find(|failure| failure.step.ends_with(name));
-        let why = failure.map_or("see the other conditions", |failure| &failure.message);
+        let failure = snapshot.failures.iter().find(|failure| failure.step.ends_with(name));
+        let reason = failure.map_or("see the other conditions", |failure| &failure.message);
         let message =
-            format!("removed access still works, because Secret {name} is not updated: {why}");
-        return Some(PendingRevocation { since: noticed, reason: "NotWritten", message });
+            format!("removed access still works, because Secret {name} is not updated: {reason}");
+        return Some(PendingRevocation { since: first_noticed, reason: "NotWritten", message });
     }
     oldest.map(|(since, message)| PendingRevocation { since, reason: "NotLoaded", message })
 }
 
-/// Whether the other nodes hear from a member that responds in no pod.
-fn runs_without_pod(seen: &Snapshot, member: &NodeStatus) -> bool {
-    let reports = || seen.pods.values().filter_map(PodSeen::status);
+/// Whether other nodes report a member as up although no pod responds as that member.
+fn runs_without_pod(snapshot: &Snapshot, member: &NodeStatus) -> bool {
+    let reports = || snapshot.pods.values().filter_map(ObservedPod::status);
     let mut rows = reports().flat_map(|status| &status.nodes);
     reports().all(|status| status.answered_by.to_string() != member.node_id)
         && rows.any(|row| row.liveness.is_up() && row.id.to_string() == member.node_id)
 }
 
-fn lagging_advice(PodSeen { name, worker, .. }: &PodSeen) -> String {
+fn lagging_advice(ObservedPod { name, kube_node: worker, .. }: &ObservedPod) -> String {
     format!(
         "{name} may still grant removed access, until the kubelet of {worker} updates its Secret; if that takes more \
          than two minutes, restart that kubelet, or shut its machine down and then delete the pod with --force"
@@ -156,75 +159,77 @@ fn orphan_advice(NodeStatus { pod, machine, .. }: &NodeStatus) -> String {
     )
 }
 
-/// Why a change of users would not reach the nodes.
-pub fn refusal(seen: &Snapshot) -> Option<Refusal> {
-    let access = seen.access.as_ref()?;
-    if access.generated.taken {
-        return Some(Refusal::NameTaken(format!("Secret {}", access.generated.name)));
+/// Returns why a change of users would not reach the nodes.
+pub fn blocker(snapshot: &Snapshot) -> Option<Blocker> {
+    let access = snapshot.access.as_ref()?;
+    if access.generated.has_other_owner {
+        return Some(Blocker::NameTaken(format!("Secret {}", access.generated.name)));
     }
     let has_managed = access
         .generated
         .content
         .as_ref()
         .is_some_and(|file| file.index.users.values().any(Option::is_some));
-    Some(Refusal::AccessInvalid(match (&access.written, &access.users) {
-        (Err(why), _) => format!(
+    Some(Blocker::AccessInvalid(match (&access.handwritten, &access.users) {
+        (Err(reason), _) => format!(
             "correct Secret {} of spec.access; until then its previous users keep their access and no rollout \
-             starts: {why}",
-            seen.cluster.spec.access.as_ref()?.secret_name
+             starts: {reason}",
+            snapshot.cluster.spec.access.as_ref()?.secret_name
         ),
-        (_, Err(why)) if has_managed => {
-            format!("KVUsers keep their previous access until the operator may list them: {why}")
+        (_, Err(reason)) if has_managed => {
+            format!("KVUsers keep their previous access until the operator may list them: {reason}")
         }
         _ => format!(
             "cannot generate the access file; remove users or grants: {}",
-            merged(access, |_| true, seen.now)?.err()?
+            merge_users(access, |_| true, snapshot.now)?.err()?
         ),
     }))
 }
 
-/// The fingerprint of the file that a node reports.
-pub fn loaded_by(pod: &PodSeen) -> Option<&str> {
+/// Returns the fingerprint of the access file that the pod's node has loaded.
+pub fn loaded_by(pod: &ObservedPod) -> Option<&str> {
     pod.status()?.access.as_ref()?.file.as_deref()
 }
 
 /// Whether the kubelets are still delivering the file.
-pub fn is_spreading(seen: &Snapshot) -> bool {
-    let Some(AccessSeen { generated, .. }) = &seen.access else { return false };
+pub fn is_propagating(snapshot: &Snapshot) -> bool {
+    let Some(ObservedAccess { generated, .. }) = &snapshot.access else { return false };
     let current = generated.content.as_ref().map(|file| file.index.fingerprint.as_str());
-    let mounting = seen.pods.values().filter(|pod| pod.access_secret == generated.name);
+    let mounting = snapshot.pods.values().filter(|pod| pod.access_secret == generated.name);
     mounting.filter_map(loaded_by).any(|loaded| Some(loaded) != current)
 }
 
-/// The pods behind the client Service. The others delay no new token: a node reads the current file when it starts.
-fn serving(seen: &Snapshot) -> impl Iterator<Item = &PodSeen> {
-    seen.pods.values().filter(|pod| pod.ready_for.is_some() && !pod.deleting)
+/// Returns the pods behind the client Service. Only these must load a new token before it is used,
+/// because any other node reads the current file when it starts.
+fn serving_pods(snapshot: &Snapshot) -> impl Iterator<Item = &ObservedPod> {
+    snapshot.pods.values().filter(|pod| pod.ready_for.is_some() && !pod.deleting)
 }
 
-/// The oldest version among the serving nodes, if all of theirs are known.
-fn oldest_loaded<'a>(seen: &'a Snapshot, file: &Generated) -> Option<&'a str> {
-    let ages =
-        serving(seen).map(|pod| Some((file.index.age_of(loaded_by(pod)?)?, loaded_by(pod)?)));
+/// Returns the oldest file version among the serving nodes, or `None` if any is unknown.
+fn oldest_loaded<'a>(snapshot: &'a Snapshot, file: &GeneratedAccessFile) -> Option<&'a str> {
+    let ages = serving_pods(snapshot)
+        .map(|pod| Some((file.index.age_of(loaded_by(pod)?)?, loaded_by(pod)?)));
     Some(ages.collect::<Option<Vec<_>>>()?.into_iter().max()?.1)
 }
 
-/// The fingerprint of the file once every serving node has loaded it, or what that waits for.
-fn loaded(seen: &Snapshot, file: Option<&Generated>) -> Result<String, String> {
+/// Returns the file's fingerprint once every serving node has loaded it. Otherwise the error is a
+/// phrase that completes "waiting for ...", for `status.access.waitsFor`.
+fn loaded(snapshot: &Snapshot, file: Option<&GeneratedAccessFile>) -> Result<String, String> {
     let current = file.ok_or("a valid access file")?.index.fingerprint.clone();
-    if seen.access.as_ref().is_some_and(|access| update(access, seen.now).is_some()) {
-        return Err(format!("the operator to write Secret {}", names::access(&seen.cluster)));
+    if snapshot.access.as_ref().is_some_and(|access| next_version(access, snapshot.now).is_some()) {
+        return Err(format!("the operator to write Secret {}", names::access(&snapshot.cluster)));
     }
-    serving(seen).next().ok_or("the nodes to start")?;
-    let Some(pod) = serving(seen).find(|pod| loaded_by(pod) != Some(&current)) else {
+    serving_pods(snapshot).next().ok_or("the nodes to start")?;
+    let Some(pod) = serving_pods(snapshot).find(|pod| loaded_by(pod) != Some(&current)) else {
         return Ok(current);
     };
     let name = &pod.name;
     Err(match pod.status().map(|status| &status.access) {
         None => format!("{name} to respond"),
         Some(None) => format!("{name} to run Kvasir 0.7 or later: change spec.image"),
-        _ if pod.access_secret != names::access(&seen.cluster) => format!(
+        _ if pod.access_secret != names::access(&snapshot.cluster) => format!(
             "{name} to be recreated with the generated access file: unless a rollout is running, run kubectl kvasir restart {}",
-            names::cluster(&seen.cluster)
+            names::cluster(&snapshot.cluster)
         ),
         Some(Some(access)) if access.reload_failed => {
             format!("{name} to load the access file: the reload failed, see its log")
@@ -233,29 +238,33 @@ fn loaded(seen: &Snapshot, file: Option<&Generated>) -> Result<String, String> {
     })
 }
 
-/// `status.access`. The weakest node determines the mode.
-pub fn state(seen: &Snapshot) -> AccessState {
-    let file = seen.access.as_ref().and_then(|access| access.generated.content.as_ref());
-    let reports = || seen.pods.values().filter_map(|pod| pod.status()?.access.as_ref());
+/// Computes `status.access`. The least protected node determines the mode.
+pub fn state(snapshot: &Snapshot) -> AccessState {
+    let file = snapshot.access.as_ref().and_then(|access| access.generated.content.as_ref());
+    let reports = || snapshot.pods.values().filter_map(|pod| pod.status()?.access.as_ref());
     // An access file can also be mounted through `podTemplate`.
-    let configured =
-        seen.cluster.spec.config.get("access").is_some_and(|section| section["file"].is_string());
+    let configured = snapshot
+        .cluster
+        .spec
+        .config
+        .get("access")
+        .is_some_and(|section| section["file"].is_string());
     let unmounted =
-        seen.access.is_none() || seen.pods.values().any(|pod| pod.access_secret.is_empty());
+        snapshot.access.is_none() || snapshot.pods.values().any(|pod| pod.access_secret.is_empty());
     let mode = if (unmounted && !configured) || reports().any(|node| node.file.is_none()) {
         AccessMode::Open
     } else if reports().any(|node| node.anonymous)
-        || file.is_some_and(|file| file.anonymous().reaches_data())
+        || file.is_some_and(|file| file.anonymous().has_data_access())
     {
         AccessMode::Anonymous
     } else {
         AccessMode::Locked
     };
-    let (loaded, waits_for) = match loaded(seen, file) {
-        _ if seen.access.is_none() => Default::default(),
+    let (loaded, waits_for) = match loaded(snapshot, file) {
+        _ if snapshot.access.is_none() => Default::default(),
         Ok(loaded) => (loaded, String::new()),
-        Err(why) => (String::new(), why),
+        Err(reason) => (String::new(), reason),
     };
-    let oldest = file.and_then(|file| oldest_loaded(seen, file)).unwrap_or_default();
+    let oldest = file.and_then(|file| oldest_loaded(snapshot, file)).unwrap_or_default();
     AccessState { mode, loaded, oldest_loaded: oldest.to_owned(), waits_for }
 }

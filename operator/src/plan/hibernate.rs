@@ -1,35 +1,37 @@
-//! A cluster that sleeps: its nodes stop, all at once, and everything else stays. The rows of the status stay as
-//! they were too: they say how many pods each rack gets when it wakes, whatever the spec says by then.
+//! Hibernation stops all nodes at once and keeps everything else. That includes
+//! `status.nodeStatuses`, which determines each rack's pod count on resume, even if the spec has
+//! changed by then.
 
+use super::blocker::Blocker;
 use super::racks::RackPlan;
-use super::refusal::Refusal;
 use super::step::Step;
-use super::{desired, shrinks};
+use super::{desired, is_shrinking};
 use crate::snapshot::{ObjectName, Snapshot};
 
-/// Does the spec want it to sleep? A node that has left, and whose pod is about to go, comes first: the other
-/// changes go on where they were. A paused cluster keeps the pods that it has.
-pub fn wanted_now(seen: &Snapshot) -> bool {
-    let journal = seen.cluster.status.as_ref().and_then(|status| status.operation.as_ref());
-    let keeps_pods = seen.cluster.spec.paused && seen.sets.values().any(|set| set.replicas > 0);
-    seen.cluster.spec.hibernated && !keeps_pods && !journal.is_some_and(shrinks)
+/// Whether the cluster should hibernate in this pass. A leave that is already removing its pod
+/// finishes first; other operations continue on resume. A paused cluster keeps its pods.
+pub fn should_hibernate(snapshot: &Snapshot) -> bool {
+    let journal = snapshot.cluster.status.as_ref().and_then(|status| status.operation.as_ref());
+    let keeps_pods =
+        snapshot.cluster.spec.paused && snapshot.stateful_sets.values().any(|set| set.replicas > 0);
+    snapshot.cluster.spec.hibernated && !keeps_pods && !journal.is_some_and(is_shrinking)
 }
 
-/// The objects as they should be, with no pods.
-pub fn steps(seen: &Snapshot, racks: &[RackPlan]) -> (Vec<Step>, Vec<Refusal>) {
+/// Returns the steps that bring the objects to their desired state, with no pods.
+pub fn steps(snapshot: &Snapshot, racks: &[RackPlan]) -> (Vec<Step>, Vec<Blocker>) {
     let stopped = racks.iter().map(|plan| RackPlan { nodes: 0, retired: false, ..plan.clone() });
-    let (steps, refusals) = desired::upkeep(seen, &stopped.collect::<Vec<_>>());
+    let (steps, blockers) = desired::sync_objects(snapshot, &stopped.collect::<Vec<_>>());
     let steps = steps.into_iter().map(|step| match step {
-        Step::Apply(object) => stop(seen, object),
+        Step::Apply(object) => stop_step(snapshot, object),
         other => other,
     });
-    (steps.collect(), refusals)
+    (steps.collect(), blockers)
 }
 
-/// The step that applies an object, by which a StatefulSet loses its pods if it has any.
-fn stop(seen: &Snapshot, object: Box<serde_json::Value>) -> Step {
-    let name = ObjectName::of(&object);
-    let mut sets = seen.sets.values().filter(|_| name.kind == "StatefulSet");
+/// Returns `Step::Stop` for a StatefulSet that still has pods, and `Step::Apply` otherwise.
+fn stop_step(snapshot: &Snapshot, object: Box<serde_json::Value>) -> Step {
+    let name = ObjectName::from_object(&object);
+    let mut sets = snapshot.stateful_sets.values().filter(|_| name.kind == "StatefulSet");
     match sets.find(|set| set.name == name.name && set.replicas > 0) {
         Some(set) => Step::Stop {
             object,

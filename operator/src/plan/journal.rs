@@ -1,22 +1,26 @@
-//! The journal: at most one operation, written before anything is done, and gone on with until it is
-//! over. Each step may be repeated, so a crash at any line resumes here.
+//! Runs cluster operations (join, leave, restart, ...) one at a time.
+//!
+//! The *journal* is `status.operation`, which records the operation in progress. It is written
+//! before any step runs, and every step can be repeated, so the operator can resume after a crash
+//! at any point. An operation is *due* if the cluster's state calls for it. A *pass* is one
+//! reconciliation.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
-use kvasir_core::admin_api::problem::code;
+use kvasir_admin_api::problem::code;
 
-use super::bootstrap::target;
+use super::blocker::Blocker;
+use super::bootstrap::pod_target;
 use super::racks::{self, RackPlan};
-use super::refusal::Refusal;
 use super::step::Step;
-use super::view::View;
+use super::view::ClusterView;
 use super::{bootstrap, leave, membership, rebalance, repair, replace, rollout, shrink};
 use crate::crd::{Operation, OperationStep, OperationType};
 use crate::render;
 use crate::snapshot::{ObjectName, Snapshot};
 
-/// Answers of nodes after which the same request is refused again, until something changes.
-const FOR_GOOD: [&str; 7] = [
+/// Error codes with which the nodes keep rejecting a request until something changes.
+const PERMANENT_ERRORS: [&str; 7] = [
     code::BAD_REQUEST,
     code::TOKEN_REQUIRED,
     code::TOKEN_REFUSED,
@@ -25,285 +29,307 @@ const FOR_GOOD: [&str; 7] = [
     code::ILLEGAL_CHANGE,
     code::UNSUPPORTED_OPERATION,
 ];
-/// How long nodes may refuse a token that was just made: a worker brings a changed Secret to its pods within a
-/// minute or two.
-const TOKEN_SPREADS: SignedDuration = SignedDuration::from_mins(3);
-/// When an operation that was refused for good is asked for again all the same.
-const ASKED_AGAIN: SignedDuration = SignedDuration::from_mins(5);
+/// How long nodes may reject a new admin token, because the kubelet updates Secrets late.
+const TOKEN_PROPAGATION_TIME: SignedDuration = SignedDuration::from_mins(3);
+/// Delay after which a permanently rejected operation is retried anyway.
+const RETRY_REJECTED_AFTER: SignedDuration = SignedDuration::from_mins(5);
 
-/// What comes next in an operation.
+/// The result of advancing an operation once.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Doing {
-    /// It is over: done, or nothing is left to be done.
-    Over,
-    /// Something must happen first.
-    Waits,
-    /// This, and then it is looked at again.
+pub enum Progress {
+    /// The operation has completed, or has nothing left to do.
+    Finished,
+    /// The operation cannot advance yet.
+    Wait,
+    /// Run this step, and check again in the next pass.
     Step(Step),
-    /// It is somewhere else now, and goes on from there at once.
-    Next(Operation),
-    /// So far it is now; it is looked at again in the next pass.
-    Holds(Operation),
+    /// Continue from this new state in the same pass.
+    Advance(Operation),
+    /// Record this new state, and check again in the next pass.
+    Record(Operation),
 }
 
-/// What the plan does about operations.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Turn {
-    /// The journal as it should stand.
+pub struct JournalPlan {
+    /// The new contents of the journal.
     pub operation: Option<Operation>,
-    /// The step of the operation.
     pub steps: Vec<Step>,
-    /// Why what is due is not begun.
-    pub refusals: Vec<Refusal>,
+    /// The reasons why a due operation is not started.
+    pub blockers: Vec<Blocker>,
 }
 
-/// A new operation about nothing yet.
-pub fn blank(seen: &Snapshot, kind: OperationType) -> Operation {
-    Operation::new(kind, Time(seen.now))
+pub fn new_operation(snapshot: &Snapshot, kind: OperationType) -> Operation {
+    Operation::new(kind, Time(snapshot.now))
 }
 
-/// Goes on with the operation in the journal, or begins the one that is due.
-pub fn turn(seen: &Snapshot, view: &View, racks: &[RackPlan]) -> Turn {
-    let journal = seen.cluster.status.as_ref().and_then(|status| status.operation.clone());
-    let mut turn = Turn::default();
-    if let (Some(journal), Some(replace)) = (&journal, replace::due(seen, view))
+/// Advances the operation in the journal, or starts the one that is due.
+pub fn plan_operation(snapshot: &Snapshot, view: &ClusterView, racks: &[RackPlan]) -> JournalPlan {
+    let journal = snapshot.cluster.status.as_ref().and_then(|status| status.operation.clone());
+    let mut planned = JournalPlan::default();
+    if let (Some(journal), Some(replace)) = (&journal, replace::due(snapshot, view))
         && replace::may_interrupt(view, journal, &replace)
     {
-        go_on(seen, view, racks, replace, &mut turn);
-        return turn;
+        advance(snapshot, view, racks, replace, &mut planned);
+        return planned;
     }
-    let refused = |operation: &&Operation| stays_refused(seen, view, racks, operation);
-    if let Some(refused) = journal.as_ref().filter(refused) {
-        turn.refusals.push(refusal(seen, view, refused, &refused.refusal));
-        // What repairs it may be a change of the spec that is waiting to be rolled out.
-        match rollout::due(seen, view) {
-            Ok(Some(restart)) => drop(go_on(seen, view, racks, restart, &mut turn)),
-            Ok(None) => turn.operation = journal,
-            Err(refusal) => {
-                turn.refusals.push(refusal);
-                turn.operation = journal;
+    let rejected = |operation: &&Operation| is_still_rejected(snapshot, view, racks, operation);
+    if let Some(rejected) = journal.as_ref().filter(rejected) {
+        planned.blockers.push(rejection_blocker(snapshot, view, rejected, &rejected.refusal));
+        // A spec change that is waiting to be rolled out may fix the rejection.
+        match rollout::due(snapshot, view) {
+            Ok(Some(restart)) => drop(advance(snapshot, view, racks, restart, &mut planned)),
+            Ok(None) => planned.operation = journal,
+            Err(blocker) => {
+                planned.blockers.push(blocker);
+                planned.operation = journal;
             }
         }
-        return turn;
+        return planned;
     }
-    if let Some(step) = journal.as_ref().and_then(|operation| repaired(seen, operation)) {
-        return Turn { operation: journal, steps: vec![step], ..turn };
+    if let Some(step) =
+        journal.as_ref().and_then(|operation| replace_broken_pod(snapshot, operation))
+    {
+        return JournalPlan { operation: journal, steps: vec![step], ..planned };
     }
     match journal {
-        // Whatever else is due goes before a repair, which the nodes go on with by themselves.
+        // Any other operation preempts a repair, which the nodes continue on their own.
         Some(repair) if repair.kind == OperationType::Repair => {
-            let urgent = begin(seen, view, racks, &mut turn.refusals);
-            go_on(seen, view, racks, urgent.unwrap_or(repair), &mut turn);
+            let urgent = next_operation(snapshot, view, racks, &mut planned.blockers);
+            advance(snapshot, view, racks, urgent.unwrap_or(repair), &mut planned);
         }
-        // A pod that does not come up again holds up the rollout, and no change of the members.
+        // A pod that does not restart blocks the rollout, but not membership changes.
         Some(restart) if restart.kind == OperationType::Restart => {
-            let urgent = change(seen, view, racks, &mut turn.refusals);
-            go_on(seen, view, racks, urgent.unwrap_or(restart), &mut turn);
+            let urgent = next_membership_change(snapshot, view, racks, &mut planned.blockers);
+            advance(snapshot, view, racks, urgent.unwrap_or(restart), &mut planned);
         }
         Some(operation) => {
-            go_on(seen, view, racks, operation, &mut turn);
+            advance(snapshot, view, racks, operation, &mut planned);
         }
         None => {
-            let due = begin(seen, view, racks, &mut turn.refusals);
-            if let Some(operation) = due.or_else(|| repair::due(seen, view)) {
-                go_on(seen, view, racks, operation, &mut turn);
+            let due = next_operation(snapshot, view, racks, &mut planned.blockers);
+            if let Some(operation) = due.or_else(|| repair::due(snapshot, view)) {
+                advance(snapshot, view, racks, operation, &mut planned);
             }
         }
     }
-    turn
+    planned
 }
 
-/// The nodes' refusal, with the remedy if an empty pod was scheduled beside a member.
-fn refusal(seen: &Snapshot, view: &View, operation: &Operation, why: &str) -> Refusal {
-    let empty = seen
+/// Describes the nodes' rejection. Adds a remedy if the pod that is to replace a lost member shares
+/// its Kubernetes node with another member.
+fn rejection_blocker(
+    snapshot: &Snapshot,
+    view: &ClusterView,
+    operation: &Operation,
+    reason: &str,
+) -> Blocker {
+    let empty = snapshot
         .pods
         .get(&operation.pod)
-        .filter(|pod| view.id_in(pod).is_some() && !view.has_member(pod));
-    let crowded = empty.filter(|pod| {
-        seen.pods.values().any(|other| other.worker == pod.worker && view.has_member(other))
+        .filter(|pod| view.node_id_of(pod).is_some() && !view.has_member(pod));
+    let colocated = empty.filter(|pod| {
+        snapshot
+            .pods
+            .values()
+            .any(|other| other.kube_node == pod.kube_node && view.has_member(other))
     });
-    let why = match crowded {
+    let reason = match colocated {
         Some(pod) if operation.kind == OperationType::Replace => format!(
-            "{why}; {0} has no data yet and shares Kubernetes node {1} with a member: make another one \
+            "{reason}; {0} has no data yet and shares Kubernetes node {1} with a member: make another one \
              schedulable, then run kubectl delete pvc/{2} pod/{0}",
-            pod.name, pod.worker, pod.volume
+            pod.name, pod.kube_node, pod.volume
         ),
-        _ => why.to_owned(),
+        _ => reason.to_owned(),
     };
-    Refusal::OperationRefused { id: operation.id.clone(), why }
+    Blocker::OperationRejected { id: operation.id.clone(), why: reason }
 }
 
-/// A pod that does not run makes room for one of what the spec says now, whatever else is under way:
-/// that may wait for this very pod.
-fn repaired(seen: &Snapshot, operation: &Operation) -> Option<Step> {
-    let pod = rollout::old_and_broken(seen)?;
-    let is_at_it = operation.kind == OperationType::Restart && operation.pod == pod.name;
-    let waits = is_at_it || super::shrinks(operation);
-    (!waits).then(|| Step::DeletePod(target(pod)))
+/// Deletes an outdated pod that is not running, since `operation` may be waiting for it.
+fn replace_broken_pod(snapshot: &Snapshot, operation: &Operation) -> Option<Step> {
+    let pod = rollout::broken_outdated_pod(snapshot)?;
+    let is_restarting_pod = operation.kind == OperationType::Restart && operation.pod == pod.name;
+    let must_wait = is_restarting_pod || super::is_shrinking(operation);
+    (!must_wait).then(|| Step::DeletePod(pod_target(pod)))
 }
 
-/// Was it refused for good, and is nothing different since? Its pod, the document, what the spec
-/// wants, or much time.
-fn stays_refused(seen: &Snapshot, view: &View, racks: &[RackPlan], operation: &Operation) -> bool {
-    let pod_wanted = racks::wants(seen, racks, &operation.pod);
+/// Whether the operation was permanently rejected and should not be retried yet. A change of its
+/// pod, the cluster document or the spec allows a retry, as does `RETRY_REJECTED_AFTER`.
+fn is_still_rejected(
+    snapshot: &Snapshot,
+    view: &ClusterView,
+    racks: &[RackPlan],
+    operation: &Operation,
+) -> bool {
+    let pod_wanted = racks::wants_pod(snapshot, racks, &operation.pod);
     let wanted = match operation.kind {
         OperationType::Join => pod_wanted,
         OperationType::Leave => !pod_wanted,
         _ => true,
     };
-    let same_pod = seen.pods.get(&operation.pod).is_some_and(|pod| pod.uid == operation.pod_uid);
-    let since = seen.now.duration_since(operation.started_at.0);
+    let same_pod =
+        snapshot.pods.get(&operation.pod).is_some_and(|pod| pod.uid == operation.pod_uid);
+    let since = snapshot.now.duration_since(operation.started_at.0);
     !operation.refusal.is_empty()
         && wanted
         && same_pod
         && operation.base_epoch == view.epoch()
-        && since < ASKED_AGAIN
+        && since < RETRY_REJECTED_AFTER
 }
 
-/// What the nodes said to this very step in the last pass, if asking again is no use.
-fn refusal_of(seen: &Snapshot, step: &Step) -> Option<String> {
-    let failure = seen.failures.iter().find(|failure| failure.step == step.words())?;
+/// Returns the error message if the nodes permanently rejected this step in the last pass.
+fn permanent_rejection(snapshot: &Snapshot, step: &Step) -> Option<String> {
+    let failure = snapshot.failures.iter().find(|failure| failure.step == step.describe())?;
     let problem = failure.problem.as_ref()?;
-    if problem.code == code::TOKEN_REFUSED && token_spreads(seen) {
+    if problem.code == code::TOKEN_REFUSED && is_token_propagating(snapshot) {
         return None;
     }
-    FOR_GOOD.contains(&problem.code.as_str()).then(|| failure.message.chars().take(1_000).collect())
+    PERMANENT_ERRORS
+        .contains(&problem.code.as_str())
+        .then(|| failure.message.chars().take(1_000).collect())
 }
 
-/// Was the token made so lately that nodes may not have read it?
-fn token_spreads(seen: &Snapshot) -> bool {
-    let name = ObjectName::of(&render::token_secret(&seen.cluster));
-    let made = seen.objects.get(&name).map(|secret| &secret["metadata"]["creationTimestamp"]);
-    let made = made.and_then(|made| made.as_str()?.parse::<Timestamp>().ok());
-    made.is_some_and(|made| seen.now.duration_since(made) < TOKEN_SPREADS)
+/// Whether the admin token is so new that nodes may not have loaded it.
+fn is_token_propagating(snapshot: &Snapshot) -> bool {
+    let name = ObjectName::from_object(&render::token_secret(&snapshot.cluster));
+    let created =
+        snapshot.objects.get(&name).map(|secret| &secret["metadata"]["creationTimestamp"]);
+    let created = created.and_then(|created| created.as_str()?.parse::<Timestamp>().ok());
+    created.is_some_and(|created| snapshot.now.duration_since(created) < TOKEN_PROPAGATION_TIME)
 }
 
-/// Goes on until a step, a wait or the end; says whether the journal is still in use. An operation
-/// that is over leaves the journal in this pass; the next begins with a look at the cluster.
-fn go_on(
-    seen: &Snapshot,
-    view: &View,
+/// Advances the operation until it needs a step, must wait or finishes. Returns whether it remains
+/// in the journal. The next operation starts only in a later pass, from a fresh snapshot.
+fn advance(
+    snapshot: &Snapshot,
+    view: &ClusterView,
     racks: &[RackPlan],
     mut operation: Operation,
-    turn: &mut Turn,
+    planned: &mut JournalPlan,
 ) -> bool {
     for _ in 0..8 {
-        match one(seen, view, racks, &operation) {
-            Doing::Over => return false,
-            Doing::Next(next) => operation = next,
-            Doing::Holds(next) => {
+        match advance_once(snapshot, view, racks, &operation) {
+            Progress::Finished => return false,
+            Progress::Advance(next) => operation = next,
+            Progress::Record(next) => {
                 operation = next;
                 break;
             }
-            Doing::Waits => break,
-            Doing::Step(step) => {
-                match refusal_of(seen, &step) {
-                    // A repair is asked for again later; `RepairOverdue` says when that takes too
-                    // long. A rebalance is, once the members or what they own are different.
-                    Some(_) if leaves_the_journal(operation.kind) => return false,
-                    Some(why) => {
-                        turn.refusals.push(refusal(seen, view, &operation, &why));
-                        (operation.refusal, operation.started_at) = (why, Time(seen.now));
+            Progress::Wait => break,
+            Progress::Step(step) => {
+                match permanent_rejection(snapshot, &step) {
+                    // Drop the operation. A repair is retried after a delay, and a rebalance once
+                    // the members or their partitions change.
+                    Some(_) if ends_on_rejection(operation.kind) => return false,
+                    Some(reason) => {
+                        planned
+                            .blockers
+                            .push(rejection_blocker(snapshot, view, &operation, &reason));
+                        (operation.refusal, operation.started_at) = (reason, Time(snapshot.now));
                         operation.base_epoch = view.epoch();
                     }
                     None => {
                         operation.refusal = String::new();
-                        turn.steps.push(step);
+                        planned.steps.push(step);
                     }
                 }
                 break;
             }
         }
     }
-    turn.operation = Some(operation);
+    planned.operation = Some(operation);
     true
 }
 
-/// Whether a refusal for good is the end of it.
-fn leaves_the_journal(kind: OperationType) -> bool {
+fn ends_on_rejection(kind: OperationType) -> bool {
     matches!(kind, OperationType::Repair | OperationType::Rebalance)
 }
 
-fn one(seen: &Snapshot, view: &View, racks: &[RackPlan], operation: &Operation) -> Doing {
+fn advance_once(
+    snapshot: &Snapshot,
+    view: &ClusterView,
+    racks: &[RackPlan],
+    operation: &Operation,
+) -> Progress {
     match operation.kind {
-        OperationType::Form if view.cluster_id.is_some() => Doing::Over,
-        // Whatever an earlier request led to is found in the next answers: the nodes themselves
-        // never form twice.
-        OperationType::Form => bootstrap::form(seen, view, racks).map_or(Doing::Over, Doing::Step),
-        OperationType::Join => membership::join(seen, view, racks, operation),
-        OperationType::Replace => replace::go_on(view, operation),
-        OperationType::Rebalance => rebalance::go_on(seen, view, operation),
-        OperationType::Relocate => membership::relocate(seen, view, operation),
-        OperationType::Restart => rollout::go_on(seen, view, operation),
-        OperationType::Repair => repair::go_on(seen, view, operation),
+        OperationType::Form if view.cluster_id.is_some() => Progress::Finished,
+        // Repeat the request until the nodes report a cluster ID. They never form a cluster twice.
+        OperationType::Form => bootstrap::plan_formation(snapshot, view, racks)
+            .map_or(Progress::Finished, Progress::Step),
+        OperationType::Join => membership::advance_join(snapshot, view, racks, operation),
+        OperationType::Replace => replace::advance(view, operation),
+        OperationType::Rebalance => rebalance::advance(snapshot, view, operation),
+        OperationType::Relocate => membership::advance_relocate(snapshot, view, operation),
+        OperationType::Restart => rollout::advance(snapshot, view, operation),
+        OperationType::Repair => repair::advance(snapshot, view, operation),
         OperationType::Leave => match operation.step {
             OperationStep::Requested | OperationStep::Posted | OperationStep::Cancelling => {
                 if operation.node_id.is_empty() {
-                    shrink::unformed(view, operation)
+                    shrink::advance_unformed(view, operation)
                 } else {
-                    leave::go_on(seen, view, racks, operation)
+                    leave::advance(snapshot, view, racks, operation)
                 }
             }
             OperationStep::Verified | OperationStep::Shrinking => {
-                shrink::shrink(seen, view, racks, operation)
+                shrink::advance_shrink(snapshot, view, racks, operation)
             }
-            OperationStep::Volume => shrink::volume(seen, view, operation),
+            OperationStep::Volume => shrink::advance_volume(snapshot, view, operation),
         },
     }
 }
 
-/// The operation that is due, the most urgent first.
-fn begin(
-    seen: &Snapshot,
-    view: &View,
+/// Returns the most urgent operation that is due.
+fn next_operation(
+    snapshot: &Snapshot,
+    view: &ClusterView,
     racks: &[RackPlan],
-    refusals: &mut Vec<Refusal>,
+    blockers: &mut Vec<Blocker>,
 ) -> Option<Operation> {
-    let restart = rollout::due(seen, view).unwrap_or_else(|refusal| {
-        refusals.push(refusal);
+    let restart = rollout::due(snapshot, view).unwrap_or_else(|blocker| {
+        blockers.push(blocker);
         None
     });
     let is_broken = restart.as_ref().is_some_and(|operation| {
-        seen.pods.get(&operation.pod).is_some_and(|pod| pod.ready_for.is_none())
+        snapshot.pods.get(&operation.pod).is_some_and(|pod| pod.ready_for.is_none())
     });
     if is_broken {
         return restart;
     }
-    change(seen, view, racks, refusals).or(restart)
+    next_membership_change(snapshot, view, racks, blockers).or(restart)
 }
 
-/// The change of the members that is due; before there are any, what forms the cluster.
-fn change(
-    seen: &Snapshot,
-    view: &View,
+/// Returns the membership change that is due, which for a new cluster is to form it.
+fn next_membership_change(
+    snapshot: &Snapshot,
+    view: &ClusterView,
     racks: &[RackPlan],
-    refusals: &mut Vec<Refusal>,
+    blockers: &mut Vec<Blocker>,
 ) -> Option<Operation> {
-    let mut pick = |due: Result<Option<Operation>, Refusal>| match due {
+    let mut unless_blocked = |due: Result<Option<Operation>, Blocker>| match due {
         Ok(operation) => operation,
-        Err(refusal) => {
-            refusals.push(refusal);
+        Err(blocker) => {
+            blockers.push(blocker);
             None
         }
     };
     if view.cluster_id.is_none() {
-        let shrink = pick(shrink::due_unformed(seen, view, racks));
+        let shrink = unless_blocked(shrink::due_unformed(snapshot, view, racks));
         if shrink.is_some() {
             return shrink;
         }
-        let formable = bootstrap::form(seen, view, racks);
-        let form = Operation { id: "form".to_owned(), ..blank(seen, OperationType::Form) };
-        return pick(formable.map(|_| Some(form)));
+        let formable = bootstrap::plan_formation(snapshot, view, racks);
+        let form =
+            Operation { id: "form".to_owned(), ..new_operation(snapshot, OperationType::Form) };
+        return unless_blocked(formable.map(|_| Some(form)));
     }
     if view.cluster().is_none() {
         let recorded = view.cluster_id.clone().unwrap_or_default();
-        let all_blank = !view.blank.is_empty() && view.blank.len() == seen.pods.len();
-        refusals.push(if all_blank {
-            Refusal::VolumesLost(recorded)
+        let all_blank = !view.blank.is_empty() && view.blank.len() == snapshot.pods.len();
+        blockers.push(if all_blank {
+            Blocker::VolumesLost(recorded)
         } else {
-            Refusal::NoMajority("no node of the cluster responds".to_owned())
+            Blocker::NoMajority("no node of the cluster responds".to_owned())
         });
         return None;
     }
-    pick(membership::due(seen, view, racks))
+    unless_blocked(membership::due(snapshot, view, racks))
 }

@@ -1,58 +1,64 @@
-//! Which change of the members is due: one at a time, each by an operation that the nodes carry out
-//! among themselves.
+//! Chooses the next membership change. Changes run one at a time, each as an operation that the
+//! nodes execute among themselves.
 //!
-//! A lost member is replaced before anything else. Nodes that come together join one after the other,
-//! all but the last without data, so that everything moves once and to where it stays. The id of an
-//! operation names the epoch that it began on, so that no two operations ever share one, and asking
-//! again after a crash is asking for the same.
+//! A lost member is replaced first. Nodes that are added together join one by one, all but the last
+//! without data, so that data moves only once. An operation's ID contains the epoch in which it
+//! started. This makes IDs unique, and makes it safe to repeat a request after a crash.
 
-use kvasir_core::admin_api::OperationKind;
+use kvasir_admin_api::OperationKind;
 use kvasir_core::id::NodeId;
 
-use super::journal::Doing;
-use super::racks::{RackPlan, total, wants};
-use super::refusal::Refusal;
-use super::view::View;
+use super::blocker::Blocker;
+use super::journal::Progress;
+use super::racks::{RackPlan, total_nodes, wants_pod};
+use super::view::ClusterView;
 use super::{leave, moves, rebalance, replace};
 use crate::crd::{Operation, OperationStep, OperationType};
-use crate::snapshot::{PodSeen, Snapshot};
+use crate::snapshot::{ObservedPod, Snapshot};
 
-/// The change that is due, the most urgent first; what stands against one that is.
-pub fn due(seen: &Snapshot, view: &View, racks: &[RackPlan]) -> Result<Option<Operation>, Refusal> {
-    if let Some(replace) = replace::due(seen, view) {
+/// Returns the most urgent membership change that is due, or the reason why it is blocked.
+pub fn due(
+    snapshot: &Snapshot,
+    view: &ClusterView,
+    racks: &[RackPlan],
+) -> Result<Option<Operation>, Blocker> {
+    if let Some(replace) = replace::due(snapshot, view) {
         return Ok(Some(replace));
     }
-    if let Some(moved) = moved(seen, view) {
-        return moves::due(view, moved).map(Some);
+    if let Some(relocation) = due_relocation(snapshot, view) {
+        return moves::adopt_or_start(view, relocation).map(Some);
     }
-    if let Some(join) = joining(seen, view) {
-        return moves::due(view, join).map(Some);
+    if let Some(join) = running_join(snapshot, view) {
+        return moves::adopt_or_start(view, join).map(Some);
     }
-    if let Some(join) = newcomer(seen, view, racks) {
-        return moves::due(view, join).map(Some);
+    if let Some(join) = next_join(snapshot, view, racks) {
+        return moves::adopt_or_start(view, join).map(Some);
     }
-    if total(racks) <= seen.cluster.spec.nodes {
-        // Nodes are on their way to where they are wanted: what is moved now would move again.
-        let on_the_way = racks.iter().any(|plan| plan.nodes < plan.wanted);
-        return if on_the_way { Ok(None) } else { rebalance::due(seen, view) };
+    if total_nodes(racks) <= snapshot.cluster.spec.nodes {
+        // Racks are still gaining nodes, so data that is moved now would move again.
+        let is_growing = racks.iter().any(|plan| plan.nodes < plan.wanted);
+        return if is_growing { Ok(None) } else { rebalance::due(snapshot, view) };
     }
-    match leave::due(seen, view, racks) {
-        Err(waits @ Refusal::RackWaits { .. }) => {
-            rebalance::due(seen, view)?.map(Some).ok_or(waits)
+    match leave::due(snapshot, view, racks) {
+        Err(blocker @ Blocker::RackWaiting { .. }) => {
+            rebalance::due(snapshot, view)?.map(Some).ok_or(blocker)
         }
         due => due.map(Some),
     }
 }
 
-/// Are there more members than the spec has nodes, so that some are to leave?
-pub fn too_many(seen: &Snapshot, view: &View) -> bool {
-    let wanted = usize::try_from(seen.cluster.spec.nodes).unwrap_or(0);
+pub fn has_excess_members(snapshot: &Snapshot, view: &ClusterView) -> bool {
+    let wanted = usize::try_from(snapshot.cluster.spec.nodes).unwrap_or(0);
     view.members().count() > wanted
 }
 
-/// A new operation about a node.
-pub fn operation(seen: &Snapshot, view: &View, kind: OperationType, id: NodeId) -> Operation {
-    let word = match kind {
+pub fn node_operation(
+    snapshot: &Snapshot,
+    view: &ClusterView,
+    kind: OperationType,
+    id: NodeId,
+) -> Operation {
+    let prefix = match kind {
         OperationType::Join => "join",
         OperationType::Leave => "leave",
         OperationType::Relocate => "relocate",
@@ -62,16 +68,16 @@ pub fn operation(seen: &Snapshot, view: &View, kind: OperationType, id: NodeId) 
     let text = id.to_string();
     let epoch = view.epoch();
     Operation {
-        id: format!("{word}-{epoch}-{}", text.get(..18).unwrap_or(&text)),
+        id: format!("{prefix}-{epoch}-{}", text.get(..18).unwrap_or(&text)),
         node_id: text,
         base_epoch: epoch,
-        ..super::journal::blank(seen, kind)
+        ..super::journal::new_operation(snapshot, kind)
     }
 }
 
-/// The operation with the identity of the pod and its volume.
-pub fn about(seen: &Snapshot, pod: &PodSeen, operation: Operation) -> Operation {
-    let volume = seen.volumes.get(&pod.volume);
+/// Records the names and UIDs of the pod and its PVC in the operation.
+pub fn with_pod(snapshot: &Snapshot, pod: &ObservedPod, operation: Operation) -> Operation {
+    let volume = snapshot.volumes.get(&pod.volume);
     Operation {
         pod: pod.name.clone(),
         pod_uid: pod.uid.clone(),
@@ -81,86 +87,110 @@ pub fn about(seen: &Snapshot, pod: &PodSeen, operation: Operation) -> Operation 
     }
 }
 
-/// A member that runs on another worker than the document says.
-fn moved(seen: &Snapshot, view: &View) -> Option<Operation> {
-    let (id, pod) = view.ours.iter().map(|(id, answer)| (*id, answer.pod)).find(|(id, pod)| {
-        let row = view.member(*id);
-        !pod.deleting && !pod.worker.is_empty() && row.is_some_and(|row| row.machine != pod.worker)
-    })?;
-    let operation = operation(seen, view, OperationType::Relocate, id);
-    let id = format!("{}-{:08x}", operation.id, short_hash(&pod.worker));
-    Some(about(seen, pod, Operation { id, machine: pod.worker.clone(), ..operation }))
+/// Returns a relocation for a member whose pod runs on a different Kubernetes node than the one
+/// recorded in the cluster document.
+fn due_relocation(snapshot: &Snapshot, view: &ClusterView) -> Option<Operation> {
+    let (id, pod) =
+        view.own.iter().map(|(id, response)| (*id, response.pod)).find(|(id, pod)| {
+            let row = view.member(*id);
+            !pod.deleting
+                && !pod.kube_node.is_empty()
+                && row.is_some_and(|row| row.machine != pod.kube_node)
+        })?;
+    let base = node_operation(snapshot, view, OperationType::Relocate, id);
+    let id = format!("{}-{:08x}", base.id, short_hash(&pod.kube_node));
+    Some(with_pod(snapshot, pod, Operation { id, machine: pod.kube_node.clone(), ..base }))
 }
 
-/// FNV-1a, 32 bits: keeps the name of a worker out of an id that it may not fit.
+/// 32-bit FNV-1a, to shorten a Kubernetes node's name so that it fits in an operation ID.
 fn short_hash(text: &str) -> u32 {
     text.bytes().fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193))
 }
 
-/// A node that is being given its share already, though no journal says so.
-fn joining(seen: &Snapshot, view: &View) -> Option<Operation> {
-    let mut requests = moves::moving(view).map(|status| &status.request);
+/// Returns a join that the nodes are already running, although `status.operation` lacks it.
+fn running_join(snapshot: &Snapshot, view: &ClusterView) -> Option<Operation> {
+    let mut requests = moves::running_moves(view).map(|status| &status.request);
     let id = requests.find(|request| request.kind == OperationKind::Join)?.node?;
-    Some(about(seen, view.pod_of(id)?, operation(seen, view, OperationType::Join, id)))
+    Some(with_pod(
+        snapshot,
+        view.pod_of(id)?,
+        node_operation(snapshot, view, OperationType::Join, id),
+    ))
 }
 
-/// A node that runs where the spec wants it and is no member, while there are more pods than members:
-/// the first by pod name. One that has the place of a lost member does not join beside it, or members
-/// that never come back would pile up until no majority is left. It takes no data where others join
-/// right after it, or where one leaves for it: whoever is last moves everything in one go.
-fn newcomer(seen: &Snapshot, view: &View, racks: &[RackPlan]) -> Option<Operation> {
+/// Returns a join for the first non-member, by pod name, whose pod the spec wants.
+///
+/// A node in the pod of a lost member is skipped, because it must replace that member. Otherwise
+/// dead members would accumulate until no majority is left. The node joins without data if another
+/// join or a leave follows, so that the last operation moves all data at once.
+fn next_join(snapshot: &Snapshot, view: &ClusterView, racks: &[RackPlan]) -> Option<Operation> {
     let members = i32::try_from(view.members().count()).unwrap_or(i32::MAX);
-    let missing = total(racks) - members;
-    let one_leaves = total(racks) > seen.cluster.spec.nodes;
-    let speaker = view.speaker()?;
-    let knows = |id: NodeId| {
-        speaker.status().is_some_and(|status| status.nodes.iter().any(|row| row.id == id))
+    let missing = total_nodes(racks) - members;
+    let leave_follows = total_nodes(racks) > snapshot.cluster.spec.nodes;
+    let contact = view.contact_pod()?;
+    let is_discovered = |id: NodeId| {
+        contact.status().is_some_and(|status| status.nodes.iter().any(|row| row.id == id))
     };
-    let lost = replace::lost(seen, view);
-    let takes_over = |id: NodeId| lost.iter().any(|lost| lost.by == id);
+    let lost = replace::lost_members(snapshot, view);
+    let takes_over = |id: NodeId| lost.iter().any(|lost| lost.successor == id);
     let (id, pod) = view
         .blank
         .iter()
-        .chain(&view.ours)
-        .map(|(id, answer)| (*id, answer.pod))
-        .filter(|(id, pod)| !pod.deleting && view.member(*id).is_none() && knows(*id))
-        .filter(|(id, pod)| missing > 0 && !takes_over(*id) && wants(seen, racks, &pod.name))
+        .chain(&view.own)
+        .map(|(id, response)| (*id, response.pod))
+        .filter(|(id, pod)| !pod.deleting && view.member(*id).is_none() && is_discovered(*id))
+        .filter(|(id, pod)| {
+            missing > 0 && !takes_over(*id) && wants_pod(snapshot, racks, &pod.name)
+        })
         .min_by(|a, b| a.1.name.cmp(&b.1.name))?;
-    let begun = operation(seen, view, OperationType::Join, id);
-    Some(about(seen, pod, Operation { without_data: missing > 1 || one_leaves, ..begun }))
+    let base = node_operation(snapshot, view, OperationType::Join, id);
+    Some(with_pod(snapshot, pod, Operation { without_data: missing > 1 || leave_follows, ..base }))
 }
 
-/// Goes on with a join. It is taken back when the spec does not want that node any more.
-pub fn join(seen: &Snapshot, view: &View, racks: &[RackPlan], operation: &Operation) -> Doing {
-    let unwanted = !wants(seen, racks, &operation.pod) || replace::due(seen, view).is_some();
-    match moves::told(view, operation) {
-        Some(status) if moves::runs(status) => moves::go_on(view, operation, status, unwanted),
-        Some(status) => moves::end(view, operation, status),
-        None if view.member_named(&operation.node_id).is_some() => {
-            if view.settled() {
-                Doing::Over
+/// Advances a join, and cancels it if the spec stops wanting the node.
+pub fn advance_join(
+    snapshot: &Snapshot,
+    view: &ClusterView,
+    racks: &[RackPlan],
+    operation: &Operation,
+) -> Progress {
+    let should_cancel =
+        !wants_pod(snapshot, racks, &operation.pod) || replace::due(snapshot, view).is_some();
+    match moves::reported_status(view, operation) {
+        Some(status) if moves::is_running(status) => {
+            moves::advance(view, operation, status, should_cancel)
+        }
+        Some(status) => moves::finish(view, operation, status),
+        None if view.member_by_id_str(&operation.node_id).is_some() => {
+            if view.is_settled() {
+                Progress::Finished
             } else {
-                Doing::Waits
+                Progress::Wait
             }
         }
-        None if unwanted || operation.step == OperationStep::Cancelling => Doing::Over,
-        None if !view.runs_named(&operation.node_id) && view.majority().is_ok() => Doing::Over,
+        None if should_cancel || operation.step == OperationStep::Cancelling => Progress::Finished,
+        None if !view.has_running_node(&operation.node_id) && view.check_majority().is_ok() => {
+            Progress::Finished
+        }
         None => moves::post(view, operation),
     }
 }
 
-/// Goes on with a relocation.
-pub fn relocate(seen: &Snapshot, view: &View, operation: &Operation) -> Doing {
-    let Some(row) = view.member_named(&operation.node_id) else {
-        return if view.majority().is_ok() { Doing::Over } else { Doing::Waits };
+pub fn advance_relocate(
+    snapshot: &Snapshot,
+    view: &ClusterView,
+    operation: &Operation,
+) -> Progress {
+    let Some(row) = view.member_by_id_str(&operation.node_id) else {
+        return if view.check_majority().is_ok() { Progress::Finished } else { Progress::Wait };
     };
     if row.machine == operation.machine {
-        return if view.settled() { Doing::Over } else { Doing::Waits };
+        return if view.is_settled() { Progress::Finished } else { Progress::Wait };
     }
-    let elsewhere =
-        seen.pods.get(&operation.pod).is_some_and(|pod| pod.worker != operation.machine);
-    if elsewhere {
-        return Doing::Over;
+    let moved_again =
+        snapshot.pods.get(&operation.pod).is_some_and(|pod| pod.kube_node != operation.machine);
+    if moved_again {
+        return Progress::Finished;
     }
     moves::post(view, operation)
 }

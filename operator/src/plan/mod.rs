@@ -1,15 +1,20 @@
-//! The planner: a pure function from observed state to the next steps, with a reason for each blocked change.
+//! The planner: a pure function from observed state to the next steps, with a reason for each
+//! blocked change.
 //!
-//! One pass: put the answers of the nodes together ([`view`]), judge whether anything may be done at
-//! all, go on with the operation in the journal or begin the one that is due ([`journal`]), and
-//! bring the objects around it to what they should be ([`desired`]). The status that comes out holds
-//! the journal and is written before any step is taken.
+//! Each reconcile pass combines the nodes' responses ([`view`]) and checks whether changes are
+//! allowed. It then advances the current operation or starts the next ([`journal`]), and brings the
+//! Kubernetes objects to their desired state ([`desired`]). The operation is recorded in the status
+//! (the *journal*), which is written before any step runs.
 //!
-//! Rules that hold throughout: at most one operation; absence is never evidence; whatever takes
-//! something away names a UID; a pod goes only while every copy is up, or when it does not run.
+//! Invariants:
+//! - At most one operation is in progress.
+//! - Nothing is concluded from a missing response or object.
+//! - Every step that removes something identifies it by UID.
+//! - A pod is deleted only while all replicas are up, or if it is not running.
 
 pub mod access;
 pub mod backup;
+pub mod blocker;
 pub mod bootstrap;
 pub mod bucket;
 pub mod certificates;
@@ -18,12 +23,11 @@ pub mod desired;
 pub mod hibernate;
 pub mod journal;
 pub mod leave;
-pub mod lost_workers;
+pub mod lost_kube_nodes;
 pub mod membership;
 pub mod moves;
 pub mod racks;
 pub mod rebalance;
-pub mod refusal;
 pub mod repair;
 pub mod replace;
 pub mod restore;
@@ -40,232 +44,250 @@ pub mod volumes;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kvasir_core::admin_api::{OperationState, OperationStatus};
+use kvasir_admin_api::{OperationState, OperationStatus};
 use kvasir_core::id::NodeId;
 
-pub use refusal::Refusal;
+pub use blocker::Blocker;
 pub use step::{Plan, PodTarget, Step};
 
 use crate::crd::{Operation, OperationStep, OperationType};
 use crate::render::{check, names};
-use crate::snapshot::{NodeSeen, Snapshot};
-use journal::Turn;
+use crate::snapshot::{ObservedNode, Snapshot};
+use journal::JournalPlan;
 use racks::RackPlan;
-use status::Findings;
-use view::View;
+use status::StatusInputs;
+use view::ClusterView;
 
-/// How soon an operation is looked at again.
-const BUSY: Duration = Duration::from_secs(2);
-/// How soon a cluster at rest is looked at again: nodes change without telling Kubernetes.
-const AT_REST: Duration = Duration::from_secs(30);
+/// Requeue interval while a change is in progress.
+const BUSY_REQUEUE: Duration = Duration::from_secs(2);
+/// Requeue interval of an idle cluster. Nodes can change state without any Kubernetes event.
+const IDLE_REQUEUE: Duration = Duration::from_secs(30);
 
-/// The next steps, and the status as it should stand.
-pub fn plan(seen: &Snapshot) -> Plan {
-    let (view, split) = View::of(seen);
-    let mut refusals: Vec<Refusal> = split.into_iter().collect();
-    refusals.extend(unusable(seen, &view));
-    refusals.extend(access::refusal(seen));
-    let sleeps = hibernate::wanted_now(seen);
-    if !sleeps {
-        refusals.extend(troubles(seen, &view));
+pub fn plan(snapshot: &Snapshot) -> Plan {
+    let (view, conflict) = ClusterView::from_snapshot(snapshot);
+    let mut blockers: Vec<Blocker> = conflict.into_iter().collect();
+    blockers.extend(validate_spec(snapshot, &view));
+    blockers.extend(access::blocker(snapshot));
+    let hibernating = hibernate::should_hibernate(snapshot);
+    if !hibernating {
+        blockers.extend(find_problems(snapshot, &view));
     }
-    let restored = restore::record(seen, &view);
-    refusals.extend(restore::failed(seen, restored.as_ref()));
-    let held = racks::held(seen, &view);
-    let stopped = seen.cluster.spec.paused
-        || seen.cluster.metadata.deletion_timestamp.is_some()
-        || refusals.iter().any(Refusal::stops_everything);
+    let restore_status = restore::restore_status(snapshot, &view);
+    blockers.extend(restore::failure_blocker(snapshot, restore_status.as_ref()));
+    let current_racks = racks::current_racks(snapshot, &view);
+    let stopped = snapshot.cluster.spec.paused
+        || snapshot.cluster.metadata.deletion_timestamp.is_some()
+        || blockers.iter().any(Blocker::blocks_all_changes);
     let (mut steps, operation) = if stopped {
-        let journal = seen.cluster.status.as_ref().and_then(|status| status.operation.clone());
+        let journal = snapshot.cluster.status.as_ref().and_then(|status| status.operation.clone());
         (Vec::new(), journal)
-    } else if sleeps {
-        let (steps, taken) = hibernate::steps(seen, &held);
-        refusals.extend(taken);
-        (steps, seen.cluster.status.as_ref().and_then(|status| status.operation.clone()))
+    } else if hibernating {
+        let (steps, name_conflicts) = hibernate::steps(snapshot, &current_racks);
+        blockers.extend(name_conflicts);
+        (steps, snapshot.cluster.status.as_ref().and_then(|status| status.operation.clone()))
     } else {
-        let turn = journal::turn(seen, &view, &held);
-        act(seen, &view, &held, turn, &mut refusals)
+        let journal_plan = journal::plan_operation(snapshot, &view, &current_racks);
+        collect_steps(snapshot, &view, &current_racks, journal_plan, &mut blockers)
     };
-    steps.extend(restore::step(seen, &view, restored.as_ref(), sleeps).filter(|_| !stopped));
-    refusals.extend(unschedulable::waiting(seen).filter(|_| !sleeps));
-    refusals.extend(seen.blocked.clone().filter(|_| !sleeps).map(Refusal::PodBlocked));
-    refusals.extend(volumes::growing(seen));
-    let changing = steps.iter().any(|step| !step.asks_for_repair());
-    let found = Findings { view: &view, operation, refusals: &refusals, restored, changing };
-    let status = status::status(seen, &found);
-    let rests = ["Running", "Hibernated"].contains(&status.phase.as_str());
-    let changes_over = certificates::turn(seen).is_busy() || access::is_spreading(seen);
-    let acts = !steps.is_empty();
-    let busy = changes_over || acts || (status.operation.is_some() && !sleeps) || !rests;
-    Plan { steps, status, requeue: if busy { BUSY } else { AT_REST } }
+    steps.extend(
+        restore::step(snapshot, &view, restore_status.as_ref(), hibernating).filter(|_| !stopped),
+    );
+    blockers.extend(unschedulable::blocker(snapshot).filter(|_| !hibernating));
+    blockers.extend(
+        snapshot.pod_blocked_reason.clone().filter(|_| !hibernating).map(Blocker::PodBlocked),
+    );
+    blockers.extend(volumes::expansion_blocker(snapshot));
+    let changing = steps.iter().any(|step| !step.is_repair_request());
+    let inputs = StatusInputs {
+        view: &view,
+        operation,
+        blockers: &blockers,
+        restore: restore_status,
+        changing,
+    };
+    let status = status::status(snapshot, &inputs);
+    let is_idle = ["Running", "Hibernated"].contains(&status.phase.as_str());
+    let is_propagating = certificates::plan(snapshot).is_busy() || access::is_propagating(snapshot);
+    let has_steps = !steps.is_empty();
+    let busy =
+        is_propagating || has_steps || (status.operation.is_some() && !hibernating) || !is_idle;
+    Plan { steps, status, requeue: if busy { BUSY_REQUEUE } else { IDLE_REQUEUE } }
 }
 
-/// The steps of a pass: objects first, then the operation.
-fn act(
-    seen: &Snapshot,
-    view: &View,
-    held: &[RackPlan],
-    turn: Turn,
-    refusals: &mut Vec<Refusal>,
+/// Returns the steps that update Kubernetes objects, followed by the operation's steps.
+fn collect_steps(
+    snapshot: &Snapshot,
+    view: &ClusterView,
+    current_racks: &[RackPlan],
+    journal_plan: JournalPlan,
+    blockers: &mut Vec<Blocker>,
 ) -> (Vec<Step>, Option<Operation>) {
-    refusals.extend(turn.refusals);
-    let racks = wished(seen, view, held, turn.operation.as_ref());
-    let (mut steps, taken) = desired::upkeep(seen, &racks);
-    refusals.extend(taken);
-    steps.extend(volumes::upkeep(seen));
-    let shrinks = turn.steps.iter().any(|step| matches!(step, Step::Shrink { .. }));
-    if shrinks {
-        // The version that the shrink names would be spoilt by another write to the same set.
+    blockers.extend(journal_plan.blockers);
+    let racks = desired_racks(snapshot, view, current_racks, journal_plan.operation.as_ref());
+    let (mut steps, name_conflicts) = desired::sync_objects(snapshot, &racks);
+    blockers.extend(name_conflicts);
+    steps.extend(volumes::sync_pvcs(snapshot));
+    let is_shrinking = journal_plan.steps.iter().any(|step| matches!(step, Step::Shrink { .. }));
+    if is_shrinking {
+        // Another write to the StatefulSet would invalidate the shrink's resourceVersion.
         steps
             .retain(|step| !matches!(step, Step::Apply(object) if object["kind"] == "StatefulSet"));
     }
-    steps.extend(turn.steps);
-    steps.extend(lost_workers::step(seen, view, turn.operation.as_ref()));
-    (steps, turn.operation)
+    steps.extend(journal_plan.steps);
+    steps.extend(lost_kube_nodes::step(snapshot, view, journal_plan.operation.as_ref()));
+    (steps, journal_plan.operation)
 }
 
-/// Pods per rack: what there is, and more where the spec wants more, or where members have no pod,
-/// and no node is leaving.
-fn wished(
-    seen: &Snapshot,
-    view: &View,
-    held: &[RackPlan],
+/// Returns the number of pods per rack. Unless a node is leaving, the numbers grow to cover
+/// `spec.nodes` and any members without a pod.
+fn desired_racks(
+    snapshot: &Snapshot,
+    view: &ClusterView,
+    current_racks: &[RackPlan],
     operation: Option<&Operation>,
 ) -> Vec<RackPlan> {
-    let mut racks = held.to_vec();
+    let mut racks = current_racks.to_vec();
     if operation.is_some_and(|operation| operation.kind == OperationType::Leave) {
         return racks;
     }
     for plan in &mut racks {
-        plan.nodes = plan.nodes.max(members(seen, view, &plan.rack.name));
+        plan.nodes = plan.nodes.max(members_needing_pods(snapshot, view, &plan.rack.name));
     }
-    racks::filled(&racks, seen.cluster.spec.nodes)
+    racks::scaled_up(&racks, snapshot.cluster.spec.nodes)
 }
 
-/// Members of a rack that need a pod, whatever the spec and the StatefulSets say: those may be older
-/// than the ring, as after the API server was put back to an older state. A member that is being
-/// replaced needs none beside its successor.
-fn members(seen: &Snapshot, view: &View, rack: &str) -> i32 {
+/// Counts the ring members in a rack that need a pod. The spec and the StatefulSets are ignored,
+/// because they may be older than the ring, for example after a rollback of the API server. A
+/// member that is being replaced shares its successor's pod.
+fn members_needing_pods(snapshot: &Snapshot, view: &ClusterView, rack: &str) -> i32 {
     let running = view.newest().map_or(&[][..], |status| &status.operations);
-    let lost = replace::lost(seen, view);
+    let lost = replace::lost_members(snapshot, view);
     let replaced = |id: NodeId| {
         let replaces = |status: &OperationStatus| status.request.replaces == Some(id);
-        running.iter().any(|status| moves::runs(status) && replaces(status))
+        running.iter().any(|status| moves::is_running(status) && replaces(status))
             || lost.iter().any(|lost| lost.member.id == id)
     };
-    let here = view.members().filter(|row| row.rack == rack);
-    let count = here.filter(|row| !replaced(row.id)).count();
+    let in_rack = view.members().filter(|row| row.rack == rack);
+    let count = in_rack.filter(|row| !replaced(row.id)).count();
     let count = i32::try_from(count).unwrap_or(i32::MAX);
-    if view.majority().is_ok() {
+    if view.check_majority().is_ok() {
         return count;
     }
-    // A minority may list members that have left, so only retained volumes get pods. Those may be
-    // the missing majority, and an extra pod removes nothing.
-    let volumes = seen.volumes.values().filter(|volume| volume.rack == rack && !volume.deleting);
+    // Without a majority, the member list may include nodes that have left, so create pods only for
+    // volumes that still exist. These may hold the missing majority, and an extra pod is harmless.
+    let volumes =
+        snapshot.volumes.values().filter(|volume| volume.rack == rack && !volume.deleting);
     count.min(volumes.map(|volume| volume.ordinal + 1).max().unwrap_or(0))
 }
 
-/// Is the operation one that takes a pod away for good, and past the point of turning back?
-pub fn shrinks(operation: &Operation) -> bool {
+/// Whether the operation is a leave that has started to remove its pod and cannot be cancelled.
+pub fn is_shrinking(operation: &Operation) -> bool {
     operation.kind == OperationType::Leave
         && matches!(operation.step, OperationStep::Shrinking | OperationStep::Volume)
 }
 
-/// What makes the spec unusable.
-fn unusable(seen: &Snapshot, view: &View) -> Vec<Refusal> {
-    let spec = &seen.cluster.spec;
-    let mut refusals: Vec<Refusal> =
-        check::check(spec).iter().map(|invalid| Refusal::Unusable(invalid.to_string())).collect();
-    // What was refused may be in order since the spec was changed.
-    let generation = seen.cluster.metadata.generation;
-    let refused = seen.failures.iter().filter(|it| it.spec && it.generation == generation);
-    refusals.extend(refused.map(|failure| Refusal::ObjectRefused(failure.message.clone())));
-    refusals.extend(racks::elsewhere(seen, view));
-    refusals.extend(racks::unreachable_volumes(seen));
+fn validate_spec(snapshot: &Snapshot, view: &ClusterView) -> Vec<Blocker> {
+    let spec = &snapshot.cluster.spec;
+    let mut blockers: Vec<Blocker> = check::check(spec)
+        .iter()
+        .map(|invalid| Blocker::InvalidSpec(invalid.to_string()))
+        .collect();
+    // Ignore rejections of an earlier `metadata.generation`, since the spec has changed.
+    let generation = snapshot.cluster.metadata.generation;
+    let refused = snapshot
+        .failures
+        .iter()
+        .filter(|failure| failure.invalid_spec && failure.generation == generation);
+    blockers.extend(refused.map(|failure| Blocker::ObjectRejected(failure.message.clone())));
+    blockers.extend(racks::location_conflicts(snapshot, view));
+    blockers.extend(racks::unreachable_volumes(snapshot));
     if let Some(cluster) = view.cluster() {
         if cluster.cluster_name != spec.cluster_name {
-            refusals.push(Refusal::OtherName {
+            blockers.push(Blocker::ClusterNameMismatch {
                 found: cluster.cluster_name.clone(),
                 wanted: spec.cluster_name.clone(),
             });
         }
-        let wanted = bootstrap::factors(spec);
+        let wanted = bootstrap::replication_factors(spec);
         if cluster.replication != wanted {
-            let words = |factors: &BTreeMap<String, u32>| {
-                let all: Vec<String> =
-                    factors.iter().map(|(center, copies)| format!("{center}={copies}")).collect();
+            let format_factors = |factors: &BTreeMap<String, u32>| {
+                let all: Vec<String> = factors
+                    .iter()
+                    .map(|(datacenter, factor)| format!("{datacenter}={factor}"))
+                    .collect();
                 all.join(",")
             };
-            refusals.push(Refusal::OtherReplication {
-                found: words(&cluster.replication),
-                wanted: words(&wanted),
+            blockers.push(Blocker::ReplicationMismatch {
+                found: format_factors(&cluster.replication),
+                wanted: format_factors(&wanted),
             });
         }
     }
-    refusals
+    blockers
 }
 
-/// What is wrong with the cluster, whoever is to blame.
-fn troubles(seen: &Snapshot, view: &View) -> Vec<Refusal> {
-    let mut refusals = Vec::new();
-    for pod in seen.pods.values() {
-        if let NodeSeen::Denied(why) = &pod.node {
-            let secret = names::token_secret(&seen.cluster);
-            refusals.push(Refusal::Unauthorized {
+fn find_problems(snapshot: &Snapshot, view: &ClusterView) -> Vec<Blocker> {
+    let mut blockers = Vec::new();
+    for pod in snapshot.pods.values() {
+        if let ObservedNode::Denied(reason) = &pod.node {
+            let secret = names::token_secret(&snapshot.cluster);
+            blockers.push(Blocker::Unauthorized {
                 pod: pod.name.clone(),
                 secret,
-                why: why.clone(),
+                why: reason.clone(),
             });
         }
     }
     for (pod, found) in &view.foreign {
-        refusals.push(Refusal::ForeignVolume {
+        blockers.push(Blocker::ForeignVolume {
             pod: pod.name.clone(),
             claim: pod.volume.clone(),
             found: found.clone(),
         });
     }
-    let lost = replace::lost(seen, view);
+    let lost = replace::lost_members(snapshot, view);
     for lost in &lost {
-        refusals.push(Refusal::LostVolume {
+        blockers.push(Blocker::LostVolume {
             pod: lost.pod.name.clone(),
             node: lost.member.id.to_string(),
             claim: lost.pod.volume.clone(),
         });
     }
-    refusals.extend(lost_workers::told(seen, view));
-    let status = seen.cluster.status.as_ref();
+    blockers.extend(lost_kube_nodes::blockers(snapshot, view));
+    let status = snapshot.cluster.status.as_ref();
     let rows = status.map_or(&[][..], |status| &status.node_statuses);
     let mut down = Vec::new();
     for row in view.members().filter(|row| !row.liveness.is_up()) {
         let id = row.id.to_string();
         let known = rows.iter().find(|known| known.node_id == id && !known.pod.is_empty());
-        if lost.iter().all(|lost| lost.member.id != row.id) && !lost_workers::tells_of(seen, &id) {
+        if lost.iter().all(|lost| lost.member.id != row.id)
+            && !lost_kube_nodes::is_stranded(snapshot, &id)
+        {
             down.push(known.map_or(format!("node {id}"), |known| known.pod.clone()));
         }
     }
     if !down.is_empty() {
         let message = format!("{} down: check the pod and its Kubernetes node", down.join(", "));
-        refusals.push(Refusal::MembersDown(message));
+        blockers.push(Blocker::MembersDown(message));
     }
     let operations = view.newest().map_or(&[][..], |status| &status.operations);
     let failed = operations.iter().filter(|status| status.state == OperationState::Failed);
-    refusals.extend(failed.map(|status| Refusal::OperationFailed {
+    blockers.extend(failed.map(|status| Blocker::OperationFailed {
         id: status.request.id.clone(),
         why: status.message.clone().unwrap_or_default(),
     }));
     let shared = view.newest().map_or(&[][..], |status| &status.shared_machines);
-    refusals.extend(shared.iter().map(|group| {
+    blockers.extend(shared.iter().map(|group| {
         let name = |id: &NodeId| view.pod_of(*id).map_or(id.to_string(), |pod| pod.name.clone());
         let names: Vec<String> = group.nodes.iter().map(name).collect();
         let (count, machine) = (group.partitions.len(), &group.machine);
         let names = names.join(" and ");
-        Refusal::SharedMachine(format!(
+        Blocker::SharedMachine(format!(
             "{names} run on Kubernetes node {machine} and hold replicas of the same {count} \
              partitions"
         ))
     }));
-    refusals
+    blockers
 }
 
 #[cfg(test)]

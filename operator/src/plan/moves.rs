@@ -1,49 +1,52 @@
-//! Operations of the nodes that move data, as they tell of them: asked for, followed, taken back.
+//! Requests, tracks and cancels the operations in which the nodes move data.
 //!
-//! What an operation did stands in the cluster document under its id, so asking again is asking for
-//! the same, whoever asked before. The nodes carry one such operation at a time: while another one
-//! runs, whoever began it, nothing new is asked for but a replace. One that runs already and is the
-//! very change that is due is adopted under its own id, so that a journal that was lost or put back
-//! to an older state goes on where the nodes are.
+//! The cluster document records each operation under its ID, so repeating a request is harmless.
+//! The nodes run one such operation at a time. While one runs, the operator requests no other
+//! except a replace or a relocation.
+//!
+//! The operator's own record (`status.operation`, the *journal*) can be lost or rolled back. If the
+//! nodes are already running the change that it needs, it adopts that operation and its ID.
 
 use std::collections::BTreeSet;
 
-use kvasir_core::admin_api::{
-    OperationKind, OperationRequest, OperationState, OperationStatus, Status,
-};
+use kvasir_admin_api::{OperationKind, OperationRequest, OperationState, OperationStatus, Status};
 use kvasir_core::id::NodeId;
 
-use super::bootstrap::target;
-use super::journal::Doing;
-use super::refusal::Refusal;
+use super::blocker::Blocker;
+use super::bootstrap::pod_target;
+use super::journal::Progress;
 use super::step::Step;
-use super::view::View;
+use super::view::ClusterView;
 use crate::crd::{Operation, OperationStep, OperationType};
-use crate::snapshot::OperationSeen;
+use crate::snapshot::ObservedOperation;
 
-/// What the nodes know of an operation: of the one in the journal by their answers when asked for it,
-/// of any other that runs by their status. The answer that is furthest on: a node may not have heard
-/// of the newest document yet.
-pub fn told<'a>(view: &View<'a>, operation: &Operation) -> Option<&'a OperationStatus> {
-    let known = view.ours.values().filter_map(|answer| {
-        let pod = answer.pod;
-        match &pod.node_answer()?.operation {
-            OperationSeen::Known(status) if status.request.id == operation.id => Some(&**status),
+/// Returns the most advanced status that any node reports for the operation, since some nodes may
+/// lag behind. Looks in the responses to the query by ID, and in the list of running operations.
+pub fn reported_status<'a>(
+    view: &ClusterView<'a>,
+    operation: &Operation,
+) -> Option<&'a OperationStatus> {
+    let known = view.own.values().filter_map(|response| {
+        let pod = response.pod;
+        match &pod.node_response()?.operation {
+            ObservedOperation::Known(status) if status.request.id == operation.id => {
+                Some(&**status)
+            }
             _ => None,
         }
     });
     let listed = view.newest().into_iter().flat_map(|status| &status.operations);
     let listed = listed.filter(|status| status.request.id == operation.id);
-    known.chain(listed).max_by_key(|status| (!runs(status), status.moves_done, status.moved_bytes))
+    known
+        .chain(listed)
+        .max_by_key(|status| (!is_running(status), status.moves_done, status.moved_bytes))
 }
 
-/// Has it not ended yet?
-pub fn runs(status: &OperationStatus) -> bool {
+pub fn is_running(status: &OperationStatus) -> bool {
     matches!(status.state, OperationState::Planned | OperationState::Running)
 }
 
-/// The operation with the figures that the nodes give.
-pub fn counted(operation: &Operation, status: &OperationStatus) -> Operation {
+pub fn with_progress(operation: &Operation, status: &OperationStatus) -> Operation {
     let count = |n: u32| Some(i32::try_from(n).unwrap_or(i32::MAX));
     Operation {
         moves_total: count(status.moves_total),
@@ -53,59 +56,60 @@ pub fn counted(operation: &Operation, status: &OperationStatus) -> Operation {
     }
 }
 
-/// Goes on while the nodes are at it. `unwanted`: the spec asks for the opposite by now.
-pub fn go_on(
-    view: &View,
+/// Tracks an operation that the nodes are running, or cancels it if `should_cancel`.
+pub fn advance(
+    view: &ClusterView,
     operation: &Operation,
     status: &OperationStatus,
-    unwanted: bool,
-) -> Doing {
-    let now = counted(operation, status);
-    let taken_back = operation.step == OperationStep::Cancelling;
-    if !taken_back && !unwanted {
-        return Doing::Holds(Operation { step: OperationStep::Posted, ..now });
+    should_cancel: bool,
+) -> Progress {
+    let current = with_progress(operation, status);
+    let is_cancelling = operation.step == OperationStep::Cancelling;
+    if !is_cancelling && !should_cancel {
+        return Progress::Record(Operation { step: OperationStep::Posted, ..current });
     }
-    if !taken_back {
-        return Doing::Next(Operation { step: OperationStep::Cancelling, ..now });
+    if !is_cancelling {
+        return Progress::Advance(Operation { step: OperationStep::Cancelling, ..current });
     }
-    match view.speaker() {
-        Some(speaker) if !status.cancelling => {
-            Doing::Step(Step::Cancel { pod: target(speaker), id: operation.id.clone() })
+    match view.contact_pod() {
+        Some(contact) if !status.cancelling => {
+            Progress::Step(Step::Cancel { pod: pod_target(contact), id: operation.id.clone() })
         }
-        _ => Doing::Holds(now),
+        _ => Progress::Record(current),
     }
 }
 
-/// The nodes are through with it: once all know, its last figures are written down, then it is over.
-pub fn end(view: &View, operation: &Operation, status: &OperationStatus) -> Doing {
-    if !view.settled() {
-        return Doing::Waits;
+/// Finishes an operation that the nodes have ended. Waits until the members have the result,
+/// records the final counters, and in the next reconcile pass removes the operation from the
+/// journal.
+pub fn finish(view: &ClusterView, operation: &Operation, status: &OperationStatus) -> Progress {
+    if !view.is_settled() {
+        return Progress::Wait;
     }
     let step = match status.state {
         OperationState::Done => OperationStep::Verified,
         _ => OperationStep::Cancelling,
     };
     let done_epoch = status.ended_epoch.and_then(|epoch| i64::try_from(epoch).ok());
-    let last = Operation { step, done_epoch, ..counted(operation, status) };
-    if *operation == last { Doing::Over } else { Doing::Holds(last) }
+    let last = Operation { step, done_epoch, ..with_progress(operation, status) };
+    if *operation == last { Progress::Finished } else { Progress::Record(last) }
 }
 
-/// Does the status show that it ended as it was meant, with everything moved that was to move?
-pub fn came_to_its_end(operation: &Operation) -> bool {
+/// Whether the operation ended successfully and completed all its planned moves.
+pub fn completed_all_moves(operation: &Operation) -> bool {
     let moves = match operation.kind {
         OperationType::Join | OperationType::Leave => !operation.without_data,
         OperationType::Replace => true,
-        // One that the nodes refused is not asked for again either, until something is different.
+        // A rejected rebalance also counts, so that it is not retried until something changes.
         OperationType::Rebalance => return operation.step != OperationStep::Cancelling,
         _ => false,
     };
-    let after = [OperationStep::Verified, OperationStep::Shrinking, OperationStep::Volume];
-    let whole = operation.moves_total == operation.moves_done;
-    moves && whole && after.contains(&operation.step)
+    let final_steps = [OperationStep::Verified, OperationStep::Shrinking, OperationStep::Volume];
+    let all_moved = operation.moves_total == operation.moves_done;
+    moves && all_moved && final_steps.contains(&operation.step)
 }
 
-/// The kind of the nodes' operation.
-fn kind(operation: &Operation) -> Option<OperationKind> {
+fn operation_kind(operation: &Operation) -> Option<OperationKind> {
     Some(match operation.kind {
         OperationType::Join => OperationKind::Join,
         OperationType::Leave => OperationKind::Leave,
@@ -116,13 +120,14 @@ fn kind(operation: &Operation) -> Option<OperationKind> {
     })
 }
 
-/// Asks the nodes for it; waits while they move data for another operation.
-pub fn post(view: &View, operation: &Operation) -> Doing {
-    let (Some(speaker), Some(kind)) = (view.speaker(), kind(operation)) else {
-        return Doing::Waits;
+/// Posts the operation to a node, or waits while another operation is moving data.
+pub fn post(view: &ClusterView, operation: &Operation) -> Progress {
+    let (Some(contact), Some(kind)) = (view.contact_pod(), operation_kind(operation)) else {
+        return Progress::Wait;
     };
-    if may_come_in(operation).is_none() && busy(view, &operation.id).is_some() {
-        return Doing::Waits;
+    if may_run_concurrently(operation).is_none() && conflicting_move(view, &operation.id).is_some()
+    {
+        return Progress::Wait;
     }
     let id = |text: &str| text.parse::<NodeId>().ok();
     let request = OperationRequest {
@@ -134,47 +139,45 @@ pub fn post(view: &View, operation: &Operation) -> Doing {
         rebalance: operation.without_data.then_some(false),
         also: BTreeSet::new(),
     };
-    Doing::Step(Step::Post { pod: target(speaker), request })
+    Progress::Step(Step::Post { pod: pod_target(contact), request })
 }
 
-/// Whether it does not wait for another operation that moves data.
-fn may_come_in(operation: &Operation) -> Option<()> {
+/// Returns `Some` if the operation need not wait for another one that moves data.
+fn may_run_concurrently(operation: &Operation) -> Option<()> {
     matches!(operation.kind, OperationType::Replace | OperationType::Relocate).then_some(())
 }
 
-/// Operations of the nodes that move data now.
-pub fn moving<'a>(view: &View<'a>) -> impl Iterator<Item = &'a OperationStatus> + use<'a> {
+pub fn running_moves<'a>(
+    view: &ClusterView<'a>,
+) -> impl Iterator<Item = &'a OperationStatus> + use<'a> {
     let newest: Option<&'a Status> = view.newest();
     let all = newest.into_iter().flat_map(|status| &status.operations);
-    all.filter(|status| runs(status) && status.request.moves_data())
+    all.filter(|status| is_running(status) && status.request.moves_data())
 }
 
-/// Another operation that moves data now.
-fn busy<'a>(view: &View<'a>, id: &str) -> Option<&'a OperationStatus> {
-    moving(view).find(|status| status.request.id != id)
+fn conflicting_move<'a>(view: &ClusterView<'a>, id: &str) -> Option<&'a OperationStatus> {
+    running_moves(view).find(|status| status.request.id != id)
 }
 
-/// The change that is due: adopted where the nodes are at it already, refused while they are at
-/// something else.
-pub fn due(view: &View, operation: Operation) -> Result<Operation, Refusal> {
-    view.majority().map_err(Refusal::NoMajority)?;
-    let same = |status: &&OperationStatus| {
+/// Adopts `operation` if the nodes already run it, and blocks it while they run a conflicting one.
+pub fn adopt_or_start(view: &ClusterView, operation: Operation) -> Result<Operation, Blocker> {
+    view.check_majority().map_err(Blocker::NoMajority)?;
+    let is_same_change = |status: &&OperationStatus| {
         let request = &status.request;
-        let named = |id: Option<NodeId>| id.map(|id| id.to_string()).unwrap_or_default();
-        Some(request.kind) == kind(&operation)
-            && named(request.node) == operation.node_id
-            && named(request.replaces) == operation.replaces
+        let id_string = |id: Option<NodeId>| id.map(|id| id.to_string()).unwrap_or_default();
+        Some(request.kind) == operation_kind(&operation)
+            && id_string(request.node) == operation.node_id
+            && id_string(request.replaces) == operation.replaces
     };
-    if let Some(status) = moving(view).find(same) {
+    if let Some(status) = running_moves(view).find(is_same_change) {
         let id = status.request.id.clone();
         let (step, without_data) = (OperationStep::Posted, false);
         return Ok(Operation { id, step, without_data, ..operation });
     }
-    match busy(view, &operation.id) {
-        Some(other) if may_come_in(&operation).is_none() => Err(Refusal::ChangeWaits(format!(
-            "operation {} is still moving data",
-            other.request.id
-        ))),
+    match conflicting_move(view, &operation.id) {
+        Some(other) if may_run_concurrently(&operation).is_none() => Err(Blocker::ChangeWaiting(
+            format!("operation {} is still moving data", other.request.id),
+        )),
         _ => Ok(operation),
     }
 }

@@ -1,82 +1,92 @@
-//! How many nodes each rack has and should have.
+//! Computes the current and desired number of nodes in each rack.
 //!
-//! The spec says how they are spread ([`render::racks::spread`]); what there is differs from it while
-//! nodes come and go, and where racks were added or removed. A rack that the spec does not name any more
-//! is known by its StatefulSet, or by its members, until it has no node left. The highest ordinal of a
-//! rack is the only one that can go, since a StatefulSet has no other way to get smaller.
+//! The spec determines the desired distribution ([`render::racks::spread`]). The current one
+//! differs while nodes join or leave, and after racks were added or removed. A *retired* rack,
+//! which was removed from the spec, is reconstructed from its StatefulSet or its members until it
+//! is empty. Only a rack's highest ordinal can be removed, because that is how a StatefulSet
+//! shrinks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::refusal::Refusal;
-use super::view::{View, initialized};
+use super::blocker::Blocker;
+use super::view::{ClusterView, is_initialized};
 use crate::crd::{KVClusterSpec, NodeStatus, OperationType, Rack, USUAL_WEIGHT};
 use crate::render;
-use crate::snapshot::{ObjectName, PodSeen, Snapshot};
+use crate::snapshot::{ObjectName, ObservedPod, Snapshot};
 
-/// A rack: those of the spec in its order, then those that it does not name any more.
+/// A rack and its node counts. In a list, the spec's racks come first and retired racks last.
 #[derive(Debug, Clone, PartialEq)]
 pub struct RackPlan {
     pub rack: Rack,
-    /// Nodes that it has: pods that its StatefulSet is told to keep.
+    /// The current number of nodes: the replica count of its StatefulSet.
     pub nodes: i32,
-    /// Nodes that it should have.
     pub wanted: i32,
-    /// Whether the spec does not name it any more.
+    /// Whether the rack was removed from the spec.
     pub retired: bool,
 }
 
-/// The racks with what they have. Where a StatefulSet is missing, that is what its pods and the
-/// last status show, so that making it anew takes nothing away.
-pub fn held(seen: &Snapshot, view: &View) -> Vec<RackPlan> {
-    let spec = &seen.cluster.spec;
-    let named = render::racks::of(spec);
-    let retired = retired(seen, view, &named);
-    let nodes = |rack: &Rack| match seen.sets.get(&rack.name) {
-        // A set that somebody else made smaller keeps the members whose pods were just there.
-        Some(set) => set.replicas.max(remembered(seen, &rack.name, true)),
-        None => remembered(seen, &rack.name, false),
+/// Returns all racks with their node counts. If a StatefulSet is missing, the count comes from its
+/// pods and the last status, so that recreating it removes no pod.
+pub fn current_racks(snapshot: &Snapshot, view: &ClusterView) -> Vec<RackPlan> {
+    let spec = &snapshot.cluster.spec;
+    let spec_racks = render::racks::from_spec(spec);
+    let retired = retired_racks(snapshot, view, &spec_racks);
+    let nodes = |rack: &Rack| match snapshot.stateful_sets.get(&rack.name) {
+        // If someone else scaled the StatefulSet down, its members still need their pods.
+        Some(set) => set.replicas.max(known_pod_count(snapshot, &rack.name, true)),
+        None => known_pod_count(snapshot, &rack.name, false),
     };
     let plan =
         |rack: Rack, retired: bool| RackPlan { nodes: nodes(&rack), wanted: 0, retired, rack };
-    let named = named.into_iter().map(|rack| plan(rack, false));
-    spread(spec, named.chain(retired.into_iter().map(|rack| plan(rack, true))).collect())
+    let spec_racks = spec_racks.into_iter().map(|rack| plan(rack, false));
+    with_wanted_counts(
+        spec,
+        spec_racks.chain(retired.into_iter().map(|rack| plan(rack, true))).collect(),
+    )
 }
 
-/// The racks with what they should have, given what they have.
-fn spread(spec: &KVClusterSpec, mut racks: Vec<RackPlan>) -> Vec<RackPlan> {
-    let named = racks.iter().filter(|plan| !plan.retired);
-    let now = named.map(|plan| (plan.rack.name.clone(), plan.nodes)).collect();
-    let wanted = render::racks::spread(spec, &now);
+/// Sets the desired count of each rack, given the current counts.
+fn with_wanted_counts(spec: &KVClusterSpec, mut racks: Vec<RackPlan>) -> Vec<RackPlan> {
+    let spec_racks = racks.iter().filter(|plan| !plan.retired);
+    let current = spec_racks.map(|plan| (plan.rack.name.clone(), plan.nodes)).collect();
+    let wanted = render::racks::spread(spec, &current);
     for plan in racks.iter_mut().filter(|plan| !plan.retired) {
         plan.wanted = wanted.get(&plan.rack.name).copied().unwrap_or(0);
     }
     racks
 }
 
-/// The racks as they will be once the last node of one of them is gone.
-pub fn without_one(seen: &Snapshot, mut racks: Vec<RackPlan>, of: &str) -> Vec<RackPlan> {
-    racks.iter_mut().filter(|plan| plan.rack.name == of).for_each(|plan| plan.nodes -= 1);
-    spread(&seen.cluster.spec, racks)
+/// Returns the racks as they will be after the last node of `rack` is removed.
+pub fn without_one(snapshot: &Snapshot, mut racks: Vec<RackPlan>, rack: &str) -> Vec<RackPlan> {
+    racks.iter_mut().filter(|plan| plan.rack.name == rack).for_each(|plan| plan.nodes -= 1);
+    with_wanted_counts(&snapshot.cluster.spec, racks)
 }
 
-/// The racks that the spec does not name any more and that have nodes, by name.
-fn retired(seen: &Snapshot, view: &View, named: &[Rack]) -> Vec<Rack> {
-    let sets = seen.sets.iter().filter(|(_, set)| set.ours).map(|(name, _)| name.as_str());
+/// Returns the retired racks that still have a StatefulSet or members, in order of name.
+fn retired_racks(snapshot: &Snapshot, view: &ClusterView, spec_racks: &[Rack]) -> Vec<Rack> {
+    let sets =
+        snapshot.stateful_sets.iter().filter(|(_, set)| set.owned).map(|(name, _)| name.as_str());
     let members = view.members().map(|row| row.rack.as_str());
     let names: BTreeSet<&str> = sets.chain(members).collect();
-    let gone = |name: &&str| !name.is_empty() && named.iter().all(|rack| rack.name != **name);
-    let names = names.into_iter().filter(gone);
-    names.filter_map(|name| by_its_set(seen, name).or_else(|| by_its_members(view, name))).collect()
+    let is_removed =
+        |name: &&str| !name.is_empty() && spec_racks.iter().all(|rack| rack.name != **name);
+    let names = names.into_iter().filter(is_removed);
+    names
+        .filter_map(|name| {
+            rack_from_stateful_set(snapshot, name).or_else(|| rack_from_members(view, name))
+        })
+        .collect()
 }
 
-fn by_its_set(seen: &Snapshot, name: &str) -> Option<Rack> {
-    let set = seen.sets.get(name).filter(|set| set.ours)?;
-    let object = seen.objects.get(&ObjectName::new("StatefulSet", set.name.clone()))?;
-    render::racks::rendered(object, &seen.cluster.spec.resources)
+fn rack_from_stateful_set(snapshot: &Snapshot, name: &str) -> Option<Rack> {
+    let set = snapshot.stateful_sets.get(name).filter(|set| set.owned)?;
+    let object = snapshot.objects.get(&ObjectName::new("StatefulSet", set.name.clone()))?;
+    render::racks::from_stateful_set(object, &snapshot.cluster.spec.resources)
 }
 
-/// Its StatefulSet is gone; the volumes of its nodes say on which workers they can run.
-fn by_its_members(view: &View, name: &str) -> Option<Rack> {
+/// Reconstructs a rack whose StatefulSet is gone. It needs no node selector, because the volumes
+/// determine where its pods can run.
+fn rack_from_members(view: &ClusterView, name: &str) -> Option<Rack> {
     let row = view.members().find(|row| row.rack == name)?;
     Some(Rack {
         name: name.to_owned(),
@@ -89,80 +99,89 @@ fn by_its_members(view: &View, name: &str) -> Option<Rack> {
     })
 }
 
-/// Racks of the spec whose members are elsewhere by the cluster document: a rack of the same name was
-/// removed and has not lost all its nodes yet.
-pub fn elsewhere(seen: &Snapshot, view: &View) -> Vec<Refusal> {
-    let place = |datacenter: &str, zone: &str| match zone {
+/// Reports racks whose members are in a different data center or zone than the spec gives. This
+/// happens if a rack's name is reused before all its old nodes have left.
+pub fn location_conflicts(snapshot: &Snapshot, view: &ClusterView) -> Vec<Blocker> {
+    let describe_location = |datacenter: &str, zone: &str| match zone {
         "" => format!("data center {datacenter}"),
         zone => format!("data center {datacenter}, zone {zone}"),
     };
-    let racks = render::racks::of(&seen.cluster.spec).into_iter();
+    let racks = render::racks::from_spec(&snapshot.cluster.spec).into_iter();
     let found = racks.filter_map(|rack| {
         let other = view.members().find(|row| {
             row.rack == rack.name && (row.datacenter != rack.datacenter || row.zone != rack.zone)
         })?;
-        Some(Refusal::RackElsewhere {
-            found: place(&other.datacenter, &other.zone),
-            wanted: place(&rack.datacenter, &rack.zone),
+        Some(Blocker::RackLocationMismatch {
+            found: describe_location(&other.datacenter, &other.zone),
+            wanted: describe_location(&rack.datacenter, &rack.zone),
             rack: rack.name,
         })
     });
     found.collect()
 }
 
-/// Refuses a new install in which no pod would find the retained volumes: it would form an empty cluster beside them.
-/// One volume in a rack of the spec is enough, since its node knows the other members.
-pub fn unreachable_volumes(seen: &Snapshot) -> Option<Refusal> {
-    let racks = render::racks::of(&seen.cluster.spec);
-    let mut retained = seen.volumes.values().filter(|volume| !volume.deleting);
-    let first = retained.clone().next().filter(|_| seen.sets.is_empty() && !initialized(seen))?;
+/// Blocks a new cluster if retained volumes exist but none is in a rack of the spec, because the
+/// pods would ignore that data and form an empty cluster. One matching volume suffices, since it
+/// holds the member list from which the other racks are reconstructed.
+pub fn unreachable_volumes(snapshot: &Snapshot) -> Option<Blocker> {
+    let racks = render::racks::from_spec(&snapshot.cluster.spec);
+    let mut retained = snapshot.volumes.values().filter(|volume| !volume.deleting);
+    let first = retained
+        .clone()
+        .next()
+        .filter(|_| snapshot.stateful_sets.is_empty() && !is_initialized(snapshot))?;
     let is_found = retained.any(|volume| racks.iter().any(|rack| rack.name == volume.rack));
     (!is_found)
-        .then(|| Refusal::RetainedRack { claim: first.name.clone(), rack: first.rack.clone() })
+        .then(|| Blocker::RetainedRack { claim: first.name.clone(), rack: first.rack.clone() })
 }
 
-/// Does the spec want this pod, by its rack and number?
-pub fn wants(seen: &Snapshot, racks: &[RackPlan], pod: &str) -> bool {
-    let (Some(rack), Some(number)) = (rack_of(seen, pod), ordinal(pod)) else { return false };
+/// Whether the spec wants this pod, given its rack and ordinal.
+pub fn wants_pod(snapshot: &Snapshot, racks: &[RackPlan], pod: &str) -> bool {
+    let (Some(rack), Some(number)) = (rack_of(snapshot, pod), ordinal(pod)) else { return false };
     racks.iter().any(|plan| plan.rack.name == rack && number < plan.wanted)
 }
 
-/// Racks with as many pods as there should be, and one more where as many as are wanted are not where
-/// they are wanted: a node comes before another one leaves for it. Never fewer in any rack.
-pub fn filled(racks: &[RackPlan], wanted: i32) -> Vec<RackPlan> {
+/// Adds nodes until there are `wanted` in total. If the total is right but the distribution is not,
+/// adds one more, so that the new node joins before an old one leaves. Never shrinks a rack.
+pub fn scaled_up(racks: &[RackPlan], wanted: i32) -> Vec<RackPlan> {
     let mut racks = racks.to_vec();
     let uneven = racks.iter().any(|rack| rack.nodes < rack.wanted);
-    let more = match wanted - total(&racks) {
+    let more = match wanted - total_nodes(&racks) {
         0 if uneven => 1,
         more => more,
     };
     for _ in 0..more {
         let lacking = racks.iter_mut().filter(|rack| rack.nodes < rack.wanted);
-        // The first among equals.
+        // Ties go to the first rack.
         let Some(emptiest) = lacking.min_by_key(|rack| rack.nodes - rack.wanted) else { break };
         emptiest.nodes += 1;
     }
     racks
 }
 
-/// Pods of a rack that the last status and the pods themselves show; only those of members that
-/// showed a pod, or all.
-fn remembered(seen: &Snapshot, rack: &str, members: bool) -> i32 {
-    let status = seen.cluster.status.as_ref();
+/// Returns the number of pods that a rack has according to the last status and the existing pods.
+/// With `members_only`, counts only members that had a pod in the last status.
+fn known_pod_count(snapshot: &Snapshot, rack: &str, members_only: bool) -> i32 {
+    let status = snapshot.cluster.status.as_ref();
     let rows = status.into_iter().flat_map(|status| &status.node_statuses);
-    let there = |row: &&NodeStatus| !row.machine.is_empty() && !row.pod_uid.is_empty();
+    let is_member_with_pod = |row: &&NodeStatus| !row.machine.is_empty() && !row.pod_uid.is_empty();
     let rows = rows
-        .filter(|row| row.rack == rack && (!members || there(row)))
+        .filter(|row| row.rack == rack && (!members_only || is_member_with_pod(row)))
         .filter_map(|row| ordinal(&row.pod));
-    let pods = seen.pods.values().filter(|pod| !members && pod.rack == rack).map(|pod| pod.ordinal);
+    let pods = snapshot
+        .pods
+        .values()
+        .filter(|pod| !members_only && pod.rack == rack)
+        .map(|pod| pod.ordinal);
     let count = rows.chain(pods).max().map_or(0, |highest| highest + 1);
     match status.and_then(|status| status.operation.as_ref()) {
         Some(operation) if operation.kind == OperationType::Leave => {
-            let past = super::shrinks(operation);
-            let here = seen.pods.values().any(|pod| pod.name == operation.pod && pod.rack == rack)
-                || rack_of(seen, &operation.pod).as_deref() == Some(rack);
+            let is_shrinking = super::is_shrinking(operation);
+            let in_rack =
+                snapshot.pods.values().any(|pod| pod.name == operation.pod && pod.rack == rack)
+                    || rack_of(snapshot, &operation.pod).as_deref() == Some(rack);
             match ordinal(&operation.pod) {
-                Some(gone) if past && here => count.min(gone),
+                Some(leaving_ordinal) if is_shrinking && in_rack => count.min(leaving_ordinal),
                 _ => count,
             }
         }
@@ -170,58 +189,56 @@ fn remembered(seen: &Snapshot, rack: &str, members: bool) -> i32 {
     }
 }
 
-/// The rack of a pod, as the last status has it.
-pub fn rack_of(seen: &Snapshot, pod: &str) -> Option<String> {
-    if let Some(pod) = seen.pods.get(pod) {
+/// Returns the rack of a pod, from the pod itself, its StatefulSet or the last status.
+pub fn rack_of(snapshot: &Snapshot, pod: &str) -> Option<String> {
+    if let Some(pod) = snapshot.pods.get(pod) {
         return Some(pod.rack.clone());
     }
-    if let Some((rack, _)) = seen.sets.iter().find(|(_, set)| {
+    if let Some((rack, _)) = snapshot.stateful_sets.iter().find(|(_, set)| {
         pod.strip_prefix(&set.name).is_some_and(|rest| {
             rest.strip_prefix('-').is_some_and(|digits| digits.parse::<i32>().is_ok())
         })
     }) {
         return Some(rack.clone());
     }
-    let status = seen.cluster.status.as_ref()?;
+    let status = snapshot.cluster.status.as_ref()?;
     let row = status.node_statuses.iter().find(|row| row.pod == pod)?;
     Some(row.rack.clone())
 }
 
-/// The number at the end of a pod's name.
 pub fn ordinal(pod: &str) -> Option<i32> {
     pod.rsplit_once('-')?.1.parse().ok()
 }
 
-/// All nodes of all racks.
-pub fn total(racks: &[RackPlan]) -> i32 {
+pub fn total_nodes(racks: &[RackPlan]) -> i32 {
     racks.iter().map(|rack| rack.nodes).sum()
 }
 
-/// The pods that could go next: the highest ordinal of each rack that has more nodes than it should, if
-/// its data center has more than copies. Those of racks that have most too many first, later racks
-/// first among equals.
-pub fn last_pods<'a>(
-    seen: &'a Snapshot,
+/// Returns the pods that could be removed next: the highest ordinal of each rack with excess nodes,
+/// provided that its data center has more nodes than its replication factor. Racks with the largest
+/// excess come first, and later racks win ties.
+pub fn removal_candidates<'a>(
+    snapshot: &'a Snapshot,
     racks: &[RackPlan],
-) -> Vec<(RackPlan, Option<&'a PodSeen>)> {
-    let spec = &seen.cluster.spec;
-    let in_center = |center: &str| -> i32 {
-        racks.iter().filter(|plan| plan.rack.datacenter == center).map(|plan| plan.nodes).sum()
+) -> Vec<(RackPlan, Option<&'a ObservedPod>)> {
+    let spec = &snapshot.cluster.spec;
+    let nodes_in_datacenter = |datacenter: &str| -> i32 {
+        racks.iter().filter(|plan| plan.rack.datacenter == datacenter).map(|plan| plan.nodes).sum()
     };
-    let spare = |plan: &&RackPlan| {
-        let center = &plan.rack.datacenter;
+    let has_excess = |plan: &&RackPlan| {
+        let datacenter = &plan.rack.datacenter;
         let mut factors = spec.replication.factors.iter();
-        let factor = factors.find(|factor| factor.datacenter == *center);
-        let least = factor.map_or(0, |factor| factor.factor);
-        plan.nodes > plan.wanted && in_center(center) > least
+        let factor = factors.find(|factor| factor.datacenter == *datacenter);
+        let minimum = factor.map_or(0, |factor| factor.factor);
+        plan.nodes > plan.wanted && nodes_in_datacenter(datacenter) > minimum
     };
     let mut racks: Vec<(usize, &RackPlan)> =
-        racks.iter().enumerate().filter(|(_, plan)| spare(plan)).collect();
-    racks.sort_by_key(|(place, plan)| {
-        (std::cmp::Reverse(plan.nodes - plan.wanted), std::cmp::Reverse(*place))
+        racks.iter().enumerate().filter(|(_, plan)| has_excess(plan)).collect();
+    racks.sort_by_key(|(index, plan)| {
+        (std::cmp::Reverse(plan.nodes - plan.wanted), std::cmp::Reverse(*index))
     });
     let pod = |plan: &RackPlan| {
-        let mut pods = seen.pods.values();
+        let mut pods = snapshot.pods.values();
         pods.find(|pod| pod.rack == plan.rack.name && pod.ordinal == plan.nodes - 1)
     };
     racks.into_iter().map(|(_, plan)| (plan.clone(), pod(plan))).collect()

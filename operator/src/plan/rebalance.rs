@@ -1,101 +1,111 @@
-//! Data where it should be: every member with its share, and no two copies on one machine.
+//! Rebalancing gives every member its share of partitions, and keeps replicas on separate machines.
 //!
-//! Members that join, leave or are replaced take that along. What is left is a change that was taken
-//! back, a member that moved to the worker of another, a node that joined without data. The nodes plan
-//! what can be had; where they come out with the same table, it is not asked for again until the
-//! members, their machines or what they own are different.
+//! Joins, leaves and replacements already do so. A separate rebalance is needed after a cancelled
+//! change, after a member moved to the Kubernetes node of another, or after a node joined without
+//! data. Even the best assignment may be uneven, so a rebalance is not repeated until the members,
+//! their machines or their partition counts change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use kvasir_core::admin_api::NodeStatus as Row;
+use kvasir_admin_api::NodeStatus;
 
-use super::journal::{Doing, blank};
-use super::membership::too_many;
-use super::refusal::Refusal;
-use super::repair::fnv;
-use super::view::View;
+use super::blocker::Blocker;
+use super::journal::{Progress, new_operation};
+use super::membership::has_excess_members;
+use super::repair::fnv1a_hex;
+use super::view::ClusterView;
 use super::{moves, replace};
 use crate::crd::{Operation, OperationStep, OperationType};
-use crate::snapshot::{PodSeen, Snapshot};
+use crate::snapshot::{ObservedPod, Snapshot};
 
-/// How long a pod that is rebuilt may take until data is given out without it.
-const COMING: Duration = Duration::from_secs(120);
+/// How long a rebalance waits for a new pod to become a member.
+const NEW_POD_GRACE: Duration = Duration::from_secs(120);
 
-/// A rebalance that is due; what stands against it.
-pub fn due(seen: &Snapshot, view: &View) -> Result<Option<Operation>, Refusal> {
-    let layout = layout(view);
-    let old = seen.cluster.status.as_ref().and_then(|status| status.ring.as_ref());
+/// Returns the rebalance that is due, or the reason why it is blocked.
+pub fn due(snapshot: &Snapshot, view: &ClusterView) -> Result<Option<Operation>, Blocker> {
+    let layout = layout_hash(view);
+    let old = snapshot.cluster.status.as_ref().and_then(|status| status.ring.as_ref());
     let tried = old.is_some_and(|ring| ring.balanced == layout);
-    let coming = |pod: &PodSeen| !view.has_member(pod) && pod.trouble.is_none() && pod.age < COMING;
-    if tried || !crooked(view) || seen.pods.values().any(coming) {
+    let is_starting = |pod: &ObservedPod| {
+        !view.has_member(pod) && pod.failure_reason.is_none() && pod.age < NEW_POD_GRACE
+    };
+    if tried || !needs_rebalance(view) || snapshot.pods.values().any(is_starting) {
         return Ok(None);
     }
     let operation = Operation {
         id: format!("rebalance-{}-{layout}", view.epoch()),
         base_epoch: view.epoch(),
-        ..blank(seen, OperationType::Rebalance)
+        ..new_operation(snapshot, OperationType::Rebalance)
     };
-    let operation = moves::due(view, operation)?;
+    let operation = moves::adopt_or_start(view, operation)?;
     if operation.step == OperationStep::Requested {
-        view.healthy().map_err(Refusal::ChangeWaits)?;
+        view.check_healthy().map_err(Blocker::ChangeWaiting)?;
     }
     Ok(Some(operation))
 }
 
-/// Is something not where it should be, and could the nodes repair it?
-fn crooked(view: &View) -> bool {
-    let apart = |copies: u32, datacenter: &str| {
-        let here = owners(view).filter(|row| row.datacenter == datacenter);
-        let machines: BTreeSet<&str> = here.map(|row| row.machine.as_str()).collect();
-        machines.len() >= usize::try_from(copies).unwrap_or(usize::MAX)
+/// Whether partitions are badly placed, and there are enough machines to fix that.
+fn needs_rebalance(view: &ClusterView) -> bool {
+    let has_enough_machines = |replication: u32, datacenter: &str| {
+        let in_datacenter = eligible_members(view).filter(|row| row.datacenter == datacenter);
+        let machines: BTreeSet<&str> = in_datacenter.map(|row| row.machine.as_str()).collect();
+        machines.len() >= usize::try_from(replication).unwrap_or(usize::MAX)
     };
     let shared = view.newest().is_some_and(|status| !status.shared_machines.is_empty());
-    let copies = view.cluster().map(|cluster| &cluster.replication);
-    let enough = copies.is_some_and(|all| all.iter().all(|(center, n)| apart(*n, center)));
-    enough && (shared || idle(view) > 0 || uneven(view))
+    let replication = view.cluster().map(|cluster| &cluster.replication);
+    let enough = replication
+        .is_some_and(|all| all.iter().all(|(datacenter, n)| has_enough_machines(*n, datacenter)));
+    enough && (shared || idle_member_count(view) > 0 || is_uneven(view))
 }
 
-/// Members that could own something.
-fn owners<'a>(view: &View<'a>) -> impl Iterator<Item = &'a Row> + use<'a> {
+/// Returns the members that may own partitions.
+fn eligible_members<'a>(view: &ClusterView<'a>) -> impl Iterator<Item = &'a NodeStatus> + use<'a> {
     view.members().filter(|row| row.weight > 0)
 }
 
-/// How many members own nothing though they could.
-pub fn idle(view: &View) -> usize {
-    let copies = view.cluster().map(|cluster| &cluster.replication);
-    let kept = |row: &&Row| copies.is_some_and(|copies| copies.contains_key(&row.datacenter));
-    owners(view).filter(kept).filter(|row| row.partitions == 0).count()
+/// Counts the members that may own partitions but own none.
+pub fn idle_member_count(view: &ClusterView) -> usize {
+    let replication = view.cluster().map(|cluster| &cluster.replication);
+    let is_replicated = |row: &&NodeStatus| {
+        replication.is_some_and(|replication| replication.contains_key(&row.datacenter))
+    };
+    eligible_members(view).filter(is_replicated).filter(|row| row.partitions == 0).count()
 }
 
-/// Do members of one weight in one data center own more than one copy more than others?
-fn uneven(view: &View) -> bool {
-    let mut least_and_most: BTreeMap<(&str, u32), (u32, u32)> = BTreeMap::new();
-    for row in owners(view) {
-        let held = least_and_most.entry((row.datacenter.as_str(), row.weight));
-        let (least, most) = held.or_insert((row.partitions, row.partitions));
-        (*least, *most) = ((*least).min(row.partitions), (*most).max(row.partitions));
+/// Whether members of equal weight in a data center differ by more than one partition.
+fn is_uneven(view: &ClusterView) -> bool {
+    let mut min_and_max: BTreeMap<(&str, u32), (u32, u32)> = BTreeMap::new();
+    for row in eligible_members(view) {
+        let entry = min_and_max.entry((row.datacenter.as_str(), row.weight));
+        let (min, max) = entry.or_insert((row.partitions, row.partitions));
+        (*min, *max) = ((*min).min(row.partitions), (*max).max(row.partitions));
     }
-    least_and_most.into_values().any(|(least, most)| most > least + 1)
+    min_and_max.into_values().any(|(min, max)| max > min + 1)
 }
 
-/// Hash of the members, their machines and how much each owns.
-pub fn layout(view: &View) -> String {
-    let row = |row: &Row| format!("{}@{}={};", row.id, row.machine, row.partitions);
+/// Hashes the members, their machines and their partition counts.
+pub fn layout_hash(view: &ClusterView) -> String {
+    let row = |row: &NodeStatus| format!("{}@{}={};", row.id, row.machine, row.partitions);
     let mut rows: Vec<String> = view.members().map(row).collect();
     rows.sort();
-    fnv(&rows.concat())
+    fnv1a_hex(&rows.concat())
 }
 
-/// Goes on with a rebalance. It is taken back when members are to leave: what it would give them
-/// would move twice.
-pub fn go_on(seen: &Snapshot, view: &View, operation: &Operation) -> Doing {
-    let unwanted = too_many(seen, view) || replace::due(seen, view).is_some();
-    match moves::told(view, operation) {
-        Some(status) if moves::runs(status) => moves::go_on(view, operation, status, unwanted),
-        Some(status) => moves::end(view, operation, status),
-        None if unwanted || operation.step == OperationStep::Cancelling || !crooked(view) => {
-            Doing::Over
+/// Advances a rebalance. Cancels it if members are about to leave, or data would move twice.
+pub fn advance(snapshot: &Snapshot, view: &ClusterView, operation: &Operation) -> Progress {
+    let should_cancel =
+        has_excess_members(snapshot, view) || replace::due(snapshot, view).is_some();
+    match moves::reported_status(view, operation) {
+        Some(status) if moves::is_running(status) => {
+            moves::advance(view, operation, status, should_cancel)
+        }
+        Some(status) => moves::finish(view, operation, status),
+        None if should_cancel
+            || operation.step == OperationStep::Cancelling
+            || !needs_rebalance(view) =>
+        {
+            Progress::Finished
         }
         None => moves::post(view, operation),
     }

@@ -1,110 +1,116 @@
-//! Repair after every change of the topology and by schedule: all replicas are compared, by one operation
-//! that the nodes carry out among themselves while they serve.
+//! Runs a full repair after every topology change, and on a schedule.
 //!
-//! Nodes compare their replicas in the background all the time; what is asked for here is one round of
-//! everything with a known end. What was compared is remembered in the status as a hash of the members and
-//! what they own, so that a change by anybody, this operator or not, is seen. A repair is the least urgent
-//! operation: whatever else becomes due takes its place, and it is asked for again afterwards. Nothing is
-//! lost by that, since nodes go on with what they were asked for.
+//! Anti-entropy runs continuously anyway; a repair is one comparison of all replicas with a known
+//! end. The status records a hash of the members and their partition counts at the last repair, so
+//! that changes made outside the operator are detected too. Any other operation displaces a repair
+//! from the journal (`status.operation`), and it is requested again afterwards. No work is lost,
+//! because the nodes continue a repair that they have started.
 
 use std::collections::BTreeSet;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::SignedDuration;
-use kvasir_core::admin_api::{OperationKind, OperationRequest, RepairStatus};
+use kvasir_admin_api::{OperationKind, OperationRequest, RepairStatus};
 use kvasir_core::id::NodeId;
 
-use super::bootstrap::target;
-use super::journal::{Doing, blank};
-use super::membership::about;
+use super::bootstrap::pod_target;
+use super::journal::{Progress, new_operation};
+use super::membership::with_pod;
 use super::step::Step;
-use super::view::View;
+use super::view::ClusterView;
 use crate::crd::{NodeState, NodeStatus, Operation, OperationStep, OperationType, RepairRecord};
-use crate::snapshot::{NodeSeen, OperationSeen, Snapshot};
+use crate::snapshot::{ObservedNode, ObservedOperation, Snapshot};
 
-/// When a repair that did not get through is asked for again.
-const AGAIN: SignedDuration = SignedDuration::from_mins(5);
-/// How long a member may take to hear of the operation: one that shows another round after that was
-/// started again meanwhile and has forgotten it.
-const HEARD: SignedDuration = SignedDuration::from_mins(2);
+const RETRY_DELAY: SignedDuration = SignedDuration::from_mins(5);
+/// How long a member may take to start the repair. If it is idle after this time and does not
+/// report this repair, it has restarted and lost the request.
+const START_TIMEOUT: SignedDuration = SignedDuration::from_mins(2);
 
-/// How far the nodes are with a repair.
+/// The combined progress of a repair on all members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Standing {
-    /// Some have still to compare; so many hundredths are done.
-    Runs {
+pub enum RepairState {
+    /// Some members are still comparing.
+    Running {
         /// 0 to 100.
         percent: i32,
     },
     /// Every member compared all its replicas with all others.
     Complete,
-    /// It will not come to its end: a member is down, was started again, or skipped a comparison.
-    Broken,
+    /// The repair cannot complete: a member is down, has restarted, or skipped a comparison.
+    Failed,
 }
 
-/// A repair of everything, if one is due. None while something is wrong: it could not be complete.
-pub fn due(seen: &Snapshot, view: &View) -> Option<Operation> {
-    view.healthy().ok()?;
-    let layout = layout(view);
-    let record = seen.cluster.status.as_ref().and_then(|status| status.repair.clone());
+/// Returns the repair that is due. An unhealthy ring gets none, because it could not complete.
+pub fn due(snapshot: &Snapshot, view: &ClusterView) -> Option<Operation> {
+    view.check_healthy().ok()?;
+    let layout = layout_hash(view);
+    let record = snapshot.cluster.status.as_ref().and_then(|status| status.repair.clone());
     let record = record.unwrap_or_default();
-    let since = |then: &Time| seen.now.duration_since(then.0);
-    if record.attempted_at.as_ref().is_some_and(|then| since(then) < AGAIN) {
+    let since = |then: &Time| snapshot.now.duration_since(then.0);
+    if record.attempted_at.as_ref().is_some_and(|then| since(then) < RETRY_DELAY) {
         return None;
     }
-    if let Some(back) = came_back(seen, view) {
-        return Some(back);
+    if let Some(operation) = returned_member_repair(snapshot, view) {
+        return Some(operation);
     }
-    let interval = SignedDuration::from_secs(seen.cluster.spec.repair.interval_seconds);
-    let long_ago = |then: &Time| !interval.is_zero() && since(then) >= interval;
-    let in_time = record.completed_at.as_ref().is_some_and(|then| !long_ago(then));
+    let interval = SignedDuration::from_secs(snapshot.cluster.spec.repair.interval_seconds);
+    let is_expired = |then: &Time| !interval.is_zero() && since(then) >= interval;
+    let in_time = record.completed_at.as_ref().is_some_and(|then| !is_expired(then));
     if in_time && record.layout == layout {
         return None;
     }
-    Some(Operation { layout, ..repair(seen, view) })
+    Some(Operation { layout, ..new_repair(snapshot, view) })
 }
 
-fn repair(seen: &Snapshot, view: &View) -> Operation {
+fn new_repair(snapshot: &Snapshot, view: &ClusterView) -> Operation {
     Operation {
-        id: format!("repair-{}-{}", view.epoch(), seen.now.as_second()),
+        id: format!("repair-{}-{}", view.epoch(), snapshot.now.as_second()),
         base_epoch: view.epoch(),
-        ..blank(seen, OperationType::Repair)
+        ..new_operation(snapshot, OperationType::Repair)
     }
 }
 
-/// A repair of all that one member has which came back after a long absence.
-fn came_back(seen: &Snapshot, view: &View) -> Option<Operation> {
-    let rows = &seen.cluster.status.as_ref()?.node_statuses;
-    let back = |row: &&NodeStatus| row.state == NodeState::Up && row.away_since.is_some();
-    let id = rows.iter().find(back)?.node_id.parse().ok()?;
+/// Returns a repair of all replicas of a member that has returned after a long absence.
+fn returned_member_repair(snapshot: &Snapshot, view: &ClusterView) -> Option<Operation> {
+    let rows = &snapshot.cluster.status.as_ref()?.node_statuses;
+    let has_returned = |row: &&NodeStatus| row.state == NodeState::Up && row.away_since.is_some();
+    let id = rows.iter().find(has_returned)?.node_id.parse().ok()?;
     view.member(id)?;
-    Some(about(seen, view.pod_of(id)?, Operation { node_id: id.to_string(), ..repair(seen, view) }))
+    Some(with_pod(
+        snapshot,
+        view.pod_of(id)?,
+        Operation { node_id: id.to_string(), ..new_repair(snapshot, view) },
+    ))
 }
 
-/// Did a repair of all that this member has come to its end just now? `next` is the journal as it will
-/// stand.
-pub fn repairs(seen: &Snapshot, view: &View, next: Option<&Operation>, id: &str) -> bool {
-    ended(seen, next).is_some_and(|was| {
-        (was.node_id.is_empty() || was.node_id == id)
-            && standing(seen, view, was) == Standing::Complete
+/// Whether a repair that covers member `id` has just completed. `next` is the journal's new entry.
+pub fn just_repaired(
+    snapshot: &Snapshot,
+    view: &ClusterView,
+    next: Option<&Operation>,
+    id: &str,
+) -> bool {
+    ended_repair(snapshot, next).is_some_and(|previous| {
+        (previous.node_id.is_empty() || previous.node_id == id)
+            && repair_state(snapshot, view, previous) == RepairState::Complete
     })
 }
 
-/// The repair that leaves the journal in this pass.
-fn ended<'a>(seen: &'a Snapshot, next: Option<&Operation>) -> Option<&'a Operation> {
-    let was = seen.cluster.status.as_ref()?.operation.as_ref()?;
-    let over = was.kind == OperationType::Repair && next.is_none_or(|next| next.id != was.id);
-    over.then_some(was)
+/// Returns the journal's repair, if `next` replaces it.
+fn ended_repair<'a>(snapshot: &'a Snapshot, next: Option<&Operation>) -> Option<&'a Operation> {
+    let previous = snapshot.cluster.status.as_ref()?.operation.as_ref()?;
+    let has_ended =
+        previous.kind == OperationType::Repair && next.is_none_or(|next| next.id != previous.id);
+    has_ended.then_some(previous)
 }
 
-/// Goes on with a repair.
-pub fn go_on(seen: &Snapshot, view: &View, operation: &Operation) -> Doing {
+pub fn advance(snapshot: &Snapshot, view: &ClusterView, operation: &Operation) -> Progress {
     if operation.step == OperationStep::Requested {
-        if recorded(view) {
+        if is_recorded(view) {
             let step = OperationStep::Posted;
-            return Doing::Next(Operation { step, ..operation.clone() });
+            return Progress::Advance(Operation { step, ..operation.clone() });
         }
-        let Some(speaker) = view.speaker() else { return Doing::Over };
+        let Some(contact) = view.contact_pod() else { return Progress::Finished };
         let request = OperationRequest {
             id: operation.id.clone(),
             kind: OperationKind::Repair,
@@ -114,111 +120,128 @@ pub fn go_on(seen: &Snapshot, view: &View, operation: &Operation) -> Doing {
             rebalance: None,
             also: BTreeSet::new(),
         };
-        return Doing::Step(Step::Post { pod: target(speaker), request });
+        return Progress::Step(Step::Post { pod: pod_target(contact), request });
     }
-    match standing(seen, view, operation) {
-        Standing::Complete | Standing::Broken => Doing::Over,
-        Standing::Runs { percent } if operation.progress_percent == Some(percent) => Doing::Waits,
-        Standing::Runs { percent } => {
-            Doing::Next(Operation { progress_percent: Some(percent), ..operation.clone() })
+    match repair_state(snapshot, view, operation) {
+        RepairState::Complete | RepairState::Failed => Progress::Finished,
+        RepairState::Running { percent } if operation.progress_percent == Some(percent) => {
+            Progress::Wait
+        }
+        RepairState::Running { percent } => {
+            Progress::Advance(Operation { progress_percent: Some(percent), ..operation.clone() })
         }
     }
 }
 
-/// Does a member say that the document holds the operation in the journal?
-fn recorded(view: &View) -> bool {
-    view.ours.values().any(|answer| match &answer.pod.node {
-        NodeSeen::Answered(node) => matches!(node.operation, OperationSeen::Known(_)),
-        NodeSeen::Unasked | NodeSeen::Silent(_) | NodeSeen::Denied(_) => false,
+/// Whether any node reports that the cluster document contains the journal's operation.
+fn is_recorded(view: &ClusterView) -> bool {
+    view.own.values().any(|response| match &response.pod.node {
+        ObservedNode::Responded(node) => matches!(node.operation, ObservedOperation::Known(_)),
+        ObservedNode::NotQueried | ObservedNode::Unreachable(_) | ObservedNode::Denied(_) => false,
     })
 }
 
-/// How far the members are, each by its own word.
-pub fn standing(seen: &Snapshot, view: &View, operation: &Operation) -> Standing {
-    let mut all = 0_u64;
+/// Combines the progress that each member reports for itself.
+pub fn repair_state(snapshot: &Snapshot, view: &ClusterView, operation: &Operation) -> RepairState {
+    let mut total = 0_u64;
     let mut done = 0_u64;
-    let mut runs = false;
-    let heard_by = seen.now.duration_since(operation.started_at.0) >= HEARD;
-    let named = |id: NodeId| operation.node_id.is_empty() || id.to_string() == operation.node_id;
-    for row in view.members().filter(|row| named(row.id)) {
+    let mut running = false;
+    let start_timed_out = snapshot.now.duration_since(operation.started_at.0) >= START_TIMEOUT;
+    let is_target =
+        |id: NodeId| operation.node_id.is_empty() || id.to_string() == operation.node_id;
+    for row in view.members().filter(|row| is_target(row.id)) {
         if !row.liveness.is_up() {
-            return Standing::Broken;
+            return RepairState::Failed;
         }
-        let own = view.ours.get(&row.id).and_then(|answer| round(answer.pod.node_answer()?));
-        match own.filter(|own| own.operation.as_deref() == Some(operation.id.as_str())) {
-            Some(own) if !own.running && own.comparisons_skipped > 0 => return Standing::Broken,
-            Some(own) => {
-                runs |= own.running;
-                all += u64::from(own.comparisons_total);
-                done += u64::from(own.comparisons_done + own.comparisons_skipped);
+        let reported =
+            view.own.get(&row.id).and_then(|response| repair_status(response.pod.node_response()?));
+        match reported
+            .filter(|reported| reported.operation.as_deref() == Some(operation.id.as_str()))
+        {
+            Some(reported) if !reported.running && reported.comparisons_skipped > 0 => {
+                return RepairState::Failed;
             }
-            None if heard_by && own.is_some_and(|own| !own.running) => return Standing::Broken,
-            None => runs = true,
+            Some(reported) => {
+                running |= reported.running;
+                total += u64::from(reported.comparisons_total);
+                done += u64::from(reported.comparisons_done + reported.comparisons_skipped);
+            }
+            None if start_timed_out && reported.is_some_and(|reported| !reported.running) => {
+                return RepairState::Failed;
+            }
+            None => running = true,
         }
     }
-    match runs {
+    match running {
         true => {
-            let percent = (done * 100).checked_div(all).unwrap_or(0).min(100);
-            Standing::Runs { percent: percent as i32 }
+            let percent = (done * 100).checked_div(total).unwrap_or(0).min(100);
+            RepairState::Running { percent: percent as i32 }
         }
-        false => Standing::Complete,
+        false => RepairState::Complete,
     }
 }
 
-fn round(answer: &crate::snapshot::NodeAnswer) -> Option<&RepairStatus> {
-    answer.repair.as_deref()
+fn repair_status(response: &crate::snapshot::NodeResponse) -> Option<&RepairStatus> {
+    response.repair.as_deref()
 }
 
-/// What the status remembers of repairs. An attempt that failed is forgotten when a member comes back: what it
-/// missed is not to wait for a reason that may be gone.
-pub fn record(seen: &Snapshot, view: &View, now: Option<&Operation>) -> Option<RepairRecord> {
-    let mut record = after(seen, view, now)?;
-    if returned(seen, view) {
+/// Computes `status.repair`. When a member returns, the retry delay of a failed repair is dropped,
+/// because the cause may be gone and the member needs the writes that it missed.
+pub fn next_record(
+    snapshot: &Snapshot,
+    view: &ClusterView,
+    next: Option<&Operation>,
+) -> Option<RepairRecord> {
+    let mut record = record_after_pass(snapshot, view, next)?;
+    if has_member_returned(snapshot, view) {
         record.attempted_at = None;
     }
     Some(record)
 }
 
-/// Is a member up that was down at the last look?
-fn returned(seen: &Snapshot, view: &View) -> bool {
-    let rows = seen.cluster.status.iter().flat_map(|status| &status.node_statuses);
+/// Whether a member that was down in the last status is up.
+fn has_member_returned(snapshot: &Snapshot, view: &ClusterView) -> bool {
+    let rows = snapshot.cluster.status.iter().flat_map(|status| &status.node_statuses);
     rows.filter(|row| row.state == NodeState::Down)
         .filter_map(|row| view.member(row.node_id.parse().ok()?))
         .any(|member| member.liveness.is_up())
 }
 
-fn after(seen: &Snapshot, view: &View, now: Option<&Operation>) -> Option<RepairRecord> {
-    let status = seen.cluster.status.as_ref();
+fn record_after_pass(
+    snapshot: &Snapshot,
+    view: &ClusterView,
+    next: Option<&Operation>,
+) -> Option<RepairRecord> {
+    let status = snapshot.cluster.status.as_ref();
     let before = status.and_then(|status| status.repair.clone());
-    let Some(was) = ended(seen, now) else { return before };
+    let Some(previous) = ended_repair(snapshot, next) else { return before };
     let before = before.unwrap_or_default();
-    Some(match standing(seen, view, was) {
-        Standing::Complete if !was.node_id.is_empty() => {
+    Some(match repair_state(snapshot, view, previous) {
+        RepairState::Complete if !previous.node_id.is_empty() => {
             RepairRecord { attempted_at: None, ..before }
         }
-        Standing::Complete => RepairRecord {
-            layout: was.layout.clone(),
-            completed_at: Some(Time(seen.now)),
+        RepairState::Complete => RepairRecord {
+            layout: previous.layout.clone(),
+            completed_at: Some(Time(snapshot.now)),
             attempted_at: None,
         },
-        Standing::Runs { .. } | Standing::Broken => {
-            RepairRecord { attempted_at: Some(Time(seen.now)), ..before }
+        RepairState::Running { .. } | RepairState::Failed => {
+            RepairRecord { attempted_at: Some(Time(snapshot.now)), ..before }
         }
     })
 }
 
-/// Hash of the members and of how much each owns (FNV-1a, 64 bits): another one means that the topology
-/// changed. A member that gets as many partitions as it loses changes nothing in it: the schedule and the
-/// nodes' own comparisons are left for that.
-pub fn layout(view: &View) -> String {
+/// Hashes the members and their partition counts, to detect topology changes. It misses a change in
+/// which a member gains as many partitions as it loses; scheduled repairs and anti-entropy cover
+/// that case.
+pub fn layout_hash(view: &ClusterView) -> String {
     let mut rows: Vec<String> =
         view.members().map(|row| format!("{}={};", row.id, row.partitions)).collect();
     rows.sort();
-    fnv(&rows.concat())
+    fnv1a_hex(&rows.concat())
 }
 
-/// FNV-1a, 64 bits, as hexadecimal digits.
-pub fn fnv(text: &str) -> String {
+pub fn fnv1a_hex(text: &str) -> String {
     let hash = text.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
     });

@@ -1,61 +1,66 @@
-//! The backup that a new cluster begins with: one Job restores it, once.
+//! Restores `spec.restoreFrom` into a new cluster, exactly once, with one Job.
 //!
-//! `status.restore` is written before the Job is made. A Job that is gone before it succeeded is made again, and goes on
-//! where the one before it ended; after a success none ever is. So whoever deletes the Job of a restore that failed, or
-//! changes `spec.restoreFrom`, has it tried again.
+//! `status.restore` is written before the Job is created. A Job that is deleted before it succeeds
+//! is recreated and resumes, so deleting a failed Job, or changing `spec.restoreFrom`, retries the
+//! restore. After a success, no Job is ever created again.
 //!
-//! The cluster is formed with its buckets locked, and the restore unlocks them. Where `spec.restoreFrom` is removed before
-//! that, another Job does.
+//! The cluster is formed with its buckets locked, and the restore unlocks them. If
+//! `spec.restoreFrom` is removed before that, another Job unlocks them.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kvasir_core::ring::RestoreLock;
 
-use super::refusal::Refusal;
+use super::blocker::Blocker;
 use super::step::Step;
-use super::view::{View, initialized};
+use super::view::{ClusterView, is_initialized};
 use crate::crd::{RestoreStatus, RunPhase};
 use crate::render::{jobs, names};
-use crate::snapshot::{JobSeen, JobState, Snapshot};
+use crate::snapshot::{JobState, ObservedJob, Snapshot};
 
 /// Part of the message with which `kvasir backup restore` refuses a bucket that is in use.
 const NOT_EMPTY: &str = "already contains data";
-const RETAINED: &str = "the volumes already contain data, so nothing was restored: remove spec.restoreFrom to use that data";
+const RETAINED_DATA_MESSAGE: &str = "the volumes already contain data, so nothing was restored: remove spec.restoreFrom to use that data";
 
-/// What the status says of the restore.
-pub fn record(seen: &Snapshot, view: &View) -> Option<RestoreStatus> {
-    let old = seen.cluster.status.as_ref().and_then(|status| status.restore.clone());
+pub fn restore_status(snapshot: &Snapshot, view: &ClusterView) -> Option<RestoreStatus> {
+    let old = snapshot.cluster.status.as_ref().and_then(|status| status.restore.clone());
     if old.as_ref().is_some_and(|old| old.phase == RunPhase::Succeeded) {
         return old;
     }
-    if let Some(job) = seen.restore.as_ref().filter(|job| is_for(seen, view, job)) {
-        let record = of_job(job);
+    if let Some(job) = snapshot.restore.as_ref().filter(|job| is_current_job(snapshot, view, job)) {
+        let status = status_from_job(job);
         if job.inputs == jobs::ABANDON {
-            return Some(if record.phase == RunPhase::Failed { record } else { abandoning() });
+            return Some(if status.phase == RunPhase::Failed {
+                status
+            } else {
+                abandoning_status()
+            });
         }
-        // A cluster that was formed for this restore would be locked.
-        if lock(view).is_none() && record.message.contains(NOT_EMPTY) {
-            return Some(RestoreStatus { message: RETAINED.to_owned(), ..record });
+        // Without the initial lock, the cluster was not formed for this restore, so its data comes
+        // from retained volumes.
+        if initial_lock(view).is_none() && status.message.contains(NOT_EMPTY) {
+            return Some(RestoreStatus { message: RETAINED_DATA_MESSAGE.to_owned(), ..status });
         }
-        let picked = lock(view)
+        let locked_backup = initial_lock(view)
             .and_then(|lock| Some(lock.source.as_ref()?.backup.chars().take(255).collect()));
-        return Some(RestoreStatus { backup: picked.or(record.backup), ..record });
+        return Some(RestoreStatus { backup: locked_backup.or(status.backup), ..status });
     }
     let pending = |message: String| {
         Some(RestoreStatus { phase: RunPhase::Pending, message, ..RestoreStatus::default() })
     };
-    if let Some(job) = &seen.restore {
+    if let Some(job) = &snapshot.restore {
         let name = &job.name;
-        return pending(match is_ours(seen, job) {
+        return pending(match is_owned(snapshot, job) {
             true => format!("stopping Job {name}, which was created for a different restoreFrom"),
             false => format!("Job {name} belongs to another owner: remove it"),
         });
     }
-    if seen.cluster.spec.restore_from.is_none() {
-        return lock(view).map(|_| abandoning());
+    if snapshot.cluster.spec.restore_from.is_none() {
+        return initial_lock(view).map(|_| abandoning_status());
     }
-    let serving = seen.pods.values().filter(|pod| pod.ready_for.is_some() && view.has_member(pod));
-    let (serving, wanted) = (serving.count(), seen.cluster.spec.nodes);
-    let is_formed = initialized(seen) || view.cluster_id.is_some();
+    let serving =
+        snapshot.pods.values().filter(|pod| pod.ready_for.is_some() && view.has_member(pod));
+    let (serving, wanted) = (serving.count(), snapshot.cluster.spec.nodes);
+    let is_formed = is_initialized(snapshot) || view.cluster_id.is_some();
     if !is_formed || i64::try_from(serving).unwrap_or(0) < i64::from(wanted) {
         return pending(format!("waiting until all {wanted} nodes are ready"));
     }
@@ -63,35 +68,35 @@ pub fn record(seen: &Snapshot, view: &View) -> Option<RestoreStatus> {
     Some(RestoreStatus { phase: RunPhase::Running, message, ..RestoreStatus::default() })
 }
 
-/// The lock with which the cluster was formed. A restore that somebody started by hand is none of the operator's business.
-fn lock<'a>(view: &View<'a>) -> Option<&'a RestoreLock> {
+/// Returns the restore lock with which the cluster was formed, ignoring those of manual restores.
+fn initial_lock<'a>(view: &ClusterView<'a>) -> Option<&'a RestoreLock> {
     view.cluster()?.restores.0.values().find(|lock| lock.initial)
 }
 
-fn abandoning() -> RestoreStatus {
+fn abandoning_status() -> RestoreStatus {
     let message = "cancelling, because spec.restoreFrom was removed".to_owned();
     RestoreStatus { phase: RunPhase::Running, message, ..RestoreStatus::default() }
 }
 
-fn is_ours(seen: &Snapshot, job: &JobSeen) -> bool {
-    seen.cluster.metadata.uid.as_ref() == Some(&job.controller)
+fn is_owned(snapshot: &Snapshot, job: &ObservedJob) -> bool {
+    snapshot.cluster.metadata.uid.as_ref() == Some(&job.controller)
 }
 
-/// Is it the Job of the present `spec.restoreFrom`?
-fn is_for(seen: &Snapshot, view: &View, job: &JobSeen) -> bool {
-    let asked = seen.cluster.spec.restore_from.as_ref().map(jobs::restore_inputs);
-    let asked = asked.or(lock(view).map(|_| jobs::ABANDON.to_owned()));
-    is_ours(seen, job) && !job.deleting && asked.as_ref() == Some(&job.inputs)
+/// Whether the Job belongs to the current `spec.restoreFrom`.
+fn is_current_job(snapshot: &Snapshot, view: &ClusterView, job: &ObservedJob) -> bool {
+    let inputs = snapshot.cluster.spec.restore_from.as_ref().map(jobs::restore_inputs);
+    let inputs = inputs.or(initial_lock(view).map(|_| jobs::ABANDON.to_owned()));
+    is_owned(snapshot, job) && !job.deleting && inputs.as_ref() == Some(&job.inputs)
 }
 
-fn of_job(job: &JobSeen) -> RestoreStatus {
+fn status_from_job(job: &ObservedJob) -> RestoreStatus {
     let report = job.report.clone().unwrap_or_default();
-    let complaint = job.complaint();
+    let error_message = job.error_message();
     let (phase, ended, message) = match &job.state {
-        JobState::Active if complaint.is_empty() => (RunPhase::Running, None, String::new()),
-        JobState::Active => (RunPhase::Running, None, format!("retrying: {complaint}")),
+        JobState::Active if error_message.is_empty() => (RunPhase::Running, None, String::new()),
+        JobState::Active => (RunPhase::Running, None, format!("retrying: {error_message}")),
         JobState::Succeeded(at) => (RunPhase::Succeeded, Some(*at), report.remarks()),
-        JobState::Failed { at, .. } => (RunPhase::Failed, Some(*at), complaint),
+        JobState::Failed { at, .. } => (RunPhase::Failed, Some(*at), error_message),
     };
     let is_done = phase == RunPhase::Succeeded;
     RestoreStatus {
@@ -105,35 +110,34 @@ fn of_job(job: &JobSeen) -> RestoreStatus {
     }
 }
 
-/// The Job is made, or ends where it is of no use: for another `restoreFrom`, or while the nodes sleep.
+/// Creates the Job, or deletes it if it is for a different spec or the cluster is hibernating.
 pub fn step(
-    seen: &Snapshot,
-    view: &View,
-    record: Option<&RestoreStatus>,
-    sleeps: bool,
+    snapshot: &Snapshot,
+    view: &ClusterView,
+    status: Option<&RestoreStatus>,
+    hibernating: bool,
 ) -> Option<Step> {
-    let record = record.filter(|record| record.phase != RunPhase::Succeeded)?;
-    let wanted = match &seen.cluster.spec.restore_from {
-        Some(asked) => jobs::restore(&seen.cluster, asked),
-        None => jobs::abandon(&seen.cluster),
+    let status = status.filter(|status| status.phase != RunPhase::Succeeded)?;
+    let wanted = match &snapshot.cluster.spec.restore_from {
+        Some(source) => jobs::restore(&snapshot.cluster, source),
+        None => jobs::abandon(&snapshot.cluster),
     };
-    let Some(job) = &seen.restore else {
-        let due = record.phase == RunPhase::Running && !sleeps;
+    let Some(job) = &snapshot.restore else {
+        let due = status.phase == RunPhase::Running && !hibernating;
         return due.then(|| Step::CreateJob(Box::new(wanted)));
     };
-    let useless = !is_for(seen, view, job)
-        || (sleeps && job.state == JobState::Active)
+    let is_obsolete = !is_current_job(snapshot, view, job)
+        || (hibernating && job.state == JobState::Active)
         || jobs::is_superseded(job, &wanted);
-    (useless && is_ours(seen, job) && !job.deleting)
+    (is_obsolete && is_owned(snapshot, job) && !job.deleting)
         .then(|| Step::DeleteJob { name: job.name.clone(), uid: job.uid.clone() })
 }
 
-/// A restore that was given up.
-pub fn failed(seen: &Snapshot, record: Option<&RestoreStatus>) -> Option<Refusal> {
-    let record = record.filter(|record| record.phase == RunPhase::Failed)?;
-    if record.message == RETAINED {
-        return Some(Refusal::RestoreOverData(record.message.clone()));
+pub fn failure_blocker(snapshot: &Snapshot, status: Option<&RestoreStatus>) -> Option<Blocker> {
+    let status = status.filter(|status| status.phase == RunPhase::Failed)?;
+    if status.message == RETAINED_DATA_MESSAGE {
+        return Some(Blocker::RestoreOverData(status.message.clone()));
     }
-    let job = names::restore(&seen.cluster);
-    Some(Refusal::RestoreFailed { why: record.message.clone(), job })
+    let job = names::restore(&snapshot.cluster);
+    Some(Blocker::RestoreFailed { why: status.message.clone(), job })
 }

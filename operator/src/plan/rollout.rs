@@ -1,149 +1,164 @@
-//! Replacing pods by pods of the newest template: one at a time, and only while every partition has
-//! all its copies up, so that a bad template or a failure costs one pod.
+//! Rolling updates. Pods are replaced one at a time, and only while all replicas of every partition
+//! are up, so that a bad template or a failure affects only one pod.
 //!
-//! A pod whose container does not run costs nothing: it is replaced whatever the ring is like, so
-//! that a repaired spec gets through without anyone deleting a pod by hand. So is one that runs, but is not
-//! ready and whose peers do not hear it: the ring is not healthy for as long as it stays.
+//! A pod whose container is not running is replaced regardless of the ring's health, so that a
+//! corrected spec takes effect without manual deletion. The same applies to a running pod that is
+//! not ready and that its peers report as down, because the ring stays unhealthy until it is
+//! replaced.
 
 use std::time::Duration;
 
-use kvasir_core::admin_api::Liveness;
+use kvasir_admin_api::Liveness;
 
-use super::bootstrap::target;
-use super::desired::{updated, would_update};
-use super::journal::Doing;
-use super::refusal::Refusal;
+use super::blocker::Blocker;
+use super::bootstrap::pod_target;
+use super::desired::{has_current_template, is_up_to_date};
+use super::journal::Progress;
 use super::step::Step;
-use super::view::View;
+use super::view::ClusterView;
 use crate::crd::{Operation, OperationType, UpdateType};
 use crate::render::racks;
-use crate::snapshot::{PodSeen, Snapshot};
+use crate::snapshot::{ObservedPod, Snapshot};
 
-/// Does its container not run, so that deleting it takes nothing away?
-fn broken(pod: &PodSeen) -> bool {
-    pod.ready_for.is_none() && (!pod.running || pod.trouble.is_some())
+/// Whether the pod's container is not running, so that deleting the pod is harmless.
+fn is_broken(pod: &ObservedPod) -> bool {
+    pod.ready_for.is_none() && (!pod.running || pod.failure_reason.is_some())
 }
 
-/// Pods that are to be replaced, since they are not made from what the spec says now, and would be then.
-fn old(seen: &Snapshot) -> impl Iterator<Item = &PodSeen> {
-    let by_hand = seen.cluster.spec.update_strategy.kind == UpdateType::OnDelete;
-    let is_old = move |pod: &&PodSeen| {
-        !by_hand && !updated(seen, pod) && would_update(seen, pod) && !pod.deleting
+/// Returns the pods that have an older spec, and would be recreated with the current one.
+fn outdated_pods(snapshot: &Snapshot) -> impl Iterator<Item = &ObservedPod> {
+    let is_manual = snapshot.cluster.spec.update_strategy.kind == UpdateType::OnDelete;
+    let is_outdated = move |pod: &&ObservedPod| {
+        !is_manual
+            && !is_up_to_date(snapshot, pod)
+            && has_current_template(snapshot, pod)
+            && !pod.deleting
     };
-    seen.pods.values().filter(is_old)
+    snapshot.pods.values().filter(is_outdated)
 }
 
-/// One of them that does not run, unless what the spec says now does not run either: then it is better off
-/// as it is, and may come back by itself.
-pub fn old_and_broken(seen: &Snapshot) -> Option<&PodSeen> {
-    old(seen).find(|pod| broken(pod)).filter(|_| !is_bad(seen))
+/// Returns an outdated pod that is not running. Returns none if up-to-date pods fail too, because
+/// the new template may be at fault, while the old pod may recover on its own.
+pub fn broken_outdated_pod(snapshot: &Snapshot) -> Option<&ObservedPod> {
+    outdated_pods(snapshot).find(|pod| is_broken(pod)).filter(|_| !is_new_template_broken(snapshot))
 }
 
-/// Is there a pod of what the spec says now that has a worker and does not run?
-fn is_bad(seen: &Snapshot) -> bool {
-    // The pods of racks that go count as made from it.
-    let racks = racks::of(&seen.cluster.spec);
-    let mut placed = seen.pods.values().filter(|pod| !pod.deleting && !pod.worker.is_empty());
-    placed.any(|pod| {
-        broken(pod) && updated(seen, pod) && racks.iter().any(|rack| rack.name == pod.rack)
+/// Whether a scheduled pod of the current spec is not running.
+fn is_new_template_broken(snapshot: &Snapshot) -> bool {
+    // Ignore racks that were removed from the spec, whose pods always count as up to date.
+    let racks = racks::from_spec(&snapshot.cluster.spec);
+    let mut scheduled =
+        snapshot.pods.values().filter(|pod| !pod.deleting && !pod.kube_node.is_empty());
+    scheduled.any(|pod| {
+        is_broken(pod)
+            && is_up_to_date(snapshot, pod)
+            && racks.iter().any(|rack| rack.name == pod.rack)
     })
 }
 
-/// Does it run for nobody: not ready, and its member down to all others that answer?
-fn unheard(view: &View, pod: &PodSeen) -> bool {
-    let Some(id) = view.id_in(pod) else { return false };
-    let others = view.ours.iter().filter(|(other, _)| **other != id);
-    let rows = others.flat_map(|(_, answer)| &answer.status.nodes).filter(|row| row.id == id);
-    let mut told = rows.filter(|row| row.member.is_some()).peekable();
+/// Whether the pod is not ready, and all other responding nodes report its member as down.
+fn is_isolated(view: &ClusterView, pod: &ObservedPod) -> bool {
+    let Some(id) = view.node_id_of(pod) else { return false };
+    let others = view.own.iter().filter(|(other, _)| **other != id);
+    let rows = others.flat_map(|(_, response)| &response.status.nodes).filter(|row| row.id == id);
+    let mut reports = rows.filter(|row| row.member.is_some()).peekable();
     pod.ready_for.is_none()
-        && told.peek().is_some()
-        && told.all(|row| row.liveness == Liveness::Down)
+        && reports.peek().is_some()
+        && reports.all(|row| row.liveness == Liveness::Down)
 }
 
-/// The pod that is replaced next; what stands against it.
-pub fn due(seen: &Snapshot, view: &View) -> Result<Option<Operation>, Refusal> {
-    if let Some(pod) = old_and_broken(seen) {
-        return Ok(Some(restart(seen, view, pod)));
+/// Returns the next pod restart, or the reason why it is blocked.
+pub fn due(snapshot: &Snapshot, view: &ClusterView) -> Result<Option<Operation>, Blocker> {
+    if let Some(pod) = broken_outdated_pod(snapshot) {
+        return Ok(Some(new_restart(snapshot, view, pod)));
     }
-    let is_bad = is_bad(seen);
-    if let Some(pod) = old(seen).find(|pod| !is_bad && unheard(view, pod)) {
-        return Ok(Some(restart(seen, view, pod)));
+    let template_broken = is_new_template_broken(snapshot);
+    if let Some(pod) =
+        outdated_pods(snapshot).find(|pod| !template_broken && is_isolated(view, pod))
+    {
+        return Ok(Some(new_restart(snapshot, view, pod)));
     }
-    let order = |pod: &&PodSeen| (pod.ready_for.is_some(), pod.rack.clone(), -pod.ordinal);
-    let Some(next) = old(seen).min_by_key(order) else { return Ok(None) };
-    quiet(seen, view, next).map_err(Refusal::RingNotHealthy)?;
-    Ok(Some(restart(seen, view, next)))
+    let order = |pod: &&ObservedPod| (pod.ready_for.is_some(), pod.rack.clone(), -pod.ordinal);
+    let Some(next) = outdated_pods(snapshot).min_by_key(order) else { return Ok(None) };
+    check_can_stop(snapshot, view, next).map_err(Blocker::RingNotHealthy)?;
+    Ok(Some(new_restart(snapshot, view, next)))
 }
 
-fn restart(seen: &Snapshot, view: &View, pod: &PodSeen) -> Operation {
-    let volume = seen.volumes.get(&pod.volume);
+fn new_restart(snapshot: &Snapshot, view: &ClusterView, pod: &ObservedPod) -> Operation {
+    let volume = snapshot.volumes.get(&pod.volume);
     let id: String = pod.uid.chars().filter(char::is_ascii_alphanumeric).take(40).collect();
     Operation {
         id: format!("restart-{}", id.to_ascii_lowercase()),
-        node_id: view.id_in(pod).map(|id| id.to_string()).unwrap_or_default(),
+        node_id: view.node_id_of(pod).map(|id| id.to_string()).unwrap_or_default(),
         pod: pod.name.clone(),
         pod_uid: pod.uid.clone(),
         volume: pod.volume.clone(),
         volume_uid: volume.map(|volume| volume.uid.clone()).unwrap_or_default(),
         base_epoch: view.epoch(),
-        ..super::journal::blank(seen, OperationType::Restart)
+        ..super::journal::new_operation(snapshot, OperationType::Restart)
     }
 }
 
-/// Do others get a worker by its replacement? It was made when a worker took one node only, and lets none
-/// beside it; the one that takes its place shares.
-fn makes_room(seen: &Snapshot, pod: &PodSeen) -> bool {
-    seen.cluster.spec.topology.allow_multiple_nodes_per_worker && pod.alone
+/// Whether replacing the pod lets other pods share its Kubernetes node. This holds if it was
+/// created with required anti-affinity, and the spec has since allowed sharing.
+fn frees_kube_node(snapshot: &Snapshot, pod: &ObservedPod) -> bool {
+    snapshot.cluster.spec.topology.allow_multiple_nodes_per_worker && pod.exclusive
 }
 
-/// May `pod` go down now? The ring is healthy, every other pod has been ready long enough, and none is
-/// without a worker: it would take the one that this pod needs when it comes back.
-/// Before there is a ring nothing is lost by it.
-fn quiet(seen: &Snapshot, view: &View, pod: &PodSeen) -> Result<(), String> {
+/// Checks that `pod` may stop now: the ring is healthy, and every other pod has been ready long
+/// enough. No pod may be unscheduled, because it would take the Kubernetes node that this pod needs
+/// to return to. Before the cluster is formed, stopping a pod loses nothing.
+fn check_can_stop(
+    snapshot: &Snapshot,
+    view: &ClusterView,
+    pod: &ObservedPod,
+) -> Result<(), String> {
     if view.cluster_id.is_none() {
-        let blank = view.id_in(pod).is_some_and(|id| view.blank.contains_key(&id));
+        let blank = view.node_id_of(pod).is_some_and(|id| view.blank.contains_key(&id));
         return blank
             .then_some(())
             .ok_or_else(|| format!("the node in {} is not responding", pod.name));
     }
-    if super::access::refusal(seen).is_some() {
+    if super::access::blocker(snapshot).is_some() {
         return Err("the access file cannot be used: see the Degraded condition".to_owned());
     }
-    let has_unplaced = seen.pods.values().any(|other| other.worker.is_empty());
-    view.healthy().map_err(|why| match has_unplaced && makes_room(seen, pod) {
+    let has_unscheduled = snapshot.pods.values().any(|other| other.kube_node.is_empty());
+    view.check_healthy().map_err(|reason| match has_unscheduled && frees_kube_node(snapshot, pod) {
         true => format!(
-            "{why}. If its pod needs the Kubernetes node of an older pod that does not share it, \
+            "{reason}. If its pod needs the Kubernetes node of an older pod that does not share it, \
              delete that older pod, which briefly stops a second node"
         ),
-        false => why,
+        false => reason,
     })?;
     if view.newest().is_some_and(|status| status.partitions.moving > 0) {
         return Err("data is moving between nodes".to_owned());
     }
-    if let Some(other) = seen.pods.values().find(|other| other.deleting) {
+    if let Some(other) = snapshot.pods.values().find(|other| other.deleting) {
         return Err(format!("pod {} is terminating", other.name));
     }
-    let wanted = usize::try_from(seen.cluster.spec.nodes).unwrap_or(0);
-    let placed = seen.pods.values().filter(|pod| !pod.worker.is_empty()).count();
-    if placed < wanted && !makes_room(seen, pod) {
+    let wanted = usize::try_from(snapshot.cluster.spec.nodes).unwrap_or(0);
+    let scheduled = snapshot.pods.values().filter(|pod| !pod.kube_node.is_empty()).count();
+    if scheduled < wanted && !frees_kube_node(snapshot, pod) {
         return Err(format!(
-            "only {placed} of {wanted} pods are scheduled, and a pending pod would take the \
+            "only {scheduled} of {wanted} pods are scheduled, and a pending pod would take the \
              Kubernetes node of {}",
             pod.name
         ));
     }
-    let enough = Duration::from_secs(
-        u64::try_from(seen.cluster.spec.update_strategy.min_ready_seconds).unwrap_or(0),
+    let min_ready = Duration::from_secs(
+        u64::try_from(snapshot.cluster.spec.update_strategy.min_ready_seconds).unwrap_or(0),
     );
-    let unready = seen.pods.values().find(|other| {
-        let long = other.ready_for.is_some_and(|since| since >= enough);
-        other.uid != pod.uid && !long && (view.has_member(other) || other.ready_for.is_some())
+    let unready = snapshot.pods.values().find(|other| {
+        let ready_long_enough = other.ready_for.is_some_and(|since| since >= min_ready);
+        other.uid != pod.uid
+            && !ready_long_enough
+            && (view.has_member(other) || other.ready_for.is_some())
     });
     if let Some(other) = unready {
         return Err(format!(
             "pod {} has not been ready for {} s yet",
             other.name,
-            enough.as_secs()
+            min_ready.as_secs()
         ));
     }
     match view.members().find(|row| view.pod_of(row.id).is_none()) {
@@ -152,48 +167,60 @@ fn quiet(seen: &Snapshot, view: &View, pod: &PodSeen) -> Result<(), String> {
     }
 }
 
-/// Goes on with a restart.
-pub fn go_on(seen: &Snapshot, view: &View, operation: &Operation) -> Doing {
-    let Some(pod) = seen.pods.get(&operation.pod) else { return absent(seen, operation) };
+pub fn advance(snapshot: &Snapshot, view: &ClusterView, operation: &Operation) -> Progress {
+    let Some(pod) = snapshot.pods.get(&operation.pod) else {
+        return advance_without_pod(snapshot, operation);
+    };
     if pod.deleting {
-        return Doing::Waits;
+        return Progress::Wait;
     }
     if pod.uid == operation.pod_uid {
-        return if updated(seen, pod) || !would_update(seen, pod) {
-            Doing::Over
-        } else if broken(pod) {
-            Doing::Step(Step::DeletePod(target(pod)))
-        } else if unheard(view, pod) || quiet(seen, view, pod).is_ok() {
-            Doing::Step(Step::Evict(target(pod)))
+        return if is_up_to_date(snapshot, pod) || !has_current_template(snapshot, pod) {
+            Progress::Finished
+        } else if is_broken(pod) {
+            Progress::Step(Step::DeletePod(pod_target(pod)))
+        } else if is_isolated(view, pod) || check_can_stop(snapshot, view, pod).is_ok() {
+            Progress::Step(Step::Evict(pod_target(pod)))
         } else {
-            Doing::Over
+            Progress::Finished
         };
     }
-    if !updated(seen, pod) {
-        let again = broken(pod) && would_update(seen, pod);
-        return if again { Doing::Next(restart(seen, view, pod)) } else { Doing::Over };
+    if !is_up_to_date(snapshot, pod) {
+        let retry = is_broken(pod) && has_current_template(snapshot, pod);
+        return if retry {
+            Progress::Advance(new_restart(snapshot, view, pod))
+        } else {
+            Progress::Finished
+        };
     }
-    // Where it finds no worker, those that let none beside them come next.
-    let has_room = !pod.worker.is_empty() || !old(seen).any(|other| makes_room(seen, other));
-    if back(seen, view, pod) || !has_room { Doing::Over } else { Doing::Waits }
+    // If the new pod is unscheduled, outdated pods may be excluding it by their anti-affinity. Do
+    // not wait for it then, so that those pods are replaced next.
+    let should_wait = !pod.kube_node.is_empty()
+        || !outdated_pods(snapshot).any(|other| frees_kube_node(snapshot, other));
+    if has_recovered(snapshot, view, pod) || !should_wait {
+        Progress::Finished
+    } else {
+        Progress::Wait
+    }
 }
 
-/// The pod is gone: its StatefulSet makes it anew, unless it keeps fewer now.
-fn absent(seen: &Snapshot, operation: &Operation) -> Doing {
-    let rack = super::racks::rack_of(seen, &operation.pod);
-    let set = rack.and_then(|rack| seen.sets.get(&rack));
+/// Waits for the StatefulSet to recreate the pod, unless it has been scaled down.
+fn advance_without_pod(snapshot: &Snapshot, operation: &Operation) -> Progress {
+    let rack = super::racks::rack_of(snapshot, &operation.pod);
+    let set = rack.and_then(|rack| snapshot.stateful_sets.get(&rack));
     match (set, super::racks::ordinal(&operation.pod)) {
-        (Some(set), Some(ordinal)) if set.replicas <= ordinal => Doing::Over,
-        _ => Doing::Waits,
+        (Some(set), Some(ordinal)) if set.replicas <= ordinal => Progress::Finished,
+        _ => Progress::Wait,
     }
 }
 
-/// Does the new pod do what the old one did? A member is ready long enough and up; what is no
-/// member only has to answer.
-fn back(seen: &Snapshot, view: &View, pod: &PodSeen) -> bool {
-    let Some(id) = view.id_in(pod) else { return false };
+/// Whether a restarted pod is back. A member must be up and have been ready long enough; any other
+/// node only has to respond.
+fn has_recovered(snapshot: &Snapshot, view: &ClusterView, pod: &ObservedPod) -> bool {
+    let Some(id) = view.node_id_of(pod) else { return false };
     let Some(row) = view.member(id) else { return true };
-    let enough = u64::try_from(seen.cluster.spec.update_strategy.min_ready_seconds).unwrap_or(0);
-    let long = pod.ready_for.is_some_and(|since| since.as_secs() >= enough);
-    long && row.liveness.is_up()
+    let min_ready =
+        u64::try_from(snapshot.cluster.spec.update_strategy.min_ready_seconds).unwrap_or(0);
+    let ready_long_enough = pod.ready_for.is_some_and(|since| since.as_secs() >= min_ready);
+    ready_long_enough && row.liveness.is_up()
 }

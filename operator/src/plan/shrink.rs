@@ -1,126 +1,137 @@
-//! The end of a leave: the StatefulSet gets smaller by the pod of the node that left, then its
-//! volume is kept or deleted.
+//! The last steps of a leave: the StatefulSet is scaled down to remove the node's pod, then the PVC
+//! is retained or deleted.
 //!
-//! Identity is by UID all along: a pod or a claim that only has the same name is never touched.
+//! Objects are identified by UID, so a newer pod or PVC with the same name is never touched.
 
-use super::bootstrap::target;
-use super::desired::sized;
-use super::journal::Doing;
+use super::blocker::Blocker;
+use super::bootstrap::pod_target;
+use super::desired::stateful_set_with_replicas;
+use super::journal::Progress;
 use super::leave;
-use super::racks::{self, RackPlan, last_pods};
-use super::refusal::Refusal;
+use super::racks::{self, RackPlan, removal_candidates};
 use super::step::{PodTarget, Step};
-use super::view::{View, initialized};
+use super::view::{ClusterView, is_initialized};
 use crate::crd::{Keep, Operation, OperationStep, OperationType};
 use crate::snapshot::Snapshot;
 
-/// Makes the StatefulSet smaller once the node left.
-pub fn shrink(seen: &Snapshot, view: &View, racks: &[RackPlan], operation: &Operation) -> Doing {
-    if let Some(instead) = not_out(seen, view, operation) {
-        return instead;
+/// Scales the StatefulSet down after the node has left.
+pub fn advance_shrink(
+    snapshot: &Snapshot,
+    view: &ClusterView,
+    racks: &[RackPlan],
+    operation: &Operation,
+) -> Progress {
+    if let Some(progress) = recheck_removed(snapshot, view, operation) {
+        return progress;
     }
-    let rack = racks::rack_of(seen, &operation.pod);
+    let rack = racks::rack_of(snapshot, &operation.pod);
     let (Some(rack), Some(ordinal)) = (rack, racks::ordinal(&operation.pod)) else {
-        return Doing::Over;
+        return Progress::Finished;
     };
     let shrinking = Operation { step: OperationStep::Shrinking, ..operation.clone() };
-    let smaller = seen.sets.get(&rack).is_none_or(|set| set.replicas <= ordinal);
-    let pod = seen.pods.get(&operation.pod).filter(|pod| pod.uid == operation.pod_uid);
-    if smaller {
-        let volume = Operation { step: OperationStep::Volume, ..operation.clone() };
-        return if pod.is_none() { Doing::Next(volume) } else { Doing::Waits };
+    let is_scaled_down =
+        snapshot.stateful_sets.get(&rack).is_none_or(|set| set.replicas <= ordinal);
+    let pod = snapshot.pods.get(&operation.pod).filter(|pod| pod.uid == operation.pod_uid);
+    if is_scaled_down {
+        let next = Operation { step: OperationStep::Volume, ..operation.clone() };
+        return if pod.is_none() { Progress::Advance(next) } else { Progress::Wait };
     }
     if operation.step == OperationStep::Verified {
-        return Doing::Next(shrinking);
+        return Progress::Advance(shrinking);
     }
-    let Some(set) = seen.sets.get(&rack) else { return Doing::Waits };
+    let Some(set) = snapshot.stateful_sets.get(&rack) else { return Progress::Wait };
     if set.replicas > ordinal + 1 {
-        // Somebody made the set larger: another pod would go.
-        return Doing::Over;
+        // Someone else scaled the StatefulSet up, so shrinking would also remove other pods.
+        return Progress::Finished;
     }
     let plan = racks.iter().find(|plan| plan.rack.name == rack);
-    let Some(object) = plan.and_then(|plan| sized(seen, plan, ordinal)) else {
-        return Doing::Waits;
+    let Some(object) = plan.and_then(|plan| stateful_set_with_replicas(snapshot, plan, ordinal))
+    else {
+        return Progress::Wait;
     };
-    let gone = PodTarget {
+    let deleted_pod = PodTarget {
         name: operation.pod.clone(),
         uid: operation.pod_uid.clone(),
         ip: String::new(),
         encrypted: false,
     };
-    Doing::Step(Step::Shrink {
+    Progress::Step(Step::Shrink {
         object: Box::new(object),
         uid: set.uid.clone(),
         resource_version: set.resource_version.clone(),
-        pod: pod.map_or(gone, target),
+        pod: pod.map_or(deleted_pod, pod_target),
     })
 }
 
-/// Looks again whether the node is out: the journal may be older than the ring, as after the API
-/// server was put back to an older state, and the node a member again.
-fn not_out(seen: &Snapshot, view: &View, operation: &Operation) -> Option<Doing> {
+/// Checks again that the node has left, and returns `None` if the leave can proceed. The node may
+/// be a member again if the recorded operation is stale, as after a rollback of the API server.
+fn recheck_removed(
+    snapshot: &Snapshot,
+    view: &ClusterView,
+    operation: &Operation,
+) -> Option<Progress> {
     if operation.node_id.is_empty() {
         return None;
     }
-    if view.member_named(&operation.node_id).is_some() {
-        return Some(Doing::Over);
+    if view.member_by_id_str(&operation.node_id).is_some() {
+        return Some(Progress::Finished);
     }
-    if !leave::is_out(view, operation) {
-        return Some(Doing::Waits);
+    if !leave::is_removed(view, operation) {
+        return Some(Progress::Wait);
     }
-    leave::rebound(seen, view, operation).map(Doing::Next)
+    leave::rebind_pod(snapshot, view, operation).map(Progress::Advance)
 }
 
-/// Deletes the volume of the node that left, where the spec says so and the document said that it
-/// left; keeps it otherwise.
-pub fn volume(seen: &Snapshot, view: &View, operation: &Operation) -> Doing {
-    if let Some(instead) = not_out(seen, view, operation) {
-        return instead;
+/// Deletes the node's PVC if the spec requests that and the cluster document confirmed the leave.
+pub fn advance_volume(snapshot: &Snapshot, view: &ClusterView, operation: &Operation) -> Progress {
+    if let Some(progress) = recheck_removed(snapshot, view, operation) {
+        return progress;
     }
-    let keep = seen.cluster.spec.storage.retention.when_scaled == Keep::Retain;
-    let volume = seen.volumes.get(&operation.volume);
-    let same = volume.filter(|volume| volume.uid == operation.volume_uid);
-    match same {
-        None => Doing::Over,
-        Some(_) if keep || operation.done_epoch.is_none() => Doing::Over,
-        Some(volume) if volume.deleting => Doing::Over,
-        Some(volume) => {
-            Doing::Step(Step::DeleteVolume { name: volume.name.clone(), uid: volume.uid.clone() })
-        }
+    let keep = snapshot.cluster.spec.storage.retention.when_scaled == Keep::Retain;
+    let volume = snapshot.volumes.get(&operation.volume);
+    let same_volume = volume.filter(|volume| volume.uid == operation.volume_uid);
+    match same_volume {
+        None => Progress::Finished,
+        Some(_) if keep || operation.done_epoch.is_none() => Progress::Finished,
+        Some(volume) if volume.deleting => Progress::Finished,
+        Some(volume) => Progress::Step(Step::DeleteVolume {
+            name: volume.name.clone(),
+            uid: volume.uid.clone(),
+        }),
     }
 }
 
-/// Before a cluster is formed a pod goes without a leave: there is nothing to leave. Its volume is
-/// kept whatever the spec says, since nobody said that it is empty.
+/// Removes an excess pod before the cluster is formed, when there is no ring to leave. Its volume
+/// is kept regardless of the spec, because it is not known to be empty.
 pub fn due_unformed(
-    seen: &Snapshot,
-    view: &View,
+    snapshot: &Snapshot,
+    view: &ClusterView,
     racks: &[RackPlan],
-) -> Result<Option<Operation>, Refusal> {
-    if initialized(seen) || racks::total(racks) <= seen.cluster.spec.nodes {
+) -> Result<Option<Operation>, Blocker> {
+    if is_initialized(snapshot) || racks::total_nodes(racks) <= snapshot.cluster.spec.nodes {
         return Ok(None);
     }
     if let Some((pod, found)) = view.foreign.first() {
         let (pod, claim) = (pod.name.clone(), pod.volume.clone());
-        return Err(Refusal::ForeignVolume { pod, claim, found: found.clone() });
+        return Err(Blocker::ForeignVolume { pod, claim, found: found.clone() });
     }
-    let candidates = last_pods(seen, racks);
+    let candidates = removal_candidates(snapshot, racks);
     let Some((_, Some(pod))) = candidates.first() else {
-        return Err(Refusal::Unidentified("the pod to be removed".to_owned()));
+        return Err(Blocker::UnidentifiedNode("the pod to be removed".to_owned()));
     };
     Ok(Some(Operation {
         id: format!("shrink-{}", pod.ordinal),
         pod: pod.name.clone(),
         pod_uid: pod.uid.clone(),
         volume: pod.volume.clone(),
-        ..super::journal::blank(seen, OperationType::Leave)
+        ..super::journal::new_operation(snapshot, OperationType::Leave)
     }))
 }
 
-/// Goes on with a shrink of a cluster that is not formed; forgets it when it was formed meanwhile.
-pub fn unformed(view: &View, operation: &Operation) -> Doing {
+/// Advances the scale-down of an unformed cluster, or drops it if the cluster has since formed.
+pub fn advance_unformed(view: &ClusterView, operation: &Operation) -> Progress {
     if view.cluster_id.is_some() {
-        return Doing::Over;
+        return Progress::Finished;
     }
-    Doing::Next(Operation { step: OperationStep::Verified, ..operation.clone() })
+    Progress::Advance(Operation { step: OperationStep::Verified, ..operation.clone() })
 }

@@ -1,154 +1,166 @@
-//! The status: counts, one row for each node, and conditions made from what was seen and refused.
+//! Computes the cluster's status: counts, one row per node, and conditions.
 //!
-//! Everything is computed from one snapshot, and every condition carries the generation that it was
-//! computed from. Nothing in it changes by itself, so a cluster at rest is not written to.
+//! No field changes merely because time passes, so an idle cluster causes no writes.
 
 use std::collections::BTreeMap;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::jiff::SignedDuration;
-use kvasir_core::admin_api::{Liveness, NodeStatus as Row, Verdict};
+use kvasir_admin_api::{Liveness, NodeStatus as ReportedNode, Verdict};
 
-use super::desired::updated;
-use super::refusal::Refusal;
-use super::view::{View, initialized};
+use super::blocker::Blocker;
+use super::desired::is_up_to_date;
+use super::view::{ClusterView, is_initialized};
 use super::{
-    access, certificates, conditions, hibernate, lost_workers, moves, rebalance, repair, volumes,
+    access, certificates, conditions, hibernate, lost_kube_nodes, moves, rebalance, repair, volumes,
 };
 use crate::crd::{
     KVClusterStatus, NodeState, NodeStatus, Operation, OperationStep, OperationType, RestoreStatus,
     RingStatus, RunPhase, condition,
 };
 use crate::render::names;
-use crate::snapshot::{Failure, NodeSeen, PodSeen, Snapshot};
+use crate::snapshot::{ObservedNode, ObservedPod, Snapshot, StepFailure};
 
-/// What the conditions are made from, besides the snapshot.
 #[derive(Debug)]
-pub struct Findings<'a> {
-    /// The ring.
-    pub view: &'a View<'a>,
-    /// The journal as it will stand.
+pub struct StatusInputs<'a> {
+    pub view: &'a ClusterView<'a>,
+    /// The new `status.operation`.
     pub operation: Option<Operation>,
-    /// Why things are not done.
-    pub refusals: &'a [Refusal],
-    /// What is said of `spec.restoreFrom`.
-    pub restored: Option<RestoreStatus>,
-    /// Whether this pass changes anything that somebody would wait for.
+    pub blockers: &'a [Blocker],
+    pub restore: Option<RestoreStatus>,
+    /// Whether any step other than a repair request is planned.
     pub changing: bool,
 }
 
-pub fn status(seen: &Snapshot, found: &Findings) -> KVClusterStatus {
-    let view = found.view;
+pub fn status(snapshot: &Snapshot, inputs: &StatusInputs) -> KVClusterStatus {
+    let view = inputs.view;
     let count = |n: usize| i32::try_from(n).unwrap_or(i32::MAX);
-    let pods = || seen.pods.values();
+    let pods = || snapshot.pods.values();
     let mut status = KVClusterStatus {
-        observed_generation: seen.cluster.metadata.generation,
+        observed_generation: snapshot.cluster.metadata.generation,
         nodes: count(pods().count()),
-        ready_nodes: count(pods().filter(|pod| serves(view, pod)).count()),
-        updated_nodes: count(pods().filter(|pod| updated(seen, pod)).count()),
-        selector: names::selector_text(&seen.cluster),
+        ready_nodes: count(pods().filter(|pod| is_serving(view, pod)).count()),
+        updated_nodes: count(pods().filter(|pod| is_up_to_date(snapshot, pod)).count()),
+        selector: names::selector_text(&snapshot.cluster),
         version: version(view),
         cluster_id: view.cluster_id.clone(),
-        ring: ring(seen, view, found.operation.as_ref()),
-        volume_size: volumes::smallest(seen),
-        node_statuses: rows(seen, view, found.operation.as_ref()),
-        operation: found.operation.clone(),
-        repair: repair::record(seen, view, found.operation.as_ref()),
-        restore: found.restored.clone(),
-        tls: certificates::told(seen),
-        access: Some(access::state(seen)),
-        operator_namespace: seen.surroundings.operator_namespace.clone(),
+        ring: ring_status(snapshot, view, inputs.operation.as_ref()),
+        volume_size: volumes::smallest_request(snapshot),
+        node_statuses: node_rows(snapshot, view, inputs.operation.as_ref()),
+        operation: inputs.operation.clone(),
+        repair: repair::next_record(snapshot, view, inputs.operation.as_ref()),
+        restore: inputs.restore.clone(),
+        tls: certificates::tls_status(snapshot),
+        access: Some(access::state(snapshot)),
+        operator_namespace: snapshot.env.operator_namespace.clone(),
         ..KVClusterStatus::default()
     };
-    let verdicts = Verdicts::of(seen, found, &status);
-    status.phase = verdicts.phase(seen, found, &status).to_owned();
-    status.conditions = verdicts.conditions(seen, status.nodes);
+    let planned = ClusterConditions::new(snapshot, inputs, &status);
+    status.phase = planned.phase(snapshot, inputs, &status).to_owned();
+    status.conditions = planned.conditions(snapshot, status.nodes);
     status
 }
 
-/// Is the pod ready, and its node a member?
-fn serves(view: &View, pod: &PodSeen) -> bool {
+fn is_serving(view: &ClusterView, pod: &ObservedPod) -> bool {
     pod.ready_for.is_some() && view.has_member(pod) && !pod.deleting
 }
 
-fn version(view: &View) -> String {
-    let versions = view.ours.values().map(|answer| answer.status.server_version.clone());
-    versions.min().unwrap_or_default()
+fn version(view: &ClusterView) -> String {
+    let versions = view.own.values().map(|response| response.status.server_version.clone());
+    let numbers = |text: &String| Vec::from_iter(text.split('.').map(|n| n.parse::<u32>().ok()));
+    versions.min_by_key(numbers).unwrap_or_default()
 }
 
-/// The ring as it was seen, or as it was last seen; `next` is the journal as it will stand.
-fn ring(seen: &Snapshot, view: &View, next: Option<&Operation>) -> Option<RingStatus> {
-    let journal = seen.cluster.status.as_ref().and_then(|status| status.operation.as_ref());
-    let over = journal.filter(|was| next.is_none_or(|next| next.id != was.id));
-    // Others than a rebalance may leave members without data, which is not how it should stay.
-    let is_even = |was: &Operation| {
-        moves::came_to_its_end(was)
-            && (was.kind == OperationType::Rebalance || rebalance::idle(view) == 0)
+/// Computes `status.ring`, unless the previous value is newer. `next` is the new
+/// `status.operation`.
+fn ring_status(
+    snapshot: &Snapshot,
+    view: &ClusterView,
+    next: Option<&Operation>,
+) -> Option<RingStatus> {
+    let journal = snapshot.cluster.status.as_ref().and_then(|status| status.operation.as_ref());
+    let ended = journal.filter(|previous| next.is_none_or(|next| next.id != previous.id));
+    // After forming, a join or a leave, the ring counts as balanced unless a member has no data.
+    let leaves_balanced = |previous: &Operation| {
+        (previous.kind == OperationType::Form || moves::completed_all_moves(previous))
+            && (previous.kind == OperationType::Rebalance
+                || rebalance::idle_member_count(view) == 0)
     };
-    let old = seen.cluster.status.as_ref().and_then(|status| status.ring.clone());
+    let old = snapshot.cluster.status.as_ref().and_then(|status| status.ring.clone());
     let (Some(cluster), Some(newest)) = (view.cluster(), view.newest()) else { return old };
     let count = |n: u32| i32::try_from(n).unwrap_or(i32::MAX);
-    let now = RingStatus {
+    let current = RingStatus {
         epoch: view.epoch(),
         hash: cluster.document_hash.clone(),
         members: count(cluster.members),
         partitions: count(newest.partitions.total),
-        balanced: match over.is_some_and(is_even) {
-            true => rebalance::layout(view),
+        balanced: match ended.is_some_and(leaves_balanced) {
+            true => rebalance::layout_hash(view),
             false => old.as_ref().map(|old| old.balanced.clone()).unwrap_or_default(),
         },
     };
     match old {
-        Some(old) if old.epoch > now.epoch => Some(old),
-        _ => Some(now),
+        Some(old) if old.epoch > current.epoch => Some(old),
+        _ => Some(current),
     }
 }
 
-/// One row for each member and for each node that runs, by node id. The pod of a member that does
-/// not answer is the one that showed it last.
-fn rows(seen: &Snapshot, view: &View, next: Option<&Operation>) -> Vec<NodeStatus> {
-    let before = seen.cluster.status.as_ref().map_or(&[][..], |status| &status.node_statuses);
+/// Returns one row for each member and each running node, in order of node ID. A member that does
+/// not respond keeps the pod that it last ran in.
+fn node_rows(snapshot: &Snapshot, view: &ClusterView, next: Option<&Operation>) -> Vec<NodeStatus> {
+    let before = snapshot.cluster.status.as_ref().map_or(&[][..], |status| &status.node_statuses);
     let mut rows: BTreeMap<String, NodeStatus> = BTreeMap::new();
     if view.cluster().is_none() {
-        // Nobody says who the members are: what is known stays.
+        // No node reports the members, so keep the previous rows.
         rows.extend(before.iter().map(|row| (row.node_id.clone(), row.clone())));
     }
-    if hibernate::wanted_now(seen) && !before.is_empty() {
+    if hibernate::should_hibernate(snapshot) && !before.is_empty() {
         return before.to_vec();
     }
     for row in view.members() {
         let id = row.id.to_string();
         let old = before.iter().find(|old| old.node_id == id);
-        let made = member_row(seen, view, row, old);
-        let away_since =
-            away_since(seen, &made, old).filter(|_| !repair::repairs(seen, view, next, &id));
-        let worker_gone_since = lost_workers::since(seen, &made.pod, old);
-        rows.insert(id, NodeStatus { away_since, worker_gone_since, ..made });
+        let new_row = member_row(snapshot, view, row, old);
+        let away_since = away_since(snapshot, &new_row, old)
+            .filter(|_| !repair::just_repaired(snapshot, view, next, &id));
+        let kube_node_gone_since = lost_kube_nodes::lost_since(snapshot, &new_row.pod, old);
+        rows.insert(
+            id,
+            NodeStatus { away_since, worker_gone_since: kube_node_gone_since, ..new_row },
+        );
     }
-    for (id, answer) in view.blank.iter().chain(&view.ours) {
+    for (id, response) in view.blank.iter().chain(&view.own) {
         if view.member(*id).is_none() {
-            rows.insert(id.to_string(), pod_row(seen, answer.pod, id.to_string(), answer.status));
+            rows.insert(
+                id.to_string(),
+                pod_row(snapshot, response.pod, id.to_string(), response.status),
+            );
         }
     }
     rows.into_values().collect()
 }
 
-/// Since when a member is away; still, if it was away for so long that what it missed must be found by
-/// comparing.
-fn away_since(seen: &Snapshot, now: &NodeStatus, old: Option<&NodeStatus>) -> Option<Time> {
+/// Returns since when a member has been down. After a long outage, the time is kept once the member
+/// returns, to mark it as needing a repair.
+fn away_since(snapshot: &Snapshot, current: &NodeStatus, old: Option<&NodeStatus>) -> Option<Time> {
     let known = old.and_then(|old| old.away_since.clone());
-    if now.state == NodeState::Down {
-        return known.or(Some(Time(seen.now)));
+    if current.state == NodeState::Down {
+        return known.or(Some(Time(snapshot.now)));
     }
-    let comes_back = old.is_some_and(|old| old.state == NodeState::Down);
-    let least = SignedDuration::from_secs(seen.cluster.spec.repair.after_away_seconds);
-    known.filter(|since| !comes_back || seen.now.duration_since(since.0) >= least)
+    let just_returned = old.is_some_and(|old| old.state == NodeState::Down);
+    let threshold = SignedDuration::from_secs(snapshot.cluster.spec.repair.after_away_seconds);
+    known.filter(|since| !just_returned || snapshot.now.duration_since(since.0) >= threshold)
 }
 
-fn member_row(seen: &Snapshot, view: &View, row: &Row, old: Option<&NodeStatus>) -> NodeStatus {
+fn member_row(
+    snapshot: &Snapshot,
+    view: &ClusterView,
+    row: &ReportedNode,
+    old: Option<&NodeStatus>,
+) -> NodeStatus {
     let id = row.id.to_string();
-    let mut made = match view.ours.get(&row.id) {
-        Some(answer) => pod_row(seen, answer.pod, id, answer.status),
+    let mut new_row = match view.own.get(&row.id) {
+        Some(response) => pod_row(snapshot, response.pod, id, response.status),
         None => NodeStatus {
             node_id: id,
             pod: old.map(|old| old.pod.clone()).unwrap_or_default(),
@@ -165,30 +177,30 @@ fn member_row(seen: &Snapshot, view: &View, row: &Row, old: Option<&NodeStatus>)
             access_file: old.map(|old| old.access_file.clone()).unwrap_or_default(),
         },
     };
-    made.machine = row.machine.clone();
-    made.partitions = i32::try_from(row.partitions).unwrap_or(i32::MAX);
-    made.state = match row.liveness {
+    new_row.machine = row.machine.clone();
+    new_row.partitions = i32::try_from(row.partitions).unwrap_or(i32::MAX);
+    new_row.state = match row.liveness {
         Liveness::Alive => NodeState::Up,
         Liveness::Suspect => NodeState::Suspect,
         Liveness::Down | Liveness::Unheard => NodeState::Down,
     };
-    made
+    new_row
 }
 
 fn pod_row(
-    seen: &Snapshot,
-    pod: &PodSeen,
+    snapshot: &Snapshot,
+    pod: &ObservedPod,
     node_id: String,
-    status: &kvasir_core::admin_api::Status,
+    status: &kvasir_admin_api::Status,
 ) -> NodeStatus {
-    let volume = seen.volumes.get(&pod.volume);
+    let volume = snapshot.volumes.get(&pod.volume);
     NodeStatus {
         node_id,
         pod: pod.name.clone(),
         pod_uid: pod.uid.clone(),
         volume_uid: volume.map(|volume| volume.uid.clone()).unwrap_or_default(),
         rack: pod.rack.clone(),
-        worker: pod.worker.clone(),
+        worker: pod.kube_node.clone(),
         machine: String::new(),
         state: NodeState::Outside,
         away_since: None,
@@ -199,100 +211,101 @@ fn pod_row(
     }
 }
 
-/// Reason, and phase, while a backup is being restored.
+/// The condition reason, and the phase, while a backup is being restored.
 const RESTORING: &str = "Restoring";
 
-/// True, False or Unknown with a reason and a message.
-type Verdict3 = (&'static str, String, String);
+/// A condition's status (`True`, `False` or `Unknown`), reason and message.
+type ConditionValue = (&'static str, String, String);
 
-fn yes(reason: &str, message: impl Into<String>) -> Verdict3 {
+fn yes(reason: &str, message: impl Into<String>) -> ConditionValue {
     ("True", reason.to_owned(), message.into())
 }
 
-fn no(reason: &str, message: impl Into<String>) -> Verdict3 {
+fn no(reason: &str, message: impl Into<String>) -> ConditionValue {
     ("False", reason.to_owned(), message.into())
 }
 
-struct Verdicts {
-    valid: Verdict3,
-    available: Verdict3,
-    degraded: Verdict3,
-    progressing: Verdict3,
-    initialized: Verdict3,
-    paused: Verdict3,
-    pending: Verdict3,
-    overdue: Verdict3,
-    revocation: Verdict3,
-    stalled: Verdict3,
-    ready: Verdict3,
+struct ClusterConditions {
+    valid: ConditionValue,
+    available: ConditionValue,
+    degraded: ConditionValue,
+    progressing: ConditionValue,
+    initialized: ConditionValue,
+    paused: ConditionValue,
+    rebalance_pending: ConditionValue,
+    repair_overdue: ConditionValue,
+    revocation_pending: ConditionValue,
+    stalled: ConditionValue,
+    ready: ConditionValue,
 }
 
-impl Verdicts {
-    fn of(seen: &Snapshot, found: &Findings, status: &KVClusterStatus) -> Self {
-        let valid = match refusal(found, condition::VALID) {
-            Some(refusal) => no(refusal.reason(), refusal.to_string()),
+impl ClusterConditions {
+    fn new(snapshot: &Snapshot, inputs: &StatusInputs, status: &KVClusterStatus) -> Self {
+        let valid = match find_blocker(inputs, condition::VALID) {
+            Some(blocker) => no(blocker.reason(), blocker.to_string()),
             None => yes("Accepted", "the spec is valid"),
         };
-        let degraded = match refused_operation(found).or(refusal(found, condition::DEGRADED)) {
-            Some(refusal) => yes(refusal.reason(), refusal.to_string()),
-            None => no("AsExpected", "no problems detected"),
-        };
-        let mut verdicts = Self {
+        let degraded =
+            match rejected_operation(inputs).or(find_blocker(inputs, condition::DEGRADED)) {
+                Some(blocker) => yes(blocker.reason(), blocker.to_string()),
+                None => no("AsExpected", "no problems detected"),
+            };
+        let mut planned = Self {
             valid,
             degraded,
-            available: match hibernate::wanted_now(seen) {
+            available: match hibernate::should_hibernate(snapshot) {
                 true => no(condition::HIBERNATED, "spec.hibernated is true: the nodes are stopped"),
-                false => available(seen, found),
+                false => available(snapshot, inputs),
             },
-            progressing: progressing(seen, found, status),
-            initialized: if initialized(seen) || found.view.cluster_id.is_some() {
+            progressing: progressing(snapshot, inputs, status),
+            initialized: if is_initialized(snapshot) || inputs.view.cluster_id.is_some() {
                 yes("Formed", "the cluster has been formed")
             } else {
                 no("NotFormed", "the cluster is not formed yet")
             },
-            paused: if seen.cluster.spec.paused {
+            paused: if snapshot.cluster.spec.paused {
                 yes("Asked", "spec.paused is true: the operator changes nothing but users")
             } else {
                 no("NotAsked", "spec.paused is false")
             },
-            pending: pending(seen, found.view),
-            overdue: overdue(seen, status),
-            revocation: match access::pending_revocation(seen) {
-                Some(pending) => yes(pending.reason, pending.message),
+            rebalance_pending: rebalance_pending(snapshot, inputs.view),
+            repair_overdue: repair_overdue(snapshot, status),
+            revocation_pending: match access::pending_revocation(snapshot) {
+                Some(revocation) => yes(revocation.reason, revocation.message),
                 None => no("Enforced", "no node grants access that was taken away"),
             },
-            stalled: match found.refusals.iter().find(|refusal| refusal.is_stalled()) {
-                Some(refusal) => yes(refusal.reason(), refusal.to_string()),
+            stalled: match inputs.blockers.iter().find(|blocker| blocker.is_stalled()) {
+                Some(blocker) => yes(blocker.reason(), blocker.to_string()),
                 None => no("AsExpected", "no change of the spec is required"),
             },
             ready: no("Unknown", ""),
         };
-        verdicts.ready = verdicts.is_ready(seen, status);
-        verdicts
+        planned.ready = planned.ready_condition(snapshot, status);
+        planned
     }
 
-    fn is_ready(&self, seen: &Snapshot, status: &KVClusterStatus) -> Verdict3 {
+    fn ready_condition(&self, snapshot: &Snapshot, status: &KVClusterStatus) -> ConditionValue {
         if self.valid.0 == "True" && self.available.1 == condition::HIBERNATED {
             return self.available.clone();
         }
         if self.valid.0 == "True"
             && self.initialized.0 == "True"
-            && let Some(told) = restoring(status)
+            && let Some(value) = restoring(status)
         {
-            return told;
+            return value;
         }
-        let parts = [
+        let requirements = [
             (&self.valid, "True", "Invalid"),
             (&self.available, "True", "NotAvailable"),
             (&self.degraded, "False", "Degraded"),
             (&self.progressing, "False", "Progressing"),
         ];
-        for (verdict, wanted, reason) in parts {
-            if verdict.0 != wanted {
-                return no(reason, verdict.2.clone());
+        for (value, wanted, reason) in requirements {
+            if value.0 != wanted {
+                return no(reason, value.2.clone());
             }
         }
-        let wanted = seen.cluster.spec.nodes;
+        let wanted = snapshot.cluster.spec.nodes;
         let counts = [status.nodes, status.ready_nodes, status.updated_nodes];
         if counts.iter().any(|count| *count != wanted) {
             let [pods, ready, updated] = counts;
@@ -303,11 +316,16 @@ impl Verdicts {
         yes("AllNodesServe", format!("all {wanted} nodes are ready"))
     }
 
-    fn phase(&self, seen: &Snapshot, found: &Findings, status: &KVClusterStatus) -> &'static str {
-        let running = found.operation.as_ref().map(|operation| operation.kind);
+    fn phase(
+        &self,
+        snapshot: &Snapshot,
+        inputs: &StatusInputs,
+        status: &KVClusterStatus,
+    ) -> &'static str {
+        let running = inputs.operation.as_ref().map(|operation| operation.kind);
         match running {
             _ if self.valid.0 == "False" => "Invalid",
-            _ if seen.cluster.spec.paused => "Paused",
+            _ if snapshot.cluster.spec.paused => "Paused",
             _ if self.ready.1 == condition::HIBERNATED && status.nodes == 0 => "Hibernated",
             _ if self.ready.1 == condition::HIBERNATED => "Stopping",
             _ if self.degraded.0 == "True" => "Degraded",
@@ -326,22 +344,22 @@ impl Verdicts {
         }
     }
 
-    fn conditions(&self, seen: &Snapshot, pods: i32) -> Vec<Condition> {
-        let old = seen.cluster.status.as_ref().map_or(&[][..], |status| &status.conditions);
-        let all = condition::ALL.map(|kind| match self.verdict(kind) {
+    fn conditions(&self, snapshot: &Snapshot, pods: i32) -> Vec<Condition> {
+        let old = snapshot.cluster.status.as_ref().map_or(&[][..], |status| &status.conditions);
+        let all = condition::ALL.map(|kind| match self.get(kind) {
             (_, reason, message)
                 if kind == condition::READY && reason == condition::HIBERNATED && pods == 0 =>
             {
                 conditions::hibernated(message)
             }
             (status, reason, message) => {
-                conditions::Verdict::new(kind, status, reason).saying(message)
+                conditions::PlannedCondition::new(kind, status, reason).with_message(message)
             }
         });
-        conditions::conditions(all, old, seen.cluster.metadata.generation, seen.now)
+        conditions::conditions(all, old, snapshot.cluster.metadata.generation, snapshot.now)
     }
 
-    fn verdict(&self, kind: &str) -> &Verdict3 {
+    fn get(&self, kind: &str) -> &ConditionValue {
         match kind {
             condition::READY => &self.ready,
             condition::AVAILABLE => &self.available,
@@ -350,37 +368,38 @@ impl Verdicts {
             condition::INITIALIZED => &self.initialized,
             condition::VALID => &self.valid,
             condition::PAUSED => &self.paused,
-            condition::REPAIR_OVERDUE => &self.overdue,
-            condition::REVOCATION_PENDING => &self.revocation,
+            condition::REPAIR_OVERDUE => &self.repair_overdue,
+            condition::REVOCATION_PENDING => &self.revocation_pending,
             condition::STALLED => &self.stalled,
-            _ => &self.pending,
+            _ => &self.rebalance_pending,
         }
     }
 }
 
-fn refusal<'a>(found: &'a Findings, kind: &str) -> Option<&'a Refusal> {
-    found.refusals.iter().find(|refusal| refusal.condition() == kind)
+fn find_blocker<'a>(inputs: &'a StatusInputs, kind: &str) -> Option<&'a Blocker> {
+    inputs.blockers.iter().find(|blocker| blocker.condition() == kind)
 }
 
-/// It comes before the fault that the operation was to repair, because nothing happens until somebody acts on it.
-fn refused_operation<'a>(found: &'a Findings) -> Option<&'a Refusal> {
-    found.refusals.iter().find(|refusal| matches!(refusal, Refusal::OperationRefused { .. }))
+/// Finds a rejected operation. It takes precedence over other faults in `Degraded`, because nothing
+/// progresses until an administrator acts on it.
+fn rejected_operation<'a>(inputs: &'a StatusInputs) -> Option<&'a Blocker> {
+    inputs.blockers.iter().find(|blocker| matches!(blocker, Blocker::OperationRejected { .. }))
 }
 
-fn available(seen: &Snapshot, found: &Findings) -> Verdict3 {
-    let Some(newest) = found.view.newest() else {
+fn available(snapshot: &Snapshot, inputs: &StatusInputs) -> ConditionValue {
+    let Some(newest) = inputs.view.newest() else {
         if let Some(denied) =
-            found.refusals.iter().find(|it| matches!(it, Refusal::Unauthorized { .. }))
+            inputs.blockers.iter().find(|blocker| matches!(blocker, Blocker::Unauthorized { .. }))
         {
             return ("Unknown", denied.reason().to_owned(), denied.to_string());
         }
-        let why = seen.pods.values().find_map(|pod| match &pod.node {
-            NodeSeen::Silent(why) => Some(format!(": {why}")),
+        let reason = snapshot.pods.values().find_map(|pod| match &pod.node {
+            ObservedNode::Unreachable(reason) => Some(format!(": {reason}")),
             _ => None,
         });
         return no(
             "NoAnswer",
-            format!("no node of the cluster responds{}", why.unwrap_or_default()),
+            format!("no node of the cluster responds{}", reason.unwrap_or_default()),
         );
     };
     let mut sentence = newest.safety.sentence.clone();
@@ -396,76 +415,79 @@ fn available(seen: &Snapshot, found: &Findings) -> Verdict3 {
     }
 }
 
-fn progressing(seen: &Snapshot, found: &Findings, status: &KVClusterStatus) -> Verdict3 {
-    let failed =
-        |failure: &Failure| yes(&failure.reason, format!("{}: {}", failure.step, failure.message));
-    if let Some(failure) = seen.failures.iter().find(|failure| !failure.aside) {
+fn progressing(
+    snapshot: &Snapshot,
+    inputs: &StatusInputs,
+    status: &KVClusterStatus,
+) -> ConditionValue {
+    let failed = |failure: &StepFailure| {
+        yes(&failure.reason, format!("{}: {}", failure.step, failure.message))
+    };
+    if let Some(failure) = snapshot.failures.iter().find(|failure| !failure.non_blocking) {
         return failed(failure);
     }
-    if hibernate::wanted_now(seen) {
+    if hibernate::should_hibernate(snapshot) {
         return match status.nodes {
             0 => no(condition::HIBERNATED, "every node is stopped"),
             nodes => yes("Stopping", format!("{nodes} nodes are stopping")),
         };
     }
-    // Often a pod without a worker is what the rest waits for, or what it is done for.
-    let unplaced = found
-        .refusals
+    // Append any pod that cannot start to the message, since that is often the real cause.
+    let pod_blocker = inputs
+        .blockers
         .iter()
-        .find(|it| matches!(it, Refusal::Unplaced { .. } | Refusal::PodBlocked(_)));
-    let beside = |what: String| match unplaced {
-        Some(unplaced) => format!("{what}; {unplaced}"),
-        None => what,
+        .find(|blocker| matches!(blocker, Blocker::Unschedulable { .. } | Blocker::PodBlocked(_)));
+    let with_pod_blocker = |message: String| match pod_blocker {
+        Some(pod_blocker) => format!("{message}; {pod_blocker}"),
+        None => message,
     };
-    // A repair changes nothing that anybody would wait for: the cluster is as it is wanted meanwhile.
-    let under_way = found.operation.as_ref().filter(|o| o.kind != OperationType::Repair);
-    if let Some(operation) = under_way {
-        if let Some(refused) = refused_operation(found).filter(|_| !operation.refusal.is_empty()) {
-            return no(refused.reason(), refused.to_string());
+    // A repair does not count as progress, because the cluster already matches its spec.
+    let in_progress = inputs.operation.as_ref().filter(|o| o.kind != OperationType::Repair);
+    if let Some(operation) = in_progress {
+        let rejected = rejected_operation(inputs).filter(|_| !operation.refusal.is_empty());
+        if let Some(blocked) = rejected {
+            return no(blocked.reason(), blocked.to_string());
         }
-        let (reason, what) = doing(operation);
-        let moved = operation.moved();
-        let what = if moved.is_empty() { what } else { format!("{what}: {moved}") };
-        return yes(reason, beside(what));
+        let ((reason, message), moved) = (describe_operation(operation), operation.moved());
+        let message = if moved.is_empty() { message } else { format!("{message}: {moved}") };
+        return yes(reason, with_pod_blocker(message));
     }
-    let refused = refusal(found, condition::PROGRESSING);
-    let (stuck, waiting) = match refused {
-        Some(refusal) if refusal.needs_the_user() => (refused, None),
-        _ => (None, refused),
+    let blocked = find_blocker(inputs, condition::PROGRESSING);
+    let (stuck, waiting) = match blocked {
+        Some(blocker) if blocker.needs_spec_change() => (blocked, None),
+        _ => (None, blocked),
     };
-    if let Some(refusal) = waiting {
-        return match refusal {
-            Refusal::Unplaced { .. } | Refusal::PodBlocked(_) => {
-                yes(refusal.reason(), refusal.to_string())
+    if let Some(blocker) = waiting {
+        return match blocker {
+            Blocker::Unschedulable { .. } | Blocker::PodBlocked(_) => {
+                yes(blocker.reason(), blocker.to_string())
             }
-            _ => yes(refusal.reason(), beside(refusal.to_string())),
+            _ => yes(blocker.reason(), with_pod_blocker(blocker.to_string())),
         };
     }
-    if let Some((_, reason, message)) = restoring(status).filter(|told| told.1 == RESTORING) {
+    if let Some((_, reason, message)) = restoring(status).filter(|value| value.1 == RESTORING) {
         return yes(&reason, message);
     }
-    // Whatever does not wait for it is said first.
-    if let Some(failure) = seen.failures.first() {
+    // Non-blocking failures are reported only if nothing else is in progress.
+    if let Some(failure) = snapshot.failures.first() {
         return failed(failure);
     }
-    if found.changing {
+    if inputs.changing {
         return yes("Applying", "updating objects to match the spec");
     }
-    if let Some(refusal) = stuck {
-        return no(refusal.reason(), refusal.to_string());
+    if let Some(blocker) = stuck {
+        return no(blocker.reason(), blocker.to_string());
     }
-    let wanted = seen.cluster.spec.nodes;
+    let wanted = snapshot.cluster.spec.nodes;
     if status.nodes == wanted && status.ready_nodes < wanted {
-        return yes(
-            "WaitingForNodes",
-            format!("{} of {wanted} nodes are ready", status.ready_nodes),
-        );
+        let message = format!("{} of {wanted} nodes are ready", status.ready_nodes);
+        return yes("WaitingForNodes", message);
     }
     no("AsWanted", "no change is in progress")
 }
 
-/// Why the cluster is not ready though it serves: it has not all of the data that it is to begin with.
-fn restoring(status: &KVClusterStatus) -> Option<Verdict3> {
+/// Returns the `Ready` condition of a cluster whose initial restore has not succeeded yet.
+fn restoring(status: &KVClusterStatus) -> Option<ConditionValue> {
     let restore = status.restore.as_ref()?;
     let message = match restore.message.as_str() {
         "" => "the backup is being restored".to_owned(),
@@ -478,8 +500,7 @@ fn restoring(status: &KVClusterStatus) -> Option<Verdict3> {
     }
 }
 
-/// What an operation does, in a word and in words.
-fn doing(operation: &Operation) -> (&'static str, String) {
+fn describe_operation(operation: &Operation) -> (&'static str, String) {
     let pod = &operation.pod;
     if operation.step == OperationStep::Cancelling {
         let kind = format!("{:?}", operation.kind).to_lowercase();
@@ -502,24 +523,24 @@ fn doing(operation: &Operation) -> (&'static str, String) {
     }
 }
 
-/// Is data where it should be? Members that are to leave are emptied together with the first of them.
-fn pending(seen: &Snapshot, view: &View) -> Verdict3 {
+/// Computes `RebalancePending`. Members that are about to leave do not count as idle, because the
+/// first of several leaves moves the data off all of them.
+fn rebalance_pending(snapshot: &Snapshot, view: &ClusterView) -> ConditionValue {
     let moving = view.newest().map_or(0, |status| status.partitions.moving);
     if moving > 0 {
         return yes("Moving", format!("{moving} partitions are moving"));
     }
-    let wanted = usize::try_from(seen.cluster.spec.nodes).unwrap_or(0);
+    let wanted = usize::try_from(snapshot.cluster.spec.nodes).unwrap_or(0);
     let leaving = view.members().count().saturating_sub(wanted);
-    match rebalance::idle(view).saturating_sub(leaving) {
+    match rebalance::idle_member_count(view).saturating_sub(leaving) {
         0 => no("Balanced", "every remaining member owns data"),
         idle => yes("MembersIdle", format!("{idle} members own no partitions yet")),
     }
 }
 
-/// Were all replicas compared within the time that the spec allows? Counted from the moment the cluster
-/// was formed where they never were.
-fn overdue(seen: &Snapshot, status: &KVClusterStatus) -> Verdict3 {
-    let spec = &seen.cluster.spec.repair;
+/// Computes `RepairOverdue`. Before the first repair, time counts from the cluster's formation.
+fn repair_overdue(snapshot: &Snapshot, status: &KVClusterStatus) -> ConditionValue {
+    let spec = &snapshot.cluster.spec.repair;
     if spec.interval_seconds == 0 {
         return no(
             "NotScheduled",
@@ -527,21 +548,21 @@ fn overdue(seen: &Snapshot, status: &KVClusterStatus) -> Verdict3 {
         );
     }
     let completed = status.repair.as_ref().and_then(|record| record.completed_at.as_ref());
-    let before = seen.cluster.status.as_ref().map_or(&[][..], |status| &status.conditions);
+    let before = snapshot.cluster.status.as_ref().map_or(&[][..], |status| &status.conditions);
     let formed = before
         .iter()
-        .find(|held| held.type_ == condition::INITIALIZED && held.status == "True")
-        .map(|held| &held.last_transition_time);
+        .find(|entry| entry.type_ == condition::INITIALIZED && entry.status == "True")
+        .map(|entry| &entry.last_transition_time);
     let Some(since) = completed.or(formed) else {
         return no("NotFormed", "the cluster is not formed yet");
     };
-    let what = match completed {
+    let message = match completed {
         Some(at) => format!("the last full repair completed at {}", at.0),
         None => "no full repair has completed yet".to_owned(),
     };
-    let late = SignedDuration::from_secs(spec.overdue_after_seconds);
-    if seen.now.duration_since(since.0) <= late {
-        return no("InTime", what);
+    let limit = SignedDuration::from_secs(spec.overdue_after_seconds);
+    if snapshot.now.duration_since(since.0) <= limit {
+        return no("InTime", message);
     }
-    yes("Overdue", format!("{what}; a repair needs every member up and healthy: see Degraded"))
+    yes("Overdue", format!("{message}; a repair needs every member up and healthy: see Degraded"))
 }

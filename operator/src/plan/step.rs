@@ -1,177 +1,155 @@
-//! What the planner may ask for. Each step is one write that `apply` carries out, and each may be
-//! done again: a crash before, in or after it leaves a state that the next snapshot shows.
-//!
-//! Whatever takes something away names the UID of what it means, so that a newer thing of the same
-//! name is never hit.
+//! The planner's output. Each step is one write that `apply` executes, and is safe to repeat after
+//! a crash. A step that removes an object carries its UID, so that it never affects a newer object
+//! with the same name.
 
 use std::time::Duration;
 
 use k8s_openapi::jiff::Timestamp;
-use kvasir_core::admin_api::{InitRequest, OperationKind, OperationRequest};
+use kvasir_admin_api::{InitRequest, OperationKind, OperationRequest};
 use serde_json::Value;
 
 use crate::access::SecretData;
-use crate::certificates::Change;
+use crate::certificates::CertificateChange;
 use crate::crd::KVClusterStatus;
 use crate::snapshot::ObjectName;
 
-/// The answer of the planner.
+/// The result of planning one reconcile pass.
 ///
-/// The controller writes `status` first where it differs from what is there, under the
-/// resourceVersion of the snapshot: the journal in it is the lock, and a 409 ends the pass with
-/// nothing done. Then it takes the steps in their order and stops at the first that fails, unless
-/// nothing waits for that one.
+/// The controller first writes `status` if it has changed, conditional on the snapshot's
+/// resourceVersion. This acts as a lock: a conflict ends the pass before any step runs. The steps
+/// then run in order, up to the first failure that later steps may depend on.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Plan {
-    /// What to do, in this order.
     pub steps: Vec<Step>,
-    /// The whole status as it should stand.
     pub status: KVClusterStatus,
-    /// When to look again, if nothing that is watched changes before.
+    /// Delay until the next pass, unless a watched object changes earlier.
     pub requeue: Duration,
 }
 
-/// One write.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Step {
-    /// Server-side apply of an object as rendered. Never makes a StatefulSet smaller.
+    /// Server-side apply a rendered object. Never scales a StatefulSet down.
     Apply(Box<Value>),
-    /// Create the Secret with this name and labels, with an admin token drawn at random; if it is
-    /// there already, it is left as it is.
+    /// Create this Secret with a random admin token, unless it already exists.
     CreateToken(Box<Value>),
-    /// Make an authority for the nodes' certificates and put it into the Secret with this name and labels.
-    MakeAuthority {
+    /// Create a CA for the nodes' certificates, and store it in `secret`.
+    CreateAuthority {
         secret: Box<Value>,
-        /// Version of the Secret that it takes the place of; empty where there is none.
-        instead_of: String,
-        /// The time from which it counts.
+        /// The resourceVersion of the Secret to replace; empty if there is none.
+        expected_version: String,
+        /// The start of the CA's validity.
         at: Timestamp,
     },
-    /// Change what the nodes mount: authorities, certificate and levels.
+    /// Update the CAs, certificate and TLS levels that the nodes mount.
     WriteCertificates {
-        /// The Secret with its name and labels.
+        /// The Secret's name and labels.
         secret: Box<Value>,
-        /// Version of the Secret that it takes the place of; empty where there is none.
-        instead_of: String,
-        /// The Secret that the certificate comes from, and its version; empty where it was not there.
+        /// The resourceVersion of the Secret to replace; empty if there is none.
+        expected_version: String,
+        /// Name and resourceVersion (empty if absent) of the certificate's source Secret.
         source: (String, String),
-        change: Box<Change>,
-        /// The time from which a new certificate counts.
+        change: Box<CertificateChange>,
+        /// The start of a new certificate's validity.
         at: Timestamp,
     },
     /// Write the access file that the nodes mount.
     WriteAccess {
-        /// The Secret with its name and labels.
+        /// The Secret's name and labels.
         secret: Box<Value>,
-        /// The version that it replaces; empty if there is none.
-        instead_of: String,
+        /// The resourceVersion of the Secret to replace; empty if there is none.
+        expected_version: String,
         data: SecretData,
     },
     /// Change the metadata of a Secret or PVC by a merge patch.
-    SetMetadata { object: ObjectName, uid: String, patch: Box<Value> },
-    /// Delete an object that is not wanted any more.
+    SetMetadata {
+        object: ObjectName,
+        uid: String,
+        patch: Box<Value>,
+    },
     Delete {
         object: ObjectName,
-        /// Only this very one.
         uid: String,
     },
-    /// Create a Job, unless there is one of its name.
+    /// Create a Job, unless one with its name exists.
     CreateJob(Box<Value>),
     /// Delete a Job with its pods.
     DeleteJob {
         name: String,
-        /// Only this very one.
         uid: String,
     },
-    /// Ask the pod's node to form the cluster.
+    /// Form the cluster through the pod's node.
     Form {
         pod: PodTarget,
-        /// With whom.
         request: Box<InitRequest>,
     },
     /// Post an operation to the pod's node.
-    Post { pod: PodTarget, request: OperationRequest },
-    /// Ask the pod's node to take an operation back.
+    Post {
+        pod: PodTarget,
+        request: OperationRequest,
+    },
     Cancel {
         pod: PodTarget,
-        /// The operation.
         id: String,
     },
-    /// Evict a pod: the PodDisruptionBudget may refuse.
+    /// Evict a pod. The PodDisruptionBudget may reject this.
     Evict(PodTarget),
-    /// Delete a pod without asking the budget: only for one that does not run.
+    /// Delete a pod, bypassing the PodDisruptionBudget. Only for pods that are not running.
     DeletePod(PodTarget),
-    /// Apply a StatefulSet with fewer replicas, if it is still the one that was seen and its
-    /// highest pod is still this one or gone already.
+    /// Apply a StatefulSet with fewer replicas, provided that it is unchanged since the snapshot
+    /// and its highest pod is still `pod` or already deleted.
     Shrink {
-        /// The StatefulSet as rendered.
         object: Box<Value>,
-        /// Its UID when it was seen.
         uid: String,
-        /// Its version when it was seen.
         resource_version: String,
-        /// The pod that goes; the only one.
+        /// The only pod that is removed.
         pod: PodTarget,
     },
-    /// Apply a StatefulSet without any pods, if it is still the one that was seen: the cluster is to sleep.
+    /// Scale a StatefulSet to zero for hibernation, if it is unchanged since the snapshot.
     Stop {
-        /// The StatefulSet as rendered.
         object: Box<Value>,
-        /// Its UID when it was seen.
         uid: String,
-        /// Its version when it was seen.
         resource_version: String,
     },
-    /// Ask for a larger volume. Only for a claim that is bound: the API server refuses others.
+    /// Expand a PVC. It must be bound, or the API server rejects the request.
     GrowVolume {
-        /// The claim.
         name: String,
-        /// Only this very one.
         uid: String,
-        /// The size, as the spec has it.
+        /// The size, as written in the spec.
         size: String,
     },
-    /// Let a claim be deleted together with the `KVCluster`, or not any more.
-    OwnVolume {
-        /// The claim.
+    /// Add or remove the owner reference that deletes a PVC together with the `KVCluster`.
+    SetVolumeOwner {
         name: String,
-        /// Only this very one.
         uid: String,
-        /// Whether it goes with the `KVCluster`.
         owned: bool,
     },
-    /// Delete the claim of a node that left.
+    /// Delete the PVC of a node that has left or is lost.
     DeleteVolume {
-        /// The claim.
         name: String,
-        /// Only this very one.
         uid: String,
     },
 }
 
-/// A pod by name and identity, with where to reach it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PodTarget {
     pub name: String,
-    /// Only this very one.
     pub uid: String,
-    /// Its address; empty where the step does not speak to it.
+    /// Empty if the step does not contact the pod.
     pub ip: String,
-    /// Whether it takes encrypted connections.
+    /// Whether the node accepts TLS connections.
     pub encrypted: bool,
 }
 
 impl Step {
-    /// What it does, in words, for logs, events and conditions.
-    pub fn words(&self) -> String {
+    pub fn describe(&self) -> String {
         let name = |object: &Value| {
-            let object = ObjectName::of(object);
+            let object = ObjectName::from_object(object);
             format!("{} {}", object.kind, object.name)
         };
         match self {
             Self::Apply(object) => format!("apply {}", name(object)),
             Self::CreateToken(object) => format!("create {}", name(object)),
-            Self::MakeAuthority { secret, .. } => format!("create a CA in {}", name(secret)),
+            Self::CreateAuthority { secret, .. } => format!("create a CA in {}", name(secret)),
             Self::SetMetadata { object, .. } => {
                 format!("update the metadata of {} {}", object.kind, object.name)
             }
@@ -195,18 +173,20 @@ impl Step {
             }
             Self::Stop { object, .. } => format!("stop all pods of {}", name(object)),
             Self::GrowVolume { name, size, .. } => format!("expand PVC {name} to {size}"),
-            Self::OwnVolume { name, owned: true, .. } => format!("set the owner of PVC {name}"),
-            Self::OwnVolume { name, .. } => format!("remove the owner of PVC {name}"),
+            Self::SetVolumeOwner { name, owned: true, .. } => {
+                format!("set the owner of PVC {name}")
+            }
+            Self::SetVolumeOwner { name, .. } => format!("remove the owner of PVC {name}"),
             Self::DeleteVolume { name, .. } => format!("delete PVC {name}"),
         }
     }
 
-    /// The name of the kind of step: the label of metrics.
+    /// Returns the kind of step, as a label for metrics.
     pub fn name(&self) -> &'static str {
         match self {
             Self::Apply(_) => "apply",
             Self::CreateToken(_) => "create_token",
-            Self::MakeAuthority { .. } => "make_authority",
+            Self::CreateAuthority { .. } => "make_authority",
             Self::WriteCertificates { .. } => "write_certificates",
             Self::WriteAccess { .. } => "write_access",
             Self::SetMetadata { .. } => "set_metadata",
@@ -221,45 +201,44 @@ impl Step {
             Self::Shrink { .. } => "shrink",
             Self::Stop { .. } => "stop",
             Self::GrowVolume { .. } => "grow_volume",
-            Self::OwnVolume { .. } => "own_volume",
+            Self::SetVolumeOwner { .. } => "own_volume",
             Self::DeleteVolume { .. } => "delete_volume",
         }
     }
 
-    /// Whether it only keeps an object as it should be.
-    pub fn is_upkeep(&self) -> bool {
+    /// Whether the step only keeps an object in its desired state.
+    pub fn is_object_sync(&self) -> bool {
         matches!(
             self,
             Self::Apply(_)
                 | Self::CreateToken(_)
-                | Self::MakeAuthority { .. }
+                | Self::CreateAuthority { .. }
                 | Self::WriteCertificates { .. }
                 | Self::WriteAccess { .. }
                 | Self::SetMetadata { .. }
                 | Self::Delete { .. }
                 | Self::CreateJob(_)
                 | Self::DeleteJob { .. }
-                | Self::OwnVolume { .. }
+                | Self::SetVolumeOwner { .. }
         )
     }
 
-    /// Whether it only has the nodes compare what they hold: the cluster is as it is wanted meanwhile.
-    pub fn asks_for_repair(&self) -> bool {
+    pub fn is_repair_request(&self) -> bool {
         matches!(self, Self::Post { request, .. } if request.kind == OperationKind::Repair)
     }
 
-    /// Whether pods cannot start without what it makes.
-    pub fn is_mounted(&self) -> bool {
+    /// Whether pods cannot start without the object that the step creates.
+    pub fn is_pod_dependency(&self) -> bool {
         let kinds = ["ConfigMap", "ServiceAccount"];
         match self {
             Self::Apply(object) => kinds.iter().any(|kind| object["kind"] == *kind),
-            Self::WriteCertificates { instead_of, .. } => instead_of.is_empty(),
+            Self::WriteCertificates { expected_version, .. } => expected_version.is_empty(),
             step => matches!(step, Self::CreateToken(_)),
         }
     }
 
-    /// Whether pods are made from what it writes.
-    pub fn makes_pods(&self) -> bool {
+    /// Whether the step writes a StatefulSet.
+    pub fn creates_pods(&self) -> bool {
         matches!(self, Self::Apply(object) if object["kind"] == "StatefulSet")
     }
 }

@@ -1,84 +1,91 @@
-//! The rotation of a user's token.
+//! Rotates a user's token.
 //!
 //! An application should never hold a token that a node rejects, so a token takes these steps:
 //!
 //! 1. It is stored as `next`, and its hash enters the user's status, from which [`super::access`]
 //!    builds the access file.
 //! 2. Once the serving nodes have its hash, it becomes `current` and enters the connection Secret.
-//! 3. Once a successor is in the connection Secret, its overlap begins. At the end it is revoked.
+//! 3. Once its successor is in the connection Secret, it stays valid for an *overlap* period, and
+//!    is then revoked.
 //!
-//! An overlap of 0 is for a leaked token. It is revoked before step 1, since step 2 waits for kubelets.
+//! An overlap of 0 is meant for a leaked token. That token is revoked before its successor takes
+//! step 1, because step 2 can take minutes.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
-use crate::access::{self, Replaced, Tokens};
+use crate::access::{self, ReplacedToken, UserTokens};
 use crate::crd::TokenSpec;
 
-/// Most tokens that may be in their overlap when another rotation starts.
+/// No rotation starts while this many replaced tokens are still valid.
 pub const REPLACED_MAX: usize = 8;
 
 /// Where a user's next token comes from.
-pub enum Source {
+pub enum TokenSource {
     /// Used when `spec.token.revision` rises.
     Generated(String),
     /// Used when it differs from the newest token.
     Supplied(String),
-    /// The Secret of `spec.tokenFrom` cannot be used. The present tokens stay.
+    /// The Secret of `spec.tokenFrom` cannot be used. The current tokens stay valid.
     Unusable,
 }
 
-/// What the spec asks of a user's tokens now.
-pub struct Rotation {
+pub struct TokenRotation {
     pub spec: TokenSpec,
-    pub source: Source,
+    pub source: TokenSource,
     pub now: Timestamp,
 }
 
-impl Rotation {
-    /// The token that is to replace the newest one, if a rotation is due.
-    pub fn due(&self, tokens: &Tokens) -> Option<&String> {
+impl TokenRotation {
+    /// Returns the token that replaces the newest one, if a rotation is due.
+    pub fn due_token(&self, tokens: &UserTokens) -> Option<&String> {
         let newest = tokens.next.as_ref().or(tokens.current.as_ref());
         match &self.source {
-            Source::Generated(token) => {
+            TokenSource::Generated(token) => {
                 (newest.is_none() || self.spec.revision > tokens.revision).then_some(token)
             }
-            Source::Supplied(token) => (newest != Some(token)).then_some(token),
-            Source::Unusable => None,
+            TokenSource::Supplied(token) => (newest != Some(token)).then_some(token),
+            TokenSource::Unusable => None,
         }
     }
 
-    /// The tokens of a user without a token Secret. If that was lost, applications still use those
-    /// with the `known` hashes, so this is a rotation.
-    pub fn recover(&self, known: &[String]) -> Tokens {
+    /// Returns the tokens of a user without a token Secret. If the Secret was lost, applications
+    /// still use the old tokens, so their `known` hashes are kept as replaced tokens while a new
+    /// one is issued.
+    pub fn recover(&self, known: &[String]) -> UserTokens {
         let newest = &known[known.len().saturating_sub(2 * REPLACED_MAX)..];
-        let replaced = newest.iter().map(|hash| Replaced { hash: hash.clone(), since: None });
-        let mut tokens = Tokens { replaced: replaced.collect(), ..Tokens::default() };
+        let replaced = newest.iter().map(|hash| ReplacedToken { hash: hash.clone(), since: None });
+        let mut tokens = UserTokens { replaced: replaced.collect(), ..UserTokens::default() };
         self.begin(&mut tokens);
         tokens
     }
 
-    pub fn overlap_end(&self, old: &Replaced) -> Option<Timestamp> {
+    pub fn overlap_end(&self, old: &ReplacedToken) -> Option<Timestamp> {
         old.since.as_ref()?.0.checked_add(SignedDuration::from_secs(self.spec.overlap_seconds)).ok()
     }
 
-    /// Removes the tokens that must no longer be valid. This waits for nothing.
-    pub fn revoke(&self, tokens: &mut Tokens) {
+    /// Removes the tokens that must stop being valid, without waiting for the nodes.
+    pub fn revoke(&self, tokens: &mut UserTokens) {
         tokens.replaced.retain(|old| self.overlap_end(old).is_none_or(|end| end > self.now));
         if self.spec.overlap_seconds > 0 {
             return;
         }
         tokens.replaced.clear();
-        if self.due(tokens).is_some() {
+        if self.due_token(tokens).is_some() {
             (tokens.current, tokens.next) = (None, None);
         } else if tokens.next.is_some() {
             tokens.current = None;
         }
     }
 
-    /// Takes the next step. `published` is in the connection Secret, and the serving nodes have the
-    /// `accepted` hashes.
-    pub fn advance(&self, tokens: &mut Tokens, published: Option<&String>, accepted: &[String]) {
+    /// Takes the next step, given the token in the connection Secret and the hashes that the
+    /// serving nodes accept.
+    pub fn advance(
+        &self,
+        tokens: &mut UserTokens,
+        published: Option<&String>,
+        accepted: &[String],
+    ) {
         if published.is_some() && published == tokens.current.as_ref() {
             for old in &mut tokens.replaced {
                 old.since.get_or_insert(Time(self.now));
@@ -88,19 +95,19 @@ impl Rotation {
             let old = tokens.current.replace(next);
             tokens
                 .replaced
-                .extend(old.map(|old| Replaced { hash: access::hash(&old), since: None }));
+                .extend(old.map(|old| ReplacedToken { hash: access::hash(&old), since: None }));
         } else if tokens.next.is_none() && tokens.replaced.len() < REPLACED_MAX {
             self.begin(tokens);
         }
-        // A rollback lowers the revision and keeps the token. The next rise must rotate it again.
-        if self.due(tokens).is_none() {
+        // Follow a lowered revision (a rollback), so that the next increase rotates the token.
+        if self.due_token(tokens).is_none() {
             tokens.revision = self.spec.revision;
         }
     }
 
-    fn begin(&self, tokens: &mut Tokens) {
-        let Some(token) = self.due(tokens) else { return };
-        // A supplied token may return to an earlier value.
+    fn begin(&self, tokens: &mut UserTokens) {
+        let Some(token) = self.due_token(tokens) else { return };
+        // The user may supply a token that was replaced earlier, which must then not be revoked.
         tokens.replaced.retain(|old| old.hash != access::hash(token));
         (tokens.revision, tokens.next) = (self.spec.revision, Some(token.clone()));
     }

@@ -1,81 +1,79 @@
-//! Diagnoses unschedulable pods and suggests a remedy. The scheduler's message is included, because it
-//! distinguishes more causes than this module.
+//! Diagnoses unschedulable pods and suggests a remedy. The scheduler's message is included, because
+//! it distinguishes more causes than this module.
 
 use std::time::Duration;
 
-use super::refusal::Refusal;
+use super::blocker::Blocker;
 use crate::crd::UpdateType;
 use crate::render::names;
-use crate::snapshot::{PodSeen, Snapshot};
+use crate::snapshot::{ObservedPod, Snapshot};
 
-/// A younger pod may have a worker in a moment.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// The field by which nodes share workers.
-const SHARING: &str = "spec.topology.allowMultipleNodesPerWorker";
-/// In the scheduler's messages: a volume is where the pod may not run.
-const VOLUME_ELSEWHERE: [&str; 2] =
+/// A pod younger than this may be about to be scheduled.
+const SCHEDULING_GRACE: Duration = Duration::from_secs(10);
+const SHARING_FIELD: &str = "spec.topology.allowMultipleNodesPerWorker";
+/// Fragments of scheduler messages which mean that the pod cannot run where its volume is.
+const VOLUME_AFFINITY_MESSAGES: [&str; 2] =
     ["volume node affinity conflict", "match PersistentVolume's node affinity"];
 
-/// The pods that find no worker, with what helps the first of them.
-pub fn waiting(seen: &Snapshot) -> Option<Refusal> {
-    let waits = |pod: &&PodSeen| {
-        let unplaced = pod.worker.is_empty() && !pod.unplaced.is_empty();
-        unplaced && !pod.deleting && pod.age >= PATIENCE
+/// Reports the unschedulable pods, with a remedy for the first of them.
+pub fn blocker(snapshot: &Snapshot) -> Option<Blocker> {
+    let is_pending = |pod: &&ObservedPod| {
+        let is_unschedulable = pod.kube_node.is_empty() && !pod.scheduler_message.is_empty();
+        is_unschedulable && !pod.deleting && pod.age >= SCHEDULING_GRACE
     };
-    let pods: Vec<&PodSeen> = seen.pods.values().filter(waits).collect();
+    let pods: Vec<&ObservedPod> = snapshot.pods.values().filter(is_pending).collect();
     let first = pods.first()?;
     let names: Vec<&str> = pods.iter().map(|pod| pod.name.as_str()).collect();
-    Some(Refusal::Unplaced {
+    Some(Blocker::Unschedulable {
         pods: names.join(", "),
-        help: help(seen, first),
-        said: first.unplaced.clone(),
+        help: remedy(snapshot, first),
+        said: first.scheduler_message.clone(),
     })
 }
 
-/// What helps a pod. Rules about other pods are looked at last, so where they are named nothing else keeps it
-/// out of at least one worker.
-fn help(seen: &Snapshot, pod: &PodSeen) -> String {
-    if pod.unplaced.contains("anti-affinity") {
-        return apart(seen);
+/// Returns the remedy for an unschedulable pod. Anti-affinity is tested first: the scheduler checks
+/// it last, so if it is mentioned, it is the only obstacle on at least one Kubernetes node.
+fn remedy(snapshot: &Snapshot, pod: &ObservedPod) -> String {
+    if pod.scheduler_message.contains("anti-affinity") {
+        return anti_affinity_remedy(snapshot);
     }
-    if VOLUME_ELSEWHERE.iter().any(|words| pod.unplaced.contains(words)) {
-        return volume(seen, pod);
+    if VOLUME_AFFINITY_MESSAGES.iter().any(|fragment| pod.scheduler_message.contains(fragment)) {
+        return volume_remedy(snapshot, pod);
     }
-    if pod.unplaced.contains("ersistent") {
+    if pod.scheduler_message.contains("ersistent") {
         let claim = &pod.volume;
         return format!("its volume is not available: see kubectl describe pvc {claim}");
     }
     "no Kubernetes node satisfies its requests, nodeSelector and tolerations".to_owned()
 }
 
-/// What helps where pods keep others off their workers.
-fn apart(seen: &Snapshot) -> String {
-    if !seen.cluster.spec.topology.allow_multiple_nodes_per_worker {
+fn anti_affinity_remedy(snapshot: &Snapshot) -> String {
+    if !snapshot.cluster.spec.topology.allow_multiple_nodes_per_worker {
         return format!(
             "each pod needs its own Kubernetes node: add Kubernetes nodes, lower spec.nodes, or \
-             set {SHARING}"
+             set {SHARING_FIELD}"
         );
     }
-    let placed = seen.pods.values().filter(|pod| pod.alone && !pod.worker.is_empty());
-    let alone: Vec<&str> = placed.map(|pod| pod.name.as_str()).collect();
-    if alone.is_empty() {
+    let scheduled = snapshot.pods.values().filter(|pod| pod.exclusive && !pod.kube_node.is_empty());
+    let exclusive: Vec<&str> = scheduled.map(|pod| pod.name.as_str()).collect();
+    if exclusive.is_empty() {
         return "anti-affinity rules of other pods, or spec.podTemplate.spec.affinity, exclude it"
             .to_owned();
     }
-    let until = match seen.cluster.spec.update_strategy.kind {
+    let until = match snapshot.cluster.spec.update_strategy.kind {
         UpdateType::RollingUpdate => "the rollout replaces them",
         UpdateType::OnDelete => "you delete them, since spec.updateStrategy.type is OnDelete",
     };
     format!(
-        "{} started before {SHARING} was set and cannot share a Kubernetes node until {until}",
-        alone.join(", ")
+        "{} started before {SHARING_FIELD} was set and cannot share a Kubernetes node until {until}",
+        exclusive.join(", ")
     )
 }
 
-/// The volume of a member holds its copies, so it waits for its worker. A volume that was never used is in
-/// the wrong place.
-fn volume(seen: &Snapshot, pod: &PodSeen) -> String {
-    let status = seen.cluster.status.as_ref();
+/// Returns the remedy for a volume affinity conflict. A member's volume holds data, so its pod must
+/// wait for the Kubernetes node. Any other volume is misplaced and can be deleted.
+fn volume_remedy(snapshot: &Snapshot, pod: &ObservedPod) -> String {
+    let status = snapshot.cluster.status.as_ref();
     let mut rows = status.into_iter().flat_map(|status| &status.node_statuses);
     let member = rows.find(|row| row.pod == pod.name && !row.machine.is_empty());
     let Some(member) = member else {
@@ -85,29 +83,30 @@ fn volume(seen: &Snapshot, pod: &PodSeen) -> String {
             pod.volume
         );
     };
-    let worker = &member.machine;
-    if seen.gone_workers.as_ref().is_ok_and(|gone| gone.contains_key(&pod.name)) {
+    let kube_node = &member.machine;
+    if snapshot.lost_kube_nodes.as_ref().is_ok_and(|gone| gone.contains_key(&pod.name)) {
         return format!(
-            "its volume was lost with Kubernetes node {worker}: see the Degraded condition"
+            "its volume was lost with Kubernetes node {kube_node}: see the Degraded condition"
         );
     }
-    let mut back = format!(
-        "its volume holds replicas and cannot move: bring Kubernetes node {worker} back, or \
+    let mut advice = format!(
+        "its volume holds replicas and cannot move: bring Kubernetes node {kube_node} back, or \
          uncordon it"
     );
-    if let Err(why) = &seen.gone_workers {
-        let cannot = "spec.repair.replaceAfterSeconds has no effect until the operator's chart has rbac.workers=true";
-        back = format!("{back}; {cannot}: {why}");
+    if let Err(reason) = &snapshot.lost_kube_nodes {
+        let rbac_hint = "spec.repair.replaceAfterSeconds has no effect until the operator's chart has rbac.workers=true";
+        advice = format!("{advice}; {rbac_hint}: {reason}");
     }
-    let shares = seen.pods.values().any(|other| other.worker == *worker);
+    let shares = snapshot.pods.values().any(|other| other.kube_node == *kube_node);
     if !shares {
-        return back;
+        return advice;
     }
-    // No two copies of a key are on one worker, so all its nodes may go at once; a budget cannot say that.
+    // Replicas of a key never share a Kubernetes node, so all its pods may stop at once. The
+    // disruption budget would forbid that, hence `--disable-eviction`.
     format!(
-        "{back}; to drain the cluster's other pods from it too: kubectl drain {worker} \
+        "{advice}; to drain the cluster's other pods from it too: kubectl drain {kube_node} \
          --disable-eviction --ignore-daemonsets --delete-emptydir-data --pod-selector={}={}",
         names::CLUSTER,
-        names::cluster(&seen.cluster)
+        names::cluster(&snapshot.cluster)
     )
 }

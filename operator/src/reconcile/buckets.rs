@@ -1,82 +1,86 @@
-//! Reconciles a `KVBucket`. A change of settings is idempotent and needs no journal, so the status is written after it.
+//! Reconciles a `KVBucket`. Changing settings is idempotent, so the status can be written
+//! afterwards.
 
 use std::time::Duration;
 
-use kvasir_core::admin_api::BucketAnswer;
+use kvasir_admin_api::BucketResponse;
 
-use super::{Operator, PassError};
+use super::{Operator, ReconcileError};
 use crate::apply::ApplyError;
 use crate::crd::{KVBucket, KVCluster};
 use crate::events;
 use crate::observe::nodes;
 use crate::plan::bucket::{self, NotReady};
 
-/// How soon a bucket that is not ready is looked at again.
-const BUSY: Duration = Duration::from_secs(5);
-/// How soon settings that were changed by other means are reverted.
-const AT_REST: Duration = Duration::from_secs(60);
+const BUSY_REQUEUE: Duration = Duration::from_secs(5);
+/// A ready bucket is polled at this interval, to revert external changes to its settings.
+const IDLE_REQUEUE: Duration = Duration::from_secs(60);
 
 impl Operator {
-    /// One pass over a `KVBucket`; `rival` is an older one for the same bucket. Returns when to look again.
-    ///
-    /// # Errors
-    /// As for a pass over a cluster.
-    pub async fn keep_bucket(
+    /// Returns the requeue delay. `duplicate` names an older KVBucket for the same bucket.
+    pub async fn reconcile_bucket(
         &self,
         namespace: &str,
         name: &str,
-        rival: Option<&str>,
-    ) -> Result<Option<Duration>, PassError> {
+        duplicate: Option<&str>,
+    ) -> Result<Option<Duration>, ReconcileError> {
         let Some(resource) = self.read::<KVBucket>(namespace, name).await? else { return Ok(None) };
         let cluster = self.read::<KVCluster>(namespace, &resource.spec.cluster).await?;
         if self.is_managed_elsewhere(cluster.as_ref()) {
-            return Ok(Some(AT_REST));
+            return Ok(Some(IDLE_REQUEUE));
         }
-        let (reported, outcome) = match bucket::target(&resource, cluster.as_ref(), rival) {
-            Ok(cluster) => self.configure(&resource, cluster).await?,
-            Err(why) => (None, Err(why)),
-        };
+        let (reported, outcome) =
+            match bucket::target_cluster(&resource, cluster.as_ref(), duplicate) {
+                Ok(cluster) => self.configure(&resource, cluster).await?,
+                Err(reason) => (None, Err(reason)),
+            };
         let is_hibernated = cluster.as_ref().is_some_and(|cluster| cluster.spec.hibernated);
-        let requeue = if outcome.is_ok() || is_hibernated { AT_REST } else { BUSY };
+        let requeue = if outcome.is_ok() || is_hibernated { IDLE_REQUEUE } else { BUSY_REQUEUE };
         let status =
             bucket::status(&resource, cluster.as_ref(), reported.as_ref(), outcome, (self.clock)());
         let old = resource.status.clone().unwrap_or_default();
         if status != old {
-            let notes = events::changes(&old.conditions, &status.conditions);
+            let status_events = events::condition_events(&old.conditions, &status.conditions);
             let resource = KVBucket { status: Some(status), ..resource };
-            self.write(&resource).await?;
-            self.say(&resource, &notes).await;
+            self.write_status(&resource).await?;
+            self.publish_events(&resource, &status_events).await;
         }
         Ok(Some(requeue))
     }
 
-    /// Brings the settings in line with the spec. Returns those in effect, and why they differ.
+    /// Applies the spec's settings. Returns the settings in effect, and why they differ if they do.
     async fn configure(
         &self,
         resource: &KVBucket,
         cluster: &KVCluster,
-    ) -> Result<(Option<BucketAnswer>, Result<(), NotReady>), PassError> {
+    ) -> Result<(Option<BucketResponse>, Result<(), NotReady>), ReconcileError> {
         let name = resource.bucket_name();
-        let seen = match nodes::bucket(&self.hands.client, &self.hands.nodes, cluster, name).await?
+        let observed = match nodes::read_bucket(
+            &self.apply_context.client,
+            &self.apply_context.nodes,
+            cluster,
+            name,
+        )
+        .await?
         {
-            Ok(seen) => seen,
-            Err(why) => {
+            Ok(observed) => observed,
+            Err(reason) => {
                 return Ok((
                     None,
-                    Err(("WaitingForNodes", format!("cannot read the settings: {why}"))),
+                    Err(("WaitingForNodes", format!("cannot read the settings: {reason}"))),
                 ));
             }
         };
-        let change = match bucket::change(resource, cluster, &seen.answer) {
+        let change = match bucket::plan_change(resource, cluster, &observed.response) {
             Ok(Some(change)) => change,
-            outcome => return Ok((Some(seen.answer), outcome.map(drop))),
+            outcome => return Ok((Some(observed.response), outcome.map(drop))),
         };
-        self.allowed()?;
-        let changed = self.hands.set_bucket(&seen, name, &change).await;
-        self.metrics.took("set_bucket", changed.as_ref().err().map(ApplyError::reason));
+        self.check_lease()?;
+        let changed = self.apply_context.set_bucket(&observed, name, &change).await;
+        self.metrics.record_step("set_bucket", changed.as_ref().err().map(ApplyError::reason));
         Ok(match changed {
-            Ok(answer) => (Some(answer), Ok(())),
-            Err(error) => (Some(seen.answer), Err((error.reason(), error.to_string()))),
+            Ok(response) => (Some(response), Ok(())),
+            Err(error) => (Some(observed.response), Err((error.reason(), error.to_string()))),
         })
     }
 }

@@ -1,29 +1,30 @@
-//! What others need of the certificates that the operator keeps: clients the authorities, cert-manager a request.
+//! Renders the CA ConfigMap for clients and the Certificate for cert-manager.
 
-use kvasir_certificates::Holder;
+use kvasir_certificates::CertificateSubject;
 use serde_json::{Value, json};
 
 use super::{names, object};
 use crate::certificates::{identity, peer_name};
 use crate::crd::{KVCluster, TlsSpec};
 
-/// Key of the authorities in their ConfigMap, and the file that it is mounted as.
-pub const AUTHORITIES: &str = "ca.crt";
+/// The key of the CA certificates in their ConfigMap, and the name of the mounted file.
+pub const CA_FILE: &str = "ca.crt";
 
-/// The ConfigMap by which clients know the nodes.
-pub fn for_clients(cluster: &KVCluster, authorities: Option<&str>) -> Option<Value> {
-    let mut map = object(cluster, "v1", "ConfigMap", &names::authorities(cluster));
-    map["data"] = json!({AUTHORITIES: authorities?});
+/// Renders the ConfigMap with which clients verify the nodes.
+pub fn ca_config_map(cluster: &KVCluster, authorities: Option<&str>) -> Option<Value> {
+    let mut map = object(cluster, "v1", "ConfigMap", &names::ca_config_map(cluster));
+    map["data"] = json!({CA_FILE: authorities?});
     Some(map)
 }
 
-/// The names that the certificate of the nodes is to bear, as it writes them.
-pub fn certified_names(cluster: &KVCluster) -> Vec<String> {
-    let holder = identity(cluster).and_then(|id| Holder::node(&id, node_names(cluster)));
-    holder.map(|holder| holder.names().to_vec()).unwrap_or_default()
+/// Returns the subject alternative names of the nodes' certificate, normalized as it stores them.
+pub fn certificate_names(cluster: &KVCluster) -> Vec<String> {
+    let subject =
+        identity(cluster).and_then(|id| CertificateSubject::node(&id, node_names(cluster)));
+    subject.map(|subject| subject.names().to_vec()).unwrap_or_default()
 }
 
-/// Names under which clients, and the operator, find the nodes.
+/// Returns the names under which clients and the operator reach the nodes.
 fn node_names(cluster: &KVCluster) -> Vec<String> {
     let name = names::cluster(cluster);
     let namespace = cluster.metadata.namespace.as_deref().unwrap_or("default");
@@ -38,17 +39,18 @@ fn node_names(cluster: &KVCluster) -> Vec<String> {
     all
 }
 
-/// The Certificate that cert-manager is to keep. No pod mounts what it issues: the operator hands that on once every
-/// node believes it.
-pub fn request(cluster: &KVCluster) -> Option<Value> {
+/// Renders the Certificate for cert-manager. No pod mounts the issued Secret directly: the operator
+/// passes the certificate on once every node trusts its CA.
+pub fn cert_manager_certificate(cluster: &KVCluster) -> Option<Value> {
     let issuer = cluster.spec.tls.as_ref().and_then(|tls: &TlsSpec| tls.issuer_ref.as_ref())?;
     let names = node_names(cluster).into_iter().chain(["localhost".to_owned()]);
     let (addresses, names): (Vec<_>, Vec<_>) =
         names.partition(|name| name.parse::<std::net::IpAddr>().is_ok());
     let addresses = addresses.into_iter().chain(["127.0.0.1".to_owned(), "::1".to_owned()]);
-    let mut request = object(cluster, "cert-manager.io/v1", "Certificate", &names::issued(cluster));
-    request["spec"] = json!({
-        "secretName": names::issued(cluster),
+    let mut certificate =
+        object(cluster, "cert-manager.io/v1", "Certificate", &names::issued_secret(cluster));
+    certificate["spec"] = json!({
+        "secretName": names::issued_secret(cluster),
         "issuerRef": issuer,
         "dnsNames": names,
         "ipAddresses": addresses.collect::<Vec<_>>(),
@@ -58,5 +60,5 @@ pub fn request(cluster: &KVCluster) -> Option<Value> {
         "duration": "2160h0m0s",
         "renewBefore": "720h0m0s",
     });
-    Some(request)
+    Some(certificate)
 }

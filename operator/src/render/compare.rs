@@ -1,11 +1,13 @@
-//! Whether an object that is there still is what was rendered.
+//! Detects whether a live object differs from the rendered one, to avoid needless writes.
 //!
-//! The API server fills in defaults and others add fields of their own, so equality is no test:
-//! what was rendered must be in there, unchanged. Nor is the text of a value: the API server leaves out
-//! `readOnly: false` and writes `1024Mi` as `1Gi`. It does say whose each field is, and takes it from
-//! whoever applied it once somebody else changes it: what still is ours is as it was applied. What an
-//! older rendering had and a newer one has not is seen by the hash in the annotation. When nothing
-//! differs, nothing is written.
+//! Equality does not work, because the API server fills in defaults and other controllers add
+//! fields. Instead, an object is unchanged if either of these holds:
+//! - It contains every rendered value.
+//! - `managedFields` shows that the operator still owns every rendered field; any other writer
+//!   would have taken ownership. This covers values that the API server normalizes, such as an
+//!   omitted `readOnly: false`.
+//!
+//! Neither detects a field that is no longer rendered, so the hash annotation must match too.
 
 use serde_json::Value;
 
@@ -15,48 +17,46 @@ use crate::crd::KVCluster;
 /// Whether the object must be applied again.
 pub fn differs(live: &Value, rendered: &Value) -> bool {
     let hash = |object: &Value| object["metadata"]["annotations"][names::RENDERED].clone();
-    hash(live) != hash(rendered) || !(covers("", live, rendered) || untouched(live, rendered))
+    hash(live) != hash(rendered)
+        || !(contains_all("", live, rendered) || owns_all_fields(live, rendered))
 }
 
-/// The UID of what controls an object.
-pub fn controller(object: &Value) -> Option<&str> {
+pub fn controller_uid(object: &Value) -> Option<&str> {
     let owners = object["metadata"]["ownerReferences"].as_array()?;
     owners.iter().find(|owner| owner["controller"] == true)?["uid"].as_str()
 }
 
-/// Does the object that has a name which is wanted belong to somebody else? It is controlled by
-/// another, or by nobody and without the label of the cluster.
-pub fn taken(cluster: &KVCluster, live: &Value) -> bool {
-    match controller(live) {
+/// Whether a live object has a different controller, or has none and lacks the cluster's label.
+pub fn has_other_owner(cluster: &KVCluster, live: &Value) -> bool {
+    match controller_uid(live) {
         Some(uid) => cluster.metadata.uid.as_deref() != Some(uid),
         None => live["metadata"]["labels"][names::CLUSTER] != names::cluster(cluster),
     }
 }
 
-/// Whether an entry of `managedFields` is about what the operator applied to the object itself.
-pub fn is_ours(entry: &Value) -> bool {
+/// Whether a `managedFields` entry records the operator's apply of the main resource.
+pub fn is_operator_entry(entry: &Value) -> bool {
     let subresource = entry["subresource"].as_str().unwrap_or_default();
     entry["manager"] == names::MANAGER && entry["operation"] == "Apply" && subresource.is_empty()
 }
 
-/// Whether every field that was rendered still belongs to the operator.
-fn untouched(live: &Value, rendered: &Value) -> bool {
+fn owns_all_fields(live: &Value, rendered: &Value) -> bool {
     let entries = live["metadata"]["managedFields"].as_array();
-    let Some(ours) = entries.into_iter().flatten().find(|entry| is_ours(entry)) else {
+    let Some(own_entry) = entries.into_iter().flatten().find(|entry| is_operator_entry(entry))
+    else {
         return false;
     };
     let mut wanted = rendered.clone();
-    // What names an object belongs to nobody.
-    for (part, names) in [("", ["apiVersion", "kind"]), ("/metadata", ["name", "namespace"])] {
-        if let Some(fields) = wanted.pointer_mut(part).and_then(Value::as_object_mut) {
+    // The fields that identify an object have no manager.
+    for (pointer, names) in [("", ["apiVersion", "kind"]), ("/metadata", ["name", "namespace"])] {
+        if let Some(fields) = wanted.pointer_mut(pointer).and_then(Value::as_object_mut) {
             fields.retain(|field, _| !names.contains(&field.as_str()));
         }
     }
-    owns(&ours["fieldsV1"], &wanted)
+    owns(&own_entry["fieldsV1"], &wanted)
 }
 
-/// Whether the owner of these fields has all of `wanted`. A field without others below it is a plain
-/// value, or one that is only ever replaced as a whole.
+/// Whether the `fieldsV1` tree `fields` covers all of `wanted`. A leaf covers its whole value.
 fn owns(fields: &Value, wanted: &Value) -> bool {
     let Some(fields) = fields.as_object() else { return false };
     if fields.is_empty() {
@@ -64,47 +64,47 @@ fn owns(fields: &Value, wanted: &Value) -> bool {
     }
     match wanted {
         Value::Object(wanted) => wanted.iter().all(|(name, value)| {
-            let below = fields.get(&format!("f:{name}"));
-            is_empty(value) || below.is_some_and(|below| owns(below, value))
+            let children = fields.get(&format!("f:{name}"));
+            is_empty(value) || children.is_some_and(|children| owns(children, value))
         }),
         Value::Array(items) => items.iter().all(|item| {
-            fields.iter().any(|(name, below)| names_item(name, item) && owns(below, item))
+            fields.iter().any(|(name, children)| matches_item(name, item) && owns(children, item))
         }),
         _ => false,
     }
 }
 
-/// Whether a name in `managedFields` means this item of a list: by its keys, some of which may be
-/// defaults, or by its value.
-fn names_item(name: &str, item: &Value) -> bool {
+/// Whether a `managedFields` key refers to this list item, by key fields (`k:`) or by value (`v:`).
+/// A key field may be missing from the item, because the API server defaults it.
+fn matches_item(name: &str, item: &Value) -> bool {
     let parsed = |text: &str| serde_json::from_str::<Value>(text).ok();
     if let Some(Value::Object(keys)) = name.strip_prefix("k:").and_then(parsed) {
-        return keys.iter().all(|(key, value)| item.get(key).is_none_or(|given| given == value));
+        return keys.iter().all(|(key, value)| item.get(key).is_none_or(|actual| actual == value));
     }
     name.strip_prefix("v:").and_then(parsed).is_some_and(|value| value == *item)
 }
 
-/// Whether everything in `wanted` is in `live`. An empty value that is wanted may be absent: the
-/// API server drops those.
-fn covers(field: &str, live: &Value, wanted: &Value) -> bool {
+/// Whether `live` contains all of `wanted`, except empty values, which the API server drops.
+fn contains_all(field: &str, live: &Value, wanted: &Value) -> bool {
     match (live, wanted) {
         (Value::Object(live), Value::Object(wanted)) => wanted.iter().all(|(key, value)| {
-            let amount = matches!(field, "requests" | "limits");
+            let is_quantity = matches!(field, "requests" | "limits");
             match live.get(key) {
-                Some(there) if amount => same_amount(there, value),
-                Some(there) => covers(key, there, value),
+                Some(actual) if is_quantity => same_quantity(actual, value),
+                Some(actual) => contains_all(key, actual, value),
                 None => is_empty(value),
             }
         }),
         (Value::Array(live), Value::Array(wanted)) => {
-            let key = overlay::key_of(field);
+            let key = overlay::merge_key(field);
             if wanted.iter().all(|item| item.get(key).is_some()) {
                 wanted.iter().all(|item| {
-                    live.iter().any(|there| there[key] == item[key] && covers("", there, item))
+                    live.iter()
+                        .any(|actual| actual[key] == item[key] && contains_all("", actual, item))
                 })
             } else {
                 live.len() == wanted.len()
-                    && live.iter().zip(wanted).all(|(there, item)| covers("", there, item))
+                    && live.iter().zip(wanted).all(|(actual, item)| contains_all("", actual, item))
             }
         }
         (live, wanted) => live == wanted || (live.is_null() && is_empty(wanted)),
@@ -121,19 +121,19 @@ fn is_empty(value: &Value) -> bool {
     }
 }
 
-fn same_amount(one: &Value, other: &Value) -> bool {
+fn same_quantity(left: &Value, right: &Value) -> bool {
     let text = |value: &Value| match value {
         Value::String(text) => text.clone(),
-        other => other.to_string(),
+        right => right.to_string(),
     };
-    let (one, other) = (text(one), text(other));
-    one == other || amount(&one).is_some_and(|one| Some(one) == amount(&other))
+    let (left, right) = (text(left), text(right));
+    left == right || parse_quantity(&left).is_some_and(|left| Some(left) == parse_quantity(&right))
 }
 
-/// A quantity in thousandths; none when it is not one that this operator takes.
-pub fn amount(text: &str) -> Option<u128> {
-    let cut = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
-    let (number, unit) = text.split_at(cut);
+/// Parses a Kubernetes quantity into thousandths. Returns `None` for unsupported formats.
+pub fn parse_quantity(text: &str) -> Option<u128> {
+    let unit_start = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
+    let (number, unit) = text.split_at(unit_start);
     let scale: u128 = match unit {
         "m" => 1,
         "" => 1_000,
@@ -151,8 +151,8 @@ pub fn amount(text: &str) -> Option<u128> {
         "Ei" => 1_000 << 60,
         _ => return None,
     };
-    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    let mut value = whole.parse::<u128>().ok()?.checked_mul(scale)?;
+    let (integer, fraction) = number.split_once('.').unwrap_or((number, ""));
+    let mut value = integer.parse::<u128>().ok()?.checked_mul(scale)?;
     let mut digit_scale = scale;
     for digit in fraction.chars() {
         digit_scale /= 10;

@@ -1,21 +1,19 @@
-//! The nodes' configuration file: what the spec says, as it stands there.
+//! Renders `spec.config` verbatim as the nodes' configuration file.
 //!
-//! The name of the ConfigMap holds the hash of its contents, so a pod keeps the settings that it
-//! was made with: a new configuration reaches a node only through the rollout, one at a time. What
-//! the operator sets itself goes into the environment, which wins over the file.
+//! The ConfigMap's name contains a hash of its contents, so a pod keeps the settings that it was
+//! created with. A new configuration therefore reaches nodes only through a rollout, one at a time.
+//! The operator passes its own settings in the environment, which overrides the file.
 
 use serde_json::{Value, json};
 
 use super::{hash, names, object};
 use crate::crd::KVCluster;
 
-/// Name of the file.
 pub const FILE: &str = "kvasir.yaml";
 
-/// Name of the ConfigMap with the configuration of the spec.
 pub fn name(cluster: &KVCluster) -> String {
     let config = Value::Object(cluster.spec.config.clone());
-    format!("{}-config-{}", names::cluster(cluster), &hash::of(&config)[..10])
+    format!("{}-config-{}", names::cluster(cluster), &hash::digest(&config)[..10])
 }
 
 pub fn config_map(cluster: &KVCluster) -> Value {
@@ -23,7 +21,7 @@ pub fn config_map(cluster: &KVCluster) -> Value {
     let text = if config.is_empty() {
         "{}\n".to_owned()
     } else {
-        // A JSON value always has a YAML form; JSON itself is one.
+        // Serialization cannot fail in practice, and JSON is valid YAML anyway.
         serde_yaml::to_string(config).unwrap_or_else(|_| Value::Object(config.clone()).to_string())
     };
     let mut map = object(cluster, "v1", "ConfigMap", &name(cluster));

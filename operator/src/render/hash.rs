@@ -1,4 +1,4 @@
-//! Hashes of what was asked for and of what was made from it.
+//! Hashes of spec inputs and of rendered objects.
 
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -6,11 +6,11 @@ use sha2::{Digest, Sha256};
 use super::{names, racks};
 use crate::crd::{KVClusterSpec, Rack};
 
-/// Hash of what a person asked for in the pods of a rack. A pod whose annotation says the same
-/// runs what is wanted, whatever a newer operator would render: so an upgrade of the operator
-/// restarts nothing. A field that a later version adds enters the hash only when it is set.
+/// Hashes the spec fields that affect the pods of a rack. A pod with this hash in its annotation is
+/// up to date, even if a newer operator would render it differently, so an operator upgrade
+/// restarts nothing. A field that a later version adds must enter the hash only when it is set.
 pub fn inputs(spec: &KVClusterSpec, rack: &Rack) -> String {
-    let mut asked = json!({
+    let mut fields = json!({
         "image": spec.image,
         "imagePullPolicy": spec.image_pull_policy,
         "imagePullSecrets": spec.image_pull_secrets,
@@ -22,47 +22,47 @@ pub fn inputs(spec: &KVClusterSpec, rack: &Rack) -> String {
         "nodeSelector": rack.node_selector,
     });
     if !spec.fixed_user {
-        asked["fixedUser"] = json!(false);
+        fields["fixedUser"] = json!(false);
     }
     if !spec.object_metadata.is_empty() {
-        asked["objectMetadata"] = json!(spec.object_metadata);
+        fields["objectMetadata"] = json!(spec.object_metadata);
     }
     if let Some(name) = &spec.service_account_name {
-        asked["serviceAccountName"] = json!(name);
+        fields["serviceAccountName"] = json!(name);
     }
     if let Some(tls) = &spec.tls {
-        // Names and levels of certificates that the operator keeps reach the nodes without a restart.
-        asked["tls"] = match &tls.secret_name {
+        // With operator-managed certificates, no TLS setting needs a restart, so hash a constant.
+        fields["tls"] = match &tls.secret_name {
             Some(name) => json!({"secretName": name}),
             None => json!("kept"),
         };
     }
     if spec.client_service.redis {
-        asked["redis"] = json!(true);
+        fields["redis"] = json!(true);
     }
     if let Some(access) = &spec.access {
-        asked["access"] = json!(access);
+        fields["access"] = json!(access);
     }
     if spec.restart_revision != 0 {
-        asked["restartRevision"] = json!(spec.restart_revision);
+        fields["restartRevision"] = json!(spec.restart_revision);
     }
-    of(&asked)
+    digest(&fields)
 }
 
-/// Puts the hash of an object into its annotations.
-pub fn sign(object: &mut Value) {
-    let hash = of(object);
+/// Stores the hash of an object in its annotations.
+pub fn annotate(object: &mut Value) {
+    let hash = digest(object);
     object["metadata"]["annotations"][names::RENDERED] = Value::String(hash);
 }
 
-/// First 16 hexadecimal digits of the SHA-256 of the canonical text: keys in order.
-pub fn of(value: &Value) -> String {
+/// Returns the first 16 hex digits of the SHA-256 of the value, serialized with sorted keys.
+pub fn digest(value: &Value) -> String {
     let mut text = String::new();
-    canonical(value, &mut text);
+    write_canonical(value, &mut text);
     Sha256::digest(text.as_bytes()).iter().take(8).map(|byte| format!("{byte:02x}")).collect()
 }
 
-fn canonical(value: &Value, out: &mut String) {
+fn write_canonical(value: &Value, out: &mut String) {
     match value {
         Value::Object(fields) => {
             let mut keys: Vec<&String> = fields.keys().collect();
@@ -71,7 +71,7 @@ fn canonical(value: &Value, out: &mut String) {
             for key in keys {
                 out.push_str(&Value::String(key.clone()).to_string());
                 out.push(':');
-                canonical(&fields[key], out);
+                write_canonical(&fields[key], out);
                 out.push(',');
             }
             out.push('}');
@@ -79,11 +79,11 @@ fn canonical(value: &Value, out: &mut String) {
         Value::Array(items) => {
             out.push('[');
             for item in items {
-                canonical(item, out);
+                write_canonical(item, out);
                 out.push(',');
             }
             out.push(']');
         }
-        plain => out.push_str(&plain.to_string()),
+        scalar => out.push_str(&scalar.to_string()),
     }
 }

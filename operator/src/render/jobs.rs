@@ -1,16 +1,19 @@
-//! Jobs that back a cluster up or restore it: `kvasir backup` from the image of the nodes, as a client of theirs.
+//! Renders backup and restore Jobs, which run `kvasir backup` from the nodes' image.
 
 use serde_json::{Value, json};
 
 use super::overlay::overlay;
-use super::workload::{confined, security};
-use super::{add_metadata, certificates, hash, names, owner};
-use crate::crd::{KVBackup, KVBackupSchedule, KVCluster, Place, RestoreFrom, S3Place, VolumePlace};
-use crate::snapshot::JobSeen;
+use super::workload::{container_security_context, pod_security_context};
+use super::{add_metadata, certificates, hash, names, owner_reference};
+use crate::crd::{
+    Destination, KVBackup, KVBackupSchedule, KVCluster, RestoreFrom, S3Destination,
+    VolumeDestination,
+};
+use crate::snapshot::ObservedJob;
 
-/// The command, and the inputs, of the Job that abandons a restore.
+/// The subcommand that abandons a restore. Also that Job's [`names::INPUTS`] annotation.
 pub const ABANDON: &str = "abandon";
-/// The parts of the nodes' `podTemplate` that Jobs inherit. Labels and pod affinity are meant for the nodes alone.
+/// The parts of the nodes' `podTemplate` that Jobs inherit. Labels and pod affinity are left out.
 pub const INHERITED: [&str; 7] = [
     "/metadata/annotations",
     "/spec/nodeSelector",
@@ -20,149 +23,147 @@ pub const INHERITED: [&str; 7] = [
     "/spec/runtimeClassName",
     "/spec/schedulerName",
 ];
-/// Where the report goes: Kubernetes keeps it with the pod.
-const REPORT: &str = "/dev/termination-log";
-/// Variable with the name of the Job.
-const JOB: &str = "JOB_NAME";
-/// Where the volume with backups is mounted.
-const BACKUPS: &str = "/backups";
-/// Where the admin token is mounted.
+/// Kubernetes stores this file in the pod's status.
+const REPORT_PATH: &str = "/dev/termination-log";
+const JOB_NAME_VAR: &str = "JOB_NAME";
+const BACKUPS_DIR: &str = "/backups";
 const ADMIN_DIR: &str = "/etc/kvasir/admin";
-/// Where the authorities of the nodes are mounted.
 const CA_DIR: &str = "/etc/kvasir/ca";
-/// Where those of the S3 server are.
 const S3_CA_DIR: &str = "/etc/kvasir/s3-ca";
-/// Tries of a Job: each goes on where the one before it ended.
-const TRIES: i32 = 6;
-/// Seconds that a restore may take.
-const WEEK: i64 = 604_800;
-/// Seconds that a scheduled backup may begin late, as when another one runs.
-const LATE: i64 = 3_600;
+/// Retries of a Job. Each resumes where the previous attempt stopped.
+const BACKOFF_LIMIT: i32 = 6;
+const RESTORE_DEADLINE_SECONDS: i64 = 604_800;
+/// How late a scheduled backup may start, for example because another is still running.
+const STARTING_DEADLINE_SECONDS: i64 = 3_600;
 
-/// What one container is to do.
-struct Run<'a> {
+struct BackupJob<'a> {
     cluster: &'a KVCluster,
-    place: Option<&'a Place>,
-    /// Of its own, in the place of that of the nodes.
+    destination: Option<&'a Destination>,
+    /// Overrides the nodes' ServiceAccount.
     service_account: Option<&'a str>,
-    /// What comes after `kvasir backup`, the place being the second word.
-    words: Vec<String>,
-    /// Whether it shows the admin token.
+    /// The arguments after `kvasir backup`. The second is the destination.
+    args: Vec<String>,
+    /// Whether the Job authenticates with the admin token.
     with_token: bool,
     deadline: i64,
 }
 
-/// The Job of a `KVBackup`.
-pub fn backup(cluster: &KVCluster, asked: &KVBackup) -> Value {
-    let spec = &asked.spec;
-    let mut words = create(&spec.place, &spec.buckets, None);
-    words.extend(spec.allow_without_quorum.then(|| "-r=one".to_owned()));
-    let run = Run {
+pub fn backup(cluster: &KVCluster, resource: &KVBackup) -> Value {
+    let spec = &resource.spec;
+    let mut args = create_args(&spec.place, &spec.buckets, None);
+    args.extend(spec.allow_without_quorum.then(|| "-r=one".to_owned()));
+    let backup_job = BackupJob {
         cluster,
-        place: Some(&spec.place),
+        destination: Some(&spec.place),
         service_account: spec.service_account_name.as_deref(),
-        words,
+        args,
         with_token: cluster.spec.access.is_some(),
         deadline: spec.active_deadline_seconds,
     };
-    let name = names::backup(asked.metadata.name.as_deref().unwrap_or_default());
-    let mut job = object(cluster, "Job", &name, owner(asked));
-    run.fill(&mut job);
+    let name = names::backup(resource.metadata.name.as_deref().unwrap_or_default());
+    let mut job = object(cluster, "Job", &name, owner_reference(resource));
+    backup_job.fill(&mut job);
     job
 }
 
-/// The CronJob of a `KVBackupSchedule`. One of a cluster that sleeps or awaits its restore begins nothing.
-pub fn schedule(cluster: &KVCluster, asked: &KVBackupSchedule) -> Value {
-    let spec = &asked.spec;
-    let run = Run {
+/// Renders a schedule's CronJob, suspended while the cluster hibernates or awaits its restore.
+pub fn schedule(cluster: &KVCluster, resource: &KVBackupSchedule) -> Value {
+    let spec = &resource.spec;
+    let backup_job = BackupJob {
         cluster,
-        place: Some(&spec.place),
+        destination: Some(&spec.place),
         service_account: spec.service_account_name.as_deref(),
-        words: create(&spec.place, &spec.buckets, spec.keep),
+        args: create_args(&spec.place, &spec.buckets, spec.keep),
         with_token: cluster.spec.access.is_some(),
         deadline: spec.active_deadline_seconds,
     };
-    let own_name = asked.metadata.name.as_deref().unwrap_or_default();
+    let own_name = resource.metadata.name.as_deref().unwrap_or_default();
     let mut labels = labels(cluster);
     labels[names::SCHEDULE] = json!(own_name);
-    let mut cron = object(cluster, "CronJob", &names::backup(own_name), owner(asked));
+    let mut cron = object(cluster, "CronJob", &names::backup(own_name), owner_reference(resource));
     cron["metadata"]["labels"] = labels.clone();
     cron["spec"] = json!({
         "schedule": spec.schedule,
         "suspend": spec.suspend || cluster.spec.hibernated || cluster.awaits_restore(),
         "concurrencyPolicy": "Forbid",
-        "startingDeadlineSeconds": LATE,
+        "startingDeadlineSeconds": STARTING_DEADLINE_SECONDS,
         "jobTemplate": {"metadata": {"labels": labels}},
     });
-    run.fill(&mut cron["spec"]["jobTemplate"]);
+    backup_job.fill(&mut cron["spec"]["jobTemplate"]);
     if let Some(zone) = &spec.time_zone {
         cron["spec"]["timeZone"] = json!(zone);
     }
-    hash::sign(&mut cron);
+    hash::annotate(&mut cron);
     cron
 }
 
-/// The Job that restores a backup into a new cluster.
-pub fn restore(cluster: &KVCluster, asked: &RestoreFrom) -> Value {
-    let mut words = vec!["restore".to_owned(), address(&asked.place)];
-    words.extend(asked.backup.clone());
-    let run = Run {
+/// Renders the Job that restores a backup into a new cluster.
+pub fn restore(cluster: &KVCluster, source: &RestoreFrom) -> Value {
+    let mut args = vec!["restore".to_owned(), destination_arg(&source.place)];
+    args.extend(source.backup.clone());
+    let backup_job = BackupJob {
         cluster,
-        place: Some(&asked.place),
-        service_account: asked.service_account_name.as_deref(),
-        words,
-        // It declares buckets.
+        destination: Some(&source.place),
+        service_account: source.service_account_name.as_deref(),
+        args,
+        // A restore declares buckets, which needs the token.
         with_token: true,
-        deadline: WEEK,
+        deadline: RESTORE_DEADLINE_SECONDS,
     };
-    restore_job(&run, &restore_inputs(asked))
+    restore_job(&backup_job, &restore_inputs(source))
 }
 
-/// The Job that opens a cluster whose `spec.restoreFrom` was removed. It takes the name of the one that restores, so the two
-/// never exist together.
+/// Renders the Job that unlocks a cluster whose `spec.restoreFrom` was removed. It has the same
+/// name as the restore Job, so the two never exist together.
 pub fn abandon(cluster: &KVCluster) -> Value {
-    let words = vec![ABANDON.to_owned()];
+    let args = vec![ABANDON.to_owned()];
     restore_job(
-        &Run {
+        &BackupJob {
             cluster,
-            place: None,
+            destination: None,
             service_account: None,
-            words,
+            args,
             with_token: true,
-            deadline: WEEK,
+            deadline: RESTORE_DEADLINE_SECONDS,
         },
         ABANDON,
     )
 }
 
-fn restore_job(run: &Run, inputs: &str) -> Value {
-    let mut job = object(run.cluster, "Job", &names::restore(run.cluster), owner(run.cluster));
+fn restore_job(backup_job: &BackupJob, inputs: &str) -> Value {
+    let mut job = object(
+        backup_job.cluster,
+        "Job",
+        &names::restore(backup_job.cluster),
+        owner_reference(backup_job.cluster),
+    );
     job["metadata"]["annotations"][names::INPUTS] = json!(inputs);
-    run.fill(&mut job);
+    backup_job.fill(&mut job);
     job
 }
 
-/// Tells the Job of one `spec.restoreFrom` from that of another.
-pub fn restore_inputs(asked: &RestoreFrom) -> String {
-    hash::of(&json!(asked))
+/// Returns the hash that identifies the Job of this `spec.restoreFrom`.
+pub fn restore_inputs(source: &RestoreFrom) -> String {
+    hash::digest(&json!(source))
 }
 
-fn create(place: &Place, buckets: &[String], keep: Option<i32>) -> Vec<String> {
-    let mut words = vec!["create".to_owned(), address(place)];
-    words.extend(buckets.iter().map(|bucket| format!("--bucket={bucket}")));
-    words.extend(keep.map(|keep| format!("--keep={keep}")));
-    words
+fn create_args(destination: &Destination, buckets: &[String], keep: Option<i32>) -> Vec<String> {
+    let mut args = vec!["create".to_owned(), destination_arg(destination)];
+    args.extend(buckets.iter().map(|bucket| format!("--bucket={bucket}")));
+    args.extend(keep.map(|keep| format!("--keep={keep}")));
+    args
 }
 
-/// The place as `kvasir backup` takes it.
-fn address(place: &Place) -> String {
+fn destination_arg(destination: &Destination) -> String {
     let path = |first: &str, rest: Option<&String>| {
         let rest = rest.map_or("", |rest| rest.trim_matches('/'));
         if rest.is_empty() { first.to_owned() } else { format!("{first}/{rest}") }
     };
-    match (&place.s3, &place.volume) {
+    match (&destination.s3, &destination.volume) {
         (Some(s3), _) => path(&format!("s3://{}", s3.bucket), s3.prefix.as_ref()),
-        (None, volume) => path(BACKUPS, volume.as_ref().and_then(|volume| volume.path.as_ref())),
+        (None, volume) => {
+            path(BACKUPS_DIR, volume.as_ref().and_then(|volume| volume.path.as_ref()))
+        }
     }
 }
 
@@ -181,36 +182,36 @@ fn object(cluster: &KVCluster, kind: &str, name: &str, owner: Value) -> Value {
     object
 }
 
-/// Labels of Jobs. Their pods have [`names::JOB_OF`] in the place of [`names::CLUSTER`].
+/// Returns the labels of Jobs. Their pods have [`names::JOB_OF`] instead of [`names::CLUSTER`].
 fn labels(cluster: &KVCluster) -> Value {
     let mut labels = names::labels(cluster);
     labels.insert("app.kubernetes.io/name".to_owned(), json!("kvasir-backup"));
     Value::Object(labels)
 }
 
-/// Whether a Job is stuck on a spec that has changed since. Jobs are immutable, so it has to be replaced.
-pub fn is_superseded(job: &JobSeen, wanted: &Value) -> bool {
+/// Whether a Job is stuck with an outdated spec. Jobs are immutable, so it must be replaced.
+pub fn is_superseded(job: &ObservedJob, wanted: &Value) -> bool {
     job.is_stuck() && wanted["metadata"]["annotations"][names::RENDERED] != job.spec_hash
 }
 
-impl Run<'_> {
+impl BackupJob<'_> {
     fn fill(&self, job: &mut Value) {
-        job["spec"] = self.job();
-        job["metadata"]["annotations"][names::RENDERED] = json!(hash::of(&job["spec"]));
+        job["spec"] = self.job_spec();
+        job["metadata"]["annotations"][names::RENDERED] = json!(hash::digest(&job["spec"]));
     }
 
-    /// `spec` of the Job.
-    fn job(&self) -> Value {
+    fn job_spec(&self) -> Value {
         let mut labels = names::labels(self.cluster);
         labels.remove(names::CLUSTER);
         labels.insert("app.kubernetes.io/name".to_owned(), json!("kvasir-backup"));
         labels.insert(names::JOB_OF.to_owned(), json!(names::cluster(self.cluster)));
-        let mut template = json!({"metadata": {"labels": labels}, "spec": self.pod()});
+        let mut template = json!({"metadata": {"labels": labels}, "spec": self.pod_spec()});
         add_metadata(&mut template, &self.cluster.spec.object_metadata);
         let spec = &self.cluster.spec;
-        let (own, nodes) = (json!(spec.jobs.pod_template), json!(spec.pod_template));
+        let (jobs_template, nodes_template) =
+            (json!(spec.jobs.pod_template), json!(spec.pod_template));
         for path in INHERITED {
-            if let Some(value) = own.pointer(path).or(nodes.pointer(path)) {
+            if let Some(value) = jobs_template.pointer(path).or(nodes_template.pointer(path)) {
                 overlay(
                     path.split('/').skip(1).fold(&mut template, |at, field| &mut at[field]),
                     value,
@@ -219,9 +220,10 @@ impl Run<'_> {
         }
         overlay(&mut template["spec"]["containers"][0]["resources"], &json!(spec.jobs.resources));
         json!({
-            "backoffLimit": TRIES,
+            "backoffLimit": BACKOFF_LIMIT,
             "activeDeadlineSeconds": self.deadline,
-            // A pod that its worker had to give up is no failed try. What cannot be used (2) or is not there (3) stays so.
+            // A disrupted pod does not count as a failed attempt. Exit codes 2 (unusable input) and
+            // 3 (not found) are permanent.
             "podFailurePolicy": {"rules": [
                 {"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget", "status": "True"}]},
                 {"action": "FailJob", "onExitCodes": {
@@ -232,21 +234,21 @@ impl Run<'_> {
         })
     }
 
-    fn pod(&self) -> Value {
+    fn pod_spec(&self) -> Value {
         let spec = &self.cluster.spec;
         let account = self.service_account.or(spec.service_account_name.as_deref());
         let mounts = self.mounts();
         let volumes: Vec<&Value> = mounts.iter().map(|(volume, _)| volume).collect();
         let mounted: Vec<&Value> = mounts.iter().map(|(_, mount)| mount).collect();
-        let mut env = self.s3().map(environment).unwrap_or_default();
-        env.extend(self.creates().then(own_job));
+        let mut env = self.s3().map(s3_environment).unwrap_or_default();
+        env.extend(self.is_create().then(job_name_var));
         json!({
             "restartPolicy": "Never",
             "serviceAccountName": account.unwrap_or(names::cluster(self.cluster)),
             "automountServiceAccountToken": false,
             "enableServiceLinks": false,
             "imagePullSecrets": spec.image_pull_secrets,
-            "securityContext": security(spec.fixed_user),
+            "securityContext": pod_security_context(spec.fixed_user),
             "containers": [{
                 "name": names::CONTAINER,
                 "image": spec.image,
@@ -257,8 +259,8 @@ impl Run<'_> {
                     "requests": {"cpu": "100m", "memory": "128Mi"},
                     "limits": {"memory": "512Mi"},
                 },
-                "securityContext": confined(),
-                "terminationMessagePath": REPORT,
+                "securityContext": container_security_context(),
+                "terminationMessagePath": REPORT_PATH,
                 "terminationMessagePolicy": "FallbackToLogsOnError",
                 "volumeMounts": mounted,
             }],
@@ -266,27 +268,27 @@ impl Run<'_> {
         })
     }
 
-    fn s3(&self) -> Option<&S3Place> {
-        self.place?.s3.as_ref()
+    fn s3(&self) -> Option<&S3Destination> {
+        self.destination?.s3.as_ref()
     }
 
-    fn creates(&self) -> bool {
-        self.words.first().is_some_and(|word| word == "create")
+    fn is_create(&self) -> bool {
+        self.args.first().is_some_and(|arg| arg == "create")
     }
 
     fn arguments(&self) -> Vec<String> {
         let server = format!("--server={}", names::url(self.cluster));
         let mut all = vec!["backup".to_owned()];
-        // Kubernetes would put a variable in the place of `$(NAME)`.
-        all.extend(self.words.iter().map(|word| word.replace("$(", "$$(")));
-        if self.creates() {
-            // A pod goes on with what another one of its Job left, and with nothing that was begun for somebody else.
-            all.push(format!("--run=$({JOB})"));
+        // Escape `$(`, which Kubernetes would expand as a variable.
+        all.extend(self.args.iter().map(|arg| arg.replace("$(", "$$(")));
+        if self.is_create() {
+            // `--backup_job` lets a retry resume this Job's unfinished backup, but no other Job's.
+            all.push(format!("--run=$({JOB_NAME_VAR})"));
         }
         all.push(server);
-        all.extend(self.place.map(|_| format!("--report={REPORT}")));
+        all.extend(self.destination.map(|_| format!("--report={REPORT_PATH}")));
         if self.cluster.serves_tls() {
-            all.push(format!("--ca={CA_DIR}/{}", certificates::AUTHORITIES));
+            all.push(format!("--ca={CA_DIR}/{}", certificates::CA_FILE));
         }
         if self.with_token {
             all.push(format!("--token-file={ADMIN_DIR}/{}", names::TOKEN));
@@ -294,54 +296,55 @@ impl Run<'_> {
         all
     }
 
-    /// Volumes, each with its mount.
+    /// Returns pairs of a volume and its mount.
     fn mounts(&self) -> Vec<(Value, Value)> {
-        let read = |name: &str, mut source: Value, place: &str| {
+        let read_only = |name: &str, mut source: Value, location: &str| {
             source["name"] = json!(name);
-            (source, json!({"name": name, "mountPath": place, "readOnly": true}))
+            (source, json!({"name": name, "mountPath": location, "readOnly": true}))
         };
         let authorities = |secret: &str| {
-            let file = certificates::AUTHORITIES;
+            let file = certificates::CA_FILE;
             json!({"secret": {"secretName": secret, "items": [{"key": file, "path": file}]}})
         };
         let mut all = Vec::new();
         if self.with_token {
             let secret = names::token_secret(self.cluster);
-            all.push(read("admin", json!({"secret": {"secretName": secret}}), ADMIN_DIR));
+            all.push(read_only("admin", json!({"secret": {"secretName": secret}}), ADMIN_DIR));
         }
         if let Some(tls) = self.cluster.spec.tls.as_ref().filter(|_| self.cluster.serves_tls()) {
             let source = match &tls.secret_name {
                 Some(secret) => authorities(secret),
-                None => json!({"configMap": {"name": names::authorities(self.cluster)}}),
+                None => json!({"configMap": {"name": names::ca_config_map(self.cluster)}}),
             };
-            all.push(read("ca", source, CA_DIR));
+            all.push(read_only("ca", source, CA_DIR));
         }
         if let Some(secret) = self.s3().and_then(|s3| s3.ca_secret.as_deref()) {
-            all.push(read("s3-ca", authorities(secret), S3_CA_DIR));
+            all.push(read_only("s3-ca", authorities(secret), S3_CA_DIR));
         }
-        if let Some(VolumePlace { claim, .. }) = self.place.and_then(|place| place.volume.as_ref())
+        if let Some(VolumeDestination { claim, .. }) =
+            self.destination.and_then(|location| location.volume.as_ref())
         {
             let source = json!({"name": "backups", "persistentVolumeClaim": {"claimName": claim}});
-            all.push((source, json!({"name": "backups", "mountPath": BACKUPS})));
+            all.push((source, json!({"name": "backups", "mountPath": BACKUPS_DIR})));
         }
         all
     }
 }
 
-/// The name of the Job, as Kubernetes labels its pods.
-fn own_job() -> Value {
+fn job_name_var() -> Value {
     let label = "metadata.labels['batch.kubernetes.io/job-name']";
-    json!({"name": JOB, "valueFrom": {"fieldRef": {"fieldPath": label}}})
+    json!({"name": JOB_NAME_VAR, "valueFrom": {"fieldRef": {"fieldPath": label}}})
 }
 
-/// How the S3 server is reached, in the variables that all its clients know.
-fn environment(s3: &S3Place) -> Vec<Value> {
-    let set = |name: &str, value: &str| json!({"name": name, "value": value.replace("$(", "$$(")});
+/// Returns the standard AWS environment variables for the S3 server.
+fn s3_environment(s3: &S3Destination) -> Vec<Value> {
+    let env_var =
+        |name: &str, value: &str| json!({"name": name, "value": value.replace("$(", "$$(")});
     let mut all = Vec::new();
-    all.extend(s3.endpoint.as_ref().map(|endpoint| set("AWS_ENDPOINT_URL", endpoint)));
-    all.extend(s3.region.as_ref().map(|region| set("AWS_REGION", region)));
-    let bundle = format!("{S3_CA_DIR}/{}", certificates::AUTHORITIES);
-    all.extend(s3.ca_secret.as_ref().map(|_| set("AWS_CA_BUNDLE", &bundle)));
+    all.extend(s3.endpoint.as_ref().map(|endpoint| env_var("AWS_ENDPOINT_URL", endpoint)));
+    all.extend(s3.region.as_ref().map(|region| env_var("AWS_REGION", region)));
+    let bundle = format!("{S3_CA_DIR}/{}", certificates::CA_FILE);
+    all.extend(s3.ca_secret.as_ref().map(|_| env_var("AWS_CA_BUNDLE", &bundle)));
     for (name, optional) in [
         ("AWS_ACCESS_KEY_ID", false),
         ("AWS_SECRET_ACCESS_KEY", false),

@@ -1,26 +1,27 @@
-//! Labels and annotations of Secrets and PVCs.
+//! Manages the labels and annotations of Secrets and PVCs.
 //!
 //! Other objects get theirs by server-side apply. The operator may not patch Secrets, and PVCs are
 //! created by their StatefulSet, so here an annotation records which keys came from the spec. Only
-//! those are removed when they leave it; what others add stays.
+//! those keys are removed when the spec drops them; keys that others add are kept.
 
 use serde_json::{Map, Value, json};
 
 use super::{compare, names};
 use crate::crd::ObjectMetadata;
 
-const PARTS: [&str; 2] = ["labels", "annotations"];
+const SECTIONS: [&str; 2] = ["labels", "annotations"];
 
-/// Adds entries to an object and records their keys. Invalid ones are left out, since a Secret that
-/// cannot be created would block revocations; the other objects report them.
+/// Adds labels and annotations to an object and records their keys. Skips invalid ones, because a
+/// Secret that cannot be created would block revocations. They are still reported, since the API
+/// server rejects them on the other objects.
 pub fn add(object: &mut Value, sources: &[&ObjectMetadata]) {
     let mut record = Vec::new();
-    for given in sources {
-        for (part, entries) in PARTS.into_iter().zip([&given.labels, &given.annotations]) {
+    for source in sources {
+        for (section, entries) in SECTIONS.into_iter().zip([&source.labels, &source.annotations]) {
             for (key, value) in entries {
-                if !is_reserved(key) && is_valid(part, key, value) {
-                    object["metadata"][part][key] = json!(value);
-                    record.push(format!("{part}:{key}"));
+                if !is_reserved(key) && is_valid(section, key, value) {
+                    object["metadata"][section][key] = json!(value);
+                    record.push(format!("{section}:{key}"));
                 }
             }
         }
@@ -37,8 +38,8 @@ pub fn is_reserved(key: &str) -> bool {
         || key.strip_prefix("app.kubernetes.io/").is_some_and(|last| known.contains(&last))
 }
 
-/// The syntax that Kubernetes requires. The CRDs enforce it, but not on objects stored before 0.8.
-fn is_valid(part: &str, key: &str, value: &str) -> bool {
+/// Checks the syntax that Kubernetes requires. Resources stored before 0.8 may violate it.
+fn is_valid(section: &str, key: &str, value: &str) -> bool {
     let is_word = |text: &str, inner: &str| {
         let is_edge = |c: char| c.is_ascii_alphanumeric();
         text.starts_with(is_edge)
@@ -52,38 +53,38 @@ fn is_valid(part: &str, key: &str, value: &str) -> bool {
     prefix.len() <= 253
         && prefix.split('.').all(|word| is_word(word, "-"))
         && is_name(name)
-        && (part != "labels" || is_label_valid)
+        && (section != "labels" || is_label_valid)
 }
 
-/// The merge patch that gives a live object the labels and annotations of `wanted`, if it needs one.
+/// Returns the merge patch, if any, that gives `live` the labels and annotations of `wanted`.
 pub fn patch(live: &Value, wanted: &Value) -> Option<Value> {
     let (live, wanted) = (&live["metadata"], &wanted["metadata"]);
     let mut patch = Value::Null;
     let record = live["annotations"][names::ADDED_METADATA].as_str().unwrap_or_default();
     let recorded = record.split(',').filter_map(|entry| entry.split_once(':'));
-    for (part, key) in recorded.chain([("annotations", names::ADDED_METADATA)]) {
-        if live[part][key].is_string() && wanted[part][key].is_null() {
-            patch[part][key] = Value::Null;
+    for (section, key) in recorded.chain([("annotations", names::ADDED_METADATA)]) {
+        if live[section][key].is_string() && wanted[section][key].is_null() {
+            patch[section][key] = Value::Null;
         }
     }
-    for part in PARTS {
-        for (key, value) in wanted[part].as_object().into_iter().flatten() {
-            if live[part][key] != *value {
-                patch[part][key] = value.clone();
+    for section in SECTIONS {
+        for (key, value) in wanted[section].as_object().into_iter().flatten() {
+            if live[section][key] != *value {
+                patch[section][key] = value.clone();
             }
         }
     }
     (!patch.is_null()).then_some(patch)
 }
 
-/// The same for a Secret, whose controller and instance label are also set or removed.
+/// Like [`patch`], but also sets or removes a Secret's controller and instance label.
 pub fn secret_patch(live: &Value, wanted: &Value) -> Option<Value> {
     let mut patch = patch(live, wanted);
     let instance = |object: &Value| object["metadata"]["labels"][names::INSTANCE].is_string();
     if instance(live) && !instance(wanted) {
         patch.get_or_insert_default()["labels"][names::INSTANCE] = Value::Null;
     }
-    if compare::controller(live) != compare::controller(wanted) {
+    if compare::controller_uid(live) != compare::controller_uid(wanted) {
         let owners = |object: &Value| {
             object["metadata"]["ownerReferences"].as_array().cloned().unwrap_or_default()
         };
@@ -111,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn syntax_is_that_of_kubernetes() {
+    fn metadata_syntax_matches_kubernetes() {
         for (key, value) in [("a", ""), ("example.org/Cost_center", "a.B-1")] {
             assert!(is_valid("labels", key, value), "{key}");
         }

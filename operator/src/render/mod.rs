@@ -1,15 +1,15 @@
 //! Renders a spec into Kubernetes objects, purely and deterministically.
 //!
-//! Objects are JSON values, since what is sent by server-side apply is exactly what is meant:
-//! a typed struct would carry fields that nobody asked for. Everything that the operator makes
-//! carries the labels of [`names`], an owner reference to the `KVCluster` (volumes only if they go
-//! with it) and a hash of itself, by which [`compare`] sees what was changed since.
+//! Objects are JSON values, because server-side apply must send exactly the intended fields, and a
+//! typed struct would add others. Every object has the labels of [`names`], an owner reference to
+//! the `KVCluster` (PVCs only if they are deleted with it), and a hash of its contents, with which
+//! [`compare`] detects changes.
 
+mod auxiliary;
 mod certificates;
 pub mod check;
 pub mod compare;
 mod config;
-mod guards;
 mod hash;
 pub mod jobs;
 pub mod metadata;
@@ -25,69 +25,67 @@ use std::collections::BTreeMap;
 use kube::Resource;
 use serde_json::{Value, json};
 
-pub use certificates::{AUTHORITIES, certified_names};
+pub use certificates::{CA_FILE, certificate_names};
 pub use hash::inputs;
 pub use workload::peer_address;
 
 use crate::crd::{KVCluster, Keep, ObjectMetadata, Rack};
-use crate::snapshot::{ObjectName, Surroundings};
+use crate::snapshot::{ObjectName, OperatorEnv};
 
-/// What objects are made from.
 #[derive(Debug, Clone, Copy)]
-pub struct Wanted<'a> {
-    /// The resource.
+pub struct Desired<'a> {
     pub cluster: &'a KVCluster,
-    /// The racks that have a StatefulSet, with its pods: the planner decides.
+    /// The racks that have a StatefulSet, each with the replica count that the planner chose.
     pub racks: &'a [(Rack, i32)],
-    /// Pods that have no worker and never held a member of the ring.
-    pub spare: usize,
-    /// Objects that are there. A StatefulSet keeps the claim template it was created with, since
-    /// that cannot be changed.
+    /// The number of unscheduled pods whose Kvasir node has never been a cluster member.
+    pub unscheduled_pods: usize,
+    /// The existing objects. A StatefulSet keeps its original claim template, which is immutable.
     pub live: &'a BTreeMap<ObjectName, Value>,
-    /// The file with the authorities by which clients know the nodes.
+    /// The CA certificates with which clients verify the nodes.
     pub authorities: Option<&'a str>,
-    /// Where the operator runs.
-    pub surroundings: &'a Surroundings,
+    pub env: &'a OperatorEnv,
 }
 
-/// Every object that should be there, in the order in which they are made. Not among them: Secrets, see
-/// [`token_secret`] and [`secret`].
-pub fn objects(wanted: Wanted) -> Vec<Value> {
-    let cluster = wanted.cluster;
-    let mut all: Vec<Value> = guards::service_account(cluster).into_iter().collect();
-    all.extend([config::config_map(cluster), network::peers(cluster), network::clients(cluster)]);
-    all.extend(certificates::for_clients(cluster, wanted.authorities));
-    all.extend(certificates::request(cluster));
-    all.extend(network::policy(cluster, wanted.surroundings));
-    all.extend(guards::disruption_budget(cluster, wanted.spare));
-    for (rack, replicas) in wanted.racks {
-        let name = ObjectName::new("StatefulSet", names::set(cluster, &rack.name));
-        all.push(workload::stateful_set(cluster, rack, *replicas, wanted.live.get(&name)));
+/// Renders all desired objects except Secrets, in the order of their creation.
+pub fn objects(desired: Desired) -> Vec<Value> {
+    let cluster = desired.cluster;
+    let mut all: Vec<Value> = auxiliary::service_account(cluster).into_iter().collect();
+    all.extend([
+        config::config_map(cluster),
+        network::peer_service(cluster),
+        network::client_service(cluster),
+    ]);
+    all.extend(certificates::ca_config_map(cluster, desired.authorities));
+    all.extend(certificates::cert_manager_certificate(cluster));
+    all.extend(network::policy(cluster, desired.env));
+    all.extend(auxiliary::disruption_budget(cluster, desired.unscheduled_pods));
+    for (rack, replicas) in desired.racks {
+        let name = ObjectName::new("StatefulSet", names::stateful_set(cluster, &rack.name));
+        all.push(workload::stateful_set(cluster, rack, *replicas, desired.live.get(&name)));
     }
-    all.extend(guards::pod_monitor(cluster));
+    all.extend(auxiliary::pod_monitor(cluster));
     for object in &mut all {
-        hash::sign(object);
+        hash::annotate(object);
     }
     all
 }
 
-/// The Secret with the admin token, without the token: whoever creates it draws one.
+/// Renders the admin token's Secret, without the token, which is generated on creation.
 pub fn token_secret(cluster: &KVCluster) -> Value {
-    lasting_secret(cluster, &names::token_secret(cluster))
+    retained_secret(cluster, &names::token_secret(cluster))
 }
 
-/// An empty Secret that is retained if the volumes are.
-pub fn lasting_secret(cluster: &KVCluster, name: &str) -> Value {
+/// Renders an empty Secret that is retained if the volumes are.
+pub fn retained_secret(cluster: &KVCluster, name: &str) -> Value {
     let mut secret = secret(cluster, name);
     if cluster.spec.storage.retention.when_deleted == Keep::Retain {
-        // Argo CD prunes an object that has no owner, if it has the instance label.
+        // Drop the instance label too, or Argo CD would prune the Secret once it has no owner.
         let unowned = json!({"ownerReferences": null, "labels": {names::INSTANCE: null}});
         metadata::merge(&mut secret["metadata"], &unowned);
     }
     secret
 }
 
-/// A Secret of the cluster, with nothing in it.
 pub fn secret(cluster: &KVCluster, name: &str) -> Value {
     secret_with(cluster, name, &ObjectMetadata::default())
 }
@@ -106,13 +104,12 @@ pub fn volume_metadata(cluster: &KVCluster) -> Value {
     volume
 }
 
-/// Name of the ConfigMap that pods should mount. Others of this cluster may go once no pod mounts
-/// them.
+/// Returns the name of the ConfigMap that new pods mount.
 pub fn config_map_name(cluster: &KVCluster) -> String {
     config::name(cluster)
 }
 
-/// Kinds that the operator makes; nothing of another kind is ever touched.
+/// The kinds that make up a cluster. Only these can be applied or pruned generically.
 pub const KINDS: [(&str, &str); 10] = [
     ("v1", "ServiceAccount"),
     ("v1", "Secret"),
@@ -126,8 +123,8 @@ pub const KINDS: [(&str, &str); 10] = [
     ("v1", "PersistentVolumeClaim"),
 ];
 
-/// Is it a kind that Kubernetes does not have by itself?
-pub fn is_foreign(kind: &str) -> bool {
+/// Whether the kind comes from a third-party CRD.
+pub fn is_custom_kind(kind: &str) -> bool {
     ["PodMonitor", "Certificate"].contains(&kind)
 }
 
@@ -145,23 +142,23 @@ fn bare_object(cluster: &KVCluster, api_version: &str, kind: &str, name: &str) -
             "name": name,
             "namespace": cluster.metadata.namespace.as_deref().unwrap_or("default"),
             "labels": names::labels(cluster),
-            "ownerReferences": [owner(cluster)],
+            "ownerReferences": [owner_reference(cluster)],
         },
     })
 }
 
-/// Puts labels and annotations into an object or a template; `check` refuses those that the operator sets.
-fn add_metadata(object: &mut Value, given: &ObjectMetadata) {
-    for (part, entries) in [("labels", &given.labels), ("annotations", &given.annotations)] {
+/// Adds labels and annotations to an object or template. [`check`] has rejected reserved keys.
+fn add_metadata(object: &mut Value, extra: &ObjectMetadata) {
+    for (section, entries) in [("labels", &extra.labels), ("annotations", &extra.annotations)] {
         for (name, value) in entries {
-            object["metadata"][part][name] = json!(value);
+            object["metadata"][section][name] = json!(value);
         }
     }
 }
 
-/// The owner reference to the resource, by UID. It does not block the deletion of the resource: that
-/// would take one right more where owner references are guarded.
-pub fn owner<K: Resource<DynamicType = ()>>(resource: &K) -> Value {
+/// Returns an owner reference to the resource. It does not set `blockOwnerDeletion`, which needs an
+/// extra permission on clusters that restrict owner references.
+pub fn owner_reference<K: Resource<DynamicType = ()>>(resource: &K) -> Value {
     json!({
         "apiVersion": K::api_version(&()),
         "kind": K::kind(&()),

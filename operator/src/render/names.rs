@@ -1,45 +1,43 @@
-//! Names, labels and ports that everything shares.
+//! Shared names, labels and ports.
 //!
-//! Longest: a cluster has 40 characters, a rack 11, so a StatefulSet has at most 52: with the
-//! revision hash that Kubernetes appends, 63 hold as the value of a label.
+//! A cluster's name has at most 40 characters and a rack's 11, so a StatefulSet's has at most 52.
+//! With the revision hash that Kubernetes appends, it fits the 63 characters of a label value.
 
 use serde_json::{Map, Value, json};
 
 use crate::crd::{KVCluster, KVUser};
 
-/// Label: the name of the `KVCluster`. The selector of everything.
+/// Label with the name of the `KVCluster`. Every selector uses it.
 pub const CLUSTER: &str = "kvasir.dev/cluster";
-/// Label: the rack.
+/// Label with the rack's name.
 pub const RACK: &str = "kvasir.dev/rack";
-/// Label of a pod: the data center. Selects the nodes that clients of one data center speak to.
+/// Pod label with the data center, so that clients can select nearby nodes.
 pub const DATACENTER: &str = "kvasir.dev/datacenter";
-/// Label of the pods that back a cluster up or restore it. They are clients of it, not nodes, so they do not have
-/// [`CLUSTER`].
+/// Label with the cluster's name on backup and restore pods, which must not match [`CLUSTER`].
 pub const JOB_OF: &str = "kvasir.dev/job-of";
-/// Label of the Jobs that a `KVBackupSchedule` begins.
+/// Label of the Jobs that a `KVBackupSchedule` starts.
 pub const SCHEDULE: &str = "kvasir.dev/backup-schedule";
-/// Label of the Secrets of a `KVUser`: its name.
+/// Label with the `KVUser`'s name on its Secrets.
 pub const USER: &str = "kvasir.dev/user";
 /// Label of everything that the operator creates.
 pub const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
-/// Label of the objects that have an owner: the name of the `KVCluster`.
+/// Label with the `KVCluster`'s name on objects that have an owner.
 pub const INSTANCE: &str = "app.kubernetes.io/instance";
 /// Annotation of a Secret or PVC: the keys of the labels and annotations that came from the spec.
 pub const ADDED_METADATA: &str = "kvasir.dev/added-metadata";
-/// Annotation of a pod, or of a Job: hash of what a person asked for in its template.
+/// Annotation of a pod or Job: the hash of the spec fields that it was created from.
 pub const INPUTS: &str = "kvasir.dev/inputs";
-/// Annotation of a template and of the pods that are made from it: when `kubectl rollout restart` was last called.
+/// Annotation of a pod template and its pods: the time of the last `kubectl rollout restart`.
 pub const RESTARTED: &str = "kubectl.kubernetes.io/restartedAt";
-/// Annotation of every object: hash of itself as it was rendered.
+/// Annotation of every object: the hash of its rendered form.
 pub const RENDERED: &str = "kvasir.dev/rendered";
-/// Label value `app.kubernetes.io/name` of the operator's own pods.
+/// The value of `app.kubernetes.io/name` on the operator's own pods.
 pub const OPERATOR: &str = "kvasir-operator";
 /// The field manager of everything that is applied.
 pub const MANAGER: &str = "kvasir-operator";
 
 /// Port of the client API.
 pub const HTTP: u16 = 8098;
-/// Port of Redis clients.
 pub const REDIS: u16 = 6379;
 /// Port between nodes.
 pub const PEER: u16 = 8099;
@@ -52,24 +50,23 @@ pub const CONTAINER: &str = "kvasir";
 pub const TLS: &str = "kvasir-tls";
 /// Volume with the access file.
 pub const ACCESS: &str = "kvasir-access";
-/// Name of the claim template, the first part of every claim's name.
+/// Name of the claim template, which prefixes every PVC's name.
 pub const DATA: &str = "data";
 
-/// The name of the `KVCluster`: that of its client Service, budget and policy too.
+/// The name of the `KVCluster`. Its client Service, PodDisruptionBudget and NetworkPolicy share it.
 pub fn cluster(cluster: &KVCluster) -> &str {
     cluster.metadata.name.as_deref().unwrap_or_default()
 }
 
-/// The StatefulSet of a rack.
-pub fn set(owner: &KVCluster, rack: &str) -> String {
+pub fn stateful_set(owner: &KVCluster, rack: &str) -> String {
     format!("{}-{rack}", cluster(owner))
 }
 
 pub fn pod(owner: &KVCluster, rack: &str, ordinal: i32) -> String {
-    format!("{}-{ordinal}", set(owner, rack))
+    format!("{}-{ordinal}", stateful_set(owner, rack))
 }
 
-/// The claim of a pod.
+/// The PVC of a pod.
 pub fn volume(pod: &str) -> String {
     format!("{DATA}-{pod}")
 }
@@ -105,13 +102,11 @@ pub fn service_host(owner: &KVCluster) -> String {
     format!("{}.{}.svc", cluster(owner), owner.metadata.namespace.as_deref().unwrap_or("default"))
 }
 
-/// The URL of the HTTP API.
 pub fn url(owner: &KVCluster) -> String {
     let scheme = if owner.serves_tls() { "https" } else { "http" };
     format!("{scheme}://{}:{HTTP}", service_host(owner))
 }
 
-/// The DNS name of a node's pod.
 pub fn pod_host(owner: &KVCluster, pod: &str) -> String {
     format!(
         "{pod}.{}.{}.svc",
@@ -130,30 +125,29 @@ pub fn backup(name: &str) -> String {
     format!("{name}-backup")
 }
 
-/// The Secret with what the nodes show and believe.
-pub fn certificates(owner: &KVCluster) -> String {
+/// The Secret with the nodes' certificate and the CAs that they trust.
+pub fn tls_secret(owner: &KVCluster) -> String {
     format!("{}-tls", cluster(owner))
 }
 
-/// The Secret with the authority that issues them. No pod mounts it.
-pub fn authority(owner: &KVCluster) -> String {
+/// The Secret with the CA that issues the nodes' certificate. No pod mounts it.
+pub fn ca_secret(owner: &KVCluster) -> String {
     format!("{}-authority", cluster(owner))
 }
 
-/// The Secret that cert-manager keeps for the cluster. No pod mounts it.
-pub fn issued(owner: &KVCluster) -> String {
+/// The Secret into which cert-manager issues the certificate. No pod mounts it.
+pub fn issued_secret(owner: &KVCluster) -> String {
     format!("{}-issued", cluster(owner))
 }
 
-/// The ConfigMap with the authorities that clients believe.
-pub fn authorities(owner: &KVCluster) -> String {
+/// The ConfigMap with the CAs that clients trust.
+pub fn ca_config_map(owner: &KVCluster) -> String {
     format!("{}-ca", cluster(owner))
 }
 
 /// Key of the token in the Secret, and the file that it is mounted as.
 pub const TOKEN: &str = "token";
 
-/// Labels of every object.
 pub fn labels(owner: &KVCluster) -> Map<String, Value> {
     let labels = json!({
         CLUSTER: cluster(owner),
@@ -167,12 +161,11 @@ pub fn labels(owner: &KVCluster) -> Map<String, Value> {
     }
 }
 
-/// Labels that select the pods of the cluster.
 pub fn selector(owner: &KVCluster) -> Value {
     json!({CLUSTER: cluster(owner)})
 }
 
-/// The same as text, as `status.selector` has it.
+/// The pod selector as a string, for `status.selector`.
 pub fn selector_text(owner: &KVCluster) -> String {
     format!("{CLUSTER}={}", cluster(owner))
 }

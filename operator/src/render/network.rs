@@ -1,14 +1,14 @@
-//! Services and who may speak to whom.
+//! Renders the Services and the NetworkPolicy.
 
 use serde_json::{Value, json};
 
 use super::{names, object};
 use crate::crd::{KVCluster, ServiceType, TlsLevel};
-use crate::snapshot::Surroundings;
+use crate::snapshot::OperatorEnv;
 
-/// The headless Service: a name for every pod, also while it is not ready, since nodes must find
-/// each other before they form a cluster.
-pub fn peers(cluster: &KVCluster) -> Value {
+/// Renders the headless Service. It also publishes unready pods, because nodes must find each other
+/// before they form a cluster.
+pub fn peer_service(cluster: &KVCluster) -> Value {
     let mut service = object(cluster, "v1", "Service", &names::peers(cluster));
     service["spec"] = json!({
         "type": "ClusterIP",
@@ -23,44 +23,46 @@ pub fn peers(cluster: &KVCluster) -> Value {
     service
 }
 
-/// The Service for clients: ready nodes only.
-pub fn clients(cluster: &KVCluster) -> Value {
-    let asked = &cluster.spec.client_service;
+/// Renders the client Service, which routes only to ready nodes.
+pub fn client_service(cluster: &KVCluster) -> Value {
+    let settings = &cluster.spec.client_service;
     let mut service = object(cluster, "v1", "Service", names::cluster(cluster));
-    for (name, value) in &asked.annotations {
+    for (name, value) in &settings.annotations {
         service["metadata"]["annotations"][name] = json!(value);
     }
     service["spec"] = json!({
-        "type": asked.kind,
+        "type": settings.kind,
         "selector": names::selector(cluster),
         "ports": [{
             "name": "http", "port": names::HTTP, "targetPort": "http", "protocol": "TCP",
             "appProtocol": app_protocol(cluster),
         }],
     });
-    if asked.redis {
+    if settings.redis {
         let port = json!({"name": "redis", "port": names::REDIS, "targetPort": "redis", "protocol": "TCP"});
         service["spec"]["ports"].as_array_mut().into_iter().for_each(|all| all.push(port.clone()));
     }
-    if asked.kind == ServiceType::LoadBalancer {
-        if let Some(class) = &asked.load_balancer_class {
+    if settings.kind == ServiceType::LoadBalancer {
+        if let Some(class) = &settings.load_balancer_class {
             service["spec"]["loadBalancerClass"] = json!(class);
         }
-        if !asked.load_balancer_source_ranges.is_empty() {
-            service["spec"]["loadBalancerSourceRanges"] = json!(asked.load_balancer_source_ranges);
+        if !settings.load_balancer_source_ranges.is_empty() {
+            service["spec"]["loadBalancerSourceRanges"] =
+                json!(settings.load_balancer_source_ranges);
         }
     }
     service
 }
 
-/// What a service mesh may assume of the client port; `tcp` if that takes both plaintext and TLS.
+/// Returns the protocol that a service mesh may assume on the client port: `tcp` if the port
+/// accepts both plaintext and TLS.
 fn app_protocol(cluster: &KVCluster) -> &'static str {
     let Some(tls) = &cluster.spec.tls else { return "http" };
-    let in_force = cluster.status.as_ref().and_then(|status| status.tls.as_ref());
-    let level = match in_force {
+    let current = cluster.status.as_ref().and_then(|status| status.tls.as_ref());
+    let level = match current {
         _ if !tls.is_kept() => TlsLevel::Prefer,
         Some(state) => state.clients,
-        // TLS is being added to running nodes.
+        // TLS is being added to running nodes, so clients may use either protocol.
         None if cluster.cluster_id().is_some() => TlsLevel::Prefer,
         None => tls.levels().clients,
     };
@@ -71,10 +73,10 @@ fn app_protocol(cluster: &KVCluster) -> &'static str {
     }
 }
 
-/// The NetworkPolicy, if it is wanted. Probes come from the worker and are not covered by policies.
-pub fn policy(cluster: &KVCluster, surroundings: &Surroundings) -> Option<Value> {
-    let asked = &cluster.spec.network_policy;
-    if !asked.enabled {
+/// Renders the NetworkPolicy, if enabled. Kubelet probes need no rule, as they are exempt.
+pub fn policy(cluster: &KVCluster, env: &OperatorEnv) -> Option<Value> {
+    let settings = &cluster.spec.network_policy;
+    if !settings.enabled {
         return None;
     }
     let port = |port: u16| json!([{"port": port, "protocol": "TCP"}]);
@@ -84,23 +86,23 @@ pub fn policy(cluster: &KVCluster, surroundings: &Surroundings) -> Option<Value>
     };
     let operator = json!({
         "namespaceSelector": {
-            "matchLabels": {"kubernetes.io/metadata.name": surroundings.operator_namespace},
+            "matchLabels": {"kubernetes.io/metadata.name": env.operator_namespace},
         },
         "podSelector": {"matchLabels": {"app.kubernetes.io/name": names::OPERATOR}},
     });
     let mut admin = vec![operator.clone()];
-    admin.extend(asked.metrics.iter().map(|peer| json!(peer)));
-    if asked.metrics.is_empty() && cluster.spec.monitoring.pod_monitor {
-        // Where Prometheus runs is not known; whatever changes something there needs the token.
+    admin.extend(settings.metrics.iter().map(|peer| json!(peer)));
+    if settings.metrics.is_empty() && cluster.spec.monitoring.pod_monitor {
+        // Allow all namespaces, since Prometheus's is unknown. Admin writes still need the token.
         admin.push(json!({"namespaceSelector": {}}));
     }
     let mut clients = json!({"ports": clients});
-    if !asked.clients.is_empty() {
-        let mut from: Vec<Value> = asked.clients.iter().map(|peer| json!(peer)).collect();
-        // Backups are clients too, wherever others come from.
+    if !settings.clients.is_empty() {
+        let mut from: Vec<Value> = settings.clients.iter().map(|peer| json!(peer)).collect();
+        // Backup Jobs are always allowed as clients.
         let jobs = json!({names::JOB_OF: names::cluster(cluster)});
         from.push(json!({"podSelector": {"matchLabels": jobs}}));
-        // So is the operator, for KVBuckets.
+        // The operator applies KVBucket settings through the client port.
         from.push(operator);
         clients["from"] = json!(from);
     }

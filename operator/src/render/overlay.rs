@@ -1,45 +1,44 @@
-//! `spec.podTemplate` over the template that the operator makes.
+//! Merges `spec.podTemplate` into the template that the operator renders.
 
 use serde_json::Value;
 
-/// Puts `over` on top of `base`: objects field by field, lists whose elements have names element
-/// by element, everything else replaced.
-pub fn overlay(base: &mut Value, over: &Value) {
-    match (base, over) {
-        (Value::Object(base), Value::Object(over)) => {
-            for (key, value) in over {
+/// Merges `patch` into `base`: objects by field, lists by [`merge_key`]. Other values are replaced.
+pub fn overlay(base: &mut Value, patch: &Value) {
+    match (base, patch) {
+        (Value::Object(base), Value::Object(patch)) => {
+            for (key, value) in patch {
                 match base.get_mut(key) {
-                    Some(there) => lay(key, there, value),
+                    Some(existing) => overlay_field(key, existing, value),
                     None => {
                         base.insert(key.clone(), value.clone());
                     }
                 }
             }
         }
-        (base, over) => *base = over.clone(),
+        (base, patch) => *base = patch.clone(),
     }
 }
 
-fn lay(field: &str, base: &mut Value, over: &Value) {
-    let (Value::Array(there), Value::Array(given)) = (&mut *base, over) else {
-        return overlay(base, over);
+fn overlay_field(field: &str, base: &mut Value, patch: &Value) {
+    let (Value::Array(existing), Value::Array(overrides)) = (&mut *base, patch) else {
+        return overlay(base, patch);
     };
-    let key = key_of(field);
-    let named = |list: &[Value]| list.iter().all(|item| item.get(key).is_some());
-    if !named(there) || !named(given) {
-        *base = over.clone();
+    let key = merge_key(field);
+    let has_keys = |list: &[Value]| list.iter().all(|item| item.get(key).is_some());
+    if !has_keys(existing) || !has_keys(overrides) {
+        *base = patch.clone();
         return;
     }
-    for item in given {
-        match there.iter_mut().find(|old| old[key] == item[key]) {
+    for item in overrides {
+        match existing.iter_mut().find(|old| old[key] == item[key]) {
             Some(old) => overlay(old, item),
-            None => there.push(item.clone()),
+            None => existing.push(item.clone()),
         }
     }
 }
 
-/// The field by which Kubernetes tells the elements of a list apart.
-pub fn key_of(field: &str) -> &'static str {
+/// Returns the field that identifies the elements of the list `field` in Kubernetes.
+pub fn merge_key(field: &str) -> &'static str {
     match field {
         "volumeMounts" => "mountPath",
         "ownerReferences" => "uid",

@@ -1,4 +1,4 @@
-//! Which racks there are, and how many nodes stand in each.
+//! Derives the racks, and the number of nodes in each, from the spec.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -9,17 +9,16 @@ use serde_json::Value;
 use super::names;
 use crate::crd::{DEFAULT_RACK, KVClusterSpec, Rack, Resources, USUAL_WEIGHT};
 
-/// Variable of the node's container: the data center of its rack.
+/// Environment variable with the data center of the node's rack.
 pub const DATACENTER: &str = "KVASIR_NODE__DATACENTER";
-/// Variable of the node's container: the zone of its rack.
+/// Environment variable with the zone of the node's rack.
 pub const ZONE: &str = "KVASIR_NODE__ZONE";
-/// Variable of the node's container: its share of the data, where it is not the usual one.
+/// Environment variable with the node's weight. Set only if that is not the default.
 pub const WEIGHT: &str = "KVASIR_NODE__WEIGHT";
-/// Label of a worker: its zone.
 pub const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 
-/// The racks of the spec, in its order; without any, the one that is there by default.
-pub fn of(spec: &KVClusterSpec) -> Vec<Rack> {
+/// Returns the racks of the spec in order, or the default rack if it has none.
+pub fn from_spec(spec: &KVClusterSpec) -> Vec<Rack> {
     if !spec.topology.racks.is_empty() {
         return spec.topology.racks.clone();
     }
@@ -35,51 +34,53 @@ pub fn of(spec: &KVClusterSpec) -> Vec<Rack> {
     }]
 }
 
-/// CPU and memory of the nodes of a rack.
 pub fn resources<'a>(spec: &'a KVClusterSpec, rack: &'a Rack) -> &'a Resources {
     rack.resources.as_ref().unwrap_or(&spec.resources)
 }
 
-/// The size of the volumes of a rack.
 pub fn volume_size<'a>(spec: &'a KVClusterSpec, rack: &'a Rack) -> &'a Quantity {
     let own = rack.storage.as_ref().and_then(|storage| storage.size.as_ref());
     own.unwrap_or(&spec.storage.size)
 }
 
-/// The class of the volumes of a rack; none for the default of the Kubernetes cluster.
+/// The StorageClass of a rack's volumes, or `None` for the Kubernetes default.
 pub fn volume_class<'a>(spec: &'a KVClusterSpec, rack: &'a Rack) -> Option<&'a String> {
     let own = rack.storage.as_ref().and_then(|storage| storage.storage_class_name.as_ref());
     own.or(spec.storage.storage_class_name.as_ref())
 }
 
-/// How many nodes each rack should have, as evenly as can be. The racks that have one more than others
-/// are those of data centers that have too few for their copies, then those that have most `now`, so
-/// that none moves without need; ties go by the order of the spec.
-pub fn spread(spec: &KVClusterSpec, now: &BTreeMap<String, i32>) -> BTreeMap<String, i32> {
-    let racks = of(spec);
-    let (nodes, all) = (spec.nodes.max(0), i32::try_from(racks.len()).unwrap_or(i32::MAX).max(1));
-    let even = nodes / all;
+/// Distributes the nodes as evenly as possible over the racks. The remainder goes first to data
+/// centers with fewer nodes than their replication factor, then to the racks with the highest
+/// `current` count, so that no node moves needlessly. Ties follow the order of the spec.
+pub fn spread(spec: &KVClusterSpec, current: &BTreeMap<String, i32>) -> BTreeMap<String, i32> {
+    let racks = from_spec(spec);
+    let (nodes, rack_count) =
+        (spec.nodes.max(0), i32::try_from(racks.len()).unwrap_or(i32::MAX).max(1));
+    let even = nodes / rack_count;
     let mut counts: BTreeMap<String, i32> =
         racks.iter().map(|rack| (rack.name.clone(), even)).collect();
-    for _ in 0..nodes % all {
-        let in_centers = by_datacenter(spec, &counts);
-        let short = |rack: &Rack| {
+    for _ in 0..nodes % rack_count {
+        let per_datacenter = by_datacenter(spec, &counts);
+        let lacks_nodes = |rack: &Rack| {
             let mut factors = spec.replication.factors.iter();
             let factor = factors.find(|factor| factor.datacenter == rack.datacenter);
-            let has = in_centers.get(&rack.datacenter).copied().unwrap_or(0);
-            factor.is_some_and(|factor| has < factor.factor)
+            let count = per_datacenter.get(&rack.datacenter).copied().unwrap_or(0);
+            factor.is_some_and(|factor| count < factor.factor)
         };
-        let has = |rack: &Rack| now.get(&rack.name).copied().unwrap_or(0);
-        let open = racks.iter().filter(|rack| counts.get(&rack.name) == Some(&even));
-        let Some(next) = open.min_by_key(|rack| (!short(rack), Reverse(has(rack)))) else { break };
+        let count = |rack: &Rack| current.get(&rack.name).copied().unwrap_or(0);
+        let candidates = racks.iter().filter(|rack| counts.get(&rack.name) == Some(&even));
+        let Some(next) = candidates.min_by_key(|rack| (!lacks_nodes(rack), Reverse(count(rack))))
+        else {
+            break;
+        };
         counts.insert(next.name.clone(), even + 1);
     }
     counts
 }
 
-/// The rack that a StatefulSet was rendered from: all that is left of one that the spec does not name
-/// any more. `usual` are the resources of racks that name none.
-pub fn rendered(set: &Value, usual: &Resources) -> Option<Rack> {
+/// Reconstructs a removed rack from its StatefulSet. Resources that equal `default_resources` are
+/// not treated as an override.
+pub fn from_stateful_set(set: &Value, default_resources: &Resources) -> Option<Rack> {
     let name = set["metadata"]["labels"][names::RACK].as_str()?.to_owned();
     let pod = &set["spec"]["template"]["spec"];
     let containers = pod["containers"].as_array()?;
@@ -103,18 +104,17 @@ pub fn rendered(set: &Value, usual: &Resources) -> Option<Rack> {
         weight: setting(WEIGHT).parse().unwrap_or(USUAL_WEIGHT),
         resources: serde_json::from_value(node["resources"].clone())
             .ok()
-            .filter(|own| own != usual),
+            .filter(|own| own != default_resources),
         storage: None,
     })
 }
 
-/// How many nodes stand in each data center.
 pub fn by_datacenter(
     spec: &KVClusterSpec,
     counts: &BTreeMap<String, i32>,
 ) -> BTreeMap<String, i32> {
     let mut sums = BTreeMap::new();
-    for rack in of(spec) {
+    for rack in from_spec(spec) {
         *sums.entry(rack.datacenter).or_insert(0) += counts.get(&rack.name).copied().unwrap_or(0);
     }
     sums

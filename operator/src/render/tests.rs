@@ -1,49 +1,49 @@
-//! What is rendered, what is refused, and what counts as a difference.
+//! Tests rendering, spec validation and drift detection.
 
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use super::check::{Invalid, check};
-use super::compare::{amount, differs};
+use super::check::{SpecError, check};
+use super::compare::{differs, parse_quantity};
 use super::overlay::overlay;
 use super::*;
 
 fn cluster(spec: Value) -> KVCluster {
-    let mut whole = json!({
+    let mut merged = json!({
         "nodes": 3, "clusterName": "demo", "image": "kvasir:1", "storage": {"size": "20Gi"},
     });
-    overlay(&mut whole, &spec);
+    overlay(&mut merged, &spec);
     serde_json::from_value(json!({
         "apiVersion": "kvasir.dev/v1alpha1", "kind": "KVCluster",
-        "metadata": {"name": "demo", "namespace": "prod", "uid": "u-1"}, "spec": whole,
+        "metadata": {"name": "demo", "namespace": "prod", "uid": "u-1"}, "spec": merged,
     }))
     .expect("the spec has the right types")
 }
 
 fn rendered(cluster: &KVCluster, live: &BTreeMap<ObjectName, Value>) -> Vec<Value> {
     let counts = racks::spread(&cluster.spec, &BTreeMap::new());
-    let racks = racks::of(&cluster.spec).into_iter();
+    let racks = racks::from_spec(&cluster.spec).into_iter();
     let racks: Vec<(Rack, i32)> = racks.map(|rack| (rack.clone(), counts[&rack.name])).collect();
-    let surroundings = Surroundings { operator_namespace: "ops".to_owned() };
-    objects(Wanted {
+    let env = OperatorEnv { operator_namespace: "ops".to_owned() };
+    objects(Desired {
         cluster,
         racks: &racks,
-        spare: 0,
+        unscheduled_pods: 0,
         live,
         authorities: None,
-        surroundings: &surroundings,
+        env: &env,
     })
 }
 
-fn one(cluster: &KVCluster, kind: &str) -> Value {
+fn render_kind(cluster: &KVCluster, kind: &str) -> Value {
     let all = rendered(cluster, &BTreeMap::new());
     let mut of_kind = all.into_iter().filter(|object| object["kind"] == kind);
     of_kind.next().unwrap_or(Value::Null)
 }
 
 #[test]
-fn every_object_is_owned_labelled_signed_and_of_a_known_kind() {
+fn objects_have_owner_labels_hash_and_known_kind() {
     let cluster = cluster(json!({"monitoring": {"podMonitor": true}}));
     let all = rendered(&cluster, &BTreeMap::new());
     let kinds: Vec<&str> = all.iter().filter_map(|object| object["kind"].as_str()).collect();
@@ -71,8 +71,8 @@ fn every_object_is_owned_labelled_signed_and_of_a_known_kind() {
 }
 
 #[test]
-fn pods_keep_to_the_restricted_profile() {
-    let set = one(&cluster(json!({})), "StatefulSet");
+fn pods_meet_the_restricted_security_profile() {
+    let set = render_kind(&cluster(json!({})), "StatefulSet");
     let pod = &set["spec"]["template"]["spec"];
     assert_eq!(pod["securityContext"]["runAsNonRoot"], true);
     assert_eq!(pod["securityContext"]["seccompProfile"]["type"], "RuntimeDefault");
@@ -87,9 +87,9 @@ fn pods_keep_to_the_restricted_profile() {
 }
 
 #[test]
-fn the_platform_may_choose_the_user() {
+fn fixed_user_false_omits_user_and_group() {
     let context = |spec: Value| {
-        let set = one(&cluster(spec), "StatefulSet");
+        let set = render_kind(&cluster(spec), "StatefulSet");
         set["spec"]["template"]["spec"]["securityContext"].clone()
     };
     let (fixed, free) = (context(json!({})), context(json!({"fixedUser": false})));
@@ -100,12 +100,12 @@ fn the_platform_may_choose_the_user() {
 }
 
 #[test]
-fn the_environment_is_what_check_refuses_in_config() {
-    let set = one(&cluster(json!({})), "StatefulSet");
+fn environment_settings_are_reserved_in_config() {
+    let set = render_kind(&cluster(json!({})), "StatefulSet");
     let env = &set["spec"]["template"]["spec"]["containers"][0]["env"];
     for variable in env.as_array().unwrap() {
         let name = variable["name"].as_str().unwrap();
-        // The token file is a default of the command line, not a setting.
+        // `KVASIR_TOKEN_FILE` configures the CLI, not the node.
         let Some(setting) = name.strip_prefix("KVASIR_").filter(|rest| *rest != "TOKEN_FILE")
         else {
             continue;
@@ -113,7 +113,7 @@ fn the_environment_is_what_check_refuses_in_config() {
         let (section, key) = setting.split_once("__").unwrap();
         let (section, key) = (section.to_lowercase(), key.to_lowercase());
         let config = json!({"config": {section.as_str(): {key.as_str(): "x"}}});
-        let reserved = Invalid::ReservedSetting(format!("{section}.{key}"));
+        let reserved = SpecError::ReservedSetting(format!("{section}.{key}"));
         assert_eq!(check(&cluster(config).spec), [reserved]);
     }
     let find = |name: &str| {
@@ -121,7 +121,7 @@ fn the_environment_is_what_check_refuses_in_config() {
         found.unwrap_or_else(|| panic!("{name} is not set"))["value"].clone()
     };
     assert_eq!(find("KVASIR_NODE__ADVERTISE"), "$(POD_NAME).demo-peers.prod.svc");
-    assert_eq!(find("KVASIR_HTTP__LISTEN"), "[::]:8098", "of IPv6 and IPv4");
+    assert_eq!(find("KVASIR_HTTP__LISTEN"), "[::]:8098", "listens on IPv6 and IPv4");
     assert_eq!(find("KVASIR_NODE__DRAIN_DELAY"), "5s");
     assert_eq!(find("KVASIR_NODE__GRACE"), "51s");
     let address = peer_address(&cluster(json!({})), "demo-default-0");
@@ -152,7 +152,7 @@ fn racks_become_stateful_sets_in_their_zones() {
 }
 
 #[test]
-fn where_workers_are_shared_nodes_of_one_data_center_keep_apart_first() {
+fn anti_affinity_prefers_separating_pods_within_a_datacenter() {
     let racks = json!([
         {"name": "a", "datacenter": "east"}, {"name": "b", "datacenter": "west"},
     ]);
@@ -163,7 +163,7 @@ fn where_workers_are_shared_nodes_of_one_data_center_keep_apart_first() {
         "nodes": 6, "replication": {"factors": factors},
         "topology": {"racks": racks, "allowMultipleNodesPerWorker": true},
     }));
-    let set = one(&shared, "StatefulSet");
+    let set = render_kind(&shared, "StatefulSet");
     let pod = &set["spec"]["template"];
     let rule = &pod["spec"]["affinity"]["podAntiAffinity"];
     let terms = &rule["preferredDuringSchedulingIgnoredDuringExecution"];
@@ -173,21 +173,21 @@ fn where_workers_are_shared_nodes_of_one_data_center_keep_apart_first() {
     let all = &terms[1]["podAffinityTerm"]["labelSelector"]["matchLabels"];
     assert_eq!(*all, json!(names::selector(&shared)));
     assert!(terms[0]["weight"].as_i64() > terms[1]["weight"].as_i64(), "{terms}");
-    let alone = one(&cluster(json!({})), "StatefulSet");
-    let rule = &alone["spec"]["template"]["spec"]["affinity"]["podAntiAffinity"];
+    let exclusive = render_kind(&cluster(json!({})), "StatefulSet");
+    let rule = &exclusive["spec"]["template"]["spec"]["affinity"]["podAntiAffinity"];
     assert!(rule["requiredDuringSchedulingIgnoredDuringExecution"].is_array(), "{rule}");
 }
 
 #[test]
-fn nodes_are_spread_evenly_and_none_moves_without_need() {
+fn spread_is_even_and_avoids_moving_nodes() {
     let racks = json!([{"name": "a"}, {"name": "b"}, {"name": "c"}]);
     let spec = |nodes: i32| cluster(json!({"nodes": nodes, "topology": {"racks": racks}})).spec;
     let counts = |spread: &BTreeMap<String, i32>| spread.values().copied().collect::<Vec<i32>>();
-    let mut now = racks::spread(&spec(3), &BTreeMap::new());
-    assert_eq!(counts(&now), [1, 1, 1]);
+    let mut current = racks::spread(&spec(3), &BTreeMap::new());
+    assert_eq!(counts(&current), [1, 1, 1]);
     for (nodes, expected) in [(4, [2, 1, 1]), (5, [2, 2, 1]), (8, [3, 3, 2]), (7, [3, 2, 2])] {
-        now = racks::spread(&spec(nodes), &now);
-        assert_eq!(counts(&now), expected);
+        current = racks::spread(&spec(nodes), &current);
+        assert_eq!(counts(&current), expected);
     }
     let uneven = BTreeMap::from([("b".to_owned(), 3), ("c".to_owned(), 4)]);
     assert_eq!(counts(&racks::spread(&spec(6), &uneven)), [2, 2, 2]);
@@ -196,20 +196,20 @@ fn nodes_are_spread_evenly_and_none_moves_without_need() {
 }
 
 #[test]
-fn a_data_center_gets_the_nodes_that_its_copies_need_before_others_get_more() {
+fn spread_satisfies_replication_factors_first() {
     let factors = json!([{"datacenter": "x", "factor": 3}, {"datacenter": "y", "factor": 4}]);
     let racks = json!([{"name": "a", "datacenter": "x"}, {"name": "b", "datacenter": "y"}]);
     let spec = cluster(json!({
         "nodes": 7, "replication": {"factors": factors}, "topology": {"racks": racks},
     }));
-    let has = BTreeMap::from([("a".to_owned(), 5)]);
-    let spread = racks::spread(&spec.spec, &has);
+    let current = BTreeMap::from([("a".to_owned(), 5)]);
+    let spread = racks::spread(&spec.spec, &current);
     assert_eq!(spread, BTreeMap::from([("a".to_owned(), 3), ("b".to_owned(), 4)]));
     assert_eq!(check(&spec.spec), []);
 }
 
 #[test]
-fn a_rack_may_have_machines_and_disks_of_its_own() {
+fn rack_overrides_resources_weight_and_storage() {
     let racks = |size: &str| {
         let storage = json!({"size": size, "storageClassName": "fast"});
         json!({"storage": {"storageClassName": "slow"}, "topology": {"racks": [
@@ -222,8 +222,8 @@ fn a_rack_may_have_machines_and_disks_of_its_own() {
         let all = rendered(&cluster, live).into_iter();
         all.filter(|object| object["kind"] == "StatefulSet").collect()
     };
-    let made = sets(&BTreeMap::new());
-    let [a, b] = &made[..] else { panic!("{made:?}") };
+    let stateful_sets = sets(&BTreeMap::new());
+    let [a, b] = &stateful_sets[..] else { panic!("{stateful_sets:?}") };
     let claim = |set: &Value| {
         let claim = &set["spec"]["volumeClaimTemplates"][0]["spec"];
         (claim["resources"]["requests"]["storage"].clone(), claim["storageClassName"].clone())
@@ -231,19 +231,22 @@ fn a_rack_may_have_machines_and_disks_of_its_own() {
     let node = |set: &Value| set["spec"]["template"]["spec"]["containers"][0].clone();
     let weight = |set: &Value| {
         let all = node(set)["env"].as_array().cloned().unwrap_or_default();
-        all.into_iter().find(|it| it["name"] == racks::WEIGHT).map(|it| it["value"].clone())
+        all.into_iter()
+            .find(|variable| variable["name"] == racks::WEIGHT)
+            .map(|variable| variable["value"].clone())
     };
     assert_eq!((claim(a), weight(a)), ((json!("20Gi"), json!("slow")), None));
     assert_eq!((claim(b), weight(b)), ((json!("60Gi"), json!("fast")), Some(json!("300"))));
     assert_eq!(node(a)["resources"]["requests"]["cpu"], "250m");
     assert_eq!(node(b)["resources"]["requests"]["cpu"], "4");
-    // A set keeps its template of claims, whatever becomes of the rack in the spec.
-    let live = made.iter().map(|set| (ObjectName::of(set), set.clone())).collect();
+    // A StatefulSet keeps its claim template regardless of changes to the rack.
+    let live =
+        stateful_sets.iter().map(|set| (ObjectName::from_object(set), set.clone())).collect();
     assert_eq!(claim(&sets(&live)[1]), claim(b));
 }
 
 #[test]
-fn a_rack_is_known_from_its_stateful_set() {
+fn rack_is_reconstructed_from_its_stateful_set() {
     let racks = json!([
         {"name": "a", "zone": "z1", "datacenter": "dc1", "nodeSelector": {"disk": "ssd"}},
         {"name": "b", "weight": 50, "resources": {"limits": {"memory": "4Gi"}}},
@@ -252,17 +255,17 @@ fn a_rack_is_known_from_its_stateful_set() {
     let sets = rendered(&cluster, &BTreeMap::new()).into_iter();
     let sets = sets.filter(|object| object["kind"] == "StatefulSet");
     let known: Vec<Rack> =
-        sets.filter_map(|set| racks::rendered(&set, &cluster.spec.resources)).collect();
+        sets.filter_map(|set| racks::from_stateful_set(&set, &cluster.spec.resources)).collect();
     assert_eq!(known, cluster.spec.topology.racks);
 }
 
 #[test]
-fn only_what_a_person_asked_for_changes_the_inputs() {
-    let of = |spec: Value| {
+fn inputs_hash_covers_only_fields_that_affect_pods() {
+    let inputs_hash = |spec: Value| {
         let cluster = cluster(spec);
-        inputs(&cluster.spec, &racks::of(&cluster.spec)[0])
+        inputs(&cluster.spec, &racks::from_spec(&cluster.spec)[0])
     };
-    let base = of(json!({}));
+    let base = inputs_hash(json!({}));
     for change in [
         json!({"image": "kvasir:2"}),
         json!({"config": {"gossip": {"fanout": 3}}}),
@@ -276,7 +279,7 @@ fn only_what_a_person_asked_for_changes_the_inputs() {
         json!({"access": {"secretName": "a"}}),
         json!({"topology": {"racks": [{"name": "default", "resources": {"limits": {"memory": "2Gi"}}}]}}),
     ] {
-        assert_ne!(of(change.clone()), base, "{change}");
+        assert_ne!(inputs_hash(change.clone()), base, "{change}");
     }
     for change in [
         json!({"nodes": 5}),
@@ -288,28 +291,31 @@ fn only_what_a_person_asked_for_changes_the_inputs() {
         json!({"clientService": {"type": "NodePort"}}),
         json!({"networkPolicy": {"clients": [{"podSelector": {}}]}}),
     ] {
-        assert_eq!(of(change.clone()), base, "{change}");
+        assert_eq!(inputs_hash(change.clone()), base, "{change}");
     }
 }
 
-/// `first-operator.json` is what the operator of 62e11f3 left on Kubernetes 1.36: the spec as it was stored, and of each
-/// StatefulSet what decides about a restart and what can never change.
+/// `first-operator.json` holds the objects that the operator of commit 62e11f3 created on
+/// Kubernetes 1.36: the stored spec and, for each StatefulSet, the immutable fields and those that
+/// trigger a restart.
 #[test]
-fn a_cluster_of_the_first_operator_is_taken_over_without_a_restart() {
+fn upgrade_from_first_operator_restarts_no_pods() {
     let old: Value = serde_json::from_str(include_str!("first-operator.json")).unwrap();
     let cluster = cluster(old["spec"].clone());
-    let made = rendered(&cluster, &BTreeMap::new());
+    let stateful_sets = rendered(&cluster, &BTreeMap::new());
     let sets = old["sets"].as_array().unwrap();
     assert_eq!(sets.len(), 2);
     for set in sets {
-        let name = ObjectName::of(&json!({"kind": "StatefulSet", "metadata": set["metadata"]}));
-        let now = made.iter().find(|object| ObjectName::of(object) == name).unwrap();
-        let inputs = &now["spec"]["template"]["metadata"]["annotations"][names::INPUTS];
+        let name =
+            ObjectName::from_object(&json!({"kind": "StatefulSet", "metadata": set["metadata"]}));
+        let current =
+            stateful_sets.iter().find(|object| ObjectName::from_object(object) == name).unwrap();
+        let inputs = &current["spec"]["template"]["metadata"]["annotations"][names::INPUTS];
         assert_eq!(*inputs, set["inputs"], "{} restarts its pods", name.name);
         for field in ["selector", "serviceName", "podManagementPolicy"] {
-            assert_eq!(now["spec"][field], set["spec"][field], "{field} of {}", name.name);
+            assert_eq!(current["spec"][field], set["spec"][field], "{field} of {}", name.name);
         }
-        let [claim, old_claim] = [now, set].map(|set| &set["spec"]["volumeClaimTemplates"][0]);
+        let [claim, old_claim] = [current, set].map(|set| &set["spec"]["volumeClaimTemplates"][0]);
         assert_eq!(claim["metadata"], old_claim["metadata"]);
         assert_eq!(claim["spec"]["resources"], old_claim["spec"]["resources"]);
         assert_eq!(claim["spec"]["accessModes"], old_claim["spec"]["accessModes"]);
@@ -317,22 +323,22 @@ fn a_cluster_of_the_first_operator_is_taken_over_without_a_restart() {
 }
 
 #[test]
-fn the_configuration_is_named_by_its_contents() {
+fn config_map_name_depends_on_its_contents() {
     let plain = cluster(json!({}));
     let other = cluster(json!({"config": {"gossip": {"fanout": 3}}}));
     assert_ne!(config_map_name(&plain), config_map_name(&other));
-    let map = one(&other, "ConfigMap");
+    let map = render_kind(&other, "ConfigMap");
     assert_eq!(map["data"][config::FILE], "gossip:\n  fanout: 3\n");
-    assert_eq!(one(&plain, "ConfigMap")["data"][config::FILE], "{}\n");
-    let set = one(&other, "StatefulSet");
+    assert_eq!(render_kind(&plain, "ConfigMap")["data"][config::FILE], "{}\n");
+    let set = render_kind(&other, "StatefulSet");
     let volumes = &set["spec"]["template"]["spec"]["volumes"];
     assert_eq!(volumes[0]["configMap"]["name"], map["metadata"]["name"]);
 }
 
 #[test]
-fn a_stateful_set_keeps_the_claim_template_it_was_made_with() {
-    let small = one(&cluster(json!({})), "StatefulSet");
-    let live = BTreeMap::from([(ObjectName::of(&small), small.clone())]);
+fn stateful_set_keeps_its_original_claim_template() {
+    let small = render_kind(&cluster(json!({})), "StatefulSet");
+    let live = BTreeMap::from([(ObjectName::from_object(&small), small.clone())]);
     let grown = rendered(&cluster(json!({"storage": {"size": "40Gi"}})), &live);
     let grown = grown.iter().find(|object| object["kind"] == "StatefulSet").unwrap();
     let size = "/spec/volumeClaimTemplates/0/spec/resources/requests/storage";
@@ -340,22 +346,22 @@ fn a_stateful_set_keeps_the_claim_template_it_was_made_with() {
 }
 
 #[test]
-fn objects_that_are_not_wanted_are_not_rendered() {
+fn disabled_objects_are_not_rendered() {
     let single = json!({
         "nodes": 1, "networkPolicy": {"enabled": false},
         "replication": {"factors": [{"datacenter": "dc1", "factor": 1}]},
     });
     let cluster = cluster(single);
     for kind in ["NetworkPolicy", "PodDisruptionBudget", "PodMonitor"] {
-        assert_eq!(one(&cluster, kind), Value::Null, "{kind}");
+        assert_eq!(render_kind(&cluster, kind), Value::Null, "{kind}");
     }
 }
 
 #[test]
-fn the_policy_covers_every_port_of_the_pods() {
+fn network_policy_covers_every_pod_port() {
     let cluster = cluster(json!({}));
-    let set = one(&cluster, "StatefulSet");
-    let policy = one(&cluster, "NetworkPolicy");
+    let set = render_kind(&cluster, "StatefulSet");
+    let policy = render_kind(&cluster, "NetworkPolicy");
     let mut ports: Vec<&Value> = policy["spec"]["ingress"]
         .as_array()
         .unwrap()
@@ -365,20 +371,24 @@ fn the_policy_covers_every_port_of_the_pods() {
         .collect();
     let pod = &set["spec"]["template"]["spec"]["containers"][0]["ports"];
     for port in pod.as_array().unwrap() {
-        let at = ports.iter().position(|there| **there == port["containerPort"]).unwrap();
+        let at = ports.iter().position(|allowed| **allowed == port["containerPort"]).unwrap();
         ports.remove(at);
     }
     assert!(ports.is_empty(), "{ports:?}");
 }
 
 #[test]
-fn the_network_policy_lets_in_whom_the_spec_names() {
+fn network_policy_allows_the_configured_peers() {
     let from = |spec: Value| {
-        let rules = one(&cluster(spec), "NetworkPolicy")["spec"]["ingress"].clone();
+        let rules = render_kind(&cluster(spec), "NetworkPolicy")["spec"]["ingress"].clone();
         (rules[0].get("from").cloned(), rules[2]["from"].as_array().unwrap().clone())
     };
     let (clients, admin) = from(json!({}));
-    assert_eq!((clients, admin.len()), (None, 1), "everyone, and the operator alone");
+    assert_eq!(
+        (clients, admin.len()),
+        (None, 1),
+        "any client, but only the operator on the admin port"
+    );
     let everywhere = json!({"namespaceSelector": {}});
     let (_, admin) = from(json!({"monitoring": {"podMonitor": true}}));
     assert_eq!(admin[1..], [everywhere]);
@@ -394,9 +404,9 @@ fn the_network_policy_lets_in_whom_the_spec_names() {
 }
 
 #[test]
-fn labels_and_annotations_of_the_spec_are_on_every_object_and_on_the_pods() {
-    let given = json!({"labels": {"team": "x"}, "annotations": {"cost": "7"}});
-    let cluster = cluster(json!({"objectMetadata": given, "monitoring": {"podMonitor": true}}));
+fn object_metadata_reaches_all_objects_and_pods() {
+    let metadata = json!({"labels": {"team": "x"}, "annotations": {"cost": "7"}});
+    let cluster = cluster(json!({"objectMetadata": metadata, "monitoring": {"podMonitor": true}}));
     let mut all = rendered(&cluster, &BTreeMap::new());
     all.push(token_secret(&cluster));
     let set = all.iter().find(|object| object["kind"] == "StatefulSet").unwrap();
@@ -411,14 +421,13 @@ fn labels_and_annotations_of_the_spec_are_on_every_object_and_on_the_pods() {
     }
 }
 
-/// The Service of the clients.
 fn client_service(cluster: &KVCluster) -> Value {
     let mut all = rendered(cluster, &BTreeMap::new()).into_iter();
     all.find(|object| object["metadata"]["name"] == "demo" && object["kind"] == "Service").unwrap()
 }
 
 #[test]
-fn the_service_of_the_clients_is_as_the_spec_says() {
+fn client_service_follows_the_spec() {
     let service = |spec: Value| client_service(&cluster(json!({"clientService": spec})));
     assert_eq!(service(json!({}))["spec"]["type"], "ClusterIP");
     let balanced = service(json!({
@@ -437,10 +446,10 @@ fn the_service_of_the_clients_is_as_the_spec_says() {
 }
 
 #[test]
-fn pods_may_have_an_account_that_is_there() {
+fn service_account_name_selects_an_existing_account() {
     let cluster = cluster(json!({"serviceAccountName": "mine"}));
-    assert_eq!(one(&cluster, "ServiceAccount"), Value::Null);
-    let set = one(&cluster, "StatefulSet");
+    assert_eq!(render_kind(&cluster, "ServiceAccount"), Value::Null);
+    let set = render_kind(&cluster, "StatefulSet");
     let pod = &set["spec"]["template"]["spec"];
     assert_eq!(
         (&pod["serviceAccountName"], &pod["automountServiceAccountToken"]),
@@ -449,15 +458,15 @@ fn pods_may_have_an_account_that_is_there() {
 }
 
 #[test]
-fn certificates_and_users_come_from_secrets_and_not_from_the_settings() {
+fn tls_and_access_files_are_mounted_from_secrets() {
     let spec = json!({"tls": {"secretName": "certs"}, "access": {"secretName": "users"}});
-    let set = one(&cluster(spec.clone()), "StatefulSet");
+    let set = render_kind(&cluster(spec.clone()), "StatefulSet");
     let pod = &set["spec"]["template"]["spec"];
     let container = &pod["containers"][0];
-    let of = |list: &Value, name: &str| {
+    let lookup = |list: &Value, name: &str| {
         list.as_array().unwrap().iter().find(|entry| entry["name"] == name).cloned().unwrap()
     };
-    for (volume, secret, variable, value, place) in [
+    for (volume, secret, variable, value, path) in [
         ("kvasir-tls", "certs", "KVASIR_TLS__DIR", "/etc/kvasir/tls", "/etc/kvasir/tls"),
         (
             "kvasir-access",
@@ -467,31 +476,35 @@ fn certificates_and_users_come_from_secrets_and_not_from_the_settings() {
             "/etc/kvasir/access",
         ),
     ] {
-        assert_eq!(of(&pod["volumes"], volume)["secret"]["secretName"], secret);
-        assert_eq!(of(&container["env"], variable)["value"], value);
-        assert_eq!(of(&container["volumeMounts"], volume)["mountPath"], place);
+        assert_eq!(lookup(&pod["volumes"], volume)["secret"]["secretName"], secret);
+        assert_eq!(lookup(&container["env"], variable)["value"], value);
+        assert_eq!(lookup(&container["volumeMounts"], volume)["mountPath"], path);
     }
     let settings = json!({"tls": {"dir": "/x"}, "access": {"file": "/y"}});
     let mut both = spec;
     both["config"] = settings.clone();
-    let refused = check(&cluster(both).spec);
-    let named = ["tls.dir", "access.file"].map(|name| Invalid::ReservedSetting(name.to_owned()));
-    assert!(named.iter().all(|one| refused.contains(one)), "{refused:?}");
-    assert_eq!(check(&cluster(json!({"config": settings})).spec), [], "whoever mounts them alone");
+    let errors = check(&cluster(both).spec);
+    let named = ["tls.dir", "access.file"].map(|name| SpecError::ReservedSetting(name.to_owned()));
+    assert!(named.iter().all(|error| errors.contains(error)), "{errors:?}");
+    assert_eq!(
+        check(&cluster(json!({"config": settings})).spec),
+        [],
+        "allowed if the user mounts the files"
+    );
 }
 
 #[test]
-fn rules_for_prometheus_go_into_the_pod_monitor() {
+fn pod_monitor_includes_relabeling_rules() {
     let drop = json!([{"action": "drop", "sourceLabels": ["__name__"], "regex": "process_.*"}]);
     let monitoring = json!({"podMonitor": true, "metricRelabelings": drop});
-    let monitor = one(&cluster(json!({"monitoring": monitoring})), "PodMonitor");
+    let monitor = render_kind(&cluster(json!({"monitoring": monitoring})), "PodMonitor");
     let endpoint = &monitor["spec"]["podMetricsEndpoints"][0];
     assert_eq!((&endpoint["metricRelabelings"], endpoint.get("relabelings")), (&drop, None));
 }
 
 #[test]
-fn a_pod_template_is_laid_over_by_name() {
-    let over = json!({
+fn pod_template_is_merged_by_name() {
+    let overrides = json!({
         "metadata": {"labels": {"team": "x"}},
         "spec": {
             "tolerations": [{"key": "k", "operator": "Exists"}],
@@ -501,9 +514,9 @@ fn a_pod_template_is_laid_over_by_name() {
             ],
         },
     });
-    let cluster = cluster(json!({"podTemplate": over}));
+    let cluster = cluster(json!({"podTemplate": overrides}));
     assert_eq!(check(&cluster.spec), []);
-    let template = &one(&cluster, "StatefulSet")["spec"]["template"];
+    let template = &render_kind(&cluster, "StatefulSet")["spec"]["template"];
     assert_eq!(template["metadata"]["labels"]["team"], "x");
     assert_eq!(template["metadata"]["labels"][names::CLUSTER], "demo");
     assert_eq!(template["spec"]["tolerations"][0]["key"], "k");
@@ -517,8 +530,8 @@ fn a_pod_template_is_laid_over_by_name() {
 }
 
 #[test]
-fn what_the_operator_needs_cannot_be_replaced() {
-    for (template, part) in [
+fn pod_template_rejects_reserved_fields() {
+    for (template, field) in [
         (json!({"status": {}}), "status"),
         (json!({"metadata": {"name": "x"}}), "metadata.name"),
         (
@@ -539,34 +552,34 @@ fn what_the_operator_needs_cannot_be_replaced() {
         let found = check(&cluster(json!({"podTemplate": template.clone()})).spec);
         assert_eq!(found.len(), 1, "{template}");
         assert!(
-            found[0].to_string().starts_with(&format!("spec.podTemplate.{part} ")),
+            found[0].to_string().starts_with(&format!("spec.podTemplate.{field} ")),
             "{found:?}"
         );
     }
 }
 
 #[test]
-fn labels_by_which_objects_are_known_cannot_be_replaced() {
-    let given = json!({"labels": {"kvasir.dev/cluster": "x", "team": "x"}});
-    let found = check(&cluster(json!({"objectMetadata": given})).spec);
+fn object_metadata_rejects_reserved_labels() {
+    let metadata = json!({"labels": {"kvasir.dev/cluster": "x", "team": "x"}});
+    let found = check(&cluster(json!({"objectMetadata": metadata})).spec);
     let reserved = "objectMetadata.labels[kvasir.dev/cluster]".to_owned();
-    assert_eq!(found, [Invalid::ReservedMetadata(reserved)]);
+    assert_eq!(found, [SpecError::ReservedMetadata(reserved)]);
 }
 
 #[test]
-fn a_data_center_needs_as_many_nodes_as_copies() {
+fn datacenter_needs_as_many_nodes_as_replicas() {
     let spec = cluster(json!({
         "nodes": 4,
         "replication": {"factors": [{"datacenter": "a", "factor": 3}, {"datacenter": "b", "factor": 1}]},
         "topology": {"racks": [{"name": "a", "datacenter": "a"}, {"name": "b", "datacenter": "b"}]},
     }));
     let found = check(&spec.spec);
-    let short = Invalid::TooFewNodes { datacenter: "a".to_owned(), nodes: 2, factor: 3 };
+    let short = SpecError::TooFewNodes { datacenter: "a".to_owned(), nodes: 2, factor: 3 };
     assert_eq!(found, [short]);
 }
 
-/// What the API server makes of an object: defaults in it, another manager's fields, amounts in
-/// their canonical form, empty values dropped.
+/// Imitates how the API server stores an object: it adds defaults and another manager's fields,
+/// normalizes quantities, and drops empty values.
 fn as_stored(mut object: Value) -> Value {
     object["metadata"]["uid"] = json!("x");
     object["metadata"]["annotations"]["other.dev/a"] = json!("b");
@@ -587,8 +600,8 @@ fn as_stored(mut object: Value) -> Value {
 }
 
 #[test]
-fn defaults_of_the_server_are_no_difference_and_edits_are() {
-    let set = one(&cluster(json!({})), "StatefulSet");
+fn drift_detection_ignores_defaults_but_finds_edits() {
+    let set = render_kind(&cluster(json!({})), "StatefulSet");
     let live = as_stored(set.clone());
     assert!(!differs(&live, &set));
     let edits: [(&str, Value); 5] = [
@@ -598,10 +611,10 @@ fn defaults_of_the_server_are_no_difference_and_edits_are() {
         ("/spec/updateStrategy/type", json!("RollingUpdate")),
         ("/metadata/labels/kvasir.dev~1cluster", json!("x")),
     ];
-    for (place, value) in edits {
+    for (path, value) in edits {
         let mut edited = live.clone();
-        *edited.pointer_mut(place).unwrap_or_else(|| panic!("{place}")) = value;
-        assert!(differs(&edited, &set), "{place}");
+        *edited.pointer_mut(path).unwrap_or_else(|| panic!("{path}")) = value;
+        assert!(differs(&edited, &set), "{path}");
     }
     let mut removed = live.clone();
     removed["spec"]["template"]["spec"]["containers"][0]["env"].as_array_mut().unwrap().pop();
@@ -611,16 +624,16 @@ fn defaults_of_the_server_are_no_difference_and_edits_are() {
     assert!(differs(&older, &set));
 }
 
-/// What the API server notes of an applied object: `selector`s are one field, lists have keys with the
-/// defaults in them.
-fn noted(mut object: Value) -> Value {
+/// Adds the `managedFields` that the API server records for an applied object. Selectors are
+/// atomic, and list keys include defaulted fields.
+fn with_managed_fields(mut object: Value) -> Value {
     fn fields(name: &str, value: &Value) -> Value {
-        let mut below = serde_json::Map::new();
+        let mut children = serde_json::Map::new();
         match value {
             Value::Object(_) if ["selector", "labelSelector", "nodeSelector"].contains(&name) => {}
             Value::Object(all) => {
                 for (name, value) in all {
-                    below.insert(format!("f:{name}"), fields(name, value));
+                    children.insert(format!("f:{name}"), fields(name, value));
                 }
             }
             Value::Array(items) if ["containers", "env", "ports", "volumes"].contains(&name) => {
@@ -633,87 +646,90 @@ fn noted(mut object: Value) -> Value {
                     };
                     let mut item = fields("", item);
                     item["."] = json!({});
-                    below.insert(format!("k:{key}"), item);
+                    children.insert(format!("k:{key}"), item);
                 }
             }
             _ => {}
         }
-        Value::Object(below)
+        Value::Object(children)
     }
-    let mut mine = fields("", &object);
-    mine.as_object_mut().unwrap().retain(|name, _| name != "f:apiVersion" && name != "f:kind");
-    let metadata = mine["f:metadata"].as_object_mut().unwrap();
+    let mut owned_fields = fields("", &object);
+    owned_fields
+        .as_object_mut()
+        .unwrap()
+        .retain(|name, _| name != "f:apiVersion" && name != "f:kind");
+    let metadata = owned_fields["f:metadata"].as_object_mut().unwrap();
     metadata.retain(|name, _| name != "f:name" && name != "f:namespace");
     object["metadata"]["managedFields"] = json!([
         {"manager": "kubectl", "operation": "Update", "fieldsV1": {"f:spec": {}}},
-        {"manager": names::MANAGER, "operation": "Apply", "fieldsV1": mine},
+        {"manager": names::MANAGER, "operation": "Apply", "fieldsV1": owned_fields},
     ]);
     object
 }
 
 #[test]
-fn what_the_server_writes_in_another_way_is_no_difference_while_it_is_ours() {
+fn drift_detection_ignores_normalized_owned_fields() {
     let side = json!({
         "name": "side", "image": "side:1", "ports": [{"containerPort": 80}],
         "readinessProbe": {"httpGet": {"path": "/", "port": 80}, "initialDelaySeconds": 0},
     });
     let volume = json!({"name": "scratch", "emptyDir": {"sizeLimit": "1024Mi"}});
     let template = json!({"spec": {"containers": [side], "volumes": [volume]}});
-    let set = one(&cluster(json!({"podTemplate": template})), "StatefulSet");
-    let mut live = noted(as_stored(set.clone()));
+    let set = render_kind(&cluster(json!({"podTemplate": template})), "StatefulSet");
+    let mut live = with_managed_fields(as_stored(set.clone()));
     let pod = &mut live["spec"]["template"]["spec"];
     let probe = pod["containers"][1]["readinessProbe"].as_object_mut().unwrap();
     assert!(probe.remove("initialDelaySeconds").is_some());
     *pod.pointer_mut("/volumes/2/emptyDir/sizeLimit").unwrap() = json!("1Gi");
     assert!(!differs(&live, &set));
-    // Somebody sets it to something else: then it is theirs.
-    let ours = "/metadata/managedFields/1/fieldsV1/f:spec/f:template/f:spec/f:volumes";
-    let volumes = live.pointer_mut(ours).unwrap();
+    // Another manager changes the field and so takes ownership of it.
+    let pointer = "/metadata/managedFields/1/fieldsV1/f:spec/f:template/f:spec/f:volumes";
+    let volumes = live.pointer_mut(pointer).unwrap();
     let scratch = volumes[r#"k:{"name":"scratch"}"#].as_object_mut().unwrap();
     assert!(scratch.remove("f:emptyDir").is_some());
     assert!(differs(&live, &set));
-    let mut nobody = live;
-    nobody["metadata"]["managedFields"] = json!([]);
-    assert!(differs(&nobody, &set), "nothing tells that it is the same");
+    let mut unmanaged = live;
+    unmanaged["metadata"]["managedFields"] = json!([]);
+    assert!(differs(&unmanaged, &set), "without managedFields the values must match");
 }
 
 #[test]
-fn amounts_compare_by_value() {
-    assert_eq!(amount("1Gi"), amount("1024Mi"));
-    assert_eq!(amount("0.5"), amount("500m"));
-    assert_eq!(amount("1.5Gi"), amount("1536Mi"));
-    assert_eq!(amount("1k"), amount("1000"));
-    assert!(amount("2Gi") > amount("2G"));
-    assert_eq!(amount("soon"), None);
-    assert_eq!(amount(""), None);
+fn quantities_compare_by_value() {
+    assert_eq!(parse_quantity("1Gi"), parse_quantity("1024Mi"));
+    assert_eq!(parse_quantity("0.5"), parse_quantity("500m"));
+    assert_eq!(parse_quantity("1.5Gi"), parse_quantity("1536Mi"));
+    assert_eq!(parse_quantity("1k"), parse_quantity("1000"));
+    assert!(parse_quantity("2Gi") > parse_quantity("2G"));
+    assert_eq!(parse_quantity("soon"), None);
+    assert_eq!(parse_quantity(""), None);
 }
 
 #[test]
-fn redis_clients_reach_the_nodes_once_there_are_users() {
+fn redis_port_is_exposed_when_enabled() {
     let spec = json!({"clientService": {"redis": true}, "access": {"secretName": "users"}});
     let with = cluster(spec);
     let names = |list: &Value| -> Vec<String> {
         let all = list.as_array().unwrap().iter();
         all.map(|port| port["name"].as_str().unwrap_or_default().to_owned()).collect()
     };
-    let container = &one(&with, "StatefulSet")["spec"]["template"]["spec"]["containers"][0];
+    let container = &render_kind(&with, "StatefulSet")["spec"]["template"]["spec"]["containers"][0];
     assert_eq!(names(&container["ports"]), ["http", "peer", "admin", "redis"]);
     let listens = json!({"name": "KVASIR_REDIS__LISTEN", "value": "[::]:6379"});
     assert!(container["env"].as_array().unwrap().contains(&listens));
     assert_eq!(names(&client_service(&with)["spec"]["ports"]), ["http", "redis"]);
-    let policy = one(&with, "NetworkPolicy");
+    let policy = render_kind(&with, "NetworkPolicy");
     assert_eq!(policy["spec"]["ingress"][0]["ports"][1]["port"], 6379);
     let without = cluster(json!({}));
     assert_eq!(names(&client_service(&without)["spec"]["ports"]), ["http"]);
 }
 
 #[test]
-fn a_name_that_no_certificate_can_bear_is_refused_before_one_is_made() {
-    let refused = |name: &str| check(&cluster(json!({"tls": {"extraNames": [name]}})).spec);
+fn tls_extra_names_are_validated() {
+    let errors = |name: &str| check(&cluster(json!({"tls": {"extraNames": [name]}})).spec);
     for good in ["kv.example.org", "KV.Example.org", "10.9.8.7", "*.example.org", "fd00::7"] {
-        assert_eq!(refused(good), [], "{good}");
+        assert_eq!(errors(good), [], "{good}");
     }
     for bad in ["https://kv.example.org", "kv.example.org:8098", "two words", "10.9.8"] {
-        assert!(matches!(refused(bad)[..], [Invalid::BadName(_)]), "{bad}: {:?}", refused(bad));
+        assert!(matches!(errors(bad)[..], [SpecError::BadName(_)]), "{bad}: {:?}", errors(bad));
     }
 }

@@ -4,13 +4,13 @@ use kube::ResourceExt;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
-use super::{AUTHORITIES, compare, names, owner};
+use super::{CA_FILE, compare, names, owner_reference};
 use crate::access::SecretData;
 use crate::crd::{KVCluster, KVUser};
 
-/// Where applications are to mount the connection Secret.
-const MOUNT: &str = "/etc/kvasir/connection";
-/// What is escaped in the password of a URL. Only a supplied token has any of it.
+/// The path at which applications are expected to mount the connection Secret.
+const MOUNT_PATH: &str = "/etc/kvasir/connection";
+/// The characters that are escaped in a URL's password. Only a supplied token can contain them.
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
 /// Key of the token in the connection Secret.
 pub const TOKEN: &str = "KVASIR_TOKEN";
@@ -22,26 +22,27 @@ pub fn secret(cluster: &KVCluster, user: &KVUser, name: &str) -> Value {
         false => super::secret(cluster, name),
     };
     secret["metadata"]["labels"][names::USER] = json!(user.name_any());
-    secret["metadata"]["ownerReferences"] = json!([owner(user)]);
+    secret["metadata"]["ownerReferences"] = json!([owner_reference(user)]);
     secret
 }
 
-/// Whether a Secret belongs to somebody else. Backup tools restore Secrets without their owner references.
-pub fn taken(user: &KVUser, live: &Value) -> bool {
-    match compare::controller(live) {
+/// Whether a Secret belongs to another owner. Without a controller the label decides, because
+/// backup tools restore Secrets without their owner references.
+pub fn has_other_owner(user: &KVUser, live: &Value) -> bool {
+    match compare::controller_uid(live) {
         Some(uid) => user.metadata.uid.as_deref() != Some(uid),
         None => live["metadata"]["labels"][names::USER] != user.name_any(),
     }
 }
 
-/// The contents of the connection Secret. Every key is valid both as a variable and as a file name.
+/// Returns the connection Secret's data. Its keys work as environment variables and as file names.
 pub fn connection(cluster: &KVCluster, user: &KVUser, token: &str, ca: Option<&str>) -> SecretData {
     let name = user.name_any();
     let mut data = vec![
         ("KVASIR_URL", names::url(cluster)),
         ("KVASIR_USER", name.clone()),
         (TOKEN, token.to_owned()),
-        ("KVASIR_TOKEN_FILE", format!("{MOUNT}/{TOKEN}")),
+        ("KVASIR_TOKEN_FILE", format!("{MOUNT_PATH}/{TOKEN}")),
     ];
     if cluster.spec.client_service.redis {
         let scheme = if cluster.serves_tls() { "rediss" } else { "redis" };
@@ -50,10 +51,7 @@ pub fn connection(cluster: &KVCluster, user: &KVUser, token: &str, ca: Option<&s
         data.push(("REDIS_URL", format!("{scheme}://{name}:{token}@{host}:{}", names::REDIS)));
     }
     if let Some(ca) = ca {
-        data.extend([
-            (AUTHORITIES, ca.to_owned()),
-            ("KVASIR_CA", format!("{MOUNT}/{AUTHORITIES}")),
-        ]);
+        data.extend([(CA_FILE, ca.to_owned()), ("KVASIR_CA", format!("{MOUNT_PATH}/{CA_FILE}"))]);
     }
     data.into_iter().map(|(key, text)| (key.to_owned(), text)).collect()
 }

@@ -1,32 +1,27 @@
-//! The StatefulSet of a rack.
+//! Renders the StatefulSet of a rack.
 //!
-//! It is `OnDelete` and `Parallel`: Kubernetes makes pods, the operator alone decides when one is
-//! replaced, so a template that does not start never costs more than one pod. Claims are kept by
-//! the StatefulSet in every case; the operator deletes them, by UID.
+//! It uses `OnDelete` and `Parallel`: Kubernetes creates pods, but only the operator decides when
+//! to replace one, so a broken template affects at most one pod. The StatefulSet always retains
+//! PVCs; the operator deletes them, by UID.
 
 use serde_json::{Value, json};
 
 use super::{add_metadata, config, hash, names, object, overlay, racks, volume_metadata};
 use crate::crd::{KVCluster, Rack, USUAL_WEIGHT};
 
-/// Where the volume is mounted.
 const DATA_DIR: &str = "/var/lib/kvasir";
-/// Where the configuration file is mounted.
 const CONFIG_DIR: &str = "/etc/kvasir/config";
-/// Where the admin token is mounted.
 const ADMIN_DIR: &str = "/etc/kvasir/admin";
-/// Where the certificates are mounted.
 const TLS_DIR: &str = "/etc/kvasir/tls";
-/// Where the access file is mounted.
 const ACCESS_DIR: &str = "/etc/kvasir/access";
-/// User and group of the node.
-const USER: i64 = 65532;
-/// Seconds between the end of a node's own grace and that of its pod.
-const MARGIN: i64 = 4;
-/// Seconds in which Services take note that a node stops, while it serves as before.
-const NOTICE: i64 = 5;
+/// The user and group ID that the node runs as.
+const USER_ID: i64 = 65532;
+/// A node's own grace period ends this long before that of its pod.
+const SHUTDOWN_MARGIN_SECONDS: i64 = 4;
+/// A stopping node keeps serving this long, so that Services can remove it first.
+const DRAIN_DELAY_SECONDS: i64 = 5;
 
-/// Where other nodes reach a pod's node (`host:port`).
+/// Returns the address (`host:port`) at which peers reach a pod's node.
 pub fn peer_address(cluster: &KVCluster, pod: &str) -> String {
     format!("{}:{}", names::pod_host(cluster, pod), names::PEER)
 }
@@ -36,8 +31,8 @@ fn peers_domain(cluster: &KVCluster) -> String {
     format!("{}.{namespace}.svc", names::peers(cluster))
 }
 
-/// The StatefulSet of a rack with this many pods. `live` is the one that is there: its claim
-/// template of claims cannot be changed, so it is kept; volumes grow one by one.
+/// Renders the StatefulSet of a rack. If a `live` one exists, its claim template is kept, because
+/// that is immutable. PVCs are expanded individually instead.
 pub fn stateful_set(
     cluster: &KVCluster,
     rack: &Rack,
@@ -45,7 +40,8 @@ pub fn stateful_set(
     live: Option<&Value>,
 ) -> Value {
     let selector = json!({names::CLUSTER: names::cluster(cluster), names::RACK: rack.name});
-    let mut set = object(cluster, "apps/v1", "StatefulSet", &names::set(cluster, &rack.name));
+    let mut set =
+        object(cluster, "apps/v1", "StatefulSet", &names::stateful_set(cluster, &rack.name));
     set["metadata"]["labels"][names::RACK] = json!(rack.name);
     set["spec"] = json!({
         "replicas": replicas,
@@ -80,12 +76,12 @@ fn claim(cluster: &KVCluster, rack: &Rack, live: Option<&Value>) -> Value {
             "resources": {"requests": {"storage": size}},
         },
     });
-    // Provisioners and admission policies read these when a PVC is created.
-    let first = live.map(|set| set["spec"]["volumeClaimTemplates"][0].clone());
-    let added = first.unwrap_or_else(|| volume_metadata(cluster));
-    for part in ["labels", "annotations"] {
-        for (key, value) in added["metadata"][part].as_object().into_iter().flatten() {
-            claim["metadata"][part][key] = value.clone();
+    // Add `spec.storage.metadata`, which provisioners and admission policies read at PVC creation.
+    let live_template = live.map(|set| set["spec"]["volumeClaimTemplates"][0].clone());
+    let added = live_template.unwrap_or_else(|| volume_metadata(cluster));
+    for section in ["labels", "annotations"] {
+        for (key, value) in added["metadata"][section].as_object().into_iter().flatten() {
+            claim["metadata"][section][key] = value.clone();
         }
     }
     if let Some(class) = class {
@@ -105,9 +101,9 @@ fn template(cluster: &KVCluster, rack: &Rack) -> Value {
         },
         "spec": pod(cluster, rack),
     });
-    for (volume, secret, place, variable) in secured(cluster) {
+    for (volume, secret, path, variable) in secret_mounts(cluster) {
         let pod = &mut template["spec"];
-        let mount = json!({"name": volume, "mountPath": place, "readOnly": true});
+        let mount = json!({"name": volume, "mountPath": path, "readOnly": true});
         for (list, entry) in [
             ("/volumes", json!({"name": volume, "secret": {"secretName": secret}})),
             ("/containers/0/volumeMounts", mount),
@@ -122,11 +118,11 @@ fn template(cluster: &KVCluster, rack: &Rack) -> Value {
     template
 }
 
-/// What nodes take from Secrets besides the admin token: volume, Secret, folder, and the variable that names it.
-fn secured(cluster: &KVCluster) -> Vec<(&str, String, &str, Value)> {
+/// Returns the volume name, Secret, directory and environment variable of each optional mount.
+fn secret_mounts(cluster: &KVCluster) -> Vec<(&str, String, &str, Value)> {
     let tls = cluster.spec.tls.as_ref().map(|tls| {
         let dir = json!({"name": "KVASIR_TLS__DIR", "value": TLS_DIR});
-        let secret = tls.secret_name.clone().unwrap_or_else(|| names::certificates(cluster));
+        let secret = tls.secret_name.clone().unwrap_or_else(|| names::tls_secret(cluster));
         (names::TLS, secret, TLS_DIR, dir)
     });
     let access = cluster.spec.access.as_ref().map(|_| {
@@ -158,7 +154,7 @@ fn pod(cluster: &KVCluster, rack: &Rack) -> Value {
             "whenUnsatisfiable": "ScheduleAnyway",
             "labelSelector": {"matchLabels": names::selector(cluster)},
         }],
-        "securityContext": security(spec.fixed_user),
+        "securityContext": pod_security_context(spec.fixed_user),
         "containers": [container(cluster, rack)],
         "volumes": [
             {"name": "config", "configMap": {"name": config::name(cluster)}},
@@ -167,21 +163,20 @@ fn pod(cluster: &KVCluster, rack: &Rack) -> Value {
     })
 }
 
-/// Who the node runs as. Platforms that give every namespace users of its own refuse a fixed one.
-pub fn security(fixed_user: bool) -> Value {
+/// Omits the user ID unless `fixed_user`, for platforms that assign IDs per namespace.
+pub fn pod_security_context(fixed_user: bool) -> Value {
     let mut context = json!({
         "runAsNonRoot": true,
         "fsGroupChangePolicy": "OnRootMismatch",
         "seccompProfile": {"type": "RuntimeDefault"},
     });
     for field in ["runAsUser", "runAsGroup", "fsGroup"].iter().filter(|_| fixed_user) {
-        context[field] = json!(USER);
+        context[field] = json!(USER_ID);
     }
     context
 }
 
-/// What a container may not do.
-pub fn confined() -> Value {
+pub fn container_security_context() -> Value {
     json!({
         "allowPrivilegeEscalation": false,
         "readOnlyRootFilesystem": true,
@@ -189,10 +184,11 @@ pub fn confined() -> Value {
     })
 }
 
-/// Two nodes never share a worker, unless the spec takes that. Then those of one data center keep apart first: each
-/// of its copies needs a worker of its own, while copies of different data centers may share one.
+/// Returns the anti-affinity that keeps pods on separate Kubernetes nodes. If the spec allows
+/// sharing, it is only a preference. That is stronger within a data center, because only replicas
+/// in the same data center need separate machines.
 fn affinity(cluster: &KVCluster, rack: &Rack) -> Value {
-    let apart = |labels: Value| {
+    let term = |labels: Value| {
         json!({
             "topologyKey": "kubernetes.io/hostname",
             "labelSelector": {"matchLabels": labels},
@@ -200,14 +196,14 @@ fn affinity(cluster: &KVCluster, rack: &Rack) -> Value {
     };
     let all = json!(names::selector(cluster));
     let rule = if cluster.spec.topology.allow_multiple_nodes_per_worker {
-        let mut near = all.clone();
-        near[names::DATACENTER] = json!(rack.datacenter);
+        let mut same_datacenter = all.clone();
+        same_datacenter[names::DATACENTER] = json!(rack.datacenter);
         json!({"preferredDuringSchedulingIgnoredDuringExecution": [
-            {"weight": 100, "podAffinityTerm": apart(near)},
-            {"weight": 50, "podAffinityTerm": apart(all)},
+            {"weight": 100, "podAffinityTerm": term(same_datacenter)},
+            {"weight": 50, "podAffinityTerm": term(all)},
         ]})
     } else {
-        json!({"requiredDuringSchedulingIgnoredDuringExecution": [apart(all)]})
+        json!({"requiredDuringSchedulingIgnoredDuringExecution": [term(all)]})
     };
     json!({"podAntiAffinity": rule})
 }
@@ -235,12 +231,12 @@ fn container(cluster: &KVCluster, rack: &Rack) -> Value {
         "args": ["serve", "--config", format!("{CONFIG_DIR}/{}", config::FILE)],
         "env": environment(cluster, rack),
         "ports": ports,
-        // Recovery reads the log before the port opens: up to an hour of it.
+        // Recovery replays the log before the port opens, so allow up to an hour.
         "startupProbe": probe("/startupz", 2, 1800),
         "livenessProbe": probe("/livez", 10, 6),
         "readinessProbe": probe("/readyz", 2, 2),
         "resources": racks::resources(spec, rack),
-        "securityContext": confined(),
+        "securityContext": container_security_context(),
         "volumeMounts": [
             {"name": names::DATA, "mountPath": DATA_DIR},
             {"name": "config", "mountPath": CONFIG_DIR, "readOnly": true},
@@ -249,37 +245,39 @@ fn container(cluster: &KVCluster, rack: &Rack) -> Value {
     })
 }
 
-/// What the operator sets itself; it wins over the file. `check` refuses the same settings there.
+/// Returns the settings that the operator controls, which `spec.config` may not set.
 fn environment(cluster: &KVCluster, rack: &Rack) -> Value {
     let field = |name: &str, path: &str| json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}});
-    let set = |name: &str, value: String| json!({"name": name, "value": value});
-    // Also of IPv4: a cluster may have one family or both.
-    let every = |port: u16| format!("[::]:{port}");
-    let whole = (cluster.spec.termination_grace_period_seconds - MARGIN).max(1);
-    let notice = NOTICE.min(whole / 3);
-    let grace = whole - notice;
+    let env_var = |name: &str, value: String| json!({"name": name, "value": value});
+    // `[::]` also accepts IPv4. A cluster may have either address family or both.
+    let any_address = |port: u16| format!("[::]:{port}");
+    let shutdown_time =
+        (cluster.spec.termination_grace_period_seconds - SHUTDOWN_MARGIN_SECONDS).max(1);
+    let drain_delay = DRAIN_DELAY_SECONDS.min(shutdown_time / 3);
+    let grace = shutdown_time - drain_delay;
     let mut all = json!([
         field("POD_NAME", "metadata.name"),
         field("KVASIR_NODE__MACHINE", "spec.nodeName"),
-        set("KVASIR_NODE__DATA_DIR", DATA_DIR.to_owned()),
-        set("KVASIR_NODE__ADVERTISE", format!("$(POD_NAME).{}", peers_domain(cluster))),
-        set("KVASIR_NODE__SEEDS", format!("{}:{}", peers_domain(cluster), names::PEER)),
-        set("KVASIR_NODE__RACK", rack.name.clone()),
-        set(racks::ZONE, rack.zone.clone()),
-        set(racks::DATACENTER, rack.datacenter.clone()),
-        set("KVASIR_NODE__DRAIN_DELAY", format!("{notice}s")),
-        set("KVASIR_NODE__GRACE", format!("{grace}s")),
-        set("KVASIR_HTTP__LISTEN", every(names::HTTP)),
-        set("KVASIR_PEER__LISTEN", every(names::PEER)),
-        set("KVASIR_ADMIN__LISTEN", every(names::ADMIN)),
-        set("KVASIR_ADMIN__TOKEN_FILE", format!("{ADMIN_DIR}/{}", names::TOKEN)),
+        env_var("KVASIR_NODE__DATA_DIR", DATA_DIR.to_owned()),
+        env_var("KVASIR_NODE__ADVERTISE", format!("$(POD_NAME).{}", peers_domain(cluster))),
+        env_var("KVASIR_NODE__SEEDS", format!("{}:{}", peers_domain(cluster), names::PEER)),
+        env_var("KVASIR_NODE__RACK", rack.name.clone()),
+        env_var(racks::ZONE, rack.zone.clone()),
+        env_var(racks::DATACENTER, rack.datacenter.clone()),
+        env_var("KVASIR_NODE__DRAIN_DELAY", format!("{drain_delay}s")),
+        env_var("KVASIR_NODE__GRACE", format!("{grace}s")),
+        env_var("KVASIR_HTTP__LISTEN", any_address(names::HTTP)),
+        env_var("KVASIR_PEER__LISTEN", any_address(names::PEER)),
+        env_var("KVASIR_ADMIN__LISTEN", any_address(names::ADMIN)),
+        env_var("KVASIR_ADMIN__TOKEN_FILE", format!("{ADMIN_DIR}/{}", names::TOKEN)),
     ]);
-    let weight = (rack.weight != USUAL_WEIGHT).then(|| set(racks::WEIGHT, rack.weight.to_string()));
+    let weight =
+        (rack.weight != USUAL_WEIGHT).then(|| env_var(racks::WEIGHT, rack.weight.to_string()));
     let redis = cluster.spec.client_service.redis;
-    let redis = redis.then(|| set("KVASIR_REDIS__LISTEN", every(names::REDIS)));
+    let redis = redis.then(|| env_var("KVASIR_REDIS__LISTEN", any_address(names::REDIS)));
     if let Some(all) = all.as_array_mut() {
         all.extend(weight.into_iter().chain(redis));
-        all.extend(cli_defaults(cluster).into_iter().map(|(name, value)| set(name, value)));
+        all.extend(cli_defaults(cluster).into_iter().map(|(name, value)| env_var(name, value)));
     }
     all
 }
@@ -288,8 +286,8 @@ fn environment(cluster: &KVCluster, rack: &Rack) -> Value {
 fn cli_defaults(cluster: &KVCluster) -> Vec<(&'static str, String)> {
     let mut all = vec![("KVASIR_TOKEN_FILE", format!("{ADMIN_DIR}/{}", names::TOKEN))];
     if cluster.spec.tls.is_some() {
-        all.push(("KVASIR_CA", format!("{TLS_DIR}/{}", super::AUTHORITIES)));
-        // Both, because the TLS level changes without a restart.
+        all.push(("KVASIR_CA", format!("{TLS_DIR}/{}", super::CA_FILE)));
+        // List both schemes, because the TLS level can change without a restart.
         all.push((
             "KVASIR_URL",
             format!("https://127.0.0.1:{0},http://127.0.0.1:{0}", names::HTTP),

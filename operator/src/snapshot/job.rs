@@ -1,80 +1,75 @@
-//! What was seen of a Job that backs up or restores.
+//! The observed state of a backup or restore Job.
 
 use std::collections::BTreeMap;
 
 use k8s_openapi::jiff::Timestamp;
 use serde::Deserialize;
 
-/// A Job, and what its pods say.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct JobSeen {
+pub struct ObservedJob {
     pub name: String,
     pub uid: String,
-    /// Its labels, by which those of a schedule are known.
     pub labels: BTreeMap<String, String>,
-    /// Hash of what it was made for (annotation).
+    /// The annotation that identifies a restore Job's `spec.restoreFrom`.
     pub inputs: String,
-    /// Hash of its spec (annotation).
+    /// The annotation with the hash of the Job's rendered spec.
     pub spec_hash: String,
-    /// UID of what controls it; empty where nobody does.
+    /// The UID of its controller; empty if there is none.
     pub controller: String,
-    /// Whether it is being deleted.
     pub deleting: bool,
     pub state: JobState,
-    /// When it began; none before its first pod.
-    pub began: Option<Timestamp>,
-    /// What its newest pod that ended told.
-    pub report: Option<Report>,
-    /// Why its newest pod does not run, such as a Secret that is missing; empty when it does.
-    pub trouble: String,
+    /// `None` until its first pod is created.
+    pub start_time: Option<Timestamp>,
+    /// The report of its most recently terminated pod.
+    pub report: Option<BackupReport>,
+    /// Why its newest pod is not running, such as a missing Secret; empty if it is running.
+    pub failure_reason: String,
 }
 
-/// How far a Job is.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum JobState {
-    /// Its pods run, or will.
+    /// Its pods are running or pending.
     #[default]
     Active,
-    /// One of them did it.
     Succeeded(Timestamp),
-    /// It was given up.
+    /// Kubernetes has stopped retrying the Job.
     Failed {
         at: Timestamp,
-        /// What Kubernetes says, such as that it took too long.
-        why: String,
+        /// The reason that Kubernetes reports, such as an exceeded deadline.
+        reason: String,
     },
 }
 
-/// What `kvasir backup` leaves behind when it ends.
+/// The termination message of `kvasir backup`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
-pub struct Report {
+pub struct BackupReport {
     /// Name of the backup.
     pub backup: Option<String>,
-    /// Whether all is done.
     pub complete: bool,
     pub keys: Option<i64>,
     pub value_bytes: Option<i64>,
     pub stored_bytes: Option<i64>,
-    /// When the backup began, in an earlier run where this one went on with it.
+    /// When the backup started. For a resumed backup, this is the time of its first attempt.
     pub started: Option<String>,
-    /// The buckets that it was limited to.
+    /// The buckets that the backup was limited to.
     pub buckets: Vec<String>,
     pub warnings: Vec<String>,
-    /// Why it is not complete, and what to do.
+    /// Why the backup is incomplete, and the remedy.
     pub error: Option<String>,
 }
 
-impl Report {
-    /// What a person should know about a success.
+impl BackupReport {
+    /// Returns the warnings and limitations of a successful backup or restore.
     pub fn remarks(&self) -> String {
-        let only = (!self.buckets.is_empty())
+        let bucket_note = (!self.buckets.is_empty())
             .then(|| format!("only these buckets: {}", self.buckets.join(", ")));
-        self.warnings.iter().cloned().chain(only).collect::<Vec<_>>().join("; ")
+        self.warnings.iter().cloned().chain(bucket_note).collect::<Vec<_>>().join("; ")
     }
 
-    /// Reads what a container left. Where that is no report, such as the last lines of a log, it says what went wrong.
-    pub fn read(message: &str) -> Self {
+    /// Parses a container's termination message. Any text that is not a report, such as the last
+    /// lines of a log, becomes the error.
+    pub fn parse(message: &str) -> Self {
         let message = message.trim();
         serde_json::from_str(message).unwrap_or_else(|_| Self {
             error: Some(message.to_owned()).filter(|message| !message.is_empty()),
@@ -83,27 +78,27 @@ impl Report {
     }
 }
 
-impl JobSeen {
+impl ObservedJob {
     /// Whether its pod cannot be created, scheduled or started.
     pub fn is_stuck(&self) -> bool {
-        self.state == JobState::Active && !self.trouble.is_empty() && !self.deleting
+        self.state == JobState::Active && !self.failure_reason.is_empty() && !self.deleting
     }
 
-    /// When what it does began: whatever was acknowledged before is in a backup.
+    /// Returns when the work started. A backup contains every write acknowledged before this time.
     pub fn started(&self) -> Option<Timestamp> {
         let reported = self.report.as_ref().and_then(|report| report.started.as_ref());
-        reported.and_then(|at| at.parse().ok()).or(self.began)
+        reported.and_then(|at| at.parse().ok()).or(self.start_time)
     }
 
-    /// Why it failed, or why its last try did; empty where nothing is known to be wrong.
-    pub fn complaint(&self) -> String {
+    /// Returns why the Job or its last attempt failed; empty if no error is known.
+    pub fn error_message(&self) -> String {
         let reported = self.report.as_ref().and_then(|report| report.error.clone());
-        let why = match &self.state {
-            JobState::Failed { why, .. } => why.clone(),
+        let reason = match &self.state {
+            JobState::Failed { reason, .. } => reason.clone(),
             _ => String::new(),
         };
-        let said = [reported.unwrap_or_default(), self.trouble.clone(), why];
-        let mut said = said.into_iter().filter(|said| !said.is_empty());
-        said.next().unwrap_or_default()
+        let messages = [reported.unwrap_or_default(), self.failure_reason.clone(), reason];
+        let mut messages = messages.into_iter().filter(|messages| !messages.is_empty());
+        messages.next().unwrap_or_default()
     }
 }

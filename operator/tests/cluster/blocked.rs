@@ -1,15 +1,15 @@
-//! Whatever blocks progress appears in a condition, with its cause and its remedy.
+//! Tests that every blocker appears in a condition, with its cause and remedy.
 
 use serde_json::json;
 
 use crate::api::key;
-use crate::moving::{held, rest};
-use crate::operator::{Bench, NS};
+use crate::moving::{converge, status_and_reason};
+use crate::operator::{NS, TestBench};
 
-impl Bench {
-    /// Kubernetes reports a problem with an object in an event.
-    pub fn warn(&self, plural: &str, name: &str, reason: &str, note: &str) {
-        let uid = &self.object(plural, name).expect("it is there")["metadata"]["uid"];
+impl TestBench {
+    /// Creates an event about an object, as Kubernetes does for a problem.
+    pub fn add_warning_event(&self, plural: &str, name: &str, reason: &str, note: &str) {
+        let uid = &self.object(plural, name).expect("the object exists")["metadata"]["uid"];
         let event = json!({"regarding": {"uid": uid}, "reason": reason, "note": note});
         self.world
             .api
@@ -17,11 +17,11 @@ impl Bench {
             .expect("a new name");
     }
 
-    fn cordon(&self, workers: &[&str], cordoned: bool) {
-        for worker in workers {
+    fn cordon(&self, kube_nodes: &[&str], cordoned: bool) {
+        for kube_node in kube_nodes {
             self.world.api.with_store(|store| {
-                let key = key("nodes", "", worker);
-                let mut object = store.get(&key).cloned().expect("a worker");
+                let key = key("nodes", "", kube_node);
+                let mut object = store.get(&key).cloned().expect("a Kubernetes node");
                 object["spec"]["unschedulable"] = json!(cordoned);
                 store.replace(&key, object).expect("unchanged");
             });
@@ -30,15 +30,16 @@ impl Bench {
 }
 
 #[tokio::test]
-async fn a_replacement_beside_a_member_is_shown_as_refused_and_its_remedy_works() {
+async fn replacement_on_shared_kube_node_reports_a_working_remedy() {
     let bench =
-        Bench::formed(|spec| spec["topology"] = json!({"allowMultipleNodesPerWorker": true})).await;
+        TestBench::formed(|spec| spec["topology"] = json!({"allowMultipleNodesPerWorker": true}))
+            .await;
     bench.cordon(&["w2", "w3", "w4"], true);
     bench.lose_volume("demo-default-2");
     bench.world.settle();
-    rest(&bench).await;
-    assert_eq!(bench.condition("Progressing"), held("False", "OperationRefused"));
-    assert_eq!(bench.condition("Degraded"), held("True", "OperationRefused"));
+    converge(&bench).await;
+    assert_eq!(bench.condition("Progressing"), status_and_reason("False", "OperationRefused"));
+    assert_eq!(bench.condition("Degraded"), status_and_reason("True", "OperationRefused"));
     let message = bench.message("Ready");
     assert!(
         message.ends_with("kubectl delete pvc/data-demo-default-2 pod/demo-default-2"),
@@ -47,43 +48,50 @@ async fn a_replacement_beside_a_member_is_shown_as_refused_and_its_remedy_works(
     bench.cordon(&["w2"], false);
     bench.lose_volume("demo-default-2");
     bench.world.settle();
-    rest(&bench).await;
+    converge(&bench).await;
     assert_eq!(bench.condition("Ready").0, "True", "{}", bench.status());
 }
 
 #[tokio::test]
-async fn pods_that_a_quota_rejects_are_explained() {
-    let bench = Bench::new();
-    let mut life = bench.life(None);
+async fn quota_rejection_of_pods_is_reported() {
+    let bench = TestBench::new();
+    let mut run = bench.new_run(None);
     bench.create(|_| {});
-    bench.pass(&mut life).await;
-    bench.warn("statefulsets", "demo-default", "FailedCreate", "must specify limits.cpu");
-    bench.pass(&mut life).await;
+    bench.pass(&mut run).await;
+    bench.add_warning_event(
+        "statefulsets",
+        "demo-default",
+        "FailedCreate",
+        "must specify limits.cpu",
+    );
+    bench.pass(&mut run).await;
     assert!(
         bench.message("Progressing").contains("limits.cpu; adjust spec.resources"),
         "{}",
         bench.status()
     );
-    bench.rest(&mut life).await;
+    bench.converge(&mut run).await;
     assert_eq!(bench.condition("Ready").0, "True", "the old event no longer matters");
 }
 
 #[tokio::test]
-async fn a_rollout_that_waits_for_a_secret_names_it() {
-    let bench = Bench::formed(|_| {}).await;
+async fn rollout_reports_the_missing_secret() {
+    let bench = TestBench::formed(|_| {}).await;
     bench.edit(|spec| spec["tls"] = json!({"secretName": "typo"}));
-    rest(&bench).await;
-    bench.warn("pods", "demo-default-2", "FailedMount", "secret typo not found");
-    rest(&bench).await;
+    converge(&bench).await;
+    bench.add_warning_event("pods", "demo-default-2", "FailedMount", "secret typo not found");
+    converge(&bench).await;
     assert!(bench.message("Progressing").contains("secret typo not found"), "{}", bench.status());
 }
 
 #[tokio::test]
-async fn ready_stays_false_until_a_requested_restart_has_replaced_every_pod() {
-    let bench = Bench::formed(|_| {}).await;
+async fn restart_keeps_ready_false_until_all_pods_are_replaced() {
+    let bench = TestBench::formed(|_| {}).await;
     let before = bench.pod_uids();
     bench.edit(|spec| spec["restartRevision"] = json!(1));
-    bench.rest_or(&mut bench.life(None), |_| bench.condition("Ready").0 == "True").await;
+    bench
+        .converge_or_until(&mut bench.new_run(None), |_| bench.condition("Ready").0 == "True")
+        .await;
     assert!(bench.pod_uids().iter().all(|uid| !before.contains(uid)));
     assert_eq!((bench.condition("Ready").0.as_str(), bench.violations()), ("True", vec![]));
 }

@@ -1,34 +1,33 @@
-//! Stories in which data moves: nodes come, go, are lost and change their workers, and the user thinks
-//! better of it.
+//! Scenarios in which data moves: nodes join, leave, are lost or move to another Kubernetes node,
+//! and the user reverts a change midway.
 
 use std::collections::BTreeMap;
 
-use kvasir_core::admin_api::OperationKind;
+use kvasir_admin_api::OperationKind;
 use kvasir_core::id::NodeId;
-use kvasir_core::ring::{OperationRecord, OperationState, Sealed, Summary};
+use kvasir_core::ring::{OperationRecord, OperationState, OperationSummary, SealedDocument};
 use serde_json::{Value, json};
 
-use crate::operator::{Bench, Ended};
+use crate::operator::{RunOutcome, TestBench};
 
-/// Status and reason of a condition.
-pub fn held(status: &str, reason: &str) -> (String, String) {
+pub fn status_and_reason(status: &str, reason: &str) -> (String, String) {
     (status.to_owned(), reason.to_owned())
 }
 
-/// The newest document.
-pub fn document(bench: &Bench) -> Sealed {
+pub fn document(bench: &TestBench) -> SealedDocument {
     bench.world.nodes().document().cloned().expect("it was formed")
 }
 
-/// Copies that each member owns.
-pub fn owned(bench: &Bench) -> BTreeMap<NodeId, usize> {
+/// Returns the number of replicas that each member owns.
+pub fn owned(bench: &TestBench) -> BTreeMap<NodeId, usize> {
     let document = document(bench);
-    let copies = |id: &NodeId| document.table.iter().filter(|entry| entry.names(*id)).count();
-    document.members.keys().map(|id| (*id, copies(id))).collect()
+    let replicas =
+        |id: &NodeId| document.table.iter().filter(|entry| entry.contains_node(*id)).count();
+    document.members.keys().map(|id| (*id, replicas(id))).collect()
 }
 
-/// What the operations of a kind came to, oldest first.
-pub fn summaries(bench: &Bench, kind: OperationKind) -> Vec<(u64, OperationState)> {
+/// Returns the start epoch and state of each operation of this kind, oldest first.
+pub fn operation_states(bench: &TestBench, kind: OperationKind) -> Vec<(u64, OperationState)> {
     let document = document(bench);
     let records = document.operations.values().filter(|record| record.operation.kind == kind);
     let mut found: Vec<_> = records.map(|record| (record.started, record.state.clone())).collect();
@@ -36,24 +35,28 @@ pub fn summaries(bench: &Bench, kind: OperationKind) -> Vec<(u64, OperationState
     found
 }
 
-fn finished(state: &OperationState) -> &Summary {
+fn finished(state: &OperationState) -> &OperationSummary {
     let OperationState::Finished(summary) = state else { panic!("{state:?}") };
     summary
 }
 
-/// The user asks for so many nodes.
-pub fn nodes(bench: &Bench, nodes: i32) {
-    bench.edit(|spec| spec["nodes"] = json!(nodes));
+pub fn scale_to(bench: &TestBench, count: i32) {
+    bench.edit(|spec| spec["nodes"] = json!(count));
 }
 
-/// Everything comes to rest.
-pub async fn rest(bench: &Bench) {
-    assert_eq!(bench.rest(&mut bench.life(None)).await, Ended::AtRest);
+/// Runs a new operator until nothing changes.
+pub async fn converge(bench: &TestBench) {
+    assert_eq!(bench.converge(&mut bench.new_run(None)).await, RunOutcome::Converged);
 }
 
-/// So many members, each with its share, and nothing left to do.
-pub fn is_well(bench: &Bench, members: usize) {
-    assert_eq!(bench.condition("Ready"), held("True", "AllNodesServe"), "{:#}", bench.status());
+/// Asserts that the cluster has `members` balanced members and no pending work.
+pub fn assert_healthy(bench: &TestBench, members: usize) {
+    assert_eq!(
+        bench.condition("Ready"),
+        status_and_reason("True", "AllNodesServe"),
+        "{:#}",
+        bench.status()
+    );
     assert_eq!(bench.condition("Degraded").0, "False");
     assert_eq!(bench.condition("RebalancePending").0, "False");
     let owned = owned(bench);
@@ -65,361 +68,361 @@ pub fn is_well(bench: &Bench, members: usize) {
 }
 
 #[tokio::test]
-async fn two_nodes_come_and_take_their_share_in_one_go_and_give_it_back_in_one_go() {
-    let bench = Bench::formed(|_| {}).await;
+async fn scaling_by_two_moves_each_replica_once() {
+    let bench = TestBench::formed(|_| {}).await;
     let before = document(&bench);
-    nodes(&bench, 5);
-    rest(&bench).await;
-    is_well(&bench, 5);
-    let joins = summaries(&bench, OperationKind::Join);
+    scale_to(&bench, 5);
+    converge(&bench).await;
+    assert_healthy(&bench, 5);
+    let joins = operation_states(&bench, OperationKind::Join);
     let [(_, OperationState::Done), (_, both)] = &joins[..] else { panic!("{joins:?}") };
-    // Each of five owns a fifth of all copies, so two fifths moved, and nothing twice.
-    let copies = before.table.len() * 3;
-    assert!(finished(both).moved as usize <= (copies * 2).div_ceil(5), "{both:?}");
-    nodes(&bench, 3);
-    rest(&bench).await;
-    is_well(&bench, 3);
-    let leaves = summaries(&bench, OperationKind::Leave);
-    // They leave one after the other; the first takes along what the second has.
+    // Each of five nodes owns a fifth of all replicas, so two fifths moved, and none moved twice.
+    let replicas = before.table.len() * 3;
+    assert!(finished(both).moved as usize <= (replicas * 2).div_ceil(5), "{both:?}");
+    scale_to(&bench, 3);
+    converge(&bench).await;
+    assert_healthy(&bench, 3);
+    let leaves = operation_states(&bench, OperationKind::Leave);
+    // The nodes leave one after the other. The first leave also moves the second node's replicas.
     let [(_, both), (_, OperationState::Done)] = &leaves[..] else { panic!("{leaves:?}") };
-    assert!(finished(both).moved as usize <= (copies * 2).div_ceil(5), "{both:?}");
+    assert!(finished(both).moved as usize <= (replicas * 2).div_ceil(5), "{both:?}");
     assert_eq!(bench.names("persistentvolumeclaims").len(), 5, "volumes are kept");
-    let rebalanced = summaries(&bench, OperationKind::Rebalance);
+    let rebalanced = operation_states(&bench, OperationKind::Rebalance);
     assert_eq!(rebalanced, [], "joins and leaves leave nothing to be repaired");
-    // The volumes that were kept come back as what they were.
-    nodes(&bench, 5);
-    rest(&bench).await;
-    is_well(&bench, 5);
+    // The retained volumes rejoin with their old identities.
+    scale_to(&bench, 5);
+    converge(&bench).await;
+    assert_healthy(&bench, 5);
 }
 
 #[tokio::test]
-async fn how_far_a_move_is_stands_in_the_status() {
-    let bench = Bench::formed(|_| {}).await;
-    bench.world.nodes().moves_stand = true;
-    nodes(&bench, 4);
-    rest(&bench).await;
+async fn move_progress_appears_in_status() {
+    let bench = TestBench::formed(|_| {}).await;
+    bench.world.nodes().moves_stalled = true;
+    scale_to(&bench, 4);
+    converge(&bench).await;
     let operation = bench.status()["operation"].clone();
     assert_eq!((&operation["type"], &operation["step"]), (&json!("Join"), &json!("Posted")));
     assert_eq!((&operation["movesDone"], &operation["movedBytes"]), (&json!(0), &json!(0)));
     let total = operation["movesTotal"].as_u64().expect("a number");
     assert_eq!(total as usize, document(&bench).table.len() * 3 / 4);
-    assert_eq!(bench.condition("Progressing"), held("True", "Joining"));
-    assert_eq!(bench.condition("RebalancePending"), held("True", "Moving"));
-    bench.world.nodes().moves_stand = false;
-    rest(&bench).await;
-    is_well(&bench, 4);
+    assert_eq!(bench.condition("Progressing"), status_and_reason("True", "Joining"));
+    assert_eq!(bench.condition("RebalancePending"), status_and_reason("True", "Moving"));
+    bench.world.nodes().moves_stalled = false;
+    converge(&bench).await;
+    assert_healthy(&bench, 4);
 }
 
 #[tokio::test]
-async fn a_scale_up_that_is_thought_better_of_is_taken_back() {
-    let bench = Bench::formed(|_| {}).await;
-    bench.world.nodes().moves_stand = true;
-    nodes(&bench, 5);
-    rest(&bench).await;
-    nodes(&bench, 3);
-    rest(&bench).await;
-    is_well(&bench, 3);
-    let joins = summaries(&bench, OperationKind::Join);
+async fn scale_up_is_cancelled_when_reverted() {
+    let bench = TestBench::formed(|_| {}).await;
+    bench.world.nodes().moves_stalled = true;
+    scale_to(&bench, 5);
+    converge(&bench).await;
+    scale_to(&bench, 3);
+    converge(&bench).await;
+    assert_healthy(&bench, 3);
+    let joins = operation_states(&bench, OperationKind::Join);
     let (_, OperationState::Cancelled(summary)) = &joins[1] else { panic!("{joins:?}") };
-    assert_eq!(summary.moved, 0, "nothing had reached its second step");
+    assert_eq!(summary.moved, 0, "no replica had moved yet");
 }
 
 #[tokio::test]
-async fn a_scale_down_that_is_thought_better_of_is_taken_back_and_what_moved_moves_back() {
-    let bench = Bench::formed(|spec| spec["nodes"] = json!(4)).await;
-    // Some moves are through, the rest is not begun.
-    let mut life = bench.life(None);
-    nodes(&bench, 3);
+async fn scale_down_is_cancelled_and_undone_when_reverted() {
+    let bench = TestBench::formed(|spec| spec["nodes"] = json!(4)).await;
+    // Revert when some moves are done and the rest have not started.
+    let mut run = bench.new_run(None);
+    scale_to(&bench, 3);
     while bench.status()["operation"]["type"] != "Leave" {
-        bench.pass(&mut life).await;
+        bench.pass(&mut run).await;
     }
     for _ in 0..3 {
         bench.world.turn();
     }
-    nodes(&bench, 4);
-    rest(&bench).await;
-    is_well(&bench, 4);
-    let leaves = summaries(&bench, OperationKind::Leave);
+    scale_to(&bench, 4);
+    converge(&bench).await;
+    assert_healthy(&bench, 4);
+    let leaves = operation_states(&bench, OperationKind::Leave);
     assert!(matches!(leaves[..], [(_, OperationState::Cancelled(_))]), "{leaves:?}");
 }
 
 #[tokio::test]
-async fn a_scale_down_by_two_that_is_thought_better_of_by_one_keeps_one() {
-    let bench = Bench::formed(|spec| spec["nodes"] = json!(5)).await;
-    bench.world.nodes().moves_stand = true;
-    nodes(&bench, 3);
-    rest(&bench).await;
+async fn scale_down_partly_reverted_keeps_one_node() {
+    let bench = TestBench::formed(|spec| spec["nodes"] = json!(5)).await;
+    bench.world.nodes().moves_stalled = true;
+    scale_to(&bench, 3);
+    converge(&bench).await;
     let second = bench.world.nodes().id_in("demo-default-3").expect("it runs");
     let named = |record: &OperationRecord| record.operation.also.contains(&second);
     assert!(document(&bench).operations.values().any(named));
-    nodes(&bench, 4);
-    bench.world.nodes().moves_stand = false;
-    rest(&bench).await;
-    is_well(&bench, 4);
+    scale_to(&bench, 4);
+    bench.world.nodes().moves_stalled = false;
+    converge(&bench).await;
+    assert_healthy(&bench, 4);
     assert!(document(&bench).members.contains_key(&second));
-    let leaves = summaries(&bench, OperationKind::Leave);
+    let leaves = operation_states(&bench, OperationKind::Leave);
     let [(_, OperationState::Cancelled(_)), (_, OperationState::Finished(_))] = leaves[..] else {
         panic!("{leaves:?}")
     };
 }
 
 #[tokio::test]
-async fn who_was_emptied_to_leave_next_and_stays_after_all_gets_its_share_again() {
-    let mut bench = Bench::formed(|spec| spec["nodes"] = json!(5)).await;
+async fn scale_down_reverted_refills_emptied_node() {
+    let mut bench = TestBench::formed(|spec| spec["nodes"] = json!(5)).await;
     bench.slow = true;
-    let mut life = bench.life(None);
-    nodes(&bench, 3);
-    // The first has left, the second owns nothing any more, and the pod of the first is on its way out.
+    let mut run = bench.new_run(None);
+    scale_to(&bench, 3);
+    // Wait until the first node's pod is being removed. The second node owns nothing by then.
     while bench.status()["operation"]["step"] != "Shrinking" {
-        bench.pass(&mut life).await;
+        bench.pass(&mut run).await;
         bench.world.turn();
     }
     assert_eq!(owned(&bench).values().filter(|owned| **owned == 0).count(), 1);
-    nodes(&bench, 4);
+    scale_to(&bench, 4);
     bench.slow = false;
-    rest(&bench).await;
-    is_well(&bench, 4);
+    converge(&bench).await;
+    assert_healthy(&bench, 4);
 }
 
 #[tokio::test]
-async fn who_was_emptied_to_leave_next_is_not_called_idle() {
-    let bench = Bench::formed(|spec| spec["nodes"] = json!(5)).await;
-    let mut life = bench.life(None);
-    nodes(&bench, 3);
+async fn scale_down_does_not_report_emptied_node_idle() {
+    let bench = TestBench::formed(|spec| spec["nodes"] = json!(5)).await;
+    let mut run = bench.new_run(None);
+    scale_to(&bench, 3);
     for _ in 0..100 {
-        bench.pass(&mut life).await;
+        bench.pass(&mut run).await;
         bench.world.turn();
         let (_, reason) = bench.condition("RebalancePending");
         assert_ne!(reason, "MembersIdle", "{:#}", bench.status());
     }
-    is_well(&bench, 3);
+    assert_healthy(&bench, 3);
 }
 
 #[tokio::test]
-async fn where_there_is_room_for_the_data_of_one_only_one_leaves() {
-    let bench = Bench::formed(|spec| spec["nodes"] = json!(5)).await;
+async fn scale_down_stops_when_free_space_runs_out() {
+    let bench = TestBench::formed(|spec| spec["nodes"] = json!(5)).await;
     {
-        let mut nodes = bench.world.nodes();
-        (nodes.load.disk_bytes, nodes.load.free_bytes) = (1_000, Some(399));
+        let mut fake_nodes = bench.world.nodes();
+        (fake_nodes.load.disk_bytes, fake_nodes.load.free_bytes) = (1_000, Some(399));
     }
-    nodes(&bench, 3);
-    rest(&bench).await;
-    assert_eq!(bench.condition("Progressing"), held("False", "TooLittleSpace"));
+    scale_to(&bench, 3);
+    converge(&bench).await;
+    assert_eq!(bench.condition("Progressing"), status_and_reason("False", "TooLittleSpace"));
     assert_eq!(document(&bench).members.len(), 4);
     bench.world.nodes().load.free_bytes = Some(400);
-    rest(&bench).await;
-    is_well(&bench, 3);
+    converge(&bench).await;
+    assert_healthy(&bench, 3);
 }
 
 #[tokio::test]
-async fn a_node_that_left_keeps_its_pod_while_it_keeps_copies_for_others() {
-    let bench = Bench::formed(|spec| spec["nodes"] = json!(4)).await;
+async fn scale_down_keeps_pod_holding_fallback_replicas() {
+    let bench = TestBench::formed(|spec| spec["nodes"] = json!(4)).await;
     let leaver = bench.world.nodes().id_in("demo-default-3").expect("it runs");
-    bench.world.nodes().keeping.insert(leaver);
-    nodes(&bench, 3);
-    rest(&bench).await;
+    bench.world.nodes().fallback_holders.insert(leaver);
+    scale_to(&bench, 3);
+    converge(&bench).await;
     assert_eq!(document(&bench).members.len(), 3);
     assert_eq!(bench.names("pods").len(), 4);
     let step = bench.status()["operation"]["step"].clone();
     assert!(step == "Requested" || step == "Posted", "{step}");
-    bench.world.nodes().keeping.clear();
-    rest(&bench).await;
-    is_well(&bench, 3);
+    bench.world.nodes().fallback_holders.clear();
+    converge(&bench).await;
+    assert_healthy(&bench, 3);
 }
 
 #[tokio::test]
-async fn a_leaver_whose_pod_is_rebuilt_meanwhile_still_goes() {
-    let bench = Bench::formed(|spec| spec["nodes"] = json!(4)).await;
-    bench.world.nodes().moves_stand = true;
-    nodes(&bench, 3);
-    rest(&bench).await;
+async fn scale_down_survives_recreation_of_leaving_pod() {
+    let bench = TestBench::formed(|spec| spec["nodes"] = json!(4)).await;
+    bench.world.nodes().moves_stalled = true;
+    scale_to(&bench, 3);
+    converge(&bench).await;
     bench.delete("pods", "demo-default-3");
     bench.world.settle();
-    bench.world.nodes().moves_stand = false;
-    rest(&bench).await;
-    is_well(&bench, 3);
+    bench.world.nodes().moves_stalled = false;
+    converge(&bench).await;
+    assert_healthy(&bench, 3);
 }
 
 #[tokio::test]
-async fn a_node_does_not_leave_where_its_data_has_no_room() {
-    let bench = Bench::formed(|spec| spec["nodes"] = json!(4)).await;
+async fn scale_down_waits_for_free_space() {
+    let bench = TestBench::formed(|spec| spec["nodes"] = json!(4)).await;
     {
-        let mut nodes = bench.world.nodes();
-        (nodes.load.disk_bytes, nodes.load.free_bytes) = (1_000, Some(399));
+        let mut fake_nodes = bench.world.nodes();
+        (fake_nodes.load.disk_bytes, fake_nodes.load.free_bytes) = (1_000, Some(399));
     }
-    nodes(&bench, 3);
-    rest(&bench).await;
-    assert_eq!(bench.condition("Progressing"), held("False", "TooLittleSpace"));
+    scale_to(&bench, 3);
+    converge(&bench).await;
+    assert_eq!(bench.condition("Progressing"), status_and_reason("False", "TooLittleSpace"));
     assert_eq!(bench.condition("Ready").0, "False");
     assert_eq!(bench.names("pods").len(), 4);
     bench.world.nodes().load.free_bytes = Some(400);
-    rest(&bench).await;
-    is_well(&bench, 3);
+    converge(&bench).await;
+    assert_healthy(&bench, 3);
 }
 
 #[tokio::test]
-async fn a_lost_volume_is_replaced_by_a_new_node_as_often_as_it_happens() {
-    let bench = Bench::formed(|_| {}).await;
+async fn replace_follows_every_lost_volume() {
+    let bench = TestBench::formed(|_| {}).await;
     for round in 1..=3 {
         let old = bench.world.nodes().id_in("demo-default-1").expect("it runs");
         bench.lose_volume("demo-default-1");
         bench.world.settle();
-        rest(&bench).await;
-        is_well(&bench, 3);
+        converge(&bench).await;
+        assert_healthy(&bench, 3);
         let document = document(&bench);
         assert!(!document.members.contains_key(&old) && !document.owns_anything(old));
-        assert_eq!(summaries(&bench, OperationKind::Replace).len(), round);
+        assert_eq!(operation_states(&bench, OperationKind::Replace).len(), round);
     }
 }
 
 #[tokio::test]
-async fn a_member_that_is_down_or_whose_claim_alone_is_gone_is_not_replaced() {
-    let bench = Bench::formed(|_| {}).await;
+async fn replace_ignores_down_member_with_deleted_claim() {
+    let bench = TestBench::formed(|_| {}).await;
     let pod = bench.object("pods", "demo-default-1").expect("it is there");
-    let worker = pod["spec"]["nodeName"].as_str().expect("placed").to_owned();
-    bench.world.kill_worker(&worker);
+    let kube_node = pod["spec"]["nodeName"].as_str().expect("placed").to_owned();
+    bench.world.kill_kube_node(&kube_node);
     bench.world.settle();
     bench.delete("persistentvolumeclaims", "data-demo-default-1");
-    rest(&bench).await;
-    assert_eq!(bench.condition("Degraded"), held("True", "MembersDown"));
-    assert_eq!(summaries(&bench, OperationKind::Replace), []);
+    converge(&bench).await;
+    assert_eq!(bench.condition("Degraded"), status_and_reason("True", "MembersDown"));
+    assert_eq!(operation_states(&bench, OperationKind::Replace), []);
     assert_eq!(document(&bench).members.len(), 3);
 }
 
 #[tokio::test]
-async fn a_worker_that_is_gone_for_good_with_its_volume_costs_a_node_and_no_copy() {
-    let bench = Bench::formed(|_| {}).await;
+async fn replace_recovers_from_lost_kube_node_and_volume() {
+    let bench = TestBench::formed(|_| {}).await;
     let pod = "demo-default-1";
-    let (old, there) = (bench.world.nodes().id_in(pod).expect("it runs"), worker(&bench, pod));
-    bench.world.kill_worker(&there);
+    let (old, kube_node) =
+        (bench.world.nodes().id_in(pod).expect("it runs"), kube_node_of(&bench, pod));
+    bench.world.kill_kube_node(&kube_node);
     bench.world.settle();
-    rest(&bench).await;
-    assert_eq!(bench.condition("Degraded"), held("True", "MembersDown"));
-    // The worker is taken out of Kubernetes, and what only its kubelet could end is given up by force.
+    converge(&bench).await;
+    assert_eq!(bench.condition("Degraded"), status_and_reason("True", "MembersDown"));
+    // Remove the Kubernetes node, and force-delete the pod, since its kubelet is gone.
     bench.world.api.with_store(|store| {
-        store.remove(&crate::api::key("nodes", "", &there));
+        store.remove(&crate::api::key("nodes", "", &kube_node));
         store.remove(&crate::api::key("pods", crate::operator::NS, pod));
     });
     bench.world.settle();
-    rest(&bench).await;
-    // Its claim holds the identity for as long as nobody says that the volume will not come back.
-    assert_eq!(summaries(&bench, OperationKind::Replace), []);
+    converge(&bench).await;
+    // No replace starts until the user declares the volume lost by deleting the PVC.
+    assert_eq!(operation_states(&bench, OperationKind::Replace), []);
     bench.lose_volume(pod);
     bench.world.settle();
-    rest(&bench).await;
-    is_well(&bench, 3);
-    assert_ne!(worker(&bench, pod), there);
+    converge(&bench).await;
+    assert_healthy(&bench, 3);
+    assert_ne!(kube_node_of(&bench, pod), kube_node);
     let document = document(&bench);
     assert!(!document.members.contains_key(&old) && !document.owns_anything(old));
-    assert_eq!(summaries(&bench, OperationKind::Replace).len(), 1);
-    // The worker comes back: its disk holds an identity that nobody asks for any more.
-    bench.world.holds().dead_workers.clear();
-    rest(&bench).await;
-    is_well(&bench, 3);
+    assert_eq!(operation_states(&bench, OperationKind::Replace).len(), 1);
+    // The Kubernetes node returns with the old member's disk, which must have no effect.
+    bench.world.faults().dead_kube_nodes.clear();
+    converge(&bench).await;
+    assert_healthy(&bench, 3);
 }
 
 #[tokio::test]
-async fn a_node_that_is_lost_while_another_joins_is_replaced_first() {
-    let bench = Bench::formed(|_| {}).await;
-    bench.world.nodes().moves_stand = true;
-    nodes(&bench, 4);
-    rest(&bench).await;
+async fn replace_takes_priority_over_running_join() {
+    let bench = TestBench::formed(|_| {}).await;
+    bench.world.nodes().moves_stalled = true;
+    scale_to(&bench, 4);
+    converge(&bench).await;
     bench.lose_volume("demo-default-1");
     bench.world.settle();
-    rest(&bench).await;
+    converge(&bench).await;
     assert_eq!(bench.status()["operation"]["type"], "Replace");
-    assert_eq!(bench.condition("Degraded"), held("True", "LostVolume"));
-    bench.world.nodes().moves_stand = false;
-    rest(&bench).await;
-    is_well(&bench, 4);
+    assert_eq!(bench.condition("Degraded"), status_and_reason("True", "LostVolume"));
+    bench.world.nodes().moves_stalled = false;
+    converge(&bench).await;
+    assert_healthy(&bench, 4);
 }
 
 #[tokio::test]
-async fn a_successor_that_is_lost_before_it_has_everything_is_replaced_in_its_turn() {
-    let bench = Bench::formed(|spec| spec["nodes"] = json!(4)).await;
-    bench.world.nodes().moves_stand = true;
+async fn replace_restarts_when_successor_is_lost() {
+    let bench = TestBench::formed(|spec| spec["nodes"] = json!(4)).await;
+    bench.world.nodes().moves_stalled = true;
     for _ in 0..2 {
         let lost = bench.world.nodes().id_in("demo-default-1").expect("it runs");
         bench.lose_volume("demo-default-1");
         bench.world.settle();
-        rest(&bench).await;
+        converge(&bench).await;
         assert_eq!(bench.status()["operation"]["type"], "Replace");
         assert_eq!(bench.status()["operation"]["replaces"], lost.to_string());
-        assert_eq!(bench.condition("Degraded"), held("True", "LostVolume"));
+        assert_eq!(bench.condition("Degraded"), status_and_reason("True", "LostVolume"));
     }
     assert_eq!(bench.violations(), Vec::<String>::new());
 }
 
-/// No pod is placed on this worker any more, or again.
-fn cordon(bench: &Bench, worker: &str, closed: bool) {
+fn cordon(bench: &TestBench, kube_node: &str, unschedulable: bool) {
     bench.world.api.with_store(|store| {
-        let key = crate::api::key("nodes", "", worker);
+        let key = crate::api::key("nodes", "", kube_node);
         let mut node = store.get(&key).cloned().expect("a worker");
-        node["spec"]["unschedulable"] = json!(closed);
-        store.replace(&key, node).expect("nobody else writes now");
+        node["spec"]["unschedulable"] = json!(unschedulable);
+        store.replace(&key, node).expect("no concurrent writer");
     });
 }
 
-fn worker(bench: &Bench, pod: &str) -> String {
+fn kube_node_of(bench: &TestBench, pod: &str) -> String {
     let pod = bench.object("pods", pod).expect("it is there");
     pod["spec"]["nodeName"].as_str().expect("placed").to_owned()
 }
 
 #[tokio::test]
-async fn copies_that_come_to_share_a_worker_are_moved_apart() {
+async fn rebalance_separates_replicas_sharing_a_kube_node() {
     let many = |spec: &mut Value| {
         spec["nodes"] = json!(4);
         spec["topology"] = json!({"allowMultipleNodesPerWorker": true});
     };
-    let bench = Bench::formed(many).await;
-    let there = worker(&bench, "demo-default-2");
+    let bench = TestBench::formed(many).await;
+    let kube_node = kube_node_of(&bench, "demo-default-2");
     for number in 0..5 {
         let name = format!("w{number}");
-        cordon(&bench, &name, name != there);
+        cordon(&bench, &name, name != kube_node);
     }
-    bench.world.nodes().moves_stand = true;
+    bench.world.nodes().moves_stalled = true;
     bench.delete("pods", "demo-default-1");
     bench.world.settle();
-    assert_eq!(worker(&bench, "demo-default-1"), there);
-    rest(&bench).await;
-    assert_eq!(bench.condition("Degraded"), held("True", "SharedMachine"));
+    assert_eq!(kube_node_of(&bench, "demo-default-1"), kube_node);
+    converge(&bench).await;
+    assert_eq!(bench.condition("Degraded"), status_and_reason("True", "SharedMachine"));
     assert_eq!(bench.status()["operation"]["type"], "Rebalance");
-    bench.world.nodes().moves_stand = false;
-    rest(&bench).await;
+    bench.world.nodes().moves_stalled = false;
+    converge(&bench).await;
     assert_eq!(bench.condition("Degraded").0, "False");
     assert_eq!(bench.condition("Ready").0, "True");
     assert_eq!(bench.violations(), Vec::<String>::new());
-    // Where there are not workers enough it is said, and nothing is asked for over and over.
-    let other = worker(&bench, "demo-default-3");
+    // With too few Kubernetes nodes, the problem is reported but no rebalance is requested.
+    let other = kube_node_of(&bench, "demo-default-3");
     cordon(&bench, &other, true);
     bench.delete("pods", "demo-default-3");
     bench.world.settle();
-    rest(&bench).await;
-    assert_eq!(bench.condition("Degraded"), held("True", "SharedMachine"));
+    converge(&bench).await;
+    assert_eq!(bench.condition("Degraded"), status_and_reason("True", "SharedMachine"));
     assert_eq!(bench.status()["operation"], Value::Null);
 }
 
 #[tokio::test]
-async fn an_operation_of_somebody_else_is_waited_for() {
-    let bench = Bench::formed(|_| {}).await;
-    bench.world.nodes().moves_stand = true;
-    nodes(&bench, 4);
-    rest(&bench).await;
-    // The journal is lost; the very change goes on under the id that it has.
+async fn operation_missing_from_status_is_adopted() {
+    let bench = TestBench::formed(|_| {}).await;
+    bench.world.nodes().moves_stalled = true;
+    scale_to(&bench, 4);
+    converge(&bench).await;
+    // Erase `status.operation`. The operator must adopt the running operation under the same ID.
     let id = bench.status()["operation"]["id"].clone();
     bench.change("kvclusters", crate::operator::NAME, |cluster| {
         cluster["status"]["operation"] = Value::Null;
     });
-    rest(&bench).await;
+    converge(&bench).await;
     assert_eq!(bench.status()["operation"]["id"], id);
-    bench.world.nodes().moves_stand = false;
-    rest(&bench).await;
-    is_well(&bench, 4);
+    bench.world.nodes().moves_stalled = false;
+    converge(&bench).await;
+    assert_healthy(&bench, 4);
 }
 
 #[tokio::test]
 async fn new_nodes_fill_a_rack_that_is_added_and_take_their_share() {
-    let bench = Bench::formed(|spec| {
+    let bench = TestBench::formed(|spec| {
         spec["topology"] = json!({"racks": [{"name": "r1"}]});
     })
     .await;
@@ -427,7 +430,7 @@ async fn new_nodes_fill_a_rack_that_is_added_and_take_their_share() {
         spec["topology"] = json!({"racks": [{"name": "r1"}, {"name": "r2"}]});
         spec["nodes"] = json!(5);
     });
-    rest(&bench).await;
+    converge(&bench).await;
     assert_eq!(bench.condition("Ready").0, "True", "{:#}", bench.status());
     let document = document(&bench);
     let in_second = |id: &NodeId| document.members.get(id).is_some_and(|m| m.rack == "r2");
@@ -435,9 +438,9 @@ async fn new_nodes_fill_a_rack_that_is_added_and_take_their_share() {
         .table
         .iter()
         .all(|entry| entry.slots.values().flatten().any(|slot| in_second(&slot.owner)));
-    assert!(spread, "every partition has a copy in each rack");
-    nodes(&bench, 4);
-    rest(&bench).await;
+    assert!(spread, "every partition has a replica in each rack");
+    scale_to(&bench, 4);
+    converge(&bench).await;
     assert_eq!(bench.condition("Ready").0, "True", "{:#}", bench.status());
     assert_eq!(bench.violations(), Vec::<String>::new());
 }

@@ -1,4 +1,5 @@
-//! Lives of the operator in a world: passes until nothing is left to do, deaths, and what users do.
+//! Test harness: runs the operator against a simulated Kubernetes and simulated nodes (the
+//! *world*), and performs user actions. A *pass* is one reconciliation of the cluster.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,70 +9,67 @@ use http_body_util::{BodyExt, Full};
 use hyper::header::AUTHORIZATION;
 use hyper::{Method, Request, Response};
 use k8s_openapi::ByteString;
+use kvasir_admin_api::Problem;
+use kvasir_admin_api::problem::code;
 use kvasir_client::Tls;
-use kvasir_core::admin_api::Problem;
-use kvasir_core::admin_api::problem::code;
-use kvasir_core::ring::Sealed;
-use kvasir_operator::apply::Hands;
+use kvasir_core::ring::SealedDocument;
+use kvasir_operator::apply::ApplyContext;
 use kvasir_operator::crd::KVCluster;
 use kvasir_operator::metrics::Metrics;
-use kvasir_operator::node_admin::{Exchange, Exchanged, NodeAdmin};
-use kvasir_operator::reconcile::{Operator, PassError};
-use kvasir_operator::snapshot::{Failure, Surroundings};
+use kvasir_operator::node_admin::{NodeAdmin, ResponseFuture, Transport};
+use kvasir_operator::reconcile::{Operator, ReconcileError};
+use kvasir_operator::snapshot::{OperatorEnv, StepFailure};
 use serde_json::{Value, json};
 
 use crate::api::fields;
 use crate::api::key;
 use crate::api::kinds::by_plural;
-use crate::api::process::{Death, Process};
+use crate::api::process::{CrashPoint, Process};
 use crate::api::store::Key;
+use crate::checkpoint::Checkpoint;
 use crate::guards;
-use crate::moment::Moment;
 use crate::world::World;
-use crate::world::nodes::Nodes;
+use crate::world::nodes::FakeNodes;
 
-/// Where everything happens.
 pub const NS: &str = "default";
-/// The one resource.
 pub const NAME: &str = "demo";
-/// Passes after which a cluster that is still written to is said to be restless.
-const MOST: usize = 150;
+/// A cluster that still changes after this many passes fails the test.
+const MAX_PASSES: usize = 150;
 
-/// A world with an operator in it.
-pub struct Bench {
+/// A simulated world in which operators run.
+pub struct TestBench {
     pub world: Arc<World>,
-    /// Whether the world takes one turn between passes instead of coming to rest.
+    /// Whether the world takes only one step between passes, instead of finishing all its work.
     pub slow: bool,
-    lives: AtomicU64,
+    runs_started: AtomicU64,
 }
 
-/// One life of the operator.
-pub struct Life {
-    /// What it sends counts here.
+/// One operator process, from its start until it stops or crashes.
+pub struct OperatorRun {
+    /// Counts the requests that the operator sends.
     pub process: Arc<Process>,
-    /// The operator itself.
     pub operator: Operator,
-    /// What failed in the last pass.
-    pub failed: Vec<Failure>,
-    /// The beginning of each pass, where they are [kept](Self::keeping).
-    pub moments: Option<Vec<Moment>>,
-    /// Failures of passes so far, in words.
+    /// The failures of the last pass.
+    pub last_failures: Vec<StepFailure>,
+    /// A checkpoint for each pass, if [enabled](Self::with_checkpoints).
+    pub checkpoints: Option<Vec<Checkpoint>>,
+    /// The error messages of all failed passes.
     pub failures: Vec<String>,
 }
 
-/// The wire between the operator and the nodes.
-struct Wire {
+/// Carries the operator's admin requests to the fake nodes.
+struct FakeNodeTransport {
     world: Arc<World>,
     process: Arc<Process>,
 }
 
-impl Exchange for Wire {
+impl Transport for FakeNodeTransport {
     fn exchange<'a>(
         &'a self,
         address: &'a str,
         tls: Option<&'a Tls>,
         request: Request<Full<Bytes>>,
-    ) -> Exchanged<'a> {
+    ) -> ResponseFuture<'a> {
         Box::pin(async move {
             let (head, body) = request.into_parts();
             let bytes = body.collect().await.map_err(|never| never.to_string())?.to_bytes();
@@ -79,28 +77,28 @@ impl Exchange for Wire {
             let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
             let writes = head.method != Method::GET;
             let token = head.headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
-            let answered = self.process.send(writes, || {
+            let pending = self.process.send(writes, || {
                 let guarded = writes || self.world.nodes().hides_state(host);
-                if guarded && !self.world.takes(token.unwrap_or_default()) {
+                if guarded && !self.world.accepts_admin_token(token.unwrap_or_default()) {
                     let problem = Problem::new(code::TOKEN_REFUSED, "not this node's token");
                     return Some((problem.status, json!(problem)));
                 }
-                if token.is_some() && tls.is_none() && self.world.nodes().is_certified(host) {
+                if token.is_some() && tls.is_none() && self.world.nodes().has_certificates(host) {
                     self.world.api.state().violations.push("a token in the clear".to_owned());
                 }
                 let path = head.uri.path();
                 self.world.nodes().call(host, head.method.as_str(), path, &body)
             });
-            let (status, answer) = answered.await.ok_or("connection refused")?;
-            let answer = Bytes::from(answer.to_string());
-            Ok(Response::builder().status(status).body(answer).expect("a plain response"))
+            let (status, response) = pending.await.ok_or("connection refused")?;
+            let response = Bytes::from(response.to_string());
+            Ok(Response::builder().status(status).body(response).expect("a plain response"))
         })
     }
 }
 
 impl World {
-    /// Is this the token that the nodes mount?
-    fn takes(&self, header: &str) -> bool {
+    /// Whether the header carries the admin token that the nodes mount.
+    fn accepts_admin_token(&self, header: &str) -> bool {
         let state = self.api.state();
         let Some(secret) = state.store.get(&key("secrets", NS, "demo-admin")) else { return false };
         let given = header.strip_prefix("Bearer ").unwrap_or_default();
@@ -108,74 +106,80 @@ impl World {
     }
 }
 
-/// A resource with three nodes, and what a test changes in it.
+/// Builds a three-node `KVCluster`, with `change` applied to its spec.
 pub fn resource(change: impl FnOnce(&mut Value)) -> Value {
     let mut spec = json!({
         "nodes": 3, "clusterName": NAME, "image": "kvasir:1.0.0", "storage": {"size": "1Gi"},
         "updateStrategy": {"minReadySeconds": 10}, "ring": {"initialPartitions": 16},
     });
     change(&mut spec);
-    // What the schema of a real API server fills in.
+    // Round-trip through the CRD type to fill in defaults, as a real API server does.
     let object = json!({"apiVersion": "kvasir.dev/v1alpha1", "kind": "KVCluster",
         "metadata": {"name": NAME, "namespace": NS}, "spec": spec});
     let cluster: KVCluster = serde_json::from_value(object).expect("a plain resource");
     serde_json::to_value(cluster).expect("it was JSON before")
 }
 
-impl Bench {
-    /// A world of five workers with nothing in it.
+impl TestBench {
+    /// Creates an empty world with five Kubernetes nodes.
     pub fn new() -> Self {
         let world = World::new(5);
-        guards::set(&world);
-        Self { world, slow: false, lives: AtomicU64::new(0) }
+        guards::install(&world);
+        Self { world, slow: false, runs_started: AtomicU64::new(0) }
     }
 
-    /// A world with a cluster that was formed and is at rest.
+    /// Creates a world with a formed, converged cluster.
     pub async fn formed(change: impl FnOnce(&mut Value)) -> Self {
         let bench = Self::new();
         bench.create(change);
-        bench.rest(&mut bench.life(None)).await;
+        bench.converge(&mut bench.new_run(None)).await;
         assert_eq!(bench.condition("Ready"), ("True".to_owned(), "AllNodesServe".to_owned()));
         bench
     }
 
-    /// Another bench that begins as this one is now.
+    /// Returns an independent copy of the current world.
     pub fn fork(&self) -> Self {
         let world = self.world.fork();
-        guards::set(&world);
-        Self { world, slow: false, lives: AtomicU64::new(0) }
+        guards::install(&world);
+        Self { world, slow: false, runs_started: AtomicU64::new(0) }
     }
 
-    /// Kinds of which there is anything.
+    /// Returns the namespaced kinds that have at least one object.
     pub fn kinds(&self) -> Vec<&'static str> {
         let state = self.world.api.state();
-        let there = state.store.all().filter(|(key, _)| key.kind.namespaced);
-        let mut kinds: Vec<&str> = there.map(|(key, _)| key.kind.name).collect();
+        let namespaced = state.store.all().filter(|(key, _)| key.kind.namespaced);
+        let mut kinds: Vec<&str> = namespaced.map(|(key, _)| key.kind.name).collect();
         kinds.dedup();
         kinds
     }
 
-    pub fn life(&self, death: Option<Death>) -> Life {
-        let number = self.lives.fetch_add(1, Ordering::SeqCst);
-        let process = Process::new(format!("operator {number}"), death);
-        let wire = Wire { world: Arc::clone(&self.world), process: Arc::clone(&process) };
-        let hands = Hands {
+    pub fn new_run(&self, crash_point: Option<CrashPoint>) -> OperatorRun {
+        let number = self.runs_started.fetch_add(1, Ordering::SeqCst);
+        let process = Process::new(format!("operator {number}"), crash_point);
+        let transport =
+            FakeNodeTransport { world: Arc::clone(&self.world), process: Arc::clone(&process) };
+        let apply_context = ApplyContext {
             client: self.world.api.client(&process),
-            nodes: NodeAdmin::new(Arc::new(wire), 9098),
-            draw: Arc::new(|| Ok("a token drawn for a test".to_owned())),
+            nodes: NodeAdmin::new(Arc::new(transport), 9098),
+            generate_token: Arc::new(|| Ok("a token drawn for a test".to_owned())),
         };
         let operator = Operator {
-            hands,
-            surroundings: Surroundings::default(),
+            apply_context,
+            env: OperatorEnv::default(),
             clock: Arc::new(|| "2026-01-01T01:00:00Z".parse().expect("a time")),
             may_write: Arc::new(|| true),
             recorder: None,
             metrics: Arc::new(Metrics::new().expect("fresh metrics")),
         };
-        Life { process, operator, failed: Vec::new(), moments: None, failures: Vec::new() }
+        OperatorRun {
+            process,
+            operator,
+            last_failures: Vec::new(),
+            checkpoints: None,
+            failures: Vec::new(),
+        }
     }
 
-    /// The user creates the resource.
     pub fn create(&self, change: impl FnOnce(&mut Value)) {
         let object = resource(change);
         let create = |store: &mut crate::api::store::Store| {
@@ -184,24 +188,23 @@ impl Bench {
         self.world.api.with_store(create).expect("it was not there");
     }
 
-    /// The user edits the spec.
     pub fn edit(&self, change: impl FnOnce(&mut Value)) {
         self.change("kvclusters", NAME, |object| change(&mut object["spec"]));
     }
 
-    /// Somebody edits an object.
+    /// Edits an object as another field manager.
     pub fn change(&self, plural: &str, name: &str, change: impl FnOnce(&mut Value)) {
         self.world.api.with_store(|store| {
             let key = key(plural, NS, name);
             let live = store.get(&key).cloned().expect("it is there");
             let mut object = live.clone();
             change(&mut object);
-            fields::note_update(&live, &mut object, "somebody", "");
-            store.replace(&key, object).expect("nobody else writes now");
+            fields::record_update(&live, &mut object, "somebody", "");
+            store.replace(&key, object).expect("no concurrent writer");
         });
     }
 
-    /// Somebody deletes an object.
+    /// Deletes an object as a user would.
     pub fn delete(&self, plural: &str, name: &str) {
         let key = key(plural, NS, name);
         let delete = |store: &mut crate::api::store::Store| {
@@ -210,13 +213,12 @@ impl Bench {
         self.world.api.with_store(delete).expect("it is there");
     }
 
-    /// Somebody gives a pod's volume up: its claim goes, and the pod with it.
+    /// Gives up a pod's volume by deleting its claim and the pod.
     pub fn lose_volume(&self, pod: &str) {
         self.delete("persistentvolumeclaims", &format!("data-{pod}"));
         self.delete("pods", pod);
     }
 
-    /// The status of the resource.
     pub fn status(&self) -> Value {
         self.object("kvclusters", NAME).expect("the resource is there")["status"].clone()
     }
@@ -225,7 +227,6 @@ impl Bench {
         self.world.api.state().store.get(&key(plural, NS, name)).cloned()
     }
 
-    /// Names of all objects of a kind.
     pub fn names(&self, plural: &str) -> Vec<String> {
         let all = self.world.api.state().store.list(by_plural(plural), NS);
         all.into_iter().map(|(key, _)| key.name).collect()
@@ -238,7 +239,7 @@ impl Bench {
             .collect()
     }
 
-    /// Status and reason of a condition.
+    /// Returns the status and reason of a condition.
     pub fn condition(&self, kind: &str) -> (String, String) {
         let cluster = self.object("kvclusters", NAME).expect("the resource is there");
         let conditions = cluster["status"]["conditions"].as_array().cloned().unwrap_or_default();
@@ -249,7 +250,6 @@ impl Bench {
         (text("status"), text("reason"))
     }
 
-    /// Message of a condition.
     pub fn message(&self, kind: &str) -> String {
         let status = self.status();
         let mut conditions = status["conditions"].as_array().into_iter().flatten();
@@ -257,98 +257,103 @@ impl Bench {
         found.and_then(|found| found["message"].as_str()).unwrap_or_default().to_owned()
     }
 
-    /// One pass of a life, as the controller makes it. Says whether it went through.
-    pub async fn pass(&self, life: &mut Life) -> bool {
-        if let Some(mut moments) = life.moments.take() {
-            moments.push(Moment::now(self, life));
-            life.moments = Some(moments);
+    /// Runs one reconcile pass, as the controller does. Returns whether it succeeded.
+    pub async fn pass(&self, run: &mut OperatorRun) -> bool {
+        if let Some(mut checkpoints) = run.checkpoints.take() {
+            checkpoints.push(Checkpoint::capture(self, run));
+            run.checkpoints = Some(checkpoints);
         }
-        let failed = std::mem::take(&mut life.failed);
-        let Err(error) = life.operator.pass(NS, NAME, failed).await else { return true };
-        life.failures.push(error.to_string());
-        if let PassError::Steps(failures) = error {
-            life.failed = failures;
+        let failed = std::mem::take(&mut run.last_failures);
+        let Err(error) = run.operator.reconcile_cluster(NS, NAME, failed).await else {
+            return true;
+        };
+        run.failures.push(error.to_string());
+        if let ReconcileError::Steps(failures) = error {
+            run.last_failures = failures;
         }
         false
     }
 
-    /// Passes until nothing changes any more, or the life ends. Says how it ended.
-    pub async fn rest(&self, life: &mut Life) -> Ended {
-        self.rest_or(life, |_| false).await
+    /// Runs passes until nothing changes or the operator crashes.
+    pub async fn converge(&self, run: &mut OperatorRun) -> RunOutcome {
+        self.converge_or_until(run, |_| false).await
     }
 
-    /// The same, but it also ends after a pass that leaves things in a way that is `known`.
-    pub async fn rest_or(&self, life: &mut Life, known: impl Fn(&Life) -> bool) -> Ended {
-        let process = Arc::clone(&life.process);
-        for _ in 0..MOST {
-            // All that a pass depends on: while it is the same, another one does no more.
-            let before = (self.now(), life.failed.clone());
-            let ended = tokio::select! {
+    /// Like [`Self::converge`], but also stops once `is_known_state` returns true.
+    pub async fn converge_or_until(
+        &self,
+        run: &mut OperatorRun,
+        is_known_state: impl Fn(&OperatorRun) -> bool,
+    ) -> RunOutcome {
+        let process = Arc::clone(&run.process);
+        for _ in 0..MAX_PASSES {
+            // This is a pass's complete input, so if it stays the same, the cluster has converged.
+            let before = (self.current_state(), run.last_failures.clone());
+            let succeeded = tokio::select! {
                 biased;
-                () = process.died() => return Ended::Died,
-                done = self.pass(life) => done,
+                () = process.died() => return RunOutcome::Died,
+                done = self.pass(run) => done,
             };
             if self.slow {
                 self.world.turn();
             } else {
                 self.world.settle();
             }
-            if ended && before == (self.now(), life.failed.clone()) {
-                return Ended::AtRest;
+            if succeeded && before == (self.current_state(), run.last_failures.clone()) {
+                return RunOutcome::Converged;
             }
-            if known(life) {
-                return Ended::Known;
+            if is_known_state(run) {
+                return RunOutcome::KnownState;
             }
         }
         panic!(
-            "restless: {:#?}\n{:#?}",
+            "did not converge: {:#?}\n{:#?}",
             self.object("kvclusters", NAME).map(|cluster| cluster["status"].clone()),
-            life.failures.iter().rev().take(5).collect::<Vec<_>>()
+            run.failures.iter().rev().take(5).collect::<Vec<_>>()
         );
     }
 
-    /// What the world is at, to see whether anything changed.
-    pub fn now(&self) -> (u64, Nodes) {
+    /// Returns a value that differs whenever the world has changed.
+    pub fn current_state(&self) -> (u64, FakeNodes) {
         (self.world.api.state().store.revision(), self.world.nodes().clone())
     }
 
-    /// How many requests with this verb went through for a kind.
-    pub fn count(&self, verb: &str, plural: &str) -> usize {
+    /// Counts the accepted requests with this verb for a kind.
+    pub fn count_requests(&self, verb: &str, plural: &str) -> usize {
         let state = self.world.api.state();
-        let meant = state.calls.iter().filter(|call| {
-            call.verb == verb && call.target.kind.plural == plural && call.refused.is_none()
+        let matching = state.calls.iter().filter(|call| {
+            call.verb == verb && call.target.kind.plural == plural && call.error_code.is_none()
         });
-        meant.count()
+        matching.count()
     }
 
-    /// What was asked that must never be asked.
+    /// Returns the requests that violated an invariant.
     pub fn violations(&self) -> Vec<String> {
         self.world.api.state().violations.clone()
     }
 
-    /// The same without what the API server refused because its precondition did not hold any more:
-    /// that is what preconditions are for.
-    pub fn harm(&self) -> Vec<String> {
-        self.violations().into_iter().filter(|told| !told.contains(" -> 409: ")).collect()
+    /// Returns the violations, except for requests that a precondition safely rejected.
+    pub fn unrejected_violations(&self) -> Vec<String> {
+        self.violations().into_iter().filter(|violation| !violation.contains(" -> 409: ")).collect()
     }
 
-    /// All objects without what differs from run to run, for comparing two ends.
-    pub fn picture(&self) -> Value {
+    /// Returns all objects without the fields that vary between runs, for comparing final states.
+    pub fn normalized_state(&self) -> Value {
         let state = self.world.api.state();
         let objects = state.store.all().filter(|(key, _)| key.kind.namespaced);
-        // Its hash is that of an authority, which is another one each time.
+        // Skip the CA ConfigMap, because each test generates a different CA.
         let objects = objects.filter(|(key, _)| key.name != "demo-ca");
         let mut all: serde_json::Map<String, Value> =
-            objects.map(|(key, object)| (title(key), plain(object))).collect();
+            objects.map(|(key, object)| (object_label(key), normalize(object))).collect();
         let nodes = self.world.nodes();
         let document = nodes.document();
         all.insert("members".to_owned(), json!(document.map(|document| document.members.len())));
         all.insert("formed".to_owned(), json!(nodes.formed));
-        let idle = |document: &Sealed| {
+        let idle = |document: &SealedDocument| {
             document.members.keys().filter(|id| !document.owns_anything(**id)).count()
         };
         all.insert("idle".to_owned(), json!(document.map(idle)));
-        let running = |document: &Sealed| {
+        let running = |document: &SealedDocument| {
             document.operations.values().filter(|record| record.is_running()).count()
         };
         all.insert("running".to_owned(), json!(document.map(running)));
@@ -356,25 +361,23 @@ impl Bench {
     }
 }
 
-/// How [`Bench::rest`] ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ended {
-    /// Nothing changes any more.
-    AtRest,
-    /// The life ended first.
+pub enum RunOutcome {
+    Converged,
+    /// The operator crashed.
     Died,
-    /// How it goes on is known.
-    Known,
+    /// The run reached a state whose outcome is already known.
+    KnownState,
 }
 
-fn title(key: &Key) -> String {
+fn object_label(key: &Key) -> String {
     format!("{} {}", key.kind.name, key.name)
 }
 
-/// Identities, versions, addresses, places and times differ from run to run, and so do node ids and
-/// epochs: they count the tries.
-fn plain(value: &Value) -> Value {
-    const VARY: &[&str] = &[
+/// Removes the fields that vary between runs: UIDs, versions, addresses, placement and times, and
+/// also node IDs and epochs, which depend on the number of attempts.
+fn normalize(value: &Value) -> Value {
+    const VOLATILE_FIELDS: &[&str] = &[
         "uid",
         "resourceVersion",
         "managedFields",
@@ -403,11 +406,11 @@ fn plain(value: &Value) -> Value {
     ];
     match value {
         Value::Object(fields) => {
-            let kept = fields.iter().filter(|(name, _)| !VARY.contains(&name.as_str()));
-            Value::Object(kept.map(|(name, value)| (name.clone(), plain(value))).collect())
+            let kept = fields.iter().filter(|(name, _)| !VOLATILE_FIELDS.contains(&name.as_str()));
+            Value::Object(kept.map(|(name, value)| (name.clone(), normalize(value))).collect())
         }
         Value::Array(items) => {
-            let mut items: Vec<Value> = items.iter().map(plain).collect();
+            let mut items: Vec<Value> = items.iter().map(normalize).collect();
             items.sort_by_key(Value::to_string);
             Value::Array(items)
         }

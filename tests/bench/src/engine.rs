@@ -1,4 +1,4 @@
-//! One face for the three engines, and the settings that all of them get.
+//! A common interface and common settings for the three engines.
 
 #[cfg(feature = "fjall")]
 mod fjall;
@@ -9,31 +9,30 @@ mod rocksdb;
 use crate::data::{Key, number_of};
 use std::path::Path;
 
-/// When a put returns. The same word means the same for every engine.
+/// When a put is acknowledged. Each level means the same in every engine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ack {
-    /// In the log's buffer of the process; lost with the process.
+    /// In the process's log buffer. Lost if the process dies.
     Buffered,
-    /// Given to the operating system; lost with the machine.
+    /// Written to the operating system. Lost if the machine crashes.
     Written,
-    /// Synced (fdatasync); lost with the disk.
+    /// Synced with fdatasync. Lost only if the disk fails.
     Synced,
 }
 
-/// What every engine is told. Memory of indexes and filters stands beside the cache in all of them.
+/// Settings for all engines. In each, indexes and filters use memory in addition to the cache.
 #[derive(Debug, Clone, Copy)]
 pub struct Settings {
-    /// Cache of data blocks.
     pub cache_bytes: usize,
-    /// One memtable; each engine may hold three.
+    /// The size of one memtable. Each engine may hold three.
     pub memtable_bytes: usize,
-    /// LZ4 for blocks below level 0, or none anywhere.
+    /// Whether blocks below level 0 are compressed with LZ4. Otherwise nothing is compressed.
     pub lz4: bool,
-    /// Puts of this store are acknowledged when buffered.
+    /// Whether puts are acknowledged once they are buffered.
     pub buffered: bool,
 }
 
-/// Bits of Bloom filter for each key.
+/// Bloom filter bits per key.
 const FILTER_BITS: u32 = 16;
 /// Target size of a data block.
 const BLOCK_BYTES: usize = 4 << 10;
@@ -42,13 +41,13 @@ const TABLE_BYTES: u64 = 32 << 20;
 /// Size of level 1.
 const LEVEL1_BYTES: u64 = 128 << 20;
 
-/// A store under measurement. An error of the engine ends the run: there is nothing to measure.
+/// A store under measurement. Engine errors panic, because they leave nothing to measure.
 pub trait Engine: Send + Sync {
-    /// Stores a value whatever was there and returns when it is acknowledged.
+    /// Stores a value unconditionally, and returns once it is acknowledged.
     fn put(&self, key: &Key, value: &[u8], ack: Ack);
 
-    /// Stores a value after a look at the old one, and gives the number in that. Kvasir: one update,
-    /// atomic; the peers, which have no such call without transactions: a get, then a put.
+    /// Replaces a value, and returns the key number stored in the old one. Kvasir uses one atomic
+    /// update. The other engines would need a transaction for that, so they do a get and a put.
     fn replace(&self, key: &Key, value: &[u8], ack: Ack) -> Option<u64> {
         let mut found = None;
         self.get(key, &mut |old| found = Some(number_of(old)));
@@ -56,17 +55,17 @@ pub trait Engine: Send + Sync {
         found
     }
 
-    /// Shows the value of a key to `look`; `false` if there is none.
-    fn get(&self, key: &Key, look: &mut dyn FnMut(&[u8])) -> bool;
+    /// Passes the key's value to `visit`. Returns `false` if there is none.
+    fn get(&self, key: &Key, visit: &mut dyn FnMut(&[u8])) -> bool;
 
-    /// Reads up to `count` entries from `from` on, in order, each value touched; gives how many
-    /// there were.
+    /// Reads up to `count` entries in order, starting at `from`, and touches each value. Returns
+    /// the number read.
     fn scan(&self, from: &Key, count: usize) -> usize;
 
-    /// Writes memory out to tables. Compaction may go on after it.
+    /// Flushes the memtables. Compaction may continue afterwards.
     fn flush(&self);
 
-    /// Ends the store and releases its directory.
+    /// Closes the store and releases its directory.
     fn close(self: Box<Self>);
 }
 
@@ -97,7 +96,7 @@ mod tests {
     use crate::data::{Values, key};
 
     #[test]
-    fn every_engine_does_what_the_face_says() {
+    fn every_engine_implements_the_interface() {
         let values = Values::new(100);
         for name in NAMES {
             let dir =
@@ -118,12 +117,12 @@ mod tests {
             let mut value_of_77 = vec![0; 100];
             values.fill(77, &mut value_of_77);
             for _ in 0..2 {
-                let mut right = false;
+                let mut is_correct = false;
                 assert!(
-                    store.get(&key(77), &mut |found| right = values.is_of(77, found)),
+                    store.get(&key(77), &mut |found| is_correct = values.is_value_of(77, found)),
                     "{name}"
                 );
-                assert!(right && !store.get(&key(1_000), &mut |_| ()), "{name}");
+                assert!(is_correct && !store.get(&key(1_000), &mut |_| ()), "{name}");
                 assert_eq!(store.replace(&key(77), &value_of_77, Ack::Written), Some(77), "{name}");
                 assert_eq!(store.scan(&[0; 16], 2_000), 1_000, "{name}");
                 assert_eq!(store.scan(&[0; 16], 30), 30, "{name}");

@@ -1,37 +1,37 @@
-//! What was measured so far, kept in a file: runs take an hour of an idle machine, so they may be
-//! interrupted and gone on with. One line for each outcome, written when an engine has gone through all
-//! rows of a data set; a line cut off by an interruption is of an engine that is measured again.
+//! A file of results so far, so that a benchmark, which needs an idle machine for an hour, can be
+//! interrupted and resumed. It has one line per outcome, written when an engine has finished all
+//! rows of a data set. If an interruption truncates the lines, that engine is measured again.
 
 use crate::report::Entry;
 use std::fs::OpenOptions;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-/// What one row measured, as a line.
-pub trait Line: Clone {
-    /// One line, its fields separated by tabs.
+/// The result of one workload (a row of the result table), stored as a line of text.
+pub trait JournalLine: Clone {
+    /// Formats the result as tab-separated fields.
     fn line(&self) -> String;
 
-    /// Reads such a line; `None` for any other text.
+    /// Parses the output of [`Self::line`]. Returns `None` for any other text.
     fn parse(line: &str) -> Option<Self>;
 
-    /// The name of the row: that of the data set, a colon, what was measured.
+    /// Returns the row's name: the data set, a colon and the workload.
     fn row(&self) -> &str;
 }
 
 /// Marks that the lines of one engine and data set are complete.
 const COMPLETE: &str = "complete";
 
-/// The file and what it held at the start.
+/// The journal file, and its contents when it was opened.
 pub struct Journal<O> {
     path: PathBuf,
-    /// Run, engine and data set of everything measured.
+    /// The run, engine and data set of each complete measurement.
     done: Vec<(u32, String, String)>,
     entries: Vec<Entry<O>>,
 }
 
-impl<O: Line> Journal<O> {
-    /// Reads the file; a missing one is empty.
+impl<O: JournalLine> Journal<O> {
+    /// Reads the journal. A missing file counts as empty.
     pub fn open(path: &Path) -> Result<Self, String> {
         let text = match std::fs::read_to_string(path) {
             Ok(text) => text,
@@ -39,34 +39,34 @@ impl<O: Line> Journal<O> {
             Err(error) => return Err(format!("{}: {error}", path.display())),
         };
         let mut journal = Self { path: path.into(), done: Vec::new(), entries: Vec::new() };
-        let mut open = Vec::new();
+        let mut pending = Vec::new();
         for line in text.lines() {
             let Some((run, engine, rest)) = fields(line) else { continue };
             if let Some(set) = rest.strip_prefix(COMPLETE) {
                 journal.done.push((run, engine.clone(), set.trim().to_string()));
-                let mine = |e: &Entry<O>| e.run == run && e.engine == engine;
-                journal.entries.extend(open.extract_if(.., |e| mine(e)));
+                let is_match = |e: &Entry<O>| e.run == run && e.engine == engine;
+                journal.entries.extend(pending.extract_if(.., |e| is_match(e)));
             } else if let Some(outcome) = O::parse(rest) {
-                open.push(Entry { run, engine, outcome });
+                pending.push(Entry { run, engine, outcome });
             }
         }
         Ok(journal)
     }
 
-    /// What was measured of an engine, a run and a data set; none if it is still to be done.
+    /// Returns the stored results for a run, engine and data set, if they are complete.
     pub fn measured(&self, run: u32, engine: &str, set: &str) -> Option<Vec<Entry<O>>> {
         let key = (run, engine.to_string(), set.to_string());
-        let head = format!("{set}: ");
-        let mine = |e: &&Entry<O>| {
-            e.run == run && e.engine == engine && e.outcome.row().starts_with(&head)
+        let prefix = format!("{set}: ");
+        let is_match = |e: &&Entry<O>| {
+            e.run == run && e.engine == engine && e.outcome.row().starts_with(&prefix)
         };
-        self.done.contains(&key).then(|| self.entries.iter().filter(mine).cloned().collect())
+        self.done.contains(&key).then(|| self.entries.iter().filter(is_match).cloned().collect())
     }
 
-    /// Adds what was just measured.
-    pub fn add(&self, run: u32, engine: &str, set: &str, all: &[O]) -> Result<(), String> {
+    /// Appends the results and marks them complete.
+    pub fn add(&self, run: u32, engine: &str, set: &str, outcomes: &[O]) -> Result<(), String> {
         let mut text = String::new();
-        for outcome in all {
+        for outcome in outcomes {
             text += &format!("{run}\t{engine}\t{}\n", outcome.line());
         }
         text += &format!("{run}\t{engine}\t{COMPLETE} {set}\n");
@@ -88,7 +88,7 @@ mod tests {
     use crate::rows::Outcome;
 
     #[test]
-    fn what_is_complete_is_not_measured_again() {
+    fn journal_resumes_only_complete_measurements() {
         let path =
             std::env::temp_dir().join(format!("kvasir-bench-journal-{}", std::process::id()));
         let _ = std::fs::remove_file(&path);
@@ -107,7 +107,7 @@ mod tests {
         journal.add(0, "a", "x", &[outcome("x: one"), outcome("x: two")]).unwrap();
         journal.add(0, "a", "x, LZ4", &[outcome("x, LZ4: one")]).unwrap();
         journal.add(1, "a", "x", &[outcome("x: one")]).unwrap();
-        // The next was interrupted while it was written.
+        // The next measurement was interrupted while it was being written.
         let text = std::fs::read_to_string(&path).unwrap();
         std::fs::write(&path, format!("{text}1\tb\t{}\n1\tb\tx: tw", outcome("x: one").line()))
             .unwrap();

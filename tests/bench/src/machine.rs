@@ -1,4 +1,4 @@
-//! What the figures were measured on, and what else the machine did meanwhile.
+//! Describes the benchmark machine and its background load.
 
 use std::path::Path;
 
@@ -19,41 +19,40 @@ pub fn load() -> String {
     read("/proc/loadavg").split_whitespace().take(3).collect::<Vec<_>>().join(" ")
 }
 
-/// The time of all processors since the machine started, in ticks.
+/// The time of all CPUs since boot, in ticks.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
-pub struct Ticks {
-    all: u64,
-    /// In which a virtual processor had work, and its host ran something else.
+pub struct CpuTicks {
+    total: u64,
+    /// Steal time: a virtual CPU had work, but its host ran something else.
     stolen: u64,
 }
 
-impl Ticks {
+impl CpuTicks {
     pub fn now() -> Self {
         Self::parse(&read("/proc/stat"))
     }
 
     fn parse(stat: &str) -> Self {
-        // The fields after the eighth, the time of guests, are also counted in the first two.
+        // The fields after the eighth are guest time, which the first two already include.
         let fields = stat.split_whitespace().skip(1).take(8);
         let ticks: Vec<u64> = fields.map_while(|field| field.parse().ok()).collect();
-        Self { all: ticks.iter().sum(), stolen: ticks.get(7).copied().unwrap_or(0) }
+        Self { total: ticks.iter().sum(), stolen: ticks.get(7).copied().unwrap_or(0) }
     }
 
-    /// The ticks between `before` and these.
     pub fn since(self, before: Self) -> Self {
         Self {
-            all: self.all.saturating_sub(before.all),
+            total: self.total.saturating_sub(before.total),
             stolen: self.stolen.saturating_sub(before.stolen),
         }
     }
 
-    /// No number where no tick passed.
+    /// Returns NaN if no tick has passed.
     pub fn percent_stolen(self) -> f64 {
-        100.0 * self.stolen as f64 / self.all as f64
+        100.0 * self.stolen as f64 / self.total as f64
     }
 }
 
-/// Processor, memory, kernel, and the file system of the run.
+/// Describes the CPU, memory, kernel and the file system of `dir`.
 pub fn describe(dir: &Path) -> String {
     let cores = std::thread::available_parallelism().map_or(0, usize::from);
     let memory = field("/proc/meminfo", "MemTotal");
@@ -68,7 +67,6 @@ pub fn describe(dir: &Path) -> String {
     )
 }
 
-/// The kind of file system that holds a directory.
 fn file_system(dir: &Path) -> String {
     let dir = dir.canonicalize().unwrap_or_else(|_| dir.to_path_buf());
     let mounts = read("/proc/self/mounts");
@@ -76,8 +74,8 @@ fn file_system(dir: &Path) -> String {
         let mut fields = line.split(' ').skip(1);
         Some((fields.next()?, fields.next()?))
     });
-    let holding = mounts.filter(|(point, _)| dir.starts_with(point));
-    holding.max_by_key(|(point, _)| point.len()).map_or("unknown", |(_, kind)| kind).to_string()
+    let containing = mounts.filter(|(point, _)| dir.starts_with(point));
+    containing.max_by_key(|(point, _)| point.len()).map_or("unknown", |(_, kind)| kind).to_string()
 }
 
 #[cfg(test)]
@@ -85,18 +83,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_machine_is_known() {
+    fn machine_description_is_complete() {
         let text = describe(&std::env::temp_dir());
         assert!(text.contains("Linux") && !text.contains("unknown"), "{text}");
         assert_eq!(load().split(' ').count(), 3);
-        assert!(Ticks::now().all > 0);
+        assert!(CpuTicks::now().total > 0);
     }
 
     #[test]
-    fn stolen_time_is_a_part_of_what_passed_meanwhile() {
-        let before = Ticks::parse("cpu  100 0 50 800 10 0 10 30 7 0\ncpu0 1 1 1 1 1 1 1 1 1 1\n");
-        let after = Ticks::parse("cpu  150 0 70 900 10 0 20 50 47 0\ncpu0 2 2 2 2 2 2 2 2 2 2\n");
+    fn steal_time_is_share_of_elapsed_ticks() {
+        let before =
+            CpuTicks::parse("cpu  100 0 50 800 10 0 10 30 7 0\ncpu0 1 1 1 1 1 1 1 1 1 1\n");
+        let after =
+            CpuTicks::parse("cpu  150 0 70 900 10 0 20 50 47 0\ncpu0 2 2 2 2 2 2 2 2 2 2\n");
         assert_eq!(after.since(before).percent_stolen(), 10.0);
-        assert!(Ticks::parse("").percent_stolen().is_nan());
+        assert!(CpuTicks::parse("").percent_stolen().is_nan());
     }
 }

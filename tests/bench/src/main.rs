@@ -1,9 +1,10 @@
-//! Kvasir's storage engine, RocksDB and fjall, side by side: same machine, same data, same settings,
-//! same durability in each row, one process for each engine and run, the order rotated. With `cluster` as
-//! its first word: three nodes of Kvasir beside three of etcd.
+//! Benchmarks Kvasir's storage engine against RocksDB and fjall. Each row of the result table is
+//! one workload, run with the same machine, data, settings and durability for every engine. Each
+//! engine gets a new process per repetition (`--runs`), and the order of the engines rotates. The
+//! `cluster` subcommand compares three Kvasir nodes with three etcd nodes.
 //!
-//! `--quick` is one run over little data, for those who work on the engine; without it the table of
-//! docs/benchmarks.md is made. `--help` names the rest.
+//! `--quick` is a single run on a small data set, for engine development. Without it, the program
+//! produces the table in docs/benchmarks.md. See `--help` for the other options.
 
 mod cluster;
 mod data;
@@ -15,9 +16,9 @@ mod report;
 mod rows;
 
 use engine::Settings;
-use journal::{Journal, Line};
+use journal::{Journal, JournalLine};
 use report::{Entry, Report};
-use rows::{Outcome, Rows, Scale};
+use rows::{Outcome, RowSelection, Scale};
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
@@ -37,8 +38,8 @@ kvasir-bench: storage engines side by side
 const SETTINGS: Settings =
     Settings { cache_bytes: 64 << 20, memtable_bytes: 32 << 20, lz4: false, buffered: false };
 
-/// Every data set; the first is that of `--quick`.
-const SETS: &[Scale] = &[
+/// All data sets. `--quick` uses the first.
+const DATA_SETS: &[Scale] = &[
     Scale {
         name: "300 k x 200 B",
         keys: 300_000,
@@ -46,7 +47,7 @@ const SETS: &[Scale] = &[
         operations: 300_000,
         unflushed: 50_000,
         seconds: 3,
-        rows: Rows::All,
+        rows: RowSelection::All,
         settings: Settings { cache_bytes: 20 << 20, memtable_bytes: 16 << 20, ..SETTINGS },
     },
     Scale {
@@ -56,7 +57,7 @@ const SETS: &[Scale] = &[
         operations: 1_000_000,
         unflushed: 100_000,
         seconds: 5,
-        rows: Rows::All,
+        rows: RowSelection::All,
         settings: SETTINGS,
     },
     Scale {
@@ -66,7 +67,7 @@ const SETS: &[Scale] = &[
         operations: 1_000_000,
         unflushed: 0,
         seconds: 5,
-        rows: Rows::Few,
+        rows: RowSelection::Few,
         settings: Settings { lz4: true, ..SETTINGS },
     },
     Scale {
@@ -76,35 +77,35 @@ const SETS: &[Scale] = &[
         operations: 1_000_000,
         unflushed: 0,
         seconds: 8,
-        rows: Rows::Larger,
+        rows: RowSelection::LargerThanCache,
         settings: SETTINGS,
     },
 ];
 
-/// What the command line says.
-struct Wish {
-    sets: Vec<Scale>,
+struct Options {
+    data_sets: Vec<Scale>,
     runs: u32,
     engines: Vec<String>,
-    rows: String,
+    row_filter: String,
     dir: PathBuf,
     out: Option<PathBuf>,
     journal: Option<PathBuf>,
     title: String,
     seed: u64,
-    /// This process measures one engine and prints lines.
+    /// If set, this process benchmarks the named engine and prints one line per row.
     child: Option<String>,
-    /// This process fills a log and waits to be killed.
+    /// If set, this process fills the named engine's log and waits to be killed, for the reopen
+    /// benchmark.
     fill: Option<String>,
 }
 
-impl Wish {
+impl Options {
     fn parse(mut args: impl Iterator<Item = String>) -> Result<Self, String> {
-        let mut wish = Wish {
-            sets: Vec::new(),
+        let mut options = Options {
+            data_sets: Vec::new(),
             runs: 0,
             engines: engine::NAMES.iter().map(|name| name.to_string()).collect(),
-            rows: String::new(),
+            row_filter: String::new(),
             dir: std::env::temp_dir(),
             out: None,
             journal: None,
@@ -114,116 +115,121 @@ impl Wish {
             fill: None,
         };
         let mut quick = false;
-        while let Some(word) = args.next() {
-            if word == "--quick" {
+        while let Some(arg) = args.next() {
+            if arg == "--quick" {
                 quick = true;
                 continue;
             }
-            let value =
-                args.next().ok_or_else(|| format!("{word} needs a value, or is unknown"))?;
-            match word.as_str() {
-                "--set" => wish.sets.push(set(&value)?),
-                "--runs" => wish.runs = value.parse().map_err(|_| format!("--runs {value}"))?,
-                "--seed" => wish.seed = value.parse().map_err(|_| format!("--seed {value}"))?,
-                "--engines" => wish.engines = known(&value)?,
-                "--rows" => wish.rows = value,
-                "--dir" => wish.dir = value.into(),
-                "--out" => wish.out = Some(value.into()),
-                "--journal" => wish.journal = Some(value.into()),
-                "--title" => wish.title = value,
-                "--child" => wish.child = Some(value),
-                "--fill" => wish.fill = Some(value),
+            let value = args.next().ok_or_else(|| format!("{arg} needs a value, or is unknown"))?;
+            match arg.as_str() {
+                "--set" => options.data_sets.push(set(&value)?),
+                "--runs" => options.runs = value.parse().map_err(|_| format!("--runs {value}"))?,
+                "--seed" => options.seed = value.parse().map_err(|_| format!("--seed {value}"))?,
+                "--engines" => options.engines = parse_engines(&value)?,
+                "--rows" => options.row_filter = value,
+                "--dir" => options.dir = value.into(),
+                "--out" => options.out = Some(value.into()),
+                "--journal" => options.journal = Some(value.into()),
+                "--title" => options.title = value,
+                "--child" => options.child = Some(value),
+                "--fill" => options.fill = Some(value),
                 other => return Err(format!("{other} is unknown")),
             }
         }
-        if wish.sets.is_empty() {
-            wish.sets = if quick { SETS[..1].to_vec() } else { SETS[1..].to_vec() };
+        if options.data_sets.is_empty() {
+            options.data_sets =
+                if quick { DATA_SETS[..1].to_vec() } else { DATA_SETS[1..].to_vec() };
         }
-        if wish.runs == 0 {
-            wish.runs = if quick { 1 } else { 5 };
+        if options.runs == 0 {
+            options.runs = if quick { 1 } else { 5 };
         }
-        Ok(wish)
+        Ok(options)
     }
 }
 
 fn set(name: &str) -> Result<Scale, String> {
-    let names: Vec<&str> = SETS.iter().map(|set| set.name).collect();
-    let found = SETS.iter().find(|set| set.name == name);
+    let names: Vec<&str> = DATA_SETS.iter().map(|set| set.name).collect();
+    let found = DATA_SETS.iter().find(|set| set.name == name);
     found.copied().ok_or_else(|| format!("no data set is called {name}; there are {names:?}"))
 }
 
-fn known(list: &str) -> Result<Vec<String>, String> {
-    let known = |name: &str| match engine::NAMES.contains(&name) {
+fn parse_engines(list: &str) -> Result<Vec<String>, String> {
+    let parse_engine = |name: &str| match engine::NAMES.contains(&name) {
         true => Ok(name.to_string()),
         false => Err(format!("no engine is called {name}; there are {:?}", engine::NAMES)),
     };
-    list.split(',').map(known).collect()
+    list.split(',').map(parse_engine).collect()
 }
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
-    if let Some(("cluster", args)) = args.split_first().map(|(word, rest)| (word.as_str(), rest)) {
-        return clusters(args);
+    if let Some(("cluster", args)) = args.split_first().map(|(arg, rest)| (arg.as_str(), rest)) {
+        return cluster_main(args);
     }
-    if args.iter().any(|word| word == "--help") {
+    if args.iter().any(|arg| arg == "--help") {
         println!("{HELP}");
         return ExitCode::SUCCESS;
     }
-    let wish = match Wish::parse(args.into_iter()) {
-        Ok(wish) => wish,
-        Err(wrong) => {
-            eprintln!("{wrong}\n{HELP}");
+    let options = match Options::parse(args.into_iter()) {
+        Ok(options) => options,
+        Err(error) => {
+            eprintln!("{error}\n{HELP}");
             return ExitCode::from(2);
         }
     };
-    if let Some(engine) = &wish.fill {
-        rows::fill(engine, wish.sets[0], &wish.dir);
+    if let Some(engine) = &options.fill {
+        rows::fill(engine, options.data_sets[0], &options.dir);
     }
-    if let Some(engine) = &wish.child {
+    if let Some(engine) = &options.child {
         let mut print = |outcome: Outcome| println!("{}", outcome.line());
-        rows::run(engine, wish.sets[0], &wish.dir, &wish.rows, wish.seed, &mut print);
+        rows::run(
+            engine,
+            options.data_sets[0],
+            &options.dir,
+            &options.row_filter,
+            options.seed,
+            &mut print,
+        );
         return ExitCode::SUCCESS;
     }
-    match side_by_side(&wish) {
+    match compare_engines(&options) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(wrong) => {
-            eprintln!("{wrong}");
+        Err(error) => {
+            eprintln!("{error}");
             ExitCode::FAILURE
         }
     }
 }
 
-/// Three nodes of each store.
-fn clusters(args: &[String]) -> ExitCode {
-    if args.iter().any(|word| word == "--help") {
+fn cluster_main(args: &[String]) -> ExitCode {
+    if args.iter().any(|arg| arg == "--help") {
         println!("{}", cluster::HELP);
         return ExitCode::SUCCESS;
     }
-    let Err((usage, wrong)) = cluster::main(args) else { return ExitCode::SUCCESS };
-    eprintln!("{wrong}");
+    let Err((usage, error)) = cluster::main(args) else { return ExitCode::SUCCESS };
+    eprintln!("{error}");
     if usage {
         eprintln!("{}", cluster::HELP);
     }
     ExitCode::from(if usage { 2 } else { 1 })
 }
 
-/// What went wrong with what.
-fn said(what: &str, error: std::io::Error) -> String {
-    format!("{what}: {error}")
+fn io_error(context: &str, error: std::io::Error) -> String {
+    format!("{context}: {error}")
 }
 
-/// Runs every engine of every run in a process of its own and prints the table.
-fn side_by_side(wish: &Wish) -> Result<(), String> {
-    // A directory of its own: it is removed at the end, and DIR may hold other things.
-    let dir = wish.dir.join(format!("kvasir-bench-{}", std::process::id()));
-    std::fs::create_dir_all(&dir).map_err(|e| said("the directory of the run", e))?;
+/// Benchmarks each engine in a child process per run and data set, and prints the table.
+fn compare_engines(options: &Options) -> Result<(), String> {
+    // Work in a subdirectory that is safe to remove, because `--dir` may hold other files.
+    let dir = options.dir.join(format!("kvasir-bench-{}", std::process::id()));
+    std::fs::create_dir_all(&dir).map_err(|e| io_error("the directory of the run", e))?;
     let (machine, before) = (machine::describe(&dir), machine::load());
     let (mut report, mut resumed) = (Report::default(), 0);
-    let journal = wish.journal.as_deref().map(Journal::open).transpose()?;
-    for run in 0..wish.runs {
-        for set in &wish.sets {
-            let mut engines = wish.engines.clone();
-            engines.rotate_left(run as usize % wish.engines.len());
+    let journal = options.journal.as_deref().map(Journal::open).transpose()?;
+    for run in 0..options.runs {
+        for set in &options.data_sets {
+            let mut engines = options.engines.clone();
+            engines.rotate_left(run as usize % options.engines.len());
             for engine in engines {
                 if let Some(earlier) =
                     journal.as_ref().and_then(|journal| journal.measured(run, &engine, set.name))
@@ -232,8 +238,8 @@ fn side_by_side(wish: &Wish) -> Result<(), String> {
                     earlier.into_iter().for_each(|entry| report.add(entry));
                     continue;
                 }
-                let seed = wish.seed + u64::from(run);
-                let outcomes = measured(wish, set, &engine, &dir.join(&engine), seed)?;
+                let seed = options.seed + u64::from(run);
+                let outcomes = measure_in_child(options, set, &engine, &dir.join(&engine), seed)?;
                 if let Some(journal) = &journal {
                     journal.add(run, &engine, set.name, &outcomes)?;
                 }
@@ -247,26 +253,27 @@ fn side_by_side(wish: &Wish) -> Result<(), String> {
             }
         }
     }
-    std::fs::remove_dir_all(&dir).map_err(|e| said("removing the directory", e))?;
-    let mut runs = if wish.runs == 1 { "1 run".into() } else { format!("{} runs", wish.runs) };
+    std::fs::remove_dir_all(&dir).map_err(|e| io_error("removing the directory", e))?;
+    let mut runs =
+        if options.runs == 1 { "1 run".into() } else { format!("{} runs", options.runs) };
     if resumed > 0 {
         runs += &format!(", {resumed} of their parts measured earlier");
     }
     let text = format!(
         "{}\n\n{machine}. {runs}. Load average before {before}, after {}.\n\n{}",
-        wish.title,
+        options.title,
         machine::load(),
-        report.markdown(&wish.engines)
+        report.markdown(&options.engines)
     );
     println!("{text}");
-    match &wish.out {
-        Some(file) => std::fs::write(file, text).map_err(|e| said("the table", e)),
+    match &options.out {
+        Some(file) => std::fs::write(file, text).map_err(|e| io_error("the table", e)),
         None => Ok(()),
     }
 }
 
-fn measured(
-    wish: &Wish,
+fn measure_in_child(
+    options: &Options,
     set: &Scale,
     engine: &str,
     dir: &Path,
@@ -274,7 +281,7 @@ fn measured(
 ) -> Result<Vec<Outcome>, String> {
     let program = std::env::current_exe().map_err(|e| e.to_string())?;
     let mut child = Command::new(program)
-        .args(["--child", engine, "--set", set.name, "--rows", &wish.rows])
+        .args(["--child", engine, "--set", set.name, "--rows", &options.row_filter])
         .args(["--seed", &seed.to_string(), "--dir"])
         .arg(dir)
         .stdout(Stdio::piped())
@@ -284,7 +291,7 @@ fn measured(
     let lines = BufReader::new(out).lines().map_while(Result::ok);
     let outcomes: Vec<Outcome> = lines.filter_map(|line| Outcome::parse(&line)).collect();
     let status = child.wait().map_err(|e| e.to_string())?;
-    // Left over only if the child failed.
+    // The directory only remains if the child failed.
     let _ = std::fs::remove_dir_all(dir);
     if !status.success() {
         return Err(format!("{engine} failed on {} ({status}); see above", set.name));
@@ -296,21 +303,24 @@ fn measured(
 mod tests {
     use super::*;
 
-    fn parse(words: &[&str]) -> Result<Wish, String> {
-        Wish::parse(words.iter().map(|word| word.to_string()))
+    fn parse(args: &[&str]) -> Result<Options, String> {
+        Options::parse(args.iter().map(|arg| arg.to_string()))
     }
 
     #[test]
-    fn the_command_line_is_read() {
-        let wish = parse(&["--quick", "--engines", "kvasir", "--rows", "load"]).unwrap();
-        assert_eq!((wish.runs, wish.sets.len(), wish.sets[0].keys), (1, 1, 300_000));
-        assert_eq!((wish.engines.len(), wish.rows.as_str()), (1, "load"));
-        let wish = parse(&[]).unwrap();
-        assert_eq!((wish.runs, wish.sets.len()), (5, 3));
-        for wrong in
+    fn command_line_is_parsed() {
+        let options = parse(&["--quick", "--engines", "kvasir", "--rows", "load"]).unwrap();
+        assert_eq!(
+            (options.runs, options.data_sets.len(), options.data_sets[0].keys),
+            (1, 1, 300_000)
+        );
+        assert_eq!((options.engines.len(), options.row_filter.as_str()), (1, "load"));
+        let options = parse(&[]).unwrap();
+        assert_eq!((options.runs, options.data_sets.len()), (5, 3));
+        for invalid in
             [&["--engines", "postgres"][..], &["--set", "x"], &["--rows"], &["--what", "1"]]
         {
-            assert!(parse(wrong).is_err());
+            assert!(parse(invalid).is_err());
         }
     }
 }

@@ -1,46 +1,41 @@
-//! The figures of all runs as one text: ratios first, then what each engine needed.
+//! Formats the results of all runs: first the ratios, then each engine's costs.
 //!
-//! A ratio is Kvasir's rate divided by that of the better peer in the same run; the median, the least
-//! and the greatest of these are given, so that a figure of one lucky run shows as one.
+//! A ratio is Kvasir's rate divided by the rate of the best other engine (the peer) in the same
+//! run. The table shows the median, minimum and maximum, so that a single lucky run stands out.
 
 use crate::rows::{DURABLE, Outcome};
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-/// One outcome, of which engine and in which run.
 #[derive(Debug, Clone)]
 pub struct Entry<O = Outcome> {
-    /// Number of the run.
     pub run: u32,
-    /// Name of the engine.
     pub engine: String,
-    /// What it measured.
     pub outcome: O,
 }
 
-/// Every figure of a run.
 #[derive(Debug, Default)]
 pub struct Report {
     entries: Vec<Entry>,
 }
 
-/// The engine that the others are held against.
+/// The engine that the others are compared with.
 const OURS: &str = "kvasir";
 
-/// The middle figure, or the mean of the two in the middle.
-pub fn median(mut figures: Vec<f64>) -> Option<f64> {
-    figures.sort_by(f64::total_cmp);
-    let middle = figures.len().checked_sub(1)? / 2;
-    let (low, high) = (figures[middle], figures[figures.len() / 2]);
+/// Returns the median: the middle value, or the mean of the middle two.
+pub fn median(mut samples: Vec<f64>) -> Option<f64> {
+    samples.sort_by(f64::total_cmp);
+    let middle = samples.len().checked_sub(1)? / 2;
+    let (low, high) = (samples[middle], samples[samples.len() / 2]);
     Some((low + high) / 2.0)
 }
 
-/// `1234567.8` as `1,234,568`; below a hundred with decimals.
-pub fn grouped(figure: f64) -> String {
-    if figure < 100.0 {
-        return format!("{figure:.2}");
+/// Formats `1234567.8` as `1,234,568`. Values below 100 keep two decimals.
+pub fn format_number(value: f64) -> String {
+    if value < 100.0 {
+        return format!("{value:.2}");
     }
-    let digits = format!("{figure:.0}");
+    let digits = format!("{value:.0}");
     let mut out = String::new();
     for (at, digit) in digits.chars().enumerate() {
         if at > 0 && (digits.len() - at).is_multiple_of(3) {
@@ -51,8 +46,9 @@ pub fn grouped(figure: f64) -> String {
     out
 }
 
-/// With which rows the bytes that a row wrote are summed: those of its data set, since a large merge falls into one row or
-/// the next. Durable puts stand alone: they cost a page for each sync, and a faster engine does more of them.
+/// Returns the group of rows over which write amplification is computed. Normally this is the whole
+/// data set, because a large compaction may fall into one row or the next. A row of durable puts is
+/// its own group, because each sync costs a page and a faster engine syncs more often.
 fn group_of(row: &str) -> &str {
     match row.split_once(": ") {
         Some((set, name)) if !name.starts_with(DURABLE) => set,
@@ -61,12 +57,11 @@ fn group_of(row: &str) -> &str {
 }
 
 impl Report {
-    /// Adds an outcome.
     pub fn add(&mut self, entry: Entry) {
         self.entries.push(entry);
     }
 
-    /// Rows in the order in which they first came.
+    /// Returns the row names in order of first appearance.
     fn rows(&self) -> Vec<&str> {
         let mut rows: Vec<&str> = Vec::new();
         for entry in &self.entries {
@@ -77,47 +72,47 @@ impl Report {
         rows
     }
 
-    fn figures(&self, row: &str, engine: &str, of: impl Fn(&Outcome) -> f64) -> Vec<f64> {
-        let mine = |e: &&Entry| e.outcome.row == row && e.engine == engine;
-        self.entries.iter().filter(mine).map(|e| of(&e.outcome)).collect()
+    fn samples(&self, row: &str, engine: &str, metric: impl Fn(&Outcome) -> f64) -> Vec<f64> {
+        let is_match = |e: &&Entry| e.outcome.row == row && e.engine == engine;
+        self.entries.iter().filter(is_match).map(|e| metric(&e.outcome)).collect()
     }
 
-    /// Ratios of a row, one for each run in which Kvasir and a peer were measured.
+    /// Returns a row's ratio for each run in which both Kvasir and a peer were measured.
     fn ratios(&self, row: &str) -> Vec<f64> {
-        let runs = self.entries.iter().map(|e| e.run).max().unwrap_or(0);
-        let of_run = |run: u32| {
-            let here = || self.entries.iter().filter(move |e| e.run == run && e.outcome.row == row);
-            let ours = here().find(|e| e.engine == OURS)?.outcome.rate;
-            let peers = here().filter(|e| e.engine != OURS).map(|e| e.outcome.rate);
+        let last_run = self.entries.iter().map(|e| e.run).max().unwrap_or(0);
+        let ratio_in_run = |run: u32| {
+            let run_entries =
+                || self.entries.iter().filter(move |e| e.run == run && e.outcome.row == row);
+            let ours = run_entries().find(|e| e.engine == OURS)?.outcome.rate;
+            let peers = run_entries().filter(|e| e.engine != OURS).map(|e| e.outcome.rate);
             Some(ours / peers.max_by(f64::total_cmp)?)
         };
-        (0..=runs).filter_map(of_run).collect()
+        (0..=last_run).filter_map(ratio_in_run).collect()
     }
 
-    /// The table in Markdown.
     pub fn markdown(&self, engines: &[String]) -> String {
         let mut out = String::new();
-        self.rates(engines, &mut out);
-        self.written(engines, &mut out);
-        self.costs(engines, &mut out);
+        self.write_rates(engines, &mut out);
+        self.write_amplification(engines, &mut out);
+        self.write_costs(engines, &mut out);
         out
     }
 
-    fn rates(&self, engines: &[String], out: &mut String) {
-        let heads: Vec<String> = engines.iter().map(|e| format!("{e}, op/s")).collect();
-        let _ = writeln!(out, "| row | {} | ratio to the better peer |", heads.join(" | "));
+    fn write_rates(&self, engines: &[String], out: &mut String) {
+        let headers: Vec<String> = engines.iter().map(|e| format!("{e}, op/s")).collect();
+        let _ = writeln!(out, "| row | {} | ratio to the better peer |", headers.join(" | "));
         let _ = writeln!(out, "|---|{}---|", "---:|".repeat(engines.len()));
         for row in self.rows() {
             let rate = |engine: &String| {
-                median(self.figures(row, engine, |o| o.rate)).map_or("-".into(), grouped)
+                median(self.samples(row, engine, |o| o.rate)).map_or("-".into(), format_number)
             };
             let rates: Vec<String> = engines.iter().map(rate).collect();
             let ratios = self.ratios(row);
-            let least = ratios.iter().copied().min_by(f64::total_cmp);
-            let most = ratios.iter().copied().max_by(f64::total_cmp);
-            let ratio = match (median(ratios), least, most) {
-                (Some(middle), Some(least), Some(most)) => {
-                    format!("{middle:.2} ({least:.2} to {most:.2})")
+            let min = ratios.iter().copied().min_by(f64::total_cmp);
+            let max = ratios.iter().copied().max_by(f64::total_cmp);
+            let ratio = match (median(ratios), min, max) {
+                (Some(middle), Some(min), Some(max)) => {
+                    format!("{middle:.2} ({min:.2} to {max:.2})")
                 }
                 _ => "-".into(),
             };
@@ -125,7 +120,7 @@ impl Report {
         }
     }
 
-    /// Bytes that went to the disk for a byte put, over all rows of a group, for each run.
+    /// Returns the bytes written to disk per byte put, over all rows of a group, for each run.
     fn to_disk(&self, group: &str, engine: &str) -> Vec<f64> {
         let mut runs = BTreeMap::<u32, (f64, f64)>::new();
         for Entry { run, outcome, .. } in self.entries.iter().filter(|e| e.engine == engine) {
@@ -138,7 +133,7 @@ impl Report {
         runs.into_values().map(|(written, puts)| written / puts).collect()
     }
 
-    fn written(&self, engines: &[String], out: &mut String) {
+    fn write_amplification(&self, engines: &[String], out: &mut String) {
         let mut groups: Vec<&str> = Vec::new();
         for entry in self.entries.iter().filter(|entry| entry.outcome.puts > 0) {
             if !groups.contains(&group_of(&entry.outcome.row)) {
@@ -151,14 +146,15 @@ impl Report {
         let _ = writeln!(out, "\n| bytes to disk for a byte put | {} |", engines.join(" | "));
         let _ = writeln!(out, "|---|{}", "---:|".repeat(engines.len()));
         for group in groups {
-            let cell =
-                |engine: &String| median(self.to_disk(group, engine)).map_or("-".into(), grouped);
+            let cell = |engine: &String| {
+                median(self.to_disk(group, engine)).map_or("-".into(), format_number)
+            };
             let cells: Vec<String> = engines.iter().map(cell).collect();
             let _ = writeln!(out, "| {group} | {} |", cells.join(" | "));
         }
     }
 
-    fn costs(&self, engines: &[String], out: &mut String) {
+    fn write_costs(&self, engines: &[String], out: &mut String) {
         let _ = writeln!(
             out,
             "\n| row | engine | p50 µs | p99 µs | p99.9 µs | CPU µs/op | RSS MB | disk MB | written/put | to disk/put |"
@@ -166,16 +162,17 @@ impl Report {
         let _ = writeln!(out, "|---|---|---:|---:|---:|---:|---:|---:|---:|---:|");
         for row in self.rows() {
             for engine in engines {
-                let middle = |of: fn(&Outcome) -> f64| median(self.figures(row, engine, of));
-                let Some(resident) = middle(|o| o.resident as f64 / 1e6) else { continue };
-                let cell = |of: fn(&Outcome) -> f64| middle(of).unwrap_or(0.0);
+                let median_of =
+                    |metric: fn(&Outcome) -> f64| median(self.samples(row, engine, metric));
+                let Some(resident) = median_of(|o| o.resident as f64 / 1e6) else { continue };
+                let cell = |metric: fn(&Outcome) -> f64| median_of(metric).unwrap_or(0.0);
                 let (p50, p99) = (cell(|o| o.micros[0]), cell(|o| o.micros[1]));
                 let (p999, cpu) = (cell(|o| o.micros[2]), cell(|o| o.cpu));
                 let disk = cell(|o| o.disk as f64 / 1e6);
                 let written = [cell(|o| o.amplification[0]), cell(|o| o.amplification[1])];
-                let [written, to_disk] = written.map(|figure| match figure {
+                let [written, to_disk] = written.map(|value| match value {
                     0.0 => "-".to_string(),
-                    figure => format!("{figure:.2}"),
+                    value => format!("{value:.2}"),
                 });
                 let _ = writeln!(
                     out,
@@ -205,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ratio_is_to_the_better_peer_of_the_same_run() {
+    fn ratio_uses_best_peer_of_same_run() {
         let mut report = Report::default();
         for (run, rates) in [[100.0, 50.0, 200.0], [300.0, 100.0, 20.0], [120.0, 100.0, 80.0]]
             .into_iter()
@@ -226,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_peer_there_is_no_ratio() {
+    fn ratio_is_omitted_without_a_peer() {
         let mut report = Report::default();
         report.add(entry(0, "kvasir", 1_234_567.0));
         let text = report.markdown(&["kvasir".to_string()]);
@@ -235,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_written_are_summed_over_the_rows_of_a_set_by_their_puts() {
+    fn write_amplification_is_weighted_by_puts() {
         let mut report = Report::default();
         let rows = [("s: load", 300, 2.0), ("s: get", 0, 0.0), ("s: mix", 100, 10.0)];
         for (row, puts, to_disk) in rows.into_iter().chain([("s: durable put, 1 writer", 50, 20.0)])

@@ -1,10 +1,11 @@
-//! The load generator as a client pod: runs sessions against a Service until it is told to stop, then reads
-//! every key back and lets the checker judge the whole history.
+//! The load generator as a client pod. It runs sessions against a Service until it is stopped, then
+//! reads every key back and checks the whole history.
 //!
-//! `run` is the pod's process; the other words are started in the same pod by `kubectl exec` and speak
-//! to it through files in a control directory, since an image that holds one binary has no shell and no port.
-//! Invariant: a history is judged by the process that recorded it, so nothing is lost on the way. `judge` may
-//! be asked again later: the keys are read again and everything is judged anew.
+//! `run` is the pod's main process. The other subcommands are started in the same pod by `kubectl
+//! exec`. They communicate with `run` through files in a control directory, because an image with a
+//! single binary has no shell and no port. The process that recorded a history also checks it, so
+//! nothing is lost in transit. `judge` can be repeated, and each time reads and checks all keys
+//! again.
 
 use std::cell::Cell;
 use std::fs;
@@ -14,31 +15,33 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Parser, Subcommand};
-use kvasir_tests::check::{Demand, Evidence, judge as judge_all};
-use kvasir_tests::load::run::Aim;
-use kvasir_tests::load::{Clock, HttpClient, Patient, PatientDial, Plan, Recorder, RedisClient};
-use kvasir_tests::load::{drive_while, fill, settle_patiently};
+use kvasir_tests::check::{Evidence, MinimumActivity, evaluate};
+use kvasir_tests::load::run::LoadTarget;
+use kvasir_tests::load::{
+    Clock, HttpClient, Plan, Recorder, RedisClient, RetryingClient, RetryingDial,
+};
+use kvasir_tests::load::{drive_while, fill, read_final_state_with_retries};
 use kvasir_tests::process;
 use serde_json::{Value, json};
 
-/// How often files are looked at.
-const LOOK: Duration = Duration::from_millis(200);
-/// The time over which it is told how long operations take, in milliseconds.
-const LATELY_MS: u64 = 10_000;
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The window over which latency is reported.
+const LATENCY_WINDOW_MS: u64 = 10_000;
 
 #[derive(Parser)]
 #[command(name = "kvasir-load", about = "Load with a recorded and judged history.")]
 struct Arguments {
-    /// Where `run` and the other words meet.
+    /// Directory through which the other subcommands talk to `run`
     #[arg(long, default_value = "/tmp", global = true)]
     control: PathBuf,
     #[command(subcommand)]
-    word: Word,
+    word: LoadCommand,
 }
 
 #[derive(Subcommand)]
-enum Word {
-    /// Writes every key once, then runs sessions until `judge` comes or the operations are used up
+enum LoadCommand {
+    /// Writes every key once, then runs sessions until `judge` is called or the operations are used
+    /// up
     Run(Run),
     /// Sends one Redis command over TLS and prints the replies
     Redis {
@@ -46,19 +49,20 @@ enum Word {
         url: String,
         command: Vec<String>,
     },
-    /// Prints how far the run is, as JSON
+    /// Prints the progress of the run as JSON
     Progress,
-    /// Has the sessions ask again for what was refused, until its deadline, or no longer
+    /// Sets whether sessions retry rejected requests until their deadline
     Repeat {
-        /// `on` or `off`, which it is at first
+        /// `on` or `off` (the initial state)
         #[arg(value_parser = clap::builder::BoolishValueParser::new(), action = clap::ArgAction::Set)]
         on: bool,
     },
-    /// Ends the sessions, reads every key and judges; prints a report and fails when a rule is broken
+    /// Ends the sessions, reads every key and checks the history; prints a report and fails on a
+    /// violation
     Judge {
-        /// Seconds until the judgement must be there
+        /// Seconds to wait for the report
         #[arg(long, default_value_t = 300)]
-        patience: u64,
+        timeout: u64,
     },
 }
 
@@ -70,7 +74,7 @@ struct Run {
     /// Distinct keys, each written at least once
     #[arg(long, default_value_t = 10_000)]
     keys: u32,
-    /// Sessions at a time
+    /// Concurrent sessions
     #[arg(long, default_value_t = 8)]
     clients: u32,
     /// Operations of each session after the first writes
@@ -82,38 +86,36 @@ struct Run {
     /// Bytes added to each value
     #[arg(long, default_value_t = 100)]
     padding: usize,
-    /// Fewest operations that must have been acknowledged, in percent
+    /// Minimum share of acknowledged operations, in percent
     #[arg(long, default_value_t = 80)]
     ok_percent: usize,
     /// Seed of all choices
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// `r` and `w` of all operations. A local one is judged by what the nodes of one data center owe: name
-    /// servers of one
+    /// `r` and `w` of all operations. With a local level, list only the servers of one data center
     #[arg(long, default_value = "quorum")]
     level: String,
-    /// Only owners count, and what a read owes to what was acknowledged and shown before it is judged
+    /// Use strict quorums, and check each read against earlier acknowledged writes and reads
     #[arg(long)]
     strict: bool,
-    /// Different nodes that each acknowledged write must name
+    /// Distinct nodes that each acknowledged write must list
     #[arg(long, default_value_t = 2)]
     acks: usize,
 }
 
-/// The files of the control directory.
-struct Control(PathBuf);
+struct ControlDir(PathBuf);
 
-impl Control {
+impl ControlDir {
     fn progress(&self) -> PathBuf {
         self.0.join("progress.json")
     }
 
-    /// Holds the number of the judgement that is wanted.
-    fn wanted(&self) -> PathBuf {
+    /// The file with the number of the requested report.
+    fn requested(&self) -> PathBuf {
         self.0.join("wanted")
     }
 
-    /// Is there while refusals are repeated.
+    /// This file exists while rejected requests are retried.
     fn repeat(&self) -> PathBuf {
         self.0.join("repeat")
     }
@@ -122,12 +124,12 @@ impl Control {
         self.0.join(format!("report-{number}.json"))
     }
 
-    fn wanted_number(&self) -> u64 {
-        fs::read_to_string(self.wanted()).ok().and_then(|n| n.trim().parse().ok()).unwrap_or(0)
+    fn requested_report(&self) -> u64 {
+        fs::read_to_string(self.requested()).ok().and_then(|n| n.trim().parse().ok()).unwrap_or(0)
     }
 }
 
-/// A file that readers see whole or not at all.
+/// Writes a file atomically.
 fn publish(path: &Path, text: &str) {
     let new = path.with_extension("new");
     let done = fs::write(&new, text).and_then(|()| fs::rename(&new, path));
@@ -138,11 +140,11 @@ fn publish(path: &Path, text: &str) {
 
 fn main() -> ExitCode {
     let Arguments { control, word } = Arguments::parse();
-    let control = Control(control);
+    let control = ControlDir(control);
     match word {
-        Word::Run(run) => process::run(load(run, control)),
-        Word::Redis { url, command } => process::run(redis(url, command)),
-        Word::Progress => match fs::read_to_string(control.progress()) {
+        LoadCommand::Run(run) => process::run(load(run, control)),
+        LoadCommand::Redis { url, command } => process::run(redis(url, command)),
+        LoadCommand::Progress => match fs::read_to_string(control.progress()) {
             Ok(text) => {
                 println!("{text}");
                 ExitCode::SUCCESS
@@ -152,7 +154,7 @@ fn main() -> ExitCode {
                 ExitCode::FAILURE
             }
         },
-        Word::Repeat { on } => {
+        LoadCommand::Repeat { on } => {
             if on {
                 publish(&control.repeat(), "");
             } else {
@@ -161,27 +163,27 @@ fn main() -> ExitCode {
             }
             ExitCode::SUCCESS
         }
-        Word::Judge { patience } => judge(&control, Duration::from_secs(patience)),
+        LoadCommand::Judge { timeout } => request_report(&control, Duration::from_secs(timeout)),
     }
 }
 
-fn judge(control: &Control, patience: Duration) -> ExitCode {
-    let number = control.wanted_number() + 1;
-    publish(&control.wanted(), &number.to_string());
-    let begun = Instant::now();
-    while begun.elapsed() < patience {
+fn request_report(control: &ControlDir, timeout: Duration) -> ExitCode {
+    let number = control.requested_report() + 1;
+    publish(&control.requested(), &number.to_string());
+    let started = Instant::now();
+    while started.elapsed() < timeout {
         if let Ok(text) = fs::read_to_string(control.report(number)) {
             println!("{text}");
             let report: Value = serde_json::from_str(&text).expect("the report is JSON");
             return ExitCode::from(u8::from(report["violations"] != json!([])));
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
-    eprintln!("no judgement within {patience:?}: see the log of this pod");
+    eprintln!("no judgement within {timeout:?}: see the log of this pod");
     ExitCode::FAILURE
 }
 
-async fn load(run: Run, control: Control) -> ExitCode {
+async fn load(run: Run, control: ControlDir) -> ExitCode {
     let plan = Plan {
         seed: run.seed,
         clients: run.clients,
@@ -192,7 +194,7 @@ async fn load(run: Run, control: Control) -> ExitCode {
         token_percent: 70,
         padding: run.padding,
     };
-    let aim = Aim {
+    let target = LoadTarget {
         servers: run
             .server
             .iter()
@@ -202,7 +204,7 @@ async fn load(run: Run, control: Control) -> ExitCode {
         query: if run.strict { "timeout=3s&sloppy=false" } else { "timeout=3s" }.to_string(),
         think_ms: run.think_ms,
     };
-    let demand = Demand {
+    let min_activity = MinimumActivity {
         operations: run.keys as usize,
         ok_percent: run.ok_percent,
         settled_keys: run.keys as usize,
@@ -210,21 +212,22 @@ async fn load(run: Run, control: Control) -> ExitCode {
     let control = Rc::new(control);
     let recorder = Recorder::new(Clock::start());
     let state = Rc::new(Cell::new("filling"));
-    tokio::task::spawn_local(tell(control.clone(), recorder.clone(), state.clone()));
+    tokio::task::spawn_local(report_progress(control.clone(), recorder.clone(), state.clone()));
 
-    sessions(&plan, &aim, &recorder, &control, false).await;
+    sessions(&plan, &target, &recorder, &control, false).await;
     state.set("running");
-    sessions(&plan, &aim, &recorder, &control, true).await;
+    sessions(&plan, &target, &recorder, &control, true).await;
     for number in 1.. {
         state.set("waiting");
-        while control.wanted_number() < number {
-            tokio::time::sleep(LOOK).await;
+        while control.requested_report() < number {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         state.set("judging");
-        settle_patiently(&plan, &aim, &client(&control), &recorder, 40).await;
+        read_final_state_with_retries(&plan, &target, &client(&control), &recorder, 40).await;
         let history = recorder.history();
         let (strict, acks) = (run.strict, run.acks);
-        let report = judge_all(&Evidence { strict, acks, ..Evidence::of(&history, demand) });
+        let report =
+            evaluate(&Evidence { strict, min_acks: acks, ..Evidence::new(&history, min_activity) });
         let violations: Vec<String> =
             report.violations.iter().take(20).map(ToString::to_string).collect();
         let [ok, refused, unknown] = report.outcomes;
@@ -240,18 +243,26 @@ async fn load(run: Run, control: Control) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// All sessions to their end: the first writes, or the mixed load until a judgement is wanted.
-async fn sessions(plan: &Plan, aim: &Aim, to: &Recorder, control: &Rc<Control>, mixed: bool) {
+/// Runs all sessions to completion. They write every key once or, if `mixed`, run the mixed load
+/// until a report is requested.
+async fn sessions(
+    plan: &Plan,
+    target: &LoadTarget,
+    recorder: &Recorder,
+    control: &Rc<ControlDir>,
+    mixed: bool,
+) {
     let mut tasks = Vec::new();
     for session in 0..plan.clients {
-        let (plan, aim, to, control) = (plan.clone(), aim.clone(), to.clone(), control.clone());
+        let (plan, target, recorder, control) =
+            (plan.clone(), target.clone(), recorder.clone(), control.clone());
         tasks.push(tokio::task::spawn_local(async move {
             let http = client(&control);
             if mixed {
-                let go_on = || control.wanted_number() == 0;
-                drive_while(&plan, session, &aim, &http, &to, &go_on).await;
+                let keep_running = || control.requested_report() == 0;
+                drive_while(&plan, session, &target, &http, &recorder, &keep_running).await;
             } else {
-                fill(&plan, session, &aim, &http, &to).await;
+                fill(&plan, session, &target, &http, &recorder).await;
             }
         }));
     }
@@ -260,11 +271,11 @@ async fn sessions(plan: &Plan, aim: &Aim, to: &Recorder, control: &Rc<Control>, 
     }
 }
 
-/// What requests ask for as their deadline (`timeout=3s`).
+/// The deadline that requests carry (`timeout=3s`).
 const DEADLINE_MS: u64 = 3_000;
 
-fn dial() -> Rc<PatientDial> {
-    Rc::new(PatientDial { ca: std::env::var_os("KVASIR_CA").map(PathBuf::from) })
+fn dial() -> Rc<RetryingDial> {
+    Rc::new(RetryingDial { ca: std::env::var_os("KVASIR_CA").map(PathBuf::from) })
 }
 
 async fn redis(url: String, command: Vec<String>) -> ExitCode {
@@ -276,36 +287,44 @@ async fn redis(url: String, command: Vec<String>) -> ExitCode {
     let commands: Vec<Vec<_>> = auth
         .into_iter()
         .chain([command])
-        .map(|words| words.into_iter().map(Into::into).collect())
+        .map(|args| args.into_iter().map(Into::into).collect())
         .collect();
-    let replies = RedisClient::new(dial(), Duration::from_secs(10)).ask(server, &commands).await;
+    let replies = RedisClient::new(dial(), Duration::from_secs(10)).send(server, &commands).await;
     println!("{replies:?}");
     ExitCode::from(u8::from(replies.is_err()))
 }
 
-fn client(control: &Rc<Control>) -> Patient<HttpClient> {
+fn client(control: &Rc<ControlDir>) -> RetryingClient<HttpClient> {
     let token = std::env::var_os("KVASIR_TOKEN_FILE").map(PathBuf::from);
-    let by = HttpClient::new(dial(), Duration::from_secs(5)).with_token_file(token);
+    let inner = HttpClient::new(dial(), Duration::from_secs(5)).with_token_file(token);
     let control = control.clone();
-    Patient { by, within_ms: DEADLINE_MS, is_told: Rc::new(move || control.repeat().exists()) }
+    RetryingClient {
+        inner,
+        deadline_ms: DEADLINE_MS,
+        retries_enabled: Rc::new(move || control.repeat().exists()),
+    }
 }
 
-/// Says how far the run is, in a file and on standard output.
-async fn tell(control: Rc<Control>, recorder: Recorder, state: Rc<Cell<&'static str>>) {
-    let mut said = String::new();
+/// Reports progress every second, to a file and to standard output.
+async fn report_progress(
+    control: Rc<ControlDir>,
+    recorder: Recorder,
+    state: Rc<Cell<&'static str>>,
+) {
+    let mut previous = String::new();
     loop {
         let (ended, failed) = (recorder.ended(), recorder.failed());
-        let took = |permille| recorder.took_lately(LATELY_MS, permille);
-        let told = json!({
+        let latency = |permille| recorder.recent_latency_ms(LATENCY_WINDOW_MS, permille);
+        let progress = json!({
             "state": state.get(), "operations": ended, "failed": failed,
-            "failedEarly": recorder.failed_within(DEADLINE_MS), "repeated": recorder.repeated(),
-            "p50Ms": took(500), "p99Ms": took(990),
+            "failedEarly": recorder.failed_within(DEADLINE_MS), "repeated": recorder.retried(),
+            "p50Ms": latency(500), "p99Ms": latency(990),
         });
-        let text = told.to_string();
+        let text = progress.to_string();
         publish(&control.progress(), &text);
-        if text != said {
+        if text != previous {
             println!("{text}");
-            said = text;
+            previous = text;
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
     }

@@ -1,5 +1,6 @@
-//! Writes to a store until its file system loses its power, and says on standard output what is begun
-//! and what is acknowledged. Arguments: directory, cycle, durability (`group`, `each` or `periodic`).
+//! Writes to a store until its file system loses power, and prints each operation when it starts
+//! and when it is acknowledged. Arguments: directory, cycle, durability (`group`, `each` or
+//! `periodic`).
 
 use std::io::Write;
 use std::path::Path;
@@ -8,10 +9,10 @@ use std::time::{Duration, Instant};
 
 use kvasir_storage::{Change, Durability, Store};
 use kvasir_tests::power::open;
-use kvasir_tests::power::script::{Line, Operation, WRITERS};
+use kvasir_tests::power::script::{Operation, ProgressLine, WRITERS};
 
-fn say(line: Line) {
-    // One write for one line: the pipe keeps it whole. If nobody listens the test is over.
+fn print_line(line: ProgressLine) {
+    // Use one write call per line, which a pipe keeps atomic. A closed pipe ends the test.
     if std::io::stdout().lock().write_all(line.text().as_bytes()).is_err() {
         std::process::exit(0);
     }
@@ -19,12 +20,12 @@ fn say(line: Line) {
 
 fn write(store: &Store, cycle: u64, writer: u64, durability: Durability) {
     for step in 0.. {
-        let operation = Operation::of(cycle, writer, step);
-        say(Line::Begun(operation));
+        let operation = Operation::new(cycle, writer, step);
+        print_line(ProgressLine::Begun(operation));
         let change = operation.value().map_or(Change::Erase, |value| Change::Put(value.into()));
         let update = store.update(&operation.key(), durability, |_| (change, ()));
         match update.wait().and_then(|applied| applied.durable.wait()) {
-            Ok(()) => say(Line::Acknowledged(operation)),
+            Ok(()) => print_line(ProgressLine::Acknowledged(operation)),
             Err(_) => return,
         }
     }
@@ -43,7 +44,7 @@ fn main() {
         _ => Durability::Periodic,
     };
     let store = open(Path::new(dir), cycle, 2);
-    let (begun, over) = (Instant::now(), AtomicBool::new(false));
+    let (started, finished) = (Instant::now(), AtomicBool::new(false));
     std::thread::scope(|scope| {
         let writers: Vec<_> = (0..WRITERS)
             .map(|writer| {
@@ -54,13 +55,13 @@ fn main() {
             })
             .collect();
         let clock = scope.spawn(|| {
-            while !over.load(Ordering::Relaxed) {
-                store.tick(begun.elapsed().as_millis() as u64);
+            while !finished.load(Ordering::Relaxed) {
+                store.tick(started.elapsed().as_millis() as u64);
                 std::thread::sleep(Duration::from_millis(20));
             }
         });
         writers.into_iter().for_each(|writer| writer.join().expect("a writer ends"));
-        over.store(true, Ordering::Relaxed);
+        finished.store(true, Ordering::Relaxed);
         clock.join().expect("the clock ends");
     });
 }

@@ -1,60 +1,58 @@
-//! Bounds (I11): what a node holds stays under its caps at all times, and so does what answers carry.
+//! Bounds: a node's resource usage and the size of its responses always stay within their caps.
 //!
-//! Whoever runs the nodes measures them while the run goes on; here only the figures are judged.
+//! The harness samples the nodes during the run. This module only checks the samples.
 
 use std::collections::BTreeMap;
 
-use super::history::{History, Kind};
+use super::history::{History, OpKind};
 use super::rules::Violation;
 
-/// The longest token that a header carries.
+/// The longest causal context token that a header may carry.
 const TOKEN_MAX_BYTES: usize = 64 << 10;
-/// A key with so many siblings takes no further one from clients.
+/// Clients cannot add a sibling to a key that has this many.
 const SIBLINGS_MAX: usize = 100;
 
-/// One thing that a node holds, at one time.
+/// One node's usage of one resource at one time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Measured {
-    /// Which node.
+pub struct ResourceSample {
     pub host: usize,
-    pub what: &'static str,
-    /// How much there was.
-    pub held: u64,
-    /// How much there may be.
+    pub resource: &'static str,
+    pub used: u64,
     pub cap: u64,
 }
 
-/// Whatever was above its cap, at its worst, once for each node and thing.
-pub fn exceeded(measured: &[Measured]) -> Vec<Violation> {
-    let mut worst: BTreeMap<(usize, &str), Measured> = BTreeMap::new();
-    for one in measured.iter().filter(|one| one.held > one.cap) {
-        let known = worst.entry((one.host, one.what)).or_insert(*one);
-        if one.held > known.held {
-            *known = *one;
+/// Returns the worst sample above its cap for each node and resource.
+pub fn exceeded(samples: &[ResourceSample]) -> Vec<Violation> {
+    let mut worst: BTreeMap<(usize, &str), ResourceSample> = BTreeMap::new();
+    for sample in samples.iter().filter(|sample| sample.used > sample.cap) {
+        let known = worst.entry((sample.host, sample.resource)).or_insert(*sample);
+        if sample.used > known.used {
+            *known = *sample;
         }
     }
     worst.into_values().map(Violation::Exceeded).collect()
 }
 
-/// Answers that carry more than an answer may: tokens, and siblings, of which a key has at most a hundred
-/// and those whose writes were under way when it reached them.
+/// Reports responses with an oversized token or too many siblings. A key has at most 100 siblings,
+/// plus those whose writes were in flight when it reached that limit.
 pub fn oversized(history: &History) -> Vec<Violation> {
     let mut writers: BTreeMap<&str, std::collections::BTreeSet<u32>> = BTreeMap::new();
-    for write in history.operations.iter().filter(|o| o.op != Kind::Get) {
+    for write in history.operations.iter().filter(|o| o.op != OpKind::Get) {
         writers.entry(&write.key).or_default().insert(write.client);
     }
-    let all = |key: &str| SIBLINGS_MAX + writers.get(key).map_or(0, |clients| clients.len());
-    let over = |what, held: usize, cap: usize| {
-        let (host, held, cap) = (usize::MAX, held as u64, cap as u64);
-        (held > cap).then_some(Measured { host, what, held, cap })
+    let sibling_cap =
+        |key: &str| SIBLINGS_MAX + writers.get(key).map_or(0, |clients| clients.len());
+    let over = |resource, used: usize, cap: usize| {
+        let (host, used, cap) = (usize::MAX, used as u64, cap as u64);
+        (used > cap).then_some(ResourceSample { host, resource, used, cap })
     };
-    let found: Vec<Measured> = history
+    let found: Vec<ResourceSample> = history
         .operations
         .iter()
         .flat_map(|o| {
             let token = o.token_returned.as_ref().map_or(0, String::len);
-            let shown = over("siblings of an answer", o.values.len(), all(&o.key));
-            [over("bytes of a token", token, TOKEN_MAX_BYTES), shown].into_iter().flatten()
+            let siblings = over("siblings of an answer", o.values.len(), sibling_cap(&o.key));
+            [over("bytes of a token", token, TOKEN_MAX_BYTES), siblings].into_iter().flatten()
         })
         .collect();
     exceeded(&found)
@@ -65,23 +63,23 @@ mod tests {
     use super::*;
     use crate::check::history::{Operation, Outcome};
 
-    fn held(host: usize, held: u64) -> Measured {
-        Measured { host, what: "bytes of hints", held, cap: 10 }
+    fn used(host: usize, used: u64) -> ResourceSample {
+        ResourceSample { host, resource: "bytes of hints", used, cap: 10 }
     }
 
     #[test]
-    fn the_worst_of_each_node_is_told_once() {
-        assert_eq!(exceeded(&[held(0, 10), held(1, 3)]), vec![]);
-        let found = exceeded(&[held(0, 11), held(0, 15), held(0, 12), held(1, 11)]);
-        assert_eq!(found, vec![Violation::Exceeded(held(0, 15)), Violation::Exceeded(held(1, 11))]);
+    fn exceeded_reports_worst_sample_per_node_once() {
+        assert_eq!(exceeded(&[used(0, 10), used(1, 3)]), vec![]);
+        let found = exceeded(&[used(0, 11), used(0, 15), used(0, 12), used(1, 11)]);
+        assert_eq!(found, vec![Violation::Exceeded(used(0, 15)), Violation::Exceeded(used(1, 11))]);
     }
 
     #[test]
-    fn answers_carry_no_more_than_they_may() {
+    fn oversized_responses_are_reported() {
         let read = |values: u64, token: usize| Operation {
             id: values,
             client: 0,
-            op: Kind::Get,
+            op: OpKind::Get,
             key: "k".into(),
             token_sent: None,
             token_returned: Some("t".repeat(token)),

@@ -1,87 +1,80 @@
-//! The history format: what a client asked, what it was told, and when.
+//! The history format: each client request, its response and its times.
 //!
-//! One JSON object a line, so that a history can be written while the run goes on and read by other tools.
+//! A history has one JSON object per line, so that it can be written during the run and read by
+//! other tools.
 
 use std::io::{self, BufRead, Write};
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-/// What was asked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Kind {
-    /// Store one value.
+pub enum OpKind {
     Put,
-    /// Read all siblings.
     Get,
-    /// Store a tombstone.
     Delete,
-    /// Say that the key ends soon, whatever it holds: from then on it may be gone.
+    /// Set a short TTL on the key, whatever its value. From then on the key may be gone.
     Expire,
 }
 
-/// What the client knows about the effect.
+/// The effect of an operation, as far as the client knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Outcome {
     /// Acknowledged.
     Ok,
-    /// Refused; the store promised that nothing was applied.
+    /// Rejected, with the guarantee that nothing was applied.
     Fail,
-    /// Neither: time-out, lost connection, quorum not reached.
+    /// Unknown, because of a timeout, a lost connection or a missed quorum.
     Unknown,
 }
 
-/// One client operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Operation {
-    /// Unique in the history; the id of the value when `op` is `put`.
+    /// Unique in the history. For a put, it is also the ID of the value.
     pub id: u64,
-    /// The client session that asked.
+    /// The client session that sent the request.
     pub client: u32,
-    /// What was asked.
-    pub op: Kind,
+    pub op: OpKind,
     pub key: String,
-    /// The token sent along, if any.
+    /// The causal context token of the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token_sent: Option<String>,
-    /// The token that came back, if any.
+    /// The causal context token of the response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token_returned: Option<String>,
     /// Value ids that a `get` returned.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub values: Vec<u64>,
-    /// Returned bodies that are no value of this history at all.
+    /// Returned bodies that match no value of this history.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub foreign: Vec<String>,
-    /// Node ids that were counted for a write, owners and stand-ins.
+    /// IDs of the nodes that acknowledged a write, both owners and fallback replicas.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub acks: Vec<String>,
-    /// The level asked for, such as `quorum`.
+    /// The requested consistency level, such as `quorum`.
     pub consistency: String,
-    /// The node that was asked.
+    /// The node that received the request.
     pub server: String,
     /// Start in milliseconds of the run's clock.
     pub start_ms: u64,
     /// End in milliseconds of the run's clock.
     pub end_ms: u64,
-    /// What the client knows about the effect.
     pub outcome: Outcome,
-    /// Status, stable code and words of an answer that says that something went wrong, such as
-    /// `503 quorum_not_reached: 1 of 2 required replicas answered`, or why no answer came; none where all went
-    /// well.
+    /// The status, code and message of an error response, such as `503 quorum_not_reached: 1 of 2
+    /// required replicas answered`, or the reason why no response came. `None` on success.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
-    /// A read made after faults were healed and repair had its time: the state to judge.
+    /// Whether this read came after faults were healed and repairs finished, so it shows the final
+    /// state.
     #[serde(default)]
     pub settled: bool,
 }
 
 impl Operation {
-    /// What was asked, when and where, and how it ended: for people who look for the cause.
-    pub fn failure(&self) -> String {
+    pub fn describe_failure(&self) -> String {
         let Self { id, op, key, server, outcome, start_ms, .. } = self;
         let (took, token) = (self.end_ms.saturating_sub(*start_ms), self.token_sent.is_some());
         let with = if token { "with" } else { "without" };
@@ -92,7 +85,6 @@ impl Operation {
     }
 }
 
-/// A whole run.
 #[derive(Clone, Debug, Default)]
 pub struct History {
     /// In the order in which the operations ended.
@@ -100,26 +92,24 @@ pub struct History {
 }
 
 impl Operation {
-    /// Whether it was under way in any of these periods.
+    /// Whether the operation was in flight during any of these periods.
     pub fn overlaps(&self, periods: &[std::ops::Range<u64>]) -> bool {
         periods.iter().any(|period| self.start_ms < period.end && period.start <= self.end_ms)
     }
 }
 
 impl History {
-    /// How many operations began in a span of the run's clock, and within how many milliseconds 99 of 100 of
-    /// them were answered.
+    /// Returns the number of operations that began in `span`, and their 99th percentile latency in
+    /// milliseconds.
     pub fn p99_ms(&self, span: Range<u64>) -> (usize, u64) {
-        let within = self.operations.iter().filter(|one| span.contains(&one.start_ms));
-        let mut took: Vec<u64> = within.map(|one| one.end_ms - one.start_ms).collect();
+        let within = self.operations.iter().filter(|operation| span.contains(&operation.start_ms));
+        let mut took: Vec<u64> =
+            within.map(|operation| operation.end_ms - operation.start_ms).collect();
         took.sort_unstable();
         (took.len(), took.get(took.len() * 99 / 100).copied().unwrap_or(0))
     }
 
     /// Writes one line per operation.
-    ///
-    /// # Errors
-    /// Those of the writer.
     pub fn write(&self, to: &mut impl Write) -> io::Result<()> {
         for operation in &self.operations {
             serde_json::to_writer(&mut *to, operation)?;
@@ -128,10 +118,8 @@ impl History {
         Ok(())
     }
 
-    /// Reads what [`History::write`] wrote.
-    ///
-    /// # Errors
-    /// Those of the reader, and `InvalidData` naming the line that is not an operation.
+    /// Reads the output of [`History::write`]. An invalid line gives an `InvalidData` error with
+    /// its line number.
     pub fn read(from: impl BufRead) -> io::Result<Self> {
         let mut operations = Vec::new();
         for (number, line) in from.lines().enumerate() {
@@ -145,7 +133,8 @@ impl History {
     }
 }
 
-/// The body stored for value `id` under `key`: self-describing, so that a mangled or misplaced value is seen.
+/// Returns the body for value `id` under `key`. It is self-describing, so that a corrupt or
+/// misplaced value is detected.
 pub fn body(id: u64, key: &str, padding: usize) -> String {
     let sum = checksum(id, key);
     let mut text = format!("{id}:{key}:{sum:016x}:");
@@ -153,18 +142,19 @@ pub fn body(id: u64, key: &str, padding: usize) -> String {
     text
 }
 
-/// The value id in a body read under `key`, or nothing when the body was never written there.
+/// Returns the value ID in a body read under `key`, or `None` if that body was never written there.
 pub fn value_id(key: &str, body: &[u8]) -> Option<u64> {
     let text = std::str::from_utf8(body).ok()?;
     let (id, rest) = text.split_once(':')?;
     let id: u64 = id.parse().ok()?;
     let rest = rest.strip_prefix(key)?.strip_prefix(':')?;
     let (sum, padding) = rest.split_once(':')?;
-    let right = sum == format!("{:016x}", checksum(id, key)) && padding.bytes().all(|b| b == b'.');
-    right.then_some(id)
+    let is_intact =
+        sum == format!("{:016x}", checksum(id, key)) && padding.bytes().all(|b| b == b'.');
+    is_intact.then_some(id)
 }
 
-/// FNV-1a over the id and the key (Fowler, Noll, Vo): enough to see a mangled body.
+/// FNV-1a over the ID and the key, which is enough to detect a corrupt body.
 fn checksum(id: u64, key: &str) -> u64 {
     id.to_le_bytes().iter().chain(key.as_bytes()).fold(0xcbf2_9ce4_8422_2325, |sum, byte| {
         (sum ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
@@ -176,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bodies_name_their_value_and_nothing_else_does() {
+    fn value_id_accepts_only_intact_bodies() {
         let text = body(7, "a:b", 3);
         assert_eq!(value_id("a:b", text.as_bytes()), Some(7));
         assert_eq!(value_id("a", text.as_bytes()), None);
@@ -186,11 +176,11 @@ mod tests {
     }
 
     #[test]
-    fn histories_survive_a_file() {
+    fn history_round_trips_through_a_file() {
         let operation = Operation {
             id: 1,
             client: 2,
-            op: Kind::Get,
+            op: OpKind::Get,
             key: "k".into(),
             token_sent: None,
             token_returned: Some("t".into()),

@@ -1,61 +1,62 @@
-//! What atomic operations must answer: a sequential specification of one key, independent of the node's code.
+//! A sequential specification of the atomic operations on one key, independent of the node's code.
 
 use std::collections::BTreeMap;
 
-use kvasir_core::linearizability::{Operation, is_linearizable};
+use kvasir_models::linearizability::{Operation, is_linearizable};
 
 /// The fields of a hash or the members of a set. A string is the field with the empty name.
 type State = BTreeMap<String, String>;
 
-/// How a null reply is written.
+/// The text of a null reply.
 pub const NIL: &str = "nil";
 
-/// A request. Those on a string name the field "".
+/// A request. Requests on a string use the field "".
 #[derive(Clone, Debug)]
 pub enum Call {
-    /// Answers the field's value.
+    /// Returns the field's value.
     Get(String),
-    /// Answers all names and values.
+    /// Returns all names and values.
     GetAll,
-    /// Sets a field, and answers its old value.
+    /// Sets a field, and returns its old value.
     Swap(String, String),
-    /// Sets a field that does not exist; answers 1 or 0.
+    /// Sets a field if it does not exist. Returns 1 or 0.
     Create(String, String),
-    /// Removes a field, and answers its value.
+    /// Removes a field, and returns its value.
     Take(String),
-    /// Removes a field; answers 1 or 0.
+    /// Removes a field. Returns 1 or 0.
     Remove(String),
-    /// Answers the new length.
+    /// Appends to the string, and returns the new length.
     Append(String),
-    /// Adds 1 to a field, and answers the sum.
+    /// Adds 1 to a field, and returns the sum.
     Increment(String),
-    /// If the string is `expected`, replaces or deletes it; answers 1 or 0. A `weak` one may fail although it is.
+    /// Replaces or deletes the string if it equals `expected`. Returns 1 or 0. A `weak` exchange
+    /// may fail spuriously.
     Exchange { expected: String, new: Option<String>, weak: bool },
-    /// Removes any member and answers it, then adds this one.
+    /// Pops and returns any member, then adds this one.
     Rotate(String),
 }
 
-/// A call, and its answer unless the outcome is unknown.
-pub type Recorded = Operation<(Call, Option<String>)>;
+/// A call and its reply, which is `None` if the outcome is unknown.
+pub type RecordedCall = Operation<(Call, Option<String>)>;
 
 /// Whether the history of a key that began empty is linearizable.
-pub fn holds(history: &[Recorded]) -> bool {
-    is_linearizable(State::new(), history, |state, (call, answer)| {
+pub fn is_valid_history(history: &[RecordedCall]) -> bool {
+    is_linearizable(State::new(), history, |state, (call, reply)| {
         let possible = outcomes(state, call).into_iter();
         Vec::from_iter(
             possible
-                .filter(|(_, own)| answer.as_ref().is_none_or(|answer| answer == own))
+                .filter(|(_, specified)| reply.as_ref().is_none_or(|reply| reply == specified))
                 .map(|(state, _)| state),
         )
     })
 }
 
-/// The states that a call may lead to, each with its answer.
+/// Returns the states that a call may lead to, each with its reply.
 fn outcomes(before: &State, call: &Call) -> Vec<(State, String)> {
     let or_nil = |value: Option<String>| value.unwrap_or_else(|| NIL.to_string());
     let flag = |yes: bool| u8::from(yes).to_string();
     let mut state = before.clone();
-    let answer = match call.clone() {
+    let reply = match call.clone() {
         Call::Get(name) => or_nil(state.get(&name).cloned()),
         Call::GetAll => {
             Vec::from_iter(state.iter().map(|(name, value)| format!("{name} {value}"))).join(" ")
@@ -93,5 +94,5 @@ fn outcomes(before: &State, call: &Call) -> Vec<(State, String)> {
             }));
         }
     };
-    vec![(state, answer)]
+    vec![(state, reply)]
 }

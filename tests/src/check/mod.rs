@@ -1,32 +1,40 @@
-//! The history checker: one judge for simulation, process and Kubernetes tests alike.
+//! The history checker, shared by simulation, process and Kubernetes tests. It treats the store as
+//! a black box.
 //!
-//! A history is a list of client operations ([`history::Operation`], one JSON object a line). From the
-//! tokens that went back and forth the checker derives which write superseded which ([`causality`]), then
-//! judges: no lost acknowledged write, no phantom, no false conflict, not vacuous ([`rules`], for any level);
-//! nothing that was superseded shows in the end ([`gone`], for any level);
-//! what a quorum read owes to what was acknowledged or shown before it, with strict quorums ([`regular`], and
-//! [`last_write`] where the last write wins); no failure without a fault ([`availability`]); honest acknowledgements,
-//! unique dots and equal replicas, from what answers name and replicas hold alone ([`replicas`]); caps
-//! ([`bounds`]); what the death of one node may cost ([`death`]); that nodes did what a run is about
-//! ([`work`]). [`judge()`] applies all that a run has evidence for. It knows nothing of how the store works
-//! inside.
+//! A history is a list of client operations ([`history::Operation`], one JSON object per line).
+//! From the causal contexts (*tokens*) that were exchanged, the checker derives which write
+//! superseded which ([`causality`]). [`evaluate()`] then applies every check that the test has
+//! evidence for:
+//!
+//! - [`rules`], at any consistency level: no acknowledged write is lost, no read returns a value
+//!   that was never written or a false conflict, and the test did enough to prove something.
+//! - [`superseded`], at any consistency level: no superseded value is visible in the end.
+//! - [`regular`], with strict quorums: a read reflects earlier acknowledged writes and earlier
+//!   reads. [`last_write`] is the equivalent for last-write-wins.
+//! - [`availability`]: no operation fails without a fault.
+//! - [`replicas`]: acknowledgements come from enough distinct nodes, dots are unique, and replicas
+//!   converge.
+//! - [`bounds`]: resource usage stays within its caps.
+//!
+//! In addition, [`node_kill`] limits the effects of killing one node, and [`work`] checks that the
+//! nodes exercised the mechanisms under test.
 
 pub mod availability;
 pub mod bounds;
 pub mod causality;
-pub mod death;
-pub mod gone;
+pub mod evaluation;
 pub mod history;
-pub mod judge;
 pub mod last_write;
 pub mod linearizable;
+pub mod node_kill;
 pub mod regular;
 pub mod replicas;
 pub mod rules;
+pub mod superseded;
 pub mod work;
 
-pub use bounds::Measured;
-pub use history::{History, Kind, Operation, Outcome};
-pub use judge::{Evidence, judge};
-pub use rules::{Demand, Report, Violation, check};
-pub use work::Work;
+pub use bounds::ResourceSample;
+pub use evaluation::{Evidence, evaluate};
+pub use history::{History, OpKind, Operation, Outcome};
+pub use rules::{MinimumActivity, Report, Violation, check};
+pub use work::WorkCounters;

@@ -1,23 +1,25 @@
-//! What a read owes to what was acknowledged or shown before it began (I3, I6, I7): the rules of a regular
-//! register with siblings, and of monotonic reads over all clients.
+//! Checks that a read reflects the writes acknowledged, and the values read, before it began. These
+//! are the rules of a regular register with siblings, plus monotonic reads across all clients.
 //!
-//! They hold with strict quorums on both sides (R + W > N, only owners counted), stable membership, repair
-//! awaited by reads, and a durability that survives what happens: all operations of the history are taken
-//! to be such. Linear orders are not claimed: of two writes under way at a time either may show first.
+//! They assume that every operation of the history has strict read and write quorums (R + W > N,
+//! only owners count), stable membership, read repair that the read waits for, and a durability
+//! that survives the injected faults. Linearizability is not claimed: either of two concurrent
+//! writes may become visible first.
 //!
-//! A value is *known* from the end of the write that acknowledged it, or of the first read that showed it.
-//! A later read shows it, or shows what superseded it, or a delete explains its absence. And it does not
-//! show what an acknowledged operation that ended before had superseded.
+//! A value is *known* from the acknowledgement of its write, or from the end of the first read that
+//! returned it. A later read must return it or a value that superseded it, unless a delete explains
+//! its absence. A read must not return a value that was superseded by an operation acknowledged
+//! before the read began.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::causality::Causality;
-use super::history::{History, Kind, Operation, Outcome};
+use super::history::{History, OpKind, Operation, Outcome};
 use super::rules::{Violation, may_have_deleted};
 
-/// What is wrong with reads that a backup stands for: of every key one, which lasted from its beginning to its end.
-pub fn of_backup(
+/// Checks a backup by treating it as a read of every key that lasts as long as the backup.
+pub fn backup_violations(
     history: &History,
     mut reads: Vec<Operation>,
     (from_ms, to_ms): (u64, u64),
@@ -28,65 +30,72 @@ pub fn of_backup(
 }
 
 #[derive(Default)]
-struct Key<'a> {
+struct KeyHistory<'a> {
     reads: Vec<&'a Operation>,
-    /// The reads that later ones must agree with.
-    binding: Vec<&'a Operation>,
+    /// The reads that later reads must agree with, which excludes those made while a disk was full.
+    binding_reads: Vec<&'a Operation>,
     puts: BTreeMap<u64, &'a Operation>,
     deletes: Vec<&'a Operation>,
-    /// Value to the time from which it is known.
-    known: BTreeMap<u64, u64>,
+    /// Maps each value to the time from which it is known.
+    known_since: BTreeMap<u64, u64>,
 }
 
-/// Every read that owes something, at most one violation for each.
+/// Reports every read that breaks a rule, at most one violation per read.
 pub fn violations(history: &History) -> Vec<Violation> {
     violations_with(history, &[])
 }
 
-/// The same, where disks were full at times: see [`super::Evidence::full_disks`].
+/// Like [`violations`], but with periods of full disks. See [`super::Evidence::full_disks`].
 pub fn violations_with(history: &History, full_disks: &[Range<u64>]) -> Vec<Violation> {
-    let causality = Causality::of(history);
-    let mut keys: BTreeMap<&str, Key<'_>> = BTreeMap::new();
+    let causality = Causality::from_history(history);
+    let mut keys: BTreeMap<&str, KeyHistory<'_>> = BTreeMap::new();
     for operation in &history.operations {
         let key = keys.entry(&operation.key).or_default();
         match (operation.op, operation.outcome) {
-            (Kind::Get, Outcome::Ok) => {
+            (OpKind::Get, Outcome::Ok) => {
                 key.reads.push(operation);
-                key.binding.extend((!operation.overlaps(full_disks)).then_some(operation));
+                key.binding_reads.extend((!operation.overlaps(full_disks)).then_some(operation));
             }
-            (Kind::Put, Outcome::Ok | Outcome::Unknown) => {
+            (OpKind::Put, Outcome::Ok | Outcome::Unknown) => {
                 key.puts.insert(operation.id, operation);
             }
-            (Kind::Delete, Outcome::Ok | Outcome::Unknown) => key.deletes.push(operation),
+            (OpKind::Delete, Outcome::Ok | Outcome::Unknown) => key.deletes.push(operation),
             _ => {}
         }
     }
     let mut found = Vec::new();
     for (name, mut key) in keys {
-        key.learn();
+        key.compute_known_times();
         for read in &key.reads {
-            let violation = key.stale(name, read, &causality);
-            found.extend(violation.or_else(|| key.returned(name, read, &causality)));
+            let violation = key.check_stale(name, read, &causality);
+            found.extend(violation.or_else(|| key.check_resurrected(name, read, &causality)));
         }
     }
     found
 }
 
-impl Key<'_> {
-    fn learn(&mut self) {
+impl KeyHistory<'_> {
+    fn compute_known_times(&mut self) {
         let acknowledged = self.puts.values().filter(|p| p.outcome == Outcome::Ok);
-        let shown = self.binding.iter().flat_map(|r| r.values.iter().map(|v| (*v, r.end_ms)));
-        for (value, from) in acknowledged.map(|p| (p.id, p.end_ms)).chain(shown) {
-            let known = self.known.entry(value).or_insert(from);
+        let observed =
+            self.binding_reads.iter().flat_map(|r| r.values.iter().map(|v| (*v, r.end_ms)));
+        for (value, from) in acknowledged.map(|p| (p.id, p.end_ms)).chain(observed) {
+            let known = self.known_since.entry(value).or_insert(from);
             *known = from.min(*known);
         }
     }
 
-    fn stale(&self, name: &str, read: &Operation, causality: &Causality) -> Option<Violation> {
+    fn check_stale(
+        &self,
+        name: &str,
+        read: &Operation,
+        causality: &Causality,
+    ) -> Option<Violation> {
         let mut accounted: BTreeSet<u64> = read.values.iter().copied().collect();
         accounted.extend(read.values.iter().flat_map(|v| causality.superseded(*v)));
-        let owed = self.known.iter().filter(|(_, from)| **from < read.start_ms).map(|(v, _)| *v);
-        let missing = owed.filter(|v| !accounted.contains(v)).find(|value| {
+        let required =
+            self.known_since.iter().filter(|(_, from)| **from < read.start_ms).map(|(v, _)| *v);
+        let missing = required.filter(|v| !accounted.contains(v)).find(|value| {
             let Some(put) = self.puts.get(value) else { return false };
             let deleted =
                 |d: &&&Operation| d.start_ms <= read.end_ms && may_have_deleted(causality, d, put);
@@ -95,13 +104,19 @@ impl Key<'_> {
         missing.map(|id| Violation::Stale { key: name.to_string(), read: read.id, id })
     }
 
-    fn returned(&self, name: &str, read: &Operation, causality: &Causality) -> Option<Violation> {
+    fn check_resurrected(
+        &self,
+        name: &str,
+        read: &Operation,
+        causality: &Causality,
+    ) -> Option<Violation> {
         let puts = self.puts.values().copied();
-        let over = |o: &&Operation| o.outcome == Outcome::Ok && o.end_ms < read.start_ms;
-        for writer in puts.chain(self.deletes.iter().copied()).filter(over) {
+        let is_acknowledged_before =
+            |o: &&Operation| o.outcome == Outcome::Ok && o.end_ms < read.start_ms;
+        for writer in puts.chain(self.deletes.iter().copied()).filter(is_acknowledged_before) {
             for value in &read.values {
-                let known = self.known.get(value).is_some_and(|from| *from < writer.start_ms);
-                let blind = writer.op == Kind::Delete && writer.token_sent.is_none();
+                let known = self.known_since.get(value).is_some_and(|from| *from < writer.start_ms);
+                let blind = writer.op == OpKind::Delete && writer.token_sent.is_none();
                 let gone = causality.supersedes(writer.id, *value) || blind && known;
                 if gone {
                     let (key, by) = (name.to_string(), writer.id);
@@ -117,10 +132,10 @@ impl Key<'_> {
 mod tests {
     use super::*;
 
-    /// Kind, token sent, token back, values, outcome.
-    type Step<'a> = (Kind, Option<&'a str>, &'a str, &'a [u64], Outcome);
+    /// Kind, token sent, token returned, values, outcome.
+    type Step<'a> = (OpKind, Option<&'a str>, &'a str, &'a [u64], Outcome);
 
-    /// Operations one after the other.
+    /// Builds a history of sequential operations.
     fn history(steps: &[Step<'_>]) -> History {
         let operation = |(number, step): (usize, &Step<'_>)| {
             let id = number as u64 + 1;
@@ -146,11 +161,11 @@ mod tests {
         History { operations: steps.iter().enumerate().map(operation).collect() }
     }
 
-    use Kind::{Delete, Get, Put};
+    use OpKind::{Delete, Get, Put};
     use Outcome::{Ok, Unknown};
 
     #[test]
-    fn a_read_shows_what_was_acknowledged_or_what_superseded_it() {
+    fn read_returns_acknowledged_or_superseding_value() {
         let good = history(&[
             (Put, None, "a", &[], Ok),
             (Put, Some("a"), "b", &[], Ok),
@@ -164,25 +179,25 @@ mod tests {
     }
 
     #[test]
-    fn a_read_may_show_a_put_in_the_millisecond_in_which_that_began() {
-        let story = |second_sends| {
-            let mut story = history(&[
+    fn read_may_return_put_begun_in_same_millisecond() {
+        let scenario = |second_sends| {
+            let mut scenario = history(&[
                 (Put, None, "a", &[], Ok),
                 (Get, None, "b", &[3], Ok),
                 (Put, second_sends, "c", &[], Ok),
                 (Put, Some("b"), "d", &[], Ok),
                 (Get, None, "e", &[4], Ok),
             ]);
-            story.operations[1].end_ms = story.operations[2].start_ms;
-            violations(&story)
+            scenario.operations[1].end_ms = scenario.operations[2].start_ms;
+            violations(&scenario)
         };
-        assert_eq!(story(Some("a")), vec![]);
+        assert_eq!(scenario(Some("a")), vec![]);
         let stale = |read| Violation::Stale { key: "k".into(), read, id: 1 };
-        assert_eq!(story(None), vec![stale(2), stale(5)], "nobody had seen the first value");
+        assert_eq!(scenario(None), vec![stale(2), stale(5)], "no write superseded the first value");
     }
 
     #[test]
-    fn what_one_read_showed_the_next_one_shows() {
+    fn reads_are_monotonic() {
         let steps = [
             (Put, None, "a", &[][..], Unknown),
             (Get, None, "b", &[1], Ok),
@@ -198,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_superseded_does_not_come_back() {
+    fn superseded_value_must_not_reappear() {
         let back = history(&[
             (Put, None, "a", &[], Ok),
             (Put, Some("a"), "b", &[], Ok),

@@ -1,27 +1,27 @@
-//! What replicas hold alone, and what answers say of them: false conflicts (I4), convergence (I5), honest
-//! acknowledgements (I9), unique dots, each of them one write and each write one of them (I10).
+//! Checks on the contents of individual replicas, and on the replicas that responses name: false
+//! conflicts, convergence, honest acknowledgements, and a one-to-one mapping between dots and
+//! writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kvasir_core::admin_api::ReplicaRead;
+use kvasir_admin_api::ReplicaRead;
 
 use super::causality::Causality;
-use super::history::{History, Kind, Outcome};
+use super::history::{History, OpKind, Outcome};
 use super::rules::Violation;
 
-/// What one replica alone held under a key.
+/// One replica's record for a key.
 #[derive(Clone, Debug)]
-pub struct Held {
+pub struct KeyRecord {
     pub key: String,
-    /// The answer of the replica read.
     pub read: ReplicaRead,
 }
 
-/// Reads that showed a value beside another that superseded it.
+/// Reports reads that returned a value together with one that superseded it.
 pub fn false_conflicts(history: &History) -> Vec<Violation> {
-    let causality = Causality::of(history);
+    let causality = Causality::from_history(history);
     let mut found = Vec::new();
-    for read in history.operations.iter().filter(|o| o.op == Kind::Get && o.values.len() > 1) {
+    for read in history.operations.iter().filter(|o| o.op == OpKind::Get && o.values.len() > 1) {
         for new in &read.values {
             let older: BTreeSet<u64> = causality.superseded(*new).collect();
             if let Some(old) = read.values.iter().find(|v| older.contains(v)) {
@@ -33,10 +33,10 @@ pub fn false_conflicts(history: &History) -> Vec<Violation> {
     found
 }
 
-/// Acknowledged writes whose answer names fewer than `required` different nodes.
-pub fn honest(history: &History, required: usize) -> Vec<Violation> {
+/// Reports acknowledged writes that list fewer than `required` distinct nodes, or one node twice.
+pub fn insufficient_acks(history: &History, required: usize) -> Vec<Violation> {
     let acknowledged =
-        history.operations.iter().filter(|o| o.op != Kind::Get && o.outcome == Outcome::Ok);
+        history.operations.iter().filter(|o| o.op != OpKind::Get && o.outcome == Outcome::Ok);
     acknowledged
         .filter(|o| {
             let different: BTreeSet<&String> = o.acks.iter().collect();
@@ -46,50 +46,50 @@ pub fn honest(history: &History, required: usize) -> Vec<Violation> {
         .collect()
 }
 
-/// Dots under which different writes are stored, on whichever replica and at whatever time.
-pub fn unique_dots(held: &[&Held]) -> Vec<Violation> {
+/// Reports dots under which different writes are stored, on any replica and at any time.
+pub fn unique_dots(records: &[&KeyRecord]) -> Vec<Violation> {
     let mut content = BTreeMap::new();
     let mut found = BTreeSet::new();
-    for one in held {
-        for sibling in &one.read.siblings {
-            let what = (&sibling.value_base64, sibling.written_ms, sibling.written_logical);
-            let dot = (&one.key, &sibling.dot);
-            if *content.entry(dot).or_insert(what) != what {
-                found.insert((one.key.clone(), format!("{:?}", sibling.dot)));
+    for replica in records {
+        for sibling in &replica.read.siblings {
+            let write = (&sibling.value_base64, sibling.written_ms, sibling.written_logical);
+            let dot = (&replica.key, &sibling.dot);
+            if *content.entry(dot).or_insert(write) != write {
+                found.insert((replica.key.clone(), format!("{:?}", sibling.dot)));
             }
         }
     }
-    found.into_iter().map(|(key, dot)| Violation::DotTwice { key, dot }).collect()
+    found.into_iter().map(|(key, dot)| Violation::DuplicateDot { key, dot }).collect()
 }
 
-/// Writes that are stored under several dots, on whichever replicas and at whatever time: a request that was
-/// handed on was carried out twice. Every write of a load has a value of its own; where the last write wins a
-/// coordinator may well make one again.
-pub fn doubled(held: &[&Held]) -> Vec<Violation> {
+/// Reports writes that are stored under several dots, on any replicas and at any time. Every write
+/// of a test has a unique value, so this means that a forwarded request was executed twice. It does
+/// not apply to last-write-wins, where a coordinator may repeat a write.
+pub fn duplicated_writes(records: &[&KeyRecord]) -> Vec<Violation> {
     let mut dots: BTreeMap<_, BTreeSet<String>> = BTreeMap::new();
-    for one in held {
-        for sibling in &one.read.siblings {
+    for replica in records {
+        for sibling in &replica.read.siblings {
             if let Some(value) = &sibling.value_base64 {
                 let dot = format!("{:?}", sibling.dot);
-                dots.entry((&one.key, value)).or_default().insert(dot);
+                dots.entry((&replica.key, value)).or_default().insert(dot);
             }
         }
     }
     dots.into_iter()
         .filter(|(_, dots)| dots.len() > 1)
-        .map(|((key, _), dots)| Violation::Doubled {
+        .map(|((key, _), dots)| Violation::DuplicatedWrite {
             key: key.clone(),
             dots: dots.into_iter().collect(),
         })
         .collect()
 }
 
-/// Keys of which two owners hold different sets.
-pub fn converged(held: &[Held]) -> Vec<Violation> {
+/// Reports keys for which two owners hold different sibling sets.
+pub fn diverged_keys(records: &[KeyRecord]) -> Vec<Violation> {
     let mut keys: BTreeMap<&str, Vec<(String, String)>> = BTreeMap::new();
-    for one in held.iter().filter(|one| one.read.owner) {
-        let digest = one.read.digest.clone().unwrap_or_else(|| "nothing".to_string());
-        keys.entry(&one.key).or_default().push((one.read.node.to_string(), digest));
+    for replica in records.iter().filter(|replica| replica.read.owner) {
+        let digest = replica.read.digest.clone().unwrap_or_else(|| "nothing".to_string());
+        keys.entry(&replica.key).or_default().push((replica.read.node.to_string(), digest));
     }
     let differ = |digests: &[(String, String)]| digests.windows(2).any(|two| two[0].1 != two[1].1);
     keys.into_iter()
@@ -102,38 +102,41 @@ pub fn converged(held: &[Held]) -> Vec<Violation> {
 mod tests {
     use kvasir_core::id::NodeId;
     use kvasir_core::ring::Partition;
-    use kvasir_core::version::{Actor, Context, Payload, Record, Sibling, SiblingSet, Stamp};
+    use kvasir_core::version::{Actor, Context, Payload, Record, Sibling, SiblingSet, Timestamp};
 
     use super::*;
 
-    fn held(node: u8, value: &'static str) -> Held {
-        held_as(1, node, value)
+    fn records(node: u8, value: &'static str) -> KeyRecord {
+        record_with_dot(1, node, value)
     }
 
-    fn held_as(count: u64, node: u8, value: &'static str) -> Held {
+    fn record_with_dot(count: u64, node: u8, value: &'static str) -> KeyRecord {
         let sibling = Sibling {
-            stamp: Stamp(1),
+            timestamp: Timestamp(1),
             payload: Payload::Value { bytes: value.into(), content_type: None },
             expires_ms: None,
         };
         let set =
             SiblingSet::delta(Context::new(), Actor { tag: 1, serial: 0 }.dot(count), sibling);
-        let record = Record { set, counting: None };
-        let partition = Partition::of(0, 4);
+        let record = Record { set, current_actor: None };
+        let partition = Partition::from_hash(0, 4);
         let node = NodeId::from_bytes([node; 16]);
-        let read = ReplicaRead::of(node, (0, partition), true, Some(&record));
-        Held { key: "k".into(), read }
+        let read = ReplicaRead::new(node, (0, partition), true, Some(&record));
+        KeyRecord { key: "k".into(), read }
     }
 
     #[test]
-    fn one_dot_with_two_values_is_seen_and_so_are_replicas_that_differ() {
-        let (one, same, other) = (held(1, "a"), held(2, "a"), held(2, "b"));
-        assert_eq!(unique_dots(&[&one, &same]), vec![]);
-        assert!(matches!(unique_dots(&[&one, &other])[..], [Violation::DotTwice { .. }]));
-        assert_eq!(doubled(&[&one, &same, &held_as(2, 1, "b")]), vec![]);
-        let again = held_as(2, 3, "a");
-        assert!(matches!(doubled(&[&one, &same, &again])[..], [Violation::Doubled { .. }]));
-        assert_eq!(converged(&[one.clone(), same]), vec![]);
-        assert!(matches!(converged(&[one, other])[..], [Violation::Diverged { .. }]));
+    fn reused_dots_doubled_writes_and_divergence_are_detected() {
+        let (replica, same, other) = (records(1, "a"), records(2, "a"), records(2, "b"));
+        assert_eq!(unique_dots(&[&replica, &same]), vec![]);
+        assert!(matches!(unique_dots(&[&replica, &other])[..], [Violation::DuplicateDot { .. }]));
+        assert_eq!(duplicated_writes(&[&replica, &same, &record_with_dot(2, 1, "b")]), vec![]);
+        let again = record_with_dot(2, 3, "a");
+        assert!(matches!(
+            duplicated_writes(&[&replica, &same, &again])[..],
+            [Violation::DuplicatedWrite { .. }]
+        ));
+        assert_eq!(diverged_keys(&[replica.clone(), same]), vec![]);
+        assert!(matches!(diverged_keys(&[replica, other])[..], [Violation::Diverged { .. }]));
     }
 }

@@ -1,37 +1,34 @@
-//! The rules a history is judged by.
+//! The basic rules that every history must satisfy.
+//!
+//! A *settled* read is one made after faults were healed and repairs finished, so it shows the
+//! key's final state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use super::bounds::Measured;
+use super::bounds::ResourceSample;
 use super::causality::Causality;
-use super::history::{History, Kind, Operation, Outcome};
-use super::{gone, replicas};
+use super::history::{History, OpKind, Operation, Outcome};
+use super::{replicas, superseded};
 
-/// Operations that did not succeed of which a report tells.
-const FAILED_SHOWN: usize = 20;
+/// The number of failed operations that a report lists.
+const MAX_FAILED_LISTED: usize = 20;
 
-/// What a run must have done to count at all.
+/// The activity below which a test run proves nothing, and so fails.
 #[derive(Clone, Copy, Debug)]
-pub struct Demand {
-    /// Fewest operations.
+pub struct MinimumActivity {
     pub operations: usize,
-    /// Fewest acknowledged ones, in percent.
+    /// The minimum share of acknowledged operations, in percent.
     pub ok_percent: usize,
-    /// Fewest keys with a settled read.
+    /// The minimum number of keys with a settled read.
     pub settled_keys: usize,
 }
 
-/// A broken rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Violation {
-    /// An acknowledged write that is neither there nor superseded (I1).
-    Lost {
-        key: String,
-        /// The put.
-        id: u64,
-    },
-    /// A value that nobody wrote there, or whose write was refused (I2).
+    /// An acknowledged write that is neither present nor superseded.
+    Lost { key: String, id: u64 },
+    /// A value that was never written to this key, or whose write was rejected.
     Phantom {
         key: String,
         /// The read that saw it.
@@ -39,100 +36,96 @@ pub enum Violation {
         /// The value id or the foreign body.
         value: String,
     },
-    /// An acknowledged write on a key that no settled read looked at: the run proves nothing about it.
+    /// A key with an acknowledged write but no settled read, so the run proves nothing about it.
     Unread { key: String },
-    /// The run did too little (I14).
+    /// The run did too little.
     Vacuous(String),
     /// Two operations with one id: the history itself is broken.
     Duplicate(u64),
-    /// A quorum read showed less than was acknowledged or shown before it began (I6, I7).
+    /// A quorum read missed a value that was acknowledged or read before it began.
     Stale {
         key: String,
         read: u64,
         /// The value that it should have accounted for.
         id: u64,
     },
-    /// A read showed what an acknowledged write or delete had superseded before (I3).
+    /// A read returned a value that an acknowledged write or delete had already superseded.
     Returned {
         key: String,
         read: u64,
-        /// The value that was gone.
+        /// The superseded value.
         id: u64,
-        /// Who superseded it.
+        /// The operation that superseded it.
         by: u64,
     },
-    /// A read showed two values one of which superseded the other (I4).
+    /// A read returned two values, one of which superseded the other.
     FalseConflict {
         key: String,
         read: u64,
         /// The older value and the newer one.
         pair: (u64, u64),
     },
-    /// A read showed several values though the last write wins.
-    Several { key: String, read: u64 },
-    /// Replicas hold different sets though everything was repaired (I5).
+    /// A read returned several values from a last-write-wins bucket.
+    MultipleValues { key: String, read: u64 },
+    /// Replicas of a key differ after everything was repaired.
     Diverged {
         key: String,
-        /// What each replica holds, by node.
+        /// Each node and the digest of its replica.
         digests: Vec<(String, String)>,
     },
-    /// One dot names two writes (I10).
-    DotTwice { key: String, dot: String },
-    /// One write is stored under several dots: somebody made it a second time (I10).
-    Doubled { key: String, dots: Vec<String> },
-    /// A number or a set is not what was acknowledged.
+    /// One dot names two writes.
+    DuplicateDot { key: String, dot: String },
+    /// One write is stored under several dots, so it was executed twice.
+    DuplicatedWrite { key: String, dots: Vec<String> },
+    /// A counter or Redis set differs from the acknowledged updates.
     Miscounted {
-        /// What was asked, and where.
+        /// Describes the request and its key.
         key: String,
         found: String,
         expected: String,
     },
-    /// A write was acknowledged by fewer replicas than asked for, or one was counted twice (I9).
+    /// A write was acknowledged by fewer replicas than required, or one was counted twice.
     Acks {
-        /// The write.
         id: u64,
-        /// The nodes named.
+        /// The nodes that the response listed.
         named: Vec<String>,
     },
-    /// An operation failed though everything was repaired long before (I12).
+    /// An operation failed long after all faults were healed.
     Refused {
-        /// The operation.
         id: u64,
-        /// Who was asked.
+        /// The node that received the request.
         server: String,
     },
-    /// An operation did not succeed because another node had died, and should not have noticed.
-    Noticed {
-        /// The operation.
+    /// An operation that should have been unaffected failed when another node was killed.
+    AffectedByKill {
         id: u64,
-        /// Who was asked.
+        /// The node that received the request.
         server: String,
-        /// What it said.
+        /// The error that the client got.
         problem: Option<String>,
     },
-    /// A node serves no data though everything was repaired long before (I12).
+    /// A node serves no data long after all faults were healed.
     NotServing {
         host: usize,
         /// Why its last start failed, if it did.
-        why: Option<String>,
+        reason: Option<String>,
     },
     /// A node serves data though its volume was lost.
-    ServesLost { host: usize },
-    /// More is held than its cap allows (I11).
-    Exceeded(Measured),
-    /// Something that was asked for did not end though everything was repaired long before (I12).
+    ServesLostVolume { host: usize },
+    /// A resource exceeded its cap.
+    Exceeded(ResourceSample),
+    /// A requested task was still unfinished long after all faults were healed.
     Unfinished(String),
     /// A node, or the run itself, panicked.
     Panicked {
-        /// Which node; the greatest number for the run itself.
+        /// The node, or `usize::MAX` for the run itself.
         host: usize,
-        /// What it said.
-        what: String,
+        description: String,
     },
 }
 
 impl Violation {
-    /// The rule by its name, for comparing two runs.
+    /// Returns the rule's name, for comparing two runs.
     pub fn rule(&self) -> &'static str {
         match self {
             Self::Lost { .. } => "lost",
@@ -143,16 +136,16 @@ impl Violation {
             Self::Stale { .. } => "stale",
             Self::Returned { .. } => "returned",
             Self::FalseConflict { .. } => "false conflict",
-            Self::Several { .. } => "several",
+            Self::MultipleValues { .. } => "several",
             Self::Diverged { .. } => "diverged",
-            Self::DotTwice { .. } => "dot twice",
-            Self::Doubled { .. } => "doubled",
+            Self::DuplicateDot { .. } => "dot twice",
+            Self::DuplicatedWrite { .. } => "doubled",
             Self::Miscounted { .. } => "miscounted",
             Self::Acks { .. } => "acks",
             Self::Refused { .. } => "refused",
-            Self::Noticed { .. } => "noticed",
+            Self::AffectedByKill { .. } => "noticed",
             Self::NotServing { .. } => "not serving",
-            Self::ServesLost { .. } => "serves lost",
+            Self::ServesLostVolume { .. } => "serves lost",
             Self::Exceeded(_) => "exceeded",
             Self::Unfinished(_) => "unfinished",
             Self::Panicked { .. } => "panicked",
@@ -164,41 +157,37 @@ impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Lost { key, id } => write!(f, "lost: acknowledged put {id} of key {key} is gone"),
-            Self::Phantom { key, read, value } => {
-                write!(
-                    f,
-                    "phantom: read {read} of key {key} returned {value}, which was not written there"
-                )
-            }
+            Self::Phantom { key, read, value } => write!(
+                f,
+                "phantom: read {read} of key {key} returned {value}, which was not written there"
+            ),
             Self::Unread { key } => {
                 write!(f, "unread: key {key} has acknowledged writes and no settled read")
             }
-            Self::Vacuous(why) => write!(f, "vacuous: {why}"),
-            Self::Unfinished(what) => write!(f, "unfinished: {what}"),
+            Self::Vacuous(reason) => write!(f, "vacuous: {reason}"),
+            Self::Unfinished(description) => write!(f, "unfinished: {description}"),
             Self::Duplicate(id) => write!(f, "broken history: operation id {id} twice"),
             Self::Stale { key, read, id } => {
                 write!(f, "stale: read {read} of key {key} does not account for value {id}")
             }
-            Self::Returned { key, read, id, by } => {
-                write!(
-                    f,
-                    "returned: read {read} of key {key} shows value {id}, which {by} superseded"
-                )
-            }
+            Self::Returned { key, read, id, by } => write!(
+                f,
+                "returned: read {read} of key {key} shows value {id}, which {by} superseded"
+            ),
             Self::FalseConflict { key, read, pair: (old, new) } => write!(
                 f,
                 "false conflict: read {read} of key {key} shows {old} beside {new}, which superseded it"
             ),
-            Self::Several { key, read } => {
+            Self::MultipleValues { key, read } => {
                 write!(f, "several: read {read} of key {key} shows more than the last write")
             }
             Self::Diverged { key, digests } => {
                 write!(f, "diverged: replicas of key {key} hold {digests:?}")
             }
-            Self::DotTwice { key, dot } => {
+            Self::DuplicateDot { key, dot } => {
                 write!(f, "dot twice: {dot} of key {key} names two writes")
             }
-            Self::Doubled { key, dots } => {
+            Self::DuplicatedWrite { key, dots } => {
                 write!(f, "doubled: one write of key {key} is stored as {}", dots.join(" and "))
             }
             Self::Miscounted { key, found, expected } => {
@@ -207,62 +196,62 @@ impl fmt::Display for Violation {
             Self::Acks { id, named } => {
                 write!(f, "acks: write {id} was acknowledged by {named:?} only")
             }
-            Self::Refused { id, server } => {
-                write!(f, "refused: operation {id} at {server} did not succeed in the calm")
-            }
-            Self::Noticed { id, server, problem } => {
+            Self::Refused { id, server } => write!(
+                f,
+                "refused: operation {id} at {server} did not succeed in the fault-free period"
+            ),
+            Self::AffectedByKill { id, server, problem } => {
                 write!(f, "noticed: operation {id} at {server} did not succeed: {problem:?}")
             }
-            Self::NotServing { host, why } => {
-                write!(f, "not serving: host {host} in the calm; its last start: {why:?}")
-            }
-            Self::ServesLost { host } => {
+            Self::NotServing { host, reason } => write!(
+                f,
+                "not serving: host {host} in the fault-free period; its last start: {reason:?}"
+            ),
+            Self::ServesLostVolume { host } => {
                 write!(f, "serves lost: host {host} serves data though its volume was lost")
             }
-            Self::Exceeded(Measured { host: usize::MAX, what, held, cap }) => {
-                write!(f, "exceeded: {held} {what}, where at most {cap} may be")
+            Self::Exceeded(ResourceSample { host, resource, used, cap }) => {
+                let holder = (*host != usize::MAX).then(|| format!("host {host} held "));
+                let holder = holder.unwrap_or_default();
+                write!(f, "exceeded: {holder}{used} {resource}, where at most {cap} may be")
             }
-            Self::Exceeded(Measured { host, what, held, cap }) => {
-                write!(f, "exceeded: host {host} held {held} {what}, where at most {cap} may be")
+            Self::Panicked { host, description } => {
+                write!(f, "panicked: host {host}: {description}")
             }
-            Self::Panicked { host, what } => write!(f, "panicked: host {host}: {what}"),
         }
     }
 }
 
-/// The judgement.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
-    /// Broken rules; empty is good.
     pub violations: Vec<Violation>,
     /// Operations by outcome: ok, fail, unknown.
     pub outcomes: [usize; 3],
     /// Reads that returned more than one value.
     pub conflicts: usize,
-    /// The last operations that did not succeed, each in one line.
+    /// The last failed operations, one line each.
     pub failed: Vec<String>,
-    /// What was done with the key of the first value that is missed or came back, from the put of that value on.
+    /// For the first missing or resurrected value, the operations on its key from its put on.
     pub trail: Vec<String>,
 }
 
 impl Report {
-    /// Panics with the first violations when there are any.
-    pub fn assert_good(&self) {
-        let shown: Vec<String> = self.violations.iter().take(10).map(ToString::to_string).collect();
+    pub fn assert_no_violations(&self) {
+        let listed: Vec<String> =
+            self.violations.iter().take(10).map(ToString::to_string).collect();
         assert!(
             self.violations.is_empty(),
             "{} violations, outcomes ok/fail/unknown {:?}:\n  {}\nnot ok:\n  {}\n{}",
             self.violations.len(),
             self.outcomes,
-            shown.join("\n  "),
+            listed.join("\n  "),
             self.failed.join("\n  "),
             self.trail.join("\n")
         );
     }
 }
 
-/// Judges a history.
-pub fn check(history: &History, demand: Demand) -> Report {
+pub fn check(history: &History, min_activity: MinimumActivity) -> Report {
     let mut report = Report::default();
     let mut ids = BTreeSet::new();
     for operation in &history.operations {
@@ -273,102 +262,106 @@ pub fn check(history: &History, demand: Demand) -> Report {
         }
     }
     let failed = history.operations.iter().filter(|operation| operation.outcome != Outcome::Ok);
-    report.failed = failed.rev().take(FAILED_SHOWN).map(Operation::failure).collect();
+    report.failed = failed.rev().take(MAX_FAILED_LISTED).map(Operation::describe_failure).collect();
     report.failed.reverse();
-    vacuous(history, demand, &mut report);
+    vacuous(history, min_activity, &mut report);
     phantoms(history, &mut report);
     lost(history, &mut report);
-    report.violations.extend(gone::settled(history));
+    report.violations.extend(superseded::settled(history));
     report.violations.extend(replicas::false_conflicts(history));
-    report.violations.extend(replicas::honest(history, 0));
+    report.violations.extend(replicas::insufficient_acks(history, 0));
     report
 }
 
-fn vacuous(history: &History, demand: Demand, report: &mut Report) {
+fn vacuous(history: &History, min_activity: MinimumActivity, report: &mut Report) {
     let all = history.operations.len();
     let ok = report.outcomes[Outcome::Ok as usize];
     let keys: BTreeSet<&str> =
         history.operations.iter().filter(|o| settled(o)).map(|o| o.key.as_str()).collect();
-    if all < demand.operations {
-        let why = format!("{all} operations, {} demanded", demand.operations);
-        report.violations.push(Violation::Vacuous(why));
+    if all < min_activity.operations {
+        let reason = format!("{all} operations, {} demanded", min_activity.operations);
+        report.violations.push(Violation::Vacuous(reason));
     }
-    if ok * 100 < all * demand.ok_percent {
-        let why = format!("{ok} of {all} ok, {} % demanded", demand.ok_percent);
-        report.violations.push(Violation::Vacuous(why));
+    if ok * 100 < all * min_activity.ok_percent {
+        let reason = format!("{ok} of {all} ok, {} % demanded", min_activity.ok_percent);
+        report.violations.push(Violation::Vacuous(reason));
     }
-    if keys.len() < demand.settled_keys {
-        let why =
-            format!("{} keys read after settling, {} demanded", keys.len(), demand.settled_keys);
-        report.violations.push(Violation::Vacuous(why));
+    if keys.len() < min_activity.settled_keys {
+        let reason = format!(
+            "{} keys read after settling, {} demanded",
+            keys.len(),
+            min_activity.settled_keys
+        );
+        report.violations.push(Violation::Vacuous(reason));
     }
 }
 
 fn settled(operation: &Operation) -> bool {
-    operation.settled && operation.op == Kind::Get && operation.outcome == Outcome::Ok
+    operation.settled && operation.op == OpKind::Get && operation.outcome == Outcome::Ok
 }
 
 fn phantoms(history: &History, report: &mut Report) {
     let written: BTreeMap<u64, &Operation> = history
         .operations
         .iter()
-        .filter(|o| o.op == Kind::Put && o.outcome != Outcome::Fail)
+        .filter(|o| o.op == OpKind::Put && o.outcome != Outcome::Fail)
         .map(|o| (o.id, o))
         .collect();
-    for read in history.operations.iter().filter(|o| o.op == Kind::Get) {
-        let wrong = read.values.iter().filter(|v| {
+    for read in history.operations.iter().filter(|o| o.op == OpKind::Get) {
+        let unwritten = read.values.iter().filter(|v| {
             written.get(v).is_none_or(|w| w.key != read.key || w.start_ms > read.end_ms)
         });
-        for value in wrong.map(ToString::to_string).chain(read.foreign.iter().cloned()) {
+        for value in unwritten.map(ToString::to_string).chain(read.foreign.iter().cloned()) {
             let (key, read) = (read.key.clone(), read.id);
             report.violations.push(Violation::Phantom { key, read, value });
         }
     }
 }
 
-/// What stands under one key in the end, and who may have put an end to other values.
+/// The writes and final reads of one key.
 #[derive(Default)]
-struct Key<'a> {
+struct KeyHistory<'a> {
     puts: Vec<&'a Operation>,
     deletes: Vec<&'a Operation>,
-    /// What each settled read showed: every one of them must account for every acknowledged write.
-    settled: Vec<BTreeSet<u64>>,
+    /// The values of each settled read. Each read must account for every acknowledged write.
+    final_reads: Vec<BTreeSet<u64>>,
 }
 
 fn lost(history: &History, report: &mut Report) {
-    let causality = Causality::of(history);
-    let mut keys: BTreeMap<&str, Key<'_>> = BTreeMap::new();
+    let causality = Causality::from_history(history);
+    let mut keys: BTreeMap<&str, KeyHistory<'_>> = BTreeMap::new();
     for operation in &history.operations {
         let key = keys.entry(&operation.key).or_default();
         match operation.op {
-            Kind::Get if settled(operation) => {
-                key.settled.push(operation.values.iter().copied().collect());
+            OpKind::Get if settled(operation) => {
+                key.final_reads.push(operation.values.iter().copied().collect());
             }
-            Kind::Put if operation.outcome != Outcome::Fail => key.puts.push(operation),
-            Kind::Delete if operation.outcome != Outcome::Fail => key.deletes.push(operation),
-            Kind::Get | Kind::Put | Kind::Delete | Kind::Expire => {}
+            OpKind::Put if operation.outcome != Outcome::Fail => key.puts.push(operation),
+            OpKind::Delete if operation.outcome != Outcome::Fail => key.deletes.push(operation),
+            OpKind::Get | OpKind::Put | OpKind::Delete | OpKind::Expire => {}
         }
     }
     for (name, key) in keys {
         let acknowledged: Vec<&&Operation> =
             key.puts.iter().filter(|p| p.outcome == Outcome::Ok).collect();
-        if key.settled.is_empty() && !acknowledged.is_empty() {
+        if key.final_reads.is_empty() && !acknowledged.is_empty() {
             report.violations.push(Violation::Unread { key: name.to_string() });
         }
         for put in acknowledged {
-            let accounted = |shown: &BTreeSet<u64>| {
-                shown.contains(&put.id) || shown.iter().any(|v| causality.supersedes(*v, put.id))
+            let accounted = |values: &BTreeSet<u64>| {
+                values.contains(&put.id) || values.iter().any(|v| causality.supersedes(*v, put.id))
             };
             let deleted = || key.deletes.iter().any(|d| may_have_deleted(&causality, d, put));
-            if !key.settled.iter().all(accounted) && !deleted() {
+            if !key.final_reads.iter().all(accounted) && !deleted() {
                 report.violations.push(Violation::Lost { key: name.to_string(), id: put.id });
             }
         }
     }
 }
 
-/// A delete with a token covers what the token covers; one without read at quorum whatever had begun by then.
-/// One whose client gave up may have been read and done at any later time, by a node that stood still.
+/// Whether `delete` may have removed `put`. A delete with a causal context token covers the token's
+/// values. One without a token reads at quorum, so it may cover any put that began before it ended.
+/// If its outcome is unknown, a stalled node may have executed it at any later time.
 pub(super) fn may_have_deleted(causality: &Causality, delete: &Operation, put: &Operation) -> bool {
     match delete.token_sent {
         Some(_) => causality.supersedes(delete.id, put.id),
@@ -380,16 +373,17 @@ pub(super) fn may_have_deleted(causality: &Causality, delete: &Operation, put: &
 mod tests {
     use super::*;
 
-    const DEMAND: Demand = Demand { operations: 1, ok_percent: 50, settled_keys: 1 };
+    const MIN_ACTIVITY: MinimumActivity =
+        MinimumActivity { operations: 1, ok_percent: 50, settled_keys: 1 };
 
     struct Scenario(History);
 
     impl Scenario {
         fn push(
             &mut self,
-            op: Kind,
+            op: OpKind,
             sent: Option<&str>,
-            back: Option<&str>,
+            returned: Option<&str>,
             outcome: Outcome,
         ) -> u64 {
             let id = self.0.operations.len() as u64 + 1;
@@ -399,7 +393,7 @@ mod tests {
                 op,
                 key: "k".into(),
                 token_sent: sent.map(Into::into),
-                token_returned: back.map(Into::into),
+                token_returned: returned.map(Into::into),
                 values: vec![],
                 foreign: vec![],
                 acks: vec![],
@@ -414,41 +408,41 @@ mod tests {
             id
         }
 
-        fn put(&mut self, sent: Option<&str>, back: &str, outcome: Outcome) -> u64 {
-            self.push(Kind::Put, sent, Some(back), outcome)
+        fn put(&mut self, sent: Option<&str>, returned: &str, outcome: Outcome) -> u64 {
+            self.push(OpKind::Put, sent, Some(returned), outcome)
         }
 
-        fn read(&mut self, values: &[u64], back: &str, settled: bool) {
-            self.push(Kind::Get, None, Some(back), Outcome::Ok);
+        fn read(&mut self, values: &[u64], returned: &str, settled: bool) {
+            self.push(OpKind::Get, None, Some(returned), Outcome::Ok);
             let read = self.0.operations.last_mut().expect("just pushed");
             read.values = values.to_vec();
             read.settled = settled;
         }
 
         fn violations(&self) -> Vec<Violation> {
-            check(&self.0, DEMAND).violations
+            check(&self.0, MIN_ACTIVITY).violations
         }
     }
 
-    fn story() -> Scenario {
+    fn empty_scenario() -> Scenario {
         Scenario(History::default())
     }
 
     #[test]
-    fn a_write_that_is_there_is_fine_and_one_that_is_gone_is_lost() {
-        let mut s = story();
+    fn missing_acknowledged_write_is_lost() {
+        let mut s = empty_scenario();
         let a = s.put(None, "t1", Outcome::Ok);
         s.read(&[a], "t2", true);
         assert_eq!(s.violations(), vec![]);
-        let mut s = story();
+        let mut s = empty_scenario();
         let a = s.put(None, "t1", Outcome::Ok);
         s.read(&[], "t2", true);
         assert_eq!(s.violations(), vec![Violation::Lost { key: "k".into(), id: a }]);
     }
 
     #[test]
-    fn a_blind_write_supersedes_nothing() {
-        let mut s = story();
+    fn blind_write_supersedes_nothing() {
+        let mut s = empty_scenario();
         let a = s.put(None, "t1", Outcome::Ok);
         let b = s.put(None, "t2", Outcome::Ok);
         s.read(&[b], "t3", true);
@@ -456,8 +450,8 @@ mod tests {
     }
 
     #[test]
-    fn a_token_supersedes_what_it_was_read_with_through_a_chain() {
-        let mut s = story();
+    fn token_supersedes_values_transitively() {
+        let mut s = empty_scenario();
         let a = s.put(None, "t1", Outcome::Ok);
         s.read(&[a], "t2", false);
         let b = s.put(Some("t2"), "t3", Outcome::Ok);
@@ -469,7 +463,7 @@ mod tests {
 
     #[test]
     fn operations_of_no_duration_keep_their_order() {
-        let mut s = story();
+        let mut s = empty_scenario();
         s.put(None, "t1", Outcome::Ok);
         let b = s.put(Some("t1"), "t2", Outcome::Ok);
         let c = s.put(Some("t2"), "t3", Outcome::Ok);
@@ -481,8 +475,8 @@ mod tests {
     }
 
     #[test]
-    fn a_token_of_a_write_does_not_cover_what_its_writer_did_not_see() {
-        let mut s = story();
+    fn write_token_does_not_cover_unseen_values() {
+        let mut s = empty_scenario();
         s.put(None, "t1", Outcome::Ok);
         let other = s.put(None, "t2", Outcome::Ok);
         let chained = s.put(Some("t1"), "t3", Outcome::Ok);
@@ -491,13 +485,13 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_write_explains_a_loss_only_by_being_there() {
-        let mut s = story();
+    fn unknown_write_explains_loss_only_if_visible() {
+        let mut s = empty_scenario();
         let a = s.put(None, "t1", Outcome::Ok);
         s.put(Some("t1"), "t2", Outcome::Unknown);
         s.read(&[], "t3", true);
         assert_eq!(s.violations(), vec![Violation::Lost { key: "k".into(), id: a }]);
-        let mut s = story();
+        let mut s = empty_scenario();
         s.put(None, "t1", Outcome::Ok);
         let b = s.put(Some("t1"), "t2", Outcome::Unknown);
         s.read(&[b], "t3", true);
@@ -505,8 +499,8 @@ mod tests {
     }
 
     #[test]
-    fn each_settled_read_accounts_for_itself() {
-        let mut s = story();
+    fn settled_reads_are_checked_individually() {
+        let mut s = empty_scenario();
         let a = s.put(None, "t1", Outcome::Ok);
         let b = s.put(Some("t1"), "t2", Outcome::Unknown);
         s.read(&[a], "t3", true);
@@ -518,7 +512,7 @@ mod tests {
 
     #[test]
     fn refused_and_foreign_values_are_phantoms() {
-        let mut s = story();
+        let mut s = empty_scenario();
         let a = s.put(None, "t1", Outcome::Fail);
         s.put(None, "t1", Outcome::Ok);
         s.read(&[a, 2], "t2", true);
@@ -529,10 +523,10 @@ mod tests {
     }
 
     #[test]
-    fn deletes_explain_what_they_saw() {
-        let mut s = story();
+    fn delete_explains_only_values_it_covered() {
+        let mut s = empty_scenario();
         s.put(None, "t1", Outcome::Ok);
-        s.push(Kind::Delete, Some("t1"), None, Outcome::Ok);
+        s.push(OpKind::Delete, Some("t1"), None, Outcome::Ok);
         s.read(&[], "t3", true);
         assert_eq!(s.violations(), vec![]);
         let late = s.put(None, "t4", Outcome::Ok);
@@ -541,10 +535,10 @@ mod tests {
     }
 
     #[test]
-    fn a_delete_whose_client_gave_up_may_come_late() {
+    fn unknown_delete_may_apply_late() {
         for (outcome, lost) in [(Outcome::Unknown, 0), (Outcome::Ok, 1)] {
-            let mut s = story();
-            s.push(Kind::Delete, None, None, outcome);
+            let mut s = empty_scenario();
+            s.push(OpKind::Delete, None, None, outcome);
             s.put(None, "t1", Outcome::Ok);
             s.read(&[], "t2", true);
             assert_eq!(s.violations().len(), lost);
@@ -552,11 +546,11 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_or_unread_run_proves_nothing() {
-        let s = story();
+    fn empty_or_unread_run_is_rejected() {
+        let s = empty_scenario();
         assert!(s.violations().iter().all(|v| matches!(v, Violation::Vacuous(_))));
         assert_eq!(s.violations().len(), 2);
-        let mut s = story();
+        let mut s = empty_scenario();
         s.put(None, "t1", Outcome::Ok);
         assert!(s.violations().contains(&Violation::Unread { key: "k".into() }));
     }

@@ -1,38 +1,26 @@
-//! Calls of programs with a bound on their time, and waiting for what they say.
+//! Runs external programs with a timeout, and polls for conditions.
 
 use std::io::Read;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// Longest run of one program.
-const ONE_CALL: Duration = Duration::from_secs(300);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// What a program said.
 #[derive(Clone, Debug)]
-pub struct Said {
-    /// Did it end with success?
+pub struct CommandOutput {
     pub ok: bool,
-    /// Its standard output.
     pub out: String,
-    /// Its standard error.
     pub err: String,
 }
 
-impl Said {
-    /// The output as JSON.
-    ///
-    /// # Panics
-    /// It is none.
+impl CommandOutput {
     pub fn json(&self) -> serde_json::Value {
         serde_json::from_str(&self.out).unwrap_or_else(|e| panic!("no JSON ({e}): {self:?}"))
     }
 }
 
-/// Runs a program to its end with the given standard input.
-///
-/// # Panics
-/// It cannot be started, or does not end in time.
-pub fn command(program: &str, arguments: &[&str], input: &str) -> Said {
+/// Runs a program with `input` on standard input. Panics if it cannot start or times out.
+pub fn command(program: &str, arguments: &[&str], input: &str) -> CommandOutput {
     use std::io::Write;
     let mut child = Command::new(program)
         .args(arguments)
@@ -43,79 +31,74 @@ pub fn command(program: &str, arguments: &[&str], input: &str) -> Said {
         .unwrap_or_else(|e| panic!("{program}: {e}. try: eval \"$(tests/kube/up)\""));
     let mut stdin = child.stdin.take().expect("piped");
     let input = input.to_string();
-    // Threads, since a program may write much before it has read all.
+    // Use threads, because a program may write a lot before it has read all its input.
     let writing = std::thread::spawn(move || stdin.write_all(input.as_bytes()));
     let out = drain(child.stdout.take().expect("piped"));
     let err = drain(child.stderr.take().expect("piped"));
-    let begun = Instant::now();
+    let started = Instant::now();
     let status = loop {
         if let Some(status) = child.try_wait().expect("a child can be waited for") {
             break status;
         }
-        if begun.elapsed() > ONE_CALL {
+        if started.elapsed() > COMMAND_TIMEOUT {
             child.kill().expect("a child can be killed");
-            panic!("{program} {arguments:?} did not end within {ONE_CALL:?}");
+            panic!("{program} {arguments:?} did not end within {COMMAND_TIMEOUT:?}");
         }
         std::thread::sleep(Duration::from_millis(10));
     };
-    // A program may end without reading its input.
+    // Ignore a write error, because a program may exit without reading its input.
     let _ = writing.join().expect("no panic");
     let text = |thread: std::thread::JoinHandle<Vec<u8>>| {
         String::from_utf8_lossy(&thread.join().expect("no panic")).into_owned()
     };
-    Said { ok: status.success(), out: text(out), err: text(err) }
+    CommandOutput { ok: status.success(), out: text(out), err: text(err) }
 }
 
 fn drain(mut from: impl Read + Send + 'static) -> std::thread::JoinHandle<Vec<u8>> {
     std::thread::spawn(move || {
         let mut all = Vec::new();
-        // What came before an error is shown all the same.
+        // After a read error, still return the output so far.
         let _ = from.read_to_end(&mut all);
         all
     })
 }
 
-/// kubectl, whatever it answers.
-pub fn try_kubectl(arguments: &[&str], input: &str) -> Said {
+/// Runs kubectl, which may fail.
+pub fn try_kubectl(arguments: &[&str], input: &str) -> CommandOutput {
     command("kubectl", arguments, input)
 }
 
-/// kubectl, which must succeed.
-///
-/// # Panics
-/// It does not.
-pub fn kubectl(arguments: &[&str]) -> Said {
-    let said = try_kubectl(arguments, "");
-    assert!(said.ok, "kubectl {}: {}{}", arguments.join(" "), said.out, said.err);
-    said
+/// Runs kubectl, and panics if it fails.
+pub fn kubectl(arguments: &[&str]) -> CommandOutput {
+    let output = try_kubectl(arguments, "");
+    assert!(output.ok, "kubectl {}: {}{}", arguments.join(" "), output.out, output.err);
+    output
 }
 
-/// helm, which must succeed.
-///
-/// # Panics
-/// It does not.
-pub fn helm(arguments: &[&str]) -> Said {
-    let said = command("helm", arguments, "");
-    assert!(said.ok, "helm {}: {}{}", arguments.join(" "), said.out, said.err);
-    said
+/// Runs helm, and panics if it fails.
+pub fn helm(arguments: &[&str]) -> CommandOutput {
+    let output = command("helm", arguments, "");
+    assert!(output.ok, "helm {}: {}{}", arguments.join(" "), output.out, output.err);
+    output
 }
 
-/// Time between two questions: one costs a third of a second of a processor that the cluster needs too.
-const PAUSE: Duration = Duration::from_secs(1);
+/// The time between polls. Each poll costs about 0.3 s of CPU, which competes with the cluster.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Asks again and again until the answer is `Ok`; what was said last is in the panic otherwise.
-///
-/// # Panics
-/// The deadline passes.
-pub fn until<T>(what: &str, patience: Duration, mut ask: impl FnMut() -> Result<T, String>) -> T {
-    let begun = Instant::now();
+/// Polls until `probe` returns `Ok`. Panics with the last error after `timeout`.
+pub fn wait_until<T>(
+    description: &str,
+    timeout: Duration,
+    mut probe: impl FnMut() -> Result<T, String>,
+) -> T {
+    let started = Instant::now();
     loop {
-        match ask() {
+        match probe() {
             Ok(found) => return found,
-            Err(seen) if begun.elapsed() > patience => {
-                panic!("{what}: not within {patience:?}; seen last: {seen}")
+            Err(last_error) if started.elapsed() > timeout => {
+                panic!("{description}: not within {timeout:?}; seen last: {last_error}")
             }
-            Err(_) => std::thread::sleep(PAUSE),
+            Err(_) => std::thread::sleep(POLL_INTERVAL),
         }
     }
 }

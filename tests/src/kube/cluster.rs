@@ -1,19 +1,19 @@
-//! The operator by its chart, and one `KVCluster` as a person sees it: apply, conditions, pods.
+//! Installs the operator from its Helm chart, and manages a `KVCluster` as a user would.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use super::client::{Said, helm, until};
-use super::ground::{Scenario, top};
+use super::client::{CommandOutput, helm, wait_until};
+use super::testbed::{Scenario, repo_root};
 
-/// Name of the release and of the Deployment that it makes.
+/// The name of the Helm release and of its Deployment.
 pub const OPERATOR: &str = "kvasir-operator";
 
 /// Installs or upgrades the operator in the scenario's namespace, with the image under test.
 pub fn install_operator(scenario: &Scenario, arguments: &[&str]) {
-    let chart = top().join("charts/kvasir-operator");
+    let chart = repo_root().join("charts/kvasir-operator");
     let chart = chart.to_str().expect("a path in UTF-8");
     let image = [
         "--set",
@@ -22,29 +22,28 @@ pub fn install_operator(scenario: &Scenario, arguments: &[&str]) {
         "image.tag=dev",
         "--set",
         "image.pullPolicy=IfNotPresent",
-        // The definitions of an earlier scenario's release are still there, by their policy.
+        // Adopt the CRDs that an earlier scenario's release left behind.
         "--set",
         "crds.adopt=true",
     ];
-    let words = ["upgrade", "--install", "--take-ownership", OPERATOR, chart];
-    let words = [&words[..], &["-n", &scenario.namespace]].concat();
-    helm(&[&words[..], &image, arguments, &["--wait", "--timeout", "120s"]].concat());
+    let helm_args = ["upgrade", "--install", "--take-ownership", OPERATOR, chart];
+    let helm_args = [&helm_args[..], &["-n", &scenario.namespace]].concat();
+    helm(&[&helm_args[..], &image, arguments, &["--wait", "--timeout", "120s"]].concat());
 }
 
-/// Removes the operator; the definitions of its resources stay, by their policy.
+/// Uninstalls the operator. The CRDs remain, because their Helm resource policy is to keep them.
 pub fn uninstall_operator(scenario: &Scenario) {
     helm(&["uninstall", OPERATOR, "-n", &scenario.namespace, "--wait", "--timeout", "120s"]);
 }
 
 /// One `KVCluster` of a scenario.
 pub struct Kvc<'a> {
-    /// Where it is.
     pub scenario: &'a Scenario,
     pub name: String,
 }
 
 impl<'a> Kvc<'a> {
-    /// The least that is asked for here: three small nodes.
+    /// Returns a minimal manifest with three small nodes.
     pub fn manifest(name: &str) -> Value {
         json!({
             "apiVersion": "kvasir.dev/v1alpha1", "kind": "KVCluster", "metadata": {"name": name},
@@ -66,38 +65,31 @@ impl<'a> Kvc<'a> {
         Self { scenario, name }
     }
 
-    /// The object as it is.
-    ///
-    /// # Panics
-    /// It is not there.
+    /// Returns the current object, or panics if it does not exist.
     pub fn object(&self) -> Value {
         self.scenario.get("kvc", &self.name).expect("the KVCluster is there")
     }
 
     /// Changes the spec by a merge patch.
-    pub fn patch(&self, spec: &Value) -> Said {
+    pub fn patch(&self, spec: &Value) -> CommandOutput {
         let patch = json!({"spec": spec}).to_string();
         self.scenario.try_kubectl(&["patch", "kvc", &self.name, "--type=merge", "-p", &patch])
     }
 
-    /// As [`Kvc::patch`], which must be taken.
-    ///
-    /// # Panics
-    /// It is not.
+    /// Like [`Kvc::patch`], but panics if the patch is rejected.
     pub fn change(&self, spec: &Value) {
-        let said = self.patch(spec);
-        assert!(said.ok, "{spec}: {}", said.err);
+        let output = self.patch(spec);
+        assert!(output.ok, "{spec}: {}", output.err);
     }
 
-    /// One condition: status, reason and message.
     pub fn condition(&self, kind: &str) -> Option<Value> {
         let object = self.object();
         object["status"]["conditions"].as_array()?.iter().find(|c| c["type"] == kind).cloned()
     }
 
     /// Waits for a condition that was computed from the newest spec.
-    pub fn until_condition(&self, kind: &str, status: &str, patience: Duration) -> Value {
-        until(&format!("{kind}={status} of {}", self.name), patience, || {
+    pub fn wait_for_condition(&self, kind: &str, status: &str, timeout: Duration) -> Value {
+        wait_until(&format!("{kind}={status} of {}", self.name), timeout, || {
             let object = self.object();
             let current = &object["metadata"]["generation"];
             let conditions = object["status"]["conditions"].as_array().cloned();
@@ -113,21 +105,23 @@ impl<'a> Kvc<'a> {
         })
     }
 
-    /// Waits as a person does: `kubectl wait`. What it then shows must be of the newest generation.
-    ///
-    /// # Panics
-    /// It does not become ready, or says so of an older spec.
-    pub fn wait_ready(&self, patience: Duration) {
-        let timeout = format!("--timeout={}s", patience.as_secs());
+    /// Waits for `Ready` with `kubectl wait`. Panics on timeout, or if the status is for an older
+    /// spec.
+    pub fn wait_ready(&self, timeout: Duration) {
+        let timeout = format!("--timeout={}s", timeout.as_secs());
         let target = format!("kvc/{}", self.name);
-        let said = self.scenario.try_kubectl(&["wait", "--for=condition=Ready", &target, &timeout]);
+        let output =
+            self.scenario.try_kubectl(&["wait", "--for=condition=Ready", &target, &timeout]);
         let object = self.object();
-        assert!(said.ok, "{}: {}", said.err, object["status"]);
+        assert!(output.ok, "{}: {}", output.err, object["status"]);
         let generation = &object["metadata"]["generation"];
-        assert_eq!(&object["status"]["observedGeneration"], generation, "Ready of an older spec");
+        assert_eq!(
+            &object["status"]["observedGeneration"], generation,
+            "Ready is for an older spec"
+        );
     }
 
-    /// Its pods by name.
+    /// Returns the cluster's pods by name.
     pub fn pods(&self) -> BTreeMap<String, Value> {
         let pods = self.scenario.list("pod", &format!("kvasir.dev/cluster={}", self.name));
         pods.into_iter()
@@ -135,41 +129,42 @@ impl<'a> Kvc<'a> {
             .collect()
     }
 
-    /// Names and UIDs of its pods: what must not change when nothing is restarted.
-    pub fn identities(&self) -> BTreeMap<String, String> {
+    /// Returns each pod's name and UID. They change only when a pod is replaced.
+    pub fn pod_uids(&self) -> BTreeMap<String, String> {
         let uid = |p: &Value| p["metadata"]["uid"].as_str().unwrap_or_default().to_string();
         self.pods().iter().map(|(name, pod)| (name.clone(), uid(pod))).collect()
     }
 
-    /// Pods that are not ready or are about to go.
+    /// Returns the pods that are unready or terminating.
     pub fn out_of_service(&self) -> Vec<String> {
-        let gone = |pod: &Value| {
+        let is_out_of_service = |pod: &Value| {
             let ready = pod["status"]["conditions"].as_array().is_some_and(|conditions| {
                 conditions.iter().any(|c| c["type"] == "Ready" && c["status"] == "True")
             });
             !ready || pod["metadata"].get("deletionTimestamp").is_some()
         };
-        self.pods().iter().filter(|(_, p)| gone(p)).map(|(name, _)| name.clone()).collect()
+        self.pods()
+            .iter()
+            .filter(|(_, p)| is_out_of_service(p))
+            .map(|(name, _)| name.clone())
+            .collect()
     }
 
     /// Messages of the events with this reason, as `kubectl get events` shows them.
     pub fn events(&self, reason: &str) -> Vec<String> {
-        let said = self.scenario.kubectl(&["get", "events", "-o", "json"]).json();
-        let of_it = |event: &&Value| {
+        let output = self.scenario.kubectl(&["get", "events", "-o", "json"]).json();
+        let is_match = |event: &&Value| {
             event["reason"] == reason && event["involvedObject"]["name"] == self.name.as_str()
         };
-        let events = said["items"].as_array().into_iter().flatten().filter(of_it);
+        let events = output["items"].as_array().into_iter().flatten().filter(is_match);
         events.map(|e| e["message"].as_str().unwrap_or_default().to_string()).collect()
     }
 
-    /// Looks at the pods for a while: none may be another than in `before`.
-    ///
-    /// # Panics
-    /// One is.
-    pub fn stays(&self, before: &BTreeMap<String, String>, time: Duration) {
-        let begun = Instant::now();
-        while begun.elapsed() < time {
-            assert_eq!(&self.identities(), before, "a pod was replaced");
+    /// Asserts for the duration `time` that the pods keep the UIDs in `before`.
+    pub fn assert_no_restarts(&self, before: &BTreeMap<String, String>, time: Duration) {
+        let started = Instant::now();
+        while started.elapsed() < time {
+            assert_eq!(&self.pod_uids(), before, "a pod was replaced");
             std::thread::sleep(Duration::from_millis(500));
         }
     }

@@ -1,4 +1,5 @@
-//! The cluster documents that a node had while somebody looked, and what must hold in every one of them.
+//! Records the cluster documents that a node goes through, and checks the replica placement in
+//! each.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -7,49 +8,42 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use kvasir_core::id::NodeId;
-use kvasir_core::ring::member::Member;
+use kvasir_core::ring::document::member::Member;
 use kvasir_core::ring::{OperationRecord, PartitionEntry};
 use serde::Deserialize;
 
-use super::forward::Forward;
+use super::forward::PortForward;
 
-/// Time between two looks.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A cluster document as a node shows it to anybody: without its secret.
+/// A cluster document as the admin API returns it, without its secret.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Document {
-    /// Its number.
     pub epoch: u64,
-    /// The nodes that it names.
     pub members: BTreeMap<NodeId, Member>,
-    /// Copies of each partition in each data center.
+    /// The replication factor of each data center.
     pub replication: BTreeMap<String, u32>,
     /// Owners of each partition, by index.
     pub table: Vec<PartitionEntry>,
-    /// Changes that were asked for, by id.
+    /// Requested operations, by ID.
     pub operations: BTreeMap<String, OperationRecord>,
 }
 
 #[derive(Deserialize)]
-struct Answer {
+struct DocumentResponse {
     document: Document,
 }
 
 impl Document {
-    /// The document of the node in this pod.
-    ///
-    /// # Panics
-    /// It does not answer.
-    pub fn of(namespace: &str, pod: &str) -> Self {
-        let admin = Forward::to(namespace, &format!("pod/{pod}"), 9098);
-        let said = admin.curl("/v1/cluster/document", &[]);
-        let answer: Result<Answer, _> = serde_json::from_str(&said.out);
-        answer.unwrap_or_else(|error| panic!("{pod}: {error}: {said:?}")).document
+    /// Fetches the document from the node in this pod, or panics.
+    pub fn fetch(namespace: &str, pod: &str) -> Self {
+        let admin = PortForward::to(namespace, &format!("pod/{pod}"), 9098);
+        let output = admin.curl("/v1/cluster/document", &[]);
+        let response: Result<DocumentResponse, _> = serde_json::from_str(&output.out);
+        response.unwrap_or_else(|error| panic!("{pod}: {error}: {output:?}")).document
     }
 
-    /// Who owns each partition.
     pub fn owners(&self) -> Vec<BTreeSet<NodeId>> {
         let owners = |entry: &PartitionEntry| {
             entry.slots.values().flatten().map(|slot| slot.owner).collect::<BTreeSet<_>>()
@@ -57,90 +51,83 @@ impl Document {
         self.table.iter().map(owners).collect()
     }
 
-    /// Copies that a node owns.
+    /// Returns the number of replicas that a node owns.
     pub fn owned(&self, node: NodeId) -> usize {
         self.owners().iter().filter(|owners| owners.contains(&node)).count()
     }
 
-    /// Each data center has its copies of each partition on as many machines, and would have them were every
-    /// move at its end.
-    fn judge(&self) {
+    /// Asserts that each data center has all replicas of each partition, on distinct machines, both
+    /// now and once every move has finished.
+    fn assert_placement(&self) {
         for (number, entry) in self.table.iter().enumerate() {
-            let centers: Vec<&String> = entry.slots.keys().collect();
+            let datacenters: Vec<&String> = entry.slots.keys().collect();
             assert_eq!(
-                centers,
+                datacenters,
                 self.replication.keys().collect::<Vec<_>>(),
                 "epoch {}",
                 self.epoch
             );
-            for (center, slots) in &entry.slots {
+            for (datacenter, slots) in &entry.slots {
                 let now = slots.iter().map(|slot| slot.owner).collect::<Vec<_>>();
-                let then = slots
+                let after_moves = slots
                     .iter()
                     .map(|slot| slot.state.successor().map_or(slot.owner, |next| next.node))
                     .collect();
-                for owners in [now, then] {
+                for owners in [now, after_moves] {
                     let machines: BTreeSet<&str> =
                         owners.iter().map(|id| self.members[id].machine.as_str()).collect();
-                    let at = format!("epoch {}, partition {number}, {center}", self.epoch);
+                    let context = format!("epoch {}, partition {number}, {datacenter}", self.epoch);
                     assert_eq!(
                         machines.len(),
-                        self.replication[center] as usize,
-                        "{at}: {slots:?}"
+                        self.replication[datacenter] as usize,
+                        "{context}: {slots:?}"
                     );
-                    assert_eq!(owners.len(), machines.len(), "{at}: {slots:?}");
+                    assert_eq!(owners.len(), machines.len(), "{context}: {slots:?}");
                 }
             }
         }
     }
 }
 
-/// Every document that a node had while somebody looked, by epoch.
-pub struct Documents {
+/// Collects every document observed on a node, by epoch.
+pub struct DocumentWatcher {
     seen: Arc<Mutex<BTreeMap<u64, Document>>>,
-    over: Arc<AtomicBool>,
+    stopped: Arc<AtomicBool>,
     thread: JoinHandle<()>,
 }
 
-impl Documents {
-    /// Looks at the node of a pod again and again. Nothing is seen any more when that pod is gone.
+impl DocumentWatcher {
+    /// Starts polling the node in a pod. Nothing more is observed once that pod is gone.
     pub fn watch(namespace: &str, pod: &str) -> Self {
         let seen = Arc::new(Mutex::new(BTreeMap::new()));
-        let over = Arc::new(AtomicBool::new(false));
-        let admin = Forward::to(namespace, &format!("pod/{pod}"), 9098);
-        let (all, stop) = (Arc::clone(&seen), Arc::clone(&over));
+        let stopped = Arc::new(AtomicBool::new(false));
+        let admin = PortForward::to(namespace, &format!("pod/{pod}"), 9098);
+        let (all, stop) = (Arc::clone(&seen), Arc::clone(&stopped));
         let thread = std::thread::spawn(move || {
             while !stop.load(Ordering::SeqCst) {
-                let said = admin.curl("/v1/cluster/document", &[]);
-                if let Ok(answer) = serde_json::from_str::<Answer>(&said.out) {
-                    let document = answer.document;
+                let output = admin.curl("/v1/cluster/document", &[]);
+                if let Ok(response) = serde_json::from_str::<DocumentResponse>(&output.out) {
+                    let document = response.document;
                     all.lock().expect("no panic").insert(document.epoch, document);
                 }
-                std::thread::sleep(LOOK);
+                std::thread::sleep(POLL_INTERVAL);
             }
         });
-        Self { seen, over, thread }
+        Self { seen, stopped, thread }
     }
 
-    /// What was seen so far.
-    ///
-    /// # Panics
-    /// Whoever looks did.
-    pub fn so_far(&self) -> BTreeMap<u64, Document> {
+    pub fn snapshot(&self) -> BTreeMap<u64, Document> {
         self.seen.lock().expect("no panic").clone()
     }
 
-    /// Ends looking and holds every document against the rule: each data center has its copies of each
-    /// partition on as many machines, and would have them were every move at its end.
-    ///
-    /// # Panics
-    /// It has not, or hardly a document was seen.
-    pub fn judge(self) -> BTreeMap<u64, Document> {
-        self.over.store(true, Ordering::SeqCst);
+    /// Stops polling and checks the replica placement in every document. Panics on a violation, or
+    /// if too few documents were observed.
+    pub fn finish_and_check(self) -> BTreeMap<u64, Document> {
+        self.stopped.store(true, Ordering::SeqCst);
         self.thread.join().expect("no panic");
         let seen = std::mem::take(&mut *self.seen.lock().expect("no panic"));
-        seen.values().for_each(Document::judge);
-        println!("{} documents, each with every copy on a machine of its own", seen.len());
+        seen.values().for_each(Document::assert_placement);
+        println!("{} documents, each with every replica on its own machine", seen.len());
         assert!(seen.len() > 5, "{:?}", seen.keys());
         seen
     }

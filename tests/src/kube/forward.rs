@@ -1,21 +1,19 @@
-//! A port of a pod or Service on this machine, by `kubectl port-forward`, and curl through it.
+//! Forwards a local port to a pod or Service with `kubectl port-forward`, and runs curl through it.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 
-use super::client::{Said, command};
+use super::client::{CommandOutput, command};
 
 /// A running forward; it ends when this is dropped.
-pub struct Forward {
+pub struct PortForward {
     child: Child,
     address: String,
 }
 
-impl Forward {
-    /// Forwards a free local port to `port` of `target`, such as `service/demo`.
-    ///
-    /// # Panics
-    /// kubectl refuses.
+impl PortForward {
+    /// Forwards a free local port to `port` of `target`, such as `service/demo`. Panics if kubectl
+    /// fails.
     pub fn to(namespace: &str, target: &str, port: u16) -> Self {
         let mut child = Command::new("kubectl")
             .args(["-n", namespace, "port-forward", target, &format!(":{port}")])
@@ -29,36 +27,35 @@ impl Forward {
         let address = address
             .unwrap_or_else(|| panic!("port-forward to {target}:{port} did not begin: {line}"))
             .to_string();
-        // The rest of its output has to go somewhere, or it would stop at a full pipe.
+        // Drain the remaining output, or kubectl would block on a full pipe.
         std::thread::spawn(move || std::io::copy(&mut out, &mut std::io::sink()));
         Self { child, address }
     }
 
-    /// Where it listens on this machine.
     pub fn address(&self) -> &str {
         &self.address
     }
 
-    /// curl on a path behind it. `-f`: an HTTP error is a failure with the body shown.
-    pub fn curl(&self, path: &str, arguments: &[&str]) -> Said {
+    /// Runs curl on a path. An HTTP error counts as a failure, and its body is still returned.
+    pub fn curl(&self, path: &str, arguments: &[&str]) -> CommandOutput {
         let url = format!("http://{}{path}", self.address);
-        let always = ["-sS", "--fail-with-body", "--max-time", "20"];
-        command("curl", &[&always, arguments, &[&url]].concat(), "")
+        let common_args = ["-sS", "--fail-with-body", "--max-time", "20"];
+        command("curl", &[&common_args, arguments, &[&url]].concat(), "")
     }
 
-    /// As [`Forward::curl`], on many paths by one call and one connection; the bodies come one after the other.
-    pub fn curl_all(&self, paths: &[String], arguments: &[&str]) -> Said {
+    /// Like [`Self::curl`], for many paths over one connection. The bodies are concatenated.
+    pub fn curl_all(&self, paths: &[String], arguments: &[&str]) -> CommandOutput {
         let urls: Vec<String> =
             paths.iter().map(|path| format!("http://{}{path}", self.address)).collect();
         let urls: Vec<&str> = urls.iter().map(String::as_str).collect();
-        let always = ["-sS", "--fail-with-body", "--max-time", "20"];
-        command("curl", &[&always, arguments, &urls].concat(), "")
+        let common_args = ["-sS", "--fail-with-body", "--max-time", "20"];
+        command("curl", &[&common_args, arguments, &urls].concat(), "")
     }
 }
 
-impl Drop for Forward {
+impl Drop for PortForward {
     fn drop(&mut self) {
-        // It may have ended with its pod.
+        // Ignore errors, because kubectl exits by itself when the pod is gone.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

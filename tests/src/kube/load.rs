@@ -1,39 +1,36 @@
-//! The load generator in a pod of its own, told what to do by `kubectl exec`.
+//! Runs the load generator in its own pod, and controls it with `kubectl exec`.
 
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::client::until;
-use super::ground::Scenario;
+use super::client::wait_until;
+use super::testbed::Scenario;
 
-/// Longest pause of a session: more than a hundred operations a second catch every fault, and leave the processors that
-/// all workers share to Kubernetes.
+/// The longest pause between a session's operations. It still gives over 100 operations per second,
+/// enough to catch every fault, and leaves the shared CPUs to Kubernetes.
 const THINK_MS: &str = "100";
 
-/// How long operations took in the last ten seconds, in milliseconds.
+/// Latencies over the last ten seconds, in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Recent {
-    /// One in a hundred took longer.
+pub struct RecentLatency {
     pub p99: u64,
-    /// Half of them took longer.
     pub p50: u64,
 }
 
-/// A running load pod.
 pub struct LoadPod<'a> {
     scenario: &'a Scenario,
     name: String,
 }
 
 impl<'a> LoadPod<'a> {
-    /// Starts load on `server` and waits until every key was written once and `run` has begun.
+    /// Starts load on `server` and waits until every key was written once.
     pub fn start(scenario: &'a Scenario, server: &str, keys: u32, arguments: &[&str]) -> Self {
         scenario.apply_value(&Self::manifest(keys, &[&["--server", server], arguments].concat()));
         Self::attach(scenario, "load")
     }
 
-    /// The same with the address and the credentials of a connection Secret.
+    /// Like [`Self::start`], with the address and credentials from a connection Secret.
     pub fn connect(scenario: &'a Scenario, secret: &str, keys: u32, arguments: &[&str]) -> Self {
         let mut pod = Self::manifest(keys, arguments);
         let container = &mut pod["spec"]["containers"][0];
@@ -45,22 +42,22 @@ impl<'a> LoadPod<'a> {
         Self::attach(scenario, "load")
     }
 
-    /// The pod `load`.
+    /// Returns the manifest of the pod `load`.
     pub fn manifest(keys: u32, arguments: &[&str]) -> Value {
         let keys = keys.to_string();
-        let words = [&["run", "--keys", &keys, "--think-ms", THINK_MS], arguments].concat();
+        let args = [&["run", "--keys", &keys, "--think-ms", THINK_MS], arguments].concat();
         json!({
             "apiVersion": "v1", "kind": "Pod",
             "metadata": {"name": "load", "labels": {"app": "kvasir-load", "kvasir.dev/client": "true"}},
             "spec": {
                 "restartPolicy": "Never", "automountServiceAccountToken": false, "enableServiceLinks": false,
                 "terminationGracePeriodSeconds": 0,
-                // A killed worker is part of the test; the one that judges it is not.
+                // Tests kill Kubernetes nodes, and the load pod must not be evicted.
                 "tolerations": [{"operator": "Exists"}],
                 "securityContext": {"runAsNonRoot": true, "seccompProfile": {"type": "RuntimeDefault"}},
                 "containers": [{
                     "name": "load", "image": "localhost/kvasir-load:dev", "imagePullPolicy": "IfNotPresent",
-                    "args": words,
+                    "args": args,
                     "volumeMounts": [{"name": "control", "mountPath": "/tmp"}],
                     "securityContext": {
                         "allowPrivilegeEscalation": false, "readOnlyRootFilesystem": true,
@@ -75,49 +72,43 @@ impl<'a> LoadPod<'a> {
     /// Waits until the load in this pod has written every key once.
     pub fn attach(scenario: &'a Scenario, name: &str) -> Self {
         let pod = Self { scenario, name: name.to_owned() };
-        pod.scenario.until_ready(&pod.name, Duration::from_secs(90));
-        until("every key is written once", Duration::from_secs(240), || {
+        pod.scenario.wait_until_ready(&pod.name, Duration::from_secs(90));
+        wait_until("every key is written once", Duration::from_secs(240), || {
             let progress = pod.progress()?;
             if progress["state"] == "filling" { Err(progress.to_string()) } else { Ok(()) }
         });
         pod
     }
 
-    /// The worker that it runs on: not the one to kill.
-    pub fn worker(&self) -> String {
+    /// Returns the Kubernetes node of the load pod, which a test must not kill.
+    pub fn kube_node(&self) -> String {
         let pod = self.scenario.get("pod", &self.name).expect("the load pod is there");
         pod["spec"]["nodeName"].as_str().unwrap_or_default().to_string()
     }
 
     fn progress(&self) -> Result<Value, String> {
-        let said = self.scenario.exec(&self.name, &["/kvasir-load", "progress"]);
-        if said.ok { Ok(said.json()) } else { Err(format!("{}{}", said.out, said.err)) }
+        let output = self.scenario.exec(&self.name, &["/kvasir-load", "progress"]);
+        if output.ok { Ok(output.json()) } else { Err(format!("{}{}", output.out, output.err)) }
     }
 
-    /// Waits until `more` operations ended after this call: the load really goes on.
-    pub fn goes_on(&self, more: u64) {
+    /// Waits until `more` further operations have ended, which proves that the load is running.
+    pub fn wait_for_progress(&self, more: u64) {
         let ended = |progress: &Value| progress["operations"].as_u64().unwrap_or(0);
         let mut goal = None;
-        until("the load goes on", Duration::from_secs(120), || {
+        wait_until("the load makes progress", Duration::from_secs(120), || {
             let progress = self.progress()?;
             let goal = *goal.get_or_insert(ended(&progress) + more);
             if ended(&progress) >= goal { Ok(()) } else { Err(format!("{progress}, goal {goal}")) }
         });
     }
 
-    /// Operations so far that did not succeed.
-    ///
-    /// # Panics
-    /// The load does not answer.
+    /// Returns the number of failed operations so far.
     pub fn failed(&self) -> u64 {
         let progress = self.progress().unwrap_or_else(|error| panic!("the load: {error}"));
         progress["failed"].as_u64().unwrap_or_else(|| panic!("no count: {progress}"))
     }
 
-    /// Operations so far that failed before their deadline.
-    ///
-    /// # Panics
-    /// The load does not answer.
+    /// Returns the operations so far that failed before their deadline.
     pub fn failed_early(&self) -> Vec<String> {
         let progress = self.progress().unwrap_or_else(|error| panic!("the load: {error}"));
         let lines =
@@ -125,45 +116,32 @@ impl<'a> LoadPod<'a> {
         lines.iter().map(ToString::to_string).collect()
     }
 
-    /// Has the load ask again for what was refused, until its deadline, as clients do while a cluster restarts or sleeps; or
-    /// no longer.
-    ///
-    /// # Panics
-    /// The load does not answer.
-    pub fn repeats(&self, on: bool) {
-        let said = self
+    /// Sets whether the load retries rejected requests until their deadline, as clients do while a
+    /// cluster restarts or hibernates.
+    pub fn set_retries(&self, on: bool) {
+        let output = self
             .scenario
             .exec(&self.name, &["/kvasir-load", "repeat", if on { "on" } else { "off" }]);
-        assert!(said.ok, "{said:?}");
+        assert!(output.ok, "{output:?}");
     }
 
-    /// Refusals so far that were repeated, and so are not among the failed.
-    ///
-    /// # Panics
-    /// The load does not answer.
-    pub fn repeated(&self) -> u64 {
+    /// Returns the number of retries so far. They do not count as failures.
+    pub fn retried(&self) -> u64 {
         let progress = self.progress().unwrap_or_else(|error| panic!("the load: {error}"));
         progress["repeated"].as_u64().unwrap_or_else(|| panic!("no count: {progress}"))
     }
 
-    /// How long operations took lately.
-    ///
-    /// # Panics
-    /// The load does not answer.
-    pub fn recent(&self) -> Recent {
+    pub fn recent_latency(&self) -> RecentLatency {
         let progress = self.progress().unwrap_or_else(|error| panic!("the load: {error}"));
-        let took = |share: &str| progress[share].as_u64().unwrap_or_default();
-        Recent { p99: took("p99Ms"), p50: took("p50Ms") }
+        let latency = |field: &str| progress[field].as_u64().unwrap_or_default();
+        RecentLatency { p99: latency("p99Ms"), p50: latency("p50Ms") }
     }
 
-    /// Ends the load, reads all keys, and holds the whole history against the rules.
-    ///
-    /// # Panics
-    /// A rule is broken; the panic holds the report.
-    pub fn judge(&self) -> Value {
-        let said = self.scenario.exec(&self.name, &["/kvasir-load", "judge", "--patience", "280"]);
-        assert!(said.ok, "the history is not good: {}{}", said.out, said.err);
-        println!("history: {}", said.out.trim());
-        said.json()
+    /// Stops the load, reads all keys and checks the whole history. Panics on a violation.
+    pub fn check_history(&self) -> Value {
+        let output = self.scenario.exec(&self.name, &["/kvasir-load", "judge", "--timeout", "280"]);
+        assert!(output.ok, "the history check failed: {}{}", output.out, output.err);
+        println!("history: {}", output.out.trim());
+        output.json()
     }
 }

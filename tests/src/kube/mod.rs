@@ -1,27 +1,30 @@
-//! A real Kubernetes under test: kubectl and helm as a person calls them, one namespace for each scenario.
+//! Helpers for tests on a real Kubernetes cluster. They call kubectl and helm as a user would, with
+//! one namespace per scenario.
 //!
-//! Which cluster that is says KUBECONFIG: the one of `tests/kube/up`, kind, or any other whose nodes were given
-//! the images by `tests/kube/load-image`. Every wait has a deadline, and what was seen last is shown when it
-//! passes. A namespace that a failed test leaves stays for a look at it; the next run of the test clears it.
+//! KUBECONFIG selects the cluster: the one from `tests/kube/up`, kind, or any other whose nodes got
+//! the images from `tests/kube/load-image`. Every wait has a deadline, and prints the last observed
+//! state when it expires. A failed test leaves its namespace for inspection, and the test's next
+//! run deletes it.
 
+mod audit;
 mod client;
 mod cluster;
 mod documents;
 mod forward;
-mod ground;
-mod journal;
 mod load;
-mod record;
+mod operation_watcher;
 mod replicas;
+mod testbed;
 
-pub use client::{Said, command, helm, kubectl, try_kubectl, until};
+pub use audit::{AuditedWrite, operator_calls, operator_writes};
+pub use client::{CommandOutput, command, helm, kubectl, try_kubectl, wait_until};
 pub use cluster::{Kvc, OPERATOR, install_operator, uninstall_operator};
-pub use documents::{Document, Documents};
-pub use forward::Forward;
-pub use ground::{
-    Scenario, StoppedKubelet, fresh_volumes, kill_worker, local_ground, start_worker, top,
-};
-pub use journal::Journal;
-pub use load::{LoadPod, Recent};
-pub use record::{Written, operator_calls, written};
+pub use documents::{Document, DocumentWatcher};
+pub use forward::PortForward;
+pub use load::{LoadPod, RecentLatency};
+pub use operation_watcher::OperationWatcher;
 pub use replicas::replicas_agree;
+pub use testbed::{
+    Scenario, StoppedKubelet, is_local_testbed, kill_kube_node, recycle_volumes, repo_root,
+    start_kube_node,
+};

@@ -1,4 +1,5 @@
-//! A small HTTP client over any byte stream: one kept connection per server, one request at a time.
+//! A small HTTP client over any byte stream, with one keep-alive connection per server and one
+//! request at a time.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -16,22 +17,21 @@ use hyper::header::HeaderValue;
 use hyper::{Method, Request};
 use hyper_util::rt::TokioIo;
 use kvasir_cli::client::Exchange;
-use kvasir_client::{Broken, Connections, Tls, Wire};
+use kvasir_client::{Connections, SendError, Tls, Wire};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
-/// A connected byte stream.
 pub trait Stream: AsyncRead + AsyncWrite + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Unpin> Stream for T {}
 
-/// A future that stays on its thread.
-pub type Local<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
+/// A boxed future that is not `Send`.
+pub type LocalFuture<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 
-/// How a server is reached.
+/// Opens connections to servers.
 pub trait Dial {
     /// Connects to `address`, which is `host:port`.
-    fn dial<'a>(&'a self, address: &'a str) -> Local<'a, io::Result<Box<dyn Stream>>>;
+    fn dial<'a>(&'a self, address: &'a str) -> LocalFuture<'a, io::Result<Box<dyn Stream>>>;
 }
 
 /// Real sockets.
@@ -39,7 +39,7 @@ pub trait Dial {
 pub struct TcpDial;
 
 impl Dial for TcpDial {
-    fn dial<'a>(&'a self, address: &'a str) -> Local<'a, io::Result<Box<dyn Stream>>> {
+    fn dial<'a>(&'a self, address: &'a str) -> LocalFuture<'a, io::Result<Box<dyn Stream>>> {
         Box::pin(async move {
             let stream = TcpStream::connect(address).await?;
             stream.set_nodelay(true)?;
@@ -48,15 +48,15 @@ impl Dial for TcpDial {
     }
 }
 
-/// Real sockets of a client that tries to connect until its time is over, since nothing was sent before that.
+/// Dials real sockets until the request times out. Retrying is safe, as nothing has been sent yet.
 #[derive(Clone, Debug, Default)]
-pub struct PatientDial {
+pub struct RetryingDial {
     /// Use TLS with the CAs in this file, which is reread for every connection.
     pub ca: Option<PathBuf>,
 }
 
-impl Dial for PatientDial {
-    fn dial<'a>(&'a self, address: &'a str) -> Local<'a, io::Result<Box<dyn Stream>>> {
+impl Dial for RetryingDial {
+    fn dial<'a>(&'a self, address: &'a str) -> LocalFuture<'a, io::Result<Box<dyn Stream>>> {
         Box::pin(async move {
             let ca = self.ca.as_ref().map(std::fs::read).transpose()?;
             let wire =
@@ -71,29 +71,27 @@ impl Dial for PatientDial {
     }
 }
 
-/// An answer, read whole.
+/// A fully read response.
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub struct HttpResponse {
     pub status: u16,
     /// Header names in lower case.
     pub headers: BTreeMap<String, String>,
     pub body: Bytes,
 }
 
-impl Answer {
+impl HttpResponse {
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name).map(String::as_str)
     }
 
-    /// The body as text, lossy.
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).into_owned()
     }
 }
 
-/// One request.
 #[derive(Clone, Debug)]
-pub struct Ask {
+pub struct HttpRequest {
     pub method: Method,
     /// Path and query.
     pub path: String,
@@ -101,25 +99,24 @@ pub struct Ask {
     pub body: Bytes,
 }
 
-impl Ask {
-    /// A request without headers or body.
+impl HttpRequest {
     pub fn new(method: Method, path: impl Into<String>) -> Self {
         Self { method, path: path.into(), headers: Vec::new(), body: Bytes::new() }
     }
 }
 
-/// One client with kept connections to each server.
+/// A client with keep-alive connections to each server.
 pub struct HttpClient {
     dial: Rc<dyn Dial>,
     timeout: Duration,
     token_file: Option<PathBuf>,
-    servers: RefCell<BTreeMap<String, Rc<Connections<Dialed>>>>,
+    servers: RefCell<BTreeMap<String, Rc<Connections<DialAdapter>>>>,
 }
 
-/// The ways of this thread, as the client of the nodes takes them.
-struct Dialed(Rc<dyn Dial>);
+/// Adapts a [`Dial`] to the trait of `kvasir_client`.
+struct DialAdapter(Rc<dyn Dial>);
 
-impl kvasir_client::Dial for Dialed {
+impl kvasir_client::Dial for DialAdapter {
     type Stream = Box<dyn Stream>;
 
     async fn dial(&self, address: &str) -> io::Result<Box<dyn Stream>> {
@@ -132,54 +129,57 @@ impl kvasir_client::Dial for Dialed {
 }
 
 impl HttpClient {
-    /// A client that waits at most `timeout` for each answer.
+    /// Creates a client that waits at most `timeout` for each response.
     pub fn new(dial: Rc<dyn Dial>, timeout: Duration) -> Self {
         Self { dial, timeout, token_file: None, servers: RefCell::default() }
     }
 
-    /// The same with a bearer token, which is reread for every request.
+    /// Adds a bearer token from a file, which is reread for every request.
     #[must_use]
     pub fn with_token_file(self, token_file: Option<PathBuf>) -> Self {
         Self { token_file, ..self }
     }
 
-    /// Connections to a server for a client of another kind.
+    /// Returns a connection pool to a server, for use by the CLI's client.
     pub fn connections(&self, server: &str) -> Box<dyn Exchange> {
-        Box::new(Connections::new(Dialed(self.dial.clone()), server, usize::MAX))
+        Box::new(Connections::new(DialAdapter(self.dial.clone()), server, usize::MAX))
     }
 
-    /// Sends one request and reads the whole answer. Must run inside a `LocalSet`.
-    ///
-    /// # Errors
-    /// [`Broken`], which says whether anything was sent.
-    pub async fn ask(&self, server: &str, mut ask: Ask) -> Result<Answer, Broken> {
+    /// Sends one request and reads the whole response. The error shows whether anything was sent.
+    /// Must run inside a `LocalSet`.
+    pub async fn send(
+        &self,
+        server: &str,
+        mut spec: HttpRequest,
+    ) -> Result<HttpResponse, SendError> {
         if let Some(file) = &self.token_file {
-            // The kubelet may remove the old directory while the link to it is being followed.
+            // Retry once, because the read can race with the kubelet replacing the mounted Secret.
             let token = std::fs::read_to_string(file).or_else(|_| std::fs::read_to_string(file));
-            let token = token.map_err(|error| Broken::NotSent(error.to_string()))?;
-            ask.headers.push(("authorization", format!("Bearer {token}")));
+            let token = token.map_err(|error| SendError::NotSent(error.to_string()))?;
+            spec.headers.push(("authorization", format!("Bearer {token}")));
         }
-        let new = || Rc::new(Connections::new(Dialed(self.dial.clone()), server, usize::MAX));
+        let new = || Rc::new(Connections::new(DialAdapter(self.dial.clone()), server, usize::MAX));
         let connections =
             self.servers.borrow_mut().entry(server.to_string()).or_insert_with(new).clone();
-        let mut request = Request::builder().method(ask.method).uri(ask.path);
-        if ask.headers.iter().all(|(name, _)| *name != "host") {
+        let mut request = Request::builder().method(spec.method).uri(spec.path);
+        if spec.headers.iter().all(|(name, _)| *name != "host") {
             request = request.header("host", server);
         }
-        let request = ask
+        let request = spec
             .headers
             .into_iter()
             .fold(request, |request, (name, value)| request.header(name, value));
         let request = request
-            .body(Full::new(ask.body))
-            .map_err(|e| Broken::NotSent(format!("not a request: {e}")))?;
-        let answer = connections.exchange(request, Instant::now() + self.timeout).await?;
+            .body(Full::new(spec.body))
+            .map_err(|e| SendError::NotSent(format!("not a request: {e}")))?;
+        let response = connections.exchange(request, Instant::now() + self.timeout).await?;
         let text = |value: &HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
-        let headers = answer.headers().iter().map(|(name, value)| (name.to_string(), text(value)));
-        Ok(Answer {
-            status: answer.status().as_u16(),
+        let headers =
+            response.headers().iter().map(|(name, value)| (name.to_string(), text(value)));
+        Ok(HttpResponse {
+            status: response.status().as_u16(),
             headers: headers.collect(),
-            body: answer.into_body(),
+            body: response.into_body(),
         })
     }
 }

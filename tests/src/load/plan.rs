@@ -1,11 +1,12 @@
-//! What a client does next: a pure function of a seed and of what the client was told so far.
+//! Decides a client's next step, as a pure function of a seed and the causal context tokens
+//! received so far.
 
 use std::collections::BTreeMap;
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-/// The shape of a run. All bounds are counts, so that a run always ends.
+/// The shape of a load. All bounds are counts, so that the load always ends.
 #[derive(Clone, Debug)]
 pub struct Plan {
     /// Seed of every choice.
@@ -20,7 +21,7 @@ pub struct Plan {
     pub read_percent: u32,
     /// Share of deletes in percent.
     pub delete_percent: u32,
-    /// Share of writes that carry the token the client holds for the key, in percent.
+    /// The percentage of writes that carry the client's last token for the key.
     pub token_percent: u32,
     /// Bytes added to each value.
     pub padding: usize,
@@ -29,7 +30,6 @@ pub struct Plan {
 /// The next operation of a session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Read the key.
     Get(String),
     /// Write the key, with a token or blind.
     Put(String, Option<String>),
@@ -37,50 +37,48 @@ pub enum Step {
     Delete(String, Option<String>),
 }
 
-/// One client: its random numbers and the tokens it holds.
+/// One client's random generator and the last token that it received for each key.
 #[derive(Debug)]
 pub struct Session {
     plan: Plan,
     rng: SmallRng,
-    left: u32,
+    remaining: u32,
     tokens: BTreeMap<String, String>,
 }
 
 impl Session {
-    /// The session of `client` under a plan.
     pub fn new(plan: &Plan, client: u32) -> Self {
         let seed = plan.seed ^ (u64::from(client) + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         Self {
             plan: plan.clone(),
             rng: SmallRng::seed_from_u64(seed),
-            left: plan.operations,
+            remaining: plan.operations,
             tokens: BTreeMap::new(),
         }
     }
 
-    /// The next operation, or nothing when the session is through.
+    /// Returns the next operation, or `None` when the session is finished.
     pub fn next_step(&mut self) -> Option<Step> {
-        self.left = self.left.checked_sub(1)?;
+        self.remaining = self.remaining.checked_sub(1)?;
         let key = format!("key-{}", self.rng.random_range(0..self.plan.keys.max(1)));
-        let dice = self.rng.random_range(0..100);
+        let roll = self.rng.random_range(0..100);
         let with_token = self.rng.random_range(0..100) < self.plan.token_percent;
-        if dice < self.plan.read_percent {
+        if roll < self.plan.read_percent {
             return Some(Step::Get(key));
         }
         let token = if with_token { self.tokens.get(&key).cloned() } else { None };
-        if dice < self.plan.read_percent + self.plan.delete_percent {
+        if roll < self.plan.read_percent + self.plan.delete_percent {
             return Some(Step::Delete(key, token));
         }
         Some(Step::Put(key, token))
     }
 
-    /// A number below `bound`, from the session's own stream: which server to ask, how long to think.
+    /// Draws a number below `bound`, to pick a server or a think time.
     pub fn below(&mut self, bound: u64) -> u64 {
         self.rng.random_range(0..bound.max(1))
     }
 
-    /// Remembers the token that came back for a key.
-    pub fn learn(&mut self, key: &str, token: Option<&str>) {
+    pub fn remember_token(&mut self, key: &str, token: Option<&str>) {
         if let Some(token) = token {
             self.tokens.insert(key.to_string(), token.to_string());
         }
@@ -92,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_seed_plans_the_same_steps_and_ends() {
+    fn session_is_deterministic_and_finite() {
         let plan = Plan {
             seed: 1,
             clients: 1,
@@ -105,7 +103,7 @@ mod tests {
         };
         let steps = |client| {
             let mut session = Session::new(&plan, client);
-            session.learn("key-1", Some("t"));
+            session.remember_token("key-1", Some("t"));
             std::iter::from_fn(|| session.next_step()).collect::<Vec<_>>()
         };
         assert_eq!(steps(0), steps(0));

@@ -1,4 +1,5 @@
-//! A small Redis client over any byte stream: one kept connection per server, one exchange at a time.
+//! A small Redis client over any byte stream, with one persistent connection per server and one
+//! exchange at a time.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -7,111 +8,111 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvasir_client::Broken;
+use kvasir_client::SendError;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::time::{Instant, timeout_at};
 
-use super::http::{Dial, Local, Stream};
+use super::http::{Dial, LocalFuture, Stream};
 
 type Connection = BufReader<Box<dyn Stream>>;
 
-/// An answer in RESP2.
+/// A RESP2 reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
-    /// A short word, as `OK`.
-    Word(String),
-    /// A code in capitals, and what went wrong.
+    /// A simple string, such as `OK`.
+    Simple(String),
+    /// An upper-case error code, followed by a message.
     Error(String),
     Number(i64),
     Bytes(Bytes),
-    Nothing,
-    List(Vec<Reply>),
+    Null,
+    Array(Vec<Reply>),
 }
 
-/// One client with a kept connection to each server.
 pub struct RedisClient {
     dial: Rc<dyn Dial>,
     timeout: Duration,
-    kept: RefCell<BTreeMap<String, Connection>>,
+    connections: RefCell<BTreeMap<String, Connection>>,
 }
 
 impl RedisClient {
-    /// A client that waits at most `timeout` for the answers of one exchange.
+    /// Creates a client that waits at most `timeout` for the replies of one exchange.
     pub fn new(dial: Rc<dyn Dial>, timeout: Duration) -> Self {
-        Self { dial, timeout, kept: RefCell::default() }
+        Self { dial, timeout, connections: RefCell::default() }
     }
 
-    /// Sends commands together and reads an answer for each.
-    ///
-    /// # Errors
-    /// [`Broken`], which says whether anything was sent.
-    pub async fn ask(
+    /// Pipelines the commands and reads a reply for each. The error shows whether anything was
+    /// sent.
+    pub async fn send(
         &self,
         server: &str,
         commands: &[Vec<Bytes>],
-    ) -> std::result::Result<Vec<Reply>, Broken> {
-        let until = Instant::now() + self.timeout;
-        let kept = self.kept.borrow_mut().remove(server);
-        let mut connection = match kept {
+    ) -> std::result::Result<Vec<Reply>, SendError> {
+        let deadline = Instant::now() + self.timeout;
+        let existing = self.connections.borrow_mut().remove(server);
+        let mut connection = match existing {
             Some(connection) => connection,
-            None => match timeout_at(until, self.dial.dial(server)).await {
+            None => match timeout_at(deadline, self.dial.dial(server)).await {
                 Ok(Ok(stream)) => BufReader::new(stream),
-                Ok(Err(error)) => return Err(Broken::NotSent(error.to_string())),
-                Err(_) => return Err(Broken::NotSent("no connection in time".to_string())),
+                Ok(Err(error)) => return Err(SendError::NotSent(error.to_string())),
+                Err(_) => return Err(SendError::NotSent("no connection in time".to_string())),
             },
         };
-        match timeout_at(until, exchange(&mut connection, commands)).await {
+        match timeout_at(deadline, exchange(&mut connection, commands)).await {
             Ok(Ok(replies)) => {
-                self.kept.borrow_mut().insert(server.to_string(), connection);
+                self.connections.borrow_mut().insert(server.to_string(), connection);
                 Ok(replies)
             }
-            Ok(Err(error)) => Err(Broken::Sent(error.to_string())),
-            Err(_) => Err(Broken::Sent("not all answers came in time".to_string())),
+            Ok(Err(error)) => Err(SendError::Sent(error.to_string())),
+            Err(_) => Err(SendError::Sent("not all answers came in time".to_string())),
         }
     }
 
-    /// The next message on a subscribed connection. None, and the connection is closed, if none comes in time.
+    /// Returns the next message on a subscribed connection. On timeout, closes the connection and
+    /// returns `None`.
     pub async fn next_push(&self, server: &str) -> Option<Reply> {
-        let mut connection = self.kept.borrow_mut().remove(server)?;
-        let push =
-            timeout_at(Instant::now() + self.timeout, reply(&mut connection)).await.ok()?.ok()?;
-        self.kept.borrow_mut().insert(server.to_string(), connection);
+        let mut connection = self.connections.borrow_mut().remove(server)?;
+        let push = timeout_at(Instant::now() + self.timeout, read_reply(&mut connection))
+            .await
+            .ok()?
+            .ok()?;
+        self.connections.borrow_mut().insert(server.to_string(), connection);
         Some(push)
     }
 }
 
 async fn exchange(connection: &mut Connection, commands: &[Vec<Bytes>]) -> Result<Vec<Reply>> {
     let mut sent = Vec::new();
-    for words in commands {
-        sent.extend(format!("*{}\r\n", words.len()).bytes());
-        for word in words {
-            sent.extend(format!("${}\r\n", word.len()).bytes());
-            sent.extend(word.iter().chain(b"\r\n"));
+    for args in commands {
+        sent.extend(format!("*{}\r\n", args.len()).bytes());
+        for arg in args {
+            sent.extend(format!("${}\r\n", arg.len()).bytes());
+            sent.extend(arg.iter().chain(b"\r\n"));
         }
     }
     connection.write_all(&sent).await?;
     connection.flush().await?;
     let mut replies = Vec::new();
     for _ in commands {
-        replies.push(reply(connection).await?);
+        replies.push(read_reply(connection).await?);
     }
     Ok(replies)
 }
 
-fn reply(connection: &mut Connection) -> Local<'_, Result<Reply>> {
+fn read_reply(connection: &mut Connection) -> LocalFuture<'_, Result<Reply>> {
     Box::pin(async move {
         let mut line = String::new();
         connection.read_line(&mut line).await?;
-        let wrong = || Error::new(ErrorKind::InvalidData, format!("not an answer: {line:?}"));
+        let invalid = || Error::new(ErrorKind::InvalidData, format!("not an answer: {line:?}"));
         let Some(rest) = line.get(1..).and_then(|rest| rest.strip_suffix("\r\n")) else {
-            return Err(if line.is_empty() { ErrorKind::UnexpectedEof.into() } else { wrong() });
+            return Err(if line.is_empty() { ErrorKind::UnexpectedEof.into() } else { invalid() });
         };
-        let count = || rest.parse::<usize>().map_err(|_| wrong());
+        let count = || rest.parse::<usize>().map_err(|_| invalid());
         Ok(match line.as_bytes()[0] {
-            b'+' => Reply::Word(rest.to_string()),
+            b'+' => Reply::Simple(rest.to_string()),
             b'-' => Reply::Error(rest.to_string()),
-            b':' => Reply::Number(rest.parse().map_err(|_| wrong())?),
-            b'$' | b'*' if rest == "-1" => Reply::Nothing,
+            b':' => Reply::Number(rest.parse().map_err(|_| invalid())?),
+            b'$' | b'*' if rest == "-1" => Reply::Null,
             b'$' => {
                 let mut bytes = vec![0; count()? + 2];
                 connection.read_exact(&mut bytes).await?;
@@ -121,11 +122,11 @@ fn reply(connection: &mut Connection) -> Local<'_, Result<Reply>> {
             b'*' => {
                 let mut list = Vec::new();
                 for _ in 0..count()? {
-                    list.push(reply(connection).await?);
+                    list.push(read_reply(connection).await?);
                 }
-                Reply::List(list)
+                Reply::Array(list)
             }
-            _ => return Err(wrong()),
+            _ => return Err(invalid()),
         })
     })
 }

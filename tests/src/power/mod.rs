@@ -1,15 +1,15 @@
-//! A power cut on a real file system: a volume that can lose its power, and a script of writes whose
-//! outcome can be judged afterwards.
+//! Power cuts on a real file system: a volume whose power can be cut, and a script of writes whose
+//! result can be checked afterwards.
 //!
-//! The writer is a process of its own (`power_cut_writer`) that says on its pipe what it is about to
-//! write and what was acknowledged. The test cuts the power of the volume, ends the writer, mounts
-//! the volume again and holds what is stored against what the pipe said.
+//! The writer is a separate process (`power_cut_writer`) that reports on a pipe each write that it
+//! starts and each that is acknowledged. The test cuts the volume's power, kills the writer,
+//! remounts the volume and compares the stored data with those reports.
 
 pub mod script;
 pub mod volume;
 
 pub use script::{Ledger, Operation};
-pub use volume::{Missing, Volume};
+pub use volume::{MissingPrerequisite, Volume};
 
 use kvasir_storage::{NoObserver, OpenError, RealDisk, Store, StoreOptions, Threads};
 use std::path::Path;
@@ -17,10 +17,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Longest wait for a store that was dropped to release its directory.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Options of the store in a cycle: so small that flushes, merges and new segments fall into every
-/// cycle, and other sizes in the next.
+/// Returns the store options for a cycle (the time between two power cuts). The sizes vary between
+/// cycles, and are small enough that each has flushes, compactions and new log segments.
 fn options(dir: &Path, cycle: u64) -> StoreOptions {
     let step = cycle % 5 + 1;
     StoreOptions {
@@ -34,19 +34,17 @@ fn options(dir: &Path, cycle: u64) -> StoreOptions {
         level_ratio: 4,
         cache_bytes: 256 << 10,
         resident_bytes: 64 << 10,
-        // Only what asks for a sync gets one.
+        // Sync only on request.
         periodic_sync_ms: 3_600_000,
         ..StoreOptions::new(dir)
     }
 }
 
-/// Opens the store of a cycle; whoever had it before may still hold it for a moment.
-///
-/// # Panics
-/// It does not open: a cut must never lead to that.
+/// Opens the store for a cycle, waiting while its previous user still has it locked. Panics on any
+/// other error, because a power cut must never prevent a store from opening.
 pub fn open(dir: &Path, cycle: u64, readers: usize) -> Arc<Store> {
     let threads = Arc::new(Threads::start(readers).expect("threads start"));
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + TIMEOUT;
     loop {
         let (disk, observer) = (Arc::new(RealDisk), Arc::new(NoObserver));
         match Store::open(options(dir, cycle), disk, threads.clone(), observer) {

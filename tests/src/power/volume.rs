@@ -1,8 +1,8 @@
 //! An ext4 file system in a file, mounted through a loop device, whose power can be cut.
 //!
-//! The cut is the shutdown ioctl without a flush of the journal: from that moment nothing more reaches
-//! the medium, so that everything a sync did not cover is gone after the next mount. What it cannot
-//! show is a medium that loses what it said was flushed; the simulated disk of the engine's tests does.
+//! The cut is the shutdown ioctl without a journal flush. Nothing reaches the medium afterwards, so
+//! all unsynced data is gone after the next mount. This cannot model a medium that loses data it
+//! reported as flushed. The simulated disk of the engine's tests does that.
 
 use std::fs::File;
 use std::io;
@@ -14,42 +14,43 @@ use rustix::ioctl::{Opcode, Setter, ioctl, opcode};
 
 /// `FS_IOC_SHUTDOWN` of Linux.
 const SHUTDOWN: Opcode = opcode::read::<u32>(b'X', 125);
-/// Drop everything: do not even write the journal out.
+/// The shutdown flag that discards all pending data, including the journal.
 const NO_LOG_FLUSH: u32 = 2;
 /// Longest wait for the file system to be free for unmounting.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Why there is no volume on this machine.
+/// The reason why this machine cannot provide a volume.
 #[derive(Debug)]
-pub struct Missing(pub String);
+pub struct MissingPrerequisite(pub String);
 
-/// A file system of its own. Unmounted and removed when dropped.
+/// A dedicated file system, unmounted and removed on drop.
 pub struct Volume {
-    home: tempfile::TempDir,
+    temp_dir: tempfile::TempDir,
     mounted: bool,
 }
 
-/// Runs a tool of the machine to its end. Error: it is missing, or what it said.
-pub(crate) fn run(program: &str, args: &[&str]) -> Result<(), Missing> {
-    let said = Command::new(program).args(args).output();
-    let said = said.map_err(|e| Missing(format!("{program} cannot be run: {e}")))?;
-    if said.status.success() {
+/// Runs a system tool to completion. Fails if it is missing, or with its error output.
+pub(crate) fn run(program: &str, args: &[&str]) -> Result<(), MissingPrerequisite> {
+    let output = Command::new(program).args(args).output();
+    let output =
+        output.map_err(|e| MissingPrerequisite(format!("{program} cannot be run: {e}")))?;
+    if output.status.success() {
         return Ok(());
     }
-    let (words, error) = (args.join(" "), String::from_utf8_lossy(&said.stderr));
-    Err(Missing(format!("{program} {words}: {}", error.trim())))
+    let (command_line, error) = (args.join(" "), String::from_utf8_lossy(&output.stderr));
+    Err(MissingPrerequisite(format!("{program} {command_line}: {}", error.trim())))
 }
 
 impl Volume {
-    /// Makes and mounts an empty file system of some megabytes. Error: not root, no loop device, or no
-    /// tools; nothing is left behind.
-    pub fn new(megabytes: u64) -> Result<Self, Missing> {
-        let home = tempfile::tempdir().map_err(|e| Missing(e.to_string()))?;
-        let made = File::create(home.path().join("image"))
+    /// Creates and mounts an empty file system. Fails without root, a loop device or the tools, and
+    /// then leaves nothing behind.
+    pub fn new(megabytes: u64) -> Result<Self, MissingPrerequisite> {
+        let temp_dir = tempfile::tempdir().map_err(|e| MissingPrerequisite(e.to_string()))?;
+        let created = File::create(temp_dir.path().join("image"))
             .and_then(|image| image.set_len(megabytes << 20))
-            .and_then(|()| std::fs::create_dir(home.path().join("mounted")));
-        made.map_err(|e| Missing(format!("the image cannot be made: {e}")))?;
-        let mut volume = Self { home, mounted: false };
+            .and_then(|()| std::fs::create_dir(temp_dir.path().join("mounted")));
+        created.map_err(|e| MissingPrerequisite(format!("the image cannot be made: {e}")))?;
+        let mut volume = Self { temp_dir, mounted: false };
         let image = volume.image();
         let image = image.to_string_lossy();
         run("mkfs.ext4", &["-q", "-F", "-E", "lazy_itable_init=0,lazy_journal_init=0", &image])?;
@@ -58,19 +59,19 @@ impl Volume {
     }
 
     fn image(&self) -> PathBuf {
-        self.home.path().join("image")
+        self.temp_dir.path().join("image")
     }
 
-    /// Where it is mounted.
+    /// Returns the mount point.
     pub fn path(&self) -> PathBuf {
-        self.home.path().join("mounted")
+        self.temp_dir.path().join("mounted")
     }
 
-    /// Mounts it; the file system replays its journal. A mount that lives on elsewhere (in another
-    /// mount namespace) keeps the dead file system alive, and the kernel hands it out again: then this
-    /// waits until it is gone.
-    pub fn mount(&mut self) -> Result<(), Missing> {
-        let (image, path, end) = (self.image(), self.path(), Instant::now() + PATIENCE);
+    /// Mounts the volume, which replays its journal. If another mount namespace still has the
+    /// shut-down file system mounted, the kernel reuses it and writes fail. This retries until they
+    /// succeed.
+    pub fn mount(&mut self) -> Result<(), MissingPrerequisite> {
+        let (image, path, end) = (self.image(), self.path(), Instant::now() + TIMEOUT);
         loop {
             run("mount", &["-o", "loop", &image.to_string_lossy(), &path.to_string_lossy()])?;
             self.mounted = true;
@@ -78,7 +79,9 @@ impl Volume {
             match probe {
                 Ok(()) => return Ok(()),
                 Err(error) if Instant::now() > end => {
-                    return Err(Missing(format!("a fresh mount takes no writes: {error}")));
+                    return Err(MissingPrerequisite(format!(
+                        "a fresh mount takes no writes: {error}"
+                    )));
                 }
                 Err(_) => self.unmount()?,
             }
@@ -86,32 +89,31 @@ impl Volume {
         }
     }
 
-    /// Cuts the power: every later call on its files fails, and what was not synced is lost.
+    /// Cuts the power. Every later call on the volume's files fails, and unsynced data is lost.
     #[allow(unsafe_code)]
     pub fn cut(&self) -> io::Result<()> {
         let root = File::open(self.path())?;
-        // SAFETY: the kernel reads one u32 for this request, which is what the setter points at, and
-        // the file is open for as long as the call takes.
+        // SAFETY: the kernel reads one u32 for this request, which is what the setter points at,
+        // and the file is open for as long as the call takes.
         unsafe { ioctl(&root, Setter::<SHUTDOWN, u32>::new(NO_LOG_FLUSH)) }?;
         Ok(())
     }
 
-    /// Unmounts it, waiting until nobody has a file open there.
-    pub fn unmount(&mut self) -> Result<(), Missing> {
-        let (path, end) = (self.path(), Instant::now() + PATIENCE);
+    /// Unmounts the volume, waiting until no file on it is open.
+    pub fn unmount(&mut self) -> Result<(), MissingPrerequisite> {
+        let (path, end) = (self.path(), Instant::now() + TIMEOUT);
         loop {
             match run("umount", &[&path.to_string_lossy()]) {
                 Ok(()) => {
                     self.mounted = false;
                     return Ok(());
                 }
-                Err(why) if Instant::now() > end => return Err(why),
+                Err(error) if Instant::now() > end => return Err(error),
                 Err(_) => std::thread::sleep(Duration::from_millis(5)),
             }
         }
     }
 
-    /// A directory on the volume.
     pub fn dir(&self, name: &str) -> PathBuf {
         Path::join(&self.path(), name)
     }
@@ -120,7 +122,7 @@ impl Volume {
 impl Drop for Volume {
     fn drop(&mut self) {
         if self.mounted {
-            // Files may still be open if a test failed: let the kernel finish when they close.
+            // Unmount lazily, because files may still be open if a test failed.
             let _ = run("umount", &["-l", &self.path().to_string_lossy()]);
         }
     }

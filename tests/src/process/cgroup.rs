@@ -1,119 +1,118 @@
-//! Control groups for one node: a limit of memory, a slow disk. Version 2 where the controller is there, else 1.
+//! Control groups that limit one node's memory or slow down its disk. Uses cgroup v2 if it has the
+//! controller, otherwise v1.
 //!
-//! A group is named after the process that made the world (`netns.rs`), so that what a run left behind can be told
-//! from what a run still uses. It is removed when dropped; who is in it goes to the parent first.
+//! A group's name contains the PID of the *launcher*, the process that created the sandbox (see
+//! `netns.rs`), so that leftovers can be told from groups still in use. Dropping a group moves its
+//! processes to the parent and removes it.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use super::netns;
-use crate::power::Missing;
+use crate::power::MissingPrerequisite;
 
 const ROOT: &str = "/sys/fs/cgroup";
-/// What the names of groups begin with; the process and a word follow.
+/// The prefix of group names, followed by the launcher's PID and a label.
 const PREFIX: &str = "kvasir-faults-";
 
-/// One group with one limit.
+/// A control group with one limit.
 #[derive(Debug)]
-pub struct Group {
+pub struct Cgroup {
     dir: PathBuf,
     unified: bool,
 }
 
-fn put(path: &Path, what: &str) -> Result<(), Missing> {
-    fs::write(path, what).map_err(|e| Missing(format!("{} <- {what}: {e}", path.display())))
+fn write_file(path: &Path, value: &str) -> Result<(), MissingPrerequisite> {
+    fs::write(path, value)
+        .map_err(|e| MissingPrerequisite(format!("{} <- {value}: {e}", path.display())))
 }
 
-impl Group {
-    fn make(controller: &str, version1: &str, word: &str) -> Result<Self, Missing> {
+impl Cgroup {
+    fn create(controller: &str, v1: &str, label: &str) -> Result<Self, MissingPrerequisite> {
         let root = Path::new(ROOT);
-        let all = fs::read_to_string(root.join("cgroup.controllers")).unwrap_or_default();
-        let unified = all.split_whitespace().any(|one| one == controller);
-        let parent = if unified { root.to_path_buf() } else { root.join(version1) };
+        let controllers = fs::read_to_string(root.join("cgroup.controllers")).unwrap_or_default();
+        let unified = controllers.split_whitespace().any(|name| name == controller);
+        let parent = if unified { root.to_path_buf() } else { root.join(v1) };
         if !parent.join("cgroup.procs").exists() {
-            return Err(Missing(format!("this kernel has no controller `{controller}`")));
+            return Err(MissingPrerequisite(format!(
+                "this kernel has no controller `{controller}`"
+            )));
         }
         if unified {
-            put(&root.join("cgroup.subtree_control"), &format!("+{controller}"))?;
+            write_file(&root.join("cgroup.subtree_control"), &format!("+{controller}"))?;
         }
-        let dir = parent.join(format!("{PREFIX}{}-{word}", netns::maker()));
-        fs::create_dir(&dir).map_err(|e| Missing(format!("{}: {e}", dir.display())))?;
+        let dir = parent.join(format!("{PREFIX}{}-{label}", netns::launcher_pid()));
+        fs::create_dir(&dir).map_err(|e| MissingPrerequisite(format!("{}: {e}", dir.display())))?;
         Ok(Self { dir, unified })
     }
 
-    fn limit(&self, version2: (&str, &str), version1: (&str, &str)) -> Result<(), Missing> {
-        let (file, what) = if self.unified { version2 } else { version1 };
-        put(&self.dir.join(file), what)
+    fn set_limit(&self, v2: (&str, &str), v1: (&str, &str)) -> Result<(), MissingPrerequisite> {
+        let (file, value) = if self.unified { v2 } else { v1 };
+        write_file(&self.dir.join(file), value)
     }
 
-    /// A group that may use so much memory, page cache included.
-    ///
-    /// # Errors
-    /// The kernel has no such controller, or refused.
-    pub fn memory(word: &str, bytes: u64) -> Result<Self, Missing> {
-        let group = Self::make("memory", "memory", word)?;
+    /// Creates a group limited to `bytes` of memory, including page cache. Fails if the kernel
+    /// lacks the controller or denies access.
+    pub fn memory(label: &str, bytes: u64) -> Result<Self, MissingPrerequisite> {
+        let group = Self::create("memory", "memory", label)?;
         let bytes = bytes.to_string();
-        group.limit(("memory.max", &bytes), ("memory.limit_in_bytes", &bytes))?;
+        group.set_limit(("memory.max", &bytes), ("memory.limit_in_bytes", &bytes))?;
         Ok(group)
     }
 
-    /// Limits the memory of a running process, if this user may.
+    /// Limits the memory of a running process, if the current user is permitted to.
     pub fn limit_process(pid: u32, bytes: u64) -> Option<Self> {
         let group = Self::memory(&pid.to_string(), bytes);
         let group = group.and_then(|group| group.add(pid).map(|()| group));
-        group.inspect_err(|Missing(why)| println!("memory is not limited: {why}")).ok()
+        group
+            .inspect_err(|MissingPrerequisite(reason)| println!("memory is not limited: {reason}"))
+            .ok()
     }
 
-    /// A group whose writes to the device that holds `path` are slow.
-    ///
-    /// # Errors
-    /// As [`Group::memory`].
+    /// Creates a group that throttles writes to the device holding `path`.
     pub fn slow_disk(
-        word: &str,
+        label: &str,
         path: &Path,
         bytes_per_s: u64,
-        per_s: u64,
-    ) -> Result<Self, Missing> {
-        let group = Self::make("io", "blkio", word)?;
-        let device = fs::metadata(path).map_err(|e| Missing(format!("{}: {e}", path.display())))?;
-        let (major, minor) = numbers(device.dev());
-        let both = format!("{major}:{minor} wbps={bytes_per_s} wiops={per_s}");
+        iops: u64,
+    ) -> Result<Self, MissingPrerequisite> {
+        let group = Self::create("io", "blkio", label)?;
+        let device = fs::metadata(path)
+            .map_err(|e| MissingPrerequisite(format!("{}: {e}", path.display())))?;
+        let (major, minor) = major_minor(device.dev());
+        let limits = format!("{major}:{minor} wbps={bytes_per_s} wiops={iops}");
         let bytes = format!("{major}:{minor} {bytes_per_s}");
-        group.limit(("io.max", &both), ("blkio.throttle.write_bps_device", &bytes))?;
+        group.set_limit(("io.max", &limits), ("blkio.throttle.write_bps_device", &bytes))?;
         if !group.unified {
-            let times = format!("{major}:{minor} {per_s}");
-            put(&group.dir.join("blkio.throttle.write_iops_device"), &times)?;
+            let iops_limit = format!("{major}:{minor} {iops}");
+            write_file(&group.dir.join("blkio.throttle.write_iops_device"), &iops_limit)?;
         }
         Ok(group)
     }
 
-    /// Takes a process in, with all its threads.
-    ///
-    /// # Errors
-    /// It is gone, or the kernel refused.
-    pub fn add(&self, pid: u32) -> Result<(), Missing> {
-        put(&self.procs(), &pid.to_string())
+    /// Moves a process and all its threads into the group.
+    pub fn add(&self, pid: u32) -> Result<(), MissingPrerequisite> {
+        write_file(&self.procs_file(), &pid.to_string())
     }
 
-    /// The file to which a process writes its number to enter.
-    pub fn procs(&self) -> PathBuf {
+    /// Returns the file to which a process writes its PID to join the group.
+    pub fn procs_file(&self) -> PathBuf {
         self.dir.join("cgroup.procs")
     }
 
-    /// Bytes that went through the limit of writes.
-    pub fn written(&self) -> u64 {
-        let (file, word) = match self.unified {
+    /// Returns the number of bytes written through the throttle.
+    pub fn bytes_written(&self) -> u64 {
+        let (file, prefix) = match self.unified {
             true => ("io.stat", "wbytes="),
             false => ("blkio.throttle.io_service_bytes", "Write "),
         };
         let text = fs::read_to_string(self.dir.join(file)).unwrap_or_default();
-        let count = |line: &str| line.split_once(word)?.1.split(' ').next()?.parse::<u64>().ok();
+        let count = |line: &str| line.split_once(prefix)?.1.split(' ').next()?.parse::<u64>().ok();
         text.lines().filter_map(count).sum()
     }
 
-    /// How often the limit of memory was reached.
-    pub fn reached(&self) -> u64 {
+    pub fn memory_limit_hits(&self) -> u64 {
         if !self.unified {
             let text = fs::read_to_string(self.dir.join("memory.failcnt")).unwrap_or_default();
             return text.trim().parse().unwrap_or(0);
@@ -124,43 +123,45 @@ impl Group {
     }
 }
 
-impl Drop for Group {
+impl Drop for Cgroup {
     fn drop(&mut self) {
         remove(&self.dir);
     }
 }
 
-/// Removes a group; who is in it goes to its parent. What cannot be removed is found by the next sweep.
+/// Moves a group's processes to its parent and removes the group. After a failure, the next
+/// [`remove_stale_groups`] tries again.
 fn remove(dir: &Path) {
     let Some(parent) = dir.parent() else { return };
-    let inside = fs::read_to_string(dir.join("cgroup.procs")).unwrap_or_default();
-    for pid in inside.lines() {
-        // It may be gone meanwhile.
+    let pids = fs::read_to_string(dir.join("cgroup.procs")).unwrap_or_default();
+    for pid in pids.lines() {
+        // The process may have exited in the meantime.
         let _ = fs::write(parent.join("cgroup.procs"), pid);
     }
     let _ = fs::remove_dir(dir);
 }
 
-/// Removes the groups of this process and of those that are gone.
-pub(super) fn sweep() {
+/// Removes the groups created for this process or for processes that have exited.
+pub(super) fn remove_stale_groups() {
     for parent in ["", "memory", "blkio"] {
-        let Ok(all) = fs::read_dir(Path::new(ROOT).join(parent)) else { continue };
-        for entry in all.flatten() {
+        let Ok(entries) = fs::read_dir(Path::new(ROOT).join(parent)) else { continue };
+        for entry in entries.flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
-            let Some(maker) = name.strip_prefix(PREFIX).and_then(|rest| rest.split('-').next())
+            let Some(launcher_pid) =
+                name.strip_prefix(PREFIX).and_then(|rest| rest.split('-').next())
             else {
                 continue;
             };
-            let own = maker == std::process::id().to_string();
-            if own || !Path::new("/proc").join(maker).exists() {
+            let own = launcher_pid == std::process::id().to_string();
+            if own || !Path::new("/proc").join(launcher_pid).exists() {
                 remove(&entry.path());
             }
         }
     }
 }
 
-/// Major and minor number of a device, as the C library packs them.
-fn numbers(device: u64) -> (u64, u64) {
+/// Splits a device number into major and minor, using the C library's encoding.
+fn major_minor(device: u64) -> (u64, u64) {
     let major = ((device >> 8) & 0xfff) | ((device >> 32) & !0xfff);
     let minor = (device & 0xff) | ((device >> 12) & !0xff);
     (major, minor)
@@ -171,8 +172,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn devices_have_two_numbers() {
-        assert_eq!(numbers(0x0703), (7, 3));
-        assert_eq!(numbers(0x11_032c), (259, 300));
+    fn device_number_splits_into_major_and_minor() {
+        assert_eq!(major_minor(0x0703), (7, 3));
+        assert_eq!(major_minor(0x11_032c), (259, 300));
     }
 }

@@ -1,8 +1,9 @@
-//! The faults: for each how it is done, how one sees that it was, what becomes of the process, how it is undone.
+//! Faults: how each is injected, detected and healed, and how the node's process must react.
 //!
-//! Where the kernel gives it a fault is real: signals, dropped packets, a file system without room, a throttled
-//! device, a limit of memory. System calls that fail come from `strace`, a wrong clock from `libfaketime`. What
-//! is missing on a machine is said, and the fault is not counted as tried.
+//! Faults are real where the kernel supports them: signals, dropped packets, a full file system, a
+//! throttled device and a memory limit. `strace` makes system calls fail, and `libfaketime` changes
+//! the clock. If the machine lacks a facility, this is reported and the fault does not count as
+//! tested.
 
 use std::fmt;
 use std::os::unix::process::ExitStatusExt;
@@ -10,113 +11,104 @@ use std::time::{Duration, Instant};
 
 use hyper::Method;
 
-use super::cgroup::Group;
-use super::ground::{Ground, NODES};
+use super::cgroup::Cgroup;
 use super::netns::Network;
 use super::strace::Strace;
-use super::{Cluster, PATIENCE, clock};
-use crate::load::http::Ask;
-use crate::power::Missing;
+use super::testbed::{NODES, Testbed};
+use super::{Cluster, TIMEOUT, clock};
+use crate::load::http::HttpRequest;
+use crate::power::MissingPrerequisite;
 
-/// The call by which connections are accepted.
 const ACCEPT: &str = "accept4";
 
-/// What a node is to do while it is harmed.
+/// How a node's process must react to a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
-    /// Go on, in the same process.
-    Lives,
-    /// End by itself, because its disk failed.
-    DiskFailed,
-    /// Either live, or end because its disk failed.
-    MayFail,
-    /// Either live, or be killed by the kernel.
+pub enum ExpectedOutcome {
+    KeepsRunning,
+    /// It exits with the disk failure code.
+    ExitsWithDiskError,
+    /// It either keeps running or exits with the disk failure code.
+    MayExitWithDiskError,
+    /// It either keeps running or is killed by the kernel.
     MayBeKilled,
-    /// It was ended by the fault itself.
-    Ended,
+    KilledByFault,
 }
 
-/// Something that happens to nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// SIGKILL, so many times, with a start between.
+    /// Repeated SIGKILLs, with a restart in between.
     Kills {
         node: usize,
-        /// How often.
         times: u32,
     },
-    /// SIGSTOP, and SIGCONT in the end.
-    Pause { node: usize },
-    /// Links that carry nothing, from one node to another.
-    Cut {
-        /// What it looks like.
+    /// SIGSTOP, followed by SIGCONT when healed.
+    Pause {
+        node: usize,
+    },
+    /// One-way links that drop all packets.
+    CutLinks {
+        /// The name shown in reports.
         name: &'static str,
-        /// From where to where.
+        /// `(from, to)` pairs of nodes.
         links: Vec<(usize, usize)>,
     },
-    /// Packets between nodes that get lost, so many of 100.
-    Loss { percent: u32 },
-    /// A node that can send only so much.
-    Narrow {
+    /// Drops a percentage of the packets between nodes.
+    PacketLoss {
+        percent: u32,
+    },
+    /// Limits a node's outgoing bandwidth.
+    BandwidthLimit {
         node: usize,
-        /// Kilobits in a second.
+        /// Kilobits per second.
         kbit: u32,
     },
-    /// No room on the disk.
     FullDisk {
-        /// Whose.
         node: usize,
     },
-    /// A node that is killed and comes up on a disk without room.
-    FullStart {
-        /// Whose.
+    /// Kills a node and restarts it on a full disk.
+    StartOnFullDisk {
         node: usize,
     },
-    /// A disk that takes little in a second.
+    /// Throttles writes to a node's disk.
     SlowDisk {
-        /// Whose.
         node: usize,
     },
-    /// System calls that fail or take long.
-    Calls {
+    /// Makes system calls fail or delays them.
+    Syscalls {
         node: usize,
-        /// What it looks like.
+        /// The name shown in reports.
         name: &'static str,
-        /// Which calls, by names and commas.
+        /// Comma-separated system call names.
         calls: &'static str,
-        /// What they do, as `strace -e inject` takes it.
-        what: &'static str,
-        /// What the node does.
-        fate: Fate,
+        /// The effect, in the syntax of `strace -e inject`.
+        injection: &'static str,
+        expected_outcome: ExpectedOutcome,
     },
-    /// A node that may use only so much memory, under large writes.
-    Memory {
+    /// Limits a node's memory while it receives large writes.
+    MemoryLimit {
         node: usize,
-        /// Mebibytes.
         mib: u64,
     },
     /// A wall clock that jumps ten minutes ahead, then an hour back.
-    Clock {
-        /// Whose.
+    ClockJump {
         node: usize,
     },
 }
 
-/// A fault that is under way.
 #[derive(Debug, Default)]
-pub struct Begun {
-    /// Who ran as what before, where a process is to stay.
+pub struct ActiveFault {
+    /// `(node, pid)` for each process that must keep running.
     pids: Vec<(usize, u32)>,
     strace: Option<Strace>,
-    group: Option<Group>,
+    group: Option<Cgroup>,
 }
 
-/// Every pair of nodes of different groups, both ways.
-fn apart(groups: &[&[usize]]) -> Vec<(usize, usize)> {
+/// Returns the links, in both directions, between all nodes of different groups.
+fn links_between(groups: &[&[usize]]) -> Vec<(usize, usize)> {
     let mut links = Vec::new();
-    for (i, one) in groups.iter().enumerate() {
+    for (i, group) in groups.iter().enumerate() {
         for other in &groups[i + 1..] {
-            for (a, b) in one.iter().flat_map(|a| other.iter().map(|b| (*a, *b))) {
+            for (a, b) in group.iter().flat_map(|a| other.iter().map(|b| (*a, *b))) {
                 links.extend([(a, b), (b, a)]);
             }
         }
@@ -125,260 +117,303 @@ fn apart(groups: &[&[usize]]) -> Vec<(usize, usize)> {
 }
 
 impl Fault {
-    /// Two nodes on one side, three on the other, from a node on.
+    /// Partitions `first` and the next node from the other three.
     pub fn split(first: usize) -> Self {
         let all: Vec<usize> = (0..NODES).map(|i| (first + i) % NODES).collect();
-        Self::Cut { name: "split 2 | 3", links: apart(&[&all[..2], &all[2..]]) }
+        Self::CutLinks { name: "split 2 | 3", links: links_between(&[&all[..2], &all[2..]]) }
     }
 
-    pub fn alone(node: usize) -> Self {
+    pub fn isolate(node: usize) -> Self {
         let others: Vec<usize> = (0..NODES).filter(|other| *other != node).collect();
-        Self::Cut { name: "one node alone", links: apart(&[&[node], &others]) }
+        Self::CutLinks { name: "one node alone", links: links_between(&[&[node], &others]) }
     }
 
-    /// A node that nobody hears, though it hears all.
-    pub fn unheard(node: usize) -> Self {
+    /// Drops the packets that `node` sends to its peers, but not those that it receives.
+    pub fn drop_outgoing(node: usize) -> Self {
         let links = (0..NODES).filter(|to| *to != node).map(|to| (node, to)).collect();
-        Self::Cut { name: "one way: unheard", links }
+        Self::CutLinks { name: "one way: unheard", links }
     }
 
-    /// Two sides of two, and one node between that hears both.
+    /// Partitions the other nodes into two pairs, both of which can still reach `node`.
     pub fn bridge(node: usize) -> Self {
         let at = |i: usize| (node + i) % NODES;
-        Self::Cut { name: "bridge 2 - 1 - 2", links: apart(&[&[at(1), at(2)], &[at(3), at(4)]]) }
+        Self::CutLinks {
+            name: "bridge 2 - 1 - 2",
+            links: links_between(&[&[at(1), at(2)], &[at(3), at(4)]]),
+        }
     }
 
-    /// Every sync of the disk fails: the node must stop.
+    /// Every disk sync fails. The node must exit.
     pub fn sync_fails(node: usize) -> Self {
-        let (name, calls, what) = ("fdatasync: EIO", "fdatasync,fsync", "error=EIO");
-        Self::Calls { node, name, calls, what, fate: Fate::DiskFailed }
+        let (name, calls, injection) = ("fdatasync: EIO", "fdatasync,fsync", "error=EIO");
+        Self::Syscalls {
+            node,
+            name,
+            calls,
+            injection,
+            expected_outcome: ExpectedOutcome::ExitsWithDiskError,
+        }
     }
 
-    /// Writes to files fail: the node must stop.
+    /// File writes fail. The node must exit.
     pub fn writes_fail(node: usize) -> Self {
-        let (name, calls, what) = ("pwrite: EIO", "pwrite64", "error=EIO");
-        Self::Calls { node, name, calls, what, fate: Fate::DiskFailed }
+        let (name, calls, injection) = ("pwrite: EIO", "pwrite64", "error=EIO");
+        Self::Syscalls {
+            node,
+            name,
+            calls,
+            injection,
+            expected_outcome: ExpectedOutcome::ExitsWithDiskError,
+        }
     }
 
-    /// What lies in files cannot be read: others have it. What a flush wrote is read again, and must be there.
+    /// File reads fail. The node may keep running, since other replicas have the data, or exit if
+    /// it cannot read back a file that it has just flushed.
     pub fn reads_fail(node: usize) -> Self {
-        let (name, calls, what) = ("pread: EIO", "pread64,preadv2", "error=EIO");
-        Self::Calls { node, name, calls, what, fate: Fate::MayFail }
+        let (name, calls, injection) = ("pread: EIO", "pread64,preadv2", "error=EIO");
+        Self::Syscalls {
+            node,
+            name,
+            calls,
+            injection,
+            expected_outcome: ExpectedOutcome::MayExitWithDiskError,
+        }
     }
 
-    /// Every sync takes long.
+    /// Every `fdatasync` is delayed.
     pub fn slow_sync(node: usize) -> Self {
-        let (name, calls, what) = ("fdatasync: 400 ms", "fdatasync", "delay_enter=400000");
-        Self::Calls { node, name, calls, what, fate: Fate::Lives }
+        let (name, calls, injection) = ("fdatasync: 400 ms", "fdatasync", "delay_enter=400000");
+        Self::Syscalls {
+            node,
+            name,
+            calls,
+            injection,
+            expected_outcome: ExpectedOutcome::KeepsRunning,
+        }
     }
 
-    /// Two of three connections are not accepted, for want of descriptors.
+    /// Makes `accept` fail intermittently, as if the process were out of file descriptors.
     pub fn no_descriptors(node: usize) -> Self {
-        let (name, calls, what) = ("accept: EMFILE", ACCEPT, "error=EMFILE:when=2+3");
-        Self::Calls { node, name, calls, what, fate: Fate::Lives }
+        let (name, calls, injection) = ("accept: EMFILE", ACCEPT, "error=EMFILE:when=2+3");
+        Self::Syscalls {
+            node,
+            name,
+            calls,
+            injection,
+            expected_outcome: ExpectedOutcome::KeepsRunning,
+        }
     }
 
-    /// Who is harmed.
     pub fn nodes(&self) -> Vec<usize> {
         match self {
-            Self::Cut { .. } | Self::Loss { .. } => (0..NODES).collect(),
+            Self::CutLinks { .. } | Self::PacketLoss { .. } => (0..NODES).collect(),
             Self::Kills { node, .. }
             | Self::Pause { node }
-            | Self::Narrow { node, .. }
+            | Self::BandwidthLimit { node, .. }
             | Self::FullDisk { node }
-            | Self::FullStart { node }
+            | Self::StartOnFullDisk { node }
             | Self::SlowDisk { node }
-            | Self::Calls { node, .. }
-            | Self::Memory { node, .. }
-            | Self::Clock { node } => vec![*node],
+            | Self::Syscalls { node, .. }
+            | Self::MemoryLimit { node, .. }
+            | Self::ClockJump { node } => vec![*node],
         }
     }
 
-    fn fate(&self) -> Fate {
+    fn expected_outcome(&self) -> ExpectedOutcome {
         match self {
-            Self::Kills { .. } => Fate::Ended,
-            Self::FullStart { .. } => Fate::MayFail,
-            Self::Memory { .. } => Fate::MayBeKilled,
-            Self::Calls { fate, .. } => *fate,
-            _ => Fate::Lives,
+            Self::Kills { .. } => ExpectedOutcome::KilledByFault,
+            Self::StartOnFullDisk { .. } => ExpectedOutcome::MayExitWithDiskError,
+            Self::MemoryLimit { .. } => ExpectedOutcome::MayBeKilled,
+            Self::Syscalls { expected_outcome, .. } => *expected_outcome,
+            _ => ExpectedOutcome::KeepsRunning,
         }
     }
 
-    /// Does it.
-    ///
-    /// # Errors
-    /// This machine cannot. Nothing was done that [`Fault::end`] does not undo.
-    pub async fn begin(&self, ground: &mut Ground) -> Result<Begun, Missing> {
-        let mut begun = Begun::default();
+    /// Injects the fault. Fails if this machine does not support it, in which case [`Fault::heal`]
+    /// undoes any partial effects.
+    pub async fn inject(&self, testbed: &mut Testbed) -> Result<ActiveFault, MissingPrerequisite> {
+        let mut active = ActiveFault::default();
         match self {
             Self::Kills { node, times } => {
                 for _ in 1..*times {
-                    ground.cluster.kill(*node);
-                    ground.cluster.restart_alone(*node).await;
+                    testbed.cluster.kill(*node);
+                    testbed.cluster.restart_until_live(*node).await;
                 }
-                ground.cluster.kill(*node);
+                testbed.cluster.kill(*node);
             }
-            Self::Pause { node } => ground.cluster.signal(*node, "STOP"),
-            Self::Cut { links, .. } => {
-                links.iter().try_for_each(|(from, to)| ground.network.cut(*from, *to))?;
+            Self::Pause { node } => testbed.cluster.signal(*node, "STOP"),
+            Self::CutLinks { links, .. } => {
+                links.iter().try_for_each(|(from, to)| testbed.network.cut(*from, *to))?;
             }
-            Self::Loss { percent } => {
-                (0..NODES).try_for_each(|to| ground.network.lose(to, *percent))?;
+            Self::PacketLoss { percent } => {
+                (0..NODES).try_for_each(|to| testbed.network.add_packet_loss(to, *percent))?;
             }
-            Self::Narrow { node, kbit } => ground.network.narrow(*node, *kbit)?,
-            Self::FullDisk { node } => ground.fill(*node)?,
-            Self::FullStart { node } => {
-                ground.cluster.kill(*node);
-                // The end of the process gave back what it had open.
-                ground.fill(*node)?;
-                ground.cluster.spawn(*node);
+            Self::BandwidthLimit { node, kbit } => testbed.network.limit_bandwidth(*node, *kbit)?,
+            Self::FullDisk { node } => testbed.fill_disk(*node)?,
+            Self::StartOnFullDisk { node } => {
+                testbed.cluster.kill(*node);
+                // Fill the disk after the kill, because the kill frees the space of open files.
+                testbed.fill_disk(*node)?;
+                testbed.cluster.spawn(*node);
             }
             Self::SlowDisk { node } => {
-                let group = Group::slow_disk("disk", &ground.volume(*node), 128 << 10, 15)?;
-                group.add(ground.cluster.pid(*node))?;
-                begun.group = Some(group);
+                let group = Cgroup::slow_disk("disk", &testbed.volume(*node), 128 << 10, 15)?;
+                group.add(testbed.cluster.pid(*node))?;
+                active.group = Some(group);
             }
-            Self::Calls { node, calls, what, .. } => {
-                let (pid, dir) = (ground.cluster.pid(*node), ground.cluster.dir().to_path_buf());
-                begun.strace = Some(Strace::attach(pid, calls, what, &dir).await?);
+            Self::Syscalls { node, calls, injection, .. } => {
+                let (pid, dir) = (testbed.cluster.pid(*node), testbed.cluster.dir().to_path_buf());
+                active.strace = Some(Strace::attach(pid, calls, injection, &dir).await?);
             }
-            Self::Memory { node, mib } => {
-                let group = Group::memory("memory", mib << 20)?;
-                squeeze(ground, *node, &group).await;
-                begun.group = Some(group);
+            Self::MemoryLimit { node, mib } => {
+                let group = Cgroup::memory("memory", mib << 20)?;
+                apply_memory_pressure(testbed, *node, &group).await;
+                active.group = Some(group);
             }
-            Self::Clock { node } => clock::jump(ground, *node).await?,
+            Self::ClockJump { node } => clock::jump(testbed, *node).await?,
         }
-        if self.fate() == Fate::Lives {
-            let pid = |node: usize| (node, ground.cluster.pid(node));
-            begun.pids = self.nodes().into_iter().map(pid).collect();
+        if self.expected_outcome() == ExpectedOutcome::KeepsRunning {
+            let pid = |node: usize| (node, testbed.cluster.pid(node));
+            active.pids = self.nodes().into_iter().map(pid).collect();
         }
-        Ok(begun)
+        Ok(active)
     }
 
-    /// What shows that it is done; nothing yet.
-    pub async fn shown(&self, ground: &mut Ground, begun: &Begun) -> Option<String> {
+    /// Returns evidence that the fault has taken effect, or `None` if there is none yet.
+    pub async fn evidence(&self, testbed: &mut Testbed, active: &ActiveFault) -> Option<String> {
         match self {
             Self::Kills { times, .. } => Some(format!("{times} kills")),
             Self::Pause { node } => {
-                let path = format!("/proc/{}/stat", ground.cluster.pid(*node));
+                let path = format!("/proc/{}/stat", testbed.cluster.pid(*node));
                 let stopped = std::fs::read_to_string(path).is_ok_and(|s| s.contains(") T "));
                 stopped.then(|| "stopped".to_string())
             }
-            Self::Cut { .. } | Self::Loss { .. } => {
-                some(ground.network.dropped(), "packets dropped")
+            Self::CutLinks { .. } | Self::PacketLoss { .. } => {
+                nonzero_evidence(testbed.network.dropped_packets(), "packets dropped")
             }
-            Self::Narrow { node, .. } => some(ground.network.held_up(*node), "packets held up"),
-            Self::FullDisk { node } => refused(ground, *node).await,
-            Self::FullStart { .. } => Some("started without room".to_string()),
+            Self::BandwidthLimit { node, .. } => {
+                nonzero_evidence(testbed.network.throttled_packets(*node), "packets held up")
+            }
+            Self::FullDisk { node } => full_disk_evidence(testbed, *node).await,
+            Self::StartOnFullDisk { .. } => Some("started without room".to_string()),
             Self::SlowDisk { node } => {
-                some(begun.group.as_ref()?.written(), "bytes throttled")?;
-                slow_put(ground, *node).await
+                nonzero_evidence(active.group.as_ref()?.bytes_written(), "bytes throttled")?;
+                slow_put_evidence(testbed, *node).await
             }
-            Self::Calls { node, calls, .. } => {
+            Self::Syscalls { node, calls, .. } => {
                 if *calls == ACCEPT {
-                    knock(ground, *node).await;
+                    open_connections(testbed, *node).await;
                 }
-                some(begun.strace.as_ref()?.injected() as u64, "calls")
+                nonzero_evidence(active.strace.as_ref()?.injected() as u64, "calls")
             }
-            Self::Memory { .. } => some(begun.group.as_ref()?.reached(), "times at the limit"),
-            Self::Clock { node } => clock::behind(&ground.cluster, *node).await,
+            Self::MemoryLimit { .. } => {
+                nonzero_evidence(active.group.as_ref()?.memory_limit_hits(), "times at the limit")
+            }
+            Self::ClockJump { node } => clock::evidence_of_jump_back(&testbed.cluster, *node).await,
         }
     }
 
-    /// Waits until a node that must end has ended, and says what is not as it must be.
-    pub async fn broken(&self, ground: &mut Ground, begun: &Begun) -> Vec<String> {
-        let mut broken = Vec::new();
-        for (node, pid) in &begun.pids {
-            if let Some(status) = ground.cluster.ended(*node) {
-                broken.push(format!("ended: node {node}: {status}{}", last_words(ground, *node)));
-            } else if ground.cluster.pid(*node) != *pid {
-                broken.push(format!("ended: node {node} is another process"));
+    /// Reports the processes that did not react as expected. Waits for a node that must exit.
+    pub async fn check_processes(
+        &self,
+        testbed: &mut Testbed,
+        active: &ActiveFault,
+    ) -> Vec<String> {
+        let mut violations = Vec::new();
+        for (node, pid) in &active.pids {
+            if let Some(status) = testbed.cluster.try_wait(*node) {
+                violations.push(format!(
+                    "ended: node {node}: {status}{}",
+                    last_log_warning(testbed, *node)
+                ));
+            } else if testbed.cluster.pid(*node) != *pid {
+                violations.push(format!("ended: node {node} is another process"));
             }
         }
-        let (fate, node) = (self.fate(), self.nodes()[0]);
-        if fate == Fate::DiskFailed {
-            let until = Instant::now() + PATIENCE;
+        let (expected_outcome, node) = (self.expected_outcome(), self.nodes()[0]);
+        if expected_outcome == ExpectedOutcome::ExitsWithDiskError {
+            let deadline = Instant::now() + TIMEOUT;
             let status = loop {
-                match ground.cluster.ended(node) {
-                    None if Instant::now() < until => {}
+                match testbed.cluster.try_wait(node) {
+                    None if Instant::now() < deadline => {}
                     ended => break ended,
                 }
                 tokio::time::sleep(Duration::from_millis(50)).await;
             };
             let code = status.and_then(|status| status.code());
             if code != Some(i32::from(kvasir::serve::EXIT_DISK)) {
-                let words = last_words(ground, node);
-                broken.push(format!(
-                    "ended: node {node} should say that its disk failed: {status:?}{words}"
+                let warning = last_log_warning(testbed, node);
+                violations.push(format!(
+                    "ended: node {node} should say that its disk failed: {status:?}{warning}"
                 ));
             }
         }
-        if fate == Fate::MayFail
-            && let Some(status) = ground.cluster.ended(node)
+        if expected_outcome == ExpectedOutcome::MayExitWithDiskError
+            && let Some(status) = testbed.cluster.try_wait(node)
             && status.code() != Some(i32::from(kvasir::serve::EXIT_DISK))
         {
-            let words = last_words(ground, node);
-            broken.push(format!("ended: node {node} does not say why: {status}{words}"));
+            let warning = last_log_warning(testbed, node);
+            violations.push(format!("ended: node {node} does not say why: {status}{warning}"));
         }
-        if fate == Fate::MayBeKilled
-            && let Some(status) = ground.cluster.ended(node)
+        if expected_outcome == ExpectedOutcome::MayBeKilled
+            && let Some(status) = testbed.cluster.try_wait(node)
             && status.signal() != Some(9)
         {
-            let words = last_words(ground, node);
-            broken.push(format!("ended: node {node} was not killed: {status}{words}"));
+            let warning = last_log_warning(testbed, node);
+            violations.push(format!("ended: node {node} was not killed: {status}{warning}"));
         }
-        broken
+        violations
     }
 
-    /// Undoes it; nodes that do not run are started.
-    ///
-    /// # Errors
-    /// This machine does not take it back.
-    pub async fn end(&self, ground: &mut Ground, begun: Begun) -> Result<(), Missing> {
-        drop(begun);
+    /// Undoes the fault and restarts the node if it is not running.
+    pub async fn heal(
+        &self,
+        testbed: &mut Testbed,
+        active: ActiveFault,
+    ) -> Result<(), MissingPrerequisite> {
+        drop(active);
         let node = self.nodes()[0];
         match self {
-            Self::Cut { .. } | Self::Loss { .. } | Self::Narrow { .. } => {
-                ground.network.clear_faults()?
+            Self::CutLinks { .. } | Self::PacketLoss { .. } | Self::BandwidthLimit { .. } => {
+                testbed.network.clear_faults()?
             }
-            Self::Pause { node } => ground.cluster.signal(*node, "CONT"),
-            Self::FullDisk { node } | Self::FullStart { node } => ground.empty(*node),
-            Self::Clock { .. } => ground.cluster.kill(node),
+            Self::Pause { node } => testbed.cluster.signal(*node, "CONT"),
+            Self::FullDisk { node } | Self::StartOnFullDisk { node } => testbed.free_disk(*node),
+            Self::ClockJump { .. } => testbed.cluster.kill(node),
             _ => {}
         }
-        ground.cluster.nodes[node].before = Network::inside(node);
-        ground.cluster.nodes[node].variables.clear();
-        // One that ended by itself is noticed here.
-        let _ = ground.cluster.ended(node);
-        if !ground.cluster.running().contains(&node) {
-            ground.cluster.restart_alone(node).await;
+        testbed.cluster.nodes[node].command_prefix = Network::nsenter_prefix(node);
+        testbed.cluster.nodes[node].env_vars.clear();
+        // Reap the process if it exited on its own.
+        let _ = testbed.cluster.try_wait(node);
+        if !testbed.cluster.running().contains(&node) {
+            testbed.cluster.restart_until_live(node).await;
         }
         Ok(())
     }
 
-    /// Starts a node that has ended since the fault was undone, and says what is wrong about its end. If its disk
-    /// failed while the fault lasted, it may need a moment for its last words.
-    pub async fn start_again(&self, ground: &mut Ground) -> Option<String> {
+    /// Restarts a node that exits after the fault was healed, and returns a violation if its exit
+    /// code is wrong. A node whose disk failed during the fault may take a moment to exit.
+    pub async fn restart_after_late_exit(&self, testbed: &mut Testbed) -> Option<String> {
         let node = self.nodes()[0];
-        if self.fate() != Fate::MayFail {
+        if self.expected_outcome() != ExpectedOutcome::MayExitWithDiskError {
             return None;
         }
-        let until = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let status = loop {
-            if let Some(status) = ground.cluster.ended(node) {
+            if let Some(status) = testbed.cluster.try_wait(node) {
                 break status;
             }
-            let ready = ground.cluster.admin(node, Method::GET, "/readyz", None).await;
-            if ready.is_ok_and(|answer| answer.status == 200) || Instant::now() > until {
+            let ready = testbed.cluster.admin(node, Method::GET, "/readyz", None).await;
+            if ready.is_ok_and(|response| response.status == 200) || Instant::now() > deadline {
                 return None;
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         };
-        let words = last_words(ground, node);
-        ground.cluster.restart(node).await;
-        let said = status.code() == Some(i32::from(kvasir::serve::EXIT_DISK));
-        (!said).then(|| format!("ended: node {node} does not say why: {status}{words}"))
+        let warning = last_log_warning(testbed, node);
+        testbed.cluster.restart(node).await;
+        let is_disk_error = status.code() == Some(i32::from(kvasir::serve::EXIT_DISK));
+        (!is_disk_error).then(|| format!("ended: node {node} does not say why: {status}{warning}"))
     }
 }
 
@@ -387,84 +422,90 @@ impl fmt::Display for Fault {
         match self {
             Self::Kills { times, .. } => write!(f, "kill -9, {times} times"),
             Self::Pause { .. } => f.write_str("SIGSTOP"),
-            Self::Cut { name, .. } | Self::Calls { name, .. } => f.write_str(name),
-            Self::Loss { percent } => write!(f, "{percent} % of packets lost"),
-            Self::Narrow { kbit, .. } => write!(f, "{kbit} kbit/s"),
+            Self::CutLinks { name, .. } | Self::Syscalls { name, .. } => f.write_str(name),
+            Self::PacketLoss { percent } => write!(f, "{percent} % of packets lost"),
+            Self::BandwidthLimit { kbit, .. } => write!(f, "{kbit} kbit/s"),
             Self::FullDisk { .. } => f.write_str("full disk"),
-            Self::FullStart { .. } => f.write_str("start on a full disk"),
+            Self::StartOnFullDisk { .. } => f.write_str("start on a full disk"),
             Self::SlowDisk { .. } => f.write_str("slow disk"),
-            Self::Memory { mib, .. } => write!(f, "{mib} MiB of memory"),
-            Self::Clock { .. } => f.write_str("clock +10 min, -1 h"),
+            Self::MemoryLimit { mib, .. } => write!(f, "{mib} MiB of memory"),
+            Self::ClockJump { .. } => f.write_str("clock +10 min, -1 h"),
         }
     }
 }
 
-fn some(count: u64, what: &str) -> Option<String> {
-    (count > 0).then(|| format!("{count} {what}"))
+fn nonzero_evidence(count: u64, unit: &str) -> Option<String> {
+    (count > 0).then(|| format!("{count} {unit}"))
 }
 
-/// The last line of a node's log that warns or tells of an error.
-fn last_words(ground: &Ground, node: usize) -> String {
-    let log = ground.cluster.log(node);
-    let grave = |line: &&str| {
+/// Formats the last warning or error in a node's log as a suffix for a violation message.
+fn last_log_warning(testbed: &Testbed, node: usize) -> String {
+    let log = testbed.cluster.log(node);
+    let is_warning = |line: &&str| {
         line.contains("ERROR") || line.contains("WARN") || line.contains("kvasir serve:")
     };
-    log.lines().rev().find(grave).map(|line| format!("; it said: {line}")).unwrap_or_default()
+    log.lines().rev().find(is_warning).map(|line| format!("; it said: {line}")).unwrap_or_default()
 }
 
-/// Connects to a node some times, since clients keep the connections that they have.
-async fn knock(ground: &Ground, node: usize) {
+/// Opens several new connections to a node, because the clients reuse their existing ones.
+async fn open_connections(testbed: &Testbed, node: usize) {
     for _ in 0..6 {
-        let ask = Ask::new(Method::GET, format!("/v1/kv/probe/{}?r=one", ground.probe(node)));
-        let (client, server) = (Cluster::another_client(), &ground.cluster.nodes[node].http);
-        // Who is not accepted waits in the kernel's queue.
-        let _ = tokio::time::timeout(Duration::from_millis(500), client.ask(server, ask)).await;
+        let request = HttpRequest::new(
+            Method::GET,
+            format!("/v1/kv/probe/{}?r=one", testbed.probe_key(node)),
+        );
+        let (client, server) = (Cluster::new_client(), &testbed.cluster.nodes[node].http);
+        // Use a timeout, because a connection that is not accepted waits in the kernel's backlog.
+        let _ =
+            tokio::time::timeout(Duration::from_millis(500), client.send(server, request)).await;
     }
 }
 
-/// Whether a node says that its disk is full.
-async fn refused(ground: &Ground, node: usize) -> Option<String> {
-    let free = ground.cluster.metric(node, "kvasir_disk_free_bytes").await;
+/// Returns evidence if the node reports that its disk is full.
+async fn full_disk_evidence(testbed: &Testbed, node: usize) -> Option<String> {
+    let free = testbed.cluster.metric(node, "kvasir_disk_free_bytes").await;
     (free < 64_000.0).then(|| format!("{free} bytes free"))
 }
 
-/// How long a write takes that waits for the copy of this node, if that is long.
-async fn slow_put(ground: &Ground, node: usize) -> Option<String> {
-    /// A few milliseconds where nothing slows the disk.
-    const LONG: Duration = Duration::from_millis(100);
-    let path = format!("/v1/kv/probe/{}?w=all&timeout=10s", ground.probe(node));
-    let mut put = Ask::new(Method::PUT, path);
+/// Times a write that needs this node's replica, and returns evidence if it was slow.
+async fn slow_put_evidence(testbed: &Testbed, node: usize) -> Option<String> {
+    /// An unthrottled write takes a few milliseconds.
+    const SLOW_THRESHOLD: Duration = Duration::from_millis(100);
+    let path = format!("/v1/kv/probe/{}?w=all&timeout=10s", testbed.probe_key(node));
+    let mut put = HttpRequest::new(Method::PUT, path);
     put.body = "slow".into();
-    let since = Instant::now();
-    let answer = ground.cluster.ask(node, put).await.ok()?;
-    let took = since.elapsed();
-    (answer.status == 204 && took >= LONG).then(|| format!("a put took {} ms", took.as_millis()))
+    let start = Instant::now();
+    let response = testbed.cluster.request(node, put).await.ok()?;
+    let elapsed = start.elapsed();
+    (response.status == 204 && elapsed >= SLOW_THRESHOLD)
+        .then(|| format!("a put took {} ms", elapsed.as_millis()))
 }
 
-/// Starts a node in a group with little memory, and has it take large values at once.
-async fn squeeze(ground: &mut Ground, node: usize, group: &Group) {
+/// Restarts a node inside a memory-limited cgroup and sends it many large values concurrently.
+async fn apply_memory_pressure(testbed: &mut Testbed, node: usize, group: &Cgroup) {
     const VALUES: usize = 32;
     const VALUE_BYTES: usize = 600_000;
-    ground.cluster.kill(node);
-    let enter = format!("echo $$ > {} && exec \"$@\"", group.procs().display());
-    let words = ["sh".to_string(), "-c".to_string(), enter, "sh".to_string()];
-    ground.cluster.nodes[node].before.extend(words);
-    ground.cluster.spawn(node);
-    let until = Instant::now() + PATIENCE;
-    while ground.cluster.ended(node).is_none() && Instant::now() < until {
-        let ready = ground.cluster.admin(node, Method::GET, "/readyz", None).await;
-        if ready.is_ok_and(|answer| answer.status == 200) {
+    testbed.cluster.kill(node);
+    let enter = format!("echo $$ > {} && exec \"$@\"", group.procs_file().display());
+    let wrapper = ["sh".to_string(), "-c".to_string(), enter, "sh".to_string()];
+    testbed.cluster.nodes[node].command_prefix.extend(wrapper);
+    testbed.cluster.spawn(node);
+    let deadline = Instant::now() + TIMEOUT;
+    while testbed.cluster.try_wait(node).is_none() && Instant::now() < deadline {
+        let ready = testbed.cluster.admin(node, Method::GET, "/readyz", None).await;
+        if ready.is_ok_and(|response| response.status == 200) {
             break;
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     let puts = (0..VALUES).map(|number| {
-        let (client, server) = (Cluster::another_client(), ground.cluster.nodes[node].http.clone());
+        let (client, server) = (Cluster::new_client(), testbed.cluster.nodes[node].http.clone());
         tokio::task::spawn_local(async move {
-            let mut put = Ask::new(Method::PUT, format!("/v1/kv/large/value-{number}?timeout=3s"));
+            let mut put =
+                HttpRequest::new(Method::PUT, format!("/v1/kv/large/value-{number}?timeout=3s"));
             put.body = vec![b'x'; VALUE_BYTES].into();
-            // Whatever comes of it: the history is of other writes.
-            let _ = client.ask(&server, put).await;
+            // The result is irrelevant because these writes are not part of the checked history.
+            let _ = client.send(&server, put).await;
         })
     });
     for put in puts.collect::<Vec<_>>() {
@@ -477,17 +518,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cuts_part_what_they_say() {
+    fn partition_faults_cut_the_expected_links() {
         let links = |fault: Fault| match fault {
-            Fault::Cut { links, .. } => links,
+            Fault::CutLinks { links, .. } => links,
             other => panic!("no cut: {other}"),
         };
         assert_eq!(links(Fault::split(4)).len(), 2 * 6);
-        assert!(!links(Fault::split(4)).contains(&(4, 0)), "they are on one side");
-        assert_eq!(links(Fault::alone(2)).len(), 8);
-        assert_eq!(links(Fault::unheard(2)), [(2, 0), (2, 1), (2, 3), (2, 4)]);
+        assert!(!links(Fault::split(4)).contains(&(4, 0)), "nodes 4 and 0 are on the same side");
+        assert_eq!(links(Fault::isolate(2)).len(), 8);
+        assert_eq!(links(Fault::drop_outgoing(2)), [(2, 0), (2, 1), (2, 3), (2, 4)]);
         let bridge = links(Fault::bridge(0));
         assert_eq!(bridge.len(), 8);
-        assert!(bridge.iter().all(|(a, b)| *a != 0 && *b != 0), "the one between hears all");
+        assert!(
+            bridge.iter().all(|(a, b)| *a != 0 && *b != 0),
+            "the bridge node reaches all others"
+        );
     }
 }

@@ -1,18 +1,21 @@
-//! Real nodes as child processes, on loopback or in network namespaces: started, killed without warning, paused,
-//! started again.
+//! Runs real nodes as child processes, on loopback or in network namespaces, and kills, pauses and
+//! restarts them.
 //!
-//! Every cluster has its own directory and ports; whatever is left is killed when the value is dropped.
-//! Waiting is bounded by [`PATIENCE`] everywhere. What harms networks, disks and clocks: [`netns`], [`cgroup`],
-//! [`strace`], [`clock`], put together by [`ground`] and [`faults`], tried by [`trial`] and watched by [`watch`].
+//! Each cluster has its own directory and ports. Dropping a cluster kills its remaining processes.
+//! All waits are bounded by [`TIMEOUT`].
+//!
+//! [`netns`], [`cgroup`], [`strace`] and [`clock`] inject network, disk and clock faults.
+//! [`testbed`] and [`faults`] combine them, [`trial`] runs one fault under load, and [`watch`]
+//! monitors the nodes meanwhile.
 
 pub mod cgroup;
 pub mod clock;
 pub mod faults;
-pub mod ground;
 mod load;
 pub mod netns;
 pub mod secured;
 pub mod strace;
+pub mod testbed;
 pub mod trial;
 pub mod watch;
 
@@ -26,42 +29,40 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 use hyper::Method;
-use kvasir_client::Broken;
+use kvasir_client::SendError;
 use serde_json::{Value, json};
 
 pub use load::Load;
 
-use crate::check::replicas::Held;
-use crate::load::http::{Answer, Ask};
+use crate::check::replicas::KeyRecord;
+use crate::load::http::{HttpRequest, HttpResponse};
 use crate::load::{HttpClient, TcpDial};
 
-/// Longest wait for anything that should happen.
-pub const PATIENCE: Duration = Duration::from_secs(60);
-/// Lines of the end of a log that a failure shows.
+/// The longest wait for any expected event.
+pub const TIMEOUT: Duration = Duration::from_secs(60);
+/// The number of trailing log lines shown on failure.
 const LOG_LINES: usize = 40;
 
-/// The binary under test, built by the same profile as this test.
+/// Returns the path of the binary under test, built with the same profile as this test.
 ///
 /// # Panics
-/// It is not built: `tests/run` builds the workspace first.
+/// If the binary has not been built. `tests/run` builds the workspace first.
 pub fn binary() -> PathBuf {
-    let own = std::env::current_exe().expect("a test has a path");
-    let dir = own.ancestors().find(|d| d.join("kvasir").is_file());
+    let test_exe = std::env::current_exe().expect("a test has a path");
+    let dir = test_exe.ancestors().find(|d| d.join("kvasir").is_file());
     dir.expect("kvasir is not built. try: cargo build -p kvasir").join("kvasir")
 }
 
-/// Runs a test's future on one thread, with local tasks and the real clock.
-///
-/// # Panics
-/// No runtime can be made.
+/// Runs a test on a single-threaded runtime, with local tasks and the real clock.
 pub fn run<F: Future>(test: F) -> F::Output {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     tokio::task::LocalSet::new().block_on(&runtime.expect("a runtime"), test)
 }
 
-/// A free block of loopback ports: `base` and 100, 200 and 300 more for each of `nodes`. No two
-/// clusters of one process get the same, and all lie below the ports that outgoing connections take.
-fn ports(nodes: usize) -> u16 {
+/// Returns a base port such that `base + i`, and the ports 100, 200 and 300 above it, are free on
+/// loopback for each node `i`. Clusters in one process get different blocks, all below the
+/// ephemeral port range.
+fn free_base_port(nodes: usize) -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     for _ in 0..200 {
         let step = NEXT.fetch_add(1, Ordering::Relaxed);
@@ -76,29 +77,29 @@ fn ports(nodes: usize) -> u16 {
     panic!("no free ports on loopback");
 }
 
-/// The first of 400 ports that are this process's own. cargo-nextest numbers the tests that run side by side: a node
-/// that is down for a while finds its ports free when it comes back.
+/// Returns the first of the 400 ports reserved for this process. Each concurrent test gets its own
+/// range from its cargo-nextest slot number, so a restarted node finds its ports still free.
 fn first_port() -> u16 {
     let slot = std::env::var("NEXTEST_TEST_GLOBAL_SLOT").ok().and_then(|slot| slot.parse().ok());
     20_000 + (slot.unwrap_or_else(std::process::id) % 30) as u16 * 400
 }
 
-/// Where a node listens and what it runs on.
+/// A node's addresses, data directory and data center.
 #[derive(Clone, Debug, Default)]
-pub struct Place {
+pub struct NodeSpec {
     /// `host:port` of the client API.
     pub http: String,
     /// `host:port` for peers.
     pub peer: String,
     /// `host:port` of the admin API.
     pub admin: String,
-    /// Where its data lies; none: below the directory of the cluster.
+    /// Defaults to a directory under the cluster's directory.
     pub data: Option<PathBuf>,
-    /// Its data center; none: `dc1`.
+    /// Defaults to `dc1`.
     pub datacenter: Option<String>,
 }
 
-/// One node: its place and, while it runs, its process.
+/// A node's configuration and, while it runs, its process.
 pub struct Node {
     /// `host:port` of the client API.
     pub http: String,
@@ -106,129 +107,128 @@ pub struct Node {
     pub admin: String,
     /// `host:port` for peers.
     pub peer: String,
-    /// Its directory: the log, and the data if they lie nowhere else.
+    /// Holds the log and, by default, the data directory.
     pub dir: PathBuf,
-    /// Words before the command of its next start: whatever runs a program with a difference.
-    pub before: Vec<String>,
-    /// The binary of its next start; none: the one under test.
+    /// A wrapper command, such as `nsenter`, to prepend on the next start.
+    pub command_prefix: Vec<String>,
+    /// The binary for the next start. Defaults to the binary under test.
     pub program: Option<PathBuf>,
-    /// Variables of its next start.
-    pub variables: Vec<(String, String)>,
+    /// Environment variables for the next start.
+    pub env_vars: Vec<(String, String)>,
     data: PathBuf,
     datacenter: String,
     child: Option<Child>,
 }
 
-/// A cluster of real processes.
 pub struct Cluster {
-    /// Its nodes, running or not.
+    /// All nodes, including stopped ones.
     pub nodes: Vec<Node>,
     dir: tempfile::TempDir,
-    sets: Vec<String>,
+    settings: Vec<String>,
     token: Option<String>,
     http: Rc<HttpClient>,
 }
 
 impl Cluster {
-    /// Nodes that are started but form no cluster yet. `sets` are `section.key=value`.
-    pub async fn start(count: usize, sets: &[&str]) -> Self {
-        Self::start_in(&vec!["dc1"; count], sets).await
+    /// Starts `count` nodes without forming a cluster. Each setting is `section.key=value`.
+    pub async fn start(count: usize, settings: &[&str]) -> Self {
+        Self::start_in(&vec!["dc1"; count], settings).await
     }
 
-    /// As [`Self::start`], a node in each of these data centers.
-    pub async fn start_in(datacenters: &[&str], sets: &[&str]) -> Self {
-        let mut cluster = Self::on_loopback(datacenters, sets);
+    /// Like [`Self::start`], with one node per entry of `datacenters`.
+    pub async fn start_in(datacenters: &[&str], settings: &[&str]) -> Self {
+        let mut cluster = Self::on_loopback(datacenters, settings);
         cluster.start_all().await;
         cluster
     }
 
-    /// Three nodes on loopback that are not started yet.
-    pub fn on_three() -> Self {
+    /// Configures three nodes on loopback without starting them.
+    pub fn three_on_loopback() -> Self {
         Self::on_loopback(&["dc1"; 3], &[])
     }
 
-    /// A node on loopback in each of these data centers, not started yet.
-    pub fn on_loopback(datacenters: &[&str], sets: &[&str]) -> Self {
-        let base = ports(datacenters.len());
-        let at = |port: u16| format!("127.0.0.1:{port}");
-        let place = |(i, datacenter): (u16, &&str)| Place {
-            http: at(base + i),
-            peer: at(base + 100 + i),
-            admin: at(base + 200 + i),
+    /// Configures one loopback node per entry of `datacenters` without starting them.
+    pub fn on_loopback(datacenters: &[&str], settings: &[&str]) -> Self {
+        let base = free_base_port(datacenters.len());
+        let address = |port: u16| format!("127.0.0.1:{port}");
+        let make_spec = |(i, datacenter): (u16, &&str)| NodeSpec {
+            http: address(base + i),
+            peer: address(base + 100 + i),
+            admin: address(base + 200 + i),
             data: None,
             datacenter: Some((*datacenter).to_string()),
         };
-        Self::at((0..).zip(datacenters).map(place).collect(), None, sets)
+        Self::from_specs((0..).zip(datacenters).map(make_spec).collect(), None, settings)
     }
 
-    /// Nodes at these places that are not started yet. Who listens elsewhere than on loopback needs a token for
-    /// the admin API.
-    pub fn at(places: Vec<Place>, token: Option<&str>, sets: &[&str]) -> Self {
+    /// Configures nodes without starting them. Nodes that do not listen on loopback need a `token`
+    /// for the admin API.
+    pub fn from_specs(specs: Vec<NodeSpec>, token: Option<&str>, settings: &[&str]) -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let mut sets: Vec<String> = sets.iter().map(ToString::to_string).collect();
+        let mut settings: Vec<String> = settings.iter().map(ToString::to_string).collect();
         if let Some(token) = token {
             let file = dir.path().join("token");
             std::fs::write(&file, token).expect("a token file");
-            sets.push(format!("admin.token_file={}", file.display()));
+            settings.push(format!("admin.token_file={}", file.display()));
         }
-        let node = |(i, place): (usize, Place)| {
+        let node = |(i, spec): (usize, NodeSpec)| {
             let dir = dir.path().join(format!("node-{i}"));
             Node {
-                http: place.http,
-                peer: place.peer,
-                admin: place.admin,
-                data: place.data.unwrap_or_else(|| dir.join("data")),
-                datacenter: place.datacenter.unwrap_or_else(|| "dc1".to_string()),
+                http: spec.http,
+                peer: spec.peer,
+                admin: spec.admin,
+                data: spec.data.unwrap_or_else(|| dir.join("data")),
+                datacenter: spec.datacenter.unwrap_or_else(|| "dc1".to_string()),
                 dir,
-                before: Vec::new(),
+                command_prefix: Vec::new(),
                 program: None,
-                variables: Vec::new(),
+                env_vars: Vec::new(),
                 child: None,
             }
         };
-        let nodes = places.into_iter().enumerate().map(node).collect();
-        let http = Rc::new(Self::another_client());
-        Self { nodes, dir, sets, token: token.map(str::to_string), http }
+        let nodes = specs.into_iter().enumerate().map(node).collect();
+        let http = Rc::new(Self::new_client());
+        Self { nodes, dir, settings, token: token.map(str::to_string), http }
     }
 
-    /// Starts every node and waits until all answer their probes.
     pub async fn start_all(&mut self) {
         for node in 0..self.nodes.len() {
             self.spawn(node);
         }
         for node in 0..self.nodes.len() {
-            self.until_live(node).await;
+            self.wait_until_live(node).await;
         }
     }
 
-    /// Started and formed with `n` copies in one data center.
-    pub async fn formed(count: usize, n: usize, sets: &[&str]) -> Self {
-        let cluster = Self::start(count, sets).await;
+    /// Starts `count` nodes and forms a cluster with replication factor `n` in one data center.
+    pub async fn formed(count: usize, n: usize, settings: &[&str]) -> Self {
+        let cluster = Self::start(count, settings).await;
         cluster.form(count, n).await;
         cluster
     }
 
-    /// As [`Self::formed`], and every node serves Redis clients. Database 0 lets nobody stand in for owners.
-    pub async fn formed_for_redis(count: usize, n: usize, sets: &[&str]) -> Self {
-        let mut cluster = Self::on_loopback(&vec!["dc1"; count], sets);
+    /// Like [`Self::formed`], with the Redis port enabled on every node. Database 0 uses strict
+    /// quorums.
+    pub async fn formed_for_redis(count: usize, n: usize, settings: &[&str]) -> Self {
+        let mut cluster = Self::on_loopback(&vec!["dc1"; count], settings);
         cluster.enable_redis();
         cluster.start_all().await;
         cluster.form(count, n).await;
-        let mut ask = Ask::new(Method::PUT, "/v1/buckets/redis-0");
-        ask.body = json!({ "mode": "redis", "sloppy": false }).to_string().into();
-        let made = cluster.ask(0, ask).await.expect("an answer");
-        assert_eq!(made.status, 200, "{}", made.text());
+        let mut request = HttpRequest::new(Method::PUT, "/v1/buckets/redis-0");
+        request.body = json!({ "mode": "redis", "sloppy": false }).to_string().into();
+        let created = cluster.request(0, request).await.expect("a response");
+        assert_eq!(created.status, 200, "{}", created.text());
         cluster
     }
 
-    /// Opens the Redis port of every node from its next start.
+    /// Enables the Redis port of every node, effective on its next start.
     pub fn enable_redis(&mut self) {
-        for (node, at) in self.redis_servers().into_iter().enumerate() {
-            self.nodes[node].variables.push(("KVASIR_REDIS__LISTEN".to_string(), at));
+        for (node, address) in self.redis_servers().into_iter().enumerate() {
+            self.nodes[node].env_vars.push(("KVASIR_REDIS__LISTEN".to_string(), address));
         }
     }
 
-    /// Where Redis clients find each node: 300 above the port of its client API.
+    /// Returns each node's Redis address. The port is 300 above the HTTP port.
     pub fn redis_servers(&self) -> Vec<String> {
         let redis = |node: &Node| {
             let (host, port) = node.http.rsplit_once(':').expect("host:port");
@@ -237,47 +237,46 @@ impl Cluster {
         self.nodes.iter().map(redis).collect()
     }
 
-    /// Forms a cluster of the first `count` nodes with `n` copies and waits until they serve and each
-    /// has heard of all: a node serves before gossip has told it where every member is.
+    /// Forms a cluster of the first `count` nodes with replication factor `n`. Waits until each is
+    /// ready and sees all members up, because a node becomes ready before gossip has delivered
+    /// every member's address.
     pub async fn form(&self, count: usize, n: usize) {
         self.form_with(count, json!({ "dc1": n })).await;
     }
 
-    /// As [`Self::form`], with so many copies in each data center.
+    /// Like [`Self::form`], with a replication factor per data center.
     pub async fn form_with(&self, count: usize, replication: Value) {
         let nodes: Vec<&str> = self.nodes[..count].iter().map(|n| n.peer.as_str()).collect();
         let body = json!({ "clusterName": "test", "replication": replication, "nodes": nodes });
-        let until = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
-            let answer = self.admin(0, Method::POST, "/v1/cluster/init", Some(body.clone())).await;
-            match answer {
-                Ok(answer) if answer.status == 200 || answer.status == 201 => break,
-                other if Instant::now() > until => panic!("init: {other:?}"),
+            let response =
+                self.admin(0, Method::POST, "/v1/cluster/init", Some(body.clone())).await;
+            match response {
+                Ok(response) if response.status == 200 || response.status == 201 => break,
+                other if Instant::now() > deadline => panic!("init: {other:?}"),
                 _ => tokio::time::sleep(Duration::from_millis(100)).await,
             }
         }
         for node in 0..count {
-            self.until_ready(node).await;
-            self.until_all_heard(node, count).await;
+            self.wait_until_ready(node).await;
+            self.wait_for_members_up(node, count).await;
         }
     }
 
-    async fn until_all_heard(&self, node: usize, count: usize) {
-        let until = Instant::now() + PATIENCE;
+    async fn wait_for_members_up(&self, node: usize, count: usize) {
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let (_, status) = self.json(node, Method::GET, "/v1/status", None).await;
             if status["cluster"]["membersUp"] == count {
                 return;
             }
-            assert!(Instant::now() < until, "node {node} does not hear of all: {status}");
+            assert!(Instant::now() < deadline, "node {node} does not see all members up: {status}");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
 
-    /// Starts a node, and waits for nothing.
-    ///
-    /// # Panics
-    /// The machine starts no process.
+    /// Starts a node without waiting for it.
     pub fn spawn(&mut self, index: usize) {
         let seeds: Vec<&str> = self.nodes.iter().map(|n| n.peer.as_str()).collect();
         let seeds = serde_json::to_string(&seeds).expect("strings");
@@ -289,9 +288,10 @@ impl Cluster {
             .open(node.dir.join("log"))
             .expect("a log file");
         let program = node.program.clone().unwrap_or_else(binary).into_os_string();
-        let mut words = node.before.iter().map(OsString::from).chain([program, "serve".into()]);
-        let mut command = Command::new(words.next().unwrap_or_default());
-        command.args(words).envs(node.variables.iter().cloned());
+        let mut args =
+            node.command_prefix.iter().map(OsString::from).chain([program, "serve".into()]);
+        let mut command = Command::new(args.next().unwrap_or_default());
+        command.args(args).envs(node.env_vars.iter().cloned());
         let fixed = [
             format!("node.data_dir={}", node.data.display()),
             format!("node.seeds={seeds}"),
@@ -301,34 +301,34 @@ impl Cluster {
             format!("peer.listen={}", node.peer),
             format!("admin.listen={}", node.admin),
         ];
-        for set in fixed.iter().chain(&self.sets) {
-            command.arg("--set").arg(set);
+        for setting in fixed.iter().chain(&self.settings) {
+            command.arg("--set").arg(setting);
         }
         command.stdin(Stdio::null()).stdout(log.try_clone().expect("a handle")).stderr(log);
         node.child = Some(command.spawn().expect("kvasir serve starts"));
     }
 
-    /// A further `section.key=value` for every node that is started from now on; over earlier ones.
-    pub fn set(&mut self, set: &str) {
-        self.sets.push(set.to_string());
+    /// Adds a `section.key=value` setting for all later starts. It overrides earlier settings.
+    pub fn set(&mut self, setting: &str) {
+        self.settings.push(setting.to_string());
     }
 
-    /// Starts a node that was killed, on the data that it left.
+    /// Restarts a killed node on its existing data and waits until it is ready.
     pub async fn restart(&mut self, index: usize) {
         self.spawn(index);
-        self.until_ready(index).await;
+        self.wait_until_ready(index).await;
     }
 
-    /// Starts a node and waits only until it answers its probes.
-    pub async fn restart_alone(&mut self, index: usize) {
+    /// Starts a node and waits until it is live, but not necessarily ready.
+    pub async fn restart_until_live(&mut self, index: usize) {
         self.spawn(index);
-        self.until_live(index).await;
+        self.wait_until_live(index).await;
     }
 
-    /// Kills a node as `kill -9` does.
+    /// Kills a node with SIGKILL.
     pub fn kill(&mut self, index: usize) {
         if let Some(mut child) = self.nodes[index].child.take() {
-            // An error means that it is dead already.
+            // An error means that the process has already exited.
             let _ = child.kill();
             let _ = child.wait();
         }
@@ -341,99 +341,89 @@ impl Cluster {
         assert!(status.expect("kill runs").success(), "kill -{name} {pid}");
     }
 
-    /// Waits for the end of a node's process and returns its exit code.
+    /// Waits for a node's process to exit and returns its exit code.
     pub fn wait(&mut self, index: usize) -> Option<i32> {
-        let until = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let child = self.nodes[index].child.as_mut().expect("the node runs");
         loop {
             if let Some(status) = child.try_wait().expect("a child of this process") {
                 self.nodes[index].child = None;
                 return status.code();
             }
-            assert!(Instant::now() < until, "node {index} does not stop");
+            assert!(Instant::now() < deadline, "node {index} does not stop");
             std::thread::sleep(Duration::from_millis(20));
         }
     }
 
-    /// How a node's process has ended by itself, if it has; it does not wait.
-    pub fn ended(&mut self, index: usize) -> Option<ExitStatus> {
+    /// Returns the exit status if the node's process has exited on its own. Does not block.
+    pub fn try_wait(&mut self, index: usize) -> Option<ExitStatus> {
         let child = self.nodes[index].child.as_mut()?;
-        let ended = child.try_wait().expect("a child of this process")?;
+        let status = child.try_wait().expect("a child of this process")?;
         self.nodes[index].child = None;
-        Some(ended)
+        Some(status)
     }
 
-    /// The process id of a running node.
     pub fn pid(&self, index: usize) -> u32 {
         self.nodes[index].child.as_ref().expect("the node runs").id()
     }
 
-    /// Where this cluster keeps its files.
     pub fn dir(&self) -> &Path {
         self.dir.path()
     }
 
-    /// What a node wrote to its log.
     pub fn log(&self, index: usize) -> String {
         std::fs::read_to_string(self.nodes[index].dir.join("log")).unwrap_or_default()
     }
 
-    /// One request to a node's client port.
-    ///
-    /// # Errors
-    /// No answer came.
-    pub async fn ask(&self, index: usize, ask: Ask) -> Result<Answer, Broken> {
-        self.http.ask(&self.nodes[index].http, ask).await
+    pub async fn request(
+        &self,
+        index: usize,
+        request: HttpRequest,
+    ) -> Result<HttpResponse, SendError> {
+        self.http.send(&self.nodes[index].http, request).await
     }
 
-    /// One request to a node's admin port.
-    ///
-    /// # Errors
-    /// No answer came.
     pub async fn admin(
         &self,
         index: usize,
         method: Method,
         path: &str,
         body: Option<Value>,
-    ) -> Result<Answer, Broken> {
-        let mut ask = Ask::new(method, path);
+    ) -> Result<HttpResponse, SendError> {
+        let mut request = HttpRequest::new(method, path);
         if let Some(token) = &self.token {
-            ask.headers.push(("authorization", format!("Bearer {token}")));
+            request.headers.push(("authorization", format!("Bearer {token}")));
         }
         if let Some(body) = body {
-            ask.headers.push(("content-type", "application/json".to_string()));
-            ask.body = body.to_string().into();
+            request.headers.push(("content-type", "application/json".to_string()));
+            request.body = body.to_string().into();
         }
-        self.http.ask(&self.nodes[index].admin, ask).await
+        self.http.send(&self.nodes[index].admin, request).await
     }
 
-    /// A client with connections of its own.
-    pub fn another_client() -> HttpClient {
+    /// Creates a client with its own connections.
+    pub fn new_client() -> HttpClient {
         HttpClient::new(Rc::new(TcpDial), Duration::from_secs(20))
     }
 
-    /// A client that knows every node; shared by tasks of this thread.
+    /// Returns the client shared by the tasks of this thread.
     pub fn client(&self) -> Rc<HttpClient> {
         self.http.clone()
     }
 
-    /// The client servers, for the load generator.
+    /// Returns the client API address of every node.
     pub fn servers(&self) -> Vec<String> {
         self.nodes.iter().map(|n| n.http.clone()).collect()
     }
 
-    /// Every node's client API as the value of `KVASIR_URL`, the `first`-th in front.
+    /// Returns all nodes' client URLs as a `KVASIR_URL` value, starting with node `first`.
     pub fn urls(&self, first: usize) -> String {
         let count = self.nodes.len();
         let url = |i: usize| format!("http://{}", self.nodes[(first + i) % count].http);
         (0..count).map(url).collect::<Vec<_>>().join(",")
     }
 
-    /// A JSON answer of the admin port with its status.
-    ///
-    /// # Panics
-    /// No answer came, or it is no JSON.
+    /// Sends an admin request and returns the status and JSON body. Panics without a JSON response.
     pub async fn json(
         &self,
         index: usize,
@@ -441,48 +431,47 @@ impl Cluster {
         path: &str,
         body: Option<Value>,
     ) -> (u16, Value) {
-        let answer = self.admin(index, method, path, body).await.expect("an answer");
-        let value = serde_json::from_slice(&answer.body);
-        (answer.status, value.unwrap_or_else(|e| panic!("{path}: {e}: {}", answer.text())))
+        let response = self.admin(index, method, path, body).await.expect("a response");
+        let value = serde_json::from_slice(&response.body);
+        (response.status, value.unwrap_or_else(|e| panic!("{path}: {e}: {}", response.text())))
     }
 
-    /// The id that a node gave itself.
     pub async fn id(&self, index: usize) -> String {
         let (_, status) = self.json(index, Method::GET, "/v1/status", None).await;
         status["answeredBy"].as_str().expect("a node id").to_string()
     }
 
-    /// The newest document that a node uses.
+    /// Returns the cluster document that a node currently uses.
     pub async fn document(&self, index: usize) -> Value {
-        let (status, answer) = self.json(index, Method::GET, "/v1/cluster/document", None).await;
-        assert_eq!(status, 200, "{answer}");
-        answer
+        let (status, response) = self.json(index, Method::GET, "/v1/cluster/document", None).await;
+        assert_eq!(status, 200, "{response}");
+        response
     }
 
-    /// What a node alone stores under a key.
+    /// Reads a key from one node's local replica.
     pub async fn replica(&self, index: usize, bucket: &str, key: &[u8]) -> Value {
-        let path = format!("/v1/replica/{bucket}/{}", escaped(key));
-        let (status, answer) = self.json(index, Method::GET, &path, None).await;
-        assert_eq!(status, 200, "{answer}");
-        answer
+        let path = format!("/v1/replica/{bucket}/{}", encode_path_segment(key));
+        let (status, response) = self.json(index, Method::GET, &path, None).await;
+        assert_eq!(status, 200, "{response}");
+        response
     }
 
-    /// What each running node alone stores under the keys that the load generator writes.
-    pub async fn held(&self, bucket: &str, keys: u32) -> Vec<Held> {
-        let mut held = Vec::new();
+    /// Reads the load generator's keys from the local replica of every running node.
+    pub async fn read_replicas(&self, bucket: &str, keys: u32) -> Vec<KeyRecord> {
+        let mut snapshots = Vec::new();
         for key in (0..keys).map(|number| format!("key-{number}")) {
             for node in self.running() {
                 let read = self.replica(node, bucket, key.as_bytes()).await;
                 let read = serde_json::from_value(read).expect("a replica read");
-                held.push(Held { key: key.clone(), read });
+                snapshots.push(KeyRecord { key: key.clone(), read });
             }
         }
-        held
+        snapshots
     }
 
-    /// One metric of a node, summed over its labels.
+    /// Returns a node's metric, summed over its labels.
     pub async fn metric(&self, index: usize, name: &str) -> f64 {
-        let page = self.admin(index, Method::GET, "/metrics", None).await.expect("an answer");
+        let page = self.admin(index, Method::GET, "/metrics", None).await.expect("a response");
         assert_eq!(page.status, 200, "{}", page.text());
         let mut found = None;
         for line in page.text().lines() {
@@ -503,9 +492,9 @@ impl Cluster {
         kib.expect("VmRSS in kB") * 1024
     }
 
-    /// Waits until no running node keeps anything for another.
-    pub async fn until_handed_back(&self) {
-        let until = Instant::now() + PATIENCE;
+    /// Waits until no running node has fallback replicas or hints left.
+    pub async fn wait_for_hinted_handoff(&self) {
+        let deadline = Instant::now() + TIMEOUT;
         for node in self.running() {
             loop {
                 let copies = self.metric(node, "kvasir_handoff_copies").await;
@@ -513,7 +502,7 @@ impl Cluster {
                 if copies + hints == 0.0 {
                     break;
                 }
-                if Instant::now() >= until {
+                if Instant::now() >= deadline {
                     let log = self.log(node);
                     let lines: Vec<&str> = log.lines().collect();
                     let last = lines[lines.len().saturating_sub(LOG_LINES)..].join("\n");
@@ -524,70 +513,70 @@ impl Cluster {
         }
     }
 
-    /// Waits until every running node but one says one of these words of that one.
-    pub async fn until_all_say(&self, of: usize, id: &str, words: &[&str]) {
-        let until = Instant::now() + PATIENCE;
-        for node in self.running().into_iter().filter(|node| *node != of) {
+    /// Waits until all other running nodes report the liveness of `target` as one of `states`.
+    pub async fn wait_for_liveness(&self, target: usize, id: &str, states: &[&str]) {
+        let deadline = Instant::now() + TIMEOUT;
+        for node in self.running().into_iter().filter(|node| *node != target) {
             loop {
                 let (_, status) = self.json(node, Method::GET, "/v1/status", None).await;
                 let rows = status["nodes"].as_array().cloned().unwrap_or_default();
                 let row = rows.iter().find(|row| row["id"] == id);
-                let said = row.and_then(|row| row["liveness"].as_str()).unwrap_or("nothing");
-                if words.contains(&said) {
+                let liveness = row.and_then(|row| row["liveness"].as_str()).unwrap_or("nothing");
+                if states.contains(&liveness) {
                     break;
                 }
-                assert!(Instant::now() < until, "node {node} says {said} of {id}");
+                assert!(Instant::now() < deadline, "node {node} says {liveness} of {id}");
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         }
     }
 
-    /// Posts an operation that must be taken, and waits until it is done; what it says then.
-    pub async fn operate(&self, by: usize, body: Value) -> Value {
+    /// Submits a cluster operation, waits until it is done and returns its final status. Panics if
+    /// it is rejected or fails.
+    pub async fn run_operation(&self, index: usize, body: Value) -> Value {
         let id = body["id"].as_str().expect("an id").to_string();
-        let (status, mut said) = self.json(by, Method::POST, "/v1/operations", Some(body)).await;
-        assert_eq!(status, 200, "{said}");
-        let until = Instant::now() + PATIENCE;
-        while said["state"] == "running" {
-            assert!(Instant::now() < until, "{id} is not over: {said}");
+        let (status, mut operation) =
+            self.json(index, Method::POST, "/v1/operations", Some(body)).await;
+        assert_eq!(status, 200, "{operation}");
+        let deadline = Instant::now() + TIMEOUT;
+        while operation["state"] == "running" {
+            assert!(Instant::now() < deadline, "{id} has not finished: {operation}");
             tokio::time::sleep(Duration::from_millis(100)).await;
-            said = self.json(by, Method::GET, &format!("/v1/operations/{id}"), None).await.1;
+            operation =
+                self.json(index, Method::GET, &format!("/v1/operations/{id}"), None).await.1;
         }
-        assert_eq!(said["state"], "done", "{said}");
-        said
+        assert_eq!(operation["state"], "done", "{operation}");
+        operation
     }
 
-    /// The nodes whose processes were started and not killed.
+    /// Returns the nodes that were started and not killed.
     pub fn running(&self) -> Vec<usize> {
         (0..self.nodes.len()).filter(|node| self.nodes[*node].child.is_some()).collect()
     }
 
-    /// Waits until a node's process answers.
-    pub async fn until_live(&self, index: usize) {
-        self.until(index, "/livez").await;
+    pub async fn wait_until_live(&self, index: usize) {
+        self.wait_for_probe(index, "/livez").await;
     }
 
-    /// Waits until a node serves.
-    pub async fn until_ready(&self, index: usize) {
-        self.until(index, "/readyz").await;
+    pub async fn wait_until_ready(&self, index: usize) {
+        self.wait_for_probe(index, "/readyz").await;
     }
 
-    async fn until(&self, index: usize, path: &str) {
-        let until = Instant::now() + PATIENCE;
+    async fn wait_for_probe(&self, index: usize, path: &str) {
+        let deadline = Instant::now() + TIMEOUT;
         loop {
-            let answer = self.admin(index, Method::GET, path, None).await;
-            if answer.as_ref().is_ok_and(|a| a.status == 200) {
+            let response = self.admin(index, Method::GET, path, None).await;
+            if response.as_ref().is_ok_and(|a| a.status == 200) {
                 return;
             }
             let log = self.log(index);
-            assert!(Instant::now() < until, "node {index} {path}: {answer:?}\n{log}");
+            assert!(Instant::now() < deadline, "node {index} {path}: {response:?}\n{log}");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
 }
 
-/// Bytes as one segment of a path.
-pub fn escaped(bytes: &[u8]) -> String {
+pub fn encode_path_segment(bytes: &[u8]) -> String {
     percent_encoding::percent_encode(bytes, percent_encoding::NON_ALPHANUMERIC).to_string()
 }
 

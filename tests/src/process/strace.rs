@@ -1,69 +1,73 @@
-//! System calls of a running process that fail or take long, by `strace -e inject`: the program under test is the
-//! one that runs in production, and what it is told is what a kernel says.
+//! Fails or delays the system calls of a running process with `strace -e inject`. This tests the
+//! production binary against the same errors that a kernel returns.
 //!
-//! While it is attached every system call of the process stops twice, so the process is slower by some factor.
+//! While `strace` is attached, every system call stops twice, which slows the process considerably.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::power::Missing;
+use crate::power::MissingPrerequisite;
 use crate::power::volume::run;
 
-/// Longest wait for every thread to be attached.
-const PATIENCE: Duration = Duration::from_secs(20);
-/// Longest wait until it lets go of all of them.
-const LETS_GO: Duration = Duration::from_secs(2);
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(20);
+const DETACH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// One tracer; the process goes on undisturbed when it is dropped.
+/// An attached `strace`. Dropping it detaches, and the process continues normally.
 #[derive(Debug)]
 pub struct Strace {
     child: Child,
-    said: PathBuf,
+    trace_file: PathBuf,
 }
 
 impl Strace {
-    /// Injects into all threads of a process. `calls` and `what` as `strace -e inject=CALLS:WHAT` takes them;
-    /// what was done is written to a file in `dir`.
-    ///
-    /// # Errors
-    /// `strace` is missing, or may not trace.
-    pub async fn attach(pid: u32, calls: &str, what: &str, dir: &Path) -> Result<Self, Missing> {
-        let said = dir.join(format!("strace-{pid}"));
+    /// Attaches to all threads of a process with `strace -e inject=<calls>:<injection>`, writing
+    /// the trace to a file in `dir`. Fails if `strace` is missing or not permitted to trace.
+    pub async fn attach(
+        pid: u32,
+        calls: &str,
+        injection: &str,
+        dir: &Path,
+    ) -> Result<Self, MissingPrerequisite> {
+        let trace_file = dir.join(format!("strace-{pid}"));
         let errors = dir.join(format!("strace-{pid}-errors"));
-        let missing = |error: std::io::Error| Missing(format!("strace: {error}"));
+        let missing = |error: std::io::Error| MissingPrerequisite(format!("strace: {error}"));
         let child = Command::new("strace")
             .args(["-f", "-q", "-e", "signal=none", "-e", &format!("trace={calls}")])
-            .args(["-e", &format!("inject={calls}:{what}"), "-p", &pid.to_string(), "-o"])
-            .arg(&said)
+            .args(["-e", &format!("inject={calls}:{injection}"), "-p", &pid.to_string(), "-o"])
+            .arg(&trace_file)
             .stdin(Stdio::null())
             .stderr(File::create(&errors).map_err(missing)?)
             .spawn()
             .map_err(missing)?;
-        let mut strace = Self { child, said };
-        let until = Instant::now() + PATIENCE;
+        let mut strace = Self { child, trace_file };
+        let deadline = Instant::now() + ATTACH_TIMEOUT;
         while !is_traced(pid) {
-            let over = strace.child.try_wait().map_err(missing)?.is_some();
-            if over || Instant::now() > until {
-                let why = fs::read_to_string(&errors).unwrap_or_default();
-                return Err(Missing(format!("strace does not attach: {}", why.trim())));
+            let exited = strace.child.try_wait().map_err(missing)?.is_some();
+            if exited || Instant::now() > deadline {
+                let stderr = fs::read_to_string(&errors).unwrap_or_default();
+                return Err(MissingPrerequisite(format!(
+                    "strace does not attach: {}",
+                    stderr.trim()
+                )));
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         Ok(strace)
     }
 
-    /// How many calls failed or waited.
+    /// Returns the number of calls that were failed or delayed.
     pub fn injected(&self) -> usize {
-        let said = fs::read_to_string(&self.said).unwrap_or_default();
-        said.lines()
+        let trace = fs::read_to_string(&self.trace_file).unwrap_or_default();
+        trace
+            .lines()
             .filter(|line| line.ends_with("INJECTED)") || line.ends_with("DELAYED)"))
             .count()
     }
 }
 
-/// Whether somebody traces every thread.
+/// Returns whether every thread of the process has a tracer.
 fn is_traced(pid: u32) -> bool {
     let Ok(threads) = fs::read_dir(format!("/proc/{pid}/task")) else { return false };
     let traced =
@@ -75,12 +79,12 @@ fn is_traced(pid: u32) -> bool {
 
 impl Drop for Strace {
     fn drop(&mut self) {
-        // Interrupted, it lets go of every thread where it is. Now and then it does not end: killed, it leaves that
-        // to the kernel. An error means that it is gone.
+        // On SIGINT, strace detaches from every thread. It occasionally hangs, in which case it is
+        // killed and the kernel detaches it. An error means that it has already exited.
         let _ = run("kill", &["-INT", &self.child.id().to_string()]);
-        let until = Instant::now() + LETS_GO;
+        let deadline = Instant::now() + DETACH_TIMEOUT;
         while matches!(self.child.try_wait(), Ok(None)) {
-            if Instant::now() > until {
+            if Instant::now() > deadline {
                 let _ = self.child.kill();
             }
             std::thread::sleep(Duration::from_millis(10));

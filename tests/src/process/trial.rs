@@ -1,9 +1,10 @@
-//! One fault after another on one cluster under a checking load, and a line of the report for each.
+//! Injects faults one at a time into a cluster under checked load, and reports one row per fault.
 //!
-//! A line counts only if the fault was seen to happen. After each one every harmed node must serve again, nothing
-//! acknowledged may be lost, no node may have been a zombie (`watch.rs`), and each process must have done what the
-//! fault leaves it ([`Fault`]). What clients were refused meanwhile is told and is no violation: a quorum that
-//! cannot be reached is refused.
+//! A trial counts only if there is evidence that the fault took effect. After each trial, every
+//! affected node must serve again, no acknowledged write may be lost, no node may have reported
+//! itself ready while serving nothing (see `watch.rs`), and each process must have reacted as the
+//! [`Fault`] expects. Rejected requests are reported but are not violations, because a request must
+//! be rejected when its quorum is unreachable.
 
 use std::fmt;
 use std::time::{Duration, Instant};
@@ -14,64 +15,59 @@ use rand::rngs::SmallRng;
 use serde::Serialize;
 
 use super::faults::Fault;
-use super::ground::{Ground, NODES};
-use super::watch::Watch;
-use super::{Load, PATIENCE};
-use crate::check::{Demand, Outcome};
+use super::testbed::{NODES, Testbed};
+use super::watch::ZombieMonitor;
+use super::{Load, TIMEOUT};
+use crate::check::{MinimumActivity, Outcome};
 use crate::load::Plan;
-use crate::load::http::Ask;
-use crate::load::run::Aim;
-use crate::power::Missing;
+use crate::load::http::HttpRequest;
+use crate::load::run::LoadTarget;
+use crate::power::MissingPrerequisite;
 
-/// Keys of the load.
 pub const KEYS: u32 = 80;
-/// Operations of the load before a fault, and after it was undone.
-const ENOUGH: usize = 40;
-/// Longest wait until a fault shows.
-const SHOWS_WITHIN: Duration = Duration::from_secs(15);
-/// Violations told of one kind.
-const TOLD: usize = 5;
+/// The number of operations to run before a fault, and again after it is healed.
+const OPERATIONS_PER_PHASE: usize = 40;
+/// The longest wait for evidence that a fault took effect.
+const EVIDENCE_TIMEOUT: Duration = Duration::from_secs(15);
+const REPORTED_VIOLATIONS_MAX: usize = 5;
 
-/// What became of one fault.
+/// The result of injecting one fault.
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Line {
+pub struct TrialResult {
     pub fault: String,
-    /// Whom it hit.
+    /// The affected nodes.
     pub nodes: Vec<usize>,
-    /// How long it lasted, in milliseconds.
     pub lasted_ms: u64,
-    /// What showed that it happened.
+    /// Evidence that the fault took effect.
     pub shown: String,
-    /// Operations that began while it lasted or until all served again: acknowledged.
+    /// Acknowledged operations. Like the next two counts, it covers injection to end of recovery.
     pub ok: usize,
-    /// Refused, so that nothing was applied.
+    /// Rejected operations, which had no effect.
     pub refused: usize,
-    /// Neither.
+    /// Operations with an unknown outcome.
     pub unknown: usize,
-    /// From the undoing until every harmed node took a write at a strict quorum, in milliseconds.
+    /// The time from healing until every affected node accepted a write with a strict quorum.
     pub served_again_ms: u64,
-    /// Broken rules; empty is good.
     pub violations: Vec<String>,
-    /// Why it could not be tried on this machine.
+    /// The reason why this machine could not inject the fault.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub not_run: Option<String>,
 }
 
-/// The head of the table whose rows are lines.
-pub fn head() -> String {
-    let all =
+pub fn table_header() -> String {
+    let columns =
         ("fault", "lasted s", "ok", "refused", "unknown", "again s", "violations", "shown by");
     format!(
         "{:<24} {:>8} {:>7} {:>8} {:>8} {:>8} {:>10}  {}",
-        all.0, all.1, all.2, all.3, all.4, all.5, all.6, all.7
+        columns.0, columns.1, columns.2, columns.3, columns.4, columns.5, columns.6, columns.7
     )
 }
 
-impl fmt::Display for Line {
+impl fmt::Display for TrialResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Some(why) = &self.not_run {
-            return write!(f, "{:<24} NOT RUN: {why}", self.fault);
+        if let Some(reason) = &self.not_run {
+            return write!(f, "{:<24} NOT RUN: {reason}", self.fault);
         }
         write!(
             f,
@@ -89,8 +85,8 @@ impl fmt::Display for Line {
     }
 }
 
-/// The load at all nodes of a ground. It stands still between faults.
-pub async fn load(ground: &Ground, seed: u64, query: &str) -> Load {
+/// Starts load on all nodes, warms it up and returns it stopped. It runs only during trials.
+pub async fn load(testbed: &Testbed, seed: u64, query: &str) -> Load {
     let plan = Plan {
         seed,
         clients: 2 * NODES as u32,
@@ -101,168 +97,176 @@ pub async fn load(ground: &Ground, seed: u64, query: &str) -> Load {
         token_percent: 60,
         padding: 200,
     };
-    let (servers, level) = (ground.cluster.servers(), "quorum".to_string());
-    let aim = Aim { servers, level, query: query.to_string(), think_ms: 120 };
-    let mut load = Load::start(plan, aim).await;
-    load.goes_on(ENOUGH).await;
+    let (servers, level) = (testbed.cluster.servers(), "quorum".to_string());
+    let target = LoadTarget { servers, level, query: query.to_string(), think_ms: 120 };
+    let mut load = Load::start(plan, target).await;
+    load.wait_for_operations(OPERATIONS_PER_PHASE).await;
     load.stop().await;
     load
 }
 
-/// Does a fault for so long at least, undoes it, and judges.
-///
-/// # Errors
-/// What was done could not be undone: the ground is of no more use.
-pub async fn of(
+/// Injects a fault for at least `hold`, heals it and checks the result. Fails if the fault could
+/// not be healed, which leaves the testbed unusable.
+pub async fn run_trial(
     fault: &Fault,
     hold: Duration,
-    ground: &mut Ground,
+    testbed: &mut Testbed,
     load: &mut Load,
-) -> Result<Line, Missing> {
-    let mut line = Line { fault: fault.to_string(), nodes: fault.nodes(), ..Line::default() };
+) -> Result<TrialResult, MissingPrerequisite> {
+    let mut result =
+        TrialResult { fault: fault.to_string(), nodes: fault.nodes(), ..TrialResult::default() };
     load.resume();
-    load.goes_on(ENOUGH).await;
-    let (from_ms, since) = (load.recorder.now_ms(), Instant::now());
-    let watch = Watch::start(line.nodes.iter().map(|node| ground.watched(*node)).collect());
-    let begun = match fault.begin(ground).await {
-        Ok(begun) => begun,
-        Err(Missing(why)) => {
-            line.not_run = Some(why);
-            fault.end(ground, super::faults::Begun::default()).await?;
+    load.wait_for_operations(OPERATIONS_PER_PHASE).await;
+    let (from_ms, start) = (load.recorder.now_ms(), Instant::now());
+    let watch =
+        ZombieMonitor::start(result.nodes.iter().map(|node| testbed.watch_target(*node)).collect());
+    let active = match fault.inject(testbed).await {
+        Ok(active) => active,
+        Err(MissingPrerequisite(reason)) => {
+            result.not_run = Some(reason);
+            fault.heal(testbed, super::faults::ActiveFault::default()).await?;
             load.stop().await;
             watch.stop().await;
-            return Ok(line);
+            return Ok(result);
         }
     };
     loop {
-        let shown = fault.shown(ground, &begun).await;
-        if since.elapsed() >= hold && (shown.is_some() || since.elapsed() > SHOWS_WITHIN) {
-            line.shown = shown.unwrap_or_default();
+        let evidence = fault.evidence(testbed, &active).await;
+        if start.elapsed() >= hold && (evidence.is_some() || start.elapsed() > EVIDENCE_TIMEOUT) {
+            result.shown = evidence.unwrap_or_default();
             break;
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    if line.shown.is_empty() {
-        line.violations.push(format!("vacuous: {fault} does not show"));
+    if result.shown.is_empty() {
+        result.violations.push(format!("vacuous: {fault} does not show"));
     }
-    line.violations.extend(fault.broken(ground, &begun).await);
-    watch.decided().await;
-    line.lasted_ms = millis(since.elapsed());
-    let undone = Instant::now();
-    fault.end(ground, begun).await?;
-    line.violations.extend(fault.start_again(ground).await);
-    let again = served_again(ground, &line.nodes).await;
-    line.served_again_ms = millis(undone.elapsed());
-    line.violations.extend(again);
-    load.goes_on(ENOUGH).await;
+    result.violations.extend(fault.check_processes(testbed, &active).await);
+    watch.wait_for_verdict().await;
+    result.lasted_ms = millis(start.elapsed());
+    let healed_at = Instant::now();
+    fault.heal(testbed, active).await?;
+    result.violations.extend(fault.restart_after_late_exit(testbed).await);
+    let not_serving = wait_until_serving(testbed, &result.nodes).await;
+    result.served_again_ms = millis(healed_at.elapsed());
+    result.violations.extend(not_serving);
+    load.wait_for_operations(OPERATIONS_PER_PHASE).await;
     load.stop().await;
-    // What failed at the last moment shows only now.
-    line.violations.extend(fault.start_again(ground).await);
-    line.violations.extend(watch.stop().await);
-    count(load, from_ms, &mut line);
-    let report = load.judged_so_far().await;
-    line.violations.extend(report.violations.iter().take(TOLD).map(ToString::to_string));
-    Ok(line)
+    // A disk failure at the very end of the fault may cause an exit only now.
+    result.violations.extend(fault.restart_after_late_exit(testbed).await);
+    result.violations.extend(watch.stop().await);
+    count_outcomes(load, from_ms, &mut result);
+    let report = load.check_so_far().await;
+    result
+        .violations
+        .extend(report.violations.iter().take(REPORTED_VIOLATIONS_MAX).map(ToString::to_string));
+    Ok(result)
 }
 
 fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-fn count(load: &Load, from_ms: u64, line: &mut Line) {
+fn count_outcomes(load: &Load, from_ms: u64, result: &mut TrialResult) {
     let history = load.recorder.history();
     for operation in history.operations.iter().filter(|o| o.start_ms >= from_ms) {
         match operation.outcome {
-            Outcome::Ok => line.ok += 1,
-            Outcome::Fail => line.refused += 1,
-            Outcome::Unknown => line.unknown += 1,
+            Outcome::Ok => result.ok += 1,
+            Outcome::Fail => result.refused += 1,
+            Outcome::Unknown => result.unknown += 1,
         }
     }
 }
 
-/// Waits until each of these nodes takes a write at a strict quorum; says which do not.
-async fn served_again(ground: &Ground, nodes: &[usize]) -> Vec<String> {
-    let until = Instant::now() + PATIENCE;
-    let mut missing = Vec::new();
+/// Waits until each node accepts a write with a strict quorum, and reports those that do not.
+async fn wait_until_serving(testbed: &Testbed, nodes: &[usize]) -> Vec<String> {
+    let deadline = Instant::now() + TIMEOUT;
+    let mut violations = Vec::new();
     for node in nodes {
         loop {
-            let path =
-                format!("/v1/kv/probe/{}?w=quorum&sloppy=false&timeout=1s", ground.probe(*node));
-            let mut put = Ask::new(Method::PUT, path);
+            let path = format!(
+                "/v1/kv/probe/{}?w=quorum&sloppy=false&timeout=1s",
+                testbed.probe_key(*node)
+            );
+            let mut put = HttpRequest::new(Method::PUT, path);
             put.body = "again".into();
-            let answer = ground.cluster.ask(*node, put).await;
-            if answer.as_ref().is_ok_and(|answer| answer.status == 204) {
+            let response = testbed.cluster.request(*node, put).await;
+            if response.as_ref().is_ok_and(|response| response.status == 204) {
                 break;
             }
-            if Instant::now() > until {
-                let said = answer.map(|answer| answer.text());
-                missing.push(format!("not serving: node {node} does not serve again: {said:?}"));
+            if Instant::now() > deadline {
+                let body = response.map(|response| response.text());
+                violations.push(format!("not serving: node {node} does not serve again: {body:?}"));
                 break;
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
-    missing
+    violations
 }
 
-/// Waits until nothing is kept for others, reads and writes everything in the calm, compares what the replicas
-/// hold, and says what is wrong.
-pub async fn settled(ground: &Ground, load: &Load) -> Vec<String> {
-    ground.cluster.until_handed_back().await;
-    let demand = Demand { operations: 4 * ENOUGH, ok_percent: 50, settled_keys: KEYS as usize };
-    let report = load.judged(&ground.cluster, demand).await;
-    report.violations.iter().take(TOLD).map(ToString::to_string).collect()
+/// Waits for hinted handoff to finish, writes and reads every key without faults, and compares the
+/// replicas. Returns the violations.
+pub async fn check_final_state(testbed: &Testbed, load: &Load) -> Vec<String> {
+    testbed.cluster.wait_for_hinted_handoff().await;
+    let requirements = MinimumActivity {
+        operations: 4 * OPERATIONS_PER_PHASE,
+        ok_percent: 50,
+        settled_keys: KEYS as usize,
+    };
+    let report = load.finish_and_check(&testbed.cluster, requirements).await;
+    report.violations.iter().take(REPORTED_VIOLATIONS_MAX).map(ToString::to_string).collect()
 }
 
-/// Every fault once, with the time that it lasts: as short as shows what it is about.
-pub fn each_once() -> Vec<(Fault, Duration)> {
+/// Returns one of each fault, with the shortest duration that shows its effect.
+pub fn all_faults() -> Vec<(Fault, Duration)> {
     let s = Duration::from_secs;
     vec![
         (Fault::Kills { node: 4, times: 3 }, s(1)),
         (Fault::Pause { node: 3 }, s(4)),
         (Fault::split(1), s(3)),
-        (Fault::alone(2), s(3)),
-        (Fault::unheard(0), s(3)),
+        (Fault::isolate(2), s(3)),
+        (Fault::drop_outgoing(0), s(3)),
         (Fault::bridge(4), s(3)),
-        (Fault::Loss { percent: 20 }, s(2)),
-        (Fault::Narrow { node: 1, kbit: 256 }, s(2)),
+        (Fault::PacketLoss { percent: 20 }, s(2)),
+        (Fault::BandwidthLimit { node: 1, kbit: 256 }, s(2)),
         (Fault::FullDisk { node: 2 }, s(2)),
-        (Fault::FullStart { node: 3 }, s(1)),
+        (Fault::StartOnFullDisk { node: 3 }, s(1)),
         (Fault::SlowDisk { node: 0 }, s(2)),
         (Fault::sync_fails(1), s(1)),
         (Fault::writes_fail(4), s(1)),
         (Fault::reads_fail(3), s(2)),
         (Fault::slow_sync(2), s(2)),
         (Fault::no_descriptors(3), s(1)),
-        (Fault::Memory { node: 0, mib: 32 }, s(1)),
-        (Fault::Clock { node: 1 }, s(1)),
+        (Fault::MemoryLimit { node: 0, mib: 32 }, s(1)),
+        (Fault::ClockJump { node: 1 }, s(1)),
     ]
 }
 
-/// One of them by chance, at nodes by chance, and how long it lasts.
-pub fn random(rng: &mut SmallRng) -> (Fault, Duration) {
+/// Picks a random fault, target and duration.
+pub fn random_fault(rng: &mut SmallRng) -> (Fault, Duration) {
     let node = rng.random_range(0..NODES);
     let fault = match rng.random_range(0..18) {
         0 => Fault::Kills { node, times: rng.random_range(1..8) },
         1 => Fault::Pause { node },
         2 => Fault::split(node),
-        3 => Fault::alone(node),
-        4 => Fault::unheard(node),
+        3 => Fault::isolate(node),
+        4 => Fault::drop_outgoing(node),
         5 => Fault::bridge(node),
-        6 => Fault::Loss { percent: rng.random_range(1..31) },
-        7 => Fault::Narrow { node, kbit: rng.random_range(64..1_024) },
+        6 => Fault::PacketLoss { percent: rng.random_range(1..31) },
+        7 => Fault::BandwidthLimit { node, kbit: rng.random_range(64..1_024) },
         8 => Fault::FullDisk { node },
-        9 => Fault::FullStart { node },
+        9 => Fault::StartOnFullDisk { node },
         10 => Fault::SlowDisk { node },
         11 => Fault::sync_fails(node),
         12 => Fault::writes_fail(node),
         13 => Fault::slow_sync(node),
         14 => Fault::no_descriptors(node),
-        15 => Fault::Memory { node, mib: rng.random_range(32..128) },
+        15 => Fault::MemoryLimit { node, mib: rng.random_range(32..128) },
         16 => Fault::reads_fail(node),
-        _ => Fault::Clock { node },
+        _ => Fault::ClockJump { node },
     };
-    // Mostly short, now and then a minute.
+    // Usually short, occasionally a minute.
     let seconds = if rng.random_range(0..8) == 0 { 60 } else { rng.random_range(2..20) };
     (fault, Duration::from_secs(seconds))
 }

@@ -1,6 +1,7 @@
 //! Atomic operations under the faults of a scenario. The history of each key must be linearizable.
 //!
-//! Database 0 has the default setting, database 1 makes every write atomic, and an HTTP bucket keeps siblings.
+//! Redis database 0 has the default `atomic` setting, under which only conditional writes are
+//! atomic. Database 1 makes every write atomic. An HTTP bucket keeps siblings.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -9,56 +10,55 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{join, join_all};
 use hyper::Method;
-use kvasir_client::Broken;
-use kvasir_core::linearizability::Operation;
+use kvasir_client::SendError;
+use kvasir_models::linearizability::Operation;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::{Instant, sleep};
 
+use super::fault_runner::{CLIENT_TIMEOUT, FaultRunner};
 use super::moving::Operator;
 use super::scenario::Scenario;
 use super::script::Fault;
-use super::stage::{PATIENCE, Stage};
-use crate::check::linearizable::{Call, NIL, Recorded, holds};
-use crate::load::http::Ask;
+use crate::check::linearizable::{Call, NIL, RecordedCall, is_valid_history};
+use crate::load::http::HttpRequest;
 use crate::load::resp::Reply;
 use crate::load::{HttpClient, RedisClient};
 
 const CLIENTS: u64 = 8;
-/// A key is retired after so many unknown outcomes or operations, which keeps its check quick.
+/// A key is replaced by a new one after this many unknown outcomes, or `OPERATIONS_MAX` operations,
+/// to keep its linearizability check fast.
 const UNKNOWN_MAX: usize = 4;
 const OPERATIONS_MAX: usize = 300;
-const EXCHANGE: &str = "if (redis.call('GET', KEYS[1]) or 'nil') ~= ARGV[1] then return 0 end redis.call('SET', KEYS[1], ARGV[2]) return 1";
-const TAKE: &str = "local value = redis.call('HGET', KEYS[1], ARGV[1]) redis.call('HDEL', KEYS[1], ARGV[1]) return value";
+const COMPARE_AND_SET_SCRIPT: &str = "if (redis.call('GET', KEYS[1]) or 'nil') ~= ARGV[1] then return 0 end redis.call('SET', KEYS[1], ARGV[2]) return 1";
+const TAKE_FIELD_SCRIPT: &str = "local value = redis.call('HGET', KEYS[1], ARGV[1]) redis.call('HDEL', KEYS[1], ARGV[1]) return value";
 
-/// What a run came to.
 #[derive(Debug, Default)]
-pub struct Report {
-    /// Answered, refused, unknown.
+pub struct AtomicReport {
+    /// Operation counts: replied, rejected, unknown.
     pub outcomes: [u64; 3],
-    /// Of nodes that ran to the end.
+    /// Preempted Paxos rounds, summed over the nodes that are serving at the end.
     pub preempted: u64,
     pub erased: u64,
     pub moved: u64,
     pub fired: BTreeMap<&'static str, u32>,
-    /// Empty if all is well.
     pub violations: Vec<String>,
 }
 
 impl Scenario {
-    /// In turn: five nodes that may lose a volume, with clocks up to an hour wrong; nodes that join and leave; and nodes
-    /// that erase tombstones at once.
+    /// Picks one of three scenarios by seed: five nodes that may lose a volume, with up to an hour
+    /// of clock skew; nodes that join and leave; or nodes that reclaim tombstones immediately.
     pub fn atomic(seed: u64) -> Self {
-        let mut story = [Self::redis, Self::moving, Self::reclaiming][seed as usize % 3](seed);
+        let mut scenario = [Self::redis, Self::moving, Self::reclaiming][seed as usize % 3](seed);
         if !seed.is_multiple_of(3) {
-            // `reclaim.min_age` must exceed the skew.
-            for timed in &mut story.script.0 {
-                if let Fault::Clock(_, wrong_ms) = &mut timed.fault {
-                    *wrong_ms %= 200;
+            // These scenarios have a short `reclaim.min_age`, which must exceed the clock skew.
+            for timed in &mut scenario.script.0 {
+                if let Fault::Clock(_, skew_ms) = &mut timed.fault {
+                    *skew_ms %= 200;
                 }
             }
         }
-        Self { redis: true, strict: true, chaos_ms: story.chaos_ms.min(120_000), ..story }
+        Self { redis: true, strict: true, chaos_ms: scenario.chaos_ms.min(120_000), ..scenario }
     }
 }
 
@@ -68,7 +68,7 @@ enum Workload {
     Hash,
     Set,
     Http,
-    /// In the database where every write is atomic.
+    /// Runs in the database where every write is atomic.
     Counters,
 }
 
@@ -76,18 +76,18 @@ const WORKLOADS: [Workload; 5] =
     [Workload::Text, Workload::Hash, Workload::Set, Workload::Http, Workload::Counters];
 
 enum Outcome {
-    Answered(String),
-    Refused,
+    Replied(String),
+    Rejected,
     Unknown,
 }
 
 #[derive(Default)]
 struct Histories {
-    /// The key that is in use for each workload and number.
+    /// The key currently in use for each workload and key number.
     current: BTreeMap<(Workload, u32), String>,
-    keys: BTreeMap<String, Vec<Recorded>>,
+    keys: BTreeMap<String, Vec<RecordedCall>>,
     outcomes: [u64; 3],
-    /// Orders starts and ends, also within a millisecond.
+    /// A logical clock that orders starts and ends, even within one millisecond.
     clock: u64,
 }
 
@@ -98,9 +98,9 @@ impl Histories {
     }
 
     fn key(&mut self, workload: Workload, number: u32) -> String {
-        let is_usable = |history: &Vec<Recorded>| {
+        let is_usable = |history: &Vec<RecordedCall>| {
             history.len() < OPERATIONS_MAX
-                && history.iter().filter(|one| one.optional).count() < UNKNOWN_MAX
+                && history.iter().filter(|operation| operation.optional).count() < UNKNOWN_MAX
         };
         match self.current.get(&(workload, number)) {
             Some(key) if self.keys.get(key).is_none_or(is_usable) => key.clone(),
@@ -119,23 +119,23 @@ struct Client<'a> {
     rng: SmallRng,
     host: usize,
     histories: &'a RefCell<Histories>,
-    /// Plain reads may go back where a disk is full or was rolled back.
-    reads: bool,
+    /// Whether to issue non-atomic reads, which may be stale if a disk is full or was rolled back.
+    plain_reads: bool,
 }
 
 fn text(reply: Reply) -> String {
     match reply {
-        Reply::Word(word) => word,
-        Reply::Error(why) => format!("-{why}"),
+        Reply::Simple(word) => word,
+        Reply::Error(message) => format!("-{message}"),
         Reply::Number(number) => number.to_string(),
         Reply::Bytes(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
-        Reply::Nothing => NIL.to_string(),
-        Reply::List(all) => Vec::from_iter(all.into_iter().map(text)).join(" "),
+        Reply::Null => NIL.to_string(),
+        Reply::Array(replies) => Vec::from_iter(replies.into_iter().map(text)).join(" "),
     }
 }
 
 impl Client<'_> {
-    /// Records a call, and returns its answer.
+    /// Runs a request, records it in the key's history and returns its reply.
     async fn record(
         &self,
         key: &str,
@@ -145,26 +145,26 @@ impl Client<'_> {
         let start = self.histories.borrow_mut().tick();
         let outcome = request.await;
         let histories = &mut *self.histories.borrow_mut();
-        let (kind, end, answer) = match outcome {
-            Outcome::Answered(answer) => (0, histories.tick(), Some(answer)),
-            Outcome::Refused => (1, 0, None),
+        let (kind, end, reply) = match outcome {
+            Outcome::Replied(reply) => (0, histories.tick(), Some(reply)),
+            Outcome::Rejected => (1, 0, None),
             Outcome::Unknown => (2, u64::MAX, None),
         };
         histories.outcomes[kind] += 1;
-        if answer.is_some() || (end > 0 && !matches!(call, Call::Get(_) | Call::GetAll)) {
+        if reply.is_some() || (end > 0 && !matches!(call, Call::Get(_) | Call::GetAll)) {
             let operation =
-                Operation { start, end, optional: answer.is_none(), what: (call, answer.clone()) };
+                Operation { start, end, optional: reply.is_none(), call: (call, reply.clone()) };
             histories.keys.entry(key.to_string()).or_default().push(operation);
         }
-        answer
+        reply
     }
 
-    /// Sends commands together; `answer` normalizes the reply to the last.
+    /// Sends commands in one pipeline. `normalize` is applied to the last reply.
     async fn send(
         &self,
         database: &str,
         commands: &[&[&str]],
-        answer: fn(&str) -> &str,
+        normalize: fn(&str) -> &str,
     ) -> Outcome {
         let words = |words: &&[&str]| {
             Vec::from_iter(words.iter().map(|word| Bytes::from(word.to_string())))
@@ -173,17 +173,17 @@ impl Client<'_> {
             Vec::from_iter([&["SELECT", database][..]].iter().chain(commands).map(words));
         match self
             .redis
-            .ask(&format!("n{}:6379", self.host), &commands)
+            .send(&format!("n{}:6379", self.host), &commands)
             .await
-            .map(|mut all| all.pop().map(text))
+            .map(|mut replies| replies.pop().map(text))
         {
-            Err(Broken::NotSent(_)) => Outcome::Refused,
+            Err(SendError::NotSent(_)) => Outcome::Rejected,
             Ok(Some(reply)) if reply.starts_with("-TRYAGAIN") || reply.starts_with("-MISCONF") => {
-                Outcome::Refused
+                Outcome::Rejected
             }
-            // Any other error is an answer that the specification does not allow.
+            // Any other error is recorded as a reply, which the specification then rejects.
             Ok(Some(reply)) if !reply.starts_with("-UNKNOWN") => {
-                Outcome::Answered(answer(&reply).to_string())
+                Outcome::Replied(normalize(&reply).to_string())
             }
             _ => Outcome::Unknown,
         }
@@ -194,19 +194,19 @@ impl Client<'_> {
         key: &str,
         call: Call,
         database: &str,
-        words: &[&str],
+        args: &[&str],
     ) -> Option<String> {
-        self.record(key, call, self.send(database, &[words], |reply| reply)).await
+        self.record(key, call, self.send(database, &[args], |reply| reply)).await
     }
 
-    async fn operate(&mut self, workload: Workload, number: u32) {
+    async fn run_operation(&mut self, workload: Workload, number: u32) {
         let key = &self.histories.borrow_mut().key(workload, number);
         let value = &format!("v{}", self.histories.borrow_mut().tick());
         let field = &format!("f{}", self.rng.random_range(0..3));
-        let choice = self.rng.random_range(u8::from(!self.reads)..8);
+        let choice = self.rng.random_range(u8::from(!self.plain_reads)..8);
         let (name, new) = (field.clone(), value.clone());
         match (workload, choice) {
-            (Workload::Text, _) => return self.text(key, value, choice).await,
+            (Workload::Text, _) => return self.operate_on_string(key, value, choice).await,
             (Workload::Http, _) => return self.conditional_http(key, value, choice).await,
             (Workload::Hash, 0) => self.command(key, Call::GetAll, "0", &["HGETALL", key]).await,
             (Workload::Hash, 1..4) => {
@@ -214,7 +214,13 @@ impl Client<'_> {
                     .await
             }
             (Workload::Hash, _) => {
-                self.command(key, Call::Take(name), "0", &["EVAL", TAKE, "1", key, field]).await
+                self.command(
+                    key,
+                    Call::Take(name),
+                    "0",
+                    &["EVAL", TAKE_FIELD_SCRIPT, "1", key, field],
+                )
+                .await
             }
             (Workload::Set, _) => {
                 let commands: [&[&str]; 4] =
@@ -238,36 +244,37 @@ impl Client<'_> {
         };
     }
 
-    async fn text(&self, key: &str, value: &str, choice: u8) {
-        let (whole, new) = (String::new(), value.to_string());
+    async fn operate_on_string(&self, key: &str, value: &str, choice: u8) {
+        let (no_field, new) = (String::new(), value.to_string());
         let exchange = |expected: &str, weak| Call::Exchange {
             expected: expected.to_string(),
             new: Some(value.to_string()),
             weak,
         };
         match choice {
-            0 => self.command(key, Call::Get(whole), "0", &["GET", key]).await,
-            1 => self.command(key, Call::Create(whole, new), "0", &["SETNX", key, value]).await,
-            2 | 3 => self.command(key, Call::Take(whole), "0", &["GETDEL", key]).await,
+            0 => self.command(key, Call::Get(no_field), "0", &["GET", key]).await,
+            1 => self.command(key, Call::Create(no_field, new), "0", &["SETNX", key, value]).await,
+            2 | 3 => self.command(key, Call::Take(no_field), "0", &["GETDEL", key]).await,
             4 => self.command(key, Call::Append(new), "0", &["APPEND", key, value]).await,
-            5 => self.command(key, Call::Swap(whole, new), "0", &["GETSET", key, value]).await,
+            5 => self.command(key, Call::Swap(no_field, new), "0", &["GETSET", key, value]).await,
             6 => {
-                let look = ["EVAL", "return redis.call('GET', KEYS[1])", "1", key];
-                let Some(old) = self.command(key, Call::Get(whole), "0", &look).await else {
+                let get_script = ["EVAL", "return redis.call('GET', KEYS[1])", "1", key];
+                let Some(old) = self.command(key, Call::Get(no_field), "0", &get_script).await
+                else {
                     return;
                 };
                 self.command(
                     key,
                     exchange(&old, false),
                     "0",
-                    &["EVAL", EXCHANGE, "1", key, &old, value],
+                    &["EVAL", COMPARE_AND_SET_SCRIPT, "1", key, &old, value],
                 )
                 .await
             }
             _ => {
                 let watched = self.send("0", &[&["UNWATCH"], &["WATCH", key]], |reply| reply).await;
-                let Outcome::Answered(_) = watched else { return };
-                let Some(old) = self.command(key, Call::Get(whole), "0", &["GET", key]).await
+                let Outcome::Replied(_) = watched else { return };
+                let Some(old) = self.command(key, Call::Get(no_field), "0", &["GET", key]).await
                 else {
                     return drop(self.send("0", &[&["UNWATCH"]], |reply| reply).await);
                 };
@@ -282,11 +289,13 @@ impl Client<'_> {
         };
     }
 
-    /// A read, then a write on the condition that the key is still as it was.
+    /// Reads a key, then writes it on the condition that it has not changed.
     async fn conditional_http(&self, key: &str, value: &str, choice: u8) {
         let (server, path) = (format!("n{}:8098", self.host), format!("/v1/kv/locks/{key}"));
         let start = self.histories.borrow_mut().tick();
-        let Ok(read) = self.http.ask(&server, Ask::new(Method::GET, &path)).await else { return };
+        let Ok(read) = self.http.send(&server, HttpRequest::new(Method::GET, &path)).await else {
+            return;
+        };
         let (expected, condition) = match read.status {
             200 | 300 => {
                 (read.text(), ("if-match", read.header("etag").unwrap_or("\"none\"").to_string()))
@@ -294,123 +303,140 @@ impl Client<'_> {
             404 => (NIL.to_string(), ("if-none-match", "*".to_string())),
             _ => return,
         };
-        if self.reads {
+        if self.plain_reads {
             let histories = &mut *self.histories.borrow_mut();
-            let (end, what) =
+            let (end, call) =
                 (histories.tick(), (Call::Get(String::new()), Some(expected.clone())));
             histories.keys.entry(key.to_string()).or_default().push(Operation {
                 start,
                 end,
                 optional: false,
-                what,
+                call,
             });
         }
         let new = (choice < 5).then(|| value.to_string());
-        let mut ask = Ask::new(if new.is_some() { Method::PUT } else { Method::DELETE }, path);
-        (ask.headers, ask.body) = (vec![condition], new.clone().unwrap_or_default().into());
+        let mut request =
+            HttpRequest::new(if new.is_some() { Method::PUT } else { Method::DELETE }, path);
+        (request.headers, request.body) = (vec![condition], new.clone().unwrap_or_default().into());
         let write = async {
-            match self.http.ask(&server, ask).await {
-                Ok(answer) if answer.status < 429 => {
-                    Outcome::Answered(u8::from(answer.status == 204).to_string())
+            match self.http.send(&server, request).await {
+                Ok(response) if response.status < 429 => {
+                    Outcome::Replied(u8::from(response.status == 204).to_string())
                 }
-                Ok(answer) if answer.text().contains("\"may_be_stored\":false") => Outcome::Refused,
-                Err(Broken::NotSent(_)) => Outcome::Refused,
+                Ok(response) if response.text().contains("\"may_be_stored\":false") => {
+                    Outcome::Rejected
+                }
+                Err(SendError::NotSent(_)) => Outcome::Rejected,
                 _ => Outcome::Unknown,
             }
         };
         self.record(key, Call::Exchange { expected, new, weak: false }, write).await;
     }
 
-    /// Mostly on a few keys, for contention; the others rest long enough to be erased.
-    async fn work(&mut self, hosts: usize, going: &Cell<bool>) {
-        while going.get() {
+    /// Runs random operations, mostly on a few keys to cause contention. The other keys stay idle
+    /// long enough to be reclaimed.
+    async fn run_loop(&mut self, hosts: usize, running: &Cell<bool>) {
+        while running.get() {
             self.host = self.rng.random_range(0..hosts);
             let workload =
                 WORKLOADS[self.rng.random_range(0..WORKLOADS.len() + 2) % WORKLOADS.len()];
             let number = if self.rng.random_ratio(4, 5) { 0 } else { self.rng.random_range(1..12) };
-            self.operate(workload, number).await;
+            self.run_operation(workload, number).await;
             sleep(Duration::from_millis(self.rng.random_range(1..200))).await;
         }
     }
 }
 
-/// Runs a scenario of [`Scenario::atomic`].
-pub async fn run(story: &Scenario) -> Report {
-    let mut stage = Stage::set(story).await;
-    declare(&stage).await;
-    let (histories, going) = (RefCell::new(Histories::default()), Cell::new(true));
-    let reads = !story
+/// Runs a scenario created by [`Scenario::atomic`].
+pub async fn run(scenario: &Scenario) -> AtomicReport {
+    let mut runner = FaultRunner::new(scenario).await;
+    declare_buckets(&runner).await;
+    let (histories, running) = (RefCell::new(Histories::default()), Cell::new(true));
+    let plain_reads = !scenario
         .script
         .0
         .iter()
         .any(|timed| matches!(timed.fault, Fault::Full(_) | Fault::Rewind(_)));
     let mut clients = Vec::from_iter((0..CLIENTS).map(|number| Client {
-        redis: stage.sim.redis_client(2 * PATIENCE),
-        http: stage.sim.client(2 * PATIENCE),
-        rng: SmallRng::seed_from_u64(story.seed << 8 | number),
+        redis: runner.sim.redis_client(2 * CLIENT_TIMEOUT),
+        http: runner.sim.client(2 * CLIENT_TIMEOUT),
+        rng: SmallRng::seed_from_u64(scenario.seed << 8 | number),
         host: 0,
         histories: &histories,
-        reads,
+        plain_reads,
     }));
-    let operator = story.moves.then(|| Operator::start(&stage.sim, story.seed));
+    let operator = scenario.moves.then(|| Operator::start(&runner.sim, scenario.seed));
     let faults = async {
-        stage.play().await;
-        going.set(false);
+        runner.run_script().await;
+        running.set(false);
     };
-    join(faults, join_all(clients.iter_mut().map(|client| client.work(story.hosts, &going)))).await;
-    let moved =
-        (0..story.hosts).filter_map(|host| stage.sim.moves(host)).map(|moves| moves.taken.1).sum();
-    stage.clear_faults().await;
+    join(
+        faults,
+        join_all(clients.iter_mut().map(|client| client.run_loop(scenario.hosts, &running))),
+    )
+    .await;
+    let moved = (0..scenario.hosts)
+        .filter_map(|host| runner.sim.move_metrics(host))
+        .map(|moves| moves.received.1)
+        .sum();
+    runner.clear_faults().await;
     if let Some(operator) = &operator {
-        stage.until_moved(operator).await;
+        runner.wait_for_moves(operator).await;
     }
-    let host = (0..story.hosts).find(|host| stage.sim.serves(*host)).expect("a node serves");
+    let host =
+        (0..scenario.hosts).find(|host| runner.sim.is_serving(*host)).expect("a node serves");
     let mut violations = read_all(Client {
         host,
-        redis: stage.sim.redis_client(PATIENCE),
-        http: stage.sim.client(PATIENCE),
+        redis: runner.sim.redis_client(CLIENT_TIMEOUT),
+        http: runner.sim.client(CLIENT_TIMEOUT),
         ..clients.remove(0)
     })
     .await;
-    violations.extend(stage.violations.iter().map(ToString::to_string));
+    violations.extend(runner.violations.iter().map(ToString::to_string));
     drop(clients);
     let Histories { keys, outcomes, .. } = histories.into_inner();
-    for (key, history) in keys.iter().filter(|(_, history)| !holds(history)) {
-        let lines =
-            history.iter().map(|one| format!("\n  {}..{} {:?}", one.start, one.end, one.what));
+    for (key, history) in keys.iter().filter(|(_, history)| !is_valid_history(history)) {
+        let lines = history.iter().map(|operation| {
+            format!("\n  {}..{} {:?}", operation.start, operation.end, operation.call)
+        });
         violations.push(format!("{key} is not linearizable:{}", String::from_iter(lines)));
     }
     let mut preempted = 0;
-    for host in (0..story.hosts).filter(|host| stage.sim.serves(*host)) {
-        preempted += stage.sim.metric(host, "kvasir_atomic_rounds_preempted_total").await as u64;
+    for host in (0..scenario.hosts).filter(|host| runner.sim.is_serving(*host)) {
+        preempted += runner.sim.metric(host, "kvasir_atomic_rounds_preempted_total").await as u64;
     }
-    Report {
+    AtomicReport {
         outcomes,
         preempted,
-        erased: stage.sim.erased(),
+        erased: runner.sim.erased(),
         moved,
-        fired: stage.fired,
+        fired: runner.fault_counts,
         violations,
     }
 }
 
-async fn declare(stage: &Stage<'_>) {
-    let (client, until) = (stage.sim.client(PATIENCE), Instant::now() + Duration::from_secs(120));
+async fn declare_buckets(runner: &FaultRunner<'_>) {
+    let (client, deadline) =
+        (runner.sim.client(CLIENT_TIMEOUT), Instant::now() + Duration::from_secs(120));
     for (bucket, atomic) in
         [("redis-0", "conditional"), ("redis-1", "all"), ("locks", "conditional")]
     {
-        let mut ask = Ask::new(Method::PUT, format!("/v1/buckets/{bucket}"));
-        ask.body = format!(r#"{{"sloppy": false, "atomic": "{atomic}"}}"#).into();
-        while !client.ask("n0:8098", ask.clone()).await.is_ok_and(|answer| answer.status == 200) {
-            assert!(Instant::now() < until, "{bucket} cannot be declared");
+        let mut request = HttpRequest::new(Method::PUT, format!("/v1/buckets/{bucket}"));
+        request.body = format!(r#"{{"sloppy": false, "atomic": "{atomic}"}}"#).into();
+        while !client
+            .send("n0:8098", request.clone())
+            .await
+            .is_ok_and(|response| response.status == 200)
+        {
+            assert!(Instant::now() < deadline, "{bucket} cannot be declared");
             sleep(Duration::from_secs(1)).await;
         }
     }
-    // Until every node has the settings.
+    // Wait for the settings to reach every node.
     sleep(Duration::from_secs(10)).await;
 }
 
-/// After the faults, every key must answer an atomic read, which shows whether a write was lost.
+/// Reads every key atomically after the faults, to reveal lost writes. Reports unreadable keys.
 async fn read_all(client: Client<'_>) -> Vec<String> {
     let (keys, mut failed) =
         (Vec::from_iter(client.histories.borrow().keys.keys().cloned()), Vec::new());

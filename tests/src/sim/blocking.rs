@@ -1,4 +1,4 @@
-//! Keeps a simulation repeatable when a client in it uses real threads, as a backup does for files.
+//! Keeps a simulation deterministic when a client uses real threads, as a backup does for file I/O.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -9,7 +9,8 @@ use tokio::task::{spawn_blocking, unconstrained};
 
 struct State {
     is_woken: bool,
-    /// Absent during a poll: a wake-up from another thread must not reorder the runtime's tasks.
+    /// `None` during a poll, because a wake-up from another thread must not reorder the runtime's
+    /// tasks.
     task: Option<Waker>,
 }
 

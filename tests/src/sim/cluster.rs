@@ -1,4 +1,4 @@
-//! Nodes that can be made, crashed, cut off and started again.
+//! A simulated cluster whose nodes can be started, crashed, isolated and restarted.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use hyper::Method;
 use kvasir::config::Config;
-use kvasir::peer::memory_net::{Cut, MemoryHost, MemoryNet};
+use kvasir::peer::memory_net::{DialFault, MemoryHost, MemoryNet};
 use kvasir::planted::Planted;
 use kvasir::serve::{admin, node};
-use kvasir::shared::Shared;
+use kvasir::shared::NodeContext;
 use kvasir::world::{Clock, Net, World};
 use kvasir_core::id::NodeId;
 use kvasir_storage::MemoryDisk;
@@ -28,17 +28,17 @@ use tokio::time::Instant;
 
 use super::gate::Gate;
 use super::lanes::Lanes;
-use super::processor::{Costs, Metered};
-use super::weather::Weather;
-use crate::load::http::{Answer, Ask, Local, Stream};
+use super::network_faults::NetworkFaults;
+use super::processor::{CpuCosts, MeteredNet};
+use crate::load::http::{HttpRequest, HttpResponse, LocalFuture, Stream};
 use crate::load::{Dial, HttpClient, RedisClient};
 
-/// Longest virtual wait for anything that should happen.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// The longest wait, in virtual time, for any expected event.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Runs a simulation to its end in virtual time.
+/// Runs a simulation to completion in virtual time.
 ///
-/// With `KVASIR_SIM_LOG=FILTER` in the environment the nodes' logs go to standard error.
+/// Set `KVASIR_SIM_LOG=FILTER` to send the nodes' logs to standard error.
 pub fn run<T>(body: impl Future<Output = T>) -> T {
     if let Ok(filter) = std::env::var("KVASIR_SIM_LOG") {
         let log = kvasir::config::LogConfig { filter, format: kvasir::config::LogFormat::Text };
@@ -47,23 +47,23 @@ pub fn run<T>(body: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
-        // Blocking work then ends in the order in which it began, which `inline_blocking` needs.
+        // With one thread, blocking work finishes in order, as `inline_blocking` requires.
         .max_blocking_threads(1)
         .build()
         .expect("a runtime without I/O always builds");
     runtime.block_on(LocalSet::new().run_until(body))
 }
 
-/// Wall time of a host: a fixed day plus the virtual time since the start, plus what its clock is wrong by.
+/// A host's wall clock: a fixed date, plus the elapsed virtual time, plus the host's skew.
 struct SimClock {
     start: Instant,
-    wrong_by_ms: Arc<AtomicI64>,
+    clock_skew_ms: Arc<AtomicI64>,
 }
 
 impl Clock for SimClock {
     fn wall_ms(&self) -> u64 {
-        let right = 1_800_000_000_000 + self.start.elapsed().as_millis() as u64;
-        right.saturating_add_signed(self.wrong_by_ms.load(Ordering::Relaxed))
+        let true_ms = 1_800_000_000_000 + self.start.elapsed().as_millis() as u64;
+        true_ms.saturating_add_signed(self.clock_skew_ms.load(Ordering::Relaxed))
     }
 }
 
@@ -71,71 +71,71 @@ pub(super) struct Host {
     pub(super) disk: MemoryDisk,
     machine: String,
     datacenter: String,
-    pub(super) running: Option<JoinHandle<()>>,
+    pub(super) task: Option<JoinHandle<()>>,
     drain: watch::Sender<bool>,
     /// Pauses and slows the node.
     pub(super) gate: Gate,
-    pub(super) wrong_by_ms: Arc<AtomicI64>,
-    /// The running node from inside, for reading one replica alone.
-    pub(super) inside: Rc<RefCell<Weak<Shared>>>,
-    /// Why the last start failed, if it did.
-    pub(super) refused: Rc<RefCell<Option<String>>>,
+    pub(super) clock_skew_ms: Arc<AtomicI64>,
+    /// The running node's shared state, for inspecting its local replica.
+    pub(super) shared: Rc<RefCell<Weak<NodeContext>>>,
+    /// The error of the last start, if it failed.
+    pub(super) start_error: Rc<RefCell<Option<String>>>,
 }
 
-/// A simulated cluster.
 pub struct Sim {
-    /// What happens to frames.
-    pub weather: Weather,
-    /// The mistake that every node makes, for tests of the checker.
+    /// Decides what happens to each frame.
+    pub network_faults: NetworkFaults,
+    /// A deliberate bug in every node, to test that the checker finds it.
     pub planted: Planted,
-    /// Settings of buckets without an entry, for `init`; null for the built-in ones.
+    /// The default bucket settings passed to `init`. Null selects the built-in defaults.
     pub defaults: Value,
-    /// Whether nodes that are started from now on serve Redis clients, on port 6379.
+    /// Whether newly started nodes serve Redis clients, on port 6379.
     pub redis: bool,
     pub(super) net: MemoryNet,
     pub(super) hosts: Vec<Host>,
-    costs: Rc<Cell<Costs>>,
+    costs: Rc<Cell<CpuCosts>>,
     rng: SmallRng,
     start: Instant,
-    sets: Vec<String>,
+    settings: Vec<String>,
 }
 
-/// A client outside of all hosts.
-struct Outside(Rc<MemoryHost>);
+/// Connects to nodes from outside the cluster's hosts.
+struct ExternalDialer(Rc<MemoryHost>);
 
-impl Dial for Outside {
-    fn dial<'a>(&'a self, address: &'a str) -> Local<'a, io::Result<Box<dyn Stream>>> {
+impl Dial for ExternalDialer {
+    fn dial<'a>(&'a self, address: &'a str) -> LocalFuture<'a, io::Result<Box<dyn Stream>>> {
         Box::pin(async move { Ok(Box::new(self.0.dial(address).await?) as Box<dyn Stream>) })
     }
 }
 
 impl Sim {
-    /// Hosts with empty disks; nothing runs yet. `sets` are `section.key=value`.
-    pub fn new(seed: u64, hosts: usize, sets: &[&str]) -> Self {
+    /// Creates hosts with empty disks without starting them. Each setting is `section.key=value`.
+    pub fn new(seed: u64, hosts: usize, settings: &[&str]) -> Self {
         let net = MemoryNet::new();
-        let weather = Weather::new(seed);
-        let costs: Rc<Cell<Costs>> = Rc::default();
+        let network_faults = NetworkFaults::new(seed);
+        let costs: Rc<Cell<CpuCosts>> = Rc::default();
         let gates: Vec<Gate> = (0..hosts).map(|_| Gate::default()).collect();
-        let (drawn, priced, paying) = (weather.clone(), costs.clone(), gates.clone());
-        net.set_fates(Some(Rc::new(move |from, to, bytes| {
-            for host in [from, to].iter().filter_map(|node| drawn.host_of(*node)) {
-                paying[host].charge(priced.get().frame_us);
+        let (link_faults, link_costs, link_gates) =
+            (network_faults.clone(), costs.clone(), gates.clone());
+        net.set_frame_filter(Some(Rc::new(move |from, to, bytes| {
+            for host in [from, to].iter().filter_map(|node| link_faults.host_of(*node)) {
+                link_gates[host].charge(link_costs.get().frame_us);
             }
-            drawn.fate(from, to, bytes)
+            link_faults.frame_action(from, to, bytes)
         })));
         let host = |number: usize| Host {
             disk: MemoryDisk::new(),
             machine: format!("machine-{number}"),
             datacenter: "dc1".to_string(),
-            running: None,
+            task: None,
             drain: watch::channel(false).0,
             gate: gates[number].clone(),
-            wrong_by_ms: Arc::default(),
-            inside: Rc::default(),
-            refused: Rc::default(),
+            clock_skew_ms: Arc::default(),
+            shared: Rc::default(),
+            start_error: Rc::default(),
         };
         Self {
-            weather,
+            network_faults,
             planted: Planted::default(),
             defaults: Value::Null,
             redis: false,
@@ -144,60 +144,58 @@ impl Sim {
             costs,
             rng: SmallRng::seed_from_u64(seed ^ 0x51),
             start: Instant::now(),
-            sets: sets.iter().map(ToString::to_string).collect(),
+            settings: settings.iter().map(ToString::to_string).collect(),
         }
     }
 
-    /// What it costs nodes to do things, from now on.
-    pub fn set_costs(&self, costs: Costs) {
+    pub fn set_costs(&self, costs: CpuCosts) {
         self.costs.set(costs);
     }
 
-    /// Starts all hosts and forms a cluster of `n` copies.
-    pub async fn formed(seed: u64, hosts: usize, n: usize, sets: &[&str]) -> Self {
-        let mut sim = Self::new(seed, hosts, sets);
+    /// Starts all hosts and forms a cluster with replication factor `n`.
+    pub async fn formed(seed: u64, hosts: usize, n: usize, settings: &[&str]) -> Self {
+        let mut sim = Self::new(seed, hosts, settings);
         sim.form(n).await;
         sim
     }
 
-    /// Starts all hosts and forms a cluster of `n` copies in each of their data centers.
+    /// Starts all hosts and forms a cluster with replication factor `n` in each data center.
     pub async fn form(&mut self, n: usize) {
         self.form_first(self.hosts.len(), n).await;
     }
 
-    /// Starts all hosts and forms a cluster of the first `hosts`, of `n` copies in each of their data
-    /// centers.
+    /// Like [`Self::form`], but only the first `hosts` hosts become members.
     pub async fn form_first(&mut self, hosts: usize, n: usize) {
         for host in 0..self.hosts.len() {
             self.start(host);
         }
         let nodes: Vec<String> = (0..hosts).map(|h| format!("n{h}:8099")).collect();
-        let centers = self.hosts[..hosts].iter().map(|host| (host.datacenter.clone(), n));
-        let replication: BTreeMap<String, usize> = centers.collect();
+        let datacenters = self.hosts[..hosts].iter().map(|host| (host.datacenter.clone(), n));
+        let replication: BTreeMap<String, usize> = datacenters.collect();
         let mut body = json!({ "clusterName": "sim", "replication": replication, "nodes": nodes });
         if !self.defaults.is_null() {
             body["defaults"] = self.defaults.clone();
         }
-        let until = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let path = "/v1/cluster/init";
-            let answer = self.admin(0, Method::POST, path, Some(body.clone())).await;
-            match answer {
-                Some(answer) if answer.status < 300 => break,
-                other => assert!(Instant::now() < until, "init: {other:?}"),
+            let response = self.admin(0, Method::POST, path, Some(body.clone())).await;
+            match response {
+                Some(response) if response.status < 300 => break,
+                other => assert!(Instant::now() < deadline, "init: {other:?}"),
             }
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
         for host in 0..hosts {
-            self.until_ready(host).await;
+            self.wait_until_ready(host).await;
         }
     }
 
-    /// Lets a name (`host:port`) stand for the peer ports of all hosts; a host that dials it reaches
-    /// itself.
-    pub fn name_all(&self, name: &str) {
-        let all: Vec<String> = (0..self.hosts.len()).map(|h| format!("n{h}:8099")).collect();
-        self.net.set_name(name, &all);
+    /// Makes `name` (`host:port`) resolve to the peer ports of all hosts. A host that dials it
+    /// reaches itself.
+    pub fn set_discovery_name(&self, name: &str) {
+        let addresses: Vec<String> = (0..self.hosts.len()).map(|h| format!("n{h}:8099")).collect();
+        self.net.set_name(name, &addresses);
     }
 
     pub fn disk(&self, host: usize) -> &MemoryDisk {
@@ -209,19 +207,19 @@ impl Sim {
         (0..self.hosts.len()).map(|h| format!("n{h}:8098")).collect()
     }
 
-    /// A client that waits at most `timeout` for each answer.
+    /// Creates an HTTP client that waits at most `timeout` for each response.
     pub fn client(&self, timeout: Duration) -> HttpClient {
-        HttpClient::new(Rc::new(Outside(self.net.host("client"))), timeout)
+        HttpClient::new(Rc::new(ExternalDialer(self.net.host("client"))), timeout)
     }
 
     /// A Redis client that waits at most `timeout` for each exchange.
     pub fn redis_client(&self, timeout: Duration) -> RedisClient {
-        RedisClient::new(Rc::new(Outside(self.net.host("client"))), timeout)
+        RedisClient::new(Rc::new(ExternalDialer(self.net.host("client"))), timeout)
     }
 
     fn config(&self, host: usize) -> Config {
         let seeds: Vec<String> = (0..self.hosts.len()).map(|h| format!("n{h}:8099")).collect();
-        let mut sets = vec![
+        let mut all_settings = vec![
             "node.data_dir=data".to_string(),
             format!("node.seeds={}", serde_json::to_string(&seeds).expect("strings")),
             format!("node.machine={}", self.hosts[host].machine),
@@ -230,41 +228,42 @@ impl Sim {
             format!("peer.listen=n{host}:8099"),
             format!("admin.listen=n{host}:9098"),
         ];
-        sets.extend(self.sets.iter().cloned());
-        let parsed = kvasir::config::parse("sim", "", &sets, std::iter::empty());
+        all_settings.extend(self.settings.iter().cloned());
+        let parsed = kvasir::config::parse("sim", "", &all_settings, std::iter::empty());
         let mut config = parsed.expect("a good configuration");
-        // A setting would have to name a loopback address, and hosts of this network have none.
+        // Bypass the parser, which requires a loopback address that simulated hosts lack.
         config.redis.listen = self.redis.then(|| format!("n{host}:6379"));
         config
     }
 
-    /// Starts a host on whatever its disk holds.
+    /// Starts a host's node on the current contents of its disk.
     pub fn start(&mut self, host: usize) {
-        assert!(self.hosts[host].running.is_none(), "host {host} runs");
+        assert!(self.hosts[host].task.is_none(), "host {host} runs");
         let config = Arc::new(self.config(host));
         let (drain, draining) = watch::channel(false);
         let disk = self.hosts[host].disk.clone();
-        let net: Rc<dyn Net> = Rc::new(Metered {
+        let net: Rc<dyn Net> = Rc::new(MeteredNet {
             net: self.net.host(&format!("n{host}")),
             gate: self.hosts[host].gate.clone(),
             costs: self.costs.clone(),
-            clients: config.http.listen.clone(),
+            client_address: config.http.listen.clone(),
         });
-        let wrong_by_ms = self.hosts[host].wrong_by_ms.clone();
-        let clock = Arc::new(SimClock { start: self.start, wrong_by_ms });
-        let (seed, weather) = (self.rng.next_u64(), self.weather.clone());
-        let (inside, refused) = (self.hosts[host].inside.clone(), self.hosts[host].refused.clone());
-        let planted = self.planted;
+        let clock_skew_ms = self.hosts[host].clock_skew_ms.clone();
+        let clock = Arc::new(SimClock { start: self.start, clock_skew_ms });
+        let (seed, network_faults) = (self.rng.next_u64(), self.network_faults.clone());
+        let (shared_slot, start_error) =
+            (self.hosts[host].shared.clone(), self.hosts[host].start_error.clone());
+        self.planted.install();
         let body = async move {
             let maintenance = Arc::new(Lanes::start(&disk));
             let (disk, tls) = (Arc::new(disk), None);
-            let world = World { net, clock, seed, disk, maintenance, tls, planted };
+            let world = World { net, clock, seed, disk, maintenance, tls };
             let opened = node::open(config, &world, draining);
-            *refused.borrow_mut() = opened.as_ref().err().map(ToString::to_string);
-            // Whoever started it decides whether to start it again, as for a process that ends.
+            *start_error.borrow_mut() = opened.as_ref().err().map(ToString::to_string);
+            // Exit like a failed process. The test decides whether to restart the node.
             let Ok((shared, parts)) = opened else { return };
-            weather.place(shared.identity.node, host);
-            *inside.borrow_mut() = Arc::downgrade(&shared);
+            network_faults.register_node(shared.identity.node, host);
+            *shared_slot.borrow_mut() = Arc::downgrade(&shared);
             let (control, inbox) = node::control(&shared, &world, parts).expect("gossip starts");
             let admin = admin::bind(&shared, &control, &world, shared.drain.clone())
                 .expect("the admin port is free");
@@ -272,60 +271,59 @@ impl Sim {
             tokio::task::spawn_local(kvasir::cluster::run(control.clone(), inbox));
             tokio::task::spawn_local(admin);
             tokio::task::spawn_local(worker.run());
-            node::tend(&shared, &control).await;
+            node::maintain_stores(&shared, &control).await;
         };
         let gate = self.hosts[host].gate.clone();
-        // A local set of its own: when the task is dropped, everything of the node is.
-        let running = tokio::task::spawn_local(
-            gate.around(async move { LocalSet::new().run_until(body).await }),
+        // Give each node its own `LocalSet`, so that dropping this task drops all its tasks.
+        let task = tokio::task::spawn_local(
+            gate.wrap(async move { LocalSet::new().run_until(body).await }),
         );
-        self.hosts[host].running = Some(running);
+        self.hosts[host].task = Some(task);
         self.hosts[host].drain = drain;
     }
 
-    /// Ends a host in the middle of whatever it does; its disk keeps what `crash` leaves of what was
-    /// not synced.
+    /// Crashes a host. `crash` determines how much unsynced data survives on its disk.
     pub async fn crash(&mut self, host: usize, crash: Crash) {
         let seed = self.rng.next_u64();
-        let running = self.hosts[host].running.take().expect("the host runs");
+        let task = self.hosts[host].task.take().expect("the host runs");
         let disk = &mut self.hosts[host].disk;
         *disk = disk.crash(crash, seed);
-        running.abort();
-        // Ends with an error because it was aborted.
-        let _ = running.await;
+        task.abort();
+        // The aborted task returns an error.
+        let _ = task.await;
     }
 
-    /// Puts another disk into a host that does not run.
+    /// Replaces the disk of a stopped host.
     pub fn replace_disk(&mut self, host: usize, disk: MemoryDisk) {
-        assert!(self.hosts[host].running.is_none(), "host {host} runs");
+        assert!(self.hosts[host].task.is_none(), "host {host} runs");
         self.hosts[host].disk = disk;
     }
 
-    /// The machine that a host's node will say at its next start that it runs on.
+    /// Sets `node.machine` for a stopped host's next start.
     pub fn set_machine(&mut self, host: usize, machine: &str) {
-        assert!(self.hosts[host].running.is_none(), "host {host} runs");
+        assert!(self.hosts[host].task.is_none(), "host {host} runs");
         self.hosts[host].machine = machine.to_string();
     }
 
-    /// The data center that a host's node will say at its next start that it is in.
+    /// Sets `node.datacenter` for a stopped host's next start.
     pub fn set_datacenter(&mut self, host: usize, datacenter: &str) {
-        assert!(self.hosts[host].running.is_none(), "host {host} runs");
+        assert!(self.hosts[host].task.is_none(), "host {host} runs");
         self.hosts[host].datacenter = datacenter.to_string();
     }
 
-    /// Cuts a host off from all others, both ways.
+    /// Cuts all links to and from a host.
     pub fn isolate(&self, host: usize) {
         for other in (0..self.hosts.len()).filter(|o| *o != host) {
             for (from, to) in [(host, other), (other, host)] {
-                self.weather.cut(from, to);
-                self.net.set_cut(&format!("n{from}"), &format!("n{to}"), Some(Cut::Silent));
+                self.network_faults.cut(from, to);
+                self.net.set_cut(&format!("n{from}"), &format!("n{to}"), Some(DialFault::Silent));
             }
         }
     }
 
     /// Repairs every link.
     pub fn heal(&self) {
-        self.weather.heal();
+        self.network_faults.heal();
         for from in 0..self.hosts.len() {
             for to in 0..self.hosts.len() {
                 self.net.set_cut(&format!("n{from}"), &format!("n{to}"), None);
@@ -333,47 +331,48 @@ impl Sim {
         }
     }
 
-    /// One request to a host's admin port; nothing when no answer came.
+    /// Sends a request to a host's admin port. Returns `None` if there is no response.
     pub async fn admin(
         &self,
         host: usize,
         method: Method,
         path: &str,
         body: Option<Value>,
-    ) -> Option<Answer> {
-        let mut ask = Ask::new(method, path);
+    ) -> Option<HttpResponse> {
+        let mut request = HttpRequest::new(method, path);
         if let Some(body) = body {
-            ask.headers.push(("content-type", "application/json".to_string()));
-            ask.body = body.to_string().into();
+            request.headers.push(("content-type", "application/json".to_string()));
+            request.body = body.to_string().into();
         }
-        self.client(Duration::from_secs(20)).ask(&format!("n{host}:9098"), ask).await.ok()
+        self.client(Duration::from_secs(20)).send(&format!("n{host}:9098"), request).await.ok()
     }
 
-    /// One number of a host's metrics page.
     pub async fn metric(&self, host: usize, name: &str) -> f64 {
         let page = self.admin(host, Method::GET, "/metrics", None).await.expect("a page").text();
         let line = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
         line.unwrap_or_else(|| panic!("no {name}")).parse().expect("a number")
     }
 
-    /// Waits until a host serves.
-    pub async fn until_ready(&self, host: usize) {
-        let until = Instant::now() + PATIENCE;
+    pub async fn wait_until_ready(&self, host: usize) {
+        let deadline = Instant::now() + TIMEOUT;
         loop {
-            let answer = self.admin(host, Method::GET, "/readyz", None).await;
-            if answer.as_ref().is_some_and(|a| a.status == 200) {
+            let response = self.admin(host, Method::GET, "/readyz", None).await;
+            if response.as_ref().is_some_and(|a| a.status == 200) {
                 return;
             }
-            let refused = self.hosts[host].refused.borrow().clone();
-            assert!(Instant::now() < until, "host {host} is not ready: {answer:?}, {refused:?}");
+            let start_error = self.hosts[host].start_error.borrow().clone();
+            assert!(
+                Instant::now() < deadline,
+                "host {host} is not ready: {response:?}, {start_error:?}"
+            );
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
 
-    /// The id of the node on a host, as its admin port says.
+    /// Returns the node ID that a host's admin port reports.
     pub async fn node_id(&self, host: usize) -> NodeId {
-        let answer = self.admin(host, Method::GET, "/v1/status", None).await.expect("status");
-        let status: Value = serde_json::from_slice(&answer.body).expect("JSON");
+        let response = self.admin(host, Method::GET, "/v1/status", None).await.expect("status");
+        let status: Value = serde_json::from_slice(&response.body).expect("JSON");
         status["answeredBy"].as_str().expect("an id").parse().expect("a node id")
     }
 }

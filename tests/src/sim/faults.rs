@@ -1,84 +1,87 @@
-//! What a test does to hosts beside starting and crashing them: pause, slow down, set clocks wrong, cut
-//! links, look at one replica from inside, notice a node that ended by itself.
+//! Faults other than crashes (pauses, slowdowns, clock skew and cut links), and inspection of a
+//! simulated node's state.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use kvasir::backpressure::Work as Kind;
-use kvasir::edge::http::open_connections::LEAVING_MAX;
-use kvasir::peer::memory_net::Cut;
-use kvasir_core::admin_api::ReplicaRead;
+use kvasir::backpressure::WorkKind;
+use kvasir::edge::http::open_connections::EVICTING_MAX;
+use kvasir::peer::memory_net::DialFault;
+use kvasir_admin_api::ReplicaRead;
 use kvasir_storage::{Disk, Lane, MemoryDisk, StoreOptions, TableKey};
 
 use super::cluster::Sim;
-use crate::check::{Measured, Work};
+use crate::check::{ResourceSample, WorkCounters};
 
-/// A link, from one host to another.
+/// A one-way link, `(from, to)`.
 pub type Link = (usize, usize);
 
-/// How a node came to an end that nobody asked for.
+/// How a node exited without being crashed by the test.
 #[derive(Debug)]
-pub enum Ended {
-    /// It stopped itself: its disk failed, or its volume did not open. What it said, if it did.
+pub enum NodeExit {
+    /// The node's disk failed or its volume did not open. Holds the start error, if any.
     Stopped(Option<String>),
     Panicked(String),
 }
 
 impl Sim {
-    /// Whether the host has a node that was started and not crashed.
-    pub fn runs(&self, host: usize) -> bool {
-        self.hosts[host].running.is_some()
+    /// Returns whether the host's node was started and has not been crashed.
+    pub fn is_running(&self, host: usize) -> bool {
+        self.hosts[host].task.is_some()
     }
 
-    /// Stops everything that a host does, or lets it go on with all that has arrived meanwhile.
-    pub fn pause(&self, host: usize, on: bool) {
-        self.hosts[host].gate.pause(on);
+    /// Pauses or resumes a host. On resuming, it processes everything that arrived meanwhile.
+    pub fn pause(&self, host: usize, paused: bool) {
+        self.hosts[host].gate.pause(paused);
     }
 
-    /// How long a host's node rests after each thing that it does.
-    pub fn slow(&self, host: usize, rest: Duration) {
-        self.hosts[host].gate.slow(rest);
+    /// Sets how long a host's node sleeps after each poll.
+    pub fn set_poll_delay(&self, host: usize, delay: Duration) {
+        self.hosts[host].gate.set_poll_delay(delay);
     }
 
-    /// How many times longer what a host's node does takes than on others, where it costs anything.
-    pub fn times_slower(&self, host: usize, times: u64) {
-        self.hosts[host].gate.times_slower(times);
+    /// Multiplies the simulated CPU costs of a host by `factor`.
+    pub fn set_slowdown(&self, host: usize, factor: u64) {
+        self.hosts[host].gate.set_slowdown(factor);
     }
 
-    /// By how much a host's wall clock is wrong from now on.
-    pub fn clock_wrong_by(&self, host: usize, ms: i64) {
-        self.hosts[host].wrong_by_ms.store(ms, Ordering::Relaxed);
+    /// Sets the offset of a host's wall clock.
+    pub fn set_clock_skew(&self, host: usize, ms: i64) {
+        self.hosts[host].clock_skew_ms.store(ms, Ordering::Relaxed);
     }
 
-    /// Cuts exactly these links, for frames and for dials.
+    /// Cuts exactly these links, for both frames and new connections.
     pub fn cut_only(&self, links: BTreeSet<Link>) {
         for from in 0..self.hosts.len() {
             for to in 0..self.hosts.len() {
-                let cut = links.contains(&(from, to)).then_some(Cut::Silent);
+                let cut = links.contains(&(from, to)).then_some(DialFault::Silent);
                 self.net.set_cut(&format!("n{from}"), &format!("n{to}"), cut);
             }
         }
-        self.weather.cut_only(links);
+        self.network_faults.cut_only(links);
     }
 
-    /// How long writing, syncing and reading take on a host's disk.
-    pub fn disk_takes(&self, host: usize, ms: u64) {
+    /// Sets the latency of writes, syncs and reads on a host's disk.
+    pub fn set_disk_latency(&self, host: usize, ms: u64) {
         for lane in [Lane::Sync, Lane::Flush, Lane::Read, Lane::Meta] {
             self.hosts[host].disk.set_latency_ms(lane, ms);
         }
     }
 
-    /// Exchanges the disks of two hosts that do not run.
-    pub fn swap_disks(&mut self, one: usize, other: usize) {
-        assert!(!self.runs(one) && !self.runs(other), "hosts {one} and {other} must not run");
-        let disk: MemoryDisk = self.hosts[one].disk.clone();
-        self.hosts[one].disk = std::mem::replace(&mut self.hosts[other].disk, disk);
+    /// Swaps the disks of two stopped hosts.
+    pub fn swap_disks(&mut self, first: usize, second: usize) {
+        assert!(
+            !self.is_running(first) && !self.is_running(second),
+            "hosts {first} and {second} must not run"
+        );
+        let disk: MemoryDisk = self.hosts[first].disk.clone();
+        self.hosts[first].disk = std::mem::replace(&mut self.hosts[second].disk, disk);
     }
 
-    /// Removes the data of a host that does not run; its identity and its votes stay.
+    /// Deletes a stopped host's data, but keeps its identity and its votes on the cluster document.
     pub fn empty_store(&self, host: usize) {
-        assert!(!self.runs(host), "host {host} runs");
+        assert!(!self.is_running(host), "host {host} runs");
         let disk = &self.hosts[host].disk;
         for path in disk.paths().iter().filter(|path| path.starts_with("data/store")) {
             let parent = path.parent().expect("a file stands in a directory");
@@ -86,149 +89,173 @@ impl Sim {
         }
     }
 
-    /// How the host's node ended by itself, if it did; it no longer counts as running then.
-    pub async fn ended(&mut self, host: usize) -> Option<Ended> {
-        let running = self.hosts[host].running.take_if(|running| running.is_finished())?;
+    /// Returns how the host's node exited on its own, if it did, and marks the host as stopped.
+    pub async fn take_exit(&mut self, host: usize) -> Option<NodeExit> {
+        let running = self.hosts[host].task.take_if(|running| running.is_finished())?;
         Some(match running.await {
-            Ok(()) => Ended::Stopped(self.hosts[host].refused.borrow().clone()),
-            Err(error) => Ended::Panicked(panic_text(error)),
+            Ok(()) => NodeExit::Stopped(self.hosts[host].start_error.borrow().clone()),
+            Err(error) => NodeExit::Panicked(panic_text(error)),
         })
     }
 
-    /// What this host alone holds under a key, as its admin port would show it; nothing where it does not
-    /// run or serves no data.
+    /// Reads a key from a host's local replica, as its admin port would. Returns `None` if the node
+    /// is not running or not serving data.
     pub async fn replica(&self, host: usize, bucket: &str, key: &str) -> Option<ReplicaRead> {
-        let shared = self.hosts[host].inside.borrow().upgrade()?;
+        let shared = self.hosts[host].shared.borrow().upgrade()?;
         let view = shared.views.load();
-        let formed = view.formed.clone().filter(|_| view.retired.is_none())?;
+        let formed = view.formed.clone().filter(|_| view.not_serving_reason.is_none())?;
         let (hash, partition) = formed.ring.locate(bucket.as_bytes(), key.as_bytes());
         let table_key = TableKey::new(hash, bucket.as_bytes(), key.as_bytes());
         let owner = formed.ring.is_owner(partition, view.me);
         let record = shared.replica.record(&table_key).await.ok()?;
-        Some(ReplicaRead::of(view.me, (hash, partition), owner, record.as_ref()))
+        Some(ReplicaRead::new(view.me, (hash, partition), owner, record.as_ref()))
     }
 
-    /// What a host's node did since it was started, and what it holds of things that have a cap; nothing
-    /// where none runs.
-    pub fn inside(&self, host: usize) -> Option<(Work, Vec<Measured>)> {
-        let shared = self.hosts[host].inside.borrow().upgrade()?;
-        let (store, kept) = (shared.replica.store().stats(), shared.standins.store().stats());
-        let (shelves, figures) = (shared.standins.shelves(), &shared.coordination);
+    /// Returns a node's work counters since its start, and its usage of each bounded resource.
+    /// Returns `None` if the node is not running.
+    pub fn inspect(&self, host: usize) -> Option<(WorkCounters, Vec<ResourceSample>)> {
+        let shared = self.hosts[host].shared.borrow().upgrade()?;
+        let (store, hint_store) =
+            (shared.replica.store().stats(), shared.hint_store.store().stats());
+        let (hint_usage, metrics) = (shared.hint_store.usage(), &shared.coordination);
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        let work = Work::of([
+        let work = WorkCounters::from_counts([
             ("flushes", store.flushes),
             ("compactions", store.compactions + store.table_moves),
-            ("copies handed back", count(&shelves.copies_handed_back)),
-            ("hints handed back", count(&shelves.hints_handed_back)),
-            ("read repairs", count(&figures.repairs)),
+            ("copies handed back", count(&hint_usage.fallbacks_delivered)),
+            ("hints handed back", count(&hint_usage.hints_delivered)),
+            ("read repairs", count(&metrics.repairs)),
             ("keys repaired by trees", count(&shared.repairs.repaired)),
-            ("hedged reads", count(&figures.hedged)),
-            ("forwarded requests", count(&figures.forwarded)),
+            ("hedged reads", count(&metrics.hedged)),
+            ("forwarded requests", count(&metrics.forwarded)),
         ]);
-        let (copies, hints) = shelves.held();
+        let (fallbacks, hints) = hint_usage.totals();
         let (config, built_in) = (&shared.config, StoreOptions::new(""));
-        let measured = |what, held, cap| Measured { host, what, held, cap };
-        let mut all = vec![
-            measured("bytes of stand-in copies", copies.bytes, config.handoff.standins_max_bytes.0),
-            measured("bytes of hints", hints.bytes, config.handoff.hints_max_bytes.0),
+        let sample = |name, value, cap| ResourceSample { host, resource: name, used: value, cap };
+        let mut measurements = vec![
+            sample(
+                "bytes of stand-in copies",
+                fallbacks.bytes,
+                config.handoff.standins_max_bytes.0,
+            ),
+            sample("bytes of hints", hints.bytes, config.handoff.hints_max_bytes.0),
         ];
-        for stats in [&store, &kept] {
+        for stats in [&store, &hint_store] {
             let (updates, reads) = (built_in.waiting_updates_max, built_in.waiting_reads_max);
-            all.push(measured("waiting updates", stats.waiting_updates, updates as u64));
-            all.push(measured("waiting reads", stats.waiting_reads, reads as u64));
+            measurements.push(sample("waiting updates", stats.waiting_updates, updates as u64));
+            measurements.push(sample("waiting reads", stats.waiting_reads, reads as u64));
             let frozen = built_in.immutable_memtables_max as u64;
-            all.push(measured("frozen memtables", stats.immutable_memtables, frozen));
+            measurements.push(sample("frozen memtables", stats.immutable_memtables, frozen));
         }
-        all.push(measured("bytes of cache", store.cache_bytes, config.storage.cache_bytes.0));
-        all.extend(pressure(host, &shared));
-        Some((work, all))
+        measurements.push(sample(
+            "bytes of cache",
+            store.cache_bytes,
+            config.storage.cache_bytes.0,
+        ));
+        measurements.extend(backpressure_measurements(host, &shared));
+        Some((work, measurements))
     }
 
-    /// Requests that other nodes sent to the host's node for their clients, since it was started.
-    pub fn served(&self, host: usize) -> u64 {
-        let shared = self.hosts[host].inside.borrow().upgrade();
-        shared.map_or(0, |shared| shared.served.load(Ordering::Relaxed))
+    /// Returns the number of client requests that peers have sent to this node since its start.
+    pub fn served_requests(&self, host: usize) -> u64 {
+        let shared = self.hosts[host].shared.borrow().upgrade();
+        shared.map_or(0, |shared| shared.peer_requests_served.load(Ordering::Relaxed))
     }
 
-    /// Sets that reclaim erased, on all running hosts together, since their last start.
+    /// Returns the number of records that reclaim has erased on the running nodes since their
+    /// start.
     pub fn erased(&self) -> u64 {
-        let inside = self.hosts.iter().filter_map(|host| host.inside.borrow().upgrade());
-        inside.map(|shared| shared.holder.erased.load(Ordering::Relaxed)).sum()
+        let nodes = self.hosts.iter().filter_map(|host| host.shared.borrow().upgrade());
+        nodes.map(|shared| shared.reclaim_owner.erased.load(Ordering::Relaxed)).sum()
     }
 
-    /// Records that a running host has erased.
+    /// Returns the number of records that a running host has erased.
     pub fn erased_on(&self, host: usize) -> u64 {
-        let shared = self.hosts[host].inside.borrow().upgrade().expect("the host runs");
-        shared.holder.erased.load(Ordering::Relaxed)
+        let shared = self.hosts[host].shared.borrow().upgrade().expect("the host runs");
+        shared.reclaim_owner.erased.load(Ordering::Relaxed)
     }
 
-    /// Rows that reclaim dropped from contexts, counted as [`Self::erased`] is.
-    pub fn folded(&self) -> u64 {
-        let inside = self.hosts.iter().filter_map(|host| host.inside.borrow().upgrade());
-        inside.map(|shared| shared.holder.folded.load(Ordering::Relaxed)).sum()
+    /// Returns the number of obsolete rows (one actor's dots) that reclaim has pruned from causal
+    /// contexts on the running nodes since their start.
+    pub fn pruned_rows(&self) -> u64 {
+        let nodes = self.hosts.iter().filter_map(|host| host.shared.borrow().upgrade());
+        nodes.map(|shared| shared.reclaim_owner.rows_pruned.load(Ordering::Relaxed)).sum()
     }
 
-    /// Whether the host's node serves data.
-    pub fn serves(&self, host: usize) -> bool {
-        let shared = self.hosts[host].inside.borrow().upgrade();
+    pub fn is_serving(&self, host: usize) -> bool {
+        let shared = self.hosts[host].shared.borrow().upgrade();
         shared.is_some_and(|shared| {
             let view = shared.views.load();
-            view.formed.is_some() && view.retired.is_none()
+            view.formed.is_some() && view.not_serving_reason.is_none()
         })
     }
 }
 
-/// What a node has taken on, and what waits for others.
-fn pressure(host: usize, shared: &kvasir::shared::Shared) -> Vec<Measured> {
+/// Measures a node's in-flight requests and queues against their limits.
+fn backpressure_measurements(
+    host: usize,
+    shared: &kvasir::shared::NodeContext,
+) -> Vec<ResourceSample> {
     let (http, peer) = (&shared.config.http, &shared.config.peer);
     let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-    // Every member has a queue for each class of frames.
-    let others = 3 * shared.views.load().members.len() as u64;
+    // The node has a send queue to each member for each of the three frame classes.
+    let peer_queues = 3 * shared.views.load().members.len() as u64;
     let bounds = [
-        ("requests of clients", shared.pressure.held(Kind::Client).0, http.requests_max.into()),
-        ("requests of others", shared.pressure.held(Kind::Replica).0, peer.requests_max.into()),
+        (
+            "requests of clients",
+            shared.pressure.in_flight(WorkKind::Client).0,
+            http.requests_max.into(),
+        ),
+        (
+            "requests of others",
+            shared.pressure.in_flight(WorkKind::Replica).0,
+            peer.requests_max.into(),
+        ),
         (
             "bytes of requests of others",
-            shared.pressure.held(Kind::Replica).1,
+            shared.pressure.in_flight(WorkKind::Replica).1,
             peer.requests_max_bytes.0,
         ),
         (
             "connections",
             count(&shared.http_stats.connections),
-            u64::from(http.connections_max) + LEAVING_MAX as u64,
+            u64::from(http.connections_max) + EVICTING_MAX as u64,
         ),
         ("bytes of bodies", count(&shared.http_stats.body_bytes), http.bodies_max_bytes.0),
         (
             "bytes of unread answers",
-            shared.pressure.unread_answers(),
-            // What is in work at the bound is still answered.
+            shared.pressure.unread_responses(),
+            // The limit can be exceeded by the responses to requests that were already in flight.
             http.answers_max_bytes.0 + u64::from(http.requests_max) * http.value_max_bytes.0,
         ),
         (
             "bytes of unread replies",
             shared.pressure.unread_replies(),
-            // Short ones are always sent, and an empty queue takes any.
+            // The limit can be exceeded by short replies, which are always sent, and by one reply
+            // of any size per empty queue.
             peer.replies_max_bytes.0
                 + u64::from(peer.requests_max) * 1_024
-                + others * http.value_max_bytes.0,
+                + peer_queues * http.value_max_bytes.0,
         ),
         (
             "calls that wait",
             count(&shared.peer_stats.calls_open),
-            others * u64::from(peer.queue_max),
+            peer_queues * u64::from(peer.queue_max),
         ),
         (
             "bytes of calls that wait",
             count(&shared.peer_stats.calls_open_bytes),
-            others * peer.queue_max_bytes.0,
+            peer_queues * peer.queue_max_bytes.0,
         ),
     ];
-    bounds.map(|(what, held, cap)| Measured { host, what, held, cap }).to_vec()
+    bounds
+        .map(|(name, value, cap)| ResourceSample { host, resource: name, used: value, cap })
+        .to_vec()
 }
 
 fn panic_text(error: tokio::task::JoinError) -> String {
     match error.try_into_panic() {
-        Ok(panic) => super::hunt::said(&*panic),
+        Ok(panic) => super::campaign::panic_message(&*panic),
         Err(error) => error.to_string(),
     }
 }

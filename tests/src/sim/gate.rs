@@ -1,9 +1,10 @@
-//! Holds a node up: paused, it does nothing while time goes on for everybody else; slow, it rests
-//! between any two things that it does; and where what it does costs time ([`super::processor`]), it
-//! rests as long as that has taken.
+//! Pauses or slows down a simulated node. A paused node is not polled while time advances for the
+//! other nodes. A slow node sleeps after each poll. A node also sleeps for the CPU time charged to
+//! it ([`super::processor`]).
 //!
-//! The gate stands around the one future that is a whole node. What arrives meanwhile (frames, timers,
-//! answers of its disk) waits inside and is met all at once afterwards, as after SIGSTOP and SIGCONT.
+//! A [`Gate`] wraps the single future that runs the whole node, and decides when it is polled.
+//! Frames, timers and disk completions queue up inside and are all processed afterwards, as after
+//! SIGSTOP and SIGCONT.
 
 use std::cell::{Cell, RefCell};
 use std::future::Future;
@@ -17,58 +18,57 @@ use tokio::time::{Sleep, sleep};
 #[derive(Default)]
 struct State {
     paused: Cell<bool>,
-    rest: Cell<Duration>,
+    poll_delay: Cell<Duration>,
     owed_us: Cell<u64>,
-    more_slowly: Cell<u64>,
+    slowdown: Cell<u64>,
     waker: RefCell<Option<Waker>>,
 }
 
-/// The gate of one host. Clones are the same.
+/// The gate of one host. Clones share state.
 #[derive(Clone, Default)]
 pub struct Gate(Rc<State>);
 
 impl Gate {
-    /// Stops or lets go on.
-    pub fn pause(&self, on: bool) {
-        self.0.paused.set(on);
+    pub fn pause(&self, paused: bool) {
+        self.0.paused.set(paused);
         if let Some(waker) = self.0.waker.borrow_mut().take() {
             waker.wake();
         }
     }
 
-    /// How long the node rests after each thing that it does.
-    pub fn slow(&self, rest: Duration) {
-        self.0.rest.set(rest);
+    /// Sets how long the node sleeps after each poll.
+    pub fn set_poll_delay(&self, delay: Duration) {
+        self.0.poll_delay.set(delay);
     }
 
-    /// How many times longer than that of others what the node does takes; 0 and 1: as long.
-    pub fn times_slower(&self, times: u64) {
-        self.0.more_slowly.set(times);
+    /// Multiplies charged CPU time by `factor`. Both 0 and 1 mean normal speed.
+    pub fn set_slowdown(&self, factor: u64) {
+        self.0.slowdown.set(factor);
     }
 
-    /// What the node did, or was given to do, takes so long on a usual host.
+    /// Charges the node for work that takes `us` microseconds at normal speed.
     pub fn charge(&self, us: u64) {
-        let owed = self.0.owed_us.get() + us * self.0.more_slowly.get().max(1);
+        let owed = self.0.owed_us.get() + us * self.0.slowdown.get().max(1);
         self.0.owed_us.set(owed);
     }
 
-    /// Whole milliseconds of what was charged; timers know no less. What is left is kept.
-    fn settle(&self) -> Duration {
+    /// Takes the charged time in whole milliseconds (the timer resolution), leaving the remainder.
+    fn take_owed_time(&self) -> Duration {
         let owed = self.0.owed_us.get();
         self.0.owed_us.set(owed % 1_000);
         Duration::from_millis(owed / 1_000)
     }
 
-    /// The future behind this gate.
-    pub fn around<F: Future<Output = ()>>(&self, inner: F) -> impl Future<Output = ()> + use<F> {
-        Gated { inner: Box::pin(inner), gate: self.clone(), rest: None }
+    /// Wraps a future so that this gate controls when it is polled.
+    pub fn wrap<F: Future<Output = ()>>(&self, inner: F) -> impl Future<Output = ()> + use<F> {
+        Gated { inner: Box::pin(inner), gate: self.clone(), sleep: None }
     }
 }
 
 struct Gated<F> {
     inner: Pin<Box<F>>,
     gate: Gate,
-    rest: Option<Pin<Box<Sleep>>>,
+    sleep: Option<Pin<Box<Sleep>>>,
 }
 
 impl<F: Future<Output = ()>> Future for Gated<F> {
@@ -79,21 +79,21 @@ impl<F: Future<Output = ()>> Future for Gated<F> {
         if self.gate.0.paused.get() {
             return Poll::Pending;
         }
-        if let Some(rest) = &mut self.rest {
-            if rest.as_mut().poll(cx).is_pending() {
+        if let Some(delay) = &mut self.sleep {
+            if delay.as_mut().poll(cx).is_pending() {
                 return Poll::Pending;
             }
-            self.rest = None;
+            self.sleep = None;
         }
         if self.inner.as_mut().poll(cx).is_ready() {
             return Poll::Ready(());
         }
-        let rest = self.gate.0.rest.get() + self.gate.settle();
-        if !rest.is_zero() {
-            let mut sleep = Box::pin(sleep(rest));
-            // It has only begun: this registers the waker.
+        let delay = self.gate.0.poll_delay.get() + self.gate.take_owed_time();
+        if !delay.is_zero() {
+            let mut sleep = Box::pin(sleep(delay));
+            // Poll the new timer once to register the waker.
             let _ = sleep.as_mut().poll(cx);
-            self.rest = Some(sleep);
+            self.sleep = Some(sleep);
         }
         Poll::Pending
     }

@@ -1,15 +1,16 @@
-//! Maintenance in virtual time: jobs of a node run as scheduled events, so that a crash can fall
+//! Runs a node's storage maintenance jobs as events in virtual time, so that a crash can fall
 //! between an append and its sync.
 //!
-//! One local task per lane takes the jobs in order; before each it sleeps as long as the node's disk
-//! says a job of that lane takes. Dropping the tasks (a crash) drops the jobs.
+//! Each kind of job (sync, flush, read and so on) has a queue, its [`Lane`]. One local task per
+//! lane takes the jobs in order, and delays each by the disk's latency for that lane. A crash drops
+//! the tasks and their jobs.
 
 use kvasir_storage::MemoryDisk;
 use kvasir_storage::maintenance::{Job, Lane, Maintenance};
 use std::time::Duration;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-/// Jobs by lane, on their way to the tasks that run them.
+/// The job queue of each lane.
 pub struct Lanes {
     senders: Vec<(Lane, UnboundedSender<Job>)>,
 }
@@ -30,7 +31,7 @@ impl Lanes {
 impl Maintenance for Lanes {
     fn submit(&self, lane: Lane, job: Job) {
         if let Some((_, sender)) = self.senders.iter().find(|(l, _)| *l == lane) {
-            // Closed only when the node has crashed: then the job is lost with it.
+            // The channel is closed only after a crash, which loses the job anyway.
             drop(sender.send(job));
         }
     }
@@ -38,14 +39,14 @@ impl Maintenance for Lanes {
 
 async fn run(lane: Lane, disk: MemoryDisk, mut jobs: UnboundedReceiver<Job>) {
     while let Some(job) = jobs.recv().await {
-        let pause = Duration::from_millis(disk.latency_ms(lane));
+        let latency = Duration::from_millis(disk.latency_ms(lane));
         if lane == Lane::Read {
             tokio::task::spawn_local(async move {
-                tokio::time::sleep(pause).await;
+                tokio::time::sleep(latency).await;
                 job();
             });
         } else {
-            tokio::time::sleep(pause).await;
+            tokio::time::sleep(latency).await;
             job();
         }
     }

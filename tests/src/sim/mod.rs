@@ -1,36 +1,39 @@
-//! The simulation: production nodes in one thread and in virtual time, over a network, disks and
-//! maintenance that fail as told.
+//! Deterministic simulation: production nodes run on one thread in virtual time, with injected
+//! network, disk and maintenance faults.
 //!
-//! [`cluster`] makes and breaks nodes, [`faults`] and [`gate`] hold them up, [`processor`] gives them a speed,
-//! [`lanes`] runs their background work as events, [`weather`] decides the fate of every frame from one seed and
-//! keeps a hash of all of it: the same seed twice gives the same hash. [`script`] is faults as data, `stage` lets
-//! them happen, [`scenario`] runs one under load and judges it, [`hunt`] tells many and shrinks what fails. [`ring`]
-//! posts operations and looks at what moved.
+//! - [`cluster`] starts and crashes nodes. [`faults`] and [`gate`] pause and slow them.
+//! - [`processor`] models CPU time, and [`lanes`] runs background work as scheduled events.
+//! - [`network_faults`] decides from one seed what happens to each frame, and hashes the trace. The
+//!   same seed always gives the same hash.
+//! - [`script`] describes faults as data, and `fault_runner` injects them.
+//! - [`scenario`] runs a script under load and checks the result. [`campaign`] runs many scenarios
+//!   and shrinks the failures.
+//! - [`ring`] submits cluster operations and inspects the data that moved.
 
 mod anti_entropy;
-mod apart;
 pub mod atomic;
 mod blocking;
-mod centers;
+pub mod campaign;
 pub mod cluster;
+mod datacenters;
+mod fault_runner;
 pub mod faults;
 pub mod gate;
-pub mod hunt;
 pub mod lanes;
+mod minority_partition;
 mod moving;
+pub mod network_faults;
 pub mod processor;
 mod reclaiming;
 mod redis;
 pub mod ring;
 pub mod scenario;
 pub mod script;
-mod stage;
-pub mod weather;
 
 pub use blocking::inline_blocking;
 pub use cluster::{Sim, run};
-pub use processor::Costs;
-pub use ring::{Stored, owned};
-pub use scenario::{Scenario, Told};
-pub use script::{Fault, Script, Timed, Unsynced};
-pub use weather::{Conditions, Weather};
+pub use network_faults::{NetworkConditions, NetworkFaults};
+pub use processor::CpuCosts;
+pub use ring::{PartitionStats, owned_slots};
+pub use scenario::{Scenario, ScenarioResult};
+pub use script::{Fault, FaultScript, TimedFault, UnsyncedData};

@@ -1,9 +1,9 @@
-//! A processor of finite speed for every host: frames and bytes of clients cost its node time, in which it does
-//! nothing else. Without costs, which is so unless a test sets them, a node does everything at once.
+//! Models a CPU of finite speed for each host. Peer frames and client I/O cost time, during which
+//! the node does nothing else. Costs are zero unless a test sets them.
 //!
-//! Charged is what passes the node's doors: each frame at both of its ends, standing for all that it makes a node
-//! do, and each piece that a client sends or is sent. A node pays after it was polled ([`super::gate`]), so its
-//! timers, its answers and its gossip wait like everything else.
+//! Only I/O is charged: each frame at both ends, as a proxy for all the work that it causes, and
+//! each read from or write to a client. A node sleeps for the charged time after it is polled
+//! ([`super::gate`]), which also delays its timers, responses and gossip.
 
 use std::cell::Cell;
 use std::io;
@@ -11,66 +11,65 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll};
 
-use kvasir::remote::Remote;
+use kvasir::remote::RemoteClient;
 use kvasir::tls::Port;
-use kvasir::world::{BoxedStream, Fate, Listener, Net};
+use kvasir::world::{BoxedStream, FrameAction, Listener, Net};
 use kvasir_core::id::NodeId;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::gate::Gate;
-use crate::load::http::Local;
+use crate::load::http::LocalFuture;
 
-/// What things cost, in microseconds.
+/// CPU time per event, in microseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Costs {
-    /// A frame, for who sends it and for who receives it.
+pub struct CpuCosts {
+    /// Per frame, charged to both the sender and the receiver.
     pub frame_us: u64,
-    /// A piece read from a client.
+    /// Per read from a client connection.
     pub read_us: u64,
-    /// A piece written to a client.
+    /// Per write to a client connection.
     pub write_us: u64,
 }
 
-/// The network of a host whose clients cost it time.
-pub(super) struct Metered {
+/// Wraps a host's network to charge CPU time for client I/O.
+pub(super) struct MeteredNet {
     pub net: Rc<dyn Net>,
     pub gate: Gate,
-    pub costs: Rc<Cell<Costs>>,
-    /// Where clients connect.
-    pub clients: String,
+    pub costs: Rc<Cell<CpuCosts>>,
+    pub client_address: String,
 }
 
-impl Net for Metered {
-    fn dial<'a>(&'a self, address: &'a str) -> Local<'a, io::Result<BoxedStream>> {
+impl Net for MeteredNet {
+    fn dial<'a>(&'a self, address: &'a str) -> LocalFuture<'a, io::Result<BoxedStream>> {
         self.net.dial(address)
     }
 
-    fn resolve<'a>(&'a self, address: &'a str) -> Local<'a, Vec<String>> {
+    fn resolve<'a>(&'a self, address: &'a str) -> LocalFuture<'a, Vec<String>> {
         self.net.resolve(address)
     }
 
     fn listen(&self, address: &str, port: Port) -> io::Result<Box<dyn Listener>> {
         let listener = self.net.listen(address, port)?;
-        if address != self.clients {
+        if address != self.client_address {
             return Ok(listener);
         }
         let (gate, costs) = (self.gate.clone(), self.costs.clone());
         Ok(Box::new(MeteredListener { listener, gate, costs }))
     }
 
-    fn fate(&self, from: NodeId, to: NodeId, bytes: usize) -> Fate {
-        self.net.fate(from, to, bytes)
+    fn frame_action(&self, from: NodeId, to: NodeId, bytes: usize) -> FrameAction {
+        self.net.frame_action(from, to, bytes)
     }
 }
 
 struct MeteredListener {
     listener: Box<dyn Listener>,
     gate: Gate,
-    costs: Rc<Cell<Costs>>,
+    costs: Rc<Cell<CpuCosts>>,
 }
 
 impl Listener for MeteredListener {
-    fn accept(&mut self) -> Local<'_, io::Result<(BoxedStream, Rc<Remote>)>> {
+    fn accept(&mut self) -> LocalFuture<'_, io::Result<(BoxedStream, Rc<RemoteClient>)>> {
         Box::pin(async move {
             let (stream, remote) = self.listener.accept().await?;
             let (gate, costs) = (self.gate.clone(), self.costs.clone());
@@ -86,7 +85,7 @@ impl Listener for MeteredListener {
 struct MeteredStream {
     stream: BoxedStream,
     gate: Gate,
-    costs: Rc<Cell<Costs>>,
+    costs: Rc<Cell<CpuCosts>>,
 }
 
 impl AsyncRead for MeteredStream {

@@ -1,12 +1,14 @@
-//! One run: a cluster is formed, clients write and read while a script of faults goes on, everything is
-//! repaired, and the history is judged.
+//! Runs one scenario: forms a cluster, runs load during a fault script, heals all faults and checks
+//! the history.
 //!
-//! Two phases, as in other simulators of this kind: safety under chaos, then liveness. After the faults
-//! end, the cluster has a while to be whole; from then on every operation must succeed. Then late frames
-//! and anti-entropy have their time, and each replica is looked at alone.
+//! As in similar simulators, the first phase tests safety under faults and the second tests
+//! liveness. After the faults end, the cluster has a fixed time to recover, and then every
+//! operation must succeed. Finally, late frames and anti-entropy get time to finish, and each
+//! replica is inspected individually.
 //!
-//! A wiped disk is a new node, which nobody asks in: it is left out. One that was emptied or put back is
-//! rebuilt by itself, and must serve and agree with the others in the end.
+//! A node that loses its whole disk gets a new identity, never joins and is excluded from the
+//! checks. A node that keeps its identity but loses data rebuilds itself, and must eventually serve
+//! and agree with the others.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -19,87 +21,82 @@ use rand::{RngExt, SeedableRng};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
+use super::fault_runner::{CLIENT_TIMEOUT, FaultRunner};
 use super::moving::Operator;
-use super::script::{Fault, Script, Timed, Unsynced};
-use super::stage::{PATIENCE, Stage};
-use super::weather::Conditions;
-use crate::check::{Demand, Evidence, History, Violation, Work, judge};
-use crate::load::run::Aim;
+use super::network_faults::NetworkConditions;
+use super::script::{Fault, FaultScript, TimedFault, UnsyncedData};
+use crate::check::{Evidence, History, MinimumActivity, Violation, WorkCounters, evaluate};
+use crate::load::run::LoadTarget;
 use crate::load::tally::Tally;
 use crate::load::{Clock, Plan, Recorder, drive_while, fill};
 
-/// Clients that count beside the load of Redis clients.
-const COUNTING: u64 = 3;
+/// The number of additional clients that increment counters in Redis scenarios.
+const COUNTER_CLIENTS: u64 = 3;
 
-/// What is to be run.
+/// The cluster, workload and faults of one simulation run.
 #[derive(Clone, Debug)]
 pub struct Scenario {
-    /// Seed of every choice outside the script.
+    /// The seed for all random choices outside the script.
     pub seed: u64,
-    /// The word by which `kvasir-soak` tells such a story; empty for those of [`Scenario::random`].
-    pub word: &'static str,
-    /// Nodes.
+    /// The `kvasir-soak` flag that selects this kind of scenario. Empty for [`Scenario::random`].
+    pub soak_flag: &'static str,
     pub hosts: usize,
-    /// So many of them, the first, form the cluster; the others may join.
+    /// The first `members` hosts form the cluster. The others may join later.
     pub members: usize,
-    /// Whether nodes come and go.
+    /// Whether nodes join and leave.
     pub moves: bool,
-    /// Data centers, to which the nodes are dealt out in turn.
-    pub centers: usize,
-    /// Copies of each key in each data center.
-    pub copies: usize,
-    /// The level of all requests.
+    /// The number of data centers. Hosts are assigned round-robin.
+    pub datacenters: usize,
+    /// Replicas of each key per data center.
+    pub replication_factor: usize,
+    /// The consistency level of all requests.
     pub level: &'static str,
-    /// How long faults and load go on, in milliseconds.
+    /// The duration of the fault phase.
     pub chaos_ms: u64,
-    /// What goes wrong.
-    pub script: Script,
-    /// Frames on a good day.
-    pub conditions: Conditions,
-    /// Whether only owners count, so that the rules of a regular register hold.
+    pub script: FaultScript,
+    /// Network conditions when no fault is active.
+    pub conditions: NetworkConditions,
+    /// Whether quorums are strict, so that each key must behave as a regular register.
     pub strict: bool,
     /// Whether the last write wins in all buckets.
     pub last_write_wins: bool,
-    /// Whether clients speak the protocol of Redis: then the last write wins.
+    /// Whether clients use the Redis protocol, which implies last-write-wins.
     pub redis: bool,
-    /// Further `section.key=value` of all nodes.
-    pub sets: &'static [&'static str],
-    /// More query parameters of all requests.
+    /// Additional `section.key=value` settings for all nodes.
+    pub settings: &'static [&'static str],
+    /// Additional query parameters for all requests.
     pub query: &'static str,
-    /// Client sessions.
     pub clients: u32,
     /// Longest pause of a client between two operations, in milliseconds.
     pub think_ms: u64,
-    /// Distinct keys.
     pub keys: u32,
-    /// A mistake that all nodes make.
+    /// The bug that is deliberately enabled in all nodes, to prove that the checks find it.
     pub planted: Planted,
-    /// Share of deletes in percent.
     pub delete_percent: u32,
-    /// A mistake of all disks: syncs of paths that end so do nothing.
+    /// A planted disk bug: syncing a path with this suffix does nothing.
     pub skip_sync: Option<&'static str>,
 }
 
 impl Scenario {
-    /// Ten simulated minutes on five nodes, three copies, a random script.
+    /// Ten simulated minutes of random faults on five nodes with replication factor 3.
     pub fn random(seed: u64) -> Self {
         let mut rng = SmallRng::seed_from_u64(seed);
-        let conditions = Conditions {
+        let conditions = NetworkConditions {
             loss_permille: rng.random_range(0..20),
-            twice_permille: rng.random_range(0..50),
+            duplicate_permille: rng.random_range(0..50),
             delay_ms: rng.random_range(0..10),
-            ..Conditions::default()
+            ..NetworkConditions::default()
         };
         let chaos_ms = 460_000;
-        let script = Script::draw(&mut rng, 5, chaos_ms - 20_000);
+        let script = FaultScript::random(&mut rng, 5, chaos_ms - 20_000);
         Self {
             seed,
-            word: "",
+            soak_flag: "",
             hosts: 5,
-            centers: 1,
+            datacenters: 1,
             members: usize::MAX,
             moves: false,
-            copies: 3,
+            replication_factor: 3,
             level: "quorum",
             chaos_ms,
             script,
@@ -107,7 +104,7 @@ impl Scenario {
             strict: seed.is_multiple_of(2),
             last_write_wins: false,
             redis: false,
-            sets: &[],
+            settings: &[],
             query: if seed.is_multiple_of(2) { "timeout=2s&sloppy=false" } else { "timeout=2s" },
             clients: 5,
             think_ms: 2_000,
@@ -122,194 +119,190 @@ impl Scenario {
     pub fn short(seed: u64) -> Self {
         let mut rng = SmallRng::seed_from_u64(seed);
         let chaos_ms = 50_000;
-        let mut script = Script::draw(&mut rng, 3, chaos_ms - 10_000);
-        script.0.retain(|t| !t.fault.spoils());
+        let mut script = FaultScript::random(&mut rng, 3, chaos_ms - 10_000);
+        script.0.retain(|t| !t.fault.loses_volume());
         let host = rng.random_range(0..3);
-        script.0.push(Timed {
+        script.0.push(TimedFault {
             at: rng.random_range(10_000..30_000),
             lasts: rng.random_range(500..5_000),
-            fault: Fault::Crash(host, Unsynced::Dropped),
+            fault: Fault::Crash(host, UnsyncedData::Dropped),
         });
-        let (word, think_ms) = ("--short ", 500);
-        Self { word, hosts: 3, chaos_ms, script, think_ms, keys: 8, ..Self::random(seed) }
+        let (soak_flag, think_ms) = ("--short ", 500);
+        Self { soak_flag, hosts: 3, chaos_ms, script, think_ms, keys: 8, ..Self::random(seed) }
     }
 
-    /// Operations that must succeed, in percent. Of three hosts, one that is rebuilt leaves two, and whatever
-    /// else goes wrong meanwhile leaves no quorum. Redis clients hardly rest, and so are refused often while a fault
-    /// takes most of their short story.
-    fn least_ok(&self) -> usize {
-        let spoilt = self.script.0.iter().any(|timed| timed.fault.spoils());
+    /// Returns the percentage of operations that must succeed. It is lower for three hosts of which
+    /// one rebuilds its volume, because any further fault then breaks the quorum. It is lowest for
+    /// Redis scenarios, whose clients barely pause and so get many rejections during a long fault.
+    fn min_ok_percent(&self) -> usize {
+        let loses_volume = self.script.0.iter().any(|timed| timed.fault.loses_volume());
         match self.redis {
             true => 10,
-            false if spoilt && self.hosts == self.copies => 30,
+            false if loses_volume && self.hosts == self.replication_factor => 30,
             false => 50,
         }
     }
 }
 
-/// What came out of it.
 #[derive(Clone, Debug, Default)]
-pub struct Told {
-    /// Broken rules; empty is good.
+pub struct ScenarioResult {
     pub violations: Vec<Violation>,
-    /// How often each kind of fault happened.
-    pub fired: BTreeMap<&'static str, u32>,
-    /// Hash over all frames and all outcomes: equal for equal runs.
+    pub fault_counts: BTreeMap<&'static str, u32>,
+    /// A hash of all frames and outcomes. Identical runs have the same hash.
     pub trace: u64,
-    /// Simulated time.
     pub simulated: Duration,
     /// Operations by outcome: ok, fail, unknown.
     pub outcomes: [usize; 3],
     /// Operations that overlapped a fault, in percent.
-    pub overlapped: usize,
-    /// Reads that showed several values.
+    pub overlap_percent: usize,
+    /// Reads that returned siblings.
     pub conflicts: usize,
-    /// What the nodes did.
-    pub work: Work,
-    /// Sets that reclaim erased, on all hosts together, since their last start.
+    pub work: WorkCounters,
+    /// Records that reclaim erased, summed over all nodes since their last start.
     pub erased: u64,
-    /// Rows that reclaim dropped from contexts, in the same way.
-    pub folded: u64,
-    /// Pieces of copies that nodes took over, on all hosts together, since their last start.
-    pub moved: u64,
-    /// The history, for a closer look.
+    /// Per-actor entries of causal contexts that reclaim dropped, summed like `erased`.
+    pub dropped_context_rows: u64,
+    /// Chunks that nodes received in partition moves, summed like `erased`.
+    pub moved_chunks: u64,
     pub history: History,
 }
 
-/// What its history must hold to count at all.
-fn demand(story: &Scenario) -> Demand {
-    Demand {
-        operations: (story.chaos_ms / 1_000) as usize,
-        ok_percent: story.least_ok(),
-        settled_keys: story.keys as usize,
+/// Returns the minimum that a history must contain for the check to be meaningful.
+fn requirements(scenario: &Scenario) -> MinimumActivity {
+    MinimumActivity {
+        operations: (scenario.chaos_ms / 1_000) as usize,
+        ok_percent: scenario.min_ok_percent(),
+        settled_keys: scenario.keys as usize,
     }
 }
 
-/// Runs a story to its end. Must be called inside [`super::run`].
-pub async fn tell(story: &Scenario) -> Told {
-    let begun = Instant::now();
-    let mut stage = Stage::set(story).await;
-    let plan = plan(story);
-    let aim = Aim {
-        servers: stage.servers(0..story.members.min(story.hosts)),
-        level: story.level.to_string(),
-        query: story.query.to_string(),
-        think_ms: story.think_ms,
+/// Runs a scenario to completion. Must be called inside [`super::run`].
+pub async fn execute(scenario: &Scenario) -> ScenarioResult {
+    let start = Instant::now();
+    let mut runner = FaultRunner::new(scenario).await;
+    let plan = plan(scenario);
+    let target = LoadTarget {
+        servers: runner.servers(0..scenario.members.min(scenario.hosts)),
+        level: scenario.level.to_string(),
+        query: scenario.query.to_string(),
+        think_ms: scenario.think_ms,
     };
     let recorder = Recorder::new(Clock::start());
-    fill(&plan, 0, &aim, &*stage.client(), &recorder).await;
+    fill(&plan, 0, &target, &*runner.client(), &recorder).await;
     let chaos_from = recorder.now_ms();
-    let going = Rc::new(Cell::new(true));
+    let running = Rc::new(Cell::new(true));
     let mut sessions = Vec::new();
     for client in 0..plan.clients {
-        let (plan, aim, to, going) = (plan.clone(), aim.clone(), recorder.clone(), going.clone());
-        let by = stage.client();
+        let (plan, target, recorder, running) =
+            (plan.clone(), target.clone(), recorder.clone(), running.clone());
+        let connection = runner.client();
         sessions.push(tokio::task::spawn_local(async move {
-            drive_while(&plan, client, &aim, &*by, &to, &|| going.get()).await;
+            drive_while(&plan, client, &target, &*connection, &recorder, &|| running.get()).await;
         }));
     }
-    let tally = count(&stage, &aim, &going, &mut sessions);
-    let operator = story.moves.then(|| Operator::start(&stage.sim, story.seed));
-    stage.play().await;
-    going.set(false);
+    let tally = start_counter_clients(&runner, &target, &running, &mut sessions);
+    let operator = scenario.moves.then(|| Operator::start(&runner.sim, scenario.seed));
+    runner.run_script().await;
+    running.set(false);
     for session in sessions {
         session.await.expect("a session ends");
     }
-    stage.clear_faults().await;
+    runner.clear_faults().await;
     if let Some(operator) = operator {
-        stage.until_moved(&operator).await;
+        runner.wait_for_moves(&operator).await;
     }
-    let held = stage.quiet(&plan, aim, &recorder).await;
-    check_count(&mut stage, tally).await;
-    (0..story.hosts).for_each(|host| stage.look_inside(host));
+    let snapshots = runner.run_fault_free_phase(&plan, target, &recorder).await;
+    check_counters(&mut runner, tally).await;
+    (0..scenario.hosts).for_each(|host| runner.record_stats(host));
     let history = recorder.history();
-    let report = judge(&Evidence {
+    let report = evaluate(&Evidence {
         history: &history,
-        demand: demand(story),
-        strict: story.strict,
-        last_write_wins: story.last_write_wins,
-        acks: story.named(),
-        calm_from_ms: Some(stage.calm_from_ms),
-        full_disks: &story.script.full_disks(chaos_from, story.chaos_ms),
-        earlier: &held.before,
-        last: &held.after,
-        measured: &stage.measured,
+        min_activity: requirements(scenario),
+        strict: scenario.strict,
+        last_write_wins: scenario.last_write_wins,
+        min_acks: scenario.min_acks(),
+        fault_free_from_ms: Some(runner.fault_free_from_ms),
+        full_disks: &scenario.script.full_disks(chaos_from, scenario.chaos_ms),
+        earlier_records: &snapshots.before,
+        final_records: &snapshots.after,
+        resource_samples: &runner.resource_samples,
     });
-    let mut told = Told {
+    let mut result = ScenarioResult {
         violations: report.violations,
         outcomes: report.outcomes,
         conflicts: report.conflicts,
-        work: stage.work,
-        ..Told::default()
+        work: runner.work,
+        ..ScenarioResult::default()
     };
-    told.violations.extend(stage.violations);
-    told.overlapped = overlapped(story, &history, chaos_from);
-    (told.erased, told.folded) = (stage.sim.erased(), stage.sim.folded());
-    let moves = (0..story.hosts).filter_map(|host| stage.sim.moves(host));
-    told.moved = moves.map(|moves| moves.taken.1).sum();
-    told.fired = stage.fired;
-    told.trace = trace(stage.sim.weather.trace(), &history);
-    told.simulated = begun.elapsed();
-    told.history = history;
-    told
+    result.violations.extend(runner.violations);
+    result.overlap_percent = overlap_percent(scenario, &history, chaos_from);
+    (result.erased, result.dropped_context_rows) = (runner.sim.erased(), runner.sim.pruned_rows());
+    let moves = (0..scenario.hosts).filter_map(|host| runner.sim.move_metrics(host));
+    result.moved_chunks = moves.map(|moves| moves.received.1).sum();
+    result.fault_counts = runner.fault_counts;
+    result.trace = trace(runner.sim.network_faults.trace(), &history);
+    result.simulated = start.elapsed();
+    result.history = history;
+    result
 }
 
-/// Starts clients that count, where they are those of Redis.
-fn count(
-    stage: &Stage<'_>,
-    aim: &Aim,
-    going: &Rc<Cell<bool>>,
+/// Starts the clients that increment counters, in Redis scenarios only.
+fn start_counter_clients(
+    runner: &FaultRunner<'_>,
+    target: &LoadTarget,
+    running: &Rc<Cell<bool>>,
     sessions: &mut Vec<JoinHandle<()>>,
 ) -> Rc<Tally> {
-    let (tally, story) = (Rc::new(Tally::default()), stage.story);
-    for client in 0..if story.redis { COUNTING } else { 0 } {
-        let (tally, going, servers) = (tally.clone(), going.clone(), aim.servers.clone());
-        let by = stage.sim.redis_client(PATIENCE);
-        // Where stand-ins count, one that has not heard of a number may show it twice.
-        let dice = (story.seed + client, client == 0 && story.strict);
+    let (tally, scenario) = (Rc::new(Tally::default()), runner.scenario);
+    for client in 0..if scenario.redis { COUNTER_CLIENTS } else { 0 } {
+        let (tally, running, servers) = (tally.clone(), running.clone(), target.servers.clone());
+        let connection = runner.sim.redis_client(CLIENT_TIMEOUT);
+        // Only client 0 uses `GETSET`, and only with strict quorums. With sloppy ones, a fallback
+        // replica that missed a write may return the same old value twice.
+        let params = (scenario.seed + client, client == 0 && scenario.strict);
         sessions.push(tokio::task::spawn_local(async move {
-            tally.drive(dice, &servers, &by, &|| going.get()).await;
+            tally.drive(params, &servers, &connection, &|| running.get()).await;
         }));
     }
     tally
 }
 
-/// Notes what is not there as it was counted.
-async fn check_count(stage: &mut Stage<'_>, tally: Rc<Tally>) {
-    let Some(tally) = Rc::into_inner(tally).filter(|_| stage.story.redis) else { return };
-    let serving = (0..stage.story.hosts).filter(|host| stage.sim.serves(*host));
-    let (servers, by) = (stage.servers(serving), stage.sim.redis_client(PATIENCE));
-    stage.violations.extend(tally.check(&servers, &by).await);
+/// Records a violation for each counter whose value does not match the clients' increments.
+async fn check_counters(runner: &mut FaultRunner<'_>, tally: Rc<Tally>) {
+    let Some(tally) = Rc::into_inner(tally).filter(|_| runner.scenario.redis) else { return };
+    let serving = (0..runner.scenario.hosts).filter(|host| runner.sim.is_serving(*host));
+    let (servers, connection) = (runner.servers(serving), runner.sim.redis_client(CLIENT_TIMEOUT));
+    runner.violations.extend(tally.check(&servers, &connection).await);
 }
 
-fn plan(story: &Scenario) -> Plan {
+fn plan(scenario: &Scenario) -> Plan {
     Plan {
-        seed: story.seed,
-        clients: story.clients,
+        seed: scenario.seed,
+        clients: scenario.clients,
         operations: u32::MAX,
-        keys: story.keys,
+        keys: scenario.keys,
         read_percent: 40,
-        delete_percent: story.delete_percent,
+        delete_percent: scenario.delete_percent,
         token_percent: 60,
         padding: 100,
     }
 }
 
-fn overlapped(story: &Scenario, history: &History, chaos_from: u64) -> usize {
-    let faults = &story.script.0;
-    let hit = history.operations.iter().filter(|o| {
-        let meets = |at: u64, lasts: u64| {
-            o.start_ms <= chaos_from + at + lasts && o.end_ms >= chaos_from + at
+fn overlap_percent(scenario: &Scenario, history: &History, chaos_from: u64) -> usize {
+    let faults = &scenario.script.0;
+    let overlapping = history.operations.iter().filter(|o| {
+        let overlaps = |at: u64, duration: u64| {
+            o.start_ms <= chaos_from + at + duration && o.end_ms >= chaos_from + at
         };
-        faults.iter().any(|t| meets(t.at, t.lasts))
+        faults.iter().any(|t| overlaps(t.at, t.lasts))
     });
-    hit.count() * 100 / history.operations.len().max(1)
+    overlapping.count() * 100 / history.operations.len().max(1)
 }
 
 fn trace(frames: u64, history: &History) -> u64 {
     history.operations.iter().fold(frames, |trace, operation| {
         [operation.id, operation.start_ms, operation.end_ms, operation.outcome as u64]
             .iter()
-            .fold(trace, |trace, part| (trace ^ part).wrapping_mul(0x0100_0000_01b3))
+            .fold(trace, |trace, value| (trace ^ value).wrapping_mul(0x0100_0000_01b3))
     })
 }

@@ -1,11 +1,11 @@
-//! Faults as data: drawn from a seed, printed on one line, read back, made smaller.
+//! Fault scripts, which can be generated from a seed, printed on one line, parsed and shrunk.
 //!
-//! Each fault begins at a time and lasts for a time, on its own: any subset of a script is a script, which
-//! is what makes shrinking possible. What is wrong at an instant is a function of the faults active then
-//! (`story`), so overlapping faults need no order of repair.
+//! Each fault has its own start and duration, so any subset of a script is also a script. This
+//! makes shrinking possible. The fault runner derives the cluster's state from the currently active
+//! faults, so overlapping faults can end in any order.
 //!
-//! What may be drawn together is bounded by what copies can bear: at most one volume is lost, emptied or put back
-//! in a script. Everything else may hit everybody at once.
+//! To stay within what replication tolerates, a generated script wipes, empties or rolls back at
+//! most one volume. All other faults may hit all hosts at once.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -16,72 +16,71 @@ use rand::rngs::SmallRng;
 use serde::{Deserialize, Serialize};
 
 use super::faults::Link;
-use super::weather::Conditions;
+use super::network_faults::NetworkConditions;
 
-/// What a crash leaves of the bytes that were not synced.
+/// What happens to unsynced data in a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Unsynced {
-    /// The process died: all of it.
+pub enum UnsyncedData {
+    /// A process crash: all of it survives.
     Kept,
-    /// The power was cut: none of it.
+    /// A power loss: none of it survives.
     Dropped,
-    /// Any sectors and names of it.
+    /// An arbitrary subset of sectors and directory entries survives.
     Sectors,
-    /// All up to a sector in the middle of the last append.
+    /// Everything up to a sector in the middle of the last append survives.
     Torn,
 }
 
-/// One thing that goes wrong.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Fault {
     /// A host is down.
-    Crash(usize, Unsynced),
-    /// A host stands still; afterwards it goes on with what arrived meanwhile.
+    Crash(usize, UnsyncedData),
+    /// A host is paused. Afterwards it processes everything that arrived meanwhile.
     Pause(usize),
-    /// A host rests so many milliseconds after each thing that it does.
+    /// A host sleeps this many milliseconds after each poll.
     Slow(usize, u64),
-    /// Each job of a host's disk takes so many milliseconds.
+    /// Each job on a host's disk takes this many milliseconds.
     Disk(usize, u64),
-    /// A host's disk takes no more bytes.
+    /// A host's disk is full.
     Full(usize),
-    /// The hosts named and the others do not hear each other.
+    /// The listed hosts are partitioned from the others.
     Split(BTreeSet<usize>),
-    /// Frames of the first never reach the second.
+    /// All frames from the first host to the second are dropped.
     Oneway(usize, usize),
-    /// As a split, but the host that is named second hears both sides.
+    /// Like `Split`, but the host in the second field can reach both sides.
     Bridge(BTreeSet<usize>, usize),
-    /// Links go one by one and come back in another order.
+    /// A host's links are cut one by one and restored in a different order.
     Swizzle(usize),
-    /// Frames are lost, doubled, late.
-    Weather {
-        /// Lost, in a thousand.
+    /// Frames are dropped, duplicated and delayed.
+    #[serde(rename = "weather")]
+    LossyNetwork {
+        /// Dropped frames per thousand.
         loss: u32,
-        /// Twice, in a thousand.
+        /// Duplicated frames per thousand.
         twice: u32,
         /// Longest delay in milliseconds.
         delay: u64,
-        /// Very late, in a thousand.
+        /// Very late frames per thousand.
         late: u32,
     },
-    /// A host's clock is wrong by so many milliseconds.
+    /// A host's clock is skewed by this many milliseconds.
     Clock(usize, i64),
-    /// A host comes back with an empty disk.
+    /// A host restarts with an empty disk.
     Wipe(usize),
-    /// A host comes back with its identity and without its data.
+    /// A host restarts with its identity but without its data.
     Empty(usize),
-    /// A host comes back with the disk that it had when the fault began.
+    /// A host restarts with its disk rolled back to the start of the fault.
     Rewind(usize),
-    /// Two hosts come back with each other's disk.
+    /// Two hosts restart with each other's disk.
     Swap(usize, usize),
 }
 
-/// How late a very late frame may be.
+/// The maximum delay of a very late frame.
 pub const LATE_MS: u64 = 150_000;
 
 impl Fault {
-    /// The kind, for counting.
     pub fn kind(&self) -> &'static str {
         match self {
             Self::Crash(..) => "crash",
@@ -93,7 +92,7 @@ impl Fault {
             Self::Oneway(..) => "oneway",
             Self::Bridge(..) => "bridge",
             Self::Swizzle(_) => "swizzle",
-            Self::Weather { .. } => "weather",
+            Self::LossyNetwork { .. } => "weather",
             Self::Clock(..) => "clock",
             Self::Wipe(_) => "wipe",
             Self::Empty(_) => "empty",
@@ -102,8 +101,8 @@ impl Fault {
         }
     }
 
-    /// Whether a volume is lost or older for ever after it.
-    pub fn spoils(&self) -> bool {
+    /// Returns whether the fault permanently loses or rolls back a volume.
+    pub fn loses_volume(&self) -> bool {
         matches!(self, Self::Wipe(_) | Self::Empty(_) | Self::Rewind(_))
     }
 
@@ -116,25 +115,26 @@ impl Fault {
         }
     }
 
-    /// The links that it cuts among so many hosts; `share` is how much of its time has passed, in percent.
-    pub fn cuts(&self, hosts: usize, share: u64) -> BTreeSet<Link> {
+    /// Returns the links that the fault cuts among `hosts` hosts, once `progress_percent` of its
+    /// duration has passed.
+    pub fn cut_links(&self, hosts: usize, progress_percent: u64) -> BTreeSet<Link> {
         let pairs =
             (0..hosts).flat_map(|a| (0..hosts).map(move |b| (a, b))).filter(|(a, b)| a != b);
         match self {
             Self::Split(side) => {
                 pairs.filter(|(a, b)| side.contains(a) != side.contains(b)).collect()
             }
-            Self::Bridge(side, both) => pairs
-                .filter(|(a, b)| a != both && b != both && side.contains(a) != side.contains(b))
+            Self::Bridge(side, bridge) => pairs
+                .filter(|(a, b)| a != bridge && b != bridge && side.contains(a) != side.contains(b))
                 .collect(),
             Self::Oneway(from, to) => BTreeSet::from([(*from, *to)]),
             Self::Swizzle(host) => pairs
                 .filter(|(a, b)| a == host || b == host)
                 .enumerate()
-                .filter(|(turn, _)| {
-                    let (turn, links) = (*turn as u64, 2 * (hosts as u64 - 1));
-                    let back = 50 + 50 * ((turn * 3 + 1) % links) / links;
-                    (50 * turn / links..back).contains(&share)
+                .filter(|(index, _)| {
+                    let (index, links) = (*index as u64, 2 * (hosts as u64 - 1));
+                    let restored_at = 50 + 50 * ((index * 3 + 1) % links) / links;
+                    (50 * index / links..restored_at).contains(&progress_percent)
                 })
                 .map(|(_, link)| link)
                 .collect(),
@@ -142,43 +142,39 @@ impl Fault {
         }
     }
 
-    /// What it does to frames.
-    pub fn conditions(&self) -> Conditions {
+    pub fn conditions(&self) -> NetworkConditions {
         match self {
-            Self::Weather { loss, twice, delay, late } => Conditions {
+            Self::LossyNetwork { loss, twice, delay, late } => NetworkConditions {
                 loss_permille: *loss,
-                twice_permille: *twice,
+                duplicate_permille: *twice,
                 delay_ms: *delay,
                 late_permille: *late,
                 late_ms: LATE_MS,
             },
-            _ => Conditions::default(),
+            _ => NetworkConditions::default(),
         }
     }
 }
 
-/// A fault and when it happens, in milliseconds since the faults began.
+/// A fault with its start time and duration, in milliseconds. Time zero is the start of the script.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Timed {
-    /// When it begins.
+pub struct TimedFault {
     pub at: u64,
-    /// How long it lasts.
     pub lasts: u64,
     pub fault: Fault,
 }
 
-/// Everything that goes wrong in one run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct Script(pub Vec<Timed>);
+pub struct FaultScript(pub Vec<TimedFault>);
 
-impl fmt::Display for Script {
+impl fmt::Display for FaultScript {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&serde_json::to_string(self).map_err(|_| fmt::Error)?)
     }
 }
 
-impl FromStr for Script {
+impl FromStr for FaultScript {
     type Err = serde_json::Error;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -186,75 +182,81 @@ impl FromStr for Script {
     }
 }
 
-impl Script {
-    /// When nodes refuse values for want of room, on a clock by which the script starts at `from_ms` and lasts `length_ms`.
+impl FaultScript {
+    /// Returns the intervals in which nodes reject writes because a disk is full, for a script that
+    /// starts at `from_ms` and lasts `length_ms`.
     pub fn full_disks(&self, from_ms: u64, length_ms: u64) -> Vec<std::ops::Range<u64>> {
-        /// A node takes a moment to notice that it has room again.
-        const NOTICED_MS: u64 = 2_000;
+        /// A node takes a moment to notice that it has free space again.
+        const DETECTION_DELAY_MS: u64 = 2_000;
         let full = self.0.iter().filter(|timed| matches!(timed.fault, Fault::Full(_)));
         full.map(|timed| {
-            from_ms + timed.at..from_ms + length_ms.min(timed.at + timed.lasts) + NOTICED_MS
+            from_ms + timed.at..from_ms + length_ms.min(timed.at + timed.lasts) + DETECTION_DELAY_MS
         })
         .collect()
     }
 
-    /// Random faults for so many hosts within so many milliseconds, about one in 25 s.
-    pub fn draw(rng: &mut SmallRng, hosts: usize, within_ms: u64) -> Self {
+    /// Generates random faults that start within `within_ms`, about one every 25 s.
+    pub fn random(rng: &mut SmallRng, hosts: usize, within_ms: u64) -> Self {
         let count = within_ms / 25_000 + rng.random_range(1..4);
-        let mut script: Vec<Timed> = (0..count).map(|_| timed(rng, within_ms, hosts)).collect();
+        let mut script: Vec<TimedFault> =
+            (0..count).map(|_| random_timed_fault(rng, within_ms, hosts)).collect();
         if rng.random_range(0..4) == 0 {
             let host = rng.random_range(0..hosts);
             let kinds = [Fault::Wipe(host), Fault::Empty(host), Fault::Rewind(host)];
             let fault = kinds[rng.random_range(0..kinds.len())].clone();
             let at = rng.random_range(0..within_ms / 2);
-            script.push(Timed { at, lasts: rng.random_range(5_000..40_000), fault });
+            script.push(TimedFault { at, lasts: rng.random_range(5_000..40_000), fault });
         }
         script.sort_by_key(|t| t.at);
         Self(script)
     }
 
-    /// Whether a volume is lost or older for ever after it.
-    pub fn spoils(&self) -> bool {
-        self.0.iter().any(|t| t.fault.spoils())
+    pub fn loses_volume(&self) -> bool {
+        self.0.iter().any(|t| t.fault.loses_volume())
     }
 
-    /// A smaller script for which `fails` still holds, by leaving out ever smaller parts; at most `tries` trials.
+    /// Returns a smaller script for which `fails` still holds. Removes ever smaller chunks, calling
+    /// `fails` at most `tries` times.
     #[must_use]
-    pub fn shrunk(&self, mut tries: u32, mut fails: impl FnMut(&Script) -> bool) -> Script {
+    pub fn shrink(
+        &self,
+        mut tries: u32,
+        mut fails: impl FnMut(&FaultScript) -> bool,
+    ) -> FaultScript {
         let mut best = self.clone();
-        let mut part = best.0.len().div_ceil(2).max(1);
+        let mut chunk = best.0.len().div_ceil(2).max(1);
         loop {
             let mut from = 0;
             let before = best.0.len();
             while from < best.0.len() && tries > 0 {
                 let mut smaller = best.clone();
-                smaller.0.drain(from..(from + part).min(smaller.0.len()));
+                smaller.0.drain(from..(from + chunk).min(smaller.0.len()));
                 tries -= 1;
                 if fails(&smaller) {
                     best = smaller;
                 } else {
-                    from += part;
+                    from += chunk;
                 }
             }
-            if tries == 0 || (part == 1 && best.0.len() == before) {
+            if tries == 0 || (chunk == 1 && best.0.len() == before) {
                 return best;
             }
-            part = part.div_ceil(2).max(1);
+            chunk = chunk.div_ceil(2).max(1);
         }
     }
 }
 
-fn timed(rng: &mut SmallRng, within_ms: u64, hosts: usize) -> Timed {
+fn random_timed_fault(rng: &mut SmallRng, within_ms: u64, hosts: usize) -> TimedFault {
     let at = rng.random_range(0..within_ms);
     let lasts = match rng.random_range(0..4) {
         0 => rng.random_range(200..3_000),
         1 | 2 => rng.random_range(2_000..20_000),
         _ => rng.random_range(10_000..60_000),
     };
-    Timed { at, lasts, fault: drawn(rng, hosts) }
+    TimedFault { at, lasts, fault: random_fault(rng, hosts) }
 }
 
-pub(super) fn drawn(rng: &mut SmallRng, hosts: usize) -> Fault {
+pub(super) fn random_fault(rng: &mut SmallRng, hosts: usize) -> Fault {
     let host = rng.random_range(0..hosts);
     let other = (host + rng.random_range(1..hosts)) % hosts;
     let side = |rng: &mut SmallRng| {
@@ -266,7 +268,12 @@ pub(super) fn drawn(rng: &mut SmallRng, hosts: usize) -> Fault {
     };
     match rng.random_range(0..24) {
         0..=4 => {
-            let kinds = [Unsynced::Kept, Unsynced::Dropped, Unsynced::Sectors, Unsynced::Torn];
+            let kinds = [
+                UnsyncedData::Kept,
+                UnsyncedData::Dropped,
+                UnsyncedData::Sectors,
+                UnsyncedData::Torn,
+            ];
             Fault::Crash(host, kinds[rng.random_range(0..kinds.len())])
         }
         5 | 6 => Fault::Pause(host),
@@ -277,15 +284,15 @@ pub(super) fn drawn(rng: &mut SmallRng, hosts: usize) -> Fault {
         14 | 15 => Fault::Oneway(host, other),
         16 => Fault::Bridge(side(rng), other),
         17 => Fault::Swizzle(host),
-        18..=20 => Fault::Weather {
+        18..=20 => Fault::LossyNetwork {
             loss: rng.random_range(0..300),
             twice: rng.random_range(0..500),
             delay: rng.random_range(1..500),
             late: rng.random_range(0..20),
         },
         21 | 22 => {
-            let wrong: i64 = rng.random_range(-3_600_000..3_600_000);
-            Fault::Clock(host, if rng.random() { wrong } else { wrong / 100 })
+            let skew_ms: i64 = rng.random_range(-3_600_000..3_600_000);
+            Fault::Clock(host, if rng.random() { skew_ms } else { skew_ms / 100 })
         }
         _ => Fault::Swap(host, other),
     }
@@ -298,37 +305,37 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scripts_come_from_their_seed_and_survive_a_line_of_text() {
-        let draw = |seed| Script::draw(&mut SmallRng::seed_from_u64(seed), 5, 480_000);
+    fn scripts_are_deterministic_and_round_trip_as_text() {
+        let draw = |seed| FaultScript::random(&mut SmallRng::seed_from_u64(seed), 5, 480_000);
         assert_eq!(draw(1), draw(1));
         assert_ne!(draw(1), draw(2));
         for seed in 0..200 {
             let script = draw(seed);
             let line = script.to_string();
             assert!(!line.contains('\n') && !line.contains('\''), "{line}");
-            assert_eq!(line.parse::<Script>().unwrap(), script);
-            assert!(script.0.iter().filter(|t| t.fault.spoils()).count() <= 1);
+            assert_eq!(line.parse::<FaultScript>().unwrap(), script);
+            assert!(script.0.iter().filter(|t| t.fault.loses_volume()).count() <= 1);
         }
     }
 
     #[test]
-    fn shrinking_keeps_exactly_what_is_needed() {
-        let script = Script::draw(&mut SmallRng::seed_from_u64(3), 5, 480_000);
+    fn shrinking_keeps_only_the_required_faults() {
+        let script = FaultScript::random(&mut SmallRng::seed_from_u64(3), 5, 480_000);
         assert!(script.0.len() > 12);
         let needed = [script.0[4].clone(), script.0[11].clone()];
-        let shrunk = script.shrunk(1_000, |s| needed.iter().all(|n| s.0.contains(n)));
+        let shrunk = script.shrink(1_000, |s| needed.iter().all(|n| s.0.contains(n)));
         assert_eq!(shrunk.0, needed);
-        let none = script.shrunk(3, |_| false);
+        let none = script.shrink(3, |_| false);
         assert_eq!(none, script);
     }
 
     #[test]
-    fn links_are_cut_as_the_words_say() {
-        let split = Fault::Split(BTreeSet::from([0, 1])).cuts(5, 0);
+    fn partition_faults_cut_the_expected_links() {
+        let split = Fault::Split(BTreeSet::from([0, 1])).cut_links(5, 0);
         assert_eq!(split.len(), 12);
-        let bridge = Fault::Bridge(BTreeSet::from([0, 1]), 4).cuts(5, 0);
+        let bridge = Fault::Bridge(BTreeSet::from([0, 1]), 4).cut_links(5, 0);
         assert!(bridge.len() == 8 && bridge.iter().all(|(a, b)| *a != 4 && *b != 4));
-        let swizzle = |share| Fault::Swizzle(2).cuts(5, share).len();
+        let swizzle = |progress_percent| Fault::Swizzle(2).cut_links(5, progress_percent).len();
         assert!(swizzle(0) < swizzle(25) && swizzle(45) == 8 && swizzle(95) < 8, "{}", swizzle(45));
     }
 }

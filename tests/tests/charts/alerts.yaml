@@ -109,6 +109,7 @@ tests:
     input_series:
       - {series: 'kvasir_ring_partitions{namespace="ns",kvasir_dev_cluster="demo",pod="a",state="no_owner"}', values: '1x120'}
       - {series: 'kvasir_ring_partitions{namespace="ns",kvasir_dev_cluster="demo",pod="a",state="no_quorum"}', values: '2x120'}
+      - {series: 'kvasir_ring_partitions{namespace="ns",kvasir_dev_cluster="demo",pod="a",state="unavailable"}', values: '2x120'}
       - {series: 'kvasir_ring_partitions{namespace="ns",kvasir_dev_cluster="demo",pod="a",state="under_replicated"}', values: '3x120'}
       - {series: 'kvasir_ring_partitions{namespace="ns",kvasir_dev_cluster="demo",pod="a",state="shared_machine"}', values: '3x120'}
       - {series: 'kvasir_gossip_members{namespace="ns",kvasir_dev_cluster="demo",pod="a",state="down"}', values: '1x120'}
@@ -137,8 +138,8 @@ tests:
       - {series: 'kvasir_operator_access_invalid{kvcluster="ns/demo"}', values: '1x120'}
       - {series: 'kvasir_operator_revocation_pending_seconds{kvcluster="ns/demo"}', values: '0+60x120'}
     promql_expr_test:
-      # All 26 of them: none of its nodes is there to say what it is.
-      - {expr: 'count(count by (alertname) (ALERTS{alertstate="firing"}))', eval_time: 2h, exp_samples: [{labels: '{}', value: 26}]}
+      # All 27 of them: none of its nodes is there to say what it is.
+      - {expr: 'count(count by (alertname) (ALERTS{alertstate="firing"}))', eval_time: 2h, exp_samples: [{labels: '{}', value: 27}]}
     alert_rule_test:
       - eval_time: 2h
         alertname: KvasirServesNothing

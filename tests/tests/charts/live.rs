@@ -1,4 +1,4 @@
-//! What the charts make of objects that are there already: helm asks an API server that knows these and nothing else.
+//! Tests how the charts treat existing objects, by running helm against a mock API server.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
@@ -7,9 +7,10 @@ use std::sync::Arc;
 use serde_json::{Map, Value, json};
 use tempfile::TempDir;
 
-use super::render::{call, kind, read, said};
+use super::render::{combined_output, of_kind, parse_objects, run_command};
 
-/// Group and version, plural, kind and whether it has a namespace: what the charts look up or make.
+/// The kinds that the charts look up or create: API version, plural, kind, and whether it is
+/// namespaced.
 const KINDS: [(&str, &str, &str, bool); 10] = [
     ("kvasir.dev/v1alpha1", "kvusers", "KVUser", true),
     ("kvasir.dev/v1alpha1", "kvclusters", "KVCluster", true),
@@ -23,16 +24,16 @@ const KINDS: [(&str, &str, &str, bool); 10] = [
     ("v1", "secrets", "Secret", true),
 ];
 
-/// Path -> answer.
+/// Response bodies by request path.
 type Paths = Map<String, Value>;
 
-/// The paths by which a client finds out what is served.
+/// Returns the responses of the API discovery endpoints.
 fn discovery() -> Paths {
     let mut paths = Paths::new();
     let mut groups = Vec::new();
     for (version, ..) in KINDS {
-        let of_it = KINDS.iter().filter(|(other, ..)| *other == version);
-        let resources = of_it.map(|(_, plural, kind, namespaced)| {
+        let in_group = KINDS.iter().filter(|(other, ..)| *other == version);
+        let resources = in_group.map(|(_, plural, kind, namespaced)| {
             json!({"name": plural, "singularName": "", "kind": kind, "namespaced": namespaced,
                 "verbs": ["get", "list", "create", "patch"]})
         });
@@ -42,10 +43,10 @@ fn discovery() -> Paths {
         let root = if version.contains('/') { "/apis" } else { "/api" };
         paths.insert(format!("{root}/{version}"), list);
         if let Some((group, number)) = version.split_once('/') {
-            let known = json!({"groupVersion": version, "version": number});
-            let about = json!({"name": group, "versions": [known], "preferredVersion": known});
-            if !groups.contains(&about) {
-                groups.push(about);
+            let group_version = json!({"groupVersion": version, "version": number});
+            let api_group = json!({"name": group, "versions": [group_version], "preferredVersion": group_version});
+            if !groups.contains(&api_group) {
+                groups.push(api_group);
             }
         }
     }
@@ -56,15 +57,16 @@ fn discovery() -> Paths {
     paths
 }
 
-/// Serves these objects on this machine until the test ends; the folder holds the `config` that leads there.
+/// Serves `objects` on loopback until the test ends. Returns a directory with a kubeconfig named
+/// `config`.
 fn serve(objects: &[Value]) -> TempDir {
     let mut paths = discovery();
     for object in objects {
-        let known = KINDS.iter().find(|(_, _, kind, _)| object["kind"] == *kind);
-        let (version, plural, _, namespaced) = known.expect("a kind that is served");
+        let entry = KINDS.iter().find(|(_, _, kind, _)| object["kind"] == *kind);
+        let (version, plural, _, namespaced) = entry.expect("a kind that is served");
         let name = object["metadata"]["name"].as_str().expect("a name");
-        let space = if *namespaced { "namespaces/ns/" } else { "" };
-        paths.insert(format!("/apis/{version}/{space}{plural}/{name}"), object.clone());
+        let namespace_path = if *namespaced { "namespaces/ns/" } else { "" };
+        paths.insert(format!("/apis/{version}/{namespace_path}{plural}/{name}"), object.clone());
     }
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let server = format!("http://{}", listener.local_addr().expect("an address"));
@@ -72,7 +74,7 @@ fn serve(objects: &[Value]) -> TempDir {
     std::thread::spawn(move || {
         for stream in listener.incoming().flatten() {
             let paths = Arc::clone(&paths);
-            std::thread::spawn(move || answer(stream, &paths));
+            std::thread::spawn(move || handle_request(stream, &paths));
         }
     });
     let config = json!({
@@ -81,12 +83,12 @@ fn serve(objects: &[Value]) -> TempDir {
         "clusters": [{"name": "it", "cluster": {"server": server}}],
         "users": [{"name": "it", "user": {}}],
     });
-    let folder = tempfile::tempdir().expect("a folder");
-    std::fs::write(folder.path().join("config"), config.to_string()).expect("written");
-    folder
+    let dir = tempfile::tempdir().expect("a folder");
+    std::fs::write(dir.path().join("config"), config.to_string()).expect("written");
+    dir
 }
 
-fn answer(mut stream: TcpStream, paths: &Paths) {
+fn handle_request(mut stream: TcpStream, paths: &Paths) {
     let mut lines = BufReader::new(&stream).lines().map_while(Result::ok);
     let first = lines.next().unwrap_or_default();
     lines.take_while(|line| !line.is_empty()).for_each(drop);
@@ -100,36 +102,36 @@ fn answer(mut stream: TcpStream, paths: &Paths) {
     let length = body.len();
     let head =
         format!("HTTP/1.1 {code}\r\nContent-Type: application/json\r\nContent-Length: {length}");
-    // Whoever hangs up does not want it.
+    // Ignore errors from a client that has disconnected.
     let _ = write!(stream, "{head}\r\nConnection: close\r\n\r\n{body}");
 }
 
-/// The objects that an upgrade of the release `demo` would apply.
-fn upgrade(folder: &TempDir, chart: &str, sets: &[&str]) -> Vec<Value> {
-    let config = folder.path().join("config");
+/// Returns the objects that an upgrade of the release `demo` would apply.
+fn upgrade(dir: &TempDir, chart: &str, sets: &[&str]) -> Vec<Value> {
+    let config = dir.path().join("config");
     let config = config.to_str().expect("UTF-8");
     let mut arguments =
         vec!["template", "demo", chart, "--namespace", "ns", "--kubeconfig", config];
-    // It looks, and changes nothing.
+    // A server-side dry run looks up objects but changes nothing.
     arguments.extend(["--dry-run=server", "--disable-openapi-validation"]);
     arguments.extend(sets.iter().flat_map(|set| ["--set", set]));
-    let output = call("helm", &arguments);
-    assert!(output.status.success(), "{}", said(&output));
-    read(output)
+    let output = run_command("helm", &arguments);
+    assert!(output.status.success(), "{}", combined_output(&output));
+    parse_objects(output)
 }
 
-fn of_release(name: &str, mut object: Value) -> Value {
+fn owned_by_release(name: &str, mut object: Value) -> Value {
     object["metadata"]["labels"] = json!({"app.kubernetes.io/managed-by": "Helm"});
-    let about = &mut object["metadata"]["annotations"];
-    about["meta.helm.sh/release-name"] = json!(name);
-    about["meta.helm.sh/release-namespace"] = json!("ns");
+    let annotations = &mut object["metadata"]["annotations"];
+    annotations["meta.helm.sh/release-name"] = json!(name);
+    annotations["meta.helm.sh/release-namespace"] = json!("ns");
     object
 }
 
 #[test]
 #[ignore = "needs helm: tests/run slow"]
-fn an_upgrade_keeps_what_was_scaled_and_what_cannot_go_back() {
-    let live = of_release(
+fn upgrade_keeps_scaled_and_irreversible_fields() {
+    let live = owned_by_release(
         "demo",
         json!({
             "apiVersion": "kvasir.dev/v1alpha1", "kind": "KVCluster",
@@ -142,10 +144,10 @@ fn an_upgrade_keeps_what_was_scaled_and_what_cannot_go_back() {
             },
         }),
     );
-    let folder = serve(std::slice::from_ref(&live));
+    let dir = serve(std::slice::from_ref(&live));
     let spec = |sets: &[&str]| {
-        let objects = upgrade(&folder, "kvasir-cluster", sets);
-        kind(&objects, "KVCluster")[0]["spec"].clone()
+        let objects = upgrade(&dir, "kvasir-cluster", sets);
+        of_kind(&objects, "KVCluster")[0]["spec"].clone()
     };
     let kept = spec(&["spec.image=kvasir:2"]);
     for field in ["nodes", "clusterName", "storage", "replication"] {
@@ -155,12 +157,12 @@ fn an_upgrade_keeps_what_was_scaled_and_what_cannot_go_back() {
     let changed = spec(&["spec.nodes=4", "spec.storage.size=2Gi"]);
     assert_eq!((&changed["nodes"], &changed["storage"]["size"]), (&json!(4), &json!("2Gi")));
     assert_eq!(changed.get("tls"), None, "a plain cluster stays plain");
-    let mut certified = live;
-    certified["spec"]["tls"] = json!({"clients": "Require"});
-    let folder = serve(&[certified]);
+    let mut with_tls = live;
+    with_tls["spec"]["tls"] = json!({"clients": "Require"});
+    let dir = serve(&[with_tls]);
     let tls = |sets: &[&str]| {
-        let objects = upgrade(&folder, "kvasir-cluster", sets);
-        kind(&objects, "KVCluster")[0]["spec"]["tls"].clone()
+        let objects = upgrade(&dir, "kvasir-cluster", sets);
+        of_kind(&objects, "KVCluster")[0]["spec"]["tls"].clone()
     };
     assert_eq!(tls(&[]), json!({"clients": "Require"}));
     assert_eq!(tls(&["spec.tls.peers=Prefer"]), json!({"peers": "Prefer", "clients": "Require"}));
@@ -169,28 +171,28 @@ fn an_upgrade_keeps_what_was_scaled_and_what_cannot_go_back() {
 
 #[test]
 #[ignore = "needs helm: tests/run slow"]
-fn a_definition_of_somebody_else_is_left_alone() {
+fn upgrade_skips_crds_and_leases_owned_by_others() {
     let definition = json!({"apiVersion": "apiextensions.k8s.io/v1",
         "kind": "CustomResourceDefinition", "metadata": {"name": "kvclusters.kvasir.dev"}});
     let lease = json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
         "metadata": {"name": "kvasir-operator", "namespace": "ns"}});
     let count = |objects: &[Value]| {
         let objects = upgrade(&serve(objects), "kvasir-operator", &[]);
-        let count = |name: &str| kind(&objects, name).len();
+        let count = |name: &str| of_kind(&objects, name).len();
         (count("CustomResourceDefinition"), count("Lease"), count("Deployment"))
     };
     assert_eq!(count(&[]), (5, 1, 1));
-    let of = |release: &str| {
-        [of_release(release, definition.clone()), of_release(release, lease.clone())]
+    let owned_by = |release: &str| {
+        [owned_by_release(release, definition.clone()), owned_by_release(release, lease.clone())]
     };
-    assert_eq!(count(&of("demo")), (5, 1, 1));
-    assert_eq!(count(&of("first")), (0, 0, 1));
+    assert_eq!(count(&owned_by("demo")), (5, 1, 1));
+    assert_eq!(count(&owned_by("first")), (0, 0, 1));
     assert_eq!(count(&[definition.clone(), lease.clone()]), (0, 0, 1), "made by kubectl");
 }
 
 #[test]
 #[ignore = "needs helm: tests/run slow"]
-fn an_upgrade_lowers_security_only_on_request() {
+fn upgrade_lowers_security_only_on_request() {
     let first = [
         "secure=true",
         "spec.access.secretName=users",
@@ -200,13 +202,13 @@ fn an_upgrade_lowers_security_only_on_request() {
     ];
     let installed = upgrade(&serve(&[]), "kvasir-cluster", &first);
     let live: Vec<Value> =
-        installed.iter().map(|object| of_release("demo", object.clone())).collect();
-    let folder = serve(&live);
-    let with = |sets: &[&str]| upgrade(&folder, "kvasir-cluster", sets);
+        installed.iter().map(|object| owned_by_release("demo", object.clone())).collect();
+    let dir = serve(&live);
+    let with = |sets: &[&str]| upgrade(&dir, "kvasir-cluster", sets);
     assert_eq!(with(&["keep=false"]), installed);
     let revoked = with(&["app.token.overlapSeconds=0"]);
     assert_eq!(
-        kind(&revoked, "KVUser")[0]["spec"]["token"],
+        of_kind(&revoked, "KVUser")[0]["spec"]["token"],
         json!({"revision": 3, "overlapSeconds": 0})
     );
     let without_user = with(&["secure=false"]);
@@ -219,16 +221,18 @@ fn an_upgrade_lowers_security_only_on_request() {
 
 #[test]
 #[ignore = "needs helm: tests/run slow"]
-fn a_release_holds_no_token_field_that_its_values_did_not_set() {
+fn upgrade_omits_token_fields_not_set_by_values() {
     let installed = upgrade(&serve(&[]), "kvasir-cluster", &["secure=true"]);
     let rendered = |token: Value, patched: Value| {
         let mut live: Vec<Value> =
-            installed.iter().map(|it| of_release("demo", it.clone())).collect();
-        let user = live.iter_mut().find(|it| it["kind"] == "KVUser").expect("the chart's user");
+            installed.iter().map(|object| owned_by_release("demo", object.clone())).collect();
+        let user =
+            live.iter_mut().find(|object| object["kind"] == "KVUser").expect("the chart's user");
         user["spec"]["token"] = token;
         user["metadata"]["managedFields"] =
             json!([{"manager": "kubectl-patch", "fieldsV1": {"f:spec": {"f:token": patched}}}]);
-        kind(&upgrade(&serve(&live), "kvasir-cluster", &[]), "KVUser")[0]["spec"]["token"].clone()
+        of_kind(&upgrade(&serve(&live), "kvasir-cluster", &[]), "KVUser")[0]["spec"]["token"]
+            .clone()
     };
     assert_eq!(rendered(json!({"revision": 0, "overlapSeconds": 86_400}), json!({})), Value::Null);
     let rotated = json!({"revision": 2, "overlapSeconds": 60});

@@ -1,7 +1,7 @@
-//! The two Helm charts: what they say agrees with the product, and real helm and promtool take them.
+//! Checks that the two Helm charts match the product and that helm and promtool accept them.
 //!
-//! `schema` and `metrics` need nothing. `render` and `live` need `helm` and `promtool` on the path; `tests/run` provides
-//! both and runs them with `--ignored`.
+//! `schema` and `metrics` need no tools. `render` and `live` need `helm` and `promtool` on the
+//! path. `tests/run` provides both and runs these tests with `--ignored`.
 
 mod live;
 mod metrics;
@@ -12,11 +12,10 @@ mod schema;
 
 use std::path::{Path, PathBuf};
 
-/// The folder of the charts.
-fn charts() -> PathBuf {
+fn charts_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../charts")
 }
 
-fn text(path: &Path) -> String {
+fn read_text(path: &Path) -> String {
     std::fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }

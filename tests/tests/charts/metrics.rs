@@ -1,15 +1,16 @@
-//! Alerts and dashboards ask for metrics that exist, with labels that they have.
+//! Checks that alerts and dashboards use only metrics and labels that exist.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{charts, text};
+use super::{charts_dir, read_text};
 
-/// Labels that a scrape of pods adds to every series; `le` is that of histograms.
-const ADDED: &[&str] = &["namespace", "pod", "kvasir_dev_cluster", "le"];
+/// Labels that scraping adds to every series, and the histogram label `le`.
+const SCRAPE_LABELS: &[&str] = &["namespace", "pod", "kvasir_dev_cluster", "le"];
 
-/// The same of the operator's page, which has the labels in braces behind the name.
-fn of_the_operator() -> BTreeMap<String, BTreeSet<String>> {
-    let page = text(&charts().join("../docs/reference/operator-metrics.md"));
+/// Returns the operator's documented metrics and their labels. The reference page lists the labels
+/// in braces after each name.
+fn operator_metrics() -> BTreeMap<String, BTreeSet<String>> {
+    let page = read_text(&charts_dir().join("../docs/reference/operator-metrics.md"));
     let names = page.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next());
     let read = |name: &str| {
         let (name, labels) = name.split_once('{').unwrap_or((name, ""));
@@ -19,9 +20,9 @@ fn of_the_operator() -> BTreeMap<String, BTreeSet<String>> {
     names.map(read).collect()
 }
 
-/// Name -> labels, from the page that lists every metric of a node.
-fn listed() -> BTreeMap<String, BTreeSet<String>> {
-    let page = text(&charts().join("../docs/reference/metrics.md"));
+/// Returns the node's documented metrics and their labels.
+fn node_metrics() -> BTreeMap<String, BTreeSet<String>> {
+    let page = read_text(&charts_dir().join("../docs/reference/metrics.md"));
     let rows = page.lines().filter_map(|line| line.strip_prefix("| `"));
     let cells = rows.map(|row| row.split('|').map(|cell| cell.replace('`', "").trim().to_string()));
     let mut found = BTreeMap::new();
@@ -38,15 +39,16 @@ fn listed() -> BTreeMap<String, BTreeSet<String>> {
     found
 }
 
-/// Every metric that a text names, with the labels in the braces that follow it.
-fn named(text: &str) -> Vec<(String, BTreeSet<String>)> {
+/// Returns every metric mentioned in `text`, with the labels in its selector.
+fn referenced_metrics(text: &str) -> Vec<(String, BTreeSet<String>)> {
     let mut found = Vec::new();
-    for (at, _) in text.match_indices("kvasir_") {
-        let before = text[..at].chars().next_back();
-        let rest = &text[at..];
+    for (offset, _) in text.match_indices("kvasir_") {
+        let before = text[..offset].chars().next_back();
+        let rest = &text[offset..];
         let end = rest.find(|c: char| !c.is_ascii_lowercase() && c != '_').unwrap_or(rest.len());
         let name = &rest[..end];
-        if before.is_some_and(|c| c.is_alphanumeric() || c == '_') || ADDED.contains(&name) {
+        if before.is_some_and(|c| c.is_alphanumeric() || c == '_') || SCRAPE_LABELS.contains(&name)
+        {
             continue;
         }
         let mut labels = BTreeSet::new();
@@ -64,23 +66,24 @@ fn named(text: &str) -> Vec<(String, BTreeSet<String>)> {
 }
 
 #[test]
-fn every_metric_that_is_asked_for_exists_with_its_labels() {
-    let mut listed = listed();
-    assert!(listed.len() > 50, "docs/reference/metrics.md was not read: {listed:?}");
-    listed.extend(of_the_operator());
-    for (file, least) in [
+fn alerts_and_dashboards_use_documented_metrics_and_labels() {
+    let mut documented = node_metrics();
+    assert!(documented.len() > 50, "docs/reference/metrics.md was not read: {documented:?}");
+    documented.extend(operator_metrics());
+    for (file, min_count) in [
         ("templates/prometheusrule.yaml", 3),
         ("files/alerts.yaml", 15),
         ("files/dashboard.json", 20),
     ] {
-        let asked = named(&text(&charts().join("kvasir-cluster").join(file)));
-        assert!(asked.len() >= least, "{file} names only {} metrics", asked.len());
-        for (name, labels) in asked {
-            let known = listed.get(&name).unwrap_or_else(|| panic!("{file}: no metric {name}"));
+        let referenced =
+            referenced_metrics(&read_text(&charts_dir().join("kvasir-cluster").join(file)));
+        assert!(referenced.len() >= min_count, "{file} names only {} metrics", referenced.len());
+        for (name, labels) in referenced {
+            let known = documented.get(&name).unwrap_or_else(|| panic!("{file}: no metric {name}"));
             for label in labels {
                 let label = label.trim_start_matches(' ');
-                let there = ADDED.contains(&label) || known.contains(label);
-                assert!(there, "{file}: {name} has no label {label}");
+                let exists = SCRAPE_LABELS.contains(&label) || known.contains(label);
+                assert!(exists, "{file}: {name} has no label {label}");
             }
         }
     }

@@ -1,18 +1,19 @@
-//! The cluster document as people, operators and peers send it, and the file that an acceptor keeps. One
-//! that is taken has one canonical form and one hash; judging and placing by it never panics.
+//! Fuzzes the cluster document, as sent by users, operators and peers, and the acceptor's state
+//! file. An accepted document has one canonical form and one hash. Validating it and placing keys
+//! with it never panic.
 
 use std::collections::BTreeMap;
 
-use kvasir_core::admin_api::DocumentPut;
+use kvasir_admin_api::DocumentPut;
 use kvasir_core::consensus::AcceptorState;
 use kvasir_core::id::{ClusterId, NodeId};
 use kvasir_core::ring::{
-    BucketSettings, Document, Member, MemberState, NewCluster, Ring, Sealed, TokenSecret,
-    legal_child,
+    BucketSettings, Document, Member, MemberState, NewCluster, Ring, SealedDocument, TokenSecret,
+    check_child,
 };
-use kvasir_tests::fuzz::{Target, run};
+use kvasir_tests::fuzz::{FuzzTarget, run};
 
-fn first() -> Document {
+fn initial_document() -> Document {
     let member = |number: u8| Member {
         machine: format!("m{number}"),
         rack: String::new(),
@@ -31,10 +32,10 @@ fn first() -> Document {
         replication: BTreeMap::from([(String::from("dc1"), 3)]),
         defaults: BucketSettings::default(),
     };
-    Document::first(new).expect("three machines for three copies").0
+    Document::first(new).expect("three machines for three replicas").0
 }
 
-fn fed(input: &[u8]) -> String {
+fn check_input(input: &[u8]) -> String {
     if let Ok(state) = AcceptorState::decode(input) {
         assert_eq!(AcceptorState::decode(&state.encode()).ok(), Some(state));
         return String::from("a state");
@@ -52,12 +53,15 @@ fn fed(input: &[u8]) -> String {
             return text.chars().filter(|c| c.is_alphabetic()).take(24).collect();
         }
     };
-    let again: Document = serde_json::from_slice(&document.canonical()).expect("its own form");
-    assert_eq!((&again, again.hash()), (&document, document.hash()));
-    let (parent, child) = (Sealed::new(first()), Sealed::new(document.clone()));
-    let judged = legal_child(&parent, &child);
-    let judged = judged.map_or_else(|why| why.code().to_string(), |()| String::from("legal"));
-    let sound = match document.validate() {
+    let decoded: Document =
+        serde_json::from_slice(&document.canonical()).expect("the canonical form parses");
+    assert_eq!((&decoded, decoded.hash()), (&document, document.hash()));
+    let (parent, child) =
+        (SealedDocument::new(initial_document()), SealedDocument::new(document.clone()));
+    let transition = check_child(&parent, &child);
+    let transition =
+        transition.map_or_else(|error| error.code().to_string(), |()| String::from("legal"));
+    let validity = match document.validate() {
         Ok(()) => {
             let ring = Ring::new(child);
             for key in 0..40u8 {
@@ -67,26 +71,27 @@ fn fed(input: &[u8]) -> String {
             }
             String::from("sound")
         }
-        Err(why) => format!("{why:?}").chars().take_while(|c| c.is_alphabetic()).collect(),
+        Err(error) => format!("{error:?}").chars().take_while(|c| c.is_alphabetic()).collect(),
     };
-    format!("{sound} {judged}")
+    format!("{validity} {transition}")
 }
 
 #[test]
-fn documents() {
+fn cluster_document_is_canonical_and_never_panics() {
     let put = |document: &Document| {
         let document = serde_json::to_value(document).expect("JSON");
-        let put = DocumentPut { parent_hash: first().hash().to_string(), document };
+        let put = DocumentPut { parent_hash: initial_document().hash().to_string(), document };
         serde_json::to_vec(&put).expect("JSON")
     };
-    let child = first().child();
-    let mut left = child.clone();
-    left.members.pop_last();
+    let child = initial_document().child();
+    let mut member_removed = child.clone();
+    member_removed.members.pop_last();
     let mut doubled = child.clone();
     doubled.partition_bits += 1;
     let mut heavier = child.clone();
     heavier.members.values_mut().for_each(|member| member.weight = 7);
-    let seeds = [&first(), &child, &left, &doubled, &heavier].map(put).to_vec();
+    let seeds =
+        [&initial_document(), &child, &member_removed, &doubled, &heavier].map(put).to_vec();
     let words: &[&[u8]] = &[
         b"null",
         b"{}",
@@ -99,7 +104,13 @@ fn documents() {
         b"\"dc2\"",
         b"\\u0000",
     ];
-    let target =
-        Target { name: "document", seeds, words, inputs: 5_000, fix_checksums: &|_| (), run: &fed };
+    let target = FuzzTarget {
+        name: "document",
+        seeds,
+        dictionary: words,
+        inputs: 5_000,
+        fix_checksums: &|_| (),
+        run: &check_input,
+    };
     assert!(run(&target).outcomes.len() > 20);
 }

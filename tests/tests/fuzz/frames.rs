@@ -1,36 +1,41 @@
-//! Frames between nodes. However the bytes are cut by the network, the same frames come out and the same
-//! error ends them; what is read can be written and read again.
+//! Fuzzes peer frames. However the stream is split, it yields the same frames and the same final
+//! error. Every decoded frame round-trips.
 
 use bytes::BytesMut;
 use kvasir::peer::frame::{
     Class, Frame, FrameKind, HEADER_BYTES, Header, PREFIX_BYTES, encode, take,
 };
-use kvasir::peer::{Goodbye, Hello, Reply, Request};
+use kvasir::peer::{CloseReason, Hello, Reply, Request};
 use kvasir_core::id::NodeId;
-use kvasir_tests::fuzz::{Target, crc32c, run};
+use kvasir_tests::fuzz::{FuzzTarget, crc32c, run};
 
 fn fix_checksums(input: &mut [u8]) {
-    let mut at = 0;
-    while input.len() >= at + HEADER_BYTES {
-        let claimed =
-            u32::from_be_bytes([input[at + 4], input[at + 5], input[at + 6], input[at + 7]]);
-        let rest = input.len() - at - PREFIX_BYTES;
+    let mut offset = 0;
+    while input.len() >= offset + HEADER_BYTES {
+        let claimed = u32::from_be_bytes([
+            input[offset + 4],
+            input[offset + 5],
+            input[offset + 6],
+            input[offset + 7],
+        ]);
+        let rest = input.len() - offset - PREFIX_BYTES;
         let length = match claimed as usize {
-            fits @ 48.. if fits <= rest => fits,
+            valid @ 48.. if valid <= rest => valid,
             _ => rest,
         };
-        input[at..at + 4].copy_from_slice(b"KVF1");
-        input[at + 4..at + 8].copy_from_slice(&(length as u32).to_be_bytes());
-        let sum = crc32c::of(&input[at + PREFIX_BYTES..at + PREFIX_BYTES + length]);
-        input[at + 8..at + 12].copy_from_slice(&sum.to_be_bytes());
-        at += PREFIX_BYTES + length;
+        input[offset..offset + 4].copy_from_slice(b"KVF1");
+        input[offset + 4..offset + 8].copy_from_slice(&(length as u32).to_be_bytes());
+        let checksum =
+            crc32c::checksum(&input[offset + PREFIX_BYTES..offset + PREFIX_BYTES + length]);
+        input[offset + 8..offset + 12].copy_from_slice(&checksum.to_be_bytes());
+        offset += PREFIX_BYTES + length;
     }
 }
 
-fn all(input: &[u8], piece: usize) -> (Vec<Frame>, String) {
+fn decode_all(input: &[u8], chunk_size: usize) -> (Vec<Frame>, String) {
     let (mut buffer, mut frames) = (BytesMut::new(), Vec::new());
-    for part in input.chunks(piece) {
-        buffer.extend_from_slice(part);
+    for chunk in input.chunks(chunk_size) {
+        buffer.extend_from_slice(chunk);
         loop {
             match take(&mut buffer) {
                 Ok(Some(frame)) => frames.push(frame),
@@ -42,18 +47,21 @@ fn all(input: &[u8], piece: usize) -> (Vec<Frame>, String) {
     (frames, String::from("more"))
 }
 
-fn read(frame: &Frame) -> String {
-    let again = encode(&frame.header, &frame.body).expect("what was read can be written");
-    let taken = take(&mut BytesMut::from(&again[..]));
-    assert_eq!(taken, Ok(Some(frame.clone())));
+fn check_frame(frame: &Frame) -> String {
+    let encoded = encode(&frame.header, &frame.body).expect("a decoded frame can be encoded");
+    let decoded = take(&mut BytesMut::from(&encoded[..]));
+    assert_eq!(decoded, Ok(Some(frame.clone())));
     match frame.header.kind {
-        FrameKind::Hello | FrameKind::Goodbye => match Hello::parse(frame) {
+        FrameKind::Hello | FrameKind::Close => match Hello::parse(frame) {
             Ok(hello) => {
-                let again = take(&mut BytesMut::from(&hello.frame(hello.class)[..]));
-                assert_eq!(Hello::parse(&again.expect("a frame").expect("a whole one")), Ok(hello));
+                let encoded = take(&mut BytesMut::from(&hello.frame(hello.class)[..]));
+                assert_eq!(
+                    Hello::parse(&encoded.expect("a frame").expect("a whole one")),
+                    Ok(hello)
+                );
                 String::from("hello")
             }
-            Err(goodbye) => goodbye.code().to_string(),
+            Err(close_reason) => close_reason.code().to_string(),
         },
         FrameKind::Request | FrameKind::Notice => match Request::decode(&frame.body) {
             Ok(request) => {
@@ -72,17 +80,21 @@ fn read(frame: &Frame) -> String {
     }
 }
 
-fn fed(input: &[u8]) -> String {
-    let (frames, end) = all(input, usize::MAX);
-    for piece in [1, 7, 61] {
-        assert_eq!(all(input, piece), (frames.clone(), end.clone()), "in pieces of {piece}");
+fn check_input(input: &[u8]) -> String {
+    let (frames, end) = decode_all(input, usize::MAX);
+    for chunk_size in [1, 7, 61] {
+        assert_eq!(
+            decode_all(input, chunk_size),
+            (frames.clone(), end.clone()),
+            "in chunks of {chunk_size}"
+        );
     }
-    let told: Vec<String> = frames.iter().take(3).map(read).collect();
-    format!("{} {end}", told.join(" "))
+    let outcomes: Vec<String> = frames.iter().take(3).map(check_frame).collect();
+    format!("{} {end}", outcomes.join(" "))
 }
 
 #[test]
-fn frames_in_any_pieces() {
+fn frames_decode_identically_for_any_chunking() {
     let header =
         |kind| Header { request_id: 7, deadline_left_ms: 900, ..Header::plain(kind, Class::Data) };
     let request = Request::FetchDocument { have_epoch: 3 }.encode();
@@ -93,7 +105,7 @@ fn frames_in_any_pieces() {
         delta: bytes::Bytes::from_static(b"delta"),
         durability: kvasir_core::ring::Durability::Group,
     };
-    let batch = Request::Batch(vec![kvasir::peer::Item {
+    let batch = Request::Batch(vec![kvasir::peer::BatchItem {
         key: kvasir_storage::TableKey::new(1, b"bucket", b"key"),
         route: kvasir::peer::Route {
             partition: kvasir_core::ring::Partition { k: 1, index: 0 },
@@ -105,18 +117,18 @@ fn frames_in_any_pieces() {
     let seeds = vec![
         encode(&header(FrameKind::Request), &batch.encode()).unwrap().to_vec(),
         hello.to_vec(),
-        Goodbye::Busy.frame(Class::Data).to_vec(),
+        CloseReason::Busy.frame(Class::Data).to_vec(),
         encode(&header(FrameKind::Request), &request).unwrap().to_vec(),
         encode(&header(FrameKind::Request), &apply.encode()).unwrap().to_vec(),
         [hello, encode(&header(FrameKind::Reply), &Reply::Applied.encode()).unwrap()].concat(),
     ];
-    let target = Target {
+    let target = FuzzTarget {
         name: "frames",
         seeds,
-        words: &[b"KVF1"],
+        dictionary: &[b"KVF1"],
         inputs: 12_000,
         fix_checksums: &fix_checksums,
-        run: &fed,
+        run: &check_input,
     };
     assert!(run(&target).outcomes.len() > 25);
 }

@@ -1,37 +1,41 @@
-//! Cursors of lists and bodies of batches. A cursor that is taken is one that was issued for the list; a
-//! batch is items that can each be used or refused.
+//! Fuzzes list cursors and batch bodies. Only cursors issued for the same listing are accepted.
+//! Each batch item is either valid or rejected.
 
 use std::sync::LazyLock;
 use std::time::Duration;
 
 use kvasir::coordinator::KeyRequest;
-use kvasir::edge::http::batch::{Terms, items};
+use kvasir::edge::http::batch::{BatchOptions, items};
 use kvasir::edge::http::limits::HttpLimits;
 use kvasir::edge::http::query::Query;
 use kvasir_core::id::ClusterId;
 use kvasir_core::limits::{BUCKET_MAX_BYTES, KEY_MAX_BYTES};
-use kvasir_core::list::{Cursor, Place};
+use kvasir_core::list::{CursorCodec, ListPosition};
 use kvasir_core::version::TokenKey;
-use kvasir_tests::fuzz::{Target, run};
+use kvasir_tests::fuzz::{FuzzTarget, run};
 use tokio::time::Instant;
 
 static SECRET: LazyLock<TokenKey> = LazyLock::new(|| TokenKey::new([9; 32]));
 
-fn list(bucket: &'static [u8], prefix: &'static [u8]) -> Cursor<'static> {
-    Cursor { key: &SECRET, cluster: ClusterId::from_bytes([7; 16]), bucket, prefix }
+fn cursor_for(bucket: &'static [u8], prefix: &'static [u8]) -> CursorCodec<'static> {
+    CursorCodec { key: &SECRET, cluster: ClusterId::from_bytes([7; 16]), bucket, prefix }
 }
 
-fn issued() -> Vec<String> {
-    let places = [Place::START, Place::of(5, b"cart/42").after(), Place::at_hash(u64::MAX)];
-    places.iter().map(|place| list(b"b", b"cart/").encode(place)).collect()
+fn issued_cursors() -> Vec<String> {
+    let positions = [
+        ListPosition::START,
+        ListPosition::new(5, b"cart/42").after(),
+        ListPosition::at_hash(u64::MAX),
+    ];
+    positions.iter().map(|position| cursor_for(b"b", b"cart/").encode(position)).collect()
 }
 
-fn taken(input: &[u8]) -> String {
+fn check_cursor(input: &[u8]) -> String {
     let Ok(text) = std::str::from_utf8(input) else { return String::from("no text") };
-    match list(b"b", b"cart/").decode(text) {
-        Ok(place) => {
-            let again = list(b"b", b"cart/").encode(&place);
-            assert!(again == text && issued().contains(&again), "forged: {text}");
+    match cursor_for(b"b", b"cart/").decode(text) {
+        Ok(position) => {
+            let encoded = cursor_for(b"b", b"cart/").encode(&position);
+            assert!(encoded == text && issued_cursors().contains(&encoded), "forged: {text}");
             String::from("taken")
         }
         Err(error) => format!("{error:?}").chars().take(9).collect(),
@@ -39,34 +43,36 @@ fn taken(input: &[u8]) -> String {
 }
 
 #[test]
-fn cursors() {
-    let mut seeds: Vec<Vec<u8>> = issued().into_iter().map(String::into_bytes).collect();
-    seeds.push(list(b"c", b"cart/").encode(&Place::of(1, b"k")).into_bytes());
-    let elsewhere = Cursor { cluster: ClusterId::from_bytes([8; 16]), ..list(b"b", b"cart/") };
-    seeds.push(elsewhere.encode(&Place::of(1, b"k")).into_bytes());
+fn cursor_decoding_accepts_only_issued_cursors() {
+    let mut seeds: Vec<Vec<u8>> = issued_cursors().into_iter().map(String::into_bytes).collect();
+    seeds.push(cursor_for(b"c", b"cart/").encode(&ListPosition::new(1, b"k")).into_bytes());
+    let other_cluster =
+        CursorCodec { cluster: ClusterId::from_bytes([8; 16]), ..cursor_for(b"b", b"cart/") };
+    seeds.push(other_cluster.encode(&ListPosition::new(1, b"k")).into_bytes());
     let words: &[&[u8]] = &[b"=", b"-_", b"AAAA"];
-    let target = Target {
+    let target = FuzzTarget {
         name: "cursor",
         seeds,
-        words,
+        dictionary: words,
         inputs: 20_000,
         fix_checksums: &|_| (),
-        run: &taken,
+        run: &check_cursor,
     };
     assert!(run(&target).outcomes.len() >= 6);
 }
 
-fn batch(input: &[u8]) -> String {
+fn check_batch(input: &[u8]) -> String {
     let (form, items) = match items(input) {
         Ok(items) => items,
         Err(problem) => return problem.code().name().to_string(),
     };
     let deadline = Instant::now() + Duration::from_secs(5);
     let limits = HttpLimits { value_max_bytes: 64, ..HttpLimits::default() };
-    let terms = Terms { query: Query::default(), limits, deadline, repeats: false, restore: None };
+    let options =
+        BatchOptions { query: Query::default(), limits, deadline, is_retry: false, restore: None };
     let mut outcome = format!("{form:?}");
     for item in items.into_iter().take(2) {
-        outcome += match item.read(&terms) {
+        outcome += match item.parse(&options) {
             Ok(item) => {
                 let (bucket, key) = match &item {
                     KeyRequest::Update(_) => unreachable!("no item of a batch has steps"),
@@ -85,7 +91,7 @@ fn batch(input: &[u8]) -> String {
 }
 
 #[test]
-fn batches() {
+fn batch_items_are_valid_or_rejected() {
     let seeds = [
         &br#"[{"op":"get","bucket":"b","key":"k"},{"op":"delete","bucket":"b","key_b64":"AP8="}]"#[..],
         br#"{"op":"put","bucket":"b","key":"k","value":"v","ttl":"60s","content_type":"a/b"}"#,
@@ -112,7 +118,13 @@ fn batches() {
         b"\"\"",
     ];
     let seeds = seeds.iter().map(|seed| seed.to_vec()).collect();
-    let target =
-        Target { name: "batch", seeds, words, inputs: 20_000, fix_checksums: &|_| (), run: &batch };
+    let target = FuzzTarget {
+        name: "batch",
+        seeds,
+        dictionary: words,
+        inputs: 20_000,
+        fix_checksums: &|_| (),
+        run: &check_batch,
+    };
     assert!(run(&target).outcomes.len() >= 6);
 }

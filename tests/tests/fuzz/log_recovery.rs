@@ -1,6 +1,7 @@
-//! The commit log that an open finds. It opens or refuses by name; what it serves is what a reader written
-//! from `docs/internals/storage-format.md` alone finds in the segment; a second open finds the same; and what refuses as
-//! damaged can be salvaged.
+//! Fuzzes commit log recovery. Opening a store either succeeds or fails with a specific error. The
+//! recovered data must match a reference reader written from `docs/internals/storage-format.md`
+//! alone, a second open must find the same data, and a store rejected as damaged must be
+//! salvageable.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -11,58 +12,64 @@ use kvasir_storage::{
     Change, Disk, Durability, Manual, MemoryDisk, NoObserver, OpenError, Store, StoreOptions,
     TableKey, salvage,
 };
-use kvasir_tests::fuzz::{Target, crc32c, run};
+use kvasir_tests::fuzz::{FuzzTarget, crc32c, run};
 
 const DIR: &str = "/volume/db";
-/// Bytes of the frame of a head, and with the head.
-const FRAME: usize = 28;
-const START: usize = 36;
-/// A record before its body.
-const HEAD: usize = 21;
+/// The size of the segment header up to and including its checksum.
+const HEADER_FRAME_BYTES: usize = 28;
+const SEGMENT_HEADER_BYTES: usize = 36;
+const RECORD_HEADER_BYTES: usize = 21;
 
 type Map = BTreeMap<Vec<u8>, Vec<u8>>;
 
-fn segment() -> PathBuf {
+fn segment_path() -> PathBuf {
     Path::new(DIR).join("log/0000000000000001.log")
 }
 
-fn placed(bytes: &[u8], offset: usize) -> u32 {
-    crc32c::of(&[bytes, &1u64.to_le_bytes(), &(offset as u64).to_le_bytes()].concat())
+fn record_checksum(bytes: &[u8], offset: usize) -> u32 {
+    crc32c::checksum(&[bytes, &1u64.to_le_bytes(), &(offset as u64).to_le_bytes()].concat())
 }
 
-fn u32_at(bytes: &[u8], at: usize) -> usize {
-    u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]) as usize
+fn u32_at(bytes: &[u8], pos: usize) -> usize {
+    u32::from_le_bytes([bytes[pos], bytes[pos + 1], bytes[pos + 2], bytes[pos + 3]]) as usize
 }
 
 fn fix_checksums(input: &mut [u8]) {
-    if input.len() < START {
+    if input.len() < SEGMENT_HEADER_BYTES {
         return;
     }
-    let head =
-        crc32c::of(&[&input[..24], &input[FRAME..START], &1u64.to_le_bytes(), &[0; 8]].concat());
+    let head = crc32c::checksum(
+        &[
+            &input[..24],
+            &input[HEADER_FRAME_BYTES..SEGMENT_HEADER_BYTES],
+            &1u64.to_le_bytes(),
+            &[0; 8],
+        ]
+        .concat(),
+    );
     input[24..28].copy_from_slice(&head.to_le_bytes());
-    let mut at = START;
-    while at + HEAD <= input.len() {
-        let room = input.len() - at - HEAD;
-        let body = u32_at(input, at + 4).min(room);
-        input[at + 4..at + 8].copy_from_slice(&(body as u32).to_le_bytes());
-        let sum = placed(&input[at + 4..at + HEAD + body], at);
-        input[at..at + 4].copy_from_slice(&sum.to_le_bytes());
-        at += HEAD + body;
+    let mut pos = SEGMENT_HEADER_BYTES;
+    while pos + RECORD_HEADER_BYTES <= input.len() {
+        let available = input.len() - pos - RECORD_HEADER_BYTES;
+        let body = u32_at(input, pos + 4).min(available);
+        input[pos + 4..pos + 8].copy_from_slice(&(body as u32).to_le_bytes());
+        let sum = record_checksum(&input[pos + 4..pos + RECORD_HEADER_BYTES + body], pos);
+        input[pos..pos + 4].copy_from_slice(&sum.to_le_bytes());
+        pos += RECORD_HEADER_BYTES + body;
     }
 }
 
-/// What the records of a segment come to, read by the page and not by the engine.
-fn by_the_page(input: &[u8]) -> Map {
-    let (mut map, mut at) = (Map::new(), START);
+/// Replays a segment according to the format documentation, independently of the engine.
+fn reference_replay(input: &[u8]) -> Map {
+    let (mut map, mut pos) = (Map::new(), SEGMENT_HEADER_BYTES);
     let is_key = |key: &[u8]| key.len() >= 9 && key.len() >= 9 + usize::from(key[8]);
-    while input.len() >= at + HEAD + 2 {
-        let (length, kind) = (u32_at(input, at + 4), input[at + 8]);
-        let Some(record) = input.get(at..at + HEAD + length) else { break };
-        if length < 2 || placed(&record[4..], at) as usize != u32_at(record, 0) {
+    while input.len() >= pos + RECORD_HEADER_BYTES + 2 {
+        let (length, kind) = (u32_at(input, pos + 4), input[pos + 8]);
+        let Some(record) = input.get(pos..pos + RECORD_HEADER_BYTES + length) else { break };
+        if length < 2 || record_checksum(&record[4..], pos) as usize != u32_at(record, 0) {
             break;
         }
-        let body = &record[HEAD..];
+        let body = &record[RECORD_HEADER_BYTES..];
         let key_length = usize::from(u16::from_le_bytes([body[0], body[1]]));
         let Some(key) = body.get(2..2 + key_length).filter(|key| is_key(key)) else { break };
         let rest = &body[2 + key_length..];
@@ -75,7 +82,7 @@ fn by_the_page(input: &[u8]) -> Map {
             }
             _ => break,
         }
-        at += HEAD + length;
+        pos += RECORD_HEADER_BYTES + length;
     }
     map
 }
@@ -85,16 +92,17 @@ fn options() -> StoreOptions {
 }
 
 fn open(disk: &MemoryDisk) -> Result<(Arc<Store>, Arc<Manual>), OpenError> {
-    let work = Manual::new();
-    let store = Store::open(options(), Arc::new(disk.clone()), work.clone(), Arc::new(NoObserver))?;
-    Ok((store, work))
+    let maintenance = Manual::new();
+    let store =
+        Store::open(options(), Arc::new(disk.clone()), maintenance.clone(), Arc::new(NoObserver))?;
+    Ok((store, maintenance))
 }
 
-fn scan(store: &Store, work: &Manual) -> Result<Map, kvasir_storage::ReadError> {
+fn scan(store: &Store, maintenance: &Manual) -> Result<Map, kvasir_storage::ReadError> {
     let (snapshot, mut from, mut map) = (store.snapshot(), Some(TableKey::first_of(0)), Map::new());
     while let Some(start) = from {
         let chunk = store.scan(&snapshot, &start, None, 100, 1 << 20);
-        while work.run_all() > 0 {}
+        while maintenance.run_all() > 0 {}
         let chunk = chunk.wait()?;
         map.extend(
             chunk.entries.iter().map(|(key, value)| (key.as_bytes().to_vec(), value.to_vec())),
@@ -104,27 +112,26 @@ fn scan(store: &Store, work: &Manual) -> Result<Map, kvasir_storage::ReadError> 
     Ok(map)
 }
 
-fn end((store, work): (Arc<Store>, Arc<Manual>)) {
+fn close((store, maintenance): (Arc<Store>, Arc<Manual>)) {
     let closed = store.close();
-    while work.run_all() > 0 {}
-    closed.wait().expect("a sound store closes");
+    while maintenance.run_all() > 0 {}
+    closed.wait().expect("an intact store closes");
 }
 
-/// A store that was made and never written to.
-fn blank() -> MemoryDisk {
-    static MADE: LazyLock<MemoryDisk> = LazyLock::new(|| {
+fn empty_store_disk() -> MemoryDisk {
+    static TEMPLATE: LazyLock<MemoryDisk> = LazyLock::new(|| {
         let disk = MemoryDisk::new();
-        end(open(&disk).expect("a new store"));
+        close(open(&disk).expect("a new store"));
         disk
     });
-    let disk = MADE.image(Crash::KeepAll, 0);
+    let disk = TEMPLATE.image(Crash::KeepAll, 0);
     disk.set_warm_page_cache(true);
     disk
 }
 
-fn written() -> Vec<u8> {
-    let disk = blank();
-    let (store, work) = open(&disk).expect("a sound store");
+fn sample_segment() -> Vec<u8> {
+    let disk = empty_store_disk();
+    let (store, maintenance) = open(&disk).expect("an intact store");
     for step in 0..12u64 {
         let key = TableKey::new((step % 7) << 60, b"b", &[step as u8 % 5]);
         let put = Change::Put(vec![step as u8; step as usize * 3].into());
@@ -135,34 +142,36 @@ fn written() -> Vec<u8> {
     }
     let (from, to) = (TableKey::first_of(2 << 60), TableKey::first_of(4 << 60));
     store.drop_range(&from, Some(&to), Durability::Group).wait().expect("dropped");
-    work.drop_all();
-    let bytes = disk.content(&segment()).expect("a segment");
+    maintenance.drop_all();
+    let bytes = disk.content(&segment_path()).expect("a segment");
     let length = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
     bytes[..length].to_vec()
 }
 
-fn fed(input: &[u8]) -> String {
-    let disk = blank();
-    disk.plant(&segment(), input);
+fn check_input(input: &[u8]) -> String {
+    let disk = empty_store_disk();
+    disk.plant(&segment_path(), input);
     match open(&disk) {
-        Ok((store, work)) => {
-            let (found, records) =
-                (scan(&store, &work).expect("nothing is lost"), store.recovery().replayed_records);
-            assert_eq!(found, by_the_page(input));
-            work.drop_all();
+        Ok((store, maintenance)) => {
+            let (found, records) = (
+                scan(&store, &maintenance).expect("nothing is lost"),
+                store.recovery().replayed_records,
+            );
+            assert_eq!(found, reference_replay(input));
+            maintenance.drop_all();
             drop(store);
-            let again = open(&disk).expect("what opened opens again");
-            assert_eq!(scan(&again.0, &again.1).as_ref(), Ok(&found));
-            end(again);
-            let last = open(&disk).expect("what was closed opens");
+            let reopened = open(&disk).expect("the store reopens");
+            assert_eq!(scan(&reopened.0, &reopened.1).as_ref(), Ok(&found));
+            close(reopened);
+            let last = open(&disk).expect("the store opens after a clean close");
             assert_eq!(scan(&last.0, &last.1), Ok(found));
             format!("{} records", records.min(9))
         }
         Err(OpenError::Damaged(damage)) => {
-            assert!(disk.open_read(&segment()).is_ok(), "a refusal takes nothing away");
-            salvage(Path::new(DIR), Arc::new(disk.clone()), false).expect("a way out");
-            let (store, work) = open(&disk).expect("what was salvaged opens");
-            let lost = scan(&store, &work).is_err();
+            assert!(disk.open_read(&segment_path()).is_ok(), "a failed open keeps the segment");
+            salvage(Path::new(DIR), Arc::new(disk.clone()), false).expect("salvage succeeds");
+            let (store, maintenance) = open(&disk).expect("the salvaged store opens");
+            let lost = scan(&store, &maintenance).is_err();
             assert_eq!(lost, !store.lost_ranges().is_empty());
             format!(
                 "{} {lost}",
@@ -175,17 +184,22 @@ fn fed(input: &[u8]) -> String {
 }
 
 #[test]
-fn segments() {
-    let whole = written();
-    let seeds = vec![whole[..START].to_vec(), whole[..whole.len() / 2].to_vec(), whole, Vec::new()];
+fn log_recovery_matches_the_documented_format() {
+    let complete = sample_segment();
+    let seeds = vec![
+        complete[..SEGMENT_HEADER_BYTES].to_vec(),
+        complete[..complete.len() / 2].to_vec(),
+        complete,
+        Vec::new(),
+    ];
     let words: &[&[u8]] = &[b"KVLOG\0\0\n", &[0; 40], &[1, 0, 0, 0, 0], &[3, 0, 0, 0, 0]];
-    let target = Target {
+    let target = FuzzTarget {
         name: "log_recovery",
         seeds,
-        words,
+        dictionary: words,
         inputs: 800,
         fix_checksums: &fix_checksums,
-        run: &fed,
+        run: &check_input,
     };
     assert!(run(&target).outcomes.len() > 8);
 }

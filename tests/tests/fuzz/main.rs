@@ -1,6 +1,6 @@
-//! Every reader of bytes that come from outside, fed what nobody meant: frames of peers, tokens, requests
-//! over HTTP, commands of Redis clients, cursors and batches, configuration, the cluster document, and the
-//! commit log that a crash left.
+//! Fuzzes every parser of external input: peer frames, context tokens, HTTP requests, Redis
+//! commands, cursors, batches, configuration, the cluster document, and the commit log after a
+//! crash.
 
 mod config;
 mod document;

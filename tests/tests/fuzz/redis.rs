@@ -1,52 +1,63 @@
-//! The commands of Redis clients. Whatever is sent, the same commands and the same fault are read however the bytes are
-//! cut, and what a client only claims to send takes no memory.
+//! Fuzzes the Redis protocol reader. However the stream is split, it yields the same commands and
+//! the same error. A length that a client only declares must not allocate memory.
 
 use bytes::{Bytes, BytesMut};
-use kvasir::edge::redis::codec::{READ_BYTES, Reader};
-use kvasir_tests::fuzz::{INPUT_MAX_BYTES, Target, run};
+use kvasir::edge::redis::codec::{CommandReader, READ_BYTES};
+use kvasir_tests::fuzz::{FuzzTarget, INPUT_MAX_BYTES, run};
 
-/// The longest command that is read: one that inputs reach, and one of which they can only claim to be.
-const MOST: [usize; 2] = [1_000, 1 << 20];
+/// Command size limits. Fuzz inputs can exceed the first with actual bytes, but the second only
+/// with a declared length.
+const COMMAND_SIZE_LIMITS: [usize; 2] = [1_000, 1 << 20];
 
-/// The commands of a stream that comes in pieces, and why it ended.
-fn read(input: &[u8], piece: usize, most: usize) -> (Vec<Vec<Bytes>>, Option<String>) {
-    let (mut reader, mut buffer, mut commands) = (Reader::new(most), BytesMut::new(), vec![]);
-    for part in input.chunks(piece) {
-        buffer.extend_from_slice(part);
+/// Feeds `input` to a reader in chunks. Returns the commands and the error that ended the stream,
+/// if any.
+fn read_commands(
+    input: &[u8],
+    chunk_size: usize,
+    max_bytes: usize,
+) -> (Vec<Vec<Bytes>>, Option<String>) {
+    let (mut reader, mut buffer, mut parsed) =
+        (CommandReader::new(max_bytes), BytesMut::new(), vec![]);
+    for chunk in input.chunks(chunk_size) {
+        buffer.extend_from_slice(chunk);
         loop {
-            match reader.take(&mut buffer) {
+            match reader.next_command(&mut buffer) {
                 Ok(Some(command)) => {
                     let bytes: usize = command.iter().map(Bytes::len).sum();
                     assert!(bytes <= input.len(), "{bytes} bytes out of {}", input.len());
-                    commands.push(command);
+                    parsed.push(command);
                 }
                 Ok(None) => break,
-                Err(fault) => return (commands, Some(fault.to_string())),
+                Err(error) => return (parsed, Some(error.to_string())),
             }
         }
-        assert!(reader.claimed() <= most, "more was claimed than a command may have");
-        let room = buffer.capacity();
-        assert!(room <= 2 * (INPUT_MAX_BYTES + READ_BYTES), "{room} bytes of room");
+        assert!(reader.declared_bytes() <= max_bytes, "more was claimed than a command may have");
+        let capacity = buffer.capacity();
+        assert!(capacity <= 2 * (INPUT_MAX_BYTES + READ_BYTES), "{capacity} bytes of capacity");
     }
-    (commands, None)
+    (parsed, None)
 }
 
-fn fed(input: &[u8]) -> String {
-    let [(commands, fault), _] = MOST.map(|most| {
-        let whole = read(input, usize::MAX, most);
-        for piece in [1, 3, 1 + input.len() / 9] {
-            assert_eq!(read(input, piece, most), whole, "in pieces of {piece} bytes");
+fn check_input(input: &[u8]) -> String {
+    let [(parsed, error), _] = COMMAND_SIZE_LIMITS.map(|max_bytes| {
+        let unsplit = read_commands(input, usize::MAX, max_bytes);
+        for chunk_size in [1, 3, 1 + input.len() / 9] {
+            assert_eq!(
+                read_commands(input, chunk_size, max_bytes),
+                unsplit,
+                "in chunks of {chunk_size} bytes"
+            );
         }
-        whole
+        unsplit
     });
-    let too_long = commands.iter().filter(|command| command.is_empty()).count();
-    let fault = fault.unwrap_or_default();
-    let why = fault.split("got").next().unwrap_or_default();
-    format!("{} {} {why}", commands.len().min(4), too_long.min(1))
+    let too_long = parsed.iter().filter(|command| command.is_empty()).count();
+    let error = error.unwrap_or_default();
+    let reason = error.split("got").next().unwrap_or_default();
+    format!("{} {} {reason}", parsed.len().min(4), too_long.min(1))
 }
 
 #[test]
-fn commands() {
+fn redis_commands_parse_identically_for_any_chunking() {
     let long = format!("*2\r\n$3\r\nGET\r\n$1200\r\n{}\r\nPING\r\n", "x".repeat(1_200));
     let seeds = [
         &b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$5\r\nvalue\r\n*2\r\n$3\r\nGET\r\n$1\r\na\r\n"[..],
@@ -79,7 +90,13 @@ fn commands() {
         b"\xff",
     ];
     let seeds = seeds.iter().map(|seed| seed.to_vec()).collect();
-    let target =
-        Target { name: "redis", seeds, words, inputs: 20_000, fix_checksums: &|_| (), run: &fed };
+    let target = FuzzTarget {
+        name: "redis",
+        seeds,
+        dictionary: words,
+        inputs: 20_000,
+        fix_checksums: &|_| (),
+        run: &check_input,
+    };
     assert!(run(&target).outcomes.len() >= 20);
 }

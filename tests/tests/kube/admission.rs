@@ -1,11 +1,11 @@
-//! What the API server refuses by itself: specs that cannot work and changes that cannot be made, each with a
-//! message that says what to do. The generated definition is judged by a real API server; no operator runs.
+//! Checks that the API server itself rejects invalid specs and impossible changes, with a message
+//! that explains the fix. Tests the generated CRD on a real API server, without an operator.
 
-use kvasir_tests::kube::{Kvc, Scenario, command, kubectl, top, until};
+use kvasir_tests::kube::{Kvc, Scenario, command, kubectl, repo_root, wait_until};
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// A spec that must be refused, and a word that the refusal must hold.
+/// Returns invalid specs as `(description, manifest, text expected in the error)`.
 fn bad_specs() -> Vec<(&'static str, Value, &'static str)> {
     let with = |key: &str, value: Value| {
         let mut manifest = Kvc::manifest("bad");
@@ -61,16 +61,20 @@ fn bad_specs() -> Vec<(&'static str, Value, &'static str)> {
     ]
 }
 
-fn bad_specs_are_refused(scenario: &Scenario) {
-    for (what, manifest, word) in bad_specs() {
-        let said = scenario.try_apply(&manifest.to_string());
-        assert!(!said.ok, "{what} was taken: {}", said.out);
-        assert!(said.err.contains(word), "{what}: the refusal does not say `{word}`: {}", said.err);
+fn check_invalid_specs(scenario: &Scenario) {
+    for (case, manifest, expected) in bad_specs() {
+        let output = scenario.try_apply(&manifest.to_string());
+        assert!(!output.ok, "{case} was accepted: {}", output.out);
+        assert!(
+            output.err.contains(expected),
+            "{case}: the error does not contain `{expected}`: {}",
+            output.err
+        );
     }
 }
 
-fn bad_changes_are_refused(kvc: &Kvc<'_>) {
-    for (what, spec, word) in [
+fn check_invalid_changes(kvc: &Kvc<'_>) {
+    for (case, spec, expected) in [
         ("shrinking storage", json!({"storage": {"size": "512Mi"}}), "shrink"),
         ("another clusterName", json!({"clusterName": "other"}), "clusterName cannot change"),
         (
@@ -84,34 +88,38 @@ fn bad_changes_are_refused(kvc: &Kvc<'_>) {
             "replace it with a rack of a different name",
         ),
     ] {
-        let said = kvc.patch(&spec);
-        assert!(!said.ok, "{what} was taken");
-        assert!(said.err.contains(word), "{what}: the refusal does not say `{word}`: {}", said.err);
+        let output = kvc.patch(&spec);
+        assert!(!output.ok, "{case} was accepted");
+        assert!(
+            output.err.contains(expected),
+            "{case}: the error does not contain `{expected}`: {}",
+            output.err
+        );
     }
 }
 
-fn access_is_removed_only_on_request(kvc: &Kvc<'_>) {
+fn check_access_removal(kvc: &Kvc<'_>) {
     kvc.change(&json!({"access": {}}));
-    let said = kvc.patch(&json!({"access": null}));
-    assert!(!said.ok && said.err.contains("unauthenticated: true"), "{said:?}");
+    let output = kvc.patch(&json!({"access": null}));
+    assert!(!output.ok && output.err.contains("unauthenticated: true"), "{output:?}");
     kvc.change(&json!({"access": null, "unauthenticated": true}));
 }
 
-fn helm_waits_for_a_cluster_without_an_operator(scenario: &Scenario) {
-    let chart = top().join("charts/kvasir-cluster");
+fn check_helm_waits_for_readiness(scenario: &Scenario) {
+    let chart = repo_root().join("charts/kvasir-cluster");
     let chart = chart.to_str().expect("a path in UTF-8");
-    let said = command(
+    let output = command(
         "helm",
         &["install", "alone", chart, "-n", &scenario.namespace, "--wait", "--timeout=4s"],
         "",
     );
-    assert!(!said.ok && said.err.contains("not ready"), "{said:?}");
+    assert!(!output.ok && output.err.contains("not ready"), "{output:?}");
 }
 
 #[test]
 #[ignore = "needs a Kubernetes: tests/run kube"]
-fn bad_resources_are_refused_with_a_word_of_advice() {
-    let crds = top().join("crds");
+fn admission_rejects_invalid_resources_with_advice() {
+    let crds = repo_root().join("crds");
     kubectl(&[
         "apply",
         "--server-side",
@@ -120,17 +128,17 @@ fn bad_resources_are_refused_with_a_word_of_advice() {
         crds.to_str().expect("a path in UTF-8"),
     ]);
     let scenario = Scenario::new("kvasir-admission");
-    until("the definition is in force", Duration::from_secs(60), || {
-        let said = scenario.try_kubectl(&["get", "kvc"]);
-        if said.ok { Ok(()) } else { Err(said.err) }
+    wait_until("the CRD is established", Duration::from_secs(60), || {
+        let output = scenario.try_kubectl(&["get", "kvc"]);
+        if output.ok { Ok(()) } else { Err(output.err) }
     });
-    bad_specs_are_refused(&scenario);
+    check_invalid_specs(&scenario);
     let kvc = Kvc::apply(&scenario, &Kvc::manifest("good"));
-    bad_changes_are_refused(&kvc);
-    access_is_removed_only_on_request(&kvc);
-    helm_waits_for_a_cluster_without_an_operator(&scenario);
+    check_invalid_changes(&kvc);
+    check_access_removal(&kvc);
+    check_helm_waits_for_readiness(&scenario);
     kvc.change(&json!({"storage": {"size": "2Gi"}}));
-    // Racks come and go, and levels have names.
+    // Racks can be added and removed, and quorums can be named consistency levels.
     kvc.change(&json!({"topology": {"racks": [{"name": "r1"}, {"name": "r2"}]}}));
     kvc.change(&json!({"topology": {"racks": [{"name": "r3", "zone": "z"}]}}));
     let mut named = Kvc::manifest("named");
@@ -142,7 +150,7 @@ fn bad_resources_are_refused_with_a_word_of_advice() {
     assert_eq!(kvc.object()["spec"]["nodes"], 4);
     let refused = scenario.try_kubectl(&["scale", "kvc/good", "--replicas=1"]);
     assert!(!refused.ok && refused.err.contains("nodes must be at least"), "{refused:?}");
-    // Defaults are shown, so that a later version cannot change them unseen.
+    // Defaults are stored in the object, so that a later version cannot change them silently.
     let spec = &kvc.object()["spec"];
     assert_eq!(
         spec["replication"]["factors"],

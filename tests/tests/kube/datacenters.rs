@@ -1,20 +1,22 @@
-//! Two data centers on a real Kubernetes, three copies in each: one is killed under a judged load and comes back.
-//! The other one does not fail a request meanwhile; what asks for both is refused and says which one is short.
+//! Two data centers with three replicas each. One is killed under load and later returns. The other
+//! must not fail any local request meanwhile. Requests that need both are rejected with the name of
+//! the unavailable data center.
 //!
-//! Both lie on the same three workers, so that each has its copies on three machines. The dead one stays away
-//! because its StatefulSet has no pods while the operator is paused.
+//! Both share the same three Kubernetes nodes, so that each has its replicas on three machines. The
+//! killed one stays down because its StatefulSet is scaled to zero while the operator is paused.
 
 use std::time::{Duration, Instant};
 
 use kvasir_tests::kube::{
-    Documents, Forward, Kvc, LoadPod, Scenario, install_operator, replicas_agree,
-    uninstall_operator, until,
+    DocumentWatcher, Kvc, LoadPod, PortForward, Scenario, install_operator, replicas_agree,
+    uninstall_operator, wait_until,
 };
 use serde_json::{Value, json};
 
-/// Longest wait for a whole cluster to be well again.
-const WELL: Duration = Duration::from_secs(240);
-/// Keys of the load.
+use crate::backup::{S3Server, documented_objects, fill, rescue};
+
+/// The longest wait for the cluster to become healthy again.
+const READY_TIMEOUT: Duration = Duration::from_secs(240);
 const KEYS: u32 = 1_000;
 
 fn manifest() -> Value {
@@ -33,95 +35,125 @@ fn manifest() -> Value {
     manifest
 }
 
-/// The nodes of one data center for its clients.
-fn service(scenario: &Scenario, center: &str) -> String {
+/// Creates a Service for the nodes of one data center and returns its address.
+fn create_service(scenario: &Scenario, datacenter: &str) -> String {
     scenario.apply_value(&json!({
-        "apiVersion": "v1", "kind": "Service", "metadata": {"name": center},
+        "apiVersion": "v1", "kind": "Service", "metadata": {"name": datacenter},
         "spec": {
-            "selector": {"kvasir.dev/cluster": "ring", "kvasir.dev/datacenter": center},
+            "selector": {"kvasir.dev/cluster": "ring", "kvasir.dev/datacenter": datacenter},
             "ports": [{"name": "http", "port": 8098, "targetPort": "http"}],
         },
     }));
-    format!("{center}.{}.svc.cluster.local:8098", scenario.namespace)
+    format!("{datacenter}.{}.svc.cluster.local:8098", scenario.namespace)
 }
 
-/// Every node of a data center dies at once and does not come back.
-fn killed(kvc: &Kvc<'_>, center: &str) {
+/// Kills all nodes of a data center at once and keeps them down.
+fn kill_datacenter(kvc: &Kvc<'_>, datacenter: &str) {
     let scenario = kvc.scenario;
     kvc.change(&json!({"paused": true}));
-    kvc.until_condition("Paused", "True", WELL);
-    scenario.kubectl(&["scale", &format!("statefulset/ring-{center}"), "--replicas=0"]);
-    let selector = format!("kvasir.dev/rack={center}");
+    kvc.wait_for_condition("Paused", "True", READY_TIMEOUT);
+    scenario.kubectl(&["scale", &format!("statefulset/ring-{datacenter}"), "--replicas=0"]);
+    let selector = format!("kvasir.dev/rack={datacenter}");
     scenario.kubectl(&["delete", "pod", "-l", &selector, "--grace-period=0", "--force"]);
-    until("its pods are gone", WELL, || match scenario.list("pod", &selector).len() {
-        0 => Ok(()),
-        left => Err(format!("{left} pods")),
+    wait_until("its pods are gone", READY_TIMEOUT, || {
+        match scenario.list("pod", &selector).len() {
+            0 => Ok(()),
+            left => Err(format!("{left} pods")),
+        }
     });
 }
 
-/// What asks for a majority in each data center is refused by the living one, with the name of the dead one.
-fn refused_by_name(client: &Forward, dead: &str) {
+/// Asserts that `each_quorum` requests are rejected with the name of the `dead` data center.
+fn assert_each_quorum_fails(client: &PortForward, dead: &str) {
     for arguments in [&["-X", "PUT", "-d", "v"][..], &[]] {
         let level = if arguments.is_empty() { "r" } else { "w" };
         let path = format!("/v1/kv/other/key?{level}=each_quorum&timeout=5s");
-        until("it is refused", WELL, || {
-            let said = client.curl(&path, arguments);
-            let problem: Value = serde_json::from_str(&said.out).unwrap_or_default();
-            let named = problem["data_centers"] == json!([dead]);
+        wait_until("it is refused", READY_TIMEOUT, || {
+            let output = client.curl(&path, arguments);
+            let problem: Value = serde_json::from_str(&output.out).unwrap_or_default();
+            let names_datacenter = problem["data_centers"] == json!([dead]);
             let code = problem["status"] == 503 && problem["code"] == "quorum_not_reached";
-            if !said.ok && code && named { Ok(()) } else { Err(format!("{said:?}")) }
+            if !output.ok && code && names_datacenter { Ok(()) } else { Err(format!("{output:?}")) }
         });
     }
 }
 
 #[test]
 #[ignore = "needs a Kubernetes: tests/run kube"]
-fn a_data_center_dies_and_comes_back_and_the_other_one_does_not_notice() {
-    let begun = Instant::now();
-    let step = |what: &str| println!("{:>4}s  {what}", begun.elapsed().as_secs());
+fn datacenter_outage_does_not_affect_the_other() {
+    let start = Instant::now();
+    let step = |message: &str| println!("{:>4}s  {message}", start.elapsed().as_secs());
     let scenario = Scenario::new("kvasir-datacenters");
     install_operator(&scenario, &[]);
     let kvc = Kvc::apply(&scenario, &manifest());
-    kvc.wait_ready(WELL);
-    let documents = Documents::watch(&scenario.namespace, "ring-east-0");
-    let east = service(&scenario, "east");
+    kvc.wait_ready(READY_TIMEOUT);
+    let documents = DocumentWatcher::watch(&scenario.namespace, "ring-east-0");
+    let east = create_service(&scenario, "east");
     let local = ["--strict", "--level", "local_quorum"];
     let load = LoadPod::start(&scenario, &east, KEYS, &local);
     step("two data centers of three nodes, and a load in one of them");
     scenario.kubectl(&["scale", "kvc/ring", "--replicas=8"]);
-    kvc.until_condition("Ready", "True", WELL);
+    kvc.wait_for_condition("Ready", "True", READY_TIMEOUT);
     let status = kvc.object()["status"].clone();
     assert_eq!(status["ring"]["members"], 8, "{status}");
     step("each has four nodes now");
 
     let failed = load.failed();
-    killed(&kvc, "west");
+    kill_datacenter(&kvc, "west");
     step("one is dead");
-    let client = Forward::to(&scenario.namespace, "pod/ring-east-0", 8098);
-    // The level by default is that of the spec.
+    let client = PortForward::to(&scenario.namespace, "pod/ring-east-0", 8098);
+    // This write specifies no consistency level, so it uses `local_quorum` from the spec.
     let put = client.curl("/v1/kv/other/here", &["-X", "PUT", "-d", "v"]);
     assert!(put.ok, "{put:?}");
-    refused_by_name(&client, "west");
-    load.goes_on(1_000);
-    assert_eq!(load.failed(), failed, "requests of the other one failed");
-    step("what asks for both is refused, what asks for the other one is served");
+    assert_each_quorum_fails(&client, "west");
+    load.wait_for_progress(1_000);
+    assert_eq!(load.failed(), failed, "requests failed in the surviving data center");
+    step("each_quorum is rejected, local_quorum is served");
 
     kvc.change(&json!({"paused": false}));
-    kvc.until_condition("Ready", "True", WELL);
-    until("both answer", WELL, || {
-        let said = client.curl("/v1/kv/other/key?w=each_quorum", &["-X", "PUT", "-d", "v"]);
-        if said.ok { Ok(()) } else { Err(format!("{said:?}")) }
+    kvc.wait_for_condition("Ready", "True", READY_TIMEOUT);
+    wait_until("both data centers respond", READY_TIMEOUT, || {
+        let output = client.curl("/v1/kv/other/key?w=each_quorum", &["-X", "PUT", "-d", "v"]);
+        if output.ok { Ok(()) } else { Err(format!("{output:?}")) }
     });
-    load.goes_on(300);
+    load.wait_for_progress(300);
     assert_eq!(load.failed(), failed, "requests failed while the other one came back");
-    load.judge();
+    load.check_history();
     step("it is back, and the history is good");
     let pods = kvc.pods();
     let pods: Vec<&str> = pods.keys().map(String::as_str).collect();
     replicas_agree(&scenario, &pods, "ring-admin", KEYS, 6);
-    documents.judge();
+    documents.finish_and_check();
     step("the replicas are equal");
     scenario.kubectl(&["delete", "kvc", "ring", "--timeout=120s"]);
+    uninstall_operator(&scenario);
+    scenario.remove();
+}
+
+#[test]
+#[ignore = "needs a Kubernetes: tests/run kube"]
+fn datacenter_loss_is_restored_from_the_other() {
+    let scenario = Scenario::new("kvasir-lost-datacenter");
+    install_operator(&scenario, &[]);
+    let mut manifest = manifest();
+    manifest["metadata"]["name"] = json!("demo");
+    manifest["spec"]["clusterName"] = json!("demo");
+    let demo = Kvc::apply(&scenario, &manifest);
+    let storage = S3Server::start("backups");
+    scenario.apply_value(
+        &documented_objects(&storage, "kubernetes.md", "Back up and restore")["Secret"],
+    );
+    demo.wait_ready(READY_TIMEOUT);
+    let written = fill(&scenario, "demo");
+    let west = ["-l", "kvasir.dev/rack=west"];
+    let volumes = (0..3).map(|pod| format!("pvc/data-demo-west-{pod}"));
+    volumes.for_each(|pvc| drop(scenario.kubectl(&["delete", &pvc, "--wait=false"])));
+    scenario.kubectl(&[&["delete", "pod"][..], &west].concat());
+    let spec = &manifest["spec"];
+    let same =
+        json!({"nodes": 6, "replication": spec["replication"], "topology": spec["topology"]});
+    rescue(&demo, &storage, &written, &same);
+    scenario.kubectl(&["delete", "kvc", "--all", "--timeout=120s"]);
     uninstall_operator(&scenario);
     scenario.remove();
 }

@@ -1,16 +1,17 @@
-//! A release as Helm, Flux and Argo CD handle it: how they judge each resource, rollbacks, and a reinstall from Git.
+//! Tests a release as Helm, Flux and Argo CD handle it: the health status of each resource,
+//! rollbacks, and a reinstall from Git.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kvasir_tests::kube::{
-    Kvc, Scenario, command, install_operator, top, uninstall_operator, until,
+    Kvc, Scenario, command, install_operator, repo_root, uninstall_operator, wait_until,
 };
 use serde_json::{Value, json};
 
 use crate::pages::Shell;
 
-const PATIENCE: Duration = Duration::from_secs(240);
+const TIMEOUT: Duration = Duration::from_secs(240);
 
 const INSTALL: &str = "helm upgrade --install db charts/kvasir-cluster --timeout=4m --set secure=true \
     --set spec.storage.size=1Gi,spec.storage.metadata.labels.team=web,spec.topology.allowMultipleNodesPerWorker=true \
@@ -53,36 +54,42 @@ until port=$(grep -oP '127.0.0.1:\K\d+' forward); do sleep 0.2; done
 kvasir import data.ndjson --bucket data --server "https://localhost:$port"
 "#;
 
-/// The YAML blocks of the GitOps page.
-fn manifests() -> Vec<Value> {
-    let page = std::fs::read_to_string(top().join("docs/operate/gitops.md")).expect("it is there");
+/// Returns the YAML blocks of the GitOps page.
+fn documented_manifests() -> Vec<Value> {
+    let page =
+        std::fs::read_to_string(repo_root().join("docs/operate/gitops.md")).expect("it is there");
     let blocks = page.split("```").filter_map(|block| block.strip_prefix("yaml\n"));
     let documents = blocks.flat_map(|block| block.split("\n---\n"));
     documents.map(|text| serde_yaml::from_str(text).expect("YAML")).collect()
 }
 
-/// Argo CD's health check as the page has it.
+/// Returns the Argo CD health check script from the GitOps page.
 fn health_check() -> String {
-    let map = manifests().into_iter().find(|it| it["kind"] == "ConfigMap").expect("argocd-cm");
+    let map = documented_manifests()
+        .into_iter()
+        .find(|object| object["kind"] == "ConfigMap")
+        .expect("argocd-cm");
     let text = map["data"]["resource.customizations"].as_str().expect("a text");
     let checks: Value = serde_yaml::from_str(text).expect("YAML");
     checks["kvasir.dev/*"]["health.lua"].as_str().expect("a script").to_owned()
 }
 
-/// Waits for these verdicts of kstatus and of the health check.
-fn until_judged(scenario: &Scenario, expected: &[&str]) {
+/// Waits until the output of kstatus (Flux's health library) and of the Argo CD health check
+/// contains the `expected` lines, each of the form `Kind/name <kstatus> <Argo CD>`.
+fn wait_for_health(scenario: &Scenario, expected: &[&str]) {
     let program = std::env::var("KVASIR_HEALTH").expect("KVASIR_HEALTH is set by tests/run kube");
-    until(&format!("{expected:?}"), PATIENCE, || {
+    wait_until(&format!("{expected:?}"), TIMEOUT, || {
         let objects = scenario.kubectl(&["get", "kvc,kvu,kvbk,kvb,kvbs", "-o", "json"]).out;
-        let said = command(&program, &[&health_check()], &objects);
-        assert!(said.ok, "{}", said.err);
-        let has = |verdict: &&str| said.out.lines().any(|line| line == *verdict);
-        if expected.iter().all(has) { Ok(()) } else { Err(said.out) }
+        let output = command(&program, &[&health_check()], &objects);
+        assert!(output.ok, "{}", output.err);
+        let has = |verdict: &&str| output.out.lines().any(|line| line == *verdict);
+        if expected.iter().all(has) { Ok(()) } else { Err(output.out) }
     });
 }
 
-/// The conditions of a cluster whose node is down, written out to save the wait for them.
-fn a_node_that_is_down_is_a_fault(kvc: &Kvc<'_>) {
+/// Checks the health that is reported while a node is down. The conditions are written by hand, to
+/// avoid waiting for a real outage.
+fn check_down_node_is_degraded(kvc: &Kvc<'_>) {
     let mut object = kvc.object();
     object["status"]["conditions"] = json!([
         {"type": "Ready", "status": "False", "reason": "Degraded"},
@@ -90,31 +97,31 @@ fn a_node_that_is_down_is_a_fault(kvc: &Kvc<'_>) {
         {"type": "Degraded", "status": "True", "reason": "MembersDown"},
     ]);
     let program = std::env::var("KVASIR_HEALTH").expect("KVASIR_HEALTH is set by tests/run kube");
-    let said = command(
+    let output = command(
         &program,
         &[&health_check()],
         &json!({"apiVersion": "v1", "kind": "List", "items": [object]}).to_string(),
     );
-    assert_eq!(said.out.trim(), "KVCluster/db InProgress Degraded", "{}", said.err);
+    assert_eq!(output.out.trim(), "KVCluster/db InProgress Degraded", "{}", output.err);
 }
 
-fn each_resource_is_judged_correctly(kvc: &Kvc<'_>, shell: &Shell) {
+fn check_resource_health(kvc: &Kvc<'_>, shell: &Shell) {
     let scenario = kvc.scenario;
-    a_node_that_is_down_is_a_fault(kvc);
+    check_down_node_is_degraded(kvc);
     scenario.apply(RESOURCES);
     for kind in ["KVBucket", "KVUser", "KVBackupSchedule"] {
-        until_judged(
+        wait_for_health(
             scenario,
             &[&format!("{kind}/good Current Healthy"), &format!("{kind}/bad Failed Degraded")],
         );
     }
-    until_judged(
+    wait_for_health(
         scenario,
         &["KVCluster/db Current Healthy", "KVBackup/once InProgress Progressing"],
     );
     shell.run("kubectl patch job once-backup -p 'spec: {activeDeadlineSeconds: 1}'");
     kvc.change(&json!({"config": {"node": {"data_dir": "/"}}}));
-    until_judged(scenario, &["KVCluster/db Failed Degraded", "KVBackup/once Failed Degraded"]);
+    wait_for_health(scenario, &["KVCluster/db Failed Degraded", "KVBackup/once Failed Degraded"]);
     kvc.change(&json!({"config": {"node": null}}));
 
     let secret = scenario.get("secret", "good-kvasir").expect("it is ready");
@@ -124,12 +131,16 @@ fn each_resource_is_judged_correctly(kvc: &Kvc<'_>, shell: &Shell) {
         scenario.get("kvbk", "good").expect("it is ready")["status"]["settings"]["atomic"],
         "off"
     );
-    let again = scenario.try_apply(RESOURCES).out;
-    assert_eq!(again.lines().filter(|line| line.ends_with(" unchanged")).count(), 7, "{again}");
+    let reapplied = scenario.try_apply(RESOURCES).out;
+    assert_eq!(
+        reapplied.lines().filter(|line| line.ends_with(" unchanged")).count(),
+        7,
+        "{reapplied}"
+    );
     shell.run("kubectl delete kvbk/bad kvu/bad kvbs/bad kvb/once");
 }
 
-fn hibernation_and_rollback_keep_the_token(scenario: &Scenario, shell: &Shell) {
+fn check_hibernation_and_rollback_keep_token(scenario: &Scenario, shell: &Shell) {
     let token =
         || scenario.get("secret", "db-app").expect("it is ready")["data"]["KVASIR_TOKEN"].clone();
     let first = token();
@@ -138,15 +149,19 @@ fn hibernation_and_rollback_keep_the_token(scenario: &Scenario, shell: &Shell) {
     let rotated = token();
     shell.run(&format!("{INSTALL} --wait --set spec.hibernated=true"));
     assert_eq!(scenario.list("pod", "kvasir.dev/cluster=db"), Vec::<Value>::new());
-    until_judged(scenario, &["KVCluster/db Current Suspended", "KVBucket/good Current Suspended"]);
+    wait_for_health(
+        scenario,
+        &["KVCluster/db Current Suspended", "KVBucket/good Current Suspended"],
+    );
     shell.run(&format!("{INSTALL} --wait"));
     assert_eq!(scenario.get("kvc", "db").expect("it exists")["status"]["readyNodes"], 3);
     shell.run("helm rollback db 2 --wait");
     assert!(rotated != first && token() == rotated);
 }
 
-/// Argo CD would prune an object that has no owner, if it has the instance label.
-fn nothing_retained_can_be_pruned(scenario: &Scenario) {
+/// Checks that the objects that outlive an uninstall lack the instance label. They have no owner,
+/// so Argo CD would prune them if they had it.
+fn check_retained_objects_are_not_prunable(scenario: &Scenario) {
     let retained = scenario.list("pvc,secret", "kvasir.dev/cluster=db,!kvasir.dev/user");
     assert_eq!(retained.len(), 6 + 3, "the PVCs, the CA, the certificates and the admin token");
     for object in retained {
@@ -156,7 +171,7 @@ fn nothing_retained_can_be_pruned(scenario: &Scenario) {
     }
 }
 
-fn a_smaller_reinstall_keeps_all_data(kvc: &Kvc<'_>, shell: &Shell) {
+fn check_smaller_reinstall_keeps_data(kvc: &Kvc<'_>, shell: &Shell) {
     let exported = || {
         let lines = shell.run("kubectl exec db-default-0 -- kvasir export data").out;
         let pair = |line: &str| {
@@ -169,30 +184,30 @@ fn a_smaller_reinstall_keeps_all_data(kvc: &Kvc<'_>, shell: &Shell) {
     let written = exported();
     assert!(written.len() == 500 && written.contains(&(r#""k7""#.into(), r#""v7""#.into())));
     shell.run("kubectl scale kvc/db --replicas=6");
-    kvc.wait_ready(PATIENCE);
+    kvc.wait_ready(TIMEOUT);
     shell.run(
         "helm uninstall db && kubectl wait pod -l kvasir.dev/cluster=db --for=delete --timeout=2m",
     );
-    until_judged(
+    wait_for_health(
         kvc.scenario,
         &["KVBucket/good InProgress Progressing", "KVUser/good InProgress Progressing"],
     );
-    nothing_retained_can_be_pruned(kvc.scenario);
+    check_retained_objects_are_not_prunable(kvc.scenario);
     shell.run(INSTALL);
-    kvc.until_condition("Available", "True", PATIENCE);
+    kvc.wait_for_condition("Available", "True", TIMEOUT);
     assert_eq!(exported(), written);
-    kvc.wait_ready(PATIENCE);
+    kvc.wait_ready(TIMEOUT);
     assert_eq!((kvc.pods().len(), &kvc.object()["status"]["ring"]["members"]), (3, &json!(3)));
     assert_eq!(exported(), written);
 }
 
 #[test]
-fn the_manifests_of_the_page_name_charts_that_exist() {
-    let charts = manifests().into_iter().filter_map(|object| {
+fn gitops_manifests_reference_existing_charts() {
+    let charts = documented_manifests().into_iter().filter_map(|object| {
         let path = ["/spec/source/path", "/spec/chart/spec/chart"]
             .iter()
-            .find_map(|at| object.pointer(at));
-        Some(top().join(path?.as_str()?).join("Chart.yaml").is_file())
+            .find_map(|pointer| object.pointer(pointer));
+        Some(repo_root().join(path?.as_str()?).join("Chart.yaml").is_file())
     });
     assert_eq!(Vec::from_iter(charts), [true; 4]);
     assert!(health_check().contains("Stalled"));
@@ -200,12 +215,12 @@ fn the_manifests_of_the_page_name_charts_that_exist() {
 
 #[test]
 #[ignore = "needs a Kubernetes: tests/run kube"]
-fn a_release_is_judged_hibernated_rolled_back_and_installed_again() {
+fn gitops_release_reports_health_and_survives_rollback_and_reinstall() {
     let scenario = Scenario::new("kvasir-gitops");
     install_operator(&scenario, &[]);
     let (shell, kvc) = (Shell::new(&scenario), Kvc { scenario: &scenario, name: "db".to_owned() });
     shell.run(INSTALL);
-    until_judged(
+    wait_for_health(
         &scenario,
         &["KVCluster/db InProgress Progressing", "KVUser/db-app InProgress Progressing"],
     );
@@ -214,9 +229,9 @@ fn a_release_is_judged_hibernated_rolled_back_and_installed_again() {
     for object in [kvc.object(), user] {
         assert_eq!(object["metadata"]["generation"], 1, "the same values change nothing");
     }
-    each_resource_is_judged_correctly(&kvc, &shell);
-    hibernation_and_rollback_keep_the_token(&scenario, &shell);
-    a_smaller_reinstall_keeps_all_data(&kvc, &shell);
+    check_resource_health(&kvc, &shell);
+    check_hibernation_and_rollback_keep_token(&scenario, &shell);
+    check_smaller_reinstall_keeps_data(&kvc, &shell);
     shell.run("helm uninstall db --wait");
     uninstall_operator(&scenario);
     scenario.remove();

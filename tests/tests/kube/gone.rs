@@ -1,96 +1,99 @@
-//! A worker is taken out of Kubernetes for good while clients read and write: its node gets another volume by itself, and
-//! a worker that comes new into the cluster takes it. Then all nodes sleep and wake under the same load.
+//! Permanently removes a Kubernetes node under load. Its Kvasir node automatically gets a new
+//! volume and is scheduled on a newly joined Kubernetes node. Then the cluster hibernates and
+//! resumes under the same load.
 
 use std::time::Duration;
 
 use kvasir_tests::kube::{
-    Kvc, LoadPod, Scenario, install_operator, kill_worker, kubectl, local_ground, start_worker,
-    uninstall_operator, until,
+    Kvc, LoadPod, Scenario, install_operator, is_local_testbed, kill_kube_node, kubectl,
+    start_kube_node, uninstall_operator, wait_until,
 };
 use serde_json::{Value, json};
 
-/// Label of a worker: its zone.
-const ZONE: &str = "topology.kubernetes.io/zone";
-/// Longest wait for a whole cluster to be well again. Kubernetes itself takes a minute to drop the pods of a worker.
-const WELL: Duration = Duration::from_secs(300);
+const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
+/// The longest wait for the cluster to become healthy again. Kubernetes itself takes a minute to
+/// delete the pods of a removed node.
+const READY_TIMEOUT: Duration = Duration::from_secs(300);
 
-fn a_worker_is_gone_for_good(kvc: &Kvc<'_>, load: &LoadPod<'_>) {
-    let (before, busy) = (kvc.pods(), load.worker());
-    let worker = |pod: &Value| pod["spec"]["nodeName"].as_str().unwrap_or_default().to_string();
-    let apart = before.iter().find(|(_, pod)| worker(pod) != busy);
-    let (name, pod) = apart.expect("three workers and one load pod");
-    let lost = worker(pod);
+fn check_kube_node_removal(kvc: &Kvc<'_>, load: &LoadPod<'_>) {
+    let (before, load_kube_node) = (kvc.pods(), load.kube_node());
+    let kube_node_of =
+        |pod: &Value| pod["spec"]["nodeName"].as_str().unwrap_or_default().to_string();
+    let victim = before.iter().find(|(_, pod)| kube_node_of(pod) != load_kube_node);
+    let (name, pod) = victim.expect("three Kubernetes nodes and one load pod");
+    let lost = kube_node_of(pod);
     let claim = format!("data-{name}");
     let uid = |claim: &Value| claim["metadata"]["uid"].clone();
     let volume = uid(&kvc.scenario.get("pvc", &claim).expect("its claim"));
-    let zone = format!("{{.metadata.labels.{}}}", ZONE.replace('.', "\\."));
+    let zone = format!("{{.metadata.labels.{}}}", ZONE_LABEL.replace('.', "\\."));
     let zone = kubectl(&["get", "node", &lost, "-o", &format!("jsonpath={zone}")]).out;
-    kill_worker(&lost);
+    kill_kube_node(&lost);
     kubectl(&["delete", "node", &lost]);
-    let told = until("the worker is called gone", WELL, || {
+    let condition = wait_until("the Kubernetes node is reported gone", READY_TIMEOUT, || {
         let degraded = kvc.condition("Degraded").unwrap_or_default();
         if degraded["reason"] == "WorkerGone" { Ok(degraded) } else { Err(degraded.to_string()) }
     });
-    println!("{}", told["message"]);
-    until("the volume is given up", WELL, || {
+    println!("{}", condition["message"]);
+    wait_until("the volume is given up", READY_TIMEOUT, || {
         let now = kvc.scenario.get("pvc", &claim).ok_or("there is no claim")?;
         if uid(&now) == volume { Err(now["status"].to_string()) } else { Ok(()) }
     });
-    load.goes_on(100);
-    start_worker(&lost);
-    // It joins as a worker that nobody knows, and later scenarios need its zone.
-    kubectl(&["label", "--overwrite", "node", &lost, &format!("{ZONE}={zone}")]);
-    kvc.scenario.until_ready(name, WELL);
-    kvc.wait_ready(WELL);
-    load.goes_on(300);
+    load.wait_for_progress(100);
+    start_kube_node(&lost);
+    // The machine rejoins without labels, and later scenarios need its zone label.
+    kubectl(&["label", "--overwrite", "node", &lost, &format!("{ZONE_LABEL}={zone}")]);
+    kvc.scenario.wait_until_ready(name, READY_TIMEOUT);
+    kvc.wait_ready(READY_TIMEOUT);
+    load.wait_for_progress(300);
     assert_eq!(kvc.object()["status"]["ring"]["members"], 3);
-    let now = kvc.identities();
+    let now = kvc.pod_uids();
     let others = before.keys().filter(|other| *other != name);
     others.for_each(|other| assert_eq!(now[other], before[other]["metadata"]["uid"], "{other}"));
 }
 
-fn all_sleep_and_wake(kvc: &Kvc<'_>, load: &LoadPod<'_>) {
+fn hibernate_and_resume(kvc: &Kvc<'_>, load: &LoadPod<'_>) {
     kvc.change(&json!({"hibernated": true}));
-    until("all sleep", WELL, || {
+    wait_until("the cluster is hibernated", READY_TIMEOUT, || {
         let (status, pods) = (kvc.object()["status"].clone(), kvc.pods().len());
-        let sleeps = status["phase"] == "Hibernated" && pods == 0;
-        if sleeps { Ok(()) } else { Err(format!("{pods} pods: {status}")) }
+        let is_hibernated = status["phase"] == "Hibernated" && pods == 0;
+        if is_hibernated { Ok(()) } else { Err(format!("{pods} pods: {status}")) }
     });
     kvc.change(&json!({"hibernated": false}));
-    kvc.wait_ready(WELL);
-    load.goes_on(300);
+    kvc.wait_ready(READY_TIMEOUT);
+    load.wait_for_progress(300);
 }
 
 #[test]
 #[ignore = "needs a Kubernetes: tests/run kube"]
-fn a_node_outlives_its_worker_and_all_of_them_their_sleep() {
-    assert!(local_ground(), "only the Kubernetes nodes of tests/kube/up can be killed");
+fn cluster_survives_kube_node_removal_and_hibernation() {
+    assert!(is_local_testbed(), "only the Kubernetes nodes of tests/kube/up can be killed");
     let scenario = Scenario::new("kvasir-gone");
     install_operator(&scenario, &["--set", "rbac.workers=true"]);
     let mut manifest = Kvc::manifest("demo");
     manifest["spec"]["repair"] = json!({"replaceAfterSeconds": 10});
     let kvc = Kvc::apply(&scenario, &manifest);
-    kvc.wait_ready(WELL);
+    kvc.wait_ready(READY_TIMEOUT);
     let service = format!("demo.{}.svc.cluster.local:8098", scenario.namespace);
     let load = LoadPod::start(&scenario, &service, 2_000, &["--strict"]);
-    a_worker_is_gone_for_good(&kvc, &load);
-    println!("{} operations ran into their deadline at the dead worker", load.failed());
+    check_kube_node_removal(&kvc, &load);
+    println!("{} operations ran into their deadline at the dead Kubernetes node", load.failed());
     assert_eq!(load.failed_early(), [""; 0], "these failed before their deadline");
-    // The last ones awake have no quorum, and say so at once: whoever asks again is served when they wake. Where all
-    // stopped in the same moment nobody was left to refuse anything, and it is done again.
-    load.repeats(true);
+    // During hibernation, the last nodes to stop have no quorum and reject requests immediately. A
+    // client that retries is served once the cluster resumes. If all nodes stop at the same moment,
+    // no request is rejected, so repeat until one was.
+    load.set_retries(true);
     for _ in 0..4 {
-        all_sleep_and_wake(&kvc, &load);
-        if load.repeated() > 0 {
+        hibernate_and_resume(&kvc, &load);
+        if load.retried() > 0 {
             break;
         }
     }
-    load.repeats(false);
-    let repeated = load.repeated();
-    println!("{repeated} refusals were repeated, {} operations failed so far", load.failed());
+    load.set_retries(false);
+    let retried = load.retried();
+    println!("{retried} refusals were repeated, {} operations failed so far", load.failed());
     assert_eq!(load.failed_early(), [""; 0], "these failed before their deadline");
-    assert!(repeated > 0, "nothing was refused: the line above says nothing of repeating");
-    let report = load.judge();
+    assert!(retried > 0, "nothing was rejected, so retries were not tested");
+    let report = load.check_history();
     assert!(report["ok"].as_u64() > Some(2_000), "{report}");
     scenario.kubectl(&["delete", "kvc", "demo", "--timeout=120s"]);
     uninstall_operator(&scenario);

@@ -1,23 +1,23 @@
-//! The way of a new administrator: every shell line of `docs/operate/kubernetes.md`, as it stands there and in that order,
-//! while clients read and write.
+//! Runs every shell command of `docs/operate/kubernetes.md` verbatim and in order, under load, as a
+//! new administrator would.
 
 use std::time::{Duration, Instant};
 
-use kvasir_tests::kube::{Kvc, LoadPod, Scenario, top, until};
+use kvasir_tests::kube::{Kvc, LoadPod, Scenario, repo_root, wait_until};
 use serde_json::Value;
 
-use crate::pages::{Shell, blocks, definition_is_gone};
+use crate::pages::{Shell, remove_crds, shell_blocks};
 
-/// Longest wait for a whole cluster to be well again.
-const WELL: Duration = Duration::from_secs(240);
-/// How long it must be well: what a line has begun may show a moment later.
-const CALM: Duration = Duration::from_secs(2);
+/// The longest wait for the cluster to become healthy again.
+const READY_TIMEOUT: Duration = Duration::from_secs(240);
+/// How long the cluster must stay healthy, because a command's effect may appear with a delay.
+const STABLE_PERIOD: Duration = Duration::from_secs(2);
 
-/// Waits until the cluster is well and stays so.
-fn well(kvc: &Kvc<'_>) {
+/// Waits until the cluster has been healthy for [`STABLE_PERIOD`].
+fn wait_until_stable(kvc: &Kvc<'_>) {
     let mut since = None;
-    until("the cluster is well", WELL, || {
-        let (object, out) = (kvc.object(), kvc.out_of_service());
+    wait_until("the cluster is healthy", READY_TIMEOUT, || {
+        let (object, out_of_service) = (kvc.object(), kvc.out_of_service());
         let status = &object["status"];
         let nodes = object["spec"]["nodes"].as_u64();
         let newest = &object["metadata"]["generation"];
@@ -25,25 +25,26 @@ fn well(kvc: &Kvc<'_>) {
         let ready = conditions.any(|c| {
             c["type"] == "Ready" && c["status"] == "True" && c["observedGeneration"] == *newest
         });
-        let all = nodes == u64::try_from(kvc.pods().len()).ok() && out.is_empty();
-        if !ready || !all || status["operation"].is_object() {
+        let all_serving =
+            nodes == u64::try_from(kvc.pods().len()).ok() && out_of_service.is_empty();
+        if !ready || !all_serving || status["operation"].is_object() {
             since = None;
-            return Err(format!("away {out:?}: {status}"));
+            return Err(format!("away {out_of_service:?}: {status}"));
         }
         match since.get_or_insert_with(Instant::now).elapsed() {
-            calm if calm >= CALM => Ok(()),
-            calm => Err(format!("well for {calm:?}")),
+            healthy_for if healthy_for >= STABLE_PERIOD => Ok(()),
+            healthy_for => Err(format!("healthy for {healthy_for:?}")),
         }
     });
 }
 
-/// Whether each node says that it takes no other one without a certificate.
-fn all_prove(kvc: &Kvc<'_>) -> Result<(), String> {
+/// Checks that every node reports that it requires certificates from its peers.
+fn check_peer_tls_required(kvc: &Kvc<'_>) -> Result<(), String> {
     for pod in kvc.pods().keys() {
-        let said = kvc.scenario.exec(pod, &["kvasir", "status", "-o", "json"]);
-        let levels = if said.ok { said.json()["tls"]["levels"].clone() } else { Value::Null };
+        let output = kvc.scenario.exec(pod, &["kvasir", "status", "-o", "json"]);
+        let levels = if output.ok { output.json()["tls"]["levels"].clone() } else { Value::Null };
         if levels["peers"] != "require" {
-            return Err(format!("{pod}: {levels} {}", said.err));
+            return Err(format!("{pod}: {levels} {}", output.err));
         }
     }
     Ok(())
@@ -51,38 +52,40 @@ fn all_prove(kvc: &Kvc<'_>) -> Result<(), String> {
 
 #[test]
 #[ignore = "needs a Kubernetes: tests/run kube"]
-fn every_line_of_the_guide_does_what_it_says() {
+fn kubernetes_guide_commands_work_under_load() {
     let scenario = Scenario::new("kvasir-guide");
-    definition_is_gone();
+    remove_crds();
     let shell = Shell::new(&scenario);
-    let page =
-        std::fs::read_to_string(top().join("docs/operate/kubernetes.md")).expect("it is there");
+    let page = std::fs::read_to_string(repo_root().join("docs/operate/kubernetes.md"))
+        .expect("it is there");
     let kvc = Kvc { scenario: &scenario, name: "demo".to_string() };
     let mut load = None;
     let mut titles = Vec::new();
     for section in page.split("\n## ").skip(1) {
         let title = section.lines().next().unwrap_or_default();
-        // Nobody is answered while the nodes sleep: the load ends before.
+        // A hibernated cluster serves no requests, so stop the load first.
         if title == "Hibernate" {
-            load.take().map(|load: LoadPod<'_>| load.judge()).expect("a load");
+            load.take().map(|load: LoadPod<'_>| load.check_history()).expect("a load");
         }
-        for lines in blocks(section) {
-            let (begun, before) = (Instant::now(), kvc.identities());
-            let said = shell.run(lines);
-            println!("{title}: {:.0?}\n{}", begun.elapsed(), said.out);
-            assert!(!said.out.contains("not collected"), "a part of a report is missing");
+        for lines in shell_blocks(section) {
+            let (start, before) = (Instant::now(), kvc.pod_uids());
+            let output = shell.run(lines);
+            println!("{title}: {:.0?}\n{}", start.elapsed(), output.out);
+            assert!(!output.out.contains("not collected"), "a part of a report is missing");
             if title == "Encrypted connections" {
-                until("other nodes must prove who they are", WELL, || all_prove(&kvc));
+                wait_until("all nodes require peer certificates", READY_TIMEOUT, || {
+                    check_peer_tls_required(&kvc)
+                });
             }
             if title == "Restart" {
-                let now = kvc.identities();
+                let now = kvc.pod_uids();
                 assert!(
                     now.iter().all(|(name, uid)| before[name] != *uid),
                     "the wait ended early: {before:?} {now:?}"
                 );
             }
             if !lines.contains("helm uninstall") {
-                well(&kvc);
+                wait_until_stable(&kvc);
             }
         }
         if title == "Install" {

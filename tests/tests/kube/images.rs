@@ -1,16 +1,17 @@
-//! The Dockerfiles make the images that the tests run: one binary, an ordinary user, nothing else. buildah builds
-//! them around the static binary at hand, since a machine without docker has no compiler image to build it in.
+//! Checks that the Dockerfiles build the same images that the tests run: one binary, a non-root
+//! user and nothing else. buildah is given the prebuilt static binary in place of the build stage,
+//! because a machine without Docker has no compiler image.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use kvasir_tests::kube::{command, top};
+use kvasir_tests::kube::{command, repo_root};
 use serde_json::Value;
 
-/// What an image is, whoever wrote it.
+/// The properties of an image that do not depend on the tool that built it.
 #[derive(Debug, PartialEq)]
-struct Image {
+struct ImageContents {
     user: Value,
     entrypoint: Value,
     command: Value,
@@ -19,21 +20,21 @@ struct Image {
 }
 
 fn run(program: &str, arguments: &[&str]) {
-    let said = command(program, arguments, "");
-    assert!(said.ok, "{program} {}: {}{}", arguments.join(" "), said.out, said.err);
+    let output = command(program, arguments, "");
+    assert!(output.ok, "{program} {}: {}{}", arguments.join(" "), output.out, output.err);
 }
 
-fn text(path: &Path) -> &str {
+fn path_str(path: &Path) -> &str {
     path.to_str().expect("a path in UTF-8")
 }
 
 /// Unpacks an OCI archive and its one layer.
-fn image(archive: &Path, into: &Path) -> Image {
-    let (blobs, root) = (into.join("blobs"), into.join("root"));
+fn unpack_image(archive: &Path, dir: &Path) -> ImageContents {
+    let (blobs, root) = (dir.join("blobs"), dir.join("root"));
     for folder in [&blobs, &root] {
         fs::create_dir_all(folder).expect("a folder");
     }
-    run("tar", &["-xf", text(archive), "-C", text(&blobs)]);
+    run("tar", &["-xf", path_str(archive), "-C", path_str(&blobs)]);
     let json = |path: PathBuf| -> Value {
         serde_json::from_slice(&fs::read(&path).expect("it is there")).expect("JSON")
     };
@@ -44,7 +45,7 @@ fn image(archive: &Path, into: &Path) -> Image {
     let manifest = json(blob(&json(blobs.join("index.json"))["manifests"][0]));
     let layers = manifest["layers"].as_array().expect("layers");
     for layer in layers {
-        run("tar", &["-xf", text(&blob(layer)), "-C", text(&root)]);
+        run("tar", &["-xf", path_str(&blob(layer)), "-C", path_str(&root)]);
     }
     let config = &json(blob(&manifest["config"]))["config"];
     let mut files = BTreeMap::new();
@@ -53,7 +54,7 @@ fn image(archive: &Path, into: &Path) -> Image {
         let name = path.strip_prefix(&root).expect("inside").to_path_buf();
         files.insert(name, fs::read(&path).expect("a file and no folder"));
     }
-    Image {
+    ImageContents {
         user: config["User"].clone(),
         entrypoint: config["Entrypoint"].clone(),
         command: config["Cmd"].clone(),
@@ -62,31 +63,33 @@ fn image(archive: &Path, into: &Path) -> Image {
     }
 }
 
-fn compare(dockerfile: &str, binary: &str) {
+fn assert_dockerfile_matches(dockerfile: &str, binary: &str) {
     let images = std::env::var("KVASIR_KUBE_IMAGES");
     let images = PathBuf::from(images.expect("KVASIR_KUBE_IMAGES is set by tests/run kube"));
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let at = |name: &str| dir.path().join(name);
-    fs::create_dir(at("build")).expect("a folder");
-    fs::copy(images.join(binary), at("build").join(binary)).expect("the static binary is there");
-    let (root, state) = (at("storage"), at("state"));
-    let storage = ["--storage-driver", "vfs", "--root", text(&root), "--runroot", text(&state)];
+    let temp_path = |name: &str| dir.path().join(name);
+    fs::create_dir(temp_path("build")).expect("a folder");
+    fs::copy(images.join(binary), temp_path("build").join(binary))
+        .expect("the static binary is there");
+    let (root, state) = (temp_path("storage"), temp_path("state"));
+    let storage =
+        ["--storage-driver", "vfs", "--root", path_str(&root), "--runroot", path_str(&state)];
     let name = format!("localhost/{binary}:dev");
-    let context = format!("build={}", text(&at("build")));
-    let file = top().join(dockerfile);
-    // An empty folder as the context: nothing of the checkout may be needed beside the binary.
-    fs::create_dir(at("empty")).expect("a folder");
-    let (file, empty) = (text(&file).to_string(), at("empty"));
+    let context = format!("build={}", path_str(&temp_path("build")));
+    let file = repo_root().join(dockerfile);
+    // Use an empty build context, to prove that only the binary is needed.
+    fs::create_dir(temp_path("empty")).expect("a folder");
+    let (file, empty) = (path_str(&file).to_string(), temp_path("empty"));
     let build = ["build", "--isolation", "chroot", "--build-context", &context, "-f", &file];
-    run("buildah", &[&storage[..], &build, &["-t", &name, text(&empty)]].concat());
-    let archive = at("docker.tar");
-    let to = format!("oci-archive:{}", text(&archive));
-    run("buildah", &[&storage[..], &["push", &name, &to]].concat());
+    run("buildah", &[&storage[..], &build, &["-t", &name, path_str(&empty)]].concat());
+    let archive = temp_path("docker.tar");
+    let destination = format!("oci-archive:{}", path_str(&archive));
+    run("buildah", &[&storage[..], &["push", &name, &destination]].concat());
 
-    let built = image(&archive, &at("built"));
-    let written = image(&images.join(format!("{binary}.tar")), &at("written"));
-    assert_eq!(written.files.len(), 1, "{:?}", written.files.keys());
-    assert!(built == written, "{dockerfile} makes another image than tests/kube/images");
+    let built = unpack_image(&archive, &temp_path("built"));
+    let under_test = unpack_image(&images.join(format!("{binary}.tar")), &temp_path("written"));
+    assert_eq!(under_test.files.len(), 1, "{:?}", under_test.files.keys());
+    assert!(built == under_test, "{dockerfile} makes another image than tests/kube/images");
     assert_eq!(built.user, "65532:65532");
     assert_eq!(built.environment, serde_json::json!(["PATH=/"]), "so exec needs no path");
     assert_eq!(built.entrypoint, serde_json::json!([format!("/{binary}")]));
@@ -94,12 +97,12 @@ fn compare(dockerfile: &str, binary: &str) {
 
 #[test]
 #[ignore = "needs the static binaries and buildah: tests/run kube"]
-fn the_dockerfile_of_the_node_makes_the_image_under_test() {
-    compare("node/Dockerfile", "kvasir");
+fn node_dockerfile_builds_the_image_under_test() {
+    assert_dockerfile_matches("node/Dockerfile", "kvasir");
 }
 
 #[test]
 #[ignore = "needs the static binaries and buildah: tests/run kube"]
-fn the_dockerfile_of_the_operator_makes_the_image_under_test() {
-    compare("operator/Dockerfile", "kvasir-operator");
+fn operator_dockerfile_builds_the_image_under_test() {
+    assert_dockerfile_matches("operator/Dockerfile", "kvasir-operator");
 }

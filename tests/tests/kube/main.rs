@@ -1,4 +1,5 @@
-//! Scenarios on a real Kubernetes, run by `tests/run kube`, and what of its scripts can be tried without one.
+//! Scenarios on a real Kubernetes cluster, run by `tests/run kube`. The tests of the scripts in
+//! `tests/kube` are here too, but need no cluster.
 
 mod admission;
 mod backup;

@@ -1,14 +1,16 @@
-//! Operator, charts and nodes of the previous version are upgraded to the checkout under load. `tests/run kube upgrade` builds them.
+//! Upgrades the previous version's operator, charts and nodes to this checkout under load.
+//! `tests/run kube upgrade` builds the previous version.
 
 use std::time::Duration;
 
-use kvasir_tests::kube::{Kvc, LoadPod, Scenario, until};
+use kvasir_tests::kube::{Kvc, LoadPod, Scenario, wait_until};
 
-use crate::pages::{Shell, definition_is_gone};
+use crate::pages::{Shell, remove_crds};
 
-const WELL: Duration = Duration::from_secs(280);
+const READY_TIMEOUT: Duration = Duration::from_secs(280);
 
-/// A locked cluster with a hand-written access file, and a hand-made Secret for the load.
+/// Installs the previous version with access control from a hand-written access file, and creates
+/// the load's connection Secret by hand.
 const INSTALL: &str = r#"
 hash=$(kvasir token new load --out token)
 kubectl create secret generic users \
@@ -25,9 +27,9 @@ kubectl create secret generic load --from-file=ca.crt --from-literal=token="$(ca
 
 #[test]
 #[ignore = "needs a Kubernetes and the git history: tests/run kube upgrade"]
-fn a_locked_cluster_of_the_previous_version_is_upgraded_without_loss() {
+fn upgrade_from_previous_version_keeps_data_and_access_control() {
     let scenario = Scenario::new("kvasir-upgrade");
-    definition_is_gone();
+    remove_crds();
     let shell = Shell::new(&scenario);
     shell.run(INSTALL);
     let kvc = Kvc { scenario: &scenario, name: "demo".to_owned() };
@@ -37,9 +39,9 @@ fn a_locked_cluster_of_the_previous_version_is_upgraded_without_loss() {
     );
     let load = LoadPod::connect(&scenario, "load", 2_000, &["--strict"]);
 
-    let before = kvc.identities();
+    let before = kvc.pod_uids();
     shell.run("helm upgrade kvasir-operator charts/kvasir-operator --set image.tag=dev --wait");
-    until("the new operator has taken over", WELL, || {
+    wait_until("the new operator has taken over", READY_TIMEOUT, || {
         let status = kvc.object()["status"].clone();
         let is_new = status["operatorNamespace"] == scenario.namespace;
         if is_new && status["access"]["mode"] == "Locked" {
@@ -48,19 +50,19 @@ fn a_locked_cluster_of_the_previous_version_is_upgraded_without_loss() {
             Err(status.to_string())
         }
     });
-    kvc.stays(&before, Duration::from_secs(15));
+    kvc.assert_no_restarts(&before, Duration::from_secs(15));
 
     // An old node must also start from the new operator's template.
     scenario.kubectl(&["delete", "pod", "demo-default-1"]);
-    scenario.until_ready("demo-default-1", WELL);
-    kvc.wait_ready(WELL);
+    scenario.wait_until_ready("demo-default-1", READY_TIMEOUT);
+    kvc.wait_ready(READY_TIMEOUT);
 
-    // Without the earlier values: the access file must stay all the same.
+    // The access file must be kept even though this upgrade omits the earlier values.
     shell.run("helm upgrade demo charts/kvasir-cluster --set secure=true --wait --timeout=270s");
     shell.run("kubectl wait kvc/demo kvu/demo-app --for=condition=Ready --timeout=4m");
     assert_eq!(kvc.object()["status"]["version"], env!("CARGO_PKG_VERSION"));
-    load.goes_on(300);
-    load.judge();
+    load.wait_for_progress(300);
+    load.check_history();
 
     shell.run("helm uninstall demo --wait --timeout 120s");
     shell.run("kubectl wait pod -l kvasir.dev/cluster=demo --for=delete --timeout=2m");

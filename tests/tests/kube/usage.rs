@@ -1,17 +1,20 @@
-//! The operator's rights and what it did with them. The API server of `tests/kube/up` writes down every call of a
-//! service account; after the other scenarios the operator's calls and the rules of its chart must be the same set.
-//! Runs last of the suite, by its name. On a cluster without that record it says so and judges nothing.
+//! Compares the operator's RBAC permissions with the ones that it used. The API server of
+//! `tests/kube/up` logs every call by a service account. After the other scenarios, the operator's
+//! calls must match its chart's rules.
+//!
+//! Tests run in alphabetical order, so this one is last. It fails without that audit log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kvasir_tests::kube::{OPERATOR, command, helm, operator_calls, top};
+use kvasir_tests::kube::{OPERATOR, command, helm, operator_calls, repo_root};
 use serde_json::Value;
 
 /// Group, resource with subresource, verb.
-type Right = (String, String, String);
+type Permission = (String, String, String);
 
-/// What may stand in the Role without a call in the suite: resource, verb, and when it is needed.
-const RARELY: &[(&str, &str, &str)] = &[
+/// Permissions that the Role may grant although the suite does not use them: resource, verb, and
+/// when they are needed.
+const RARELY_USED: &[(&str, &str, &str)] = &[
     ("certificates", "create", "certificates come from cert-manager"),
     ("certificates", "delete", "they did until now"),
     ("certificates", "get", "certificates come from cert-manager"),
@@ -33,87 +36,91 @@ const RARELY: &[(&str, &str, &str)] = &[
     ("pods", "delete", "an eviction cannot be had"),
 ];
 
-fn word(value: &Value) -> String {
+fn as_string(value: &Value) -> String {
     value.as_str().unwrap_or_default().to_string()
 }
 
-fn words(value: &Value) -> Vec<String> {
-    value.as_array().into_iter().flatten().map(word).collect()
+fn as_strings(value: &Value) -> Vec<String> {
+    value.as_array().into_iter().flatten().map(as_string).collect()
 }
 
-/// Is it a role for the users of a namespace, not for the operator?
-fn for_users(role: &Value) -> bool {
+/// Returns whether a role is for the users of a namespace rather than for the operator.
+fn is_user_role(role: &Value) -> bool {
     let labels = role["metadata"]["labels"].as_object();
     labels.is_some_and(|labels| labels.keys().any(|label| label.contains("/aggregate-to-")))
 }
 
-/// The rights that the chart gives the operator, from every Role and ClusterRole that it renders.
-fn granted() -> BTreeSet<Right> {
-    let chart = top().join("charts/kvasir-operator");
+/// Returns the permissions that the chart grants the operator in all its Roles and ClusterRoles.
+fn granted_permissions() -> BTreeSet<Permission> {
+    let chart = repo_root().join("charts/kvasir-operator");
     let rendered = helm(&["template", OPERATOR, chart.to_str().expect("a path in UTF-8")]).out;
     let dry = ["create", "--dry-run=client", "--validate=false", "-o", "json", "-f", "-"];
-    let said = command("kubectl", &dry, &rendered);
-    assert!(said.ok, "{}", said.err);
-    let objects = serde_json::Deserializer::from_str(&said.out).into_iter::<Value>();
+    let output = command("kubectl", &dry, &rendered);
+    assert!(output.ok, "{}", output.err);
+    let objects = serde_json::Deserializer::from_str(&output.out).into_iter::<Value>();
     let objects: Vec<Value> = objects.map(|o| o.expect("JSON")).collect();
     let all = objects.iter().flat_map(|o| match o["items"].as_array() {
         Some(items) => items.clone(),
         None => vec![o.clone()],
     });
-    let mut rights = BTreeSet::new();
-    for role in all.filter(|o| word(&o["kind"]).ends_with("Role") && !for_users(o)) {
+    let mut permissions = BTreeSet::new();
+    for role in all.filter(|o| as_string(&o["kind"]).ends_with("Role") && !is_user_role(o)) {
         for rule in role["rules"].as_array().into_iter().flatten() {
-            for group in words(&rule["apiGroups"]) {
-                for resource in words(&rule["resources"]) {
-                    for verb in words(&rule["verbs"]) {
-                        rights.insert((group.clone(), resource.clone(), verb));
+            for group in as_strings(&rule["apiGroups"]) {
+                for resource in as_strings(&rule["resources"]) {
+                    for verb in as_strings(&rule["verbs"]) {
+                        permissions.insert((group.clone(), resource.clone(), verb));
                     }
                 }
             }
         }
     }
-    assert!(!rights.is_empty(), "the chart renders no Role");
-    rights
+    assert!(!permissions.is_empty(), "the chart renders no Role");
+    permissions
 }
 
-/// The calls of the operator, and those that were forbidden.
-fn used(record: &[Value]) -> (BTreeMap<Right, usize>, BTreeSet<Right>) {
+/// Returns the number of calls per permission, and the permissions whose calls were forbidden.
+fn used_permissions(audit_log: &[Value]) -> (BTreeMap<Permission, usize>, BTreeSet<Permission>) {
     let (mut calls, mut forbidden) = (BTreeMap::new(), BTreeSet::new());
-    for call in record {
+    for call in audit_log {
         let object = &call["objectRef"];
-        let mut resource = word(&object["resource"]);
+        let mut resource = as_string(&object["resource"]);
         if let Some(sub) = object["subresource"].as_str() {
             resource = format!("{resource}/{sub}");
         }
-        let right = (word(&object["apiGroup"]), resource, word(&call["verb"]));
+        let permission = (as_string(&object["apiGroup"]), resource, as_string(&call["verb"]));
         if call["responseStatus"]["code"] == 403 {
-            forbidden.insert(right.clone());
+            forbidden.insert(permission.clone());
         }
-        if right.2 == "patch" {
-            // Applying what is not there yet needs both, and is on record as a patch.
-            calls.entry((right.0.clone(), right.1.clone(), "create".to_string())).or_insert(0);
+        if permission.2 == "patch" {
+            // Applying a new object needs both `patch` and `create`, but is logged only as a patch.
+            calls
+                .entry((permission.0.clone(), permission.1.clone(), "create".to_string()))
+                .or_insert(0);
         }
-        *calls.entry(right).or_insert(0) += 1;
+        *calls.entry(permission).or_insert(0) += 1;
     }
     (calls, forbidden)
 }
 
 #[test]
 #[ignore = "needs the other scenarios to have run: tests/run kube"]
-fn the_operators_role_is_what_it_uses() {
-    let record = operator_calls().expect("only the API server of tests/kube/up has an audit log");
-    let granted = granted();
-    let (calls, forbidden) = used(&record);
+fn operator_role_matches_its_api_calls() {
+    let audit_log =
+        operator_calls().expect("only the API server of tests/kube/up has an audit log");
+    let granted = granted_permissions();
+    let (calls, forbidden) = used_permissions(&audit_log);
     for ((group, resource, verb), times) in &calls {
         println!("{times:>6}  {verb} {resource}.{group}");
     }
     assert!(!calls.is_empty(), "no call of the operator is on record");
-    // What the Role gives is refused all the same while helm takes the Role away before the operator.
-    let uncovered: Vec<&Right> = forbidden.difference(&granted).collect();
+    // A granted call can also be forbidden, if Helm deletes the Role before the operator's pod.
+    let uncovered: Vec<&Permission> = forbidden.difference(&granted).collect();
     assert!(uncovered.is_empty(), "calls that its Role does not cover: {uncovered:?}");
-    let excused =
-        |right: &&Right| RARELY.iter().any(|(name, verb, _)| *name == right.1 && *verb == right.2);
-    let unused: Vec<&Right> =
+    let excused = |permission: &&Permission| {
+        RARELY_USED.iter().any(|(name, verb, _)| *name == permission.1 && *verb == permission.2)
+    };
+    let unused: Vec<&Permission> =
         granted.iter().filter(|r| !calls.contains_key(*r)).filter(|r| !excused(r)).collect();
     assert!(unused.is_empty(), "rights that no call uses: {unused:?}");
 }

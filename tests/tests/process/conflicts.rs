@@ -1,4 +1,5 @@
-//! Concurrent writers over real nodes: nothing they did not see is lost, nothing is doubled.
+//! Concurrent writers on real nodes. No write replaces a value that its writer has not seen, and no
+//! value is duplicated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -7,44 +8,51 @@ use std::time::{Duration, Instant};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use hyper::Method;
-use kvasir_tests::load::http::{Answer, Ask};
+use kvasir_tests::load::http::{HttpRequest, HttpResponse};
 use kvasir_tests::process::{Cluster, run};
 use serde_json::Value;
 
-fn put(path: &str, value: &str, token: Option<&str>) -> Ask {
-    let mut ask = Ask::new(Method::PUT, path);
-    ask.body = value.to_string().into();
+fn put(path: &str, value: &str, token: Option<&str>) -> HttpRequest {
+    let mut request = HttpRequest::new(Method::PUT, path);
+    request.body = value.to_string().into();
     if let Some(token) = token {
-        ask.headers.push(("x-kvasir-context", token.to_string()));
+        request.headers.push(("x-kvasir-context", token.to_string()));
     }
-    ask
+    request
 }
 
-fn token(answer: &Answer) -> String {
-    answer.header("x-kvasir-context").expect("a token").to_string()
+fn token(response: &HttpResponse) -> String {
+    response.header("x-kvasir-context").expect("a token").to_string()
 }
 
-async fn write(cluster: &Cluster, node: usize, path: &str, value: &str, t: Option<&str>) -> String {
-    let answer = cluster.ask(node, put(path, value, t)).await.expect("an answer");
-    assert_eq!(answer.status, 204, "{}", answer.text());
-    token(&answer)
+async fn write(
+    cluster: &Cluster,
+    node: usize,
+    path: &str,
+    value: &str,
+    context: Option<&str>,
+) -> String {
+    let response = cluster.request(node, put(path, value, context)).await.expect("a response");
+    assert_eq!(response.status, 204, "{}", response.text());
+    token(&response)
 }
 
-/// The values under a key, with the status and the token of the read.
+/// Reads a key and returns the status, the values and the context token.
 async fn read(cluster: &Cluster, node: usize, path: &str) -> (u16, BTreeSet<String>, String) {
-    let answer = cluster.ask(node, Ask::new(Method::GET, path)).await.expect("an answer");
-    let values = match answer.status {
-        200 => BTreeSet::from([answer.text()]),
+    let response =
+        cluster.request(node, HttpRequest::new(Method::GET, path)).await.expect("a response");
+    let values = match response.status {
+        200 => BTreeSet::from([response.text()]),
         300 => {
-            let list: Vec<Value> = serde_json::from_slice(&answer.body).expect("a JSON list");
+            let list: Vec<Value> = serde_json::from_slice(&response.body).expect("a JSON list");
             let text = |s: &Value| STANDARD.decode(s["value_b64"].as_str()?).ok();
             list.iter()
                 .map(|s| String::from_utf8(text(s).expect("base64")).expect("text"))
                 .collect()
         }
-        other => panic!("node {node}: {other}: {}\n{}", answer.text(), cluster.log(node)),
+        other => panic!("node {node}: {other}: {}\n{}", response.text(), cluster.log(node)),
     };
-    (answer.status, values, token(&answer))
+    (response.status, values, token(&response))
 }
 
 fn set(values: &[&str]) -> BTreeSet<String> {
@@ -53,13 +61,13 @@ fn set(values: &[&str]) -> BTreeSet<String> {
 
 #[test]
 #[ignore = "starts real nodes: tests/run slow"]
-fn what_a_writer_did_not_see_stays_until_somebody_saw_it() {
+fn siblings_stay_until_a_writer_has_seen_them() {
     run(async {
         let cluster = Cluster::formed(3, 3, &["workers.count=2"]).await;
         two_blind_writers(&cluster).await;
-        a_chain_never_covers_the_unseen(&cluster).await;
+        write_chain_keeps_unseen_sibling(&cluster).await;
         let cluster = Rc::new(cluster);
-        sixty_four_at_once(&cluster).await;
+        concurrent_blind_writers(&cluster).await;
         interleaved_writers(&cluster).await;
     });
 }
@@ -81,19 +89,19 @@ async fn two_blind_writers(cluster: &Cluster) {
     println!("two blind writers: 300 with both on each node, one value after the merge");
 }
 
-async fn a_chain_never_covers_the_unseen(cluster: &Cluster) {
+async fn write_chain_keeps_unseen_sibling(cluster: &Cluster) {
     let path = "/v1/kv/conflicts/chain";
-    let mut own = write(cluster, 0, path, "a0", None).await;
+    let mut own_token = write(cluster, 0, path, "a0", None).await;
     write(cluster, 0, path, "other", None).await;
     for step in 1..20 {
-        own = write(cluster, step % 3, path, &format!("a{step}"), Some(&own)).await;
+        own_token = write(cluster, step % 3, path, &format!("a{step}"), Some(&own_token)).await;
         let (_, values, _) = read(cluster, (step + 1) % 3, path).await;
         assert_eq!(values, set(&["other", &format!("a{step}")]), "step {step}");
     }
     println!("a chain of 20 writes on its own token: the other writer's value stayed");
 }
 
-async fn sixty_four_at_once(cluster: &Rc<Cluster>) {
+async fn concurrent_blind_writers(cluster: &Rc<Cluster>) {
     let path = "/v1/kv/conflicts/crowd";
     let mut writers = Vec::new();
     for writer in 0..64 {
@@ -117,10 +125,11 @@ async fn sixty_four_at_once(cluster: &Rc<Cluster>) {
     println!("64 concurrent blind puts on one node with two workers: 64 siblings, 64 dots");
 }
 
-/// Writers who each read before they write: as many siblings as wrote since the same read, no more.
+/// In each round, all writers read the key and then write concurrently. Only that round's writes
+/// remain as siblings.
 async fn interleaved_writers(cluster: &Rc<Cluster>) {
     let path = "/v1/kv/conflicts/interleaved";
-    let mut most = 0;
+    let mut max_siblings = 0;
     write(cluster, 0, path, "start", None).await;
     for round in 0..15 {
         let writers = 1 + round % 5;
@@ -142,14 +151,14 @@ async fn interleaved_writers(cluster: &Rc<Cluster>) {
         }
         let (_, values, _) = read(cluster, round % 3, path).await;
         assert_eq!(values, wrote, "round {round}");
-        most = most.max(values.len());
+        max_siblings = max_siblings.max(values.len());
     }
-    println!("interleaved writers with tokens: at most {most} siblings with 5 at once");
+    println!("interleaved writers with tokens: at most {max_siblings} siblings with 5 at once");
 }
 
 #[test]
 #[ignore = "starts real nodes: tests/run slow"]
-fn quorum_goes_on_with_one_down_and_says_what_it_knows_with_two_down() {
+fn quorum_survives_one_failure_and_reports_acks_after_two() {
     run(async {
         let mut cluster = Cluster::formed(3, 3, &[]).await;
         let path = |key: usize| format!("/v1/kv/down/key-{key}");
@@ -160,9 +169,9 @@ fn quorum_goes_on_with_one_down_and_says_what_it_knows_with_two_down() {
         cluster.kill(2);
         for key in 0..50 {
             let node = key % 2;
-            let (_, values, seen) = read(&cluster, node, &path(key)).await;
+            let (_, values, context) = read(&cluster, node, &path(key)).await;
             assert_eq!(values, set(&["before"]));
-            write(&cluster, node, &path(key), "after", Some(&seen)).await;
+            write(&cluster, node, &path(key), "after", Some(&context)).await;
             let (_, values, _) = read(&cluster, 1 - node, &path(key)).await;
             assert_eq!(values, set(&["after"]));
             *statuses.entry("one down: reads and writes").or_default() += 3;
@@ -173,15 +182,16 @@ fn quorum_goes_on_with_one_down_and_says_what_it_knows_with_two_down() {
             let (is_write, level) = if key % 2 == 0 { (true, "w") } else { (false, "r") };
             let target = format!("{}?{level}=quorum&sloppy=false&timeout=2s", path(key));
             let start = Instant::now();
-            let ask = match is_write {
+            let request = match is_write {
                 true => put(&target, "alone", None),
-                false => Ask::new(Method::GET, target.as_str()),
+                false => HttpRequest::new(Method::GET, target.as_str()),
             };
-            let answer = cluster.ask(0, ask).await.expect("an answer");
+            let response = cluster.request(0, request).await.expect("a response");
             slowest = slowest.max(start.elapsed());
-            assert_eq!(answer.status, 503, "{target}: {}", answer.text());
-            let problem: Value = serde_json::from_slice(&answer.body).expect("a problem");
-            // The own copy counts once it is synced; a refusal does not wait for that.
+            assert_eq!(response.status, 503, "{target}: {}", response.text());
+            let problem: Value = serde_json::from_slice(&response.body).expect("a problem");
+            // `acks` may be 0, because the local replica counts only once it has synced, and the
+            // error response does not wait for the sync.
             let acks = problem["acks"].as_u64().expect("a count");
             assert!(acks <= 1 && problem["required"] == 2, "{problem}");
             match is_write {
@@ -191,8 +201,8 @@ fn quorum_goes_on_with_one_down_and_says_what_it_knows_with_two_down() {
             *statuses.entry("two down: 503 with acks and required").or_default() += 1;
         }
         assert!(slowest < Duration::from_millis(2_500), "the deadline was 2 s: {slowest:?}");
-        let alone = format!("{}?r=one", path(1));
-        assert_eq!(read(&cluster, 0, &alone).await.1, set(&["after"]));
+        let read_one_path = format!("{}?r=one", path(1));
+        assert_eq!(read(&cluster, 0, &read_one_path).await.1, set(&["after"]));
         println!("{statuses:?}, slowest refusal {slowest:?}");
     });
 }

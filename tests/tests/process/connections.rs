@@ -1,6 +1,7 @@
-//! Ten thousand clients that connect and ask for nothing and a thousand that send a byte now and then, on one real
-//! node with room for fewer: those that ask for something are answered all the time, on connections that they have
-//! and on new ones; the bound is kept; and every one of the others is told why its connection ends.
+//! Connects ten thousand idle clients and a thousand very slow ones to a node whose connection
+//! limit is lower than that. Active clients must be served throughout, on both existing and new
+//! connections. The limit must hold, and every idle or slow client must receive a reason when its
+//! connection is closed.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -8,7 +9,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use hyper::Method;
-use kvasir_tests::load::http::Ask;
+use kvasir_tests::load::http::HttpRequest;
 use kvasir_tests::load::{HttpClient, TcpDial};
 use kvasir_tests::process::{Cluster, run};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -19,34 +20,36 @@ use tokio::time::{sleep, timeout};
 
 const IDLE: usize = 10_000;
 const SLOW: usize = 1_000;
-/// Connections that the node takes.
-const ROOM: u64 = 8_000;
-/// Descriptors of the test beside those of its connections.
-const OTHERS: u64 = 500;
+/// The node's connection limit.
+const CONNECTIONS_MAX: u64 = 8_000;
+/// File descriptors that the test needs in addition to its connections.
+const RESERVED_DESCRIPTORS: u64 = 500;
 
-/// As many connections as this process may open, at most what the test is for; where CI is set, no fewer.
-fn connections() -> (usize, usize) {
+/// Returns the numbers of idle and slow connections, reduced to fit this process's descriptor
+/// limit. Panics instead of reducing them if `CI` is set.
+fn connection_counts() -> (usize, usize) {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    // Where it may not be raised there are fewer connections.
+    // If the limit cannot be raised, the test uses fewer connections.
     let raised = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
     let limit = if raised.is_ok() { maximum } else { current }.unwrap_or(u64::MAX);
-    let possible = limit.saturating_sub(OTHERS) as usize;
+    let possible = limit.saturating_sub(RESERVED_DESCRIPTORS) as usize;
     let idle = IDLE.min(possible / 11 * 10);
-    let all = (idle, SLOW.min(idle / 10));
-    let enough = all == (IDLE, SLOW) || std::env::var_os("CI").is_none();
+    let counts = (idle, SLOW.min(idle / 10));
+    let enough = counts == (IDLE, SLOW) || std::env::var_os("CI").is_none();
     assert!(
         enough,
-        "{all:?} connections with {limit} open files: raise `ulimit -n` where CI is set"
+        "{counts:?} connections with {limit} open files: raise `ulimit -n` where CI is set"
     );
-    all
+    counts
 }
 
-/// Why each of the connections that ask for nothing ended.
-type Ends = Rc<RefCell<BTreeMap<String, usize>>>;
+/// The number of idle and slow connections closed for each reason.
+type CloseReasons = Rc<RefCell<BTreeMap<String, usize>>>;
 
-/// Connects, sends what it has to send a byte at a time, and reads why it is over.
-async fn ask_for_nothing(server: String, slow: bool, gate: Rc<Semaphore>) -> String {
-    let permit = gate.acquire().await.expect("it is not closed");
+/// Connects, sends a request one byte at a time if `slow`, and returns the reason for which the
+/// node closed the connection.
+async fn run_stalled_client(server: String, slow: bool, connect_permits: Rc<Semaphore>) -> String {
+    let permit = connect_permits.acquire().await.expect("it is not closed");
     let Ok(Ok(stream)) = timeout(Duration::from_secs(10), TcpStream::connect(&server)).await else {
         return "no connection".to_string();
     };
@@ -61,103 +64,113 @@ async fn ask_for_nothing(server: String, slow: bool, gate: Rc<Semaphore>) -> Str
         }
         writer
     });
-    let mut all = Vec::new();
-    let read = timeout(Duration::from_secs(40), reader.read_to_end(&mut all)).await;
+    let mut received = Vec::new();
+    let read = timeout(Duration::from_secs(40), reader.read_to_end(&mut received)).await;
     sending.abort();
-    let text = String::from_utf8_lossy(&all);
+    let text = String::from_utf8_lossy(&received);
     let code = text.split("\"code\":\"").nth(1).and_then(|rest| rest.split('"').next());
     match (read, code) {
         (Err(_), _) => "never ended".to_string(),
         (_, Some(code)) => code.to_string(),
-        (Ok(end), None) => format!("no reason: {end:?}"),
+        (Ok(result), None) => format!("no reason: {result:?}"),
     }
 }
 
-/// Clients that ask for something all the time, on connections of their own.
-struct Busy {
-    going: Rc<Cell<bool>>,
-    took: Rc<RefCell<Vec<Duration>>>,
+/// Clients that send requests continuously, each on its own connection.
+struct ActiveClients {
+    running: Rc<Cell<bool>>,
+    latencies: Rc<RefCell<Vec<Duration>>>,
     tasks: Vec<tokio::task::JoinHandle<()>>,
 }
 
-impl Busy {
-    fn start(server: &str, count: usize, fresh: bool) -> Self {
-        let (going, took) = (Rc::new(Cell::new(true)), Rc::<RefCell<Vec<Duration>>>::default());
+impl ActiveClients {
+    fn start(server: &str, count: usize, reconnects: bool) -> Self {
+        let (running, latencies) =
+            (Rc::new(Cell::new(true)), Rc::<RefCell<Vec<Duration>>>::default());
         let client = || HttpClient::new(Rc::new(TcpDial), Duration::from_secs(20));
         let task = |number: usize| {
-            let (going, took, server) = (going.clone(), took.clone(), server.to_string());
+            let (running, latencies, server) =
+                (running.clone(), latencies.clone(), server.to_string());
             tokio::task::spawn_local(async move {
                 let mut http = client();
                 let mut writes = 0;
-                while going.get() {
+                while running.get() {
                     writes += 1;
-                    if fresh {
+                    if reconnects {
                         http = client();
                     }
-                    // A key of its own each time: writes that know nothing of each other are siblings.
+                    // Use a new key, because blind writes to one key would pile up as siblings.
                     let path = format!("/v1/kv/b/busy-{number}-{writes}?w=one");
-                    let mut put = Ask::new(Method::PUT, path);
+                    let mut put = HttpRequest::new(Method::PUT, path);
                     put.body = "v".into();
-                    let begun = Instant::now();
-                    // A newcomer may be refused while nobody has rested for a second, and a kept connection
-                    // that was not used for one may make room: then the client connects anew.
+                    let start = Instant::now();
+                    // At its limit, the node evicts a connection that has been idle for a second,
+                    // or rejects the new one if there is none. Reconnect in both cases.
                     let status = loop {
-                        let answer = http.ask(&server, put.clone()).await;
-                        let status = answer.map_or(0, |answer| answer.status);
-                        if status == 204 || begun.elapsed() > Duration::from_secs(15) {
+                        let response = http.send(&server, put.clone()).await;
+                        let status = response.map_or(0, |response| response.status);
+                        if status == 204 || start.elapsed() > Duration::from_secs(15) {
                             break status;
                         }
                         http = client();
                         sleep(Duration::from_millis(100)).await;
                     };
-                    assert_eq!(status, 204, "client {number} of those that ask for something");
-                    took.borrow_mut().push(begun.elapsed());
-                    sleep(Duration::from_millis(if fresh { 200 } else { 50 })).await;
+                    assert_eq!(status, 204, "client {number} (active)");
+                    latencies.borrow_mut().push(start.elapsed());
+                    sleep(Duration::from_millis(if reconnects { 200 } else { 50 })).await;
                 }
             })
         };
         let tasks = (0..count).map(task).collect();
-        Self { going, took, tasks }
+        Self { running, latencies, tasks }
     }
 
     async fn stop(self) -> Vec<Duration> {
-        self.going.set(false);
+        self.running.set(false);
         for task in self.tasks {
-            task.await.expect("every one of them was answered");
+            task.await.expect("every active client was served");
         }
-        let mut took = self.took.take();
-        took.sort_unstable();
-        took
+        let mut latencies = self.latencies.take();
+        latencies.sort_unstable();
+        latencies
     }
 }
 
 #[test]
 #[ignore = "starts real nodes: tests/run slow"]
-fn ten_thousand_idle_and_a_thousand_slow_clients_leave_the_others_alone() {
-    let (idle, slow) = connections();
+fn idle_and_slow_connections_do_not_starve_active_clients() {
+    let (idle, slow) = connection_counts();
     run(async {
-        let room = format!("http.connections_max={ROOM}");
-        // Descriptors that a lone node needs not leave to others are left to clients.
-        let sets =
-            [room.as_str(), "http.head_timeout=6s", "workers.count=1", "peer.connections_max=64"];
-        let cluster = Cluster::formed(1, 1, &sets).await;
+        let limit_setting = format!("http.connections_max={CONNECTIONS_MAX}");
+        // A single node needs few peer connections, which leaves more descriptors for clients.
+        let settings = [
+            limit_setting.as_str(),
+            "http.head_timeout=6s",
+            "workers.count=1",
+            "peer.connections_max=64",
+        ];
+        let cluster = Cluster::formed(1, 1, &settings).await;
         let server = cluster.nodes[0].http.clone();
         let before = cluster.resident_bytes(0);
-        let (kept, fresh) = (Busy::start(&server, 8, false), Busy::start(&server, 2, true));
+        let (kept, fresh) =
+            (ActiveClients::start(&server, 8, false), ActiveClients::start(&server, 2, true));
         sleep(Duration::from_millis(500)).await;
 
-        let (ends, gate) = (Ends::default(), Rc::new(Semaphore::new(128)));
-        let begun = Instant::now();
+        let (close_reasons, connect_permits) =
+            (CloseReasons::default(), Rc::new(Semaphore::new(128)));
+        let start = Instant::now();
         let tasks: Vec<_> = (0..idle + slow)
             .map(|number| {
-                let (server, ends, gate) = (server.clone(), ends.clone(), gate.clone());
+                let (server, close_reasons, connect_permits) =
+                    (server.clone(), close_reasons.clone(), connect_permits.clone());
                 tokio::task::spawn_local(async move {
-                    let end = ask_for_nothing(server, number % 11 == 10, gate).await;
-                    *ends.borrow_mut().entry(end).or_default() += 1;
+                    let reason =
+                        run_stalled_client(server, number % 11 == 10, connect_permits).await;
+                    *close_reasons.borrow_mut().entry(reason).or_default() += 1;
                 })
             })
             .collect();
-        let (mut most, mut resident) = (0, 0);
+        let (mut peak, mut resident) = (0, 0);
         let all = async {
             for task in tasks {
                 task.await.expect("a client ends");
@@ -165,18 +178,18 @@ fn ten_thousand_idle_and_a_thousand_slow_clients_leave_the_others_alone() {
         };
         let mut all = std::pin::pin!(all);
         while timeout(Duration::from_millis(250), &mut all).await.is_err() {
-            most = most.max(cluster.metric(0, "kvasir_connections").await as u64);
+            peak = peak.max(cluster.metric(0, "kvasir_connections").await as u64);
             resident = resident.max(cluster.resident_bytes(0));
         }
-        let took = begun.elapsed();
+        let elapsed = start.elapsed();
         let (kept, fresh) = (kept.stop().await, fresh.stop().await);
-        let ends = ends.take();
+        let close_reasons = close_reasons.take();
         println!(
-            "{idle} idle and {slow} slow clients, room for {ROOM}: over in {took:.1?}; at most {most} at a time, \
-             {:.1} KiB more memory for each; ended by {ends:?}",
-            resident.saturating_sub(before) as f64 / 1_024.0 / most.max(1) as f64
+            "{idle} idle and {slow} slow clients, room for {CONNECTIONS_MAX}: over in {elapsed:.1?}; at most {peak} at a time, \
+             {:.1} KiB more memory for each; ended by {close_reasons:?}",
+            resident.saturating_sub(before) as f64 / 1_024.0 / peak.max(1) as f64
         );
-        let p99 = |took: &[Duration]| took[took.len() * 99 / 100];
+        let p99 = |elapsed: &[Duration]| elapsed[elapsed.len() * 99 / 100];
         println!(
             "others: {} requests on kept connections, p99 {:.1?}; {} on new ones, p99 {:.1?}",
             kept.len(),
@@ -184,14 +197,18 @@ fn ten_thousand_idle_and_a_thousand_slow_clients_leave_the_others_alone() {
             fresh.len(),
             p99(&fresh)
         );
-        // 64 more while as many, told to leave, have not gone.
-        assert!(most <= ROOM + 64, "{most}");
-        let told = |code: &str| ends.get(code).copied().unwrap_or(0);
-        assert_eq!(told("request_timeout") + told("too_many_connections"), idle + slow, "{ends:?}");
-        assert!(told("request_timeout") >= 1_000.min(idle / 2), "{ends:?}");
+        // Up to 64 evicted connections may still be closing.
+        assert!(peak <= CONNECTIONS_MAX + 64, "{peak}");
+        let count_of = |code: &str| close_reasons.get(code).copied().unwrap_or(0);
+        assert_eq!(
+            count_of("request_timeout") + count_of("too_many_connections"),
+            idle + slow,
+            "{close_reasons:?}"
+        );
+        assert!(count_of("request_timeout") >= 1_000.min(idle / 2), "{close_reasons:?}");
         let (_, status) = cluster.json(0, Method::GET, "/v1/status", None).await;
         let pressure = &status["nodes"][0]["load"]["pressure"];
-        assert_eq!(pressure["connectionsMax"], ROOM, "{pressure}");
-        assert!(pressure["descriptorsMax"].as_u64() > Some(ROOM), "{pressure}");
+        assert_eq!(pressure["connectionsMax"], CONNECTIONS_MAX, "{pressure}");
+        assert!(pressure["descriptorsMax"].as_u64() > Some(CONNECTIONS_MAX), "{pressure}");
     });
 }

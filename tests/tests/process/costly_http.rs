@@ -1,5 +1,5 @@
-//! HTTP and admin requests whose work or response multiplies: each is answered or refused within
-//! 1 GiB, and another client of the same worker is served meanwhile.
+//! HTTP and admin requests that amplify work or response size. Each must be served or rejected
+//! within 1 GiB of memory, without stalling another client on the same worker.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use hyper::Method;
 use kvasir_core::version::collection::MEDIA_TYPE;
-use kvasir_tests::load::http::Ask;
-use kvasir_tests::process::cgroup::Group;
+use kvasir_tests::load::http::HttpRequest;
+use kvasir_tests::process::cgroup::Cgroup;
 use kvasir_tests::process::{Cluster, run};
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -20,29 +20,33 @@ const WAIT_MAX: Duration = Duration::from_secs(2);
 
 struct Case {
     name: &'static str,
-    ask: Ask,
+    request: HttpRequest,
     status: u16,
 }
 
 fn case(name: &'static str, (method, path): (Method, &str), body: String, status: u16) -> Case {
-    Case { name, ask: Ask { body: body.into(), ..Ask::new(method, path) }, status }
+    Case {
+        name,
+        request: HttpRequest { body: body.into(), ..HttpRequest::new(method, path) },
+        status,
+    }
 }
 
 fn with_header(mut case: Case, name: &'static str, value: &str) -> Case {
-    case.ask.headers.push((name, value.to_owned()));
+    case.request.headers.push((name, value.to_owned()));
     case
 }
 
-fn repeated(item: &str, count: usize) -> String {
+fn json_array(item: &str, count: usize) -> String {
     format!("[{}]", vec![item; count].join(","))
 }
 
 fn client_cases() -> Vec<Case> {
     let batch = |name, item: &str, count| {
-        case(name, (Method::POST, "/v1/batch?timeout=20s"), repeated(item, count), 200)
+        case(name, (Method::POST, "/v1/batch?timeout=20s"), json_array(item, count), 200)
     };
     let get = |name, path, status| case(name, (Method::GET, path), String::new(), status);
-    let set = format!(r#"{{"type":"set","value":{}}}"#, repeated(r#""""#, 5_000_000));
+    let set = format!(r#"{{"type":"set","value":{}}}"#, json_array(r#""""#, 5_000_000));
     let put_set = case("a set of empty members", (Method::PUT, "/v1/kv/redis-0/s"), set, 413);
     let tags = vec![r#""a""#; 20_000].join(",");
     let lock = json!({"buckets": Vec::from_iter((0..8_000).map(|n| n.to_string())), "source": {}});
@@ -63,12 +67,12 @@ fn client_cases() -> Vec<Case> {
 
 fn admin_cases() -> Vec<Case> {
     let document =
-        format!(r#"{{"parentHash":"","document":{}}}"#, repeated(r#"{"":0}"#, 2_300_000));
+        format!(r#"{{"parentHash":"","document":{}}}"#, json_array(r#"{"":0}"#, 2_300_000));
     let init = format!(
         r#"{{"clusterName":"c","replication":{{}},"nodes":{}}}"#,
-        repeated(r#""""#, 5_000_000)
+        json_array(r#""""#, 5_000_000)
     );
-    let reads = repeated(r#"{"op":"get","bucket":"b","key":"many"}"#, 1_000);
+    let reads = json_array(r#"{"op":"get","bucket":"b","key":"many"}"#, 1_000);
     vec![
         case("a document of tiny objects", (Method::PUT, "/v1/cluster/document"), document, 413),
         case("a cluster of many nodes", (Method::POST, "/v1/cluster/init"), init, 413),
@@ -88,15 +92,15 @@ async fn fill(cluster: &Cluster) {
         put("/v1/kv/b/large", "v".repeat(16_000_000)),
     ];
     writes.extend((0..16).map(|n| put("/v1/kv/b/many", format!("{n}{}", "v".repeat(1_000_000)))));
-    for Case { name, ask, status } in writes {
-        let answer = cluster.ask(0, ask).await.expect("a response");
-        assert_eq!(answer.status, status, "{name}: {}", answer.text());
+    for Case { name, request, status } in writes {
+        let response = cluster.request(0, request).await.expect("a response");
+        assert_eq!(response.status, status, "{name}: {}", response.text());
     }
 }
 
-/// The longest wait of another client during `work`.
+/// Returns another client's longest response time while `work` runs.
 async fn longest_wait(cluster: &Cluster, work: impl Future<Output = ()>) -> Duration {
-    let (done, other) = (Cell::new(false), Cluster::another_client());
+    let (done, other_client) = (Cell::new(false), Cluster::new_client());
     let costly = async {
         work.await;
         done.set(true);
@@ -105,8 +109,8 @@ async fn longest_wait(cluster: &Cluster, work: impl Future<Output = ()>) -> Dura
         let mut longest = Duration::ZERO;
         while !done.get() {
             let started = Instant::now();
-            other
-                .ask(&cluster.nodes[0].http, Ask::new(Method::GET, "/"))
+            other_client
+                .send(&cluster.nodes[0].http, HttpRequest::new(Method::GET, "/"))
                 .await
                 .expect("a response");
             longest = longest.max(started.elapsed());
@@ -125,21 +129,21 @@ fn peak_memory(cluster: &Cluster) -> u64 {
         << 10
 }
 
-async fn filled_node() -> (Cluster, Option<Group>) {
+async fn filled_node() -> (Cluster, Option<Cgroup>) {
     let cluster = Cluster::formed(1, 1, &["workers.count=1", "http.value_max_bytes=16MiB"]).await;
-    let limit = Group::limit_process(cluster.pid(0), MEMORY_MAX);
+    let limit = Cgroup::limit_process(cluster.pid(0), MEMORY_MAX);
     fill(&cluster).await;
     (cluster, limit)
 }
 
-async fn check(cluster: &Cluster, server: &str, Case { name, ask, status }: Case) {
-    let request = async {
-        let answer = cluster.client().ask(server, ask).await;
-        let answer = answer.unwrap_or_else(|broken| panic!("{name}: {broken:?}"));
-        assert_eq!(answer.status, status, "{name}: {:.300}", answer.text());
-        assert!(answer.body.len() < 56 << 20, "{name}: {} bytes", answer.body.len());
+async fn check(cluster: &Cluster, server: &str, Case { name, request, status }: Case) {
+    let exchange = async {
+        let response = cluster.client().send(server, request).await;
+        let response = response.unwrap_or_else(|error| panic!("{name}: {error:?}"));
+        assert_eq!(response.status, status, "{name}: {:.300}", response.text());
+        assert!(response.body.len() < 56 << 20, "{name}: {} bytes", response.body.len());
     };
-    check_during(cluster, name, request).await;
+    check_during(cluster, name, exchange).await;
 }
 
 async fn check_during(cluster: &Cluster, name: &str, work: impl Future<Output = ()>) {
@@ -150,7 +154,7 @@ async fn check_during(cluster: &Cluster, name: &str, work: impl Future<Output = 
 
 #[test]
 #[ignore = "starts real nodes: tests/run slow"]
-fn costly_http_and_admin_requests_stay_within_memory_and_stall_nobody() {
+fn costly_http_and_admin_requests_have_bounded_impact() {
     run(async {
         let (cluster, _limit) = filled_node().await;
         let node = &cluster.nodes[0];
@@ -164,7 +168,7 @@ fn costly_http_and_admin_requests_stay_within_memory_and_stall_nobody() {
 
 #[test]
 #[ignore = "starts real nodes: tests/run slow"]
-fn costly_http_reads_of_one_key_by_many_clients_stay_within_memory_and_stall_nobody() {
+fn costly_http_reads_of_one_key_have_bounded_impact() {
     run(async {
         let (cluster, _limit) = filled_node().await;
         let server = &cluster.nodes[0].http;
@@ -183,13 +187,13 @@ fn costly_http_reads_of_one_key_by_many_clients_stay_within_memory_and_stall_nob
     });
 }
 
-/// Each write copies the whole record.
+/// These writes are costly because each one copies the whole record, with its large sibling.
 #[test]
 #[ignore = "starts real nodes: tests/run slow"]
-fn costly_http_writes_beside_a_large_sibling_stay_within_memory_and_stall_nobody() {
+fn costly_http_writes_beside_large_sibling_have_bounded_impact() {
     run(async {
         let (cluster, _limit) = filled_node().await;
-        let writes = repeated(r#"{"op":"put","bucket":"b","key":"large","value":""}"#, 1_000);
+        let writes = json_array(r#"{"op":"put","bucket":"b","key":"large","value":""}"#, 1_000);
         let batch = case("writes to a large key", (Method::POST, "/v1/batch"), writes, 200);
         check(&cluster, &cluster.nodes[0].http, batch).await;
     });
@@ -197,13 +201,13 @@ fn costly_http_writes_beside_a_large_sibling_stay_within_memory_and_stall_nobody
 
 #[test]
 #[ignore = "starts real nodes: tests/run slow"]
-fn costly_http_listing_of_many_empty_partitions_stalls_nobody() {
+fn costly_http_listing_of_empty_partitions_has_bounded_impact() {
     run(async {
         let cluster = Cluster::start(1, &["workers.count=1"]).await;
         let node = &cluster.nodes[0];
         let init = json!({"clusterName": "c", "replication": {"dc1": 1}, "nodes": [node.peer], "partitionBits": 16});
         cluster.json(0, Method::POST, "/v1/cluster/init", Some(init)).await;
-        cluster.until_ready(0).await;
+        cluster.wait_until_ready(0).await;
         let list = (Method::GET, "/v1/kv/empty?timeout=10s");
         check(&cluster, &node.http, case("an empty listing", list, String::new(), 200)).await;
     });

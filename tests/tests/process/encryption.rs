@@ -1,82 +1,83 @@
-//! From plain connections to encrypted ones and back, and from one CA to another while a node is down: clients write
-//! and read all the time, and no request fails. Files that cannot be used change nothing, and are reported.
+//! Enables TLS, rotates the CA while a node is down, and disables TLS again, all under load and
+//! without a failed request. Invalid certificate files are reported and have no effect.
 
 use std::time::{Duration, Instant};
 
 use hyper::Method;
 use kvasir_certificates::Authority;
-use kvasir_tests::check::{Demand, Operation, Outcome};
+use kvasir_tests::check::{MinimumActivity, Operation, Outcome};
 use kvasir_tests::load::Plan;
-use kvasir_tests::load::http::Ask;
-use kvasir_tests::load::run::Aim;
-use kvasir_tests::process::secured::{SecuredDial, authority};
-use kvasir_tests::process::{Cluster, Load, PATIENCE, run};
+use kvasir_tests::load::http::HttpRequest;
+use kvasir_tests::load::run::LoadTarget;
+use kvasir_tests::process::secured::{TlsDialer, new_ca};
+use kvasir_tests::process::{Cluster, Load, TIMEOUT, run};
 
 const KEYS: u32 = 60;
-/// Operations that must end after each step.
-const ENOUGH: usize = 150;
-/// The admin port takes both kinds throughout: the test itself talks plain.
-const ADMIN: &str = "admin: prefer\n";
+/// The number of operations that must complete after each step.
+const OPERATIONS_PER_STEP: usize = 150;
+/// The admin port accepts both TLS and plaintext throughout, because the test uses plaintext.
+const ADMIN_LEVEL: &str = "admin: prefer\n";
 
-fn levels(of_others: &str, of_clients: &str) -> String {
-    format!("peers: {of_others}\nhttp: {of_clients}\n{ADMIN}")
+fn levels_file(peer_level: &str, client_level: &str) -> String {
+    format!("peers: {peer_level}\nhttp: {client_level}\n{ADMIN_LEVEL}")
 }
 
-/// Turns all nodes, each within two seconds in which others are turned already or not yet.
-async fn turn(cluster: &Cluster, load: &Load, of_others: &str, of_clients: &str) {
-    (0..3).for_each(|node| cluster.turn(node, &levels(of_others, of_clients)));
-    let turned = |tls: &serde_json::Value| {
-        tls["levels"]["peers"] == of_others && tls["levels"]["http"] == of_clients
+/// Sets the TLS levels of all nodes. Each applies them within two seconds, so the levels briefly
+/// differ between nodes.
+async fn set_levels(cluster: &Cluster, load: &Load, peer_level: &str, client_level: &str) {
+    (0..3).for_each(|node| cluster.set_tls_levels(node, &levels_file(peer_level, client_level)));
+    let is_applied = |tls: &serde_json::Value| {
+        tls["levels"]["peers"] == peer_level && tls["levels"]["http"] == client_level
     };
     for node in 0..3 {
-        cluster.until_secured(node, turned).await;
+        cluster.wait_for_tls_status(node, is_applied).await;
     }
-    load.goes_on(ENOUGH).await;
+    load.wait_for_operations(OPERATIONS_PER_STEP).await;
 }
 
-/// Gives these nodes new files and waits until they are in force, which their end shows; a node that is down finds them
-/// when it starts.
-async fn certify(
+/// Writes new certificates for all nodes, and waits until the nodes in `up` report a new expiry
+/// date. A stopped node loads them when it starts.
+async fn reissue_certificates(
     cluster: &Cluster,
     (up, days): (&[usize], u32),
-    by: &Authority,
-    believed: &[&Authority],
+    issuer: &Authority,
+    trusted: &[&Authority],
 ) {
     let mut before = Vec::new();
     for node in up {
         before.push(cluster.json(*node, Method::GET, "/v1/status", None).await.1["tls"].clone());
     }
-    (0..3).for_each(|node| cluster.certify(node, days, by, believed));
+    (0..3).for_each(|node| cluster.issue_certificate(node, days, issuer, trusted));
     for (node, before) in up.iter().zip(before) {
-        cluster.until_secured(*node, |tls| tls["expires"] != before["expires"]).await;
+        cluster.wait_for_tls_status(*node, |tls| tls["expires"] != before["expires"]).await;
     }
 }
 
-async fn all_proven(cluster: &Cluster, nodes: &[usize]) {
+async fn wait_for_no_plaintext_peers(cluster: &Cluster, nodes: &[usize]) {
     for node in nodes {
-        cluster.until_secured(*node, |tls| tls["plainPeers"] == 0).await;
+        cluster.wait_for_tls_status(*node, |tls| tls["plainPeers"] == 0).await;
     }
 }
 
-async fn plainly(cluster: &Cluster) -> u16 {
-    let ask = Ask::new(Method::GET, "/v1/kv/check/key-1");
-    cluster.ask(0, ask).await.expect("an answer").status
+async fn plaintext_status(cluster: &Cluster) -> u16 {
+    let request = HttpRequest::new(Method::GET, "/v1/kv/check/key-1");
+    cluster.request(0, request).await.expect("a response").status
 }
 
 #[test]
 #[ignore = "starts real nodes: tests/run slow"]
-fn a_cluster_changes_over_and_changes_its_ca_and_nobody_is_refused() {
+fn tls_rollout_and_ca_rotation_fail_no_requests() {
     run(async {
-        let (old, new) = (authority(), authority());
-        let mut cluster = Cluster::on_three();
+        let (old, new) = (new_ca(), new_ca());
+        let mut cluster = Cluster::three_on_loopback();
         for node in 0..3 {
-            cluster.secure(node);
-            cluster.certify(node, 80, &old, &[&old]);
-            cluster.turn(node, &levels("off", "off"));
+            cluster.enable_tls(node);
+            cluster.issue_certificate(node, 80, &old, &[&old]);
+            cluster.set_tls_levels(node, &levels_file("off", "off"));
         }
         cluster.start_all().await;
         cluster.form(3, 3).await;
-        let dial = SecuredDial::new(&[&old, &new]);
+        let dial = TlsDialer::new(&[&old, &new]);
         let plan = Plan {
             seed: 26,
             clients: 12,
@@ -88,83 +89,93 @@ fn a_cluster_changes_over_and_changes_its_ca_and_nobody_is_refused() {
             padding: 100,
         };
         let (servers, level) = (cluster.servers(), "quorum".to_string());
-        let aim = Aim { servers, level, query: "timeout=10s&sloppy=false".into(), think_ms: 30 };
-        let mut load = Load::start_over(plan, aim, dial.clone()).await;
+        let target =
+            LoadTarget { servers, level, query: "timeout=10s&sloppy=false".into(), think_ms: 30 };
+        let mut load = Load::start_with_dialer(plan, target, dial.clone()).await;
 
-        turn(&cluster, &load, "prefer", "prefer").await;
-        dial.encrypt(true);
-        all_proven(&cluster, &[0, 1, 2]).await;
-        turn(&cluster, &load, "require", "require").await;
-        assert_eq!(plainly(&cluster).await, 400, "nobody talks plain any more");
+        set_levels(&cluster, &load, "prefer", "prefer").await;
+        dial.set_encrypted(true);
+        wait_for_no_plaintext_peers(&cluster, &[0, 1, 2]).await;
+        set_levels(&cluster, &load, "require", "require").await;
+        assert_eq!(plaintext_status(&cluster).await, 400, "plaintext is rejected");
 
-        // A new CA, believed before it issues anything, while a node is down. That one finds the present files.
+        // Rotate the CA while a node is down, trusting the new CA before it issues certificates.
+        // The stopped node loads the current files when it restarts.
         cluster.signal(2, "TERM");
-        // Clients live on this thread, and go on while the node stops.
-        let until = Instant::now() + PATIENCE;
-        while cluster.ended(2).is_none() {
-            assert!(Instant::now() < until, "the node does not stop");
-            load.goes_on(1).await;
+        // The clients run on this thread, so keep them running while the node stops.
+        let deadline = Instant::now() + TIMEOUT;
+        while cluster.try_wait(2).is_none() {
+            assert!(Instant::now() < deadline, "the node does not stop");
+            load.wait_for_operations(1).await;
         }
-        for (days, by) in [(81, &old), (82, &new)] {
-            certify(&cluster, (&[0, 1], days), by, &[&old, &new]).await;
-            load.goes_on(ENOUGH).await;
+        for (days, issuer) in [(81, &old), (82, &new)] {
+            reissue_certificates(&cluster, (&[0, 1], days), issuer, &[&old, &new]).await;
+            load.wait_for_operations(OPERATIONS_PER_STEP).await;
         }
         cluster.restart(2).await;
-        certify(&cluster, (&[0, 1, 2], 83), &new, &[&new]).await;
-        load.goes_on(ENOUGH).await;
+        reissue_certificates(&cluster, (&[0, 1, 2], 83), &new, &[&new]).await;
+        load.wait_for_operations(OPERATIONS_PER_STEP).await;
 
-        turn(&cluster, &load, "prefer", "prefer").await;
-        dial.encrypt(false);
-        turn(&cluster, &load, "off", "prefer").await;
-        assert_ne!(plainly(&cluster).await, 400, "plain requests are taken again");
+        set_levels(&cluster, &load, "prefer", "prefer").await;
+        dial.set_encrypted(false);
+        set_levels(&cluster, &load, "off", "prefer").await;
+        assert_ne!(plaintext_status(&cluster).await, 400, "plaintext is accepted again");
         load.stop().await;
-        // Whoever found nobody at the node that was stopped went on at another one.
-        let nobody = |line: &String| {
+        // Clients that could not connect to the stopped node moved on to another.
+        let is_refused_by_stopped_node = |line: &String| {
             line.contains(&cluster.nodes[2].http) && line.contains("Connection refused")
         };
         let history = load.recorder.history();
         let failed = history.operations.iter().filter(|operation| operation.outcome != Outcome::Ok);
-        let mut failed = failed.map(Operation::failure).filter(|line| !nobody(line));
+        let mut failed = failed
+            .map(Operation::describe_failure)
+            .filter(|line| !is_refused_by_stopped_node(line));
         assert_eq!(failed.next(), None);
-        let demand = Demand { operations: 5 * ENOUGH, ok_percent: 90, settled_keys: KEYS as usize };
-        load.judged(&cluster, demand).await.assert_good();
+        let requirements = MinimumActivity {
+            operations: 5 * OPERATIONS_PER_STEP,
+            ok_percent: 90,
+            settled_keys: KEYS as usize,
+        };
+        load.finish_and_check(&cluster, requirements).await.assert_no_violations();
     });
 }
 
 #[test]
 #[ignore = "starts real nodes: tests/run slow"]
-fn each_file_that_cannot_be_used_is_reported_and_the_last_certificates_stay() {
+fn tls_reload_reports_bad_files_and_keeps_previous_certificates() {
     run(async {
-        let (ca, mut cluster) = (authority(), Cluster::on_three());
-        cluster.secure(0);
-        cluster.certify(0, 80, &ca, &[&ca]);
-        cluster.turn(0, &levels("require", "require"));
+        let (ca, mut cluster) = (new_ca(), Cluster::three_on_loopback());
+        cluster.enable_tls(0);
+        cluster.issue_certificate(0, 80, &ca, &[&ca]);
+        cluster.set_tls_levels(0, &levels_file("require", "require"));
         cluster.spawn(0);
-        cluster.until_live(0).await;
+        cluster.wait_until_live(0).await;
         let failed = || cluster.metric(0, "kvasir_tls_reload_failed");
         assert_eq!(failed().await, 0.0);
-        let folder = cluster.certificates(0);
-        let mut broken = None;
+        let dir = cluster.certificate_dir(0);
+        let mut corrupted = None;
         for name in ["tls.key", "ca.crt"] {
-            // The next is broken before the last is repaired: the node never sees sound files between them.
-            let sound = std::fs::read(folder.join(name)).expect("a file");
-            std::fs::write(folder.join(name), "not PEM").expect("a file");
-            if let Some((name, sound)) = broken.replace((name, sound)) {
-                std::fs::write(folder.join(name), sound).expect("a file");
+            // Corrupt the next file before restoring the previous one, so that at least one file is
+            // invalid throughout.
+            let intact = std::fs::read(dir.join(name)).expect("a file");
+            std::fs::write(dir.join(name), "not PEM").expect("a file");
+            if let Some((name, intact)) = corrupted.replace((name, intact)) {
+                std::fs::write(dir.join(name), intact).expect("a file");
             }
-            let until = Instant::now() + PATIENCE;
-            let tells = |line: &str| line.contains("keeping the previous") && line.contains(name);
-            while !cluster.log(0).lines().any(tells) {
-                assert!(Instant::now() < until, "nothing of {name} in {}", cluster.log(0));
+            let deadline = Instant::now() + TIMEOUT;
+            let is_warning =
+                |line: &str| line.contains("keeping the previous") && line.contains(name);
+            while !cluster.log(0).lines().any(is_warning) {
+                assert!(Instant::now() < deadline, "nothing of {name} in {}", cluster.log(0));
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
             assert_eq!(failed().await, 1.0);
-            assert_eq!(plainly(&cluster).await, 400, "the port still wants TLS");
+            assert_eq!(plaintext_status(&cluster).await, 400, "the port still wants TLS");
         }
-        certify(&cluster, (&[0], 81), &ca, &[&ca]).await;
-        let until = Instant::now() + PATIENCE;
+        reissue_certificates(&cluster, (&[0], 81), &ca, &[&ca]).await;
+        let deadline = Instant::now() + TIMEOUT;
         while failed().await != 0.0 {
-            assert!(Instant::now() < until, "the gauge stays at 1");
+            assert!(Instant::now() < deadline, "the gauge stays at 1");
         }
     });
 }

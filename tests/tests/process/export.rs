@@ -1,7 +1,8 @@
-//! Many keys through `kvasir import`, `ls`, `export` and `import` again on real nodes, while a node and the
-//! export itself are killed: complete, without doubles, byte for byte, and in bounded memory.
+//! Sends many keys through `kvasir import`, `ls`, `export` and `import` again on real nodes, while
+//! a node and the export itself are killed. The result must be complete, free of duplicates and
+//! byte for byte the same, using bounded memory.
 //!
-//! `KVASIR_EXPORT_KEYS=1000000` for more than the 50,000 keys of every run.
+//! The default is 50,000 keys. Set `KVASIR_EXPORT_KEYS=1000000` for more.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -12,27 +13,26 @@ use std::time::{Duration, Instant};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use hyper::Method;
-use kvasir_tests::load::http::Ask;
-use kvasir_tests::process::{Cluster, binary, escaped, run};
+use kvasir_tests::load::http::HttpRequest;
+use kvasir_tests::process::{Cluster, binary, encode_path_segment, run};
 use serde_json::{Value, json};
 
-/// Resident memory that a command may take, whatever the bucket holds.
-const COMMAND_MAX: u64 = 96 << 20;
-/// Resident memory of a node with small memtables and caches.
-const NODE_MAX: u64 = 200 << 20;
-const SMALL: [&str; 3] =
+/// The limit on a command's resident memory, regardless of the bucket's size.
+const COMMAND_MEMORY_MAX: u64 = 96 << 20;
+/// The limit on the resident memory of a node with small memtables and caches.
+const NODE_MEMORY_MAX: u64 = 200 << 20;
+const SMALL_BUFFERS: [&str; 3] =
     ["storage.memtable_bytes=4MiB", "storage.cache_bytes=8MiB", "storage.flush_age=2s"];
 
-fn keys() -> usize {
+fn key_count() -> usize {
     std::env::var("KVASIR_EXPORT_KEYS").ok().and_then(|n| n.parse().ok()).unwrap_or(50_000)
 }
 
-/// Longest time for one command.
-fn patience() -> Duration {
-    Duration::from_secs(1_200 + keys() as u64 / 100)
+fn command_timeout() -> Duration {
+    Duration::from_secs(1_200 + key_count() as u64 / 100)
 }
 
-/// A key: most are text, every hundredth is not.
+/// Returns the key with this number. Every hundredth is not valid UTF-8.
 fn key(number: usize) -> Vec<u8> {
     match number % 100 {
         7 => [&[0xff, 0, b'\n'][..], &number.to_be_bytes()].concat(),
@@ -40,58 +40,57 @@ fn key(number: usize) -> Vec<u8> {
     }
 }
 
-/// The line of a key as an export writes it.
-fn line(number: usize) -> Value {
-    let mut line = match String::from_utf8(key(number)) {
+/// Returns the line that an export writes for a key.
+fn expected_line(number: usize) -> Value {
+    let mut record = match String::from_utf8(key(number)) {
         Ok(text) => json!({ "key": text }),
         Err(_) => json!({ "key_b64": STANDARD.encode(key(number)) }),
     };
     match number % 50 {
-        3 => line["value_b64"] = STANDARD.encode([0xfe, number as u8]).into(),
-        9 => line["value"] = "".into(),
-        _ => line["value"] = format!("value of {number} \u{1F36F}\n").into(),
+        3 => record["value_b64"] = STANDARD.encode([0xfe, number as u8]).into(),
+        9 => record["value"] = "".into(),
+        _ => record["value"] = format!("value of {number} \u{1F36F}\n").into(),
     }
     if number % 10 == 1 {
-        line["content_type"] = "text/plain; charset=utf-8".into();
+        record["content_type"] = "text/plain; charset=utf-8".into();
     }
     if number % 1_000 == 5 {
-        // So far away that it is there in any run.
-        line["expires_ms"] = 4_000_000_000_000u64.into();
+        // Far enough in the future never to expire during a run.
+        record["expires_ms"] = 4_000_000_000_000u64.into();
     }
-    line
+    record
 }
 
-fn file_of(dir: &Path, count: usize) -> PathBuf {
+fn write_input(dir: &Path, count: usize) -> PathBuf {
     let path = dir.join("in.ndjson");
     let mut file = std::io::BufWriter::new(std::fs::File::create(&path).expect("a file"));
-    (0..count).for_each(|number| writeln!(file, "{}", line(number)).expect("written"));
+    (0..count).for_each(|number| writeln!(file, "{}", expected_line(number)).expect("written"));
     file.flush().expect("written");
     path
 }
 
-/// A command under way, and the most memory that it and the nodes took.
-struct Running {
+struct RunningCommand {
     child: Child,
     name: &'static str,
-    largest: u64,
+    peak_bytes: u64,
 }
 
-fn resident(pid: u32) -> Option<u64> {
+fn resident_bytes(pid: u32) -> Option<u64> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let line = text.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
-    Some(line.split_whitespace().next()?.parse::<u64>().ok()? * 1024)
+    let rss = text.lines().find_map(|rss| rss.strip_prefix("VmRSS:"))?;
+    Some(rss.split_whitespace().next()?.parse::<u64>().ok()? * 1024)
 }
 
-impl Running {
+impl RunningCommand {
     fn start(cluster: &Cluster, name: &'static str, arguments: &[&str]) -> Self {
         let mut command = Command::new(binary());
         command.arg(name).args(arguments).args(["--server", &cluster.urls(0)]);
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        Self { child: command.spawn().expect("kvasir starts"), name, largest: 0 }
+        Self { child: command.spawn().expect("kvasir starts"), name, peak_bytes: 0 }
     }
 
-    fn ended(&mut self) -> bool {
-        self.largest = self.largest.max(resident(self.child.id()).unwrap_or(0));
+    fn has_exited(&mut self) -> bool {
+        self.peak_bytes = self.peak_bytes.max(resident_bytes(self.child.id()).unwrap_or(0));
         self.child.try_wait().expect("a child").is_some()
     }
 
@@ -100,68 +99,69 @@ impl Running {
         self.child.wait().expect("a child");
     }
 
-    /// Waits for its good end.
+    /// Waits for the command to succeed. Returns its output and peak memory use.
     async fn finish(mut self) -> (Output, u64) {
-        let until = Instant::now() + patience();
-        while !self.ended() {
-            assert!(Instant::now() < until, "kvasir {} does not end", self.name);
+        let deadline = Instant::now() + command_timeout();
+        while !self.has_exited() {
+            assert!(Instant::now() < deadline, "kvasir {} does not end", self.name);
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        let (name, largest) = (self.name, self.largest);
+        let (name, peak_bytes) = (self.name, self.peak_bytes);
         let output = self.child.wait_with_output().expect("output");
         let errors = String::from_utf8_lossy(&output.stderr).into_owned();
         assert!(output.status.success(), "kvasir {name}: {}\n{errors}", output.status);
-        assert!(largest < COMMAND_MAX, "kvasir {name} took {} MiB", largest >> 20);
-        (output, largest)
+        assert!(peak_bytes < COMMAND_MEMORY_MAX, "kvasir {name} took {} MiB", peak_bytes >> 20);
+        (output, peak_bytes)
     }
 }
 
-fn nodes_largest(cluster: &Cluster, nodes: &[usize]) -> u64 {
+fn max_node_memory(cluster: &Cluster, nodes: &[usize]) -> u64 {
     nodes.iter().map(|node| cluster.resident_bytes(*node)).max().unwrap_or(0)
 }
 
-/// The lines of an export by key; none twice.
-fn lines(path: &Path) -> BTreeMap<String, Value> {
+/// Reads an export's lines by key, asserting that no key appears twice.
+fn read_export(path: &Path) -> BTreeMap<String, Value> {
     let text = std::fs::read_to_string(path).expect("an export");
-    let mut lines = BTreeMap::new();
+    let mut records = BTreeMap::new();
     for text in text.lines() {
-        let line: Value = serde_json::from_str(text).expect("a line of JSON");
-        let name = format!("{}{}", line["key"], line["key_b64"]);
-        assert!(lines.insert(name, line).is_none(), "twice: {text}");
+        let record: Value = serde_json::from_str(text).expect("a line of JSON");
+        let name = format!("{}{}", record["key"], record["key_b64"]);
+        assert!(records.insert(name, record).is_none(), "twice: {text}");
     }
-    lines
+    records
 }
 
-/// What was stored beside what was imported: a conflict, and keys that are gone.
-async fn change(cluster: &Cluster) {
+/// Adds a key with siblings and deletes ten of the imported keys.
+async fn add_conflict_and_deletes(cluster: &Cluster) {
     for value in ["milk", "bread"] {
-        let mut put = Ask::new(Method::PUT, "/v1/kv/src/both");
+        let mut put = HttpRequest::new(Method::PUT, "/v1/kv/src/both");
         put.body = value.into();
-        assert_eq!(cluster.ask(0, put).await.expect("an answer").status, 204);
+        assert_eq!(cluster.request(0, put).await.expect("a response").status, 204);
     }
     for number in 0..10 {
-        let path = format!("/v1/kv/src/{}", escaped(&key(number)));
-        let deleted = cluster.ask(1, Ask::new(Method::DELETE, path)).await.expect("an answer");
+        let path = format!("/v1/kv/src/{}", encode_path_segment(&key(number)));
+        let deleted =
+            cluster.request(1, HttpRequest::new(Method::DELETE, path)).await.expect("a response");
         assert_eq!(deleted.status, 204);
     }
 }
 
-/// A part of an export as a file: every tenth line, and each that holds several values.
-fn sample(dir: &Path, export: &Path) -> PathBuf {
+/// Writes a file with every tenth line of an export, and every line that has siblings.
+fn write_sample(dir: &Path, export: &Path) -> PathBuf {
     let text = std::fs::read_to_string(export).expect("an export");
-    let lines = text.lines().enumerate();
-    let chosen = lines.filter(|(number, line)| number % 10 == 0 || line.contains("\"siblings\""));
+    let rows = text.lines().enumerate();
+    let chosen = rows.filter(|(number, row)| number % 10 == 0 || row.contains("\"siblings\""));
     let path = dir.join("sample.ndjson");
-    std::fs::write(&path, chosen.map(|(_, line)| format!("{line}\n")).collect::<String>())
+    std::fs::write(&path, chosen.map(|(_, row)| format!("{row}\n")).collect::<String>())
         .expect("a file");
     path
 }
 
-fn same(expected: &Value, found: &Value) -> bool {
+fn same_record(expected: &Value, found: &Value) -> bool {
     let (mut expected, mut found) = (expected.clone(), found.clone());
-    // Siblings come with the newest first, whichever was stored first.
-    for line in [&mut expected, &mut found] {
-        if let Some(siblings) = line["siblings"].as_array_mut() {
+    // Siblings are listed newest first, so their order depends on the order of the writes.
+    for record in [&mut expected, &mut found] {
+        if let Some(siblings) = record["siblings"].as_array_mut() {
             siblings.sort_by_key(Value::to_string);
         }
     }
@@ -170,75 +170,79 @@ fn same(expected: &Value, found: &Value) -> bool {
 
 fn check(exported: &BTreeMap<String, Value>, count: usize) {
     for number in 10..count {
-        let expected = line(number);
+        let expected = expected_line(number);
         let name = format!("{}{}", expected["key"], expected["key_b64"]);
         let found = exported.get(&name).unwrap_or_else(|| panic!("missed: {name}"));
-        assert!(same(&expected, found), "{found} in the place of {expected}");
+        assert!(same_record(&expected, found), "{found} instead of {expected}");
     }
     let both = &exported["\"both\"null"]["siblings"];
-    let mut values: Vec<&str> =
-        both.as_array().expect("both").iter().filter_map(|one| one["value"].as_str()).collect();
+    let mut values: Vec<&str> = both
+        .as_array()
+        .expect("both")
+        .iter()
+        .filter_map(|sibling| sibling["value"].as_str())
+        .collect();
     values.sort_unstable();
     assert_eq!((values, exported.len()), (vec!["bread", "milk"], count - 10 + 1));
 }
 
 #[test]
 #[ignore = "starts real nodes: tests/run slow"]
-fn an_export_imports_to_the_same_while_a_node_and_the_export_are_killed() {
+fn export_round_trips_despite_node_and_export_crashes() {
     run(async {
-        let (count, dir) = (keys(), tempfile::tempdir().expect("a directory"));
-        let mut cluster = Cluster::formed(3, 3, &SMALL).await;
-        let (source, out) = (file_of(dir.path(), count), dir.path().join("out.ndjson"));
+        let (count, dir) = (key_count(), tempfile::tempdir().expect("a directory"));
+        let mut cluster = Cluster::formed(3, 3, &SMALL_BUFFERS).await;
+        let (source, out) = (write_input(dir.path(), count), dir.path().join("out.ndjson"));
         let (source, out) = (source.to_str().expect("a path"), out.to_str().expect("a path"));
         let start = Instant::now();
         let quick = ["--durability", "periodic"];
         let import = [&[source, "--bucket", "src"][..], &quick].concat();
-        Running::start(&cluster, "import", &import).finish().await;
+        RunningCommand::start(&cluster, "import", &import).finish().await;
         println!("{count} keys imported in {:?}", start.elapsed());
-        change(&cluster).await;
+        add_conflict_and_deletes(&cluster).await;
 
-        // The export is killed once its place was saved, and a node while it goes on.
+        // Kill the export after it has saved a checkpoint, then kill a node while it resumes.
         let export = ["src", "--out", out, "--page", "500"];
-        let mut running = Running::start(&cluster, "export", &export);
+        let mut running = RunningCommand::start(&cluster, "export", &export);
         let state = PathBuf::from(format!("{out}.kvasir-export"));
         let saved = || {
             let state = std::fs::read(&state).unwrap_or_default();
             serde_json::from_slice::<Value>(&state).is_ok_and(|state| state["keys"] != 0)
         };
-        while !saved() && !running.ended() {
+        while !saved() && !running.has_exited() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        let mut node_peak = nodes_largest(&cluster, &[0, 1, 2]);
+        let mut node_peak = max_node_memory(&cluster, &[0, 1, 2]);
         running.kill();
-        assert!(saved(), "the export ended before its place was saved: too few keys");
+        assert!(saved(), "the export ended before its checkpoint was saved: too few keys");
         let start = Instant::now();
-        let mut running = Running::start(&cluster, "export", &export);
+        let mut running = RunningCommand::start(&cluster, "export", &export);
         let length = || std::fs::metadata(out).map_or(0, |file| file.len());
         let before = length();
-        while length() <= before && !running.ended() {
+        while length() <= before && !running.has_exited() {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
         cluster.kill(2);
-        while !running.ended() {
-            node_peak = node_peak.max(nodes_largest(&cluster, &[0, 1]));
+        while !running.has_exited() {
+            node_peak = node_peak.max(max_node_memory(&cluster, &[0, 1]));
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         let (output, export_peak) = running.finish().await;
-        let said = String::from_utf8_lossy(&output.stdout).trim().to_string();
+        let summary = String::from_utf8_lossy(&output.stdout).trim().to_string();
         println!(
-            "{said}\n  ({:?}; the most memory: export {} MiB, a node {} MiB)",
+            "{summary}\n  ({:?}; the most memory: export {} MiB, a node {} MiB)",
             start.elapsed(),
             export_peak >> 20,
             node_peak >> 20
         );
-        assert!(said.contains("in earlier runs") && !state.exists(), "{said}");
-        assert!(node_peak < NODE_MAX, "a node took {} MiB", node_peak >> 20);
-        check(&lines(Path::new(out)), count);
+        assert!(summary.contains("in earlier runs") && !state.exists(), "{summary}");
+        assert!(node_peak < NODE_MEMORY_MAX, "a node took {} MiB", node_peak >> 20);
+        check(&read_export(Path::new(out)), count);
         cluster.restart(2).await;
 
-        // A conflict is refused unless it is asked for, and then everything is the same again.
-        let sample = sample(dir.path(), Path::new(out));
-        let from = sample.to_str().expect("a path");
+        // Importing siblings fails without `--siblings keep`. With it, the data round-trips.
+        let sample_file = write_sample(dir.path(), Path::new(out));
+        let from = sample_file.to_str().expect("a path");
         let refused = Command::new(binary())
             .args(["import", from, "--bucket", "refused", "--server", &cluster.urls(0), "--state"])
             .arg(dir.path().join("refused.state"))
@@ -251,7 +255,7 @@ fn an_export_imports_to_the_same_while_a_node_and_the_export_are_killed() {
         let import =
             [&[from, "--bucket", "dst", "--siblings", "keep", "-o", "json"][..], &quick].concat();
         let start = Instant::now();
-        let (output, peak) = Running::start(&cluster, "import", &import).finish().await;
+        let (output, peak) = RunningCommand::start(&cluster, "import", &import).finish().await;
         let report: Value = serde_json::from_slice(&output.stdout).expect("a report");
         assert_eq!(report["complete"], true, "{report}");
         println!(
@@ -259,15 +263,15 @@ fn an_export_imports_to_the_same_while_a_node_and_the_export_are_killed() {
             start.elapsed(),
             peak >> 20
         );
-        let again = dir.path().join("again.ndjson");
-        let arguments = ["dst", "--out", again.to_str().expect("a path"), "-o", "json"];
-        let (output, _) = Running::start(&cluster, "export", &arguments).finish().await;
+        let reexport = dir.path().join("again.ndjson");
+        let arguments = ["dst", "--out", reexport.to_str().expect("a path"), "-o", "json"];
+        let (output, _) = RunningCommand::start(&cluster, "export", &arguments).finish().await;
         let report: Value = serde_json::from_slice(&output.stdout).expect("a report");
         println!("and exported again: {report}");
-        let (expected, found) = (lines(&sample), lines(&again));
+        let (expected, found) = (read_export(&sample_file), read_export(&reexport));
         assert!(expected.keys().eq(found.keys()), "not the same keys");
-        for (name, line) in &expected {
-            assert!(same(line, &found[name]), "{} in the place of {line}", found[name]);
+        for (name, record) in &expected {
+            assert!(same_record(record, &found[name]), "{} instead of {record}", found[name]);
         }
         assert_eq!((&report["with_siblings"], &report["resumed"]), (&json!(1), &json!(0)));
 

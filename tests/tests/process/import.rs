@@ -1,5 +1,6 @@
-//! Words of Debian's `wamerican` through `kvasir import`, while nodes and the import itself are
-//! killed: no write fails, every word reads back, and the killed node holds what it acknowledged.
+//! Imports Debian's `wamerican` word list with `kvasir import` while nodes or the import itself are
+//! killed. No write may fail, every word must read back, and the killed node must hold every write
+//! that it acknowledged.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -11,50 +12,50 @@ use std::time::{Duration, Instant};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use hyper::Method;
-use kvasir_tests::load::http::Ask;
-use kvasir_tests::process::{Cluster, binary, escaped, run};
+use kvasir_tests::load::http::HttpRequest;
+use kvasir_tests::process::{Cluster, binary, encode_path_segment, run};
 use serde_json::Value;
 
 const WORDS: &str = "/usr/share/dict/words";
-/// Longest time for one import.
-const IMPORT_PATIENCE: Duration = Duration::from_secs(300);
+const IMPORT_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// One import at a time: three clusters at once say nothing more and need three times the machine.
-static ONE: Mutex<()> = Mutex::new(());
+/// Serializes the tests, because running three clusters at once would only use more resources.
+static SERIAL_LOCK: Mutex<()> = Mutex::new(());
 
-/// One of so many words, in the order of the list; the value of each is its place among them.
-fn words(one_of: usize) -> Vec<String> {
+/// Returns every `stride`-th word of the list. A word's value is its position in the result,
+/// counting from 1.
+fn words(stride: usize) -> Vec<String> {
     let text = std::fs::read_to_string(WORDS).unwrap_or_else(|error| {
         panic!("{WORDS}: {error}. try: apt-get install wamerican (tests/run does it)")
     });
     let words: Vec<String> = text.lines().map(str::to_owned).collect();
     assert!(words.len() > 100_000, "{WORDS} has {} words", words.len());
-    words.into_iter().step_by(one_of).collect()
+    words.into_iter().step_by(stride).collect()
 }
 
-/// A file to import, `key<TAB>value` a line.
-fn table(dir: &Path, words: &[String]) -> PathBuf {
+/// Writes an import file with one `key<TAB>value` per line.
+fn write_tsv(dir: &Path, words: &[String]) -> PathBuf {
     let path = dir.join("words.tsv");
     let lines = words.iter().enumerate().map(|(i, word)| format!("{word}\t{}\n", i + 1));
     std::fs::write(&path, lines.collect::<String>()).expect("a file");
     path
 }
 
-/// An import under way.
+/// A running import, killed on drop.
 struct Import(Child);
 
 impl Import {
     fn start(cluster: &Cluster, first: usize, file: &Path, out: &Path) -> Self {
-        let file_of = |name: &str| std::fs::File::create(out.join(name)).expect("a file");
+        let create = |name: &str| std::fs::File::create(out.join(name)).expect("a file");
         let mut command = Command::new(binary());
         command.arg("import").arg(file).args(["--bucket", "words", "-w", "quorum", "-o", "json"]);
         command.args(["--server", &cluster.urls(first)]).stdin(Stdio::null());
         command.arg("--acks").arg(out.join("acks"));
-        command.stdout(file_of("import.out")).stderr(file_of("import.err"));
+        command.stdout(create("import.out")).stderr(create("import.err"));
         Self(command.spawn().expect("kvasir import starts"))
     }
 
-    fn ended(&mut self) -> Option<Option<i32>> {
+    fn try_exit_code(&mut self) -> Option<Option<i32>> {
         self.0.try_wait().expect("a child").map(|status| status.code())
     }
 
@@ -63,15 +64,15 @@ impl Import {
         self.0.wait().expect("a child");
     }
 
-    /// Waits for the end and returns the report; it must have stored everything.
+    /// Waits for the import to finish, asserts that it stored everything, and returns its report.
     async fn finish(&mut self, out: &Path) -> Value {
-        let until = Instant::now() + IMPORT_PATIENCE;
+        let deadline = Instant::now() + IMPORT_TIMEOUT;
         let read = |name: &str| std::fs::read_to_string(out.join(name)).unwrap_or_default();
         let code = loop {
-            if let Some(code) = self.ended() {
+            if let Some(code) = self.try_exit_code() {
                 break code;
             }
-            assert!(Instant::now() < until, "the import does not end: {}", read("import.err"));
+            assert!(Instant::now() < deadline, "the import does not end: {}", read("import.err"));
             tokio::time::sleep(Duration::from_millis(50)).await;
         };
         assert_eq!(code, Some(0), "{}{}", read("import.out"), read("import.err"));
@@ -83,18 +84,18 @@ impl Import {
 
 impl Drop for Import {
     fn drop(&mut self) {
-        // An error means that it has ended.
+        // An error means that the process has already exited.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// Waits until a node's log has taken so many bytes of the import, so that a kill falls in the middle on any
-/// machine.
-async fn until_under_way(cluster: &Cluster, node: usize, import: &mut Import, bytes: f64) {
+/// Waits until a node's commit log has written `bytes` bytes, so that a kill lands mid-import on
+/// any machine.
+async fn wait_for_progress(cluster: &Cluster, node: usize, import: &mut Import, bytes: f64) {
     loop {
         let done = cluster.metric(node, "kvasir_storage_log_written_bytes_total").await;
-        assert!(import.ended().is_none(), "the import ended before the kill");
+        assert!(import.try_exit_code().is_none(), "the import ended before the kill");
         if done > bytes {
             return;
         }
@@ -102,12 +103,12 @@ async fn until_under_way(cluster: &Cluster, node: usize, import: &mut Import, by
     }
 }
 
-/// Reads one of so many words at quorum from one node. Returns how many.
-async fn reads_back(
+/// Reads every `stride`-th word at quorum through one node. Returns the number read.
+async fn read_back(
     cluster: &Rc<Cluster>,
     node: usize,
     words: &Rc<Vec<String>>,
-    one_of: usize,
+    stride: usize,
 ) -> usize {
     const TASKS: usize = 32;
     let mut tasks = Vec::new();
@@ -115,11 +116,14 @@ async fn reads_back(
         let (cluster, words) = (cluster.clone(), words.clone());
         tasks.push(tokio::task::spawn_local(async move {
             let mut count = 0;
-            for index in (0..words.len()).skip(task).step_by(TASKS * one_of) {
-                let path = format!("/v1/kv/words/{}?r=quorum", escaped(words[index].as_bytes()));
-                let answer = cluster.ask(node, Ask::new(Method::GET, path)).await;
-                let answer = answer.expect("an answer");
-                let found = (answer.status, answer.text());
+            for index in (0..words.len()).skip(task).step_by(TASKS * stride) {
+                let path = format!(
+                    "/v1/kv/words/{}?r=quorum",
+                    encode_path_segment(words[index].as_bytes())
+                );
+                let response = cluster.request(node, HttpRequest::new(Method::GET, path)).await;
+                let response = response.expect("a response");
+                let found = (response.status, response.text());
                 let word = &words[index];
                 assert_eq!(found, (200, (index + 1).to_string()), "node {node}, word {word}");
                 count += 1;
@@ -134,25 +138,26 @@ async fn reads_back(
     count
 }
 
-/// All words from one living node, and a tenth of them from each other: at quorum they ask the same replicas.
-async fn all_read_back(cluster: &Rc<Cluster>, living: &[usize], words: &Rc<Vec<String>>) {
+/// Reads all words through one live node, but only a tenth through the other nodes, since all
+/// quorum reads reach the same replicas.
+async fn check_all_words(cluster: &Rc<Cluster>, live_nodes: &[usize], words: &Rc<Vec<String>>) {
     let start = Instant::now();
     let mut counts = BTreeMap::new();
-    for (place, node) in living.iter().enumerate() {
-        let one_of = if place == 0 { 1 } else { 10 };
-        counts.insert(*node, reads_back(cluster, *node, words, one_of).await);
+    for (index, node) in live_nodes.iter().enumerate() {
+        let stride = if index == 0 { 1 } else { 10 };
+        counts.insert(*node, read_back(cluster, *node, words, stride).await);
     }
     println!("words read back right at r=quorum by node: {counts:?} in {:?}", start.elapsed());
 }
 
-/// Which words were acknowledged by whom, as the import noted it: word and line number.
-fn acknowledged(dir: &Path, by: &str) -> BTreeMap<String, u64> {
+/// Returns the words that a node acknowledged, with their line numbers, from the `--acks` file.
+fn acknowledged_by(dir: &Path, node_id: &str) -> BTreeMap<String, u64> {
     let text = std::fs::read_to_string(dir.join("acks")).expect("the file of acknowledgements");
     let lines = text.lines().map(serde_json::from_str::<Value>);
-    // The last line of a run that was killed may be cut off.
+    // The last line of a killed run may be truncated.
     lines
         .flatten()
-        .filter(|line| line["acks"].as_str().is_some_and(|acks| acks.contains(by)))
+        .filter(|line| line["acks"].as_str().is_some_and(|acks| acks.contains(node_id)))
         .map(|line| {
             let word = line["key"].as_str().expect("a word").to_string();
             (word, line["line"].as_u64().expect("a number"))
@@ -160,13 +165,13 @@ fn acknowledged(dir: &Path, by: &str) -> BTreeMap<String, u64> {
         .collect()
 }
 
-/// The node alone, with the others stopped, holds each word whose acknowledgement names it.
-async fn alone_it_holds(mut cluster: Cluster, node: usize, words: BTreeMap<String, u64>) {
+/// Restarts `node` alone, and checks that it holds every word that it acknowledged.
+async fn check_local_replica(mut cluster: Cluster, node: usize, words: BTreeMap<String, u64>) {
     const TASKS: usize = 32;
     for other in (0..3).filter(|other| *other != node) {
         cluster.kill(other);
     }
-    cluster.restart_alone(node).await;
+    cluster.restart_until_live(node).await;
     let (cluster, words) = (Rc::new(cluster), Rc::new(Vec::from_iter(words)));
     let mut tasks = Vec::new();
     for task in 0..TASKS {
@@ -186,68 +191,68 @@ async fn alone_it_holds(mut cluster: Cluster, node: usize, words: BTreeMap<Strin
         task.await.expect("a task ends");
     }
     assert!(words.len() >= 1_000, "only {} acknowledgements name the node", words.len());
-    println!("asked alone, node {node} holds all {} words that it acknowledged", words.len());
+    println!("on its own, node {node} holds all {} words that it acknowledged", words.len());
 }
 
-/// Kills a node that other tasks still use.
-fn kill_unannounced(cluster: &Cluster, node: usize) {
+/// Kills a node without mutable access to the cluster, which other tasks still share.
+fn kill_by_pid(cluster: &Cluster, node: usize) {
     let pid = cluster.pid(node);
     let killed = Command::new("kill").arg("-KILL").arg(pid.to_string()).status();
     assert!(killed.expect("kill runs").success());
 }
 
-/// Kills a node in the middle of an import by way of node 0: no write fails, the others hold every word,
-/// and the killed node, asked alone, those that it acknowledged.
-async fn a_node_dies_in_the_middle(victim: usize, one_of: usize) {
-    let words = Rc::new(words(one_of));
+/// Kills a node during an import through node 0. No write may fail, the others must hold every
+/// word, and the killed node must hold those that it acknowledged.
+async fn kill_node_during_import(victim: usize, stride: usize) {
+    let words = Rc::new(words(stride));
     let cluster = Rc::new(Cluster::formed(3, 3, &[]).await);
     let dir = tempfile::tempdir().expect("a directory");
-    let file = table(dir.path(), &words);
+    let file = write_tsv(dir.path(), &words);
     let id = cluster.id(victim).await;
     let mut import = Import::start(&cluster, 0, &file, dir.path());
-    until_under_way(&cluster, 0, &mut import, 3e6 / one_of as f64).await;
-    kill_unannounced(&cluster, victim);
-    assert!(import.ended().is_none(), "the import ended before the kill");
+    wait_for_progress(&cluster, 0, &mut import, 3e6 / stride as f64).await;
+    kill_by_pid(&cluster, victim);
+    assert!(import.try_exit_code().is_none(), "the import ended before the kill");
     let report = import.finish(dir.path()).await;
     assert_eq!(report["stored"], words.len());
     assert!(report["retries"].as_u64() > Some(0), "nothing was in flight: {report}");
     println!("node {victim} killed in the middle: {report}");
-    let living: Vec<usize> = (0..3).filter(|node| *node != victim).collect();
-    all_read_back(&cluster, &living, &words).await;
+    let live_nodes: Vec<usize> = (0..3).filter(|node| *node != victim).collect();
+    check_all_words(&cluster, &live_nodes, &words).await;
     let mut cluster = Rc::into_inner(cluster).expect("no task is left");
     cluster.kill(victim);
-    alone_it_holds(cluster, victim, acknowledged(dir.path(), &id)).await;
+    check_local_replica(cluster, victim, acknowledged_by(dir.path(), &id)).await;
 }
 
 #[test]
 #[ignore = "starts real nodes: tests/run slow"]
-fn no_write_fails_when_a_node_dies() {
-    let _turn = ONE.lock().unwrap_or_else(PoisonError::into_inner);
-    run(a_node_dies_in_the_middle(2, 3));
+fn import_survives_a_replica_crash() {
+    let _guard = SERIAL_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+    run(kill_node_during_import(2, 3));
 }
 
 #[test]
 #[ignore = "starts real nodes: tests/run slow"]
-fn no_write_fails_when_the_node_dies_that_the_import_talks_to() {
-    let _turn = ONE.lock().unwrap_or_else(PoisonError::into_inner);
-    run(a_node_dies_in_the_middle(0, 6));
+fn import_survives_a_coordinator_crash() {
+    let _guard = SERIAL_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+    run(kill_node_during_import(0, 6));
 }
 
 #[test]
 #[ignore = "starts real nodes: tests/run slow"]
-fn a_killed_import_goes_on_where_it_was() {
-    let _turn = ONE.lock().unwrap_or_else(PoisonError::into_inner);
+fn import_resumes_after_being_killed() {
+    let _guard = SERIAL_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     run(async {
         let words = Rc::new(words(6));
         let cluster = Rc::new(Cluster::formed(3, 3, &[]).await);
         let dir = tempfile::tempdir().expect("a directory");
-        let file = table(dir.path(), &words);
+        let file = write_tsv(dir.path(), &words);
         let mut import = Import::start(&cluster, 0, &file, dir.path());
-        until_under_way(&cluster, 0, &mut import, 5e5).await;
-        // The place is saved every second; the kill comes after at least one save.
+        wait_for_progress(&cluster, 0, &mut import, 5e5).await;
+        // The import saves its position every second. Wait for the first save before the kill.
         let state = dir.path().join("words.tsv.kvasir-import");
         while !state.is_file() {
-            assert!(import.ended().is_none(), "the import ended before the kill");
+            assert!(import.try_exit_code().is_none(), "the import ended before the kill");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         import.kill();
@@ -255,9 +260,9 @@ fn a_killed_import_goes_on_where_it_was() {
         let report = import.finish(dir.path()).await;
         let resumed = report["resumed"].as_u64().expect("a count");
         let stored = report["stored"].as_u64().expect("a count");
-        assert!(resumed > 0, "it began again: {report}");
+        assert!(resumed > 0, "the import restarted from scratch: {report}");
         assert_eq!(resumed + stored, words.len() as u64, "{report}");
         println!("the import killed and resumed: {report}");
-        all_read_back(&cluster, &[0, 1, 2], &words).await;
+        check_all_words(&cluster, &[0, 1, 2], &words).await;
     });
 }

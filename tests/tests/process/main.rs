@@ -1,4 +1,5 @@
-//! Real nodes as processes on loopback, run by `tests/run slow`.
+//! Tests with real nodes as processes on loopback, run by `tests/run slow`.
+//!
 //! `faults`, `full_disks` and `power_cut` need root on Linux and are run by `tests/run root`.
 //! `upgrade` needs an old binary and is run by `tests/run upgrade`.
 

@@ -1,23 +1,23 @@
-//! Redis clients of three nodes that are killed with SIGKILL and stopped again and again: what was acknowledged stays.
-//! Their commands count in request metrics and in the pacing of background work.
+//! Redis clients on real nodes. Acknowledged writes survive when nodes are repeatedly killed and
+//! paused, and commands count in request metrics and in the pacing of background work.
 
 use std::rc::Rc;
 
 use bytes::Bytes;
 use hyper::Method;
-use kvasir_tests::check::Demand;
-use kvasir_tests::load::http::Ask;
-use kvasir_tests::load::run::Aim;
+use kvasir_tests::check::MinimumActivity;
+use kvasir_tests::load::http::HttpRequest;
+use kvasir_tests::load::run::LoadTarget;
 use kvasir_tests::load::{Plan, RedisClient, TcpDial};
-use kvasir_tests::process::{Cluster, Load, PATIENCE, run};
+use kvasir_tests::process::{Cluster, Load, TIMEOUT, run};
 
 const KEYS: u32 = 32;
-/// Operations that must end while a node is down, and while one stands still.
-const ENOUGH: usize = 400;
+/// The number of operations that must complete while a node is down, and while one is paused.
+const OPERATIONS_PER_PHASE: usize = 400;
 
 #[test]
 #[ignore = "starts real nodes: tests/run slow"]
-fn nodes_are_killed_and_stopped_and_no_acknowledged_write_is_lost() {
+fn redis_writes_survive_killed_and_paused_nodes() {
     run(async {
         let mut cluster = Cluster::formed_for_redis(3, 3, &[]).await;
         let plan = Plan {
@@ -31,51 +31,56 @@ fn nodes_are_killed_and_stopped_and_no_acknowledged_write_is_lost() {
             padding: 100,
         };
         let (servers, level) = (cluster.redis_servers(), "quorum".to_string());
-        let aim = Aim { servers, level, query: "sloppy=false".to_string(), think_ms: 10 };
-        let mut load = Load::start_redis(plan, aim).await;
-        for turn in 0..3 {
-            // Clients of the one that is killed go on at the node between them.
-            let (killed, stopped) = (turn, (turn + 2) % 3);
+        let target = LoadTarget { servers, level, query: "sloppy=false".to_string(), think_ms: 10 };
+        let mut load = Load::start_redis(plan, target).await;
+        for round in 0..3 {
+            // Clients of the killed node fail over to the next node, so pause the third one.
+            let (killed, stopped) = (round, (round + 2) % 3);
             cluster.kill(killed);
-            load.goes_on(ENOUGH).await;
+            load.wait_for_operations(OPERATIONS_PER_PHASE).await;
             cluster.restart(killed).await;
             cluster.signal(stopped, "STOP");
-            load.goes_on(ENOUGH).await;
+            load.wait_for_operations(OPERATIONS_PER_PHASE).await;
             cluster.signal(stopped, "CONT");
             load.stop().await;
-            if turn < 2 {
+            if round < 2 {
                 load.resume();
             }
         }
-        cluster.until_handed_back().await;
-        let demand = Demand { operations: 6 * ENOUGH, ok_percent: 90, settled_keys: KEYS as usize };
-        load.judged(&cluster, demand).await.assert_good();
+        cluster.wait_for_hinted_handoff().await;
+        let requirements = MinimumActivity {
+            operations: 6 * OPERATIONS_PER_PHASE,
+            ok_percent: 90,
+            settled_keys: KEYS as usize,
+        };
+        load.finish_and_check(&cluster, requirements).await.assert_no_violations();
     });
 }
 
 #[test]
 #[ignore = "starts real nodes: tests/run slow"]
-fn commands_count_in_request_metrics_and_pacing() {
+fn redis_commands_count_in_request_metrics_and_pacing() {
     run(async {
         let mut cluster = Cluster::formed_for_redis(2, 2, &[]).await;
         let (client, servers) =
-            (RedisClient::new(Rc::new(TcpDial), PATIENCE), cluster.redis_servers());
+            (RedisClient::new(Rc::new(TcpDial), TIMEOUT), cluster.redis_servers());
         let send = async |lines: &[&'static str]| {
             let commands: Vec<Vec<_>> =
                 lines.iter().map(|line| line.split(' ').map(Bytes::from).collect()).collect();
-            client.ask(&servers[0], &commands).await.expect("replies");
+            client.send(&servers[0], &commands).await.expect("replies");
         };
-        // A listing asks its client to pause only if other clients were served meanwhile.
-        let until = std::time::Instant::now() + PATIENCE;
+        // A listing asks its client to pause (`rest_ms`) only if other clients were served
+        // meanwhile.
+        let deadline = std::time::Instant::now() + TIMEOUT;
         loop {
-            let listing = cluster.ask(0, Ask::new(Method::GET, "/v1/kv/default"));
+            let listing = cluster.request(0, HttpRequest::new(Method::GET, "/v1/kv/default"));
             let (page, ()) = tokio::join!(listing, send(&["GET a"]));
             let page: serde_json::Value =
                 serde_json::from_slice(&page.expect("a page").body).expect("JSON");
             if page["rest_ms"].as_u64().is_some_and(|ms| ms > 0) {
                 break;
             }
-            assert!(std::time::Instant::now() < until, "listings do not yield to Redis clients");
+            assert!(std::time::Instant::now() < deadline, "listings do not yield to Redis clients");
         }
         send(&["SET a 1", "SET b 1", "HGET a field"]).await;
         cluster.kill(1);

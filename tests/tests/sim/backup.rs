@@ -1,5 +1,6 @@
-//! Backups in simulation: taken from three nodes while clients write, nodes die and the command is stopped, restored into
-//! five nodes under the same, and judged as one read of every key that lasted as long as the backup.
+//! Backs up three nodes while clients write, nodes crash and the command is interrupted. Then
+//! restores into five nodes under the same faults. Each restored key must have a value that a read
+//! spanning the whole backup could have returned.
 
 use std::cell::Cell;
 use std::path::Path;
@@ -7,41 +8,40 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use kvasir_cli::Target;
-use kvasir_cli::backup::destination::{Place, PlaceName};
+use kvasir_cli::backup::destination::{Destination, DestinationSpec};
 use kvasir_cli::backup::report::Report;
 use kvasir_cli::backup::{Create, Restore, create, restore};
-use kvasir_cli::client::{Bounds, Client};
+use kvasir_cli::client::{Client, RequestLimits};
 use kvasir_cli::credentials::Credentials;
 use kvasir_cli::output::Format;
-use kvasir_cli::servers::{self, Server};
+use kvasir_cli::servers::{self, ServerAddress};
 use kvasir_storage::disk::memory::Crash;
 use kvasir_tests::check::{Outcome, regular};
-use kvasir_tests::load::run::{Aim, drive_while, fill};
-use kvasir_tests::load::{Clock, HttpClient, Plan, Recorder, settle};
-use kvasir_tests::sim::{Conditions, Sim, run};
+use kvasir_tests::load::run::{LoadTarget, drive_while, fill};
+use kvasir_tests::load::{Clock, HttpClient, Plan, Recorder, read_final_state};
+use kvasir_tests::sim::{NetworkConditions, Sim, run};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::sleep;
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The way to the nodes of a simulation.
-pub struct Way {
+/// Creates CLI clients for the nodes of a simulation.
+pub struct ClientFactory {
     http: HttpClient,
     servers: String,
 }
 
-impl Way {
-    pub fn to(sim: &Sim) -> Self {
-        Self { http: sim.client(PATIENCE), servers: sim.servers().join(",") }
+impl ClientFactory {
+    pub fn new(sim: &Sim) -> Self {
+        Self { http: sim.client(TIMEOUT), servers: sim.servers().join(",") }
     }
 
-    /// A client of the command line.
     pub fn client(&self) -> Client {
         let servers = servers::parse("--server", &self.servers, 8098).expect("servers");
-        let bounds = Bounds { total: PATIENCE, attempt: Duration::from_secs(5), tries: 0 };
-        let connect = |server: &Server| self.http.connections(&server.authority());
-        Client::over("--server", servers, bounds, connect)
+        let bounds = RequestLimits { total: TIMEOUT, attempt: Duration::from_secs(5), tries: 0 };
+        let connect = |server: &ServerAddress| self.http.connections(&server.authority());
+        Client::with_transport("--server", servers, bounds, connect)
     }
 }
 
@@ -49,17 +49,23 @@ fn target() -> Target {
     Target { server: String::new(), output: Format::Json, credentials: Credentials::default() }
 }
 
-/// Ends after a while, less and less often: whatever is stopped by it comes to its end at last.
-async fn stopped(rng: &mut SmallRng, tries: u32) {
-    let most = 50 << tries.min(14);
-    sleep(Duration::from_millis(rng.random_range(0..most))).await;
+/// Completes after a random delay. The bound doubles with each try, so that a command that is
+/// interrupted by this future eventually has time to finish.
+async fn random_stop(rng: &mut SmallRng, tries: u32) {
+    let max_ms = 50 << tries.min(14);
+    sleep(Duration::from_millis(rng.random_range(0..max_ms))).await;
 }
 
-/// Makes a backup, however often the command is stopped; says how often it was.
-async fn back_up(place: &Place, name: &PlaceName, way: &Way, rng: &mut SmallRng) -> u32 {
+/// Retries a backup until it completes, and returns the number of interruptions.
+async fn back_up(
+    destination: &Destination,
+    spec: &DestinationSpec,
+    clients: &ClientFactory,
+    rng: &mut SmallRng,
+) -> u32 {
     let arguments = Create {
         r: kvasir_cli::backup::ReadLevel::Quorum,
-        place: name.clone(),
+        place: spec.clone(),
         buckets: Vec::new(),
         keep: None,
         restart: false,
@@ -68,24 +74,24 @@ async fn back_up(place: &Place, name: &PlaceName, way: &Way, rng: &mut SmallRng)
         parts: Some(8),
         parallel: 2,
         report: None,
-        timeout: PATIENCE,
+        timeout: TIMEOUT,
         target: target(),
     };
     for tries in 0.. {
-        let (client, mut report) = (way.client(), Report::default());
-        // Sometimes it has time to note how far it is, and sometimes not.
-        let gentle = rng.random_range(0..2) == 0;
-        let stop = stopped(rng, tries);
-        let made = if gentle {
-            create::write(&arguments, (&client, place), stop, &mut report).await.is_ok()
+        let (client, mut report) = (clients.client(), Report::default());
+        // A graceful stop lets the command save its progress. An abrupt stop does not.
+        let graceful = rng.random_range(0..2) == 0;
+        let stop = random_stop(rng, tries);
+        let succeeded = if graceful {
+            create::write(&arguments, (&client, destination), stop, &mut report).await.is_ok()
         } else {
             let never = std::future::pending();
             tokio::select! {
-                made = create::write(&arguments, (&client, place), never, &mut report) => made.is_ok(),
+                succeeded = create::write(&arguments, (&client, destination), never, &mut report) => succeeded.is_ok(),
                 () = stop => false,
             }
         };
-        if made {
+        if succeeded {
             return tries;
         }
         assert!(tries < 40, "the backup does not end: {report:?}");
@@ -93,20 +99,26 @@ async fn back_up(place: &Place, name: &PlaceName, way: &Way, rng: &mut SmallRng)
     unreachable!("it ends or panics")
 }
 
-async fn bring_back(place: &Place, name: &PlaceName, way: &Way, rng: &mut SmallRng) -> u32 {
+async fn restore_backup(
+    destination: &Destination,
+    spec: &DestinationSpec,
+    clients: &ClientFactory,
+    rng: &mut SmallRng,
+) -> u32 {
     let arguments = Restore {
-        place: name.clone(),
+        place: spec.clone(),
         name: None,
         buckets: Vec::new(),
         renamed: None,
         report: None,
-        timeout: PATIENCE,
+        timeout: TIMEOUT,
         target: target(),
     };
     for tries in 0.. {
-        let (client, mut report) = (way.client(), Report::default());
-        let stop = stopped(rng, tries);
-        let done = restore::bring_back(&arguments, (&client, place), stop, &mut report).await;
+        let (client, mut report) = (clients.client(), Report::default());
+        let stop = random_stop(rng, tries);
+        let done =
+            restore::restore_from(&arguments, (&client, destination), stop, &mut report).await;
         match done {
             Ok(()) => return tries,
             Err(failure) => assert!(tries < 40, "the restore does not end: {failure}"),
@@ -115,28 +127,32 @@ async fn bring_back(place: &Place, name: &PlaceName, way: &Way, rng: &mut SmallR
     unreachable!("it ends or panics")
 }
 
-/// Kills one host after the other, and starts it again, until told to stop.
-async fn trouble(mut sim: Sim, seed: u64, go: Rc<Cell<bool>>) -> Sim {
+/// Crashes and restarts one random host at a time, until `running` is false.
+async fn crash_hosts_in_turn(mut sim: Sim, seed: u64, running: Rc<Cell<bool>>) -> Sim {
     let mut rng = SmallRng::seed_from_u64(seed);
     let hosts = sim.servers().len();
-    while go.get() {
+    while running.get() {
         let victim = rng.random_range(0..hosts);
         sim.crash(victim, Crash::DropAll).await;
         sleep(Duration::from_millis(rng.random_range(100..4_000))).await;
         sim.start(victim);
-        sim.until_ready(victim).await;
+        sim.wait_until_ready(victim).await;
         sleep(Duration::from_millis(rng.random_range(100..3_000))).await;
     }
     sim
 }
 
-async fn tell(seed: u64, folder: &Path) -> (u32, u32, usize) {
+async fn run_scenario(seed: u64, folder: &Path) -> (u32, u32, usize) {
     let mut rng = SmallRng::seed_from_u64(seed);
-    let name = PlaceName::Folder(folder.to_owned());
-    let place = name.open(true, PATIENCE).await.expect("a folder");
-    let mut first = Sim::new(seed, 3, &["storage.memtable_bytes=64KiB"]);
-    first.weather.set(Conditions { loss_permille: 5, delay_ms: 3, ..Conditions::default() });
-    first.form(3).await;
+    let spec = DestinationSpec::Folder(folder.to_owned());
+    let destination = spec.open(true, TIMEOUT).await.expect("a folder");
+    let mut source = Sim::new(seed, 3, &["storage.memtable_bytes=64KiB"]);
+    source.network_faults.set(NetworkConditions {
+        loss_permille: 5,
+        delay_ms: 3,
+        ..NetworkConditions::default()
+    });
+    source.form(3).await;
     let plan = Plan {
         seed,
         clients: 6,
@@ -148,58 +164,65 @@ async fn tell(seed: u64, folder: &Path) -> (u32, u32, usize) {
         padding: 100,
     };
     let (level, query) = ("quorum".to_string(), "timeout=4s&sloppy=false".to_string());
-    let aim = Aim { servers: first.servers(), level, query, think_ms: 60 };
+    let load_target = LoadTarget { servers: source.servers(), level, query, think_ms: 60 };
     let recorder = Recorder::new(Clock::start());
     for client in 0..plan.clients {
-        fill(&plan, client, &aim, &first.client(PATIENCE), &recorder).await;
+        fill(&plan, client, &load_target, &source.client(TIMEOUT), &recorder).await;
     }
-    let going = Rc::new(Cell::new(true));
+    let running = Rc::new(Cell::new(true));
     let session = |client| {
-        let (plan, aim, to, going) = (plan.clone(), aim.clone(), recorder.clone(), going.clone());
-        let http = first.client(Duration::from_secs(5));
+        let (plan, load_target, session_recorder, running) =
+            (plan.clone(), load_target.clone(), recorder.clone(), running.clone());
+        let http = source.client(Duration::from_secs(5));
         tokio::task::spawn_local(async move {
-            drive_while(&plan, client, &aim, &http, &to, &|| going.get()).await;
+            drive_while(&plan, client, &load_target, &http, &session_recorder, &|| running.get())
+                .await;
         })
     };
     let sessions: Vec<_> = (0..plan.clients).map(session).collect();
     sleep(Duration::from_secs(3)).await;
-    let (way, failing) = (Way::to(&first), Rc::new(Cell::new(true)));
-    let killed = tokio::task::spawn_local(trouble(first, seed ^ 1, failing.clone()));
+    let (clients, failing) = (ClientFactory::new(&source), Rc::new(Cell::new(true)));
+    let crash_task =
+        tokio::task::spawn_local(crash_hosts_in_turn(source, seed ^ 1, failing.clone()));
     let from_ms = recorder.now_ms();
-    let stops = back_up(&place, &name, &way, &mut rng).await;
+    let stops = back_up(&destination, &spec, &clients, &mut rng).await;
     let to_ms = recorder.now_ms();
     failing.set(false);
-    going.set(false);
+    running.set(false);
     for session in sessions {
         session.await.expect("a session ends");
     }
-    drop(killed.await.expect("the nodes are there"));
-    let second = Sim::formed(seed ^ 2, 5, 3, &[]).await;
-    let (way, failing) = (Way::to(&second), Rc::new(Cell::new(true)));
-    let killed = tokio::task::spawn_local(trouble(second, seed ^ 3, failing.clone()));
-    let more = bring_back(&place, &name, &way, &mut rng).await;
+    drop(crash_task.await.expect("the crash task ends"));
+    let restored = Sim::formed(seed ^ 2, 5, 3, &[]).await;
+    let (clients, failing) = (ClientFactory::new(&restored), Rc::new(Cell::new(true)));
+    let crash_task =
+        tokio::task::spawn_local(crash_hosts_in_turn(restored, seed ^ 3, failing.clone()));
+    let restore_stops = restore_backup(&destination, &spec, &clients, &mut rng).await;
     failing.set(false);
-    let second = killed.await.expect("the nodes are there");
-    let (found, aim) = (recorder.beside(), Aim { servers: second.servers()[..1].to_vec(), ..aim });
-    settle(&plan, &aim, &second.client(PATIENCE), &found).await;
-    let reads = found.history().operations;
+    let restored = crash_task.await.expect("the crash task ends");
+    let (read_recorder, load_target) =
+        (recorder.fork(), LoadTarget { servers: restored.servers()[..1].to_vec(), ..load_target });
+    read_final_state(&plan, &load_target, &restored.client(TIMEOUT), &read_recorder).await;
+    let reads = read_recorder.history().operations;
     assert!(reads.iter().all(|read| read.outcome == Outcome::Ok && read.foreign.is_empty()));
-    let there = reads.iter().filter(|read| !read.values.is_empty()).count();
-    let wrong = regular::of_backup(&recorder.history(), reads, (from_ms, to_ms));
-    assert!(wrong.is_empty(), "seed {seed}: {wrong:?}");
-    (stops, more, there)
+    let restored_keys = reads.iter().filter(|read| !read.values.is_empty()).count();
+    let violations = regular::backup_violations(&recorder.history(), reads, (from_ms, to_ms));
+    assert!(violations.is_empty(), "seed {seed}: {violations:?}");
+    (stops, restore_stops, restored_keys)
 }
 
 #[test]
 #[ignore = "long simulation: tests/run slow"]
-fn what_was_acknowledged_before_a_backup_is_in_it_and_comes_back_into_more_nodes() {
+fn backup_restores_acknowledged_writes_into_larger_cluster() {
     let seeds: u64 = std::env::var("KVASIR_SEEDS").ok().and_then(|s| s.parse().ok()).unwrap_or(6);
     let (mut stops, mut keys) = ([0, 0], 0);
     for seed in 0..seeds {
         let folder = tempfile::tempdir().expect("a folder");
-        let (made, restored, there) = run(tell(300 + seed, folder.path()));
-        assert!(there > 60, "seed {seed}: only {there} keys came back");
-        (stops[0], stops[1], keys) = (stops[0] + made, stops[1] + restored, keys + there);
+        let (backup_stops, restore_stops, restored_keys) =
+            run(run_scenario(300 + seed, folder.path()));
+        assert!(restored_keys > 60, "seed {seed}: only {restored_keys} keys came back");
+        (stops[0], stops[1], keys) =
+            (stops[0] + backup_stops, stops[1] + restore_stops, keys + restored_keys);
     }
     println!(
         "{seeds} backups, stopped {} times, restored with {} stops: {keys} keys",

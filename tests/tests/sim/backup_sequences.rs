@@ -1,6 +1,7 @@
-//! Seeded sequences of backups (complete, partial, interrupted, of two clusters), retention, deletes, damage and restores in
-//! one destination that also holds other people's files. Those never change, retention removes exactly what a model says,
-//! and every backup that reported success and is retained restores what its cluster held.
+//! Runs seeded sequences of backups (complete, partial, interrupted, of two clusters), retention,
+//! deletes, corruption and restores in one destination that also holds unrelated files. The
+//! unrelated files never change, retention removes exactly the backups that a model predicts, and
+//! every successful, retained backup restores its cluster's data.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -9,23 +10,23 @@ use std::time::Duration;
 
 use clap::Parser;
 use hyper::Method;
-use kvasir_cli::backup::destination::{Place, PlaceName};
+use kvasir_cli::backup::destination::{Destination, DestinationSpec};
 use kvasir_cli::backup::report::Report;
-use kvasir_cli::backup::{self, BackupWord, create, restore};
-use kvasir_cli::client::{Ask, Client};
-use kvasir_cli::pages::{Wanted, page};
-use kvasir_tests::sim::{Conditions, Sim, run};
+use kvasir_cli::backup::{self, BackupCommand, create, restore};
+use kvasir_cli::client::{ApiRequest, Client};
+use kvasir_cli::pages::{ListQuery, page};
+use kvasir_tests::sim::{NetworkConditions, Sim, run};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::sleep;
 
-use crate::backup::Way;
+use crate::backup::ClientFactory;
 
 /// Values by bucket and key.
 type Data = BTreeMap<(String, String), Vec<u8>>;
 
 const BUCKETS: [&str; 2] = ["orders", "people"];
-const FOREIGN: [&str; 7] = [
+const FOREIGN_FILES: [&str; 7] = [
     "notes.txt",
     "data/store/MANIFEST",
     "data/2020-01-01T00-00-00.000Z-abcd/00000-0.ndjson.gz",
@@ -38,40 +39,40 @@ const FOREIGN: [&str; 7] = [
 #[derive(Parser)]
 struct CommandLine {
     #[command(subcommand)]
-    word: BackupWord,
+    command: BackupCommand,
 }
 
 /// A backup that reported success.
 #[derive(Clone)]
-struct Made {
+struct CompletedBackup {
     name: String,
     series: (usize, Option<&'static str>),
     data: Data,
 }
 
-struct World {
+struct BackupModel {
     rng: SmallRng,
     dir: PathBuf,
-    place: Place,
+    destination: Destination,
     clusters: Vec<(Sim, Data)>,
     foreign: Vec<PathBuf>,
-    retained: Vec<Made>,
+    retained: Vec<CompletedBackup>,
     /// Backups that the test itself has damaged.
     damaged: BTreeSet<String>,
-    /// Which of the interesting things have happened.
-    seen: BTreeSet<&'static str>,
+    /// The cases that this sequence has exercised.
+    coverage: BTreeSet<&'static str>,
 }
 
 async fn cluster(seed: u64) -> Sim {
     let sim = Sim::formed(seed, 3, 3, &[]).await;
-    // So that commands take time, in which they can be stopped.
-    sim.weather.set(Conditions { delay_ms: 5, ..Conditions::default() });
+    // The delay makes commands last long enough to be interrupted.
+    sim.network_faults.set(NetworkConditions { delay_ms: 5, ..NetworkConditions::default() });
     sim
 }
 
 async fn contents(client: &Client) -> Data {
     let all =
-        Wanted { bucket: None, part: None, prefix: None, r: None, sloppy: None, values: true };
+        ListQuery { bucket: None, part: None, prefix: None, r: None, sloppy: None, values: true };
     let (mut data, mut cursor) = (Data::new(), None);
     loop {
         let page = page(client, &all, cursor.as_deref(), 1_000).await.expect("a page");
@@ -99,10 +100,10 @@ fn files_under(path: &Path) -> BTreeSet<PathBuf> {
     }
 }
 
-impl World {
-    fn command(&self, verb: &str, rest: &str) -> BackupWord {
+impl BackupModel {
+    fn command(&self, verb: &str, rest: &str) -> BackupCommand {
         let first = ["backup", verb, self.dir.to_str().expect("a path")];
-        CommandLine::parse_from(first.into_iter().chain(rest.split_whitespace())).word
+        CommandLine::parse_from(first.into_iter().chain(rest.split_whitespace())).command
     }
 
     fn add_foreign(&mut self, name: &str) {
@@ -118,37 +119,42 @@ impl World {
 
     async fn write(&mut self, cluster: usize, keys: usize) {
         let (sim, data) = &mut self.clusters[cluster];
-        let client = Way::to(sim).client();
+        let client = ClientFactory::new(sim).client();
         for _ in 0..keys {
             let key = (
                 BUCKETS[self.rng.random_range(0..2)].to_owned(),
                 self.rng.random_range(0..20).to_string(),
             );
             let value = self.rng.random::<u64>().to_be_bytes().to_vec();
-            let mut ask = Ask {
+            let mut request = ApiRequest {
                 method: Method::DELETE,
-                ..Ask::get(format!("/v1/kv/{}/{}?w=all", key.0, key.1))
+                ..ApiRequest::get(format!("/v1/kv/{}/{}?w=all", key.0, key.1))
             };
             if data.remove(&key).is_none() {
-                (ask.method, ask.body) = (Method::PUT, value.clone().into());
+                (request.method, request.body) = (Method::PUT, value.clone().into());
                 data.insert(key, value);
             }
-            assert_eq!(client.ask(&ask).await.expect("an answer").status, 204);
+            assert_eq!(client.send(&request).await.expect("a response").status, 204);
         }
         sleep(Duration::from_secs(2)).await;
     }
 
-    /// `run` changes with every write: a resumed backup promises only what was there when it first began.
+    /// Runs a backup, which may be interrupted or killed, and checks its retention. The run ID
+    /// `run` must change after every write, because a backup with the same ID is resumed and then
+    /// guarantees only the data that existed when it first started.
     async fn create(&mut self, cluster: usize, run: u32) {
         let bucket = BUCKETS.get(self.rng.random_range(0..5)).copied();
         let (keep, full) = (self.rng.random_range(1..5), self.rng.random_bool(0.15));
-        let only = bucket.map(|bucket| format!("--bucket {bucket}")).unwrap_or_default();
+        let bucket_flag = bucket.map(|bucket| format!("--bucket {bucket}")).unwrap_or_default();
         let flags = format!(
-            "--parts 8 --parallel 1 --run {run} --keep {keep} {only} {}",
+            "--parts 8 --parallel 1 --run {run} --keep {keep} {bucket_flag} {}",
             if full { "--full" } else { "" }
         );
-        let BackupWord::Create(arguments) = self.command("create", &flags) else { unreachable!() };
-        let (client, mut report) = (Way::to(&self.clusters[cluster].0).client(), Report::default());
+        let BackupCommand::Create(arguments) = self.command("create", &flags) else {
+            unreachable!()
+        };
+        let (client, mut report) =
+            (ClientFactory::new(&self.clusters[cluster].0).client(), Report::default());
         let mut after = |chance| {
             sleep(Duration::from_millis(if self.rng.random_bool(chance) {
                 self.rng.random_range(20..150)
@@ -160,48 +166,53 @@ impl World {
         let unfinished = files_under(&self.dir.join("unfinished")).len();
         let outcome = tokio::select! {
             biased;
-            outcome = create::write(&arguments, (&client, &self.place), stop, &mut report) => outcome,
+            outcome = create::write(&arguments, (&client, &self.destination), stop, &mut report) => outcome,
             () = kill => return,
         };
         if let Err(failure) = outcome {
             assert!(failure.message.contains("interrupted"), "{failure}");
-            // The interruption may have come just after the manifest.
+            // The interruption may have come just after the manifest was written.
             if let Some(name) = report.backup.filter(|name| self.manifest(name).exists()) {
                 self.delete(&name).await;
             }
             return;
         }
         assert!(!full || report.reused_bytes == Some(0));
-        self.seen.extend((report.reused_bytes > Some(0)).then_some("reused"));
-        self.seen.extend(
+        self.coverage.extend((report.reused_bytes > Some(0)).then_some("reused"));
+        self.coverage.extend(
             (files_under(&self.dir.join("unfinished")).len() < unfinished).then_some("resumed"),
         );
         let mut data = self.clusters[cluster].1.clone();
         data.retain(|key, _| bucket.is_none_or(|bucket| key.0 == bucket));
-        let made = Made { name: report.backup.expect("a name"), series: (cluster, bucket), data };
-        self.add_foreign(&format!("data/{}/checked.txt", made.name));
-        self.retained.push(made.clone());
-        self.retained.sort_by_key(|one| one.name.clone());
+        let completed = CompletedBackup {
+            name: report.backup.expect("a name"),
+            series: (cluster, bucket),
+            data,
+        };
+        self.add_foreign(&format!("data/{}/checked.txt", completed.name));
+        self.retained.push(completed.clone());
+        self.retained.sort_by_key(|backup| backup.name.clone());
         let mut expired: Vec<_> = self
             .retained
             .iter()
-            .filter(|one| one.series == made.series)
-            .map(|one| one.name.clone())
+            .filter(|backup| backup.series == completed.series)
+            .map(|backup| backup.name.clone())
             .collect();
         expired.truncate(expired.len().saturating_sub(keep));
-        self.retained.retain(|one| !expired.contains(&one.name));
-        self.seen.extend(expired.first().map(|_| "expired"));
+        self.retained.retain(|backup| !expired.contains(&backup.name));
+        self.coverage.extend(expired.first().map(|_| "expired"));
         assert_eq!(report.removed.unwrap_or_default(), expired);
     }
 
     async fn delete(&mut self, name: &str) {
         let before = files_under(&self.dir.join("data")).len();
         backup::run(&self.command("delete", name)).await.expect("it is removed");
-        self.retained.retain(|one| one.name != name);
-        self.seen.extend((files_under(&self.dir.join("data")).len() < before).then_some("swept"));
+        self.retained.retain(|backup| backup.name != name);
+        self.coverage
+            .extend((files_under(&self.dir.join("data")).len() < before).then_some("swept"));
     }
 
-    /// Lets sweeps go on, which wait for unfinished backups.
+    /// Deletes unfinished backups, which would otherwise keep unused data files from being removed.
     async fn delete_unfinished(&mut self) {
         for file in files_under(&self.dir.join("unfinished")) {
             if !self.foreign.contains(&file) {
@@ -210,41 +221,44 @@ impl World {
         }
     }
 
-    /// Cuts the manifest of a backup, or removes or changes one of its files.
+    /// Truncates a backup's manifest, or removes or corrupts one of its data files.
     fn damage(&mut self, name: &str) {
         let text = fs::read_to_string(self.manifest(name)).expect("a manifest");
         let Some(file) = text.split('"').find(|word| word.starts_with("data/")) else { return };
         let path = self.dir.join(file);
         match (self.rng.random_range(0..3), path.metadata()) {
             (0, Ok(_)) => fs::remove_file(path).expect("a file"),
-            (1, Ok(about)) => fs::write(path, vec![0; about.len() as usize]).expect("a file"),
+            (1, Ok(metadata)) => fs::write(path, vec![0; metadata.len() as usize]).expect("a file"),
             _ => {
-                self.retained.retain(|one| one.name != name);
+                self.retained.retain(|backup| backup.name != name);
                 return fs::write(self.manifest(name), &text[..40]).expect("a manifest");
             }
         }
-        for one in &self.retained {
-            if fs::read_to_string(self.manifest(&one.name)).expect("a manifest").contains(file) {
-                self.damaged.insert(one.name.clone());
+        for backup in &self.retained {
+            if fs::read_to_string(self.manifest(&backup.name)).expect("a manifest").contains(file) {
+                self.damaged.insert(backup.name.clone());
             }
         }
     }
 
-    /// Restores into a new cluster, with one interruption. The newest backup of all buckets goes without its name.
-    async fn restore(&mut self, made: &Made) {
+    /// Restores into a new cluster, with one interruption. If `completed` is the newest backup of
+    /// all buckets, its name is omitted to test the default.
+    async fn restore(&mut self, completed: &CompletedBackup) {
         let is_default = self
             .retained
             .iter()
-            .rfind(|one| one.series.1.is_none())
-            .is_some_and(|one| one.name == made.name);
-        let name = if is_default { "" } else { &made.name };
-        let BackupWord::Restore(arguments) = self.command("restore", name) else { unreachable!() };
+            .rfind(|backup| backup.series.1.is_none())
+            .is_some_and(|backup| backup.name == completed.name);
+        let name = if is_default { "" } else { &completed.name };
+        let BackupCommand::Restore(arguments) = self.command("restore", name) else {
+            unreachable!()
+        };
         let sim = cluster(self.rng.random()).await;
-        let (client, mut report) = (Way::to(&sim).client(), Report::default());
+        let (client, mut report) = (ClientFactory::new(&sim).client(), Report::default());
         let mut attempt = async |ms| {
-            restore::bring_back(
+            restore::restore_from(
                 &arguments,
-                (&client, &self.place),
+                (&client, &self.destination),
                 sleep(Duration::from_millis(ms)),
                 &mut report,
             )
@@ -253,22 +267,26 @@ impl World {
         let mut outcome = attempt(self.rng.random_range(0..300)).await;
         if outcome.is_err() {
             outcome = attempt(600_000).await;
-            self.seen.insert(if outcome.is_ok() { "restore resumed" } else { "restore refused" });
+            self.coverage.insert(if outcome.is_ok() {
+                "restore resumed"
+            } else {
+                "restore refused"
+            });
         }
-        assert_eq!(outcome.is_err(), self.damaged.contains(&made.name), "{outcome:?}");
-        assert_eq!(report.backup.as_ref(), Some(&made.name));
+        assert_eq!(outcome.is_err(), self.damaged.contains(&completed.name), "{outcome:?}");
+        assert_eq!(report.backup.as_ref(), Some(&completed.name));
         assert_eq!(
             contents(&client).await,
-            if outcome.is_ok() { made.data.clone() } else { Data::new() }
+            if outcome.is_ok() { completed.data.clone() } else { Data::new() }
         );
     }
 }
 
-async fn play(seed: u64, dir: &Path) -> BTreeSet<&'static str> {
-    let mut world = World {
+async fn run_sequence(seed: u64, dir: &Path) -> BTreeSet<&'static str> {
+    let mut model = BackupModel {
         rng: SmallRng::seed_from_u64(seed),
         dir: dir.to_owned(),
-        place: PlaceName::Folder(dir.to_owned())
+        destination: DestinationSpec::Folder(dir.to_owned())
             .open(true, Duration::ZERO)
             .await
             .expect("a folder"),
@@ -279,47 +297,47 @@ async fn play(seed: u64, dir: &Path) -> BTreeSet<&'static str> {
         foreign: Vec::new(),
         retained: Vec::new(),
         damaged: BTreeSet::new(),
-        seen: BTreeSet::new(),
+        coverage: BTreeSet::new(),
     };
-    FOREIGN.iter().for_each(|name| world.add_foreign(name));
-    world.write(0, 30).await;
-    world.write(1, 30).await;
+    FOREIGN_FILES.iter().for_each(|name| model.add_foreign(name));
+    model.write(0, 30).await;
+    model.write(1, 30).await;
     let mut run = 0;
     for _ in 0..60 {
-        let cluster = world.rng.random_range(0..2);
-        let some =
-            world.retained.get(world.rng.random_range(0..world.retained.len().max(1))).cloned();
-        match (world.rng.random_range(0..16), some) {
+        let cluster = model.rng.random_range(0..2);
+        let chosen =
+            model.retained.get(model.rng.random_range(0..model.retained.len().max(1))).cloned();
+        match (model.rng.random_range(0..16), chosen) {
             (0 | 1, _) => {
-                world.write(cluster, 2).await;
+                model.write(cluster, 2).await;
                 run += 1;
             }
-            (2, Some(made)) => world.delete(&made.name).await,
-            (3, Some(made)) => world.damage(&made.name),
-            (4, Some(made)) => world.restore(&made).await,
-            (5, _) => world.delete_unfinished().await,
-            _ => world.create(cluster, run).await,
+            (2, Some(completed)) => model.delete(&completed.name).await,
+            (3, Some(completed)) => model.damage(&completed.name),
+            (4, Some(completed)) => model.restore(&completed).await,
+            (5, _) => model.delete_unfinished().await,
+            _ => model.create(cluster, run).await,
         }
     }
-    world.delete_unfinished().await;
-    for made in world.retained.clone() {
-        world.restore(&made).await;
-        world.delete(&made.name).await;
+    model.delete_unfinished().await;
+    for completed in model.retained.clone() {
+        model.restore(&completed).await;
+        model.delete(&completed.name).await;
     }
-    for file in &world.foreign {
+    for file in &model.foreign {
         assert_eq!(fs::read_to_string(file).ok().as_deref(), Some("mine"), "{}", file.display());
     }
-    world.seen
+    model.coverage
 }
 
 #[test]
 #[ignore = "long simulation: tests/run slow"]
-fn foreign_files_never_change_and_every_retained_backup_restores_exactly() {
+fn backup_sequences_keep_foreign_files_and_restore_exactly() {
     let seeds: u64 = std::env::var("KVASIR_SEEDS").ok().and_then(|s| s.parse().ok()).unwrap_or(6);
     let mut seen = BTreeSet::new();
     for seed in 0..seeds {
         println!("seed {seed}");
-        seen.extend(run(play(seed, tempfile::tempdir().expect("a folder").path())));
+        seen.extend(run(run_sequence(seed, tempfile::tempdir().expect("a folder").path())));
     }
     let all = ["expired", "restore refused", "restore resumed", "resumed", "reused", "swept"];
     assert!(seeds < 6 || seen == all.into(), "only {seen:?} happened");

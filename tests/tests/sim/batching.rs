@@ -1,4 +1,5 @@
-//! Every cluster shape and protocol takes the same request path: keys share frames, and reads are hedged.
+//! In every cluster topology, requests for many keys are batched into few peer frames, and reads
+//! are hedged.
 
 use std::time::Duration;
 
@@ -9,21 +10,21 @@ use kvasir_tests::load::resp::Reply;
 use kvasir_tests::sim::{Sim, run};
 use tokio::time::sleep;
 
-use crate::redis::said;
+use crate::redis::send_command;
 
 const KEYS: usize = 600;
 const CALLS: &str = "kvasir_peer_calls_total";
 
-async fn formed(mut sim: Sim) -> (Sim, RedisClient) {
+async fn form_cluster(mut sim: Sim) -> (Sim, RedisClient) {
     sim.redis = true;
     sim.form(3).await;
     let client = sim.redis_client(Duration::from_secs(30));
-    said(&client, 0, "SET first 1").await;
+    send_command(&client, 0, "SET first 1").await;
     sleep(Duration::from_secs(3)).await;
     (sim, client)
 }
 
-async fn total(sim: &Sim, hosts: usize, metric: &str) -> f64 {
+async fn sum_metric(sim: &Sim, hosts: usize, metric: &str) -> f64 {
     let mut sum = 0.0;
     for host in 0..hosts {
         sum += sim.metric(host, metric).await;
@@ -35,17 +36,18 @@ fn keys(count: usize) -> impl Iterator<Item = String> {
     (0..count).map(|key| format!("key-{key}"))
 }
 
-/// Writes and reads [`KEYS`] keys through two of the first `up` hosts.
+/// Writes and reads [`KEYS`] keys, and asserts that the first `up` hosts made few peer calls.
 async fn assert_batched(sim: &Sim, client: &RedisClient, up: usize) {
-    let before = total(sim, up, CALLS).await;
+    let before = sum_metric(sim, up, CALLS).await;
     let pairs: Vec<String> = keys(KEYS).map(|key| format!("{key} {key}")).collect();
     assert_eq!(
-        said(client, 0, &format!("MSET {}", pairs.join(" "))).await,
-        Reply::Word("OK".into())
+        send_command(client, 0, &format!("MSET {}", pairs.join(" "))).await,
+        Reply::Simple("OK".into())
     );
-    let values = said(client, 1, &format!("MGET {}", Vec::from_iter(keys(KEYS)).join(" "))).await;
-    assert_eq!(values, Reply::List(keys(KEYS).map(|key| Reply::Bytes(key.into())).collect()));
-    let calls = total(sim, up, CALLS).await - before;
+    let values =
+        send_command(client, 1, &format!("MGET {}", Vec::from_iter(keys(KEYS)).join(" "))).await;
+    assert_eq!(values, Reply::Array(keys(KEYS).map(|key| Reply::Bytes(key.into())).collect()));
+    let calls = sum_metric(sim, up, CALLS).await - before;
     assert!(calls < KEYS as f64 / 10.0, "{calls} calls");
     assert_eq!(
         sim.metric(1, "kvasir_coordinator_forwards_total").await,
@@ -55,10 +57,10 @@ async fn assert_batched(sim: &Sim, client: &RedisClient, up: usize) {
 }
 
 #[test]
-fn keys_share_frames_on_six_nodes_with_none_one_or_two_down() {
+fn keys_share_frames_with_up_to_two_nodes_down() {
     for up in [6, 5, 4] {
         run(async {
-            let (mut sim, client) = formed(Sim::new(531, 6, &[])).await;
+            let (mut sim, client) = form_cluster(Sim::new(531, 6, &[])).await;
             for host in up..6 {
                 sim.crash(host, Crash::DropAll).await;
             }
@@ -73,37 +75,38 @@ fn keys_share_frames_between_data_centers() {
     run(async {
         let mut sim = Sim::new(532, 6, &[]);
         (3..6).for_each(|host| sim.set_datacenter(host, "far"));
-        let (sim, client) = formed(sim).await;
+        let (sim, client) = form_cluster(sim).await;
         assert_batched(&sim, &client, 6).await;
     });
 }
 
 #[test]
-fn keys_that_need_a_repair_or_the_disk_are_read_in_one_batch_with_the_others() {
+fn batched_read_handles_read_repair_and_disk_reads() {
     run(async {
-        let off = [
+        let settings = [
             "repair.enabled=false",
             "handoff.hints_max_bytes=0",
             "storage.memtable_bytes=64KiB",
             "storage.cache_bytes=0",
         ];
-        let (mut sim, client) = formed(Sim::new(536, 3, &off)).await;
+        let (mut sim, client) = form_cluster(Sim::new(536, 3, &settings)).await;
         let mset = |step, value| {
             keys(KEYS)
                 .step_by(step)
                 .fold("MSET".to_string(), |all, key| format!("{all} {key} {value}"))
         };
-        said(&client, 0, &mset(1, "old")).await;
+        send_command(&client, 0, &mset(1, "old")).await;
         sleep(Duration::from_secs(3)).await;
         sim.crash(2, Crash::DropAll).await;
-        assert_eq!(said(&client, 0, &mset(3, "new")).await, Reply::Word("OK".into()));
+        assert_eq!(send_command(&client, 0, &mset(3, "new")).await, Reply::Simple("OK".into()));
         sim.start(2);
-        sim.until_ready(2).await;
+        sim.wait_until_ready(2).await;
         let values =
-            said(&client, 2, &format!("MGET {}", Vec::from_iter(keys(KEYS)).join(" "))).await;
+            send_command(&client, 2, &format!("MGET {}", Vec::from_iter(keys(KEYS)).join(" ")))
+                .await;
         let expected =
             (0..KEYS).map(|key| Reply::Bytes(if key % 3 == 0 { "new" } else { "old" }.into()));
-        assert_eq!(values, Reply::List(expected.collect()));
+        assert_eq!(values, Reply::Array(expected.collect()));
         assert!(sim.metric(2, "kvasir_storage_pool_reads_total").await > 0.0);
         assert_eq!(sim.metric(2, "kvasir_coordinator_read_repairs_total").await, (KEYS / 3) as f64);
     });
@@ -112,10 +115,10 @@ fn keys_that_need_a_repair_or_the_disk_are_read_in_one_batch_with_the_others() {
 #[test]
 fn hints_are_delivered_in_batches() {
     run(async {
-        let (mut sim, client) = formed(Sim::new(533, 3, &[])).await;
+        let (mut sim, client) = form_cluster(Sim::new(533, 3, &[])).await;
         sim.crash(2, Crash::DropAll).await;
         let pairs: Vec<String> = keys(10 * KEYS).map(|key| format!("{key} v")).collect();
-        said(&client, 0, &format!("MSET {}", pairs.join(" "))).await;
+        send_command(&client, 0, &format!("MSET {}", pairs.join(" "))).await;
         sleep(Duration::from_secs(30)).await;
         let before = sim.metric(0, CALLS).await;
         sim.start(2);
@@ -130,34 +133,34 @@ fn hints_are_delivered_in_batches() {
 }
 
 #[test]
-fn large_values_are_read_through_a_node_that_does_not_own_them() {
+fn large_values_are_read_through_non_owner() {
     run(async {
-        let (_sim, client) = formed(Sim::new(534, 6, &["peer.replies_max_bytes=3MiB"])).await;
+        let (_sim, client) = form_cluster(Sim::new(534, 6, &["peer.replies_max_bytes=3MiB"])).await;
         let value = Bytes::from(vec![7; 400_000]);
         for key in keys(80) {
             client
-                .ask("n0:6379", &[vec!["SET".into(), key.into(), value.clone()]])
+                .send("n0:6379", &[vec!["SET".into(), key.into(), value.clone()]])
                 .await
                 .expect("a reply");
         }
         let values =
-            said(&client, 1, &format!("MGET {}", Vec::from_iter(keys(80)).join(" "))).await;
-        assert!(values == Reply::List(vec![Reply::Bytes(value); 80]));
+            send_command(&client, 1, &format!("MGET {}", Vec::from_iter(keys(80)).join(" "))).await;
+        assert!(values == Reply::Array(vec![Reply::Bytes(value); 80]));
     });
 }
 
 #[test]
 fn redis_reads_keep_hedging_after_the_initial_budget() {
     run(async {
-        let (sim, client) = formed(Sim::new(535, 3, &[])).await;
+        let (sim, client) = form_cluster(Sim::new(535, 3, &[])).await;
         for round in 0..100 {
             // Long enough for the previous slow replica to be tried again.
             sleep(Duration::from_secs(11)).await;
             for _ in 0..20 {
-                said(&client, 0, "GET first").await;
+                send_command(&client, 0, "GET first").await;
             }
             sim.pause(1 + round % 2, true);
-            assert_eq!(said(&client, 0, "GET first").await, Reply::Bytes("1".into()));
+            assert_eq!(send_command(&client, 0, "GET first").await, Reply::Bytes("1".into()));
             sim.pause(1 + round % 2, false);
         }
         let hedged = sim.metric(0, "kvasir_coordinator_reads_hedged_total").await;

@@ -1,5 +1,5 @@
-//! Keys that merges have grown past the limits for clients can be read, backed up and restored,
-//! and clients are still held to those limits.
+//! Merging concurrent writes can grow a key past the limits for client writes. Such a key can still
+//! be read, backed up and restored, while the limits keep applying to clients.
 
 use std::time::Duration;
 
@@ -7,27 +7,27 @@ use clap::Parser;
 use hyper::Method;
 use kvasir::planted::Planted;
 use kvasir_cli::backup::report::Report;
-use kvasir_cli::backup::{BackupWord, create, restore};
+use kvasir_cli::backup::{BackupCommand, create, restore};
 use kvasir_core::version::collection::MEDIA_TYPE;
-use kvasir_tests::load::http::{Answer, Ask};
+use kvasir_tests::load::http::{HttpRequest, HttpResponse};
 use kvasir_tests::sim::run;
 use serde_json::{Value, json};
 
-use crate::backup::Way;
-use crate::database::{Database, wait};
+use crate::backup::ClientFactory;
+use crate::database::{Database, sleep_secs};
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 const CONTEXT: &str = "x-kvasir-context";
 const VIEWS: &str = "/v1/kv/redis-0/views";
 
 #[derive(Parser)]
 struct CommandLine {
     #[command(subcommand)]
-    word: BackupWord,
+    command: BackupCommand,
 }
 
-async fn cluster(seed: u64, nodes: usize, sets: &[&str]) -> Database {
-    Database::new(seed, (nodes, nodes), sets, Planted::default()).await
+async fn cluster(seed: u64, nodes: usize, settings: &[&str]) -> Database {
+    Database::new(seed, (nodes, nodes), settings, Planted::default()).await
 }
 
 async fn send(
@@ -36,66 +36,70 @@ async fn send(
     (method, path): (Method, &str),
     headers: &[(&'static str, &str)],
     body: &str,
-) -> Answer {
+) -> HttpResponse {
     let headers = headers.iter().map(|(name, value)| (*name, (*value).to_owned())).collect();
-    let ask = Ask { headers, body: body.to_owned().into(), ..Ask::new(method, path) };
-    db.client(PATIENCE).ask(&db.servers()[host], ask).await.expect("a response")
+    let request =
+        HttpRequest { headers, body: body.to_owned().into(), ..HttpRequest::new(method, path) };
+    db.client(TIMEOUT).send(&db.servers()[host], request).await.expect("a response")
 }
 
-fn refusal(answer: &Answer) -> (u16, String) {
-    let body: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
-    (answer.status, body["code"].as_str().unwrap_or_default().to_owned())
+fn status_and_code(response: &HttpResponse) -> (u16, String) {
+    let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+    (response.status, body["code"].as_str().unwrap_or_default().to_owned())
 }
 
-/// The context of a response, which must fit into the header buffer of any proxy.
-fn context(answer: &Answer) -> &str {
-    let context = answer.header(CONTEXT).unwrap_or_else(|| panic!("{:.300}", answer.text()));
+/// Returns the response's causal context, and asserts that it fits any proxy's header buffer.
+fn context(response: &HttpResponse) -> &str {
+    let context = response.header(CONTEXT).unwrap_or_else(|| panic!("{:.300}", response.text()));
     assert!(context.len() <= 2_048, "the context has {} bytes", context.len());
     context
 }
 
-/// Gives `views` a context of 3,600 rows, which is more than 64 KiB as a token.
+/// Gives `views` a causal context of 3,600 rows, which encodes to more than 64 KiB.
 async fn count_views(db: &Database) {
     for host in 0..3 {
-        db.each(host, 1_200, "HINCRBY views p# 1").await;
+        db.for_each_number(host, 1_200, "HINCRBY views p# 1").await;
     }
 }
 
-async fn copy(from: &Database, to: &Database) {
+async fn backup_and_restore(from: &Database, to: &Database) {
     let dir = tempfile::tempdir().expect("a directory");
-    let word =
-        |verb| CommandLine::parse_from(["backup", verb, dir.path().to_str().expect("a path")]).word;
-    let (BackupWord::Create(backup), BackupWord::Restore(back)) = (word("create"), word("restore"))
+    let parse = |verb| {
+        CommandLine::parse_from(["backup", verb, dir.path().to_str().expect("a path")]).command
+    };
+    let (BackupCommand::Create(backup), BackupCommand::Restore(restore_args)) =
+        (parse("create"), parse("restore"))
     else {
         unreachable!()
     };
-    let place = backup.place.open(true, PATIENCE).await.expect("a directory");
+    let destination = backup.place.open(true, TIMEOUT).await.expect("a directory");
     let (source, target, never) =
-        (Way::to(from).client(), Way::to(to).client(), std::future::pending);
-    create::write(&backup, (&source, &place), never(), &mut Report::default())
+        (ClientFactory::new(from).client(), ClientFactory::new(to).client(), std::future::pending);
+    create::write(&backup, (&source, &destination), never(), &mut Report::default())
         .await
         .expect("a backup");
-    restore::bring_back(&back, (&target, &place), never(), &mut Report::default())
+    restore::restore_from(&restore_args, (&target, &destination), never(), &mut Report::default())
         .await
         .expect("a restore");
-    wait(3).await;
+    sleep_secs(3).await;
 }
 
-/// The values of a key, in order.
+/// Returns the key's sibling values, sorted.
 async fn values(db: &Database, path: &str) -> Vec<String> {
-    let answer = db.http(0, Method::GET, &format!("{path}?r=all"), "").await;
-    if answer.status == 200 {
-        return vec![answer.text()];
+    let response = db.http(0, Method::GET, &format!("{path}?r=all"), "").await;
+    if response.status == 200 {
+        return vec![response.text()];
     }
-    assert_eq!(answer.status, 300, "{path}: {}", answer.text());
-    let siblings: Vec<Value> = serde_json::from_slice(&answer.body).expect("JSON");
-    let mut values = Vec::from_iter(siblings.iter().map(|one| one["value_b64"].to_string()));
+    assert_eq!(response.status, 300, "{path}: {}", response.text());
+    let siblings: Vec<Value> = serde_json::from_slice(&response.body).expect("JSON");
+    let mut values =
+        Vec::from_iter(siblings.iter().map(|sibling| sibling["value_b64"].to_string()));
     values.sort();
     values
 }
 
 #[test]
-fn a_long_context_is_abbreviated_for_reads_writes_and_watches() {
+fn long_context_is_abbreviated_for_reads_writes_and_watches() {
     run(async {
         let db = cluster(1, 3, &[]).await;
         count_views(&db).await;
@@ -107,13 +111,13 @@ fn a_long_context_is_abbreviated_for_reads_writes_and_watches() {
 
         let (seen, path) = ([(CONTEXT, context(&read))], format!("{VIEWS}?wait=2s"));
         assert_eq!(send(&db, 1, (Method::GET, &path), &seen, "").await.status, 304);
-        assert_eq!(db.ask(2, "HINCRBY views p7 1").await, "4");
+        assert_eq!(db.command(2, "HINCRBY views p7 1").await, "4");
         let changed = send(&db, 1, (Method::GET, &path), &seen, "").await;
         assert!(changed.status == 200 && changed.text().contains(r#""p7":"4""#));
 
         let put =
             send(&db, 2, (Method::PUT, VIEWS), &[(CONTEXT, context(&changed))], "short").await;
-        assert_eq!((put.status, db.ask(0, "GET views").await.as_str()), (204, "short"));
+        assert_eq!((put.status, db.command(0, "GET views").await.as_str()), (204, "short"));
         let read = db.http(1, Method::GET, VIEWS, "").await;
         let condition = [("if-match", read.header("etag").expect("an ETag"))];
         let swapped = send(&db, 0, (Method::PUT, VIEWS), &condition, "swapped").await;
@@ -129,24 +133,24 @@ fn a_long_context_is_abbreviated_for_reads_writes_and_watches() {
             304
         );
 
-        assert_eq!(db.ask(0, "SET views again").await, "OK");
+        assert_eq!(db.command(0, "SET views again").await, "OK");
         db.json(0, Method::PUT, "/v1/buckets/redis-0", r#"{"atomic": "all"}"#).await;
-        wait(3).await;
+        sleep_secs(3).await;
         assert_eq!(db.pipeline(0, &["FLUSHDB".into(), "EXISTS views".into()]).await, ["OK", "0"]);
     });
 }
 
 #[test]
-fn a_long_context_does_not_fail_a_listing_of_replicas_that_differ() {
+fn long_context_does_not_fail_listing_of_diverged_replicas() {
     run(async {
         let db = cluster(2, 3, &[]).await;
         count_views(&db).await;
         db.split(&[0]);
-        wait(15).await;
-        assert_eq!(db.ask(1, "HSET views late yes").await, "1");
+        sleep_secs(15).await;
+        assert_eq!(db.command(1, "HSET views late yes").await, "1");
         db.split(&[2]);
         let list = "/v1/kv/redis-0?values=true&sloppy=false";
-        // The first page that has a quorum comes before node 0 is repaired.
+        // Poll quickly, so that the first listing with a quorum comes before node 0 is repaired.
         let mut page = db.http(0, Method::GET, list, "").await;
         for _ in 0..3_000 {
             if page.status < 500 {
@@ -160,12 +164,12 @@ fn a_long_context_does_not_fail_a_listing_of_replicas_that_differ() {
 }
 
 #[test]
-fn a_restore_takes_what_merges_and_higher_limits_have_made() {
+fn restore_accepts_keys_beyond_client_limits() {
     run(async {
         let source = cluster(3, 5, &[]).await;
         count_views(&source).await;
         source.split(&[0, 1]);
-        wait(15).await;
+        sleep_secs(15).await;
         let (large, member) = ("v".repeat(1_000_000), "m".repeat(1_000));
         for host in [0, 2] {
             for (key, count, value) in [("many", 51, ""), ("large", 9, &large[..])] {
@@ -175,12 +179,12 @@ fn a_restore_takes_what_merges_and_higher_limits_have_made() {
                     assert_eq!(source.http(host, Method::PUT, &path, &value).await.status, 204);
                 }
             }
-            source.each(host, 900, &format!("SADD merged {host}-#-{member}")).await;
+            source.for_each_number(host, 900, &format!("SADD merged {host}-#-{member}")).await;
         }
         source.heal();
-        wait(60).await;
-        source.each(0, 4, &format!("HSET binary f# {}", "\0".repeat(250_000))).await;
-        source.each(0, 1, &format!("SET page {large}{large}")).await;
+        sleep_secs(60).await;
+        source.for_each_number(0, 4, &format!("HSET binary f# {}", "\0".repeat(250_000))).await;
+        source.for_each_number(0, 1, &format!("SET page {large}{large}")).await;
         let keys = [
             "carts/many",
             "carts/large",
@@ -194,21 +198,21 @@ fn a_restore_takes_what_merges_and_higher_limits_have_made() {
             expected.push(values(&source, &format!("/v1/kv/{key}")).await);
         }
         assert_eq!((expected[0].len(), expected[1].len()), (102, 18));
-        assert_eq!(source.ask(0, "SCARD merged").await, "1800");
+        assert_eq!(source.command(0, "SCARD merged").await, "1800");
 
         // With five nodes, some writes are forwarded to an owner.
         let target = cluster(4, 5, &["http.value_max_bytes=100KiB"]).await;
-        copy(&source, &target).await;
+        backup_and_restore(&source, &target).await;
         for (key, expected) in keys.iter().zip(expected) {
             assert!(values(&target, &format!("/v1/kv/{key}")).await == expected, "{key} differs");
         }
         let more = target.http(0, Method::PUT, "/v1/kv/carts/many", "one more").await;
-        assert_eq!(refusal(&more), (409, "too_many_siblings".into()));
+        assert_eq!(status_and_code(&more), (409, "too_many_siblings".into()));
     });
 }
 
 #[test]
-fn a_restore_lock_exempts_only_its_holder_and_only_its_buckets() {
+fn restore_lock_exempts_only_its_holder_and_buckets() {
     run(async {
         let db = cluster(5, 3, &["http.value_max_bytes=1KiB"]).await;
         let epoch = db.json(0, Method::GET, "/v1/buckets", "").await["epoch"].as_u64();
@@ -238,7 +242,7 @@ fn a_restore_lock_exempts_only_its_holder_and_only_its_buckets() {
 }
 
 #[test]
-fn a_hash_over_http_is_limited_by_its_size_and_not_by_its_json() {
+fn http_hash_limit_counts_decoded_size_not_json() {
     run(async {
         let db = cluster(6, 3, &["http.value_max_bytes=512KiB"]).await;
         let hash = |fields: usize, value: String| {
@@ -258,28 +262,28 @@ fn a_hash_over_http_is_limited_by_its_size_and_not_by_its_json() {
             let item = json!([{"op": "put", "bucket": "redis-0", "key": "h", "value": body, "content_type": MEDIA_TYPE}]);
             let batch = db.json(1, Method::POST, "/v1/batch", &item.to_string()).await;
             assert_eq!((put.status, &batch[0]["status"]), (status, &json!(status)), "{body:.60}");
-            assert_eq!(db.ask(2, "HLEN h").await, "4");
+            assert_eq!(db.command(2, "HLEN h").await, "4");
         }
     });
 }
 
 #[test]
-fn a_hash_over_http_may_be_as_large_as_a_value_so_that_an_export_can_be_imported() {
+fn http_hash_may_be_as_large_as_a_value() {
     run(async {
         let db = cluster(8, 3, &[]).await;
         let body = json!({"type": "hash", "value": {"f": "v".repeat(2 << 20)}}).to_string();
         let path = (Method::PUT, "/v1/kv/redis-0/h");
         assert_eq!(send(&db, 0, path, &[("content-type", MEDIA_TYPE)], &body).await.status, 204);
-        assert!(db.ask(1, "HSET h more 1").await.starts_with("-ERR a hash or set is limited"));
+        assert!(db.command(1, "HSET h more 1").await.starts_with("-ERR a hash or set is limited"));
     });
 }
 
 #[test]
-fn a_page_of_a_listing_is_bounded_by_names_and_metadata_too() {
+fn listing_page_limit_counts_names_and_metadata() {
     run(async {
         let db = cluster(7, 3, &[]).await;
         let members = Vec::from_iter((0..10_000).map(|member| member.to_string())).join(" ");
-        db.each(0, 12, &format!("SADD set# {members}")).await;
+        db.for_each_number(0, 12, &format!("SADD set# {members}")).await;
         let (mut path, mut pages) = ("/v1/kv/redis-0".to_owned(), Vec::new());
         loop {
             let page = db.json(0, Method::GET, &path, "").await;
@@ -288,30 +292,30 @@ fn a_page_of_a_listing_is_bounded_by_names_and_metadata_too() {
             path = format!("/v1/kv/redis-0?cursor={next}");
         }
         assert_eq!(pages, [7, 5]);
-        assert_eq!(db.ask(1, "DBSIZE").await, "12");
-        assert_eq!(db.ask(1, "KEYS *").await.split(' ').count(), 12);
+        assert_eq!(db.command(1, "DBSIZE").await, "12");
+        assert_eq!(db.command(1, "KEYS *").await.split(' ').count(), 12);
     });
 }
 
 #[test]
-fn a_script_that_exceeds_a_nesting_limit_writes_nothing() {
+fn script_over_nesting_limit_writes_nothing() {
     run(async {
         let db = cluster(8, 3, &[]).await;
         let write = "redis.call('SET',KEYS[1],1);local\tt={};t[1]=t;";
         for end in ["return\tt", "pcall(cjson.encode,t)"] {
-            let reply = db.ask(0, &format!("EVAL {write}{end} 1 k")).await;
+            let reply = db.command(0, &format!("EVAL {write}{end} 1 k")).await;
             assert!(reply.contains("nesting limit"), "{reply}");
-            assert_eq!(db.ask(1, "EXISTS k").await, "0");
+            assert_eq!(db.command(1, "EXISTS k").await, "0");
         }
     });
 }
 
 #[test]
-fn a_restore_takes_an_expiry_time_that_only_redis_commands_can_set() {
+fn restore_accepts_expiry_that_only_redis_can_set() {
     run(async {
         let (from, to) = (cluster(9, 3, &[]).await, cluster(10, 3, &[]).await);
-        assert_eq!(from.ask(0, "SET far 1 EXAT 1798761600000").await, "OK");
-        copy(&from, &to).await;
-        assert_eq!(to.ask(0, "PEXPIRETIME far").await, "253402300799999");
+        assert_eq!(from.command(0, "SET far 1 EXAT 1798761600000").await, "OK");
+        backup_and_restore(&from, &to).await;
+        assert_eq!(to.command(0, "PEXPIRETIME far").await, "253402300799999");
     });
 }

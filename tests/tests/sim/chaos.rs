@@ -1,49 +1,59 @@
-//! Random stories: ten simulated minutes each on five nodes under random faults, judged by every rule. And
-//! the harness itself: the same seed is the same run.
+//! Random scenarios: each runs five nodes for ten simulated minutes under random faults and checks
+//! every invariant. One test also checks that the simulator is deterministic.
 //!
-//! `KVASIR_SEEDS` bounds how many seeds a quick look takes; `tests/run soak` takes more.
+//! `KVASIR_SEEDS` sets the number of seeds for a quick run; `tests/run soak` uses more.
 
-use kvasir_tests::sim::{Scenario, hunt};
+use kvasir_tests::sim::{Scenario, campaign};
 
-/// How many of the seeds a run takes, 4 unless said.
-fn seeds() -> u64 {
+fn seed_count() -> u64 {
     std::env::var("KVASIR_SEEDS").ok().and_then(|s| s.parse().ok()).unwrap_or(4)
 }
 
 #[test]
 #[ignore = "long simulation: tests/run slow"]
-fn random_stories_break_no_rule() {
-    let found = hunt::hunt(0..seeds(), Scenario::random);
-    found.assert_good();
-    assert!(found.least_overlap >= 20, "only {} % of some run met a fault", found.least_overlap);
-    if found.stories >= 10 {
-        assert_eq!(found.work.missing(), vec![], "what was never done was never tried");
+fn random_scenarios_violate_no_invariant() {
+    let summary = campaign::run_campaign(0..seed_count(), Scenario::random);
+    summary.assert_no_failures();
+    assert!(
+        summary.min_overlap_percent >= 20,
+        "only {} % of some run met a fault",
+        summary.min_overlap_percent
+    );
+    if summary.scenarios >= 10 {
+        assert_eq!(summary.work.missing(), vec![], "some code paths were never exercised");
     }
 }
 
 #[test]
 #[ignore = "long simulation: tests/run slow"]
-fn stories_with_every_kind_of_fault_break_no_rule() {
-    let found = hunt::hunt(0..24, Scenario::random);
-    found.assert_good();
-    assert!(found.least_overlap >= 20, "only {} % of some run met a fault", found.least_overlap);
-    assert_eq!(found.work.missing(), vec![], "what was never done was never tried");
+fn all_fault_kinds_violate_no_invariant() {
+    let summary = campaign::run_campaign(0..24, Scenario::random);
+    summary.assert_no_failures();
+    assert!(
+        summary.min_overlap_percent >= 20,
+        "only {} % of some run met a fault",
+        summary.min_overlap_percent
+    );
+    assert_eq!(summary.work.missing(), vec![], "some code paths were never exercised");
     let kinds = [
         "crash", "pause", "slow", "disk", "full", "split", "oneway", "bridge", "swizzle",
         "weather", "clock", "wipe", "empty", "rewind", "swap",
     ];
     for kind in kinds {
-        assert!(found.fired.contains_key(kind), "no {kind} in {} stories", found.stories);
+        assert!(summary.fired.contains_key(kind), "no {kind} in {} scenarios", summary.scenarios);
     }
 }
 
 #[test]
 #[ignore = "long simulation: tests/run slow"]
-fn the_same_seed_is_the_same_run() {
-    let (first, second) = (hunt::told(&Scenario::random(7)), hunt::told(&Scenario::random(7)));
+fn simulation_is_deterministic_for_each_seed() {
+    let (first, second) = (
+        campaign::run_scenario(&Scenario::random(7)),
+        campaign::run_scenario(&Scenario::random(7)),
+    );
     assert_eq!(first.violations, second.violations);
     assert_eq!((first.trace, first.outcomes), (second.trace, second.outcomes));
     let [one, other] =
-        [7, 8].map(|seed| hunt::told(&Scenario { seed, ..Scenario::short(7) }).trace);
+        [7, 8].map(|seed| campaign::run_scenario(&Scenario { seed, ..Scenario::short(7) }).trace);
     assert_ne!(one, other, "another seed, another run");
 }

@@ -1,4 +1,4 @@
-//! Clearing a bucket: nothing comes back, no later write is lost, and the space returns.
+//! Clearing a bucket: no key is resurrected, no later write is lost, and the disk space is freed.
 
 use std::time::Duration;
 
@@ -6,25 +6,25 @@ use futures_util::future::join_all;
 use hyper::Method;
 use kvasir::planted::{Bug, Planted};
 use kvasir_storage::disk::memory::Crash;
-use kvasir_tests::sim::{Conditions, run};
+use kvasir_tests::sim::{NetworkConditions, run};
 use serde_json::json;
 
-use crate::database::{Database, MANY, wait};
+use crate::database::{Database, MANY_KEYS, sleep_secs};
 
 const CLEAR: &str = "/v1/buckets/redis-0/clear";
 
-async fn filled(hosts: usize, sets: &[&str], planted: Planted) -> Database {
-    let db = Database::new(2, (hosts, hosts), sets, planted).await;
-    db.each(0, MANY, "SET k# old").await;
+async fn filled_cluster(hosts: usize, settings: &[&str], planted: Planted) -> Database {
+    let db = Database::new(2, (hosts, hosts), settings, planted).await;
+    db.for_each_number(0, MANY_KEYS, "SET k# old").await;
     db
 }
 
 #[test]
-fn a_replica_that_was_down_brings_nothing_back_and_the_space_returns() {
+fn clear_frees_space_and_stale_replica_resurrects_nothing() {
     run(async {
-        let mut db = filled(6, &["storage.flush_age=5s"], Planted::default()).await;
+        let mut db = filled_cluster(6, &["storage.flush_age=5s"], Planted::default()).await;
         db.http(0, Method::PUT, "/v1/kv/other/key", "kept").await;
-        wait(6).await;
+        sleep_secs(6).await;
         let (down, before) =
             (db.node_id(5).await, Vec::from_iter((0..6).map(|host| db.table_bytes(host))));
         db.crash(5, Crash::DropAll).await;
@@ -43,15 +43,15 @@ fn a_replica_that_was_down_brings_nothing_back_and_the_space_returns() {
         }
         assert_eq!(
             db.json(1, Method::POST, CLEAR, "").await,
-            json!({ "keys": MANY, "unconfirmed": [down] })
+            json!({ "keys": MANY_KEYS, "unconfirmed": [down] })
         );
-        assert_eq!(db.ask(2, "APPEND k1 new").await, "3");
+        assert_eq!(db.command(2, "APPEND k1 new").await, "3");
         db.start(5);
-        db.until_ready(5).await;
+        db.wait_until_ready(5).await;
         for pause in [0, 30] {
-            wait(pause).await;
-            assert_eq!(db.each(5, 50, "GET k#").await.concat(), "new");
-            assert_eq!([db.ask(5, "KEYS *").await, db.ask(5, "DBSIZE").await], ["k1", "1"]);
+            sleep_secs(pause).await;
+            assert_eq!(db.for_each_number(5, 50, "GET k#").await.concat(), "new");
+            assert_eq!([db.command(5, "KEYS *").await, db.command(5, "DBSIZE").await], ["k1", "1"]);
         }
         assert_eq!(db.http(5, Method::GET, "/v1/kv/other/key", "").await.text(), "kept");
         for (host, before) in before.into_iter().enumerate() {
@@ -66,48 +66,51 @@ fn a_replica_that_was_down_brings_nothing_back_and_the_space_returns() {
 }
 
 #[test]
-fn records_are_hidden_before_they_are_erased_also_from_incremental_backups() {
-    let shown = |planted| {
+fn clear_hides_records_before_erasing_them() {
+    let read_after_clear = |planted| {
         run(async {
-            let db = filled(3, &[], planted).await;
-            let state = async || {
+            let db = filled_cluster(3, &[], planted).await;
+            let etag = async || {
                 db.http(0, Method::GET, "/v1/kv?part=0/1&limit=1", "")
                     .await
                     .header("etag")
-                    .expect("a state")
+                    .expect("an ETag")
                     .to_owned()
             };
-            let before = state().await;
+            let before = etag().await;
             assert_eq!(
-                tokio::join!(db.ask(0, "FLUSHDB"), db.ask(1, "FLUSHALL")),
+                tokio::join!(db.command(0, "FLUSHDB"), db.command(1, "FLUSHALL")),
                 ("OK".into(), "OK".into())
             );
-            assert_ne!(state().await, before);
+            assert_ne!(etag().await, before);
             assert_eq!(db.json(2, Method::GET, "/v1/kv", "").await["keys"], json!([]));
-            db.ask(2, "GET k0").await
+            db.command(2, "GET k0").await
         })
     };
-    assert_eq!([Planted::default(), Planted::bug(Bug::ShowCleared)].map(shown), ["", "old"]);
+    assert_eq!(
+        [Planted::default(), Planted::bug(Bug::ShowCleared)].map(read_after_clear),
+        ["", "old"]
+    );
 }
 
 #[test]
-fn a_coordinator_that_missed_the_clear_starts_over() {
+fn coordinator_that_missed_clear_retries() {
     let read = |planted, atomic: &str| {
         run(async {
-            let db = filled(3, &[], planted).await;
+            let db = filled_cluster(3, &[], planted).await;
             db.json(0, Method::PUT, "/v1/buckets/redis-0", &format!(r#"{{"atomic":"{atomic}"}}"#))
                 .await;
-            wait(3).await;
-            db.clock_wrong_by(2, -600_000);
+            sleep_secs(3).await;
+            db.set_clock_skew(2, -600_000);
             db.split(&[2]);
-            assert_eq!(db.ask(0, "FLUSHDB").await, "OK");
+            assert_eq!(db.command(0, "FLUSHDB").await, "OK");
             db.split(&[]);
             assert_eq!(db.incarnation(2), 0);
-            // On three connections, so that all begin before the node learns of the clear.
+            // Three connections let all commands start before the node receives the clear.
             let commands = ["SET k0 new", "APPEND k1 new", "GET k2"];
-            let replies = join_all(commands.map(|command| db.ask(2, command))).await;
+            let replies = join_all(commands.map(|command| db.command(2, command))).await;
             assert_eq!(replies, ["OK", "3", ""]);
-            db.each(0, 2, "GET k#").await
+            db.for_each_number(0, 2, "GET k#").await
         })
     };
     assert_eq!(
@@ -118,47 +121,48 @@ fn a_coordinator_that_missed_the_clear_starts_over() {
 }
 
 #[test]
-fn writes_of_a_minority_that_can_form_a_sloppy_quorum_are_kept() {
+fn clear_keeps_later_sloppy_writes_of_minority() {
     let kept = |planted| {
         run(async {
-            let db = filled(5, &[], planted).await;
+            let db = filled_cluster(5, &[], planted).await;
             db.split(&[3, 4]);
-            wait(20).await;
+            sleep_secs(20).await;
             let mut step = db.json(0, Method::POST, CLEAR, "").await;
             while let Some(next) = step["next"].as_str() {
                 step = db.json(1, Method::POST, &format!("{CLEAR}?cursor={next}"), "").await;
             }
-            assert_eq!(db.ask(3, "SET later v").await, "OK");
+            assert_eq!(db.command(3, "SET later v").await, "OK");
             db.split(&[]);
-            wait(60).await;
-            db.ask(0, "KEYS *").await
+            sleep_secs(60).await;
+            db.command(0, "KEYS *").await
         })
     };
     assert_eq!([Planted::default(), Planted::bug(Bug::ClearUnconfirmed)].map(kept), ["later", ""]);
 }
 
-/// Whether a write is lost that comes long after the proposer of a clear was cut off, `after_ms` into its second ballot.
+/// Starts a clear, and isolates its proposer `after_ms` after the cluster document announces it,
+/// while the clear itself is being voted on. Returns whether a much later write is lost.
 async fn is_cleared_late(planted: Planted, after_ms: u64) -> bool {
-    let db = filled(3, &[], planted).await;
-    db.weather.set(Conditions { delay_ms: 20, ..Conditions::default() });
-    tokio::join!(db.ask(0, "FLUSHDB"), async {
+    let db = filled_cluster(3, &[], planted).await;
+    db.network_faults.set(NetworkConditions { delay_ms: 20, ..NetworkConditions::default() });
+    tokio::join!(db.command(0, "FLUSHDB"), async {
         while !db.document(0).expect("a document").announces_clear() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         tokio::time::sleep(Duration::from_millis(after_ms)).await;
         db.split(&[0]);
     });
-    wait(20).await;
-    assert_eq!(db.ask(1, "SET later v").await, "OK");
+    sleep_secs(20).await;
+    assert_eq!(db.command(1, "SET later v").await, "OK");
     db.split(&[]);
-    wait(10).await;
+    sleep_secs(10).await;
     db.json(0, Method::PUT, "/v1/buckets/unrelated", "").await;
-    db.ask(0, "GET later").await != "v"
+    db.command(0, "GET later").await != "v"
 }
 
 #[test]
 #[ignore = "long simulation: tests/run slow"]
-fn a_failed_clear_does_not_take_effect_with_some_later_change() {
+fn failed_clear_is_not_applied_by_later_change() {
     let loses =
         |planted| (0..60).step_by(4).any(|after_ms| run(is_cleared_late(planted, after_ms)));
     assert_eq!([Planted::default(), Planted::bug(Bug::LeaveAnnounced)].map(loses), [false, true]);
@@ -167,7 +171,7 @@ fn a_failed_clear_does_not_take_effect_with_some_later_change() {
 #[test]
 fn frequent_clears_do_not_starve_reclaim() {
     run(async {
-        let db = filled(
+        let db = filled_cluster(
             3,
             &["reclaim.generation=4s", "reclaim.min_age=1s", "reclaim.pause=1s"],
             Planted::default(),
@@ -176,10 +180,10 @@ fn frequent_clears_do_not_starve_reclaim() {
         db.http(0, Method::DELETE, "/v1/kv/other/key", "").await;
         for _ in 0..5 {
             let before = db.incarnation(0);
-            db.ask(0, "FLUSHDB").await;
+            db.command(0, "FLUSHDB").await;
             assert!(db.incarnation(0) > before);
-            db.each(0, MANY, "SET k# v").await;
-            wait(7).await;
+            db.for_each_number(0, MANY_KEYS, "SET k# v").await;
+            sleep_secs(7).await;
         }
         assert_eq!(db.erased(), 3);
     });
@@ -189,7 +193,7 @@ fn frequent_clears_do_not_starve_reclaim() {
 fn bad_requests_clear_nothing() {
     run(async {
         let db = Database::new(3, (3, 3), &[], Planted::default()).await;
-        db.ask(0, "SET k v").await;
+        db.command(0, "SET k v").await;
         for (method, query, status) in [
             (Method::GET, "", 405),
             (Method::POST, "?prefix=a", 400),

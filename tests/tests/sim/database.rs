@@ -6,13 +6,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use hyper::Method;
 use kvasir::planted::Planted;
-use kvasir_tests::load::http::{Answer, Ask};
+use kvasir_tests::load::http::{HttpRequest, HttpResponse};
 use kvasir_tests::load::resp::Reply;
 use kvasir_tests::sim::Sim;
 use serde_json::Value;
 
-/// Too many keys to be listed by DBSIZE, or deleted one by one by FLUSHDB.
-pub const MANY: usize = 1_100;
+/// Enough keys that `DBSIZE` does not list them and `FLUSHDB` does not delete them one by one.
+pub const MANY_KEYS: usize = 1_100;
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 pub struct Database(Sim);
@@ -31,36 +31,36 @@ impl DerefMut for Database {
     }
 }
 
-pub async fn wait(seconds: u64) {
+pub async fn sleep_secs(seconds: u64) {
     tokio::time::sleep(Duration::from_secs(seconds)).await;
 }
 
-/// A reply as redis-cli would print it on one line; an error begins with `-`.
-pub fn text(reply: &Reply) -> String {
+/// Formats a reply on one line, as redis-cli would. An error begins with `-`.
+pub fn reply_text(reply: &Reply) -> String {
     match reply {
-        Reply::Word(word) => word.clone(),
+        Reply::Simple(word) => word.clone(),
         Reply::Error(error) => format!("-{error}"),
         Reply::Number(number) => number.to_string(),
         Reply::Bytes(bytes) => String::from_utf8_lossy(bytes).into_owned(),
-        Reply::Nothing => String::new(),
-        Reply::List(items) => Vec::from_iter(items.iter().map(text)).join(" "),
+        Reply::Null => String::new(),
+        Reply::Array(items) => Vec::from_iter(items.iter().map(reply_text)).join(" "),
     }
 }
 
 impl Database {
-    /// The first `members` of the hosts, with three replicas of eight partitions.
+    /// Forms a cluster from the first `members` hosts, with eight partitions and three replicas.
     pub async fn new(
         seed: u64,
         (hosts, members): (usize, usize),
-        sets: &[&str],
+        settings: &[&str],
         planted: Planted,
     ) -> Self {
-        let mut database = Self(Sim::new(seed, hosts, sets));
+        let mut database = Self(Sim::new(seed, hosts, settings));
         (database.0.redis, database.0.planted) = (true, planted);
-        database.form_some(members, Some(3)).await;
-        wait(3).await;
-        assert_eq!(database.ask(0, "DBSIZE").await, "0");
-        wait(3).await;
+        database.form_with_spares(members, Some(3)).await;
+        sleep_secs(3).await;
+        assert_eq!(database.command(0, "DBSIZE").await, "0");
+        sleep_secs(3).await;
         database
     }
 
@@ -70,20 +70,21 @@ impl Database {
         };
         match self
             .redis_client(TIMEOUT)
-            .ask(&format!("n{host}:6379"), &Vec::from_iter(commands.iter().map(words)))
+            .send(&format!("n{host}:6379"), &Vec::from_iter(commands.iter().map(words)))
             .await
         {
-            Ok(replies) => replies.iter().map(text).collect(),
+            Ok(replies) => replies.iter().map(reply_text).collect(),
             Err(error) => vec![format!("-UNKNOWN {error:?}"); commands.len()],
         }
     }
 
-    pub async fn ask(&self, host: usize, command: &str) -> String {
+    pub async fn command(&self, host: usize, command: &str) -> String {
         self.pipeline(host, &[command.to_owned()]).await.remove(0)
     }
 
-    /// Runs a command for each number below `count` in the place of `#`. All must succeed.
-    pub async fn each(&self, host: usize, count: usize, command: &str) -> Vec<String> {
+    /// Runs `command` once for each number below `count`, with the number substituted for `#`.
+    /// Asserts that all succeed.
+    pub async fn for_each_number(&self, host: usize, count: usize, command: &str) -> Vec<String> {
         let commands =
             Vec::from_iter((0..count).map(|number| command.replace('#', &number.to_string())));
         let mut replies = Vec::new();
@@ -94,15 +95,16 @@ impl Database {
         replies
     }
 
-    pub async fn http(&self, host: usize, method: Method, path: &str, body: &str) -> Answer {
-        let ask = Ask { body: body.to_owned().into(), ..Ask::new(method, path) };
-        self.client(TIMEOUT).ask(&self.servers()[host], ask).await.expect("a response")
+    pub async fn http(&self, host: usize, method: Method, path: &str, body: &str) -> HttpResponse {
+        let request =
+            HttpRequest { body: body.to_owned().into(), ..HttpRequest::new(method, path) };
+        self.client(TIMEOUT).send(&self.servers()[host], request).await.expect("a response")
     }
 
     pub async fn json(&self, host: usize, method: Method, path: &str, body: &str) -> Value {
-        let answer = self.http(host, method, path, body).await;
-        assert_eq!(answer.status, 200, "{path}: {}", answer.text());
-        serde_json::from_slice(&answer.body).expect("JSON")
+        let response = self.http(host, method, path, body).await;
+        assert_eq!(response.status, 200, "{path}: {}", response.text());
+        serde_json::from_slice(&response.body).expect("JSON")
     }
 
     /// Cuts these hosts off from the others.
@@ -114,7 +116,7 @@ impl Database {
         );
     }
 
-    /// Of the database, as a host knows it.
+    /// Returns the database's incarnation according to this host's cluster document.
     pub fn incarnation(&self, host: usize) -> u64 {
         self.document(host).expect("a document").clears.incarnation(b"redis-0")
     }

@@ -1,5 +1,5 @@
-//! What acknowledged writes and cached reads owe to the disk, in virtual time: all nodes lose every
-//! unsynced byte at a random point; reads of a node's disk take a second.
+//! Disk faults in virtual time. Acknowledged writes survive when all nodes lose their unsynced data
+//! at a random point, and cached reads stay fast when disk reads take a second.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use hyper::Method;
 use kvasir_storage::Lane;
 use kvasir_storage::disk::memory::Crash;
 use kvasir_tests::load::HttpClient;
-use kvasir_tests::load::http::Ask;
+use kvasir_tests::load::http::HttpRequest;
 use kvasir_tests::sim::{Sim, run};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
@@ -16,21 +16,22 @@ use tokio::time::Instant;
 const KEYS: usize = 24;
 
 async fn put(http: &HttpClient, server: &str, key: &str, value: String) -> bool {
-    let mut ask = Ask::new(Method::PUT, format!("/v1/kv/b/{key}?w=quorum&durability=group"));
-    ask.body = value.into();
-    http.ask(server, ask).await.is_ok_and(|a| a.status == 204)
+    let mut request =
+        HttpRequest::new(Method::PUT, format!("/v1/kv/b/{key}?w=quorum&durability=group"));
+    request.body = value.into();
+    http.send(server, request).await.is_ok_and(|a| a.status == 204)
 }
 
 async fn get(http: &HttpClient, server: &str, key: &str, r: &str) -> (u16, String) {
-    match http.ask(server, Ask::new(Method::GET, format!("/v1/kv/b/{key}?r={r}"))).await {
-        Ok(answer) => (answer.status, answer.text()),
+    match http.send(server, HttpRequest::new(Method::GET, format!("/v1/kv/b/{key}?r={r}"))).await {
+        Ok(response) => (response.status, response.text()),
         Err(error) => (0, format!("{error:?}")),
     }
 }
 
-/// Writes keys one after the other through all nodes; all three crash at a random point and lose what
-/// was not synced. Returns how many acknowledged writes are gone, and how many there were.
-async fn blackout(seed: u64, skip_sync: bool) -> (usize, usize) {
+/// Writes keys one at a time through all nodes. All three crash at a random point and lose their
+/// unsynced data. Returns the numbers of lost and of acknowledged writes.
+async fn power_loss(seed: u64, skip_sync: bool) -> (usize, usize) {
     let mut sim = Sim::formed(seed, 3, 3, &[]).await;
     let mut rng = SmallRng::seed_from_u64(seed);
     for host in 0..3 {
@@ -58,9 +59,9 @@ async fn blackout(seed: u64, skip_sync: bool) -> (usize, usize) {
         sim.start(host);
     }
     for host in 0..3 {
-        sim.until_ready(host).await;
+        sim.wait_until_ready(host).await;
     }
-    // Until gossip has told everybody where everybody is.
+    // Let gossip spread every node's address.
     tokio::time::sleep(Duration::from_secs(4)).await;
     let http = sim.client(Duration::from_secs(10));
     let servers = sim.servers();
@@ -75,51 +76,54 @@ async fn blackout(seed: u64, skip_sync: bool) -> (usize, usize) {
     (lost, acknowledged.len())
 }
 
-/// How many of the 500 seeds a run takes: all of them, or a share for a quick look.
-fn seeds() -> u64 {
+fn seed_count() -> u64 {
     std::env::var("KVASIR_SEEDS").ok().and_then(|s| s.parse().ok()).unwrap_or(500)
 }
 
-/// Runs the seeds `first, first + step, ...`: acknowledged writes, and crashes that fell into the writing.
+/// Runs the seeds `first, first + step, ...`. Returns the number of acknowledged writes, and the
+/// number of runs that crashed in the middle of the writes.
 fn sweep(first: u64, step: usize) -> (usize, u64) {
-    let (mut all, mut partial) = (0, 0);
-    for seed in (first..seeds()).step_by(step) {
-        let (lost, acknowledged) = run(blackout(seed, false));
+    let (mut total, mut partial) = (0, 0);
+    for seed in (first..seed_count()).step_by(step) {
+        let (lost, acknowledged) = run(power_loss(seed, false));
         assert_eq!(lost, 0, "seed {seed}: {lost} of {acknowledged} acknowledged writes are gone");
-        all += acknowledged;
+        total += acknowledged;
         partial += u64::from((1..KEYS).contains(&acknowledged));
     }
-    (all, partial)
+    (total, partial)
 }
 
 #[test]
 #[ignore = "long simulation: tests/run slow"]
-fn acknowledged_writes_survive_the_loss_of_every_unsynced_byte() {
+fn acknowledged_writes_survive_power_loss() {
     let threads = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    let (all, partial) = std::thread::scope(|scope| {
+    let (total, partial) = std::thread::scope(|scope| {
         let sweeps: Vec<_> =
             (0..threads).map(|t| scope.spawn(move || sweep(t as u64, threads))).collect();
-        sweeps.into_iter().fold((0, 0), |(all, partial), sweep| {
+        sweeps.into_iter().fold((0, 0), |(total, partial), sweep| {
             let (more, crashes) = sweep.join().expect("no seed loses a write");
-            (all + more, partial + crashes)
+            (total + more, partial + crashes)
         })
     });
-    println!("{} seeds, {all} acknowledged writes, {partial} crashes in the middle", seeds());
-    assert!(partial * 4 > seeds(), "only {partial} crashes fell into the writing");
+    println!(
+        "{} seeds, {total} acknowledged writes, {partial} crashes in the middle",
+        seed_count()
+    );
+    assert!(partial * 4 > seed_count(), "only {partial} crashes fell into the writing");
 }
 
 #[test]
 #[ignore = "long simulation: tests/run slow"]
-fn without_the_sync_the_same_test_finds_loss() {
-    let lost = (0..20).map(|seed| run(blackout(seed, true)).0).sum::<usize>();
+fn power_loss_test_detects_skipped_sync() {
+    let lost = (0..20).map(|seed| run(power_loss(seed, true)).0).sum::<usize>();
     assert!(lost > 0, "a log that is never synced lost nothing: the test cannot fail");
 }
 
 #[test]
-fn a_disk_that_reads_for_a_second_delays_only_cold_reads() {
+fn slow_disk_delays_only_cold_reads() {
     run(async {
-        let sets = ["storage.memtable_bytes=64KiB", "storage.cache_bytes=64KiB"];
-        let sim = Sim::formed(3, 3, 3, &sets).await;
+        let settings = ["storage.memtable_bytes=64KiB", "storage.cache_bytes=64KiB"];
+        let sim = Sim::formed(3, 3, 3, &settings).await;
         let servers = sim.servers();
         let http = sim.client(Duration::from_secs(30));
         for number in 0..60 {
@@ -148,19 +152,22 @@ fn a_disk_that_reads_for_a_second_delays_only_cold_reads() {
                 sim.admin(0, Method::GET, "/livez", None).await.map(|a| a.status),
                 Some(200)
             );
-            let took = before.elapsed();
-            assert!(took < Duration::from_millis(100), "a cached read and /livez took {took:?}");
+            let elapsed = before.elapsed();
+            assert!(
+                elapsed < Duration::from_millis(100),
+                "a cached read and /livez took {elapsed:?}"
+            );
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         let mut waited = 0;
         for read in slow {
-            let (status, took) = read.await.expect("a read ends");
+            let (status, elapsed) = read.await.expect("a read ends");
             assert_eq!(status, 200);
-            waited += usize::from(took >= Duration::from_millis(900));
+            waited += usize::from(elapsed >= Duration::from_millis(900));
         }
         assert!(waited >= 10, "only {waited} of 30 reads waited for the disk: nothing was cold");
-        // Nobody was suspected meanwhile: heartbeats went on.
-        let status = sim.admin(1, Method::GET, "/v1/status", None).await.expect("an answer");
+        // Heartbeats continued meanwhile, so no node is suspected.
+        let status = sim.admin(1, Method::GET, "/v1/status", None).await.expect("a response");
         let status: serde_json::Value = serde_json::from_slice(&status.body).expect("JSON");
         for node in status["nodes"].as_array().expect("rows") {
             assert_eq!(node["liveness"], "alive", "{node}");
@@ -168,19 +175,19 @@ fn a_disk_that_reads_for_a_second_delays_only_cold_reads() {
     });
 }
 
-/// Nothing fails on a disk that hangs, so only time can tell.
+/// A hung disk returns no error, so only a timeout can detect it.
 #[test]
-fn a_disk_that_hangs_makes_its_node_not_ready_until_it_answers_again() {
+fn hung_disk_makes_node_unready_until_it_recovers() {
     run(async {
         let sim = Sim::formed(4, 3, 3, &[]).await;
         let (servers, http) = (sim.servers(), sim.client(Duration::from_secs(30)));
         let probe = async |path: &str| {
-            let answer = sim.admin(0, Method::GET, path, None).await.expect("an answer");
-            (answer.status, answer.text().to_string())
+            let response = sim.admin(0, Method::GET, path, None).await.expect("a response");
+            (response.status, response.text().to_string())
         };
         assert_eq!(probe("/readyz").await.0, 200);
         sim.disk(0).set_latency_ms(Lane::Sync, 60_000);
-        // Two owners are enough, whoever coordinates.
+        // The other two owners are enough, whichever node coordinates.
         assert!(put(&http, &servers[1], "k", "v".to_string()).await);
         tokio::time::sleep(Duration::from_secs(5)).await;
         assert_eq!(probe("/readyz").await.0, 200, "a disk may be slow");
@@ -196,13 +203,14 @@ fn a_disk_that_hangs_makes_its_node_not_ready_until_it_answers_again() {
 }
 
 #[test]
-fn a_full_disk_is_told_reads_go_on_and_room_is_enough_to_write_again() {
+fn full_disk_is_reported_serves_reads_and_recovers() {
     run(async {
         let sim = Sim::formed(4, 3, 3, &[]).await;
         let (servers, http) = (sim.servers(), sim.client(Duration::from_secs(10)));
         assert!(put(&http, &servers[0], "k", "v".to_string()).await);
         let free = async || {
-            let page = sim.admin(0, Method::GET, "/metrics", None).await.expect("an answer").text();
+            let page =
+                sim.admin(0, Method::GET, "/metrics", None).await.expect("a response").text();
             let row = page.lines().find_map(|row| row.strip_prefix("kvasir_disk_free_bytes "));
             row.expect("the metric").parse::<f64>().expect("a number")
         };
@@ -214,14 +222,14 @@ fn a_full_disk_is_told_reads_go_on_and_room_is_enough_to_write_again() {
             put(&http, &servers[0], "full", "v".to_string()).await;
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
-        assert_eq!(free().await, 0.0, "the disk is full and nobody can see it");
+        assert_eq!(free().await, 0.0, "the metric does not show the full disk");
         assert_eq!(get(&http, &servers[0], "k", "quorum").await, (200, "v".to_string()));
         sim.disk(0).set_capacity(None);
         tokio::time::sleep(Duration::from_secs(3)).await;
         assert!(free().await > 0.0);
-        let mut all = Ask::new(Method::PUT, "/v1/kv/b/after?w=all&sloppy=false");
+        let mut all = HttpRequest::new(Method::PUT, "/v1/kv/b/after?w=all&sloppy=false");
         all.body = "v".into();
-        let answer = http.ask(&servers[0], all).await.expect("an answer");
-        assert_eq!(answer.status, 204, "{}", answer.text());
+        let response = http.send(&servers[0], all).await.expect("a response");
+        assert_eq!(response.status, 204, "{}", response.text());
     });
 }

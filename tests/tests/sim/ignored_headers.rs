@@ -1,25 +1,28 @@
-//! A request that would lose part of its meaning is refused, and changes nothing.
+//! A request with a header or body that its route would ignore is refused, and changes nothing.
 
 use std::time::Duration;
 
 use hyper::Method;
-use kvasir_tests::load::http::Ask;
+use kvasir_tests::load::http::HttpRequest;
 use kvasir_tests::sim::{Sim, run};
 
 const DELETE: &str = r#"[{"op":"delete","bucket":"b","key":"k"}]"#;
 
 #[test]
-fn headers_that_a_route_cannot_honour_are_refused() {
+fn unsupported_headers_are_refused() {
     run(async {
         let sim = Sim::formed(1, 1, 1, &[]).await;
         let client = sim.client(Duration::from_secs(10));
-        let ask = async |method, path: &str, body: &'static str, headers: &[_]| {
+        let request = async |method, path: &str, body: &'static str, headers: &[_]| {
             let headers = headers.iter().map(|&(name, value): &(_, &str)| (name, value.to_owned()));
-            let ask =
-                Ask { body: body.into(), headers: headers.collect(), ..Ask::new(method, path) };
-            client.ask("n0:8098", ask).await.expect("an answer")
+            let request = HttpRequest {
+                body: body.into(),
+                headers: headers.collect(),
+                ..HttpRequest::new(method, path)
+            };
+            client.send("n0:8098", request).await.expect("a response")
         };
-        ask(Method::PUT, "/v1/kv/b/k", "kept", &[]).await;
+        request(Method::PUT, "/v1/kv/b/k", "kept", &[]).await;
         for header in [
             ("if-match", "\"0000000000000000\""),
             ("if-none-match", "*"),
@@ -35,9 +38,9 @@ fn headers_that_a_route_cannot_honour_are_refused() {
                 (Method::PUT, "/v1/buckets/b", "{}"),
                 (Method::DELETE, "/v1/restores/1", ""),
             ] {
-                let answer = ask(method, path, body, &[header]).await;
-                let text = answer.text().to_lowercase();
-                assert!(answer.status == 400 && text.contains(header.0), "{path}: {answer:?}");
+                let response = request(method, path, body, &[header]).await;
+                let text = response.text().to_lowercase();
+                assert!(response.status == 400 && text.contains(header.0), "{path}: {response:?}");
             }
         }
         for (method, path, body, headers) in [
@@ -45,11 +48,11 @@ fn headers_that_a_route_cannot_honour_are_refused() {
             (Method::GET, "/v1/kv/b", "", &[("if-match", "\"0\"")]),
             (Method::POST, "/v1/buckets/b/clear", r#"{"prefix": "other"}"#, &[]),
         ] {
-            assert_eq!(ask(method, path, body, headers).await.status, 400, "{path}");
+            assert_eq!(request(method, path, body, headers).await.status, 400, "{path}");
         }
-        assert_eq!(ask(Method::GET, "/v1/kv/b/k", "", &[]).await.text(), "kept");
-        let settings = ask(Method::GET, "/v1/buckets/b", "", &[]).await.text();
+        assert_eq!(request(Method::GET, "/v1/kv/b/k", "", &[]).await.text(), "kept");
+        let settings = request(Method::GET, "/v1/buckets/b", "", &[]).await.text();
         assert!(settings.contains(r#""declared":false"#), "{settings}");
-        assert_eq!(ask(Method::POST, "/v1/buckets/b/clear", "{}", &[]).await.status, 200);
+        assert_eq!(request(Method::POST, "/v1/buckets/b/clear", "{}", &[]).await.status, 200);
     });
 }

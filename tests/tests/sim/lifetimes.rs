@@ -1,7 +1,8 @@
-//! Deletes, TTLs and clears under random partitions, restarts, moves and clock skew: no value returns, and no live one goes.
+//! Deletes, TTLs and clears under random partitions, restarts, moves and clock skew. No removed
+//! value is resurrected, and no live value is lost.
 //!
-//! One client works at strict quorums and keeps what each key must hold. A key whose write failed is never used again.
-//! `KVASIR_SEEDS` sets the number of runs.
+//! One client uses strict quorums and tracks each key's expected value. A key whose write failed is
+//! never used again. `KVASIR_SEEDS` sets the number of runs.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,18 +10,19 @@ use std::time::Duration;
 use hyper::Method;
 use kvasir::planted::{Bug, Planted};
 use kvasir_storage::disk::memory::Crash;
-use kvasir_tests::sim::{Conditions, run};
+use kvasir_tests::sim::{NetworkConditions, run};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::json;
 use tokio::time::Instant;
 
-use crate::database::{Database, MANY, wait};
+use crate::database::{Database, MANY_KEYS, sleep_secs};
 
 const HOSTS: usize = 5;
 const SKEW_MS: i64 = 1_500;
-/// Around its expiry a key may be there or not: by the skew of two clocks, and the duration of a request.
-const DOUBT: Duration = Duration::from_secs(5);
+/// Within this margin of its expiry, a key may or may not exist. It covers the skew between two
+/// clocks and the duration of a request.
+const EXPIRY_MARGIN: Duration = Duration::from_secs(5);
 const SETTINGS: &[&str] = &[
     "reclaim.generation=1s",
     "reclaim.min_age=5s",
@@ -30,7 +32,7 @@ const SETTINGS: &[&str] = &[
     "http.timeout=1s",
 ];
 
-/// What a read returns, and until when.
+/// A key's expected value and expiry time.
 #[derive(Clone, Debug, Default)]
 struct Expected(String, Option<Instant>);
 
@@ -44,16 +46,18 @@ struct Client {
 }
 
 impl Client {
-    fn host(&mut self) -> usize {
-        let serving = Vec::from_iter((0..HOSTS).filter(|host| self.db.serves(*host)));
+    fn random_serving_host(&mut self) -> usize {
+        let serving = Vec::from_iter((0..HOSTS).filter(|host| self.db.is_serving(*host)));
         serving[self.rng.random_range(0..serving.len())]
     }
 
-    /// None close to the key's expiry.
+    /// Returns the key's expected state, or `None` if it is too close to its expiry to predict.
     fn expected(&self, key: u32) -> Option<Expected> {
         match &self.keys[&key] {
-            Expected(_, Some(end)) if Instant::now() > *end + DOUBT => Some(Expected::default()),
-            Expected(_, Some(end)) if Instant::now() + DOUBT > *end => None,
+            Expected(_, Some(expires_at)) if Instant::now() > *expires_at + EXPIRY_MARGIN => {
+                Some(Expected::default())
+            }
+            Expected(_, Some(expires_at)) if Instant::now() + EXPIRY_MARGIN > *expires_at => None,
             expected => Some(expected.clone()),
         }
     }
@@ -64,32 +68,32 @@ impl Client {
             self.keys.insert(self.next, Expected::default());
         }
         let key = *self.keys.keys().nth(self.rng.random_range(0..self.keys.len())).expect("a key");
-        let Some(Expected(old, end)) = self.expected(key) else { return };
-        let (word, ttl) = (format!("{:06}", self.next), self.rng.random_range(6..20));
+        let Some(Expected(old, expires_at)) = self.expected(key) else { return };
+        let (value, ttl) = (format!("{:06}", self.next), self.rng.random_range(6..20));
         let later = Some(Instant::now() + Duration::from_secs(ttl));
         let (command, new) = match (self.rng.random_range(0..8), key % 2) {
             (0, _) => (format!("DEL {key}"), Expected::default()),
             (1, _) => (format!("PERSIST {key}"), Expected(old, None)),
             (2..5, _) if !old.is_empty() => (format!("EXPIRE {key} {ttl}"), Expected(old, later)),
             (_, 1) => (
-                format!("SADD {key} {word}"),
-                Expected(format!("{old} {word}").trim().to_owned(), end),
+                format!("SADD {key} {value}"),
+                Expected(format!("{old} {value}").trim().to_owned(), expires_at),
             ),
-            (5, _) => (format!("APPEND {key} {word}"), Expected(old + &word, end)),
-            _ => (format!("SET {key} {word} EX {ttl}"), Expected(word, later)),
+            (5, _) => (format!("APPEND {key} {value}"), Expected(old + &value, expires_at)),
+            _ => (format!("SET {key} {value} EX {ttl}"), Expected(value, later)),
         };
-        let host = self.host();
-        match self.db.ask(host, &command).await {
+        let host = self.random_serving_host();
+        match self.db.command(host, &command).await {
             reply if reply.starts_with("-TRYAGAIN") => {}
             reply if reply.starts_with('-') => _ = self.keys.remove(&key),
             _ => _ = self.keys.insert(key, new),
         }
     }
 
-    /// Reads one key in so many; reading all would repair them.
+    /// Checks about one key in `one_in`. Reading every key would let read repair hide faults.
     async fn check(&mut self, one_in: u32) -> Result<(), String> {
-        let (host, rest) = (self.host(), self.rng.random_range(0..one_in));
-        let keys = self.keys.keys().filter(|key| *key % one_in == rest);
+        let (host, remainder) = (self.random_serving_host(), self.rng.random_range(0..one_in));
+        let keys = self.keys.keys().filter(|key| *key % one_in == remainder);
         let keys = Vec::from_iter(keys.filter_map(|key| Some((*key, self.expected(*key)?.0))));
         let reads =
             keys.iter().map(|(key, _)| format!("{} {key}", ["GET", "SMEMBERS"][*key as usize % 2]));
@@ -105,28 +109,30 @@ impl Client {
     }
 
     async fn flush(&mut self) {
-        let (host, fill) =
-            (self.host(), Vec::from_iter((0..MANY).map(|key| format!("SET fill{key} v"))));
+        let (host, fill) = (
+            self.random_serving_host(),
+            Vec::from_iter((0..MANY_KEYS).map(|key| format!("SET fill{key} v"))),
+        );
         self.db.pipeline(host, &fill).await;
-        if self.db.ask(host, "FLUSHDB").await == "OK" {
+        if self.db.command(host, "FLUSHDB").await == "OK" {
             self.keys.values_mut().for_each(|expected| *expected = Expected::default());
         } else {
             self.keys.clear();
-            wait(20).await;
+            sleep_secs(20).await;
         }
     }
 
     fn heal(&mut self) {
         self.db.split(&[]);
-        Vec::from_iter((0..HOSTS).filter(|host| !self.db.runs(*host)))
+        Vec::from_iter((0..HOSTS).filter(|host| !self.db.is_running(*host)))
             .into_iter()
             .for_each(|host| self.db.start(host));
     }
 
-    async fn fault(&mut self) {
+    async fn inject_fault(&mut self) {
         self.heal();
         let host = self.rng.random_range(0..HOSTS);
-        self.db.clock_wrong_by(host, self.rng.random_range(-SKEW_MS..SKEW_MS));
+        self.db.set_clock_skew(host, self.rng.random_range(-SKEW_MS..SKEW_MS));
         match self.rng.random_range(0..6) {
             0 | 1 => self.db.crash(host, Crash::DropAll).await,
             2 => self.db.split(&[host]),
@@ -136,14 +142,14 @@ impl Client {
     }
 }
 
-/// Returns the reads that were checked, and the numbers of clears, freed values and erased records.
-async fn story(seed: u64, planted: Planted) -> Result<[u64; 4], String> {
+/// Returns the numbers of checked reads, clears, freed values and erased records.
+async fn run_scenario(seed: u64, planted: Planted) -> Result<[u64; 4], String> {
     let db = Database::new(seed, (HOSTS, HOSTS - 1), SETTINGS, planted).await;
     db.json(0, Method::PUT, "/v1/buckets/redis-0", r#"{"sloppy":false}"#).await;
-    wait(3).await;
-    db.weather.set(Conditions {
+    sleep_secs(3).await;
+    db.network_faults.set(NetworkConditions {
         loss_permille: 5,
-        twice_permille: 20,
+        duplicate_permille: 20,
         delay_ms: 10,
         late_permille: 5,
         late_ms: 30_000,
@@ -158,9 +164,9 @@ async fn story(seed: u64, planted: Planted) -> Result<[u64; 4], String> {
     };
     let (mut clears, mut freed) = (0, 0);
     for round in 0..10 {
-        client.fault().await;
+        client.inject_fault().await;
         for second in 0..20 {
-            let host = client.host();
+            let host = client.random_serving_host();
             if second == 19 && round % 3 == 1 {
                 client.db.admin(host, Method::POST, "/v1/operations", Some(join.clone())).await;
                 let before = client.db.incarnation(host);
@@ -172,14 +178,14 @@ async fn story(seed: u64, planted: Planted) -> Result<[u64; 4], String> {
             for _ in 0..4 {
                 client.write().await;
             }
-            wait(1).await;
+            sleep_secs(1).await;
         }
     }
     client.heal();
-    client.db.weather.set(Conditions::default());
-    wait(90).await;
+    client.db.network_faults.set(NetworkConditions::default());
+    sleep_secs(90).await;
     client.check(1).await?;
-    let listed = client.db.ask(0, "KEYS *").await.split_whitespace().count();
+    let listed = client.db.command(0, "KEYS *").await.split_whitespace().count();
     let usage = client.db.json(1, Method::GET, "/v1/usage", "").await;
     assert_eq!(
         usage["buckets"]["redis-0"]["keys"].as_u64().unwrap_or(0),
@@ -191,13 +197,13 @@ async fn story(seed: u64, planted: Planted) -> Result<[u64; 4], String> {
 
 #[test]
 #[ignore = "long simulation: tests/run slow"]
-fn nothing_returns_and_nothing_live_goes() {
+fn no_value_is_resurrected_or_lost() {
     let mut total = [0; 4];
     for seed in
         0..std::env::var("KVASIR_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(8)
     {
-        let counts =
-            run(story(seed, Planted::default())).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+        let counts = run(run_scenario(seed, Planted::default()))
+            .unwrap_or_else(|error| panic!("seed {seed}: {error}"));
         total.iter_mut().zip(counts).for_each(|(total, count)| *total += count);
     }
     println!("reads, clears, freed, erased: {total:?}");
@@ -206,6 +212,6 @@ fn nothing_returns_and_nothing_live_goes() {
 
 #[test]
 #[ignore = "long simulation: tests/run slow"]
-fn a_cleared_value_that_is_shown_is_found() {
-    assert!((0..20).any(|seed| run(story(seed, Planted::bug(Bug::ShowCleared))).is_err()));
+fn checker_detects_visible_cleared_value() {
+    assert!((0..20).any(|seed| run(run_scenario(seed, Planted::bug(Bug::ShowCleared))).is_err()));
 }

@@ -1,19 +1,22 @@
-//! Whole nodes in one thread and in virtual time, under faults of networks, disks, clocks and processes, judged by
-//! every rule. One program for all of it, since each links the whole node: `cargo test --test sim
-//! chaos::` runs one file.
+//! Runs complete nodes on one thread in virtual time, injects network, disk, clock and process
+//! faults, and checks every invariant. All simulations share one test binary, because each binary
+//! links the whole node. `cargo test --test sim chaos::` runs one file.
 
 mod all_buckets;
 mod anti_entropy;
 mod atomic;
 mod backup;
 mod backup_sequences;
+mod basic;
 mod batching;
 mod beyond_limits;
 mod bucket_modes;
 mod buckets;
 mod chaos;
 mod clear;
+mod cloned_volume;
 mod combined;
+mod context_rows;
 mod counts;
 mod database;
 mod datacenters;
@@ -27,12 +30,13 @@ mod hinted_handoff;
 mod ignored_headers;
 mod kill_one;
 mod last_write;
+mod latency;
 mod lifetimes;
 mod lists;
-mod main_job;
 mod movers;
 mod moves;
 mod named;
+mod not_serving;
 mod overload;
 mod owners;
 mod planted;
@@ -51,15 +55,12 @@ mod redis_order;
 mod relocate;
 mod rename;
 mod rename_races;
-mod rows;
 mod siblings;
 mod slow_clock;
 mod ttl;
-mod twins;
-mod unfit;
 mod verdict;
 mod watch;
 
-/// The allocator that nodes run with: with that of the C library a simulation takes a quarter more processor time.
+/// The nodes' allocator. With the C library's, a simulation takes 25% more CPU time.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -1,5 +1,5 @@
-//! What a node that takes copies over may do, and what may be done to it, in simulation: it is slow, it is
-//! killed in the middle, its move is taken back at every step; and what a doubling costs.
+//! Faults of a node that receives replicas: it is slow, it is killed during the transfer, or its
+//! move is cancelled at each step. Also checks the cost of doubling the partitions.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -9,28 +9,29 @@ use std::time::Duration;
 use hyper::Method;
 use kvasir_core::ring::{Document, Partition, Slot, SlotState};
 use kvasir_storage::disk::memory::Crash;
-use kvasir_tests::check::{Demand, Evidence, History, Kind, Operation, Outcome, judge};
-use kvasir_tests::load::http::Ask;
-use kvasir_tests::load::run::Aim;
-use kvasir_tests::load::{Clock, Plan, Recorder, drive_while, fill, settle};
-use kvasir_tests::sim::{Conditions, Sim, run};
+use kvasir_tests::check::{
+    Evidence, History, MinimumActivity, OpKind, Operation, Outcome, evaluate,
+};
+use kvasir_tests::load::http::HttpRequest;
+use kvasir_tests::load::run::LoadTarget;
+use kvasir_tests::load::{Clock, Plan, Recorder, drive_while, fill, read_final_state};
+use kvasir_tests::sim::{NetworkConditions, Sim, run};
 use serde_json::json;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-/// Longest virtual wait for what should happen soon.
-const PATIENCE: Duration = Duration::from_secs(120);
+/// Maximum virtual time to wait for background work.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Clients that write and read until they are told to end.
 struct Load {
     plan: Plan,
     recorder: Recorder,
-    going: Rc<Cell<bool>>,
+    running: Rc<Cell<bool>>,
     sessions: Vec<JoinHandle<()>>,
 }
 
-fn aim(sim: &Sim) -> Aim {
-    Aim {
+fn load_target(sim: &Sim) -> LoadTarget {
+    LoadTarget {
         servers: sim.servers()[..3].to_vec(),
         level: "quorum".to_string(),
         query: "timeout=4s&sloppy=false".to_string(),
@@ -50,87 +51,102 @@ impl Load {
             token_percent: 60,
             padding: 200,
         };
-        Self::by(sim, plan).await
+        Self::with_plan(sim, plan).await
     }
 
-    async fn by(sim: &Sim, plan: Plan) -> Self {
-        let (recorder, going) = (Recorder::new(Clock::start()), Rc::new(Cell::new(true)));
-        fill(&plan, 0, &aim(sim), &sim.client(Duration::from_secs(5)), &recorder).await;
+    async fn with_plan(sim: &Sim, plan: Plan) -> Self {
+        let (recorder, running) = (Recorder::new(Clock::start()), Rc::new(Cell::new(true)));
+        fill(&plan, 0, &load_target(sim), &sim.client(Duration::from_secs(5)), &recorder).await;
         let session = |client| {
-            let (plan, aim, to) = (plan.clone(), aim(sim), recorder.clone());
-            let (http, going) = (sim.client(Duration::from_secs(6)), going.clone());
+            let (plan, target, session_recorder) =
+                (plan.clone(), load_target(sim), recorder.clone());
+            let (http, running) = (sim.client(Duration::from_secs(6)), running.clone());
             tokio::task::spawn_local(async move {
-                drive_while(&plan, client, &aim, &http, &to, &|| going.get()).await;
+                drive_while(&plan, client, &target, &http, &session_recorder, &|| running.get())
+                    .await;
             })
         };
         let sessions = (0..plan.clients).map(session).collect();
-        Self { plan, recorder, going, sessions }
+        Self { plan, recorder, running, sessions }
     }
 
-    /// Ends it, reads everything once more, and judges: by the rules of strict quorums too.
-    async fn judged(self, sim: &Sim, name: &str) -> History {
-        self.going.set(false);
+    /// Stops the load, reads every key once more, and checks the history for strict quorums.
+    async fn finish_and_check(self, sim: &Sim, name: &str) -> History {
+        self.running.set(false);
         for session in self.sessions {
             session.await.expect("a session ends");
         }
-        sim.weather.set(Conditions::default());
-        settle(&self.plan, &aim(sim), &sim.client(Duration::from_secs(5)), &self.recorder).await;
+        sim.network_faults.set(NetworkConditions::default());
+        read_final_state(
+            &self.plan,
+            &load_target(sim),
+            &sim.client(Duration::from_secs(5)),
+            &self.recorder,
+        )
+        .await;
         let history = self.recorder.history();
-        let demand = Demand { operations: 500, ok_percent: 99, settled_keys: 100 };
-        let report = judge(&Evidence { strict: true, acks: 2, ..Evidence::of(&history, demand) });
+        let min_activity = MinimumActivity { operations: 500, ok_percent: 99, settled_keys: 100 };
+        let report = evaluate(&Evidence {
+            strict: true,
+            min_acks: 2,
+            ..Evidence::new(&history, min_activity)
+        });
         println!("{name}: ok/fail/unknown {:?}", report.outcomes);
-        report.assert_good();
+        report.assert_no_violations();
         history
     }
 }
 
 #[test]
 #[ignore = "long simulation: tests/run slow"]
-fn a_joiner_a_hundred_times_slower_costs_no_write() {
+fn slow_joiner_fails_and_delays_no_write() {
     run(async {
-        let sim = Sim::some_formed(1, (4, 3), None, &[]).await;
-        sim.weather.set(Conditions { delay_ms: 8, ..Conditions::default() });
+        let sim = Sim::formed_with_spares(1, (4, 3), None, &[]).await;
+        sim.network_faults.set(NetworkConditions { delay_ms: 8, ..NetworkConditions::default() });
         let load = Load::start(&sim, 1, 5).await;
-        let began = load.recorder.now_ms();
+        let started = load.recorder.now_ms();
         sleep(Duration::from_secs(30)).await;
-        // A hop takes 4 ms in the mean.
-        sim.slow(3, Duration::from_millis(400));
+        // 400 ms is a hundred times the average network delay of 4 ms.
+        sim.set_poll_delay(3, Duration::from_millis(400));
         let node = sim.node_id(3).await;
         let body = json!({ "id": "j", "kind": "join", "node": node });
-        assert_eq!(sim.post(0, body).await.0, 200);
+        assert_eq!(sim.submit_operation(0, body).await.0, 200);
         let slow = load.recorder.now_ms();
-        // A move may be given up meanwhile and begun again, so one glance says nothing.
-        let mut waits = 0;
+        // A move may be abandoned and restarted meanwhile, so a single sample is not enough.
+        let mut seconds_waiting = 0;
         for _ in 0..60 {
             sleep(Duration::from_secs(1)).await;
-            waits += u32::from(sim.moves(3).expect("it runs").slots.0 > 0);
+            seconds_waiting += u32::from(sim.move_metrics(3).expect("it runs").slots.0 > 0);
         }
-        println!("copies were on their way to it in {waits} of 60 seconds");
-        assert!(waits > 20, "it waits for nothing: the test shows nothing");
+        println!("replicas were being transferred to it in {seconds_waiting} of 60 seconds");
+        assert!(seconds_waiting > 20, "too few moves were pending for the test to be meaningful");
         let fast = load.recorder.now_ms();
-        sim.slow(3, Duration::ZERO);
-        assert_eq!(sim.carried_out(0, "j").await["state"], "done");
+        sim.set_poll_delay(3, Duration::ZERO);
+        assert_eq!(sim.wait_for_operation(0, "j").await["state"], "done");
         let ended = load.recorder.now_ms();
-        let history = load.judged(&sim, "slow joiner").await;
-        let failed = history.operations.iter().filter(|one| one.outcome != Outcome::Ok);
-        let failed: Vec<String> = failed.map(Operation::failure).collect();
+        let history = load.finish_and_check(&sim, "slow joiner").await;
+        let failed = history.operations.iter().filter(|op| op.outcome != Outcome::Ok);
+        let failed: Vec<String> = failed.map(Operation::describe_failure).collect();
         println!("slow from {slow} to {fast}, ended {ended}");
         assert!(failed.is_empty(), "operations that did not succeed: {failed:#?}");
-        let [calm, slow, moving] =
-            [began..slow, slow..fast, fast..ended].map(|span| history.p99_ms(span));
-        println!("operations and p99 in ms: calm {calm:?}, slow joiner {slow:?}, then {moving:?}");
-        assert!(slow.0 > 300 && slow.1 <= calm.1 * 2, "clients wait for the slow joiner");
-        assert!(moving.1 <= calm.1 * 2, "clients wait for the copies");
+        let [baseline, slow, moving] =
+            [started..slow, slow..fast, fast..ended].map(|span| history.p99_ms(span));
+        println!(
+            "operations and p99 in ms: baseline {baseline:?}, slow joiner {slow:?}, then {moving:?}"
+        );
+        assert!(slow.0 > 300 && slow.1 <= baseline.1 * 2, "clients wait for the slow joiner");
+        assert!(moving.1 <= baseline.1 * 2, "clients wait for the transfers");
     });
 }
 
-/// A delete without a token reads first, so its key may change hands between the read and the write.
+/// A delete without a context reads first, so its key may change owners between the read and the
+/// write.
 #[test]
 #[ignore = "long simulation: tests/run slow"]
-fn a_delete_that_reads_first_goes_where_its_key_went() {
+fn blind_delete_follows_its_key_during_move() {
     run(async {
-        let sim = Sim::some_formed(6, (4, 3), None, &[]).await;
-        sim.weather.set(Conditions { delay_ms: 150, ..Conditions::default() });
+        let sim = Sim::formed_with_spares(6, (4, 3), None, &[]).await;
+        sim.network_faults.set(NetworkConditions { delay_ms: 150, ..NetworkConditions::default() });
         let plan = Plan {
             seed: 6,
             clients: 40,
@@ -141,16 +157,16 @@ fn a_delete_that_reads_first_goes_where_its_key_went() {
             token_percent: 0,
             padding: 10,
         };
-        let load = Load::by(&sim, plan).await;
+        let load = Load::with_plan(&sim, plan).await;
         let node = sim.node_id(3).await;
         for kind in ["join", "leave"] {
-            sim.done(0, json!({ "id": kind, "kind": kind, "node": node })).await;
+            sim.run_operation(0, json!({ "id": kind, "kind": kind, "node": node })).await;
         }
-        let history = load.judged(&sim, "deletes").await;
-        let deletes = history.operations.iter().filter(|one| one.op == Kind::Delete);
+        let history = load.finish_and_check(&sim, "deletes").await;
+        let deletes = history.operations.iter().filter(|op| op.op == OpKind::Delete);
         assert!(deletes.count() > 1_000);
-        let failed = history.operations.iter().filter(|one| one.outcome != Outcome::Ok);
-        let failed: Vec<String> = failed.map(Operation::failure).collect();
+        let failed = history.operations.iter().filter(|op| op.outcome != Outcome::Ok);
+        let failed: Vec<String> = failed.map(Operation::describe_failure).collect();
         assert!(failed.is_empty(), "{} did not succeed: {:#?}", failed.len(), failed.first());
     });
 }
@@ -158,66 +174,66 @@ fn a_delete_that_reads_first_goes_where_its_key_went() {
 async fn put_all(sim: &Sim, keys: usize, bytes: usize) {
     let (http, servers) = (sim.client(Duration::from_secs(10)), sim.servers());
     for key in 0..keys {
-        let mut ask = Ask::new(Method::PUT, format!("/v1/kv/b/k{key}?w=all"));
-        ask.body = vec![b'v'; bytes].into();
-        let answer = http.ask(&servers[key % 3], ask).await.expect("an answer");
-        assert_eq!(answer.status, 204, "{}", answer.text());
+        let mut request = HttpRequest::new(Method::PUT, format!("/v1/kv/b/k{key}?w=all"));
+        request.body = vec![b'v'; bytes].into();
+        let response = http.send(&servers[key % 3], request).await.expect("a response");
+        assert_eq!(response.status, 204, "{}", response.text());
     }
 }
 
-/// Bytes of keys and sets that a host stores of what it owns.
+/// Returns the bytes of keys and records that a host stores in the partitions that it owns.
 async fn owned_bytes(sim: &Sim, host: usize) -> u64 {
     let (document, node) = (sim.document(host).expect("it runs"), sim.node_id(host).await);
     let mut bytes = 0;
     for (partition, entry) in Partition::all(document.partition_bits).zip(&document.table) {
-        if entry.names(node) {
-            bytes += sim.stored(host, partition).await.bytes;
+        if entry.contains_node(node) {
+            bytes += sim.partition_stats(host, partition).await.bytes;
         }
     }
     bytes
 }
 
 #[test]
-fn a_joiner_that_is_killed_goes_on_where_it_was() {
+fn killed_joiner_resumes_its_transfer() {
     run(async {
-        let mut sim = Sim::some_formed(2, (4, 3), Some(2), &["moves.rate=64KiB"]).await;
+        let mut sim = Sim::formed_with_spares(2, (4, 3), Some(2), &["moves.rate=64KiB"]).await;
         put_all(&sim, 400, 4_000).await;
         let node = sim.node_id(3).await;
-        let began = Instant::now();
+        let started = Instant::now();
         let body = json!({ "id": "j", "kind": "join", "node": node });
-        assert_eq!(sim.post(0, body).await.0, 200);
-        let mut taken = 0;
-        // Kill it whenever another 300 KB came.
+        assert_eq!(sim.submit_operation(0, body).await.0, 200);
+        let mut received = 0;
+        // Kill the joiner each time it has received another 300 KB.
         for _ in 0..2 {
-            let until = Instant::now() + PATIENCE;
-            while sim.moves(3).is_none_or(|moves| moves.taken.0 < 300_000) {
-                assert!(Instant::now() < until, "nothing comes");
+            let deadline = Instant::now() + TIMEOUT;
+            while sim.move_metrics(3).is_none_or(|moves| moves.received.0 < 300_000) {
+                assert!(Instant::now() < deadline, "no data arrives");
                 sleep(Duration::from_millis(50)).await;
             }
-            let figures = sim.moves(3).expect("it runs");
-            assert_eq!(figures.copied, 0, "no partition came whole: the kill is within one");
-            taken += figures.taken.0;
+            let metrics = sim.move_metrics(3).expect("it runs");
+            assert_eq!(metrics.copied, 0, "the kill must interrupt the first partition");
+            received += metrics.received.0;
             sim.crash(3, Crash::DropAll).await;
             sleep(Duration::from_secs(3)).await;
             sim.start(3);
         }
-        let end = sim.carried_out(0, "j").await;
+        let end = sim.wait_for_operation(0, "j").await;
         assert_eq!(end["state"], "done", "{end}");
-        taken += sim.moves(3).expect("it runs").taken.0;
+        received += sim.move_metrics(3).expect("it runs").received.0;
         let (moved, optimum) = (end["movedBytes"].as_u64().unwrap(), owned_bytes(&sim, 3).await);
-        let seconds = began.elapsed().as_secs_f64();
+        let seconds = started.elapsed().as_secs_f64();
         println!(
-            "{moved} B moved for {optimum} B, {taken} B on the wire in {seconds:.0} s of which 6 dead"
+            "{moved} B moved for {optimum} B, {received} B on the wire in {seconds:.0} s of which 6 dead"
         );
         assert!(moved * 100 <= optimum * 105 && moved >= optimum, "more than 1.05 of the optimum");
-        // What came after the last note of how far it was, twice.
-        assert!(taken <= moved + 2 * 100_000, "it began anew");
-        // 64 KiB a second, and the pace of a burst at the beginning of each start.
-        assert!(seconds >= moved as f64 / 65_536.0 * 0.8, "faster than it may");
+        // Each of the two crashes repeats only the data received since the last checkpoint.
+        assert!(received <= moved + 2 * 100_000, "the transfer restarted from scratch");
+        // The rate is 64 KiB/s, with a margin for the burst after each start.
+        assert!(seconds >= moved as f64 / 65_536.0 * 0.8, "the transfer exceeded its rate limit");
     });
 }
 
-/// A slot of an entry by its number.
+/// Returns all replica slots, keyed by partition index and slot index.
 fn slots(document: &Document) -> BTreeMap<(usize, usize), Slot> {
     let entries = document.table.iter().enumerate();
     let slots = entries.flat_map(|(index, entry)| {
@@ -228,60 +244,68 @@ fn slots(document: &Document) -> BTreeMap<(usize, usize), Slot> {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum At {
+enum MoveStep {
     Waiting,
     Copying,
     Switched,
-    /// Some of its slots have their new owner.
+    /// Some replica slots already belong to the new owner.
     Moved,
 }
 
-/// Posts a join and takes it back when one of its slots stands so. What had not come to its second step is
-/// with its old owner afterwards, in the same tenure; the rest is with the new one.
-async fn taken_back(sim: &Sim, id: &str, at: At) {
+/// Posts a join and cancels it when one of its replica slots reaches `step`. A slot that was still
+/// copying must keep its `owner` and `since`. A slot that had switched must end with the new owner.
+async fn cancel_join_at(sim: &Sim, id: &str, step: MoveStep) {
     let (node, before) = (sim.node_id(3).await, slots(&sim.document(0).expect("it runs")));
     let body = json!({ "id": id, "kind": "join", "node": node });
-    let (status, answer) = sim.post(0, body).await;
-    assert_eq!(status, 200, "{answer}");
-    let until = Instant::now() + PATIENCE;
-    let stands = |slot: &Slot| match at {
-        At::Waiting => true,
-        At::Copying => matches!(slot.state, SlotState::Copying(_)),
-        At::Switched => matches!(slot.state, SlotState::Switched(_)),
-        At::Moved => slot.owner == node && !before.values().any(|old| old == slot),
+    let (status, response) = sim.submit_operation(0, body).await;
+    assert_eq!(status, 200, "{response}");
+    let deadline = Instant::now() + TIMEOUT;
+    let is_at_step = |slot: &Slot| match step {
+        MoveStep::Waiting => true,
+        MoveStep::Copying => matches!(slot.state, SlotState::Copying(_)),
+        MoveStep::Switched => matches!(slot.state, SlotState::Switched(_)),
+        MoveStep::Moved => slot.owner == node && !before.values().any(|old| old == slot),
     };
-    while !slots(&sim.document(0).expect("it runs")).values().any(stands) {
-        assert!(Instant::now() < until, "no slot is {at:?}");
+    while !slots(&sim.document(0).expect("it runs")).values().any(is_at_step) {
+        assert!(Instant::now() < deadline, "no slot is {step:?}");
         sleep(Duration::from_millis(10)).await;
     }
-    let (status, answer) = sim.take_back(0, id).await;
-    assert_eq!(status, 200, "{answer}");
-    // No later child than this one brings another slot to its second step.
-    let when = slots(&sim.document(0).expect("it runs"));
-    let end = sim.carried_out(0, id).await;
+    let (status, response) = sim.cancel_operation(0, id).await;
+    assert_eq!(status, 200, "{response}");
+    // Once the operation is cancelled, no further slot switches to the new owner.
+    let at_cancel = slots(&sim.document(0).expect("it runs"));
+    let end = sim.wait_for_operation(0, id).await;
     assert_eq!(end["state"], "cancelled", "{end}");
     let after = slots(&sim.document(0).expect("it runs"));
-    let (mut returned, mut gone_on) = (0, 0);
-    for (place, then) in &when {
-        let now = &after[place];
-        match then.state {
+    let (mut returned, mut completed) = (0, 0);
+    for (position, slot_at_cancel) in &at_cancel {
+        let final_slot = &after[position];
+        match slot_at_cancel.state {
             SlotState::Copying(_) => {
-                assert_eq!((now.owner, now.since), (then.owner, then.since), "{place:?}");
+                assert_eq!(
+                    (final_slot.owner, final_slot.since),
+                    (slot_at_cancel.owner, slot_at_cancel.since),
+                    "{position:?}"
+                );
                 returned += 1;
             }
             SlotState::Switched(next) => {
-                assert_eq!((now.owner, now.since), (next.node, next.since), "{place:?}");
-                gone_on += 1;
+                assert_eq!(
+                    (final_slot.owner, final_slot.since),
+                    (next.node, next.since),
+                    "{position:?}"
+                );
+                completed += 1;
             }
-            _ => assert_eq!(now, then, "{place:?}"),
+            _ => assert_eq!(final_slot, slot_at_cancel, "{position:?}"),
         }
-        assert_eq!(now.state, SlotState::Stable, "{place:?}");
+        assert_eq!(final_slot.state, SlotState::Stable, "{position:?}");
     }
-    println!("taken back {at:?}: {returned} slots returned, {gone_on} went on, {end}");
-    if at == At::Waiting {
+    println!("cancelled {step:?}: {returned} slots returned, {completed} went on, {end}");
+    if step == MoveStep::Waiting {
         assert_eq!(after, before, "nothing had begun");
     }
-    let (status, refused) = sim.take_back(0, id).await;
+    let (status, refused) = sim.cancel_operation(0, id).await;
     assert_eq!((status, &refused["code"]), (409, &json!("not_cancellable")), "{refused}");
     let detail = refused["detail"].as_str().expect("a reason");
     assert!(detail.contains(id) && detail.contains("is not running"), "{detail}");
@@ -289,133 +313,140 @@ async fn taken_back(sim: &Sim, id: &str, at: At) {
 
 #[test]
 #[ignore = "long simulation: tests/run slow"]
-fn a_join_can_be_taken_back_at_every_step_before_its_second() {
+fn join_cancel_reverts_slots_that_have_not_switched() {
     run(async {
-        let sim = Sim::some_formed(3, (4, 3), None, &[]).await;
+        let sim = Sim::formed_with_spares(3, (4, 3), None, &[]).await;
         let load = Load::start(&sim, 3, 5).await;
-        for (number, at) in
-            [At::Waiting, At::Copying, At::Switched, At::Moved].into_iter().enumerate()
+        for (number, step) in
+            [MoveStep::Waiting, MoveStep::Copying, MoveStep::Switched, MoveStep::Moved]
+                .into_iter()
+                .enumerate()
         {
-            taken_back(&sim, &format!("j{number}"), at).await;
+            cancel_join_at(&sim, &format!("j{number}"), step).await;
         }
         let node = sim.node_id(3).await;
-        sim.done(0, json!({ "id": "j", "kind": "join", "node": node })).await;
-        load.judged(&sim, "taken back").await;
+        sim.run_operation(0, json!({ "id": "j", "kind": "join", "node": node })).await;
+        load.finish_and_check(&sim, "cancelled").await;
     });
 }
 
 #[test]
 #[ignore = "long simulation: tests/run slow"]
-fn a_doubling_moves_no_byte_of_data() {
+fn doubling_moves_no_data() {
     run(async {
-        let sim = Sim::some_formed(4, (4, 4), None, &[]).await;
+        let sim = Sim::formed_with_spares(4, (4, 4), None, &[]).await;
         let load = Load::start(&sim, 4, 5).await;
         let partitions = sim.document(0).expect("it runs").table.len();
         for id in ["d1", "d2"] {
             sleep(Duration::from_secs(5)).await;
-            sim.done(0, json!({ "id": id, "kind": "double" })).await;
+            sim.run_operation(0, json!({ "id": id, "kind": "double" })).await;
         }
         sleep(Duration::from_secs(5)).await;
         assert_eq!(sim.document(0).expect("it runs").table.len(), partitions * 4);
         for host in 0..4 {
-            let moves = sim.moves(host).expect("it runs");
-            assert_eq!((moves.taken, moves.given, moves.removed), ((0, 0), (0, 0), 0));
+            let moves = sim.move_metrics(host).expect("it runs");
+            assert_eq!((moves.received, moves.sent, moves.removed), ((0, 0), (0, 0), 0));
         }
-        let history = load.judged(&sim, "doubled").await;
-        let writes = history.operations.iter().filter(|one| one.op != Kind::Get);
+        let history = load.finish_and_check(&sim, "doubled").await;
+        let writes = history.operations.iter().filter(|op| op.op != OpKind::Get);
         assert!(writes.clone().count() > 100);
-        assert!(writes.clone().all(|one| one.outcome == Outcome::Ok), "a write did not succeed");
+        assert!(writes.clone().all(|op| op.outcome == Outcome::Ok), "a write did not succeed");
     });
 }
 
 #[test]
-fn a_move_that_waits_says_for_whom() {
+fn blocked_move_names_the_unresponsive_node() {
     run(async {
-        let mut sim = Sim::some_formed(5, (4, 3), Some(3), &["moves.rate=64KiB"]).await;
+        let mut sim = Sim::formed_with_spares(5, (4, 3), Some(3), &["moves.rate=64KiB"]).await;
         put_all(&sim, 200, 4_000).await;
         let node = sim.node_id(3).await;
         let body = json!({ "id": "j", "kind": "join", "node": node });
-        assert_eq!(sim.post(0, body).await.0, 200);
+        assert_eq!(sim.submit_operation(0, body).await.0, 200);
         sleep(Duration::from_secs(3)).await;
-        assert!(sim.operation(0, "j").await["message"].is_null(), "it goes on");
+        assert!(sim.operation_status(0, "j").await["message"].is_null(), "it goes on");
         sim.crash(3, Crash::Process).await;
         sleep(Duration::from_secs(20)).await;
-        let waits = sim.operation(0, "j").await;
-        let message = waits["message"].as_str().expect("a reason");
+        let operation = sim.operation_status(0, "j").await;
+        let message = operation["message"].as_str().expect("a reason");
         println!("{message}");
         assert!(message.contains(&node.to_string()) && message.contains("is not responding"));
         sim.start(3);
-        assert_eq!(sim.carried_out(0, "j").await["state"], "done");
-        assert!(sim.operation(0, "j").await["message"].is_null(), "it is over");
+        assert_eq!(sim.wait_for_operation(0, "j").await["state"], "done");
+        assert!(sim.operation_status(0, "j").await["message"].is_null(), "it is over");
     });
 }
 
-/// The host that takes copies over while another is lost.
-const TAKER: usize = 4;
+/// The host that is receiving replicas when a node is lost.
+const RECEIVER: usize = 4;
 
-/// Waits until a host took over so many bytes.
-async fn until_taken(sim: &Sim, host: usize, bytes: u64) {
-    let until = Instant::now() + PATIENCE;
-    while sim.moves(host).is_none_or(|moves| moves.taken.0 < bytes) {
-        assert!(Instant::now() < until, "nothing comes");
+async fn wait_until_received(sim: &Sim, host: usize, bytes: u64) {
+    let deadline = Instant::now() + TIMEOUT;
+    while sim.move_metrics(host).is_none_or(|moves| moves.received.0 < bytes) {
+        assert!(Instant::now() < deadline, "no data arrives");
         sleep(Duration::from_millis(50)).await;
     }
 }
 
-/// Posts an operation, kills a host for good once [`TAKER`] took some bytes over, and replaces it by another. Everything comes to its end, and nobody who was lost is a member.
-async fn lost_in_the_middle(sim: &mut Sim, posted: serde_json::Value, lost: usize, by: usize) {
+/// Posts an operation, kills the host `lost` permanently once [`RECEIVER`] has received some data,
+/// and replaces it. Both operations must finish, and the lost node must not remain a member.
+async fn lose_node_during_move(
+    sim: &mut Sim,
+    posted: serde_json::Value,
+    lost: usize,
+    replacement: usize,
+) {
     let id = posted["id"].as_str().expect("an id").to_string();
-    let (status, answer) = sim.post(0, posted).await;
-    assert_eq!(status, 200, "{answer}");
-    until_taken(sim, TAKER, 100_000).await;
-    let gone = sim.node_id(lost).await;
+    let (status, response) = sim.submit_operation(0, posted).await;
+    assert_eq!(status, 200, "{response}");
+    wait_until_received(sim, RECEIVER, 100_000).await;
+    let lost_id = sim.node_id(lost).await;
     sim.crash(lost, Crash::DropAll).await;
     sleep(Duration::from_secs(20)).await;
-    let waits = sim.operation(0, &id).await;
-    assert_eq!(waits["state"], "running", "{waits}");
+    let operation = sim.operation_status(0, &id).await;
+    assert_eq!(operation["state"], "running", "{operation}");
     assert!(
-        waits["message"].as_str().is_some_and(|why| why.contains(&gone.to_string())),
-        "{waits}"
+        operation["message"].as_str().is_some_and(|message| message.contains(&lost_id.to_string())),
+        "{operation}"
     );
-    let new = sim.node_id(by).await;
-    let replace = json!({ "id": "second", "kind": "replace", "node": new, "replaces": gone });
-    let end = sim.done(0, replace).await;
+    let new = sim.node_id(replacement).await;
+    let replace = json!({ "id": "second", "kind": "replace", "node": new, "replaces": lost_id });
+    let end = sim.run_operation(0, replace).await;
     println!("{id}, then host {lost} is lost: {end}");
-    let first = sim.carried_out(0, &id).await;
+    let first = sim.wait_for_operation(0, &id).await;
     assert_eq!(first["state"], "done", "{first}");
     let now = sim.document(0).expect("it runs");
-    assert!(!now.members.contains_key(&gone) && now.members.contains_key(&new));
+    assert!(!now.members.contains_key(&lost_id) && now.members.contains_key(&new));
     assert!(slots(&now).values().all(|slot| slot.state == SlotState::Stable));
 }
 
 #[test]
 #[ignore = "long simulation: tests/run slow"]
-fn a_second_replace_beside_a_lost_successor_comes_to_its_end() {
+fn replace_completes_after_successor_is_lost() {
     run(async {
-        let sets = &["moves.rate=64KiB"][..];
-        let mut sim = Sim::some_formed(6, (6, 4), Some(4), sets).await;
+        let settings = &["moves.rate=64KiB"][..];
+        let mut sim = Sim::formed_with_spares(6, (6, 4), Some(4), settings).await;
         put_all(&sim, 300, 4_000).await;
         let load = Load::start(&sim, 6, 5).await;
         let (dead, new) = (sim.node_id(3).await, sim.node_id(4).await);
         sim.crash(3, Crash::DropAll).await;
         sleep(Duration::from_secs(20)).await;
         let replace = json!({ "id": "first", "kind": "replace", "node": new, "replaces": dead });
-        lost_in_the_middle(&mut sim, replace, TAKER, 5).await;
+        lose_node_during_move(&mut sim, replace, RECEIVER, 5).await;
         assert!(!sim.document(0).expect("it runs").members.contains_key(&dead));
-        load.judged(&sim, "a successor is lost").await;
+        load.finish_and_check(&sim, "a successor is lost").await;
     });
 }
 
 #[test]
 #[ignore = "long simulation: tests/run slow"]
-fn a_join_whose_giver_is_lost_goes_on_beside_its_replace() {
+fn join_completes_after_lost_source_is_replaced() {
     run(async {
-        let sets = &["moves.rate=64KiB"][..];
-        let mut sim = Sim::some_formed(7, (6, 4), Some(4), sets).await;
+        let settings = &["moves.rate=64KiB"][..];
+        let mut sim = Sim::formed_with_spares(7, (6, 4), Some(4), settings).await;
         put_all(&sim, 300, 4_000).await;
         let load = Load::start(&sim, 7, 5).await;
         let join = json!({ "id": "first", "kind": "join", "node": sim.node_id(4).await });
-        lost_in_the_middle(&mut sim, join, 3, 5).await;
-        load.judged(&sim, "a giver is lost").await;
+        lose_node_during_move(&mut sim, join, 3, 5).await;
+        load.finish_and_check(&sim, "a source is lost").await;
     });
 }

@@ -1,60 +1,66 @@
-//! Reads that reach no owner: they succeed, but are never taken for proof that a key does not exist.
+//! A read that reaches only fallback replicas succeeds, but is no proof that a key does not exist.
 
 use std::time::Duration;
 
 use hyper::Method;
 use kvasir_storage::disk::memory::Crash;
-use kvasir_tests::load::http::{Answer, Ask};
+use kvasir_tests::load::http::{HttpRequest, HttpResponse};
 use kvasir_tests::sim::{Sim, run};
 use serde_json::{Value, json};
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::sleep;
 
-use crate::redis::said;
+use crate::redis::send_command;
 
 const SECOND: Duration = Duration::from_secs(1);
 const CONTEXT: &str = "x-kvasir-context";
 const OWNERS: &str = "x-kvasir-owners";
 const KEY: &str = "/v1/kv/b/k";
 
-fn request(method: Method, path: &str, body: &str) -> Ask {
-    Ask { body: body.to_owned().into(), ..Ask::new(method, path) }
+fn build_request(method: Method, path: &str, body: &str) -> HttpRequest {
+    HttpRequest { body: body.to_owned().into(), ..HttpRequest::new(method, path) }
 }
 
-async fn send(sim: &Sim, host: usize, ask: Ask) -> Answer {
-    sim.client(30 * SECOND).ask(&sim.servers()[host], ask).await.expect("an answer")
+async fn send(sim: &Sim, host: usize, request: HttpRequest) -> HttpResponse {
+    sim.client(30 * SECOND).send(&sim.servers()[host], request).await.expect("a response")
 }
 
-async fn get(sim: &Sim, host: usize, path: &str) -> Answer {
-    send(sim, host, Ask::new(Method::GET, path)).await
+async fn get(sim: &Sim, host: usize, path: &str) -> HttpResponse {
+    send(sim, host, HttpRequest::new(Method::GET, path)).await
 }
 
-/// Writes over what `seen` showed.
-async fn write(sim: &Sim, host: usize, mut ask: Ask, seen: Option<&Answer>) {
-    ask.headers.extend(seen.and_then(|seen| Some((CONTEXT, seen.header(CONTEXT)?.to_owned()))));
-    let answer = send(sim, host, ask).await;
-    assert_eq!(answer.status, 204, "{answer:?}");
+/// Sends a write with the causal context of `seen`, and asserts that it succeeds.
+async fn write(sim: &Sim, host: usize, mut request: HttpRequest, seen: Option<&HttpResponse>) {
+    request.headers.extend(seen.and_then(|seen| Some((CONTEXT, seen.header(CONTEXT)?.to_owned()))));
+    let response = send(sim, host, request).await;
+    assert_eq!(response.status, 204, "{response:?}");
 }
 
-fn body(answer: &Answer) -> Value {
-    serde_json::from_slice(&answer.body).expect("JSON")
+fn json_body(response: &HttpResponse) -> Value {
+    serde_json::from_slice(&response.body).expect("JSON")
 }
 
-/// Watches for 20 s, with those of the context and the ETag of `seen` that are named.
-fn watch(sim: &Sim, host: usize, path: &str, seen: &Answer, with: &[&str]) -> JoinHandle<Answer> {
-    let mut ask = Ask::new(Method::GET, format!("{path}?wait=20s"));
+/// Watches for 20 s, sending the context of `seen`, its ETag or both, as `header_names` selects.
+fn watch(
+    sim: &Sim,
+    host: usize,
+    path: &str,
+    seen: &HttpResponse,
+    header_names: &[&str],
+) -> JoinHandle<HttpResponse> {
+    let mut request = HttpRequest::new(Method::GET, format!("{path}?wait=20s"));
     for (from, to) in [(CONTEXT, CONTEXT), ("etag", "if-none-match")] {
-        let value = seen.header(from).filter(|_| with.contains(&from));
-        ask.headers.extend(value.map(|value| (to, value.to_owned())));
+        let value = seen.header(from).filter(|_| header_names.contains(&from));
+        request.headers.extend(value.map(|value| (to, value.to_owned())));
     }
     let (client, server) = (sim.client(60 * SECOND), sim.servers()[host].clone());
-    spawn_local(async move { client.ask(&server, ask).await.expect("an answer") })
+    spawn_local(async move { client.send(&server, request).await.expect("a response") })
 }
 
-const BOTH: &[&str] = &[CONTEXT, "etag"];
-const FORMS: [&[&str]; 3] = [BOTH, &[CONTEXT], &["etag"]];
+const CONTEXT_AND_ETAG: &[&str] = &[CONTEXT, "etag"];
+const HEADER_COMBINATIONS: [&[&str]; 3] = [CONTEXT_AND_ETAG, &[CONTEXT], &["etag"]];
 
-/// Five nodes; returns the three owners of [`KEY`] and the two others.
+/// Forms five nodes. Returns them with the three owners of [`KEY`] and the two other hosts.
 async fn five_nodes(seed: u64) -> (Sim, Vec<usize>, Vec<usize>) {
     let mut sim = Sim::new(seed, 5, &[]);
     sim.redis = true;
@@ -76,44 +82,46 @@ fn split(sim: &Sim, one: &[usize], other: &[usize]) {
 }
 
 #[test]
-fn every_read_response_counts_the_owners_that_took_part() {
+fn read_responses_count_participating_owners() {
     run(async {
         let (sim, owners, others) = five_nodes(1).await;
         let host = others[0];
-        write(&sim, host, request(Method::PUT, "/v1/kv/b/k?w=all", "on"), None).await;
+        write(&sim, host, build_request(Method::PUT, "/v1/kv/b/k?w=all", "on"), None).await;
         let batch =
-            || request(Method::POST, "/v1/batch", r#"[{"op":"get","bucket":"b","key":"k"}]"#);
+            || build_request(Method::POST, "/v1/batch", r#"[{"op":"get","bucket":"b","key":"k"}]"#);
         let found = get(&sim, host, KEY).await;
         assert_eq!((found.status, found.header(OWNERS)), (200, Some("2/3")));
         assert_eq!(get(&sim, owners[0], "/v1/kv/b/k?r=one").await.header(OWNERS), Some("1/3"));
-        assert_eq!(body(&send(&sim, host, batch()).await)[0]["owners"], "2/3");
-        assert_eq!(body(&get(&sim, host, "/v1/kv/b?r=all").await)["owners"], 3);
+        assert_eq!(json_body(&send(&sim, host, batch()).await)[0]["owners"], "2/3");
+        assert_eq!(json_body(&get(&sim, host, "/v1/kv/b?r=all").await)["owners"], 3);
         let part = get(&sim, host, "/v1/kv/b?part=0/4").await;
         for (path, seen, count) in [(KEY, &found, "2/3"), ("/v1/kv/b?part=0/4", &part, "3/3")] {
-            let mut ask = Ask::new(Method::GET, path);
-            ask.headers.push(("if-none-match", seen.header("etag").expect("a tag").to_owned()));
-            let same = send(&sim, host, ask).await;
+            let mut request = HttpRequest::new(Method::GET, path);
+            request.headers.push(("if-none-match", seen.header("etag").expect("a tag").to_owned()));
+            let same = send(&sim, host, request).await;
             assert_eq!((same.status, same.header(OWNERS)), (304, Some(count)));
         }
-        let both = request(Method::PUT, "/v1/kv/b/k?w=all&returnbody=true", "off");
+        let both = build_request(Method::PUT, "/v1/kv/b/k?w=all&returnbody=true", "off");
         let both = send(&sim, host, both).await;
         assert_eq!((both.status, both.header(OWNERS)), (300, Some("3/3")));
-        // The first use of a database declares it, which needs a majority.
-        said(&sim.redis_client(10 * SECOND), host, "SET k v").await;
+        // Use the Redis database before the split, because its first use needs a majority to
+        // declare it.
+        send_command(&sim.redis_client(10 * SECOND), host, "SET k v").await;
 
         split(&sim, &owners, &others);
         sleep(20 * SECOND).await;
         for method in [Method::GET, Method::HEAD] {
             let headers = vec![("if-match", "*".to_owned()); usize::from(method == Method::HEAD)];
-            let absent = send(&sim, host, Ask { headers, ..Ask::new(method, KEY) }).await;
+            let absent =
+                send(&sim, host, HttpRequest { headers, ..HttpRequest::new(method, KEY) }).await;
             assert_eq!((absent.status, absent.header(OWNERS)), (404, Some("0/3")));
         }
-        let item = &body(&send(&sim, host, batch()).await)[0];
+        let item = &json_body(&send(&sim, host, batch()).await)[0];
         assert_eq!((&item["status"], &item["owners"]), (&json!(404), &json!("0/3")));
         assert!(item["detail"].as_str().expect("text").contains("no owner"), "{item}");
         let page = get(&sim, host, "/v1/kv/b").await;
-        assert_eq!((page.header(OWNERS), &body(&page)["owners"]), (Some("0/3"), &json!(0)));
-        write(&sim, host, request(Method::PUT, KEY, "minority"), None).await;
+        assert_eq!((page.header(OWNERS), &json_body(&page)["owners"]), (Some("0/3"), &json!(0)));
+        write(&sim, host, build_request(Method::PUT, KEY, "minority"), None).await;
         let stale = get(&sim, host, KEY).await;
         assert_eq!((stale.text().as_str(), stale.header(OWNERS)), ("minority", Some("0/3")));
 
@@ -121,128 +129,141 @@ fn every_read_response_counts_the_owners_that_took_part() {
             ("kvasir_coordinator_reads_without_owner_total", sim.redis_client(10 * SECOND));
         let before = sim.metric(host, metric).await;
         for key in 0..100 {
-            said(&redis, host, &format!("GET {key}")).await;
+            send_command(&redis, host, &format!("GET {key}")).await;
         }
         assert!((1.0..50.0).contains(&(sim.metric(host, metric).await - before)));
     });
 }
 
 #[test]
-fn a_clear_and_a_condition_fail_when_no_owner_responds() {
+fn clear_and_conditional_write_fail_without_owners() {
     run(async {
         let (sim, owners, others) = five_nodes(2).await;
-        send(&sim, 0, request(Method::PUT, "/v1/buckets/b", r#"{"atomic": "off"}"#)).await;
-        write(&sim, 0, request(Method::PUT, "/v1/kv/b/k?w=all", "on"), None).await;
+        send(&sim, 0, build_request(Method::PUT, "/v1/buckets/b", r#"{"atomic": "off"}"#)).await;
+        write(&sim, 0, build_request(Method::PUT, "/v1/kv/b/k?w=all", "on"), None).await;
         sleep(5 * SECOND).await;
         split(&sim, &owners, &others);
         sleep(20 * SECOND).await;
-        let mut delete = Ask::new(Method::DELETE, KEY);
+        let mut delete = HttpRequest::new(Method::DELETE, KEY);
         delete.headers.push(("if-match", "*".to_owned()));
-        for ask in [delete, Ask::new(Method::POST, "/v1/buckets/b/clear")] {
-            let refused = send(&sim, others[0], ask).await;
-            assert_eq!(body(&refused)["code"], "quorum_not_reached", "{refused:?}");
+        for request in [delete, HttpRequest::new(Method::POST, "/v1/buckets/b/clear")] {
+            let refused = send(&sim, others[0], request).await;
+            assert_eq!(json_body(&refused)["code"], "quorum_not_reached", "{refused:?}");
         }
     });
 }
 
 #[test]
-fn a_watcher_is_not_told_what_only_fallback_replicas_suggest() {
+fn watch_ignores_absence_on_fallback_replicas() {
     run(async {
         let (sim, owners, others) = five_nodes(3).await;
-        write(&sim, 0, request(Method::PUT, "/v1/kv/b/k?w=all", "on"), None).await;
+        write(&sim, 0, build_request(Method::PUT, "/v1/kv/b/k?w=all", "on"), None).await;
         let seen = get(&sim, others[0], KEY).await;
-        let watch_all = || FORMS.map(|with| watch(&sim, others[0], KEY, &seen, with));
+        let watch_all = || {
+            HEADER_COMBINATIONS.map(|header_names| watch(&sim, others[0], KEY, &seen, header_names))
+        };
         let early = watch_all();
         sleep(SECOND).await;
         split(&sim, &owners, &others);
         for watching in early {
-            let answer = watching.await.unwrap();
-            assert_eq!((answer.status, answer.header(OWNERS)), (304, Some("0/3")), "{answer:?}");
+            let response = watching.await.unwrap();
+            assert_eq!(
+                (response.status, response.header(OWNERS)),
+                (304, Some("0/3")),
+                "{response:?}"
+            );
         }
-        // It has read nothing, so it deletes nothing.
-        write(&sim, others[1], Ask::new(Method::DELETE, KEY), None).await;
+        // This delete cannot read the value, so it deletes nothing.
+        write(&sim, others[1], HttpRequest::new(Method::DELETE, KEY), None).await;
         for watching in watch_all() {
             assert_eq!(watching.await.unwrap().status, 304);
         }
-        let watching = watch(&sim, others[0], KEY, &seen, BOTH);
-        write(&sim, others[1], request(Method::PUT, KEY, "off"), Some(&seen)).await;
+        let watching = watch(&sim, others[0], KEY, &seen, CONTEXT_AND_ETAG);
+        write(&sim, others[1], build_request(Method::PUT, KEY, "off"), Some(&seen)).await;
         let newer = watching.await.unwrap();
         assert_eq!((newer.text().as_str(), newer.header(OWNERS)), ("off", Some("0/3")));
     });
 }
 
 #[test]
-fn a_watcher_is_not_told_of_a_delete_because_the_only_owner_missed_the_write() {
+fn watch_reports_no_delete_from_stale_owner() {
     run(async {
         let (mut sim, owners, others) = five_nodes(4).await;
         sim.crash(owners[0], Crash::KeepAll).await;
-        write(&sim, owners[1], request(Method::PUT, KEY, "on"), None).await;
+        write(&sim, owners[1], build_request(Method::PUT, KEY, "on"), None).await;
         let seen = get(&sim, owners[1], KEY).await;
         split(&sim, &owners[1..], &[owners[0], others[0], others[1]]);
         sim.start(owners[0]);
         sleep(30 * SECOND).await;
         let behind = get(&sim, others[0], KEY).await;
         assert_eq!((behind.status, behind.header(OWNERS)), (404, Some("1/3")), "{behind:?}");
-        for watching in FORMS.map(|with| watch(&sim, others[0], KEY, &seen, with)) {
+        for watching in
+            HEADER_COMBINATIONS.map(|header_names| watch(&sim, others[0], KEY, &seen, header_names))
+        {
             assert_eq!(watching.await.unwrap().status, 304);
         }
     });
 }
 
 #[test]
-fn a_watcher_is_not_told_of_a_delete_while_its_value_waits_for_handoff() {
+fn watch_reports_no_delete_while_handoff_is_pending() {
     run(async {
         let (sim, owners, others) = five_nodes(5).await;
         split(&sim, &owners, &others);
         sleep(20 * SECOND).await;
-        write(&sim, others[0], request(Method::PUT, KEY, &"v".repeat(64 << 10)), None).await;
+        write(&sim, others[0], build_request(Method::PUT, KEY, &"v".repeat(64 << 10)), None).await;
         let seen = get(&sim, others[0], KEY).await;
         sim.heal();
         // Small frames pass, so the owners respond, but the value does not reach them.
         for (from, to) in others.iter().flat_map(|from| owners.iter().map(move |to| (from, to))) {
-            sim.weather.narrow(*from, *to, 16 << 10);
+            sim.network_faults.limit_frame_size(*from, *to, 16 << 10);
         }
         sleep(30 * SECOND).await;
         let behind = get(&sim, others[0], KEY).await;
         assert_eq!((behind.status, behind.header(OWNERS)), (404, Some("2/3")), "{behind:?}");
-        assert_eq!(watch(&sim, others[0], KEY, &seen, BOTH).await.unwrap().status, 304);
+        assert_eq!(watch(&sim, others[0], KEY, &seen, CONTEXT_AND_ETAG).await.unwrap().status, 304);
     });
 }
 
 #[test]
-fn a_watcher_is_told_of_an_expiry_and_a_removed_field_after_its_context_was_pruned() {
+fn watch_reports_removals_after_context_is_pruned() {
     run(async {
         let mut sim = Sim::new(6, 3, &["reclaim.generation=1s", "reclaim.pause=1s"]);
         sim.redis = true;
         sim.form(3).await;
         let (hash, path) = ("/v1/kv/redis-0/h", "/v1/kv/b/k?w=all&ttl=10m");
-        // Each start of a node leaves a row in the contexts.
+        // Each boot of a node adds a row to the causal contexts of the keys that it writes.
         for start in 0..12 {
             let host = start % 3;
             sim.crash(host, Crash::KeepAll).await;
             sim.start(host);
-            sim.until_ready(host).await;
+            sim.wait_until_ready(host).await;
             sleep(5 * SECOND).await;
-            said(&sim.redis_client(10 * SECOND), host, &format!("HSET h a {start} b {start}"))
-                .await;
+            send_command(
+                &sim.redis_client(10 * SECOND),
+                host,
+                &format!("HSET h a {start} b {start}"),
+            )
+            .await;
             let seen = get(&sim, host, KEY).await;
-            write(&sim, host, request(Method::PUT, path, &start.to_string()), Some(&seen)).await;
+            write(&sim, host, build_request(Method::PUT, path, &start.to_string()), Some(&seen))
+                .await;
         }
         let (fields, value) = (get(&sim, 0, hash).await, get(&sim, 0, KEY).await);
         sleep(120 * SECOND).await;
         for (path, seen) in [(hash, &fields), (KEY, &value)] {
-            let length = |answer: &Answer| answer.header(CONTEXT).map(str::len);
+            let length = |response: &HttpResponse| response.header(CONTEXT).map(str::len);
             assert!(length(&get(&sim, 0, path).await) < length(seen), "{path} was not pruned");
-            assert_eq!(watch(&sim, 0, path, seen, BOTH).await.unwrap().status, 304);
+            assert_eq!(watch(&sim, 0, path, seen, CONTEXT_AND_ETAG).await.unwrap().status, 304);
         }
         let waiting = watch(&sim, 1, hash, &fields, &[CONTEXT]);
         sleep(SECOND).await;
-        said(&sim.redis_client(10 * SECOND), 2, "HDEL h b").await;
-        for watching in [waiting, watch(&sim, 1, hash, &fields, BOTH)] {
-            let answer = watching.await.unwrap();
-            assert!(answer.status == 200 && !answer.text().contains("\"b\""), "{answer:?}");
+        send_command(&sim.redis_client(10 * SECOND), 2, "HDEL h b").await;
+        for watching in [waiting, watch(&sim, 1, hash, &fields, CONTEXT_AND_ETAG)] {
+            let response = watching.await.unwrap();
+            assert!(response.status == 200 && !response.text().contains("\"b\""), "{response:?}");
         }
         sleep(450 * SECOND).await;
-        assert_eq!(watch(&sim, 2, KEY, &value, BOTH).await.unwrap().status, 404);
+        assert_eq!(watch(&sim, 2, KEY, &value, CONTEXT_AND_ETAG).await.unwrap().status, 404);
     });
 }

@@ -1,109 +1,125 @@
-//! The checker sees: bugs planted in every node, or in every disk, are found by short random stories within
-//! 200 seeds each. The same stories without a bug break no rule.
+//! Tests the checker: short random scenarios detect each bug planted in all nodes or all disks
+//! within 200 seeds. Without a bug, the same scenarios violate no invariant.
 
 use kvasir::planted::{Bug, Planted};
-use kvasir_tests::sim::{Conditions, Fault, Scenario, Script, hunt};
+use kvasir_tests::sim::{Fault, FaultScript, NetworkConditions, Scenario, campaign};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
 /// Seeds within which a bug must be found.
-const SEEDS: u64 = 200;
+const MAX_SEEDS: u64 = 200;
 
-/// A short story in which the rules for strict quorums hold.
-fn strict(seed: u64) -> Scenario {
+/// Returns a short scenario that checks the invariants of strict quorums.
+fn strict_scenario(seed: u64) -> Scenario {
     Scenario { strict: true, query: "timeout=2s&sloppy=false", ..Scenario::short(seed) }
 }
 
-/// The same on five nodes, of which two own nothing of a key and hand requests for it on, while frames come twice.
-fn twice(seed: u64) -> Scenario {
-    let conditions = Conditions { twice_permille: 300, delay_ms: 5, ..Conditions::default() };
-    Scenario { hosts: 5, conditions, ..strict(seed) }
+/// Returns a strict scenario with duplicated frames. It has five nodes, so for each key two
+/// non-owners forward requests.
+fn duplicating_scenario(seed: u64) -> Scenario {
+    let conditions =
+        NetworkConditions { duplicate_permille: 300, delay_ms: 5, ..NetworkConditions::default() };
+    Scenario { hosts: 5, conditions, ..strict_scenario(seed) }
 }
 
-/// Tells stories until one breaks a rule, and says which.
-fn found_by(name: &str, rules: &[&str], story: impl Fn(u64) -> Scenario) {
-    found_from(0, name, rules, story);
+/// Runs scenarios until one violates one of `rules`, and prints its seed.
+fn assert_detected(name: &str, rules: &[&str], scenario: impl Fn(u64) -> Scenario) {
+    assert_detected_from(0, name, rules, scenario);
 }
 
-/// The same for a bug that few stories show. The search begins at seed `first`, shortly before one that showed it,
-/// and goes through all the others where the code has changed what a seed does.
-fn found_from(first: u64, name: &str, rules: &[&str], story: impl Fn(u64) -> Scenario) {
-    for seed in (first..SEEDS).chain(0..first) {
-        let told = hunt::told(&story(seed));
-        if let Some(first) = told.violations.iter().find(|v| rules.contains(&v.rule())) {
+/// Like `assert_detected`, for a bug that few seeds reveal. The search starts at `first`, just
+/// before a seed known to reveal it. It wraps around, because code changes may alter that seed's
+/// run.
+fn assert_detected_from(
+    first: u64,
+    name: &str,
+    rules: &[&str],
+    scenario: impl Fn(u64) -> Scenario,
+) {
+    for seed in (first..MAX_SEEDS).chain(0..first) {
+        let result = campaign::run_scenario(&scenario(seed));
+        if let Some(first) = result.violations.iter().find(|v| rules.contains(&v.rule())) {
             println!("{name}: seed {seed}: {first}");
             return;
         }
     }
-    panic!("{name}: not found within {SEEDS} seeds");
+    panic!("{name}: not found within {MAX_SEEDS} seeds");
 }
 
-/// Nodes that stand in for two or three keys at most.
-const CAPPED: &[&str] = &["handoff.standins_max_bytes=1KiB"];
+/// Limits a node's fallback replicas to two or three keys.
+const SMALL_FALLBACK_CAP: &[&str] = &["handoff.standins_max_bytes=1KiB"];
 
-fn bug(name: &str, rules: &[&str], bug: Bug) {
-    found_by(name, rules, |seed| Scenario { planted: Planted::bug(bug), ..strict(seed) });
+fn assert_bug_detected(name: &str, rules: &[&str], bug: Bug) {
+    assert_detected(name, rules, |seed| Scenario {
+        planted: Planted::bug(bug),
+        ..strict_scenario(seed)
+    });
 }
 
 #[test]
 #[ignore = "long simulation: tests/run slow"]
-fn without_a_bug_the_same_stories_break_no_rule() {
-    let mut broken = Vec::new();
-    let apart = |seed| Scenario { sets: CAPPED, ..Scenario::apart(seed) };
+fn scenarios_without_bug_violate_no_invariant() {
+    let mut violations = Vec::new();
+    let capped_partition =
+        |seed| Scenario { settings: SMALL_FALLBACK_CAP, ..Scenario::minority_partition(seed) };
     for seed in 0..3 {
-        for story in [strict(seed), twice(seed), Scenario::apart(seed), apart(seed)] {
-            let told = hunt::told(&story);
-            broken.extend(told.violations.iter().map(|v| format!("seed {seed}: {v}")));
+        for scenario in [
+            strict_scenario(seed),
+            duplicating_scenario(seed),
+            Scenario::minority_partition(seed),
+            capped_partition(seed),
+        ] {
+            let result = campaign::run_scenario(&scenario);
+            violations.extend(result.violations.iter().map(|v| format!("seed {seed}: {v}")));
         }
     }
-    assert!(broken.is_empty(), "{}", broken.join("\n"));
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
 #[test]
 #[ignore = "long simulation: tests/run slow"]
-fn one_replica_counted_twice_is_found() {
-    bug("counted twice", &["lost", "stale"], Bug::CountTwice);
+fn checker_detects_replica_counted_twice() {
+    assert_bug_detected("counted twice", &["lost", "stale"], Bug::CountTwice);
 }
 
 #[test]
-fn the_coordinators_context_in_the_token_is_found() {
-    bug("coordinator's context", &["lost", "stale"], Bug::CoordinatorToken);
-}
-
-#[test]
-#[ignore = "long simulation: tests/run slow"]
-fn a_sibling_dropped_in_a_merge_is_found() {
-    bug("sibling dropped", &["lost", "stale"], Bug::DropSibling);
+fn checker_detects_coordinator_context_in_token() {
+    assert_bug_detected("coordinator's context", &["lost", "stale"], Bug::CoordinatorToken);
 }
 
 #[test]
 #[ignore = "long simulation: tests/run slow"]
-fn a_merge_by_wall_clock_is_found() {
-    bug("merge by wall clock", &["lost", "stale"], Bug::WallClockMerge);
+fn checker_detects_sibling_dropped_in_merge() {
+    assert_bug_detected("sibling dropped", &["lost", "stale"], Bug::DropSibling);
 }
 
 #[test]
 #[ignore = "long simulation: tests/run slow"]
-fn an_acknowledgement_before_the_sync_is_found() {
-    found_from(26, "ack before fsync", &["lost", "stale"], |seed| Scenario {
+fn checker_detects_merge_by_wall_clock() {
+    assert_bug_detected("merge by wall clock", &["lost", "stale"], Bug::WallClockMerge);
+}
+
+#[test]
+#[ignore = "long simulation: tests/run slow"]
+fn checker_detects_ack_before_sync() {
+    assert_detected_from(26, "ack before fsync", &["lost", "stale"], |seed| Scenario {
         skip_sync: Some(".log"),
-        ..strict(seed)
+        ..strict_scenario(seed)
     });
 }
 
 #[test]
 #[ignore = "long simulation: tests/run slow"]
-fn a_directory_that_is_never_synced_is_found() {
-    found_from(26, "no directory fsync", &["lost", "stale", "not serving"], |seed| Scenario {
-        skip_sync: Some("store/log"),
-        ..strict(seed)
+fn checker_detects_unsynced_directory() {
+    assert_detected_from(26, "no directory fsync", &["lost", "stale", "not serving"], |seed| {
+        Scenario { skip_sync: Some("store/log"), ..strict_scenario(seed) }
     });
 }
 
 #[test]
 #[ignore = "long simulation: tests/run slow"]
-fn a_dot_reused_after_its_write_was_wiped_is_found() {
-    found_from(16, "dot reused", &["lost", "dot twice"], |seed| Scenario {
+fn checker_detects_dot_reused_after_lost_write() {
+    assert_detected_from(16, "dot reused", &["lost", "dot twice"], |seed| Scenario {
         strict: false,
         query: "timeout=2s&sloppy=false&durability=memory",
         planted: Planted::bug(Bug::SameTag),
@@ -111,62 +127,63 @@ fn a_dot_reused_after_its_write_was_wiped_is_found() {
     });
 }
 
-/// A write that was handed on is carried out twice: its token covers one of the two, and the other comes back.
+/// The bug executes a forwarded write twice. The context that the client receives covers only one
+/// of the two versions, so the other reappears after an overwrite.
 #[test]
 #[ignore = "long simulation: tests/run slow"]
-fn a_request_that_is_worked_on_twice_is_found() {
-    found_by("worked on twice", &["returned", "false conflict", "doubled"], |seed| Scenario {
-        planted: Planted::bug(Bug::TakeRepeats),
-        ..twice(seed)
+fn checker_detects_request_executed_twice() {
+    assert_detected("executed twice", &["returned", "false conflict", "doubled"], |seed| {
+        Scenario { planted: Planted::bug(Bug::TakeRepeats), ..duplicating_scenario(seed) }
     });
 }
 
 #[test]
 #[ignore = "long simulation: tests/run slow"]
-fn a_stand_in_copy_deleted_before_its_acknowledgement_is_found() {
-    found_by("stand-in copy deleted before its ack", &["lost"], |seed| Scenario {
+fn checker_detects_fallback_replica_erased_before_ack() {
+    assert_detected("fallback replica deleted before its ack", &["lost"], |seed| Scenario {
         planted: Planted::bug(Bug::EraseBeforeAck),
-        ..Scenario::apart(seed)
+        ..Scenario::minority_partition(seed)
     });
 }
 
 #[test]
 #[ignore = "long simulation: tests/run slow"]
-fn a_stand_in_copy_dropped_at_its_cap_is_found() {
-    found_by("stand-in copy dropped at its cap", &["lost"], |seed| Scenario {
+fn checker_detects_fallback_replica_dropped_at_cap() {
+    assert_detected("fallback replica dropped at its cap", &["lost"], |seed| Scenario {
         planted: Planted::bug(Bug::DropAtCap),
-        sets: CAPPED,
-        ..Scenario::apart(seed)
+        settings: SMALL_FALLBACK_CAP,
+        ..Scenario::minority_partition(seed)
     });
 }
 
-/// A failure among faults that have nothing to do with it: the script shrinks to those that have, and the
-/// one line that is printed holds all that it takes to see the very same run again.
+/// Adds unrelated faults to a failing script. Shrinking must remove them, and the printed command
+/// line must replay the identical run.
 #[test]
 #[ignore = "long simulation: tests/run slow"]
-fn what_fails_is_made_small_and_one_line_repeats_it() {
-    let story = |seed| {
-        let apart = Scenario::apart(seed);
-        let mut script = Script::draw(&mut SmallRng::seed_from_u64(seed), 5, 40_000);
-        script.0.retain(|t| !t.fault.spoils());
-        script.0.extend(apart.script.0.clone());
-        Scenario { planted: Planted::bug(Bug::EraseBeforeAck), script, ..apart }
+fn failure_shrinks_and_replays_from_one_line() {
+    let scenario = |seed| {
+        let partitioned = Scenario::minority_partition(seed);
+        let mut script = FaultScript::random(&mut SmallRng::seed_from_u64(seed), 5, 40_000);
+        script.0.retain(|t| !t.fault.loses_volume());
+        script.0.extend(partitioned.script.0.clone());
+        Scenario { planted: Planted::bug(Bug::EraseBeforeAck), script, ..partitioned }
     };
-    let (seed, first) = (0..SEEDS)
+    let (seed, first) = (0..MAX_SEEDS)
         .find_map(|seed| {
-            let told = hunt::told(&story(seed));
-            let first = told.violations.iter().find(|v| v.rule() == "lost")?;
+            let result = campaign::run_scenario(&scenario(seed));
+            let first = result.violations.iter().find(|v| v.rule() == "lost")?;
             Some((seed, first.clone()))
         })
         .expect("the bug is found");
-    let whole = story(seed);
-    let small = hunt::shrunk(&whole, &first);
-    assert!(small.0.len() < whole.script.0.len(), "{} faults were left", small.0.len());
-    assert!(small.0.iter().any(|t| matches!(t.fault, Fault::Split(_))), "{small}");
-    let line = hunt::line(&Scenario { script: small.clone(), ..whole.clone() });
-    println!("{} faults became {}: {line}", whole.script.0.len(), small.0.len());
-    let script: Script = line.split('\'').nth(1).expect("a script in quotes").parse().unwrap();
-    let again = [(); 2].map(|()| hunt::told(&Scenario { script: script.clone(), ..whole.clone() }));
+    let original = scenario(seed);
+    let shrunk = campaign::shrink_script(&original, &first);
+    assert!(shrunk.0.len() < original.script.0.len(), "{} faults were left", shrunk.0.len());
+    assert!(shrunk.0.iter().any(|t| matches!(t.fault, Fault::Split(_))), "{shrunk}");
+    let line = campaign::repro_command(&Scenario { script: shrunk.clone(), ..original.clone() });
+    println!("{} faults became {}: {line}", original.script.0.len(), shrunk.0.len());
+    let script: FaultScript = line.split('\'').nth(1).expect("a script in quotes").parse().unwrap();
+    let again = [(); 2]
+        .map(|()| campaign::run_scenario(&Scenario { script: script.clone(), ..original.clone() }));
     assert_eq!(again[0].trace, again[1].trace);
     assert_eq!(again[0].violations, again[1].violations);
     assert!(again[0].violations.iter().any(|v| v.rule() == "lost"));

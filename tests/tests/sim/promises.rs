@@ -1,4 +1,5 @@
-//! Single statements of the guarantees and atomic pages that the larger simulations do not check.
+//! Individual statements from the manual's pages on guarantees and atomic operations that the
+//! larger simulations do not check.
 
 use std::time::Duration;
 
@@ -7,19 +8,19 @@ use hyper::Method;
 use kvasir::planted::Planted;
 use kvasir_storage::Lane;
 use kvasir_storage::disk::memory::Crash;
-use kvasir_tests::load::http::Ask;
+use kvasir_tests::load::http::HttpRequest;
 use kvasir_tests::sim::{Sim, run};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use crate::database::{Database, MANY, wait};
+use crate::database::{Database, MANY_KEYS, sleep_secs};
 
 async fn cluster(hosts: usize, settings: &[&str]) -> Database {
     Database::new(1, (hosts, hosts), settings, Planted::default()).await
 }
 
-/// The owners of a key of database 0, and the other hosts.
-async fn sides(db: &Database, key: &str) -> (Vec<usize>, Vec<usize>) {
+/// Returns the owners of a key in database 0, and the other hosts.
+async fn split_by_ownership(db: &Database, key: &str) -> (Vec<usize>, Vec<usize>) {
     let (mut owners, mut others) = (Vec::new(), Vec::new());
     for host in 0..db.servers().len() {
         let is_owner = db.replica(host, "redis-0", key).await.expect("it serves").owner;
@@ -30,26 +31,26 @@ async fn sides(db: &Database, key: &str) -> (Vec<usize>, Vec<usize>) {
 
 async fn configure(db: &Database, settings: &str) {
     db.json(0, Method::PUT, "/v1/buckets/redis-0", settings).await;
-    wait(1).await;
+    sleep_secs(1).await;
 }
 
 fn delay_all_links(db: &Database, ms: u64) {
     let hosts = db.servers().len();
     for link in 0..hosts * hosts {
-        db.weather.set_lag(link / hosts, link % hosts, Duration::from_millis(ms));
+        db.network_faults.set_lag(link / hosts, link % hosts, Duration::from_millis(ms));
     }
 }
 
-/// The status of a `PUT` on the condition that the key does not exist.
-async fn create(sim: &Sim, host: usize, key_and_query: &str) -> u16 {
-    let mut ask = Ask::new(Method::PUT, format!("/v1/kv/default/{key_and_query}"));
-    ask.headers.push(("if-none-match", "*".to_string()));
-    let answer = sim.client(Duration::from_secs(30)).ask(&sim.servers()[host], ask).await;
-    answer.expect("a response").status
+/// Sends a `PUT` with `If-None-Match: *`, and returns the status.
+async fn put_if_absent(sim: &Sim, host: usize, key_and_query: &str) -> u16 {
+    let mut request = HttpRequest::new(Method::PUT, format!("/v1/kv/default/{key_and_query}"));
+    request.headers.push(("if-none-match", "*".to_string()));
+    let response = sim.client(Duration::from_secs(30)).send(&sim.servers()[host], request).await;
+    response.expect("a response").status
 }
 
 #[test]
-fn a_new_cluster_has_the_documented_defaults() {
+fn new_cluster_has_documented_defaults() {
     run(async {
         let db = cluster(3, &[]).await;
         for (bucket, mode) in [("default", "siblings"), ("redis-0", "redis")] {
@@ -66,15 +67,15 @@ fn a_new_cluster_has_the_documented_defaults() {
 }
 
 #[test]
-fn every_kind_of_operation_works_at_once_when_an_owner_is_killed() {
+fn all_operations_work_immediately_after_owner_crash() {
     run(async {
         let mut db = cluster(5, &[]).await;
-        for victim in sides(&db, "key").await.0 {
+        for victim in split_by_ownership(&db, "key").await.0 {
             db.crash(victim, Crash::DropAll).await;
             let hosts = Vec::from_iter((0..5).filter(|host| *host != victim));
-            // Before anybody is suspected, and afterwards.
+            // Test both before and after the failure detector suspects the victim.
             for pause in [0, 15] {
-                wait(pause).await;
+                sleep_secs(pause).await;
                 for first in 0..4 {
                     let steps = [
                         ("GETDEL key", ""),
@@ -86,141 +87,141 @@ fn every_kind_of_operation_works_at_once_when_an_owner_is_killed() {
                         ("DEL key", "1"),
                     ];
                     for (step, (command, expected)) in steps.into_iter().enumerate() {
-                        let answer = db.ask(hosts[(first + step) % 4], command).await;
-                        assert_eq!(answer, expected, "{command}, {pause} s after node {victim}");
+                        let reply = db.command(hosts[(first + step) % 4], command).await;
+                        assert_eq!(reply, expected, "{command}, {pause} s after node {victim}");
                     }
                 }
             }
             db.start(victim);
-            wait(15).await;
+            sleep_secs(15).await;
         }
     });
 }
 
 #[test]
-fn a_minority_with_a_fallback_node_serves_all_but_atomic_operations() {
+fn minority_with_fallback_serves_all_but_atomic_operations() {
     run(async {
         let db = cluster(5, &[]).await;
-        let (owners, others) = sides(&db, "key").await;
+        let (owners, others) = split_by_ownership(&db, "key").await;
         let (minority, majority) = (owners[0], owners[1]);
         db.split(&[minority, others[0]]);
-        wait(15).await;
-        assert_eq!(db.ask(minority, "SET key 10").await, "OK");
-        assert_eq!(db.ask(minority, "INCR key").await, "11");
-        assert_eq!(db.ask(minority, "GET key").await, "11");
-        assert!(db.ask(minority, "GETDEL key").await.starts_with("-TRYAGAIN"));
-        assert_eq!(db.ask(majority, "GET key").await, "");
+        sleep_secs(15).await;
+        assert_eq!(db.command(minority, "SET key 10").await, "OK");
+        assert_eq!(db.command(minority, "INCR key").await, "11");
+        assert_eq!(db.command(minority, "GET key").await, "11");
+        assert!(db.command(minority, "GETDEL key").await.starts_with("-TRYAGAIN"));
+        assert_eq!(db.command(majority, "GET key").await, "");
         db.heal();
-        wait(20).await;
-        assert_eq!(db.ask(majority, "GET key").await, "11");
+        sleep_secs(20).await;
+        assert_eq!(db.command(majority, "GET key").await, "11");
 
         configure(&db, r#"{"atomic":"all"}"#).await;
         db.split(&[minority, others[0]]);
-        wait(15).await;
+        sleep_secs(15).await;
         for command in ["SET key 1", "INCR key", "DEL key"] {
-            assert!(db.ask(minority, command).await.starts_with("-TRYAGAIN"), "{command}");
+            assert!(db.command(minority, command).await.starts_with("-TRYAGAIN"), "{command}");
         }
     });
 }
 
 #[test]
-fn atomic_writes_ignore_a_weaker_durability_and_obey_a_stronger_w() {
+fn atomic_writes_ignore_weaker_durability_and_obey_stronger_w() {
     run(async {
         let mut db = cluster(3, &[]).await;
-        assert_eq!(create(&db, 0, "lock?w=one&durability=memory").await, 204);
+        assert_eq!(put_if_absent(&db, 0, "lock?w=one&durability=memory").await, 204);
         for host in 0..3 {
             db.crash(host, Crash::DropAll).await;
         }
         (0..3).for_each(|host| db.start(host));
-        wait(10).await;
+        sleep_secs(10).await;
         assert_eq!(db.http(1, Method::GET, "/v1/kv/default/lock", "").await.status, 200);
         db.crash(2, Crash::DropAll).await;
-        assert_eq!(create(&db, 0, "majority").await, 204);
-        assert!(matches!(create(&db, 0, "everybody?w=all").await, 503 | 504));
+        assert_eq!(put_if_absent(&db, 0, "majority").await, 204);
+        assert!(matches!(put_if_absent(&db, 0, "everybody?w=all").await, 503 | 504));
     });
 }
 
 #[test]
-fn atomic_writes_beat_a_fallback_delete_after_ten_seconds_or_half_of_min_age() {
+fn atomic_write_beats_older_fallback_delete() {
     for (min_age, seconds) in [("reclaim.min_age=1h", 11), ("reclaim.min_age=4s", 3)] {
         run(async {
             let db = cluster(5, &[min_age]).await;
-            let (owners, others) = sides(&db, "lock").await;
+            let (owners, others) = split_by_ownership(&db, "lock").await;
             db.split(&others);
-            wait(15).await;
-            assert_eq!(db.ask(others[0], "DEL lock").await, "0");
-            wait(seconds).await;
-            assert_eq!(db.ask(owners[0], "SETNX lock held").await, "1");
+            sleep_secs(15).await;
+            assert_eq!(db.command(others[0], "DEL lock").await, "0");
+            sleep_secs(seconds).await;
+            assert_eq!(db.command(owners[0], "SETNX lock held").await, "1");
             db.heal();
-            wait(20).await;
-            assert_eq!(db.ask(others[0], "GETDEL lock").await, "held", "{min_age}");
+            sleep_secs(20).await;
+            assert_eq!(db.command(others[0], "GETDEL lock").await, "held", "{min_age}");
         });
     }
 }
 
 #[test]
-fn a_lock_ends_its_ttl_after_it_was_received() {
+fn lock_ttl_starts_when_command_is_received() {
     run(async {
         let db = cluster(3, &[]).await;
         delay_all_links(&db, 50);
         let sent = Instant::now();
-        assert_eq!(db.ask(0, "SET lock first NX PX 2000").await, "OK");
+        assert_eq!(db.command(0, "SET lock first NX PX 2000").await, "OK");
         assert!(sent.elapsed() >= Duration::from_millis(300));
         delay_all_links(&db, 0);
         for (after_ms, expected) in [(1_950, ""), (2_050, "OK")] {
             sleep(Duration::from_millis(after_ms) - sent.elapsed()).await;
-            assert_eq!(db.ask(1, "SET lock second NX").await, expected, "after {after_ms} ms");
+            assert_eq!(db.command(1, "SET lock second NX").await, expected, "after {after_ms} ms");
         }
     });
 }
 
 #[test]
-fn an_atomic_write_takes_three_round_trips_and_one_more_for_a_remote_lease() {
+fn atomic_write_takes_three_round_trips_at_every_owner() {
     run(async {
         let db = cluster(3, &[]).await;
-        db.ask(0, "SETNX key first").await;
+        db.command(0, "SETNX key first").await;
         delay_all_links(&db, 20);
         let mut round_trips = Vec::new();
         for host in 0..3 {
-            wait(1).await;
+            sleep_secs(1).await;
             let sent = Instant::now();
-            db.ask(host, &format!("GETSET key {host}")).await;
+            db.command(host, &format!("GETSET key {host}")).await;
             round_trips.push(sent.elapsed().as_millis() / 40);
         }
         round_trips.sort_unstable();
-        assert_eq!(round_trips, [3, 4, 4]);
+        assert_eq!(round_trips, [3, 3, 3]);
     });
 }
 
 #[test]
-fn atomic_writes_stop_when_one_of_two_equal_data_centers_is_lost() {
+fn atomic_writes_stop_without_half_of_the_owners() {
     run(async {
         let mut sim = Sim::new(1, 4, &[]);
         (2..4).for_each(|host| sim.set_datacenter(host, "dc2"));
         sim.form(2).await;
-        wait(5).await;
-        assert_eq!(create(&sim, 0, "before?w=local_quorum").await, 204);
+        sleep_secs(5).await;
+        assert_eq!(put_if_absent(&sim, 0, "before?w=local_quorum").await, 204);
         (2..4).for_each(|host| sim.isolate(host));
-        wait(15).await;
-        assert_eq!(create(&sim, 0, "after?w=local_quorum").await, 503);
+        sleep_secs(15).await;
+        assert_eq!(put_if_absent(&sim, 0, "after?w=local_quorum").await, 503);
     });
 }
 
 #[test]
-fn a_restarted_owner_votes_only_after_half_of_the_members_have_confirmed_its_volume() {
+fn restarted_owner_votes_only_after_volume_is_confirmed() {
     run(async {
         let mut db = cluster(5, &[]).await;
-        let owners = sides(&db, "key").await.0;
+        let owners = split_by_ownership(&db, "key").await.0;
         for host in 0..5 {
             db.crash(host, Crash::DropAll).await;
         }
         owners[..2].iter().for_each(|host| db.start(*host));
-        wait(20).await;
-        assert_eq!(db.ask(owners[0], "GET key").await, "", "a majority of the owners serves");
-        assert!(db.ask(owners[0], "SETNX key 1").await.starts_with("-TRYAGAIN"));
+        sleep_secs(20).await;
+        assert_eq!(db.command(owners[0], "GET key").await, "", "a majority of the owners serves");
+        assert!(db.command(owners[0], "SETNX key 1").await.starts_with("-TRYAGAIN"));
         (0..5).filter(|host| !owners[..2].contains(host)).for_each(|host| db.start(host));
-        wait(10).await;
-        assert_eq!(db.ask(owners[0], "SETNX key 1").await, "1");
+        sleep_secs(10).await;
+        assert_eq!(db.command(owners[0], "SETNX key 1").await, "1");
     });
 }
 
@@ -228,46 +229,47 @@ fn a_restarted_owner_votes_only_after_half_of_the_members_have_confirmed_its_vol
 fn lease_fallbacks_count_silent_owners_and_slow_writes() {
     run(async {
         let db = cluster(3, &[]).await;
-        db.each(0, 20, "INCR healthy#").await;
+        db.for_each_number(0, 20, "INCR healthy#").await;
         assert_eq!(db.metric(0, "kvasir_lease_fallbacks_total").await, 0.0);
         db.pause(1, true);
-        assert_eq!(db.each(0, 20, "INCR silent#").await, ["1"; 20]);
+        assert_eq!(db.for_each_number(0, 20, "INCR silent#").await, ["1"; 20]);
         assert!(db.metric(0, "kvasir_lease_fallbacks_total").await > 0.0);
 
         let db = cluster(3, &[]).await;
         (0..3).for_each(|host| db.disk(host).set_latency_ms(Lane::Sync, 1_500));
-        tokio::join!(db.ask(0, "INCR slow"), db.ask(1, "INCR slow"));
+        tokio::join!(db.command(0, "INCR slow"), db.command(1, "INCR slow"));
         let counts = join_all((0..3).map(|host| db.metric(host, "kvasir_lease_fallbacks_total")));
         assert_eq!(counts.await.iter().sum::<f64>(), 1.0);
     });
 }
 
 #[test]
-fn dbsize_lists_the_keys_if_they_are_few_or_a_partition_is_not_counted() {
+fn dbsize_scans_if_keys_are_few_or_counts_incomplete() {
     run(async {
         let mut db = cluster(5, &[]).await;
-        let lists = async |db: &Database| {
-            let served = || (0..5).map(|host| db.served(host)).sum::<u64>();
+        let scans_keys = async |db: &Database| {
+            let served = || (0..5).map(|host| db.served_requests(host)).sum::<u64>();
             let before = served();
-            db.ask(0, "DBSIZE").await;
+            db.command(0, "DBSIZE").await;
             served() > before
         };
-        db.each(0, 10, "SET k# v").await;
-        wait(1).await;
-        assert!(lists(&db).await);
-        // So many that the partitions which stay reachable are not few either.
-        db.each(0, 2 * MANY, "SET k# v").await;
-        wait(1).await;
-        assert!(!lists(&db).await);
+        db.for_each_number(0, 10, "SET k# v").await;
+        sleep_secs(1).await;
+        assert!(scans_keys(&db).await);
+        // Write so many keys that the count stays above `DBSIZE`'s scan threshold even after the
+        // crashes below. Only incomplete counts can then cause a scan.
+        db.for_each_number(0, 2 * MANY_KEYS, "SET k# v").await;
+        sleep_secs(1).await;
+        assert!(!scans_keys(&db).await);
         let mut key = 0;
-        while sides(&db, &format!("k{key}")).await.0.contains(&0) {
+        while split_by_ownership(&db, &format!("k{key}")).await.0.contains(&0) {
             key += 1;
         }
-        for owner in sides(&db, &format!("k{key}")).await.0 {
+        for owner in split_by_ownership(&db, &format!("k{key}")).await.0 {
             db.crash(owner, Crash::DropAll).await;
         }
-        wait(15).await;
+        sleep_secs(15).await;
         assert_eq!(db.json(0, Method::GET, "/v1/usage", "").await["complete"], false);
-        assert!(lists(&db).await);
+        assert!(scans_keys(&db).await);
     });
 }

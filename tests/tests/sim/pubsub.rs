@@ -1,4 +1,4 @@
-//! Pub/Sub between nodes: who gets a message, in which order, and what failures cost.
+//! Pub/Sub between nodes: delivery, ordering, and the effects of failures.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,10 +7,10 @@ use bytes::Bytes;
 use kvasir_storage::disk::memory::Crash;
 use kvasir_tests::load::RedisClient;
 use kvasir_tests::load::resp::Reply;
-use kvasir_tests::sim::{Conditions, Sim, run};
+use kvasir_tests::sim::{NetworkConditions, Sim, run};
 use tokio::time::{Instant, sleep};
 
-use crate::redis::said;
+use crate::redis::send_command;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -27,14 +27,14 @@ struct Subscriber(RedisClient, usize);
 impl Subscriber {
     async fn new(sim: &Sim, host: usize, command: &str) -> Self {
         let client = sim.redis_client(10 * SECOND);
-        assert!(matches!(said(&client, host, command).await, Reply::List(_)));
+        assert!(matches!(send_command(&client, host, command).await, Reply::Array(_)));
         Self(client, host)
     }
 
-    /// The payloads that arrive until none has for ten seconds.
+    /// Collects payloads until none arrives for ten seconds.
     async fn payloads(&self) -> Vec<String> {
         let mut payloads = Vec::new();
-        while let Some(Reply::List(words)) = self.0.next_push(&format!("n{}:6379", self.1)).await {
+        while let Some(Reply::Array(words)) = self.0.next_push(&format!("n{}:6379", self.1)).await {
             let Some(Reply::Bytes(payload)) = words.last() else { panic!("{words:?}") };
             payloads.push(String::from_utf8_lossy(payload).into_owned());
         }
@@ -43,33 +43,33 @@ impl Subscriber {
 }
 
 #[test]
-fn a_message_goes_only_to_nodes_with_subscribers_and_counts_are_those_of_the_cluster() {
+fn publish_targets_subscribed_nodes_and_counts_cluster_wide() {
     run(async {
         let mut sim = cluster(1, 6).await;
         sim.crash(5, Crash::KeepAll).await;
         let client = sim.redis_client(10 * SECOND);
         let forwarded = async || sim.metric(0, "kvasir_pubsub_forwarded_total").await;
-        assert_eq!(said(&client, 0, "PUBLISH news.a 0").await, Reply::Number(0));
+        assert_eq!(send_command(&client, 0, "PUBLISH news.a 0").await, Reply::Number(0));
         let channel = Subscriber::new(&sim, 1, "SUBSCRIBE news.a").await;
         let pattern = Subscriber::new(&sim, 2, "PSUBSCRIBE news.*").await;
         let local = Subscriber::new(&sim, 0, "SUBSCRIBE news.a").await;
         let _other = Subscriber::new(&sim, 3, "SUBSCRIBE weather").await;
-        assert_eq!(said(&client, 0, "PUBLISH news.a 1").await, Reply::Number(3));
-        assert_eq!(said(&client, 0, "PUBLISH news.b 2").await, Reply::Number(1));
+        assert_eq!(send_command(&client, 0, "PUBLISH news.a 1").await, Reply::Number(3));
+        assert_eq!(send_command(&client, 0, "PUBLISH news.b 2").await, Reply::Number(1));
         assert_eq!(forwarded().await, 3.0);
         let name = |name: &'static str| Reply::Bytes(name.into());
         for (command, expected) in [
-            ("PUBSUB CHANNELS", Reply::List(vec![name("news.a"), name("weather")])),
-            ("PUBSUB NUMSUB news.a", Reply::List(vec![name("news.a"), Reply::Number(2)])),
+            ("PUBSUB CHANNELS", Reply::Array(vec![name("news.a"), name("weather")])),
+            ("PUBSUB NUMSUB news.a", Reply::Array(vec![name("news.a"), Reply::Number(2)])),
             ("PUBSUB NUMPAT", Reply::Number(1)),
         ] {
-            assert_eq!(said(&client, 4, command).await, expected);
+            assert_eq!(send_command(&client, 4, command).await, expected);
         }
         let gone = Subscriber::new(&sim, 4, "SUBSCRIBE x").await;
-        assert_eq!(said(&client, 0, "PUBLISH x 3").await, Reply::Number(1));
+        assert_eq!(send_command(&client, 0, "PUBLISH x 3").await, Reply::Number(1));
         drop(gone);
         sleep(SECOND / 10).await;
-        assert_eq!(said(&client, 0, "PUBLISH x 4").await, Reply::Number(0));
+        assert_eq!(send_command(&client, 0, "PUBLISH x 4").await, Reply::Number(0));
         assert_eq!(forwarded().await, 4.0);
         assert_eq!([channel.payloads().await, local.payloads().await], [["1"], ["1"]]);
         assert_eq!(pattern.payloads().await, ["1", "2"]);
@@ -77,15 +77,19 @@ fn a_message_goes_only_to_nodes_with_subscribers_and_counts_are_those_of_the_clu
 }
 
 #[test]
-fn what_is_published_after_a_subscription_is_confirmed_arrives() {
+fn messages_arrive_once_subscription_is_confirmed() {
     run(async {
         let mut sim = cluster(2, 3).await;
-        sim.weather.set(Conditions { delay_ms: 20, twice_permille: 100, ..Conditions::default() });
+        sim.network_faults.set(NetworkConditions {
+            delay_ms: 20,
+            duplicate_permille: 100,
+            ..NetworkConditions::default()
+        });
         let round = async |sim: &Sim, number: usize| {
             let _subscriber = Subscriber::new(sim, 1, &format!("SUBSCRIBE task{number}")).await;
             let (client, host) = (sim.redis_client(10 * SECOND), 2 * (number % 2));
             assert_eq!(
-                said(&client, host, &format!("PUBLISH task{number} done")).await,
+                send_command(&client, host, &format!("PUBLISH task{number} done")).await,
                 Reply::Number(1),
                 "{number}"
             );
@@ -97,22 +101,22 @@ fn what_is_published_after_a_subscription_is_confirmed_arrives() {
         for host in [0, 1] {
             sim.crash(host, Crash::KeepAll).await;
             sim.start(host);
-            sim.until_ready(host).await;
+            sim.wait_until_ready(host).await;
             round(&sim, 1_000 + 2 * host).await;
         }
     });
 }
 
 #[test]
-fn lost_late_and_repeated_frames_cause_neither_duplicates_nor_disorder() {
+fn network_faults_neither_duplicate_nor_reorder_messages() {
     for seed in 0..4 {
         run(async {
             let sim = cluster(seed, 3).await;
             let subscriber = Subscriber::new(&sim, 2, "SUBSCRIBE a").await;
-            let (loss_permille, twice_permille, late_permille) = (10, 200, 20);
-            sim.weather.set(Conditions {
+            let (loss_permille, duplicate_permille, late_permille) = (10, 200, 20);
+            sim.network_faults.set(NetworkConditions {
                 loss_permille,
-                twice_permille,
+                duplicate_permille,
                 delay_ms: 20,
                 late_permille,
                 late_ms: 9_000,
@@ -126,7 +130,7 @@ fn lost_late_and_repeated_frames_cause_neither_duplicates_nor_disorder() {
                     let pipeline =
                         Vec::from_iter((first..first + 5).map(|number| command(number).to_vec()));
                     client
-                        .ask(&format!("n{}:6379", publisher % 2), &pipeline)
+                        .send(&format!("n{}:6379", publisher % 2), &pipeline)
                         .await
                         .expect("replies");
                     sleep(SECOND / 4).await;
@@ -148,28 +152,28 @@ fn lost_late_and_repeated_frames_cause_neither_duplicates_nor_disorder() {
 }
 
 #[test]
-fn a_silent_node_delays_publishers_once_and_its_loss_is_counted() {
+fn unreachable_node_delays_publishers_once_and_counts_losses() {
     run(async {
         let sim = cluster(3, 3).await;
         let near = Subscriber::new(&sim, 1, "SUBSCRIBE a").await;
         let _far = Subscriber::new(&sim, 2, "SUBSCRIBE a").await;
         let client = sim.redis_client(10 * SECOND);
-        assert_eq!(said(&client, 0, "PUBLISH a first").await, Reply::Number(2));
+        assert_eq!(send_command(&client, 0, "PUBLISH a first").await, Reply::Number(2));
         sim.isolate(2);
-        let began = Instant::now();
+        let started = Instant::now();
         for _ in 0..100 {
-            assert_eq!(said(&client, 0, "PUBLISH a next").await, Reply::Number(1));
+            assert_eq!(send_command(&client, 0, "PUBLISH a next").await, Reply::Number(1));
         }
-        assert!(began.elapsed() < 2 * SECOND, "{:?}", began.elapsed());
+        assert!(started.elapsed() < 2 * SECOND, "{:?}", started.elapsed());
         assert_eq!(near.payloads().await.len(), 101);
         sleep(10 * SECOND).await;
         assert_eq!(sim.metric(0, "kvasir_pubsub_lost_total").await, 100.0);
         sim.heal();
         sleep(30 * SECOND).await;
-        said(&client, 0, "PUBLISH a healed").await;
+        send_command(&client, 0, "PUBLISH a healed").await;
         sleep(SECOND).await;
         assert_eq!(
-            said(&client, 0, "PUBLISH a last").await,
+            send_command(&client, 0, "PUBLISH a last").await,
             Reply::Number(1),
             "only `far` is left"
         );
@@ -177,28 +181,31 @@ fn a_silent_node_delays_publishers_once_and_its_loss_is_counted() {
 }
 
 #[test]
-fn pubsub_reaches_a_subscriber_on_a_node_that_has_just_returned() {
+fn pubsub_reaches_subscriber_on_restarted_node() {
     for seed in 0..4 {
         run(async {
             let mut sim = cluster(seed, 5).await;
             sim.crash(4, Crash::KeepAll).await;
             let publisher = sim.redis_client(10 * SECOND);
             for host in 0..4 {
-                assert_eq!(said(&publisher, host, "PUBLISH news early").await, Reply::Number(0));
+                assert_eq!(
+                    send_command(&publisher, host, "PUBLISH news early").await,
+                    Reply::Number(0)
+                );
             }
-            // Until all hold it to be down.
+            // Wait until all nodes have marked host 4 down.
             sleep(20 * SECOND).await;
             sim.start(4);
             let client = sim.redis_client(10 * SECOND);
             let subscribe = [vec![Bytes::from("SUBSCRIBE"), Bytes::from("news")]];
             while !matches!(
-                client.ask("n4:6379", &subscribe).await.as_deref(),
-                Ok([Reply::List(_)])
+                client.send("n4:6379", &subscribe).await.as_deref(),
+                Ok([Reply::Array(_)])
             ) {
                 sleep(Duration::from_millis(1)).await;
             }
             for host in 0..4 {
-                let count = said(&publisher, host, &format!("PUBLISH news {host}")).await;
+                let count = send_command(&publisher, host, &format!("PUBLISH news {host}")).await;
                 assert_eq!(count, Reply::Number(1), "seed {seed}, host {host}");
             }
             assert_eq!(Subscriber(client, 4).payloads().await, ["0", "1", "2", "3"], "seed {seed}");
@@ -207,7 +214,7 @@ fn pubsub_reaches_a_subscriber_on_a_node_that_has_just_returned() {
 }
 
 #[test]
-fn pubsub_finds_one_match_among_many_long_patterns_on_another_node() {
+fn pubsub_matches_among_many_long_remote_patterns() {
     run(async {
         let (sim, long) = (cluster(5, 3).await, "a".repeat(4_000));
         let patterns = Vec::from_iter((0..200).map(|number| format!("*{long}{number:03}*")));
@@ -215,7 +222,7 @@ fn pubsub_finds_one_match_among_many_long_patterns_on_another_node() {
         let _subscriber = Subscriber::new(&sim, 1, &command).await;
         let client = sim.redis_client(10 * SECOND);
         for (host, end, count) in [(0, "199", 1), (1, "199", 1), (0, "200", 0), (0, "000", 1)] {
-            let reply = said(&client, host, &format!("PUBLISH {long}{end} hello")).await;
+            let reply = send_command(&client, host, &format!("PUBLISH {long}{end} hello")).await;
             assert_eq!(reply, Reply::Number(count), "{host} {end}");
         }
     });

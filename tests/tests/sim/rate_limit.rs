@@ -1,5 +1,6 @@
-//! A limit of rates as programs write it for Redis: INCR, and EXPIRE by whoever is told 1. Two sides of a partition
-//! count with clocks that are seconds apart: every key comes to an end, and whatever was counted counts until then.
+//! The usual Redis rate limiter: `INCR`, then `EXPIRE` if the reply is 1. Clients run it on both
+//! sides of a network partition, with clocks that are seconds apart. Every key must expire, and
+//! keep all of its increments until then.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -12,110 +13,119 @@ use kvasir_tests::sim::{Sim, run};
 use tokio::time::{Instant, sleep};
 
 const HOSTS: usize = 6;
-/// Whose requests are counted.
+/// The number of callers whose requests are counted.
 const CALLERS: usize = 5;
-/// By how much the clocks of the hosts are wrong.
-const WRONG_MS: [i64; HOSTS] = [0, 3_000, -2_000, 1_000, -3_000, 2_000];
-/// How long a key is to live.
-const LIFE_S: u64 = 60;
-/// Longest that a life may last by clocks that are so wrong.
-const LIFE_MAX_MS: i64 = 66_000;
+/// Each host's clock offset.
+const SKEW_MS: [i64; HOSTS] = [0, 3_000, -2_000, 1_000, -3_000, 2_000];
+const TTL_S: u64 = 60;
+/// The longest remaining TTL that these clock offsets allow.
+const TTL_MAX_MS: i64 = 66_000;
 
-/// What is known of the increments of one caller.
+/// The increments of one caller, by outcome.
 #[derive(Clone, Copy, Default)]
-struct Counted {
-    surely: i64,
-    perhaps: i64,
+struct IncrementCounts {
+    acknowledged: i64,
+    unknown: i64,
 }
 
-async fn ask(client: &RedisClient, host: usize, words: &str) -> Option<Reply> {
+async fn send(client: &RedisClient, host: usize, words: &str) -> Option<Reply> {
     let words = words.split(' ').map(|word| Bytes::from(word.to_string())).collect();
-    client.ask(&format!("n{host}:6379"), &[words]).await.ok().map(|mut replies| replies.remove(0))
+    client.send(&format!("n{host}:6379"), &[words]).await.ok().map(|mut replies| replies.remove(0))
 }
 
-/// Counts one request. Whoever may be the first sets the end, until that is answered.
-async fn count(client: &RedisClient, host: usize, caller: usize, to: &mut [Counted]) {
-    let end = match ask(client, host, &format!("INCR caller:{caller}")).await {
+/// Counts one request. If the increment may have been the first, retries `EXPIRE` until it
+/// succeeds.
+async fn count_request(
+    client: &RedisClient,
+    host: usize,
+    caller: usize,
+    counts: &mut [IncrementCounts],
+) {
+    let expire = match send(client, host, &format!("INCR caller:{caller}")).await {
         Some(Reply::Number(number)) => {
-            to[caller].surely += 1;
+            counts[caller].acknowledged += 1;
             if number > 1 {
                 return;
             }
-            format!("EXPIRE caller:{caller} {LIFE_S}")
+            format!("EXPIRE caller:{caller} {TTL_S}")
         }
-        Some(Reply::Error(why)) if why.starts_with("TRYAGAIN") => return,
+        Some(Reply::Error(error)) if error.starts_with("TRYAGAIN") => return,
         None | Some(Reply::Error(_)) => {
-            to[caller].perhaps += 1;
-            format!("EXPIRE caller:{caller} {LIFE_S} NX")
+            counts[caller].unknown += 1;
+            format!("EXPIRE caller:{caller} {TTL_S} NX")
         }
         Some(other) => panic!("{other:?}"),
     };
-    while !matches!(ask(client, host, &end).await, Some(Reply::Number(_))) {
+    while !matches!(send(client, host, &expire).await, Some(Reply::Number(_))) {
         sleep(Duration::from_millis(200)).await;
     }
 }
 
 #[test]
 #[ignore = "long simulation: tests/run slow"]
-fn a_rate_limit_holds_through_a_partition_and_wrong_clocks() {
+fn rate_limiter_survives_partition_and_clock_skew() {
     run(async {
         let mut sim = Sim::new(6380, HOSTS, &[]);
         sim.redis = true;
         sim.form(3).await;
-        for (host, ms) in WRONG_MS.into_iter().enumerate() {
-            sim.clock_wrong_by(host, ms);
+        for (host, ms) in SKEW_MS.into_iter().enumerate() {
+            sim.set_clock_skew(host, ms);
         }
         let client = Rc::new(sim.redis_client(Duration::from_secs(3)));
-        let until = Instant::now() + Duration::from_secs(25);
-        let counts = |host: usize| {
+        let deadline = Instant::now() + Duration::from_secs(25);
+        let spawn_client = |host: usize| {
             let client = client.clone();
             tokio::task::spawn_local(async move {
-                let mut counted = [Counted::default(); CALLERS];
+                let mut counted = [IncrementCounts::default(); CALLERS];
                 for turn in host.. {
-                    if Instant::now() >= until {
+                    if Instant::now() >= deadline {
                         break;
                     }
-                    count(&client, host, turn % CALLERS, &mut counted).await;
+                    count_request(&client, host, turn % CALLERS, &mut counted).await;
                     sleep(Duration::from_millis(100)).await;
                 }
                 counted
             })
         };
-        let tasks: Vec<_> = (0..HOSTS).map(counts).collect();
+        let tasks: Vec<_> = (0..HOSTS).map(spawn_client).collect();
         sleep(Duration::from_secs(4)).await;
-        let apart = |(one, other): &(usize, usize)| (*one < 3) != (*other < 3);
+        let crosses_partition = |(one, other): &(usize, usize)| (*one < 3) != (*other < 3);
         let links = (0..HOSTS).flat_map(|one| (0..HOSTS).map(move |other| (one, other)));
-        sim.cut_only(links.filter(apart).collect::<BTreeSet<_>>());
+        sim.cut_only(links.filter(crosses_partition).collect::<BTreeSet<_>>());
         sleep(Duration::from_secs(14)).await;
         sim.heal();
         let mut counted = Vec::new();
         for task in tasks {
             counted.push(task.await.expect("a client ends"));
         }
-        // What stand-ins held for others is handed back.
+        // Let hinted handoff deliver the fallback replicas.
         sleep(Duration::from_secs(15)).await;
         for caller in 0..CALLERS {
-            let surely: i64 = counted.iter().map(|of| of[caller].surely).sum();
-            let perhaps: i64 = counted.iter().map(|of| of[caller].perhaps).sum();
-            println!("caller {caller}: {surely} counted, {perhaps} perhaps");
-            assert!(surely > 100, "caller {caller} was counted {surely} times only");
+            let acknowledged: i64 =
+                counted.iter().map(|per_caller| per_caller[caller].acknowledged).sum();
+            let unknown: i64 = counted.iter().map(|per_caller| per_caller[caller].unknown).sum();
+            println!("caller {caller}: {acknowledged} counted, {unknown} perhaps");
+            assert!(acknowledged > 100, "caller {caller} was counted {acknowledged} times only");
             for host in 0..HOSTS {
-                let shown = ask(&client, host, &format!("INCRBY caller:{caller} 0")).await;
-                let Some(Reply::Number(shown)) = shown else { panic!("{shown:?}") };
-                assert!((surely..=surely + perhaps).contains(&shown), "{shown} of {surely}");
-                let left = ask(&client, host, &format!("PTTL caller:{caller}")).await;
-                let Some(Reply::Number(left)) = left else { panic!("{left:?}") };
-                assert!((1..=LIFE_MAX_MS).contains(&left), "caller {caller} has {left} ms left");
+                let value = send(&client, host, &format!("INCRBY caller:{caller} 0")).await;
+                let Some(Reply::Number(value)) = value else { panic!("{value:?}") };
+                assert!(
+                    (acknowledged..=acknowledged + unknown).contains(&value),
+                    "{value} of {acknowledged}"
+                );
+                let ttl_ms = send(&client, host, &format!("PTTL caller:{caller}")).await;
+                let Some(Reply::Number(ttl_ms)) = ttl_ms else { panic!("{ttl_ms:?}") };
+                assert!((1..=TTL_MAX_MS).contains(&ttl_ms), "caller {caller} has {ttl_ms} ms left");
             }
         }
-        sleep(Duration::from_secs(LIFE_S)).await;
+        sleep(Duration::from_secs(TTL_S)).await;
         for caller in 0..CALLERS {
             for host in 0..HOSTS {
-                let gone = ask(&client, host, &format!("GET caller:{caller}")).await;
-                assert_eq!(gone, Some(Reply::Nothing), "caller {caller} at host {host}");
+                let gone = send(&client, host, &format!("GET caller:{caller}")).await;
+                assert_eq!(gone, Some(Reply::Null), "caller {caller} at host {host}");
             }
-            let again = ask(&client, caller, &format!("INCR caller:{caller}")).await;
-            assert_eq!(again, Some(Reply::Number(1)), "the next minute begins anew");
+            let again = send(&client, caller, &format!("INCR caller:{caller}")).await;
+            assert_eq!(again, Some(Reply::Number(1)), "the next window starts at 1");
         }
     });
 }

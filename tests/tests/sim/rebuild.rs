@@ -1,7 +1,9 @@
-//! Copies that are rebuilt on their own node: after its data was emptied under a kept id, its volume put
-//! back, a table damaged, two generations missed. The node does so by itself under a checking load; until a
-//! copy's last step it counts towards no read; in the end the node serves and agrees with all others, and
-//! nothing that was acknowledged is lost or comes back.
+//! Rebuilding replicas in place after a node's store was emptied with its ID kept, its volume was
+//! rolled back, an SSTable was corrupted, or it fell two reclaim generations behind.
+//!
+//! The node rebuilds automatically under load. A replica counts toward no read until its rebuild is
+//! complete. In the end the node serves and agrees with all others, no acknowledged write is lost,
+//! and no deleted value is resurrected.
 
 use std::cell::Cell;
 use std::path::Path;
@@ -14,18 +16,18 @@ use kvasir_core::id::NodeId;
 use kvasir_core::ring::Document;
 use kvasir_storage::MemoryDisk;
 use kvasir_storage::disk::memory::Crash;
-use kvasir_tests::check::replicas::Held;
-use kvasir_tests::check::{Demand, Evidence, judge};
-use kvasir_tests::load::http::Ask;
-use kvasir_tests::load::run::Aim;
-use kvasir_tests::load::{Clock, Plan, Recorder, drive_while, fill, settle};
+use kvasir_tests::check::replicas::KeyRecord;
+use kvasir_tests::check::{Evidence, MinimumActivity, evaluate};
+use kvasir_tests::load::http::HttpRequest;
+use kvasir_tests::load::run::LoadTarget;
+use kvasir_tests::load::{Clock, Plan, Recorder, drive_while, fill, read_final_state};
 use kvasir_tests::sim::{Sim, run};
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-/// Small tables, and erasing as soon as it may be.
-const FAST: &[&str] = &[
+/// Small SSTables, and reclaim as early as possible.
+const FAST_SETTINGS: &[&str] = &[
     "storage.memtable_bytes=64KiB",
     "storage.log_segment_bytes=64KiB",
     "storage.scrub_interval=2s",
@@ -35,48 +37,48 @@ const FAST: &[&str] = &[
     "reclaim.min_age=1s",
     "reclaim.pause=2s",
 ];
-/// Longest virtual wait for anything.
-const PATIENCE: Duration = Duration::from_secs(180);
+/// Maximum virtual time for any wait.
+const TIMEOUT: Duration = Duration::from_secs(180);
 const KEYS: u32 = 60;
-/// The host that is hurt.
-const HURT: usize = 2;
+/// The host whose data is damaged.
+const VICTIM: usize = 2;
 
-async fn json_of(sim: &Sim, host: usize, path: &str) -> Value {
-    let until = Instant::now() + PATIENCE;
+async fn admin_json(sim: &Sim, host: usize, path: &str) -> Value {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        // A node that was just started has no port yet.
+        // A node that has just started is not listening yet.
         match sim.admin(host, Method::GET, path, None).await {
-            Some(answer) => return serde_json::from_slice(&answer.body).expect("JSON"),
-            None => assert!(Instant::now() < until, "no answer"),
+            Some(response) => return serde_json::from_slice(&response.body).expect("JSON"),
+            None => assert!(Instant::now() < deadline, "no response"),
         }
         sleep(Duration::from_millis(50)).await;
     }
 }
 
 async fn document(sim: &Sim, host: usize) -> Document {
-    let answer = json_of(sim, host, "/v1/cluster/document").await;
-    serde_json::from_value(answer["document"].clone()).expect("a document")
+    let response = admin_json(sim, host, "/v1/cluster/document").await;
+    serde_json::from_value(response["document"].clone()).expect("a document")
 }
 
-/// What a host says of itself.
-async fn own_row(sim: &Sim, host: usize) -> Value {
-    let status = json_of(sim, host, "/v1/status").await;
+/// Returns the host's own entry in its status response.
+async fn own_status(sim: &Sim, host: usize) -> Value {
+    let status = admin_json(sim, host, "/v1/status").await;
     let rows = status["nodes"].as_array().cloned().unwrap_or_default();
     rows.into_iter().find(|row| row["id"] == status["answeredBy"]).expect("its own row")
 }
 
-/// Four hosts, three copies, and clients at the hosts that are not hurt.
-struct Stage {
+/// Four hosts with three replicas, and clients that use every host except the victim.
+struct Fixture {
     sim: Sim,
     plan: Plan,
     recorder: Recorder,
-    going: Rc<Cell<bool>>,
+    running: Rc<Cell<bool>>,
     sessions: Vec<JoinHandle<()>>,
 }
 
-impl Stage {
-    async fn set(seed: u64, sets: &[&str]) -> Self {
-        let sim = Sim::formed(seed, 4, 3, &[FAST, sets].concat()).await;
+impl Fixture {
+    async fn start(seed: u64, settings: &[&str]) -> Self {
+        let sim = Sim::formed(seed, 4, 3, &[FAST_SETTINGS, settings].concat()).await;
         let plan = Plan {
             seed,
             clients: 4,
@@ -88,25 +90,28 @@ impl Stage {
             padding: 400,
         };
         let recorder = Recorder::new(Clock::start());
-        let mut stage =
-            Self { sim, plan, recorder, going: Rc::new(Cell::new(true)), sessions: Vec::new() };
-        let client = stage.sim.client(Duration::from_secs(5));
-        fill(&stage.plan, 0, &stage.aim(), &client, &stage.recorder).await;
-        for client in 0..stage.plan.clients {
-            let (plan, aim, to) = (stage.plan.clone(), stage.aim(), stage.recorder.clone());
-            let (going, http) = (stage.going.clone(), stage.sim.client(Duration::from_secs(6)));
-            stage.sessions.push(tokio::task::spawn_local(async move {
-                drive_while(&plan, client, &aim, &http, &to, &|| going.get()).await;
+        let mut fixture =
+            Self { sim, plan, recorder, running: Rc::new(Cell::new(true)), sessions: Vec::new() };
+        let client = fixture.sim.client(Duration::from_secs(5));
+        fill(&fixture.plan, 0, &fixture.load_target(), &client, &fixture.recorder).await;
+        for client in 0..fixture.plan.clients {
+            let (plan, target, session_recorder) =
+                (fixture.plan.clone(), fixture.load_target(), fixture.recorder.clone());
+            let (running, http) =
+                (fixture.running.clone(), fixture.sim.client(Duration::from_secs(6)));
+            fixture.sessions.push(tokio::task::spawn_local(async move {
+                drive_while(&plan, client, &target, &http, &session_recorder, &|| running.get())
+                    .await;
             }));
         }
         sleep(Duration::from_secs(15)).await;
-        stage
+        fixture
     }
 
-    fn aim(&self) -> Aim {
+    fn load_target(&self) -> LoadTarget {
         let servers = self.sim.servers();
-        let servers = (0..4).filter(|host| *host != HURT).map(|host| servers[host].clone());
-        Aim {
+        let servers = (0..4).filter(|host| *host != VICTIM).map(|host| servers[host].clone());
+        LoadTarget {
             servers: servers.collect(),
             level: "quorum".to_string(),
             query: "timeout=4s&sloppy=false".to_string(),
@@ -114,45 +119,47 @@ impl Stage {
         }
     }
 
-    /// Waits until the hurt host was rebuilt: an operation of this id's beginning ended, the host serves and
-    /// no damage is left. Gives how many copies were rebuilt. While a slot is on its way it answers no
-    /// read.
-    async fn rebuilt(&self, node: NodeId, begins: &str) -> u64 {
-        let until = Instant::now() + PATIENCE;
-        let (mut unread, mut seen) = (0, 0);
+    /// Waits until an operation whose ID starts with `id_prefix` has finished and the victim serves
+    /// without damage. Asserts that a replica serves no reads while it is rebuilt. Returns the
+    /// number of rebuilt replicas.
+    async fn wait_until_rebuilt(&self, node: NodeId, id_prefix: &str) -> u64 {
+        let deadline = Instant::now() + TIMEOUT;
+        let (mut failed_reads, mut moving_seen) = (0, 0);
         loop {
             let document = document(&self.sim, 0).await;
             for entry in document.table.iter().filter(|entry| entry.moving().is_some()) {
                 let (_, slot) = entry.moving().expect("it moves");
                 assert_eq!((slot.owner, slot.reader()), (node, None), "{slot:?}");
-                seen += 1;
+                moving_seen += 1;
             }
-            if seen > unread {
-                unread += u32::from(self.all_fails(&document).await);
+            if moving_seen > failed_reads {
+                failed_reads += u32::from(self.assert_read_all_fails(&document).await);
             }
-            let of_it = |id: &&String| id.starts_with(begins);
-            let ended = document.operations.iter().find(|(id, r)| of_it(id) && !r.is_running());
-            let row = own_row(&self.sim, HURT).await;
-            let sound = row["notServing"].is_null() && row["load"]["damage"].is_null();
-            if let Some((id, _)) = ended.filter(|_| sound && self.sim.serves(HURT)) {
-                let end = json_of(&self.sim, 1, &format!("/v1/operations/{id}")).await;
+            let has_prefix = |id: &&String| id.starts_with(id_prefix);
+            let ended =
+                document.operations.iter().find(|(id, r)| has_prefix(id) && !r.is_running());
+            let row = own_status(&self.sim, VICTIM).await;
+            let is_intact = row["notServing"].is_null() && row["load"]["damage"].is_null();
+            if let Some((id, _)) = ended.filter(|_| is_intact && self.sim.is_serving(VICTIM)) {
+                let end = admin_json(&self.sim, 1, &format!("/v1/operations/{id}")).await;
                 assert_eq!(
                     (&end["state"], &end["movesDone"]),
                     (&json!("done"), &end["movesTotal"])
                 );
-                assert!(unread > 0, "nobody saw a copy that counts towards no read");
-                println!("{id}: {} copies, {} B", end["movesDone"], end["movedBytes"]);
+                assert!(failed_reads > 0, "no read was tried during the rebuild");
+                println!("{id}: {} replicas, {} B", end["movesDone"], end["movedBytes"]);
                 return end["movesDone"].as_u64().expect("a number");
             }
-            assert!(Instant::now() < until, "{row} {:?}", document.operations);
+            assert!(Instant::now() < deadline, "{row} {:?}", document.operations);
             sleep(Duration::from_millis(100)).await;
         }
     }
 
-    /// A read of all copies of a key whose slot is on its way, which must not succeed. False where the slot
-    /// arrived meanwhile.
-    async fn all_fails(&self, before: &Document) -> bool {
-        let ring = kvasir_core::ring::Ring::new(kvasir_core::ring::Sealed::new(before.clone()));
+    /// Asserts that an `r=all` read fails for a key with a replica under rebuild. Returns false if
+    /// there was no such key or the cluster document changed meanwhile.
+    async fn assert_read_all_fails(&self, before: &Document) -> bool {
+        let ring =
+            kvasir_core::ring::Ring::new(kvasir_core::ring::SealedDocument::new(before.clone()));
         let moving = (0..10_000).map(|number| format!("probe-{number}")).find(|key| {
             let (_, partition) = ring.locate(b"check", key.as_bytes());
             before.entry(partition).is_some_and(|entry| entry.moving().is_some())
@@ -160,157 +167,162 @@ impl Stage {
         let Some(key) = moving else { return false };
         let path = format!("/v1/kv/check/{key}?r=all&sloppy=false&timeout=500ms");
         let http = self.sim.client(Duration::from_secs(5));
-        let read = http.ask("n0:8098", Ask::new(Method::GET, path)).await;
+        let read = http.send("n0:8098", HttpRequest::new(Method::GET, path)).await;
         let after = document(&self.sim, 0).await;
         let (_, partition) = ring.locate(b"check", key.as_bytes());
         let moves = after.entry(partition).is_some_and(|entry| entry.moving().is_some());
         if moves && after.epoch == before.epoch {
-            let status = read.expect("an answer").status;
+            let status = read.expect("a response").status;
             assert!(![200, 300, 404].contains(&status), "{status}: it counted towards R");
         }
         moves && after.epoch == before.epoch
     }
 
-    /// Ends the load and judges the history and every replica alone.
-    async fn judged(self, name: &str) {
-        // The rebuilt node answers for its copies like any other.
+    /// Stops the load, and checks the history and each local replica.
+    async fn finish_and_check(self, name: &str) {
+        // Let the rebuilt node serve its replicas under load for a while.
         sleep(Duration::from_secs(5)).await;
-        self.going.set(false);
+        self.running.set(false);
         for session in self.sessions {
             session.await.expect("a session ends");
         }
         let (sim, plan) = (&self.sim, &self.plan);
-        let aim = Aim {
+        let target = LoadTarget {
             servers: sim.servers(),
             level: "quorum".to_string(),
             query: "timeout=4s&sloppy=false".to_string(),
             think_ms: 200,
         };
-        settle(plan, &aim, &sim.client(Duration::from_secs(5)), &self.recorder).await;
+        read_final_state(plan, &target, &sim.client(Duration::from_secs(5)), &self.recorder).await;
         sleep(Duration::from_secs(20)).await;
-        let mut held = Vec::new();
+        let mut records = Vec::new();
         for number in 0..plan.keys {
             let key = format!("key-{number}");
             for host in 0..4 {
                 let read = sim.replica(host, "check", &key).await.expect("every host serves");
-                held.push(Held { key: key.clone(), read });
+                records.push(KeyRecord { key: key.clone(), read });
             }
         }
         let history = self.recorder.history();
-        let demand = Demand { operations: 500, ok_percent: 80, settled_keys: plan.keys as usize };
-        let all = Evidence { strict: true, acks: 2, last: &held, ..Evidence::of(&history, demand) };
-        let report = judge(&all);
+        let min_activity =
+            MinimumActivity { operations: 500, ok_percent: 80, settled_keys: plan.keys as usize };
+        let evidence = Evidence {
+            strict: true,
+            min_acks: 2,
+            final_records: &records,
+            ..Evidence::new(&history, min_activity)
+        };
+        let report = evaluate(&evidence);
         println!("{name}: ok/fail/unknown {:?}", report.outcomes);
-        report.assert_good();
+        report.assert_no_violations();
         for host in 0..4 {
-            let ready = sim.admin(host, Method::GET, "/readyz", None).await.expect("an answer");
+            let ready = sim.admin(host, Method::GET, "/readyz", None).await.expect("a response");
             assert_eq!(ready.status, 200, "{}", ready.text());
         }
-        let metrics = sim.admin(HURT, Method::GET, "/metrics", None).await.expect("an answer");
+        let metrics = sim.admin(VICTIM, Method::GET, "/metrics", None).await.expect("a response");
         let metrics = metrics.text();
         assert!(metrics.contains("kvasir_node_unfit{reason=\"put_back\"} 0"));
         assert!(metrics.contains("kvasir_storage_lost_ranges 0"));
     }
 }
 
-/// Partition replicas of a node.
-async fn owned(sim: &Sim, node: NodeId) -> u64 {
+async fn owned_replicas(sim: &Sim, node: NodeId) -> u64 {
     let document = document(sim, 0).await;
-    document.table.iter().filter(|entry| entry.names(node)).count() as u64
+    document.table.iter().filter(|entry| entry.contains_node(node)).count() as u64
 }
 
 #[test]
 #[ignore = "long simulation: tests/run slow"]
-fn data_emptied_under_a_kept_id_is_rebuilt() {
+fn emptied_store_with_same_id_is_rebuilt() {
     run(async {
-        let mut stage = Stage::set(1, &[]).await;
-        let node = stage.sim.node_id(HURT).await;
-        stage.sim.crash(HURT, Crash::DropAll).await;
-        stage.sim.empty_store(HURT);
+        let mut fixture = Fixture::start(1, &[]).await;
+        let node = fixture.sim.node_id(VICTIM).await;
+        fixture.sim.crash(VICTIM, Crash::DropAll).await;
+        fixture.sim.empty_store(VICTIM);
         sleep(Duration::from_secs(5)).await;
-        stage.sim.start(HURT);
-        let copies = stage.rebuilt(node, "rebuild-").await;
-        assert_eq!(copies, owned(&stage.sim, node).await, "all of its copies");
-        stage.judged("emptied").await;
+        fixture.sim.start(VICTIM);
+        let replicas = fixture.wait_until_rebuilt(node, "rebuild-").await;
+        assert_eq!(replicas, owned_replicas(&fixture.sim, node).await, "all of its replicas");
+        fixture.finish_and_check("emptied").await;
     });
 }
 
 #[test]
 #[ignore = "long simulation: tests/run slow"]
-fn a_volume_that_was_put_back_is_rebuilt() {
+fn rolled_back_volume_is_rebuilt() {
     run(async {
-        let mut stage = Stage::set(2, &[]).await;
-        let node = stage.sim.node_id(HURT).await;
-        let before = stage.sim.disk(HURT).image(Crash::KeepAll, 0);
+        let mut fixture = Fixture::start(2, &[]).await;
+        let node = fixture.sim.node_id(VICTIM).await;
+        let before = fixture.sim.disk(VICTIM).image(Crash::KeepAll, 0);
         sleep(Duration::from_secs(20)).await;
-        stage.sim.crash(HURT, Crash::DropAll).await;
-        stage.sim.replace_disk(HURT, before);
-        stage.sim.start(HURT);
-        let copies = stage.rebuilt(node, "rebuild-").await;
-        assert_eq!(copies, owned(&stage.sim, node).await);
-        stage.judged("rolled back").await;
+        fixture.sim.crash(VICTIM, Crash::DropAll).await;
+        fixture.sim.replace_disk(VICTIM, before);
+        fixture.sim.start(VICTIM);
+        let replicas = fixture.wait_until_rebuilt(node, "rebuild-").await;
+        assert_eq!(replicas, owned_replicas(&fixture.sim, node).await);
+        fixture.finish_and_check("rolled back").await;
     });
 }
 
 #[test]
 #[ignore = "long simulation: tests/run slow"]
-fn a_member_two_generations_behind_is_rebuilt() {
+fn member_two_generations_behind_is_rebuilt() {
     run(async {
-        let mut stage = Stage::set(3, &[]).await;
-        let node = stage.sim.node_id(HURT).await;
+        let mut fixture = Fixture::start(3, &[]).await;
+        let node = fixture.sim.node_id(VICTIM).await;
         let file = Path::new("data/generation");
-        let before = stage.sim.disk(HURT).content(file).expect("a generation");
+        let before = fixture.sim.disk(VICTIM).content(file).expect("a generation");
         sleep(Duration::from_secs(15)).await;
-        stage.sim.crash(HURT, Crash::DropAll).await;
-        stage.sim.disk(HURT).plant(file, &before);
-        stage.sim.start(HURT);
-        let copies = stage.rebuilt(node, "rebuild-").await;
-        assert_eq!(copies, owned(&stage.sim, node).await);
-        stage.judged("left behind").await;
+        fixture.sim.crash(VICTIM, Crash::DropAll).await;
+        fixture.sim.disk(VICTIM).plant(file, &before);
+        fixture.sim.start(VICTIM);
+        let replicas = fixture.wait_until_rebuilt(node, "rebuild-").await;
+        assert_eq!(replicas, owned_replicas(&fixture.sim, node).await);
+        fixture.finish_and_check("left behind").await;
     });
 }
 
-/// Posts an operation and waits until it is done.
-async fn done(sim: &Sim, body: Value) {
+async fn run_operation(sim: &Sim, body: Value) {
     let path = format!("/v1/operations/{}", body["id"].as_str().expect("an id"));
     let posted = sim.admin(0, Method::POST, "/v1/operations", Some(body)).await;
-    let posted = posted.expect("an answer");
+    let posted = posted.expect("a response");
     assert_eq!(posted.status, 200, "{}", posted.text());
-    let until = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        let now = json_of(sim, 0, &path).await;
+        let now = admin_json(sim, 0, &path).await;
         if now["state"] != "running" {
             assert_eq!(now["state"], "done", "{now}");
             return;
         }
-        assert!(Instant::now() < until, "{now}");
+        assert!(Instant::now() < deadline, "{now}");
         sleep(Duration::from_millis(500)).await;
     }
 }
 
-/// While it is no member its generation stands still: it comes back far behind, with all that it had.
+/// A node's reclaim generation does not advance while it is not a member, so it rejoins far behind
+/// and with all of its old data.
 #[test]
 #[ignore = "long simulation: tests/run slow"]
-fn a_member_that_left_comes_back_many_generations_later() {
+fn former_member_rejoins_many_generations_later() {
     run(async {
-        let stage = Stage::set(7, &[]).await;
-        let node = stage.sim.node_id(HURT).await;
-        done(&stage.sim, json!({ "id": "leave", "kind": "leave", "node": node })).await;
+        let fixture = Fixture::start(7, &[]).await;
+        let node = fixture.sim.node_id(VICTIM).await;
+        run_operation(&fixture.sim, json!({ "id": "leave", "kind": "leave", "node": node })).await;
         sleep(Duration::from_secs(20)).await;
-        done(&stage.sim, json!({ "id": "join", "kind": "join", "node": node })).await;
-        let share = owned(&stage.sim, node).await;
+        run_operation(&fixture.sim, json!({ "id": "join", "kind": "join", "node": node })).await;
+        let share = owned_replicas(&fixture.sim, node).await;
         assert!(share > 0, "it owns nothing");
-        let until = Instant::now() + PATIENCE;
-        while !stage.sim.serves(HURT) {
-            assert!(Instant::now() < until, "{}", own_row(&stage.sim, HURT).await);
+        let deadline = Instant::now() + TIMEOUT;
+        while !fixture.sim.is_serving(VICTIM) {
+            assert!(Instant::now() < deadline, "{}", own_status(&fixture.sim, VICTIM).await);
             sleep(Duration::from_millis(500)).await;
         }
-        println!("back with {share} copies");
-        stage.judged("came back").await;
+        println!("back with {share} replicas");
+        fixture.finish_and_check("came back").await;
     });
 }
 
-/// Flips a bit in a block of every table of a store.
+/// Flips a bit in one block of every SSTable, and returns the number of tables.
 fn damage(disk: &MemoryDisk) -> usize {
     let paths = disk.paths();
     let in_tables = paths.iter().filter(|path| path.starts_with("data/store/tables"));
@@ -320,105 +332,106 @@ fn damage(disk: &MemoryDisk) -> usize {
 
 #[test]
 #[ignore = "long simulation: tests/run slow"]
-fn copies_of_which_a_table_held_a_part_are_rebuilt_and_no_others() {
+fn corrupt_table_rebuilds_only_affected_replicas() {
     run(async {
-        let mut stage = Stage::set(4, &[]).await;
-        let node = stage.sim.node_id(HURT).await;
-        stage.sim.crash(HURT, Crash::DropAll).await;
-        let tables = damage(stage.sim.disk(HURT));
+        let mut fixture = Fixture::start(4, &[]).await;
+        let node = fixture.sim.node_id(VICTIM).await;
+        fixture.sim.crash(VICTIM, Crash::DropAll).await;
+        let tables = damage(fixture.sim.disk(VICTIM));
         assert!(tables > 0, "there is no table to damage");
-        stage.sim.start(HURT);
-        let until = Instant::now() + PATIENCE;
-        while own_row(&stage.sim, HURT).await["load"]["damage"].is_null() {
-            assert!(Instant::now() < until, "the damage of {tables} tables is not found");
+        fixture.sim.start(VICTIM);
+        let deadline = Instant::now() + TIMEOUT;
+        while own_status(&fixture.sim, VICTIM).await["load"]["damage"].is_null() {
+            assert!(Instant::now() < deadline, "the damage of {tables} tables is not found");
             sleep(Duration::from_millis(100)).await;
         }
-        let copies = stage.rebuilt(node, "rebuild-").await;
-        let all = owned(&stage.sim, node).await;
-        assert!((1..all).contains(&copies), "{copies} of {all} copies");
-        stage.judged("damaged").await;
+        let replicas = fixture.wait_until_rebuilt(node, "rebuild-").await;
+        let all = owned_replicas(&fixture.sim, node).await;
+        assert!((1..all).contains(&replicas), "{replicas} of {all} replicas");
+        fixture.finish_and_check("damaged").await;
     });
 }
 
 #[test]
 #[ignore = "long simulation: tests/run slow"]
-fn a_rebuild_is_posted_through_any_node_and_one_of_what_is_whole_is_refused() {
+fn manual_rebuild_works_through_any_node_unless_intact() {
     run(async {
-        let mut stage = Stage::set(5, &["repair.rebuild=false"]).await;
-        let node = stage.sim.node_id(HURT).await;
+        let mut fixture = Fixture::start(5, &["repair.rebuild=false"]).await;
+        let node = fixture.sim.node_id(VICTIM).await;
         let path = "/v1/operations";
         let body = json!({ "id": "by-hand", "kind": "rebuild", "node": node });
-        let whole = stage.sim.admin(0, Method::POST, path, Some(body.clone())).await;
-        let whole = whole.expect("an answer");
-        assert_eq!(whole.status, 409, "{}", whole.text());
-        assert!(whole.text().contains("\"nothing_to_rebuild\""), "{}", whole.text());
-        stage.sim.crash(HURT, Crash::DropAll).await;
-        let silent = stage.sim.admin(0, Method::POST, path, Some(body.clone())).await;
-        let silent = silent.expect("an answer");
-        assert_eq!(silent.status, 503, "{}", silent.text());
-        stage.sim.empty_store(HURT);
-        stage.sim.start(HURT);
-        let until = Instant::now() + PATIENCE;
+        let intact = fixture.sim.admin(0, Method::POST, path, Some(body.clone())).await;
+        let intact = intact.expect("a response");
+        assert_eq!(intact.status, 409, "{}", intact.text());
+        assert!(intact.text().contains("\"nothing_to_rebuild\""), "{}", intact.text());
+        fixture.sim.crash(VICTIM, Crash::DropAll).await;
+        let unreachable = fixture.sim.admin(0, Method::POST, path, Some(body.clone())).await;
+        let unreachable = unreachable.expect("a response");
+        assert_eq!(unreachable.status, 503, "{}", unreachable.text());
+        fixture.sim.empty_store(VICTIM);
+        fixture.sim.start(VICTIM);
+        let deadline = Instant::now() + TIMEOUT;
         loop {
-            let row = own_row(&stage.sim, HURT).await;
+            let row = own_status(&fixture.sim, VICTIM).await;
             if row["notServing"] == "needsRebuild" {
                 break;
             }
-            assert!(Instant::now() < until, "{row}");
+            assert!(Instant::now() < deadline, "{row}");
             sleep(Duration::from_millis(200)).await;
         }
-        // It says what it lost once it knows its votes again.
+        // The node reports its lost replicas only after it has recovered its consensus votes.
         sleep(Duration::from_secs(10)).await;
-        assert!(document(&stage.sim, 0).await.operations.is_empty(), "it posted by itself");
+        assert!(document(&fixture.sim, 0).await.operations.is_empty(), "it posted by itself");
         let dry = format!("{path}?dryRun=true");
-        let plan = stage.sim.admin(1, Method::POST, &dry, Some(body.clone())).await;
-        let plan: Value = serde_json::from_str(&plan.expect("an answer").text()).expect("JSON");
+        let plan = fixture.sim.admin(1, Method::POST, &dry, Some(body.clone())).await;
+        let plan: Value = serde_json::from_str(&plan.expect("a response").text()).expect("JSON");
         let moves = plan["moves"].as_array().expect("moves").len() as u64;
-        assert_eq!(moves, owned(&stage.sim, node).await);
+        assert_eq!(moves, owned_replicas(&fixture.sim, node).await);
         for host in [0, 3, 0] {
-            let posted = stage.sim.admin(host, Method::POST, path, Some(body.clone())).await;
-            let posted = posted.expect("an answer");
+            let posted = fixture.sim.admin(host, Method::POST, path, Some(body.clone())).await;
+            let posted = posted.expect("a response");
             assert_eq!(posted.status, 200, "{}", posted.text());
         }
-        assert_eq!(stage.rebuilt(node, "by-hand").await, moves);
-        stage.judged("by hand").await;
+        assert_eq!(fixture.wait_until_rebuilt(node, "by-hand").await, moves);
+        fixture.finish_and_check("by hand").await;
     });
 }
 
-/// Keys that a host stores, or that a read of one copy still shows.
-async fn shown(sim: &Sim, keys: usize) -> usize {
+/// Reads each old key through each host with `r=one`, and counts the reads that find it.
+async fn count_visible(sim: &Sim, keys: usize) -> usize {
     let http = sim.client(Duration::from_secs(10));
     let mut found = 0;
     for key in 0..keys {
         for host in 0..4 {
             let path = format!("/v1/kv/old/k{key}?r=one");
-            let read = http.ask(&sim.servers()[host], Ask::new(Method::GET, path)).await;
-            found += usize::from(read.is_ok_and(|answer| answer.status == 200));
+            let read = http.send(&sim.servers()[host], HttpRequest::new(Method::GET, path)).await;
+            found += usize::from(read.is_ok_and(|response| response.status == 200));
         }
     }
     found
 }
 
-/// How many reads show what was deleted, and erased everywhere, after a volume was put back to before.
-async fn brought_back(planted: Planted) -> usize {
+/// Deletes keys, waits until they are erased everywhere, and rolls one volume back to before the
+/// deletes. Returns the number of reads that find a deleted key.
+async fn resurrected_reads(planted: Planted) -> usize {
     const OLD: usize = 20;
-    let mut sim = Sim::new(6, 4, FAST);
+    let mut sim = Sim::new(6, 4, FAST_SETTINGS);
     sim.planted = planted;
     sim.form(3).await;
     sleep(Duration::from_secs(5)).await;
     let http = sim.client(Duration::from_secs(10));
     for key in 0..OLD {
-        let mut put = Ask::new(Method::PUT, format!("/v1/kv/old/k{key}?w=all"));
+        let mut put = HttpRequest::new(Method::PUT, format!("/v1/kv/old/k{key}?w=all"));
         put.body = "old".into();
-        let answer = http.ask("n0:8098", put).await.expect("an answer");
-        assert_eq!(answer.status, 204, "{}", answer.text());
+        let response = http.send("n0:8098", put).await.expect("a response");
+        assert_eq!(response.status, 204, "{}", response.text());
     }
-    let before = sim.disk(HURT).image(Crash::KeepAll, 0);
+    let before = sim.disk(VICTIM).image(Crash::KeepAll, 0);
     for key in 0..OLD {
-        let delete = Ask::new(Method::DELETE, format!("/v1/kv/old/k{key}?w=all"));
-        assert_eq!(http.ask("n0:8098", delete).await.expect("an answer").status, 204);
+        let delete = HttpRequest::new(Method::DELETE, format!("/v1/kv/old/k{key}?w=all"));
+        assert_eq!(http.send("n0:8098", delete).await.expect("a response").status, 204);
     }
-    let until = Instant::now() + 2 * PATIENCE;
+    let deadline = Instant::now() + 2 * TIMEOUT;
     loop {
         let mut left = 0;
         for key in 0..OLD {
@@ -430,25 +443,25 @@ async fn brought_back(planted: Planted) -> usize {
         if left == 0 {
             break;
         }
-        assert!(Instant::now() < until, "{left} records are not erased");
+        assert!(Instant::now() < deadline, "{left} records are not erased");
         sleep(Duration::from_secs(2)).await;
     }
-    sim.crash(HURT, Crash::DropAll).await;
-    sim.replace_disk(HURT, before);
-    sim.start(HURT);
-    let until = Instant::now() + PATIENCE;
-    while !sim.serves(HURT) {
-        assert!(Instant::now() < until, "it does not come back");
+    sim.crash(VICTIM, Crash::DropAll).await;
+    sim.replace_disk(VICTIM, before);
+    sim.start(VICTIM);
+    let deadline = Instant::now() + TIMEOUT;
+    while !sim.is_serving(VICTIM) {
+        assert!(Instant::now() < deadline, "it does not come back");
         sleep(Duration::from_millis(500)).await;
     }
     sleep(Duration::from_secs(30)).await;
-    shown(&sim, OLD).await
+    count_visible(&sim, OLD).await
 }
 
 #[test]
-fn what_was_erased_does_not_come_back_with_an_old_volume_and_without_the_floor_it_does() {
-    assert_eq!(run(brought_back(Planted::default())), 0);
-    let found = run(brought_back(Planted::bug(Bug::FloorUnseen)));
-    println!("old copies taken for whole: {found} reads show what was erased");
+fn floor_prevents_resurrection_from_rolled_back_volume() {
+    assert_eq!(run(resurrected_reads(Planted::default())), 0);
+    let found = run(resurrected_reads(Planted::bug(Bug::FloorUnseen)));
+    println!("old replicas trusted as intact: {found} reads find erased keys");
     assert!(found > 0, "the floor makes no difference: this test cannot fail");
 }

@@ -1,5 +1,6 @@
-//! Redis clients of whole nodes under random faults: the last write wins, what was acknowledged and not replaced is there
-//! in the end on every replica, what failed with TRYAGAIN is never seen, and a life changes no value.
+//! Redis clients on complete nodes under random faults. The last write wins, every acknowledged
+//! write that was not overwritten ends up on every replica, a write that failed with `TRYAGAIN` is
+//! never seen, and setting a TTL changes no value.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -11,149 +12,153 @@ use hyper::Method;
 use kvasir::planted::{Bug, Planted};
 use kvasir_storage::disk::memory::{Fault, Op};
 use kvasir_tests::load::RedisClient;
-use kvasir_tests::load::http::Ask;
+use kvasir_tests::load::http::HttpRequest;
 use kvasir_tests::load::resp::Reply;
-use kvasir_tests::sim::{Conditions, Scenario, Sim, hunt, run};
+use kvasir_tests::sim::{NetworkConditions, Scenario, Sim, campaign, run};
 use tokio::time::Instant;
 
-/// How many seeds a run takes, 4 unless said.
-fn seeds() -> u64 {
-    std::env::var("KVASIR_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(4)
+fn seed_count() -> u64 {
+    std::env::var("KVASIR_SEEDS").ok().and_then(|seed_count| seed_count.parse().ok()).unwrap_or(4)
 }
 
 #[test]
 #[ignore = "long simulation: tests/run slow"]
-fn random_stories_break_no_rule() {
-    let found = hunt::hunt(0..seeds(), Scenario::redis);
-    found.assert_good();
-    assert!(found.outcomes[0] > 1_000 * found.stories as usize, "too little was asked");
-    if found.stories >= 20 {
-        assert_eq!(found.work.missing(), vec![], "what was never done was never tried");
+fn random_redis_scenarios_violate_no_invariant() {
+    let summary = campaign::run_campaign(0..seed_count(), Scenario::redis);
+    summary.assert_no_failures();
+    assert!(summary.outcomes[0] > 1_000 * summary.scenarios as usize, "too few requests succeeded");
+    if summary.scenarios >= 20 {
+        assert_eq!(summary.work.missing(), vec![], "some code paths were never exercised");
     }
 }
 
 #[test]
 #[ignore = "long simulation: tests/run slow"]
-fn one_replica_counted_twice_is_found() {
+fn checker_detects_replica_counted_twice() {
     let planted = Planted::bug(Bug::CountTwice);
     let found = (0..40).find_map(|seed| {
-        let told = hunt::told(&Scenario { planted, ..Scenario::redis(seed) });
-        let broken = |rule| ["returned", "stale"].contains(&rule);
-        let first = told.violations.iter().find(|violation| broken(violation.rule()))?;
+        let result = campaign::run_scenario(&Scenario { planted, ..Scenario::redis(seed) });
+        let is_expected_rule = |rule| ["returned", "stale"].contains(&rule);
+        let first =
+            result.violations.iter().find(|violation| is_expected_rule(violation.rule()))?;
         Some(format!("seed {seed}: {first}"))
     });
     println!("counted twice: {}", found.expect("not found within 40 seeds"));
 }
 
-/// What a host answers to one command.
-pub async fn said(client: &RedisClient, host: usize, words: &str) -> Reply {
+/// Sends one command to a host and returns the reply.
+pub async fn send_command(client: &RedisClient, host: usize, words: &str) -> Reply {
     let words = words.split(' ').map(|word| Bytes::from(word.to_string())).collect();
-    client.ask(&format!("n{host}:6379"), &[words]).await.expect("an answer").remove(0)
+    client.send(&format!("n{host}:6379"), &[words]).await.expect("a response").remove(0)
 }
 
-/// One client sets a key, one changes its life, and one takes its values out. Of each value that is taken out twice: whether
-/// its SET was answered when it was asked for the first time.
-fn taken_out_twice(planted: Planted) -> Vec<bool> {
+/// Three clients run `SET`, `EXPIRE` and `GETSET` on one key. A `SET` that is outranked by a
+/// concurrent write is repeated (a covering round), so `GETSET` may return its value twice. For
+/// each such value, returns whether its `SET` was acknowledged before the first of those `GETSET`s
+/// was sent.
+fn values_returned_twice(planted: Planted) -> Vec<bool> {
     run(async {
         let mut sim = Sim::new(6381, 3, &[]);
         (sim.redis, sim.planted) = (true, planted);
         sim.form(3).await;
-        // Otherwise EXPIRE and GETSET would take turns.
+        // Turn atomic operations off, because they would serialize `EXPIRE` and `GETSET`.
         configure(&sim, r#"{"atomic": "off"}"#).await;
-        let [setter, keeper, taker] = [(); 3].map(|()| sim.redis_client(Duration::from_secs(30)));
-        said(&setter, 0, "SET key -").await;
-        sim.weather.set(Conditions { delay_ms: 30, ..Conditions::default() });
-        // So every life that has not reached the host of the SET stands above it.
-        sim.clock_wrong_by(1, 600_000);
-        let going = Cell::new(true);
+        let [setter, expirer, taker] = [(); 3].map(|()| sim.redis_client(Duration::from_secs(30)));
+        send_command(&setter, 0, "SET key -").await;
+        sim.network_faults.set(NetworkConditions { delay_ms: 30, ..NetworkConditions::default() });
+        // With host 1's clock ahead, an `EXPIRE` outranks every `SET` that has not seen it.
+        sim.set_clock_skew(1, 600_000);
+        let running = Cell::new(true);
         let set = async {
-            let mut answered = BTreeMap::new();
+            let mut acknowledged = BTreeMap::new();
             for number in 0..3_000 {
-                let reply = said(&setter, 0, &format!("SET key {number}")).await;
-                assert_eq!(reply, Reply::Word("OK".to_string()));
-                answered.insert(Bytes::from(number.to_string()), Instant::now());
+                let reply = send_command(&setter, 0, &format!("SET key {number}")).await;
+                assert_eq!(reply, Reply::Simple("OK".to_string()));
+                acknowledged.insert(Bytes::from(number.to_string()), Instant::now());
             }
-            going.set(false);
-            answered
+            running.set(false);
+            acknowledged
         };
-        let keep = async {
-            while going.get() {
-                said(&keeper, 1, "EXPIRE key 100000").await;
+        let expire = async {
+            while running.get() {
+                send_command(&expirer, 1, "EXPIRE key 100000").await;
             }
         };
         let take = async {
             let mut taken: BTreeMap<Bytes, Vec<Instant>> = BTreeMap::new();
-            while going.get() {
-                let asked = Instant::now();
-                if let Reply::Bytes(value) = said(&taker, 2, "GETSET key -").await {
-                    taken.entry(value).or_default().push(asked);
+            while running.get() {
+                let sent_at = Instant::now();
+                if let Reply::Bytes(value) = send_command(&taker, 2, "GETSET key -").await {
+                    taken.entry(value).or_default().push(sent_at);
                 }
             }
             taken
         };
-        let (answered, (), taken) = tokio::join!(set, keep, take);
-        let twice = taken.iter().filter(|(_, asked)| asked.len() > 1);
-        twice.filter_map(|(value, asked)| Some(*answered.get(value)? < asked[0])).collect()
+        let (acknowledged, (), taken) = tokio::join!(set, expire, take);
+        let twice = taken.iter().filter(|(_, sent_at)| sent_at.len() > 1);
+        twice.filter_map(|(value, sent_at)| Some(*acknowledged.get(value)? < sent_at[0])).collect()
     })
 }
 
 #[test]
 #[ignore = "long simulation: tests/run slow"]
-fn the_covering_round_may_bring_a_value_back_until_its_set_is_answered() {
-    let twice = taken_out_twice(Planted::default());
-    println!("{} of 3,000 values were taken out twice", twice.len());
+fn covering_round_repeats_value_only_before_set_returns() {
+    let twice = values_returned_twice(Planted::default());
+    println!("{} of 3,000 values were returned twice", twice.len());
     assert!(!twice.is_empty() && !twice.contains(&true), "{twice:?}");
     assert_eq!(
-        taken_out_twice(Planted::bug(Bug::OneRound)).len(),
+        values_returned_twice(Planted::bug(Bug::OneRound)).len(),
         0,
         "nothing else brings one back"
     );
 }
 
 #[test]
-fn a_wrong_clock_changes_no_life_that_is_given_elsewhere_or_later() {
+fn clock_skew_affects_no_remote_or_later_ttl() {
     run(async {
         let mut sim = Sim::new(6379, 3, &[]);
         sim.redis = true;
         sim.form(3).await;
         let client = sim.redis_client(Duration::from_secs(5));
-        // By how much the clock of host 0 is ahead, and after that, and at which host a life is given then.
-        for (ahead_ms, then_ms, host) in [(30_000, 30_000, 1), (3_600_000, 0, 0)] {
-            sim.clock_wrong_by(0, ahead_ms);
-            // Others hear of that clock by what it stamps.
-            said(&client, 0, "SET other value").await;
-            sim.clock_wrong_by(0, then_ms);
-            let set = said(&client, host, "SET key value PX 10000").await;
-            assert_eq!(set, Reply::Word("OK".to_string()));
+        // Each case has host 0's clock skew at first and later, and the host that then sets a TTL.
+        for (first_skew_ms, later_skew_ms, host) in [(30_000, 30_000, 1), (3_600_000, 0, 0)] {
+            sim.set_clock_skew(0, first_skew_ms);
+            // The timestamp of this write carries the skewed clock to the other nodes.
+            send_command(&client, 0, "SET other value").await;
+            sim.set_clock_skew(0, later_skew_ms);
+            let set = send_command(&client, host, "SET key value PX 10000").await;
+            assert_eq!(set, Reply::Simple("OK".to_string()));
             for host in 0..3 {
-                assert_eq!(said(&client, host, "GET key").await, Reply::Bytes("value".into()));
+                assert_eq!(
+                    send_command(&client, host, "GET key").await,
+                    Reply::Bytes("value".into())
+                );
             }
             tokio::time::sleep(Duration::from_secs(41)).await;
             for host in 0..3 {
-                assert_eq!(said(&client, host, "GET key").await, Reply::Nothing);
+                assert_eq!(send_command(&client, host, "GET key").await, Reply::Null);
             }
         }
     });
 }
 
-const AT_ONCE: &str = "kvasir_coordinator_reads_at_once_total";
+const IMMEDIATE_READS: &str = "kvasir_coordinator_reads_at_once_total";
 
-/// Has database 0 read at a level.
-async fn read_by(sim: &Sim, level: &str) {
+async fn set_read_level(sim: &Sim, level: &str) {
     configure(sim, format!(r#"{{"r": "{level}"}}"#)).await;
 }
 
 /// Changes settings of database 0.
 pub async fn configure(sim: &Sim, settings: impl Into<Bytes>) {
-    let mut change = Ask::new(Method::PUT, "/v1/buckets/redis-0");
+    let mut change = HttpRequest::new(Method::PUT, "/v1/buckets/redis-0");
     change.body = settings.into();
-    let answer = sim.client(Duration::from_secs(30)).ask(&sim.servers()[0], change).await;
-    assert_eq!(answer.expect("an answer").status, 200);
+    let response = sim.client(Duration::from_secs(30)).send(&sim.servers()[0], change).await;
+    assert_eq!(response.expect("a response").status, 200);
     tokio::time::sleep(Duration::from_secs(1)).await;
 }
 
 #[test]
-fn reads_at_once_end_at_a_key_on_disk_and_at_one_that_cannot_be_read() {
+fn immediate_reads_stop_at_cold_or_unreadable_key() {
     for readable in [true, false] {
         run(async {
             let mut sim = Sim::new(6382, 3, &["storage.flush_age=10s"]);
@@ -162,29 +167,29 @@ fn reads_at_once_end_at_a_key_on_disk_and_at_one_that_cannot_be_read() {
             let client = sim.redis_client(Duration::from_secs(30));
             let set = async |keys: &str| {
                 for key in keys.split(' ') {
-                    said(&client, 0, &format!("SET {key} of-{key}")).await;
+                    send_command(&client, 0, &format!("SET {key} of-{key}")).await;
                 }
             };
             set("old older").await;
-            read_by(&sim, "one").await;
+            set_read_level(&sim, "one").await;
             tokio::time::sleep(Duration::from_secs(30)).await;
             set("a b c d e f g h").await;
             if !readable {
-                // Else the read would be left to a reader before it fails.
+                // A warm page cache makes the read fail inline, instead of in the reader pool.
                 sim.disk(0).set_warm_page_cache(true);
                 sim.disk(0).fail(Fault::from(Some(Op::Read), ".table", 1, ErrorKind::Other));
             }
             let keys = "a b c old d e older f g h";
             let values = keys.split(' ').map(|key| Reply::Bytes(format!("of-{key}").into()));
-            let found = said(&client, 0, &format!("MGET {keys}")).await;
-            assert_eq!(found, Reply::List(values.collect()), "readable: {readable}");
-            assert_eq!(sim.metric(0, AT_ONCE).await, 3.0, "readable: {readable}");
+            let found = send_command(&client, 0, &format!("MGET {keys}")).await;
+            assert_eq!(found, Reply::Array(values.collect()), "readable: {readable}");
+            assert_eq!(sim.metric(0, IMMEDIATE_READS).await, 3.0, "readable: {readable}");
         });
     }
 }
 
 #[test]
-fn one_copy_answers_as_a_quorum_does_and_only_where_one_is_enough() {
+fn local_read_matches_quorum_and_needs_level_one() {
     const WRITES: &str = "SET text milk; INCRBY number 7; HSET hash a 1; SADD set a; SET short 1 PX 500; SET gone 1; DEL gone";
     const READS: &str = "MGET text number hash short gone none; STRLEN number; HGETALL hash; GET set; TYPE set; TTL text";
     run(async {
@@ -192,20 +197,27 @@ fn one_copy_answers_as_a_quorum_does_and_only_where_one_is_enough() {
         sim.redis = true;
         sim.form(3).await;
         let client = sim.redis_client(Duration::from_secs(30));
-        let ask = async |lines: &str| {
+        let send = async |lines: &str| {
             let word = |word: &str| Bytes::from(word.to_string());
             let lines = lines.split("; ").map(|line| line.split(' ').map(word).collect());
-            client.ask("n0:6379", &lines.collect::<Vec<_>>()).await.expect("an answer")
+            client.send("n0:6379", &lines.collect::<Vec<_>>()).await.expect("a response")
         };
-        ask(WRITES).await;
-        read_by(&sim, "one").await;
-        let by_one = ask(READS).await;
-        read_by(&sim, "quorum").await;
-        assert_eq!(by_one, ask(READS).await);
-        assert_eq!(sim.metric(0, AT_ONCE).await, 11.0, "all keys by one, and none by a quorum");
+        send(WRITES).await;
+        set_read_level(&sim, "one").await;
+        let by_one = send(READS).await;
+        set_read_level(&sim, "quorum").await;
+        assert_eq!(by_one, send(READS).await);
+        assert_eq!(
+            sim.metric(0, IMMEDIATE_READS).await,
+            11.0,
+            "all keys by one, and none by a quorum"
+        );
         assert_eq!(by_one[1], Reply::Number(1));
         sim.isolate(0);
-        let alone = ask(READS).await;
-        assert!(matches!(&alone[0], Reply::Error(why) if why.starts_with("TRYAGAIN")), "{alone:?}");
+        let alone = send(READS).await;
+        assert!(
+            matches!(&alone[0], Reply::Error(error) if error.starts_with("TRYAGAIN")),
+            "{alone:?}"
+        );
     });
 }

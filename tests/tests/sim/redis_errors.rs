@@ -1,17 +1,17 @@
-//! Errors of the Redis port say what was stored, and operators can see the refusals.
+//! Redis errors indicate whether anything was stored, and refused commands are counted in metrics.
 
 use hyper::Method;
 use kvasir_tests::sim::run;
 
-use crate::database::{Database, text, wait};
-use crate::redis::said;
+use crate::database::{Database, reply_text, sleep_secs};
+use crate::redis::send_command;
 use crate::redis_order::cluster;
 
 async fn replies(database: &Database, commands: &str) -> Vec<String> {
     database.pipeline(0, &Vec::from_iter(commands.split("; ").map(String::from))).await
 }
 
-/// The sum of the refusals whose labels begin with `labels`.
+/// Sums the refusal counters whose labels begin with `labels`.
 async fn refusals(database: &Database, labels: &str) -> f64 {
     let page = database.admin(0, Method::GET, "/metrics", None).await.expect("a page").text();
     let prefix = format!("kvasir_redis_refusals_total{labels}");
@@ -20,24 +20,24 @@ async fn refusals(database: &Database, labels: &str) -> f64 {
 }
 
 #[test]
-fn flush_that_has_deleted_keys_never_says_tryagain() {
+fn flush_that_deleted_keys_never_returns_tryagain() {
     run(async {
         let database = cluster(1).await;
         let strict = r#"{"mode": "redis", "sloppy": false}"#;
         database.json(0, Method::PUT, "/v1/buckets/redis-0", strict).await;
         for command in ["FLUSHDB", "FLUSHALL"] {
             let mut partial = 0;
-            // The cut comes at different points of the flush.
+            // A network partition interrupts the flush at different points.
             for delay_ms in (0..200).step_by(20) {
-                database.each(0, 200, "SET key# 1").await;
+                database.for_each_number(0, 200, "SET key# 1").await;
                 let cut = async {
                     tokio::time::sleep(std::time::Duration::from_millis(delay_ms)).await;
                     database.split(&[3, 4]);
                 };
-                let (reply, ()) = tokio::join!(database.ask(0, command), cut);
+                let (reply, ()) = tokio::join!(database.command(0, command), cut);
                 database.heal();
-                wait(20).await;
-                match &database.ask(0, "DBSIZE").await[..] {
+                sleep_secs(20).await;
+                match &database.command(0, "DBSIZE").await[..] {
                     "200" => assert!(reply.starts_with('-'), "{reply}"),
                     "0" => assert!(!reply.starts_with("-TRYAGAIN"), "{reply}"),
                     _ => {
@@ -48,7 +48,7 @@ fn flush_that_has_deleted_keys_never_says_tryagain() {
             }
             assert!(partial > 0, "{command} was never interrupted");
         }
-        assert_eq!(database.ask(0, "FLUSHDB 1").await, "-ERR syntax error");
+        assert_eq!(database.command(0, "FLUSHDB 1").await, "-ERR syntax error");
     });
 }
 
@@ -56,20 +56,20 @@ fn flush_that_has_deleted_keys_never_says_tryagain() {
 fn listing_in_a_minority_fails_instead_of_leaving_keys_out() {
     run(async {
         let database = cluster(5).await;
-        database.each(0, 200, "SET key# 1").await;
+        database.for_each_number(0, 200, "SET key# 1").await;
         let owns = async |host| database.replica(host, "redis-0", "key0").await.unwrap().owner;
         let mut side = Vec::new();
         for host in 0..5 {
             side.extend((!owns(host).await).then_some(host));
         }
         database.split(&side);
-        wait(20).await;
+        sleep_secs(20).await;
         for command in ["KEYS *", "SCAN 0 COUNT 1000", "DBSIZE"] {
-            let reply = database.ask(side[0], command).await;
+            let reply = database.command(side[0], command).await;
             assert!(reply.starts_with("-TRYAGAIN no owner"), "{command}: {reply:.80}");
         }
-        assert!(database.ask(side[0], "FLUSHDB").await.starts_with("-UNKNOWN"));
-        assert_eq!(database.ask(side[0], "SET key0 2").await, "OK");
+        assert!(database.command(side[0], "FLUSHDB").await.starts_with("-UNKNOWN"));
+        assert_eq!(database.command(side[0], "SET key0 2").await, "OK");
     });
 }
 
@@ -83,12 +83,13 @@ fn watch_that_failed_discards_its_transaction() {
             let [.., exec, value] = &replies[..] else { panic!("{replies:?}") };
             assert!(exec.starts_with("-EXECABORT") && value.is_empty(), "{watch}: {replies:?}");
         }
-        // Once the client has seen the error, only a transaction on those keys can be meant.
+        // Without pipelining, the client has seen the `WATCH` error before `MULTI`. So only a
+        // transaction on the watched keys is assumed to rely on the `WATCH`, and is discarded.
         for (key, expected) in [("b", "-EXECABORT"), ("c", "OK")] {
             let client = database.redis_client(std::time::Duration::from_secs(60));
             let mut last = String::new();
             for command in ["WATCH a b", "MULTI", &format!("SET {key} 1"), "EXEC"] {
-                last = text(&said(&client, 0, command).await);
+                last = reply_text(&send_command(&client, 0, command).await);
             }
             assert!(last.starts_with(expected), "{key}: {last}");
         }
@@ -136,7 +137,7 @@ fn refusals_are_counted_by_command_and_reason() {
         let ordinary =
             "SET a x; INCR a; HGET a f; RENAME none b; SET a; EVALSHA 00 0; PSUBSCRIBE *";
         replies(&database, ordinary).await;
-        database.ask(0, "EVAL return({err='ERR\\32rate\\32exceeded'}) 0").await;
+        database.command(0, "EVAL return({err='ERR\\32rate\\32exceeded'}) 0").await;
         assert_eq!(refusals(&database, "").await, before);
     });
 }
@@ -149,7 +150,7 @@ fn commands_that_libraries_send_work_as_in_redis() {
         let auth = replies(&database, "AUTH old; AUTH default old").await;
         assert!(auth[0].contains("without any password configured for the default user"));
         assert_eq!(auth[1], "OK");
-        let sha = database.ask(0, "SCRIPT LOAD return(7)").await;
+        let sha = database.command(0, "SCRIPT LOAD return(7)").await;
         let load = format!("SCRIPT FLUSH; MULTI; SCRIPT LOAD return(7); EVALSHA {sha} 0");
         let discarded = replies(&database, &format!("{load}; DISCARD; EVALSHA {sha} 0")).await;
         assert!(discarded[5].starts_with("-NOSCRIPT"), "{discarded:?}");

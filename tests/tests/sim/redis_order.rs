@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 use futures_util::future::join_all;
 use kvasir::planted::Planted;
-use kvasir_tests::sim::{Conditions, run};
+use kvasir_tests::sim::{NetworkConditions, run};
 use tokio::time::Instant;
 
 use crate::database::Database;
@@ -12,11 +12,11 @@ use crate::database::Database;
 /// Five nodes with uneven delays between them.
 pub async fn cluster(seed: u64) -> Database {
     let database = Database::new(seed, (5, 5), &[], Planted::default()).await;
-    database.weather.set(Conditions { delay_ms: 10, ..Conditions::default() });
+    database.network_faults.set(NetworkConditions { delay_ms: 10, ..NetworkConditions::default() });
     database
 }
 
-/// Sends commands that have `; ` between them. Returns their replies, with a space between them.
+/// Sends commands separated by `; `, and returns their replies separated by spaces.
 async fn send(database: &Database, host: usize, commands: &str, in_transaction: bool) -> String {
     let commands =
         if in_transaction { format!("MULTI; {commands}; EXEC") } else { commands.into() };
@@ -30,7 +30,7 @@ fn order_keeps_updates_under_a_pipelined_lock() {
     for in_transaction in [false, true] {
         run(async {
             let database = &cluster(1).await;
-            database.ask(0, "SET n 0").await;
+            database.command(0, "SET n 0").await;
             let add = async |host| {
                 let mut added = 0;
                 for _ in 0..40 {
@@ -45,7 +45,7 @@ fn order_keeps_updates_under_a_pipelined_lock() {
             };
             let added: u32 = join_all((0..5).map(add)).await.into_iter().sum();
             assert!(added > 20, "only {added} turns");
-            assert_eq!(database.ask(1, "GET n").await, added.to_string());
+            assert_eq!(database.command(1, "GET n").await, added.to_string());
         });
     }
 }
@@ -53,7 +53,8 @@ fn order_keeps_updates_under_a_pipelined_lock() {
 #[test]
 fn order_never_shows_a_later_write_without_the_earlier_ones() {
     let unlock = "EVAL return(redis.call('SET',KEYS[1],1)) 1 flag#";
-    // The earlier commands, how often they are repeated with another key, and the later one.
+    // Each case has an earlier command, the number of keys that it is sent for, and a later
+    // command.
     let cases = [
         ("SET item#@ 1", 1, "SET flag# 1"),
         ("SET item#@ 1 NX", 5, "SET flag# 1"),
@@ -75,8 +76,13 @@ fn order_never_shows_a_later_write_without_the_earlier_ones() {
                 let write = write.replace('#', &round.to_string());
                 let items = format!("EXISTS {}", numbered(&format!("item{round}@")).join(" "));
                 let check = async {
-                    while database.ask(round % 4, &format!("EXISTS flag{round}")).await == "0" {}
-                    assert_eq!(database.ask(round % 4, &items).await, count.to_string(), "{write}");
+                    while database.command(round % 4, &format!("EXISTS flag{round}")).await == "0" {
+                    }
+                    assert_eq!(
+                        database.command(round % 4, &items).await,
+                        count.to_string(),
+                        "{write}"
+                    );
                 };
                 tokio::join!(send(database, 4, &write, in_transaction), check);
             }
@@ -91,11 +97,11 @@ fn order_leaves_a_bulk_load_batched() {
         for command in ["SET a# 1", "GET a#", "INCR b#", "HSET c# f 1; EXPIRE c# 900", "DEL a#"] {
             let all = Vec::from_iter((0..32).map(|key| command.replace('#', &key.to_string())));
             for in_transaction in [false, true] {
-                let began = Instant::now();
+                let started = Instant::now();
                 let replies = send(database, 0, &all.join("; "), in_transaction).await;
                 assert!(!replies.contains('-'), "{replies}");
-                // In simulated time: one after the other, they would take over 32 round trips.
-                assert!(began.elapsed().as_millis() < 160, "{command}: {:?}", began.elapsed());
+                // Sent one at a time, they would take more than 32 round trips of simulated time.
+                assert!(started.elapsed().as_millis() < 160, "{command}: {:?}", started.elapsed());
             }
         }
     });
@@ -113,24 +119,24 @@ fn order_keeps_one_write_for_each_key_of_a_transaction() {
         };
         let read = async {
             while !done.get() {
-                let n = database.ask(1, "GET n").await.parse::<u32>().unwrap_or(0);
+                let n = database.command(1, "GET n").await.parse::<u32>().unwrap_or(0);
                 assert!(n.is_multiple_of(2), "{n}");
             }
         };
         tokio::join!(write, read);
-        assert_eq!(database.ask(1, "GET n").await, "40");
+        assert_eq!(database.command(1, "GET n").await, "40");
     });
 }
 
 #[test]
-fn order_costs_an_outage_no_timeout_for_each_command() {
+fn order_avoids_timeout_per_command_during_outage() {
     run(async {
         let database = &cluster(5).await;
         (1..5).for_each(|host| database.pause(host, true));
         let commands = Vec::from_iter((0..30).map(|key| format!("SET a{key} 1 NX; GET b{key}")));
-        let began = Instant::now();
+        let started = Instant::now();
         let replies = send(database, 0, &commands.join("; "), false).await;
-        assert!(began.elapsed().as_secs() < 16, "{:?}", began.elapsed());
+        assert!(started.elapsed().as_secs() < 16, "{:?}", started.elapsed());
         assert!(!replies.contains("OK"), "{replies}");
     });
 }

@@ -1,4 +1,5 @@
-//! `RENAME` is exact against other clients while the cluster is healthy, and loses no write when it is not.
+//! While the cluster is healthy, `RENAME` is serializable with other clients' commands, as in
+//! Redis. Under faults, it loses no write.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -8,25 +9,25 @@ use hyper::Method;
 use kvasir_tests::sim::run;
 use tokio::time::sleep;
 
-use crate::database::wait;
+use crate::database::sleep_secs;
 use crate::redis_order::cluster;
 
 const NO_KEY: &str = "-ERR no such key";
 
 #[test]
-fn rename_and_a_delete_take_effect_one_after_the_other() {
+fn rename_and_delete_are_serialized() {
     run(async {
         let (database, mut deleted) = (cluster(1).await, 0);
         for n in 0..120 {
-            database.ask(0, &format!("SET old{n} session EX 9000")).await;
+            database.command(0, &format!("SET old{n} session EX 9000")).await;
             let delete = async {
                 sleep(Duration::from_millis(n as u64)).await;
                 let command = if n % 3 == 0 { "GETDEL" } else { "DEL" };
-                database.ask(n / 5 % 5, &format!("{command} old{n}")).await
+                database.command(n / 5 % 5, &format!("{command} old{n}")).await
             };
             let rename = format!("RENAME old{n} new{n}");
-            let (renamed, delete) = tokio::join!(database.ask(n % 5, &rename), delete);
-            let left = database.ask(2, &format!("MGET old{n} new{n}")).await;
+            let (renamed, delete) = tokio::join!(database.command(n % 5, &rename), delete);
+            let left = database.command(2, &format!("MGET old{n} new{n}")).await;
             let was_deleted = delete == "1" || delete == "session";
             let expected = if was_deleted { (NO_KEY, " ") } else { ("OK", " session") };
             assert_eq!((&renamed[..], &left[..]), expected, "{n}: {delete}");
@@ -37,18 +38,18 @@ fn rename_and_a_delete_take_effect_one_after_the_other() {
 }
 
 #[test]
-fn renames_of_the_same_keys_have_the_result_of_some_order() {
+fn renames_of_same_keys_are_serializable() {
     run(async {
         let database = &cluster(2).await;
         let race = async |n: usize, commands: [&str; 2], keys: &str| {
             let [first, second, keys] =
                 [commands[0], commands[1], keys].map(|text| text.replace('#', &n.to_string()));
             let replies =
-                tokio::join!(database.ask(n % 5, &first), database.ask(n / 5 % 5, &second));
-            format!("{}, {}: {}", replies.0, replies.1, database.ask(0, &keys).await)
+                tokio::join!(database.command(n % 5, &first), database.command(n / 5 % 5, &second));
+            format!("{}, {}: {}", replies.0, replies.1, database.command(0, &keys).await)
         };
         for n in 0..50 {
-            database.ask(0, &format!("MSET a{n} 1 d{n} 2 f{n} 3 g{n} 4")).await;
+            database.command(0, &format!("MSET a{n} 1 d{n} 2 f{n} 3 g{n} 4")).await;
             let claimed = race(n, ["RENAME a# b#", "RENAME a# c#"], "MGET a# b# c#").await;
             let orders = [format!("OK, {NO_KEY}:  1 "), format!("{NO_KEY}, OK:   1")];
             assert!(orders.contains(&claimed), "{claimed}");
@@ -71,8 +72,9 @@ fn rename_of_a_busy_counter_leaves_each_count_in_one_key() {
         let count = async |host| {
             let mut counted = 0;
             while !done.get() {
-                let reply =
-                    database.ask(host, if host < 3 { "HINCRBY k hits 1" } else { script }).await;
+                let reply = database
+                    .command(host, if host < 3 { "HINCRBY k hits 1" } else { script })
+                    .await;
                 assert!(!reply.starts_with('-'), "{reply}");
                 counted += 1;
             }
@@ -81,16 +83,16 @@ fn rename_of_a_busy_counter_leaves_each_count_in_one_key() {
         let collect = async {
             for n in 0..40 {
                 sleep(Duration::from_millis(50)).await;
-                let reply = database.ask(n % 5, &format!("RENAME k part{n}")).await;
+                let reply = database.command(n % 5, &format!("RENAME k part{n}")).await;
                 assert!(reply == "OK" || reply == NO_KEY, "{reply}");
             }
             done.set(true);
         };
         let (counted, ()) = tokio::join!(join_all((0..5).map(count)), collect);
-        let mut parts = database.each(0, 40, "HGET part# hits").await;
-        parts.push(database.ask(0, "HGET k hits").await);
-        let held: u32 = parts.iter().map(|part| part.parse::<u32>().unwrap_or(0)).sum();
-        assert_eq!(held, counted.into_iter().sum::<u32>(), "{parts:?}");
+        let mut parts = database.for_each_number(0, 40, "HGET part# hits").await;
+        parts.push(database.command(0, "HGET k hits").await);
+        let total: u32 = parts.iter().map(|part| part.parse::<u32>().unwrap_or(0)).sum();
+        assert_eq!(total, counted.into_iter().sum::<u32>(), "{parts:?}");
     });
 }
 
@@ -102,15 +104,15 @@ fn rename_succeeds_while_either_key_is_set_continuously() {
             let done = Cell::new(false);
             let set = async |host| {
                 while !done.get() {
-                    assert_eq!(database.ask(host, &format!("SET {busy} same")).await, "OK");
+                    assert_eq!(database.command(host, &format!("SET {busy} same")).await, "OK");
                 }
             };
             let rename = async {
                 for n in 0..20 {
-                    database.ask(0, "SET from mine").await;
-                    assert_eq!(database.ask(n % 5, "RENAME from to").await, "OK", "{busy}");
-                    assert_eq!(database.ask(0, "EXISTS to").await, "1");
-                    assert!(busy == "from" || database.ask(0, "EXISTS from").await == "0");
+                    database.command(0, "SET from mine").await;
+                    assert_eq!(database.command(n % 5, "RENAME from to").await, "OK", "{busy}");
+                    assert_eq!(database.command(0, "EXISTS to").await, "1");
+                    assert!(busy == "from" || database.command(0, "EXISTS from").await == "0");
                 }
                 done.set(true);
             };
@@ -119,26 +121,27 @@ fn rename_succeeds_while_either_key_is_set_continuously() {
     });
 }
 
-/// The first transfer is paused at each of its steps, for longer than its leases last.
+/// A `RENAME` or `COPY` is paused at each of its steps, for longer than its leases on the keys
+/// last, while another client renames the same key.
 #[test]
 fn rename_that_stalls_never_replaces_a_newer_copy() {
     run(async {
         let (database, mut overtaken) = (&cluster(5).await, 0);
         for n in 0..60 {
-            database.ask(0, &format!("SADD a{n} first")).await;
+            database.command(0, &format!("SADD a{n} first")).await;
             let overtake = async {
                 sleep(Duration::from_millis(4 * n)).await;
                 database.pause(4, true);
-                let added = database.ask(0, &format!("SADD a{n} second")).await;
-                let renamed = database.ask(0, &format!("RENAME a{n} b{n}")).await;
+                let added = database.command(0, &format!("SADD a{n} second")).await;
+                let renamed = database.command(0, &format!("RENAME a{n} b{n}")).await;
                 database.pause(4, false);
                 added == "1" && renamed == "OK"
             };
             let slow = if n % 2 == 0 { "RENAME a# b#" } else { "COPY a# b# REPLACE" };
             let slow = slow.replace('#', &n.to_string());
-            let (_, is_acknowledged) = tokio::join!(database.ask(4, &slow), overtake);
-            wait(10).await;
-            let left = database.ask(1, &format!("SUNION a{n} b{n}")).await;
+            let (_, is_acknowledged) = tokio::join!(database.command(4, &slow), overtake);
+            sleep_secs(10).await;
+            let left = database.command(1, &format!("SUNION a{n} b{n}")).await;
             assert!(!is_acknowledged || left.contains("second"), "{n}: {left}");
             overtaken += usize::from(is_acknowledged);
         }
@@ -147,18 +150,18 @@ fn rename_that_stalls_never_replaces_a_newer_copy() {
 }
 
 #[test]
-fn rename_and_copy_keep_a_key_persistent_in_a_bucket_with_a_default_ttl() {
+fn rename_and_copy_do_not_apply_default_ttl() {
     run(async {
         let database = cluster(1).await;
         let changed = database.http(0, Method::PUT, "/v1/buckets/redis-0", r#"{"ttl": 900}"#).await;
         assert_eq!(changed.status, 200);
         sleep(Duration::from_secs(5)).await;
-        database.ask(0, "SET a v").await;
-        assert_eq!(database.ask(0, "PERSIST a").await, "1");
-        assert_eq!(database.ask(1, "RENAME a b").await, "OK");
-        assert_eq!(database.ask(2, "COPY b c").await, "1");
+        database.command(0, "SET a v").await;
+        assert_eq!(database.command(0, "PERSIST a").await, "1");
+        assert_eq!(database.command(1, "RENAME a b").await, "OK");
+        assert_eq!(database.command(2, "COPY b c").await, "1");
         for key in ["b", "c"] {
-            assert_eq!(database.ask(3, &format!("TTL {key}")).await, "-1", "{key}");
+            assert_eq!(database.command(3, &format!("TTL {key}")).await, "-1", "{key}");
         }
     });
 }

@@ -1,101 +1,117 @@
-//! An acknowledged `SET` replaces every earlier one, though its coordinator has a slow clock and has not seen the earlier.
+//! An acknowledged `SET` replaces every earlier one, even if its coordinator has a slow clock and
+//! has not seen the earlier value.
 
 use std::time::Duration;
 
 use hyper::Method;
-use kvasir_core::ring::moves::Place;
+use kvasir_core::ring::moves::SlotStage;
 use kvasir_storage::disk::memory::Crash;
 use kvasir_tests::load::RedisClient;
-use kvasir_tests::load::http::Ask;
+use kvasir_tests::load::http::HttpRequest;
 use kvasir_tests::load::resp::Reply;
-use kvasir_tests::sim::{Conditions, Sim, run};
+use kvasir_tests::sim::{NetworkConditions, Sim, run};
 use tokio::time::{sleep, timeout};
 
-use crate::redis::said;
+use crate::redis::send_command;
 
-const PATIENCE: Duration = Duration::from_secs(60);
-/// Frames of this size are lost on narrowed links. Only the earlier value makes them so large.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// The size of the earlier value, and the frame size limit that keeps it from reaching a host.
 const LARGE: usize = 20_000;
 
 fn ok() -> Reply {
-    Reply::Word("OK".to_owned())
+    Reply::Simple("OK".to_owned())
 }
 
-/// Three nodes with one partition. Hosts 1 and 2 hold the earlier value; host 0, whose clock is slow, never gets it.
+/// Forms three nodes with one partition. Hosts 1 and 2 hold the earlier value. Host 0, whose clock
+/// is behind theirs, never receives it.
 async fn with_earlier_value(seed: u64, sloppy: bool) -> (Sim, RedisClient) {
     let mut sim = Sim::new(seed, 3, &[]);
     sim.redis = true;
-    sim.form_some(3, Some(0)).await;
+    sim.form_with_spares(3, Some(0)).await;
     sleep(Duration::from_secs(3)).await;
-    let mut declare = Ask::new(Method::PUT, "/v1/buckets/redis-0");
+    let mut declare = HttpRequest::new(Method::PUT, "/v1/buckets/redis-0");
     declare.body = format!(r#"{{"sloppy":{sloppy}}}"#).into();
-    assert_eq!(sim.client(PATIENCE).ask("n0:8098", declare).await.expect("an answer").status, 200);
+    assert_eq!(sim.client(TIMEOUT).send("n0:8098", declare).await.expect("a response").status, 200);
     sleep(Duration::from_secs(3)).await;
     for host in [1, 2] {
-        sim.clock_wrong_by(host, 600_000);
-        sim.weather.narrow(host, 0, LARGE);
+        sim.set_clock_skew(host, 600_000);
+        sim.network_faults.limit_frame_size(host, 0, LARGE);
     }
-    let client = sim.redis_client(PATIENCE);
-    assert_eq!(said(&client, 1, &format!("SET key {}", "e".repeat(LARGE))).await, ok());
+    let client = sim.redis_client(TIMEOUT);
+    assert_eq!(send_command(&client, 1, &format!("SET key {}", "e".repeat(LARGE))).await, ok());
     (sim, client)
 }
 
 #[test]
-fn even_if_a_concurrent_set_covers_it_on_the_way() {
+fn later_set_wins_despite_concurrent_set() {
     for seed in 0..20 {
         run(async {
             let (mut sim, client) = with_earlier_value(seed, false).await;
-            sim.weather.set(Conditions { delay_ms: 50, ..Conditions::default() });
-            let other = sim.redis_client(PATIENCE);
+            sim.network_faults
+                .set(NetworkConditions { delay_ms: 50, ..NetworkConditions::default() });
+            let other = sim.redis_client(TIMEOUT);
             tokio::task::spawn_local(async move {
                 sleep(Duration::from_millis(5)).await;
-                other.ask("n0:6379", &[vec!["SET".into(), "key".into(), "rival".into()]]).await
+                other.send("n0:6379", &[vec!["SET".into(), "key".into(), "rival".into()]]).await
             });
-            assert_eq!(said(&client, 0, "SET key later").await, ok());
-            // The rival gets no second round, in which it would cover the earlier value.
+            assert_eq!(send_command(&client, 0, "SET key later").await, ok());
+            // Crash before the concurrent `SET` is repeated with a higher timestamp, which would
+            // supersede the earlier value and hide a failure.
             sim.crash(0, Crash::DropAll).await;
-            assert_eq!(said(&client, 1, "STRLEN key").await, Reply::Number(5), "seed {seed}");
+            assert_eq!(
+                send_command(&client, 1, "STRLEN key").await,
+                Reply::Number(5),
+                "seed {seed}"
+            );
         });
     }
 }
 
-/// As [`with_earlier_value`], and host 2 is being rebuilt: it stores writes, and does not have the earlier value yet.
+/// Like [`with_earlier_value`], but host 2 is being rebuilt: it accepts writes, but lacks that
+/// value.
 async fn with_empty_replica(sloppy: bool) -> (Sim, RedisClient) {
     let (mut sim, client) = with_earlier_value(7, sloppy).await;
     sim.crash(2, Crash::DropAll).await;
     sim.empty_store(2);
-    sim.weather.narrow(1, 2, LARGE);
+    sim.network_faults.limit_frame_size(1, 2, LARGE);
     sim.start(2);
-    let merges = |host| {
-        sim.document(host).is_some_and(|it| {
-            it.table[0].places().iter().any(|(_, place)| matches!(place, Place::Merging { .. }))
+    let is_merging = |host| {
+        sim.document(host).is_some_and(|document| {
+            document.table[0]
+                .slot_states()
+                .iter()
+                .any(|(_, state)| matches!(state, SlotStage::Merging { .. }))
         })
     };
     let rebuilding = async {
-        while !(0..3).all(merges) {
+        while !(0..3).all(is_merging) {
             sleep(Duration::from_millis(100)).await;
         }
     };
-    timeout(PATIENCE, rebuilding).await.expect("the rebuild begins");
+    timeout(TIMEOUT, rebuilding).await.expect("the rebuild begins");
     sleep(Duration::from_secs(2)).await;
     (sim, client)
 }
 
 #[test]
-fn even_if_an_empty_replica_answers_first() {
+fn later_set_wins_when_empty_replica_replies_first() {
     for sloppy in [false, true] {
         run(async {
             let (sim, client) = with_empty_replica(sloppy).await;
-            sim.disk_takes(1, 100);
-            assert_eq!(said(&client, 0, "SET key later").await, ok());
-            sim.weather.heal();
-            assert_eq!(said(&client, 1, "STRLEN key").await, Reply::Number(5), "sloppy: {sloppy}");
+            sim.set_disk_latency(1, 100);
+            assert_eq!(send_command(&client, 0, "SET key later").await, ok());
+            sim.network_faults.heal();
+            assert_eq!(
+                send_command(&client, 1, "STRLEN key").await,
+                Reply::Number(5),
+                "sloppy: {sloppy}"
+            );
         });
     }
 }
 
 #[test]
-fn without_a_replica_that_knows_the_earlier_value_only_a_sloppy_set_succeeds() {
+fn strict_set_fails_without_a_complete_remote_replica() {
     for (sloppy, crashes) in [(false, true), (false, false), (true, true), (true, false)] {
         run(async {
             let (mut sim, client) = with_empty_replica(sloppy).await;
@@ -105,8 +121,8 @@ fn without_a_replica_that_knows_the_earlier_value_only_a_sloppy_set_succeeds() {
                 sim.pause(1, true)
             }
             sleep(Duration::from_secs(8)).await;
-            match said(&client, 0, "SET key later").await {
-                Reply::Error(why) => assert!(!sloppy && why.starts_with("UNKNOWN"), "{why}"),
+            match send_command(&client, 0, "SET key later").await {
+                Reply::Error(error) => assert!(!sloppy && error.starts_with("UNKNOWN"), "{error}"),
                 reply => assert!(sloppy && reply == ok(), "{reply:?}"),
             }
         });

@@ -1,150 +1,173 @@
-//! `GET` with `wait`: a watcher is told of a change at once, reads nothing while it waits, and survives changes of the owners.
+//! `GET` with `wait`: a watcher is notified of a change immediately, does not poll while it waits,
+//! and survives changes of ownership.
 
 use std::time::Duration;
 
 use hyper::Method;
 use kvasir_storage::disk::memory::Crash;
-use kvasir_tests::load::http::{Answer, Ask};
-use kvasir_tests::sim::{Conditions, Sim, run};
+use kvasir_tests::load::http::{HttpRequest, HttpResponse};
+use kvasir_tests::sim::{NetworkConditions, Sim, run};
 use serde_json::json;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{Instant, sleep};
 
-use crate::redis::said;
+use crate::redis::send_command;
 
 const SECOND: Duration = Duration::from_secs(1);
 const CONTEXT: &str = "x-kvasir-context";
 
-async fn ask(sim: &Sim, host: usize, (method, path): (Method, &str), body: &'static str) -> Answer {
-    let ask = Ask { body: body.into(), ..Ask::new(method, path) };
-    sim.client(10 * SECOND).ask(&sim.servers()[host], ask).await.expect("an answer")
+async fn send(
+    sim: &Sim,
+    host: usize,
+    (method, path): (Method, &str),
+    body: &'static str,
+) -> HttpResponse {
+    let request = HttpRequest { body: body.into(), ..HttpRequest::new(method, path) };
+    sim.client(10 * SECOND).send(&sim.servers()[host], request).await.expect("a response")
 }
 
-/// Watches for up to a minute, with the named headers of an earlier response. The result has the time of its arrival.
+/// Watches for up to a minute with the context of `seen`, and with its ETag if `etag` is set.
+/// Returns the response and its arrival time.
 fn watch(
     sim: &Sim,
     host: usize,
     path: &str,
-    seen: &Answer,
+    seen: &HttpResponse,
     etag: bool,
-) -> JoinHandle<(Answer, Instant)> {
-    let mut ask = Ask::new(Method::GET, format!("{path}?wait=60s"));
-    ask.headers.extend(seen.header(CONTEXT).map(|token| (CONTEXT, token.to_string())));
-    ask.headers
+) -> JoinHandle<(HttpResponse, Instant)> {
+    let mut request = HttpRequest::new(Method::GET, format!("{path}?wait=60s"));
+    request.headers.extend(seen.header(CONTEXT).map(|token| (CONTEXT, token.to_string())));
+    request
+        .headers
         .extend(seen.header("etag").filter(|_| etag).map(|tag| ("if-none-match", tag.to_string())));
     let (client, server) = (sim.client(90 * SECOND), sim.servers()[host].clone());
-    spawn_local(async move { (client.ask(&server, ask).await.expect("an answer"), Instant::now()) })
+    spawn_local(async move {
+        (client.send(&server, request).await.expect("a response"), Instant::now())
+    })
 }
 
-/// Makes a change after the watch has begun, and returns what the watcher is told within 100 ms.
-async fn told<T>(
-    watching: JoinHandle<(Answer, Instant)>,
+/// Makes a change and returns the watcher's response, which must arrive within 100 ms.
+async fn expect_notification<T>(
+    watching: JoinHandle<(HttpResponse, Instant)>,
     change: impl Future<Output = T>,
-) -> Answer {
+) -> HttpResponse {
     sleep(2 * SECOND).await;
     assert!(!watching.is_finished(), "nothing has changed: {:?}", watching.await);
     change.await;
     let changed = Instant::now();
-    let (answer, at) = watching.await.expect("an answer");
-    assert!(at < changed + SECOND / 10, "told after {:?}: {answer:?}", at - changed);
-    answer
+    let (response, arrived) = watching.await.expect("a response");
+    assert!(
+        arrived < changed + SECOND / 10,
+        "notified after {:?}: {response:?}",
+        arrived - changed
+    );
+    response
 }
 
 #[test]
-fn every_node_tells_of_a_write_a_delete_and_a_clear_and_does_not_poll() {
+fn watch_reports_write_delete_and_clear_without_polling() {
     run(async {
         let mut sim = Sim::formed(1, 6, 3, &[]).await;
         sim.crash(5, Crash::KeepAll).await;
         sleep(30 * SECOND).await;
         for host in 0..5 {
             let path = &format!("/v1/kv/b/{host}");
-            let never = ask(&sim, host, (Method::GET, path), "").await;
-            let first = told(
-                watch(&sim, host, path, &never, false),
-                ask(&sim, 0, (Method::PUT, path), "1"),
+            let absent = send(&sim, host, (Method::GET, path), "").await;
+            let first = expect_notification(
+                watch(&sim, host, path, &absent, false),
+                send(&sim, 0, (Method::PUT, path), "1"),
             )
             .await;
             assert_eq!((first.status, first.text()), (200, "1".to_string()));
             let reads = sim.metric(host, "kvasir_watch_reads_total").await;
-            let (same, began) = (watch(&sim, host, path, &first, false), Instant::now());
-            let (same, at) = same.await.unwrap();
+            let (same, started) = (watch(&sim, host, path, &first, false), Instant::now());
+            let (same, arrived) = same.await.unwrap();
             assert_eq!(
-                (same.status, same.header(CONTEXT), (at - began).as_secs()),
+                (same.status, same.header(CONTEXT), (arrived - started).as_secs()),
                 (304, first.header(CONTEXT), 60)
             );
             assert!(sim.metric(host, "kvasir_watch_reads_total").await <= reads + 3.0);
-            let both =
-                told(watch(&sim, host, path, &first, true), ask(&sim, 1, (Method::PUT, path), "2"))
-                    .await;
+            let both = expect_notification(
+                watch(&sim, host, path, &first, true),
+                send(&sim, 1, (Method::PUT, path), "2"),
+            )
+            .await;
             assert_eq!(both.status, 300);
             assert_eq!(
                 watch(&sim, host, path, &first, false).await.unwrap().0.status,
                 300,
                 "it is behind"
             );
-            let gone = told(
+            let gone = expect_notification(
                 watch(&sim, host, path, &both, true),
-                ask(&sim, 2, (Method::DELETE, path), ""),
+                send(&sim, 2, (Method::DELETE, path), ""),
             )
             .await;
-            let back =
-                told(watch(&sim, host, path, &gone, true), ask(&sim, 3, (Method::PUT, path), "3"))
-                    .await;
-            let clear = ask(&sim, 4, (Method::POST, "/v1/buckets/b/clear"), "");
-            let cleared = told(watch(&sim, host, path, &back, false), clear).await;
+            let back = expect_notification(
+                watch(&sim, host, path, &gone, true),
+                send(&sim, 3, (Method::PUT, path), "3"),
+            )
+            .await;
+            let clear = send(&sim, 4, (Method::POST, "/v1/buckets/b/clear"), "");
+            let cleared = expect_notification(watch(&sim, host, path, &back, false), clear).await;
             assert_eq!([gone.status, back.status, cleared.status], [404, 200, 404]);
         }
     });
 }
 
 #[test]
-fn increments_removed_fields_and_expiry_are_changes() {
+fn watch_reports_increments_removed_fields_and_expiry() {
     run(async {
         let mut sim = Sim::new(2, 3, &[]);
         sim.redis = true;
         sim.form(3).await;
         let (client, path) = (sim.redis_client(10 * SECOND), "/v1/kv/redis-0/h");
-        said(&client, 0, "HSET h a 1 b 1 c 1").await;
-        let mut seen = ask(&sim, 0, (Method::GET, path), "").await;
+        send_command(&client, 0, "HSET h a 1 b 1 c 1").await;
+        let mut seen = send(&sim, 0, (Method::GET, path), "").await;
         for command in ["HINCRBY h a 1", "HDEL h b", "EXPIRE h 10"] {
-            seen = told(watch(&sim, 1, path, &seen, false), said(&client, 0, command)).await;
+            seen = expect_notification(
+                watch(&sim, 1, path, &seen, false),
+                send_command(&client, 0, command),
+            )
+            .await;
             assert_eq!(seen.status, 200, "{command}");
         }
-        said(&client, 0, "HDEL h c").await;
-        let began = Instant::now();
-        let (seen, at) = watch(&sim, 2, path, &seen, true).await.unwrap();
+        send_command(&client, 0, "HDEL h c").await;
+        let started = Instant::now();
+        let (seen, arrived) = watch(&sim, 2, path, &seen, true).await.unwrap();
         assert_eq!(
-            (seen.status, seen.text().contains("\"c\""), (at - began).as_secs()),
+            (seen.status, seen.text().contains("\"c\""), (arrived - started).as_secs()),
             (200, false, 0)
         );
-        let (expired, at) = watch(&sim, 2, path, &seen, false).await.unwrap();
+        let (expired, arrived) = watch(&sim, 2, path, &seen, false).await.unwrap();
         assert!(
-            expired.status == 404 && (9..=10).contains(&(at - began).as_secs()),
+            expired.status == 404 && (9..=10).contains(&(arrived - started).as_secs()),
             "{:?}",
-            at - began
+            arrived - started
         );
     });
 }
 
-/// Has every key watched on host 0, lets `meanwhile` happen, and then changes each.
-async fn all_are_told(sim: &mut Sim, meanwhile: impl AsyncFnOnce(&mut Sim)) {
+/// Watches 40 keys on host 0, runs `disruption`, then deletes each key and asserts that its watcher
+/// is notified promptly.
+async fn assert_all_notified(sim: &mut Sim, disruption: impl AsyncFnOnce(&mut Sim)) {
     let mut watching = Vec::new();
     for path in (0..40).map(|key| format!("/v1/kv/b/{key}")) {
-        ask(sim, 0, (Method::PUT, &path), "old").await;
-        let seen = ask(sim, 0, (Method::GET, &path), "").await;
+        send(sim, 0, (Method::PUT, &path), "old").await;
+        let seen = send(sim, 0, (Method::GET, &path), "").await;
         watching.push((watch(sim, 0, &path, &seen, false), path));
     }
     sleep(SECOND).await;
-    meanwhile(sim).await;
+    disruption(sim).await;
     for (watching, path) in watching {
         assert!(!watching.is_finished(), "{path}: {:?}", watching.await);
-        ask(sim, 0, (Method::DELETE, &path), "").await;
+        send(sim, 0, (Method::DELETE, &path), "").await;
         let changed = Instant::now();
-        let (answer, at) = watching.await.expect("an answer");
+        let (response, arrived) = watching.await.expect("a response");
         assert!(
-            answer.status == 404 && at < changed + SECOND / 10,
-            "{path}: {answer:?} after {:?}",
-            at - changed
+            response.status == 404 && arrived < changed + SECOND / 10,
+            "{path}: {response:?} after {:?}",
+            arrived - changed
         );
     }
 }
@@ -153,11 +176,11 @@ async fn all_are_told(sim: &mut Sim, meanwhile: impl AsyncFnOnce(&mut Sim)) {
 fn watchers_register_again_when_all_owners_have_restarted() {
     run(async {
         let mut sim = Sim::formed(3, 6, 3, &[]).await;
-        all_are_told(&mut sim, async |sim| {
+        assert_all_notified(&mut sim, async |sim| {
             for host in 1..6 {
                 sim.crash(host, Crash::KeepAll).await;
                 sim.start(host);
-                sim.until_ready(host).await;
+                sim.wait_until_ready(host).await;
                 sleep(2 * SECOND).await;
             }
         })
@@ -171,20 +194,24 @@ fn watchers_follow_a_partition_to_its_new_owners() {
         let mut sim = Sim::new(4, 4, &[]);
         sim.form_first(3, 1).await;
         sleep(5 * SECOND).await;
-        // With one replica, no previous owner is left to notify.
-        all_are_told(&mut sim, async |sim| {
-            sim.done(0, json!({ "id": "join", "kind": "join", "node": sim.node_id(3).await }))
-                .await;
+        // With replication factor 1, a moved key keeps no owner at which the watcher had
+        // registered.
+        assert_all_notified(&mut sim, async |sim| {
+            sim.run_operation(
+                0,
+                json!({ "id": "join", "kind": "join", "node": sim.node_id(3).await }),
+            )
+            .await;
         })
         .await;
     });
 }
 
 #[test]
-fn under_loss_and_delay_a_watcher_never_goes_back_and_reaches_the_newest_value() {
+fn watch_is_monotonic_and_converges_on_lossy_network() {
     run(async {
         let (sim, path) = (Sim::formed(5, 5, 3, &[]).await, "/v1/kv/b/k");
-        ask(
+        send(
             &sim,
             0,
             (Method::PUT, "/v1/buckets/b"),
@@ -192,17 +219,25 @@ fn under_loss_and_delay_a_watcher_never_goes_back_and_reaches_the_newest_value()
         )
         .await;
         sleep(2 * SECOND).await;
-        let never = ask(&sim, 0, (Method::GET, path), "").await;
-        sim.weather.set(Conditions {
+        let absent = send(&sim, 0, (Method::GET, path), "").await;
+        sim.network_faults.set(NetworkConditions {
             loss_permille: 20,
-            twice_permille: 50,
+            duplicate_permille: 50,
             delay_ms: 30,
-            ..Conditions::default()
+            ..NetworkConditions::default()
         });
         let write = async {
             for number in 1..=200 {
-                let put = || Ask { body: number.to_string().into(), ..Ask::new(Method::PUT, path) };
-                while sim.client(10 * SECOND).ask("n0:8098", put()).await.expect("an answer").status
+                let put = || HttpRequest {
+                    body: number.to_string().into(),
+                    ..HttpRequest::new(Method::PUT, path)
+                };
+                while sim
+                    .client(10 * SECOND)
+                    .send("n0:8098", put())
+                    .await
+                    .expect("a response")
+                    .status
                     != 204
                 {}
                 sleep(SECOND / 20).await;
@@ -210,13 +245,13 @@ fn under_loss_and_delay_a_watcher_never_goes_back_and_reaches_the_newest_value()
             Instant::now()
         };
         let follow = async |host: usize| {
-            let (mut seen, mut newest) = (never.clone(), 0);
+            let (mut seen, mut newest) = (absent.clone(), 0);
             while newest < 200 {
-                let (answer, _) = watch(&sim, host, path, &seen, true).await.unwrap();
-                if answer.status == 200 {
-                    let number = answer.text().parse().expect("a number");
+                let (response, _) = watch(&sim, host, path, &seen, true).await.unwrap();
+                if response.status == 200 {
+                    let number = response.text().parse().expect("a number");
                     assert!(number >= newest, "host {host}: {number} after {newest}");
-                    (seen, newest) = (answer, number);
+                    (seen, newest) = (response, number);
                 }
             }
         };
@@ -228,20 +263,21 @@ fn under_loss_and_delay_a_watcher_never_goes_back_and_reaches_the_newest_value()
 #[test]
 fn watchers_leave_requests_and_connections_to_other_clients() {
     run(async {
-        let sets = ["http.requests_max=4", "http.connections_max=8", "http.watch_connections=20"];
-        let (sim, path) = (Sim::formed(6, 3, 3, &sets).await, "/v1/kv/b/k");
-        let (never, mut watching) = (ask(&sim, 0, (Method::GET, path), "").await, Vec::new());
+        let settings =
+            ["http.requests_max=4", "http.connections_max=8", "http.watch_connections=20"];
+        let (sim, path) = (Sim::formed(6, 3, 3, &settings).await, "/v1/kv/b/k");
+        let (absent, mut watching) = (send(&sim, 0, (Method::GET, path), "").await, Vec::new());
         for _ in 0..24 {
-            watching.push(watch(&sim, 0, path, &never, false));
+            watching.push(watch(&sim, 0, path, &absent, false));
             sleep(SECOND / 10).await;
         }
-        let (refused, _) = watch(&sim, 0, path, &never, false).await.unwrap();
+        let (refused, _) = watch(&sim, 0, path, &absent, false).await.unwrap();
         assert!(
             refused.status == 503 && refused.text().contains("http.watch_connections"),
             "{refused:?}"
         );
         assert_eq!(sim.metric(0, "kvasir_watchers").await, 24.0);
-        assert_eq!(ask(&sim, 0, (Method::PUT, path), "1").await.status, 204);
+        assert_eq!(send(&sim, 0, (Method::PUT, path), "1").await.status, 204);
         for watching in watching {
             assert_eq!(watching.await.unwrap().0.status, 200);
         }
@@ -249,13 +285,13 @@ fn watchers_leave_requests_and_connections_to_other_clients() {
 }
 
 #[test]
-fn a_watcher_frees_its_place_when_its_client_has_gone() {
+fn watcher_is_released_when_client_disconnects() {
     run(async {
         let sim =
             Sim::formed(7, 1, 1, &["http.connections_max=4", "http.watch_connections=2"]).await;
         for _ in 0..10 {
-            let ask = Ask::new(Method::GET, "/v1/kv/b/k?wait=60s");
-            let impatient = sim.client(SECOND).ask("n0:8098", ask).await;
+            let request = HttpRequest::new(Method::GET, "/v1/kv/b/k?wait=60s");
+            let impatient = sim.client(SECOND).send("n0:8098", request).await;
             assert!(impatient.is_err(), "{impatient:?}");
         }
         sleep(SECOND / 10).await;

@@ -1,19 +1,20 @@
-//! Budgets and habits of a single file: header, length, function length, module names, `unsafe`, words.
+//! Rules for each file: header, file and function length, module names, `unsafe`, and markers of
+//! unfinished work.
 
 use proc_macro2::{TokenStream, TokenTree};
 use syn::spanned::Spanned;
 use syn::visit::Visit;
 
-use crate::{Source, is_production, is_test, none, sources, tracked};
+use crate::{Source, assert_no_violations, is_production, is_test, sources, tracked_files};
 
-/// Longest production part of a file, in lines.
-const FILE_LINES: usize = 600;
-/// Longest function, in lines, signature to closing brace.
-const FUNCTION_LINES: usize = 70;
-/// Names that say nothing about what is inside.
+/// Maximum lines in a file, excluding its tests.
+const FILE_LINES_MAX: usize = 600;
+/// Maximum lines in a function, from its signature to its closing brace.
+const FUNCTION_LINES_MAX: usize = 70;
+/// Names that do not describe a module's contents.
 const BANNED_MODULES: &[&str] = &["util", "utils", "common", "helper", "helpers", "misc", "types"];
 /// Files that may hold `unsafe`, each with its reason.
-const UNSAFE: &[(&str, &str)] = &[(
+const UNSAFE_ALLOWED: &[(&str, &str)] = &[(
     "tests/src/power/volume.rs",
     "the ioctl that cuts the power of a file system has no safe wrapper",
 )];
@@ -22,8 +23,8 @@ const OUTSIDE_CI: &[(&str, &str)] = &[
     ("tests/run upgrade", "it builds an old commit, which a shallow clone lacks"),
     ("tests/run kube upgrade", "it builds the same commit"),
 ];
-/// Words that stand for work left undone. Split so that this file does not name itself.
-const UNDONE: &[&str] = &[
+/// Markers of unfinished work. Each is split so that this file does not match.
+const UNFINISHED_MARKERS: &[&str] = &[
     concat!("TO", "DO"),
     concat!("FIX", "ME"),
     concat!("XX", "X:"),
@@ -32,42 +33,43 @@ const UNDONE: &[&str] = &[
 ];
 
 #[test]
-fn every_file_opens_with_a_header() {
+fn files_start_with_a_header() {
     let found =
         sources().iter().filter(|s| !s.text.starts_with("//!")).map(|s| s.path.clone()).collect();
-    none("no `//!` header", found);
+    assert_no_violations("no `//!` header", found);
 }
 
 #[test]
-fn files_keep_to_their_budget() {
+fn files_stay_within_line_limit() {
     let found = sources()
         .iter()
         .filter(|s| is_production(&s.path))
         .filter_map(|s| {
             let lines = s.text.lines().take_while(|l| !l.starts_with("#[cfg(test)]")).count();
-            (lines > FILE_LINES).then(|| format!("{}: {lines} lines, at most {FILE_LINES}", s.path))
+            (lines > FILE_LINES_MAX)
+                .then(|| format!("{}: {lines} lines, at most {FILE_LINES_MAX}", s.path))
         })
         .collect();
-    none("file too long", found);
+    assert_no_violations("file too long", found);
 }
 
-struct Functions<'a> {
+struct FunctionLengthVisitor<'a> {
     source: &'a Source,
     found: Vec<String>,
 }
 
-impl Functions<'_> {
+impl FunctionLengthVisitor<'_> {
     fn check(&mut self, name: &syn::Ident, attrs: &[syn::Attribute], span: proc_macro2::Span) {
         let lines = span.end().line + 1 - span.start().line;
-        if !is_test(attrs) && lines > FUNCTION_LINES {
+        if !is_test(attrs) && lines > FUNCTION_LINES_MAX {
             let path = &self.source.path;
             self.found
-                .push(format!("{path}: `{name}` has {lines} lines, at most {FUNCTION_LINES}"));
+                .push(format!("{path}: `{name}` has {lines} lines, at most {FUNCTION_LINES_MAX}"));
         }
     }
 }
 
-impl<'ast> Visit<'ast> for Functions<'_> {
+impl<'ast> Visit<'ast> for FunctionLengthVisitor<'_> {
     fn visit_item_mod(&mut self, item: &'ast syn::ItemMod) {
         if !is_test(&item.attrs) {
             syn::visit::visit_item_mod(self, item);
@@ -88,24 +90,24 @@ impl<'ast> Visit<'ast> for Functions<'_> {
 }
 
 #[test]
-fn functions_keep_to_their_budget() {
+fn functions_stay_within_line_limit() {
     let mut found = Vec::new();
     for source in sources().iter().filter(|s| is_production(&s.path)) {
-        let mut functions = Functions { source, found: Vec::new() };
+        let mut functions = FunctionLengthVisitor { source, found: Vec::new() };
         functions.visit_file(&source.syntax());
         found.append(&mut functions.found);
     }
-    none("function too long", found);
+    assert_no_violations("function too long", found);
 }
 
 #[test]
-fn modules_have_names() {
-    let found = tracked()
+fn module_names_are_descriptive() {
+    let found = tracked_files()
         .into_iter()
         .filter(|p| p.ends_with(".rs"))
         .filter(|p| p.split('/').any(|part| BANNED_MODULES.contains(&part.trim_end_matches(".rs"))))
         .collect();
-    none("a module name that says nothing", found);
+    assert_no_violations("a module name that is too vague", found);
 }
 
 fn has_unsafe(tokens: TokenStream) -> bool {
@@ -117,44 +119,45 @@ fn has_unsafe(tokens: TokenStream) -> bool {
 }
 
 #[test]
-fn unsafe_stands_only_where_it_is_listed() {
+fn unsafe_appears_only_in_listed_files() {
     let found = sources()
         .iter()
         .filter(|s| s.text.contains("unsafe"))
         .filter(|s| has_unsafe(s.text.parse::<TokenStream>().expect("it parses")))
-        .filter(|s| !UNSAFE.iter().any(|(path, _)| *path == s.path))
+        .filter(|s| !UNSAFE_ALLOWED.iter().any(|(path, _)| *path == s.path))
         .map(|s| s.path.clone())
         .collect();
-    none("`unsafe` outside the list", found);
+    assert_no_violations("`unsafe` outside the list", found);
 }
 
 #[test]
-fn bugs_are_planted_by_tests_only() {
-    let calls = [concat!("Planted::", "bug("), concat!(".with_trees", "_alone(")];
-    let found = sources()
-        .iter()
-        .filter(|s| calls.iter().any(|call| s.text.contains(call)) && !s.path.starts_with("tests/"))
-        .map(|s| s.path.clone())
-        .collect();
-    none("a bug planted outside the tests", found);
+fn planted_bugs_are_not_in_a_plain_build() {
+    let arguments = ["tree", "--locked", "--workspace", "--edges=normal", "--format={p} {f}"];
+    let cargo = std::process::Command::new(env!("CARGO"))
+        .args(arguments)
+        .current_dir(crate::repo_root())
+        .output();
+    let tree = String::from_utf8(cargo.expect("cargo runs").stdout).expect("text");
+    assert!(tree.contains("kvasir v") && !tree.contains("planted-bugs"), "{tree}");
 }
 
 #[test]
-fn nothing_is_left_undone() {
+fn sources_have_no_unfinished_work_markers() {
     let mut found = Vec::new();
     for source in sources() {
         for (number, line) in source.text.lines().enumerate() {
-            if UNDONE.iter().any(|w| line.contains(w)) {
+            if UNFINISHED_MARKERS.iter().any(|w| line.contains(w)) {
                 found.push(format!("{}:{}: {}", source.path, number + 1, line.trim()));
             }
         }
     }
-    none("words of something left undone", found);
+    assert_no_violations("a marker of unfinished work", found);
 }
 
 #[test]
 fn ignored_tests_name_the_command_that_runs_them() {
-    let run = std::fs::read_to_string(crate::top().join(".ci/run")).expect(".ci/run is there");
+    let run =
+        std::fs::read_to_string(crate::repo_root().join(".ci/run")).expect(".ci/run is there");
     let known: Vec<&str> =
         run.lines().chain(OUTSIDE_CI.iter().map(|(command, _)| *command)).collect();
     let mut found = Vec::new();
@@ -166,7 +169,7 @@ fn ignored_tests_name_the_command_that_runs_them() {
             }
         }
     }
-    none(
+    assert_no_violations(
         "an ignored test whose reason does not end with a command of .ci/run or OUTSIDE_CI",
         found,
     );

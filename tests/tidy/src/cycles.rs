@@ -1,16 +1,21 @@
-//! Files of one folder name each other in one direction: whoever follows a request from the first file never comes back
-//! to one that was read already.
+//! Imports between the files of a folder must be acyclic, so that a reader who follows a request
+//! never returns to an earlier file.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::Source;
-use crate::paths::{module_of, named};
+use crate::paths::{module_of, referenced_paths};
 
-/// Folders whose files stand in such an order.
-const ORDERED: &[(&str, &str, &str)] = &[
+/// The source root, crate name and path of each folder that is checked.
+const ACYCLIC_FOLDERS: &[(&str, &str, &str)] = &[
     ("node/src/", "kvasir", "background"),
     ("node/src/", "kvasir", "cluster"),
     ("node/src/", "kvasir", "coordinator"),
+    ("node/src/", "kvasir", "coordinator/atomic"),
+    ("node/src/", "kvasir", "coordinator/messages"),
+    ("node/src/", "kvasir", "coordinator/read"),
+    ("node/src/", "kvasir", "coordinator/route"),
+    ("node/src/", "kvasir", "coordinator/write"),
     ("node/src/", "kvasir", "edge"),
     ("node/src/", "kvasir", "edge/admin"),
     ("node/src/", "kvasir", "edge/http"),
@@ -23,67 +28,78 @@ const ORDERED: &[(&str, &str, &str)] = &[
     ("node/core/src/", "kvasir_core", "ring"),
 ];
 
-type Arrows = BTreeMap<String, BTreeSet<String>>;
+type ImportGraph = BTreeMap<String, BTreeSet<String>>;
 
-/// One cycle of each folder that has any.
-pub fn found(sources: &[Source]) -> Vec<String> {
-    let cycle = |(root, own, folder): &(&str, &str, &str)| {
-        let arrows = arrows(sources, (root, own), folder);
-        assert!(arrows.len() > 1, "{root}{folder} has no files: it moved");
-        let files = cycle(&arrows)?;
+/// Returns one cycle for each folder that has any.
+pub fn find_cycles(sources: &[Source]) -> Vec<String> {
+    let folder_cycle = |(root, crate_name, folder): &(&str, &str, &str)| {
+        let graph = import_graph(sources, (root, crate_name), folder);
+        assert!(graph.len() > 1, "{root}{folder} has no files: it moved");
+        let files = find_cycle(&graph)?;
         Some(format!("{root}{folder}: {}", files.join(" -> ")))
     };
-    ORDERED.iter().filter_map(cycle).collect()
+    ACYCLIC_FOLDERS.iter().filter_map(folder_cycle).collect()
 }
 
-/// The file of the folder itself, for what it defines and does not only pass on.
+/// The graph node for the folder's own module. Items that it only re-exports count toward the file
+/// that defines them.
 const PARENT: &str = "mod";
 
-/// Which files (or folders) right below `folder` name which.
-fn arrows(sources: &[Source], (root, own): (&str, &str), folder: &str) -> Arrows {
-    let above: Vec<String> = folder.split('/').map(str::to_string).collect();
+/// Builds the import graph of the files and subfolders directly under `folder`.
+fn import_graph(sources: &[Source], (root, crate_name): (&str, &str), folder: &str) -> ImportGraph {
+    let folder_module: Vec<String> = folder.split('/').map(str::to_string).collect();
     let inside = |source: &&Source| {
-        source.path.starts_with(&format!("{root}{folder}/")) && crate::is_production(&source.path)
+        let rest = source.path.strip_prefix(&format!("{root}{folder}"));
+        rest.is_some_and(|rest| rest == ".rs" || rest.starts_with('/'))
+            && crate::is_production(&source.path)
     };
     let files: Vec<(String, BTreeSet<Vec<String>>)> = sources
         .iter()
         .filter(inside)
         .map(|file| {
             let module = module_of(root, &file.path);
-            let name = module.get(above.len()).map_or(PARENT, String::as_str).to_string();
-            let named = named((root, own), file).0.into_iter();
-            (name, named.filter_map(|path| Some(path.strip_prefix(&above[..])?.to_vec())).collect())
+            let name = module.get(folder_module.len()).map_or(PARENT, String::as_str).to_string();
+            let referenced = referenced_paths((root, crate_name), file).0.into_iter();
+            (
+                name,
+                referenced
+                    .filter_map(|path| Some(path.strip_prefix(&folder_module[..])?.to_vec()))
+                    .collect(),
+            )
         })
         .collect();
     let names: BTreeSet<&String> = files.iter().map(|(name, _)| name).collect();
-    let parent = files.iter().filter(|(name, _)| name == PARENT).flat_map(|(_, named)| named);
-    let passed_on: BTreeMap<&String, &String> =
-        parent.filter_map(|path| Some((path.last()?, path.first()?))).collect();
+    let parent_paths =
+        files.iter().filter(|(name, _)| name == PARENT).flat_map(|(_, referenced)| referenced);
+    let reexports: BTreeMap<&String, &String> =
+        parent_paths.filter_map(|path| Some((path.last()?, path.first()?))).collect();
     let file_of = |path: &Vec<String>| {
         let first = path.first()?;
-        let passed_on = || passed_on.get(first).copied().filter(|file| names.contains(file));
-        let file = if names.contains(first) { Some(first) } else { passed_on() };
+        let reexports = || reexports.get(first).copied().filter(|file| names.contains(file));
+        let file = if names.contains(first) { Some(first) } else { reexports() };
         Some(file.map_or(PARENT, String::as_str).to_string())
     };
-    let mut arrows = Arrows::new();
-    for (from, named) in &files {
-        let to = named.iter().filter_map(file_of).filter(|to| to != from);
-        arrows.entry(from.clone()).or_default().extend(to);
+    let mut graph = ImportGraph::new();
+    for (from, referenced) in &files {
+        let to = referenced.iter().filter_map(file_of).filter(|to| to != from);
+        graph.entry(from.clone()).or_default().extend(to);
     }
-    arrows
+    graph
 }
 
-/// The files of a cycle, the first one again at its end.
-fn cycle(arrows: &Arrows) -> Option<Vec<String>> {
-    let mut left = arrows.clone();
-    // What names none of the others that are left is in no cycle.
-    while let Some(last) = left.iter().find(|(_, to)| to.is_empty()).map(|(name, _)| name.clone()) {
-        left.remove(&last);
-        left.values_mut().for_each(|to| to.retain(|name| *name != last));
+/// Returns the files of one cycle, with the first repeated at the end.
+fn find_cycle(graph: &ImportGraph) -> Option<Vec<String>> {
+    let mut remaining = graph.clone();
+    // A file that imports none of the remaining files is in no cycle.
+    while let Some(leaf) =
+        remaining.iter().find(|(_, to)| to.is_empty()).map(|(name, _)| name.clone())
+    {
+        remaining.remove(&leaf);
+        remaining.values_mut().for_each(|to| to.retain(|name| *name != leaf));
     }
-    let mut path = vec![left.keys().next()?.clone()];
+    let mut path = vec![remaining.keys().next()?.clone()];
     loop {
-        let next = left[path.last()?].first()?.clone();
+        let next = remaining[path.last()?].first()?.clone();
         if let Some(at) = path.iter().position(|name| *name == next) {
             path.push(next);
             return Some(path.split_off(at));
@@ -93,12 +109,12 @@ fn cycle(arrows: &Arrows) -> Option<Vec<String>> {
 }
 
 #[test]
-fn a_cycle_is_named() {
-    let arrows = |pairs: &[(&str, &[&str])]| -> Arrows {
-        let own = |names: &[&str]| names.iter().map(ToString::to_string).collect();
-        pairs.iter().map(|(from, to)| ((*from).to_string(), own(to))).collect()
+fn find_cycle_returns_the_files_in_it() {
+    let graph = |pairs: &[(&str, &[&str])]| -> ImportGraph {
+        let to_set = |names: &[&str]| names.iter().map(ToString::to_string).collect();
+        pairs.iter().map(|(from, to)| ((*from).to_string(), to_set(to))).collect()
     };
-    assert_eq!(cycle(&arrows(&[("a", &["b", "c"]), ("b", &["c"]), ("c", &[])])), None);
-    let found = cycle(&arrows(&[("a", &["b"]), ("b", &["c"]), ("c", &["b"])]));
-    assert_eq!(found.unwrap(), ["b", "c", "b"]);
+    assert_eq!(find_cycle(&graph(&[("a", &["b", "c"]), ("b", &["c"]), ("c", &[])])), None);
+    let cycle = find_cycle(&graph(&[("a", &["b"]), ("b", &["c"]), ("c", &["b"])]));
+    assert_eq!(cycle.unwrap(), ["b", "c", "b"]);
 }

@@ -1,23 +1,24 @@
-//! The manual: links and source paths resolve, every page is listed, and pages describe only the current version.
+//! The manual: links and source paths resolve, every page is listed, and pages describe only the
+//! current version.
 
 use std::path::Path;
 
-use crate::{none, top, tracked};
+use crate::{assert_no_violations, repo_root, tracked_files};
 
 /// Pages whose subject is the difference between versions.
-const HISTORY: &[&str] = &["docs/operate/upgrade.md", "docs/internals/storage-format.md"];
-/// Each of its sections may name the one version that it measured.
+const HISTORY_PAGES: &[&str] = &["docs/operate/upgrade.md", "docs/internals/storage-format.md"];
+/// Each section of this page may name the one version that it measured.
 const BENCHMARKS: &str = "docs/benchmarks.md";
 const SOURCE_ROOTS: &[&str] = &["node/", "operator/", "charts/", "crds/", "tests/", "docs/"];
 
-/// A page without its code blocks.
+/// Reads a page without its code blocks.
 fn prose(path: &Path) -> String {
-    let text = std::fs::read_to_string(top().join(path)).expect("a readable page");
+    let text = std::fs::read_to_string(repo_root().join(path)).expect("a readable page");
     text.split("```").step_by(2).collect()
 }
 
 fn pages() -> impl Iterator<Item = (String, String)> {
-    let paths = tracked().into_iter().filter(|path| path.ends_with(".md"));
+    let paths = tracked_files().into_iter().filter(|path| path.ends_with(".md"));
     paths.map(|path| (path.clone(), prose(Path::new(&path))))
 }
 
@@ -29,7 +30,7 @@ fn anchor(line: &str) -> Option<String> {
 
 fn resolves(page: &str, link: &str) -> bool {
     let (file, fragment) = link.split_once('#').unwrap_or((link, ""));
-    let page = top().join(page);
+    let page = repo_root().join(page);
     let target = if file.is_empty() { page } else { page.with_file_name(file) };
     target.exists()
         && (fragment.is_empty() || prose(&target).lines().filter_map(anchor).any(|a| a == fragment))
@@ -44,11 +45,12 @@ fn links_and_source_paths_resolve() {
         let links = links.filter(|link| !link.starts_with("https://") && !resolves(&page, link));
         let spans = text.split('`').skip(1).step_by(2).chain(text.split("<!-- run by: ").skip(1));
         let paths = spans.filter_map(|span| span.split(' ').next()).filter(|path| {
-            SOURCE_ROOTS.iter().any(|root| path.starts_with(root)) && !top().join(path).exists()
+            SOURCE_ROOTS.iter().any(|root| path.starts_with(root))
+                && !repo_root().join(path).exists()
         });
         found.extend(links.chain(paths).map(|target| format!("{page}: {target}")));
     }
-    none("a link or path that does not resolve", found);
+    assert_no_violations("a link or path that does not resolve", found);
 }
 
 #[test]
@@ -56,11 +58,14 @@ fn both_readmes_list_every_page() {
     for readme in ["README.md", "README.ko.md"] {
         let text = prose(Path::new(readme));
         let unlisted = |page: &String| page.starts_with("docs/") && !text.contains(page);
-        none(&format!("missing in {readme}"), pages().map(|p| p.0).filter(unlisted).collect());
+        assert_no_violations(
+            &format!("missing in {readme}"),
+            pages().map(|p| p.0).filter(unlisted).collect(),
+        );
     }
 }
 
-/// Abbreviated commit hashes, and numbers that read as an earlier version of Kvasir.
+/// Returns the abbreviated commit hashes and apparent earlier Kvasir versions in `text`.
 fn versions(text: &str) -> Vec<&str> {
     let current: u32 = env!("CARGO_PKG_VERSION_MINOR").parse().expect("a number");
     let words = text.split(|c: char| !c.is_alphanumeric() && c != '.');
@@ -93,10 +98,11 @@ fn versions(text: &str) -> Vec<&str> {
 fn pages_name_no_commit_and_no_earlier_version() {
     assert_eq!(versions("Since 0.5, at 1a2b3c4, 0.4.0 took 0.3 s."), ["0.4.0", "0.5", "1a2b3c4"]);
     let mut found = Vec::new();
-    for (page, text) in pages().filter(|(page, _)| !HISTORY.contains(&page.as_str())) {
+    for (page, text) in pages().filter(|(page, _)| !HISTORY_PAGES.contains(&page.as_str())) {
         let allowed = usize::from(page == BENCHMARKS);
-        let named = text.split("\n#").map(versions).filter(|named| named.len() > allowed);
-        found.extend(named.map(|named| format!("{page}: {}", named.join(", "))));
+        let mentioned =
+            text.split("\n#").map(versions).filter(|mentioned| mentioned.len() > allowed);
+        found.extend(mentioned.map(|mentioned| format!("{page}: {}", mentioned.join(", "))));
     }
-    none("history outside the upgrade and format pages", found);
+    assert_no_violations("history outside the upgrade and format pages", found);
 }

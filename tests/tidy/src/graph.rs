@@ -1,11 +1,12 @@
-//! The dependency graph as cargo resolves it for this machine: what each package may never pull in.
+//! Checks each package for forbidden dependencies, in the graph that cargo resolves for this
+//! machine.
 
 use std::process::Command;
 
-use crate::{none, top};
+use crate::{assert_no_violations, repo_root};
 
-/// Package, and prefixes of names that must not be reachable from it.
-const NEVER: &[(&str, &[&str])] = &[
+/// Each package, with the name prefixes of crates that it must not depend on, even transitively.
+const FORBIDDEN: &[(&str, &[&str])] = &[
     (
         "kvasir-core",
         &["tokio", "hyper", "mio", "async-", "futures", "kube", "k8s-", "kvasir-storage"],
@@ -17,11 +18,11 @@ const NEVER: &[(&str, &[&str])] = &[
     ("kvasir", &["kube", "k8s-", "openssl"]),
 ];
 
-fn reachable(package: &str) -> Vec<String> {
+fn transitive_dependencies(package: &str) -> Vec<String> {
     let cargo = std::env::var("CARGO").unwrap_or_else(|_| "cargo".to_string());
     let out = Command::new(cargo)
         .args(["tree", "--package", package, "--edges", "normal", "--prefix", "none", "--locked"])
-        .current_dir(top())
+        .current_dir(repo_root())
         .output()
         .expect("cargo runs");
     assert!(out.status.success(), "cargo tree: {}", String::from_utf8_lossy(&out.stderr));
@@ -34,16 +35,16 @@ fn reachable(package: &str) -> Vec<String> {
 }
 
 #[test]
-fn packages_pull_in_only_what_they_may() {
+fn packages_have_no_forbidden_dependencies() {
     let mut found = Vec::new();
-    for (package, never) in NEVER {
-        let names = reachable(package);
+    for (package, forbidden) in FORBIDDEN {
+        let names = transitive_dependencies(package);
         assert!(names.iter().any(|n| n == package), "{package} is not in its own tree");
         for name in names.iter().filter(|n| *n != package) {
-            if never.iter().any(|prefix| name.starts_with(prefix)) {
+            if forbidden.iter().any(|prefix| name.starts_with(prefix)) {
                 found.push(format!("{package} reaches {name}"));
             }
         }
     }
-    none("a dependency that must not be there", found);
+    assert_no_violations("a dependency that must not be there", found);
 }

@@ -1,19 +1,18 @@
-//! The import table: which room may name which other room. A back arrow fails; so does a room that the table does not
-//! know.
+//! The import table lists the components that each component of a crate may import. Any other
+//! import fails, and so does a component that is missing from the table.
 
 use crate::Source;
-use crate::paths::{module_of, named};
+use crate::paths::{module_of, referenced_paths};
 
-/// One room: its name (the first path segment under `src/`) and the rooms it may import.
-type Row = (&'static str, &'static [&'static str]);
+/// A component's name (the first path segment under `src/`) and the components that it may import.
+type ImportRule = (&'static str, &'static [&'static str]);
 
-/// `kvasir-core`: ids and limits below, the protocols side by side above them, never each other except as listed.
-const CORE: &[Row] = &[
+/// `kvasir-core`: IDs and limits at the bottom, and the protocols above them, independent of each
+/// other except as listed.
+const CORE: &[ImportRule] = &[
     ("date", &[]),
     ("id", &[]),
     ("limits", &[]),
-    ("explore", &[]),
-    ("linearizability", &[]),
     ("flow", &[]),
     ("version", &["id", "limits"]),
     ("atomic", &["version"]),
@@ -26,15 +25,12 @@ const CORE: &[Row] = &[
     ("merkle", &["id", "ring", "version"]),
     ("reclaim", &["id", "version"]),
     ("usage", &["ring", "version"]),
-    (
-        "admin_api",
-        &["id", "limits", "version", "ring", "gossip", "quorum", "usage", "hinted_handoff"],
-    ),
     ("access", &[]),
 ];
 
-/// `kvasir-storage`: keys, tickets and the two seams at the bottom; the store on top.
-const STORAGE: &[Row] = &[
+/// `kvasir-storage`: keys, tickets and the disk and observer traits at the bottom, the store on
+/// top.
+const STORAGE: &[ImportRule] = &[
     ("locks", &[]),
     ("striped", &[]),
     ("durability", &[]),
@@ -47,7 +43,7 @@ const STORAGE: &[Row] = &[
     ("disk", &["maintenance"]),
     ("observer", &["key"]),
     ("envelope", &["error"]),
-    ("numbers", &[]),
+    ("file_numbers", &[]),
     ("spans", &[]),
     ("meta", &["error", "disk", "envelope"]),
     ("memtable", &["locks", "key"]),
@@ -68,7 +64,7 @@ const STORAGE: &[Row] = &[
     ),
     ("cache", &["striped"]),
     ("table", &["error", "key", "disk", "cache", "envelope", "striped"]),
-    ("options", &["error", "numbers", "table"]),
+    ("options", &["error", "file_numbers", "table"]),
     ("merge", &["error", "memtable", "table"]),
     ("manifest", &["error", "disk", "meta", "options", "envelope", "spans"]),
     ("obsolete", &["disk", "locks", "stats"]),
@@ -93,7 +89,7 @@ const STORAGE: &[Row] = &[
         "store",
         &[
             "error",
-            "numbers",
+            "file_numbers",
             "key",
             "ticket",
             "disk",
@@ -119,15 +115,15 @@ const STORAGE: &[Row] = &[
     ),
 ];
 
-/// `kvasir`: `serve -> edge, answers -> coordinator -> replica -> peer`, with what keeps the cluster and its copies
-/// beside the coordinator.
-const NODE: &[Row] = &[
+/// `kvasir`: `serve -> edge, peer_service -> coordinator -> replica -> peer`. Cluster management
+/// and background tasks are on the coordinator's level.
+const NODE: &[ImportRule] = &[
     ("planted", &[]),
     ("backpressure", &[]),
     ("remote", &[]),
     ("socket", &[]),
     ("tls", &["remote", "socket", "config"]),
-    ("world", &["planted", "remote", "tls"]),
+    ("world", &["remote", "tls"]),
     ("faults", &["world", "config"]),
     ("peer", &["world", "remote", "tls", "config", "backpressure"]),
     ("replica", &["world", "planted", "config", "peer", "small_files"]),
@@ -142,6 +138,8 @@ const NODE: &[Row] = &[
     ("edge/access", &["remote", "config"]),
     ("edge/admission", &["backpressure", "coordinator"]),
     ("edge/stats", &[]),
+    ("edge/budget", &[]),
+    ("edge/buckets", &["coordinator"]),
     ("edge/history", &["edge/stats"]),
     (
         "edge/http",
@@ -151,8 +149,11 @@ const NODE: &[Row] = &[
             "config",
             "backpressure",
             "coordinator",
+            "edge/accept",
             "edge/access",
             "edge/admission",
+            "edge/buckets",
+            "edge/budget",
             "edge/stats",
         ],
     ),
@@ -163,8 +164,10 @@ const NODE: &[Row] = &[
             "backpressure",
             "coordinator",
             "edge/access",
+            "edge/accept",
             "edge/admission",
-            "edge/http",
+            "edge/buckets",
+            "edge/budget",
             "batcher",
             "glob",
             "time_slice",
@@ -172,9 +175,9 @@ const NODE: &[Row] = &[
             "edge/stats",
         ],
     ),
-    ("edge/accept", &["world", "remote", "edge/http"]),
+    ("edge/accept", &["world", "remote"]),
     ("edge/bounds", &["config", "backpressure", "peer", "pubsub", "edge/http", "edge/redis"]),
-    ("edge/settings", &["cluster", "coordinator", "replica", "edge/http"]),
+    ("edge/settings", &["cluster", "coordinator", "replica", "edge/buckets"]),
     (
         "shared",
         &[
@@ -208,6 +211,7 @@ const NODE: &[Row] = &[
             "shared",
             "edge/access",
             "edge/bounds",
+            "edge/budget",
             "edge/http",
             "edge/redis",
             "edge/stats",
@@ -250,9 +254,10 @@ const NODE: &[Row] = &[
     ("main", &["config", "faults", "serve"]),
 ];
 
-/// `kvasir-certificates`: whom a certificate is for and how keys are read below, what it says and the CA above.
-const CERTIFICATES: &[Row] = &[
+/// `kvasir-certificates`: subjects and keys at the bottom, certificates and the CA above them.
+const CERTIFICATES: &[ImportRule] = &[
     ("error", &[]),
+    ("verifier", &[]),
     ("subject", &["error"]),
     ("text", &["error"]),
     ("key", &["error"]),
@@ -260,21 +265,24 @@ const CERTIFICATES: &[Row] = &[
     ("authority", &["error", "subject", "key", "certificate"]),
 ];
 
-/// `kvasir-script`: limits and conversions below, the globals of a script above them, the engine on top.
-const SCRIPT: &[Row] = &[
+/// `kvasir-script`: limits and conversions at the bottom, a script's globals above them, and the
+/// engine on top.
+const SCRIPT: &[ImportRule] = &[
     ("checkpoints", &[]),
     ("digest", &[]),
     ("meter", &[]),
     ("number", &[]),
     ("compile", &["checkpoints"]),
     ("json", &["meter", "number"]),
+    ("msgpack", &["meter", "number"]),
+    ("structs", &["meter", "number"]),
     ("reply", &["meter", "number"]),
-    ("library", &["digest", "meter", "json"]),
+    ("library", &["digest", "meter", "json", "msgpack", "structs"]),
     ("engine", &["digest", "meter", "compile", "reply", "library"]),
 ];
 
-/// `kvasir-config`: one room, since a configuration is read and checked as a whole.
-const CONFIG: &[Row] = &[
+/// `kvasir-config`: no component imports another, since a configuration is checked as a whole.
+const CONFIG: &[ImportRule] = &[
     ("security", &[]),
     ("units", &[]),
     ("redis", &[]),
@@ -284,8 +292,8 @@ const CONFIG: &[Row] = &[
     ("users", &[]),
 ];
 
-/// `kvasir-cli`: how a command ends and what it prints below, the client above, the commands side by side.
-const CLI: &[Row] = &[
+/// `kvasir-cli`: errors and output at the bottom, the client above them, and the commands on top.
+const CLI: &[ImportRule] = &[
     ("sanitize", &[]),
     ("failure", &["sanitize"]),
     ("output", &["failure", "sanitize"]),
@@ -295,11 +303,11 @@ const CLI: &[Row] = &[
     ("overwrite", &["failure"]),
     ("state_file", &["failure"]),
     ("owners", &["failure"]),
-    ("client", &["failure", "owners", "sanitize", "servers"]),
+    ("client", &["failure", "sanitize", "servers"]),
     ("configuration", &["failure", "output"]),
     ("plugin", &["failure", "output"]),
     ("recover", &["failure", "output"]),
-    ("siblings", &["failure", "output"]),
+    ("siblings", &["failure", "output", "servers"]),
     ("simulate", &["overwrite", "failure", "output"]),
     ("token", &["failure", "output"]),
     ("cert", &["failure", "credentials", "sanitize", "output", "servers"]),
@@ -350,7 +358,7 @@ const CLI: &[Row] = &[
 ];
 
 /// `kvasir-operator`: observe (reads only) -> plan (pure) -> apply (the only writer).
-const OPERATOR: &[Row] = &[
+const OPERATOR: &[ImportRule] = &[
     ("crd", &[]),
     ("certificates", &["crd"]),
     ("access", &["certificates", "crd"]),
@@ -389,8 +397,8 @@ const OPERATOR: &[Row] = &[
     ("bin", &["crd"]),
 ];
 
-/// Crates and the other crates of this workspace that they may name.
-const CRATES: &[(&str, &str, &[Row], &[&str])] = &[
+/// Each crate's source root, name and import table, and the workspace crates that it may import.
+const CRATES: &[(&str, &str, &[ImportRule], &[&str])] = &[
     ("node/core/src/", "kvasir_core", CORE, &[]),
     ("node/storage/src/", "kvasir_storage", STORAGE, &[]),
     (
@@ -398,54 +406,76 @@ const CRATES: &[(&str, &str, &[Row], &[&str])] = &[
         "kvasir",
         NODE,
         &[
+            "kvasir_admin_api",
             "kvasir_certificates",
             "kvasir_core",
             "kvasir_storage",
             "kvasir_config",
             "kvasir_cli",
+            "kvasir_client",
             "kvasir_script",
         ],
     ),
     ("node/certificates/src/", "kvasir_certificates", CERTIFICATES, &[]),
     ("node/script/src/", "kvasir_script", SCRIPT, &[]),
-    ("node/config/src/", "kvasir_config", CONFIG, &["kvasir_core", "kvasir_storage"]),
+    (
+        "node/config/src/",
+        "kvasir_config",
+        CONFIG,
+        &["kvasir_admin_api", "kvasir_core", "kvasir_storage"],
+    ),
     (
         "node/cli/src/",
         "kvasir_cli",
         CLI,
-        &["kvasir_certificates", "kvasir_client", "kvasir_core", "kvasir_storage", "kvasir_config"],
+        &[
+            "kvasir_admin_api",
+            "kvasir_certificates",
+            "kvasir_client",
+            "kvasir_core",
+            "kvasir_storage",
+            "kvasir_config",
+        ],
     ),
     (
         "operator/src/",
         "kvasir_operator",
         OPERATOR,
-        &["kvasir_certificates", "kvasir_client", "kvasir_config", "kvasir_core"],
+        &[
+            "kvasir_admin_api",
+            "kvasir_certificates",
+            "kvasir_client",
+            "kvasir_config",
+            "kvasir_core",
+        ],
     ),
 ];
 
-/// Every violation of the table, one line each.
+/// Returns one line for each violation of the table.
 pub fn violations(sources: &[Source]) -> Vec<String> {
     let mut found = Vec::new();
     for (root, name, table, crates) in CRATES {
         for source in sources.iter().filter(|s| s.path.starts_with(root)) {
-            let room = room_of(&module_of(root, &source.path));
-            if room.is_empty()
+            let component = component_of(&module_of(root, &source.path));
+            if component.is_empty()
                 || source.path.ends_with("tests.rs")
-                || source.path.ends_with("/mod.rs") && room == "edge"
+                || source.path.ends_with("/mod.rs") && component == "edge"
             {
                 continue;
             }
-            let Some((_, allowed)) = table.iter().find(|(r, _)| *r == room) else {
-                let what =
-                    format!("{}: room `{room}` of {name} is not in the import table", source.path);
-                found.push(what);
+            let Some((_, allowed)) = table.iter().find(|(r, _)| *r == component) else {
+                let message = format!(
+                    "{}: component `{component}` of {name} is not in the import table",
+                    source.path
+                );
+                found.push(message);
                 continue;
             };
-            let (inside, others) = named((root, name), source);
-            for to in inside.iter().map(|path| room_of(path)) {
+            let (inside, others) = referenced_paths((root, name), source);
+            for to in inside.iter().map(|path| component_of(path)) {
                 let known = table.iter().any(|(r, _)| *r == to);
-                if known && to != room && !allowed.contains(&to.as_str()) {
-                    found.push(format!("{}: `{room}` must not import `{to}`", source.path));
+                if known && to != component && !allowed.contains(&to.as_str()) {
+                    found.push(format!("{}: `{component}` must not import `{to}`", source.path));
                 }
             }
             for to in others.iter().filter(|to| !crates.contains(&to.as_str())) {
@@ -458,8 +488,9 @@ pub fn violations(sources: &[Source]) -> Vec<String> {
     found
 }
 
-/// The room of a module: its first name, and the second one at the edge, which has a room for each protocol.
-fn room_of(module: &[String]) -> String {
+/// Returns a module's component: its first path segment, or the first two under `edge`, which has a
+/// component for each protocol.
+fn component_of(module: &[String]) -> String {
     let names = if module.first().is_some_and(|first| first == "edge") { 2 } else { 1 };
     module[..module.len().min(names)].join("/")
 }

@@ -1,8 +1,9 @@
-//! Tidy: the house rules as tests. Each test reads the tracked sources and lists every line that breaks
-//! one rule: layout of the top level, import table, budgets of files and functions, headers, module
-//! names, `unsafe`, words of unfinished work, and what the dependency graph of each package may hold.
+//! The repository's conventions as tests. Each test reads the tracked files and lists every
+//! violation of one rule: the top-level layout, the import table, file and function lengths,
+//! headers, module names, `unsafe`, markers of unfinished work, and each package's allowed
+//! dependencies.
 //!
-//! A package of its own, so that it runs seconds after an edit: it builds nothing of Kvasir.
+//! This is a separate package that builds no part of Kvasir, so it runs within seconds of an edit.
 
 #![cfg(test)]
 
@@ -14,43 +15,42 @@ mod imports;
 mod layout;
 mod paths;
 mod promises;
+mod vocabulary;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// One tracked Rust file.
 pub struct Source {
-    /// Path from the top of the repository, with `/`.
+    /// Path relative to the repository root, with `/` separators.
     pub path: String,
-    /// The whole text.
     pub text: String,
 }
 
 impl Source {
-    /// The parsed text. Parsing takes most of the time of a rule, so those that read lines do without.
+    /// Parses the file. Parsing dominates a rule's run time, so line-based rules avoid it.
     pub fn syntax(&self) -> syn::File {
         syn::parse_file(&self.text).unwrap_or_else(|e| panic!("{}: {e}", self.path))
     }
 }
 
-/// The top of the repository.
-pub fn top() -> PathBuf {
-    let top = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2);
-    top.expect("tests/tidy stands under the top").to_path_buf()
+pub fn repo_root() -> PathBuf {
+    let repo_root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2);
+    repo_root.expect("tests/tidy is inside the repository").to_path_buf()
 }
 
-/// Every tracked path, and untracked ones that are not ignored, so that a new file is seen before its commit.
-pub fn tracked() -> Vec<String> {
+/// Returns all tracked paths, plus untracked ones that are not ignored, so that a new file is
+/// checked before it is committed.
+pub fn tracked_files() -> Vec<String> {
     let out = Command::new("git")
         .args(["ls-files", "--cached", "--others", "--exclude-standard"])
-        .current_dir(top())
+        .current_dir(repo_root())
         .output()
         .expect("git runs");
     assert!(out.status.success(), "git ls-files: {}", String::from_utf8_lossy(&out.stderr));
     let mut paths: Vec<String> = String::from_utf8_lossy(&out.stdout)
         .lines()
         .map(str::to_string)
-        .filter(|p| top().join(p).is_file())
+        .filter(|p| repo_root().join(p).is_file())
         .collect();
     paths.sort();
     paths.dedup();
@@ -58,20 +58,19 @@ pub fn tracked() -> Vec<String> {
     paths
 }
 
-/// Every tracked Rust file.
 pub fn sources() -> Vec<Source> {
-    tracked()
+    tracked_files()
         .into_iter()
         .filter(|p| p.ends_with(".rs"))
         .map(|path| {
-            let text =
-                std::fs::read_to_string(top().join(&path)).expect("a tracked file is readable");
+            let text = std::fs::read_to_string(repo_root().join(&path))
+                .expect("a tracked file is readable");
             Source { path, text }
         })
         .collect()
 }
 
-/// Does an item stand only in test builds?
+/// Returns whether an item is compiled only in test builds.
 pub fn is_test(attrs: &[syn::Attribute]) -> bool {
     attrs.iter().any(|a| {
         if a.path().is_ident("test") {
@@ -81,23 +80,22 @@ pub fn is_test(attrs: &[syn::Attribute]) -> bool {
     })
 }
 
-/// Production code: not a test file, not a bench.
+/// Returns whether a file is production code rather than a test or benchmark.
 pub fn is_production(path: &str) -> bool {
     let file = path.rsplit('/').next().unwrap_or(path);
     !(path.contains("/tests/") || path.contains("/benches/") || file == "tests.rs")
 }
 
-/// Fails with the list when it is not empty.
-pub fn none(rule: &str, found: Vec<String>) {
+pub fn assert_no_violations(rule: &str, found: Vec<String>) {
     assert!(found.is_empty(), "{rule}:\n  {}", found.join("\n  "));
 }
 
 #[test]
-fn imports_go_downward() {
-    none("a back arrow", imports::violations(&sources()));
+fn imports_follow_the_layering() {
+    assert_no_violations("an import that violates the layering", imports::violations(&sources()));
 }
 
 #[test]
-fn files_of_a_folder_stand_in_an_order() {
-    none("files that name each other in a circle", cycles::found(&sources()));
+fn imports_within_a_folder_are_acyclic() {
+    assert_no_violations("an import cycle", cycles::find_cycles(&sources()));
 }

@@ -1,4 +1,4 @@
-//! Which modules a file names, in `use` and in paths, as seen from the top of its crate.
+//! Finds the modules that a file refers to in `use` items and paths, relative to its crate root.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -7,7 +7,8 @@ use syn::visit::Visit;
 
 use crate::Source;
 
-/// The module that a file holds: `ring/transitions/table.rs` is `[ring, transitions, table]`; empty for the top of a library.
+/// Returns a file's module path: `ring/moves/stage.rs` is `[ring, moves, stage]`. The path of a
+/// library's root is empty.
 pub fn module_of(root: &str, path: &str) -> Vec<String> {
     let inner = path.strip_prefix(root).unwrap_or(path);
     let names = Path::new(inner).with_extension("");
@@ -18,49 +19,50 @@ pub fn module_of(root: &str, path: &str) -> Vec<String> {
     module
 }
 
-/// What a file of a crate names outside its tests: items inside the crate, and other crates of this workspace.
-pub fn named(
-    (root, own): (&str, &str),
+/// Returns the paths within the crate, and the other workspace crates, that a file refers to
+/// outside its tests.
+pub fn referenced_paths(
+    (root, crate_name): (&str, &str),
     source: &Source,
 ) -> (BTreeSet<Vec<String>>, BTreeSet<String>) {
     let module = module_of(root, &source.path);
-    let (inside, others) = (BTreeSet::new(), BTreeSet::new());
-    let mut reader = Reader { own, module, inside, others };
-    reader.visit_file(&source.syntax());
-    (reader.inside, reader.others)
+    let (internal, other_crates) = (BTreeSet::new(), BTreeSet::new());
+    let mut collector = PathCollector { crate_name, module, internal, other_crates };
+    collector.visit_file(&source.syntax());
+    (collector.internal, collector.other_crates)
 }
 
-struct Reader<'a> {
-    own: &'a str,
+struct PathCollector<'a> {
+    crate_name: &'a str,
     module: Vec<String>,
-    inside: BTreeSet<Vec<String>>,
-    others: BTreeSet<String>,
+    internal: BTreeSet<Vec<String>>,
+    other_crates: BTreeSet<String>,
 }
 
-impl Reader<'_> {
+impl PathCollector<'_> {
     fn add(&mut self, segments: &[String]) {
         let Some(first) = segments.first() else { return };
         let from = |above: &[String], rest: &[String]| [above, rest].concat();
         match first.as_str() {
-            "crate" => self.inside.insert(segments[1..].to_vec()),
+            "crate" => self.internal.insert(segments[1..].to_vec()),
             "super" => {
                 let ups = segments.iter().take_while(|s| *s == "super").count();
                 let above = self.module.len().saturating_sub(ups);
-                self.inside.insert(from(&self.module[..above], &segments[ups..]))
+                self.internal.insert(from(&self.module[..above], &segments[ups..]))
             }
-            name if name == self.own => self.inside.insert(segments[1..].to_vec()),
-            name if name.starts_with("kvasir") => self.others.insert(name.to_string()),
-            // A module below this one, if it is any.
-            _ => self.inside.insert(from(&self.module, segments)),
+            name if name == self.crate_name => self.internal.insert(segments[1..].to_vec()),
+            name if name.starts_with("kvasir") => self.other_crates.insert(name.to_string()),
+            // Possibly a child module of this one.
+            _ => self.internal.insert(from(&self.module, segments)),
         };
     }
 
-    fn tree(&mut self, prefix: &[String], tree: &syn::UseTree) {
+    fn add_use_tree(&mut self, prefix: &[String], tree: &syn::UseTree) {
         let mut path = prefix.to_vec();
         match tree {
             syn::UseTree::Path(p) => {
                 path.push(p.ident.to_string());
-                self.tree(&path, &p.tree);
+                self.add_use_tree(&path, &p.tree);
             }
             syn::UseTree::Name(n) => {
                 path.push(n.ident.to_string());
@@ -71,15 +73,17 @@ impl Reader<'_> {
                 self.add(&path);
             }
             syn::UseTree::Glob(_) => self.add(&path),
-            syn::UseTree::Group(g) => g.items.iter().for_each(|item| self.tree(prefix, item)),
+            syn::UseTree::Group(g) => {
+                g.items.iter().for_each(|item| self.add_use_tree(prefix, item))
+            }
         }
     }
 }
 
-impl<'ast> Visit<'ast> for Reader<'_> {
+impl<'ast> Visit<'ast> for PathCollector<'_> {
     fn visit_item_use(&mut self, item: &'ast syn::ItemUse) {
         if !crate::is_test(&item.attrs) {
-            self.tree(&[], &item.tree);
+            self.add_use_tree(&[], &item.tree);
         }
     }
 

@@ -1,10 +1,11 @@
-//! The testing page names a test for every promise of the guarantees and atomic pages.
+//! The testing page must name a test for every promise on the manual's pages about guarantees and
+//! atomic operations.
 //!
-//! Every table row, list item and sentence of a paragraph on those pages counts as a promise. A row
-//! of the testing page quotes the first words of one or more, and names their tests or says why
-//! they promise nothing.
+//! Every table row, list item and sentence on those pages counts as a promise. A row of the testing
+//! page quotes the first words of one or more promises, and names their tests or explains why they
+//! promise nothing.
 
-use crate::{Source, none, sources, top};
+use crate::{Source, assert_no_violations, repo_root, sources};
 
 const TESTING: &str = "docs/internals/testing.md";
 /// Each page with the heading of its table on the testing page.
@@ -14,15 +15,15 @@ const PAGES: &[(&str, &str)] = &[
 ];
 const NO_PROMISE: &str = "No promise: ";
 
-/// Without emphasis, code marks and the targets of links.
-fn plain(markdown: &str) -> String {
-    let mut pieces = markdown.split("](");
-    let first = pieces.next().unwrap_or_default();
-    let rest = pieces.map(|piece| piece.split_once(')').map_or(piece, |(_, rest)| rest));
+/// Removes emphasis, backticks and link targets.
+fn strip_markdown(markdown: &str) -> String {
+    let mut chunks = markdown.split("](");
+    let first = chunks.next().unwrap_or_default();
+    let rest = chunks.map(|chunk| chunk.split_once(')').map_or(chunk, |(_, rest)| rest));
     String::from_iter([first].into_iter().chain(rest)).replace(['*', '`', '['], "")
 }
 
-/// The rows of all tables, without their headers and outer bars.
+/// Returns the rows of all tables, without their headers and outer bars.
 fn table_rows(text: &str) -> Vec<&str> {
     let mut rows = Vec::new();
     for row in text.lines().filter_map(|line| line.strip_prefix('|')) {
@@ -36,21 +37,21 @@ fn table_rows(text: &str) -> Vec<&str> {
 
 fn promises(page: &str) -> Vec<String> {
     let prose: String = page.split("```").step_by(2).collect();
-    let mut found = Vec::from_iter(table_rows(&prose).into_iter().map(plain));
+    let mut found = Vec::from_iter(table_rows(&prose).into_iter().map(strip_markdown));
     for line in prose.lines().map(str::trim) {
         if line.is_empty() || line.starts_with(['#', '|']) || line.starts_with("<!--") {
             continue;
         }
         let numbered = line.split_once(". ").filter(|(number, _)| number.parse::<u8>().is_ok());
         match line.strip_prefix("- ").or(numbered.map(|(_, item)| item)) {
-            Some(item) => found.push(plain(item)),
-            None => found.extend(plain(line).split_inclusive(". ").map(str::to_string)),
+            Some(item) => found.push(strip_markdown(item)),
+            None => found.extend(strip_markdown(line).split_inclusive(". ").map(str::to_string)),
         }
     }
     found
 }
 
-/// What stands between pairs of a mark.
+/// Returns the substrings enclosed by pairs of `mark`.
 fn between(text: &str, mark: char) -> Vec<&str> {
     text.split(mark).skip(1).step_by(2).collect()
 }
@@ -66,7 +67,7 @@ fn has_test(items: &[syn::Item], name: &str) -> bool {
     items.iter().any(|item| match item {
         syn::Item::Fn(function) => function.sig.ident == name && function.attrs.iter().any(is_test),
         syn::Item::Mod(module) => module.content.iter().any(|(_, items)| has_test(items, name)),
-        // Property tests stand inside a macro.
+        // Property tests are inside a macro invocation.
         syn::Item::Macro(item) => {
             item.mac.tokens.to_string().replace(' ', "").contains(&format!("#[test]fn{name}("))
         }
@@ -74,7 +75,8 @@ fn has_test(items: &[syn::Item], name: &str) -> bool {
     })
 }
 
-/// Whether `module::function` is a test. The module is a file or a directory on the file's path.
+/// Returns whether `module::function` is a test. The module may be a file or any directory on the
+/// file's path.
 fn test_exists(sources: &[Source], test: &str) -> bool {
     let Some((module, name)) = test.rsplit_once("::") else { return false };
     let module = format!("/{}/", module.replace("::", "/"));
@@ -111,8 +113,8 @@ fn violations(page: &str, table: &str, sources: &[Source]) -> Vec<String> {
 }
 
 #[test]
-fn every_promise_names_a_test_that_exists() {
-    let read = |path| std::fs::read_to_string(top().join(path)).expect("a readable page");
+fn promises_name_existing_tests() {
+    let read = |path| std::fs::read_to_string(repo_root().join(path)).expect("a readable page");
     let (testing, sources, mut found) = (read(TESTING), sources(), Vec::new());
     for (page, heading) in PAGES {
         let (_, section) = testing.split_once(heading).expect("a table for each page");
@@ -120,7 +122,7 @@ fn every_promise_names_a_test_that_exists() {
         let violations = violations(&read(page), table, &sources);
         found.extend(violations.iter().map(|violation| format!("{page}: {violation}")));
     }
-    none(&format!("promises and the tables of {TESTING} disagree"), found);
+    assert_no_violations(&format!("promises and the tables of {TESTING} disagree"), found);
 }
 
 #[test]

@@ -1,49 +1,42 @@
-//! The manifests in one folder of a destination. A bad one affects only its own backup, and other people's files none.
+//! Loads the manifests in one folder of a destination. A bad manifest affects only its own backup,
+//! and unrelated files are ignored.
 
-use super::destination::Place;
-use super::manifest::{self, Manifest, Named, Unusable};
+use super::destination::Destination;
+use super::manifest::{self, Manifest, ManifestError, NamedManifest};
 use crate::failure::{Exit, Failure};
 
-/// A larger file under a name that no backup generates is somebody else's, and is not read.
+/// A manifest may have been renamed, so files with other names are read too, up to this size.
 const RENAMED_MAX_BYTES: u64 = 32 << 20;
 
-/// What a folder holds, oldest first.
+/// The manifests in a folder, oldest first.
 #[derive(Debug, Default)]
 pub struct Catalog {
-    pub good: Vec<Named>,
-    pub bad: Vec<(String, Unusable)>,
+    pub valid: Vec<NamedManifest>,
+    pub invalid: Vec<(String, ManifestError)>,
 }
 
 impl Catalog {
-    /// Reads all manifests.
-    ///
-    /// # Errors
-    /// The destination cannot be read.
-    pub async fn load(place: &Place, folder: &str) -> Result<Self, Failure> {
+    pub async fn load(destination: &Destination, folder: &str) -> Result<Self, Failure> {
         let mut catalog = Self::default();
-        for name in names(place, folder).await? {
-            match load(place, folder, &name).await? {
-                Some(Ok(manifest)) => catalog.good.push(Named { name, manifest }),
-                Some(Err(why)) => catalog.bad.push((name, why)),
+        for name in list_names(destination, folder).await? {
+            match load(destination, folder, &name).await? {
+                Some(Ok(manifest)) => catalog.valid.push(NamedManifest { name, manifest }),
+                Some(Err(error)) => catalog.invalid.push((name, error)),
                 None => {}
             }
         }
-        catalog.good.sort_by_key(|one| one.manifest.started_ms);
+        catalog.valid.sort_by_key(|backup| backup.manifest.started_ms);
         Ok(catalog)
     }
 
-    /// One sentence for each bad manifest.
     pub fn warnings(&self) -> impl Iterator<Item = String> {
-        self.bad.iter().map(|(name, why)| format!("the manifest of backup {name} {why}"))
+        self.invalid.iter().map(|(name, error)| format!("the manifest of backup {name} {error}"))
     }
 }
 
-/// The names of all files in a folder that may be manifests.
-///
-/// # Errors
-/// The destination cannot be read.
-pub async fn names(place: &Place, folder: &str) -> Result<Vec<String>, Failure> {
-    let files = place.list(folder).await?.into_iter();
+/// Lists the names of the files in `folder` that may be manifests.
+pub async fn list_names(destination: &Destination, folder: &str) -> Result<Vec<String>, Failure> {
+    let files = destination.list(folder).await?.into_iter();
     let names = files.filter_map(|file| {
         let name = file.name.strip_prefix(folder)?.strip_prefix('/')?.strip_suffix(".json")?;
         (manifest::is_backup_name(name) || file.bytes <= RENAMED_MAX_BYTES).then(|| name.to_owned())
@@ -51,22 +44,20 @@ pub async fn names(place: &Place, folder: &str) -> Result<Vec<String>, Failure> 
     Ok(names.collect())
 }
 
-/// Reads one manifest; none if there is no such file, or neither its name nor its content is that of a backup.
-///
-/// # Errors
-/// The destination cannot be reached.
+/// Loads one manifest. Returns `None` if the file does not exist, or if neither its name nor its
+/// content looks like a backup. The outer error means that the destination is unreachable.
 pub async fn load(
-    place: &Place,
+    destination: &Destination,
     folder: &str,
     name: &str,
-) -> Result<Option<Result<Manifest, Unusable>>, Failure> {
+) -> Result<Option<Result<Manifest, ManifestError>>, Failure> {
     if name.contains('/') {
         return Ok(None);
     }
-    let read = match place.get(&manifest::path(folder, name)).await {
+    let read = match destination.get(&manifest::path(folder, name)).await {
         Ok(text) => text.map(|text| manifest::unseal(&text)),
         Err(failure) if failure.exit == Exit::Unavailable => return Err(failure),
-        Err(failure) => Some(Err(Unusable::Unreadable(failure.message))),
+        Err(failure) => Some(Err(ManifestError::Unreadable(failure.message))),
     };
     Ok(read.filter(|read| read.is_ok() || manifest::is_backup_name(name)))
 }

@@ -1,48 +1,49 @@
-//! `kvasir backup create`: the keys of a cluster into a place, part by part.
+//! `kvasir backup create`: copies a cluster's keys to a destination.
 //!
-//! The ring is cut into equal parts, and each is read at a quorum, a few side by side. A part in which nothing has changed
-//! since it was read before is not read again: its files are checked and named once more. What is done is noted in the place now and
-//! then, so that the next run goes on after an interruption (`begin.rs`). The manifest comes last.
+//! The ring is split into equal parts, which are read at quorum, several in parallel. A part that
+//! is unchanged since an earlier backup is not read again: its files are verified and referenced by
+//! the new manifest. Progress is saved periodically, so that a later run of the command can resume
+//! an interrupted backup (`begin.rs`). The manifest is written last.
 //!
-//! Nodes say with each page how long to rest: where clients are served, the backup takes a fifth of the time.
+//! With each page of keys, the node returns a time to pause. While the nodes serve clients, these
+//! pauses limit the backup to reading a fifth of the time.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt};
-use kvasir_core::admin_api::BucketList;
+use kvasir_admin_api::BucketList;
 use kvasir_core::date::rfc3339;
 use tokio::time::{Instant, MissedTickBehavior};
 
-use super::begin::{Begun, begin, new_manifest};
+use super::begin::{PriorWork, begin, new_manifest};
 use super::catalog::Catalog;
-use super::destination::Place;
-use super::lines::{Writer, fetch};
-use super::manifest::{self, BACKUPS, DATA, DataFile, Manifest, Piece, UNFINISHED};
+use super::data_file::{DataFileWriter, fetch};
+use super::destination::Destination;
+use super::manifest::{self, BACKUPS, Chunk, DATA, DataFile, Manifest, UNFINISHED};
 use super::report::Report;
 use super::survivors::Survivors;
-use super::{Create, ReadLevel, cluster_state, interrupted, retention, unless};
+use super::{Create, ReadLevel, fetch_cluster_state, interrupted, interruptible, retention};
 use crate::client::Client;
 use crate::failure::{Exit, Failure};
 use crate::now_ms;
 use crate::output;
-use crate::pages::{Part, Wanted, ask, unreadable};
+use crate::pages::{ListQuery, RingPart, conditional_page, invalid_response};
 use crate::progress::Progress;
 
-/// Keys of a page; it also ends at 4 MiB of values.
-pub const PAGE: u64 = 2_000;
-/// How often progress is shown.
-const TICK: Duration = Duration::from_millis(250);
-/// What is done is noted as often as this, or so seldom that it takes a fiftieth of the time.
-const SAVE_EVERY: Duration = Duration::from_secs(2);
-const SAVE_SHARE: u32 = 50;
+/// Maximum keys per page. A page is also limited to 4 MiB of values.
+pub const PAGE_KEYS: u64 = 2_000;
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
+/// Minimum interval between progress saves. It is stretched so that saving takes at most
+/// 1/`SAVE_TIME_RATIO` of the time.
+const SAVE_INTERVAL: Duration = Duration::from_secs(2);
+const SAVE_TIME_RATIO: u32 = 50;
 /// How long a run that failed or was interrupted tries to record its progress.
-const LAST_SAVE: Duration = Duration::from_secs(2);
+const FINAL_SAVE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Makes a backup.
 pub async fn create(arguments: &Create) -> Result<Exit, Failure> {
-    let begun = Instant::now();
+    let started = Instant::now();
     let mut report = Report {
         action: "create",
         reused_bytes: Some(0),
@@ -54,65 +55,65 @@ pub async fn create(arguments: &Create) -> Result<Exit, Failure> {
     report.begin(arguments.report.as_deref())?;
     let outcome = async {
         let client = arguments.target.client(arguments.timeout, true)?;
-        let place = unless(&mut stop, arguments.place.open(true, arguments.timeout)).await?;
-        write(arguments, (&client, &place), stop, &mut report).await
+        let destination =
+            interruptible(&mut stop, arguments.place.open(true, arguments.timeout)).await?;
+        write(arguments, (&client, &destination), stop, &mut report).await
     };
     let outcome = outcome.await;
-    let told = (arguments.target.output, arguments.report.as_deref());
-    report.tell(outcome, begun.elapsed(), told)
+    let outputs = (arguments.target.output, arguments.report.as_deref());
+    report.finish(outcome, started.elapsed(), outputs)
 }
 
-/// Brings what a client sees into a place, until it is done or `stop` ends.
-///
-/// # Errors
-/// The backup is not complete; the same again goes on.
+/// Backs up the cluster to `destination`. If this fails, or `stop` completes first, a later call
+/// resumes the backup.
 pub async fn write(
     arguments: &Create,
-    (client, place): (&Client, &Place),
+    (client, destination): (&Client, &Destination),
     stop: impl Future<Output = ()>,
     report: &mut Report,
 ) -> Result<(), Failure> {
     let mut stop = std::pin::pin!(stop);
-    let cluster = unless(&mut stop, cluster_state(client)).await?;
+    let cluster = interruptible(&mut stop, fetch_cluster_state(client)).await?;
     refuse_during_restore(&cluster, &arguments.buckets)?;
     let mut manifest = new_manifest(arguments, cluster);
-    let outcome = unless(&mut stop, copy(arguments, (client, place), &mut manifest)).await;
+    let outcome =
+        interruptible(&mut stop, copy(arguments, (client, destination), &mut manifest)).await;
     let name = manifest.name();
-    if outcome.is_ok() || !manifest.pieces.is_empty() {
-        report.describe(&name, &manifest);
-        report.count(&manifest);
+    if outcome.is_ok() || !manifest.chunks.is_empty() {
+        report.record_backup(&name, &manifest);
+        report.record_totals(&manifest);
     }
     if outcome.is_err() {
-        let leave = async {
-            match manifest.pieces.is_empty() {
-                true => retention::remove(place, UNFINISHED, &name, None).await,
-                false => save(place, &mut manifest).await.map(drop),
+        let cleanup = async {
+            match manifest.chunks.is_empty() {
+                true => retention::remove(destination, UNFINISHED, &name, None).await,
+                false => save(destination, &mut manifest).await.map(drop),
             }
         };
-        // The place may be what failed; what was saved before holds then.
-        drop(tokio::time::timeout(LAST_SAVE, leave).await);
+        // Ignore errors: if the destination itself failed, the last saved progress is still valid.
+        drop(tokio::time::timeout(FINAL_SAVE_TIMEOUT, cleanup).await);
     }
-    let begun = outcome.map_err(|failure| explain_quorum(failure, arguments.r))?;
+    let prior_work = outcome.map_err(|failure| explain_quorum(failure, arguments.r))?;
     manifest.survivors.warnings().into_iter().for_each(|warning| report.warn(warning));
-    manifest.pieces.sort_by_key(Piece::place);
+    manifest.chunks.sort_by_key(Chunk::key);
     manifest.saved_ms = now_ms();
-    place.put(&manifest::path(BACKUPS, &name), manifest::seal(&manifest)).await?;
-    place.delete(&manifest::path(UNFINISHED, &name)).await?;
+    destination.put(&manifest::path(BACKUPS, &name), manifest::seal(&manifest)).await?;
+    destination.delete(&manifest::path(UNFINISHED, &name)).await?;
     for bucket in &manifest.only {
-        let mut pieces =
-            manifest.pieces.iter().filter(|piece| piece.bucket.as_ref() == Some(bucket));
-        if pieces.all(|piece| piece.files.is_empty()) {
+        let mut chunks =
+            manifest.chunks.iter().filter(|chunk| chunk.bucket.as_ref() == Some(bucket));
+        if chunks.all(|chunk| chunk.files.is_empty()) {
             report.warn(format!("bucket `{bucket}` has no keys: check its name"));
         }
     }
-    begun.forget_resumed(place).await?;
-    unless(stop, prune(place, &manifest, arguments.keep, report)).await
+    prior_work.remove_resumed(destination).await?;
+    interruptible(stop, prune(destination, &manifest, arguments.keep, report)).await
 }
 
-/// Replaces the node's hint, which is about the parameters of an HTTP request.
+/// Replaces the node's hint for a lost quorum, which suggests HTTP parameters, with CLI advice.
 fn explain_quorum(mut failure: Failure, level: ReadLevel) -> Failure {
     if failure.message.contains("(quorum_not_reached, ") {
-        failure.next = match level {
+        failure.hint = match level {
             ReadLevel::Quorum => {
                 "bring nodes back and run it again; if their volumes are lost, \
                                   add `-r one` to save what is left"
@@ -140,45 +141,49 @@ fn refuse_during_restore(cluster: &BucketList, only: &[String]) -> Result<(), Fa
     }
 }
 
-/// Fills the manifest with all parts.
 async fn copy(
     arguments: &Create,
-    (client, place): (&Client, &Place),
+    (client, destination): (&Client, &Destination),
     manifest: &mut Manifest,
-) -> Result<Begun, Failure> {
-    save(place, manifest).await?;
-    let begun = begin(arguments, (client, place), manifest).await?;
-    let run = Run {
+) -> Result<PriorWork, Failure> {
+    save(destination, manifest).await?;
+    let prior = begin(arguments, (client, destination), manifest).await?;
+    let run = BackupRun {
         client,
-        place,
+        destination,
         name: &manifest.name(),
         parts: manifest.parts,
         survivors: manifest.survivors.clone(),
-        base: &begun.base,
-        resumed: manifest.pieces.iter().map(|piece| (piece.place(), piece.clone())).collect(),
-        under_way: RefCell::default(),
+        base: &prior.base,
+        resumed: manifest.chunks.iter().map(|chunk| (chunk.key(), chunk.clone())).collect(),
+        in_progress: RefCell::default(),
         keys: Cell::new(0),
     };
-    run.all(manifest, arguments.parallel as usize).await?;
-    let BucketList { cluster, buckets, .. } = cluster_state(client).await?;
-    if cluster.as_ref().zip(manifest.cluster.as_ref()).is_some_and(|(now, first)| now != first) {
-        manifest.pieces.clear();
-        let why = "the servers now belong to a different cluster than when the backup began";
-        return Err(Failure::error(why, "pass only nodes of one cluster to --server"));
+    run.copy_all_parts(manifest, arguments.parallel as usize).await?;
+    let BucketList { cluster, buckets, .. } = fetch_cluster_state(client).await?;
+    if cluster
+        .as_ref()
+        .zip(manifest.cluster.as_ref())
+        .is_some_and(|(current, initial)| current != initial)
+    {
+        manifest.chunks.clear();
+        let message = "the servers now belong to a different cluster than when the backup began";
+        return Err(Failure::error(message, "pass only nodes of one cluster to --server"));
     }
-    // A bucket that was declared meanwhile may have keys in the backup.
+    // The backup may hold keys of a bucket that was configured while it ran, so add its settings.
     manifest.settings.extend(buckets);
-    check_present(place, manifest).await?;
-    Ok(begun)
+    check_present(destination, manifest).await?;
+    Ok(prior)
 }
 
-/// A long backup may have lost files since it wrote them, to an expiry rule or to `kvasir backup delete`.
-async fn check_present(place: &Place, manifest: &Manifest) -> Result<(), Failure> {
+/// Checks that all files still exist with their recorded sizes. During a long backup, an S3
+/// lifecycle rule or `kvasir backup delete` may have removed some.
+async fn check_present(destination: &Destination, manifest: &Manifest) -> Result<(), Failure> {
     let writers: BTreeSet<_> =
         manifest.files().filter_map(|file| manifest::writer_of(&file.name)).collect();
     let mut sizes = BTreeMap::new();
     for writer in writers {
-        let files = place.list(&format!("{DATA}/{writer}")).await?;
+        let files = destination.list(&format!("{DATA}/{writer}")).await?;
         sizes.extend(files.into_iter().map(|file| (file.name, file.bytes)));
     }
     match manifest.files().find(|file| sizes.get(&file.name) != Some(&file.bytes)) {
@@ -190,111 +195,117 @@ async fn check_present(place: &Place, manifest: &Manifest) -> Result<(), Failure
     }
 }
 
-/// Applies `--keep`, and deletes what removed backups have left.
+/// Applies `--keep`, and deletes the files left by removed backups.
 async fn prune(
-    place: &Place,
-    made: &Manifest,
+    destination: &Destination,
+    created: &Manifest,
     keep: Option<u32>,
     report: &mut Report,
 ) -> Result<(), Failure> {
     if let Some(keep) = keep {
-        let all = Catalog::load(place, BACKUPS).await?;
-        all.warnings().for_each(|warning| report.warn(warning));
-        let unknown = all.good.iter().filter(|one| one.manifest.cluster.is_none()).count();
+        let catalog = Catalog::load(destination, BACKUPS).await?;
+        catalog.warnings().for_each(|warning| report.warn(warning));
+        let unknown =
+            catalog.valid.iter().filter(|backup| backup.manifest.cluster.is_none()).count();
         if unknown > 0 {
             report.warn(format!(
                 "--keep skips backups that record no cluster ({unknown} here, from versions \
                  before 0.7): remove them with `kvasir backup delete`"
             ));
         }
-        for name in retention::expired(&all.good, made, keep as usize) {
-            retention::remove(place, BACKUPS, &name, None).await?;
+        for name in retention::expired(&catalog.valid, created, keep as usize) {
+            retention::remove(destination, BACKUPS, &name, None).await?;
             report.removed.get_or_insert_default().push(name);
         }
     }
-    retention::sweep(place, now_ms()).await
+    retention::sweep(destination, now_ms()).await
 }
 
-/// Records what is done; says when to do so again.
-async fn save(place: &Place, manifest: &mut Manifest) -> Result<Instant, Failure> {
-    let begun = Instant::now();
+/// Saves progress, and returns when the next save is due.
+async fn save(destination: &Destination, manifest: &mut Manifest) -> Result<Instant, Failure> {
+    let started = Instant::now();
     manifest.saved_ms = now_ms();
-    place.put(&manifest::path(UNFINISHED, &manifest.name()), manifest::seal(manifest)).await?;
-    Ok(Instant::now() + SAVE_EVERY.max(begun.elapsed() * SAVE_SHARE))
+    destination
+        .put(&manifest::path(UNFINISHED, &manifest.name()), manifest::seal(manifest))
+        .await?;
+    Ok(Instant::now() + SAVE_INTERVAL.max(started.elapsed() * SAVE_TIME_RATIO))
 }
 
-/// The buckets that are listed one by one; none stands for all at once.
-pub fn buckets(only: &[String]) -> Vec<Option<String>> {
+/// Returns the bucket filter for each listing. `None` lists all buckets at once.
+pub fn bucket_filters(only: &[String]) -> Vec<Option<String>> {
     match only {
         [] => vec![None],
         only => only.iter().cloned().map(Some).collect(),
     }
 }
 
-/// How a part is read.
-pub fn wanted(bucket: Option<&str>, part: Part) -> Wanted {
-    Wanted {
+pub fn part_query(bucket: Option<&str>, part: RingPart) -> ListQuery {
+    ListQuery {
         bucket: bucket.map(str::to_owned),
         part: Some(part),
         prefix: None,
         r: Some("quorum".to_owned()),
-        // Whoever stands in for an owner may not have what that one acknowledged.
+        // A fallback replica may lack writes that the owner acknowledged.
         sloppy: Some(false),
         values: true,
     }
 }
 
-/// A backup under way.
-struct Run<'a> {
+struct BackupRun<'a> {
     client: &'a Client,
-    place: &'a Place,
+    destination: &'a Destination,
     name: &'a str,
     parts: u32,
     survivors: Survivors,
-    /// Parts that were read before.
-    base: &'a BTreeMap<(Option<String>, u32), Piece>,
-    /// Parts that an interrupted run of this backup has done.
-    resumed: BTreeMap<(Option<String>, u32), Piece>,
-    /// How far each part is that is worked on: 0 to 1.
-    under_way: RefCell<BTreeMap<usize, f64>>,
-    /// Keys that were read, those of earlier runs too.
+    /// Parts from earlier runs by bucket and part index, reusable if their data is unchanged.
+    base: &'a BTreeMap<(Option<String>, u32), Chunk>,
+    /// Parts finished by an interrupted run of this backup.
+    resumed: BTreeMap<(Option<String>, u32), Chunk>,
+    /// Progress of each part being read, from 0 to 1.
+    in_progress: RefCell<BTreeMap<usize, f64>>,
+    /// Keys read so far, including those reused from earlier runs.
     keys: Cell<u64>,
 }
 
-impl Run<'_> {
-    /// Brings all parts into the manifest.
-    async fn all(&self, manifest: &mut Manifest, parallel: usize) -> Result<(), Failure> {
-        let all = buckets(&manifest.only).into_iter();
-        let all = all.flat_map(|bucket| (0..self.parts).map(move |part| (bucket.clone(), part)));
-        let mut all: Vec<_> = all.enumerate().collect();
-        // Missing parts come first, so that even a short run makes progress.
-        all.sort_by_key(|(_, part)| self.resumed.contains_key(part));
-        let (total, mut done) = (all.len(), 0.0);
-        let pieces =
-            all.into_iter().map(|(number, (bucket, part))| self.piece(number, bucket, part));
-        let mut pieces = stream::iter(pieces).buffer_unordered(parallel);
+impl BackupRun<'_> {
+    async fn copy_all_parts(
+        &self,
+        manifest: &mut Manifest,
+        parallel: usize,
+    ) -> Result<(), Failure> {
+        let parts = bucket_filters(&manifest.only).into_iter();
+        let parts =
+            parts.flat_map(|bucket| (0..self.parts).map(move |part| (bucket.clone(), part)));
+        let mut parts: Vec<_> = parts.enumerate().collect();
+        // Read missing parts before verifying resumed ones, so that even a short run progresses.
+        parts.sort_by_key(|(_, part)| self.resumed.contains_key(part));
+        let (total, mut done) = (parts.len(), 0.0);
+        let chunks =
+            parts.into_iter().map(|(number, (bucket, part))| self.copy_part(number, bucket, part));
+        let mut chunks = stream::iter(chunks).buffer_unordered(parallel);
         let positions: BTreeMap<_, usize> =
-            manifest.pieces.iter().map(Piece::place).zip(0..).collect();
+            manifest.chunks.iter().map(Chunk::key).zip(0..).collect();
         let (mut progress, started) = (Progress::new(), Instant::now());
-        let (mut ticks, mut due) = (tokio::time::interval(TICK), Instant::now() + SAVE_EVERY);
+        let (mut ticks, mut next_save) =
+            (tokio::time::interval(PROGRESS_INTERVAL), Instant::now() + SAVE_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 biased;
                 _ = ticks.tick() => {
-                    let done = done + self.under_way.borrow().values().sum::<f64>();
+                    let done = done + self.in_progress.borrow().values().sum::<f64>();
                     let keys = output::grouped(self.keys.get());
                     progress.show(done / total as f64, started.elapsed(), || format!("{keys} keys"));
-                    if Instant::now() >= due {
-                        due = save(self.place, manifest).await?;
+                    if Instant::now() >= next_save {
+                        next_save = save(self.destination, manifest).await?;
                     }
                 }
-                piece = pieces.next() => {
-                    let Some(piece) = piece.transpose()? else { break };
+                chunk = chunks.next() => {
+                    let Some(chunk) = chunk.transpose()? else { break };
                     done += 1.0;
-                    match positions.get(&piece.place()) {
-                        Some(at) => manifest.pieces[*at] = piece,
-                        None => manifest.pieces.push(piece),
+                    match positions.get(&chunk.key()) {
+                        Some(at) => manifest.chunks[*at] = chunk,
+                        None => manifest.chunks.push(chunk),
                     }
                 }
             }
@@ -303,10 +314,10 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Whether all files of a part still have their checksums. If so, its keys count as read.
-    async fn reuse(&self, piece: &Piece) -> Result<bool, Failure> {
-        for file in &piece.files {
-            match fetch(self.place, file).await {
+    /// Returns whether a part's files match their checksums, and if so counts its keys as read.
+    async fn try_reuse(&self, chunk: &Chunk) -> Result<bool, Failure> {
+        for file in &chunk.files {
+            match fetch(self.destination, file).await {
                 Ok(_) => {}
                 Err(failure) if failure.exit == Exit::Unavailable => return Err(failure),
                 Err(failure) => {
@@ -315,54 +326,58 @@ impl Run<'_> {
                 }
             }
         }
-        self.keys.set(self.keys.get() + piece.files.iter().map(|file| file.keys).sum::<u64>());
+        self.keys.set(self.keys.get() + chunk.files.iter().map(|file| file.keys).sum::<u64>());
         Ok(true)
     }
 
-    /// One part: its files, or those of the backup before if nothing in it has changed.
-    async fn piece(
+    /// Copies one part, or reuses the files of an earlier backup if the part is unchanged.
+    async fn copy_part(
         &self,
         number: usize,
         bucket: Option<String>,
         part: u32,
-    ) -> Result<Piece, Failure> {
+    ) -> Result<Chunk, Failure> {
         if let Some(done) = self.resumed.get(&(bucket.clone(), part))
-            && self.reuse(done).await?
+            && self.try_reuse(done).await?
         {
             return Ok(done.clone());
         }
-        let mut before = self.base.get(&(bucket.clone(), part));
+        let mut previous = self.base.get(&(bucket.clone(), part));
         let Some(level) = self.survivors.level(part, self.parts) else {
-            return Ok(Piece { bucket, part, state: None, files: Vec::new() });
+            return Ok(Chunk { bucket, part, state: None, files: Vec::new() });
         };
-        let wanted = wanted(bucket.as_deref(), Part { index: part, of: self.parts });
-        let wanted = Wanted { r: Some(level), ..wanted };
-        let (mut files, mut writer) = (Vec::new(), Writer::new());
+        let query = part_query(bucket.as_deref(), RingPart { index: part, count: self.parts });
+        let query = ListQuery { r: Some(level), ..query };
+        let (mut files, mut writer) = (Vec::new(), DataFileWriter::new());
         let (mut state, mut cursor) = (None, None);
         loop {
-            let known = before.and_then(|piece| piece.state.as_deref());
-            let got = ask(self.client, &wanted, (cursor.as_deref(), PAGE), known).await?;
-            let mut page = match (got.page, before.take()) {
+            let known_state = previous.and_then(|chunk| chunk.state.as_deref());
+            let response =
+                conditional_page(self.client, &query, (cursor.as_deref(), PAGE_KEYS), known_state)
+                    .await?;
+            let mut page = match (response.page, previous.take()) {
                 (Some(page), _) => page,
-                (None, Some(before)) if self.reuse(before).await? => return Ok(before.clone()),
+                (None, Some(previous)) if self.try_reuse(previous).await? => {
+                    return Ok(previous.clone());
+                }
                 (None, Some(_)) => continue,
                 (None, None) => {
-                    return Err(unreadable(
+                    return Err(invalid_response(
                         "the node returned `not modified` for an unconditional request",
                     ));
                 }
             };
             if cursor.is_none() {
-                state = got.state;
+                state = response.etag;
             }
             self.keys.set(self.keys.get() + page.keys.len() as u64);
-            self.under_way.borrow_mut().insert(number, page.progress);
+            self.in_progress.borrow_mut().insert(number, page.progress);
             if bucket.is_some() {
                 page.keys.iter_mut().for_each(|key| key.bucket = bucket.clone());
             }
-            writer = packed(writer, page.keys).await?;
+            writer = compress(writer, page.keys).await?;
             if writer.is_full() {
-                let full = std::mem::replace(&mut writer, Writer::new());
+                let full = std::mem::replace(&mut writer, DataFileWriter::new());
                 files.push(self.store(full, number, files.len()).await?);
             }
             cursor = page.next;
@@ -374,34 +389,42 @@ impl Run<'_> {
         if !writer.is_empty() {
             files.push(self.store(writer, number, files.len()).await?);
         }
-        if let Some(known) = &state
-            && !self.is_still(&wanted, known).await?
+        if let Some(known_state) = &state
+            && !self.is_unchanged(&query, known_state).await?
         {
             state = None;
         }
-        self.under_way.borrow_mut().remove(&number);
-        Ok(Piece { bucket, part, state, files })
+        self.in_progress.borrow_mut().remove(&number);
+        Ok(Chunk { bucket, part, state, files })
     }
 
-    /// Whether a part is as it was before it was read. If not, its files hold some of what came meanwhile and not all: no
-    /// state of it is the one that they are of.
-    async fn is_still(&self, wanted: &Wanted, state: &str) -> Result<bool, Failure> {
-        let wanted = Wanted { values: false, ..wanted.clone() };
-        Ok(ask(self.client, &wanted, (None, 1), Some(state)).await?.page.is_none())
+    /// Returns whether the part still has the ETag `state` from when reading began. If not, its
+    /// files hold only some of the concurrent writes, so a later backup must not reuse them.
+    async fn is_unchanged(&self, query: &ListQuery, state: &str) -> Result<bool, Failure> {
+        let query = ListQuery { values: false, ..query.clone() };
+        Ok(conditional_page(self.client, &query, (None, 1), Some(state)).await?.page.is_none())
     }
 
-    async fn store(&self, writer: Writer, part: usize, number: usize) -> Result<DataFile, Failure> {
+    async fn store(
+        &self,
+        writer: DataFileWriter,
+        part: usize,
+        number: usize,
+    ) -> Result<DataFile, Failure> {
         let name = manifest::data_path(self.name, part, number);
         let (bytes, file) = writer.finish(name)?;
-        self.place.put(&file.name, bytes).await?;
+        self.destination.put(&file.name, bytes).await?;
         Ok(file)
     }
 }
 
-/// Off the thread that talks to the nodes: packing takes longer than reading.
-async fn packed(mut writer: Writer, keys: Vec<crate::pages::Listed>) -> Result<Writer, Failure> {
-    let packed = tokio::task::spawn_blocking(move || writer.add(&keys).map(|()| writer)).await;
-    packed.unwrap_or_else(|error| {
+/// Compresses keys on a blocking thread, because that is slower than reading them.
+async fn compress(
+    mut writer: DataFileWriter,
+    keys: Vec<crate::pages::ListedKey>,
+) -> Result<DataFileWriter, Failure> {
+    let result = tokio::task::spawn_blocking(move || writer.add(&keys).map(|()| writer)).await;
+    result.unwrap_or_else(|error| {
         Err(Failure::error(format!("keys cannot be compressed: {error}"), "run the command again"))
     })
 }

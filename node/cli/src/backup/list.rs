@@ -1,14 +1,14 @@
-//! `kvasir backup list`: which backups a place has.
+//! `kvasir backup list`: lists the backups at a destination.
 
 use std::time::Duration;
 
-use kvasir_core::admin_api::ClusterIdentity;
+use kvasir_admin_api::ClusterIdentity;
 use kvasir_core::date::rfc3339;
 use serde::Serialize;
 
 use super::List;
 use super::catalog::Catalog;
-use super::manifest::{BACKUPS, Manifest, Named, UNFINISHED};
+use super::manifest::{BACKUPS, Manifest, NamedManifest, UNFINISHED};
 use crate::failure::{Exit, Failure};
 use crate::now_ms;
 use crate::output::{self, Format, age, bytes, grouped};
@@ -16,9 +16,9 @@ use crate::output::{self, Format, age, bytes, grouped};
 #[derive(Default, Serialize)]
 struct Row {
     backup: String,
-    /// Whether it can be restored.
+    /// Whether the backup can be restored.
     complete: bool,
-    /// Whether it was made with `-r one` after a loss.
+    /// Whether the backup was made with `-r one` while some partition had no quorum.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     without_quorum: bool,
     started: String,
@@ -26,17 +26,17 @@ struct Row {
     keys: u64,
     value_bytes: u64,
     stored_bytes: u64,
-    /// The buckets that it is of; none: all.
+    /// The selected buckets. Empty means all.
     buckets: Vec<String>,
     /// Unknown for backups of versions before 0.7.
     cluster: Option<ClusterIdentity>,
-    /// Why its manifest cannot be used.
+    /// The reason why the manifest is unusable.
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
 }
 
 impl Row {
-    fn of(Named { name, manifest }: Named, complete: bool) -> Self {
+    fn new(NamedManifest { name, manifest }: NamedManifest, complete: bool) -> Self {
         let Manifest { started_ms, saved_ms, .. } = manifest;
         let (keys, value_bytes) = (manifest.keys(), manifest.value_bytes());
         Self {
@@ -55,24 +55,24 @@ impl Row {
     }
 }
 
-/// Lists the backups of a place, oldest first.
+/// Lists the backups at a destination, oldest first.
 pub async fn list(arguments: &List) -> Result<Exit, Failure> {
-    let (place, now) = (arguments.storage.open().await?, now_ms());
+    let (destination, now) = (arguments.storage.open().await?, now_ms());
     let (mut rows, mut ages) = (Vec::new(), Vec::new());
     for (folder, complete) in [(BACKUPS, true), (UNFINISHED, false)] {
-        let catalog = Catalog::load(&place, folder).await?;
-        for ((name, _), warning) in catalog.bad.iter().zip(catalog.warnings()) {
+        let catalog = Catalog::load(&destination, folder).await?;
+        for ((name, _), warning) in catalog.invalid.iter().zip(catalog.warnings()) {
             eprintln!("warning: {warning}");
             ages.push("-".to_owned());
             rows.push(Row { backup: name.clone(), error: Some(warning), ..Row::default() });
         }
-        for one in catalog.good {
-            ages.push(age(Duration::from_millis(now.saturating_sub(one.manifest.started_ms))));
-            rows.push(Row::of(one, complete));
+        for backup in catalog.valid {
+            ages.push(age(Duration::from_millis(now.saturating_sub(backup.manifest.started_ms))));
+            rows.push(Row::new(backup, complete));
         }
     }
     if arguments.output == Format::Json {
-        output::say_json(&rows)?;
+        output::print_json(&rows)?;
         return Ok(Exit::Ok);
     }
     let cells = rows.iter().zip(ages).map(|(row, age)| {
@@ -94,6 +94,6 @@ pub async fn list(arguments: &List) -> Result<Exit, Failure> {
         vec![row.backup.clone(), age, keys, values, stored, buckets, state.to_owned(), cluster]
     });
     let titles = ["BACKUP", "AGE", "KEYS", "VALUES", "STORED", "BUCKETS", "STATE", "CLUSTER"];
-    output::say(&output::table(&titles, &[2, 3, 4], cells.collect()))?;
+    output::print_line(&output::table(&titles, &[2, 3, 4], cells.collect()))?;
     Ok(Exit::Ok)
 }

@@ -1,33 +1,37 @@
-//! The client side of restore locks ([`kvasir_core::ring::restore`]), and `kvasir backup abandon`.
+//! Acquiring and releasing restore locks, and `kvasir backup abandon`.
+//!
+//! A restore lock ([`kvasir_core::ring::document::restore`]) is an entry in the cluster document
+//! that closes buckets to everything but one restore.
 
 use std::time::Duration;
 
 use hyper::Method;
-use kvasir_core::ring::{RestoreLock, RestoreProgress, Restores};
+use kvasir_core::ring::{RestoreLock, RestoreLocks, RestoreProgress};
 use tokio::time::Instant;
 
-use super::{Abandon, cluster_state};
-use crate::client::{Ask, Client, Reply};
+use super::{Abandon, fetch_cluster_state};
+use crate::client::{ApiRequest, Client, Reply};
 use crate::failure::{Exit, Failure};
 use crate::output::{self, Format};
 
-/// Pause before a lock is tried again after the cluster document has changed.
-const PAUSE: Duration = Duration::from_millis(100);
+/// Delay before retrying when a concurrent change to the cluster document defeats a lock request.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// A lock that this command holds. Requests of its client pass it.
-pub struct Held<'a> {
+/// A restore lock held by this command. Requests from its client may access the locked buckets.
+pub struct RestoreLockGuard<'a> {
     client: &'a Client,
     id: u64,
     pub lock: RestoreLock,
 }
 
-/// The lock to ask for: `wanted`, with what it inherits from the locks that it replaces.
-///
-/// # Errors
-/// Another restore is in the way.
-pub fn successor(wanted: &RestoreLock, existing: &Restores) -> Result<RestoreLock, Failure> {
-    let mut lock = wanted.clone();
-    for old in existing.0.values().filter(|old| wanted.overlaps(old)) {
+/// Returns `requested`, extended with the progress and buckets of the locks that it replaces. Fails
+/// if a different restore holds an overlapping lock.
+pub fn lock_to_request(
+    requested: &RestoreLock,
+    existing: &RestoreLocks,
+) -> Result<RestoreLock, Failure> {
+    let mut lock = requested.clone();
+    for old in existing.0.values().filter(|old| requested.overlaps(old)) {
         if old.initial {
             (lock.initial, lock.buckets) = (true, old.buckets.clone());
         }
@@ -42,67 +46,66 @@ pub fn successor(wanted: &RestoreLock, existing: &Restores) -> Result<RestoreLoc
     Ok(lock)
 }
 
-impl<'a> Held<'a> {
-    /// Takes the lock. A command that held it before is refused from now on.
-    pub async fn take(
+impl<'a> RestoreLockGuard<'a> {
+    /// Acquires the lock. Any previous holder's requests are rejected from then on.
+    pub async fn acquire(
         client: &'a Client,
-        wanted: &RestoreLock,
+        requested: &RestoreLock,
         timeout: Duration,
     ) -> Result<Self, Failure> {
-        let until = Instant::now() + timeout;
+        let deadline = Instant::now() + timeout;
         loop {
-            let cluster = cluster_state(client).await?;
-            let (id, lock) = (cluster.epoch + 1, successor(wanted, &cluster.restores)?);
+            let cluster = fetch_cluster_state(client).await?;
+            let (id, lock) = (cluster.epoch + 1, lock_to_request(requested, &cluster.restores)?);
             let reply = put(client, id, &lock).await?;
-            if reply.is_problem("restore_ended") && Instant::now() < until {
-                tokio::time::sleep(PAUSE).await;
+            if reply.is_problem("restore_ended") && Instant::now() < deadline {
+                tokio::time::sleep(RETRY_DELAY).await;
                 continue;
             }
-            accepted(&reply)?;
+            check_accepted(&reply)?;
             client.hold_restore(Some(id));
             return Ok(Self { client, id, lock });
         }
     }
 
-    /// Records where a later command would resume.
+    /// Saves `progress` in the lock, so that a later command can resume from there.
     pub async fn advance(&mut self, progress: RestoreProgress) -> Result<(), Failure> {
         self.lock.progress = Some(progress);
-        accepted(&put(self.client, self.id, &self.lock).await?)
+        check_accepted(&put(self.client, self.id, &self.lock).await?)
     }
 
-    /// Opens the buckets to everybody.
     pub async fn release(self) -> Result<(), Failure> {
         release(self.client, self.id).await
     }
 }
 
-impl Drop for Held<'_> {
+impl Drop for RestoreLockGuard<'_> {
     fn drop(&mut self) {
         self.client.hold_restore(None);
     }
 }
 
-fn request(method: Method, id: u64) -> Ask {
-    Ask { method, ..Ask::get(format!("/v1/restores/{id}")) }
+fn request(method: Method, id: u64) -> ApiRequest {
+    ApiRequest { method, ..ApiRequest::get(format!("/v1/restores/{id}")) }
 }
 
 async fn put(client: &Client, id: u64, lock: &RestoreLock) -> Result<Reply, Failure> {
     let body = serde_json::to_vec(lock).expect("plain data always has a JSON form").into();
-    client.ask(&Ask { body, ..request(Method::PUT, id) }).await
+    client.send(&ApiRequest { body, ..request(Method::PUT, id) }).await
 }
 
 async fn release(client: &Client, id: u64) -> Result<(), Failure> {
-    accepted(&client.ask(&request(Method::DELETE, id)).await?)
+    check_accepted(&client.send(&request(Method::DELETE, id)).await?)
 }
 
-fn accepted(reply: &Reply) -> Result<(), Failure> {
-    if reply.status == 204 { Ok(()) } else { Err(reply.failure()) }
+fn check_accepted(reply: &Reply) -> Result<(), Failure> {
+    if reply.status == 204 { Ok(()) } else { Err(Failure::from(reply)) }
 }
 
-/// Gives unfinished restores up. It deletes no key.
+/// Abandons unfinished restores. Deletes no keys.
 pub async fn abandon(arguments: &Abandon) -> Result<Exit, Failure> {
     let client = arguments.target.client(arguments.timeout, true)?;
-    let mut locks = cluster_state(&client).await?.restores.0;
+    let mut locks = fetch_cluster_state(&client).await?.restores.0;
     locks.retain(|_, lock| lock.locks(arguments.bucket.as_deref().unwrap_or_default().as_bytes()));
     let mut lines = Vec::new();
     for (id, lock) in &locks {
@@ -115,11 +118,11 @@ pub async fn abandon(arguments: &Abandon) -> Result<Exit, Failure> {
         });
     }
     match arguments.target.output {
-        Format::Json => output::say_json(&locks.values().collect::<Vec<_>>())?,
+        Format::Json => output::print_json(&locks.values().collect::<Vec<_>>())?,
         Format::Table if lines.is_empty() => {
-            output::say("no unfinished restore in the buckets that this user can read")?
+            output::print_line("no unfinished restore in the buckets that this user can read")?
         }
-        Format::Table => output::say(&lines.join("\n"))?,
+        Format::Table => output::print_line(&lines.join("\n"))?,
     }
     Ok(Exit::Ok)
 }

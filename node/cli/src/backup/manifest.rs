@@ -1,21 +1,23 @@
-//! What a backup consists of, and where it lies in its place.
+//! The backup manifest, and the layout of files at a destination.
 //!
 //! ```text
-//! backups/NAME.json             what a complete backup consists of; written last, so that without it there is none
-//! unfinished/NAME.json          the same of one that is being made, or was interrupted: what is done of it
-//! removed/NAME.json             the same of a removed backup, until its files have been deleted
-//! data/NAME/PART-NUMBER.ndjson.gz   keys, one a line, as `kvasir export` writes them, each with its bucket
+//! backups/NAME.json      manifest of a complete backup; written last, as the commit point
+//! unfinished/NAME.json   manifest of a running or interrupted backup, with its finished parts
+//! removed/NAME.json      manifest of a removed backup, until its files have been deleted
+//! data/NAME/PART-NUMBER.ndjson.gz   one key per line, as in `kvasir export`, with its bucket
 //! ```
 //!
-//! A manifest is one line of JSON, and behind it the SHA-256 of that line: a flipped bit might be a good manifest of
-//! something else.
+//! A manifest is one line of JSON followed by that line's SHA-256. Without the checksum, a flipped
+//! bit could produce a valid but wrong manifest.
 //!
-//! A later backup names files of an earlier one where a part of the ring did not change. So a file goes when no backup
-//! names it any more, not when the backup goes that it was written for ([`super::retention`]).
+//! A backup splits the ring into equal parts, and references an earlier backup's files for the
+//! parts that did not change. A file is therefore deleted only when no backup references it
+//! ([`super::retention`]). A run is one execution of `kvasir backup create`; a backup that is
+//! interrupted and resumed has several.
 
 use std::collections::BTreeMap;
 
-use kvasir_core::admin_api::ClusterIdentity;
+use kvasir_admin_api::ClusterIdentity;
 use kvasir_core::date::rfc3339;
 use kvasir_core::ring::{BucketName, BucketSettings};
 use serde::de::DeserializeOwned;
@@ -24,98 +26,90 @@ use sha2::{Digest, Sha256};
 
 use super::survivors::Survivors;
 
-/// Version of the files that this version writes, and the newest that it reads.
+/// The format version that this release writes, and the newest that it reads.
 pub const FORMAT: u32 = 1;
-/// Folder of complete backups.
 pub const BACKUPS: &str = "backups";
-/// Folder of backups that are being made.
 pub const UNFINISHED: &str = "unfinished";
-/// Folder of removed backups whose files are still there.
 pub const REMOVED: &str = "removed";
-/// Folder of keys.
 pub const DATA: &str = "data";
 
-/// One backup.
+/// Describes one backup and lists its files.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
     pub format: u32,
-    /// Drawn at random.
     pub id: String,
-    /// Version of the command that wrote it.
+    /// Version of the `kvasir` binary that wrote the backup.
     pub kvasir: String,
-    /// The cluster that it was read from. Versions before 0.7 did not record it.
+    /// The source cluster. Versions before 0.7 did not record it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<ClusterIdentity>,
-    /// What the run was called that wrote it, if it was.
+    /// The `--run` name, if one was given.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run: Option<String>,
-    /// Present if it was read without a quorum, so that acknowledged writes may be missing.
+    /// Non-empty if the backup was read without a quorum, so acknowledged writes may be missing.
     #[serde(default, skip_serializing_if = "Survivors::is_empty")]
     pub survivors: Survivors,
-    /// Everything that a quorum acknowledged before is in it. Unix milliseconds, like all times here.
+    /// The backup contains every write that a quorum acknowledged before this Unix time.
     pub started_ms: u64,
-    /// When this was written.
     pub saved_ms: u64,
-    /// In `removed/`: its run may still be alive, so its files stay until then.
+    /// Set on a removed manifest whose process may still be running, to keep its files until then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep_until_ms: Option<u64>,
-    /// The buckets that were asked for; none: all.
+    /// The selected buckets. Empty means all.
     pub only: Vec<String>,
-    /// Into how many equal parts the ring was cut.
+    /// The number of equal parts that the ring was split into.
     pub parts: u32,
-    /// What held for buckets without settings of their own.
+    /// Settings of undeclared buckets.
     pub defaults: BucketSettings,
-    /// Settings of the others.
     pub settings: BTreeMap<BucketName, BucketSettings>,
-    pub pieces: Vec<Piece>,
+    #[serde(rename = "pieces")]
+    pub chunks: Vec<Chunk>,
 }
 
-/// One part of the ring, of one bucket or of all.
+/// The data of one part of the ring, for one bucket or for all.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Piece {
-    /// Of the buckets that were asked for; none: all.
+pub struct Chunk {
+    /// One of the selected buckets, or `None` for all buckets.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bucket: Option<String>,
-    /// Its number, from 0.
+    /// Zero-based index of the part.
     pub part: u32,
-    /// By what a node knows whether anything in it has changed since.
+    /// The part's ETag, with which a node can check whether the part has changed since it was read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state: Option<String>,
     pub files: Vec<DataFile>,
 }
 
-/// A file with keys.
+/// The manifest entry for a data file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataFile {
-    /// Its name in the place.
+    /// Path within the destination.
     pub name: String,
     pub keys: u64,
-    /// Bytes of the values in it.
     pub value_bytes: u64,
-    /// Its length.
+    /// Size of the compressed file.
     pub bytes: u64,
-    /// SHA-256 of its bytes, in hexadecimal digits.
+    /// SHA-256 of the compressed file, in hex.
     pub sha256: String,
 }
 
-/// A backup that is there, with its name.
+/// A manifest and the name that it is stored under.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Named {
+pub struct NamedManifest {
     pub name: String,
     pub manifest: Manifest,
 }
 
-impl Piece {
-    /// Which part of which bucket it is.
-    pub fn place(&self) -> (Option<String>, u32) {
+impl Chunk {
+    pub fn key(&self) -> (Option<String>, u32) {
         (self.bucket.clone(), self.part)
     }
 }
 
 impl Manifest {
-    /// All files, in the order in which they are read.
+    /// Returns all data files, in the order in which they are read.
     pub fn files(&self) -> impl Iterator<Item = &DataFile> {
-        self.pieces.iter().flat_map(|piece| &piece.files)
+        self.chunks.iter().flat_map(|chunk| &chunk.files)
     }
 
     pub fn keys(&self) -> u64 {
@@ -126,24 +120,26 @@ impl Manifest {
         self.files().map(|file| file.value_bytes).sum()
     }
 
-    /// Bytes of its files, also of those that were written for earlier backups.
+    /// Returns the total size of the files, including those reused from earlier backups.
     pub fn bytes(&self) -> u64 {
         self.files().map(|file| file.bytes).sum()
     }
 
-    /// Bytes of the files that were written for earlier backups. All runs of one backup have its time in their names.
+    /// Returns the size of the files reused from earlier backups. The backup's own files have its
+    /// start time in their paths, even if it was resumed.
     pub fn reused_bytes(&self) -> u64 {
-        let own = format!("{DATA}/{}", time_of(self.started_ms));
-        self.files().filter(|file| !file.name.starts_with(&own)).map(|file| file.bytes).sum()
+        let own_prefix = format!("{DATA}/{}", name_timestamp(self.started_ms));
+        self.files().filter(|file| !file.name.starts_with(&own_prefix)).map(|file| file.bytes).sum()
     }
 
-    /// The name that it was written under. Names sort by time, and no two runs have the same.
+    /// Returns the backup's generated name. Names sort by start time and are unique per run.
     pub fn name(&self) -> String {
-        format!("{}-{:.4}", time_of(self.started_ms), self.id)
+        format!("{}-{:.4}", name_timestamp(self.started_ms), self.id)
     }
 
-    /// Whether both are known to be of one cluster and one selection of buckets. Resume, reuse and retention never
-    /// reach beyond a series, so a backup of survivors never displaces one that was read at a quorum.
+    /// Returns whether both backups belong to one series: they have the same known cluster, bucket
+    /// selection and `survivors`. Only backups of one series resume, reuse or expire each other, so
+    /// a backup made without a quorum never displaces one made with a quorum.
     pub fn same_series(&self, other: &Self) -> bool {
         self.cluster.is_some()
             && (&self.cluster, &self.only, &self.survivors)
@@ -151,25 +147,22 @@ impl Manifest {
     }
 }
 
-/// A selection of buckets, for people.
-pub fn selection(only: &[String]) -> String {
+pub fn describe_selection(only: &[String]) -> String {
     match only {
         [] => "all buckets".to_owned(),
         only => format!("only {}", only.join(", ")),
     }
 }
 
-/// SHA-256 in hexadecimal digits.
-pub fn sum(bytes: &[u8]) -> String {
+pub fn sha256_hex(bytes: &[u8]) -> String {
     Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// A moment as it stands in names of backups, which sort by it.
-pub fn time_of(started_ms: u64) -> String {
+/// Formats a start time as the sortable prefix of a backup name.
+pub fn name_timestamp(started_ms: u64) -> String {
     rfc3339(started_ms).replace(':', "-")
 }
 
-/// Where the manifest of a backup lies.
 pub fn path(folder: &str, name: &str) -> String {
     format!("{folder}/{name}.json")
 }
@@ -185,53 +178,51 @@ pub fn is_backup_name(name: &str) -> bool {
         })
 }
 
-/// The name of a data file.
 pub fn data_path(backup: &str, part: usize, number: usize) -> String {
     format!("{DATA}/{backup}/{part:05}-{number}.ndjson.gz")
 }
 
-/// The backup that wrote a data file; none for every name that [`data_path`] does not make.
+/// Returns the name of the backup that wrote a data file, or `None` for any other path.
 pub fn writer_of(file: &str) -> Option<&str> {
     let (backup, rest) = file.strip_prefix(DATA)?.strip_prefix('/')?.split_once('/')?;
     let (part, number) = rest.strip_suffix(".ndjson.gz")?.split_once('-')?;
-    let made = data_path(backup, part.parse().ok()?, number.parse().ok()?);
-    (is_backup_name(backup) && made == file).then_some(backup)
+    let generated = data_path(backup, part.parse().ok()?, number.parse().ok()?);
+    (is_backup_name(backup) && generated == file).then_some(backup)
 }
 
-/// Why a manifest cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Unusable {
+pub enum ManifestError {
     #[error("is corrupted: its checksum does not match")]
-    Damaged,
-    /// It may be a good backup for a later version or another user.
+    Corrupted,
+    /// The manifest may be intact, but have a newer format or lack read permission.
     #[error("is unreadable: {0}")]
     Unreadable(String),
 }
 
-/// One line of JSON, and its checksum.
+/// Serializes `value` as one line of JSON followed by its checksum.
 pub fn seal(value: &impl Serialize) -> bytes::Bytes {
     let mut text = serde_json::to_vec(value).expect("plain data always has a JSON form");
-    let sum = sum(&text);
-    text.extend_from_slice(format!("\n{sum}\n").as_bytes());
+    let checksum = sha256_hex(&text);
+    text.extend_from_slice(format!("\n{checksum}\n").as_bytes());
     text.into()
 }
 
-/// Reads what [`seal`] wrote.
-pub fn unseal<T: DeserializeOwned>(text: &[u8]) -> Result<T, Unusable> {
+/// Verifies and parses the output of [`seal`].
+pub fn unseal<T: DeserializeOwned>(text: &[u8]) -> Result<T, ManifestError> {
     #[derive(Deserialize)]
     struct Version {
         format: u32,
     }
     let mut lines = text.split(|byte| *byte == b'\n');
-    let (line, sealed) = (lines.next().unwrap_or_default(), lines.next().unwrap_or_default());
-    if sum(line).as_bytes() != sealed {
-        return Err(Unusable::Damaged);
+    let (line, checksum) = (lines.next().unwrap_or_default(), lines.next().unwrap_or_default());
+    if sha256_hex(line).as_bytes() != checksum {
+        return Err(ManifestError::Corrupted);
     }
-    let unknown = |error: serde_json::Error| Unusable::Unreadable(error.to_string());
-    let Version { format } = serde_json::from_slice(line).map_err(unknown)?;
+    let unreadable = |error: serde_json::Error| ManifestError::Unreadable(error.to_string());
+    let Version { format } = serde_json::from_slice(line).map_err(unreadable)?;
     match format {
-        FORMAT => serde_json::from_slice(line).map_err(unknown),
-        _ => Err(Unusable::Unreadable(format!(
+        FORMAT => serde_json::from_slice(line).map_err(unreadable),
+        _ => Err(ManifestError::Unreadable(format!(
             "it has format {format}, and this version of kvasir supports format {FORMAT}"
         ))),
     }
@@ -242,7 +233,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flipped_bit_anywhere_is_seen() {
+    fn manifest_checksum_detects_any_flipped_bit() {
         let manifest = Manifest {
             format: FORMAT,
             id: "a".into(),
@@ -257,7 +248,7 @@ mod tests {
             parts: 1,
             defaults: BucketSettings::default(),
             settings: BTreeMap::new(),
-            pieces: vec![Piece {
+            chunks: vec![Chunk {
                 bucket: None,
                 part: 0,
                 state: Some("s".into()),
@@ -265,7 +256,7 @@ mod tests {
             }],
         };
         let text = seal(&manifest).to_vec();
-        let read = |text: &[u8]| unseal::<Manifest>(text).map_err(|why| why.to_string());
+        let read = |text: &[u8]| unseal::<Manifest>(text).map_err(|error| error.to_string());
         assert_eq!(read(&text), Ok(manifest.clone()));
         for at in 0..text.len() - 1 {
             let mut flipped = text.clone();
@@ -278,8 +269,8 @@ mod tests {
 
     #[test]
     fn names_sort_by_time() {
-        assert_eq!(time_of(1_766_464_200_000), "2025-12-23T04-30-00.000Z");
-        assert!(time_of(1_766_464_200_000) < time_of(1_766_464_200_001));
+        assert_eq!(name_timestamp(1_766_464_200_000), "2025-12-23T04-30-00.000Z");
+        assert!(name_timestamp(1_766_464_200_000) < name_timestamp(1_766_464_200_001));
     }
 
     #[test]

@@ -6,8 +6,8 @@
 mod begin;
 mod catalog;
 pub mod create;
+mod data_file;
 pub mod destination;
-mod lines;
 mod list;
 mod lock;
 mod manifest;
@@ -23,17 +23,17 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
-use kvasir_core::admin_api::BucketList;
+use kvasir_admin_api::BucketList;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::client::{Ask, Client};
+use super::client::{ApiRequest, Client};
 use super::failure::{Exit, Failure};
 use super::output::Format;
 use super::{Target, duration, now_ms, output};
-use destination::{Place, PlaceName};
+use destination::{Destination, DestinationSpec};
 use manifest::{BACKUPS, UNFINISHED};
 
-const PLACES: &str =
+const DESTINATION_HELP: &str =
     "A destination is a directory, or s3://BUCKET/PREFIX on any S3-compatible storage. S3 settings
 come from ~/.aws/credentials, ~/.aws/config and the standard variables: AWS_ACCESS_KEY_ID,
 AWS_SECRET_ACCESS_KEY, AWS_SESSION_TOKEN, AWS_PROFILE, AWS_REGION, AWS_ENDPOINT_URL,
@@ -41,7 +41,7 @@ AWS_CA_BUNDLE and HTTPS_PROXY.";
 
 /// Backups of a cluster.
 #[derive(Debug, Clone, Subcommand)]
-pub enum BackupWord {
+pub enum BackupCommand {
     /// Back up a cluster or selected buckets
     Create(Create),
     /// List the backups at a destination
@@ -71,11 +71,11 @@ Unchanged files of the previous backup are verified and reused unless --full is 
 An interrupted backup resumes if the same command runs again within an hour, on any machine, and
 keeps its original start time. Use --restart to start over.
 
-{PLACES}"))]
+{DESTINATION_HELP}"))]
 pub struct Create {
     /// Backup destination: a directory or s3://BUCKET/PREFIX
     #[arg(value_name = "DESTINATION")]
-    pub place: PlaceName,
+    pub place: DestinationSpec,
     /// Include only this bucket; may be repeated
     #[arg(long = "bucket", value_name = "NAME", value_parser = bucket)]
     pub buckets: Vec<String>,
@@ -124,7 +124,7 @@ pub enum ReadLevel {
 
 /// Arguments of `kvasir backup list`.
 #[derive(Debug, Clone, Args)]
-#[command(after_help = PLACES)]
+#[command(after_help = DESTINATION_HELP)]
 pub struct List {
     /// Backup destination
     #[command(flatten)]
@@ -138,7 +138,7 @@ pub struct List {
 #[derive(Debug, Clone, Args)]
 #[command(after_help = format!("Exit code 0 means that every file exists, matches its checksum and is fully readable.
 
-{PLACES}"))]
+{DESTINATION_HELP}"))]
 pub struct Verify {
     /// Backup destination
     #[command(flatten)]
@@ -165,11 +165,11 @@ An interrupted restore resumes from the same backup when the same command runs a
 machine. Until it finishes or is abandoned (`kvasir backup abandon`), requests to its buckets
 get a retryable error and the buckets cannot be backed up.
 
-{PLACES}"))]
+{DESTINATION_HELP}"))]
 pub struct Restore {
     /// Backup destination: a directory or s3://BUCKET/PREFIX
     #[arg(value_name = "DESTINATION")]
-    pub place: PlaceName,
+    pub place: DestinationSpec,
     /// Backup name from `kvasir backup list` [default: the newest that covers all buckets, or those
     /// given with --bucket]
     pub name: Option<String>,
@@ -192,7 +192,7 @@ pub struct Restore {
 
 /// Arguments of `kvasir backup delete`.
 #[derive(Debug, Clone, Args)]
-#[command(after_help = PLACES)]
+#[command(after_help = DESTINATION_HELP)]
 pub struct Delete {
     /// Backup destination
     #[command(flatten)]
@@ -224,14 +224,14 @@ pub struct Abandon {
 pub struct Storage {
     /// Backup destination: a directory or s3://BUCKET/PREFIX
     #[arg(value_name = "DESTINATION")]
-    pub place: PlaceName,
+    pub place: DestinationSpec,
     /// How long to retry each S3 request
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = duration)]
     pub timeout: Duration,
 }
 
 impl Storage {
-    async fn open(&self) -> Result<Place, Failure> {
+    async fn open(&self) -> Result<Destination, Failure> {
         self.place.open(false, self.timeout).await
     }
 }
@@ -250,48 +250,47 @@ fn bucket(name: &str) -> Result<String, String> {
     }
 }
 
-/// Runs one of the backup commands.
-pub async fn run(word: &BackupWord) -> Result<Exit, Failure> {
-    match word {
-        BackupWord::Create(arguments) => create::create(arguments).await,
-        BackupWord::List(arguments) => list::list(arguments).await,
-        BackupWord::Verify(arguments) => verify::verify(arguments).await,
-        BackupWord::Restore(arguments)
+pub async fn run(command: &BackupCommand) -> Result<Exit, Failure> {
+    match command {
+        BackupCommand::Create(arguments) => create::create(arguments).await,
+        BackupCommand::List(arguments) => list::list(arguments).await,
+        BackupCommand::Verify(arguments) => verify::verify(arguments).await,
+        BackupCommand::Restore(arguments)
             if arguments.renamed.is_some() && arguments.buckets.len() > 1 =>
         {
             let message = "--as requires exactly one --bucket";
             Err(Failure::usage(message, "restore one bucket at a time"))
         }
-        BackupWord::Restore(arguments) => restore::restore(arguments).await,
-        BackupWord::Abandon(arguments) => lock::abandon(arguments).await,
-        BackupWord::Delete(arguments) => delete(arguments).await,
+        BackupCommand::Restore(arguments) => restore::restore(arguments).await,
+        BackupCommand::Abandon(arguments) => lock::abandon(arguments).await,
+        BackupCommand::Delete(arguments) => delete(arguments).await,
     }
 }
 
 async fn delete(arguments: &Delete) -> Result<Exit, Failure> {
-    let (place, mut found) = (arguments.storage.open().await?, Vec::new());
+    let (destination, mut found) = (arguments.storage.open().await?, Vec::new());
     for name in &arguments.names {
         let before = found.len();
         for folder in [UNFINISHED, BACKUPS] {
-            found.extend(catalog::load(&place, folder, name).await?.map(|_| (folder, name)));
+            found.extend(catalog::load(&destination, folder, name).await?.map(|_| (folder, name)));
         }
         if found.len() == before {
             return Err(select::unknown_name(name));
         }
     }
     for (folder, name) in found {
-        retention::remove(&place, folder, name, None).await?;
+        retention::remove(&destination, folder, name, None).await?;
     }
-    retention::sweep(&place, now_ms()).await?;
-    output::say(&format!("removed {}", arguments.names.join(", ")))?;
+    retention::sweep(&destination, now_ms()).await?;
+    output::print_line(&format!("removed {}", arguments.names.join(", ")))?;
     Ok(Exit::Ok)
 }
 
-/// Ends at Ctrl-C or SIGTERM. Both are caught from the call on.
+/// Completes on Ctrl-C or SIGTERM. Installs the handlers when called, not when first polled.
 fn interrupted() -> impl Future<Output = ()> {
     let signals = (signal(SignalKind::interrupt()), signal(SignalKind::terminate()));
     async move {
-        // Without handlers the signals end the process, which is safe too.
+        // Without handlers, a signal kills the process. That is safe, since the command can resume.
         let (Ok(mut interrupt), Ok(mut terminate)) = signals else {
             return std::future::pending().await;
         };
@@ -302,8 +301,8 @@ fn interrupted() -> impl Future<Output = ()> {
     }
 }
 
-/// Does the work, unless `stop` ends first.
-async fn unless<T>(
+/// Runs `work`, but fails as interrupted if `stop` completes first.
+async fn interruptible<T>(
     stop: impl Future<Output = ()>,
     work: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
@@ -314,11 +313,11 @@ async fn unless<T>(
     }
 }
 
-/// The identity of the cluster, its bucket settings and its restore locks.
-async fn cluster_state(client: &Client) -> Result<BucketList, Failure> {
-    let reply = client.ask(&Ask::get("/v1/buckets")).await?;
+/// Fetches the cluster's ID, bucket settings and restore locks.
+async fn fetch_cluster_state(client: &Client) -> Result<BucketList, Failure> {
+    let reply = client.send(&ApiRequest::get("/v1/buckets")).await?;
     if reply.status != 200 {
-        return Err(reply.failure());
+        return Err(Failure::from(&reply));
     }
     serde_json::from_slice(&reply.body).map_err(|error| {
         Failure::error(

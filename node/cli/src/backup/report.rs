@@ -1,60 +1,56 @@
-//! What a backup or a restore came to, for people and for programs.
+//! The result of a backup or restore, as text or JSON.
 
 use std::path::Path;
 use std::time::Duration;
 
-use kvasir_core::admin_api::ClusterIdentity;
+use kvasir_admin_api::ClusterIdentity;
 use kvasir_core::date::rfc3339;
 use serde::Serialize;
 
-use super::manifest::{Manifest, selection};
+use super::manifest::{Manifest, describe_selection};
 use crate::failure::{Exit, Failure};
 use crate::output::{self, Format};
 use crate::sanitize::escaped;
 
-/// Longest report: what Kubernetes keeps of a container that ended.
+/// Maximum report size, so that it fits in a Kubernetes termination message.
 const REPORT_MAX_BYTES: usize = 4_000;
 
-/// What was done, or what it came to before it failed.
+/// The result of a backup or restore command. After a failure it describes the progress made.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
 pub struct Report {
     /// `create` or `restore`.
     pub action: &'static str,
-    /// The name of the backup; none where it failed before there was one.
+    /// The backup's name. `None` if the run failed before it had one.
     pub backup: Option<String>,
-    /// The cluster that the backup was read from, if it is known.
+    /// The backup's source cluster, if known.
     pub cluster: Option<ClusterIdentity>,
     /// The buckets that were backed up or restored; empty for all.
     pub buckets: Vec<String>,
-    /// Whether everything was done.
     pub complete: bool,
     pub keys: u64,
     pub value_bytes: u64,
-    /// Bytes of all its files.
+    /// Total size of the backup's files.
     pub stored_bytes: u64,
-    /// Bytes of those among them that were written for earlier backups.
+    /// Size of the files reused from earlier backups.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reused_bytes: Option<u64>,
-    /// When it began; of a backup that went on, when the first run did.
+    /// The start time. A resumed backup keeps its original start time.
     pub started: String,
-    /// How long this run took.
+    /// How long this command ran.
     pub seconds: f64,
-    /// Backups that were removed since there were enough newer ones.
+    /// Backups removed by `--keep`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub removed: Option<Vec<String>>,
-    /// What a person should know even after a success.
     pub warnings: Vec<String>,
-    /// Why it failed, and what to do.
+    /// The failure and its suggested fix.
     pub error: Option<String>,
 }
 
 impl Report {
-    /// Replaces the result of the previous run, so that a killed command never leaves a success behind.
-    ///
-    /// # Errors
-    /// The file holds something else, or cannot be written.
+    /// Overwrites the previous report, so that a killed command never leaves a stale success
+    /// behind. Fails if the file exists but is not a report.
     pub fn begin(&self, file: Option<&Path>) -> Result<(), Failure> {
-        // A pipe or a terminal holds no previous result, and expects one report.
+        // Skip pipes and terminals, which hold no old report and must receive only the final one.
         let file = file.filter(|file| file.is_file() || !file.exists());
         let Some(file) = file else { return Ok(()) };
         crate::overwrite::check("--report", file, |text| {
@@ -70,27 +66,23 @@ impl Report {
         self.warnings.push(warning);
     }
 
-    /// Records which backup it is about.
-    pub fn describe(&mut self, name: &str, manifest: &Manifest) {
+    pub fn record_backup(&mut self, name: &str, manifest: &Manifest) {
         self.backup = Some(name.to_owned());
         self.cluster.clone_from(&manifest.cluster);
         self.buckets.clone_from(&manifest.only);
         self.stored_bytes = manifest.bytes();
     }
 
-    /// Records what a new backup holds.
-    pub fn count(&mut self, manifest: &Manifest) {
+    pub fn record_totals(&mut self, manifest: &Manifest) {
         self.started = rfc3339(manifest.started_ms);
         self.keys = manifest.keys();
         self.value_bytes = manifest.value_bytes();
         self.reused_bytes = Some(manifest.reused_bytes());
     }
 
-    /// Tells how it went, on standard output and in a file if one is named.
-    ///
-    /// # Errors
-    /// What it failed with, or the report cannot be written.
-    pub fn tell(
+    /// Writes the report to standard output and to `file`. Returns the failure in `outcome`, if
+    /// any.
+    pub fn finish(
         mut self,
         outcome: Result<(), Failure>,
         elapsed: Duration,
@@ -98,36 +90,37 @@ impl Report {
     ) -> Result<Exit, Failure> {
         self.complete = outcome.is_ok();
         self.seconds = elapsed.as_secs_f64();
-        let said = |failure: &Failure| format!("{}. try: {}", failure.message, failure.next);
-        self.error = outcome.as_ref().err().map(said);
+        let format_error =
+            |failure: &Failure| format!("{}. try: {}", failure.message, failure.hint);
+        self.error = outcome.as_ref().err().map(format_error);
         if let Some(path) = file {
             self.write(path)?;
         }
         match (format, &outcome) {
-            (Format::Json, _) => output::say_json(&self)?,
-            (Format::Table, Ok(())) => output::say(&self.sentence())?,
-            // What failed is said once.
+            (Format::Json, _) => output::print_json(&self)?,
+            (Format::Table, Ok(())) => output::print_line(&self.summary())?,
+            // The caller prints the failure.
             (Format::Table, Err(_)) => {}
         }
         outcome.map(|()| Exit::Ok)
     }
 
-    /// In place: the file may be one that somebody else holds open.
+    /// Writes the file in place, because another process may hold it open.
     fn write(&self, path: &Path) -> Result<(), Failure> {
-        let mut short = self.clone();
-        if let Some(removed) = &mut short.removed {
+        let mut truncated = self.clone();
+        if let Some(removed) = &mut truncated.removed {
             removed.truncate(20);
         }
-        if let Some(error) = &mut short.error {
+        if let Some(error) = &mut truncated.error {
             *error = error.chars().take(REPORT_MAX_BYTES / 8).collect();
         }
-        let mut text = serde_json::to_vec(&short).unwrap_or_default();
-        // The last bucket stays: none would mean all.
+        let mut text = serde_json::to_vec(&truncated).unwrap_or_default();
+        // Keep at least one bucket, because an empty list means all buckets.
         while text.len() > REPORT_MAX_BYTES
-            && (short.warnings.pop().is_some()
-                || short.buckets.len() > 1 && short.buckets.pop().is_some())
+            && (truncated.warnings.pop().is_some()
+                || truncated.buckets.len() > 1 && truncated.buckets.pop().is_some())
         {
-            text = serde_json::to_vec(&short).unwrap_or_default();
+            text = serde_json::to_vec(&truncated).unwrap_or_default();
         }
         std::fs::write(path, text).map_err(|error| {
             Failure::error(
@@ -137,12 +130,11 @@ impl Report {
         })
     }
 
-    /// The report in one line.
-    fn sentence(&self) -> String {
+    fn summary(&self) -> String {
         let (keys, values) = (output::grouped(self.keys), output::bytes(self.value_bytes));
         let mut name = self.backup.clone().unwrap_or_default();
         if !self.buckets.is_empty() {
-            name += &format!(" ({})", escaped(&selection(&self.buckets)));
+            name += &format!(" ({})", escaped(&describe_selection(&self.buckets)));
         }
         let (stored, seconds) = (output::bytes(self.stored_bytes), self.seconds);
         if self.action == "restore" {
@@ -167,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_report_is_short_and_says_what_failed() {
+    fn report_file_is_bounded_and_includes_the_error() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("report");
         std::fs::write(&path, "older and longer ".repeat(500)).unwrap();
@@ -176,17 +168,18 @@ mod tests {
         let warnings = vec!["w".repeat(100); 90];
         let report = Report { action: "create", removed, warnings, ..Report::default() };
         let failure = Failure::error("no \u{1F36F} ".repeat(5_000), "wait");
-        let told = report.tell(Err(failure), Duration::from_secs(2), (Format::Table, Some(&path)));
-        assert!(told.is_err());
+        let result =
+            report.finish(Err(failure), Duration::from_secs(2), (Format::Table, Some(&path)));
+        assert!(result.is_err());
         let text = std::fs::read(&path).unwrap();
         assert!(text.len() < 4_096, "{}", text.len());
-        let read: serde_json::Value = serde_json::from_slice(&text).unwrap();
-        assert_eq!((&read["complete"], &read["seconds"]), (&false.into(), &2.0.into()));
-        assert!(read["error"].as_str().unwrap().starts_with("no \u{1F36F}"));
+        let parsed: serde_json::Value = serde_json::from_slice(&text).unwrap();
+        assert_eq!((&parsed["complete"], &parsed["seconds"]), (&false.into(), &2.0.into()));
+        assert!(parsed["error"].as_str().unwrap().starts_with("no \u{1F36F}"));
     }
 
     #[test]
-    fn people_get_a_sentence() {
+    fn report_summary_is_one_readable_line() {
         let name = Some("N".to_owned());
         let (keys, value_bytes, stored_bytes) = (12_345, 2_048, 1_024);
         let report = Report {
@@ -199,13 +192,13 @@ mod tests {
             ..Report::default()
         };
         assert_eq!(
-            report.sentence(),
+            report.summary(),
             "backup N: 12,345 keys, 2.0 KiB of values in 1.0 KiB, in 1.0 s"
         );
         let again =
             Report { reused_bytes: Some(512), removed: Some(vec!["M".into()]), ..report.clone() };
-        assert!(again.sentence().contains("1.0 KiB (512 B reused), in 1.0 s; removed M"));
+        assert!(again.summary().contains("1.0 KiB (512 B reused), in 1.0 s; removed M"));
         let restored = Report { action: "restore", ..report };
-        assert_eq!(restored.sentence(), "restored N: 12,345 keys, 2.0 KiB of values, in 1.0 s");
+        assert_eq!(restored.summary(), "restored N: 12,345 keys, 2.0 KiB of values, in 1.0 s");
     }
 }

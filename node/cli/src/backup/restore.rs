@@ -1,11 +1,12 @@
-//! `kvasir backup restore`: the keys of a backup into a new cluster, or into buckets that nobody has used yet.
+//! `kvasir backup restore`: restores a backup into a new cluster or into unused buckets.
 //!
-//! Every file is checked before the first key is written. Keys are hashed anew by the nodes and written at a quorum, so the
-//! cluster may have any number of nodes, partitions and copies. Into a bucket that holds data nothing is restored: keys
-//! that were deleted since the backup would return.
+//! Every file is verified before the first key is written. The nodes rehash the keys and write them
+//! at quorum, so the cluster may have any number of nodes, partitions and replicas. A bucket that
+//! contains data is rejected, because keys deleted since the backup would reappear.
 //!
-//! The buckets are locked from before the check until the last key is there (`lock.rs`). The lock records the backup and
-//! the progress, so the same command resumes the same backup, on any machine.
+//! The buckets are locked from before verification until the last key is written (`lock.rs`). The
+//! lock records the backup's name and the progress, so the same command resumes the same backup on
+//! any machine.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,122 +15,125 @@ use bytes::Bytes;
 use hyper::Method;
 use kvasir_core::date::rfc3339;
 use kvasir_core::ring::{
-    BucketName, BucketSettings, RestoreLock, RestoreProgress, RestoreSource, Restores,
+    BucketName, BucketSettings, RestoreLock, RestoreLocks, RestoreProgress, RestoreSource,
     SettingsChange,
 };
 use tokio::time::Instant;
 
-use super::destination::Place;
-use super::lines::{Reader, fetch};
-use super::lock::{self, Held};
-use super::manifest::{DataFile, Manifest, Named, selection};
+use super::data_file::{DataFileReader, fetch};
+use super::destination::Destination;
+use super::lock::{self, RestoreLockGuard};
+use super::manifest::{DataFile, Manifest, NamedManifest, describe_selection};
 use super::report::Report;
-use super::send::Sender;
-use super::{Restore, cluster_state, interrupted, select, unless, verify};
-use crate::client::{Ask, Client, Repeat};
+use super::send::RestoreSender;
+use super::{Restore, fetch_cluster_state, interrupted, interruptible, select, verify};
+use crate::client::{ApiRequest, Client, RetryPolicy};
 use crate::failure::{Exit, Failure};
 use crate::now_ms;
 use crate::output;
-use crate::pages::{Wanted, page};
+use crate::pages::{ListQuery, page};
 use crate::progress::Progress;
 use crate::sanitize::escaped;
 
-/// Progress is recorded at most this often: each time is a change of the cluster document.
-const SAVE_EVERY: Duration = Duration::from_secs(5);
+/// Minimum interval between progress saves, because each one changes the cluster document.
+const SAVE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Restores a backup.
 pub async fn restore(arguments: &Restore) -> Result<Exit, Failure> {
-    let (begun, started) = (Instant::now(), rfc3339(now_ms()));
+    let (timer, started) = (Instant::now(), rfc3339(now_ms()));
     let mut report = Report { action: "restore", started, ..Report::default() };
     let mut stop = std::pin::pin!(interrupted());
     report.begin(arguments.report.as_deref())?;
     let outcome = async {
-        let place = unless(&mut stop, arguments.place.open(false, arguments.timeout)).await?;
+        let destination =
+            interruptible(&mut stop, arguments.place.open(false, arguments.timeout)).await?;
         let client = arguments.target.client(arguments.timeout, true)?;
-        bring_back(arguments, (&client, &place), stop, &mut report).await
+        restore_from(arguments, (&client, &destination), stop, &mut report).await
     };
     let outcome = outcome.await;
-    let told = (arguments.target.output, arguments.report.as_deref());
-    report.tell(outcome, begun.elapsed(), told)
+    let outputs = (arguments.target.output, arguments.report.as_deref());
+    report.finish(outcome, timer.elapsed(), outputs)
 }
 
-/// Writes the keys of a backup where a client leads, until it is done or `stop` ends.
-///
-/// # Errors
-/// Nothing was restored, or not all; then the same again goes on.
-pub async fn bring_back(
+/// Restores a backup. If this fails, or `stop` completes first, a later call resumes the restore.
+pub async fn restore_from(
     arguments: &Restore,
-    (client, place): (&Client, &Place),
+    (client, destination): (&Client, &Destination),
     stop: impl Future<Output = ()>,
     report: &mut Report,
 ) -> Result<(), Failure> {
-    let (run, mut stop) = (Run { client, place, arguments }, std::pin::pin!(stop));
-    let (manifest, wanted) = unless(&mut stop, run.plan(report)).await?;
-    let mut held = unless(&mut stop, Held::take(client, &wanted, arguments.timeout)).await?;
+    let (run, mut stop) = (RestoreRun { client, destination, arguments }, std::pin::pin!(stop));
+    let (manifest, requested) = interruptible(&mut stop, run.plan(report)).await?;
+    let mut guard =
+        interruptible(&mut stop, RestoreLockGuard::acquire(client, &requested, arguments.timeout))
+            .await?;
     let restoring = async {
-        if held.lock.progress.is_none() {
-            run.check_unused(&wanted.buckets).await?;
+        if guard.lock.progress.is_none() {
+            run.check_unused(&requested.buckets).await?;
         }
         run.check_files(&manifest, report).await?;
-        run.declare(&manifest).await?;
-        run.write(&manifest, &mut held).await
+        run.restore_settings(&manifest, report).await?;
+        run.write(&manifest, &mut guard).await
     };
-    match unless(stop, restoring).await {
+    match interruptible(stop, restoring).await {
         Ok(done) => {
             (report.keys, report.value_bytes) = (done.keys, done.value_bytes);
-            held.release().await
+            guard.release().await
         }
         Err(mut failure) => {
-            let untouched = held.lock.progress.is_none() && !held.lock.initial;
-            if !untouched || held.release().await.is_err() {
-                failure.next += "; an unfinished restore keeps its buckets locked until `kvasir backup abandon`";
+            let untouched = guard.lock.progress.is_none() && !guard.lock.initial;
+            if !untouched || guard.release().await.is_err() {
+                failure.hint += "; an unfinished restore keeps its buckets locked until `kvasir backup abandon`";
             }
             Err(failure)
         }
     }
 }
 
-/// A restore under way.
-struct Run<'a> {
+struct RestoreRun<'a> {
     client: &'a Client,
-    place: &'a Place,
+    destination: &'a Destination,
     arguments: &'a Restore,
 }
 
-impl Run<'_> {
-    /// Picks the backup and says which lock it needs. Changes nothing.
+impl RestoreRun<'_> {
+    /// Selects the backup and returns it with the lock to request. Does not modify the cluster.
     async fn plan(&self, report: &mut Report) -> Result<(Manifest, RestoreLock), Failure> {
-        let cluster = cluster_state(self.client).await?;
+        let cluster = fetch_cluster_state(self.client).await?;
         if cluster.cluster.is_none() {
-            let why = "nothing was restored: nodes before 0.7 cannot lock buckets for a restore";
+            let message =
+                "nothing was restored: nodes before 0.7 cannot lock buckets for a restore";
             return Err(Failure::error(
-                why,
+                message,
                 "upgrade the nodes, or use the kvasir command of their version",
             ));
         }
-        let Named { name, manifest } = self.pick(&cluster.restores, report).await?;
-        report.describe(&name, &manifest);
+        let NamedManifest { name, manifest } =
+            self.select_backup(&cluster.restores, report).await?;
+        report.record_backup(&name, &manifest);
         manifest.survivors.warnings().into_iter().for_each(|warning| report.warn(warning));
         let Restore { buckets, renamed, .. } = self.arguments;
         let only = &manifest.only;
         if let Some(other) = buckets.iter().find(|name| !only.is_empty() && !only.contains(name)) {
-            let message =
-                format!("backup {name} has no bucket `{other}`: it contains {}", selection(only));
+            let message = format!(
+                "backup {name} has no bucket `{other}`: it contains {}",
+                describe_selection(only)
+            );
             return Err(Failure::usage(message, "pass one of these to --bucket"));
         }
         if !buckets.is_empty() {
             report.buckets.clone_from(buckets);
         }
         let targets = if renamed.is_some() { renamed.as_slice() } else { &report.buckets };
-        let wanted = RestoreLock {
+        let requested = RestoreLock {
             buckets: targets.iter().filter_map(|name| BucketName::new(name.as_bytes())).collect(),
             source: Some(self.source(&name)),
             ..RestoreLock::default()
         };
-        let resumed = lock::successor(&wanted, &cluster.restores)?.progress;
-        // A restore aimed at a live cluster by mistake must not lock its clients out, even for a moment.
-        if !cluster.restores.0.values().any(|old| wanted.overlaps(old)) {
-            self.check_unused(&wanted.buckets).await?;
+        let resumed = lock::lock_to_request(&requested, &cluster.restores)?.progress;
+        // Check for data before locking, so that a restore aimed at a live cluster by mistake never
+        // locks its clients out.
+        if !cluster.restores.0.values().any(|old| requested.overlaps(old)) {
+            self.check_unused(&requested.buckets).await?;
         }
         let origin = manifest.cluster.as_ref().map(|cluster| format!(" of cluster {cluster}"));
         let resumed =
@@ -137,9 +141,9 @@ impl Run<'_> {
         let (origin, resumed) = (origin.unwrap_or_default(), resumed.unwrap_or_default());
         eprintln!(
             "restoring backup {name}{origin}: {}{resumed}",
-            escaped(&selection(&report.buckets))
+            escaped(&describe_selection(&report.buckets))
         );
-        Ok((manifest, wanted))
+        Ok((manifest, requested))
     }
 
     fn source(&self, backup: &str) -> RestoreSource {
@@ -151,38 +155,43 @@ impl Run<'_> {
         }
     }
 
-    /// The named backup; else the one that an earlier run of this command has picked; else the newest.
-    async fn pick(&self, locks: &Restores, report: &mut Report) -> Result<Named, Failure> {
+    /// Selects the named backup, or else the one that this command is resuming, or else the newest.
+    async fn select_backup(
+        &self,
+        locks: &RestoreLocks,
+        report: &mut Report,
+    ) -> Result<NamedManifest, Failure> {
         if let Some(name) = &self.arguments.name {
-            return select::named(self.place, name).await;
+            return select::by_name(self.destination, name).await;
         }
-        let picked = locks.0.values().filter_map(|lock| lock.source.as_ref());
-        for source in picked.filter(|source| **source == self.source(&source.backup)) {
-            match select::named(self.place, &source.backup).await {
-                // It is of another place. If it has written keys, its lock refuses any other backup.
+        let locked_sources = locks.0.values().filter_map(|lock| lock.source.as_ref());
+        for source in locked_sources.filter(|source| **source == self.source(&source.backup)) {
+            match select::by_name(self.destination, &source.backup).await {
+                // The lock's backup is at another destination. Choosing a different backup is safe,
+                // because the lock rejects it if keys were already restored.
                 Err(failure) if failure.exit == Exit::NotFound => {}
                 found => return found,
             }
         }
-        select::newest(self.place, &self.arguments.buckets, report).await
+        select::newest(self.destination, &self.arguments.buckets, report).await
     }
 
-    /// Refuses where data would be mixed with what is there. No bucket stands for all.
+    /// Fails if any of the buckets contains data. An empty set means all buckets.
     async fn check_unused(&self, buckets: &BTreeSet<BucketName>) -> Result<(), Failure> {
         let names =
             buckets.iter().map(|name| Some(String::from_utf8_lossy(name.as_bytes()).into_owned()));
         for bucket in names.chain(buckets.is_empty().then_some(None)) {
             let r = Some("quorum".to_owned());
-            let wanted =
-                Wanted { bucket, part: None, prefix: None, r, sloppy: None, values: false };
-            let mut found = page(self.client, &wanted, None, 1).await?;
+            let query =
+                ListQuery { bucket, part: None, prefix: None, r, sloppy: None, values: false };
+            let mut found = page(self.client, &query, None, 1).await?;
             while found.keys.is_empty() && found.next.is_some() {
-                found = page(self.client, &wanted, found.next.as_deref(), 1).await?;
+                found = page(self.client, &query, found.next.as_deref(), 1).await?;
             }
             if found.keys.is_empty() {
                 continue;
             }
-            let (what, next) = match wanted.bucket {
+            let (scope, hint) = match query.bucket {
                 Some(bucket) => (
                     format!("bucket `{bucket}`"),
                     "or into another bucket with --bucket NAME --as OTHER",
@@ -192,19 +201,19 @@ impl Run<'_> {
                     "or restore one bucket under a new name with --bucket NAME --as OTHER",
                 ),
             };
-            let why = "and keys deleted since the backup would reappear";
-            let message = format!("nothing was restored: {what} already contains data, {why}");
-            return Err(Failure::error(message, format!("restore into a new cluster; {next}")));
+            let reason = "and keys deleted since the backup would reappear";
+            let message = format!("nothing was restored: {scope} already contains data, {reason}");
+            return Err(Failure::error(message, format!("restore into a new cluster; {hint}")));
         }
         Ok(())
     }
 
-    /// Refuses a damaged backup, and a selected bucket of which it knows nothing.
+    /// Fails if the backup is corrupted or does not contain a selected bucket.
     async fn check_files(&self, manifest: &Manifest, report: &mut Report) -> Result<(), Failure> {
-        let checked = verify::check(self.place, manifest.files().collect()).await?;
-        if let Some(why) = checked.damaged.values().next() {
+        let checked = verify::check_files(self.destination, manifest.files().collect()).await?;
+        if let Some(reason) = checked.damaged.values().next() {
             return Err(Failure::error(
-                format!("nothing was restored: {why}"),
+                format!("nothing was restored: {reason}"),
                 "restore another backup; `kvasir backup verify` shows which are intact",
             ));
         }
@@ -214,7 +223,7 @@ impl Run<'_> {
             let declared =
                 manifest.settings.keys().any(|bucket| bucket.as_bytes() == name.as_bytes());
             if !declared && !manifest.only.contains(&name) {
-                let held: Vec<_> = checked
+                let present: Vec<_> = checked
                     .buckets
                     .iter()
                     .take(20)
@@ -223,7 +232,7 @@ impl Run<'_> {
                 return Err(Failure::new(
                     Exit::NotFound,
                     format!("nothing was restored: the backup has no bucket `{name}`"),
-                    format!("check the name; its buckets include [{}]", held.join(", ")),
+                    format!("check the name; its buckets include [{}]", present.join(", ")),
                 ));
             }
             report.warn(format!("the backup has no keys in bucket `{name}`"));
@@ -231,22 +240,23 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Gives buckets the settings that they had. One that has settings here keeps them, as long as its mode is the same.
-    async fn declare(&self, manifest: &Manifest) -> Result<(), Failure> {
-        let here = cluster_state(self.client).await?;
-        if here.defaults.mode != manifest.defaults.mode {
-            return Err(Failure::error(
-                "the default conflict resolution mode of this cluster differs from that of the \
-                 backup",
-                "form the cluster with the same bucket defaults as the original",
-            ));
+    /// Restores bucket settings. Existing settings are kept, but their mode must match the
+    /// backup's.
+    async fn restore_settings(
+        &self,
+        manifest: &Manifest,
+        report: &mut Report,
+    ) -> Result<(), Failure> {
+        let cluster = fetch_cluster_state(self.client).await?;
+        if let Some(warning) = compare_defaults(&cluster.defaults, &manifest.defaults)? {
+            report.warn(warning);
         }
         let mut undeclared = Vec::new();
         for (bucket, settings) in &manifest.settings {
-            let Some(bucket) = self.target(manifest, bucket) else { continue };
-            match here.buckets.get(&bucket) {
+            let Some(bucket) = self.target_bucket(manifest, bucket) else { continue };
+            match cluster.buckets.get(&bucket) {
                 None => undeclared.push((bucket, settings.clone())),
-                Some(held) if held.mode == settings.mode => {}
+                Some(existing) if existing.mode == settings.mode => {}
                 Some(_) => {
                     return Err(Failure::error(
                         format!(
@@ -267,29 +277,33 @@ impl Run<'_> {
                 mode: Some(mode),
                 atomic: Some(atomic),
             };
-            self.set(&bucket, &change).await?;
+            self.put_settings(&bucket, &change).await?;
         }
         Ok(())
     }
 
-    async fn set(&self, bucket: &BucketName, change: &SettingsChange) -> Result<(), Failure> {
+    async fn put_settings(
+        &self,
+        bucket: &BucketName,
+        change: &SettingsChange,
+    ) -> Result<(), Failure> {
         let body = serde_json::to_vec(change).expect("plain data always has a JSON form");
-        let ask = Ask {
+        let request = ApiRequest {
             method: Method::PUT,
             target: crate::buckets::path(bucket.as_bytes()),
             headers: vec![("content-type", "application/json".to_owned())],
             body: Bytes::from(body),
-            repeat: Repeat::Always,
+            retry: RetryPolicy::Always,
         };
-        let reply = self.client.ask(&ask).await?;
+        let reply = self.client.send(&request).await?;
         if reply.status == 200 {
             return Ok(());
         }
-        let mut failure = reply.failure();
+        let mut failure = Failure::from(&reply);
         failure.message =
             format!("the settings of bucket `{bucket}` were rejected: {}", failure.message);
         if failure.exit == Exit::Error && reply.status == 422 {
-            failure.next =
+            failure.hint =
                 "declare the bucket first with `kvasir bucket set`; the restore keeps existing \
                  settings"
                     .into();
@@ -297,8 +311,8 @@ impl Run<'_> {
         Err(failure)
     }
 
-    /// Where a bucket goes; none if the backup or the restore leaves it out.
-    fn target(&self, manifest: &Manifest, bucket: &BucketName) -> Option<BucketName> {
+    /// Returns the bucket that `bucket` is restored into, or `None` if it is not restored.
+    fn target_bucket(&self, manifest: &Manifest, bucket: &BucketName) -> Option<BucketName> {
         let selects = |only: &[String]| {
             only.is_empty() || only.iter().any(|name| name.as_bytes() == bucket.as_bytes())
         };
@@ -308,46 +322,84 @@ impl Run<'_> {
             .then(|| renamed.unwrap_or_else(|| bucket.clone()))
     }
 
-    /// Writes the keys of all files that are missing, one file after the other, and fetches the next one meanwhile.
+    /// Writes the keys of the remaining files, one file at a time, while prefetching the next.
     async fn write(
         &self,
         manifest: &Manifest,
-        held: &mut Held<'_>,
+        guard: &mut RestoreLockGuard<'_>,
     ) -> Result<RestoreProgress, Failure> {
-        let sender = Sender {
+        let sender = RestoreSender {
             client: self.client,
             only: &self.arguments.buckets,
             renamed: self.arguments.renamed.as_deref(),
-            repeats: held.lock.progress.is_some(),
+            is_retry: guard.lock.progress.is_some(),
             timeout: self.arguments.timeout,
         };
-        let mut done = held.lock.progress.unwrap_or_default();
-        held.advance(done).await?;
+        let mut totals = guard.lock.progress.unwrap_or_default();
+        guard.advance(totals).await?;
         let files: Vec<&DataFile> = manifest.files().collect();
-        let fetched = async |at: usize| match files.get(at) {
-            Some(file) => fetch(self.place, file).await.map(Some),
+        let fetch_file = async |at: usize| match files.get(at) {
+            Some(file) => fetch(self.destination, file).await.map(Some),
             None => Ok(None),
         };
-        let (mut progress, started, mut saved) = (Progress::new(), Instant::now(), Instant::now());
-        let mut next = fetched(done.files).await?;
+        let (mut progress, started, mut last_save) =
+            (Progress::new(), Instant::now(), Instant::now());
+        let mut next = fetch_file(totals.files).await?;
         while let Some(bytes) = next {
-            let lines = Reader::new(&files[done.files].name, bytes);
-            let tell = |sent: u64| {
-                let text = || format!("{} keys", output::grouped(done.keys + sent));
-                progress.show(done.files as f64 / files.len() as f64, started.elapsed(), text);
+            let lines = DataFileReader::new(&files[totals.files].name, bytes);
+            let on_progress = |sent: u64| {
+                let text = || format!("{} keys", output::grouped(totals.keys + sent));
+                progress.show(totals.files as f64 / files.len() as f64, started.elapsed(), text);
             };
-            let (sent, file) =
-                futures_util::try_join!(sender.all(lines, tell), fetched(done.files + 1))?;
+            let (sent, file) = futures_util::try_join!(
+                sender.send_file(lines, on_progress),
+                fetch_file(totals.files + 1)
+            )?;
             next = file;
-            done.files += 1;
-            done.keys += sent.keys;
-            done.value_bytes += sent.value_bytes;
-            if saved.elapsed() >= SAVE_EVERY {
-                held.advance(done).await?;
-                saved = Instant::now();
+            totals.files += 1;
+            totals.keys += sent.keys;
+            totals.value_bytes += sent.value_bytes;
+            if last_save.elapsed() >= SAVE_INTERVAL {
+                guard.advance(totals).await?;
+                last_save = Instant::now();
             }
         }
         progress.end();
-        Ok(done)
+        Ok(totals)
+    }
+}
+
+/// Returns a warning if the cluster's bucket defaults, which a restore cannot change, differ from
+/// the backup's. Another mode is an error.
+fn compare_defaults(
+    cluster: &BucketSettings,
+    backup: &BucketSettings,
+) -> Result<Option<String>, Failure> {
+    let json = serde_json::to_string(backup).unwrap_or_default();
+    if cluster.mode != backup.mode {
+        return Err(Failure::error(
+            "the default conflict resolution mode of this cluster differs from that of the backup",
+            format!("form the cluster with the bucket defaults {json}"),
+        ));
+    }
+    let advice = "declare them with `kvasir bucket set` to keep these";
+    Ok((cluster != backup).then(|| {
+        format!("undeclared buckets get this cluster's defaults, but had {json}: {advice}")
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn restore_names_defaults_that_differ() {
+        let usual = BucketSettings::default();
+        assert_eq!(compare_defaults(&usual, &usual).unwrap(), None);
+        let expiring = BucketSettings { ttl: Some(60), ..usual.clone() };
+        assert!(compare_defaults(&usual, &expiring).unwrap().unwrap().contains(r#""ttl":60"#));
+        let mode = kvasir_core::ring::Mode::LastWriteWins;
+        let refused = compare_defaults(&usual, &BucketSettings { mode, ..usual.clone() });
+        assert!(refused.unwrap_err().hint.contains("lastWriteWins"));
     }
 }

@@ -1,125 +1,135 @@
-//! Which backups expire, and which files go with a removed backup.
+//! Retention: expiring old backups, and deleting the files of removed ones.
 //!
-//! A file is deleted only with proof that a backup wrote it: the manifest of a removed backup names it, or it has the
-//! generated name of a data file of that very backup. The manifest waits in `removed/` until its files are gone, so that
-//! an interrupted removal is finished later.
+//! A file is deleted only with proof that a backup wrote it: a removed backup's manifest references
+//! it, or it is named like a data file of that backup. The manifest stays in `removed/` until its
+//! files are gone, so that an interrupted removal can be finished later.
 //!
-//! A file stays while a manifest names it, and while any backup runs: a backup announces itself in `unfinished/` before it
-//! reads the manifests that it reuses, and withdraws that after its own manifest is there.
+//! A file is kept while any manifest references it. No file is deleted while a backup is running,
+//! because that backup may reuse it. To make this safe, a backup registers in `unfinished/` before
+//! it reads other manifests, and deregisters only after writing its own.
 
 use std::collections::BTreeSet;
 
 use super::catalog::{self, Catalog};
-use super::destination::{PARTIAL, Place};
+use super::destination::{Destination, PARTIAL_SUFFIX};
 use super::manifest::{
-    self, BACKUPS, DATA, FORMAT, Manifest, Named, REMOVED, UNFINISHED, Unusable,
+    self, BACKUPS, DATA, FORMAT, Manifest, ManifestError, NamedManifest, REMOVED, UNFINISHED,
 };
 use crate::failure::Failure;
 
-/// An unfinished backup that has saved no progress for this long is dead.
+/// An unfinished backup that has saved no progress for this long is considered dead.
 pub const STALE_MS: u64 = 12 * 3_600_000;
 
-/// Whether an unfinished backup that was last saved then is dead.
 pub fn is_stale(saved_ms: u64, now_ms: u64) -> bool {
     now_ms.saturating_sub(saved_ms) > STALE_MS
 }
 
-/// The backups of the series of `made` beyond the newest `keep`. Only older ones than `made` expire: two runs at once never
-/// remove each other, and a slow clock never removes the new backup. A manifest that somebody renamed stays.
-pub fn expired(all: &[Named], made: &Manifest, keep: usize) -> Vec<String> {
-    let series =
-        all.iter().filter(|one| one.manifest.same_series(made) && one.name == one.manifest.name());
-    let mut names: Vec<String> = series.map(|one| one.name.clone()).collect();
+/// Returns the backups to remove so that `keep` remain in the series of `created` (see
+/// [`Manifest::same_series`]). Renamed manifests never expire. Nor do backups newer than `created`,
+/// so that concurrent commands or a slow clock cannot remove a new backup.
+pub fn expired(all: &[NamedManifest], created: &Manifest, keep: usize) -> Vec<String> {
+    let series = all.iter().filter(|backup| {
+        backup.manifest.same_series(created) && backup.name == backup.manifest.name()
+    });
+    let mut names: Vec<String> = series.map(|backup| backup.name.clone()).collect();
     names.truncate(names.len().saturating_sub(keep));
-    names.retain(|name| *name < made.name());
+    names.retain(|name| *name < created.name());
     names
 }
 
-/// Removes a manifest. [`sweep`] deletes its files, but not before `keep_until_ms`.
-///
-/// # Errors
-/// The destination cannot be read or changed.
+/// Removes a backup's manifest. [`sweep`] deletes its files later, and not before `keep_until_ms`.
 pub async fn remove(
-    place: &Place,
+    destination: &Destination,
     folder: &str,
     name: &str,
     keep_until_ms: Option<u64>,
 ) -> Result<(), Failure> {
-    let Some(found) = catalog::load(place, folder, name).await? else { return Ok(()) };
+    let Some(found) = catalog::load(destination, folder, name).await? else { return Ok(()) };
     let path = manifest::path(folder, name);
-    let generated = found.as_ref().map_or_else(|_| name.to_owned(), Manifest::name);
-    if !manifest::is_backup_name(&generated) {
-        return place.delete(&path).await;
+    let generated_name = found.as_ref().map_or_else(|_| name.to_owned(), Manifest::name);
+    if !manifest::is_backup_name(&generated_name) {
+        return destination.delete(&path).await;
     }
-    let removed = manifest::path(REMOVED, &generated);
+    let removed = manifest::path(REMOVED, &generated_name);
     if found.is_ok() && keep_until_ms.is_none() {
-        // This needs no space: a full disk is a usual reason to remove a backup.
-        return place.rename(&path, &removed).await;
+        // Rename, which needs no free space. A full disk is a common reason to remove a backup.
+        return destination.rename(&path, &removed).await;
     }
     let record = Manifest { format: FORMAT, keep_until_ms, ..found.unwrap_or_default() };
-    place.put(&removed, manifest::seal(&record)).await?;
-    place.delete(&path).await
+    destination.put(&removed, manifest::seal(&record)).await?;
+    destination.delete(&path).await
 }
 
-/// Deletes the files of removed backups that no other backup needs.
-///
-/// # Errors
-/// The destination cannot be read or changed. The next sweep continues.
-pub async fn sweep(place: &Place, now_ms: u64) -> Result<(), Failure> {
-    for one in Catalog::load(place, UNFINISHED).await?.good {
-        if is_stale(one.manifest.saved_ms, now_ms) {
-            remove(place, UNFINISHED, &one.name, None).await?;
+/// Deletes the files of removed backups that no other backup needs. Safe to repeat after an error.
+pub async fn sweep(destination: &Destination, now_ms: u64) -> Result<(), Failure> {
+    for entry in Catalog::load(destination, UNFINISHED).await?.valid {
+        if is_stale(entry.manifest.saved_ms, now_ms) {
+            remove(destination, UNFINISHED, &entry.name, None).await?;
         }
     }
-    let mut removed = catalog::names(place, REMOVED).await?;
+    let mut removed = catalog::list_names(destination, REMOVED).await?;
     removed.retain(|name| manifest::is_backup_name(name));
     if removed.is_empty() {
         return Ok(());
     }
-    let Some(backups) = at_rest(place).await? else { return Ok(()) };
-    let needed: BTreeSet<&String> =
-        backups.good.iter().flat_map(|one| one.manifest.files()).map(|file| &file.name).collect();
-    let is_damaged = |backup: &str| backups.bad.iter().any(|(name, _)| name == backup);
-    for name in removed.iter().filter(|name| backups.good.iter().all(|one| one.name != **name)) {
+    let Some(backups) = load_if_idle(destination).await? else { return Ok(()) };
+    let needed: BTreeSet<&String> = backups
+        .valid
+        .iter()
+        .flat_map(|entry| entry.manifest.files())
+        .map(|file| &file.name)
+        .collect();
+    let is_corrupted = |backup: &str| backups.invalid.iter().any(|(name, _)| name == backup);
+    for name in removed.iter().filter(|name| backups.valid.iter().all(|entry| entry.name != **name))
+    {
         let path = manifest::path(REMOVED, name);
         let record =
-            place.get(&path).await?.and_then(|text| manifest::unseal::<Manifest>(&text).ok());
+            destination.get(&path).await?.and_then(|text| manifest::unseal::<Manifest>(&text).ok());
         let Some(record) = record.filter(|record| record.keep_until_ms <= Some(now_ms)) else {
             continue;
         };
-        // A killed run has written files that its manifest does not name yet.
-        let own = place.list(&format!("{DATA}/{name}")).await?.into_iter().map(|file| file.name);
-        for file in own.chain(record.files().map(|file| file.name.clone())).collect::<BTreeSet<_>>()
+        // List the folder too, because a killed backup may have files that its manifest lacks.
+        let own_files =
+            destination.list(&format!("{DATA}/{name}")).await?.into_iter().map(|file| file.name);
+        for file in
+            own_files.chain(record.files().map(|file| file.name.clone())).collect::<BTreeSet<_>>()
         {
-            let writer =
-                manifest::writer_of(file.split_once(PARTIAL).map_or(&file, |(name, _)| name));
-            if writer.is_some_and(|writer| !is_damaged(writer)) && !needed.contains(&file) {
-                place.delete(&file).await?;
+            let writer = manifest::writer_of(
+                file.split_once(PARTIAL_SUFFIX).map_or(&file, |(name, _)| name),
+            );
+            if writer.is_some_and(|writer| !is_corrupted(writer)) && !needed.contains(&file) {
+                destination.delete(&file).await?;
             }
         }
-        place.delete(&path).await?;
+        destination.delete(&path).await?;
     }
     Ok(())
 }
 
-/// The complete backups at a moment when none was running; none if one runs, or it is unknown which files one needs.
-async fn at_rest(place: &Place) -> Result<Option<Catalog>, Failure> {
-    let before = catalog::names(place, BACKUPS).await?;
-    let backups = Catalog::load(place, BACKUPS).await?;
-    let running = Catalog::load(place, UNFINISHED).await?;
-    let unknown = backups.bad.iter().chain(&running.bad).any(|(_, why)| *why != Unusable::Damaged);
-    let rests =
-        running.good.is_empty() && !unknown && before == catalog::names(place, BACKUPS).await?;
-    Ok(rests.then_some(backups))
+/// Returns the complete backups, as of a moment when no backup was running. Returns `None` if one
+/// is running, or if a manifest is unreadable and so might reference any file.
+async fn load_if_idle(destination: &Destination) -> Result<Option<Catalog>, Failure> {
+    let before = catalog::list_names(destination, BACKUPS).await?;
+    let backups = Catalog::load(destination, BACKUPS).await?;
+    let running = Catalog::load(destination, UNFINISHED).await?;
+    let has_unreadable = backups
+        .invalid
+        .iter()
+        .chain(&running.invalid)
+        .any(|(_, error)| *error != ManifestError::Corrupted);
+    let is_idle = running.valid.is_empty()
+        && !has_unreadable
+        && before == catalog::list_names(destination, BACKUPS).await?;
+    Ok(is_idle.then_some(backups))
 }
 
 #[cfg(test)]
 mod tests {
-    use kvasir_core::admin_api::ClusterIdentity;
+    use kvasir_admin_api::ClusterIdentity;
     use kvasir_core::id::ClusterId;
 
-    use super::super::destination::PlaceName;
-    use super::super::manifest::{DataFile, Piece};
+    use super::super::destination::DestinationSpec;
+    use super::super::manifest::{Chunk, DataFile};
     use super::*;
 
     fn backup(started_ms: u64, files: &[&String]) -> Manifest {
@@ -137,56 +147,65 @@ mod tests {
             cluster: Some(ClusterIdentity { id: ClusterId::from_bytes([1; 16]), name: "c".into() }),
             started_ms,
             saved_ms: started_ms,
-            pieces: vec![Piece { bucket: None, part: 0, state: None, files }],
+            chunks: vec![Chunk { bucket: None, part: 0, state: None, files }],
             ..Manifest::default()
         }
     }
 
     #[tokio::test]
-    async fn a_file_goes_when_a_removed_backup_wrote_it_and_nothing_needs_it() {
+    async fn sweep_deletes_only_unreferenced_files_of_removed_backups() {
         let dir = tempfile::tempdir().unwrap();
-        let place =
-            PlaceName::Folder(dir.path().into()).open(true, Default::default()).await.unwrap();
+        let destination = DestinationSpec::Folder(dir.path().into())
+            .open(true, Default::default())
+            .await
+            .unwrap();
         let name = |at| backup(at, &[]).name();
         let file = |at, part| manifest::data_path(&name(at), part, 0);
         let files = [
             file(1, 0),
             file(1, 1),
             file(2, 0),
-            file(3, 0) + PARTIAL,
+            file(3, 0) + PARTIAL_SUFFIX,
             file(4, 0),
             "notes".to_owned(),
         ];
         for file in &files {
-            place.put(file, "x".into()).await.unwrap();
+            destination.put(file, "x".into()).await.unwrap();
         }
-        let put = async |folder, one: Manifest| {
-            place.put(&manifest::path(folder, &one.name()), manifest::seal(&one)).await.unwrap();
+        let put = async |folder, entry: Manifest| {
+            destination
+                .put(&manifest::path(folder, &entry.name()), manifest::seal(&entry))
+                .await
+                .unwrap();
         };
         put(BACKUPS, backup(1, &[&files[0], &files[1], &files[5]])).await;
         put(BACKUPS, backup(2, &[&files[1], &files[2]])).await;
         put(UNFINISHED, backup(3, &[])).await;
-        let left = async |now_ms| {
-            sweep(&place, now_ms).await.unwrap();
+        let sweep_and_list = async |now_ms| {
+            sweep(&destination, now_ms).await.unwrap();
             (0..files.len()).filter(|at| dir.path().join(&files[*at]).exists()).collect::<Vec<_>>()
         };
-        remove(&place, BACKUPS, &name(1), None).await.unwrap();
-        assert_eq!(left(9).await.len(), 6, "a backup is running");
-        assert_eq!(left(STALE_MS + 4).await, [1, 2, 4, 5]);
+        remove(&destination, BACKUPS, &name(1), None).await.unwrap();
+        assert_eq!(sweep_and_list(9).await.len(), 6, "a backup is running");
+        assert_eq!(sweep_and_list(STALE_MS + 4).await, [1, 2, 4, 5]);
         put(BACKUPS, Manifest { format: FORMAT + 1, ..backup(5, &[]) }).await;
-        remove(&place, BACKUPS, &name(2), Some(100)).await.unwrap();
-        assert_eq!(left(100).await.len(), 4, "a later version may need them");
-        remove(&place, BACKUPS, &name(5), None).await.unwrap();
-        assert_eq!(left(99).await.len(), 4);
-        assert_eq!(left(100).await, [4, 5], "nothing proves that these two are ours");
-        assert!(place.list(REMOVED).await.unwrap().is_empty());
+        remove(&destination, BACKUPS, &name(2), Some(100)).await.unwrap();
+        assert_eq!(
+            sweep_and_list(100).await.len(),
+            4,
+            "a manifest with a newer format may reference them"
+        );
+        remove(&destination, BACKUPS, &name(5), None).await.unwrap();
+        assert_eq!(sweep_and_list(99).await.len(), 4);
+        assert_eq!(sweep_and_list(100).await, [4, 5], "no removed backup wrote these two files");
+        assert!(destination.list(REMOVED).await.unwrap().is_empty());
     }
 
     #[test]
-    fn only_older_backups_of_the_same_series_expire() {
+    fn retention_expires_only_older_backups_in_the_series() {
         let mut all = [0, 1, 2, 3, 4, 5]
             .map(|at| backup(at, &[]))
-            .map(|manifest| Named { name: manifest.name(), manifest });
+            .map(|manifest| NamedManifest { name: manifest.name(), manifest });
         all[0].manifest.cluster = None;
         all[1].manifest.only = vec!["orders".into()];
         all[2].name = "golden".into();

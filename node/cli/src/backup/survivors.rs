@@ -1,12 +1,12 @@
-//! A backup with `-r one`, made while some partitions have no majority of their owners.
+//! A backup with `-r one`, made while some partitions have lost a majority of their owners.
 //!
-//! Each partition is read from all of its owners that were up when the backup began, since any of
-//! them may be the only one with an acknowledged write. A node that fails later fails the backup,
-//! so that a passing fault is never mistaken for a loss.
+//! Each partition is read from all of its owners that were up when the backup began (its
+//! survivors), since any of them may be the only one with an acknowledged write. If a survivor goes
+//! down later, the backup fails, so that a transient fault is never mistaken for a loss.
 
 use serde::{Deserialize, Serialize};
 
-/// Ranges of partitions that a warning names.
+/// Maximum number of partition ranges listed in a warning.
 const RANGES_MAX: usize = 12;
 
 /// How many owners of each partition were up. Empty for a backup that was read at a quorum.
@@ -18,12 +18,12 @@ impl Survivors {
         self.0.is_empty()
     }
 
-    /// The fewest parts at which none spans two partitions.
+    /// Returns the fewest parts into which the ring can be split so that none spans two partitions.
     pub fn min_parts(&self) -> u32 {
         self.0.len().max(1) as u32
     }
 
-    /// The consistency level for one of `parts` parts; none if its partition has no replica left.
+    /// Returns the read level for one part of the ring, or `None` if its partition has no survivor.
     pub fn level(&self, part: u32, parts: u32) -> Option<String> {
         let partition = u64::from(part) * self.0.len() as u64 / u64::from(parts);
         match self.0.get(partition as usize) {
@@ -33,7 +33,7 @@ impl Survivors {
         }
     }
 
-    /// What the backup lacks, for whoever makes or restores it.
+    /// Returns warnings about data that the backup may lack, shown on both backup and restore.
     pub fn warnings(&self) -> Vec<String> {
         let stale = "this backup was read without a quorum: recent writes may be missing, and \
                      recently deleted keys may be present";
@@ -42,10 +42,11 @@ impl Survivors {
         if lost.is_empty() {
             return warnings;
         }
-        let ranges = lost.chunk_by(|one, next| one + 1 == *next).map(|range| match range {
-            [first, .., last] => format!("{first}-{last}"),
-            _ => range[0].to_string(),
-        });
+        let ranges =
+            lost.chunk_by(|previous, next| previous + 1 == *next).map(|range| match range {
+                [first, .., last] => format!("{first}-{last}"),
+                _ => range[0].to_string(),
+            });
         let mut ranges = Vec::from_iter(ranges.take(RANGES_MAX + 1));
         if let Some(surplus) = ranges.get_mut(RANGES_MAX) {
             *surplus = "and the others that have 0 in the manifest's `survivors`".to_owned();
@@ -65,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_part_is_read_from_every_survivor_of_its_partition() {
+    fn read_level_includes_every_surviving_owner() {
         let levels = Vec::from_iter((0..8).map(|part| Survivors(vec![2, 0, 1, 3]).level(part, 8)));
         let levels = Vec::from_iter(levels.iter().map(|level| level.as_deref().unwrap_or("-")));
         assert_eq!(levels, ["2", "2", "-", "-", "1", "1", "3", "3"]);

@@ -1,4 +1,4 @@
-//! Whole backups over a storage that breaks at any request.
+//! Runs complete backups against a storage that starts failing at each request in turn.
 
 use std::time::Duration;
 
@@ -6,32 +6,33 @@ use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use http_body_util::Full;
 use hyper::{Request, Response};
-use kvasir_client::Broken;
+use kvasir_client::SendError;
 use tokio::time::Instant;
 
-use super::destination::fake::{Fake, Fate};
-use super::destination::s3::faked;
+use super::destination::fake::{FakeS3, RequestFault};
+use super::destination::s3::open_fake;
 use super::report::Report;
 use super::*;
-use crate::client::{Bounds, Exchange};
+use crate::client::{Exchange, RequestLimits};
 use crate::credentials::Credentials;
 use crate::servers;
 
 const PARTS: u32 = 4;
 
 /// A node that holds one key in each part of the ring.
-struct Node;
+struct FakeNode;
 
-impl Exchange for Node {
+impl Exchange for FakeNode {
     fn exchange(
         &self,
         request: Request<Full<Bytes>>,
         _: Instant,
-    ) -> LocalBoxFuture<'_, Result<Response<Bytes>, Broken>> {
+    ) -> LocalBoxFuture<'_, Result<Response<Bytes>, SendError>> {
         let target = request.uri().to_string();
         let part = (0..PARTS).find(|part| target.contains(&format!("part={part}%2F{PARTS}")));
         let state = format!("\"state-of-{part:?}\"");
-        let known = request.headers().get("if-none-match").is_some_and(|tag| tag == state.as_str());
+        let not_modified =
+            request.headers().get("if-none-match").is_some_and(|tag| tag == state.as_str());
         let body = match part {
             None => {
                 let defaults = kvasir_core::ring::BucketSettings::default();
@@ -44,14 +45,14 @@ impl Exchange for Node {
                 "values": [{ "value_b64": "eA==" }],
             }]}),
         };
-        let answer =
-            Response::builder().status(if known { 304 } else { 200 }).header("etag", state);
-        let answer = answer.body(Bytes::from(body.to_string())).unwrap();
-        Box::pin(async move { Ok(answer) })
+        let response =
+            Response::builder().status(if not_modified { 304 } else { 200 }).header("etag", state);
+        let response = response.body(Bytes::from(body.to_string())).unwrap();
+        Box::pin(async move { Ok(response) })
     }
 }
 
-async fn create_in(place: &Place) -> Result<(), Failure> {
+async fn create_in(destination: &Destination) -> Result<(), Failure> {
     let arguments = Create {
         r: super::ReadLevel::Quorum,
         place: "s3://b/a/c".parse().unwrap(),
@@ -71,43 +72,56 @@ async fn create_in(place: &Place) -> Result<(), Failure> {
         },
     };
     let second = Duration::from_secs(1);
-    let bounds = Bounds { total: second, attempt: second, tries: 1 };
+    let limits = RequestLimits { total: second, attempt: second, tries: 1 };
     let servers = servers::parse("--server", "node:1", 1).unwrap();
-    let client = Client::over("--server", servers, bounds, |_| Box::new(Node));
+    let client = Client::with_transport("--server", servers, limits, |_| Box::new(FakeNode));
     let never = std::future::pending();
-    create::write(&arguments, (&client, place), never, &mut Report::default()).await
+    create::write(&arguments, (&client, destination), never, &mut Report::default()).await
 }
 
-/// Every backup that there is, each of them whole.
-async fn whole(place: &Place) -> usize {
-    let all = catalog::Catalog::load(place, BACKUPS).await.unwrap().good;
-    for one in &all {
-        assert_eq!(one.manifest.keys(), u64::from(PARTS), "{}", one.name);
-        let files = one.manifest.files().collect();
-        assert!(verify::check(place, files).await.unwrap().damaged.is_empty(), "{}", one.name);
+/// Verifies every complete backup, and returns their number.
+async fn count_verified_backups(destination: &Destination) -> usize {
+    let all = catalog::Catalog::load(destination, BACKUPS).await.unwrap().valid;
+    for backup in &all {
+        assert_eq!(backup.manifest.keys(), u64::from(PARTS), "{}", backup.name);
+        let files = backup.manifest.files().collect();
+        assert!(
+            verify::check_files(destination, files).await.unwrap().damaged.is_empty(),
+            "{}",
+            backup.name
+        );
     }
     all.len()
 }
 
 #[tokio::test]
-async fn wherever_the_storage_breaks_there_is_a_whole_backup_or_none_and_the_next_run_makes_one() {
-    let fates = [Fate::Refused(500), Fate::Refused(503), Fate::Silent, Fate::Unheard];
-    let (mut broken, mut none) = (0, 0);
+async fn backup_is_atomic_and_retryable_at_every_storage_failure() {
+    let faults = [
+        RequestFault::ErrorStatus(500),
+        RequestFault::ErrorStatus(503),
+        RequestFault::Hang,
+        RequestFault::ResponseLost,
+    ];
+    let (mut failed_runs, mut without_backup) = (0, 0);
     for after in 0.. {
-        let fake = Fake::default();
+        let fake = FakeS3::default();
         let (endpoint, short) = (fake.start().await, Duration::from_millis(50));
-        let place = Place::S3(faked(&endpoint, short, Duration::from_millis(200)));
-        *fake.breaks.lock().unwrap() = Some((after, fates[after % fates.len()]));
-        let made = create_in(&place).await;
-        *fake.breaks.lock().unwrap() = None;
-        let there = whole(&place).await;
-        if made.is_ok() {
-            assert_eq!(there, 1);
+        let destination = Destination::S3(open_fake(&endpoint, short, Duration::from_millis(200)));
+        *fake.permanent_fault.lock().unwrap() = Some((after, faults[after % faults.len()]));
+        let result = create_in(&destination).await;
+        *fake.permanent_fault.lock().unwrap() = None;
+        let backups = count_verified_backups(&destination).await;
+        if result.is_ok() {
+            assert_eq!(backups, 1);
             break;
         }
-        (broken, none) = (broken + 1, none + usize::from(there == 0));
-        create_in(&place).await.unwrap_or_else(|failure| panic!("after {after}: {failure}"));
-        assert_eq!(whole(&place).await, 1, "after {after}");
+        (failed_runs, without_backup) =
+            (failed_runs + 1, without_backup + usize::from(backups == 0));
+        create_in(&destination).await.unwrap_or_else(|failure| panic!("after {after}: {failure}"));
+        assert_eq!(count_verified_backups(&destination).await, 1, "after {after}");
     }
-    assert!(broken > 10 && none > 5, "{broken} broken, {none} without a backup");
+    assert!(
+        failed_runs > 10 && without_backup > 5,
+        "{failed_runs} broken, {without_backup} without a backup"
+    );
 }

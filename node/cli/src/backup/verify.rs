@@ -1,4 +1,4 @@
-//! `kvasir backup verify`: whether every file of a backup is there, as it was written, and can be read to its end.
+//! `kvasir backup verify`: checks that a backup's files exist, match their checksums and parse.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,64 +8,75 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use super::catalog::Catalog;
-use super::destination::Place;
-use super::lines::{Reader, fetch};
-use super::manifest::{BACKUPS, DataFile, Named};
+use super::data_file::{DataFileReader, fetch};
+use super::destination::Destination;
+use super::manifest::{BACKUPS, DataFile, NamedManifest};
 use super::{Verify, select};
 use crate::failure::{Exit, Failure};
 use crate::output::{self, Format, counted};
 use crate::progress::Progress;
 
-/// Files that are read side by side.
-const AT_ONCE: usize = 4;
+const PARALLEL_READS: usize = 4;
 
-/// What became of one backup.
 #[derive(Serialize)]
-struct Verdict {
+struct VerifyResult {
     backup: String,
     keys: u64,
     files: usize,
-    /// What is wrong with which file; empty where all is well.
+    /// A message for each bad file. Empty if the backup is intact.
     damaged: Vec<String>,
 }
 
-/// Looks through one backup, or all of them.
 pub async fn verify(arguments: &Verify) -> Result<Exit, Failure> {
-    let place = arguments.storage.open().await?;
+    let destination = arguments.storage.open().await?;
     let catalog = match &arguments.name {
-        Some(name) => Catalog { good: vec![select::named(&place, name).await?], bad: Vec::new() },
-        None => Catalog::load(&place, BACKUPS).await?,
+        Some(name) => {
+            Catalog { valid: vec![select::by_name(&destination, name).await?], invalid: Vec::new() }
+        }
+        None => Catalog::load(&destination, BACKUPS).await?,
     };
-    let chosen = &catalog.good;
-    if chosen.is_empty() && catalog.bad.is_empty() {
+    let chosen = &catalog.valid;
+    if chosen.is_empty() && catalog.invalid.is_empty() {
         return Err(select::no_backup());
     }
-    let files = chosen.iter().flat_map(|one| one.manifest.files());
-    // A file of several backups is read once.
+    let files = chosen.iter().flat_map(|backup| backup.manifest.files());
+    // A file shared by several backups is read once.
     let files: BTreeMap<&str, &DataFile> = files.map(|file| (&*file.name, file)).collect();
-    let wrong = check(&place, files.into_values().collect()).await?.damaged;
-    let mut verdicts: Vec<Verdict> = chosen.iter().map(|one| verdict(one, &wrong)).collect();
-    for ((name, _), why) in catalog.bad.iter().zip(catalog.warnings()) {
-        verdicts.push(Verdict { backup: name.clone(), keys: 0, files: 0, damaged: vec![why] });
+    let file_errors = check_files(&destination, files.into_values().collect()).await?.damaged;
+    let mut results: Vec<VerifyResult> =
+        chosen.iter().map(|backup| backup_result(backup, &file_errors)).collect();
+    for ((name, _), reason) in catalog.invalid.iter().zip(catalog.warnings()) {
+        results.push(VerifyResult {
+            backup: name.clone(),
+            keys: 0,
+            files: 0,
+            damaged: vec![reason],
+        });
     }
-    let damaged = verdicts.iter().filter(|verdict| !verdict.damaged.is_empty()).count();
+    let damaged = results.iter().filter(|result| !result.damaged.is_empty()).count();
     match arguments.output {
-        Format::Json => output::say_json(&verdicts)?,
-        Format::Table => verdicts.iter().try_for_each(|verdict| output::say(&sentence(verdict)))?,
+        Format::Json => output::print_json(&results)?,
+        Format::Table => {
+            results.iter().try_for_each(|result| output::print_line(&summary(result)))?
+        }
     }
     match damaged {
         0 => Ok(Exit::Ok),
         _ => Err(Failure::error(
-            format!("{damaged} of {} backups are corrupted", verdicts.len()),
+            format!("{damaged} of {} backups are corrupted", results.len()),
             "run `kvasir backup create`, which never reuses a corrupted file, then remove these \
              with `kvasir backup delete`",
         )),
     }
 }
 
-fn verdict(Named { name, manifest }: &Named, wrong: &BTreeMap<String, String>) -> Verdict {
-    let damaged = manifest.files().filter_map(|file| wrong.get(&file.name).cloned()).collect();
-    Verdict {
+fn backup_result(
+    NamedManifest { name, manifest }: &NamedManifest,
+    file_errors: &BTreeMap<String, String>,
+) -> VerifyResult {
+    let damaged =
+        manifest.files().filter_map(|file| file_errors.get(&file.name).cloned()).collect();
+    VerifyResult {
         backup: name.clone(),
         keys: manifest.keys(),
         files: manifest.files().count(),
@@ -73,8 +84,8 @@ fn verdict(Named { name, manifest }: &Named, wrong: &BTreeMap<String, String>) -
     }
 }
 
-fn sentence(verdict: &Verdict) -> String {
-    let Verdict { backup, keys, files, damaged } = verdict;
+fn summary(result: &VerifyResult) -> String {
+    let VerifyResult { backup, keys, files, damaged } = result;
     match &damaged[..] {
         [] => format!(
             "{backup}: {} in {}, all intact",
@@ -85,21 +96,23 @@ fn sentence(verdict: &Verdict) -> String {
     }
 }
 
-/// What reading data files has shown.
 #[derive(Default)]
-pub struct Checked {
-    /// What is wrong with which file.
+pub struct FileCheck {
+    /// Error messages by file name.
     pub damaged: BTreeMap<String, String>,
-    /// The buckets that have keys in the others.
+    /// The buckets that have keys in the intact files.
     pub buckets: BTreeSet<Bytes>,
 }
 
-/// Reads files to their ends. A place that cannot be read ends it: that says nothing of the files.
-pub async fn check(place: &Place, files: Vec<&DataFile>) -> Result<Checked, Failure> {
+/// Reads and parses `files`. An unreachable destination is an error, not a sign of damage.
+pub async fn check_files(
+    destination: &Destination,
+    files: Vec<&DataFile>,
+) -> Result<FileCheck, Failure> {
     let (total, started, mut progress) = (files.len(), Instant::now(), Progress::new());
-    let reads = files.into_iter().map(async |file| (file, read(place, file).await));
-    let mut reads = stream::iter(reads).buffer_unordered(AT_ONCE);
-    let (mut checked, mut done) = (Checked::default(), 0);
+    let reads = files.into_iter().map(async |file| (file, read_buckets(destination, file).await));
+    let mut reads = stream::iter(reads).buffer_unordered(PARALLEL_READS);
+    let (mut checked, mut done) = (FileCheck::default(), 0);
     while let Some((file, outcome)) = reads.next().await {
         match outcome {
             Ok(buckets) => checked.buckets.extend(buckets),
@@ -114,12 +127,16 @@ pub async fn check(place: &Place, files: Vec<&DataFile>) -> Result<Checked, Fail
     Ok(checked)
 }
 
-/// The buckets in a sound file.
-async fn read(place: &Place, file: &DataFile) -> Result<BTreeSet<Bytes>, Failure> {
-    let bytes = fetch(place, file).await?;
+/// Verifies one file, and returns the buckets of its keys.
+async fn read_buckets(
+    destination: &Destination,
+    file: &DataFile,
+) -> Result<BTreeSet<Bytes>, Failure> {
+    let bytes = fetch(destination, file).await?;
     let (name, keys) = (file.name.clone(), file.keys);
-    let read = tokio::task::spawn_blocking(move || {
-        let (mut lines, mut count, mut buckets) = (Reader::new(&name, bytes), 0, BTreeSet::new());
+    let task = tokio::task::spawn_blocking(move || {
+        let (mut lines, mut count, mut buckets) =
+            (DataFileReader::new(&name, bytes), 0, BTreeSet::new());
         while let Some(pair) = lines.next()? {
             buckets.extend(pair.bucket);
             count += 1;
@@ -131,5 +148,5 @@ async fn read(place: &Place, file: &DataFile) -> Result<BTreeSet<Bytes>, Failure
             }
         }
     });
-    read.await.unwrap_or_else(|error| Err(Failure::error(error.to_string(), "")))
+    task.await.unwrap_or_else(|error| Err(Failure::error(error.to_string(), "")))
 }

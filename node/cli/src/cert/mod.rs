@@ -7,20 +7,18 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use clap::{Args, Subcommand};
-use kvasir_certificates::{Authority, Cluster, DAYS, Holder, Refusal};
+use kvasir_certificates::{Authority, CertificateError, CertificateSubject, Cluster, DAYS};
 
 use super::failure::{Exit, Failure};
-use super::output::say;
-use folder::{Folder, date};
+use super::output::print_line;
+use folder::{CertDir, format_day};
 
-/// How long a CA lives unless it is told, in days.
 const CA_DAYS: u32 = 3_650;
-/// How long what it issues lives unless it is told, in days.
 const ISSUED_DAYS: u32 = 90;
 
 /// Subcommands of `kvasir cert`.
 #[derive(Debug, Clone, Subcommand)]
-pub enum CertWord {
+pub enum CertCommand {
     /// Create a certificate authority (CA) for a cluster
     Ca(Ca),
     /// Issue a node certificate into a directory for use as `tls.dir`
@@ -101,37 +99,37 @@ pub struct User {
 }
 
 fn cluster(text: &str) -> Result<Cluster, String> {
-    text.parse().map_err(|refusal: Refusal| refusal.to_string())
+    text.parse().map_err(|error: CertificateError| error.to_string())
 }
 
 fn days() -> clap::builder::RangedI64ValueParser<u32> {
     clap::value_parser!(u32).range(1..=36_500)
 }
 
-/// Runs one of the certificate commands.
-pub async fn run(word: &CertWord) -> Result<Exit, Failure> {
-    match word {
-        CertWord::Ca(arguments) => make(arguments),
-        CertWord::Node(arguments) => issue_node(arguments),
-        CertWord::Client(arguments) => issue_user(arguments),
-        CertWord::Show(arguments) => show::show(arguments).await,
+pub async fn run(command: &CertCommand) -> Result<Exit, Failure> {
+    match command {
+        CertCommand::Ca(arguments) => create_ca(arguments),
+        CertCommand::Node(arguments) => issue_node(arguments),
+        CertCommand::Client(arguments) => issue_user(arguments),
+        CertCommand::Show(arguments) => show::show(arguments).await,
     }
 }
 
-fn make(arguments: &Ca) -> Result<Exit, Failure> {
+fn create_ca(arguments: &Ca) -> Result<Exit, Failure> {
     let Ca { out, cluster, days } = arguments;
-    let authority = Authority::create(cluster, SystemTime::now(), *days * DAYS).map_err(refused)?;
-    Folder(out).write_authority(authority.pem())?;
-    say(&format!(
+    let authority =
+        Authority::create(cluster, SystemTime::now(), *days * DAYS).map_err(usage_error)?;
+    CertDir(out).write_authority(authority.pem())?;
+    print_line(&format!(
         "{0}/ca.crt and {0}/ca.key: a CA for {cluster}, valid until {1}",
         out.display(),
-        date(authority.certificate().not_after)
+        format_day(authority.certificate().not_after)
     ))?;
     Ok(Exit::Ok)
 }
 
 fn issue_node(arguments: &Node) -> Result<Exit, Failure> {
-    let (authority, trusted) = Folder(&arguments.issue.ca_dir).read_authority()?;
+    let (authority, trusted) = CertDir(&arguments.issue.ca_dir).read_authority()?;
     let cluster = arguments.cluster.clone().or_else(|| authority.certificate().cluster());
     let cluster = cluster.ok_or_else(|| {
         Failure::usage(
@@ -139,53 +137,54 @@ fn issue_node(arguments: &Node) -> Result<Exit, Failure> {
             "specify the node's cluster with --cluster NAME",
         )
     })?;
-    let holder = Holder::node(&cluster, &arguments.names).map_err(refused)?;
-    issue(&arguments.issue, (&authority, &trusted), &holder, &format!("a node of {cluster}"))
+    let subject = CertificateSubject::node(&cluster, &arguments.names).map_err(usage_error)?;
+    issue(&arguments.issue, (&authority, &trusted), &subject, &format!("a node of {cluster}"))
 }
 
 fn issue_user(arguments: &User) -> Result<Exit, Failure> {
-    let (authority, trusted) = Folder(&arguments.issue.ca_dir).read_authority()?;
-    let holder = Holder::user(&arguments.user).map_err(refused)?;
-    let whom = format!("the user {}", arguments.user);
-    issue(&arguments.issue, (&authority, &trusted), &holder, &whom)
+    let (authority, trusted) = CertDir(&arguments.issue.ca_dir).read_authority()?;
+    let subject = CertificateSubject::user(&arguments.user).map_err(usage_error)?;
+    let description = format!("the user {}", arguments.user);
+    issue(&arguments.issue, (&authority, &trusted), &subject, &description)
 }
 
-/// Issues the certificate and writes it; `trusted` are the CAs that its holder is to trust.
+/// Issues and writes a certificate. `trusted` is the PEM bundle to write to `ca.crt`.
 fn issue(
-    wanted: &Issue,
+    options: &Issue,
     (authority, trusted): (&Authority, &str),
-    holder: &Holder,
-    whom: &str,
+    subject: &CertificateSubject,
+    description: &str,
 ) -> Result<Exit, Failure> {
-    let issued = authority.issue(holder, SystemTime::now(), wanted.days * DAYS).map_err(refused)?;
-    let written = Folder(&wanted.out).write_issued(&issued, trusted)?;
-    say(&format!(
-        "{}: tls.crt, tls.key and ca.crt for {whom}, valid until {}",
-        wanted.out.display(),
-        date(written.not_after)
+    let issued =
+        authority.issue(subject, SystemTime::now(), options.days * DAYS).map_err(usage_error)?;
+    let written = CertDir(&options.out).write_issued(&issued, trusted)?;
+    print_line(&format!(
+        "{}: tls.crt, tls.key and ca.crt for {description}, valid until {}",
+        options.out.display(),
+        format_day(written.not_after)
     ))?;
     Ok(Exit::Ok)
 }
 
-/// A CA below `dir`, made where there is none, and a new certificate of it for all nodes of this machine. The answer is
-/// the folder that they take.
-pub fn for_this_machine(dir: &Path) -> Result<PathBuf, Failure> {
+/// Issues a certificate for all nodes on this machine, from a CA under `dir` that is created if
+/// missing. Returns the TLS directory for the nodes.
+pub fn issue_for_localhost(dir: &Path) -> Result<PathBuf, Failure> {
     let (ca, node) = (dir.join("ca"), dir.join("node"));
-    let cluster: Cluster = "dev".parse().map_err(refused)?;
+    let cluster: Cluster = "dev".parse().map_err(usage_error)?;
     let now = SystemTime::now();
     if !ca.join("ca.key").exists() {
-        let made = Authority::create(&cluster, now, CA_DAYS * DAYS).map_err(refused)?;
-        Folder(&ca).write_authority(made.pem())?;
+        let created = Authority::create(&cluster, now, CA_DAYS * DAYS).map_err(usage_error)?;
+        CertDir(&ca).write_authority(created.pem())?;
     }
-    let (authority, trusted) = Folder(&ca).read_authority()?;
-    let holder = Holder::node(&cluster, ["localhost"]).map_err(refused)?;
-    let issued = authority.issue(&holder, now, ISSUED_DAYS * DAYS).map_err(refused)?;
-    Folder(&node).write_issued(&issued, &trusted)?;
+    let (authority, trusted) = CertDir(&ca).read_authority()?;
+    let subject = CertificateSubject::node(&cluster, ["localhost"]).map_err(usage_error)?;
+    let issued = authority.issue(&subject, now, ISSUED_DAYS * DAYS).map_err(usage_error)?;
+    CertDir(&node).write_issued(&issued, &trusted)?;
     Ok(node)
 }
 
-fn refused(refusal: Refusal) -> Failure {
-    Failure::usage(refusal.cause, refusal.remedy)
+fn usage_error(error: CertificateError) -> Failure {
+    Failure::usage(error.cause, error.remedy)
 }
 
 #[cfg(test)]

@@ -1,23 +1,23 @@
-//! `kvasir cert show`: what certificates say, in files or as a server shows them.
+//! `kvasir cert show`: prints the certificates of a file, directory or server.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use clap::Args;
-use kvasir_certificates::{Certificate, DAYS, date as written_date};
+use kvasir_certificates::{Certificate, DAYS, format_rfc3339};
 use kvasir_client::shown_certificates;
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::refused;
+use super::usage_error;
 use crate::credentials::read_pem;
 use crate::failure::{Exit, Failure};
 use crate::output::{self, Format};
 use crate::sanitize::escaped;
 use crate::servers;
 
-/// Port of a server that names none: the HTTP port.
-const PORT: u16 = 8098;
+/// The HTTP port, used if the server address has none.
+const DEFAULT_PORT: u16 = 8098;
 
 /// Arguments of `kvasir cert show`.
 #[derive(Debug, Clone, Args)]
@@ -40,7 +40,6 @@ pub struct Show {
     pub timeout: Duration,
 }
 
-/// One certificate as programs read it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Row {
@@ -53,36 +52,37 @@ struct Row {
     is_ca: bool,
     not_before: String,
     not_after: String,
-    /// Whole days; negative once it is expired.
+    /// Whole days until expiry; negative once expired.
     days_left: i64,
     valid: bool,
-    /// Whether the key beside it belongs to it; none where there is no key.
+    /// Whether the key stored next to the certificate matches it. `None` if there is no key.
     key_matches: Option<bool>,
 }
 
-/// Shows certificates.
 pub async fn show(arguments: &Show) -> Result<Exit, Failure> {
     let (path, now) = (Path::new(&arguments.what), SystemTime::now());
     let rows = if path.is_dir() {
-        of_folder(path, now)?
+        rows_from_dir(path, now)?
     } else if path.exists() {
-        of_file(path, now)?
+        rows_from_file(path, now)?
     } else {
-        of_server(arguments, now).await?
+        rows_from_server(arguments, now).await?
     };
     match arguments.output {
-        Format::Json => output::say_json(&rows)?,
-        Format::Table => output::say(&rows.iter().map(drawn).collect::<Vec<_>>().join("\n\n"))?,
+        Format::Json => output::print_json(&rows)?,
+        Format::Table => {
+            output::print_line(&rows.iter().map(render_row).collect::<Vec<_>>().join("\n\n"))?
+        }
     }
-    let is_well = |row: &Row| row.valid && row.key_matches != Some(false);
-    Ok(if rows.iter().all(is_well) { Exit::Ok } else { Exit::Error })
+    let is_ok = |row: &Row| row.valid && row.key_matches != Some(false);
+    Ok(if rows.iter().all(is_ok) { Exit::Ok } else { Exit::Error })
 }
 
-fn of_folder(folder: &Path, now: SystemTime) -> Result<Vec<Row>, Failure> {
+fn rows_from_dir(folder: &Path, now: SystemTime) -> Result<Vec<Row>, Failure> {
     let files = ["tls.crt", "ca.crt"].map(|name| folder.join(name));
     let mut rows = Vec::new();
     for file in files.iter().filter(|file| file.exists()) {
-        rows.extend(of_file(file, now)?);
+        rows.extend(rows_from_file(file, now)?);
     }
     if rows.is_empty() {
         return Err(Failure::new(
@@ -94,7 +94,7 @@ fn of_folder(folder: &Path, now: SystemTime) -> Result<Vec<Row>, Failure> {
     Ok(rows)
 }
 
-fn of_file(file: &Path, now: SystemTime) -> Result<Vec<Row>, Failure> {
+fn rows_from_file(file: &Path, now: SystemTime) -> Result<Vec<Row>, Failure> {
     let unreadable = |file: &Path, error: std::io::Error| {
         Failure::error(
             format!("{} cannot be read: {error}", file.display()),
@@ -102,15 +102,15 @@ fn of_file(file: &Path, now: SystemTime) -> Result<Vec<Row>, Failure> {
         )
     };
     let text = read_pem(file).map_err(|error| unreadable(file, error))?;
-    let of_this = |mut failure: Failure| {
+    let add_path = |mut failure: Failure| {
         failure.message = format!("{}: {}", file.display(), failure.message);
         failure
     };
-    let all = Certificate::all_from_pem(&text).map_err(refused).map_err(of_this)?;
+    let all = Certificate::all_from_pem(&text).map_err(usage_error).map_err(add_path)?;
     let key_file = file.with_extension("key");
     let key = match read_pem(&key_file) {
         Ok(key) if key_file != file => Some(key),
-        // Some keep both in one file.
+        // The certificate and key may share one file.
         _ if text.contains("PRIVATE KEY-----") => Some(text.clone()),
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
             return Err(unreadable(&key_file, error));
@@ -118,12 +118,15 @@ fn of_file(file: &Path, now: SystemTime) -> Result<Vec<Row>, Failure> {
         _ => None,
     };
     let mut rows: Vec<Row> = Vec::new();
-    for one in &all {
-        let matches = key.as_ref().map(|key| one.matches_key(key)).transpose();
-        let matches = matches.map_err(refused).map_err(of_this)?;
-        rows.push(Row { key_matches: matches, ..row(file.display().to_string(), one, now) });
+    for certificate in &all {
+        let matches = key.as_ref().map(|key| certificate.matches_key(key)).transpose();
+        let matches = matches.map_err(usage_error).map_err(add_path)?;
+        rows.push(Row {
+            key_matches: matches,
+            ..row(file.display().to_string(), certificate, now)
+        });
     }
-    // Of a chain, or of several CAs in force, the key belongs to one.
+    // In a chain or CA bundle the key matches only one certificate, so do not flag the others.
     if rows.iter().any(|row| row.key_matches == Some(true)) {
         for row in rows.iter_mut().filter(|row| row.key_matches == Some(false)) {
             row.key_matches = None;
@@ -132,53 +135,56 @@ fn of_file(file: &Path, now: SystemTime) -> Result<Vec<Row>, Failure> {
     Ok(rows)
 }
 
-async fn of_server(arguments: &Show, now: SystemTime) -> Result<Vec<Row>, Failure> {
-    let what = &arguments.what;
-    let neither = || {
-        let message = format!("`{what}` is not a file, directory or server address");
+async fn rows_from_server(arguments: &Show, now: SystemTime) -> Result<Vec<Row>, Failure> {
+    let address = &arguments.what;
+    let not_an_address = || {
+        let message = format!("`{address}` is not a file, directory or server address");
         Failure::usage(message, "kvasir cert show tls.crt, or kvasir cert show HOST:PORT")
     };
-    if !what.contains(':') || PathBuf::from(what).is_absolute() {
-        return Err(neither());
+    if !address.contains(':') || PathBuf::from(address).is_absolute() {
+        return Err(not_an_address());
     }
-    let server = servers::parse("server", what, PORT).map_err(|_| neither())?.swap_remove(0);
-    let shown = shown_certificates(&server.authority(), Instant::now() + arguments.timeout).await;
-    let shown = shown.map_err(|broken| {
+    let server = servers::parse("server", address, DEFAULT_PORT)
+        .map_err(|_| not_an_address())?
+        .swap_remove(0);
+    let presented =
+        shown_certificates(&server.authority(), Instant::now() + arguments.timeout).await;
+    let presented = presented.map_err(|error| {
         Failure::new(
             Exit::Unavailable,
-            format!("{} presented no certificate: {broken}", server.authority()),
+            format!("{} presented no certificate: {error}", server.authority()),
             "check host and port, and whether the node has `tls.dir` set",
         )
     })?;
-    let read = |der: &Vec<u8>| {
-        Ok(row(server.authority(), &Certificate::from_der(der).map_err(refused)?, now))
+    let to_row = |der: &Vec<u8>| {
+        Ok(row(server.authority(), &Certificate::from_der(der).map_err(usage_error)?, now))
     };
-    shown.iter().map(read).collect()
+    presented.iter().map(to_row).collect()
 }
 
-fn row(source: String, one: &Certificate, now: SystemTime) -> Row {
+fn row(source: String, certificate: &Certificate, now: SystemTime) -> Row {
     let day = DAYS.as_secs() as i64;
-    let left = match one.not_after.duration_since(now) {
+    let left = match certificate.not_after.duration_since(now) {
         Ok(left) => left.as_secs() as i64 / day,
-        Err(over) => -1 - over.duration().as_secs() as i64 / day,
+        Err(overdue) => -1 - overdue.duration().as_secs() as i64 / day,
     };
     Row {
         source,
-        subject: one.subject.clone(),
-        issuer: one.issuer.clone(),
-        names: one.names.clone(),
-        uris: one.uris.clone(),
-        is_ca: one.is_ca,
-        not_before: written_date(one.not_before),
-        not_after: written_date(one.not_after),
+        subject: certificate.subject.clone(),
+        issuer: certificate.issuer.clone(),
+        names: certificate.names.clone(),
+        uris: certificate.uris.clone(),
+        is_ca: certificate.is_ca,
+        not_before: format_rfc3339(certificate.not_before),
+        not_after: format_rfc3339(certificate.not_after),
         days_left: left,
-        valid: (one.not_before..=one.not_after).contains(&now),
+        valid: (certificate.not_before..=certificate.not_after).contains(&now),
         key_matches: None,
     }
 }
 
-fn drawn(row: &Row) -> String {
-    let listed =
+fn render_row(row: &Row) -> String {
+    let join_names =
         |names: &[String]| if names.is_empty() { "-".to_owned() } else { names.join(", ") };
     let until = match row.days_left {
         ..0 => format!("EXPIRED since {}", &row.not_after[..10]),
@@ -190,12 +196,12 @@ fn drawn(row: &Row) -> String {
         Some(false) => "DOES NOT MATCH the certificate",
         None => "not found",
     };
-    let what = if row.is_ca { " (a CA)" } else { "" };
+    let ca_note = if row.is_ca { " (a CA)" } else { "" };
     let lines = [
-        format!("{}{what}", row.source),
+        format!("{}{ca_note}", row.source),
         format!("  subject    {}", row.subject),
-        format!("  names      {}", listed(&row.names)),
-        format!("  URIs       {}", listed(&row.uris)),
+        format!("  names      {}", join_names(&row.names)),
+        format!("  URIs       {}", join_names(&row.uris)),
         format!("  issuer     {}", row.issuer),
         format!("  valid      {until}"),
         format!("  key        {key}"),

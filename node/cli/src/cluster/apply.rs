@@ -1,17 +1,17 @@
-//! `kvasir ring apply` and `cancel`: carry a change out, or take one back, and watch it to its end.
+//! `kvasir ring apply` and `cancel`: start or cancel an operation, and wait for it to finish.
 //!
-//! The plan is shown before anything is posted. What is posted is planned again by the node that takes it, on
-//! the newest document: where the cluster changed in between, the command says so.
+//! The plan is shown before anything is submitted. The receiving node plans again on the newest
+//! cluster document, and the command prints a notice if the number of moves has changed.
 
 use std::time::Duration;
 
 use clap::Args;
-use kvasir_core::admin_api::{OperationState, OperationStatus, RiskLevel, Status, routes};
+use kvasir_admin_api::{OperationState, OperationStatus, RiskLevel, Status, routes};
 
 use super::advice::LOST_MAJORITY;
-use super::plan::{Change, drawn, planned, request};
-use super::progress::{Progress, sentence};
-use super::{ask, operate};
+use super::plan::{Change, fetch_plan, render_plan, request};
+use super::progress::{OperationProgress, summary};
+use super::{member_status, operations};
 use crate::AdminTarget;
 use crate::client::Client;
 use crate::failure::{Exit, Failure};
@@ -44,7 +44,7 @@ pub struct ApplyArguments {
     pub id: Option<String>,
     /// Wait options
     #[command(flatten)]
-    pub watching: Watching,
+    pub wait_options: WaitOptions,
     /// Connection and output options
     #[command(flatten)]
     pub admin: AdminTarget,
@@ -64,7 +64,7 @@ pub struct CancelArguments {
     pub id: Option<String>,
     /// Wait options
     #[command(flatten)]
-    pub watching: Watching,
+    pub wait_options: WaitOptions,
     /// Connection and output options
     #[command(flatten)]
     pub admin: AdminTarget,
@@ -72,7 +72,7 @@ pub struct CancelArguments {
 
 /// How long to wait for an operation.
 #[derive(Debug, Clone, Args)]
-pub struct Watching {
+pub struct WaitOptions {
     /// Return without waiting for the operation to finish
     #[arg(long, conflicts_with = "wait")]
     pub no_wait: bool,
@@ -81,54 +81,55 @@ pub struct Watching {
     pub wait: Duration,
 }
 
-/// Shows the plan, asks, posts and watches.
+/// Shows the plan, asks for confirmation, submits the operation and waits for it.
 pub async fn apply(arguments: &ApplyArguments) -> Result<Exit, Failure> {
     let (client, change) = (arguments.admin.client()?, &arguments.change);
-    let status: Status = ask(&client, routes::STATUS).await?;
+    let status = member_status(&client, routes::STATUS).await?;
     let mut request = request(change, String::new(), &status)?;
     request.id = match &arguments.id {
         Some(id) => id.clone(),
-        None => operate::id_for(request.kind, request.node),
+        None => operations::id_for(request.kind, request.node),
     };
     request.validate().map_err(|problem| Failure::usage(problem.detail, "choose another --id"))?;
-    let plan = planned(&client, &request).await?;
-    // People see it with `-o json` as well, before they are asked.
-    let text = match (sanitize::copy(&plan), sanitize::copy(&status)) {
-        (Ok(plan), Ok(status)) => drawn(&plan, &status, change.rate),
+    let plan = fetch_plan(&client, &request).await?;
+    // With `-o json` the client does not sanitize responses, but the plan is still shown on the
+    // terminal before the prompt.
+    let text = match (sanitize::escaped_copy(&plan), sanitize::escaped_copy(&status)) {
+        (Ok(plan), Ok(status)) => render_plan(&plan, &status, change.rate),
         (Err(error), _) | (_, Err(error)) => {
             return Err(Failure::error(
-                format!("the request cannot be encoded as JSON: {error}"),
+                format!("the plan cannot be escaped for display: {error}"),
                 "report this as a bug",
             ));
         }
     };
     match arguments.admin.target.output {
-        Format::Table => output::say(&text)?,
+        Format::Table => output::print_line(&text)?,
         Format::Json if !arguments.yes => eprintln!("{text}"),
         Format::Json => {}
     }
-    if !arguments.yes && !agreed(plan.risk.level)? {
+    if !arguments.yes && !confirm_plan(plan.risk.level)? {
         eprintln!("nothing was changed");
         return Ok(Exit::Error);
     }
-    let posted = operate::post(&client, &request).await;
+    let posted = operations::post(&client, &request).await;
     let posted = posted.map_err(|failure| explain_lost_majority(failure, &status))?;
-    if !operate::is_over(posted.state) && posted.moves_total as usize != plan.moves.len() {
+    if !operations::has_ended(posted.state) && posted.moves_total as usize != plan.moves.len() {
         eprintln!(
             "the cluster changed since the plan was made: {} replicas move instead of {}",
             posted.moves_total,
             plan.moves.len()
         );
     }
-    let ended = watched(&client, posted, &arguments.watching).await?;
-    say(&arguments.admin, &ended)?;
+    let ended = wait_for_operation(&client, posted, &arguments.wait_options).await?;
+    print_result(&arguments.admin, &ended)?;
     Ok(match ended.state {
         OperationState::Cancelled | OperationState::Failed => Exit::Error,
         _ => Exit::Ok,
     })
 }
 
-/// Without a majority the request times out, and the timeout does not name the cause.
+/// Replaces a timeout with an explanation if too few members are up to accept the operation.
 fn explain_lost_majority(failure: Failure, status: &Status) -> Failure {
     match &status.cluster {
         Some(cluster) if failure.exit == Exit::Unavailable && status.lacks_majority() => {
@@ -146,25 +147,24 @@ fn explain_lost_majority(failure: Failure, status: &Status) -> Failure {
     }
 }
 
-/// Takes a change back and watches it to its end.
 pub async fn cancel(arguments: &CancelArguments) -> Result<Exit, Failure> {
     let client = arguments.admin.client()?;
     let id = match &arguments.id {
         Some(id) => id.clone(),
-        None => only_one(&ask(&client, routes::STATUS).await?)?,
+        None => only_running_operation(&member_status(&client, routes::STATUS).await?)?,
     };
-    let told = operate::take_back(&client, &id).await?;
-    let ended = watched(&client, told, &arguments.watching).await?;
-    say(&arguments.admin, &ended)?;
-    // It may have reached its end in the moment before.
-    let taken_back = ended.state == OperationState::Cancelled || !operate::is_over(ended.state);
-    Ok(if taken_back { Exit::Ok } else { Exit::Error })
+    let cancelling = operations::cancel(&client, &id).await?;
+    let ended = wait_for_operation(&client, cancelling, &arguments.wait_options).await?;
+    print_result(&arguments.admin, &ended)?;
+    // It is an error if the operation finished before the cancellation took effect.
+    let cancelled = ended.state == OperationState::Cancelled || !operations::has_ended(ended.state);
+    Ok(if cancelled { Exit::Ok } else { Exit::Error })
 }
 
-/// The change that runs, if it is one.
-fn only_one(status: &Status) -> Result<String, Failure> {
+/// Returns the ID of the running operation. Fails unless there is exactly one.
+fn only_running_operation(status: &Status) -> Result<String, Failure> {
     let all = status.operations.iter();
-    let running: Vec<_> = all.filter(|one| !operate::is_over(one.state)).collect();
+    let running: Vec<_> = all.filter(|operation| !operations::has_ended(operation.state)).collect();
     match &running[..] {
         [running] => Ok(running.request.id.clone()),
         [] => Err(Failure::new(
@@ -173,7 +173,8 @@ fn only_one(status: &Status) -> Result<String, Failure> {
             "`kvasir ring status` lists finished operations",
         )),
         several => {
-            let ids: Vec<&str> = several.iter().map(|one| one.request.id.as_str()).collect();
+            let ids: Vec<&str> =
+                several.iter().map(|operation| operation.request.id.as_str()).collect();
             Err(Failure::usage(
                 format!("{} operations are running; specify one", several.len()),
                 ids.join(" or "),
@@ -182,18 +183,18 @@ fn only_one(status: &Status) -> Result<String, Failure> {
     }
 }
 
-/// Watches until it is over, unless that is not wanted. An interrupt ends the watching alone.
-async fn watched(
+/// Waits for the operation to end, unless `--no-wait` is given. Ctrl-C stops only the waiting.
+async fn wait_for_operation(
     client: &Client,
     posted: OperationStatus,
-    watching: &Watching,
+    wait_options: &WaitOptions,
 ) -> Result<OperationStatus, Failure> {
-    if watching.no_wait || operate::is_over(posted.state) {
+    if wait_options.no_wait || operations::has_ended(posted.state) {
         return Ok(posted);
     }
     let id = posted.request.id;
-    let mut progress = Progress::begin();
-    let ended = operate::watch(client, &id, watching.wait, |status| progress.show(status));
+    let mut progress = OperationProgress::new();
+    let ended = operations::watch(client, &id, wait_options.wait, |status| progress.show(status));
     tokio::select! {
         ended = ended => ended,
         _ = tokio::signal::ctrl_c() => Err(Failure::new(
@@ -204,17 +205,16 @@ async fn watched(
     }
 }
 
-fn say(admin: &AdminTarget, status: &OperationStatus) -> Result<(), Failure> {
+fn print_result(admin: &AdminTarget, status: &OperationStatus) -> Result<(), Failure> {
     match admin.target.output {
-        Format::Json => output::say_json(status),
-        Format::Table => output::say(&format!("\n{}", sentence(status))),
+        Format::Json => output::print_json(status),
+        Format::Table => output::print_line(&format!("\n{}", summary(status))),
     }
 }
 
-/// Asks whoever sits at the terminal.
-fn agreed(risk: RiskLevel) -> Result<bool, Failure> {
-    let careful = if risk == RiskLevel::High { "the risk is HIGH. " } else { "" };
-    output::confirm(&format!("\n{careful}apply this plan?"))
+fn confirm_plan(risk: RiskLevel) -> Result<bool, Failure> {
+    let warning = if risk == RiskLevel::High { "the risk is HIGH. " } else { "" };
+    output::confirm(&format!("\n{warning}apply this plan?"))
 }
 
 #[cfg(test)]
@@ -241,10 +241,11 @@ mod tests {
         cancel: CancelArguments,
     }
 
-    type Asked = Rc<RefCell<Vec<String>>>;
+    type RequestLog = Rc<RefCell<Vec<String>>>;
 
-    /// Answers one connection as an admin port where the change `j` runs, which is over once it was taken back.
-    async fn answer(listener: TcpListener, asked: Asked) {
+    /// Serves one connection as an admin port with a running operation `j`, which ends once it is
+    /// cancelled.
+    async fn serve_admin(listener: TcpListener, requests: RequestLog) {
         let (stream, _) = listener.accept().await.unwrap();
         let mut stream = BufReader::new(stream);
         loop {
@@ -270,39 +271,40 @@ mod tests {
                 "nodes": [], "operations": [operation],
             });
             let body = if request == "GET /v1/status" { status } else { operation }.to_string();
-            asked.borrow_mut().push(request);
+            requests.borrow_mut().push(request);
             let head = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n", body.len());
             stream.write_all((head + &body).as_bytes()).await.unwrap();
         }
     }
 
     #[test]
-    fn the_change_that_runs_is_taken_back_and_watched_to_its_end() {
+    fn cancel_finds_running_operation_and_waits_for_it() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         tokio::task::LocalSet::new().block_on(&runtime, async {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let url = format!("http://{}", listener.local_addr().unwrap());
-            let asked = Asked::default();
-            tokio::task::spawn_local(answer(listener, asked.clone()));
+            let requests = RequestLog::default();
+            tokio::task::spawn_local(serve_admin(listener, requests.clone()));
             let line = CancelLine::try_parse_from(["cancel", "--admin", &url]).unwrap();
             assert_eq!(cancel(&line.cancel).await, Ok(Exit::Ok));
             let all = ["GET /v1/status", "DELETE /v1/operations/j", "GET /v1/operations/j"];
-            assert_eq!(*asked.borrow(), all);
+            assert_eq!(*requests.borrow(), all);
         });
     }
 
     #[test]
-    fn the_command_line_of_a_change() {
-        let read = |line: &str| Line::try_parse_from(line.split(' ')).map(|line| line.apply);
-        let leave = read("apply leave 0b3f --yes --wait 5m").unwrap();
-        assert!(leave.yes && leave.watching.wait == Duration::from_secs(300));
+    fn apply_arguments_are_parsed_and_validated() {
+        let parse = |line: &str| Line::try_parse_from(line.split(' ')).map(|line| line.apply);
+        let leave = parse("apply leave 0b3f --yes --wait 5m").unwrap();
+        assert!(leave.yes && leave.wait_options.wait == Duration::from_secs(300));
         assert_eq!(leave.change.node.as_deref(), Some("0b3f"));
-        let replace = read("apply replace 0b --by 7c --no-wait").unwrap();
-        assert!(replace.watching.no_wait && replace.change.by.as_deref() == Some("7c"));
-        let rebuild = read("apply rebuild 0b").unwrap();
+        let replace = parse("apply replace 0b --by 7c --no-wait").unwrap();
+        assert!(replace.wait_options.no_wait && replace.change.by.as_deref() == Some("7c"));
+        let rebuild = parse("apply rebuild 0b").unwrap();
         assert_eq!(rebuild.change.kind, super::super::plan::Kind::Rebuild);
-        for wrong in ["apply", "apply join", "apply replace 0b", "apply rebuild", "apply grow 1"] {
-            assert!(read(wrong).is_err(), "{wrong}");
+        for invalid in ["apply", "apply join", "apply replace 0b", "apply rebuild", "apply grow 1"]
+        {
+            assert!(parse(invalid).is_err(), "{invalid}");
         }
     }
 }

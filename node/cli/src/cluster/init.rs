@@ -5,24 +5,23 @@ use std::time::Duration;
 
 use clap::Args;
 use hyper::Method;
-use kvasir_core::admin_api::{
-    ClusterStatus, InitRequest, NodeStatus, Status, Verdict, problem::code, routes,
-};
-use kvasir_core::ring::check::MAX_REPLICATION;
+use kvasir_admin_api::problem::code;
+use kvasir_admin_api::{ClusterStatus, InitRequest, NodeStatus, Status, Verdict, routes};
+use kvasir_core::ring::document::check::MAX_REPLICATION;
 use tokio::time::{Instant, sleep};
 
-use super::{ask, render};
-use crate::client::{Ask, Client};
+use super::{get_json, render};
+use crate::client::{ApiRequest, Client};
 use crate::failure::{Exit, Failure};
 use crate::output::{self, Format};
 use crate::{AdminTarget, duration};
 
-/// Name of a cluster that is given none.
 pub const DEFAULT_NAME: &str = "kvasir";
 const DEFAULT_REPLICAS: u32 = 3;
-/// Without `--nodes`, the number of nodes must stand still this long: gossip may not have told of all.
-const SETTLE: Duration = Duration::from_secs(2);
-const POLL: Duration = Duration::from_millis(200);
+/// Without `--nodes`, the node count must be stable for this long, so that gossip can find all
+/// nodes.
+const SETTLE_TIME: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Arguments of `kvasir init`.
 #[derive(Debug, Clone, Args)]
@@ -64,48 +63,53 @@ fn replicas(text: &str) -> Result<(Option<String>, u32), String> {
 
 /// Forms the cluster and waits until all its nodes serve.
 pub async fn init(arguments: &Init) -> Result<Exit, Failure> {
-    let (client, begun) = (arguments.admin.client()?, Instant::now());
-    let mut forming = Forming { arguments, client, nodes: (0, begun), posted: false };
-    let mut told = String::new();
+    let (client, started) = (arguments.admin.client()?, Instant::now());
+    let mut bootstrap =
+        Bootstrap { arguments, client, up_count_since: (0, started), posted: false };
+    let mut last_message = String::new();
     let status = loop {
-        match forming.step().await {
+        match bootstrap.step().await {
             Err(failure)
-                if failure.exit == Exit::Unavailable && begun.elapsed() < arguments.wait =>
+                if failure.exit == Exit::Unavailable && started.elapsed() < arguments.wait =>
             {
-                if begun.elapsed() > 2 * SETTLE && told != failure.message {
+                if started.elapsed() > 2 * SETTLE_TIME && last_message != failure.message {
                     eprintln!("waiting: {}", crate::sanitize::escaped(&failure.message));
-                    told = failure.message;
+                    last_message = failure.message;
                 }
-                sleep(POLL).await;
+                sleep(POLL_INTERVAL).await;
             }
             outcome => break outcome?,
         }
     };
-    let done = if forming.posted {
+    let headline = if bootstrap.posted {
         "the cluster is formed"
     } else {
         "the cluster was already formed; nothing changed"
     };
     match arguments.admin.target.output {
-        Format::Json => output::say_json(&status)?,
-        Format::Table => output::say(&format!("{done}\n{}", render::status(&status, false)))?,
+        Format::Json => output::print_json(&status)?,
+        Format::Table => output::print_line(&format!(
+            "{headline}\n{}",
+            render::status(&status, crate::now_ms() / 1000, false)
+        ))?,
     }
     Ok(Exit::Ok)
 }
 
-struct Forming<'a> {
+struct Bootstrap<'a> {
     arguments: &'a Init,
     client: Client,
-    /// How many nodes are up, and since when.
-    nodes: (usize, Instant),
-    /// Whether this command has asked for the cluster.
+    /// The number of nodes that are up, and when that number last changed.
+    up_count_since: (usize, Instant),
+    /// Whether this command has sent the init request.
     posted: bool,
 }
 
-impl Forming<'_> {
-    /// The status of the formed cluster. [`Exit::Unavailable`] says what to wait for.
+impl Bootstrap<'_> {
+    /// Makes one attempt, and returns the status once the cluster is formed. A failure with
+    /// [`Exit::Unavailable`] means that the caller should wait and try again.
     async fn step(&mut self) -> Result<Status, Failure> {
-        let status: Status = ask(&self.client, routes::STATUS).await?;
+        let status: Status = get_json(&self.client, routes::STATUS).await?;
         let starting = || {
             Failure::new(
                 Exit::Unavailable,
@@ -115,15 +119,15 @@ impl Forming<'_> {
         };
         if let Some(cluster) = &status.cluster {
             self.arguments.check_formed(cluster)?;
-            let serves = cluster.settled && status.safety.verdict == Verdict::Safe;
-            return if serves || !self.posted { Ok(status) } else { Err(starting()) };
+            let is_serving = cluster.settled && status.safety.verdict == Verdict::Safe;
+            return if is_serving || !self.posted { Ok(status) } else { Err(starting()) };
         }
         let up: Vec<_> = status.nodes.iter().filter(|node| node.liveness.is_up()).collect();
-        if up.len() != self.nodes.0 {
-            self.nodes = (up.len(), Instant::now());
+        if up.len() != self.up_count_since.0 {
+            self.up_count_since = (up.len(), Instant::now());
         }
         let request = self.arguments.request(&up)?;
-        if self.arguments.nodes.is_none() && self.nodes.1.elapsed() < SETTLE {
+        if self.arguments.nodes.is_none() && self.up_count_since.1.elapsed() < SETTLE_TIME {
             return Err(Failure::new(
                 Exit::Unavailable,
                 "more nodes may appear",
@@ -135,37 +139,42 @@ impl Forming<'_> {
         self.posted = true;
         let reply = self
             .client
-            .ask(&Ask { method: Method::POST, headers, body, ..Ask::get(routes::INIT) })
+            .send(&ApiRequest {
+                method: Method::POST,
+                headers,
+                body,
+                ..ApiRequest::get(routes::INIT)
+            })
             .await?;
         Err(if reply.status == 200 || reply.is_problem(code::ALREADY_FORMED) {
             starting()
         } else {
-            reply.failure()
+            Failure::from(&reply)
         })
     }
 }
 
 impl Init {
-    /// Replicas for these data centers and for those that `--replicas` names.
+    /// Returns the replication factors for `datacenters` and for those named in `--replicas`.
     fn replication<'a>(
         &self,
         datacenters: impl Iterator<Item = &'a String>,
     ) -> BTreeMap<String, u32> {
-        let usual = self
+        let default_count = self
             .replicas
             .iter()
             .rfind(|(name, _)| name.is_none())
             .map_or(DEFAULT_REPLICAS, |(_, count)| *count);
         let named = self.replicas.iter().filter_map(|(name, count)| Some((name.clone()?, *count)));
-        datacenters.map(|name| (name.clone(), usual)).chain(named).collect()
+        datacenters.map(|name| (name.clone(), default_count)).chain(named).collect()
     }
 
     fn request(&self, up: &[&NodeStatus]) -> Result<InitRequest, Failure> {
         const SEEDS: &str = "start more nodes, each with the peer address of another in node.seeds";
-        if let Some(wanted) = self.nodes.filter(|wanted| up.len() < *wanted) {
+        if let Some(expected) = self.nodes.filter(|expected| up.len() < *expected) {
             return Err(Failure::new(
                 Exit::Unavailable,
-                format!("{} of {wanted} nodes are up", up.len()),
+                format!("{} of {expected} nodes are up", up.len()),
                 SEEDS,
             ));
         }
@@ -193,9 +202,9 @@ impl Init {
         })
     }
 
-    /// Refuses to report success for a cluster that is not the one asked for.
+    /// Fails if the existing cluster does not match the arguments.
     fn check_formed(&self, cluster: &ClusterStatus) -> Result<(), Failure> {
-        let differs = if self.name.as_ref().is_some_and(|name| *name != cluster.cluster_name) {
+        let difference = if self.name.as_ref().is_some_and(|name| *name != cluster.cluster_name) {
             format!("is named {}", cluster.cluster_name)
         } else if !self.replicas.is_empty()
             && self.replication(cluster.replication.keys()) != cluster.replication
@@ -208,8 +217,8 @@ impl Init {
         } else {
             return Ok(());
         };
-        let next =
+        let hint =
             "`kvasir ring apply join` adds nodes; a new cluster needs empty data directories";
-        Err(Failure::error(format!("the cluster is already formed and {differs}"), next))
+        Err(Failure::error(format!("the cluster is already formed and {difference}"), hint))
     }
 }

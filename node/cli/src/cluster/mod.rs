@@ -6,7 +6,7 @@
 mod advice;
 pub mod apply;
 pub mod init;
-pub mod operate;
+pub mod operations;
 pub mod plan;
 pub(crate) mod progress;
 mod render;
@@ -19,15 +19,16 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use futures_util::future::join_all;
-use kvasir_core::admin_api::{
-    DocumentAnswer, NodeStatus, Problem, ReplicaRead, Status, Verdict, problem::code, routes,
+use kvasir_admin_api::problem::code;
+use kvasir_admin_api::{
+    DocumentResponse, NodeStatus, Problem, ReplicaRead, Status, Verdict, routes,
 };
 use kvasir_core::id::NodeId;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use super::AdminTarget;
-use super::client::{Ask, Client, Reply};
+use super::client::{ApiRequest, Client, Reply};
 use super::failure::{Exit, Failure};
 use super::output::{self, Format};
 use super::simulate::{Simulate, simulate};
@@ -46,8 +47,8 @@ FORMED exit with 4.
 ST: first letter U up, N up but not serving data, S suspected, D down, ? unknown; second letter M
 member, - not a member. LOAD: bytes on disk. FOR: how long the node has been in that state.")]
 pub struct StatusArguments {
-    /// First wait until another node may be stopped: every member is ready and reports SAFE,
-    /// hinted handoff is finished, and no data is moving. Exits with 4 after DURATION [default: 10m]
+    /// First wait until another node may be stopped: every member is ready and reports SAFE, hinted
+    /// handoff is finished, and no data is moving. Exits with 4 after DURATION [default: 10m]
     #[arg(long, value_name = "DURATION", num_args = 0..=1, default_missing_value = "10m", value_parser = crate::duration)]
     pub wait: Option<Duration>,
     /// Connection and output options
@@ -71,7 +72,7 @@ pub struct StatusArguments {
 pub struct RingArguments {
     /// The subcommand
     #[command(subcommand)]
-    pub word: Option<RingWord>,
+    pub command: Option<RingCommand>,
     /// Connection and output options
     #[command(flatten)]
     pub admin: AdminTarget,
@@ -82,7 +83,7 @@ pub struct RingArguments {
 
 /// Subcommands of `kvasir ring`.
 #[derive(Debug, Clone, Subcommand)]
-pub enum RingWord {
+pub enum RingCommand {
     /// Show what an operation would move, without changing anything
     Plan(plan::PlanArguments),
     /// Plan an operation, confirm it, start it and wait for it to finish
@@ -113,21 +114,19 @@ pub struct WhereArguments {
     pub admin: AdminTarget,
 }
 
-/// Is my data safe now?
 pub async fn status(arguments: &StatusArguments) -> Result<Exit, Failure> {
     let client = arguments.admin.client()?;
     if let Some(limit) = arguments.wait {
         wait::until_caught_up(&arguments.admin, &client, limit).await?;
     }
-    let target = format!("{}?usage=true", routes::STATUS);
-    let status: Status = match client.ask(&Ask::get(&target)).await? {
-        // 0.6 does not know the parameter.
-        reply if reply.status == 400 => ask(&client, routes::STATUS).await?,
-        reply => read(&client, &target, &reply)?,
-    };
+    let status = member_status(&client, &format!("{}?usage=true", routes::STATUS)).await?;
     match arguments.admin.target.output {
-        Format::Json => output::say_json(&status)?,
-        Format::Table => output::say(&render::status(&status, output::colour_stdout()))?,
+        Format::Json => output::print_json(&status)?,
+        Format::Table => output::print_line(&render::status(
+            &status,
+            crate::now_ms() / 1000,
+            output::is_stdout_coloured(),
+        ))?,
     }
     Ok(match status.safety.verdict {
         Verdict::Safe | Verdict::Degraded => Exit::Ok,
@@ -135,42 +134,65 @@ pub async fn status(arguments: &StatusArguments) -> Result<Exit, Failure> {
     })
 }
 
-/// Who owns how much.
+/// Fetches the status from `target`. An empty node cannot judge the cluster that it gossips with,
+/// so a member of that cluster is preferred if the client has one among its servers. Later requests
+/// go to the same server.
+async fn member_status(client: &Client, target: &str) -> Result<Status, Failure> {
+    let first: Status = match client.send(&ApiRequest::get(target)).await? {
+        // Version 0.6 rejects the `usage` parameter.
+        reply if reply.status == 400 => get_json(client, routes::STATUS).await?,
+        reply => parse_reply(client, target, &reply)?,
+    };
+    let members = || first.nodes.iter().filter(|node| node.epoch.is_some());
+    if first.cluster.is_some() || members().next().is_none() {
+        return Ok(first);
+    }
+    // Without a member, this comes back to the first server.
+    for _ in 0..client.server_count() {
+        client.prefer_next();
+        let status: Status = get_json(client, target).await?;
+        let id = status.answered_by;
+        if id == first.answered_by || members().any(|member| member.id == id) {
+            return Ok(status);
+        }
+    }
+    Ok(first)
+}
+
 pub async fn ring(arguments: &RingArguments) -> Result<Exit, Failure> {
-    match &arguments.word {
-        Some(RingWord::Plan(arguments)) => return plan::plan(arguments).await,
-        Some(RingWord::Apply(arguments)) => return apply::apply(arguments).await,
-        Some(RingWord::Cancel(arguments)) => return apply::cancel(arguments).await,
-        Some(RingWord::Status(arguments)) => return running::running(arguments).await,
-        Some(RingWord::Simulate(arguments)) => return simulate(arguments),
+    match &arguments.command {
+        Some(RingCommand::Plan(arguments)) => return plan::plan(arguments).await,
+        Some(RingCommand::Apply(arguments)) => return apply::apply(arguments).await,
+        Some(RingCommand::Cancel(arguments)) => return apply::cancel(arguments).await,
+        Some(RingCommand::Status(arguments)) => return running::running(arguments).await,
+        Some(RingCommand::Simulate(arguments)) => return simulate(arguments),
         None => {}
     }
     let client = arguments.admin.client()?;
-    let answer: DocumentAnswer = ask(&client, routes::DOCUMENT).await?;
+    let document: DocumentResponse = get_json(&client, routes::DOCUMENT).await?;
     if arguments.admin.target.output == Format::Json {
-        output::say_json(&answer)?;
+        output::print_json(&document)?;
         return Ok(Exit::Ok);
     }
-    let view = RingView::of(&answer)?;
-    let status: Status = ask(&client, routes::STATUS).await?;
-    output::say(&render::ring(&answer, &view, &status.nodes, arguments.partitions))?;
+    let view = RingView::from_response(&document)?;
+    let status: Status = get_json(&client, routes::STATUS).await?;
+    output::print_line(&render::ring(&document, &view, &status.nodes, arguments.partitions))?;
     Ok(Exit::Ok)
 }
 
-/// What one node said about a key, or why it said nothing.
-pub type Told = Result<ReplicaRead, String>;
+/// One node's replica of a key, or the reason why it could not be read.
+pub type ReplicaResult = Result<ReplicaRead, String>;
 
-/// Who owns a key, and what each replica holds of it.
 pub async fn locate(arguments: &WhereArguments) -> Result<Exit, Failure> {
     let client = arguments.admin.client()?;
-    let status: Status = ask(&client, routes::STATUS).await?;
-    let answer: DocumentAnswer = ask(&client, routes::DOCUMENT).await?;
-    let view = RingView::of(&answer)?;
-    let told = ask_all(arguments, &client, &view, &status.nodes).await;
-    let Some(first) = told.values().find_map(|told| told.as_ref().ok()) else {
-        let reasons: Vec<String> = told
+    let status: Status = get_json(&client, routes::STATUS).await?;
+    let document: DocumentResponse = get_json(&client, routes::DOCUMENT).await?;
+    let view = RingView::from_response(&document)?;
+    let results = read_all_replicas(arguments, &client, &view, &status.nodes).await;
+    let Some(first) = results.values().find_map(|results| results.as_ref().ok()) else {
+        let reasons: Vec<String> = results
             .iter()
-            .filter_map(|(node, told)| Some(format!("{node}: {}", told.as_ref().err()?)))
+            .filter_map(|(node, results)| Some(format!("{node}: {}", results.as_ref().err()?)))
             .collect();
         return Err(Failure::new(
             Exit::Unavailable,
@@ -179,65 +201,71 @@ pub async fn locate(arguments: &WhereArguments) -> Result<Exit, Failure> {
         ));
     };
     let owners = view.owners(first.partition.index);
-    let nothing = told.values().flatten().all(|read| !read.found);
+    let not_found = results.values().flatten().all(|replica| !replica.found);
     match arguments.admin.target.output {
         Format::Table => {
             let name = format!("{}/{}", arguments.bucket, arguments.key);
-            output::say(&render::replicas(&name, first, &owners, &told, &status.nodes))?;
+            output::print_line(&render::replicas(&name, first, &owners, &results, &status.nodes))?;
         }
-        Format::Json => output::say_json(&json!({
+        Format::Json => output::print_json(&json!({
             "bucket": arguments.bucket,
             "key": arguments.key,
             "keyHash": first.key_hash,
             "partition": first.partition,
             "owners": owners,
-            "replicas": told.values().filter_map(|told| told.as_ref().ok()).collect::<Vec<_>>(),
-            "silent": told.iter().filter_map(|(node, told)| {
-                Some(json!({"node": node, "reason": told.as_ref().err()?}))
+            "replicas": results.values().filter_map(|results| results.as_ref().ok()).collect::<Vec<_>>(),
+            "silent": results.iter().filter_map(|(node, results)| {
+                Some(json!({"node": node, "reason": results.as_ref().err()?}))
             }).collect::<Vec<_>>(),
         }))?,
     }
-    Ok(if nothing { Exit::NotFound } else { Exit::Ok })
+    Ok(if not_found { Exit::NotFound } else { Exit::Ok })
 }
 
-/// Asks every member for what it alone holds, all at once. Who is none may have named itself and its address, and
-/// would be shown the token.
-async fn ask_all(
+/// Reads every member's replica concurrently. Non-members are skipped, because one could advertise
+/// any address in gossip and so obtain the bearer token.
+async fn read_all_replicas(
     arguments: &WhereArguments,
-    first: &Client,
+    cluster_client: &Client,
     view: &RingView,
     nodes: &[NodeStatus],
-) -> BTreeMap<NodeId, Told> {
+) -> BTreeMap<NodeId, ReplicaResult> {
     let target =
         routes::fill(routes::REPLICA, &[arguments.bucket.as_bytes(), arguments.key.as_bytes()]);
     let members = nodes.iter().filter(|node| view.members.contains_key(&node.id));
-    let asked = members.map(|node| {
+    let reads = members.map(|node| {
         let target = target.clone();
-        async move { (node.id, ask_replica(arguments, first, node, &target).await) }
+        async move { (node.id, read_replica(arguments, cluster_client, node, &target).await) }
     });
-    join_all(asked).await.into_iter().collect()
+    join_all(reads).await.into_iter().collect()
 }
 
-async fn ask_replica(
+async fn read_replica(
     arguments: &WhereArguments,
-    first: &Client,
+    cluster_client: &Client,
     node: &NodeStatus,
     target: &str,
-) -> Told {
+) -> ReplicaResult {
     if node.admin.is_empty() {
         return Err("its address is not known".to_owned());
     }
-    let client = arguments.admin.client_of(&node.admin, first);
+    let client = arguments.admin.node_client(&node.admin, cluster_client);
     let client = client.map_err(|failure| failure.message)?;
-    ask(&client, target).await.map_err(|failure| failure.message)
+    get_json(&client, target).await.map_err(|failure| failure.message)
 }
 
-/// Reads one answer of an admin port.
-pub(super) async fn ask<T: DeserializeOwned>(client: &Client, target: &str) -> Result<T, Failure> {
-    read(client, target, &client.ask(&Ask::get(target)).await?)
+pub(super) async fn get_json<T: DeserializeOwned>(
+    client: &Client,
+    target: &str,
+) -> Result<T, Failure> {
+    parse_reply(client, target, &client.send(&ApiRequest::get(target)).await?)
 }
 
-fn read<T: DeserializeOwned>(client: &Client, target: &str, reply: &Reply) -> Result<T, Failure> {
+fn parse_reply<T: DeserializeOwned>(
+    client: &Client,
+    target: &str,
+    reply: &Reply,
+) -> Result<T, Failure> {
     if reply.status != 200 {
         let problem = serde_json::from_slice::<Problem>(&reply.body).ok();
         if problem.is_some_and(|problem| problem.code == code::NOT_FORMED) {
@@ -247,9 +275,9 @@ fn read<T: DeserializeOwned>(client: &Client, target: &str, reply: &Reply) -> Re
                 "`kvasir status` says whether to form one with `kvasir init`, or to join one",
             ));
         }
-        return Err(reply.failure());
+        return Err(Failure::from(reply));
     }
-    client.read(reply).map_err(|error| {
+    client.parse_json(reply).map_err(|error| {
         Failure::error(
             format!("invalid response from {} to {target}: {error}", reply.server),
             "check that this is an admin port and that `kvasir version` matches the nodes",

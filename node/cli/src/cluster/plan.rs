@@ -1,19 +1,19 @@
-//! `kvasir ring plan`: what a change of the cluster would move, and what is at stake. A node plans
-//! (`POST /v1/operations?dryRun=true`); this command asks and draws. Nothing is changed.
+//! `kvasir ring plan`: shows the moves and the risk of an operation without changing anything. A
+//! node computes the plan (`POST /v1/operations?dryRun=true`), and this command prints it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use hyper::Method;
-use kvasir_core::admin_api::{
-    DocumentAnswer, FewestMachines, NodeStatus, OperationKind, OperationPlan, OperationRequest,
+use kvasir_admin_api::{
+    DocumentResponse, FewestMachines, NodeStatus, OperationKind, OperationPlan, OperationRequest,
     RiskLevel, Status, routes,
 };
 use kvasir_core::id::NodeId;
 use serde_json::json;
 
-use super::{ask, operate, render::short};
+use super::{advice::LOST_MAJORITY, get_json, member_status, operations, render::short_id};
 use crate::AdminTarget;
 use crate::client::Client;
 use crate::failure::{Exit, Failure};
@@ -58,7 +58,7 @@ pub struct Change {
     pub rate: u64,
 }
 
-/// What can be planned.
+/// The type of a ring operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Kind {
     /// Add a node and move its share of the data to it
@@ -77,67 +77,72 @@ pub enum Kind {
     Double,
 }
 
-/// Asks a node for the plan and shows it.
 pub async fn plan(arguments: &PlanArguments) -> Result<Exit, Failure> {
     let client = arguments.admin.client()?;
-    let status: Status = ask(&client, routes::STATUS).await?;
+    let status = member_status(&client, routes::STATUS).await?;
     let request = request(&arguments.change, "dry-run".to_owned(), &status)?;
-    let plan = planned(&client, &request).await?;
+    let plan = fetch_plan(&client, &request).await?;
     let rate = arguments.change.rate;
     match arguments.admin.target.output {
-        Format::Table => output::say(&drawn(&plan, &status, rate))?,
+        Format::Table => output::print_line(&render_plan(&plan, &status, rate))?,
         Format::Json => {
             let mut value = json!(plan);
-            value["estimatedSeconds"] = json!(time(&plan, rate).as_secs());
-            output::say_json(&value)?;
+            value["estimatedSeconds"] = json!(estimated_duration(&plan, rate).as_secs());
+            output::print_json(&value)?;
         }
     }
     Ok(Exit::Ok)
 }
 
-/// What posting this would do.
-pub(crate) async fn planned(
+/// Returns the plan for `request` without submitting it.
+pub(crate) async fn fetch_plan(
     client: &Client,
     request: &OperationRequest,
 ) -> Result<OperationPlan, Failure> {
     if request.kind == OperationKind::Double {
-        let newest: DocumentAnswer = ask(client, routes::DOCUMENT).await?;
+        let newest: DocumentResponse = get_json(client, routes::DOCUMENT).await?;
         return Ok(OperationPlan::without_moves(request.clone(), newest.epoch, None));
     }
     let target = format!("{}?dryRun=true", routes::OPERATIONS);
-    operate::asked(client, Method::POST, target, Some(request)).await
+    operations::send_json(client, Method::POST, target, Some(request)).await
 }
 
-/// The plan as text; `status` names the machines.
-pub(super) fn drawn(plan: &OperationPlan, status: &Status, rate: u64) -> String {
+pub(super) fn render_plan(plan: &OperationPlan, status: &Status, rate: u64) -> String {
     let machines = status.nodes.iter().map(|node| (node.id, node.machine.clone())).collect();
-    draw(plan, &machines, rate)
+    format_plan(plan, &machines, rate)
 }
 
-/// The request under this id, with the nodes that the command line names.
+/// Builds the operation request, resolving the node names given on the command line.
 pub(super) fn request(
     change: &Change,
     id: String,
     status: &Status,
 ) -> Result<OperationRequest, Failure> {
-    let named = |name: &Option<String>, is_new: bool| {
-        // A lost member and its replacement may share a machine.
-        let fits = |node: &&NodeStatus| match is_new {
+    let resolve = |name: &Option<String>, is_new: bool| {
+        // Filter by membership, because a lost member and its replacement may share a machine.
+        let is_candidate = |node: &&NodeStatus| match is_new {
             true => node.member.is_none() && node.liveness.is_up(),
             false => node.member.is_some(),
         };
-        let machines = status.nodes.iter().filter(fits).map(|node| (node.id, &*node.machine));
+        let machines =
+            status.nodes.iter().filter(is_candidate).map(|node| (node.id, &*node.machine));
         let ids = Vec::from_iter(status.nodes.iter().map(|node| node.id));
         name.as_ref().map(|name| find(name, &ids, &Vec::from_iter(machines))).transpose()
     };
-    let (node, by) = (named(&change.node, change.kind == Kind::Join)?, named(&change.by, true)?);
+    let (node, by) =
+        (resolve(&change.node, change.kind == Kind::Join)?, resolve(&change.by, true)?);
     let replacement = status.replacements().into_iter().find(|pair| Some(pair.by) == node);
     if let Some(pair) = replacement.filter(|_| change.kind == Kind::Join) {
         eprintln!(
             "warning: this node runs in place of node {}, which a join leaves in the ring; if \
              the old volume is lost, use `{}`",
-            short(pair.lost),
+            short_id(pair.lost),
             pair.command()
+        );
+    }
+    if change.kind == Kind::Replace && status.is_beyond_replacement() {
+        eprintln!(
+            "warning: the replace may not finish until other members return; {LOST_MAJORITY}"
         );
     }
     let (kind, node, replaces) = match change.kind {
@@ -162,11 +167,11 @@ pub(super) fn request(
     Ok(OperationRequest { id, kind, node, replaces, machine, rebalance, also })
 }
 
-/// The one node that has this id prefix, or that is among `machines` with this name.
+/// Resolves `name` to exactly one node, by ID prefix or by machine name.
 fn find(name: &str, ids: &[NodeId], machines: &[(NodeId, &str)]) -> Result<NodeId, Failure> {
-    let begins = |node: &NodeId| node.to_string().starts_with(&name.to_ascii_lowercase());
+    let has_prefix = |node: &NodeId| node.to_string().starts_with(&name.to_ascii_lowercase());
     let on_machine = machines.iter().filter(|(_, machine)| *machine == name).map(|(id, _)| *id);
-    let found = BTreeSet::from_iter(ids.iter().copied().filter(begins).chain(on_machine));
+    let found = BTreeSet::from_iter(ids.iter().copied().filter(has_prefix).chain(on_machine));
     match Vec::from_iter(found)[..] {
         [node] => Ok(node),
         [] => name.parse().map_err(|_| {
@@ -185,31 +190,31 @@ fn find(name: &str, ids: &[NodeId], machines: &[(NodeId, &str)]) -> Result<NodeI
     }
 }
 
-/// How long the node takes that has most to send or receive, at so many MiB in a second.
-fn time(plan: &OperationPlan, rate: u64) -> Duration {
-    let most = plan.nodes.iter().map(|node| node.in_bytes.max(node.out_bytes)).max().unwrap_or(0);
-    Duration::from_secs_f64(most as f64 / (rate << 20) as f64)
+/// Estimates the transfer time of the busiest node, at `rate` MiB/s.
+fn estimated_duration(plan: &OperationPlan, rate: u64) -> Duration {
+    let max_bytes =
+        plan.nodes.iter().map(|node| node.in_bytes.max(node.out_bytes)).max().unwrap_or(0);
+    Duration::from_secs_f64(max_bytes as f64 / (rate << 20) as f64)
 }
 
-/// A summary, who gives what to whom, what it means for each node, and the risk.
-fn draw(plan: &OperationPlan, machines: &BTreeMap<NodeId, String>, rate: u64) -> String {
+fn format_plan(plan: &OperationPlan, machines: &BTreeMap<NodeId, String>, rate: u64) -> String {
     let machine = |node: NodeId| machines.get(&node).cloned().unwrap_or_default();
     let mut parts = vec![summary(plan, rate)];
     let mut pairs: BTreeMap<(Option<NodeId>, NodeId), (u64, u64)> = BTreeMap::new();
-    for planned in &plan.moves {
-        let pair = pairs.entry((planned.from, planned.to)).or_default();
-        *pair = (pair.0 + 1, pair.1 + planned.bytes);
+    for planned_move in &plan.moves {
+        let pair = pairs.entry((planned_move.from, planned_move.to)).or_default();
+        *pair = (pair.0 + 1, pair.1 + planned_move.bytes);
     }
     if !pairs.is_empty() {
         let rows = pairs.into_iter().map(|((from, to), (replicas, size))| {
-            // A copy that is rebuilt where it is comes from the other owners.
-            let giver = from.filter(|from| *from != to).map_or("-".to_owned(), short);
-            vec![giver, short(to), grouped(replicas), bytes(size)]
+            // A rebuilt replica has no single source, because it comes from the other owners.
+            let source = from.filter(|from| *from != to).map_or("-".to_owned(), short_id);
+            vec![source, short_id(to), grouped(replicas), bytes(size)]
         });
         parts.push(table(&["FROM", "TO", "REPLICAS", "BYTES"], &[2, 3], rows.collect()));
         let rows = plan.nodes.iter().map(|node| {
             vec![
-                short(node.node),
+                short_id(node.node),
                 machine(node.node),
                 grouped(u64::from(node.partitions_before)),
                 grouped(u64::from(node.partitions_after)),
@@ -220,30 +225,29 @@ fn draw(plan: &OperationPlan, machines: &BTreeMap<NodeId, String>, rate: u64) ->
         let titles = ["NODE", "MACHINE", "REPLICAS", "AFTERWARDS", "IN", "OUT"];
         parts.push(table(&titles, &[2, 3, 4, 5], rows.collect()));
     }
-    parts.push(stakes(plan));
+    parts.push(format_risk(plan));
     parts.join("\n\n")
 }
 
 fn summary(plan: &OperationPlan, rate: u64) -> String {
-    let what = operate::in_words(&plan.request);
+    let description = operations::describe_request(&plan.request);
     if plan.moves.is_empty() {
-        return format!("{what}: nothing to move (epoch {})", plan.base_epoch);
+        return format!("{description}: nothing to move (epoch {})", plan.base_epoch);
     }
-    let done = match plan.request.kind {
+    let action = match plan.request.kind {
         OperationKind::Rebuild => "to rebuild",
         _ => "to move",
     };
     format!(
-        "{what}: {} partition replicas {done}, about {}, about {} at {rate} MiB/s per node (epoch {})",
+        "{description}: {} partition replicas {action}, about {}, about {} at {rate} MiB/s per node (epoch {})",
         grouped(plan.moves.len() as u64),
         bytes(plan.total_bytes),
-        age(time(plan, rate)),
+        age(estimated_duration(plan, rate)),
         plan.base_epoch
     )
 }
 
-/// The risk in words: level, reasons, and how few machines cost a quorum when.
-fn stakes(plan: &OperationPlan) -> String {
+fn format_risk(plan: &OperationPlan) -> String {
     let level = match plan.risk.level {
         RiskLevel::None => "none, nothing moves",
         RiskLevel::Low => "low, replica counts and failure domains are unchanged",
@@ -308,9 +312,9 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_is_readable() {
+    fn plan_output_shows_moves_nodes_and_risk() {
         let machines = [(node(1), "m1".to_owned()), (node(3), "m3".to_owned())].into();
-        let text = draw(&plan(), &machines, 50);
+        let text = format_plan(&plan(), &machines, 50);
         let expected = "\
 join 03030303: 2 partition replicas to move, about 200.0 MiB, about 4 s at 50 MiB/s per node (epoch 7)
 
@@ -328,7 +332,7 @@ before                                2  m1, m2       4/0";
     }
 
     #[test]
-    fn a_plan_of_a_rebuild_says_what_is_rebuilt() {
+    fn plan_output_for_rebuild_has_no_source_node() {
         let rebuild: OperationPlan = serde_json::from_value(json!({
             "request": {"id": "dry-run", "kind": "rebuild", "node": node(3)},
             "baseEpoch": 7,
@@ -341,7 +345,7 @@ before                                2  m1, m2       4/0";
                      "reasons": ["1 partitions have one replica fewer until they are rebuilt"]},
         }))
         .unwrap();
-        let text = draw(&rebuild, &[(node(3), "m3".to_owned())].into(), 50);
+        let text = format_plan(&rebuild, &[(node(3), "m3".to_owned())].into(), 50);
         let expected = "\
 rebuild 03030303: 1 partition replicas to rebuild, about 1.0 MiB, about 20 ms at 50 MiB/s per node (epoch 7)
 
@@ -367,7 +371,7 @@ risk: reduced, some partitions have fewer replicas or failure domains than desir
         assert_eq!(find("0B0", &nodes).unwrap(), node(0x0b));
         assert!(find("0", &nodes).unwrap_err().message.contains("2 nodes"));
         assert!(find("9", &nodes).unwrap_err().message.contains("no node"));
-        let stranger = node(0x77);
-        assert_eq!(find(&stranger.to_string(), &nodes).unwrap(), stranger);
+        let unknown_node = node(0x77);
+        assert_eq!(find(&unknown_node.to_string(), &nodes).unwrap(), unknown_node);
     }
 }

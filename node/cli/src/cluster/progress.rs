@@ -1,31 +1,29 @@
-//! How far an operation is, on standard error: a bar on a terminal, now and then a line elsewhere.
+//! Shows an operation's progress on standard error, as a bar on a terminal or else as lines.
 
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use kvasir_core::admin_api::{OperationState, OperationStatus};
+use kvasir_admin_api::{OperationState, OperationStatus};
 use tokio::time::Instant;
 
-use super::operate::{in_words, is_over};
+use super::operations::{describe_request, has_ended};
 use crate::output::{self, age, bytes, grouped};
 use crate::sanitize::escaped;
 
-/// Off a terminal a line of progress is written this often.
-const EVERY: Duration = Duration::from_secs(5);
+/// Interval between progress lines when standard error is not a terminal.
+const LINE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// What is shown of one operation.
-pub struct Progress {
+pub struct OperationProgress {
     bar: Option<ProgressBar>,
-    begun: Instant,
+    started: Instant,
     last_line: Option<Instant>,
-    /// How far it was when it was looked at first.
-    first: Option<(u32, u64)>,
+    /// The moves and bytes completed at the first poll.
+    baseline: Option<(u32, u64)>,
 }
 
-impl Progress {
-    /// Nothing was shown yet.
-    pub fn begin() -> Self {
-        let bar = output::lively_stderr().then(|| {
+impl OperationProgress {
+    pub fn new() -> Self {
+        let bar = output::is_stderr_interactive().then(|| {
             let bar = ProgressBar::with_draw_target(Some(1), ProgressDrawTarget::stderr());
             let style = ProgressStyle::with_template("[{bar:30}] {percent:>3} %  {msg}");
             bar.set_style(
@@ -33,24 +31,25 @@ impl Progress {
             );
             bar
         });
-        Self { bar, begun: Instant::now(), last_line: None, first: None }
+        Self { bar, started: Instant::now(), last_line: None, baseline: None }
     }
 
-    /// Shows a look at it.
     pub fn show(&mut self, status: &OperationStatus) {
-        let first = *self.first.get_or_insert((status.moves_done, status.moved_bytes));
-        let line = line(status, first, self.begun.elapsed());
+        let baseline = *self.baseline.get_or_insert((status.moves_done, status.moved_bytes));
+        let line = line(status, baseline, self.started.elapsed());
         if let Some(bar) = &self.bar {
             bar.set_length(u64::from(status.moves_total).max(1));
             let done = if status.moves_total == 0 { 1 } else { u64::from(status.moves_done) };
             bar.set_position(done);
             bar.set_message(line);
-            if is_over(status.state) {
+            if has_ended(status.state) {
                 bar.finish_and_clear();
             }
             return;
         }
-        if is_over(status.state) || self.last_line.is_some_and(|last| last.elapsed() < EVERY) {
+        if has_ended(status.state)
+            || self.last_line.is_some_and(|last| last.elapsed() < LINE_INTERVAL)
+        {
             return;
         }
         self.last_line = Some(Instant::now());
@@ -58,9 +57,9 @@ impl Progress {
     }
 }
 
-/// `12 of 40 replicas moved, 1.2 GiB, 35.0 MiB/s, about 1 m left`; `first` is how far it was at the beginning
-/// of this time.
-fn line(status: &OperationStatus, first: (u32, u64), elapsed: Duration) -> String {
+/// Formats a line like `12 of 40 replicas moved, 1.2 GiB, 35.0 MiB/s, about 1 m left`. `baseline`
+/// is the moves and bytes completed when `elapsed` was zero.
+fn line(status: &OperationStatus, baseline: (u32, u64), elapsed: Duration) -> String {
     let mut line = format!(
         "{} of {} replicas moved, {}",
         grouped(status.moves_done.into()),
@@ -68,11 +67,11 @@ fn line(status: &OperationStatus, first: (u32, u64), elapsed: Duration) -> Strin
         bytes(status.moved_bytes)
     );
     let seconds = elapsed.as_secs_f64();
-    let moved = status.moved_bytes.saturating_sub(first.1);
+    let moved = status.moved_bytes.saturating_sub(baseline.1);
     if seconds >= 1.0 && moved > 0 {
         line += &format!(", {}/s", bytes((moved as f64 / seconds) as u64));
     }
-    let done = status.moves_done.saturating_sub(first.0);
+    let done = status.moves_done.saturating_sub(baseline.0);
     let left = status.moves_total.saturating_sub(status.moves_done);
     if seconds >= 1.0 && done > 0 && left > 0 {
         let time = seconds * f64::from(left) / f64::from(done);
@@ -81,8 +80,8 @@ fn line(status: &OperationStatus, first: (u32, u64), elapsed: Duration) -> Strin
     line
 }
 
-/// How it ended, in a sentence.
-pub fn sentence(status: &OperationStatus) -> String {
+/// Returns a one-line summary of the operation's outcome.
+pub fn summary(status: &OperationStatus) -> String {
     let state = match status.state {
         OperationState::Done => "done",
         OperationState::Cancelled => "cancelled",
@@ -98,9 +97,9 @@ pub fn sentence(status: &OperationStatus) -> String {
             bytes(status.moved_bytes)
         ),
     };
-    let why = status.message.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
-    let (what, id) = (in_words(&status.request), &status.request.id);
-    format!("{what} is {state}{why}; {moved} (operation {id})")
+    let reason = status.message.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
+    let (description, id) = (describe_request(&status.request), &status.request.id);
+    format!("{description} is {state}{reason}; {moved} (operation {id})")
 }
 
 #[cfg(test)]
@@ -118,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn progress_says_how_fast_and_how_long() {
+    fn progress_line_shows_rate_and_time_left() {
         let now = status("running", 10);
         assert_eq!(line(&now, (10, 10 << 20), Duration::ZERO), "10 of 40 replicas moved, 10.0 MiB");
         assert_eq!(
@@ -128,11 +127,11 @@ mod tests {
     }
 
     #[test]
-    fn the_end_is_a_sentence() {
+    fn summary_shows_final_state_and_totals() {
         assert_eq!(
-            sentence(&status("done", 40)),
+            summary(&status("done", 40)),
             "join 0b0b0b0b is done; 40 of 40 replicas moved, 40.0 MiB (operation j)"
         );
-        assert!(sentence(&status("cancelled", 2)).contains("cancelled; 2 of 40"));
+        assert!(summary(&status("cancelled", 2)).contains("cancelled; 2 of 40"));
     }
 }

@@ -1,29 +1,28 @@
-//! Renders admin API responses as text. The output depends only on the response.
+//! Renders admin API responses as text. The output depends only on the arguments.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use kvasir_core::admin_api::{
-    AccessStatus, ActorName, DocumentAnswer, Liveness, NodeStatus, ReplicaRead, ReplicaSibling,
+use kvasir_admin_api::{
+    AccessStatus, ActorName, DocumentResponse, Liveness, NodeStatus, ReplicaRead, ReplicaSibling,
     Status, Verdict,
 };
 use kvasir_core::date::rfc3339;
-use kvasir_core::gossip::NotServing;
+use kvasir_core::gossip::NotServingCause;
 use kvasir_core::id::NodeId;
 
-use super::Told;
-use super::advice::next_step;
+use super::ReplicaResult;
+use super::advice::{next_step, risks};
 use super::view::RingView;
 use crate::output::{age, bytes, grouped, preview, table};
 
-/// Widest value that is shown, in characters.
 const VALUE_WIDTH: usize = 40;
 
-/// The first line that answers, a summary, one row per node, and what to do next.
-pub fn status(status: &Status, colour: bool) -> String {
-    let mut parts = vec![painted(&status.headline(), status.safety.verdict, colour)];
+/// Renders `kvasir status`: the verdict, a summary, one row per node, and the next step.
+pub fn status(status: &Status, now_secs: u64, colour: bool) -> String {
+    let mut parts = vec![colorize(&status.headline(), status.safety.verdict, colour)];
     parts.extend(status.summary().map(|summary| format!("  {summary}")));
     for operation in &status.operations {
         parts.push(format!(
@@ -34,7 +33,7 @@ pub fn status(status: &Status, colour: bool) -> String {
             operation.moves_done,
             operation.moves_total
         ));
-        parts.extend(operation.message.iter().map(|why| format!("    {why}")));
+        parts.extend(operation.message.iter().map(|reason| format!("    {reason}")));
     }
     for lock in status.cluster.iter().flat_map(|cluster| cluster.restores.0.values()) {
         let keys = grouped(lock.progress.unwrap_or_default().keys);
@@ -48,7 +47,7 @@ pub fn status(status: &Status, colour: bool) -> String {
         );
     }
     for shared in &status.shared_machines {
-        let nodes: Vec<String> = shared.nodes.iter().map(|node| short(*node)).collect();
+        let nodes: Vec<String> = shared.nodes.iter().map(|node| short_id(*node)).collect();
         parts.push(format!(
             "  machine {} holds two replicas of {} partitions: nodes {}",
             shared.machine,
@@ -56,14 +55,15 @@ pub fn status(status: &Status, colour: bool) -> String {
             nodes.join(", ")
         ));
     }
-    parts.extend(of_nodes(status));
+    parts.extend(node_warnings(status));
     parts.extend(status.access.iter().flat_map(access_warnings));
+    parts.extend(risks(status, now_secs).into_iter().map(|risk| format!("  {risk}")));
     let reclaim = status.nodes.iter().filter_map(|node| node.load.as_ref()?.reclaim.as_ref());
-    for held in reclaim.flat_map(|reclaim| &reclaim.held_up_by) {
+    for blocker in reclaim.flat_map(|reclaim| &reclaim.held_up_by) {
         parts.push(format!(
             "  tombstone reclaim is blocked by node {} ({})",
-            short(held.node),
-            held_up(&held.why)
+            short_id(blocker.node),
+            reclaim_blocker_text(&blocker.why)
         ));
     }
     parts.extend(status.nodes.iter().filter_map(write_delay));
@@ -79,43 +79,46 @@ pub fn status(status: &Status, colour: bool) -> String {
     parts.join("\n")
 }
 
-/// What single nodes keep for others, lack or refuse.
-fn of_nodes(status: &Status) -> Vec<String> {
+/// Returns lines about pending hinted handoff, nodes that are not serving, and full disks.
+fn node_warnings(status: &Status) -> Vec<String> {
     let mut parts = Vec::new();
-    let kept =
+    let handoff =
         status.nodes.iter().filter_map(|node| Some((node, node.load.as_ref()?.handoff.as_ref()?)));
-    for (node, kept) in kept {
+    for (node, handoff) in handoff {
         parts.push(format!(
             "  node {} holds {} fallback replicas ({}) and {} hints ({}) for owners that were down",
-            short(node.id),
-            kept.stand_in_copies,
-            bytes(kept.stand_in_bytes),
-            kept.hints,
-            bytes(kept.hint_bytes)
+            short_id(node.id),
+            handoff.fallback_replicas,
+            bytes(handoff.fallback_bytes),
+            handoff.hints,
+            bytes(handoff.hint_bytes)
         ));
-        if let Some(why) = &kept.failure {
+        if let Some(reason) = &handoff.failure {
             parts.push(format!(
                 "  hinted handoff is unavailable on node {}: its standins/ directory cannot be \
-                 read: {why}",
-                short(node.id)
+                 read: {reason}",
+                short_id(node.id)
             ));
         }
     }
-    // Gossip keeps the last state of a node that has stopped.
+    // Skip nodes that are down, whose last gossiped `not_serving` reason is stale.
     let running = status.nodes.iter().filter(|node| node.liveness.is_up());
-    for (node, why) in running.filter_map(|node| Some((node, node.not_serving?))) {
-        let why = match why {
-            NotServing::NeedsRebuild => {
+    for (node, reason) in running.filter_map(|node| Some((node, node.not_serving?))) {
+        let reason = match reason {
+            NotServingCause::NeedsRebuild => {
                 "needs a rebuild because its volume was rolled back or lost its data"
             }
-            NotServing::NotMember => "is not a member",
+            NotServingCause::NotMember => "is not a member",
         };
-        parts.push(format!("  node {} is running but not serving data: it {why}", short(node.id)));
+        parts.push(format!(
+            "  node {} is running but not serving data: it {reason}",
+            short_id(node.id)
+        ));
     }
     for node in status.nodes.iter().filter(|node| node.disk_full) {
         parts.push(format!(
             "  the disk of node {} is full: it accepts deletes, and other nodes store new values",
-            short(node.id)
+            short_id(node.id)
         ));
     }
     parts
@@ -128,13 +131,13 @@ fn access_warnings(access: &AccessStatus) -> impl Iterator<Item = String> {
             "  access is partly open: the user `anonymous` can reach data without credentials"
         }
     });
-    let stale = access.reload_failed.then_some(
+    let reload_failed = access.reload_failed.then_some(
         "  the access file is invalid and an older one is in effect: see this node's log",
     );
-    open.into_iter().chain(stale).map(str::to_owned)
+    open.into_iter().chain(reload_failed).map(str::to_owned)
 }
 
-fn painted(line: &str, verdict: Verdict, colour: bool) -> String {
+fn colorize(line: &str, verdict: Verdict, colour: bool) -> String {
     let code = match verdict {
         _ if !colour => return line.to_owned(),
         Verdict::Safe => "32",
@@ -145,40 +148,38 @@ fn painted(line: &str, verdict: Verdict, colour: bool) -> String {
 }
 
 fn node_row(node: &NodeStatus) -> Vec<String> {
-    let dash = |text: &str| if text.is_empty() { "-".to_owned() } else { text.to_owned() };
+    let or_dash = |text: &str| if text.is_empty() { "-".to_owned() } else { text.to_owned() };
     let load =
         node.usage.map(|usage| usage.disk_bytes).or(node.load.as_ref().map(|load| load.disk_bytes));
     vec![
         state(node),
-        short(node.id),
-        dash(&node.machine),
-        dash(&node.zone),
-        dash(&node.datacenter),
+        short_id(node.id),
+        or_dash(&node.machine),
+        or_dash(&node.zone),
+        or_dash(&node.datacenter),
         format!("{:.1}%", node.owned * 100.0),
         node.usage.and_then(|usage| usage.keys).map_or("-".into(), grouped),
         load.map_or("-".into(), bytes),
-        dash(&node.http),
-        dash(&node.admin),
-        dash(&node.version),
+        or_dash(&node.http),
+        or_dash(&node.admin),
+        or_dash(&node.version),
         node.for_ms.map_or("-".into(), |ms| age(Duration::from_millis(ms))),
     ]
 }
 
-/// What a node does about a reclaim that falls behind.
 fn write_delay(node: &NodeStatus) -> Option<String> {
     let reclaim = node.load.as_ref()?.reclaim.as_ref().filter(|load| load.write_delay_ms > 0)?;
     Some(format!(
         "  node {} delays writes by {} ms: keys expire or are deleted faster than reclaim erases \
          them ({} wait). Write less, or add nodes",
-        short(node.id),
+        short_id(node.id),
         reclaim.write_delay_ms,
         bytes(reclaim.backlog_bytes)
     ))
 }
 
-/// Why a member holds reclaim up.
-fn held_up(why: &str) -> &str {
-    match why {
+fn reclaim_blocker_text(reason: &str) -> &str {
+    match reason {
         "generation" => "it is down or its generation is not advancing",
         "copies" => "it holds fallback replicas that have not been handed off",
         "document" => "it has a different cluster document",
@@ -187,7 +188,7 @@ fn held_up(why: &str) -> &str {
     }
 }
 
-/// Two letters: liveness (`N` is up and serves nothing), then membership.
+/// Returns the ST column: a letter for liveness (`N`: up but not serving), then one for membership.
 fn state(node: &NodeStatus) -> String {
     let first = match node.liveness {
         Liveness::Alive | Liveness::Suspect if node.not_serving.is_some() => 'N',
@@ -199,23 +200,23 @@ fn state(node: &NodeStatus) -> String {
     format!("{first}{}", if node.member.is_some() { 'M' } else { '-' })
 }
 
-/// The ring: the document in a line, one row per member, and the partitions if they are wanted.
+/// Renders `kvasir ring`: a summary, one row per member, and optionally the partitions.
 pub fn ring(
-    answer: &DocumentAnswer,
+    response: &DocumentResponse,
     view: &RingView,
     nodes: &[NodeStatus],
     partitions: bool,
 ) -> String {
-    let copies: Vec<String> =
-        view.replication.iter().map(|(name, copies)| format!("{name}:{copies}")).collect();
+    let replicas: Vec<String> =
+        view.replication.iter().map(|(name, replicas)| format!("{name}:{replicas}")).collect();
     let mut parts = vec![format!(
         "{}  epoch {}  {} partitions (2^{})  replicas {}  document {}",
         view.cluster_name,
-        answer.epoch,
+        response.epoch,
         grouped(view.partitions().into()),
         view.partition_bits,
-        copies.join(" "),
-        answer.hash.get(..12).unwrap_or(&answer.hash),
+        replicas.join(" "),
+        response.hash.get(..12).unwrap_or(&response.hash),
     )];
     let counts = view.counts();
     let total: u32 = counts.values().sum();
@@ -228,7 +229,7 @@ pub fn ring(
         let share = if total == 0 { 0.0 } else { f64::from(*count) * 100.0 / f64::from(total) };
         vec![
             state,
-            short(*id),
+            short_id(*id),
             text(|member| &member.machine),
             text(|member| &member.rack),
             text(|member| &member.zone),
@@ -242,7 +243,7 @@ pub fn ring(
     parts.push(format!("\n{}", table(&titles, &[6, 7, 8], rows.collect())));
     if partitions {
         let rows = (0..view.partitions()).map(|index| {
-            let owners: Vec<String> = view.owners(index).into_iter().map(short).collect();
+            let owners: Vec<String> = view.owners(index).into_iter().map(short_id).collect();
             vec![index.to_string(), owners.join(" ")]
         });
         parts.push(format!("\n{}", table(&["PARTITION", "OWNERS"], &[0], rows.collect())));
@@ -250,15 +251,15 @@ pub fn ring(
     parts.join("\n")
 }
 
-/// A key: where it lies, and the siblings of every replica side by side.
+/// Renders `kvasir where`: the key's partition and owners, and the siblings on every replica.
 pub fn replicas(
     name: &str,
     first: &ReplicaRead,
     owners: &[NodeId],
-    told: &BTreeMap<NodeId, Told>,
+    results: &BTreeMap<NodeId, ReplicaResult>,
     nodes: &[NodeStatus],
 ) -> String {
-    let names: Vec<String> = owners.iter().map(|owner| short(*owner)).collect();
+    let names: Vec<String> = owners.iter().map(|owner| short_id(*owner)).collect();
     let mut parts = vec![format!(
         "{name}  hash {}  partition {} of 2^{}  owners {}",
         first.key_hash,
@@ -266,25 +267,27 @@ pub fn replicas(
         first.partition.bits,
         names.join(" ")
     )];
-    // Owners in their order, then any other node that holds something.
-    let others = told
-        .iter()
-        .filter(|(id, told)| !owners.contains(id) && told.as_ref().is_ok_and(|read| read.found));
-    let shown = owners.iter().copied().chain(others.map(|(id, _)| *id));
+    // Owners in preference order, then any other node that has a record.
+    let others = results.iter().filter(|(id, results)| {
+        !owners.contains(id) && results.as_ref().is_ok_and(|read| read.found)
+    });
+    let listed = owners.iter().copied().chain(others.map(|(id, _)| *id));
     let mut rows = Vec::new();
-    for id in shown {
+    for id in listed {
         let state = nodes.iter().find(|node| node.id == id).map_or("??".into(), state);
         let role = if owners.contains(&id) { "owner" } else { "other" };
-        let head = vec![state, short(id), role.to_owned()];
-        match told.get(&id) {
+        let head = vec![state, short_id(id), role.to_owned()];
+        match results.get(&id) {
             Some(Ok(read)) => replica_rows(&head, read, &mut rows),
-            Some(Err(why)) => rows.push(row(&head, ["-", "-", "-", "-", &format!("({why})")])),
+            Some(Err(reason)) => {
+                rows.push(row(&head, ["-", "-", "-", "-", &format!("({reason})")]))
+            }
             None => rows.push(row(&head, ["-", "-", "-", "-", "(not known to gossip)"])),
         }
     }
     let titles = ["ST", "NODE", "ROLE", "DIGEST", "DOT", "WRITTEN", "BYTES", "VALUE"];
     parts.push(format!("\n{}", table(&titles, &[6], rows)));
-    parts.push(format!("\n{}", agreement(owners, told)));
+    parts.push(format!("\n{}", agreement(owners, results)));
     parts.join("\n")
 }
 
@@ -296,20 +299,20 @@ fn replica_rows(head: &[String], read: &ReplicaRead, rows: &mut Vec<Vec<String>>
     let digest = read.digest.as_deref().unwrap_or("-");
     let digest = digest.get(..8).unwrap_or(digest);
     if read.siblings.is_empty() {
-        let what = if read.found { "(no sibling)" } else { "(nothing)" };
-        rows.push(row(head, [digest, "-", "-", "-", what]));
+        let absence = if read.found { "(no sibling)" } else { "(nothing)" };
+        rows.push(row(head, [digest, "-", "-", "-", absence]));
     }
     for sibling in &read.siblings {
         let value = sibling.value_base64.as_ref().and_then(|t| BASE64_STANDARD.decode(t).ok());
         let size = value.as_ref().map_or("-".into(), |value| grouped(value.len() as u64));
         let dot = format!("{}:{}", actor(&sibling.dot.actor), sibling.dot.count);
         let written = rfc3339(sibling.written_ms);
-        let shown = shown(sibling, value.as_deref());
-        rows.push(row(head, [digest, &dot, &written, &size, &shown]));
+        let text = format_sibling(sibling, value.as_deref());
+        rows.push(row(head, [digest, &dot, &written, &size, &text]));
     }
 }
 
-fn shown(sibling: &ReplicaSibling, value: Option<&[u8]>) -> String {
+fn format_sibling(sibling: &ReplicaSibling, value: Option<&[u8]>) -> String {
     let text = match value {
         _ if sibling.tombstone => "(deleted)".to_owned(),
         Some(value) => preview(value, VALUE_WIDTH),
@@ -325,14 +328,14 @@ fn actor(actor: &ActorName) -> String {
     format!("{}.{}", actor.tag.get(..6).unwrap_or(&actor.tag), actor.serial)
 }
 
-/// Whether the owners that answered hold the same set.
-fn agreement(owners: &[NodeId], told: &BTreeMap<NodeId, Told>) -> String {
-    let answered: Vec<&ReplicaRead> =
-        owners.iter().filter_map(|owner| told.get(owner)?.as_ref().ok()).collect();
-    let (count, all) = (answered.len(), owners.len());
-    match answered.split_first() {
+/// Returns a line that states whether the responding owners have the same record.
+fn agreement(owners: &[NodeId], results: &BTreeMap<NodeId, ReplicaResult>) -> String {
+    let responses: Vec<&ReplicaRead> =
+        owners.iter().filter_map(|owner| results.get(owner)?.as_ref().ok()).collect();
+    let (count, all) = (responses.len(), owners.len());
+    match responses.split_first() {
         None => "no owner responded".to_owned(),
-        Some((one, rest)) if rest.iter().all(|read| read.digest == one.digest) => {
+        Some((first_read, rest)) if rest.iter().all(|read| read.digest == first_read.digest) => {
             format!("{count} of {all} owners responded, all with the same record")
         }
         Some(_) => format!(
@@ -342,14 +345,14 @@ fn agreement(owners: &[NodeId], told: &BTreeMap<NodeId, Told>) -> String {
     }
 }
 
-/// The first block of an id: enough to tell the nodes of one cluster apart.
-pub fn short(id: NodeId) -> String {
+/// Returns the first 8 characters of a node ID, which are enough to distinguish a cluster's nodes.
+pub fn short_id(id: NodeId) -> String {
     id.to_string().chars().take(8).collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use kvasir_core::admin_api::DiskDamage;
+    use kvasir_admin_api::DiskDamage;
     use serde_json::json;
 
     use super::*;
@@ -368,7 +371,7 @@ mod tests {
     fn delayed_writes_are_explained() {
         let mut node = node(0, "alive");
         assert_eq!(write_delay(&node), None);
-        let reclaim = kvasir_core::admin_api::ReclaimLoad {
+        let reclaim = kvasir_admin_api::ReclaimLoad {
             write_delay_ms: 16,
             backlog_bytes: 3 << 30,
             ..Default::default()
@@ -379,14 +382,14 @@ mod tests {
     }
 
     #[test]
-    fn damage_is_said_with_its_figures() {
+    fn disk_damage_advice_includes_the_counts() {
         let mut node = node(0, "alive");
         let damage = DiskDamage { quarantined_tables: 2, damaged_tables: 1, lost_ranges: 4 };
         node.load.as_mut().unwrap().damage = Some(damage);
-        let told = crate::cluster::advice::damaged(&node, damage);
+        let advice = crate::cluster::advice::disk_damage_advice(&node, damage);
         assert!(
-            told.contains("3 corrupted SSTables") && told.contains("4 key ranges lost"),
-            "{told}"
+            advice.contains("3 corrupted SSTables") && advice.contains("4 key ranges lost"),
+            "{advice}"
         );
         let again: NodeStatus =
             serde_json::from_value(serde_json::to_value(&node).unwrap()).unwrap();
@@ -394,10 +397,10 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_runs_and_serves_nothing_is_marked() {
+    fn state_column_marks_a_node_that_is_not_serving() {
         let mut node = node(1, "alive");
         assert_eq!(state(&node), "UM");
-        node.not_serving = Some(NotServing::NeedsRebuild);
+        node.not_serving = Some(NotServingCause::NeedsRebuild);
         assert_eq!(state(&node), "NM");
     }
 
@@ -415,7 +418,7 @@ mod tests {
         .unwrap()
     }
 
-    fn answer() -> DocumentAnswer {
+    fn document_response() -> DocumentResponse {
         let entry = json!({"slots": {"dc1": N.map(|id| json!({"owner": id}))}});
         let member = |at: usize| {
             json!({
@@ -451,7 +454,7 @@ mod tests {
     }
 
     #[test]
-    fn status_answers_first_and_ends_with_the_next_step() {
+    fn status_starts_with_verdict_and_ends_with_next_step() {
         let status: Status = serde_json::from_value(json!({
             "safety": {"verdict": "degraded", "sentence": "all data readable"},
             "answeredBy": N[0], "serverVersion": "0.1.0",
@@ -461,7 +464,7 @@ mod tests {
         }))
         .unwrap();
         assert_eq!(
-            super::status(&status, false),
+            super::status(&status, 0, false),
             "\
 DEGRADED  all data readable
 
@@ -472,23 +475,23 @@ DM  cccccccc  dev-2    z     dc1  33.3%      -        -  127.0.0.1:8102  127.0.0
 
 next: node cccccccc is down for 1 m: start it again on dev-2"
         );
-        assert!(super::status(&status, true).starts_with("\u{1b}[33mDEGRADED"));
+        assert!(super::status(&status, 0, true).starts_with("\u{1b}[33mDEGRADED"));
     }
 
     fn rendered(nodes: &[NodeStatus], access: &serde_json::Value) -> String {
         let status = json!({
             "safety": {"verdict": "safe", "sentence": ""}, "answeredBy": N[0], "serverVersion": "0.7.0",
-            "partitions": kvasir_core::admin_api::PartitionHealth::default(), "nodes": nodes, "access": access,
+            "partitions": kvasir_admin_api::PartitionHealth::default(), "nodes": nodes, "access": access,
         });
-        super::status(&serde_json::from_value(status).unwrap(), false)
+        super::status(&serde_json::from_value(status).unwrap(), 0, false)
     }
 
     #[test]
-    fn a_removed_node_is_called_running_only_while_it_runs() {
+    fn status_calls_removed_node_running_only_while_up() {
         for (liveness, runs) in [("alive", true), ("down", false)] {
             let removed = NodeStatus {
                 member: None,
-                not_serving: Some(NotServing::NotMember),
+                not_serving: Some(NotServingCause::NotMember),
                 ..node(1, liveness)
             };
             assert_eq!(rendered(&[removed], &json!(null)).contains("is running"), runs);
@@ -497,17 +500,32 @@ next: node cccccccc is down for 1 m: start it again on dev-2"
 
     #[test]
     fn status_warns_of_open_access_and_of_an_invalid_access_file() {
-        let said = |file: Option<&str>, anonymous: bool, failed: bool| {
+        let render_access = |file: Option<&str>, anonymous: bool, failed: bool| {
             rendered(&[], &json!({"file": file, "anonymous": anonymous, "reloadFailed": failed}))
         };
-        assert!(said(None, true, false).contains("access is open"));
-        assert!(said(Some("f"), true, false).contains("access is partly open"));
-        assert!(said(Some("f"), false, true).contains("access file is invalid"));
-        assert!(!said(Some("f"), false, false).contains("access"));
+        assert!(render_access(None, true, false).contains("access is open"));
+        assert!(render_access(Some("f"), true, false).contains("access is partly open"));
+        assert!(render_access(Some("f"), false, true).contains("access file is invalid"));
+        assert!(!render_access(Some("f"), false, false).contains("access"));
     }
 
     #[test]
-    fn status_names_copies_that_share_a_machine() {
+    fn status_warns_of_certificates_two_weeks_before_they_expire() {
+        let status = json!({
+            "safety": {"verdict": "safe", "sentence": ""}, "answeredBy": N[0], "serverVersion": "",
+            "partitions": kvasir_admin_api::PartitionHealth::default(), "nodes": [],
+            "tls": {"levels": {}, "issuer": "", "expires": 15 * 86_400, "authorityExpires": 1 << 30,
+                "certificate": "", "authorities": "", "plainPeers": 0, "reloadFailed": false},
+        });
+        let status: Status = serde_json::from_value(status).unwrap();
+        let on_day = |day: u64| super::status(&status, day * 86_400, false);
+        assert!(!on_day(0).contains("certificate"));
+        assert!(on_day(2).contains("the certificate of this node expires in 13 d"));
+        assert!(on_day(16).contains("the certificate of this node has expired"));
+    }
+
+    #[test]
+    fn status_names_replicas_that_share_a_machine() {
         let status: Status = serde_json::from_value(json!({
             "safety": {"verdict": "safe", "sentence": "every copy is up"},
             "answeredBy": N[0], "serverVersion": "0.1.0",
@@ -518,8 +536,8 @@ next: node cccccccc is down for 1 m: start it again on dev-2"
             "nodes": [node(0, "alive"), node(1, "alive"), node(2, "alive")],
         }))
         .unwrap();
-        let text = super::status(&status, false);
-        let (a, b) = (short(id(0)), short(id(1)));
+        let text = super::status(&status, 0, false);
+        let (a, b) = (short_id(id(0)), short_id(id(1)));
         let line = format!("  machine w1 holds two replicas of 2 partitions: nodes {a}, {b}");
         assert_eq!(text.lines().nth(1), Some(line.as_str()), "{text}");
         let next = format!("next: move node {b} from w1 to a machine of its own");
@@ -528,9 +546,9 @@ next: node cccccccc is down for 1 m: start it again on dev-2"
 
     #[test]
     fn ring_shows_shares_and_partitions() {
-        let view = RingView::of(&answer()).unwrap();
+        let view = RingView::from_response(&document_response()).unwrap();
         assert_eq!(
-            ring(&answer(), &view, &[node(0, "alive"), node(1, "alive")], true),
+            ring(&document_response(), &view, &[node(0, "alive"), node(1, "alive")], true),
             "\
 dev  epoch 1  2 partitions (2^1)  replicas dc1:3  document 0123456789ab
 
@@ -548,15 +566,15 @@ PARTITION  OWNERS
     #[test]
     fn where_shows_siblings_of_every_replica() {
         let both = json!([sibling(1, Some("bWlsaw==")), sibling(2, None)]);
-        let told = BTreeMap::from([
+        let results = BTreeMap::from([
             (id(0), Ok(replica(0, "d1d1d1d1d1", both))),
             (id(1), Ok(replica(1, "d2", json!([sibling(1, Some("bWlsaw=="))])))),
             (id(2), Err("no server responded".to_owned())),
         ]);
-        let first = told[&id(0)].clone().unwrap();
+        let first = results[&id(0)].clone().unwrap();
         let nodes = [node(0, "alive"), node(1, "alive"), node(2, "down")];
         assert_eq!(
-            replicas("default/cart", &first, &[id(0), id(1), id(2)], &told, &nodes),
+            replicas("default/cart", &first, &[id(0), id(1), id(2)], &results, &nodes),
             "\
 default/cart  hash 24aa000000000000  partition 0 of 2^1  owners aaaaaaaa bbbbbbbb cccccccc
 
@@ -568,8 +586,8 @@ DM  cccccccc  owner  -         -           -                             -  (no 
 
 2 of 3 owners responded, with different records; a read at r=all repairs them"
         );
-        let told = BTreeMap::from([(id(0), Ok(replica(0, "d", json!([]))))]);
-        let text = replicas("b/k", &told[&id(0)].clone().unwrap(), &[id(0)], &told, &nodes);
+        let results = BTreeMap::from([(id(0), Ok(replica(0, "d", json!([]))))]);
+        let text = replicas("b/k", &results[&id(0)].clone().unwrap(), &[id(0)], &results, &nodes);
         assert!(text.ends_with("1 of 1 owners responded, all with the same record"), "{text}");
         assert!(text.contains("(nothing)"), "{text}");
     }

@@ -1,18 +1,18 @@
-//! `kvasir ring status`: the changes of the ring that run and that ran, from the cluster document.
+//! `kvasir ring status`: lists the running and finished operations in the cluster document.
 
 use std::collections::BTreeMap;
 
 use clap::Args;
-use kvasir_core::admin_api::{DocumentAnswer, OperationState, OperationStatus, Status, routes};
+use kvasir_admin_api::{DocumentResponse, OperationState, OperationStatus, Status, routes};
 use kvasir_core::id::NodeId;
+use kvasir_core::ring::document::record::OperationRecord;
 use kvasir_core::ring::operation::{self};
-use kvasir_core::ring::record::OperationRecord;
-use kvasir_core::ring::{MoveStage, Progress};
+use kvasir_core::ring::{MoveStage, OperationProgress};
 use serde::Serialize;
 
-use super::ask;
-use super::operate::in_words;
-use super::render::short;
+use super::get_json;
+use super::operations::describe_request;
+use super::render::short_id;
 use crate::AdminTarget;
 use crate::failure::{Exit, Failure};
 use crate::output::{self, Format, bytes, grouped, table};
@@ -30,22 +30,22 @@ pub struct RunningArguments {
     pub admin: AdminTarget,
 }
 
-/// One change.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Shown {
+struct OperationView {
     #[serde(flatten)]
     status: OperationStatus,
-    /// It was taken back and is not over yet.
+    /// Writes `"cancelling": false`, which `status` omits.
+    #[serde(skip_serializing_if = "Clone::clone")]
     cancelling: bool,
-    /// Who gives to whom; of one that runs.
-    pairs: Vec<Pair>,
+    /// Moves by source and target node. Empty unless the operation is running.
+    pairs: Vec<TransferTotals>,
 }
 
-/// What goes from one node to another.
+/// The moves from one node to another, counted by stage.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Pair {
+struct TransferTotals {
     from: NodeId,
     to: NodeId,
     waiting: u64,
@@ -55,29 +55,28 @@ struct Pair {
     bytes: u64,
 }
 
-/// Asks for the document and shows its operations.
 pub async fn running(arguments: &RunningArguments) -> Result<Exit, Failure> {
     let client = arguments.admin.client()?;
-    let answer: DocumentAnswer = ask(&client, routes::DOCUMENT).await?;
-    // Who is waited for, gossip knows, not the document.
-    let status: Status = ask(&client, routes::STATUS).await?;
-    let mut shown = shown(&answer)?;
-    for one in &mut shown {
-        let known =
-            status.operations.iter().find(|known| known.request.id == one.status.request.id);
-        let told = known.and_then(|known| known.message.clone());
-        one.status.message = told.or(one.status.message.take());
+    let response: DocumentResponse = get_json(&client, routes::DOCUMENT).await?;
+    // Wait reasons depend on gossip, so they are in the status and not in the cluster document.
+    let status: Status = get_json(&client, routes::STATUS).await?;
+    let mut views = list_operations(&response)?;
+    for view in &mut views {
+        let reported =
+            status.operations.iter().find(|reported| reported.request.id == view.status.request.id);
+        let message = reported.and_then(|reported| reported.message.clone());
+        view.status.message = message.or(view.status.message.take());
     }
     match arguments.admin.target.output {
-        Format::Json => output::say_json(&shown)?,
-        Format::Table => output::say(&draw(&shown))?,
+        Format::Json => output::print_json(&views)?,
+        Format::Table => output::print_line(&render(&views))?,
     }
     Ok(Exit::Ok)
 }
 
-/// The operations of a document: those that run first, then the latest.
-fn shown(answer: &DocumentAnswer) -> Result<Vec<Shown>, Failure> {
-    let operations = answer.document["operations"].clone();
+/// Returns the document's operations: running ones first, then newest first.
+fn list_operations(response: &DocumentResponse) -> Result<Vec<OperationView>, Failure> {
+    let operations = response.document["operations"].clone();
     let records: BTreeMap<String, OperationRecord> =
         serde_json::from_value(operations).map_err(|error| {
             Failure::error(
@@ -85,54 +84,55 @@ fn shown(answer: &DocumentAnswer) -> Result<Vec<Shown>, Failure> {
                 "use `kvasir ring -o json`, and check that `kvasir version` matches the nodes",
             )
         })?;
-    let mut all: Vec<Shown> = records
+    let mut all: Vec<OperationView> = records
         .iter()
         .map(|(id, record)| {
             let progress = match &record.state {
                 operation::OperationState::Running(progress) => Some(progress),
                 _ => None,
             };
-            Shown {
-                status: OperationStatus::of(id, record),
+            OperationView {
+                status: OperationStatus::from_record(id, record),
                 cancelling: progress.is_some_and(|progress| progress.cancelling),
                 pairs: progress.map(pairs).unwrap_or_default(),
             }
         })
         .collect();
-    all.sort_by_key(|one| {
-        (one.status.ended_epoch.is_some(), std::cmp::Reverse(one.status.posted_epoch))
+    all.sort_by_key(|view| {
+        (view.status.ended_epoch.is_some(), std::cmp::Reverse(view.status.posted_epoch))
     });
     Ok(all)
 }
 
-fn pairs(progress: &Progress) -> Vec<Pair> {
-    let mut pairs: BTreeMap<(NodeId, NodeId), Pair> = BTreeMap::new();
-    for one in &progress.moves {
-        let (from, to) = (one.from, one.to);
-        let none = Pair { from, to, waiting: 0, moving: 0, moved: 0, dropped: 0, bytes: 0 };
-        let pair = pairs.entry((from, to)).or_insert(none);
-        let count = match one.stage {
+fn pairs(progress: &OperationProgress) -> Vec<TransferTotals> {
+    let mut pairs: BTreeMap<(NodeId, NodeId), TransferTotals> = BTreeMap::new();
+    for planned_move in &progress.moves {
+        let (from, to) = (planned_move.from, planned_move.to);
+        let zero =
+            TransferTotals { from, to, waiting: 0, moving: 0, moved: 0, dropped: 0, bytes: 0 };
+        let pair = pairs.entry((from, to)).or_insert(zero);
+        let count = match planned_move.stage {
             MoveStage::Waiting => &mut pair.waiting,
             MoveStage::Moving => &mut pair.moving,
             MoveStage::Moved => &mut pair.moved,
             MoveStage::Dropped => &mut pair.dropped,
         };
         *count += 1;
-        pair.bytes += one.bytes;
+        pair.bytes += planned_move.bytes;
     }
     pairs.into_values().collect()
 }
 
-fn draw(shown: &[Shown]) -> String {
-    let (running, ended): (Vec<&Shown>, Vec<&Shown>) =
-        shown.iter().partition(|one| one.status.ended_epoch.is_none());
-    let mut parts: Vec<String> = running.iter().map(|one| draw_running(one)).collect();
+fn render(views: &[OperationView]) -> String {
+    let (running, ended): (Vec<&OperationView>, Vec<&OperationView>) =
+        views.iter().partition(|view| view.status.ended_epoch.is_none());
+    let mut parts: Vec<String> = running.iter().map(|view| render_running(view)).collect();
     if running.is_empty() {
         parts.push("no ring operation is running".to_owned());
     }
     if !ended.is_empty() {
-        let rows = ended.iter().map(|one| {
-            let status = &one.status;
+        let rows = ended.iter().map(|view| {
+            let status = &view.status;
             let state = match status.state {
                 OperationState::Cancelled => "cancelled",
                 OperationState::Failed => "failed",
@@ -140,7 +140,7 @@ fn draw(shown: &[Shown]) -> String {
             };
             vec![
                 status.request.id.clone(),
-                in_words(&status.request),
+                describe_request(&status.request),
                 state.to_owned(),
                 format!(
                     "{} of {}",
@@ -153,35 +153,37 @@ fn draw(shown: &[Shown]) -> String {
         });
         let titles = ["ENDED", "WHAT", "STATE", "MOVED", "BYTES", "EPOCHS"];
         parts.push(table(&titles, &[3, 4, 5], rows.collect()));
-        let failed = ended.iter().filter_map(|one| Some((one, one.status.message.as_ref()?)));
-        parts.extend(failed.map(|(one, why)| format!("{} failed: {why}", one.status.request.id)));
+        let failed = ended.iter().filter_map(|view| Some((view, view.status.message.as_ref()?)));
+        parts.extend(
+            failed.map(|(view, reason)| format!("{} failed: {reason}", view.status.request.id)),
+        );
     }
     parts.join("\n\n")
 }
 
-fn draw_running(one: &Shown) -> String {
-    let status = &one.status;
-    let taken_back = if one.cancelling { ", being cancelled" } else { "" };
+fn render_running(view: &OperationView) -> String {
+    let status = &view.status;
+    let cancelling = if view.cancelling { ", being cancelled" } else { "" };
     let mut text = format!(
-        "{} is running{taken_back}: {} of {} replicas moved, {} (operation {}, since epoch {})",
-        in_words(&status.request),
+        "{} is running{cancelling}: {} of {} replicas moved, {} (operation {}, since epoch {})",
+        describe_request(&status.request),
         grouped(status.moves_done.into()),
         grouped(status.moves_total.into()),
         bytes(status.moved_bytes),
         status.request.id,
         status.posted_epoch
     );
-    if let Some(why) = &status.message {
-        text += &format!("\nwaiting: {why}");
+    if let Some(reason) = &status.message {
+        text += &format!("\nwaiting: {reason}");
     }
-    let rows = one.pairs.iter().map(|pair| {
-        let mut row = vec![short(pair.from), short(pair.to)];
+    let rows = view.pairs.iter().map(|pair| {
+        let mut row = vec![short_id(pair.from), short_id(pair.to)];
         row.extend([pair.waiting, pair.moving, pair.moved, pair.dropped].map(grouped));
         row.push(bytes(pair.bytes));
         row
     });
     let titles = ["FROM", "TO", "WAITING", "MOVING", "MOVED", "DROPPED", "BYTES"];
-    if !one.pairs.is_empty() {
+    if !view.pairs.is_empty() {
         text += &format!("\n{}", table(&titles, &[2, 3, 4, 5, 6], rows.collect()));
     }
     text
@@ -190,8 +192,8 @@ fn draw_running(one: &Shown) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kvasir_core::ring::record::Operation;
-    use kvasir_core::ring::{MoveRecord, OperationKind, Partition, Summary};
+    use kvasir_core::ring::document::record::Operation;
+    use kvasir_core::ring::{MoveRecord, OperationKind, OperationSummary, Partition};
 
     fn node(byte: u8) -> NodeId {
         NodeId::from_bytes([byte; 16])
@@ -205,36 +207,37 @@ mod tests {
     }
 
     #[test]
-    fn what_failed_says_why() {
-        let summary = Summary { replaces: None, moves: 4, moved: 3, bytes: 1_024 };
+    fn ring_status_shows_why_an_operation_failed() {
+        let summary = OperationSummary { replaces: None, moves: 4, moved: 3, bytes: 1_024 };
         let failed = record(operation::OperationState::Failed(summary), 2, 6);
-        let answer = DocumentAnswer {
+        let response = DocumentResponse {
             epoch: 8,
             hash: String::new(),
             document: serde_json::json!({ "operations": { "a": failed } }),
         };
-        let text = draw(&shown(&answer).unwrap());
+        let text = render(&list_operations(&response).unwrap());
         assert!(text.contains("a      leave 03030303  failed  3 of 4  1.0 KiB     2-6"), "{text}");
-        let why =
+        let reason =
             "a failed: node 03030303-0303-0303-0303-030303030303 still holds replicas: 1 of 4";
-        assert!(text.contains(why), "{text}");
+        assert!(text.contains(reason), "{text}");
     }
 
     #[test]
-    fn what_runs_comes_first_with_who_gives_to_whom() {
-        let one = |index, stage, bytes| {
+    fn ring_status_lists_running_operation_first_with_transfers() {
+        let move_record = |index, stage, bytes| {
             let partition = Partition { k: 4, index };
             let waiting = MoveRecord::waiting(partition, "dc1", node(3), node(1));
             MoveRecord { stage, bytes, ..waiting }
         };
-        let moves = vec![one(1, MoveStage::Moved, 2_048), one(2, MoveStage::Moving, 0)];
-        let progress = Progress { replaces: None, cancelling: true, moves };
-        let summary = Summary { replaces: None, moves: 4, moved: 4, bytes: 1_024 };
+        let moves =
+            vec![move_record(1, MoveStage::Moved, 2_048), move_record(2, MoveStage::Moving, 0)];
+        let progress = OperationProgress { replaces: None, cancelling: true, moves };
+        let summary = OperationSummary { replaces: None, moves: 4, moved: 4, bytes: 1_024 };
         let records = BTreeMap::from([
             ("a".to_owned(), record(operation::OperationState::Finished(summary), 2, 6)),
             ("b".to_owned(), record(operation::OperationState::Running(progress), 7, 0)),
         ]);
-        let answer = DocumentAnswer {
+        let response = DocumentResponse {
             epoch: 8,
             hash: String::new(),
             document: serde_json::json!({ "operations": records }),
@@ -246,10 +249,11 @@ FROM      TO        WAITING  MOVING  MOVED  DROPPED    BYTES
 
 ENDED  WHAT            STATE   MOVED    BYTES  EPOCHS
 a      leave 03030303  done   4 of 4  1.0 KiB     2-6";
-        let mut told = shown(&answer).unwrap();
-        assert_eq!(draw(&told), expected);
-        told[0].status.message = Some("2 moves wait for node 7".to_owned());
-        assert!(draw(&told).contains("epoch 7)\nwaiting: 2 moves wait for node 7\nFROM"));
-        assert_eq!(draw(&[]), "no ring operation is running");
+        let mut views = list_operations(&response).unwrap();
+        assert_eq!(render(&views), expected);
+        assert_eq!(serde_json::to_string(&views).unwrap().matches("cancelling").count(), 2);
+        views[0].status.message = Some("2 moves wait for node 7".to_owned());
+        assert!(render(&views).contains("epoch 7)\nwaiting: 2 moves wait for node 7\nFROM"));
+        assert_eq!(render(&[]), "no ring operation is running");
     }
 }

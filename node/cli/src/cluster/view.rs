@@ -1,9 +1,9 @@
-//! The part of the cluster document that the tables need, read leniently: a document of a later
-//! version, or one without its secret, can still be drawn.
+//! The subset of the cluster document that the tables need. It is parsed leniently, so that a
+//! document from a later version, or one without its secret, can still be displayed.
 
 use std::collections::BTreeMap;
 
-use kvasir_core::admin_api::DocumentAnswer;
+use kvasir_admin_api::DocumentResponse;
 use kvasir_core::id::NodeId;
 use serde::Deserialize;
 
@@ -15,7 +15,6 @@ pub struct RingView {
     pub cluster_name: String,
     /// log2 of the number of partitions.
     pub partition_bits: u8,
-    /// Copies in each data center.
     pub replication: BTreeMap<String, u32>,
     pub members: BTreeMap<NodeId, MemberView>,
     table: Vec<EntryView>,
@@ -23,16 +22,14 @@ pub struct RingView {
 
 #[derive(Debug, Clone, Deserialize)]
 pub struct MemberView {
-    /// Physical machine.
     pub machine: String,
     #[serde(default)]
     pub rack: String,
     #[serde(default)]
     pub zone: String,
-    /// Data center.
     #[serde(default)]
     pub datacenter: String,
-    /// Share relative to the others.
+    /// The member's share of the data, relative to other members.
     pub weight: u32,
 }
 
@@ -47,9 +44,8 @@ struct SlotView {
 }
 
 impl RingView {
-    /// Reads the document of an answer.
-    pub fn of(answer: &DocumentAnswer) -> Result<Self, Failure> {
-        serde_json::from_value(answer.document.clone()).map_err(|error| {
+    pub fn from_response(response: &DocumentResponse) -> Result<Self, Failure> {
+        serde_json::from_value(response.document.clone()).map_err(|error| {
             Failure::error(
                 format!("the cluster document cannot be read: {error}"),
                 "use `kvasir ring -o json`, and check that `kvasir version` matches the nodes",
@@ -63,12 +59,11 @@ impl RingView {
         entry.into_iter().flat_map(|e| e.slots.values().flatten().map(|slot| slot.owner)).collect()
     }
 
-    /// How many partitions there are.
     pub fn partitions(&self) -> u32 {
         self.table.len() as u32
     }
 
-    /// Partition replicas by owner.
+    /// Returns the number of partition replicas that each node owns.
     pub fn counts(&self) -> BTreeMap<NodeId, u32> {
         let mut counts: BTreeMap<NodeId, u32> = self.members.keys().map(|id| (*id, 0)).collect();
         for index in 0..self.partitions() {

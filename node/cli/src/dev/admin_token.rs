@@ -1,4 +1,4 @@
-//! The admin token with which `kvasir dev` manages nodes that do not trust everybody on this machine.
+//! The admin token that `kvasir dev` uses when its nodes do not trust all loopback clients.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -7,17 +7,17 @@ use tempfile::NamedTempFile;
 
 use crate::failure::Failure;
 
-/// Where the token is.
 pub enum AdminToken {
     NotNeeded,
     /// The user's own `admin.token_file`.
     Given(PathBuf),
-    /// Made for this run, and removed with it.
+    /// Generated for this run, and removed on drop.
     Generated(NamedTempFile),
 }
 
 impl AdminToken {
-    /// The token that nodes with these settings need. A generated one is added to the settings.
+    /// Returns the token that nodes with these settings need. If one is generated, its path is
+    /// added to `settings`.
     pub fn for_settings(settings: &mut Vec<String>) -> Result<Self, Failure> {
         let relevant = |setting: &&String| {
             ["access.", "admin.token_file"].iter().any(|name| setting.trim().starts_with(name))

@@ -1,8 +1,8 @@
-//! One node of a local cluster: a real `kvasir serve` in a process of its own.
+//! One node of a local cluster: a `kvasir serve` child process.
 //!
-//! Children never outlive `kvasir dev`: each holds the read end of a pipe on standard input and
-//! stops when it closes (`serve/parent_watch.rs` of the node). Each is a process group of its own, so that Ctrl-C reaches
-//! `kvasir dev` alone, which then stops them in order.
+//! Children never outlive `kvasir dev`: each has a pipe as standard input and exits when it closes
+//! (see the node's `serve/parent_watch.rs`). Each is in its own process group, so Ctrl-C reaches
+//! only `kvasir dev`, which then shuts them down gracefully.
 
 use std::fs::OpenOptions;
 use std::net::TcpListener;
@@ -16,60 +16,50 @@ use tokio::time::timeout;
 
 use super::plan::NodePlan;
 use crate::failure::Failure;
-use kvasir_config::fault_injection::Orders;
+use kvasir_config::fault_injection::FaultRules;
 
-/// Longest that an order to it may take.
-const ORDER: Duration = Duration::from_secs(1);
-/// Between two looks whether it has read what it was told.
-const LOOK: Duration = Duration::from_millis(1);
-/// How many lines of its log are shown when a node ends by itself.
+const FAULT_RULES_TIMEOUT: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// Number of log lines to show when a node exits unexpectedly.
 const LOG_LINES: usize = 12;
 
-/// What a node is doing, as far as its process goes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Life {
-    /// It runs.
+pub enum ProcessState {
     Running,
-    /// It is stopped by SIGSTOP.
+    /// Suspended by SIGSTOP.
     Paused,
-    /// It does not run.
-    Gone,
+    Stopped,
 }
 
-/// A node and its process, if there is one.
-pub struct Node {
-    /// Ports and folders.
+pub struct NodeProcess {
     pub plan: NodePlan,
     process: Option<Child>,
     paused: bool,
 }
 
-impl Node {
-    /// A node that does not run yet.
+impl NodeProcess {
     pub fn new(plan: NodePlan) -> Self {
         Self { plan, process: None, paused: false }
     }
 
-    /// What it is doing.
-    pub fn life(&self) -> Life {
+    pub fn state(&self) -> ProcessState {
         match (&self.process, self.paused) {
-            (None, _) => Life::Gone,
-            (Some(_), true) => Life::Paused,
-            (Some(_), false) => Life::Running,
+            (None, _) => ProcessState::Stopped,
+            (Some(_), true) => ProcessState::Paused,
+            (Some(_), false) => ProcessState::Running,
         }
     }
 
-    /// Its process id, while it has one.
     pub fn pid(&self) -> Option<u32> {
         self.process.as_ref()?.id()
     }
 
-    /// Writes its configuration and starts it. `settings` are handed on as `--set`.
+    /// Writes the node's configuration and starts its process. `settings` are passed as `--set`.
     pub fn start(&mut self, all: &[NodePlan], settings: &[String]) -> Result<(), Failure> {
         self.check_ports()?;
-        let failed = |what: &str, error: &dyn std::fmt::Display| {
+        let failed = |action: &str, error: &dyn std::fmt::Display| {
             Failure::error(
-                format!("node {}: {what}: {error}", self.plan.number),
+                format!("node {}: {action}: {error}", self.plan.number),
                 "choose a writable directory with --keep DIR",
             )
         };
@@ -88,7 +78,7 @@ impl Node {
         for setting in settings {
             command.arg("--set").arg(setting);
         }
-        // What the caller set for its own commands is not meant for the nodes.
+        // The user's `KVASIR_` variables are meant for client commands, not for these nodes.
         for (name, _) in std::env::vars_os() {
             if name.to_str().is_some_and(|name| name.starts_with("KVASIR_")) {
                 command.env_remove(name);
@@ -101,7 +91,7 @@ impl Node {
         Ok(())
     }
 
-    /// Another listener on one of the ports would take a part of the connections, or all.
+    /// Checks that the ports are free, since another listener could take the node's connections.
     fn check_ports(&self) -> Result<(), Failure> {
         let NodePlan { http, peer, admin, number, .. } = self.plan;
         for port in [http, peer, admin] {
@@ -116,42 +106,43 @@ impl Node {
         Ok(())
     }
 
-    /// Tells it what to do to its frames, and waits until it does so. One that does not run is told when it starts
-    /// again; one that is paused, when it goes on.
-    pub async fn order(&mut self, orders: &Orders) {
+    /// Sends fault injection rules to the node, and waits until it has applied them. A stopped node
+    /// gets its rules when it restarts, and a paused node applies them when it resumes.
+    pub async fn send_fault_rules(&mut self, rules: &FaultRules) {
         let paused = self.paused;
         let Some(stdin) = self.process.as_mut().and_then(|process| process.stdin.as_mut()) else {
             return;
         };
-        let mut line = serde_json::to_vec(orders).unwrap_or_default();
+        let mut line = serde_json::to_vec(rules).unwrap_or_default();
         line.push(b'\n');
-        // Whoever has read the second line has obeyed the first.
-        let twice = async {
+        // The node sends no acknowledgement, so send the line twice: once it has read the second
+        // copy, it has applied the first.
+        let write_twice = async {
             for _ in 0..2 {
-                // It may have ended a moment ago; `ended` tells that.
+                // The process may have just exited, which `poll_exit` reports.
                 if stdin.write_all(&line).await.is_err() {
                     return;
                 }
-                while !paused && rustix::io::ioctl_fionread(&*stdin).is_ok_and(|left| left > 0) {
-                    tokio::time::sleep(LOOK).await;
+                while !paused && rustix::io::ioctl_fionread(&*stdin).is_ok_and(|unread| unread > 0)
+                {
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
             }
         };
-        let _ = timeout(ORDER, twice).await;
+        let _ = timeout(FAULT_RULES_TIMEOUT, write_twice).await;
     }
 
-    /// If the process ended by itself, how. The node is gone then.
-    pub fn ended(&mut self) -> Option<ExitStatus> {
+    /// Returns the exit status if the process has exited by itself, and marks the node as stopped.
+    pub fn poll_exit(&mut self) -> Option<ExitStatus> {
         let status = self.process.as_mut()?.try_wait().ok().flatten()?;
         self.process = None;
         self.paused = false;
         Some(status)
     }
 
-    /// Sends a signal; nothing happens when it does not run.
     pub fn signal(&mut self, signal: Signal) {
         if let Some(pid) = self.pid().and_then(|pid| Pid::from_raw(pid.cast_signed())) {
-            // It may have ended a moment ago; `ended` tells that.
+            // The process may have just exited, which `poll_exit` reports.
             kill_process(pid, signal).ok();
             match signal {
                 Signal::STOP => self.paused = true,
@@ -161,7 +152,7 @@ impl Node {
         }
     }
 
-    /// Kills it and waits until it is gone.
+    /// Kills the process and waits for it to exit.
     pub async fn kill(&mut self) {
         if let Some(mut process) = self.process.take() {
             process.kill().await.ok();
@@ -169,23 +160,22 @@ impl Node {
         self.paused = false;
     }
 
-    /// Asks it to stop and waits this long; then kills it. True when it stopped by itself.
-    pub async fn stop(&mut self, patience: Duration) -> bool {
+    /// Sends SIGTERM, then SIGKILL after `grace_period`. Returns false if SIGKILL was needed.
+    pub async fn stop(&mut self, grace_period: Duration) -> bool {
         if self.process.is_none() {
             return true;
         }
         self.signal(Signal::CONT);
         self.signal(Signal::TERM);
         let Some(mut process) = self.process.take() else { return true };
-        let stopped = timeout(patience, process.wait()).await.is_ok();
+        let stopped = timeout(grace_period, process.wait()).await.is_ok();
         if !stopped {
             process.kill().await.ok();
         }
         stopped
     }
 
-    /// The last lines of its log.
-    pub fn last_words(&self) -> String {
+    pub fn log_tail(&self) -> String {
         let text = std::fs::read(self.plan.log()).unwrap_or_default();
         let text = String::from_utf8_lossy(&text).into_owned();
         let lines: Vec<&str> = text.lines().collect();

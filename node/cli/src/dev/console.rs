@@ -1,48 +1,43 @@
-//! The words that `kvasir dev` takes on standard input.
+//! The commands that `kvasir dev` reads from standard input.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::links;
-use kvasir_config::Duration as Written;
+use kvasir_config::Duration as ConfigDuration;
 use kvasir_config::fault_injection::DELAY_MAX_MS;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Command {
-    /// SIGKILL: the node loses what it did not sync.
+pub enum ConsoleCommand {
+    /// SIGKILL: the node loses its unsynced writes.
     Kill(usize),
-    /// Start a node that does not run.
     Start(usize),
-    /// SIGSTOP: the node hangs, its connections stay.
+    /// SIGSTOP: the node hangs, but its connections stay open.
     Pause(usize),
     /// SIGCONT.
     Resume(usize),
-    /// Frames between these sides are lost.
+    /// Drops all peer messages between these groups of nodes.
     Partition(Vec<BTreeSet<usize>>),
-    /// What the node sends is so late.
+    /// Delays the peer messages that a node sends.
     Slow(usize, Duration),
-    /// The end of partitions and delays.
+    /// Removes all partitions and delays.
     Heal,
-    /// One more node joins, and is given its share of the data.
+    /// Adds a node and moves its share of the data to it.
     Add,
-    /// A node gives its data to the others and leaves.
+    /// Moves a node's data to the others and removes it.
     Remove(usize),
-    /// A story that shows how something works.
     Lesson(Lesson),
-    /// Nodes and the state of the cluster.
     Status,
-    /// What can be typed.
     Help,
-    /// Stop everything.
     Quit,
 }
 
-/// What can be shown.
+/// A guided scenario.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lesson {
     /// Two sides of a partition write; the conflict is shown and resolved.
     Siblings,
-    /// Two sides of a partition count; the sum is right after it.
+    /// Both sides of a partition increment a counter; the sum is correct after healing.
     Counters,
     /// Clients race for a lock, also across a partition.
     Lock,
@@ -51,8 +46,8 @@ pub enum Lesson {
 impl Lesson {
     const ALL: [Self; 3] = [Self::Siblings, Self::Counters, Self::Lock];
 
-    /// What is typed after `lesson`.
-    pub fn word(self) -> &'static str {
+    /// Returns the argument of the `lesson` command.
+    pub fn name(self) -> &'static str {
         match self {
             Self::Siblings => "siblings",
             Self::Counters => "counters",
@@ -60,15 +55,14 @@ impl Lesson {
         }
     }
 
-    fn named(word: &str) -> Result<Self, String> {
-        let known = Self::ALL.into_iter().find(|lesson| lesson.word() == word);
+    fn from_name(name: &str) -> Result<Self, String> {
+        let known = Self::ALL.into_iter().find(|lesson| lesson.name() == name);
         known.ok_or_else(|| {
             "which lesson? `lesson siblings`, `lesson counters` or `lesson lock`".to_owned()
         })
     }
 }
 
-/// What can be typed.
 pub const HELP: &str = "  kill N              kill node N (SIGKILL)
   start N             restart node N with its data
   pause N             freeze node N (SIGSTOP)
@@ -85,51 +79,51 @@ pub const HELP: &str = "  kill N              kill node N (SIGKILL)
   help                show this list
   quit                stop all nodes";
 
-/// Reads a line; `nodes` are the numbers that there are. Blank lines are nothing.
-pub fn parse(line: &str, nodes: &BTreeSet<usize>) -> Result<Option<Command>, String> {
-    let (word, rest) = line.trim().split_once(char::is_whitespace).unwrap_or((line.trim(), ""));
+/// Parses a line. `nodes` are the valid node numbers. Returns `None` for a blank line.
+pub fn parse(line: &str, nodes: &BTreeSet<usize>) -> Result<Option<ConsoleCommand>, String> {
+    let (verb, rest) = line.trim().split_once(char::is_whitespace).unwrap_or((line.trim(), ""));
     let rest = rest.trim();
-    let alone = |command| match rest {
+    let without_arguments = |command| match rest {
         "" => Ok(command),
-        extra => Err(format!("`{word}` takes no arguments, found `{extra}`")),
+        extra => Err(format!("`{verb}` takes no arguments, found `{extra}`")),
     };
-    let command = match word {
+    let command = match verb {
         "" => return Ok(None),
-        "kill" => Command::Kill(node(word, rest, nodes)?),
-        "start" => Command::Start(node(word, rest, nodes)?),
-        "pause" => Command::Pause(node(word, rest, nodes)?),
-        "resume" => Command::Resume(node(word, rest, nodes)?),
-        "partition" => Command::Partition(links::sides(rest, nodes)?),
-        "slow" => slow(rest, nodes)?,
-        "heal" => alone(Command::Heal)?,
-        "add" => alone(Command::Add)?,
-        "remove" => Command::Remove(node(word, rest, nodes)?),
-        "lesson" => Command::Lesson(Lesson::named(rest)?),
-        "status" => alone(Command::Status)?,
-        "help" | "?" => alone(Command::Help)?,
-        "quit" | "exit" => alone(Command::Quit)?,
+        "kill" => ConsoleCommand::Kill(parse_node(verb, rest, nodes)?),
+        "start" => ConsoleCommand::Start(parse_node(verb, rest, nodes)?),
+        "pause" => ConsoleCommand::Pause(parse_node(verb, rest, nodes)?),
+        "resume" => ConsoleCommand::Resume(parse_node(verb, rest, nodes)?),
+        "partition" => ConsoleCommand::Partition(links::sides(rest, nodes)?),
+        "slow" => parse_slow(rest, nodes)?,
+        "heal" => without_arguments(ConsoleCommand::Heal)?,
+        "add" => without_arguments(ConsoleCommand::Add)?,
+        "remove" => ConsoleCommand::Remove(parse_node(verb, rest, nodes)?),
+        "lesson" => ConsoleCommand::Lesson(Lesson::from_name(rest)?),
+        "status" => without_arguments(ConsoleCommand::Status)?,
+        "help" | "?" => without_arguments(ConsoleCommand::Help)?,
+        "quit" | "exit" => without_arguments(ConsoleCommand::Quit)?,
         other => return Err(format!("unknown command `{other}`; type help for a list")),
     };
     Ok(Some(command))
 }
 
-fn node(word: &str, rest: &str, nodes: &BTreeSet<usize>) -> Result<usize, String> {
+fn parse_node(verb: &str, rest: &str, nodes: &BTreeSet<usize>) -> Result<usize, String> {
     if rest.is_empty() {
-        return Err(format!("{word} which node? {}", links::numbers(nodes)));
+        return Err(format!("{verb} which node? {}", links::describe_nodes(nodes)));
     }
     let number = rest.parse::<usize>().ok().filter(|number| nodes.contains(number));
-    number.ok_or_else(|| format!("there is no node `{rest}`: {}", links::numbers(nodes)))
+    number.ok_or_else(|| format!("there is no node `{rest}`: {}", links::describe_nodes(nodes)))
 }
 
-fn slow(rest: &str, nodes: &BTreeSet<usize>) -> Result<Command, String> {
-    let (number, late) = rest.split_once(char::is_whitespace).unwrap_or((rest, ""));
-    let number = node("slow", number, nodes)?;
-    if late.is_empty() {
+fn parse_slow(rest: &str, nodes: &BTreeSet<usize>) -> Result<ConsoleCommand, String> {
+    let (number, delay) = rest.split_once(char::is_whitespace).unwrap_or((rest, ""));
+    let number = parse_node("slow", number, nodes)?;
+    if delay.is_empty() {
         return Err(format!("the delay is missing, as in `slow {number} 200ms`"));
     }
-    let late = late.parse::<Written>()?;
-    match late.as_millis() <= DELAY_MAX_MS {
-        true => Ok(Command::Slow(number, late.0)),
+    let delay = delay.parse::<ConfigDuration>()?;
+    match delay.as_millis() <= DELAY_MAX_MS {
+        true => Ok(ConsoleCommand::Slow(number, delay.0)),
         false => Err(format!(
             "the delay can be at most {DELAY_MAX_MS}ms; to isolate the node use `partition \
              {number}`"
@@ -141,34 +135,40 @@ fn slow(rest: &str, nodes: &BTreeSet<usize>) -> Result<Command, String> {
 mod tests {
     use super::*;
 
-    fn parse(line: &str, nodes: usize) -> Result<Option<Command>, String> {
+    fn parse(line: &str, nodes: usize) -> Result<Option<ConsoleCommand>, String> {
         super::parse(line, &(0..nodes).collect())
     }
 
     #[test]
-    fn commands() {
-        assert_eq!(parse("  kill 2 ", 3), Ok(Some(Command::Kill(2))));
-        assert_eq!(parse("start 0", 3), Ok(Some(Command::Start(0))));
-        assert_eq!(parse("pause 1", 3), Ok(Some(Command::Pause(1))));
-        assert_eq!(parse("resume 1", 3), Ok(Some(Command::Resume(1))));
+    fn console_parses_every_command() {
+        assert_eq!(parse("  kill 2 ", 3), Ok(Some(ConsoleCommand::Kill(2))));
+        assert_eq!(parse("start 0", 3), Ok(Some(ConsoleCommand::Start(0))));
+        assert_eq!(parse("pause 1", 3), Ok(Some(ConsoleCommand::Pause(1))));
+        assert_eq!(parse("resume 1", 3), Ok(Some(ConsoleCommand::Resume(1))));
         let sides = vec![BTreeSet::from([0]), BTreeSet::from([1, 2])];
-        assert_eq!(parse("partition 0 | 1,2", 3), Ok(Some(Command::Partition(sides.clone()))));
-        assert_eq!(parse("partition 0", 3), Ok(Some(Command::Partition(sides))));
-        let late = Duration::from_millis(200);
-        assert_eq!(parse("slow 2  200ms", 3), Ok(Some(Command::Slow(2, late))));
-        assert_eq!(parse("heal", 3), Ok(Some(Command::Heal)));
-        assert_eq!(parse("add", 3), Ok(Some(Command::Add)));
-        assert_eq!(parse("remove 1", 3), Ok(Some(Command::Remove(1))));
-        for (word, lesson) in [("siblings", Lesson::Siblings), ("counters", Lesson::Counters)] {
-            assert_eq!(parse(&format!("lesson {word}"), 3), Ok(Some(Command::Lesson(lesson))));
+        assert_eq!(
+            parse("partition 0 | 1,2", 3),
+            Ok(Some(ConsoleCommand::Partition(sides.clone())))
+        );
+        assert_eq!(parse("partition 0", 3), Ok(Some(ConsoleCommand::Partition(sides))));
+        let delay = Duration::from_millis(200);
+        assert_eq!(parse("slow 2  200ms", 3), Ok(Some(ConsoleCommand::Slow(2, delay))));
+        assert_eq!(parse("heal", 3), Ok(Some(ConsoleCommand::Heal)));
+        assert_eq!(parse("add", 3), Ok(Some(ConsoleCommand::Add)));
+        assert_eq!(parse("remove 1", 3), Ok(Some(ConsoleCommand::Remove(1))));
+        for (name, lesson) in [("siblings", Lesson::Siblings), ("counters", Lesson::Counters)] {
+            assert_eq!(
+                parse(&format!("lesson {name}"), 3),
+                Ok(Some(ConsoleCommand::Lesson(lesson)))
+            );
         }
-        assert_eq!(parse("status", 3), Ok(Some(Command::Status)));
-        assert_eq!(parse("exit", 3), Ok(Some(Command::Quit)));
+        assert_eq!(parse("status", 3), Ok(Some(ConsoleCommand::Status)));
+        assert_eq!(parse("exit", 3), Ok(Some(ConsoleCommand::Quit)));
         assert_eq!(parse("   ", 3), Ok(None));
     }
 
     #[test]
-    fn mistakes_are_told() {
+    fn console_rejects_invalid_commands() {
         for bad in ["kill", "kill 3", "kill -1", "kill x", "kill 1 2", "quit 1", "heal 1", "slow"] {
             assert!(parse(bad, 3).is_err(), "{bad}");
         }
@@ -183,10 +183,10 @@ mod tests {
     }
 
     #[test]
-    fn every_word_of_the_help_is_known() {
+    fn console_accepts_every_command_in_the_help() {
         for line in HELP.lines() {
-            let shown = line.trim().split_once("  ").unwrap().0.replace('N', "0");
-            assert!(parse(&shown, 3).is_ok(), "{shown}");
+            let example = line.trim().split_once("  ").unwrap().0.replace('N', "0");
+            assert!(parse(&example, 3).is_ok(), "{example}");
         }
     }
 }

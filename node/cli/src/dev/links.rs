@@ -1,82 +1,79 @@
-//! Which nodes of a local cluster reach each other, and how fast. Pure: from what was typed to what
-//! each node is told.
+//! Simulated network faults in a local cluster. Translates console commands into each node's fault
+//! injection rules, without I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kvasir_core::id::NodeId;
 
-use kvasir_config::fault_injection::Orders;
+use kvasir_config::fault_injection::FaultRules;
 
-/// The links between all nodes; at first whole and fast.
+/// The network faults between nodes. The default has none.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Links {
-    /// Nodes of different sides do not reach each other; empty: no partition.
+    /// Nodes on different sides cannot reach each other. Empty if there is no partition.
     sides: Vec<BTreeSet<usize>>,
-    /// How late the frames of a node are.
-    slow: BTreeMap<usize, Duration>,
+    /// The delay of each node's outgoing peer messages.
+    delay: BTreeMap<usize, Duration>,
 }
 
 impl Links {
-    /// Cuts the links between these sides; an earlier partition is over.
-    pub fn part(&mut self, sides: Vec<BTreeSet<usize>>) {
+    /// Partitions the network into `sides`, replacing any earlier partition.
+    pub fn partition(&mut self, sides: Vec<BTreeSet<usize>>) {
         self.sides = sides;
     }
 
-    /// Makes everything a node sends so late; zero ends that.
-    pub fn slow(&mut self, number: usize, late: Duration) {
-        match late.is_zero() {
-            true => _ = self.slow.remove(&number),
-            false => _ = self.slow.insert(number, late),
+    /// Delays everything that a node sends. A zero delay removes the fault.
+    pub fn delay(&mut self, number: usize, delay: Duration) {
+        match delay.is_zero() {
+            true => _ = self.delay.remove(&number),
+            false => _ = self.delay.insert(number, delay),
         }
     }
 
-    /// Whether frames of one node reach the other.
-    pub fn connect(&self, one: usize, other: usize) -> bool {
+    pub fn is_connected(&self, from: usize, to: usize) -> bool {
         let side = |number| self.sides.iter().position(|side| side.contains(&number));
-        side(one) == side(other)
+        side(from) == side(to)
     }
 
-    /// Whether nothing is cut or slow.
-    pub fn are_whole(&self) -> bool {
-        self.sides.is_empty() && self.slow.is_empty()
+    pub fn is_healthy(&self) -> bool {
+        self.sides.is_empty() && self.delay.is_empty()
     }
 
-    /// What a node has to do; `ids` are those of all nodes, by number.
-    pub fn orders(&self, number: usize, ids: &[NodeId]) -> Orders {
-        let cut = ids.iter().enumerate().filter(|(other, _)| !self.connect(number, *other));
-        let late = self.slow.get(&number).copied().unwrap_or_default();
-        Orders {
+    /// Returns the fault injection rules for one node. `ids` holds all node IDs, indexed by number.
+    pub fn fault_rules(&self, number: usize, ids: &[NodeId]) -> FaultRules {
+        let cut = ids.iter().enumerate().filter(|(other, _)| !self.is_connected(number, *other));
+        let delay = self.delay.get(&number).copied().unwrap_or_default();
+        FaultRules {
             cut: cut.map(|(_, id)| *id).collect(),
-            delay_ms: u64::try_from(late.as_millis()).unwrap_or(u64::MAX),
+            delay_ms: u64::try_from(delay.as_millis()).unwrap_or(u64::MAX),
         }
     }
 
-    /// What is wrong with the links, for people; empty when they are whole.
     pub fn describe(&self) -> Vec<String> {
         let mut lines = Vec::new();
         if !self.sides.is_empty() {
-            lines.push(format!("partition: {}", show(&self.sides)));
+            lines.push(format!("partition: {}", format_sides(&self.sides)));
         }
-        for (number, late) in &self.slow {
+        for (number, delay) in &self.delay {
             lines.push(format!(
                 "slow: messages from node {number} are delayed by {} ms",
-                late.as_millis()
+                delay.as_millis()
             ));
         }
         lines
     }
 }
 
-/// `0,1 | 2`.
-pub fn show(sides: &[BTreeSet<usize>]) -> String {
+/// Formats sides as in `0,1 | 2`.
+pub fn format_sides(sides: &[BTreeSet<usize>]) -> String {
     let side =
         |side: &BTreeSet<usize>| side.iter().map(usize::to_string).collect::<Vec<_>>().join(",");
     sides.iter().map(side).collect::<Vec<_>>().join(" | ")
 }
 
-/// `they are 0 to 4`, `they are 0, 2, 3`.
-pub fn numbers(nodes: &BTreeSet<usize>) -> String {
+/// Returns a hint such as `the nodes are 0 to 4` or `the nodes are 0, 2, 3`.
+pub fn describe_nodes(nodes: &BTreeSet<usize>) -> String {
     match (nodes.first(), nodes.last()) {
         (Some(first), Some(last)) if last - first + 1 == nodes.len() && last > first => {
             format!("the nodes are {first} to {last}")
@@ -88,10 +85,11 @@ pub fn numbers(nodes: &BTreeSet<usize>) -> String {
     }
 }
 
-/// Reads `0,1 | 2,3,4`. Nodes that are not named are one more side, so that `0` alone cuts node 0 off.
+/// Parses sides such as `0,1 | 2,3,4`. Unlisted nodes form one more side, so `0` alone isolates
+/// node 0.
 pub fn sides(text: &str, nodes: &BTreeSet<usize>) -> Result<Vec<BTreeSet<usize>>, String> {
     let example = "write the sides as in `partition 0 | 1,2`";
-    let mut left = nodes.clone();
+    let mut unlisted = nodes.clone();
     let mut sides = Vec::new();
     for part in text.split('|') {
         let words: Vec<&str> =
@@ -102,17 +100,17 @@ pub fn sides(text: &str, nodes: &BTreeSet<usize>) -> Result<Vec<BTreeSet<usize>>
         let mut side = BTreeSet::new();
         for word in words {
             let number = word.parse::<usize>().ok().filter(|number| nodes.contains(number));
-            let number =
-                number.ok_or_else(|| format!("there is no node `{word}`: {}", numbers(nodes)))?;
-            if !left.remove(&number) {
+            let number = number
+                .ok_or_else(|| format!("there is no node `{word}`: {}", describe_nodes(nodes)))?;
+            if !unlisted.remove(&number) {
                 return Err(format!("node {number} is listed twice: {example}"));
             }
             side.insert(number);
         }
         sides.push(side);
     }
-    if !left.is_empty() {
-        sides.push(left);
+    if !unlisted.is_empty() {
+        sides.push(unlisted);
     }
     if sides.len() < 2 {
         return Err(format!("all nodes are on one side: {example}"));
@@ -125,37 +123,40 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sides_as_they_are_typed() {
+    fn partition_sides_are_parsed_and_validated() {
         let nodes = |count| (0..count).collect::<BTreeSet<usize>>();
-        let read = |text: &str| sides(text, &nodes(5)).map(|sides| show(&sides));
-        assert_eq!(read("0,1 | 2,3,4").unwrap(), "0,1 | 2,3,4");
-        assert_eq!(read("3").unwrap(), "3 | 0,1,2,4");
-        assert_eq!(read(" 4 0|1 ,2").unwrap(), "0,4 | 1,2 | 3");
-        for wrong in ["", "|", "0|", "0 | 5", "0,0 | 1", "0 | 0", "a | b", "0,1,2,3,4", "-1"] {
-            assert!(read(wrong).is_err(), "{wrong}");
+        let parse = |text: &str| sides(text, &nodes(5)).map(|sides| format_sides(&sides));
+        assert_eq!(parse("0,1 | 2,3,4").unwrap(), "0,1 | 2,3,4");
+        assert_eq!(parse("3").unwrap(), "3 | 0,1,2,4");
+        assert_eq!(parse(" 4 0|1 ,2").unwrap(), "0,4 | 1,2 | 3");
+        for invalid in ["", "|", "0|", "0 | 5", "0,0 | 1", "0 | 0", "a | b", "0,1,2,3,4", "-1"] {
+            assert!(parse(invalid).is_err(), "{invalid}");
         }
         assert!(sides("0", &nodes(1)).is_err());
         let holes = BTreeSet::from([0, 2, 3]);
-        assert_eq!(sides("0", &holes).map(|sides| show(&sides)), Ok("0 | 2,3".to_owned()));
+        assert_eq!(sides("0", &holes).map(|sides| format_sides(&sides)), Ok("0 | 2,3".to_owned()));
         assert!(sides("1", &holes).unwrap_err().contains("the nodes are 0, 2, 3"));
-        assert_eq!(numbers(&nodes(3)), "the nodes are 0 to 2");
+        assert_eq!(describe_nodes(&nodes(3)), "the nodes are 0 to 2");
     }
 
     #[test]
-    fn each_node_is_told_about_its_own_frames() {
+    fn fault_rules_cover_only_the_nodes_own_frames() {
         let ids: Vec<NodeId> = (1..=3).map(|byte| NodeId::from_bytes([byte; 16])).collect();
         let mut links = Links::default();
-        assert!(links.are_whole() && links.orders(0, &ids) == Orders::default());
-        links.part(sides("0 | 1,2", &(0..3).collect()).unwrap());
-        links.slow(2, Duration::from_millis(200));
-        assert!(links.connect(1, 2) && !links.connect(0, 1) && links.connect(0, 0));
-        let cut = |orders: Orders| orders.cut.into_iter().collect::<Vec<_>>();
-        assert_eq!(cut(links.orders(0, &ids)), ids[1..]);
-        assert_eq!(cut(links.orders(2, &ids)), ids[..1]);
-        assert_eq!((links.orders(1, &ids).delay_ms, links.orders(2, &ids).delay_ms), (0, 200));
+        assert!(links.is_healthy() && links.fault_rules(0, &ids) == FaultRules::default());
+        links.partition(sides("0 | 1,2", &(0..3).collect()).unwrap());
+        links.delay(2, Duration::from_millis(200));
+        assert!(links.is_connected(1, 2) && !links.is_connected(0, 1) && links.is_connected(0, 0));
+        let cut = |rules: FaultRules| rules.cut.into_iter().collect::<Vec<_>>();
+        assert_eq!(cut(links.fault_rules(0, &ids)), ids[1..]);
+        assert_eq!(cut(links.fault_rules(2, &ids)), ids[..1]);
+        assert_eq!(
+            (links.fault_rules(1, &ids).delay_ms, links.fault_rules(2, &ids).delay_ms),
+            (0, 200)
+        );
         assert_eq!(links.describe().len(), 2);
-        links.slow(2, Duration::ZERO);
-        links.part(Vec::new());
-        assert!(links.are_whole() && links.describe().is_empty());
+        links.delay(2, Duration::ZERO);
+        links.partition(Vec::new());
+        assert!(links.is_healthy() && links.describe().is_empty());
     }
 }

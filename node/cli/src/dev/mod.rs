@@ -1,8 +1,8 @@
 //! `kvasir dev`: a local development cluster of real nodes.
 //!
-//! Each node is a process of this very program, with its own ports, folder and machine name, so
-//! that killing or pausing one shows what a failure does. Nothing here is a second way to run a
-//! node: what `kvasir dev` does, `kvasir serve` and the admin API can do by hand.
+//! Each node is a child process of this binary with its own ports, directory and machine name, so
+//! killing or pausing one shows a real failure. There is no special node mode: everything here can
+//! be done by hand with `kvasir serve` and the admin API.
 
 mod admin_token;
 mod child;
@@ -30,14 +30,13 @@ use crate::cluster::{StatusArguments, status};
 use crate::failure::{Exit, Failure};
 use crate::output::Format;
 use crate::{AdminTarget, Target, servers};
-use child::Life;
-use cluster::Cluster;
-use console::Command;
+use child::ProcessState;
+use cluster::DevCluster;
+use console::ConsoleCommand;
 use links::Links;
-use plan::{NodePlan, Shape, variables};
+use plan::{NodePlan, Topology, client_env};
 
-/// How long a node that is started again may take.
-const RESTART: Duration = Duration::from_secs(30);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Arguments of `kvasir dev`.
 #[derive(Debug, Clone, Args)]
@@ -86,11 +85,10 @@ pub struct Dev {
     pub exec: Option<String>,
 }
 
-/// Runs a local cluster to its end.
 pub fn run(arguments: &Dev) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let outcome = match runtime {
-        Ok(runtime) => runtime.block_on(live(arguments)),
+        Ok(runtime) => runtime.block_on(run_cluster(arguments)),
         Err(error) => Err(Failure::cannot_start(error)),
     };
     match outcome {
@@ -99,13 +97,13 @@ pub fn run(arguments: &Dev) -> ExitCode {
     }
 }
 
-/// The folder of a cluster; a temporary one is removed when this is dropped.
-enum Folder {
+/// The cluster's directory. A temporary one is removed on drop.
+enum ClusterDir {
     Kept(PathBuf),
     Temporary(tempfile::TempDir),
 }
 
-impl Folder {
+impl ClusterDir {
     fn path(&self) -> &Path {
         match self {
             Self::Kept(path) => path,
@@ -114,48 +112,48 @@ impl Folder {
     }
 }
 
-async fn live(arguments: &Dev) -> Result<u8, Failure> {
+async fn run_cluster(arguments: &Dev) -> Result<u8, Failure> {
     let folder = folder(arguments)?;
-    let shape = shape(arguments, folder.path())?;
-    shape.check()?;
-    let (base, settings) = (arguments.base_port, arguments.settings.clone());
-    let mut cluster = Cluster::new(shape, base, folder.path(), settings)?;
-    if cluster.shape.tls {
-        cert::for_this_machine(&folder.path().join(plan::CERTIFICATES))?;
+    let topology = topology(arguments, folder.path())?;
+    topology.check()?;
+    let (base_port, settings) = (arguments.base_port, arguments.settings.clone());
+    let mut cluster = DevCluster::new(topology, base_port, folder.path(), settings)?;
+    if cluster.topology.tls {
+        cert::issue_for_localhost(&folder.path().join(plan::TLS_DIR))?;
     }
     cluster.save()?;
-    let mut stopping = Stopping::new()?;
+    let mut shutdown = ShutdownSignals::new()?;
     let up = tokio::select! {
         up = cluster.bring_up() => Some(up),
-        () = stopping.asked() => None,
+        () = shutdown.recv() => None,
     };
     let outcome = match up {
         None => Ok(Exit::Error.code()),
         Some(Err(failure)) => Err(failure),
         Some(Ok(())) => match &arguments.exec {
-            Some(command) => execute(command, &cluster.plans(), &mut stopping).await,
+            Some(command) => execute(command, &cluster.plans(), &mut shutdown).await,
             None => {
-                greet(&folder, &cluster);
-                converse(&mut cluster, &mut stopping).await;
+                print_banner(&folder, &cluster);
+                run_console(&mut cluster, &mut shutdown).await;
                 Ok(Exit::Ok.code())
             }
         },
     };
-    let forced = cluster.stop().await;
-    if forced > 0 {
-        eprintln!("{forced} nodes did not stop in time and were killed");
+    let killed = cluster.stop().await;
+    if killed > 0 {
+        eprintln!("{killed} nodes did not stop in time and were killed");
     }
     outcome
 }
 
-fn folder(arguments: &Dev) -> Result<Folder, Failure> {
-    let made = match &arguments.keep {
+fn folder(arguments: &Dev) -> Result<ClusterDir, Failure> {
+    let created = match &arguments.keep {
         Some(path) => {
-            std::fs::create_dir_all(path).and_then(|()| path.canonicalize()).map(Folder::Kept)
+            std::fs::create_dir_all(path).and_then(|()| path.canonicalize()).map(ClusterDir::Kept)
         }
-        None => tempfile::Builder::new().prefix("kvasir-dev-").tempdir().map(Folder::Temporary),
+        None => tempfile::Builder::new().prefix("kvasir-dev-").tempdir().map(ClusterDir::Temporary),
     };
-    made.map_err(|error| {
+    created.map_err(|error| {
         Failure::error(
             format!("the cluster directory cannot be created: {error}"),
             "choose a writable directory with --keep DIR",
@@ -163,25 +161,28 @@ fn folder(arguments: &Dev) -> Result<Folder, Failure> {
     })
 }
 
-/// The shape asked for, or that of the cluster which is in the folder already.
-fn shape(arguments: &Dev, folder: &Path) -> Result<Shape, Failure> {
-    let Some(shape) = Cluster::shape_in(folder)? else {
+/// Returns the topology of the cluster already in `folder`, or else the one given by the arguments.
+fn topology(arguments: &Dev, folder: &Path) -> Result<Topology, Failure> {
+    let Some(topology) = DevCluster::load_topology(folder)? else {
         let nodes = arguments.nodes.unwrap_or(3);
         let datacenters = arguments.datacenters.unwrap_or(1);
-        let each = nodes / datacenters.max(1);
-        let n = arguments.n.unwrap_or(each.min(3));
+        let per_datacenter = nodes / datacenters.max(1);
+        let n = arguments.n.unwrap_or(per_datacenter.min(3));
         let (zones, removed) = (arguments.zones.unwrap_or(0), BTreeSet::new());
         let tls = arguments.tls;
-        return Ok(Shape { nodes, n, zones, datacenters, formed: false, removed, tls });
+        return Ok(Topology { nodes, n, zones, datacenters, formed: false, removed, tls });
     };
-    let (nodes, &Shape { n, zones, datacenters, .. }) = (shape.present(), &shape);
-    let asked = [
+    let (nodes, &Topology { n, zones, datacenters, .. }) = (topology.node_count(), &topology);
+    let requested = [
         (arguments.nodes, nodes),
         (arguments.n, n),
         (arguments.zones, zones),
         (arguments.datacenters, datacenters),
     ];
-    if asked.iter().any(|(asked, is)| asked.is_some_and(|asked| asked != *is)) {
+    if requested
+        .iter()
+        .any(|(requested, actual)| requested.is_some_and(|requested| requested != *actual))
+    {
         let centers = match datacenters {
             1 => String::new(),
             centers => format!(", in {centers} data centers"),
@@ -193,58 +194,63 @@ fn shape(arguments: &Dev, folder: &Path) -> Result<Shape, Failure> {
             "omit the topology options, or choose another directory with --keep DIR",
         ));
     }
-    Ok(Shape { tls: shape.tls || arguments.tls, ..shape })
+    Ok(Topology { tls: topology.tls || arguments.tls, ..topology })
 }
 
-fn greet(folder: &Folder, cluster: &Cluster) {
+fn print_banner(folder: &ClusterDir, cluster: &DevCluster) {
     let kept = match folder {
-        Folder::Kept(path) => format!("kept in {}", path.display()),
-        Folder::Temporary(folder) => format!("in {}, removed at exit", folder.path().display()),
+        ClusterDir::Kept(path) => format!("kept in {}", path.display()),
+        ClusterDir::Temporary(folder) => format!("in {}, removed at exit", folder.path().display()),
     };
-    let (plans, n) = (cluster.plans(), cluster.shape.n);
+    let (plans, n) = (cluster.plans(), cluster.topology.n);
     let last = plans.last().map_or(String::new(), NodePlan::http_url);
     let first = plans.first().map_or(String::new(), NodePlan::http_url);
-    let each = match cluster.shape.datacenters {
+    let per_datacenter = match cluster.topology.datacenters {
         1 => String::new(),
         centers => format!(" in each of {centers} data centers"),
     };
     let nodes = plans.len();
-    tell(&format!("kvasir dev: {nodes} nodes are ready, n={n}{each}, data {kept}\n"));
-    tell(&format!("{}\n", cluster.table()));
+    print_line(&format!(
+        "kvasir dev: {nodes} nodes are ready, n={n}{per_datacenter}, data {kept}\n"
+    ));
+    print_line(&format!("{}\n", cluster.table()));
     let ca = plans.first().and_then(|plan| plan.credentials().ca);
     let trust = ca.map_or(String::new(), |ca| format!(" --cacert '{}'", ca.display()));
-    tell(&format!("  curl{trust} -i -X PUT {first}/v1/kv/default/cart/42 -d milk"));
-    tell(&format!("  curl{trust} -i {last}/v1/kv/default/cart/42"));
+    print_line(&format!("  curl{trust} -i -X PUT {first}/v1/kv/default/cart/42 -d milk"));
+    print_line(&format!("  curl{trust} -i {last}/v1/kv/default/cart/42"));
     if let Some(port) = plans.first().and_then(|plan| plan.redis).filter(|_| !trust.is_empty()) {
-        tell(&format!("  redis-cli --tls{trust} -p {port} ping"));
+        print_line(&format!("  redis-cli --tls{trust} -p {port} ping"));
     }
-    tell(&format!("{}\n", exports(&plans)));
+    print_line(&format!("{}\n", exports(&plans)));
     if let Some(plan) = plans.first() {
-        tell(&format!("web console: {}{}\n", plan.admin_url(), kvasir_core::admin_api::routes::UI));
+        print_line(&format!("web console: {}{}\n", plan.admin_url(), kvasir_admin_api::routes::UI));
     }
     if let Some(path) = cluster.credentials().token_file {
-        tell(&format!(
+        print_line(&format!(
             "access control is on; for full permissions use --token-file {}\n",
             path.display()
         ));
     }
-    tell("type `help` for a list of commands, `quit` to stop the cluster");
+    if env!("KVASIR_PROFILE") == "debug" {
+        print_line("this build is not optimized: for measurements, build with --release\n");
+    }
+    print_line("type `help` for a list of commands, `quit` to stop the cluster");
 }
 
-/// What points the command line at the nodes.
+/// Returns the shell `export` lines that point the command line at these nodes.
 fn exports(plans: &[NodePlan]) -> String {
     let lines =
-        variables(plans).into_iter().map(|(name, value)| format!("  export {name}={value}"));
+        client_env(plans).into_iter().map(|(name, value)| format!("  export {name}={value}"));
     lines.collect::<Vec<_>>().join("\n")
 }
 
-/// Signals that end everything.
-struct Stopping {
+/// Handlers for SIGINT and SIGTERM, which stop the cluster.
+struct ShutdownSignals {
     interrupt: tokio::signal::unix::Signal,
     terminate: tokio::signal::unix::Signal,
 }
 
-impl Stopping {
+impl ShutdownSignals {
     fn new() -> Result<Self, Failure> {
         let listen = |kind| {
             signal(kind).map_err(|error| {
@@ -258,7 +264,7 @@ impl Stopping {
         Ok(Self { interrupt: listen(interrupt)?, terminate: listen(terminate)? })
     }
 
-    async fn asked(&mut self) {
+    async fn recv(&mut self) {
         tokio::select! {
             _ = self.interrupt.recv() => {}
             _ = self.terminate.recv() => {}
@@ -266,8 +272,12 @@ impl Stopping {
     }
 }
 
-/// Runs a shell command against the cluster; its status is the answer, 128 + n after signal n.
-async fn execute(command: &str, plans: &[NodePlan], stop: &mut Stopping) -> Result<u8, Failure> {
+/// Runs a shell command against the cluster. Returns its exit status, or 128 + a fatal signal.
+async fn execute(
+    command: &str,
+    plans: &[NodePlan],
+    stop: &mut ShutdownSignals,
+) -> Result<u8, Failure> {
     use std::os::unix::process::ExitStatusExt;
     let failed = |error: std::io::Error| {
         Failure::error(
@@ -278,14 +288,14 @@ async fn execute(command: &str, plans: &[NodePlan], stop: &mut Stopping) -> Resu
     let mut child = tokio::process::Command::new("sh")
         .arg("-c")
         .arg(command)
-        .envs(variables(plans))
+        .envs(client_env(plans))
         .kill_on_drop(true)
         .spawn()
         .map_err(failed)?;
     let status = tokio::select! {
         status = child.wait() => status.map_err(failed)?,
-        () = stop.asked() => {
-            // From a terminal the command got the interrupt too; a moment to end in its own way.
+        () = stop.recv() => {
+            // Ctrl-C on a terminal also reaches the command, so give it time to exit.
             tokio::time::timeout(Duration::from_secs(5), child.wait()).await.ok();
             return Ok(130);
         }
@@ -294,38 +304,38 @@ async fn execute(command: &str, plans: &[NodePlan], stop: &mut Stopping) -> Resu
     Ok(u8::try_from(code).unwrap_or(1))
 }
 
-/// Takes commands until `quit`, a signal, or the end of a terminal's input.
-async fn converse(cluster: &mut Cluster, stopping: &mut Stopping) {
+/// Runs console commands until `quit`, a signal, or end of input on a terminal.
+async fn run_console(cluster: &mut DevCluster, shutdown: &mut ShutdownSignals) {
     let mut lines = stdin_lines();
-    let mut open = true;
+    let mut stdin_open = true;
     let mut ticks = tokio::time::interval(Duration::from_millis(500));
     loop {
         tokio::select! {
-            () = stopping.asked() => return,
-            line = lines.recv(), if open => match line {
+            () = shutdown.recv() => return,
+            line = lines.recv(), if stdin_open => match line {
                 None if std::io::stdin().is_terminal() => return,
-                None => open = false,
+                None => stdin_open = false,
                 Some(line) => match console::parse(&line, &cluster.numbers()) {
-                    Ok(Some(Command::Quit)) => return,
+                    Ok(Some(ConsoleCommand::Quit)) => return,
                     Ok(Some(command)) => tokio::select! {
-                        done = obey(cluster, &command) => if let Err(failure) = done {
+                        result = run_command(cluster, &command) => if let Err(failure) = result {
                             failure.print();
                         },
-                        () = stopping.asked() => return,
+                        () = shutdown.recv() => return,
                     },
                     Ok(None) => {}
-                    Err(why) => eprintln!("{why}"),
+                    Err(message) => eprintln!("{message}"),
                 },
             },
-            _ = ticks.tick() => for (number, how) in cluster.ended() {
+            _ = ticks.tick() => for (number, exit_status) in cluster.poll_exits() {
                 let log = cluster.nodes[number].plan.log();
-                eprintln!("node {number} exited with {how}; see {}", log.display());
+                eprintln!("node {number} exited with {exit_status}; see {}", log.display());
             },
         }
     }
 }
 
-/// Lines of standard input. The thread that reads cannot be stopped; it ends with the process.
+/// Returns a channel of input lines. The reader thread runs until the process exits.
 fn stdin_lines() -> mpsc::Receiver<String> {
     let (sender, receiver) = mpsc::channel(16);
     std::thread::spawn(move || {
@@ -338,101 +348,103 @@ fn stdin_lines() -> mpsc::Receiver<String> {
     receiver
 }
 
-async fn obey(cluster: &mut Cluster, command: &Command) -> Result<(), Failure> {
+async fn run_command(cluster: &mut DevCluster, command: &ConsoleCommand) -> Result<(), Failure> {
     match command {
-        Command::Partition(sides) => part(cluster, sides).await,
-        Command::Slow(number, late) => slow(cluster, *number, *late).await,
-        Command::Heal => heal(cluster).await?,
-        Command::Add => scale::add(cluster).await?,
-        Command::Remove(number) => scale::remove(cluster, *number).await?,
-        Command::Lesson(lesson) => lesson::play(cluster, *lesson).await?,
-        Command::Status => {
-            tell(&format!("{}\n", cluster.table()));
-            let asked = cluster.nodes.iter().find(|node| node.life() == Life::Running);
-            if let Some(node) = asked.filter(|_| !cluster.links().are_whole()) {
-                tell(&format!("as node {} sees it:", node.plan.number));
+        ConsoleCommand::Partition(sides) => partition(cluster, sides).await,
+        ConsoleCommand::Slow(number, delay) => slow(cluster, *number, *delay).await,
+        ConsoleCommand::Heal => heal(cluster).await?,
+        ConsoleCommand::Add => scale::add(cluster).await?,
+        ConsoleCommand::Remove(number) => scale::remove(cluster, *number).await?,
+        ConsoleCommand::Lesson(lesson) => lesson::play(cluster, *lesson).await?,
+        ConsoleCommand::Status => {
+            print_line(&format!("{}\n", cluster.table()));
+            let first_running =
+                cluster.nodes.iter().find(|node| node.state() == ProcessState::Running);
+            if let Some(node) = first_running.filter(|_| !cluster.links().is_healthy()) {
+                print_line(&format!("as node {} sees it:", node.plan.number));
             }
             status(&status_arguments(cluster)).await?;
         }
-        Command::Help => tell(console::HELP),
-        Command::Quit => {}
-        Command::Kill(number)
-        | Command::Start(number)
-        | Command::Pause(number)
-        | Command::Resume(number) => change_life(cluster, command, *number).await?,
+        ConsoleCommand::Help => print_line(console::HELP),
+        ConsoleCommand::Quit => {}
+        ConsoleCommand::Kill(number)
+        | ConsoleCommand::Start(number)
+        | ConsoleCommand::Pause(number)
+        | ConsoleCommand::Resume(number) => control_node(cluster, command, *number).await?,
     }
     Ok(())
 }
 
-/// Kills, starts, pauses or resumes a node.
-async fn change_life(
-    cluster: &mut Cluster,
-    command: &Command,
+async fn control_node(
+    cluster: &mut DevCluster,
+    command: &ConsoleCommand,
     number: usize,
 ) -> Result<(), Failure> {
-    match (command, cluster.nodes[number].life()) {
-        (Command::Kill(_), Life::Gone) => tell(&format!("node {number} is not running")),
-        (Command::Kill(_), _) => {
+    match (command, cluster.nodes[number].state()) {
+        (ConsoleCommand::Kill(_), ProcessState::Stopped) => {
+            print_line(&format!("node {number} is not running"))
+        }
+        (ConsoleCommand::Kill(_), _) => {
             cluster.nodes[number].kill().await;
-            tell(&format!("node {number} was killed"));
+            print_line(&format!("node {number} was killed"));
         }
-        (Command::Start(_), Life::Gone) => {
+        (ConsoleCommand::Start(_), ProcessState::Stopped) => {
             cluster.start(number).await?;
-            let deadline = Instant::now() + RESTART;
-            cluster.wait(number, deadline, kvasir_core::admin_api::routes::READYZ).await?;
-            cluster.wait_for_each_other(deadline).await?;
-            tell(&format!("node {number} is ready"));
+            let deadline = Instant::now() + RESTART_TIMEOUT;
+            cluster.wait(number, deadline, kvasir_admin_api::routes::READYZ).await?;
+            cluster.wait_for_gossip(deadline).await?;
+            print_line(&format!("node {number} is ready"));
         }
-        (Command::Start(_), _) => tell(&format!("node {number} is already running")),
-        (Command::Pause(_), Life::Running) => {
+        (ConsoleCommand::Start(_), _) => print_line(&format!("node {number} is already running")),
+        (ConsoleCommand::Pause(_), ProcessState::Running) => {
             cluster.nodes[number].signal(Signal::STOP);
-            tell(&format!("node {number} is paused"));
+            print_line(&format!("node {number} is paused"));
         }
-        (Command::Pause(_), _) => tell(&format!("node {number} is not running")),
-        (Command::Resume(_), Life::Paused) => {
+        (ConsoleCommand::Pause(_), _) => print_line(&format!("node {number} is not running")),
+        (ConsoleCommand::Resume(_), ProcessState::Paused) => {
             cluster.nodes[number].signal(Signal::CONT);
-            tell(&format!("node {number} has resumed"));
+            print_line(&format!("node {number} has resumed"));
         }
-        (Command::Resume(_), _) => tell(&format!("node {number} is not paused")),
+        (ConsoleCommand::Resume(_), _) => print_line(&format!("node {number} is not paused")),
         _ => {}
     }
     Ok(())
 }
 
-async fn part(cluster: &mut Cluster, sides: &[BTreeSet<usize>]) {
+async fn partition(cluster: &mut DevCluster, sides: &[BTreeSet<usize>]) {
     let mut links = cluster.links().clone();
-    links.part(sides.to_vec());
-    cluster.link(links).await;
-    let shown = links::show(sides);
-    tell(&format!(
-        "the network is partitioned: {shown}; clients still reach every node; type `heal` to undo"
+    links.partition(sides.to_vec());
+    cluster.set_links(links).await;
+    let description = links::format_sides(sides);
+    print_line(&format!(
+        "the network is partitioned: {description}; clients still reach every node; type `heal` to undo"
     ));
 }
 
-async fn slow(cluster: &mut Cluster, number: usize, late: Duration) {
+async fn slow(cluster: &mut DevCluster, number: usize, delay: Duration) {
     let mut links = cluster.links().clone();
-    links.slow(number, late);
-    cluster.link(links).await;
-    tell(&match late.as_millis() {
+    links.delay(number, delay);
+    cluster.set_links(links).await;
+    print_line(&match delay.as_millis() {
         0 => format!("messages from node {number} are no longer delayed"),
-        late => format!("messages from node {number} to other nodes are delayed by {late} ms"),
+        delay => format!("messages from node {number} to other nodes are delayed by {delay} ms"),
     });
 }
 
-/// Makes the links whole and waits until the nodes have noticed.
-async fn heal(cluster: &mut Cluster) -> Result<(), Failure> {
-    cluster.link(Links::default()).await;
-    cluster.wait_for_each_other(Instant::now() + RESTART).await?;
-    tell("the network is healed; all running nodes see each other");
+/// Removes all partitions and delays, and waits until the nodes see each other again.
+async fn heal(cluster: &mut DevCluster) -> Result<(), Failure> {
+    cluster.set_links(Links::default()).await;
+    cluster.wait_for_gossip(Instant::now() + RESTART_TIMEOUT).await?;
+    print_line("the network is healed; all running nodes see each other");
     Ok(())
 }
 
-/// Writes a line to standard output; a reader that went away does not end the cluster.
-fn tell(text: &str) {
-    crate::output::say(text).ok();
+/// Prints a line, ignoring errors so that a closed pipe does not stop the cluster.
+fn print_line(text: &str) {
+    crate::output::print_line(text).ok();
 }
 
-fn status_arguments(cluster: &Cluster) -> StatusArguments {
+fn status_arguments(cluster: &DevCluster) -> StatusArguments {
     let (server, output) = (servers::DEFAULT_SERVERS.to_owned(), Format::Table);
     let credentials = cluster.credentials();
     let target = Target { server, output, credentials };

@@ -1,14 +1,14 @@
-//! One key as a line of an export: what `import` reads (`import/line.rs`).
+//! Encodes a key as an export line, the format that `import/line.rs` parses.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde::Serialize;
 
 use crate::failure::Failure;
-use crate::pages::{Listed, Value};
+use crate::pages::{ListedKey, ListedValue};
 
 #[derive(Serialize)]
-struct Line {
+struct ExportLine {
     #[serde(skip_serializing_if = "Option::is_none")]
     bucket: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -18,18 +18,18 @@ struct Line {
     #[serde(skip_serializing_if = "Option::is_none")]
     key_b64: Option<String>,
     #[serde(flatten)]
-    held: Held,
+    contents: LineValues,
 }
 
 #[derive(Serialize)]
 #[serde(untagged)]
-enum Held {
-    One(One),
-    Several { siblings: Vec<One> },
+enum LineValues {
+    Single(ExportValue),
+    Siblings { siblings: Vec<ExportValue> },
 }
 
 #[derive(Serialize)]
-struct One {
+struct ExportValue {
     #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -40,22 +40,19 @@ struct One {
     expires_ms: Option<u64>,
 }
 
-/// The line of a key, with its line feed.
-///
-/// # Errors
-/// The list says something that cannot be read.
-pub fn of(listed: &Listed) -> Result<Vec<u8>, Failure> {
+/// Encodes a key as one line, including the newline. Fails if the listing contains invalid data.
+pub fn encode(listed: &ListedKey) -> Result<Vec<u8>, Failure> {
     let (key, key_b64) = text_or_base64(listed.key()?);
     let (bucket, bucket_b64) = (listed.bucket.clone(), listed.bucket_b64.clone());
-    let mut values = listed.values.iter().map(one).collect::<Result<Vec<_>, _>>()?;
-    let held = match (values.len(), values.pop()) {
-        (1, Some(value)) => Held::One(value),
+    let mut values = listed.values.iter().map(export_value).collect::<Result<Vec<_>, _>>()?;
+    let contents = match (values.len(), values.pop()) {
+        (1, Some(value)) => LineValues::Single(value),
         (_, last) => {
             values.extend(last);
-            Held::Several { siblings: values }
+            LineValues::Siblings { siblings: values }
         }
     };
-    let line = serde_json::to_vec(&Line { bucket, bucket_b64, key, key_b64, held });
+    let line = serde_json::to_vec(&ExportLine { bucket, bucket_b64, key, key_b64, contents });
     let mut line = line.map_err(|error| {
         Failure::error(
             format!("a key cannot be encoded as JSON: {error}"),
@@ -66,14 +63,15 @@ pub fn of(listed: &Listed) -> Result<Vec<u8>, Failure> {
     Ok(line)
 }
 
-fn one(value: &Value) -> Result<One, Failure> {
+fn export_value(value: &ListedValue) -> Result<ExportValue, Failure> {
     let (text, base64) = text_or_base64(value.bytes()?);
     let (content_type, expires_ms) = (value.content_type.clone(), value.expires_ms);
-    Ok(One { value: text, value_b64: base64, content_type, expires_ms })
+    Ok(ExportValue { value: text, value_b64: base64, content_type, expires_ms })
 }
 
-/// Text as it is, unless it is mostly control characters: one takes up to six bytes in JSON, and a line of them
-/// would be longer than import reads.
+/// Returns the bytes as text, or as base64 if they are not UTF-8 or JSON escaping would more than
+/// double them. Escaping takes up to six bytes per control character, which could make the line too
+/// long to import.
 fn text_or_base64(bytes: Vec<u8>) -> (Option<String>, Option<String>) {
     let escaped = |byte: &u8| match byte {
         b'"' | b'\\' | b'\n' | b'\r' | b'\t' | 0x08 | 0x0c => 2,

@@ -1,8 +1,8 @@
 //! `kvasir export`: resumable export of a bucket as NDJSON for `kvasir import`.
 //!
-//! Pages are asked for one after the other and written as they come. With `--out` the file and a state
-//! file beside it are synced together now and then, so that an export that was stopped or killed goes on
-//! where the state says: what the file holds beyond that is cut off and written again.
+//! Pages are fetched in order and written as they arrive. With `--out`, the output is synced
+//! periodically and a checkpoint is saved in a state file next to it. An interrupted export
+//! truncates the output to the checkpoint and resumes there.
 
 pub(crate) mod line;
 mod report;
@@ -20,15 +20,15 @@ use tokio::time::Instant;
 use super::client::Client;
 use super::failure::{Exit, Failure};
 use super::output::{self, Format};
-use super::pages::{Page, Wanted, partial_page};
+use super::pages::{ListQuery, Page, partial_page};
 use super::progress::Progress;
-use super::state_file::PRIVATE;
+use super::state_file::PRIVATE_MODE;
 use super::{Target, duration, owners};
 use report::Report;
 use state::State;
 
-/// How often the file is synced and the place saved.
-const SAVE_EVERY: Duration = Duration::from_secs(1);
+/// How often the output is synced and a checkpoint saved.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Arguments of `kvasir export`.
 #[derive(Debug, Clone, Args)]
@@ -82,30 +82,32 @@ pub struct Export {
     pub target: Target,
 }
 
-/// Exports a bucket.
 pub async fn export(arguments: &Export) -> Result<Exit, Failure> {
     let client = arguments.target.client(arguments.timeout, true)?;
-    let client = if arguments.partial { client.accepting_fallbacks() } else { client };
-    let (mut out, earlier) = Out::open(arguments)?;
-    if earlier.keys > 0 {
-        let keys = output::grouped(earlier.keys);
+    let client = if arguments.partial { client.accept_fallback_reads() } else { client };
+    let (mut out, checkpoint) = ExportOutput::open(arguments)?;
+    if checkpoint.keys > 0 {
+        let keys = output::grouped(checkpoint.keys);
         eprintln!("resuming the previous export after {keys} keys");
     }
-    let mut report =
-        Report { resumed: earlier.keys, skipped_partitions: earlier.has_gaps, ..Report::default() };
+    let mut report = Report {
+        resumed: checkpoint.keys,
+        skipped_partitions: checkpoint.has_gaps,
+        ..Report::default()
+    };
     let started = Instant::now();
-    let outcome = run(arguments, &client, &mut out, (earlier, &mut report), started).await;
+    let outcome = run(arguments, &client, &mut out, (checkpoint, &mut report), started).await;
     let outcome = outcome.and_then(|()| out.finish());
     report.complete = outcome.is_ok() && !report.skipped_partitions;
     if report.skipped_partitions {
         eprintln!("warning: the export is incomplete: no owner of some partitions responded");
     }
-    let report = report.at(started.elapsed());
+    let report = report.with_elapsed(started.elapsed());
     match (arguments.target.output, &arguments.out) {
-        // Standard output holds the lines.
-        (_, None) => eprintln!("{}", report.sentence()),
-        (Format::Table, Some(_)) => output::say(&report.sentence())?,
-        (Format::Json, Some(_)) => output::say_json(&report)?,
+        // Print the summary to standard error, because standard output has the exported lines.
+        (_, None) => eprintln!("{}", report.summary()),
+        (Format::Table, Some(_)) => output::print_line(&report.summary())?,
+        (Format::Json, Some(_)) => output::print_json(&report)?,
     }
     outcome.map(|()| Exit::Ok)
 }
@@ -113,11 +115,11 @@ pub async fn export(arguments: &Export) -> Result<Exit, Failure> {
 async fn run(
     arguments: &Export,
     client: &Client,
-    out: &mut Out,
+    out: &mut ExportOutput,
     (mut state, report): (State, &mut Report),
     started: Instant,
 ) -> Result<(), Failure> {
-    let wanted = Wanted {
+    let query = ListQuery {
         bucket: Some(arguments.bucket.clone()),
         part: None,
         prefix: arguments.prefix.clone(),
@@ -128,21 +130,21 @@ async fn run(
     let (mut progress, mut has_warned) = (Progress::new(), false);
     let mut interrupt = std::pin::pin!(tokio::signal::ctrl_c());
     loop {
-        let asked = partial_page(client, &wanted, state.cursor.as_deref(), arguments.page);
+        let fetch = partial_page(client, &query, state.cursor.as_deref(), arguments.page);
         let page = tokio::select! {
             biased;
             _ = &mut interrupt => Err(Failure::error(
                 "the export was interrupted",
                 "run the same command again to resume",
             )),
-            page = asked => page,
+            page = fetch => page,
         };
-        let page = match page.and_then(|page| accept(page, arguments)) {
+        let page = match page.and_then(|page| check_page(page, arguments)) {
             Ok(page) => page,
             Err(mut failure) => {
                 out.save(&state)?;
                 if failure.exit == Exit::Unavailable && arguments.out.is_some() {
-                    failure.next += "; run the same export command to resume";
+                    failure.then_try("run the same export command to resume");
                 }
                 return Err(failure);
             }
@@ -151,15 +153,15 @@ async fn run(
         state.has_gaps |= page.lacks_owners();
         report.skipped_partitions = state.has_gaps;
         for listed in &page.keys {
-            let line = line::of(listed)?;
-            report.note(listed, line.len());
+            let line = line::encode(listed)?;
+            report.record(listed, line.len());
             if !out.write(&line)? {
                 return Ok(());
             }
         }
         state.keys += page.keys.len() as u64;
         let elapsed = started.elapsed();
-        progress.show(page.progress, elapsed, || report.at(elapsed).so_far());
+        progress.show(page.progress, elapsed, || report.with_elapsed(elapsed).progress_text());
         let Some(next) = page.next else {
             progress.end();
             return Ok(());
@@ -169,24 +171,24 @@ async fn run(
     }
 }
 
-/// Refuses a page that lacks the keys of a partition, so that the export resumes before it.
-fn accept(page: Page, arguments: &Export) -> Result<Page, Failure> {
+/// Rejects a page that lacks a partition's keys because none of its owners responded. A resumed
+/// export then fetches that page again.
+fn check_page(page: Page, arguments: &Export) -> Result<Page, Failure> {
     if arguments.partial || !page.lacks_owners() {
         return Ok(page);
     }
-    let next =
+    let hint =
         "wait until `kvasir status` shows them up, or skip their keys with --partial".to_owned();
-    Err(Failure { next, ..owners::unreachable("some partitions", "the export is incomplete") })
+    Err(Failure { hint, ..owners::unreachable("some partitions", "the export is incomplete") })
 }
 
-/// Where lines go.
-enum Out {
+enum ExportOutput {
     Stdout(std::io::Stdout),
     File { file: BufWriter<File>, path: PathBuf, state: PathBuf, saved: Instant },
 }
 
-impl Out {
-    /// Opens the output, at the place where an earlier export came to.
+impl ExportOutput {
+    /// Opens the output, positioned at the checkpoint of an interrupted export if there is one.
     fn open(arguments: &Export) -> Result<(Self, State), Failure> {
         let fresh = State::new(&arguments.bucket, arguments.prefix.as_deref());
         let Some(path) = &arguments.out else {
@@ -196,9 +198,9 @@ impl Out {
         if let Some(path) = arguments.state.as_ref().filter(|_| arguments.restart) {
             crate::state_file::check_discardable::<State>(path)?;
         }
-        let earlier = if arguments.restart { None } else { State::load(&state_path)? };
+        let checkpoint = if arguments.restart { None } else { State::load(&state_path)? };
         let has_data = std::fs::metadata(path).is_ok_and(|file| file.is_file() && file.len() > 0);
-        if earlier.is_none() && has_data && !arguments.restart {
+        if checkpoint.is_none() && has_data && !arguments.restart {
             return Err(Failure::usage(
                 format!(
                     "{} is not empty, and there is no interrupted export to resume",
@@ -207,16 +209,16 @@ impl Out {
                 "choose another file, or overwrite this one with --restart",
             ));
         }
-        if let Some(earlier) = &earlier {
-            earlier.check(&state_path, &arguments.bucket, arguments.prefix.as_deref(), path)?;
+        if let Some(checkpoint) = &checkpoint {
+            checkpoint.check(&state_path, &arguments.bucket, arguments.prefix.as_deref(), path)?;
         }
-        let state = earlier.unwrap_or(fresh);
+        let state = checkpoint.unwrap_or(fresh);
         let failed = |error: std::io::Error| unwritable(path, &error);
         let mut options = OpenOptions::new();
-        let file = options.create(true).truncate(false).write(true).mode(PRIVATE).open(path);
+        let file = options.create(true).truncate(false).write(true).mode(PRIVATE_MODE).open(path);
         let mut file = file.map_err(failed)?;
         if file.metadata().map_err(failed)?.is_file() {
-            // Before the first line is written: the same command goes on from here, whatever ends this one.
+            // Save a checkpoint first, so that even an export killed right away can resume.
             state.save(&state_path)?;
             file.set_len(state.bytes).map_err(failed)?;
             file.seek(SeekFrom::Start(state.bytes)).map_err(failed)?;
@@ -226,7 +228,7 @@ impl Out {
         Ok((Self::File { file, path, state: state_path, saved }, state))
     }
 
-    /// Writes a line; false if whoever read standard output is gone.
+    /// Writes a line. Returns false if the reader has closed standard output.
     fn write(&mut self, line: &[u8]) -> Result<bool, Failure> {
         match self {
             Self::Stdout(out) => match out.lock().write_all(line) {
@@ -243,21 +245,21 @@ impl Out {
 
     fn save_if_due(&mut self, state: &State) -> Result<(), Failure> {
         match self {
-            Self::File { saved, .. } if saved.elapsed() >= SAVE_EVERY => self.save(state),
+            Self::File { saved, .. } if saved.elapsed() >= CHECKPOINT_INTERVAL => self.save(state),
             _ => Ok(()),
         }
     }
 
-    /// Syncs what was written, then the place: the place is never ahead of the file.
-    fn save(&mut self, at: &State) -> Result<(), Failure> {
+    /// Syncs the output, then saves the checkpoint, which thus is never ahead of the file.
+    fn save(&mut self, progress: &State) -> Result<(), Failure> {
         let Self::File { file, path, state, saved } = self else { return Ok(()) };
         let bytes = sync(file).map_err(|error| unwritable(path, &error))?;
-        State { bytes, tail: state::tail(path, bytes), ..at.clone() }.save(state)?;
+        State { bytes, tail: state::tail(path, bytes), ..progress.clone() }.save(state)?;
         *saved = Instant::now();
         Ok(())
     }
 
-    /// Everything is written: there is no place to go on from any more.
+    /// Flushes the output and removes the state file.
     fn finish(self) -> Result<(), Failure> {
         match self {
             Self::Stdout(out) => match out.lock().flush() {
@@ -275,7 +277,7 @@ impl Out {
     }
 }
 
-/// Syncs a file and says how long it is. A pipe has no length and nothing to sync.
+/// Syncs a file and returns its length. A pipe is only flushed, and counts as length 0.
 fn sync(file: &mut BufWriter<File>) -> std::io::Result<u64> {
     file.flush()?;
     let file = file.get_mut();

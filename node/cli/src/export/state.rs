@@ -1,7 +1,7 @@
-//! The state file of an export: how much of the output is whole, and where the list goes on.
+//! The state file of an export: the length of the valid output, and the cursor to resume from.
 //!
-//! It is replaced only after the output was synced, so that the output holds at least what
-//! it says. The cursor says itself to which cluster, bucket and prefix it belongs; a node refuses another.
+//! It is replaced only after the output has been synced, so the output always contains at least the
+//! recorded bytes. The cursor encodes its cluster, bucket and prefix, and nodes reject a mismatch.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -10,25 +10,24 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use crate::failure::Failure;
-use crate::state_file::{self, FORMAT, WINDOW, beside, digest, unusable};
+use crate::state_file::{self, DIGEST_WINDOW, FORMAT, digest, unusable, with_suffix};
 
-/// With another one of these both are kept.
-const KEEP: &str = "--out";
+/// The option that errors suggest changing, to start a new export without losing the earlier one.
+const OUTPUT_OPTION: &str = "--out";
 
-/// What a state file holds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct State {
     pub(super) format: u32,
     pub(super) bucket: String,
     pub(super) prefix: String,
-    /// Where the list goes on; none at its beginning.
+    /// The listing cursor, or `None` at the start.
     pub cursor: Option<String>,
-    /// Bytes of the output that belong to what lies before the cursor.
+    /// Length of the output that covers the keys before the cursor.
     pub bytes: u64,
-    /// Keys in them.
+    /// Number of keys before the cursor.
     pub keys: u64,
-    /// Digest of the last of these bytes: another file of the same name is not truncated.
+    /// Digest of the last of those bytes, so that a different file with this name is not truncated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tail: Option<String>,
     /// Whether `--partial` has skipped partitions before the cursor.
@@ -37,7 +36,6 @@ pub struct State {
 }
 
 impl State {
-    /// The beginning of an export.
     pub fn new(bucket: &str, prefix: Option<&str>) -> Self {
         let (bucket, prefix) = (bucket.to_owned(), prefix.unwrap_or_default().to_owned());
         Self {
@@ -52,9 +50,9 @@ impl State {
         }
     }
 
-    /// Reads a state file; none when there is none.
+    /// Loads a state file. Returns `None` if it does not exist.
     pub fn load(path: &Path) -> Result<Option<Self>, Failure> {
-        state_file::load(path, KEEP, |state: &Self| state.format)
+        state_file::load(path, OUTPUT_OPTION, |state: &Self| state.format)
     }
 
     /// Checks that this state belongs to an export of this bucket and prefix into this file.
@@ -67,52 +65,57 @@ impl State {
     ) -> Result<(), Failure> {
         if self.bucket != bucket || self.prefix != prefix.unwrap_or_default() {
             let (bucket, prefix) = (&self.bucket, &self.prefix);
-            let why =
+            let reason =
                 format!("it belongs to an export of bucket `{bucket}` with prefix `{prefix}`");
-            return Err(unusable(path, &why, KEEP));
+            return Err(unusable(path, &reason, OUTPUT_OPTION));
         }
         let length = std::fs::metadata(out).map_or(0, |file| file.len());
         if length < self.bytes {
-            let why = format!(
+            let reason = format!(
                 "{} has {length} bytes, fewer than the {} recorded",
                 out.display(),
                 self.bytes
             );
-            return Err(unusable(path, &why, KEEP));
+            return Err(unusable(path, &reason, OUTPUT_OPTION));
         }
         let is_same = self.tail.is_none() || self.tail == tail(out, self.bytes);
         if !is_same || length > self.bytes && !line_begins_at(out, self.bytes) {
             return Err(unusable(
                 path,
                 &format!("{} has changed since the previous run", out.display()),
-                KEEP,
+                OUTPUT_OPTION,
             ));
         }
         Ok(())
     }
 
-    /// Replaces the state file.
     pub fn save(&self, path: &Path) -> Result<(), Failure> {
         state_file::save(path, self)
     }
 }
 
-/// See [`State::tail`]; none where nothing was written, or not to a file.
+/// Computes [`State::tail`]. Returns `None` if the output is empty or not a readable file.
 pub fn tail(out: &Path, bytes: u64) -> Option<String> {
     if bytes == 0 {
         return None;
     }
-    digest(&mut File::open(out).ok()?, bytes.saturating_sub(WINDOW), bytes.min(WINDOW)).ok()
+    digest(
+        &mut File::open(out).ok()?,
+        bytes.saturating_sub(DIGEST_WINDOW),
+        bytes.min(DIGEST_WINDOW),
+    )
+    .ok()
 }
 
-/// Whether what follows `offset` is what a killed export leaves: a line, or zeros after a power loss.
+/// Returns whether the bytes at `offset` could be left by a killed export: the start of a line, or
+/// zeros after a power loss.
 fn line_begins_at(out: &Path, offset: u64) -> bool {
     let mut head = [0; 5];
     let read = File::open(out).and_then(|file| file.read_at(&mut head, offset));
     read.is_ok_and(|read| b"{\"key".starts_with(&head[..read]) || head == [0; 5])
 }
 
-/// Where the state file of an output is unless another is named: beside it.
+/// Returns the default path of the state file, next to the output.
 pub fn default_path(out: &Path) -> PathBuf {
-    beside(out, ".kvasir-export")
+    with_suffix(out, ".kvasir-export")
 }

@@ -1,4 +1,4 @@
-//! Whole exports against a fake server in this process: forms of lines, failures in the middle, resuming.
+//! End-to-end export tests against an in-process fake server: line formats, failures and resuming.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -18,9 +18,9 @@ struct CommandLine {
     export: Export,
 }
 
-/// A server of 30 keys whose cursor is the number of keys before it; fails from a page on.
+/// A server with 30 keys, whose cursor is a key index. It fails for cursors from `fails_from` on.
 #[derive(Default)]
-struct Fake {
+struct FakeServer {
     fails_from: Cell<Option<usize>>,
     requests: Cell<usize>,
 }
@@ -35,20 +35,20 @@ fn key(number: usize) -> serde_json::Value {
     }
 }
 
-impl Fake {
+impl FakeServer {
     async fn serve(self: Rc<Self>) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         tokio::task::spawn_local(async move {
             loop {
                 let (stream, _) = listener.accept().await.unwrap();
-                tokio::task::spawn_local(self.clone().converse(stream));
+                tokio::task::spawn_local(self.clone().serve_connection(stream));
             }
         });
         url
     }
 
-    async fn converse(self: Rc<Self>, stream: TcpStream) {
+    async fn serve_connection(self: Rc<Self>, stream: TcpStream) {
         let mut stream = BufReader::new(stream);
         loop {
             let (mut target, mut line) = (String::new(), String::new());
@@ -92,36 +92,36 @@ fn run_local<T>(test: impl Future<Output = T>) -> T {
     tokio::task::LocalSet::new().block_on(&runtime, test)
 }
 
-fn command(url: &str, out: &Path, more: &[&str]) -> Export {
+fn command(url: &str, out: &Path, extra_args: &[&str]) -> Export {
     let line = ["export", "b", "--server", url, "--page", "4", "--out", out.to_str().unwrap()];
-    CommandLine::try_parse_from(line.iter().chain(more)).unwrap().export
+    CommandLine::try_parse_from(line.iter().chain(extra_args)).unwrap().export
 }
 
-async fn start(url: &str, out: &Path, more: &[&str]) -> Result<Exit, Failure> {
-    export(&command(url, out, more)).await
+async fn start(url: &str, out: &Path, extra_args: &[&str]) -> Result<Exit, Failure> {
+    export(&command(url, out, extra_args)).await
 }
 
 #[test]
-fn every_key_is_a_line_and_an_export_that_failed_goes_on() {
+fn export_writes_one_line_per_key_and_resumes() {
     run_local(async {
-        let (dir, fake) = (tempfile::tempdir().unwrap(), Rc::new(Fake::default()));
+        let (dir, fake) = (tempfile::tempdir().unwrap(), Rc::new(FakeServer::default()));
         let (url, out) = (fake.clone().serve().await, dir.path().join("out"));
         fake.fails_from.set(Some(12));
         let failure = start(&url, &out, &[]).await.unwrap_err();
         assert!(failure.message.contains("bad_cursor"), "{failure}");
         let state = state::default_path(&out);
         assert!(state.is_file());
-        // What a kill left beyond the place is cut off.
+        // A partial line after the checkpoint, as left by a kill, must be truncated.
         let mut file = OpenOptions::new().append(true).open(&out).unwrap();
         file.write_all(b"{\"key\":\"half").unwrap();
         drop(file);
         fake.fails_from.set(None);
         let before = fake.requests.get();
         assert_eq!(start(&url, &out, &[]).await, Ok(Exit::Ok));
-        assert_eq!(fake.requests.get() - before, 5, "twelve of thirty keys were there");
-        assert!(!state.exists(), "there is no place to go on from any more");
-        let rights = std::fs::metadata(&out).unwrap().permissions();
-        assert_eq!(std::os::unix::fs::PermissionsExt::mode(&rights) & 0o777, 0o600);
+        assert_eq!(fake.requests.get() - before, 5, "twelve of thirty keys were already exported");
+        assert!(!state.exists(), "the state file is removed on completion");
+        let permissions = std::fs::metadata(&out).unwrap().permissions();
+        assert_eq!(std::os::unix::fs::PermissionsExt::mode(&permissions) & 0o777, 0o600);
         let text = std::fs::read_to_string(&out).unwrap();
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines.len(), 30);
@@ -136,12 +136,12 @@ fn every_key_is_a_line_and_an_export_that_failed_goes_on() {
 }
 
 #[test]
-fn an_export_that_was_killed_at_once_goes_on() {
+fn export_resumes_when_killed_before_first_page() {
     run_local(async {
-        let (dir, fake) = (tempfile::tempdir().unwrap(), Rc::new(Fake::default()));
+        let (dir, fake) = (tempfile::tempdir().unwrap(), Rc::new(FakeServer::default()));
         let (url, out) = (fake.serve().await, dir.path().join("out"));
-        for more in [&[][..], &["--restart"]] {
-            let (mut killed, _) = Out::open(&command(&url, &out, more)).unwrap();
+        for extra_args in [&[][..], &["--restart"]] {
+            let (mut killed, _) = ExportOutput::open(&command(&url, &out, extra_args)).unwrap();
             killed.write(b"{\"key\":\"half").unwrap();
             drop(killed);
             assert!(std::fs::metadata(&out).unwrap().len() > 0);
@@ -152,24 +152,24 @@ fn an_export_that_was_killed_at_once_goes_on() {
 }
 
 #[test]
-fn a_line_is_never_much_longer_than_what_it_holds() {
+fn export_line_uses_base64_when_escaping_bloats_it() {
     let line = |value: &str| {
         let value = json!({ "value_b64": BASE64_STANDARD.encode(value) });
         let listed = json!({ "key": "k", "siblings": 1, "bytes": 0, "values": [value] });
-        let line = line::of(&serde_json::from_value(listed).unwrap()).unwrap();
+        let line = line::encode(&serde_json::from_value(listed).unwrap()).unwrap();
         (line.len(), serde_json::from_slice::<serde_json::Value>(&line).unwrap())
     };
-    let (bytes, held) = line(&"\u{1}".repeat(900));
-    assert!(bytes < 1_300 && held["value_b64"].is_string(), "{bytes}: {held}");
+    let (bytes, parsed) = line(&"\u{1}".repeat(900));
+    assert!(bytes < 1_300 && parsed["value_b64"].is_string(), "{bytes}: {parsed}");
     for text in ["a \"line\"\n".repeat(100), r#"{"a":"b"}"#.to_string()] {
         assert_eq!(line(&text).1["value"], text.as_str());
     }
 }
 
 #[test]
-fn what_another_wrote_is_not_written_over() {
+fn export_rejects_existing_output_and_mismatched_state() {
     run_local(async {
-        let (dir, fake) = (tempfile::tempdir().unwrap(), Rc::new(Fake::default()));
+        let (dir, fake) = (tempfile::tempdir().unwrap(), Rc::new(FakeServer::default()));
         let (url, out) = (fake.clone().serve().await, dir.path().join("out"));
         std::fs::write(&out, "mine").unwrap();
         assert_eq!(start(&url, &out, &[]).await.unwrap_err().exit, Exit::Usage);
@@ -177,22 +177,22 @@ fn what_another_wrote_is_not_written_over() {
         assert_eq!(fake.requests.get(), 0);
         assert_eq!(start(&url, &out, &["--restart"]).await, Ok(Exit::Ok));
         assert_eq!(std::fs::read_to_string(&out).unwrap().lines().count(), 30);
-        // A state of another bucket, and one that speaks of more than there is.
+        // A state file for another bucket, then one that records more bytes than the output has.
         let state = state::default_path(&out);
         State { bytes: 1, ..State::new("other", None) }.save(&state).unwrap();
         assert!(start(&url, &out, &[]).await.unwrap_err().message.contains("other"));
         State { bytes: 1 << 40, ..State::new("b", None) }.save(&state).unwrap();
         assert!(start(&url, &out, &[]).await.unwrap_err().message.contains("fewer"));
         std::fs::write(&state, "{}").unwrap();
-        assert!(start(&url, &out, &[]).await.unwrap_err().next.contains("--restart"));
+        assert!(start(&url, &out, &[]).await.unwrap_err().hint.contains("--restart"));
     });
 }
 
 #[test]
-fn a_leftover_state_is_no_licence_to_touch_other_files() {
+fn export_with_leftover_state_keeps_unrelated_files() {
     run_local(async {
         for stopped_at in [0, 12] {
-            let (dir, fake) = (tempfile::tempdir().unwrap(), Rc::new(Fake::default()));
+            let (dir, fake) = (tempfile::tempdir().unwrap(), Rc::new(FakeServer::default()));
             let (url, out) = (fake.clone().serve().await, dir.path().join("out"));
             let (other, mine) = (dir.path().join("out.kvasir-export.new"), "mine\n".repeat(1_000));
             std::fs::write(&other, &mine).unwrap();
@@ -201,9 +201,9 @@ fn a_leftover_state_is_no_licence_to_touch_other_files() {
             fake.fails_from.set(None);
             std::fs::write(&out, &mine).unwrap();
             assert!(start(&url, &out, &[]).await.unwrap_err().message.contains("has changed"));
-            let refused =
+            let result =
                 start(&url, &out, &["--restart", "--state", other.to_str().unwrap()]).await;
-            assert!(refused.unwrap_err().message.contains("not a state file"));
+            assert!(result.unwrap_err().message.contains("not a state file"));
             assert!([out, other].iter().all(|file| std::fs::read_to_string(file).unwrap() == mine));
         }
     });

@@ -1,8 +1,7 @@
-//! The file of acknowledgements (`--acks`): which nodes said that they hold which key.
+//! The `--acks` file, which records the nodes that acknowledged each key.
 //!
-//! A line is written once a pair is acknowledged and reaches the file when the place of the import is
-//! saved, before it: so a resumed import has noted every pair that it skips. Pairs sent again after a
-//! kill stand there twice.
+//! The file is flushed before each checkpoint, so it covers every key that a resumed import skips.
+//! Keys that are sent again after a kill appear twice.
 
 use std::fs::{File, OpenOptions};
 use std::io::{BufWriter, Write};
@@ -15,16 +14,14 @@ use bytes::Bytes;
 use serde::Serialize;
 
 use crate::failure::Failure;
-use crate::state_file::PRIVATE;
+use crate::state_file::PRIVATE_MODE;
 
-/// What one answer said.
 #[derive(Debug, Clone)]
-pub struct Acknowledged {
-    /// The bucket of the pair.
+pub struct WriteAck {
     pub bucket: Bytes,
     pub key: Bytes,
-    /// The header `X-Kvasir-Acks` as it came.
-    pub by: String,
+    /// The `X-Kvasir-Acks` response header, verbatim.
+    pub acks_header: String,
 }
 
 #[derive(Serialize)]
@@ -41,47 +38,37 @@ struct Entry<'a> {
     acks: &'a str,
 }
 
-/// The open file.
 pub struct AcksFile {
     path: PathBuf,
     file: BufWriter<File>,
 }
 
 impl AcksFile {
-    /// Opens the file to add to its end.
-    ///
-    /// # Errors
-    /// It cannot be written; nothing was sent yet.
     pub fn open(path: &Path) -> Result<Self, Failure> {
-        let opened = OpenOptions::new().create(true).append(true).mode(PRIVATE).open(path);
+        let opened = OpenOptions::new().create(true).append(true).mode(PRIVATE_MODE).open(path);
         let file = opened.map_err(|error| unwritable(path, &error))?;
         Ok(Self { path: path.to_path_buf(), file: BufWriter::new(file) })
     }
 
-    /// Notes one pair; `number` counts lines from 1.
-    ///
-    /// # Errors
-    /// The file takes no more. The pair is stored all the same.
-    pub fn note(&mut self, number: u64, said: &Acknowledged) -> Result<(), Failure> {
-        let ((bucket, bucket_b64), (key, key_b64)) = (named(&said.bucket), named(&said.key));
-        let entry = Entry { line: number, bucket, bucket_b64, key, key_b64, acks: &said.by };
+    /// Records the acknowledgement of the key on the 1-based input line `number`.
+    pub fn record(&mut self, number: u64, ack: &WriteAck) -> Result<(), Failure> {
+        let ((bucket, bucket_b64), (key, key_b64)) =
+            (text_or_base64(&ack.bucket), text_or_base64(&ack.key));
+        let entry =
+            Entry { line: number, bucket, bucket_b64, key, key_b64, acks: &ack.acks_header };
         serde_json::to_writer(&mut self.file, &entry)
             .map_err(std::io::Error::from)
             .and_then(|()| self.file.write_all(b"\n"))
             .map_err(|error| unwritable(&self.path, &error))
     }
 
-    /// Hands what was noted to the system.
-    ///
-    /// # Errors
-    /// The file takes no more.
     pub fn flush(&mut self) -> Result<(), Failure> {
         self.file.flush().map_err(|error| unwritable(&self.path, &error))
     }
 }
 
-/// A name as text, or in base64 where it is none.
-pub fn named(name: &[u8]) -> (Option<&str>, Option<String>) {
+/// Returns a name as text if it is UTF-8, and as base64 otherwise.
+pub fn text_or_base64(name: &[u8]) -> (Option<&str>, Option<String>) {
     let text = std::str::from_utf8(name).ok();
     (text, text.is_none().then(|| STANDARD.encode(name)))
 }
@@ -98,14 +85,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_pair_is_one_line_and_an_earlier_file_goes_on() {
+    fn acks_file_appends_one_line_per_pair() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("acks");
         for (number, key) in [(1, &b"cat"[..]), (2, &b"\xff"[..])] {
             let mut file = AcksFile::open(&path).expect("opened");
             let key = Bytes::copy_from_slice(key);
-            let said = Acknowledged { bucket: "b".into(), key, by: "owners=n".into() };
-            file.note(number, &said).expect("noted");
+            let ack = WriteAck { bucket: "b".into(), key, acks_header: "owners=n".into() };
+            file.record(number, &ack).expect("noted");
             file.flush().expect("flushed");
         }
         assert_eq!(
@@ -116,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_cannot_be_written_is_named() {
+    fn acks_file_error_names_the_unwritable_path() {
         let failure = AcksFile::open(Path::new("/proc/none/acks")).err().expect("refused");
         assert!(failure.message.starts_with("/proc/none/acks cannot be written"), "{failure:?}");
     }

@@ -5,61 +5,55 @@
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Cell {
-    /// Its text, without the quotes.
+    /// The cell's text, without quotes.
     pub text: Vec<u8>,
-    /// Whether it stood in quotes.
     pub quoted: bool,
-    /// Whether a quote stood doubled in it.
-    pub doubled: bool,
+    /// Whether the cell contained a doubled quote.
+    pub has_escaped_quote: bool,
 }
 
-/// Something follows the closing quote of a cell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("unexpected text after the closing quote of a cell")]
 pub struct AfterQuote;
 
-/// What was read of the present cell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum State {
-    /// Nothing but so many spaces.
-    Begins(usize),
+enum CellState {
+    /// Only this many leading spaces have been read.
+    Start(usize),
     Plain,
     Quoted,
-    /// A quote inside quotes: the end, or the first of two.
+    /// After a quote inside a quoted cell: either the closing quote or the first of a doubled one.
     Quote,
     /// Spaces after the closing quote.
     Closed,
 }
 
-/// One record on its way: lines go in, cells come out.
+/// Parses a record incrementally, one line at a time.
 #[derive(Debug, Clone)]
-pub struct Record {
+pub struct RecordParser {
     separator: u8,
-    /// Whether the space after a separator belongs to it.
-    spaced: bool,
-    state: State,
+    /// Whether one space after a separator is part of the separator.
+    skips_space: bool,
+    state: CellState,
     cells: Vec<Cell>,
     cell: Cell,
 }
 
-impl Record {
-    /// Nothing yet of a record whose cells end so.
-    pub fn new(separator: u8, spaced: bool) -> Self {
-        let (state, cells, cell) = (State::Begins(0), Vec::new(), Cell::default());
-        Self { separator, spaced, state, cells, cell }
+impl RecordParser {
+    pub fn new(separator: u8, skips_space: bool) -> Self {
+        let (state, cells, cell) = (CellState::Start(0), Vec::new(), Cell::default());
+        Self { separator, skips_space, state, cells, cell }
     }
 
-    /// Takes a line with its end; true where the record ends with it.
-    ///
-    /// # Errors
-    /// [`AfterQuote`]; the record is of no use then.
-    pub fn take(&mut self, line: &[u8]) -> Result<bool, AfterQuote> {
+    /// Consumes a line, including its line ending. Returns true if it completes the record. After
+    /// an error the record is unusable.
+    pub fn push_line(&mut self, line: &[u8]) -> Result<bool, AfterQuote> {
         let text = line.strip_suffix(b"\n").unwrap_or(line);
         let text = text.strip_suffix(b"\r").unwrap_or(text);
         for &byte in text {
-            self.state = self.next(byte)?;
+            self.state = self.next_state(byte)?;
         }
-        if self.state == State::Quoted {
+        if self.state == CellState::Quoted {
             self.cell.text.extend_from_slice(&line[text.len()..]);
             return Ok(false);
         }
@@ -67,63 +61,63 @@ impl Record {
         Ok(true)
     }
 
-    /// The cells, once [`Self::take`] said that they are all there. The next record can begin.
+    /// Takes the cells of a complete record, and resets the parser for the next one.
     pub fn cells(&mut self) -> Vec<Cell> {
         std::mem::take(&mut self.cells)
     }
 
-    /// How many bytes it has so far.
-    pub fn length(&self) -> usize {
+    /// Returns the size of the cell text read so far.
+    pub fn byte_len(&self) -> usize {
         self.cells.iter().map(|cell| cell.text.len()).sum::<usize>() + self.cell.text.len()
     }
 
-    fn next(&mut self, byte: u8) -> Result<State, AfterQuote> {
+    fn next_state(&mut self, byte: u8) -> Result<CellState, AfterQuote> {
         let text = &mut self.cell.text;
         Ok(match self.state {
-            State::Quoted if byte == b'"' => State::Quote,
-            State::Quoted => {
+            CellState::Quoted if byte == b'"' => CellState::Quote,
+            CellState::Quoted => {
                 text.push(byte);
-                State::Quoted
+                CellState::Quoted
             }
-            State::Quote if byte == b'"' => {
+            CellState::Quote if byte == b'"' => {
                 text.push(byte);
-                self.cell.doubled = true;
-                State::Quoted
+                self.cell.has_escaped_quote = true;
+                CellState::Quoted
             }
             _ if byte == self.separator => {
                 self.end_cell();
-                State::Begins(0)
+                CellState::Start(0)
             }
-            State::Begins(spaces) if byte == b' ' => State::Begins(spaces + 1),
-            State::Begins(_) if byte == b'"' => {
+            CellState::Start(spaces) if byte == b' ' => CellState::Start(spaces + 1),
+            CellState::Start(_) if byte == b'"' => {
                 self.cell.quoted = true;
-                State::Quoted
+                CellState::Quoted
             }
-            State::Quote | State::Closed if byte == b' ' => State::Closed,
-            State::Quote | State::Closed => return Err(AfterQuote),
-            State::Begins(spaces) => {
-                let spaces = spaces.saturating_sub(usize::from(self.spaced));
+            CellState::Quote | CellState::Closed if byte == b' ' => CellState::Closed,
+            CellState::Quote | CellState::Closed => return Err(AfterQuote),
+            CellState::Start(spaces) => {
+                let spaces = spaces.saturating_sub(usize::from(self.skips_space));
                 text.resize(spaces, b' ');
                 text.push(byte);
-                State::Plain
+                CellState::Plain
             }
-            State::Plain => {
+            CellState::Plain => {
                 text.push(byte);
-                State::Plain
+                CellState::Plain
             }
         })
     }
 
     fn end_cell(&mut self) {
-        if let State::Begins(spaces) = self.state {
-            self.cell.text.resize(spaces.saturating_sub(usize::from(self.spaced)), b' ');
+        if let CellState::Start(spaces) = self.state {
+            self.cell.text.resize(spaces.saturating_sub(usize::from(self.skips_space)), b' ');
         }
         self.cells.push(std::mem::take(&mut self.cell));
-        self.state = State::Begins(0);
+        self.state = CellState::Start(0);
     }
 }
 
-/// Whether nothing stands in any of the cells.
+/// Returns whether all cells are unquoted and contain only whitespace.
 pub fn is_blank(cells: &[Cell]) -> bool {
     cells.iter().all(|cell| !cell.quoted && cell.text.iter().all(u8::is_ascii_whitespace))
 }
@@ -133,17 +127,17 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn cells(separator: u8, spaced: bool, lines: &[&str]) -> Result<Vec<String>, AfterQuote> {
-        let mut record = Record::new(separator, spaced);
+    fn cells(separator: u8, skips_space: bool, lines: &[&str]) -> Result<Vec<String>, AfterQuote> {
+        let mut record = RecordParser::new(separator, skips_space);
         for (number, line) in lines.iter().enumerate() {
-            assert_eq!(record.take(line.as_bytes())?, number + 1 == lines.len(), "{line}");
+            assert_eq!(record.push_line(line.as_bytes())?, number + 1 == lines.len(), "{line}");
         }
         let text = |cell: Cell| String::from_utf8(cell.text).unwrap();
         Ok(record.cells().into_iter().map(text).collect())
     }
 
     #[test]
-    fn cells_as_spreadsheets_write_them() {
+    fn csv_parses_spreadsheet_quoting_and_spacing() {
         let comma = |lines: &[&str]| cells(b',', false, lines).unwrap();
         assert_eq!(comma(&["a,b\r\n"]), ["a", "b"]);
         assert_eq!(comma(&["a,"]), ["a", ""]);
@@ -157,7 +151,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_quoted_comes_back(
+        fn csv_quoted_cells_round_trip(
             texts in prop::collection::vec("[a, \"\r\n;]{0,12}", 1..5), separator in prop::sample::select(b",;\t|".to_vec())
         ) {
             let quoted: Vec<String> =

@@ -1,7 +1,7 @@
-//! Duplicate key detection: the later record wins.
+//! Finds duplicate keys in an import file, of which only the last record is sent.
 //!
-//! Duplicates are found during validation, so that earlier records need not be sent. Keys are
-//! counted by hash. If that would take too much memory, they are split over several passes.
+//! Keys are counted by hash during validation. If that would take too much memory, the file is read
+//! in several passes, each of which counts a share of the hashes.
 
 use std::collections::HashMap;
 
@@ -9,76 +9,74 @@ use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use super::line::Pair;
 
-/// Most keys at a time: as many as a map of 4 Mi places holds, in 140 MiB.
-const MOST: usize = 7 << 19;
+/// The capacity of a hash map with 4 Mi buckets, which takes 140 MiB.
+const MAX_KEYS_PER_PASS: usize = 7 << 19;
 
-/// How often keys still come that come more than once.
+/// The remaining occurrences of each duplicate key.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Repeats {
+pub struct DuplicateKeys {
     seed: u64,
-    left: HashMap<u128, u32>,
+    remaining: HashMap<u128, u32>,
 }
 
-impl Repeats {
-    /// Whether a later record has the same key. Asked once of each, in their order.
-    pub fn comes_again(&mut self, pair: &Pair, bucket: &str) -> bool {
+impl DuplicateKeys {
+    /// Returns whether a later record has the same key. Call it once per record, in file order.
+    pub fn has_later_duplicate(&mut self, pair: &Pair, bucket: &str) -> bool {
         let hash = hash(self.seed, pair, bucket);
-        let Some(left) = self.left.get_mut(&hash) else { return false };
-        *left -= 1;
-        if *left == 0 {
-            self.left.remove(&hash);
+        let Some(remaining) = self.remaining.get_mut(&hash) else { return false };
+        *remaining -= 1;
+        if *remaining == 0 {
+            self.remaining.remove(&hash);
         }
-        self.left.contains_key(&hash)
+        self.remaining.contains_key(&hash)
     }
 }
 
-/// The search for them.
+/// Finds duplicate keys in one or more passes over the file.
 #[derive(Debug)]
-pub struct Search {
-    found: Repeats,
-    most: usize,
+pub struct DuplicateSearch {
+    found: DuplicateKeys,
+    max_keys: usize,
     counts: HashMap<u128, u32>,
-    /// The part that is looked at, and of how many.
+    /// This pass counts the hashes that equal `part` modulo `parts`.
     part: u128,
     parts: u128,
 }
 
-impl Search {
-    /// A new search. Nobody who writes the file can know the seed, and so make two keys look the same.
+impl DuplicateSearch {
+    /// `seed` must be unpredictable, so that the file's author cannot craft colliding keys.
     pub fn new(seed: u64) -> Self {
-        Self::of(seed, MOST)
+        Self::with_max_keys(seed, MAX_KEYS_PER_PASS)
     }
 
-    fn of(seed: u64, most: usize) -> Self {
-        let found = Repeats { seed, left: HashMap::new() };
-        Self { found, most, counts: HashMap::new(), part: 0, parts: 1 }
+    fn with_max_keys(seed: u64, max_keys: usize) -> Self {
+        let found = DuplicateKeys { seed, remaining: HashMap::new() };
+        Self { found, max_keys, counts: HashMap::new(), part: 0, parts: 1 }
     }
 
-    /// Takes note of a record.
-    pub fn note(&mut self, pair: &Pair, bucket: &str) {
+    pub fn record(&mut self, pair: &Pair, bucket: &str) {
         let hash = hash(self.found.seed, pair, bucket);
         if hash % self.parts != self.part {
             return;
         }
         *self.counts.entry(hash).or_default() += 1;
-        // Only the first reading can find that there are more than it has room for; twice the parts, and those of
-        // this one that stay are a part of the new ones.
-        while self.part == 0 && self.counts.len() > self.most {
+        // Only the first pass may split the hashes further. Doubling `parts` keeps a subset of the
+        // hashes counted so far, so their counts remain valid.
+        while self.part == 0 && self.counts.len() > self.max_keys {
             self.parts *= 2;
             let parts = self.parts;
             self.counts.retain(|hash, _| hash % parts == 0);
         }
     }
 
-    /// Ends a reading of the file; whether there must be another one.
-    pub fn goes_on(&mut self) -> bool {
-        self.found.left.extend(self.counts.drain().filter(|(_, count)| *count > 1));
+    /// Ends a pass over the file. Returns whether another is needed.
+    pub fn next_pass(&mut self) -> bool {
+        self.found.remaining.extend(self.counts.drain().filter(|(_, count)| *count > 1));
         self.part += 1;
         self.part < self.parts
     }
 
-    /// What was found.
-    pub fn end(self) -> Repeats {
+    pub fn finish(self) -> DuplicateKeys {
         self.found
     }
 }
@@ -91,41 +89,45 @@ fn hash(seed: u64, pair: &Pair, bucket: &str) -> u128 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::import::line::{One, pair};
+    use crate::import::line::{ImportValue, pair};
     use bytes::Bytes;
 
     #[test]
-    fn the_last_of_each_key_is_known_however_little_room_there_is() {
+    fn duplicates_are_found_under_any_memory_limit() {
         let keys: Vec<u32> = (0..200).chain((0..200).step_by(3)).chain([3, 3]).collect();
         let pairs: Vec<Pair> = keys
             .iter()
-            .map(|key| pair(key.to_string(), One::plain(Bytes::new())).unwrap())
+            .map(|key| pair(key.to_string(), ImportValue::plain(Bytes::new())).unwrap())
             .collect();
-        for most in [1_000, 50, 7] {
-            let (mut search, mut readings) = (Search::of(9, most), 0);
+        for max_keys in [1_000, 50, 7] {
+            let (mut search, mut passes) = (DuplicateSearch::with_max_keys(9, max_keys), 0);
             loop {
-                pairs.iter().for_each(|pair| search.note(pair, "b"));
-                readings += 1;
-                if !search.goes_on() {
+                pairs.iter().for_each(|pair| search.record(pair, "b"));
+                passes += 1;
+                if !search.next_pass() {
                     break;
                 }
             }
-            assert_eq!(readings == 1, most == 1_000);
-            let mut repeats = search.end();
-            for (at, one) in pairs.iter().enumerate() {
-                let again = keys[at + 1..].contains(&keys[at]);
-                assert_eq!(repeats.comes_again(one, "b"), again, "{most}: {at}");
+            assert_eq!(passes == 1, max_keys == 1_000);
+            let mut duplicates = search.finish();
+            for (at, record) in pairs.iter().enumerate() {
+                let has_later = keys[at + 1..].contains(&keys[at]);
+                assert_eq!(
+                    duplicates.has_later_duplicate(record, "b"),
+                    has_later,
+                    "{max_keys}: {at}"
+                );
             }
         }
     }
 
     #[test]
-    fn the_same_key_in_another_bucket_is_another() {
-        let one = pair("k", One::plain(Bytes::new())).unwrap();
-        let other = Pair { bucket: Some("other".into()), ..one.clone() };
-        let mut search = Search::new(1);
-        [&one, &other].into_iter().for_each(|pair| search.note(pair, "b"));
-        assert!(!search.goes_on());
-        assert_eq!(search.end().left.len(), 0);
+    fn duplicates_ignore_same_key_in_another_bucket() {
+        let first = pair("k", ImportValue::plain(Bytes::new())).unwrap();
+        let other = Pair { bucket: Some("other".into()), ..first.clone() };
+        let mut search = DuplicateSearch::new(1);
+        [&first, &other].into_iter().for_each(|pair| search.record(pair, "b"));
+        assert!(!search.next_pass());
+        assert_eq!(search.finish().remaining.len(), 0);
     }
 }

@@ -1,59 +1,54 @@
-//! The values of a JSON text one by one, in bounded memory: those of an array, those of an object with their names,
-//! or values one behind the other.
+//! Splits a JSON text into values in bounded memory: the elements of an array, the members of an
+//! object, or a stream of top-level values.
 //!
-//! Only the ends of values are found here, by brackets and quotes. Whether one is sound is judged by whoever parses it.
+//! Only value boundaries are found here, from brackets and quotes. The caller parses and validates
+//! each value.
 
 use std::io::{self, BufRead};
 
-/// What holds the values.
+/// The structure that contains the values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Around {
-    /// Nothing: they follow one another.
-    Nothing,
-    /// `[` and `]`, with commas between them.
+pub enum JsonContainer {
+    /// No container: the values follow one another.
+    Stream,
     Array,
-    /// `{` and `}`, with commas between them, and a name and a colon before each.
     Object,
 }
 
-/// One value with its place.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Element {
-    /// Its name, where an object holds it: a JSON string.
+pub struct JsonElement {
+    /// The member name as a quoted JSON string, if the container is an object.
     pub name: Option<Vec<u8>>,
-    /// The value as it was written.
+    /// The raw JSON text of the value.
     pub text: Vec<u8>,
-    /// The line on which it begins, from 1.
+    /// The 1-based line on which the value starts.
     pub line: u64,
 }
 
-/// Why there is no next value.
 #[derive(Debug, thiserror::Error)]
-pub enum Trouble {
-    /// The text cannot be read.
+pub enum ParseError {
     #[error(transparent)]
     Read(#[from] io::Error),
-    /// Something else was expected on this line.
+    /// A syntax error: the line number and a message.
     #[error("{1}")]
-    Form(u64, String),
+    Syntax(u64, String),
 }
 
-/// The values of a text.
-pub struct Elements<R> {
+/// Reads the values of a JSON text one at a time.
+pub struct JsonSplitter<R> {
     reader: R,
-    around: Around,
-    /// Longest value, with its name.
-    longest: usize,
+    container: JsonContainer,
+    /// Maximum size of a value or member name.
+    max_bytes: usize,
     line: u64,
     bytes: u64,
-    begun: bool,
+    started: bool,
     ended: bool,
 }
 
-impl<R: BufRead> Elements<R> {
-    /// The values that a text holds so.
-    pub fn new(reader: R, around: Around, longest: usize) -> Self {
-        Self { reader, around, longest, line: 1, bytes: 0, begun: false, ended: false }
+impl<R: BufRead> JsonSplitter<R> {
+    pub fn new(reader: R, container: JsonContainer, max_bytes: usize) -> Self {
+        Self { reader, container, max_bytes, line: 1, bytes: 0, started: false, ended: false }
     }
 
     /// Bytes read so far.
@@ -61,57 +56,55 @@ impl<R: BufRead> Elements<R> {
         self.bytes
     }
 
-    /// The line that is read, from 1.
+    /// Returns the current 1-based line number.
     pub fn line(&self) -> u64 {
         self.line
     }
 
-    /// The next one; none at the end.
-    ///
-    /// # Errors
-    /// See [`Trouble`].
-    pub fn next(&mut self) -> Result<Option<Element>, Trouble> {
+    pub fn next(&mut self) -> Result<Option<JsonElement>, ParseError> {
         if self.ended {
             return Ok(None);
         }
-        let close = match self.around {
-            Around::Nothing => None,
-            Around::Array => Some(b']'),
-            Around::Object => Some(b'}'),
+        let close = match self.container {
+            JsonContainer::Stream => None,
+            JsonContainer::Array => Some(b']'),
+            JsonContainer::Object => Some(b'}'),
         };
-        let first = !self.begun;
+        let first = !self.started;
         if first {
-            self.begun = true;
-            match self.around {
-                Around::Nothing => {}
-                Around::Array => self.expect(b'[')?,
-                Around::Object => self.expect(b'{')?,
+            self.started = true;
+            match self.container {
+                JsonContainer::Stream => {}
+                JsonContainer::Array => self.expect(b'[')?,
+                JsonContainer::Object => self.expect(b'{')?,
             }
         }
         let Some(close) = close else {
-            if self.ahead()?.is_none() {
+            if self.peek_token()?.is_none() {
                 self.ended = true;
                 return Ok(None);
             }
             return self.element(None).map(Some);
         };
-        if self.ahead()? == Some(close) {
+        if self.peek_token()? == Some(close) {
             self.expect(close)?;
             self.ended = true;
-            return match self.ahead()? {
+            return match self.peek_token()? {
                 None => Ok(None),
-                Some(_) => Err(self.wrong("unexpected text after the end of the JSON value")),
+                Some(_) => {
+                    Err(self.syntax_error("unexpected text after the end of the JSON value"))
+                }
             };
         }
         if !first {
             self.expect(b',')?;
         }
-        let name = match self.around {
-            Around::Object => {
+        let name = match self.container {
+            JsonContainer::Object => {
                 let line = self.line;
-                let name = self.value()?;
+                let name = self.read_value()?;
                 if !name.starts_with(b"\"") {
-                    return Err(Trouble::Form(line, "a name in quotes was expected".into()));
+                    return Err(ParseError::Syntax(line, "a name in quotes was expected".into()));
                 }
                 self.expect(b':')?;
                 Some(name)
@@ -121,42 +114,42 @@ impl<R: BufRead> Elements<R> {
         self.element(name).map(Some)
     }
 
-    fn element(&mut self, name: Option<Vec<u8>>) -> Result<Element, Trouble> {
-        self.ahead()?;
+    fn element(&mut self, name: Option<Vec<u8>>) -> Result<JsonElement, ParseError> {
+        self.peek_token()?;
         let line = self.line;
-        let text = self.value()?;
+        let text = self.read_value()?;
         if text.is_empty() {
-            return Err(self.wrong("missing value or extra comma"));
+            return Err(self.syntax_error("missing value or extra comma"));
         }
-        Ok(Element { name, text, line })
+        Ok(JsonElement { name, text, line })
     }
 
-    fn wrong(&self, what: &str) -> Trouble {
-        Trouble::Form(self.line, what.to_owned())
+    fn syntax_error(&self, message: &str) -> ParseError {
+        ParseError::Syntax(self.line, message.to_owned())
     }
 
-    /// The next byte that is no space, left where it is.
-    fn ahead(&mut self) -> Result<Option<u8>, Trouble> {
+    /// Skips whitespace, and returns the next byte without consuming it.
+    fn peek_token(&mut self) -> Result<Option<u8>, ParseError> {
         while let Some(byte) = self.peek()? {
             if !byte.is_ascii_whitespace() {
                 return Ok(Some(byte));
             }
-            self.step(byte);
+            self.advance(byte);
         }
         Ok(None)
     }
 
-    fn expect(&mut self, wanted: u8) -> Result<(), Trouble> {
-        match self.ahead()? {
-            Some(byte) if byte == wanted => {
-                self.step(byte);
+    fn expect(&mut self, expected: u8) -> Result<(), ParseError> {
+        match self.peek_token()? {
+            Some(byte) if byte == expected => {
+                self.advance(byte);
                 Ok(())
             }
-            None => {
-                Err(self
-                    .wrong(&format!("the file ends where `{}` was expected", char::from(wanted))))
-            }
-            Some(_) => Err(self.wrong(&format!("`{}` was expected", char::from(wanted)))),
+            None => Err(self.syntax_error(&format!(
+                "the file ends where `{}` was expected",
+                char::from(expected)
+            ))),
+            Some(_) => Err(self.syntax_error(&format!("`{}` was expected", char::from(expected)))),
         }
     }
 
@@ -164,46 +157,45 @@ impl<R: BufRead> Elements<R> {
         Ok(self.reader.fill_buf()?.first().copied())
     }
 
-    fn step(&mut self, byte: u8) {
+    fn advance(&mut self, byte: u8) {
         self.reader.consume(1);
         self.bytes += 1;
         self.line += u64::from(byte == b'\n');
     }
 
-    /// The bytes up to the end of the value that begins next.
-    fn value(&mut self) -> Result<Vec<u8>, Trouble> {
-        self.ahead()?;
-        let begun = self.line;
-        let (mut text, mut open, mut quoted, mut escaped) = (Vec::new(), 0_u32, false, false);
+    fn read_value(&mut self) -> Result<Vec<u8>, ParseError> {
+        self.peek_token()?;
+        let start_line = self.line;
+        let (mut text, mut depth, mut quoted, mut escaped) = (Vec::new(), 0_u32, false, false);
         while let Some(byte) = self.peek()? {
-            let plain = !quoted && open == 0;
-            // A number or a word ends where something else begins.
+            let plain = !quoted && depth == 0;
+            // A number or literal ends at whitespace or a delimiter.
             if plain && (byte.is_ascii_whitespace() || matches!(byte, b',' | b':' | b']' | b'}')) {
                 return Ok(text);
             }
-            if text.len() == self.longest {
-                return Err(Trouble::Form(
-                    begun,
-                    format!("a value is longer than {} bytes", self.longest),
+            if text.len() == self.max_bytes {
+                return Err(ParseError::Syntax(
+                    start_line,
+                    format!("a value is longer than {} bytes", self.max_bytes),
                 ));
             }
-            self.step(byte);
+            self.advance(byte);
             text.push(byte);
             match byte {
                 _ if escaped => escaped = false,
                 b'\\' if quoted => escaped = true,
                 b'"' => quoted = !quoted,
-                b'[' | b'{' if !quoted => open += 1,
-                b']' | b'}' if !quoted => open -= 1,
+                b'[' | b'{' if !quoted => depth += 1,
+                b']' | b'}' if !quoted => depth -= 1,
                 _ => {}
             }
-            let closed = matches!(byte, b'"' | b']' | b'}') && !quoted && open == 0 && !escaped;
+            let closed = matches!(byte, b'"' | b']' | b'}') && !quoted && depth == 0 && !escaped;
             if closed {
                 return Ok(text);
             }
         }
-        match quoted || open > 0 {
-            true => Err(Trouble::Form(begun, "unterminated JSON value".into())),
+        match quoted || depth > 0 {
+            true => Err(ParseError::Syntax(start_line, "unterminated JSON value".into())),
             false => Ok(text),
         }
     }
@@ -213,16 +205,16 @@ impl<R: BufRead> Elements<R> {
 mod tests {
     use super::*;
 
-    fn all(around: Around, text: &str) -> Result<Vec<(String, String, u64)>, String> {
-        let mut elements = Elements::new(text.as_bytes(), around, 20);
-        let (mut found, shown) = (Vec::new(), |text: Vec<u8>| String::from_utf8(text).unwrap());
+    fn all(container: JsonContainer, text: &str) -> Result<Vec<(String, String, u64)>, String> {
+        let mut elements = JsonSplitter::new(text.as_bytes(), container, 20);
+        let (mut found, to_string) = (Vec::new(), |text: Vec<u8>| String::from_utf8(text).unwrap());
         loop {
             match elements.next() {
                 Ok(None) => break,
-                Ok(Some(Element { name, text, line })) => {
-                    found.push((shown(name.unwrap_or_default()), shown(text), line));
+                Ok(Some(JsonElement { name, text, line })) => {
+                    found.push((to_string(name.unwrap_or_default()), to_string(text), line));
                 }
-                Err(Trouble::Form(line, why)) => return Err(format!("{line}: {why}")),
+                Err(ParseError::Syntax(line, reason)) => return Err(format!("{line}: {reason}")),
                 Err(error) => return Err(error.to_string()),
             }
         }
@@ -232,10 +224,10 @@ mod tests {
 
     #[test]
     fn values_are_found_with_their_lines() {
-        let found = |around, text| all(around, text).unwrap();
+        let found = |container, text| all(container, text).unwrap();
         let none = String::new;
         assert_eq!(
-            found(Around::Array, "[\n 1, \"]\\\"\",\n{\"a\": [2]} ]\n"),
+            found(JsonContainer::Array, "[\n 1, \"]\\\"\",\n{\"a\": [2]} ]\n"),
             [
                 (none(), "1".into(), 2),
                 (none(), "\"]\\\"\"".into(), 2),
@@ -243,30 +235,30 @@ mod tests {
             ]
         );
         assert_eq!(
-            found(Around::Object, "{\"a\": null,\r\n\"b:\":\"\\\\\"}"),
+            found(JsonContainer::Object, "{\"a\": null,\r\n\"b:\":\"\\\\\"}"),
             [("\"a\"".into(), "null".into(), 1), ("\"b:\"".into(), "\"\\\\\"".into(), 2)]
         );
-        assert_eq!(found(Around::Nothing, "{\n}\n{}").len(), 2);
-        assert_eq!(found(Around::Array, " [ ] "), []);
-        assert_eq!(found(Around::Nothing, "  "), []);
+        assert_eq!(found(JsonContainer::Stream, "{\n}\n{}").len(), 2);
+        assert_eq!(found(JsonContainer::Array, " [ ] "), []);
+        assert_eq!(found(JsonContainer::Stream, "  "), []);
     }
 
     #[test]
-    fn what_is_wrong_is_said_with_its_line() {
-        for (around, text, line, why) in [
-            (Around::Array, "[1\n2]", 2, "`,` was expected"),
-            (Around::Array, "[1,\n", 2, "missing value"),
-            (Around::Array, "[1,\n]", 2, "missing value"),
-            (Around::Array, "[1", 1, "the file ends where `,`"),
-            (Around::Array, "[1]\n[2]", 2, "unexpected text after"),
-            (Around::Object, "{\n\"a\" 1}", 2, "`:` was expected"),
-            (Around::Object, "{a:1}", 1, "a name in quotes"),
-            (Around::Nothing, "{}\n{\"a\n", 2, "unterminated"),
-            (Around::Nothing, "\"123456789012345678901\"", 1, "longer than 20"),
+    fn syntax_errors_include_the_line_number() {
+        for (container, text, line, reason) in [
+            (JsonContainer::Array, "[1\n2]", 2, "`,` was expected"),
+            (JsonContainer::Array, "[1,\n", 2, "missing value"),
+            (JsonContainer::Array, "[1,\n]", 2, "missing value"),
+            (JsonContainer::Array, "[1", 1, "the file ends where `,`"),
+            (JsonContainer::Array, "[1]\n[2]", 2, "unexpected text after"),
+            (JsonContainer::Object, "{\n\"a\" 1}", 2, "`:` was expected"),
+            (JsonContainer::Object, "{a:1}", 1, "a name in quotes"),
+            (JsonContainer::Stream, "{}\n{\"a\n", 2, "unterminated"),
+            (JsonContainer::Stream, "\"123456789012345678901\"", 1, "longer than 20"),
         ] {
-            let error = all(around, text).unwrap_err();
+            let error = all(container, text).unwrap_err();
             assert!(
-                error.starts_with(&format!("{line}: ")) && error.contains(why),
+                error.starts_with(&format!("{line}: ")) && error.contains(reason),
                 "{text}: {error}"
             );
         }

@@ -1,7 +1,7 @@
-//! The text of an import: found, unpacked and decoded, and read from its beginning as often as needed.
+//! Opens, decompresses and decodes the input of an import.
 //!
-//! A file is read twice: once to check every line before anything is stored, once to store them. So what comes
-//! by a pipe is kept in a temporary file first.
+//! The input is read at least twice, first to validate every line and then to store them. Input
+//! from a pipe is therefore spooled to a temporary file.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
@@ -14,19 +14,18 @@ use flate2::bufread::MultiGzDecoder;
 
 use crate::failure::Failure;
 
-const BUFFER: usize = 256 * 1024;
+const BUFFER_BYTES: usize = 256 * 1024;
 
-/// How the bytes of a file stand for text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Letters {
-    /// By this encoding; what is not of it is refused.
+pub enum TextEncoding {
+    /// Text in this encoding. Invalid sequences are rejected.
     Encoded(&'static Encoding),
-    /// Keys and values are bytes of any kind.
+    /// Keys and values are arbitrary bytes.
     Bytes,
 }
 
-/// What to say instead of reading a file whose beginning is that of another kind.
-const PACKED: [(&[u8], &str, &str); 5] = [
+/// File formats that cannot be imported: magic bytes, description and advice.
+const UNSUPPORTED_FORMATS: [(&[u8], &str, &str); 5] = [
     (
         b"PK\x03\x04",
         "a ZIP archive or a spreadsheet (xlsx, ods)",
@@ -38,27 +37,28 @@ const PACKED: [(&[u8], &str, &str); 5] = [
     (b"BZh", "compressed with bzip2", "unpack it: bzip2 -dc FILE | kvasir import -"),
 ];
 
-/// A file that was found readable.
 pub struct Input {
     file: Arc<File>,
-    packed: bool,
-    letters: Letters,
-    /// Bytes of the mark at the beginning of the text.
-    mark: u64,
+    is_gzip: bool,
+    text_encoding: TextEncoding,
+    bom_bytes: u64,
 }
 
 impl Input {
-    /// Looks at a file. A pipe is read to its end.
-    ///
-    /// # Errors
-    /// It cannot be read, or is no text.
-    pub fn open(path: &Path, letters: Option<Letters>) -> Result<Self, Failure> {
+    /// Opens a file, and detects its compression and encoding. A pipe is read to its end. Fails if
+    /// the format is unsupported, or looks like UTF-16 without a byte order mark.
+    pub fn open(path: &Path, text_encoding: Option<TextEncoding>) -> Result<Self, Failure> {
         let file = File::open(path).and_then(|file| {
             let is_file = file.metadata()?.is_file();
-            if is_file { Ok(file) } else { kept(file) }
+            if is_file { Ok(file) } else { spool_to_temp_file(file) }
         });
         let file = Arc::new(file.map_err(|error| unreadable(path, &error))?);
-        let mut input = Self { file, packed: false, letters: Letters::Encoded(UTF_8), mark: 0 };
+        let mut input = Self {
+            file,
+            is_gzip: false,
+            text_encoding: TextEncoding::Encoded(UTF_8),
+            bom_bytes: 0,
+        };
         let start = |input: &Self| {
             let mut start = [0; 8];
             let mut reader = input.raw();
@@ -72,72 +72,73 @@ impl Input {
             }
             Ok(start[..read].to_vec())
         };
-        input.packed = start(&input)?.starts_with(b"\x1f\x8b");
+        input.is_gzip = start(&input)?.starts_with(b"\x1f\x8b");
         let start = start(&input)?;
-        for (first, what, next) in PACKED {
-            if start.starts_with(first) && letters != Some(Letters::Bytes) {
-                return Err(Failure::error(format!("{} is {what}", path.display()), next));
+        for (magic, description, hint) in UNSUPPORTED_FORMATS {
+            if start.starts_with(magic) && text_encoding != Some(TextEncoding::Bytes) {
+                return Err(Failure::error(format!("{} is {description}", path.display()), hint));
             }
         }
-        let marked = Encoding::for_bom(&start);
-        input.mark = marked.map_or(0, |(_, length)| length as u64);
-        input.letters = match (marked, letters) {
-            (Some((encoding, _)), None) => Letters::Encoded(encoding),
-            (_, Some(named)) => named,
-            (None, None) => unmarked(&start).map_or(Ok(Letters::Encoded(UTF_8)), |encoding| {
-                let (file, name) = (path.display(), encoding.name());
-                Err(Failure::error(
-                    format!("{file} looks like {name} but has no byte order mark"),
-                    format!("add --encoding {name}"),
-                ))
-            })?,
+        let bom = Encoding::for_bom(&start);
+        input.bom_bytes = bom.map_or(0, |(_, length)| length as u64);
+        input.text_encoding = match (bom, text_encoding) {
+            (Some((encoding, _)), None) => TextEncoding::Encoded(encoding),
+            (_, Some(explicit)) => explicit,
+            (None, None) => {
+                guess_utf16(&start).map_or(Ok(TextEncoding::Encoded(UTF_8)), |encoding| {
+                    let (file, name) = (path.display(), encoding.name());
+                    Err(Failure::error(
+                        format!("{file} looks like {name} but has no byte order mark"),
+                        format!("add --encoding {name}"),
+                    ))
+                })?
+            }
         };
         Ok(input)
     }
 
-    /// How its bytes stand for text.
-    pub fn letters(&self) -> Letters {
-        self.letters
+    pub fn text_encoding(&self) -> TextEncoding {
+        self.text_encoding
     }
 
-    /// What its reader should know of it beside its form, in words.
-    pub fn kind(&self) -> String {
-        let packed = if self.packed { "gzip, " } else { "" };
-        match self.letters {
-            Letters::Encoded(encoding) if encoding == UTF_8 => packed.to_owned(),
-            Letters::Encoded(encoding) => format!("{packed}{}, ", encoding.name()),
-            Letters::Bytes => format!("{packed}bytes, "),
+    /// Describes the compression and encoding, as in `gzip, UTF-16LE, `. Empty for plain UTF-8.
+    pub fn describe(&self) -> String {
+        let gzip = if self.is_gzip { "gzip, " } else { "" };
+        match self.text_encoding {
+            TextEncoding::Encoded(encoding) if encoding == UTF_8 => gzip.to_owned(),
+            TextEncoding::Encoded(encoding) => format!("{gzip}{}, ", encoding.name()),
+            TextEncoding::Bytes => format!("{gzip}bytes, "),
         }
     }
 
-    /// The text from its beginning, without its mark: UTF-8 or bytes.
-    ///
-    /// # Errors
-    /// The mark cannot be read.
+    /// Returns a new reader that yields UTF-8 or raw bytes, starting after any byte order mark.
     pub fn text(&self) -> io::Result<Box<dyn BufRead>> {
         let mut raw = self.raw();
-        io::copy(&mut (&mut raw).take(self.mark), &mut io::sink())?;
-        Ok(match self.letters {
-            Letters::Encoded(encoding) if encoding != UTF_8 => {
+        io::copy(&mut (&mut raw).take(self.bom_bytes), &mut io::sink())?;
+        Ok(match self.text_encoding {
+            TextEncoding::Encoded(encoding) if encoding != UTF_8 => {
                 let decoder = encoding.new_decoder_without_bom_handling();
-                Box::new(BufReader::with_capacity(BUFFER, Decoded::new(raw, encoding, decoder)))
+                Box::new(BufReader::with_capacity(
+                    BUFFER_BYTES,
+                    DecodingReader::new(raw, encoding, decoder),
+                ))
             }
             _ => raw,
         })
     }
 
     fn raw(&self) -> Box<dyn BufRead> {
-        let file = At { file: self.file.clone(), place: 0 };
-        let file = BufReader::with_capacity(BUFFER, file);
-        match self.packed {
-            true => Box::new(BufReader::with_capacity(BUFFER, MultiGzDecoder::new(file))),
+        let file = PositionedReader { file: self.file.clone(), offset: 0 };
+        let file = BufReader::with_capacity(BUFFER_BYTES, file);
+        match self.is_gzip {
+            true => Box::new(BufReader::with_capacity(BUFFER_BYTES, MultiGzDecoder::new(file))),
             false => Box::new(file),
         }
     }
 }
 
-/// The encoding of two bytes a letter in which plain letters are written, if these are such.
-fn unmarked(start: &[u8]) -> Option<&'static Encoding> {
+/// Detects UTF-16 without a byte order mark: in ASCII text, every other byte is zero.
+fn guess_utf16(start: &[u8]) -> Option<&'static Encoding> {
     let zero =
         |from: usize| start.len() >= 4 && start.iter().skip(from).step_by(2).all(|b| *b == 0);
     match (zero(0), zero(1)) {
@@ -147,7 +148,6 @@ fn unmarked(start: &[u8]) -> Option<&'static Encoding> {
     }
 }
 
-/// A file that cannot be read at all.
 pub fn unreadable(path: &Path, error: &io::Error) -> Failure {
     Failure::usage(
         format!("{} cannot be read: {error}", path.display()),
@@ -155,51 +155,50 @@ pub fn unreadable(path: &Path, error: &io::Error) -> Failure {
     )
 }
 
-/// What comes by a pipe, in a file that goes with this process.
-fn kept(mut pipe: File) -> io::Result<File> {
+fn spool_to_temp_file(mut pipe: File) -> io::Result<File> {
     let mut file = tempfile::tempfile()?;
     io::copy(&mut pipe, &mut file).map_err(|error| {
-        let place = std::env::temp_dir();
-        let why = format!(
+        let temp_dir = std::env::temp_dir();
+        let message = format!(
             "it cannot be buffered in {} ({error}); set TMPDIR to another directory",
-            place.display()
+            temp_dir.display()
         );
-        io::Error::other(why)
+        io::Error::other(message)
     })?;
     file.flush()?;
     file.seek(SeekFrom::Start(0))?;
     Ok(file)
 }
 
-/// A file with a place of its own: several readers do not disturb each other.
-struct At {
+/// Reads a shared file at its own offset, so that several readers do not interfere.
+struct PositionedReader {
     file: Arc<File>,
-    place: u64,
+    offset: u64,
 }
 
-impl Read for At {
+impl Read for PositionedReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let read = self.file.read_at(buffer, self.place)?;
-        self.place += read as u64;
+        let read = self.file.read_at(buffer, self.offset)?;
+        self.offset += read as u64;
         Ok(read)
     }
 }
 
-/// Text in another encoding, as UTF-8.
-struct Decoded {
+/// Transcodes text in another encoding to UTF-8.
+struct DecodingReader {
     raw: Box<dyn BufRead>,
     encoding: &'static Encoding,
     decoder: Decoder,
     ended: bool,
 }
 
-impl Decoded {
+impl DecodingReader {
     fn new(raw: Box<dyn BufRead>, encoding: &'static Encoding, decoder: Decoder) -> Self {
         Self { raw, encoding, decoder, ended: false }
     }
 }
 
-impl Read for Decoded {
+impl Read for DecodingReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while !self.ended {
             let bytes = self.raw.fill_buf()?;
@@ -209,8 +208,8 @@ impl Read for Decoded {
             self.raw.consume(read);
             match result {
                 DecoderResult::Malformed(..) => {
-                    let why = format!("it is not valid {}", self.encoding.name());
-                    return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+                    let message = format!("it is not valid {}", self.encoding.name());
+                    return Err(io::Error::new(io::ErrorKind::InvalidData, message));
                 }
                 DecoderResult::InputEmpty => self.ended = last,
                 DecoderResult::OutputFull => {}

@@ -1,5 +1,5 @@
-//! How a file holds its pairs: found out from its beginning, told before anything is stored, and asked for where the
-//! file does not say it.
+//! Format detection. The layout is inferred from the start of the file and reported before anything
+//! is stored. If it is ambiguous, the user must specify it with options.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -7,16 +7,16 @@ use std::fmt;
 use clap::ValueEnum;
 use serde::de::IgnoredAny;
 
-use super::elements::{Around, Elements};
+use super::elements::{JsonContainer, JsonSplitter};
 use super::line::FIELDS;
-use super::table::{self, Table};
+use super::table::{self, TableLayout};
 
-/// How much of a file is looked at.
+/// How much of a file is sampled for detection.
 pub const SAMPLE_BYTES: usize = 1 << 20;
 
 /// Input format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Form {
+pub enum InputFormat {
     /// One JSON object per line, with "key" and "value" (or "key_b64", "value_b64") and an optional
     /// "bucket"
     Ndjson,
@@ -28,8 +28,8 @@ pub enum Form {
     Json,
 }
 
-impl Form {
-    /// Its name in options, messages and state files.
+impl InputFormat {
+    /// Returns the name used in options, messages and state files.
     pub fn name(self) -> &'static str {
         match self {
             Self::Ndjson => "ndjson",
@@ -40,120 +40,125 @@ impl Form {
     }
 }
 
-/// What the user says of the file.
+/// The options that override detection.
 #[derive(Debug, Clone, Default)]
-pub struct Wishes {
-    /// How it is written.
-    pub form: Option<Form>,
-    /// What stands between two cells.
+pub struct ReadOptions {
+    pub format: Option<InputFormat>,
     pub separator: Option<u8>,
-    /// The columns, or fields, of key and value: names, or numbers from 1.
+    /// The columns or fields of the key and the value: names, or 1-based numbers.
     pub columns: Option<[String; 2]>,
 }
 
-/// How the pairs of a file are found.
+/// How records are laid out in a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Layout {
-    /// Key, tab, value to the end of the line. So many lines stand before the first pair.
+    /// Lines of key, tab and value, after this many header lines.
     Lines(u64),
-    /// Cells.
-    Table(Table),
-    /// A JSON object a line.
+    /// CSV cells.
+    Table(TableLayout),
+    /// One JSON object per line, with the key and value fields from `--columns` if given.
     Objects(Option<[String; 2]>),
-    /// Values of a JSON text that need no lines.
-    Elements(Around, Option<[String; 2]>),
+    /// JSON values that may span lines, with the key and value fields from `--columns` if given.
+    Elements(JsonContainer, Option<[String; 2]>),
 }
 
-/// Something that the file does not say.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Unclear {
-    /// What.
-    pub what: String,
-    /// How to say it.
-    pub next: String,
+pub struct DetectionError {
+    pub message: String,
+    pub hint: String,
 }
 
 impl Layout {
-    /// Finds it from the beginning of a text; `whole` where that is all of it.
-    ///
-    /// # Errors
-    /// See [`Unclear`].
-    pub fn of(text: &[u8], whole: bool, wishes: &Wishes) -> Result<Self, Unclear> {
-        let begins = text.trim_ascii_start();
-        let second = begins.get(1..).unwrap_or_default().trim_ascii_start().first();
-        let names = || wishes.columns.clone();
-        match (wishes.form, begins.first()) {
-            (Some(Form::Ndjson), _) => Ok(Self::Objects(names())),
-            (Some(Form::Json), Some(b'[')) => Ok(Self::Elements(Around::Array, names())),
-            (Some(Form::Json), _) => Ok(match objects(begins, whole, wishes) {
-                Self::Objects(names) => Self::Elements(Around::Nothing, names),
-                found => found,
-            }),
+    /// Detects the layout from a sample. `is_complete` means that `text` is the whole input.
+    pub fn detect(
+        text: &[u8],
+        is_complete: bool,
+        options: &ReadOptions,
+    ) -> Result<Self, DetectionError> {
+        let trimmed = text.trim_ascii_start();
+        let second = trimmed.get(1..).unwrap_or_default().trim_ascii_start().first();
+        let names = || options.columns.clone();
+        match (options.format, trimmed.first()) {
+            (Some(InputFormat::Ndjson), _) => Ok(Self::Objects(names())),
+            (Some(InputFormat::Json), Some(b'[')) => {
+                Ok(Self::Elements(JsonContainer::Array, names()))
+            }
+            (Some(InputFormat::Json), _) => {
+                Ok(match detect_objects(trimmed, is_complete, options) {
+                    Self::Objects(names) => Self::Elements(JsonContainer::Stream, names),
+                    found => found,
+                })
+            }
             (None, Some(b'[')) if matches!(second, Some(b'{' | b']')) => {
-                Ok(Self::Elements(Around::Array, names()))
+                Ok(Self::Elements(JsonContainer::Array, names()))
             }
-            // One with a flaw is an object all the same, so that the flaw is named and no piece of it becomes a key.
+            // Treat a malformed object as JSON too, so that it is rejected and not read as CSV.
             (None, Some(b'{')) if matches!(second, Some(b'"' | b'\'' | b'}')) => {
-                Ok(objects(begins, whole, wishes))
+                Ok(detect_objects(trimmed, is_complete, options))
             }
-            _ => table::find(text, whole, wishes)
-                .map_err(|unclear| above_json(text).unwrap_or(unclear)),
+            _ => table::detect_layout(text, is_complete, options)
+                .map_err(|error| check_line_before_json(text).unwrap_or(error)),
         }
     }
 
-    /// Its form.
-    pub fn form(&self) -> Form {
+    pub fn format(&self) -> InputFormat {
         match self {
-            Self::Lines(_) => Form::Tsv,
-            Self::Table(_) => Form::Csv,
-            Self::Objects(_) => Form::Ndjson,
-            Self::Elements(..) => Form::Json,
+            Self::Lines(_) => InputFormat::Tsv,
+            Self::Table(_) => InputFormat::Csv,
+            Self::Objects(_) => InputFormat::Ndjson,
+            Self::Elements(..) => InputFormat::Json,
         }
     }
 }
 
-/// A line of something else before JSON: a comment, or the fence around a piece of a web page or chat.
-fn above_json(text: &[u8]) -> Option<Unclear> {
+/// Returns an error if JSON follows a non-JSON first line, such as a comment or code fence.
+fn check_line_before_json(text: &[u8]) -> Option<DetectionError> {
     let mut lines = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
     let first = lines.find(|line| !line.is_empty())?;
-    let next = lines.find(|line| !line.is_empty())?;
-    matches!(next, [b'{', b'"', ..] | [b'{' | b'[']).then(|| Unclear {
-        what: format!(
+    let second = lines.find(|line| !line.is_empty())?;
+    matches!(second, [b'{', b'"', ..] | [b'{' | b'[']).then(|| DetectionError {
+        message: format!(
             "its first line, {}, is not JSON, but the next one is",
             String::from_utf8_lossy(first)
         ),
-        next: "remove that line and any matching line at the end".into(),
+        hint: "remove that line and any matching line at the end".into(),
     })
 }
 
-/// Objects one a line, over several lines, or one that is a map of keys to values.
-fn objects(text: &[u8], whole: bool, wishes: &Wishes) -> Layout {
-    let names = wishes.columns.clone();
+/// Distinguishes NDJSON, multi-line objects, and a single object that maps keys to values.
+fn detect_objects(text: &[u8], is_complete: bool, options: &ReadOptions) -> Layout {
+    let names = options.columns.clone();
     let is_field = |name: &str| match &names {
-        Some(names) => names.iter().any(|one| one == name),
+        Some(names) => names.iter().any(|field| field == name),
         None => FIELDS.contains(&name),
     };
-    let line_ends = text.iter().position(|byte| *byte == b'\n').unwrap_or(text.len());
-    let (first, rest) = text.split_at(line_ends);
+    let line_end = text.iter().position(|byte| *byte == b'\n').unwrap_or(text.len());
+    let (first, rest) = text.split_at(line_end);
     if let Ok(object) = serde_json::from_slice::<BTreeMap<String, IgnoredAny>>(first) {
-        let alone = whole && rest.trim_ascii().is_empty();
-        return match alone && !object.keys().any(|name| is_field(name)) {
-            true => Layout::Elements(Around::Object, None),
+        let is_only_line = is_complete && rest.trim_ascii().is_empty();
+        return match is_only_line && !object.keys().any(|name| is_field(name)) {
+            true => Layout::Elements(JsonContainer::Object, None),
             false => Layout::Objects(names),
         };
     }
-    let member = Elements::new(text, Around::Object, SAMPLE_BYTES).next().ok().flatten();
+    let member = JsonSplitter::new(text, JsonContainer::Object, SAMPLE_BYTES).next().ok().flatten();
     let name = member.and_then(|member| serde_json::from_slice::<String>(&member.name?).ok());
     match name {
         None => Layout::Objects(names),
-        Some(name) if !is_field(&name) => Layout::Elements(Around::Object, None),
-        // Over several lines, if it ends; else the first line has a flaw, which is told when it is read.
+        Some(name) if !is_field(&name) => Layout::Elements(JsonContainer::Object, None),
+        // The first line is not a whole object. Either the object spans several lines, or this is
+        // NDJSON with a malformed first line, which validation then reports.
         Some(_) => {
-            let object = Elements::new(text, Around::Nothing, SAMPLE_BYTES).next().ok().flatten();
-            let sound = object.is_some_and(|object| {
+            let object =
+                JsonSplitter::new(text, JsonContainer::Stream, SAMPLE_BYTES).next().ok().flatten();
+            let is_valid = object.is_some_and(|object| {
                 serde_json::from_slice::<BTreeMap<String, IgnoredAny>>(&object.text).is_ok()
             });
-            if sound { Layout::Elements(Around::Nothing, names) } else { Layout::Objects(names) }
+            if is_valid {
+                Layout::Elements(JsonContainer::Stream, names)
+            } else {
+                Layout::Objects(names)
+            }
         }
     }
 }
@@ -169,9 +174,15 @@ impl fmt::Display for Layout {
             Self::Lines(_) => f.write_str("TSV, header: key, value"),
             Self::Table(table) => table.fmt(f),
             Self::Objects(names) => write!(f, "NDJSON{}", fields(names)),
-            Self::Elements(Around::Array, names) => write!(f, "JSON, an array{}", fields(names)),
-            Self::Elements(Around::Object, _) => f.write_str("JSON, one object of keys and values"),
-            Self::Elements(Around::Nothing, names) => write!(f, "JSON, objects{}", fields(names)),
+            Self::Elements(JsonContainer::Array, names) => {
+                write!(f, "JSON, an array{}", fields(names))
+            }
+            Self::Elements(JsonContainer::Object, _) => {
+                f.write_str("JSON, one object of keys and values")
+            }
+            Self::Elements(JsonContainer::Stream, names) => {
+                write!(f, "JSON, objects{}", fields(names))
+            }
         }
     }
 }
@@ -180,15 +191,15 @@ impl fmt::Display for Layout {
 mod tests {
     use super::*;
 
-    fn of(text: &str) -> Layout {
-        Layout::of(text.as_bytes(), true, &Wishes::default()).unwrap()
+    fn detect(text: &str) -> Layout {
+        Layout::detect(text.as_bytes(), true, &ReadOptions::default()).unwrap()
     }
 
     #[test]
-    fn the_kinds_of_json() {
-        let array = Layout::Elements(Around::Array, None);
-        let map = Layout::Elements(Around::Object, None);
-        let pretty = Layout::Elements(Around::Nothing, None);
+    fn layout_detects_each_kind_of_json() {
+        let array = Layout::Elements(JsonContainer::Array, None);
+        let map = Layout::Elements(JsonContainer::Object, None);
+        let pretty = Layout::Elements(JsonContainer::Stream, None);
         for (text, layout) in [
             (" {\"key\":\"a\",\"value\":\"b\"}\n", Layout::Objects(None)),
             ("{\"key\":\"a\",\"value\":\"left\tright\"}", Layout::Objects(None)),
@@ -208,32 +219,32 @@ mod tests {
             ("{id}\tbraces", Layout::Lines(0)),
             ("[x]\tbrackets", Layout::Lines(0)),
         ] {
-            assert_eq!(of(text), layout, "{text}");
+            assert_eq!(detect(text), layout, "{text}");
         }
     }
 
     #[test]
-    fn a_line_above_json_is_named() {
+    fn layout_error_names_a_line_before_json() {
         for text in
             ["```json\n{\n  \"a\": 1\n}\n```\n", "\n// of today\n{\"key\":\"a\",\"value\":\"b\"}\n"]
         {
-            let unclear = Layout::of(text.as_bytes(), true, &Wishes::default()).unwrap_err();
-            assert!(unclear.what.contains("is not JSON, but the next one is"), "{unclear:?}");
+            let error = Layout::detect(text.as_bytes(), true, &ReadOptions::default()).unwrap_err();
+            assert!(error.message.contains("is not JSON, but the next one is"), "{error:?}");
         }
     }
 
     #[test]
-    fn a_named_form_is_taken() {
-        let of = |form, text: &str| {
-            let wishes = Wishes { form: Some(form), ..Wishes::default() };
-            Layout::of(text.as_bytes(), true, &wishes).unwrap()
+    fn layout_honors_an_explicit_format() {
+        let detect = |format, text: &str| {
+            let options = ReadOptions { format: Some(format), ..ReadOptions::default() };
+            Layout::detect(text.as_bytes(), true, &options).unwrap()
         };
         assert_eq!(
-            of(Form::Json, "{\"key\":1,\"value\":2}"),
-            Layout::Elements(Around::Nothing, None)
+            detect(InputFormat::Json, "{\"key\":1,\"value\":2}"),
+            Layout::Elements(JsonContainer::Stream, None)
         );
-        assert_eq!(of(Form::Json, "[1]"), Layout::Elements(Around::Array, None));
-        assert_eq!(of(Form::Ndjson, "a\tb"), Layout::Objects(None));
-        assert_eq!(of(Form::Tsv, "{\"a\tb"), Layout::Lines(0));
+        assert_eq!(detect(InputFormat::Json, "[1]"), Layout::Elements(JsonContainer::Array, None));
+        assert_eq!(detect(InputFormat::Ndjson, "a\tb"), Layout::Objects(None));
+        assert_eq!(detect(InputFormat::Tsv, "{\"a\tb"), Layout::Lines(0));
     }
 }

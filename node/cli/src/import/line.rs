@@ -1,4 +1,6 @@
-//! What one record of an import file asks to store: key, value and what belongs to them.
+//! Parses one record of an import file into a key, its values and their metadata.
+//!
+//! Error messages omit the line number, which the caller adds.
 
 use std::collections::BTreeMap;
 
@@ -9,34 +11,32 @@ use kvasir_core::limits::{BUCKET_MAX_BYTES, KEY_MAX_BYTES};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
-/// The media type of values that are kept as their JSON text.
-const JSON: &str = "application/json";
+/// The content type of non-string values, which are stored as JSON text.
+const JSON_CONTENT_TYPE: &str = "application/json";
 
-/// The end of the year 9999, which is the latest expiry time that the HTTP API takes.
+/// The end of the year 9999, the latest expiry time that the HTTP API accepts.
 pub const EXPIRES_MAX_MS: u64 = 253_402_300_799_999;
 
-/// What one line asks to store.
+/// One record to import: a key and its values.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pair {
-    /// The bucket that the line names; none for the one of the command.
+    /// The record's own bucket, or `None` to use the command's.
     pub bucket: Option<Bytes>,
     pub key: Bytes,
-    /// The value; several where they were concurrent when they were exported.
-    pub values: Vec<One>,
+    /// Usually one value. Several if the key had siblings when it was exported.
+    pub values: Vec<ImportValue>,
 }
 
-/// One value.
+/// A value with its metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct One {
+pub struct ImportValue {
     pub bytes: Bytes,
-    /// Its media type.
     pub content_type: Option<String>,
-    /// When it ends, in Unix milliseconds.
+    /// Expiry time in Unix milliseconds.
     pub expires_ms: Option<u64>,
 }
 
-impl One {
-    /// A value that is nothing but its bytes.
+impl ImportValue {
     pub fn plain(bytes: Bytes) -> Self {
         Self { bytes, content_type: None, expires_ms: None }
     }
@@ -50,7 +50,7 @@ impl Pair {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Object {
+struct ExportObject {
     #[serde(default, deserialize_with = "there")]
     key: Option<Box<RawValue>>,
     #[serde(default)]
@@ -71,7 +71,7 @@ struct Object {
     bucket_b64: Option<String>,
 }
 
-/// The names of its fields.
+/// The field names of `ExportObject`.
 pub const FIELDS: [&str; 9] = [
     "key",
     "key_b64",
@@ -97,24 +97,18 @@ struct Sibling {
     expires_ms: Option<u64>,
 }
 
-/// Keeps `null` apart from a field that is not there.
+/// Deserializes `null` as `Some`, to distinguish it from a missing field.
 fn there<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Box<RawValue>>, D::Error> {
     Box::<RawValue>::deserialize(deserializer).map(Some)
 }
 
-/// A pair that names no bucket.
-///
-/// # Errors
-/// As [`checked`].
-pub fn pair(key: impl Into<Bytes>, value: One) -> Result<Pair, String> {
-    checked(Pair { bucket: None, key: key.into(), values: vec![value] })
+/// Creates and validates a pair without a bucket.
+pub fn pair(key: impl Into<Bytes>, value: ImportValue) -> Result<Pair, String> {
+    validate(Pair { bucket: None, key: key.into(), values: vec![value] })
 }
 
-/// Refuses what no server takes.
-///
-/// # Errors
-/// What is wrong, without the place.
-fn checked(pair: Pair) -> Result<Pair, String> {
+/// Rejects a key or bucket name that is empty or exceeds the server's limit.
+fn validate(pair: Pair) -> Result<Pair, String> {
     if pair.key.is_empty() {
         return Err("the key is empty".into());
     }
@@ -129,32 +123,29 @@ fn checked(pair: Pair) -> Result<Pair, String> {
     }
 }
 
-/// The pair in a JSON object as `kvasir export` writes it.
-///
-/// # Errors
-/// What is wrong, without the place.
-pub fn object(text: &[u8]) -> Result<Pair, String> {
-    let object: Object = serde_json::from_slice(text).map_err(flaw)?;
-    let key = match (&object.key, &object.key_b64) {
+/// Parses a JSON object in the format of `kvasir export`.
+pub fn parse_object(text: &[u8]) -> Result<Pair, String> {
+    let parsed: ExportObject = serde_json::from_slice(text).map_err(describe_error)?;
+    let key = match (&parsed.key, &parsed.key_b64) {
         (Some(key), None) => Bytes::from(key_text(key)?),
-        (None, Some(text)) => decoded("key", text)?,
+        (None, Some(text)) => decode_base64("key", text)?,
         _ => return Err("exactly one of key and key_b64 is required".into()),
     };
-    let bucket = match (object.bucket, &object.bucket_b64) {
+    let bucket = match (parsed.bucket, &parsed.bucket_b64) {
         (Some(_), Some(_)) => return Err("bucket and bucket_b64 cannot be used together".into()),
-        (None, Some(text)) => Some(decoded("bucket", text)?),
+        (None, Some(text)) => Some(decode_base64("bucket", text)?),
         (text, None) => text.map(Bytes::from),
     };
-    let values = match object.siblings {
+    let values = match parsed.siblings {
         None => vec![Sibling {
-            value: object.value,
-            value_b64: object.value_b64,
-            content_type: object.content_type,
-            expires_ms: object.expires_ms.map(|at| at.min(EXPIRES_MAX_MS)),
+            value: parsed.value,
+            value_b64: parsed.value_b64,
+            content_type: parsed.content_type,
+            expires_ms: parsed.expires_ms.map(|at| at.min(EXPIRES_MAX_MS)),
         }],
         Some(values) => {
-            let own = object.value.is_some() || object.value_b64.is_some();
-            if own || object.content_type.is_some() || object.expires_ms.is_some() {
+            let has_value = parsed.value.is_some() || parsed.value_b64.is_some();
+            if has_value || parsed.content_type.is_some() || parsed.expires_ms.is_some() {
                 return Err("siblings cannot be combined with a top-level value, content_type or \
                      expires_ms"
                     .into());
@@ -165,71 +156,66 @@ pub fn object(text: &[u8]) -> Result<Pair, String> {
     if values.is_empty() {
         return Err("siblings is an empty list".into());
     }
-    let one = |sibling: Sibling| {
+    let convert = |sibling: Sibling| {
         let value = match (&sibling.value, &sibling.value_b64) {
-            (Some(value), None) => json(value)?,
-            (None, Some(text)) => One::plain(decoded("value", text)?),
+            (Some(value), None) => json_value(value)?,
+            (None, Some(text)) => ImportValue::plain(decode_base64("value", text)?),
             _ => return Err("exactly one of value and value_b64 is required".to_owned()),
         };
         let content_type = sibling.content_type.or(value.content_type);
-        Ok(One {
+        Ok(ImportValue {
             content_type,
             expires_ms: sibling.expires_ms.map(|at| at.min(EXPIRES_MAX_MS)),
             ..value
         })
     };
-    let values = values.into_iter().map(one).collect::<Result<_, _>>()?;
-    checked(Pair { bucket, key, values })
+    let values = values.into_iter().map(convert).collect::<Result<_, _>>()?;
+    validate(Pair { bucket, key, values })
 }
 
-/// The pair in any JSON object, by the names of its key and its value.
-///
-/// # Errors
-/// What is wrong, without the place.
-pub fn fields(text: &[u8], [key, value]: &[String; 2]) -> Result<Pair, String> {
-    let object: BTreeMap<String, Box<RawValue>> = serde_json::from_slice(text).map_err(flaw)?;
+/// Parses an arbitrary JSON object, taking the key and value from the named fields.
+pub fn parse_fields(text: &[u8], [key, value]: &[String; 2]) -> Result<Pair, String> {
+    let parsed: BTreeMap<String, Box<RawValue>> =
+        serde_json::from_slice(text).map_err(describe_error)?;
     let field =
-        |name: &String| object.get(name).ok_or_else(|| format!("there is no field `{name}`"));
-    pair(key_text(field(key)?)?, json(field(value)?)?)
+        |name: &String| parsed.get(name).ok_or_else(|| format!("there is no field `{name}`"));
+    pair(key_text(field(key)?)?, json_value(field(value)?)?)
 }
 
-/// The pair of a name and a value in a JSON object.
-///
-/// # Errors
-/// What is wrong, without the place.
-pub fn member(name: &[u8], value: &[u8]) -> Result<Pair, String> {
-    let name: String = serde_json::from_slice(name).map_err(flaw)?;
-    let value: &RawValue = serde_json::from_slice(value).map_err(flaw)?;
-    pair(name, json(value)?)
+/// Parses one member of a JSON object: its name is the key.
+pub fn parse_member(name: &[u8], value: &[u8]) -> Result<Pair, String> {
+    let name: String = serde_json::from_slice(name).map_err(describe_error)?;
+    let value: &RawValue = serde_json::from_slice(value).map_err(describe_error)?;
+    pair(name, json_value(value)?)
 }
 
-/// A text as it is; anything else as its JSON text.
-fn json(value: &RawValue) -> Result<One, String> {
+/// Converts a JSON string to its contents, and any other value to its JSON text.
+fn json_value(value: &RawValue) -> Result<ImportValue, String> {
     let text = value.get();
     if text.starts_with('"') {
-        let text: String = serde_json::from_str(text).map_err(flaw)?;
-        return Ok(One::plain(Bytes::from(text)));
+        let text: String = serde_json::from_str(text).map_err(describe_error)?;
+        return Ok(ImportValue::plain(Bytes::from(text)));
     }
     let bytes = Bytes::copy_from_slice(text.as_bytes());
-    Ok(One { bytes, content_type: Some(JSON.to_owned()), expires_ms: None })
+    Ok(ImportValue { bytes, content_type: Some(JSON_CONTENT_TYPE.to_owned()), expires_ms: None })
 }
 
-/// The text of a key: a text, or a number as it was written.
+/// Converts a JSON string, or a number as written, to a key.
 fn key_text(key: &RawValue) -> Result<String, String> {
     match key.get().as_bytes() {
-        [b'"', ..] => serde_json::from_str(key.get()).map_err(flaw),
+        [b'"', ..] => serde_json::from_str(key.get()).map_err(describe_error),
         [b'-' | b'0'..=b'9', ..] => Ok(key.get().to_owned()),
         _ => Err(format!("the key must be a string or a number, found {}", key.get())),
     }
 }
 
-fn flaw(error: serde_json::Error) -> String {
+fn describe_error(error: serde_json::Error) -> String {
     let text = error.to_string();
-    // The parser counts lines inside the value that it was given; the caller names the real one.
+    // The parser's line number is relative to this value. The caller reports the line in the file.
     text.replace(" at line 1 column", ", column")
 }
 
-fn decoded(name: &str, base64: &str) -> Result<Bytes, String> {
+fn decode_base64(name: &str, base64: &str) -> Result<Bytes, String> {
     let bytes = BASE64_STANDARD.decode(base64);
     bytes.map(Bytes::from).map_err(|error| format!("{name}_b64: {error}"))
 }
@@ -240,7 +226,7 @@ mod tests {
     use proptest::prelude::*;
 
     fn plain(bucket: Option<&str>, key: &str, value: &[u8]) -> Pair {
-        let value = One::plain(Bytes::copy_from_slice(value));
+        let value = ImportValue::plain(Bytes::copy_from_slice(value));
         Pair {
             bucket: bucket.map(|name| Bytes::copy_from_slice(name.as_bytes())),
             key: Bytes::copy_from_slice(key.as_bytes()),
@@ -249,20 +235,20 @@ mod tests {
     }
 
     #[test]
-    fn what_an_export_writes_is_read() {
-        let read = |text: &str| object(text.as_bytes());
-        let raw = One {
+    fn export_lines_are_parsed() {
+        let read = |text: &str| parse_object(text.as_bytes());
+        let raw = ImportValue {
             bytes: Bytes::from_static(&[0, 255]),
             content_type: Some("a/b".into()),
             expires_ms: Some(5),
         };
         let text = r#"{"key_b64":"/w==","value_b64":"AP8=","content_type":"a/b","expires_ms":5}"#;
-        let one = read(text).unwrap();
-        assert_eq!((&one.key[..], &one.values), (&[255][..], &vec![raw.clone()]));
+        let parsed = read(text).unwrap();
+        assert_eq!((&parsed.key[..], &parsed.values), (&[255][..], &vec![raw.clone()]));
         let milk = r#"{"value":"milk"}"#;
         let both = r#"{"value_b64":"AP8=","content_type":"a/b","expires_ms":5}"#;
         let text = format!(r#"{{"key":"one","siblings":[{milk},{both}]}}"#);
-        let milk = One::plain(Bytes::from_static(b"milk"));
+        let milk = ImportValue::plain(Bytes::from_static(b"milk"));
         assert_eq!(read(&text).unwrap().values, [milk, raw]);
         assert_eq!(read(r#"{"key":"a","value":"b"}"#).unwrap(), plain(None, "a", b"b"));
         assert_eq!(
@@ -277,35 +263,38 @@ mod tests {
 
     #[test]
     fn expiry_beyond_the_http_api_is_moved_to_its_limit() {
-        let far = object(br#"{"key":"k","value":"v","expires_ms":4611686018427387904}"#).unwrap();
+        let far =
+            parse_object(br#"{"key":"k","value":"v","expires_ms":4611686018427387904}"#).unwrap();
         assert_eq!(far.values[0].expires_ms, Some(EXPIRES_MAX_MS));
     }
 
     #[test]
-    fn what_is_no_text_is_kept_as_its_json() {
+    fn non_string_values_are_stored_as_json_text() {
         for value in ["5", "1.50", "1e400", "true", "null", "[1, 2]", r#"{"b":"c"}"#] {
             let text = format!(r#"{{"key":"a","value":{value}}}"#);
-            let whole = object(text.as_bytes()).unwrap();
-            let named = fields(text.as_bytes(), &["key".into(), "value".into()]).unwrap();
-            let of_map = member(br#""a""#, value.as_bytes()).unwrap();
-            for pair in [whole, named, of_map] {
+            let from_object = parse_object(text.as_bytes()).unwrap();
+            let named = parse_fields(text.as_bytes(), &["key".into(), "value".into()]).unwrap();
+            let from_member = parse_member(br#""a""#, value.as_bytes()).unwrap();
+            for pair in [from_object, named, from_member] {
                 assert_eq!((&pair.key[..], pair.values.len()), (&b"a"[..], 1));
                 assert_eq!(pair.values[0].bytes, value.as_bytes());
-                assert_eq!(pair.values[0].content_type.as_deref(), Some(JSON));
+                assert_eq!(pair.values[0].content_type.as_deref(), Some(JSON_CONTENT_TYPE));
             }
         }
-        let named = object(br#"{"key":7,"value":{"a":1},"content_type":"a/b"}"#).unwrap();
+        let named = parse_object(br#"{"key":7,"value":{"a":1},"content_type":"a/b"}"#).unwrap();
         assert_eq!(named.key, "7");
         assert_eq!(named.values[0].content_type.as_deref(), Some("a/b"));
     }
 
     #[test]
-    fn what_is_wrong_is_said() {
-        assert!(pair("", One::plain(Bytes::new())).unwrap_err().contains("empty"));
+    fn invalid_records_have_specific_errors() {
+        assert!(pair("", ImportValue::plain(Bytes::new())).unwrap_err().contains("empty"));
         assert!(
-            pair("k".repeat(4097), One::plain(Bytes::new())).unwrap_err().contains("4097 bytes")
+            pair("k".repeat(4097), ImportValue::plain(Bytes::new()))
+                .unwrap_err()
+                .contains("4097 bytes")
         );
-        for (text, names) in [
+        for (text, expected) in [
             (r#"{"key":"a"}"#, "exactly one"),
             (r#"{"value":"a"}"#, "exactly one of key"),
             (r#"{"key":"a","key_b64":"YQ==","value":"b"}"#, "exactly one of key"),
@@ -326,19 +315,19 @@ mod tests {
             (r#"{"key":"a","value":5"#, ", column"),
             ("a\tb", "column"),
         ] {
-            let said = object(text.as_bytes()).unwrap_err();
-            assert!(said.contains(names), "{text}: {said}");
+            let error = parse_object(text.as_bytes()).unwrap_err();
+            assert!(error.contains(expected), "{text}: {error}");
         }
-        let said = fields(br#"{"id":1}"#, &["id".into(), "name".into()]).unwrap_err();
-        assert_eq!(said, "there is no field `name`");
+        let error = parse_fields(br#"{"id":1}"#, &["id".into(), "name".into()]).unwrap_err();
+        assert_eq!(error, "there is no field `name`");
     }
 
     proptest! {
         #[test]
         fn any_bytes_are_read_or_refused(line in proptest::collection::vec(any::<u8>(), 0..64)) {
-            object(&line).ok();
-            fields(&line, &["a".into(), "b".into()]).ok();
-            member(&line, &line).ok();
+            parse_object(&line).ok();
+            parse_fields(&line, &["a".into(), "b".into()]).ok();
+            parse_member(&line, &line).ok();
         }
     }
 }

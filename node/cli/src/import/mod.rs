@@ -1,16 +1,17 @@
 //! `kvasir import`: resumable bulk loading that tolerates node failures.
 //!
-//! The whole file is read once before anything is stored: what cannot be understood is refused by its line, and what the
-//! file does not say is asked for. Lines are then sent concurrently, each to one server after another until one acknowledges it or its
-//! time is over. The state file beside the input holds the acknowledged prefix, so that an import
-//! that was killed goes on there. Memory is bounded by the window of lines that may be sent ahead
-//! of the first one that is not acknowledged, and by their bytes.
+//! The whole file is validated before anything is stored. Lines are then sent concurrently, each
+//! with failover until a server acknowledges it or it times out. A state file next to the input
+//! records how many lines from the start are acknowledged, so that a killed import resumes there.
+//! To bound memory, only a limited number of lines and bytes are sent ahead of the first
+//! unacknowledged line.
 //!
-//! A running Redis is the other kind of source: see `redis/`.
+//! For imports from a running Redis, see `redis/`.
 
 mod acks;
 mod check;
 mod csv;
+mod driver;
 mod duplicates;
 mod elements;
 mod input;
@@ -34,11 +35,11 @@ use clap::{Args, ValueEnum};
 use super::failure::{Exit, Failure};
 use super::output::{self, Format};
 use super::{Target, duration};
-use input::Letters;
-use layout::Form;
-use prefix::Place;
+use input::TextEncoding;
+use layout::InputFormat;
+use prefix::FilePosition;
 pub use redis::RedisOptions;
-use state::State;
+use state::ImportState;
 
 /// Arguments of `kvasir import`.
 #[derive(Debug, Clone, Args)]
@@ -91,7 +92,7 @@ pub struct Import {
     pub bucket: Option<String>,
     /// Input format [default: detected]
     #[arg(long, value_enum)]
-    pub format: Option<Form>,
+    pub format: Option<InputFormat>,
     /// CSV separator: one character, or `tab`
     #[arg(long, value_name = "CHARACTER", value_parser = separator)]
     pub separator: Option<u8>,
@@ -99,8 +100,8 @@ pub struct Import {
     #[arg(long, value_name = "KEY,VALUE", value_parser = columns)]
     pub columns: Option<[String; 2]>,
     /// Character encoding, such as windows-1252, utf-16le or shift_jis; `bytes` keeps the raw bytes
-    #[arg(long, value_name = "NAME", value_parser = letters)]
-    pub encoding: Option<Letters>,
+    #[arg(long, value_name = "NAME", value_parser = parse_encoding)]
+    pub encoding: Option<TextEncoding>,
     /// Maximum number of concurrent writes
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=4096))]
     pub concurrency: u32,
@@ -141,17 +142,17 @@ pub struct Import {
 }
 
 impl Import {
-    /// The bucket for a file's records.
+    /// Returns the bucket for records that specify none.
     fn bucket(&self) -> &str {
         self.bucket.as_deref().unwrap_or("default")
     }
 }
 
-/// Where standard input is a file.
+/// The path that `-` stands for.
 const STDIN: &str = "/dev/stdin";
 
-fn file(named: PathBuf) -> PathBuf {
-    if named.as_os_str() == "-" { STDIN.into() } else { named }
+fn file(path: PathBuf) -> PathBuf {
+    if path.as_os_str() == "-" { STDIN.into() } else { path }
 }
 
 fn separator(text: &str) -> Result<u8, String> {
@@ -171,13 +172,13 @@ fn columns(text: &str) -> Result<[String; 2], String> {
     }
 }
 
-fn letters(text: &str) -> Result<Letters, String> {
+fn parse_encoding(text: &str) -> Result<TextEncoding, String> {
     if text == "bytes" {
-        return Ok(Letters::Bytes);
+        return Ok(TextEncoding::Bytes);
     }
     let encoding = encoding_rs::Encoding::for_label(text.as_bytes());
     encoding
-        .map(Letters::Encoded)
+        .map(TextEncoding::Encoded)
         .ok_or_else(|| "unknown encoding; examples are utf-8, utf-16le and windows-1252".into())
 }
 
@@ -195,7 +196,7 @@ pub async fn import(arguments: &Import) -> Result<Exit, Failure> {
     if redis::is_url(&arguments.file) {
         return redis::import(arguments).await;
     }
-    arguments.redis.refuse_for_file()?;
+    arguments.redis.reject_for_file()?;
     let state_path =
         arguments.state.clone().unwrap_or_else(|| state::default_path(&arguments.file));
     let metadata =
@@ -205,32 +206,32 @@ pub async fn import(arguments: &Import) -> Result<Exit, Failure> {
         });
     let metadata = metadata.map_err(|error| input::unreadable(&arguments.file, &error))?;
     // Only a regular file with a name can be resumed: a pipe cannot be read again.
-    let named = metadata.is_file() && arguments.file.as_os_str() != STDIN;
-    let state_path = named.then_some(state_path);
-    if let Some(path) = arguments.state.as_ref().filter(|_| named && arguments.restart) {
-        crate::state_file::check_discardable::<State>(path)?;
+    let is_resumable = metadata.is_file() && arguments.file.as_os_str() != STDIN;
+    let state_path = is_resumable.then_some(state_path);
+    if let Some(path) = arguments.state.as_ref().filter(|_| is_resumable && arguments.restart) {
+        crate::state_file::check_discardable::<ImportState>(path)?;
     }
     let earlier = match &state_path {
-        Some(path) if !arguments.restart => State::load(path)?,
+        Some(path) if !arguments.restart => ImportState::load(path)?,
         _ => None,
     };
     if let (Some(state), Some(path)) = (&earlier, &state_path) {
         state.check(path, &arguments.file, arguments.bucket())?;
     }
-    let place = earlier.as_ref().map_or(Place::default(), |state| state.place);
-    if place.lines > 0 {
-        let lines = output::grouped(place.lines);
+    let position = earlier.as_ref().map_or(FilePosition::default(), |state| state.place);
+    if position.lines > 0 {
+        let lines = output::grouped(position.lines);
         eprintln!("resuming the previous import after line {lines}");
     }
     let checked = check::check(arguments)?;
     if let (Some(state), Some(path)) = (&earlier, &state_path) {
-        state.check_form(path, checked.form)?;
+        state.check_format(path, checked.format)?;
     }
-    let run = run::Run::new(arguments, checked, state_path, place)?;
+    let run = run::ImportRun::new(arguments, checked, state_path, position)?;
     let (report, failure) = run.finish().await;
     match arguments.target.output {
-        Format::Table => output::say(&report.sentence("pairs"))?,
-        Format::Json => output::say_json(&report)?,
+        Format::Table => output::print_line(&report.summary_line("pairs"))?,
+        Format::Json => output::print_json(&report)?,
     }
     failure.map_or(Ok(Exit::Ok), Err)
 }

@@ -1,4 +1,4 @@
-//! What an import tells while it runs and at the end.
+//! Progress and final statistics of an import.
 
 use std::time::Duration;
 
@@ -6,41 +6,36 @@ use serde::Serialize;
 
 use crate::output;
 
-/// How an import went.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
-pub struct Report {
-    /// Pairs acknowledged in this run.
+pub struct ImportReport {
+    /// Records acknowledged. This and the other counts exclude work done before a resume.
     pub stored: u64,
-    /// Pairs that an earlier run had acknowledged.
+    /// Records acknowledged before the import was resumed.
     pub resumed: u64,
     /// Values that were skipped because they have expired.
     pub expired: u64,
-    /// Pairs that were skipped because their key comes again further down.
+    /// Records that were skipped because their key recurs later in the file.
     pub repeated: u64,
-    /// Pairs that were refused or not acknowledged in time.
+    /// Records that were rejected or not acknowledged in time.
     pub failed: u64,
-    /// Tries beyond the first, over all pairs.
     pub retries: u64,
-    /// Bytes of values acknowledged in this run.
     pub value_bytes: u64,
-    /// How long this run took, in seconds.
     pub seconds: f64,
-    /// Pairs acknowledged per second in this run.
     pub per_second: f64,
     /// Whether every line of the file is acknowledged.
     pub complete: bool,
 }
 
-impl Report {
-    /// The report after this time.
-    pub fn at(&self, elapsed: Duration) -> Self {
+impl ImportReport {
+    /// Returns a copy with the duration and rate computed from `elapsed`.
+    pub fn with_elapsed(&self, elapsed: Duration) -> Self {
         let seconds = elapsed.as_secs_f64();
         let per_second = if seconds > 0.0 { self.stored as f64 / seconds } else { 0.0 };
         Self { seconds, per_second, ..self.clone() }
     }
 
-    /// The report in one line; `noun` is what was counted.
-    pub fn sentence(&self, noun: &str) -> String {
+    /// Formats the report as one line. `noun` names the counted unit.
+    pub fn summary_line(&self, noun: &str) -> String {
         let resumed = match self.resumed {
             0 => String::new(),
             count => format!(" after {} in earlier runs", output::grouped(count)),
@@ -66,8 +61,8 @@ impl Report {
         )
     }
 
-    /// What is shown beside a bar.
-    pub fn so_far(&self, noun: &str) -> String {
+    /// Returns the text shown beside the progress bar.
+    pub fn progress_line(&self, noun: &str) -> String {
         let (pairs, speed) = (self.stored + self.resumed, self.per_second as u64);
         let retries = output::grouped(self.retries);
         format!(
@@ -83,16 +78,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_report_in_one_line() {
-        let report = Report { stored: 12_345, retries: 3, value_bytes: 2048, ..Report::default() };
+    fn report_formats_as_one_line() {
+        let report = ImportReport {
+            stored: 12_345,
+            retries: 3,
+            value_bytes: 2048,
+            ..ImportReport::default()
+        };
         assert_eq!(
-            report.at(Duration::from_secs(10)).sentence("pairs"),
+            report.with_elapsed(Duration::from_secs(10)).summary_line("pairs"),
             "imported 12,345 pairs in 10.0 s (1,234/s), 2.0 KiB of values, 3 retries, 0 failed"
         );
-        let resumed = Report { resumed: 1_000, ..report };
+        let resumed = ImportReport { resumed: 1_000, ..report };
         assert!(
             resumed
-                .sentence("pairs")
+                .summary_line("pairs")
                 .starts_with("imported 12,345 pairs after 1,000 in earlier runs")
         );
     }

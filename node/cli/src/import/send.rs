@@ -1,135 +1,137 @@
-//! How an import of any source writes a key: the options of the command as requests, spread over the servers.
+//! Writes the keys of file and Redis imports, spreading the requests over the servers.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::Method;
-use kvasir_core::limits::{SIBLINGS_REFUSE, VALUE_HARD_MAX_BYTES};
+use kvasir_core::limits::{SIBLINGS_MAX, VALUE_HARD_MAX_BYTES};
 
 use super::Import;
-use super::acks::Acknowledged;
-use super::line::{One, Pair};
-use crate::client::{Ask, Client, Repeat, Reply};
+use super::acks::WriteAck;
+use super::line::{ImportValue, Pair};
+use crate::client::{ApiRequest, Client, Reply, RetryPolicy};
 use crate::failure::Failure;
 use crate::now_ms;
-use crate::values::{Query, path};
+use crate::values::{QueryString, path};
 
-/// Bytes of keys and values under way at once.
+/// Maximum bytes of keys and values in flight.
 pub const WINDOW_BYTES: usize = 64 * 1024 * 1024;
 /// How often the progress is shown.
 pub const TICK: Duration = Duration::from_millis(250);
-/// The place is saved at every so many ticks.
-pub const SAVE_EVERY: u32 = 4;
 
-/// The way out for a key whose siblings only a merge could make.
-const BEYOND_LIMITS: &str = "the key has more siblings than a client may write, and only some were \
+/// Advice for a key with more siblings than a client may write, which a replica merge can cause.
+const SIBLING_LIMIT_HINT: &str = "the key has more siblings than a client may write, and only some were \
     stored: resolve them and export again, or copy the bucket with `kvasir backup create` and \
     `kvasir backup restore`";
 
-/// A pair that was acknowledged.
-pub struct Stored {
+pub struct StoredPair {
     pub retries: u32,
     /// Values that were left out because they have expired.
     pub expired: u64,
-    pub said: Acknowledged,
+    pub ack: WriteAck,
 }
 
-/// How records become requests.
 pub struct Sender {
     pub client: Client,
     bucket: Bytes,
-    put: String,
-    get: String,
+    put_query: String,
+    get_query: String,
     overwrite: bool,
 }
 
 impl Sender {
-    /// `bucket` is for records that name none.
+    /// `bucket` is the default for records that name no bucket.
     pub fn new(arguments: &Import, bucket: &str) -> Result<Self, Failure> {
         let client = arguments.target.client(arguments.timeout, true)?;
-        let timeout = format!("{}ms", client.attempt().as_millis());
-        let mut put = Query::default();
+        let timeout = format!("{}ms", client.server_timeout().as_millis());
+        let mut put = QueryString::default();
         put.add("timeout", Some(timeout.clone()));
         put.add("w", arguments.w.clone());
         put.add("sloppy", arguments.sloppy.map(|sloppy| sloppy.to_string()));
         put.add("durability", arguments.durability.clone());
-        let mut get = Query::default();
+        let mut get = QueryString::default();
         get.add("timeout", Some(timeout));
         Ok(Self {
             client,
             bucket: bucket.to_owned().into(),
-            put: put.text().to_owned(),
-            get: get.text().to_owned(),
+            put_query: put.text().to_owned(),
+            get_query: get.text().to_owned(),
             overwrite: arguments.overwrite,
         })
     }
 
-    /// Records are spread over the servers, so that each coordinates its share.
-    fn first(&self, number: u64) -> usize {
-        number as usize % self.client.len().max(1)
+    /// Picks the first server to try for record `number`, round-robin to spread the load.
+    fn first_server(&self, number: u64) -> usize {
+        number as usize % self.client.server_count().max(1)
     }
 
-    /// Stores one pair; says how often it was tried again.
-    pub async fn store(&self, number: u64, pair: Pair) -> Result<Stored, Failure> {
+    pub async fn store(&self, number: u64, pair: Pair) -> Result<StoredPair, Failure> {
         let bucket = pair.bucket.clone().unwrap_or_else(|| self.bucket.clone());
         let path = path(&bucket, &pair.key);
-        let first = self.first(number);
+        let first = self.first_server(number);
         let mut headers = Vec::new();
         let mut retries = 0;
         if self.overwrite {
-            let reply =
-                self.client.ask_from(first, &Ask::get(format!("{path}{}", self.get))).await?;
+            let reply = self
+                .client
+                .send_from(first, &ApiRequest::get(format!("{path}{}", self.get_query)))
+                .await?;
             if !matches!(reply.status, 200 | 300 | 404) {
-                return Err(reply.failure());
+                return Err(Failure::from(&reply));
             }
             retries += reply.retries;
             let token = reply.header("x-kvasir-context").map(str::to_owned);
             headers.extend(token.map(|token| ("x-kvasir-context", token)));
         }
-        // Each follows what was read, and none the one before it: so they stand beside each other.
-        let (mut expired, mut by) = (0, String::new());
+        // Every write carries the same causal context, so the values become siblings.
+        let (mut expired, mut acked_by) = (0, String::new());
         let is_beyond_limits =
-            pair.values.len() > SIBLINGS_REFUSE || pair.value_bytes() > VALUE_HARD_MAX_BYTES;
+            pair.values.len() > SIBLINGS_MAX || pair.value_bytes() > VALUE_HARD_MAX_BYTES;
         for value in pair.values {
-            let Some(ask) = put(&format!("{path}{}", self.put), &headers, value) else {
+            let Some(request) = put(&format!("{path}{}", self.put_query), &headers, value) else {
                 expired += 1;
                 continue;
             };
-            let reply = self.client.ask_from(first, &ask).await?;
+            let reply = self.client.send_from(first, &request).await?;
             if !matches!(reply.status, 200 | 204) {
-                let mut failure = reply.failure();
+                let mut failure = Failure::from(&reply);
                 if is_beyond_limits && reply.is_problem("too_many_siblings") {
-                    failure.next = BEYOND_LIMITS.to_owned();
+                    failure.hint = SIBLING_LIMIT_HINT.to_owned();
                 }
                 return Err(failure);
             }
             retries += reply.retries;
-            by = reply.header("x-kvasir-acks").unwrap_or_default().to_owned();
+            acked_by = reply.header("x-kvasir-acks").unwrap_or_default().to_owned();
         }
-        let said = Acknowledged { bucket, key: pair.key.clone(), by };
-        Ok(Stored { retries, expired, said })
+        let ack = WriteAck { bucket, key: pair.key.clone(), acks_header: acked_by };
+        Ok(StoredPair { retries, expired, ack })
     }
 
-    /// Replaces a key of a Redis database, where a write needs no causal context. The reply may be a refusal; there is
-    /// none for a value that has expired.
+    /// Replaces a key in a `redis` bucket, where a write needs no causal context. Returns the
+    /// reply, even an error, or `None` if the value has expired.
     pub async fn replace(
         &self,
         number: u64,
         key: &[u8],
-        value: One,
+        value: ImportValue,
         ttl_ms: Option<u64>,
     ) -> Result<Option<Reply>, Failure> {
         let ttl = ttl_ms.map(|ms| format!("&ttl={ms}ms")).unwrap_or_default();
-        let target = format!("{}{}{ttl}", path(&self.bucket, key), self.put);
-        let Some(ask) = put(&target, &[], value).filter(|_| ttl_ms != Some(0)) else {
+        let target = format!("{}{}{ttl}", path(&self.bucket, key), self.put_query);
+        let Some(request) = put(&target, &[], value).filter(|_| ttl_ms != Some(0)) else {
             return Ok(None);
         };
-        self.client.ask_from(self.first(number), &ask).await.map(Some)
+        self.client.send_from(self.first_server(number), &request).await.map(Some)
     }
 }
 
-/// The request that stores a value; none if it has expired. `target` already has a query.
-pub fn put(target: &str, headers: &[(&'static str, String)], value: One) -> Option<Ask> {
+/// Builds the request that stores a value, or returns `None` if it has expired. `target` must
+/// already have a query string.
+pub fn put(
+    target: &str,
+    headers: &[(&'static str, String)],
+    value: ImportValue,
+) -> Option<ApiRequest> {
     let mut target = target.to_owned();
     if let Some(expires_ms) = value.expires_ms {
         if expires_ms <= now_ms() {
@@ -139,6 +141,6 @@ pub fn put(target: &str, headers: &[(&'static str, String)], value: One) -> Opti
     }
     let mut headers = headers.to_vec();
     headers.extend(value.content_type.map(|kind| ("content-type", kind)));
-    let (method, repeat) = (Method::PUT, Repeat::Always);
-    Some(Ask { method, target, headers, body: value.bytes, repeat })
+    let (method, retry) = (Method::PUT, RetryPolicy::Always);
+    Some(ApiRequest { method, target, headers, body: value.bytes, retry })
 }

@@ -1,252 +1,229 @@
-//! The records of a file one by one, each with its number and its line, in bounded memory.
+//! Streams the records of a file, each with its number and line, in bounded memory.
 
 use std::io::{BufRead, Read};
 
 use bytes::Bytes;
 use kvasir_core::limits::{BUCKET_MAX_BYTES, KEY_MAX_BYTES, VALUE_HARD_MAX_BYTES};
 
-use super::csv::{Cell, Record};
-use super::elements::{Elements, Trouble};
+use super::csv::{Cell, RecordParser};
+use super::elements::{JsonSplitter, ParseError};
 use super::layout::Layout;
-use super::line::{One, Pair, fields, member, object, pair};
-use super::table::Table;
+use super::line::{ImportValue, Pair, pair, parse_fields, parse_member, parse_object};
+use super::table::TableLayout;
 
-/// Longest record that is read: a value of the hard limit and a key, both written with escapes.
+/// The maximum record length: the largest value and key, both written with escapes.
 const RECORD_MAX_BYTES: usize = 2 * VALUE_HARD_MAX_BYTES + 6 * (KEY_MAX_BYTES + BUCKET_MAX_BYTES);
 
-/// One record: a line, or the cells or the JSON value that stand for a pair.
+/// One record: a line, a CSV row or a JSON value.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Line {
-    /// Its number among the records of the file, from 0.
+pub struct SourceRecord {
+    /// Index among the file's records, from 0.
     pub number: u64,
-    /// The line on which it begins, from 1.
+    /// The 1-based line on which the record begins.
     pub line: u64,
-    /// Bytes of the text up to its end.
+    /// Byte offset of the record's end in the text.
     pub end: u64,
-    /// What it says; none when it is blank or names columns.
+    /// `None` for a blank record or a header.
     pub pair: Option<Pair>,
 }
 
-/// Why there is no next record. The file is as it was; reading on makes no sense.
+/// An error that ends reading. Line numbers start at 1.
 #[derive(Debug, thiserror::Error)]
 pub enum SourceError {
-    /// The record cannot be understood. Correcting it helps.
-    #[error("line {line}: {why}")]
-    Malformed {
-        /// Counted from 1.
-        line: u64,
-        /// What is wrong with it.
-        why: String,
-    },
-    /// It has bytes that are no UTF-8. Naming their encoding helps.
+    #[error("line {line}: {reason}")]
+    Malformed { line: u64, reason: String },
+    /// The user needs to specify the encoding.
     #[error("line {line}: invalid UTF-8 byte 0x{byte:02x}")]
-    Letters {
-        /// Counted from 1.
-        line: u64,
-        /// The first that is none.
-        byte: u8,
-    },
-    /// Its quotes may enclose the value or belong to it. Naming the form helps.
+    InvalidUtf8 { line: u64, byte: u8 },
+    /// The quotes may be CSV quoting or part of the value. The user needs to specify the format.
     #[error("line {line}: ambiguous quotes: they may be part of the value or CSV quoting")]
-    Quotes {
-        /// Counted from 1.
-        line: u64,
-    },
-    /// The file cannot be read. Whether a retry helps depends on the disk.
+    AmbiguousQuotes { line: u64 },
     #[error("line {line}: the file cannot be read: {error}")]
-    Unreadable {
-        /// Counted from 1.
-        line: u64,
-        /// What the system said.
-        error: std::io::Error,
-    },
+    Unreadable { line: u64, error: std::io::Error },
 }
 
-/// How the lines of a text are taken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Reading {
-    /// The byte that ends them.
-    pub end: u8,
+pub struct ParseOptions {
+    pub line_end: u8,
     /// Keys and values must be UTF-8.
-    pub letters: bool,
-    /// A value after a tab must not look like a cell in quotes.
-    pub quotes: bool,
+    pub require_utf8: bool,
+    /// Reject a TSV value that looks like a quoted CSV cell.
+    pub reject_quoted: bool,
 }
 
-/// The records of a text.
-pub struct Source {
-    text: Text,
-    reading: Reading,
-    /// Records read so far.
+pub struct RecordReader {
+    input: Input,
+    options: ParseOptions,
     records: u64,
 }
 
-enum Text {
-    Lines { lines: Lines, head: u64 },
+enum Input {
+    Lines { lines: Lines, header_lines: u64 },
     Objects { lines: Lines, names: Option<[String; 2]> },
-    Table { lines: Lines, table: Table },
-    Elements { elements: Elements<Box<dyn BufRead>>, names: Option<[String; 2]> },
+    Table { lines: Lines, table: TableLayout },
+    Elements { elements: JsonSplitter<Box<dyn BufRead>>, names: Option<[String; 2]> },
 }
 
-impl Source {
-    /// The records of a text from its beginning.
-    pub fn new(text: Box<dyn BufRead>, layout: &Layout, reading: Reading) -> Self {
+impl RecordReader {
+    pub fn new(text: Box<dyn BufRead>, layout: &Layout, options: ParseOptions) -> Self {
         let text = match layout {
-            Layout::Elements(around, names) => {
-                let elements = Elements::new(text, *around, RECORD_MAX_BYTES);
-                Text::Elements { elements, names: names.clone() }
+            Layout::Elements(container, names) => {
+                let elements = JsonSplitter::new(text, *container, RECORD_MAX_BYTES);
+                Input::Elements { elements, names: names.clone() }
             }
             _ => {
-                let (end, line) = (reading.end, Vec::new());
-                let lines = Lines { text, end, returns: None, count: 0, bytes: 0, line };
+                let (end, line) = (options.line_end, Vec::new());
+                let lines = Lines { text, line_end: end, is_crlf: None, count: 0, bytes: 0, line };
                 match layout {
-                    Layout::Lines(head) => Text::Lines { lines, head: *head },
-                    Layout::Objects(names) => Text::Objects { lines, names: names.clone() },
-                    Layout::Table(table) => Text::Table { lines, table: table.clone() },
+                    Layout::Lines(header_lines) => {
+                        Input::Lines { lines, header_lines: *header_lines }
+                    }
+                    Layout::Objects(names) => Input::Objects { lines, names: names.clone() },
+                    Layout::Table(table) => Input::Table { lines, table: table.clone() },
                     Layout::Elements(..) => unreachable!("matched above"),
                 }
             }
         };
-        Self { text, reading, records: 0 }
+        Self { input: text, options, records: 0 }
     }
 
-    /// The next record; none at the end of the file.
-    ///
-    /// # Errors
-    /// See [`SourceError`].
-    pub fn next(&mut self) -> Result<Option<Line>, SourceError> {
-        let (number, reading) = (self.records, self.reading);
-        let found = match &mut self.text {
-            Text::Lines { lines, head } => {
+    pub fn next(&mut self) -> Result<Option<SourceRecord>, SourceError> {
+        let (number, options) = (self.records, self.options);
+        let found = match &mut self.input {
+            Input::Lines { lines, header_lines } => {
                 let Some(line) = lines.next()? else { return Ok(None) };
                 let text = lines.text();
-                let pair = match number < *head
+                let pair = match number < *header_lines
                     || text.iter().all(|b| matches!(b, b' ' | b'\t' | b'\r'))
                 {
                     true => None,
-                    false => Some(after_tab(text, line, reading)?),
+                    false => Some(parse_tsv_line(text, line, options)?),
                 };
                 (line, lines.bytes, pair)
             }
-            Text::Objects { lines, names } => {
+            Input::Objects { lines, names } => {
                 let Some(line) = lines.next()? else { return Ok(None) };
                 let text = lines.text();
-                letters(text, line, reading)?;
+                check_utf8(text, line, options)?;
                 let pair = match text.trim_ascii().is_empty() {
                     true => None,
-                    false => Some(malformed(line, parsed(text, names.as_ref()))?),
+                    false => Some(malformed(line, parse_json(text, names.as_ref()))?),
                 };
                 (line, lines.bytes, pair)
             }
-            Text::Table { lines, table } => {
-                let Some((line, pair)) = in_cells(lines, table, number, reading)? else {
+            Input::Table { lines, table } => {
+                let Some((line, pair)) = next_table_record(lines, table, number, options)? else {
                     return Ok(None);
                 };
                 (line, lines.bytes, pair)
             }
-            Text::Elements { elements, names } => {
+            Input::Elements { elements, names } => {
                 let element = match elements.next() {
                     Ok(Some(element)) => element,
                     Ok(None) => return Ok(None),
-                    Err(Trouble::Form(line, why)) => {
-                        return Err(SourceError::Malformed { line, why });
+                    Err(ParseError::Syntax(line, reason)) => {
+                        return Err(SourceError::Malformed { line, reason });
                     }
-                    Err(Trouble::Read(error)) => {
+                    Err(ParseError::Read(error)) => {
                         return Err(SourceError::Unreadable { line: elements.line(), error });
                     }
                 };
-                letters(&element.text, element.line, reading)?;
-                letters(element.name.as_deref().unwrap_or_default(), element.line, reading)?;
+                check_utf8(&element.text, element.line, options)?;
+                check_utf8(element.name.as_deref().unwrap_or_default(), element.line, options)?;
                 let pair = match &element.name {
-                    Some(name) => member(name, &element.text),
-                    None => parsed(&element.text, names.as_ref()),
+                    Some(name) => parse_member(name, &element.text),
+                    None => parse_json(&element.text, names.as_ref()),
                 };
                 (element.line, elements.bytes(), Some(malformed(element.line, pair)?))
             }
         };
         let (line, end, pair) = found;
         self.records += 1;
-        Ok(Some(Line { number, line, end, pair }))
+        Ok(Some(SourceRecord { number, line, end, pair }))
     }
 }
 
 fn malformed<T>(line: u64, found: Result<T, String>) -> Result<T, SourceError> {
-    found.map_err(|why| SourceError::Malformed { line, why })
+    found.map_err(|reason| SourceError::Malformed { line, reason })
 }
 
-fn parsed(text: &[u8], names: Option<&[String; 2]>) -> Result<Pair, String> {
-    names.map_or_else(|| object(text), |names| fields(text, names))
+fn parse_json(text: &[u8], names: Option<&[String; 2]>) -> Result<Pair, String> {
+    names.map_or_else(|| parse_object(text), |names| parse_fields(text, names))
 }
 
-/// Key, tab, and the value to the end of the line.
-fn after_tab(text: &[u8], line: u64, reading: Reading) -> Result<Pair, SourceError> {
+/// Parses a key, a tab, and a value that extends to the end of the line.
+fn parse_tsv_line(text: &[u8], line: u64, options: ParseOptions) -> Result<Pair, SourceError> {
     let tab = text.iter().position(|byte| *byte == b'\t');
     let tab = malformed(line, tab.ok_or_else(|| "there is no tab between key and value".into()))?;
     let (key, value) = (&text[..tab], &text[tab + 1..]);
-    letters(text, line, reading)?;
-    if reading.quotes && value.starts_with(b"\"") {
-        let mut cell = Record::new(b'\t', false);
-        let needed = |cell: &Cell| cell.doubled || (cell.quoted && cell.text.contains(&b'\t'));
-        if matches!(cell.take(value), Ok(true)) && cell.cells().iter().any(needed) {
-            return Err(SourceError::Quotes { line });
+    check_utf8(text, line, options)?;
+    if options.reject_quoted && value.starts_with(b"\"") {
+        let mut cell = RecordParser::new(b'\t', false);
+        let needs_quotes =
+            |cell: &Cell| cell.has_escaped_quote || (cell.quoted && cell.text.contains(&b'\t'));
+        if matches!(cell.push_line(value), Ok(true)) && cell.cells().iter().any(needs_quotes) {
+            return Err(SourceError::AmbiguousQuotes { line });
         }
     }
-    let value = One::plain(Bytes::copy_from_slice(value));
+    let value = ImportValue::plain(Bytes::copy_from_slice(value));
     malformed(line, pair(Bytes::copy_from_slice(key), value))
 }
 
-fn letters(text: &[u8], line: u64, reading: Reading) -> Result<(), SourceError> {
+fn check_utf8(text: &[u8], line: u64, options: ParseOptions) -> Result<(), SourceError> {
     match std::str::from_utf8(text) {
-        Err(error) if reading.letters => {
-            Err(SourceError::Letters { line, byte: text[error.valid_up_to()] })
+        Err(error) if options.require_utf8 => {
+            Err(SourceError::InvalidUtf8 { line, byte: text[error.valid_up_to()] })
         }
         _ => Ok(()),
     }
 }
 
-/// The next record of a table, which may take several lines, with the line on which it begins.
-fn in_cells(
+/// Reads the next CSV record, which may span lines. Also returns the number of its first line.
+fn next_table_record(
     lines: &mut Lines,
-    table: &Table,
+    table: &TableLayout,
     number: u64,
-    reading: Reading,
+    options: ParseOptions,
 ) -> Result<Option<(u64, Option<Pair>)>, SourceError> {
-    let mut record = Record::new(table.separator, table.spaced);
-    let Some(begun) = lines.next()? else { return Ok(None) };
+    let mut record = RecordParser::new(table.separator, table.spaced);
+    let Some(first_line) = lines.next()? else { return Ok(None) };
     loop {
-        letters(&lines.line, lines.count, reading)?;
-        if malformed(lines.count, record.take(&lines.line).map_err(|error| error.to_string()))? {
+        check_utf8(&lines.line, lines.count, options)?;
+        if malformed(lines.count, record.push_line(&lines.line).map_err(|error| error.to_string()))?
+        {
             break;
         }
-        if record.length() > RECORD_MAX_BYTES {
-            let why = format!("a cell that begins here has more than {RECORD_MAX_BYTES} bytes");
-            return Err(SourceError::Malformed { line: begun, why });
+        if record.byte_len() > RECORD_MAX_BYTES {
+            let reason = format!("a cell that begins here has more than {RECORD_MAX_BYTES} bytes");
+            return Err(SourceError::Malformed { line: first_line, reason });
         }
         if lines.next()?.is_none() {
-            let why = "a quoted cell that begins here is never closed".into();
-            return Err(SourceError::Malformed { line: begun, why });
+            let reason = "a quoted cell that begins here is never closed".into();
+            return Err(SourceError::Malformed { line: first_line, reason });
         }
     }
     let cells = record.cells();
-    let pair = if number < table.head { None } else { malformed(begun, table.pair(cells))? };
-    Ok(Some((begun, pair)))
+    let pair = if number < table.header_records {
+        None
+    } else {
+        malformed(first_line, table.pair(cells))?
+    };
+    Ok(Some((first_line, pair)))
 }
 
-/// The lines of a text.
 struct Lines {
     text: Box<dyn BufRead>,
-    /// The byte that ends a line.
-    end: u8,
-    /// Whether lines end with a carriage return too, as the first one does.
-    returns: Option<bool>,
+    line_end: u8,
+    /// Whether line endings include a carriage return. The first line decides.
+    is_crlf: Option<bool>,
     count: u64,
     bytes: u64,
-    /// The present one, with its end.
+    /// The current line, including its ending.
     line: Vec<u8>,
 }
 
 impl Lines {
-    /// Goes to the next one; its number from 1, or none at the end.
+    /// Advances to the next line. Returns its number, from 1, or `None` at the end of the file.
     fn next(&mut self) -> Result<Option<u64>, SourceError> {
         // A single huge line must not keep its memory for the rest of the file.
         self.line.clear();
@@ -254,60 +231,63 @@ impl Lines {
         let line = self.count + 1;
         let read = (&mut self.text)
             .take(RECORD_MAX_BYTES as u64 + 1)
-            .read_until(self.end, &mut self.line)
+            .read_until(self.line_end, &mut self.line)
             .map_err(|error| SourceError::Unreadable { line, error })?;
         if read == 0 {
             return Ok(None);
         }
         if read > RECORD_MAX_BYTES {
-            let why = format!("it is longer than {RECORD_MAX_BYTES} bytes");
-            return Err(SourceError::Malformed { line, why });
+            let reason = format!("it is longer than {RECORD_MAX_BYTES} bytes");
+            return Err(SourceError::Malformed { line, reason });
         }
         self.count = line;
         self.bytes += read as u64;
-        // Windows ends lines so; elsewhere a value may end with that byte.
-        let text = self.line.strip_suffix(&[self.end]).unwrap_or(&self.line);
-        self.returns.get_or_insert(text.ends_with(b"\r"));
+        // Strip carriage returns only if the first line has one. Otherwise they are data.
+        let text = self.line.strip_suffix(&[self.line_end]).unwrap_or(&self.line);
+        self.is_crlf.get_or_insert(text.ends_with(b"\r"));
         Ok(Some(line))
     }
 
-    /// The present one without its end.
+    /// Returns the current line without its ending.
     fn text(&self) -> &[u8] {
-        let text = self.line.strip_suffix(&[self.end]).unwrap_or(&self.line);
-        text.strip_suffix(b"\r").filter(|_| self.returns == Some(true)).unwrap_or(text)
+        let text = self.line.strip_suffix(&[self.line_end]).unwrap_or(&self.line);
+        text.strip_suffix(b"\r").filter(|_| self.is_crlf == Some(true)).unwrap_or(text)
     }
 }
 
-/// What a pair weighs in memory while it is on its way.
-pub fn weight(pair: &Pair) -> usize {
+/// Estimates the memory that a pair occupies while in flight.
+pub fn memory_size(pair: &Pair) -> usize {
     pair.key.len() + pair.value_bytes() + 256
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::import::layout::Wishes;
+    use crate::import::layout::ReadOptions;
 
-    const STRICT: Reading = Reading { end: b'\n', letters: true, quotes: true };
+    const STRICT: ParseOptions =
+        ParseOptions { line_end: b'\n', require_utf8: true, reject_quoted: true };
 
-    fn source(text: &'static [u8]) -> Source {
-        let layout = Layout::of(text, true, &Wishes::default()).unwrap();
+    fn source(text: &'static [u8]) -> RecordReader {
+        let layout = Layout::detect(text, true, &ReadOptions::default()).unwrap();
         let end = crate::import::table::line_end(text);
-        Source::new(Box::new(text), &layout, Reading { end, ..STRICT })
+        RecordReader::new(Box::new(text), &layout, ParseOptions { line_end: end, ..STRICT })
     }
 
-    /// Keys and values with their lines.
+    /// Returns the line, key and value of each pair.
     fn pairs(text: &'static [u8]) -> Vec<(u64, String, String)> {
         let (mut source, mut found) = (source(text), Vec::new());
-        let shown = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
-        while let Some(Line { line, pair, .. }) = source.next().unwrap() {
-            found.extend(pair.map(|pair| (line, shown(&pair.key), shown(&pair.values[0].bytes))));
+        let to_text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
+        while let Some(SourceRecord { line, pair, .. }) = source.next().unwrap() {
+            found.extend(
+                pair.map(|pair| (line, to_text(&pair.key), to_text(&pair.values[0].bytes))),
+            );
         }
         found
     }
 
     #[test]
-    fn one_content_in_every_form() {
+    fn reader_yields_same_pairs_in_every_format() {
         for text in [
             &b"apple\t1\npear\t2"[..],
             b"apple\t1\r\n  \r\npear\t2\r\n",
@@ -321,37 +301,40 @@ mod tests {
         ] {
             let found: Vec<_> =
                 pairs(text).into_iter().map(|(_, key, value)| (key, value)).collect();
-            let wanted =
+            let expected =
                 [("apple", "1"), ("pear", "2")].map(|(key, value)| (key.into(), value.into()));
-            assert_eq!(found, wanted, "{}", String::from_utf8_lossy(text));
+            assert_eq!(found, expected, "{}", String::from_utf8_lossy(text));
         }
     }
 
     #[test]
     fn records_have_numbers_lines_and_ends() {
-        let places = |text: &'static [u8]| {
+        let positions = |text: &'static [u8]| {
             let (mut source, mut found) = (source(text), Vec::new());
-            while let Some(Line { number, line, end, .. }) = source.next().unwrap() {
+            while let Some(SourceRecord { number, line, end, .. }) = source.next().unwrap() {
                 found.push((number, line, end));
             }
             found
         };
-        assert_eq!(places(b"a\t1\n\nb\t22\nc\t"), [(0, 1, 4), (1, 2, 5), (2, 3, 10), (3, 4, 12)]);
-        assert_eq!(places(b"a,\"1\n2\"\nb,3\n"), [(0, 1, 8), (1, 3, 12)]);
         assert_eq!(
-            places(b"[{\"key\":1,\"value\":2},\n{\"key\":2,\"value\":2}]\n"),
+            positions(b"a\t1\n\nb\t22\nc\t"),
+            [(0, 1, 4), (1, 2, 5), (2, 3, 10), (3, 4, 12)]
+        );
+        assert_eq!(positions(b"a,\"1\n2\"\nb,3\n"), [(0, 1, 8), (1, 3, 12)]);
+        assert_eq!(
+            positions(b"[{\"key\":1,\"value\":2},\n{\"key\":2,\"value\":2}]\n"),
             [(0, 1, 20), (1, 2, 41)]
         );
     }
 
     #[test]
-    fn the_byte_before_the_line_feed_belongs_to_the_value_where_the_first_line_ends_otherwise() {
+    fn carriage_return_is_kept_unless_first_line_is_crlf() {
         assert_eq!(pairs(b"a\t1\nb\t2\r\n")[1], (2, "b".into(), "2\r".into()));
     }
 
     #[test]
-    fn what_is_wrong_is_named_with_its_line() {
-        for (text, said) in [
+    fn parse_errors_report_their_line() {
+        for (text, expected) in [
             (&b"a\t1\n\nb 2\n"[..], "line 3: there is no tab"),
             (b"a\t1\nb\t\xe9t\xe9\n", "line 2: invalid UTF-8 byte 0xe9"),
             (b"a,1\nb,\"two\nc,3\n", "line 2: a quoted cell that begins here is never closed"),
@@ -369,22 +352,22 @@ mod tests {
             let mut source = source(text);
             let error = loop {
                 match source.next() {
-                    Ok(line) => assert!(line.is_some(), "{said}"),
+                    Ok(line) => assert!(line.is_some(), "{expected}"),
                     Err(error) => break error.to_string(),
                 }
             };
-            assert!(error.starts_with(said), "{error}");
+            assert!(error.starts_with(expected), "{error}");
         }
     }
 
     #[test]
-    fn a_cell_in_quotes_that_comes_late_is_no_value_after_a_tab() {
+    fn tsv_rejects_late_quoted_cell_unless_format_is_given() {
         let text: &'static [u8] = b"a\t1\nb\t\"say \"\"hi\"\"\"\n";
-        let mut source = Source::new(Box::new(text), &Layout::Lines(0), STRICT);
+        let mut source = RecordReader::new(Box::new(text), &Layout::Lines(0), STRICT);
         source.next().unwrap();
-        assert!(matches!(source.next(), Err(SourceError::Quotes { line: 2 })));
-        let named = Reading { quotes: false, ..STRICT };
-        let mut source = Source::new(Box::new(text), &Layout::Lines(0), named);
+        assert!(matches!(source.next(), Err(SourceError::AmbiguousQuotes { line: 2 })));
+        let explicit_format = ParseOptions { reject_quoted: false, ..STRICT };
+        let mut source = RecordReader::new(Box::new(text), &Layout::Lines(0), explicit_format);
         source.next().unwrap();
         let pair = source.next().unwrap().unwrap().pair.unwrap();
         assert_eq!(pair.values[0].bytes, "\"say \"\"hi\"\"\"");

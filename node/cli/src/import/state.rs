@@ -1,48 +1,46 @@
-//! The state file of an import: where to resume, and in which file.
+//! The state file of an import: where to resume, and in which input file.
 //!
-//! It names the input by length and by two digests, one of the
-//! beginning and one of the bytes just before the place, so that another file of the same name, or
-//! one that was edited, is refused instead of being continued in the middle.
+//! Resuming in the middle of an edited or different file would import the wrong data. The state
+//! therefore identifies the input by its length and two digests: of its beginning, and of the bytes
+//! just before the resume position.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::layout::Form;
-use super::prefix::Place;
+use super::layout::InputFormat;
+use super::prefix::FilePosition;
 use crate::failure::Failure;
-use crate::state_file::{self, FORMAT, WINDOW, beside, digest, unusable};
+use crate::state_file::{self, DIGEST_WINDOW, FORMAT, digest, unusable, with_suffix};
 
-/// With another one of these both are kept.
-const KEEP: &str = "--state";
+/// The flag that errors suggest, to start a new import without losing the earlier state.
+const STATE_FLAG: &str = "--state";
 
-/// What a state file holds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct State {
+pub struct ImportState {
     format: u32,
-    /// Bucket of the command.
+    /// The bucket given on the command line.
     pub bucket: String,
-    /// The name of its form; none in states of earlier versions that had read no line.
+    /// The name of the input format. Earlier versions saved `None` until they had read a line.
     form: Option<String>,
     /// Length of the input in bytes.
     length: u64,
     /// Digest of the beginning of the input.
     beginning: String,
-    /// Digest of the bytes before the place.
+    /// Digest of the bytes before the resume position.
     before: String,
     /// Where to resume.
-    pub place: Place,
+    pub place: FilePosition,
 }
 
-impl State {
-    /// The state of an import of `input` that has come to `place`.
-    pub fn of(
+impl ImportState {
+    pub fn new(
         input: &Path,
         bucket: &str,
         form: Option<&str>,
-        place: Place,
+        position: FilePosition,
     ) -> std::io::Result<Self> {
         let mut file = File::open(input)?;
         let length = file.metadata()?.len();
@@ -51,82 +49,87 @@ impl State {
             bucket: bucket.to_owned(),
             form: form.map(str::to_owned),
             length,
-            beginning: digest(&mut file, 0, length.min(WINDOW))?,
-            before: digest(&mut file, place.bytes.saturating_sub(WINDOW), place.bytes.min(WINDOW))?,
-            place,
+            beginning: digest(&mut file, 0, length.min(DIGEST_WINDOW))?,
+            before: digest(
+                &mut file,
+                position.bytes.saturating_sub(DIGEST_WINDOW),
+                position.bytes.min(DIGEST_WINDOW),
+            )?,
+            place: position,
         })
     }
 
-    /// Reads a state file; none when there is none.
+    /// Reads a state file. Returns `None` if it does not exist.
     pub fn load(path: &Path) -> Result<Option<Self>, Failure> {
-        state_file::load(path, KEEP, |state: &Self| state.format)
+        state_file::load(path, STATE_FLAG, |state: &Self| state.format)
     }
 
     /// Checks that this state belongs to an import of this file into this bucket.
     pub fn check(&self, path: &Path, input: &Path, bucket: &str) -> Result<(), Failure> {
         if self.bucket != bucket {
-            let why =
+            let reason =
                 format!("it belongs to an import into bucket `{}`, not `{bucket}`", self.bucket);
-            return Err(unusable(path, &why, KEEP));
+            return Err(unusable(path, &reason, STATE_FLAG));
         }
-        let now = Self::of(input, bucket, self.form.as_deref(), self.place)
-            .map_err(|error| unusable(path, &format!("{}: {error}", input.display()), KEEP))?;
-        if now != *self {
+        let current =
+            Self::new(input, bucket, self.form.as_deref(), self.place).map_err(|error| {
+                unusable(path, &format!("{}: {error}", input.display()), STATE_FLAG)
+            })?;
+        if current != *self {
             return Err(unusable(
                 path,
                 &format!("{} has changed since the previous run", input.display()),
-                KEEP,
+                STATE_FLAG,
             ));
         }
         Ok(())
     }
 
-    /// Checks that the records before the place were counted as they are now.
-    pub fn check_form(&self, path: &Path, form: Form) -> Result<(), Failure> {
+    /// Checks that the file was read in the same format before, so that record numbers match.
+    pub fn check_format(&self, path: &Path, form: InputFormat) -> Result<(), Failure> {
         match &self.form {
             Some(before) if before != form.name() => {
-                let why = format!(
+                let reason = format!(
                     "the previous run read the file as {before}, this run as {}",
                     form.name()
                 );
-                Err(unusable(path, &why, KEEP))
+                Err(unusable(path, &reason, STATE_FLAG))
             }
             _ => Ok(()),
         }
     }
 
-    /// Replaces the state file.
     pub fn save(&self, path: &Path) -> Result<(), Failure> {
         state_file::save(path, self)
     }
 }
 
-/// Where the state file of an input is unless another is named: beside it.
+/// Returns the default path of the state file, which is next to the input.
 pub fn default_path(input: &Path) -> PathBuf {
-    beside(input, ".kvasir-import")
+    with_suffix(input, ".kvasir-import")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn place(lines: u64, bytes: u64) -> Place {
-        Place { lines, bytes, pairs: lines }
+    fn place(lines: u64, bytes: u64) -> FilePosition {
+        FilePosition { lines, bytes, pairs: lines }
     }
 
     #[test]
-    fn a_state_is_saved_found_and_checked() {
+    fn state_round_trips_and_detects_changed_input() {
         let dir = tempfile::tempdir().unwrap();
         let input = dir.path().join("words");
         let path = default_path(&input);
         std::fs::write(&input, "a\t1\nb\t2\n").unwrap();
-        assert_eq!(State::load(&path).unwrap(), None);
-        let state = State::of(&input, "default", Some("tsv"), place(1, 4)).unwrap();
+        assert_eq!(ImportState::load(&path).unwrap(), None);
+        let state = ImportState::new(&input, "default", Some("tsv"), place(1, 4)).unwrap();
         state.save(&path).unwrap();
-        let read = State::load(&path).unwrap().unwrap();
+        let read = ImportState::load(&path).unwrap().unwrap();
         assert_eq!(read, state);
-        read.check_form(&path, Form::Tsv).unwrap();
-        let other = read.check_form(&path, Form::Csv).unwrap_err();
+        read.check_format(&path, InputFormat::Tsv).unwrap();
+        let other = read.check_format(&path, InputFormat::Csv).unwrap_err();
         assert!(other.message.contains("read the file as tsv, this run as csv"), "{other}");
         read.check(&path, &input, "default").unwrap();
         assert!(read.check(&path, &input, "other").unwrap_err().message.contains("bucket"));
@@ -134,42 +137,42 @@ mod tests {
             std::fs::write(&input, edited).unwrap();
             let failure = read.check(&path, &input, "default").unwrap_err();
             assert!(failure.message.contains("has changed"), "{failure}");
-            assert!(failure.next.contains("--restart"));
+            assert!(failure.hint.contains("--restart"));
         }
     }
 
     #[test]
-    fn a_link_in_the_place_of_a_state_is_neither_followed_nor_written_through() {
+    fn state_symlink_is_neither_followed_nor_written_through() {
         let dir = tempfile::tempdir().unwrap();
         let (input, other) = (dir.path().join("words"), dir.path().join("precious"));
         let path = default_path(&input);
         std::fs::write(&input, "a\t1\n").unwrap();
-        let state = State::of(&input, "b", None, Place::default()).unwrap();
+        let state = ImportState::new(&input, "b", None, FilePosition::default()).unwrap();
         state.save(&other).unwrap();
         let before = std::fs::read(&other).unwrap();
         std::os::unix::fs::symlink(&other, &path).unwrap();
-        assert!(State::load(&path).unwrap_err().message.contains("it is a symbolic link"));
-        std::os::unix::fs::symlink(&other, beside(&path, ".new")).unwrap();
-        State { bucket: "c".into(), ..state.clone() }.save(&path).unwrap();
+        assert!(ImportState::load(&path).unwrap_err().message.contains("it is a symbolic link"));
+        std::os::unix::fs::symlink(&other, with_suffix(&path, ".new")).unwrap();
+        ImportState { bucket: "c".into(), ..state.clone() }.save(&path).unwrap();
         assert_eq!(std::fs::read(&other).unwrap(), before);
-        assert_eq!(State::load(&path).unwrap().map(|state| state.bucket), Some("c".into()));
-        let rights = std::fs::metadata(&path).unwrap().permissions();
-        assert_eq!(std::os::unix::fs::PermissionsExt::mode(&rights) & 0o777, 0o600);
+        assert_eq!(ImportState::load(&path).unwrap().map(|state| state.bucket), Some("c".into()));
+        let permissions = std::fs::metadata(&path).unwrap().permissions();
+        assert_eq!(std::os::unix::fs::PermissionsExt::mode(&permissions) & 0o777, 0o600);
     }
 
     #[test]
-    fn a_state_of_another_version_is_refused() {
+    fn state_of_another_version_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("state");
         for text in ["", "{}", "not json"] {
             std::fs::write(&path, text).unwrap();
-            assert!(State::load(&path).is_err(), "{text}");
+            assert!(ImportState::load(&path).is_err(), "{text}");
         }
         let input = dir.path().join("words");
         std::fs::write(&input, "").unwrap();
-        let mut state = State::of(&input, "b", None, Place::default()).unwrap();
+        let mut state = ImportState::new(&input, "b", None, FilePosition::default()).unwrap();
         state.format = 2;
         state.save(&path).unwrap();
-        assert!(State::load(&path).unwrap_err().message.contains("format 2"));
+        assert!(ImportState::load(&path).unwrap_err().message.contains("format 2"));
     }
 }

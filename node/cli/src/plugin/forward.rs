@@ -1,5 +1,5 @@
-//! Forwards a local port to the admin port of a pod. That works where a NetworkPolicy blocks the
-//! API server's pod proxy.
+//! Forwards a local port to a pod's admin port. Unlike the API server's pod proxy, this works even
+//! behind a NetworkPolicy.
 
 use std::time::Duration;
 
@@ -15,17 +15,17 @@ use crate::failure::Failure;
 
 /// The admin port of every pod.
 pub const ADMIN_PORT: u16 = 9098;
-/// For a whole request, including the start of kubectl.
-const DEADLINE: Duration = Duration::from_secs(30);
+/// Covers a whole request, including starting kubectl.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const BODY_MAX_BYTES: usize = 16 << 20;
 
 /// A running `kubectl port-forward`, which is killed when this is dropped.
-pub struct Forward {
+pub struct PortForward {
     child: Child,
     output: Option<Lines<BufReader<ChildStdout>>>,
 }
 
-impl Forward {
+impl PortForward {
     /// Port 0 lets kubectl pick a free one.
     pub fn start(kubectl: &Kubectl, pod: &str, port: u16) -> Result<Self, Failure> {
         let local = if port == 0 { String::new() } else { port.to_string() };
@@ -35,7 +35,7 @@ impl Forward {
         Ok(Self { child, output })
     }
 
-    /// The local address, once kubectl listens; none if it ends first.
+    /// Returns the local address once kubectl listens, or `None` if kubectl exits first.
     pub async fn address(&mut self) -> Option<String> {
         loop {
             let line = self.output.as_mut()?.next_line().await.ok()??;
@@ -45,9 +45,9 @@ impl Forward {
         }
     }
 
-    /// Waits for kubectl to end, and returns whether it succeeded.
-    pub async fn end(&mut self) -> bool {
-        // kubectl writes a line for each connection, and stops if nobody reads them.
+    /// Waits for kubectl to exit, and returns whether it succeeded.
+    pub async fn wait(&mut self) -> bool {
+        // kubectl writes a line for each connection, and blocks if the pipe is not drained.
         while self.address().await.is_some() {}
         self.child.wait().await.is_ok_and(|status| status.success())
     }
@@ -59,10 +59,12 @@ pub fn block_on<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, 
     runtime.map_err(Failure::cannot_start)?.block_on(work)
 }
 
-/// The body of a GET on a pod's admin port.
+/// Sends a GET to a pod's admin port, and returns the response body.
 pub async fn get(kubectl: &Kubectl, pod: &str, path: &str) -> Result<Vec<u8>, Failure> {
-    let failed = |why: String| Failure::error(why, "check that you may use kubectl port-forward");
-    let (mut forward, deadline) = (Forward::start(kubectl, pod, 0)?, Instant::now() + DEADLINE);
+    let failed =
+        |message: String| Failure::error(message, "check that you may use kubectl port-forward");
+    let (mut forward, deadline) =
+        (PortForward::start(kubectl, pod, 0)?, Instant::now() + REQUEST_TIMEOUT);
     let address = timeout_at(deadline, forward.address()).await.ok().flatten();
     let address = address.ok_or_else(|| failed(format!("kubectl cannot forward to {pod}")))?;
     let request = Request::get(path).header(header::HOST, &address).body(Full::default());

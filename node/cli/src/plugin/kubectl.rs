@@ -1,4 +1,4 @@
-//! Calls of kubectl.
+//! Runs kubectl as a subprocess.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -7,113 +7,101 @@ use std::process::{Command, ExitCode, Stdio};
 use serde_json::Value;
 use tokio::process::Child;
 
-use super::Place;
+use super::KubeOptions;
 use crate::failure::{Exit, Failure};
 
-/// Longest that the API server may take for an answer.
-const DEADLINE: &str = "--request-timeout=60s";
+const REQUEST_TIMEOUT_FLAG: &str = "--request-timeout=60s";
 
-/// kubectl, told which cluster and namespace.
+/// The kubectl program, with the flags that select a cluster and namespace.
 #[derive(Debug)]
 pub struct Kubectl {
     program: PathBuf,
-    place: Vec<OsString>,
+    global_args: Vec<OsString>,
 }
 
-/// The pod of a node.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Pod {
+pub struct NodePod {
     pub name: String,
-    /// Whether the container of the node runs.
-    pub runs: bool,
-    /// Whether it is ready.
+    /// Whether the `kvasir` container is running.
+    pub is_running: bool,
     pub is_ready: bool,
-    /// Whether the container ended before and was started again.
+    /// Whether the `kvasir` container has restarted.
     pub restarted: bool,
 }
 
-/// By which all that belongs to a cluster is found.
+/// Returns the label selector for a cluster's objects.
 pub fn selector(name: &str) -> String {
     format!("kvasir.dev/cluster={name}")
 }
 
 impl Kubectl {
-    /// Calls of this program, for this place.
-    pub fn new(program: PathBuf, place: &Place) -> Self {
-        let mut words: Vec<OsString> = Vec::new();
-        let options = [("--namespace", &place.namespace), ("--context", &place.context)];
+    pub fn new(program: PathBuf, kube_options: &KubeOptions) -> Self {
+        let mut args: Vec<OsString> = Vec::new();
+        let options =
+            [("--namespace", &kube_options.namespace), ("--context", &kube_options.context)];
         for (option, value) in options {
-            words.extend(value.iter().flat_map(|value| [option.into(), value.into()]));
+            args.extend(value.iter().flat_map(|value| [option.into(), value.into()]));
         }
-        let file = place.kubeconfig.iter();
-        words.extend(file.flat_map(|file| ["--kubeconfig".into(), file.into()]));
-        Self { program, place: words }
+        let file = kube_options.kubeconfig.iter();
+        args.extend(file.flat_map(|file| ["--kubeconfig".into(), file.into()]));
+        Self { program, global_args: args }
     }
 
-    fn command(&self, words: &[&str]) -> Command {
+    fn command(&self, args: &[&str]) -> Command {
         let mut command = Command::new(&self.program);
-        command.args(&self.place);
-        // A forwarded port stays open for as long as the user wants.
-        if words[0] != "port-forward" {
-            command.arg(DEADLINE);
+        command.args(&self.global_args);
+        // Do not time out a forwarded port, which stays open for as long as the user wants.
+        if args[0] != "port-forward" {
+            command.arg(REQUEST_TIMEOUT_FLAG);
         }
-        command.args(words);
+        command.args(args);
         command
     }
 
-    /// What it writes to standard output.
-    ///
-    /// # Errors
-    /// It is not there, or ends with an error.
-    pub fn answer(&self, words: &[&str]) -> Result<Vec<u8>, Failure> {
-        let output = self.command(words).stdin(Stdio::null()).output();
-        let output = output.map_err(|error| self.absent(&error))?;
-        // A command in a pod says by its exit code how things are, and has written what was asked for.
-        let told = words[0] == "exec" && !output.stdout.is_empty();
-        if output.status.success() || told {
+    /// Runs kubectl and returns its standard output.
+    pub fn output(&self, args: &[&str]) -> Result<Vec<u8>, Failure> {
+        let output = self.command(args).stdin(Stdio::null()).output();
+        let output = output.map_err(|error| self.spawn_error(&error))?;
+        // `kvasir status` in a pod exits nonzero for an unhealthy cluster, but its output is valid.
+        let has_exec_output = args[0] == "exec" && !output.stdout.is_empty();
+        if output.status.success() || has_exec_output {
             return Ok(output.stdout);
         }
-        let said = String::from_utf8_lossy(&output.stderr);
-        let (exit, next) = match said.contains("(NotFound)") {
+        let message = String::from_utf8_lossy(&output.stderr);
+        let (exit, hint) = match message.contains("(NotFound)") {
             true => (Exit::NotFound, "list the clusters: kubectl get kvc --all-namespaces"),
             false => (Exit::Error, "check that kubectl can reach the cluster: kubectl get kvc"),
         };
-        let said = match said.trim().trim_start_matches("error: ") {
-            "" => format!("kubectl {} failed: {}", words[0], output.status),
-            said => said.replace('\n', " "),
+        let message = match message.trim().trim_start_matches("error: ") {
+            "" => format!("kubectl {} failed: {}", args[0], output.status),
+            message => message.replace('\n', " "),
         };
-        Err(Failure::new(exit, said, next))
+        Err(Failure::new(exit, message, hint))
     }
 
-    /// Lets it use the terminal, and ends as it does.
-    ///
-    /// # Errors
-    /// It is not there.
-    pub fn hand_over(&self, words: &[&str]) -> Result<ExitCode, Failure> {
-        let status = self.command(words).status().map_err(|error| self.absent(&error))?;
+    /// Runs kubectl attached to the terminal, and returns its exit code.
+    pub fn run_attached(&self, args: &[&str]) -> Result<ExitCode, Failure> {
+        let status = self.command(args).status().map_err(|error| self.spawn_error(&error))?;
         let code = status.code().and_then(|code| u8::try_from(code).ok());
         Ok(code.unwrap_or(Exit::Error.code()).into())
     }
 
-    /// Starts it with its standard output in a pipe. It is killed when it is dropped.
-    ///
-    /// # Errors
-    /// It is not there.
-    pub fn start(&self, words: &[&str]) -> Result<Child, Failure> {
-        let mut command = tokio::process::Command::from(self.command(words));
+    /// Spawns kubectl with its standard output piped. Dropping the child kills it.
+    pub fn start(&self, args: &[&str]) -> Result<Child, Failure> {
+        let mut command = tokio::process::Command::from(self.command(args));
         command
             .stdout(Stdio::piped())
             .kill_on_drop(true)
             .spawn()
-            .map_err(|error| self.absent(&error))
+            .map_err(|error| self.spawn_error(&error))
     }
 
-    /// The options that select cluster and namespace, each after a space, for a command that the user is to type.
+    /// Returns the cluster and namespace flags for suggested commands, each with a leading space.
     pub fn options(&self) -> String {
-        self.place.iter().map(|word| format!(" {}", word.display())).collect()
+        self.global_args.iter().map(|arg| format!(" {}", arg.display())).collect()
     }
 
-    fn absent(&self, error: &std::io::Error) -> Failure {
+    fn spawn_error(&self, error: &std::io::Error) -> Failure {
         let program = self.program.display();
         Failure::error(
             format!("{program} cannot be run: {error}"),
@@ -121,49 +109,41 @@ impl Kubectl {
         )
     }
 
-    /// What it answers as JSON.
-    ///
-    /// # Errors
-    /// As [`Kubectl::answer`].
-    pub fn json(&self, words: &[&str]) -> Result<Value, Failure> {
-        let answer = self.answer(&[words, &["--output=json"]].concat())?;
-        serde_json::from_slice(&answer).map_err(|error| {
+    /// Runs kubectl with `--output=json` and parses the output.
+    pub fn json(&self, args: &[&str]) -> Result<Value, Failure> {
+        let output = self.output(&[args, &["--output=json"]].concat())?;
+        serde_json::from_slice(&output).map_err(|error| {
             Failure::error(
-                format!("kubectl {} returned invalid JSON: {error}", words.join(" ")),
+                format!("kubectl {} returned invalid JSON: {error}", args.join(" ")),
                 "run that command and check its output",
             )
         })
     }
 
-    /// The `KVCluster`.
-    ///
-    /// # Errors
-    /// It is not there, or may not be read.
     pub fn cluster(&self, name: &str) -> Result<Value, Failure> {
         self.json(&["get", "kvclusters.kvasir.dev", name])
     }
 
-    /// The pods of its nodes, by name.
-    ///
-    /// # Errors
-    /// They may not be read.
-    pub fn pods(&self, name: &str) -> Result<Vec<Pod>, Failure> {
+    /// Returns the pods of a cluster's nodes, sorted by name.
+    pub fn pods(&self, name: &str) -> Result<Vec<NodePod>, Failure> {
         let found = self.json(&["get", "pods", "--selector", &selector(name)])?;
-        let mut pods: Vec<Pod> = found["items"].as_array().into_iter().flatten().map(pod).collect();
+        let mut pods: Vec<NodePod> =
+            found["items"].as_array().into_iter().flatten().map(parse_pod).collect();
         pods.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(pods)
     }
 }
 
-fn pod(item: &Value) -> Pod {
+fn parse_pod(item: &Value) -> NodePod {
     let status = &item["status"];
     let containers = status["containerStatuses"].as_array().into_iter().flatten();
     let node = containers.clone().find(|container| container["name"] == "kvasir");
     let mut conditions = status["conditions"].as_array().into_iter().flatten();
-    Pod {
+    NodePod {
         name: item["metadata"]["name"].as_str().unwrap_or_default().to_owned(),
-        runs: node.is_some_and(|node| node["state"]["running"].is_object()),
-        is_ready: conditions.any(|held| held["type"] == "Ready" && held["status"] == "True"),
+        is_running: node.is_some_and(|node| node["state"]["running"].is_object()),
+        is_ready: conditions
+            .any(|condition| condition["type"] == "Ready" && condition["status"] == "True"),
         restarted: node.is_some_and(|node| node["restartCount"].as_u64() > Some(0)),
     }
 }

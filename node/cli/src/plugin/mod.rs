@@ -1,7 +1,7 @@
 //! `kubectl kvasir`: the kubectl plugin for clusters that the operator manages.
 //!
-//! kubectl itself does the talking, with its contexts and logins, so whoever may use it for a cluster may use
-//! this. What is asked of a node is asked in its pod, where address and token are set.
+//! All requests go through kubectl, with its contexts and credentials, so the plugin needs no login
+//! of its own. Commands for a node run inside its pod, where the address and token are already set.
 
 mod forward;
 mod kubectl;
@@ -18,11 +18,11 @@ use clap::{Args, Parser, Subcommand};
 
 use crate::failure::{Exit, Failure};
 use crate::finish;
-use crate::output::say;
+use crate::output::print_line;
 use kubectl::Kubectl;
 
 /// Name under which kubectl looks for the plugin.
-const CALLED: &str = "kubectl-kvasir";
+const PLUGIN_NAME: &str = "kubectl-kvasir";
 
 /// Inspect and manage a KVCluster.
 #[derive(Debug, Parser)]
@@ -40,14 +40,14 @@ const CALLED: &str = "kubectl-kvasir";
 )]
 pub struct Plugin {
     #[command(flatten)]
-    place: Place,
+    kube_options: KubeOptions,
     #[command(subcommand)]
-    word: Word,
+    command: PluginCommand,
 }
 
 /// Cluster selection. Omitted options use kubectl's defaults.
 #[derive(Debug, Clone, Default, Args)]
-struct Place {
+struct KubeOptions {
     /// Namespace of the cluster
     #[arg(short, long, global = true, value_name = "NAMESPACE")]
     namespace: Option<String>,
@@ -60,11 +60,11 @@ struct Place {
 }
 
 #[derive(Debug, Subcommand)]
-enum Word {
+enum PluginCommand {
     /// Show data safety, nodes and running operations
-    Status(Asked),
+    Status(ExecArgs),
     /// Show partition ownership
-    Ring(Asked),
+    Ring(ExecArgs),
     /// Show a key's owners and the contents of each replica
     Where {
         /// Name of the KVCluster
@@ -75,31 +75,31 @@ enum Word {
         #[arg(allow_hyphen_values = true)]
         key: String,
         #[command(flatten)]
-        how: How,
+        options: ExecOptions,
     },
     /// Forward a local port to the web console
-    Ui(ui::Ui),
+    Ui(ui::UiArgs),
     /// Restart the nodes one at a time while the ring is healthy
-    Restart(Named),
+    Restart(ClusterName),
     /// Stop all nodes and keep their volumes
-    Hibernate(Named),
+    Hibernate(ClusterName),
     /// Start the nodes of a hibernated cluster
-    Wake(Named),
+    Wake(ClusterName),
     /// Collect diagnostics into an archive, excluding secrets
-    Report(report::Report),
+    Report(report::ReportArgs),
 }
 
 /// Arguments of a command that runs in a node's pod.
 #[derive(Debug, Args)]
-struct Asked {
+struct ExecArgs {
     /// Name of the KVCluster
     name: String,
     #[command(flatten)]
-    how: How,
+    options: ExecOptions,
 }
 
 #[derive(Debug, Args)]
-struct How {
+struct ExecOptions {
     /// Output format: table or json
     #[arg(short, long, value_name = "FORMAT")]
     output: Option<String>,
@@ -109,72 +109,74 @@ struct How {
 }
 
 #[derive(Debug, Args)]
-struct Named {
+struct ClusterName {
     /// Name of the KVCluster
     name: String,
 }
 
-/// Whether the program was called as the plugin. `called` is the first word of its command line.
-pub fn is_called(called: Option<&OsStr>) -> bool {
-    called.map(Path::new).and_then(Path::file_stem).is_some_and(|name| name == CALLED)
+/// Whether the program was invoked under the plugin's name.
+pub fn is_invoked_as_plugin(argv0: Option<&OsStr>) -> bool {
+    argv0.map(Path::new).and_then(Path::file_stem).is_some_and(|name| name == PLUGIN_NAME)
 }
 
-/// Runs the plugin with the arguments of this process.
 pub fn run() -> ExitCode {
     let plugin = Plugin::parse();
-    let kubectl = Kubectl::new("kubectl".into(), &plugin.place);
-    match plugin.word.run(&kubectl) {
+    let kubectl = Kubectl::new("kubectl".into(), &plugin.kube_options);
+    match plugin.command.run(&kubectl) {
         Ok(code) => code,
         Err(failure) => finish(Err(failure)),
     }
 }
 
-impl Word {
+impl PluginCommand {
     fn run(&self, kubectl: &Kubectl) -> Result<ExitCode, Failure> {
         match self {
-            Self::Status(Asked { name, how }) => ask(kubectl, name, ("status", &[]), how),
-            Self::Ring(Asked { name, how }) => ask(kubectl, name, ("ring", &[]), how),
-            Self::Where { name, bucket, key, how } => {
-                ask(kubectl, name, ("where", &[bucket, key]), how)
+            Self::Status(ExecArgs { name, options }) => {
+                exec_in_pod(kubectl, name, ("status", &[]), options)
+            }
+            Self::Ring(ExecArgs { name, options }) => {
+                exec_in_pod(kubectl, name, ("ring", &[]), options)
+            }
+            Self::Where { name, bucket, key, options } => {
+                exec_in_pod(kubectl, name, ("where", &[bucket, key]), options)
             }
             Self::Ui(ui) => ui.run(kubectl, &best_pod(kubectl, &ui.name)?),
-            Self::Restart(Named { name }) => restart(kubectl, name),
-            Self::Hibernate(Named { name }) => hibernate(kubectl, name, true),
-            Self::Wake(Named { name }) => hibernate(kubectl, name, false),
+            Self::Restart(ClusterName { name }) => restart(kubectl, name),
+            Self::Hibernate(ClusterName { name }) => hibernate(kubectl, name, true),
+            Self::Wake(ClusterName { name }) => hibernate(kubectl, name, false),
             Self::Report(report) => report.run(kubectl).map(ExitCode::from),
         }
     }
 }
 
-/// Runs a command in a node of the cluster, one that is ready before others.
-fn ask(
+/// Runs a `kvasir` command in one of the cluster's pods, preferring a ready one.
+fn exec_in_pod(
     kubectl: &Kubectl,
     name: &str,
-    (command, about): (&str, &[&str]),
-    how: &How,
+    (command, operands): (&str, &[&str]),
+    options: &ExecOptions,
 ) -> Result<ExitCode, Failure> {
     let pod = best_pod(kubectl, name)?;
-    let mut words = vec!["exec", &pod, "--container=kvasir", "--", "/kvasir", command];
-    words.extend(how.output.iter().flat_map(|format| ["--output", format]));
-    words.extend(how.more.iter().map(String::as_str));
-    // A key may look like an option.
-    words.push("--");
-    words.extend(about);
-    kubectl.hand_over(&words)
+    let mut args = vec!["exec", &pod, "--container=kvasir", "--", "/kvasir", command];
+    args.extend(options.output.iter().flat_map(|format| ["--output", format]));
+    args.extend(options.more.iter().map(String::as_str));
+    // End the options here, because a key may start with `-`.
+    args.push("--");
+    args.extend(operands);
+    kubectl.run_attached(&args)
 }
 
-/// A pod whose node runs, and is ready if any is.
+/// Returns a pod whose node is running, preferring a ready one.
 fn best_pod(kubectl: &Kubectl, name: &str) -> Result<String, Failure> {
-    let running = kubectl.pods(name)?.into_iter().filter(|pod| pod.runs);
+    let running = kubectl.pods(name)?.into_iter().filter(|pod| pod.is_running);
     let pod = running.max_by_key(|pod| pod.is_ready);
-    pod.map(|pod| pod.name).ok_or_else(|| nobody_runs(kubectl, name))
+    pod.map(|pod| pod.name).ok_or_else(|| no_running_node_error(kubectl, name))
 }
 
-/// Why there is no node to ask.
-fn nobody_runs(kubectl: &Kubectl, name: &str) -> Failure {
+fn no_running_node_error(kubectl: &Kubectl, name: &str) -> Failure {
     match kubectl.cluster(name) {
         Err(failure) => failure,
-        Ok(cluster) if cluster["spec"]["hibernated"] == true => is_hibernated(kubectl, name),
+        Ok(cluster) if cluster["spec"]["hibernated"] == true => hibernated_error(kubectl, name),
         Ok(_) => Failure::new(
             Exit::Unavailable,
             format!("no node of {name} is running"),
@@ -183,7 +185,7 @@ fn nobody_runs(kubectl: &Kubectl, name: &str) -> Failure {
     }
 }
 
-fn is_hibernated(kubectl: &Kubectl, name: &str) -> Failure {
+fn hibernated_error(kubectl: &Kubectl, name: &str) -> Failure {
     Failure::new(
         Exit::Unavailable,
         format!("{name} is hibernated: its nodes are stopped"),
@@ -192,23 +194,23 @@ fn is_hibernated(kubectl: &Kubectl, name: &str) -> Failure {
 }
 
 fn restart(kubectl: &Kubectl, name: &str) -> Result<ExitCode, Failure> {
-    let (cluster, place) = (kubectl.cluster(name)?, kubectl.options());
+    let (cluster, flags) = (kubectl.cluster(name)?, kubectl.options());
     if cluster["spec"]["hibernated"] == true {
-        return Err(is_hibernated(kubectl, name));
+        return Err(hibernated_error(kubectl, name));
     }
     warn_if_paused(&cluster, name);
-    // The API server defaults the field, so it is absent only with a CRD before 0.7.
-    let next = if let Some(revision) = cluster["spec"]["restartRevision"].as_i64() {
+    // The API server defaults `restartRevision`, so only a CRD before 0.7 lacks it.
+    let follow_up = if let Some(revision) = cluster["spec"]["restartRevision"].as_i64() {
         let patch = serde_json::json!({"spec": {"restartRevision": revision + 1}}).to_string();
-        kubectl.answer(&["patch", "kvc", name, "--type=merge", "--patch", &patch])?;
-        format!("to wait: kubectl wait kvc/{name} --for=condition=Ready --timeout=30m{place}")
+        kubectl.output(&["patch", "kvc", name, "--type=merge", "--patch", &patch])?;
+        format!("to wait: kubectl wait kvc/{name} --for=condition=Ready --timeout=30m{flags}")
     } else {
         let selector = kubectl::selector(name);
-        kubectl.answer(&["rollout", "restart", "statefulset", "--selector", &selector])?;
-        format!("to watch: kubectl get pods -l {selector} -w{place}")
+        kubectl.output(&["rollout", "restart", "statefulset", "--selector", &selector])?;
+        format!("to watch: kubectl get pods -l {selector} -w{flags}")
     };
-    say(&format!(
-        "the nodes of {name} will restart one at a time while the ring is healthy\n{next}"
+    print_line(&format!(
+        "the nodes of {name} will restart one at a time while the ring is healthy\n{follow_up}"
     ))?;
     Ok(ExitCode::SUCCESS)
 }
@@ -222,16 +224,16 @@ fn warn_if_paused(cluster: &serde_json::Value, name: &str) {
 fn hibernate(kubectl: &Kubectl, name: &str, hibernated: bool) -> Result<ExitCode, Failure> {
     warn_if_paused(&kubectl.cluster(name)?, name);
     let patch = serde_json::json!({"spec": {"hibernated": hibernated}}).to_string();
-    kubectl.answer(&["patch", "kvc", name, "--type=merge", "--patch", &patch])?;
-    let place = kubectl.options();
-    say(&match hibernated {
+    kubectl.output(&["patch", "kvc", name, "--type=merge", "--patch", &patch])?;
+    let flags = kubectl.options();
+    print_line(&match hibernated {
         true => format!(
             "the nodes of {name} will stop and keep their volumes\nto start them again: kubectl \
-             kvasir wake {name}{place}"
+             kvasir wake {name}{flags}"
         ),
         false => format!(
             "the nodes of {name} will start from their existing volumes\nto wait: kubectl wait \
-             kvc/{name} --for=condition=Ready --timeout=5m{place}"
+             kvc/{name} --for=condition=Ready --timeout=5m{flags}"
         ),
     })?;
     Ok(ExitCode::SUCCESS)

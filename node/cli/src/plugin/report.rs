@@ -1,7 +1,8 @@
-//! `kubectl kvasir report`: what somebody who looks for a fault asks for first, in one archive.
+//! `kubectl kvasir report`: collects the usual troubleshooting data in one archive.
 //!
-//! Each part is written as it comes, so that many nodes take time and no memory. What cannot be had, for want of
-//! rights or because a node is silent, is named in the archive and holds up nothing.
+//! Each entry is written as soon as it is fetched, so memory use does not grow with the number of
+//! nodes. Entries that cannot be fetched, because permissions are missing or a node does not
+//! respond, are listed in the archive and do not stop the report.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -14,25 +15,22 @@ use flate2::write::GzEncoder;
 use serde_json::Value;
 
 use super::forward;
-use super::kubectl::{Kubectl, Pod, selector};
+use super::kubectl::{Kubectl, NodePod, selector};
 use crate::failure::{Exit, Failure};
-use crate::output::say;
+use crate::output::print_line;
 
-/// Newest lines of each log.
-const LINES: &str = "--tail=20000";
-/// Most bytes of each log.
-const BYTES: &str = "--limit-bytes=10000000";
-const OPERATOR: &str = "--selector=app.kubernetes.io/name=kvasir-operator";
+const LOG_TAIL_FLAG: &str = "--tail=20000";
+const LOG_BYTES_FLAG: &str = "--limit-bytes=10000000";
+const OPERATOR_SELECTOR: &str = "--selector=app.kubernetes.io/name=kvasir-operator";
 const OPERATOR_LOG: &str = "operator.log";
-/// What stands in the place of a secret.
-const LEFT_OUT: &str = "(redacted)";
-/// Words in the names of variables whose values are secrets.
-const SECRET: [&str; 6] = ["TOKEN", "PASSWORD", "PASSWD", "SECRET", "CREDENTIAL", "KEY"];
-/// Objects that the operator makes, but for the one with the admin token.
-const OBJECTS: &str = "statefulsets,pods,persistentvolumeclaims,services,configmaps,\
+const REDACTED: &str = "(redacted)";
+/// An environment variable whose name contains one of these words is redacted.
+const SECRET_WORDS: [&str; 6] = ["TOKEN", "PASSWORD", "PASSWD", "SECRET", "CREDENTIAL", "KEY"];
+/// The kinds of object that the operator creates, except the Secret with the admin token.
+const OWNED_KINDS: &str = "statefulsets,pods,persistentvolumeclaims,services,configmaps,\
                        poddisruptionbudgets,networkpolicies,jobs,cronjobs";
-/// Resources that name their cluster in the spec.
-const DEPENDENTS: [&str; 4] = ["kvusers", "kvbuckets", "kvbackups", "kvbackupschedules"];
+/// Custom resources that refer to their cluster in `spec.cluster`.
+const DEPENDENT_KINDS: [&str; 4] = ["kvusers", "kvbuckets", "kvbackups", "kvbackupschedules"];
 
 /// Arguments of `kubectl kvasir report`.
 #[derive(Debug, Args)]
@@ -42,7 +40,7 @@ node's logs, status and metrics, and the operator's log. Secrets are not read; t
 variables with secret-like names are redacted. Review it before sharing: it includes names,
 addresses and your labels."
 )]
-pub struct Report {
+pub struct ReportArgs {
     /// Name of the KVCluster
     name: String,
     /// Output file [default: kvasir-report-NAME.tar.gz]
@@ -50,11 +48,8 @@ pub struct Report {
     file: Option<PathBuf>,
 }
 
-impl Report {
-    /// Collects all parts.
-    ///
-    /// # Errors
-    /// The cluster is not there, or the file cannot be written.
+impl ReportArgs {
+    /// Writes the archive. Fails if the cluster is not found or the file cannot be written.
     pub fn run(&self, kubectl: &Kubectl) -> Result<Exit, Failure> {
         let name = &self.name;
         let cluster = kubectl.cluster(name)?;
@@ -66,13 +61,13 @@ impl Report {
         };
         let file = File::create_new(&path).map_err(failed)?;
         let mut archive = Archive::new(file, folder);
-        let missing = archive.fill(kubectl, name, cluster).map_err(failed)?;
-        archive.end().map_err(failed)?;
-        let mut told = format!("wrote {} with diagnostics for {name}", path.display());
-        for part in &missing {
-            told += &format!("\nnot collected: {part}");
+        let missing = archive.collect(kubectl, name, cluster).map_err(failed)?;
+        archive.finish().map_err(failed)?;
+        let mut summary = format!("wrote {} with diagnostics for {name}", path.display());
+        for entry in &missing {
+            summary += &format!("\nnot collected: {entry}");
         }
-        say(&told)?;
+        print_line(&summary)?;
         Ok(Exit::Ok)
     }
 }
@@ -95,33 +90,35 @@ impl Archive {
         self.tar.append_data(&mut header, format!("{}/{name}", self.folder), content)
     }
 
-    /// Writes every part, and tells which are missing and why.
-    fn fill(
+    /// Writes every entry. Returns the missing ones, each with the reason.
+    fn collect(
         &mut self,
         kubectl: &Kubectl,
         name: &str,
         cluster: Value,
     ) -> std::io::Result<Vec<String>> {
         let mut missing = Vec::new();
-        let parts = of_the_cluster(name, cluster["status"]["operatorNamespace"].as_str());
-        self.add("cluster.json", &readable(cluster))?;
+        let entries = cluster_entries(name, cluster["status"]["operatorNamespace"].as_str());
+        self.add("cluster.json", &redacted_json(cluster))?;
         let pods = kubectl.pods(name).unwrap_or_default();
-        // Of all objects that are collected before the events.
+        // Names of the objects collected so far, used to select their events.
         let mut names = BTreeSet::from([name.to_owned()]);
-        for Part { file, words, form } in parts.into_iter().chain(pods.iter().flat_map(of_a_node)) {
-            let words: Vec<&str> = words.iter().map(String::as_str).collect();
-            let content = match form {
-                Form::Text => kubectl.answer(&words),
-                Form::Json => kubectl.json(&words).map(|mut all| {
-                    names.extend(keep_those_of(&mut all, name));
-                    readable(all)
+        for ArchiveEntry { file, args, output_kind } in
+            entries.into_iter().chain(pods.iter().flat_map(node_entries))
+        {
+            let args: Vec<&str> = args.iter().map(String::as_str).collect();
+            let content = match output_kind {
+                OutputKind::Text => kubectl.output(&args),
+                OutputKind::Json => kubectl.json(&args).map(|mut all| {
+                    names.extend(retain_cluster_items(&mut all, name));
+                    redacted_json(all)
                 }),
-                Form::Events => kubectl.json(&words).map(|all| events(&all, name, &names)),
-                Form::Admin => forward::block_on(forward::get(kubectl, words[0], words[1])),
+                OutputKind::Events => kubectl.json(&args).map(|all| events(&all, name, &names)),
+                OutputKind::Admin => forward::block_on(forward::get(kubectl, args[0], args[1])),
             };
             match content {
                 Ok(content) if content.is_empty() && file == OPERATOR_LOG => missing.push(format!(
-                    "{file}: no operator pod was found; try: kubectl get pods -A {OPERATOR}"
+                    "{file}: no operator pod was found; try: kubectl get pods -A {OPERATOR_SELECTOR}"
                 )),
                 Ok(content) => self.add(&file, &content)?,
                 Err(failure) => missing.push(format!("{file}: {}", failure.message)),
@@ -133,57 +130,68 @@ impl Archive {
         Ok(missing)
     }
 
-    fn end(self) -> std::io::Result<()> {
+    fn finish(self) -> std::io::Result<()> {
         let mut file = self.tar.into_inner()?.finish()?;
         file.flush()
     }
 }
 
-/// A file of the archive, and what kubectl is asked for it.
-struct Part {
+/// A file in the archive, and the kubectl arguments that produce it.
+struct ArchiveEntry {
     file: String,
-    words: Vec<String>,
-    form: Form,
+    args: Vec<String>,
+    output_kind: OutputKind,
 }
 
-/// What is made of an answer.
-enum Form {
+enum OutputKind {
     Text,
     Json,
     Events,
-    /// The words are a pod, and a path on its admin port.
+    /// The arguments are a pod and a path on its admin port.
     Admin,
 }
 
-impl Part {
-    fn new(file: impl Into<String>, form: Form, words: &[&str]) -> Self {
-        let words = words.iter().map(|word| (*word).to_owned()).collect();
-        Self { file: file.into(), words, form }
+impl ArchiveEntry {
+    fn new(file: impl Into<String>, output_kind: OutputKind, args: &[&str]) -> Self {
+        let args = args.iter().map(|word| (*word).to_owned()).collect();
+        Self { file: file.into(), args, output_kind }
     }
 }
 
-fn of_the_cluster(name: &str, operator_namespace: Option<&str>) -> Vec<Part> {
+fn cluster_entries(name: &str, operator_namespace: Option<&str>) -> Vec<ArchiveEntry> {
     let job_pods = format!("kvasir.dev/job-of={name}");
-    let mut log = vec!["logs", OPERATOR, "--prefix", LINES, BYTES];
+    let mut log = vec!["logs", OPERATOR_SELECTOR, "--prefix", LOG_TAIL_FLAG, LOG_BYTES_FLAG];
     log.extend(operator_namespace.into_iter().flat_map(|namespace| ["--namespace", namespace]));
-    let mut parts = vec![
-        Part::new("objects.json", Form::Json, &["get", OBJECTS, "--selector", &selector(name)]),
-        Part::new("job-pods.json", Form::Json, &["get", "pods", "--selector", &job_pods]),
+    let mut entries = vec![
+        ArchiveEntry::new(
+            "objects.json",
+            OutputKind::Json,
+            &["get", OWNED_KINDS, "--selector", &selector(name)],
+        ),
+        ArchiveEntry::new(
+            "job-pods.json",
+            OutputKind::Json,
+            &["get", "pods", "--selector", &job_pods],
+        ),
     ];
-    parts.extend(DEPENDENTS.map(|kind| {
-        Part::new(format!("{kind}.json"), Form::Json, &["get", &format!("{kind}.kvasir.dev")])
+    entries.extend(DEPENDENT_KINDS.map(|kind| {
+        ArchiveEntry::new(
+            format!("{kind}.json"),
+            OutputKind::Json,
+            &["get", &format!("{kind}.kvasir.dev")],
+        )
     }));
-    parts.extend([
-        Part::new("events.txt", Form::Events, &["get", "events"]),
-        Part::new("versions.json", Form::Json, &["version"]),
-        Part::new("workers.txt", Form::Text, &["get", "nodes", "--output=wide"]),
-        Part::new(OPERATOR_LOG, Form::Text, &log),
+    entries.extend([
+        ArchiveEntry::new("events.txt", OutputKind::Events, &["get", "events"]),
+        ArchiveEntry::new("versions.json", OutputKind::Json, &["version"]),
+        ArchiveEntry::new("workers.txt", OutputKind::Text, &["get", "nodes", "--output=wide"]),
+        ArchiveEntry::new(OPERATOR_LOG, OutputKind::Text, &log),
     ]);
-    parts
+    entries
 }
 
 /// Removes the items of a list that name another cluster, and returns the names of the rest.
-fn keep_those_of(list: &mut Value, cluster: &str) -> Vec<String> {
+fn retain_cluster_items(list: &mut Value, cluster: &str) -> Vec<String> {
     let Some(items) = list.get_mut("items").and_then(Value::as_array_mut) else {
         return Vec::new();
     };
@@ -191,25 +199,29 @@ fn keep_those_of(list: &mut Value, cluster: &str) -> Vec<String> {
     items.iter().filter_map(|item| Some(item["metadata"]["name"].as_str()?.to_owned())).collect()
 }
 
-fn of_a_node(pod: &Pod) -> Vec<Part> {
+fn node_entries(pod: &NodePod) -> Vec<ArchiveEntry> {
     let name = &pod.name;
-    let at = |file: &str| format!("nodes/{name}/{file}");
-    let log = ["logs", name, "--container=kvasir", LINES, BYTES];
-    let mut parts = vec![Part::new(at("log.txt"), Form::Text, &log)];
+    let path = |file: &str| format!("nodes/{name}/{file}");
+    let log = ["logs", name, "--container=kvasir", LOG_TAIL_FLAG, LOG_BYTES_FLAG];
+    let mut entries = vec![ArchiveEntry::new(path("log.txt"), OutputKind::Text, &log)];
     if pod.restarted {
         let before = [&log[..], &["--previous"]].concat();
-        parts.push(Part::new(at("log-before-restart.txt"), Form::Text, &before));
+        entries.push(ArchiveEntry::new(path("log-before-restart.txt"), OutputKind::Text, &before));
     }
-    if pod.runs {
+    if pod.is_running {
         let status = ["exec", name, "--container=kvasir", "--", "/kvasir", "status", "-o", "json"];
-        parts.push(Part::new(at("status.json"), Form::Text, &status));
-        parts.push(Part::new(at("metrics.txt"), Form::Admin, &[name, "/metrics"]));
+        entries.push(ArchiveEntry::new(path("status.json"), OutputKind::Text, &status));
+        entries.push(ArchiveEntry::new(
+            path("metrics.txt"),
+            OutputKind::Admin,
+            &[name, "/metrics"],
+        ));
     }
-    parts
+    entries
 }
 
-/// JSON for people, without secrets and without what only the API server needs.
-fn readable(mut value: Value) -> Vec<u8> {
+/// Pretty-prints JSON, without secrets and the API server's bookkeeping.
+fn redacted_json(mut value: Value) -> Vec<u8> {
     scrub(&mut value);
     format!("{value:#}\n").into_bytes()
 }
@@ -219,15 +231,15 @@ fn scrub(value: &mut Value) {
         Value::Array(items) => items.iter_mut().for_each(scrub),
         Value::Object(fields) => {
             fields.remove("managedFields");
-            // It repeats the whole object, with whatever stands in it.
+            // This annotation repeats the whole object, including any secrets.
             fields.remove("kubectl.kubernetes.io/last-applied-configuration");
             if let Some(hashes) = fields.get_mut("tokenHashes").and_then(Value::as_array_mut) {
-                hashes.fill(LEFT_OUT.into());
+                hashes.fill(REDACTED.into());
             }
             let name = fields.get("name").and_then(Value::as_str).unwrap_or_default();
             let name = name.to_ascii_uppercase();
-            if SECRET.iter().any(|word| name.contains(word)) && fields.contains_key("value") {
-                fields.insert("value".to_owned(), LEFT_OUT.into());
+            if SECRET_WORDS.iter().any(|word| name.contains(word)) && fields.contains_key("value") {
+                fields.insert("value".to_owned(), REDACTED.into());
             }
             fields.values_mut().for_each(scrub);
         }
@@ -235,21 +247,28 @@ fn scrub(value: &mut Value) {
     }
 }
 
-/// The events of a cluster and of what belongs to it, a line each, the oldest first.
+/// Formats the events of a cluster and its objects, one per line, oldest first.
 fn events(all: &Value, name: &str, names: &BTreeSet<String>) -> Vec<u8> {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let (own, data) = (format!("{name}-"), format!("data-{name}-"));
+    let (pod_prefix, volume_prefix) = (format!("{name}-"), format!("data-{name}-"));
     let mut lines = Vec::new();
     for event in all["items"].as_array().into_iter().flatten() {
-        let about = text(&event["involvedObject"]["name"]);
-        if !names.contains(&about) && !about.starts_with(&own) && !about.starts_with(&data) {
+        let object_name = text(&event["involvedObject"]["name"]);
+        if !names.contains(&object_name)
+            && !object_name.starts_with(&pod_prefix)
+            && !object_name.starts_with(&volume_prefix)
+        {
             continue;
         }
-        let times = ["lastTimestamp", "eventTime", "firstTimestamp"].map(|at| text(&event[at]));
+        let times =
+            ["lastTimestamp", "eventTime", "firstTimestamp"].map(|field| text(&event[field]));
         let time = times.into_iter().find(|time| !time.is_empty()).unwrap_or_default();
         let kind = text(&event["involvedObject"]["kind"]);
         let (reason, message) = (text(&event["reason"]), text(&event["message"]));
-        lines.push(format!("{time} {} {kind}/{about} {reason}: {message}\n", text(&event["type"])));
+        lines.push(format!(
+            "{time} {} {kind}/{object_name} {reason}: {message}\n",
+            text(&event["type"])
+        ));
     }
     lines.sort();
     lines.concat().into_bytes()

@@ -1,4 +1,4 @@
-//! The plugin beside a kubectl that notes what it is asked and answers from files.
+//! Tests the plugin against a fake kubectl that logs its arguments and responds from files.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -11,8 +11,9 @@ use tempfile::TempDir;
 
 use super::*;
 
-/// Answers `get KIND` from a file of that name, everything else with a word; what is not there is not found.
-const FAKE: &str = r#"#!/bin/sh
+/// Serves `get KIND` from the file of that name, or fails with NotFound if there is none. Most
+/// other commands print a fixed word.
+const FAKE_SCRIPT: &str = r#"#!/bin/sh
 cd "$(dirname "$0")"
 echo "$*" >> asked
 for word; do
@@ -31,35 +32,35 @@ done
 echo said
 "#;
 
-struct Fake {
+struct FakeKubectl {
     dir: TempDir,
     kubectl: Kubectl,
 }
 
-impl Fake {
-    fn new(answers: &[(&str, Value)]) -> Self {
+impl FakeKubectl {
+    fn new(responses: &[(&str, Value)]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let program = dir.path().join("kubectl");
-        fs::write(&program, FAKE).unwrap();
+        fs::write(&program, FAKE_SCRIPT).unwrap();
         fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
-        for (name, answer) in answers {
-            fs::write(dir.path().join(name), answer.to_string()).unwrap();
+        for (name, response) in responses {
+            fs::write(dir.path().join(name), response.to_string()).unwrap();
         }
-        let place = Place { namespace: Some("shop".into()), ..Place::default() };
-        Self { kubectl: Kubectl::new(program, &place), dir }
+        let kube_options = KubeOptions { namespace: Some("shop".into()), ..KubeOptions::default() };
+        Self { kubectl: Kubectl::new(program, &kube_options), dir }
     }
 
-    fn run(&self, words: &[&str]) -> Result<ExitCode, Failure> {
-        let plugin = Plugin::try_parse_from([&["kubectl-kvasir"], words].concat()).unwrap();
-        plugin.word.run(&self.kubectl)
+    fn run(&self, args: &[&str]) -> Result<ExitCode, Failure> {
+        let plugin = Plugin::try_parse_from([&["kubectl-kvasir"], args].concat()).unwrap();
+        plugin.command.run(&self.kubectl)
     }
 
-    /// What it was asked, without what stands in every call.
-    fn asked(&self) -> Vec<String> {
-        let asked = fs::read_to_string(self.dir.path().join("asked")).unwrap();
-        let always = "--namespace shop --request-timeout=60s ";
-        let words = |line: &str| line.strip_prefix(always).unwrap_or(line).to_owned();
-        asked.lines().map(words).collect()
+    /// Returns the logged calls, without the flags common to all.
+    fn calls(&self) -> Vec<String> {
+        let calls = fs::read_to_string(self.dir.path().join("asked")).unwrap();
+        let common_flags = "--namespace shop --request-timeout=60s ";
+        let args = |line: &str| line.strip_prefix(common_flags).unwrap_or(line).to_owned();
+        calls.lines().map(args).collect()
     }
 }
 
@@ -81,86 +82,90 @@ fn cluster(hibernated: bool) -> (&'static str, Value) {
 }
 
 #[test]
-fn it_is_called_by_its_name() {
-    let called = |name: &str| is_called(Some(OsStr::new(name)));
+fn plugin_mode_is_detected_from_program_name() {
+    let called = |name: &str| is_invoked_as_plugin(Some(OsStr::new(name)));
     assert!(called("/usr/bin/kubectl-kvasir") && called("kubectl-kvasir.exe"));
-    assert!(!called("/usr/bin/kvasir") && !is_called(None));
+    assert!(!called("/usr/bin/kvasir") && !is_invoked_as_plugin(None));
 }
 
 #[test]
-fn a_node_that_is_ready_is_asked() {
+fn exec_prefers_a_ready_pod() {
     let pods = json!({"items": [pod("demo-a-0", "False"), pod("demo-a-1", "True")]});
-    let fake = Fake::new(&[("pods", pods)]);
+    let fake = FakeKubectl::new(&[("pods", pods)]);
     let code = fake.run(&["where", "demo", "b", "-k", "-o", "json"]).unwrap();
-    assert_eq!(code, ExitCode::from(3), "as the command in the node ended");
+    assert_eq!(code, ExitCode::from(3), "the exit code of the command in the pod");
     let exec = "exec demo-a-1 --container=kvasir -- /kvasir where --output json -- b -k";
-    assert_eq!(fake.asked()[1], exec);
+    assert_eq!(fake.calls()[1], exec);
 }
 
 #[test]
-fn the_console_is_forwarded_from_a_ready_node_to_loopback_only() {
+fn ui_forwards_from_ready_pod_to_loopback_only() {
     let pods = json!({"items": [pod("demo-a-0", "True"), pod("demo-a-1", "False")]});
-    let fake = Fake::new(&[("pods", pods)]);
+    let fake = FakeKubectl::new(&[("pods", pods)]);
     assert_eq!(fake.run(&["ui", "demo"]).unwrap(), ExitCode::SUCCESS);
     fake.run(&["ui", "demo", "--port", "0"]).unwrap();
     let forward = "--namespace shop port-forward --address=127.0.0.1 pod/demo-a-0";
-    assert_eq!(fake.asked()[1], format!("{forward} 9098:9098"));
-    assert_eq!(fake.asked()[3], format!("{forward} :9098"));
+    assert_eq!(fake.calls()[1], format!("{forward} 9098:9098"));
+    assert_eq!(fake.calls()[3], format!("{forward} :9098"));
     let failure = |port| fake.run(&["ui", "demo", "--port", port]).unwrap_err().to_string();
     assert!(failure("1").contains("kubectl kvasir ui demo --port 0"));
     assert!(failure("2").contains("the connection to demo-a-0 was lost"));
 }
 
 #[test]
-fn where_no_node_runs_it_is_said_why() {
+fn status_explains_why_no_node_is_running() {
     let none = ("pods", json!({"items": []}));
-    let told = |answers: &[(&str, Value)]| {
-        let failure = Fake::new(answers).run(&["status", "demo"]).unwrap_err();
+    let status_error = |responses: &[(&str, Value)]| {
+        let failure = FakeKubectl::new(responses).run(&["status", "demo"]).unwrap_err();
         (failure.exit, failure.to_string())
     };
-    let (exit, said) = told(&[none.clone(), cluster(true)]);
+    let (exit, message) = status_error(&[none.clone(), cluster(true)]);
     assert!(
-        exit == Exit::Unavailable && said.contains("kubectl kvasir wake demo --namespace shop"),
-        "{said}"
+        exit == Exit::Unavailable && message.contains("kubectl kvasir wake demo --namespace shop"),
+        "{message}"
     );
-    let (exit, said) = told(&[none.clone(), cluster(false)]);
-    assert!(exit == Exit::Unavailable && said.contains("kubectl describe kvc demo"), "{said}");
-    let (exit, said) = told(&[none]);
-    assert!(exit == Exit::NotFound && said.contains("not found"), "{said}");
+    let (exit, message) = status_error(&[none.clone(), cluster(false)]);
+    assert!(
+        exit == Exit::Unavailable && message.contains("kubectl describe kvc demo"),
+        "{message}"
+    );
+    let (exit, message) = status_error(&[none]);
+    assert!(exit == Exit::NotFound && message.contains("not found"), "{message}");
 }
 
 #[test]
-fn what_is_asked_of_a_cluster_reaches_kubectl() {
-    let fake = Fake::new(&[cluster(false)]);
-    for words in [["restart", "demo"], ["hibernate", "demo"], ["wake", "demo"]] {
-        fake.run(&words).unwrap();
+fn restart_hibernate_and_wake_call_kubectl() {
+    let fake = FakeKubectl::new(&[cluster(false)]);
+    for args in [["restart", "demo"], ["hibernate", "demo"], ["wake", "demo"]] {
+        fake.run(&args).unwrap();
     }
-    let asked = fake.asked();
+    let calls = fake.calls();
     assert_eq!(
-        [&*asked[1], &*asked[3], &*asked[5]],
+        [&*calls[1], &*calls[3], &*calls[5]],
         [
             "rollout restart statefulset --selector kvasir.dev/cluster=demo",
             r#"patch kvc demo --type=merge --patch {"spec":{"hibernated":true}}"#,
             r#"patch kvc demo --type=merge --patch {"spec":{"hibernated":false}}"#,
         ]
     );
-    let hibernated = Fake::new(&[cluster(true)]);
+    let hibernated = FakeKubectl::new(&[cluster(true)]);
     let refused = hibernated.run(&["restart", "demo"]).unwrap_err();
     assert!(
-        refused.message.contains("is hibernated") && hibernated.asked().len() == 1,
+        refused.message.contains("is hibernated") && hibernated.calls().len() == 1,
         "{refused}"
     );
-    let absent = Fake::new(&[]);
+    let absent = FakeKubectl::new(&[]);
     assert_eq!(absent.run(&["restart", "demo"]).unwrap_err().exit, Exit::NotFound);
-    assert_eq!(absent.asked().len(), 1, "nothing is changed");
+    assert_eq!(absent.calls().len(), 1, "nothing is changed");
 }
 
 #[test]
-fn a_restart_changes_the_spec_so_that_ready_can_be_awaited() {
-    let fake = Fake::new(&[("kvclusters.kvasir.dev", json!({"spec": {"restartRevision": 4}}))]);
+fn restart_bumps_revision_so_ready_can_be_awaited() {
+    let fake =
+        FakeKubectl::new(&[("kvclusters.kvasir.dev", json!({"spec": {"restartRevision": 4}}))]);
     fake.run(&["restart", "demo"]).unwrap();
     assert_eq!(
-        fake.asked()[1..],
+        fake.calls()[1..],
         [r#"patch kvc demo --type=merge --patch {"spec":{"restartRevision":5}}"#]
     );
 }
@@ -177,7 +182,7 @@ fn unpacked(path: &Path) -> Vec<(String, String)> {
     archive.entries().unwrap().map(read).collect()
 }
 
-/// Answers one HTTP request on loopback, and returns its address.
+/// Serves one HTTP request on loopback. Returns the listener's address.
 fn serve_once(body: &'static str) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -190,9 +195,9 @@ fn serve_once(body: &'static str) -> String {
 }
 
 #[test]
-fn a_report_lists_the_log_of_an_operator_that_is_not_found_as_missing() {
-    let fake = Fake::new(&[cluster(false)]);
-    fs::write(fake.dir.path().join("kubectl"), FAKE.replace("echo said", "")).unwrap();
+fn report_lists_absent_operator_log_as_missing() {
+    let fake = FakeKubectl::new(&[cluster(false)]);
+    fs::write(fake.dir.path().join("kubectl"), FAKE_SCRIPT.replace("echo said", "")).unwrap();
     let file = fake.dir.path().join("report.tar.gz");
     fake.run(&["report", "demo", "--file", file.to_str().unwrap()]).unwrap();
     let (_, missing) = unpacked(&file).pop().unwrap();
@@ -200,13 +205,13 @@ fn a_report_lists_the_log_of_an_operator_that_is_not_found_as_missing() {
 }
 
 #[test]
-fn a_report_has_what_can_be_had_and_no_secrets() {
+fn report_collects_available_data_and_redacts_secrets() {
     let event = |name: &str| json!({"involvedObject": {"name": name}, "message": name});
     let pods = json!({"items": [pod("demo-a-0", "True")]});
     let objects = "statefulsets,pods,persistentvolumeclaims,services,configmaps,\
                    poddisruptionbudgets,networkpolicies,jobs,cronjobs";
     let user = |name, cluster| json!({"metadata": {"name": name}, "spec": {"cluster": cluster}, "status": {"tokenHashes": ["hush"]}});
-    let fake = Fake::new(&[
+    let fake = FakeKubectl::new(&[
         ("kvclusters.kvasir.dev", json!({"status": {"operatorNamespace": "system"}})),
         ("kvusers.kvasir.dev", json!({"items": [user("web", "demo"), user("other", "second")]})),
         ("pods", pods.clone()),
@@ -218,12 +223,12 @@ fn a_report_has_what_can_be_had_and_no_secrets() {
     ]);
     fs::write(fake.dir.path().join("address"), serve_once("kvasir_up 1\n")).unwrap();
     let file = fake.dir.path().join("report.tar.gz");
-    let words = ["report", "demo", "--file", file.to_str().unwrap()];
-    fake.run(&words).unwrap();
+    let args = ["report", "demo", "--file", file.to_str().unwrap()];
+    fake.run(&args).unwrap();
     let parts = unpacked(&file);
     let part = |name: &str| {
         let path = format!("kvasir-report-demo/{name}");
-        let found = parts.iter().find(|(there, _)| *there == path);
+        let found = parts.iter().find(|(entry_path, _)| *entry_path == path);
         found.unwrap_or_else(|| panic!("{name} is missing in {parts:?}")).1.as_str()
     };
     let objects = part("objects.json");
@@ -236,11 +241,11 @@ fn a_report_has_what_can_be_had_and_no_secrets() {
     assert_eq!(part("nodes/demo-a-0/metrics.txt"), "kvasir_up 1\n");
     assert!(part("kvusers.json").contains("web") && !part("kvusers.json").contains("other"));
     let is_in_system =
-        |asked: &String| asked.starts_with("logs") && asked.ends_with("--namespace system");
-    assert!(fake.asked().iter().any(is_in_system), "{:?}", fake.asked());
+        |call: &String| call.starts_with("logs") && call.ends_with("--namespace system");
+    assert!(fake.calls().iter().any(is_in_system), "{:?}", fake.calls());
     let missing = part("missing.txt");
     assert!(missing.contains("workers.txt") && missing.contains("Forbidden"), "{missing}");
     assert!(missing.contains("nodes/demo-a-0/status.json"), "{missing}");
-    let again = fake.run(&words).unwrap_err();
+    let again = fake.run(&args).unwrap_err();
     assert!(again.message.contains("cannot be written"), "an earlier report is kept: {again}");
 }

@@ -1,9 +1,9 @@
-//! `kvasir ring simulate`: offline simulation of balance and data movement as a cluster grows and
-//! shrinks, using the nodes' planner.
+//! `kvasir ring simulate`: runs the planner offline to show balance and data movement as a cluster
+//! grows and shrinks.
 
-mod course;
 mod plot;
 mod render;
+mod scenario;
 
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ use clap::Args;
 
 use super::failure::{Exit, Failure};
 use super::output::{self, Format};
-use course::Shape;
+use scenario::ClusterShape;
 
 /// Arguments of `kvasir ring simulate`.
 #[derive(Debug, Clone, Args)]
@@ -58,37 +58,38 @@ pub struct Simulate {
     pub output: Format,
 }
 
-/// Most nodes that a simulated cluster may have.
 const NODES_MAX: usize = 2_000;
 
-/// Reads `A..B`.
+/// Parses `A..B`.
 fn nodes(text: &str) -> Result<RangeInclusive<usize>, String> {
-    let (first, most) = text.split_once("..").ok_or("expected two numbers: 3..1000")?;
+    let (first, max) = text.split_once("..").ok_or("expected two numbers: 3..1000")?;
     let number =
         |text: &str| text.parse::<usize>().map_err(|_| format!("`{text}` is not a number"));
-    let (first, most) = (number(first)?, number(most)?);
-    if first == 0 || first > most || most > NODES_MAX {
+    let (first, max) = (number(first)?, number(max)?);
+    if first == 0 || first > max || max > NODES_MAX {
         return Err(format!("expected 1 to {NODES_MAX} nodes, the smaller number first"));
     }
-    Ok(first..=most)
+    Ok(first..=max)
 }
 
-/// Lets a cluster grow and shrink, and shows what came of it.
 pub fn simulate(arguments: &Simulate) -> Result<Exit, Failure> {
-    let shape = Shape {
-        first: *arguments.nodes.start(),
-        most: *arguments.nodes.end(),
+    let shape = ClusterShape {
+        initial_nodes: *arguments.nodes.start(),
+        max_nodes: *arguments.nodes.end(),
         datacenters: arguments.datacenters as usize,
-        per_node: arguments.partitions_per_node,
+        partitions_per_node: arguments.partitions_per_node,
         racks: arguments.racks as usize,
         replication: arguments.replication,
     };
-    if shape.most * shape.datacenters > NODES_MAX {
-        let what =
-            format!("{} data centers of {} nodes are too many", shape.datacenters, shape.most);
-        return Err(Failure::usage(what, format!("simulate at most {NODES_MAX} nodes in total")));
+    if shape.max_nodes * shape.datacenters > NODES_MAX {
+        let message =
+            format!("{} data centers of {} nodes are too many", shape.datacenters, shape.max_nodes);
+        return Err(Failure::usage(
+            message,
+            format!("simulate at most {NODES_MAX} nodes in total"),
+        ));
     }
-    let steps = course::run(&shape).map_err(|reason| {
+    let steps = scenario::run(&shape).map_err(|reason| {
         Failure::usage(reason, "start with at least as many nodes as the replication factor")
     })?;
     if let Some(file) = &arguments.svg {
@@ -103,8 +104,8 @@ pub fn simulate(arguments: &Simulate) -> Result<Exit, Failure> {
         })?;
     }
     match arguments.output {
-        Format::Json => output::say_json(&render::json(&shape, &steps))?,
-        Format::Table => output::say(&render::table(&shape, &steps))?,
+        Format::Json => output::print_json(&render::json(&shape, &steps))?,
+        Format::Table => output::print_line(&render::table(&shape, &steps))?,
     }
     Ok(Exit::Ok)
 }

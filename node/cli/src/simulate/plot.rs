@@ -1,18 +1,18 @@
-//! The figures of a simulation as one SVG picture: four panels over the number of nodes.
+//! Plots the metrics of a simulation as one SVG image, with four panels over the number of nodes.
 //!
-//! Colour is the direction (growing, shrinking), width is the figure where a panel has two. Pure:
-//! the same steps give the same bytes.
+//! Colour shows whether the cluster is growing or shrinking. Line width distinguishes two metrics
+//! in one panel. The output is deterministic.
 
 use std::fmt::Write;
 
-use super::course::{Shape, Step, Way};
-use super::render::{percent, sentence};
+use super::render::{describe, percent};
+use super::scenario::{ClusterShape, Phase, SimulationStep};
 
 const WIDTH: f64 = 1080.0;
 const HEIGHT: f64 = 800.0;
-/// Size of the part of a panel in which lines are drawn.
-const PLOT: (f64, f64) = (390.0, 230.0);
-/// Where the left upper corners of these parts are.
+/// Size of a panel's plot area.
+const PLOT_SIZE: (f64, f64) = (390.0, 230.0);
+/// Coordinates of the plot areas' top left corners.
 const COLUMNS: [f64; 2] = [76.0, 596.0];
 const ROWS: [f64; 2] = [168.0, 496.0];
 
@@ -23,7 +23,7 @@ const GROWING: &str = "#1f6fb2";
 const SHRINKING: &str = "#d9772b";
 const MARK: &str = "#8a97a5";
 
-/// How values become heights.
+/// Maps values to positions on an axis.
 #[derive(Clone, Copy)]
 enum Scale {
     Linear(f64, f64),
@@ -31,20 +31,20 @@ enum Scale {
 }
 
 impl Scale {
-    /// 0 for the lowest value, 1 for the highest, never outside.
-    fn of(self, value: f64) -> f64 {
-        let part = match self {
+    /// Maps the lowest value to 0 and the highest to 1, clamping the result.
+    fn normalize(self, value: f64) -> f64 {
+        let fraction = match self {
             Self::Linear(low, high) => (value - low) / (high - low),
             Self::Log(low, high) => (value.max(low) / low).ln() / (high / low).ln(),
         };
-        part.clamp(0.0, 1.0)
+        fraction.clamp(0.0, 1.0)
     }
 
-    /// Values with a grid line.
+    /// Returns the values that get a grid line.
     fn ticks(self) -> Vec<f64> {
         match self {
             Self::Linear(low, high) => {
-                let step = nice((high - low) / 6.0);
+                let step = round_step((high - low) / 6.0);
                 let first = (low / step).ceil() as i64;
                 (first..).map(|n| n as f64 * step).take_while(|v| *v <= high * 1.000_001).collect()
             }
@@ -60,8 +60,8 @@ impl Scale {
     }
 }
 
-/// The nearest of 1, 2 and 5 times a power of ten that is not smaller.
-fn nice(value: f64) -> f64 {
+/// Rounds up to 1, 2 or 5 times a power of ten.
+fn round_step(value: f64) -> f64 {
     let power = 10f64.powf(value.max(1e-9).log10().floor());
     [1.0, 2.0, 5.0, 10.0]
         .into_iter()
@@ -70,29 +70,31 @@ fn nice(value: f64) -> f64 {
         .unwrap_or(power)
 }
 
-/// One figure over the number of nodes, both ways.
-struct Figure {
-    /// Said at the right end; empty where the panel has one figure only.
+/// One metric plotted over the number of nodes, in both directions.
+struct Series {
+    /// Shown at the right end. Empty if the panel has only one series.
     label: &'static str,
     width: f64,
-    of: fn(&Step) -> Option<f64>,
+    value_of: fn(&SimulationStep) -> Option<f64>,
 }
 
 struct Panel {
     title: &'static str,
     note: String,
     scale: Scale,
-    write: fn(f64) -> String,
-    figures: Vec<Figure>,
-    /// A value with a name, drawn across.
-    mark: Option<(f64, &'static str)>,
+    format_tick: fn(f64) -> String,
+    series: Vec<Series>,
+    /// A labelled horizontal line.
+    reference_line: Option<(f64, &'static str)>,
 }
 
-/// Draws all steps.
-pub fn svg(shape: &Shape, steps: &[Step]) -> String {
+pub fn svg(shape: &ClusterShape, steps: &[SimulationStep]) -> String {
     let mut out = String::new();
-    let all = |of_each: usize| (of_each * shape.datacenters) as f64;
-    let nodes = Scale::Log(all(shape.first), all(shape.most).max(all(shape.first) + 1.0));
+    let total_nodes = |per_datacenter: usize| (per_datacenter * shape.datacenters) as f64;
+    let nodes = Scale::Log(
+        total_nodes(shape.initial_nodes),
+        total_nodes(shape.max_nodes).max(total_nodes(shape.initial_nodes) + 1.0),
+    );
     let _ = write!(
         out,
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {HEIGHT}\" width=\"{WIDTH}\" \
@@ -106,7 +108,7 @@ pub fn svg(shape: &Shape, steps: &[Step]) -> String {
         (22.0, INK),
         "start\" font-weight=\"600",
     );
-    text(&mut out, (76.0, 74.0), &sentence(shape), (14.0, FAINT), "start");
+    text(&mut out, (76.0, 74.0), &describe(shape), (14.0, FAINT), "start");
     for (x, colour, name) in [(76.0, GROWING, "growing"), (176.0, SHRINKING, "shrinking")] {
         let _ = writeln!(
             out,
@@ -123,72 +125,91 @@ pub fn svg(shape: &Shape, steps: &[Step]) -> String {
     out
 }
 
-fn panels(steps: &[Step]) -> [Panel; 4] {
-    let top = |of: fn(&Step) -> Option<f64>, least: f64| {
-        steps.iter().filter_map(of).fold(least, f64::max)
+fn panels(steps: &[SimulationStep]) -> [Panel; 4] {
+    let max_of = |value_of: fn(&SimulationStep) -> Option<f64>, floor: f64| {
+        steps.iter().filter_map(value_of).fold(floor, f64::max)
     };
-    let fullest = top(|step| Some(step.fullest()), 1.08);
-    let excess = top(Step::excess, 1.08);
-    let partners = top(|step| Some(step.measures.partners_most as f64), 20.0);
-    let two = |step: &Step| Some(step.measures.pairs.chance()).filter(|chance| *chance > 0.0);
-    let lowest = steps.iter().filter_map(two).fold(0.1, f64::min);
+    let fullest = max_of(|step| Some(step.max_load()), 1.08);
+    let excess = max_of(SimulationStep::movement_ratio, 1.08);
+    let partners = max_of(|step| Some(step.measures.partners_most as f64), 20.0);
+    let pair_risk =
+        |step: &SimulationStep| Some(step.measures.pairs.chance()).filter(|chance| *chance > 0.0);
+    let lowest = steps.iter().filter_map(pair_risk).fold(0.1, f64::min);
     let ratio = |value: f64| format!("{value:.2}");
     [
         Panel {
             title: "Load",
             note: "partition replicas on the fullest node, relative to the mean".into(),
             scale: Scale::Linear(1.0, fullest * 1.01),
-            write: ratio,
-            figures: vec![Figure { label: "", width: 2.5, of: |step| Some(step.fullest()) }],
-            mark: None,
+            format_tick: ratio,
+            series: vec![Series { label: "", width: 2.5, value_of: |step| Some(step.max_load()) }],
+            reference_line: None,
         },
         Panel {
             title: "Movement",
             note: "replicas moved per step, relative to the theoretical minimum".into(),
             scale: Scale::Linear(1.0, excess * 1.01),
-            write: ratio,
-            figures: vec![Figure { label: "", width: 2.5, of: Step::excess }],
-            mark: Some((1.05, "limit 1.05")),
+            format_tick: ratio,
+            series: vec![Series {
+                label: "",
+                width: 2.5,
+                value_of: SimulationStep::movement_ratio,
+            }],
+            reference_line: Some((1.05, "limit 1.05")),
         },
         Panel {
             title: "Scatter",
             note: "number of peers with which a node shares partitions".into(),
             scale: Scale::Linear(0.0, partners * 1.05),
-            write: |value| format!("{value:.0}"),
-            figures: vec![
-                Figure {
+            format_tick: |value| format!("{value:.0}"),
+            series: vec![
+                Series {
                     label: "most",
                     width: 1.25,
-                    of: |s| Some(s.measures.partners_most as f64),
+                    value_of: |s| Some(s.measures.partners_most as f64),
                 },
-                Figure { label: "mean", width: 2.5, of: |s| Some(s.measures.partners_mean) },
+                Series { label: "mean", width: 2.5, value_of: |s| Some(s.measures.partners_mean) },
             ],
-            mark: Some((16.0, "target 16")),
+            reference_line: Some((16.0, "target 16")),
         },
         Panel {
             title: "Risk",
             note: "probability that simultaneous machine failures break a quorum".into(),
             scale: Scale::Log(10f64.powf(lowest.log10().floor()), 1.0),
-            write: percent,
-            figures: vec![
-                Figure { label: "3 die", width: 1.25, of: |s| Some(s.measures.triples.chance()) },
-                Figure { label: "2 die", width: 2.5, of: |s| Some(s.measures.pairs.chance()) },
+            format_tick: percent,
+            series: vec![
+                Series {
+                    label: "3 die",
+                    width: 1.25,
+                    value_of: |s| Some(s.measures.triples.chance()),
+                },
+                Series {
+                    label: "2 die",
+                    width: 2.5,
+                    value_of: |s| Some(s.measures.pairs.chance()),
+                },
             ],
-            mark: None,
+            reference_line: None,
         },
     ]
 }
 
 impl Panel {
-    fn draw(&self, out: &mut String, (left, top): (f64, f64), nodes: Scale, steps: &[Step]) {
-        let (width, height) = PLOT;
-        let x = |count: f64| left + nodes.of(count) * width;
-        let y = |value: f64| top + height - self.scale.of(value) * height;
+    fn draw(
+        &self,
+        out: &mut String,
+        (left, top): (f64, f64),
+        nodes: Scale,
+        steps: &[SimulationStep],
+    ) {
+        let (width, height) = PLOT_SIZE;
+        let x = |count: f64| left + nodes.normalize(count) * width;
+        let y = |value: f64| top + height - self.scale.normalize(value) * height;
         text(out, (left, top - 34.0), self.title, (16.0, INK), "start\" font-weight=\"600");
         text(out, (left, top - 14.0), &self.note, (12.5, FAINT), "start");
         for value in self.scale.ticks() {
             rule(out, (left, y(value)), (left + width, y(value)), GRID, "");
-            let label = (self.write)(value);
+            let label = (self.format_tick)(value);
             text(out, (left - 10.0, y(value) + 4.0), &label, (12.0, FAINT), "end");
         }
         for count in nodes.ticks() {
@@ -198,51 +219,59 @@ impl Panel {
         }
         rule(out, (left, top + height), (left + width, top + height), MARK, "");
         text(out, (left + width, top + height + 38.0), "nodes", (12.0, FAINT), "end");
-        if let Some((value, name)) = self.mark {
+        if let Some((value, name)) = self.reference_line {
             rule(out, (left, y(value)), (left + width, y(value)), MARK, "4 4");
             text(out, (left + width + 8.0, y(value) + 4.0), name, (12.0, FAINT), "start");
         }
-        for figure in &self.figures {
-            for (way, colour) in [(Way::Shrunk, SHRINKING), (Way::Grown, GROWING)] {
-                let points = points(steps, way, figure.of);
+        for curve in &self.series {
+            for (phase, colour) in [(Phase::Shrunk, SHRINKING), (Phase::Grown, GROWING)] {
+                let points = points(steps, phase, curve.value_of);
                 let placed = points.iter().map(|&(count, value)| (x(count), y(value)));
-                line(out, &placed.collect::<Vec<_>>(), colour, figure.width);
+                line(out, &placed.collect::<Vec<_>>(), colour, curve.width);
             }
         }
-        self.name_figures(out, (left + width, top), y, steps);
+        self.label_series(out, (left + width, top), y, steps);
     }
 
-    /// Names of the figures at the right ends of their lines, apart from each other and from the
-    /// mark.
-    fn name_figures(
+    /// Labels each series at its right end, clear of other labels and of the reference line.
+    fn label_series(
         &self,
         out: &mut String,
         (right, top): (f64, f64),
         y: impl Fn(f64) -> f64,
-        steps: &[Step],
+        steps: &[SimulationStep],
     ) {
-        let mut taken: Vec<f64> = self.mark.iter().map(|(value, _)| y(*value)).collect();
-        for figure in self.figures.iter().filter(|figure| !figure.label.is_empty()) {
-            let Some((_, last)) = points(steps, Way::Grown, figure.of).pop() else { continue };
+        let mut taken: Vec<f64> = self.reference_line.iter().map(|(value, _)| y(*value)).collect();
+        for curve in self.series.iter().filter(|curve| !curve.label.is_empty()) {
+            let Some((_, last)) = points(steps, Phase::Grown, curve.value_of).pop() else {
+                continue;
+            };
             let mut at = y(last).max(top);
             while taken.iter().any(|other| (other - at).abs() < 14.0) {
                 at -= 1.0;
             }
             taken.push(at);
-            text(out, (right + 8.0, at + 4.0), figure.label, (12.0, INK), "start");
+            text(out, (right + 8.0, at + 4.0), curve.label, (12.0, INK), "start");
         }
     }
 }
 
-/// The figure at each number of nodes, on the way up or on the way down; both meet at the top.
-fn points(steps: &[Step], way: Way, of: fn(&Step) -> Option<f64>) -> Vec<(f64, f64)> {
-    let mut up = steps.iter().filter(|step| step.way != Way::Shrunk);
-    let down = steps.iter().filter(|step| step.way == Way::Shrunk);
-    let chosen: Vec<&Step> = match way {
-        Way::Shrunk => up.next_back().into_iter().chain(down).collect(),
+/// Returns a metric at each cluster size of one phase. Both phases include the largest size.
+fn points(
+    steps: &[SimulationStep],
+    phase: Phase,
+    value_of: fn(&SimulationStep) -> Option<f64>,
+) -> Vec<(f64, f64)> {
+    let mut up = steps.iter().filter(|step| step.phase != Phase::Shrunk);
+    let down = steps.iter().filter(|step| step.phase == Phase::Shrunk);
+    let chosen: Vec<&SimulationStep> = match phase {
+        Phase::Shrunk => up.next_back().into_iter().chain(down).collect(),
         _ => up.collect(),
     };
-    chosen.into_iter().filter_map(|step| Some((step.measures.nodes as f64, of(step)?))).collect()
+    chosen
+        .into_iter()
+        .filter_map(|step| Some((step.measures.nodes as f64, value_of(step)?)))
+        .collect()
 }
 
 fn text(
@@ -269,12 +298,12 @@ fn rule(out: &mut String, from: (f64, f64), to: (f64, f64), colour: &str, dashes
 }
 
 fn line(out: &mut String, points: &[(f64, f64)], colour: &str, width: f64) {
-    let places: Vec<String> = points.iter().map(|(x, y)| format!("{x:.1},{y:.1}")).collect();
+    let coordinates: Vec<String> = points.iter().map(|(x, y)| format!("{x:.1},{y:.1}")).collect();
     let _ = writeln!(
         out,
         "<polyline points=\"{}\" fill=\"none\" stroke=\"{colour}\" stroke-width=\"{width}\" \
          stroke-linejoin=\"round\" stroke-linecap=\"round\"/>",
-        places.join(" ")
+        coordinates.join(" ")
     );
     for (x, y) in points {
         let _ =

@@ -2,11 +2,11 @@
 
 use serde_json::{Value, json};
 
-use super::course::{Shape, Step, Way};
+use super::scenario::{ClusterShape, Phase, SimulationStep};
 use crate::output::{self, grouped};
 
-/// A line that says what was simulated, and one row per step.
-pub fn table(shape: &Shape, steps: &[Step]) -> String {
+/// Renders a description of the simulation, followed by one row per step.
+pub fn table(shape: &ClusterShape, steps: &[SimulationStep]) -> String {
     let titles = [
         "",
         "NODES",
@@ -22,48 +22,55 @@ pub fn table(shape: &Shape, steps: &[Step]) -> String {
         "3 DIE",
     ];
     let rows = steps.iter().map(|step| {
-        let figures = &step.measures;
+        let metrics = &step.measures;
         vec![
-            match step.way {
-                Way::Formed => "formed",
-                Way::Grown => "grown",
-                Way::Shrunk => "shrunk",
+            match step.phase {
+                Phase::Formed => "formed",
+                Phase::Grown => "grown",
+                Phase::Shrunk => "shrunk",
             }
             .to_owned(),
-            grouped(figures.nodes as u64),
+            grouped(metrics.nodes as u64),
             grouped(step.partitions as u64),
-            format!("{:.1}", figures.mean),
-            format!("{:.3}", step.fullest()),
+            format!("{:.1}", metrics.mean),
+            format!("{:.3}", step.max_load()),
             grouped(step.moved),
-            grouped(step.least),
-            step.excess().map_or("-".to_owned(), |excess| format!("{excess:.3}")),
-            format!("{:.1}", figures.partners_mean),
-            figures.partners_most.to_string(),
-            percent(figures.pairs.chance()),
-            percent(figures.triples.chance()),
+            grouped(step.min_moves),
+            step.movement_ratio().map_or("-".to_owned(), |excess| format!("{excess:.3}")),
+            format!("{:.1}", metrics.partners_mean),
+            metrics.partners_most.to_string(),
+            percent(metrics.pairs.chance()),
+            percent(metrics.triples.chance()),
         ]
     });
     let right: Vec<usize> = (1..titles.len()).collect();
     let table = output::table(&titles, &right, rows.collect());
-    format!("{}\n\n{table}", sentence(shape))
+    format!("{}\n\n{table}", describe(shape))
 }
 
-/// What was simulated, in one sentence.
-pub fn sentence(shape: &Shape) -> String {
-    let Shape { first, most, datacenters, per_node, racks, replication } = shape;
+/// Describes the simulated cluster in one sentence.
+pub fn describe(shape: &ClusterShape) -> String {
+    let ClusterShape {
+        initial_nodes,
+        max_nodes,
+        datacenters,
+        partitions_per_node: per_node,
+        racks,
+        replication,
+    } = shape;
     let each = match datacenters {
         1 => String::new(),
         count => format!("{count} data centers, each of "),
     };
     format!(
-        "{each}{first} to {most} nodes and back, {replication} replicas, {racks} racks, \
+        "{each}{initial_nodes} to {max_nodes} nodes and back, {replication} replicas, {racks} racks, \
          initially about {per_node} partition replicas per node"
     )
 }
 
-/// A part of 1 as percent, with as many digits as say something.
-pub fn percent(part: f64) -> String {
-    match part * 100.0 {
+/// Formats a fraction as a percentage, with two decimals below 1 %.
+pub fn percent(fraction: f64) -> String {
+    match fraction * 100.0 {
         0.0 => "0 %".to_owned(),
         percent if percent < 1.0 => format!("{percent:.2} %"),
         percent if percent < 99.95 => format!("{percent:.1} %"),
@@ -71,35 +78,34 @@ pub fn percent(part: f64) -> String {
     }
 }
 
-/// The same for programs.
-pub fn json(shape: &Shape, steps: &[Step]) -> Value {
-    let step = |step: &Step| {
-        let figures = &step.measures;
+pub fn json(shape: &ClusterShape, steps: &[SimulationStep]) -> Value {
+    let step = |step: &SimulationStep| {
+        let metrics = &step.measures;
         json!({
-            "way": match step.way {
-                Way::Formed => "formed",
-                Way::Grown => "grown",
-                Way::Shrunk => "shrunk",
+            "way": match step.phase {
+                Phase::Formed => "formed",
+                Phase::Grown => "grown",
+                Phase::Shrunk => "shrunk",
             },
-            "nodes": figures.nodes,
-            "machines": figures.machines,
+            "nodes": metrics.nodes,
+            "machines": metrics.machines,
             "partitions": step.partitions,
-            "replicasMost": figures.most,
-            "replicasMean": figures.mean,
-            "maxOverMean": step.fullest(),
+            "replicasMost": metrics.most,
+            "replicasMean": metrics.mean,
+            "maxOverMean": step.max_load(),
             "moved": step.moved,
-            "leastMoved": step.least,
-            "partnersMean": figures.partners_mean,
-            "partnersMost": figures.partners_most,
-            "fatalPairs": figures.pairs.fatal,
-            "pairs": figures.pairs.all,
-            "fatalTriples": figures.triples.fatal,
-            "triples": figures.triples.all,
+            "leastMoved": step.min_moves,
+            "partnersMean": metrics.partners_mean,
+            "partnersMost": metrics.partners_most,
+            "fatalPairs": metrics.pairs.fatal,
+            "pairs": metrics.pairs.all,
+            "fatalTriples": metrics.triples.fatal,
+            "triples": metrics.triples.all,
         })
     };
     json!({
-        "nodes": {"first": shape.first, "most": shape.most},
-        "partitionsPerNode": shape.per_node,
+        "nodes": {"first": shape.initial_nodes, "most": shape.max_nodes},
+        "partitionsPerNode": shape.partitions_per_node,
         "datacenters": shape.datacenters,
         "racks": shape.racks,
         "replication": shape.replication,

@@ -1,7 +1,7 @@
 //! Access control: users, authentication and permissions.
 //!
-//! Pure: rules, what somebody showed and what they want go in, a verdict comes out. Where the rules are written down and
-//! how a port says no is told elsewhere.
+//! This module only evaluates rules against credentials and requested rights. Parsing the access
+//! file and rejecting requests happen elsewhere.
 
 pub mod token;
 
@@ -14,29 +14,25 @@ use subtle::{Choice, ConstantTimeEq};
 
 use token::{SecretHash, Token};
 
-/// What the name of a user in a certificate begins with.
-const CERTIFIED: &str = "kvasir:user:";
+const CERTIFICATE_USER_PREFIX: &str = "kvasir:user:";
 
-/// What may be done with the keys of a bucket.
+/// A set of permissions on a bucket.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Rights(u8);
 
 impl Rights {
-    /// Nothing.
     pub const NONE: Self = Self(0);
-    /// Reading keys, and listing them.
+    /// Read and list keys.
     pub const READ: Self = Self(1);
-    /// Writing and deleting them.
+    /// Write and delete keys.
     pub const WRITE: Self = Self(2);
-    /// Changing the settings of the bucket.
+    /// Change the bucket's settings.
     pub const ADMIN: Self = Self(4);
-    /// Everything.
     pub const ALL: Self = Self(7);
 
-    /// What is among these and not among `held`.
     #[must_use]
-    pub fn without(self, held: Self) -> Self {
-        Self(self.0 & !held.0)
+    pub fn without(self, granted: Self) -> Self {
+        Self(self.0 & !granted.0)
     }
 }
 
@@ -48,134 +44,128 @@ impl BitOr for Rights {
     }
 }
 
-/// As the access file names them: `read and write`.
+/// Uses the access file's names, as in `read and write`.
 impl fmt::Display for Rights {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names = [(Self::READ, "read"), (Self::WRITE, "write"), (Self::ADMIN, "admin")];
-        let mut between = "";
+        let mut separator = "";
         for (_, name) in names.iter().filter(|(right, _)| self.0 & right.0 != 0) {
-            write!(out, "{between}{name}")?;
-            between = " and ";
+            write!(out, "{separator}{name}")?;
+            separator = " and ";
         }
         Ok(())
     }
 }
 
-/// What may be done with the cluster. Each holds what stands before it.
+/// A user's permission on the cluster itself. Each role includes the ones before it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Cluster {
-    /// Nothing.
+pub enum ClusterRole {
     #[default]
     None,
-    /// Reading its state.
+    /// Read the cluster's state.
     View,
-    /// Changing it.
+    /// Change the cluster.
     Operate,
 }
 
-/// What a user may do with some buckets.
+/// Rights on one bucket, or on all buckets with a prefix.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Grant {
     name: Box<[u8]>,
-    /// All buckets that begin with the name.
     is_prefix: bool,
-    may: Rights,
+    rights: Rights,
 }
 
 impl Grant {
-    /// For the bucket of this name, or all that begin with what stands before a `*` at its end.
-    pub fn new(bucket: &str, may: Rights) -> Self {
+    /// `bucket` is an exact name, or a prefix followed by `*`.
+    pub fn new(bucket: &str, rights: Rights) -> Self {
         let (name, is_prefix) = match bucket.strip_suffix('*') {
-            Some(beginning) => (beginning, true),
+            Some(prefix) => (prefix, true),
             None => (bucket, false),
         };
-        Self { name: name.as_bytes().into(), is_prefix, may }
+        Self { name: name.as_bytes().into(), is_prefix, rights }
     }
 
-    fn fits(&self, bucket: &[u8]) -> bool {
+    fn matches(&self, bucket: &[u8]) -> bool {
         if self.is_prefix { bucket.starts_with(&self.name) } else { *bucket == *self.name }
     }
 }
 
-/// Somebody who may do something.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct User {
-    /// By which tokens, certificates and logs name it.
+    /// The name used in tokens, certificates and logs.
     pub name: String,
-    /// Hashes of the secrets of its tokens: several, so that one can be replaced.
+    /// Hashes of the user's token secrets. Having several allows rotation.
     pub tokens: Vec<SecretHash>,
-    /// Whether a certificate with its name proves who it is.
+    /// Whether the user may authenticate with a client certificate.
     pub certificate: bool,
-    /// What it may do with buckets; of several that fit all count.
+    /// The rights of all grants that match a bucket are combined.
     pub grants: Vec<Grant>,
-    /// What it may do with the cluster.
-    pub cluster: Cluster,
+    pub cluster: ClusterRole,
 }
 
 impl User {
-    /// One with every right.
-    pub fn almighty(name: &str) -> Self {
+    pub fn superuser(name: &str) -> Self {
         let grants = vec![Grant::new("*", Rights::ALL)];
-        Self { name: name.to_owned(), grants, cluster: Cluster::Operate, ..Self::default() }
+        Self { name: name.to_owned(), grants, cluster: ClusterRole::Operate, ..Self::default() }
     }
 
-    /// Whether it has any permission on any data. Operating the cluster includes reading replicas.
-    pub fn reaches_data(&self) -> bool {
-        self.cluster == Cluster::Operate
-            || self.grants.iter().any(|grant| grant.may != Rights::NONE)
+    /// Whether the user may access any data. Cluster operators may, because they can read replicas.
+    pub fn has_data_access(&self) -> bool {
+        self.cluster == ClusterRole::Operate
+            || self.grants.iter().any(|grant| grant.rights != Rights::NONE)
     }
 
-    /// Which of the wanted rights it does not have in a bucket.
-    pub fn lacks(&self, bucket: &[u8], wanted: Rights) -> Rights {
-        let fitting = self.grants.iter().filter(|grant| grant.fits(bucket));
-        wanted.without(fitting.fold(Rights::NONE, |all, grant| all | grant.may))
+    pub fn missing_rights(&self, bucket: &[u8], required: Rights) -> Rights {
+        let matching = self.grants.iter().filter(|grant| grant.matches(bucket));
+        required.without(matching.fold(Rights::NONE, |all, grant| all | grant.rights))
     }
 }
 
-/// All users.
 #[derive(Debug, Clone, Default)]
-pub struct Rules {
+pub struct AccessRules {
     users: BTreeMap<String, Arc<User>>,
     anonymous: Arc<User>,
     fingerprint: String,
 }
 
-impl Rules {
-    /// `anonymous` is whoever shows nothing. Of two users with one name the later one counts.
+impl AccessRules {
+    /// `anonymous` applies to clients without credentials. The last user of a given name wins.
     pub fn new(users: impl IntoIterator<Item = User>, anonymous: User) -> Self {
         let users = users.into_iter().map(|user| (user.name.clone(), Arc::new(user)));
         Self { users: users.collect(), anonymous: Arc::new(anonymous), fingerprint: String::new() }
     }
 
-    /// Records which file these rules came from.
+    /// Records the fingerprint of the access file that these rules came from.
     #[must_use]
     pub fn with_fingerprint(self, fingerprint: String) -> Self {
         Self { fingerprint, ..self }
     }
 
-    /// The fingerprint of their file.
     pub fn fingerprint(&self) -> &str {
         &self.fingerprint
     }
 
-    /// Whoever shows nothing.
     pub fn anonymous(&self) -> &Arc<User> {
         &self.anonymous
     }
 
-    /// Whose token this is. It takes as long where there is no such user.
-    pub fn of_token(&self, token: Token<'_>) -> Option<&Arc<User>> {
-        let shown = SecretHash::of(token.secret);
+    /// Authenticates a token. The constant-time comparison runs even for an unknown user.
+    pub fn user_for_token(&self, token: Token<'_>) -> Option<&Arc<User>> {
+        let presented = SecretHash::from_secret(token.secret);
         let user = self.users.get(token.user);
-        let nobody = [SecretHash([0; 32])];
-        let held = user.map_or(&nobody[..], |user| &user.tokens);
-        let is_held = held.iter().fold(Choice::from(0), |any, one| any | one.0.ct_eq(&shown.0));
-        user.filter(|_| is_held.into())
+        let dummy = [SecretHash([0; 32])];
+        let hashes = user.map_or(&dummy[..], |user| &user.tokens);
+        let is_match =
+            hashes.iter().fold(Choice::from(0), |any, hash| any | hash.0.ct_eq(&presented.0));
+        user.filter(|_| is_match.into())
     }
 
-    /// The first user whom one of these names of a certificate proves.
-    pub fn of_certificate(&self, names: &[String]) -> Option<&Arc<User>> {
-        let named = names.iter().filter_map(|name| self.users.get(name.strip_prefix(CERTIFIED)?));
+    /// Returns the first user that is named in a certificate and may authenticate with one.
+    pub fn user_for_certificate(&self, names: &[String]) -> Option<&Arc<User>> {
+        let named = names
+            .iter()
+            .filter_map(|name| self.users.get(name.strip_prefix(CERTIFICATE_USER_PREFIX)?));
         named.into_iter().find(|user| user.certificate)
     }
 }
@@ -184,50 +174,51 @@ impl Rules {
 mod tests {
     use super::*;
 
-    fn rules() -> Rules {
+    fn rules() -> AccessRules {
         let shop = User {
             name: "shop".into(),
-            tokens: vec![SecretHash::of("old"), SecretHash::of("new")],
+            tokens: vec![SecretHash::from_secret("old"), SecretHash::from_secret("new")],
             certificate: true,
             grants: vec![
                 Grant::new("cart", Rights::READ | Rights::WRITE),
                 Grant::new("log-*", Rights::READ),
                 Grant::new("log-shop", Rights::WRITE),
             ],
-            cluster: Cluster::None,
+            cluster: ClusterRole::None,
         };
-        let ops = User { name: "ops".into(), cluster: Cluster::View, ..User::default() };
-        Rules::new([shop, ops], User::default())
+        let ops = User { name: "ops".into(), cluster: ClusterRole::View, ..User::default() };
+        AccessRules::new([shop, ops], User::default())
     }
 
     #[test]
-    fn a_token_proves_its_own_user_and_no_other() {
+    fn token_authenticates_only_its_own_user() {
         let rules = rules();
-        let whose = |text| rules.of_token(Token::read(text).unwrap()).map(|user| &*user.name);
-        assert_eq!(whose("kv1.shop.old"), Some("shop"));
-        assert_eq!(whose("kv1.shop.new"), Some("shop"));
+        let user_name =
+            |text| rules.user_for_token(Token::parse(text).unwrap()).map(|user| &*user.name);
+        assert_eq!(user_name("kv1.shop.old"), Some("shop"));
+        assert_eq!(user_name("kv1.shop.new"), Some("shop"));
         for wrong in ["kv1.shop.ne", "kv1.ops.new", "kv1.nobody.new", "kv1.anonymous.new"] {
-            assert_eq!(whose(wrong), None, "{wrong}");
+            assert_eq!(user_name(wrong), None, "{wrong}");
         }
     }
 
     #[test]
-    fn a_certificate_proves_whom_the_rules_let_it() {
+    fn certificate_authenticates_only_users_that_allow_it() {
         let rules = rules();
-        let whose = |names: &[&str]| {
+        let user_name = |names: &[&str]| {
             let names: Vec<String> = names.iter().map(ToString::to_string).collect();
-            rules.of_certificate(&names).map(|user| user.name.clone())
+            rules.user_for_certificate(&names).map(|user| user.name.clone())
         };
-        assert_eq!(whose(&["kvasir:user:nobody", "kvasir:user:shop"]), Some("shop".into()));
+        assert_eq!(user_name(&["kvasir:user:nobody", "kvasir:user:shop"]), Some("shop".into()));
         for names in [&["kvasir:user:ops"][..], &["shop"], &["kvasir:peer:shop"], &[]] {
-            assert_eq!(whose(names), None, "{names:?}");
+            assert_eq!(user_name(names), None, "{names:?}");
         }
     }
 
     #[test]
-    fn grants_add_up_and_end_where_they_say() {
+    fn grants_combine_and_match_only_their_pattern() {
         let rules = rules();
-        let shop = rules.of_token(Token { user: "shop", secret: "new" }).unwrap();
+        let shop = rules.user_for_token(Token { user: "shop", secret: "new" }).unwrap();
         for (bucket, missing) in [
             ("cart", Rights::ADMIN),
             ("carts", Rights::ALL),
@@ -236,12 +227,12 @@ mod tests {
             ("log", Rights::ALL),
             ("", Rights::ALL),
         ] {
-            assert_eq!(shop.lacks(bucket.as_bytes(), Rights::ALL), missing, "{bucket}");
+            assert_eq!(shop.missing_rights(bucket.as_bytes(), Rights::ALL), missing, "{bucket}");
         }
-        assert_eq!(shop.lacks(b"cart", Rights::READ), Rights::NONE);
-        assert_eq!(User::almighty("a").lacks(b"\xff", Rights::ALL), Rights::NONE);
-        assert_eq!(rules.anonymous().lacks(b"cart", Rights::READ), Rights::READ);
+        assert_eq!(shop.missing_rights(b"cart", Rights::READ), Rights::NONE);
+        assert_eq!(User::superuser("a").missing_rights(b"\xff", Rights::ALL), Rights::NONE);
+        assert_eq!(rules.anonymous().missing_rights(b"cart", Rights::READ), Rights::READ);
         assert_eq!((Rights::READ | Rights::ADMIN).to_string(), "read and admin");
-        assert!(Cluster::None < Cluster::View && Cluster::View < Cluster::Operate);
+        assert!(ClusterRole::None < ClusterRole::View && ClusterRole::View < ClusterRole::Operate);
     }
 }

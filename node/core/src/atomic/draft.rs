@@ -1,66 +1,66 @@
-//! The proposer's side: what a majority holds, what a batch of commands makes of it, and the proposal that follows.
+//! The proposer's side of a Paxos round: merges the records of a majority, runs a batch of commands
+//! on the result, and builds the proposal.
 //!
 //! # Rank
 //!
-//! Where the last write wins, siblings rank by timestamp and dot. A plain write that a round did not read is concurrent, so it
-//! has to come after the atomic write. That therefore ranks *directly* after what it read: it takes the same timestamp, and
-//! a dot of the next tag, which belongs to no node. Further atomic writes count on from that dot. This gives the order of
-//! Gryff's (timestamp, origin, step) without a new field in any sibling.
+//! In last-write-wins buckets, siblings rank by timestamp and dot. A plain (non-atomic) write that
+//! the round did not read is concurrent, so it must be ordered after the atomic write. The atomic
+//! write therefore ranks *directly* after the newest sibling that it read. It takes the same
+//! timestamp, and a dot with the next actor tag, which belongs to no node. Later atomic writes
+//! increment that dot's count. This gives Gryff's (timestamp, origin, step) order without a new
+//! field in any sibling.
 //!
-//! The timestamp lags the clock by a window at most. Otherwise an old tombstone that one owner has not erased yet could outrank
-//! a new value.
+//! The timestamp lags the clock by at most `window_ms`. Otherwise an old tombstone that one owner
+//! has not erased yet could outrank a new value.
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::version::register::RECEIPTS_MAX;
 use crate::version::{
-    Actor, Ballot, CodecError, Context, Dot, Key, Leaf, Payload, Register, Sibling, SiblingSet,
-    Stamp, Timing,
+    Actor, Ballot, CodecError, Context, Dot, Payload, PendingEntry, RedisKey, Register, Sibling,
+    SiblingSet, Timestamp, WriteTiming,
 };
 
-/// How long a plain write may take, clock skew included, and still be ordered among the atomic ones.
+/// How long a plain write may take, clock skew included, and still be ordered among atomic writes.
 pub const WINDOW_MAX_MS: u64 = 10_000;
 
-/// What a round needs to know of its bucket and of the time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Terms {
-    /// Of the bucket.
+pub struct RoundParams {
     pub incarnation: u64,
-    /// Whether the bucket keeps concurrent writes side by side, so that rank decides nothing.
+    /// Whether the bucket keeps concurrent writes as siblings, which makes rank irrelevant.
     pub keeps_siblings: bool,
     /// Unix milliseconds, from before the prepare was sent.
     pub now_ms: u64,
-    /// See the module. With the skew of clocks, it must stay below the age at which tombstones are erased.
+    /// How far a write's timestamp may lag the clock. This plus the clock skew must stay below the
+    /// age at which tombstones are erased.
     pub window_ms: u64,
     /// Whether a write may start a [timeline](crate::version::Timeline) in its key.
-    pub timed: bool,
+    pub allows_timeline: bool,
 }
 
-/// What became of the earlier attempts of a batch.
+/// The outcome of a batch's earlier attempts, according to the receipts in the register.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Receipt {
-    /// None is included: the commands are to be run.
+pub enum ReceiptStatus {
+    /// No attempt took effect, so the commands must be run.
     Absent,
-    /// The one with this index is, so its answers hold.
+    /// The attempt with this index took effect, so its results are valid.
     Included(usize),
-    /// So many other nodes have proposed since that nobody can tell.
+    /// The outcome is unknown, because later proposals by other nodes may have evicted the receipt.
     Forgotten,
 }
 
 /// The next state of a key, while commands run on it.
 #[derive(Clone, Debug)]
 pub struct Draft {
-    terms: Terms,
-    /// Without a register.
+    params: RoundParams,
+    /// The key's siblings. The register is kept apart.
     set: SiblingSet,
-    /// Under this round's ballot.
+    /// The key's Paxos state, with this round's ballot.
     register: Register,
-    /// Whether the set differs from the committed state that was read.
     changed: bool,
 }
 
-/// The result of a round.
 #[derive(Clone, Debug)]
 pub struct Proposal {
     set: SiblingSet,
@@ -68,55 +68,58 @@ pub struct Proposal {
 }
 
 impl Draft {
-    /// Merges the encoded sets of the majority that promised `ballot`, and the proposal of the highest register if that is
-    /// open: it may have been chosen.
-    ///
-    /// # Errors
-    /// A set does not decode.
-    pub fn new(ballot: Ballot, promised: &[Bytes], terms: Terms) -> Result<Self, CodecError> {
-        let mut set = SiblingSet::new().in_incarnation(terms.incarnation);
+    /// Merges the encoded records of the majority that promised `ballot`. An accepted but
+    /// uncommitted proposal with the highest ballot is merged too, because it may have been chosen.
+    pub fn new(
+        ballot: Ballot,
+        promised: &[Bytes],
+        params: RoundParams,
+    ) -> Result<Self, CodecError> {
+        let mut set = SiblingSet::new().in_incarnation(params.incarnation);
         for (index, bytes) in promised.iter().enumerate() {
             if !promised[..index].contains(bytes) {
                 set.merge_in(&SiblingSet::decode_shared(bytes)?);
             }
         }
-        let mut register = set.register().cloned().unwrap_or_else(|| first_register(ballot));
+        let mut register = set.register().cloned().unwrap_or_else(|| initial_register(ballot));
         let open = register.open.take();
         if let Some(open) = &open {
             set.merge_in(&SiblingSet::decode_shared(open)?);
         }
         let (set, register) = (set.with_register(None), Register { ballot, ..register });
-        let mut draft = Self { terms, set, register, changed: open.is_some() };
+        let mut draft = Self { params, set, register, changed: open.is_some() };
         draft.expire();
         Ok(draft)
     }
 
-    /// The key with all writes so far.
+    /// Returns the key's state, including all writes so far.
     pub fn set(&self) -> &SiblingSet {
         &self.set
     }
 
-    pub fn terms(&self) -> Terms {
-        self.terms
+    pub fn params(&self) -> RoundParams {
+        self.params
     }
 
-    /// Looks for the ballots under which this batch was proposed before. A rival may have completed any of them.
-    pub fn receipt(&self, attempts: &[Ballot]) -> Receipt {
+    /// Checks whether one of this batch's earlier `attempts` took effect, which another proposer
+    /// may have caused by completing it.
+    pub fn receipt(&self, attempts: &[Ballot]) -> ReceiptStatus {
         let Register { ballot, receipts, .. } = &self.register;
-        let own = receipts.iter().find(|receipt| receipt.proposer == ballot.proposer);
+        let own_receipt = receipts.iter().find(|receipt| receipt.proposer == ballot.proposer);
         let evicted = |attempt: &Ballot| receipts.len() == RECEIPTS_MAX && *attempt < receipts[0];
-        match own {
-            Some(own) => attempts
+        match own_receipt {
+            Some(own_receipt) => attempts
                 .iter()
-                .position(|attempt| attempt == own)
-                .map_or(Receipt::Absent, Receipt::Included),
-            None if attempts.iter().any(evicted) => Receipt::Forgotten,
-            None => Receipt::Absent,
+                .position(|attempt| attempt == own_receipt)
+                .map_or(ReceiptStatus::Absent, ReceiptStatus::Included),
+            None if attempts.iter().any(evicted) => ReceiptStatus::Forgotten,
+            None => ReceiptStatus::Absent,
         }
     }
 
-    /// Records that the commands of the batch run in this attempt. A node runs one batch for a key at a time.
-    pub fn include(&mut self) {
+    /// Records that this attempt runs the batch's commands. One receipt per node suffices, because
+    /// a node runs one batch per key at a time.
+    pub fn record_receipt(&mut self) {
         let Register { ballot, receipts, .. } = &mut self.register;
         receipts.retain(|receipt| receipt.proposer != ballot.proposer);
         if receipts.len() == RECEIPTS_MAX {
@@ -125,85 +128,95 @@ impl Draft {
         receipts.push(*ballot);
     }
 
-    /// Runs Redis commands on the key, and writes what they leave.
-    pub fn update<T>(&mut self, commands: impl FnOnce(&mut Key) -> T) -> T {
+    /// Runs Redis commands on the key, and writes their result to the draft.
+    pub fn update<T>(&mut self, commands: impl FnOnce(&mut RedisKey) -> T) -> T {
         let mut key = self.key();
         let out = commands(&mut key);
         self.apply(key);
         out
     }
 
-    /// A copy of the key for Redis commands. Dropping it discards what they did.
-    pub fn key(&self) -> Key {
-        Key::atomic(&self.set, self.terms.now_ms)
+    /// Returns a working copy of the key for Redis commands. Dropping it discards their changes.
+    pub fn key(&self) -> RedisKey {
+        RedisKey::atomic(&self.set, self.params.now_ms)
     }
 
-    /// Writes what commands did to [`Self::key`]. The draft must not have changed since.
-    pub fn apply(&mut self, key: Key) {
-        if let Some(change) = key.change(&self.set) {
-            self.put(change.covers, change.leaves, change.timing);
+    /// Writes the changes made to a copy from [`Self::key`]. The draft must not have changed since.
+    pub fn apply(&mut self, key: RedisKey) {
+        if let Some(change) = key.into_change(&self.set) {
+            self.put(change.covers, change.entries, change.timing);
         }
     }
 
-    /// Writes `leaves` in the place of what `covers` names. Returns the dot of the last.
-    pub fn write(&mut self, covers: Context, leaves: Vec<Leaf>) -> Dot {
-        let dot = self.put(covers, leaves, Timing::of(&self.set, self.terms.now_ms));
-        // Its TTL may be over already, and the next command of the batch would find it gone.
+    /// Replaces the siblings in `covers` with `entries`. Returns the dot of the last entry.
+    pub fn write(&mut self, covers: Context, entries: Vec<PendingEntry>) -> Dot {
+        let dot = self.put(covers, entries, WriteTiming::from_read(&self.set, self.params.now_ms));
+        // Delete a value that is already expired, as the batch's next command must see it as gone.
         self.expire();
         dot
     }
 
-    fn put(&mut self, mut covers: Context, mut leaves: Vec<Leaf>, timing: Timing) -> Dot {
-        let (stamp, actor) = self.rank();
-        // Those that keep an older timestamp must not outrank the others.
-        leaves.sort_by_key(|leaf| leaf.stamp.is_none());
-        let first = self.register.last.count + 1;
-        let siblings = (first..).zip(leaves).map(|(count, leaf)| {
-            let sibling = leaf.sibling(stamp);
-            (actor.dot(count), Sibling { stamp: sibling.stamp.min(stamp), ..sibling })
-        });
+    fn put(
+        &mut self,
+        mut covers: Context,
+        mut entries: Vec<PendingEntry>,
+        timing: WriteTiming,
+    ) -> Dot {
+        let (timestamp, actor) = self.rank();
+        // Entries that keep an older timestamp get the lower dots, so that they rank below the
+        // rest.
+        entries.sort_by_key(|entry| entry.timestamp.is_none());
+        let first_count = self.register.last.count + 1;
+        let siblings = (first_count..)
+            .zip(entries)
+            .map(|(count, entry)| (actor.dot(count), entry.into_sibling(timestamp)));
         let siblings: Vec<(Dot, Sibling)> = siblings.collect();
         if let Some((last, _)) = siblings.last() {
-            // Counts that other tags took are covered too, so that the row has no holes.
-            let unused = self.set.context().highest(&actor) + 1;
-            covers.insert_run(actor.dot(unused.min(first)), last.count);
+            // The key's atomic actors share one counter. Cover the counts that the other actors
+            // used, so that this actor's range in the causal context has no gaps.
+            let first_unused = self.set.context().highest(&actor) + 1;
+            covers.insert_run(actor.dot(first_unused.min(first_count)), last.count);
             self.register.last = *last;
         }
         let delta =
             SiblingSet::from_parts(covers, siblings.into()).expect("every dot was inserted");
         let delta = delta.in_incarnation(self.set.incarnation());
-        let is_timed = self.terms.timed || !self.set.timeline().is_empty();
+        let keeps_timeline = self.params.allows_timeline || !self.set.timeline().is_empty();
         self.changed |= self.set.merge_in(&delta);
-        if is_timed {
-            self.set.add_timeline(&timing.timeline(&delta, &self.set, stamp));
+        if keeps_timeline {
+            self.set.add_timeline(&timing.timeline(&delta, &self.set, timestamp));
         }
         self.register.last
     }
 
-    /// Whether the set differs from the committed state that was read, so that it has to be proposed.
+    /// Whether the draft differs from the committed state that was read, and so must be proposed.
     pub fn is_changed(&self) -> bool {
         self.changed
     }
 
-    /// Whether the answers hold without a proposal. `promised` are the sets of all who promised so far, and `owners` is the
-    /// number of slots, none of which may be moving.
+    /// Whether the results are final without an accept phase. `promised` holds the records of the
+    /// owners that have promised so far, out of `owners`. No replica of the partition may be
+    /// moving.
     ///
-    /// A majority would not do: another owner may hold an open proposal, which a later round would adopt.
-    pub fn is_settled(&self, promised: &[Bytes], owners: usize) -> bool {
+    /// All owners must agree, because one outside the majority may hold an uncommitted proposal
+    /// that a later round would adopt.
+    pub fn is_final_without_proposal(&self, promised: &[Bytes], owners: usize) -> bool {
         !self.changed && promised.len() == owners && promised.iter().all(|set| *set == promised[0])
     }
 
-    /// All that was read is proposed, not only the change: a plain write that one owner held has been shown.
+    /// Proposes the whole record rather than only the change, because the results may have exposed
+    /// a plain write that only one owner held.
     pub fn propose(self) -> Proposal {
         Proposal { set: self.set, register: self.register }
     }
 
-    /// Removes what has expired. Otherwise a node with a slower clock could extend a lock that was seen to be gone.
+    /// Deletes expired values. Otherwise a node with a slower clock could extend a lock that a
+    /// client already saw as expired.
     fn expire(&mut self) {
-        let now_ms = self.terms.now_ms;
-        if !self.terms.keeps_siblings {
-            if let Some(change) = Key::expiry(&self.set, now_ms) {
-                self.put(change.covers, change.leaves, change.timing);
+        let now_ms = self.params.now_ms;
+        if !self.params.keeps_siblings {
+            if let Some(change) = RedisKey::expiry_change(&self.set, now_ms) {
+                self.put(change.covers, change.entries, change.timing);
             }
             return;
         }
@@ -211,34 +224,41 @@ impl Draft {
         if dead().any(|(_, sibling)| sibling.expires_ms.is_some()) {
             let mut covers = Context::new();
             dead().for_each(|(dot, _)| covers.insert(*dot));
-            let tombstone = Leaf { payload: Payload::Tombstone, ends_ms: None, stamp: None };
-            self.put(covers, vec![tombstone], Timing::default());
+            let tombstone =
+                PendingEntry { payload: Payload::Tombstone, expires_ms: None, timestamp: None };
+            self.put(covers, vec![tombstone], WriteTiming::default());
         }
     }
 
-    /// The timestamp and the actor of the next write; see the module.
-    fn rank(&self) -> (Stamp, Actor) {
-        let Terms { now_ms, window_ms, keeps_siblings, .. } = self.terms;
-        let own = self.register.last.actor;
+    /// Returns the timestamp and actor of the next write; see "Rank" in the module documentation.
+    fn rank(&self) -> (Timestamp, Actor) {
+        let RoundParams { now_ms, window_ms, keeps_siblings, .. } = self.params;
+        let own_actor = self.register.last.actor;
         if keeps_siblings {
-            return (Stamp::from_millis(now_ms), own);
+            return (Timestamp::from_millis(now_ms), own_actor);
         }
-        let oldest = Stamp::from_millis(now_ms.saturating_sub(window_ms));
-        // A TTL alone is left out: a SET that is older than a concurrent EXPIRE still sets the value.
+        let window_start = Timestamp::from_millis(now_ms.saturating_sub(window_ms));
+        // Ignore TTL-only siblings, because a SET that is older than a concurrent EXPIRE still sets
+        // the value.
         let read =
-            self.set.siblings().iter().filter(|(_, sibling)| sibling.payload != Payload::Life);
-        match read.map(|(dot, sibling)| (sibling.stamp, *dot)).max() {
-            Some((stamp, dot)) if stamp >= oldest && dot.actor.serial == own.serial => {
-                (stamp, dot.actor)
+            self.set.siblings().iter().filter(|(_, sibling)| sibling.payload != Payload::Ttl);
+        match read.map(|(dot, sibling)| (sibling.timestamp, *dot)).max() {
+            Some((timestamp, dot))
+                if timestamp >= window_start && dot.actor.serial == own_actor.serial =>
+            {
+                (timestamp, dot.actor)
             }
-            Some((stamp, dot)) if stamp >= oldest => (stamp, dot.actor.successor(own.serial)),
-            _ => (oldest, own),
+            Some((timestamp, dot)) if timestamp >= window_start => {
+                (timestamp, dot.actor.successor(own_actor.serial))
+            }
+            _ => (window_start, own_actor),
         }
     }
 }
 
-/// Ballots are unique, so the key gets another actor than before it was last erased.
-fn first_register(ballot: Ballot) -> Register {
+/// Creates a key's first register. The actor is derived from the ballot, which is unique, so an
+/// erased key does not reuse its old actor.
+fn initial_register(ballot: Ballot) -> Register {
     let random = xxh3_64(
         [ballot.version, ballot.round, ballot.proposer].map(u64::to_be_bytes).as_flattened(),
     );
@@ -247,13 +267,13 @@ fn first_register(ballot: Ballot) -> Register {
 }
 
 impl Proposal {
-    /// What an acceptor merges into its record if it votes for the ballot.
+    /// Returns the uncommitted form, which an acceptor merges into its record when it accepts.
     pub fn open(&self) -> SiblingSet {
         let register = Register { open: Some(self.set.encode().into()), ..self.register.clone() };
         SiblingSet::new().in_incarnation(self.set.incarnation()).with_register(Some(register))
     }
 
-    /// What every owner merges once a majority has accepted.
+    /// Returns the committed form, which every owner merges once a majority has accepted.
     pub fn committed(self) -> SiblingSet {
         self.set.with_register(Some(self.register))
     }

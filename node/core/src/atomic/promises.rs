@@ -1,45 +1,49 @@
-//! The acceptor's promises. They are kept in memory, so a prepare needs no sync.
+//! A Paxos acceptor's promises for atomic operations, kept in memory so that a prepare needs no
+//! sync.
 //!
-//! Forgetting a promise is safe as long as nothing is served that it would have rejected. So a promise that is evicted leaves
-//! its round behind as a *floor*, and a *ceiling* on disk, above every round ever promised, is the floor after a restart.
+//! Forgetting a promise is safe as long as the acceptor still rejects every ballot that the promise
+//! would have rejected. An evicted promise therefore leaves its round behind as a *floor*, up to
+//! which ballots are rejected. A *ceiling* on disk, above every round ever promised, becomes the
+//! floor after a restart.
 
 use crate::version::Ballot;
 
-/// How far the ceiling is raised at a time: in practice, once after each restart of a node.
+/// How far the ceiling is raised at a time. Large enough that once per restart suffices in
+/// practice.
 const CEILING_STEP: u64 = 1 << 32;
 
-/// Why a ballot got no vote. Nothing was promised.
+/// The reason that a ballot was rejected. No promise was made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Rejected {
-    /// A higher one may have been promised. The proposer must go on above this round.
+pub enum VoteRejection {
+    /// A higher ballot may have been promised. The proposer must retry above this round.
     Preempted { round: u64 },
     /// The ceiling must be raised first ([`Promises::ceiling_for`]).
     AboveCeiling,
 }
 
-/// The last promise among the keys that share a slot.
+/// The last promise among the keys that hash to one table position.
 #[derive(Clone, Copy, Debug, Default)]
-struct Slot {
+struct PromiseSlot {
     key: u64,
     promised: Ballot,
     floor: u64,
 }
 
-/// Of all keys of a node, with its Lamport counter.
+/// A node's promises for all keys, and its Lamport counter for rounds.
 #[derive(Clone, Debug)]
 pub struct Promises {
-    /// By the key's hash; empty until the first vote.
-    slots: Vec<Slot>,
+    /// Indexed by key hash. Allocated on the first vote.
+    slots: Vec<PromiseSlot>,
     capacity: usize,
-    /// The ceiling at the start.
+    /// The ceiling that was on disk at startup.
     floor: u64,
     ceiling: u64,
-    /// The highest heard of.
+    /// The highest round seen.
     round: u64,
 }
 
 impl Promises {
-    /// For a node that starts with this ceiling on disk. It keeps up to `capacity` promises.
+    /// Creates a table for up to `capacity` promises. `ceiling` is the value read from disk.
     pub fn new(ceiling: u64, capacity: usize) -> Self {
         Self {
             slots: Vec::new(),
@@ -50,53 +54,50 @@ impl Promises {
         }
     }
 
-    /// A round for a new ballot, above all that were heard of.
+    /// Returns a round for a new ballot, higher than any seen.
     pub fn next_round(&mut self) -> u64 {
         self.round = self.round.saturating_add(1);
         self.round
     }
 
-    /// Hears of a round.
     pub fn observe(&mut self, round: u64) {
         self.round = self.round.max(round);
     }
 
-    /// The ceiling that must be on disk before a vote in this round; none if the current one suffices.
+    /// Returns the higher ceiling, if any, that must be on disk before voting in this round.
     pub fn ceiling_for(&self, round: u64) -> Option<u64> {
         (round > self.ceiling).then(|| round.saturating_add(CEILING_STEP))
     }
 
-    /// This ceiling is durable.
-    pub fn raised(&mut self, ceiling: u64) {
+    /// Raises the ceiling once the new value is on disk.
+    pub fn set_durable_ceiling(&mut self, ceiling: u64) {
         self.ceiling = self.ceiling.max(ceiling);
     }
 
-    /// Votes for a prepare or an accept, and promises its ballot. `key` is the key's hash, and `accepted` the ballot in its
-    /// record. The caller holds the key's lock until it has read or changed that record.
-    ///
-    /// # Errors
-    /// [`Rejected`].
+    /// Votes for a prepare or an accept, and promises its ballot. `key` is the key's hash, and
+    /// `accepted` the ballot in its record. The caller must hold the key's lock until it has read
+    /// or changed that record.
     pub fn vote(
         &mut self,
         key: u64,
         ballot: Ballot,
         accepted: Option<Ballot>,
-    ) -> Result<(), Rejected> {
+    ) -> Result<(), VoteRejection> {
         let accepted = accepted.unwrap_or_default();
         self.observe(ballot.round.max(accepted.round));
         if ballot.round > self.ceiling {
-            return Err(Rejected::AboveCeiling);
+            return Err(VoteRejection::AboveCeiling);
         }
-        self.slots.resize(self.capacity, Slot::default());
+        self.slots.resize(self.capacity, PromiseSlot::default());
         let slot = &mut self.slots[(key % self.capacity as u64) as usize];
         let (promised, floor) = match slot.key == key {
             true => (slot.promised, slot.floor),
             false => (Ballot::default(), slot.floor.max(slot.promised.round)),
         };
         if ballot.round <= floor.max(self.floor) || ballot < promised.max(accepted) {
-            return Err(Rejected::Preempted { round: self.round });
+            return Err(VoteRejection::Preempted { round: self.round });
         }
-        *slot = Slot { key, promised: ballot, floor };
+        *slot = PromiseSlot { key, promised: ballot, floor };
         Ok(())
     }
 }

@@ -1,114 +1,102 @@
-//! The acceptor: one member's vote, and its knowledge of the newest document.
+//! The Paxos acceptor for cluster documents: one member's votes and its newest chosen document.
 //!
-//! Invariants: nothing is promised or accepted below a promise; no vote before the start rule is
-//! met and never while votes are known to be forgotten; the newest document only ever moves
-//! forward; what is merely accepted is shown to nobody but a proposer's first phase.
+//! Invariants:
 //!
-//! Every method that says `persist` has changed the state: it must be on disk before the reply, or
-//! anything said later, leaves the node. If it cannot be stored the node must stop.
+//! - No term below a promise is promised or accepted.
+//! - After a boot, the member does not vote until enough peers have reported their copy of its
+//!   rollback mark (a counter that reveals a restored volume), nor while it has forgotten votes.
+//! - The newest document only moves forward.
+//! - A document that is accepted but not chosen is revealed only to a proposer's prepare phase.
+//!
+//! If a result has `persist` set, the state must be on disk before the reply or any later message
+//! leaves the node. If it cannot be stored, the node must stop.
 
 use std::collections::BTreeSet;
 
-use super::message::{Mark, Marks, Message, Refusal, Term, Vote};
+use super::message::{BallotRejection, ConsensusMessage, RollbackMark, RollbackMarks, Term, Vote};
 use super::state::AcceptorState;
-use super::{answers_to_recover, heard_before_voting};
+use super::{mark_reports_before_voting, replies_to_recover};
 use crate::id::{ClusterId, NodeId};
-use crate::ring::{Document, DocumentHash, InvalidDocument, Sealed, legal_child};
+use crate::ring::{Document, DocumentHash, InvalidDocument, SealedDocument, check_child};
 
-/// One member's vote.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Acceptor {
     state: AcceptorState,
-    /// Who has told its memory of this node's mark since the start. Not stored.
-    heard: BTreeSet<NodeId>,
+    /// Peers that have reported their copy of this node's mark since boot. Not persisted.
+    reported_by: BTreeSet<NodeId>,
 }
 
-/// What came of a message.
+/// The effects of handling a message.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Step {
+pub struct AcceptorStep {
     /// Fsync [`Acceptor::state`] before the reply leaves and before the document is used.
     pub persist: bool,
-    /// To the sender.
-    pub reply: Option<Message>,
-    /// A newer document came into force here: use it and spread it, once stored.
-    pub adopted: Option<Sealed>,
-    /// A document said to be chosen was refused; a fork needs a person's attention.
+    pub reply: Option<ConsensusMessage>,
+    /// A newer document was adopted. Use and gossip it once the state is stored.
+    pub adopted: Option<SealedDocument>,
+    /// A document announced as chosen was refused. A fork needs an administrator's attention.
     pub refused: Option<AdoptError>,
 }
 
-/// May this node vote?
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Readiness {
-    /// Yes.
     Ready,
     /// No cluster yet, or the newest document does not list this node.
     NotMember,
-    /// This many more members must first say which mark they remember of it. Ask all of them and
-    /// give all a moment to answer before feeding ballots: each that answers is one that could tell
-    /// of forgotten votes.
-    Unheard(usize),
-    /// It forgot votes: run a [`super::Recovery`].
+    /// This many more members must report their copy of this node's mark. Query all members and
+    /// wait for replies before handling ballots, because any reply could reveal forgotten votes.
+    AwaitingMarks(usize),
+    /// This node forgot votes and must run a [`super::Recovery`].
     Recovering,
 }
 
-/// A document that was said to be chosen and is not taken. Nothing was changed.
+/// Why a document announced as chosen was not adopted. The state is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AdoptError {
-    /// A newer one is in force here.
     #[error("epoch {offered} is older than epoch {mine}")]
-    Older {
-        /// In force here.
-        mine: u64,
-        /// Of the document refused.
-        offered: u64,
-    },
-    /// Two documents under one epoch: must never happen.
+    Older { mine: u64, offered: u64 },
+    /// Two different documents have the same epoch. This must never happen.
     #[error(
         "conflicting cluster documents for epoch {epoch}: {mine} on this node, {theirs} received"
     )]
     Fork {
-        /// Under which epoch.
         epoch: u64,
-        /// In force here.
+        /// The hash of this node's document.
         mine: DocumentHash,
-        /// Offered, or named as parent by what was offered.
+        /// The hash of the offered document, or of the parent that it names.
         theirs: DocumentHash,
     },
-    /// Another cluster's.
     #[error("the document belongs to cluster {0}")]
     Foreign(ClusterId),
-    /// A node without a cluster takes only a document that lists it.
+    /// A node without a cluster adopts only a document that lists it.
     #[error("the document does not list this node")]
     NotListed,
-    /// No document at all.
     #[error("not a valid document: {0}")]
     Invalid(#[from] InvalidDocument),
 }
 
 impl Acceptor {
-    /// Starts on what was stored (or on [`AcceptorState::blank`]). Raises the boot number: store
-    /// the state before anything else.
+    /// Starts from the stored state or [`AcceptorState::blank`], and increments the boot number.
+    /// The caller must store the state before doing anything else.
     pub fn start(mut state: AcceptorState) -> Self {
         state.boot += 1;
-        Self { state, heard: BTreeSet::new() }
+        Self { state, reported_by: BTreeSet::new() }
     }
 
-    /// Goes on above a start that others remember of this node. The state must be stored.
+    /// Raises the boot number above the one that peers remember. The caller must store the state.
     pub fn raise_boot(&mut self, remembered: u64) {
         self.state.boot = self.state.boot.max(remembered.saturating_add(1));
     }
 
-    /// What must be on disk.
     pub fn state(&self) -> &AcceptorState {
         &self.state
     }
 
     /// The newest document known to be chosen.
-    pub fn newest(&self) -> Option<&Sealed> {
+    pub fn newest(&self) -> Option<&SealedDocument> {
         self.state.chosen.as_ref()
     }
 
-    /// May this node vote?
     pub fn readiness(&self) -> Readiness {
         let Some(document) = self.newest().filter(|document| self.lists_me(document)) else {
             return Readiness::NotMember;
@@ -116,48 +104,58 @@ impl Acceptor {
         if self.state.behind.is_some() {
             return Readiness::Recovering;
         }
-        let heard = self.heard.iter().filter(|peer| document.members.contains_key(peer)).count();
-        match heard_before_voting(document.members.len()).saturating_sub(heard) {
+        let reports =
+            self.reported_by.iter().filter(|peer| document.members.contains_key(peer)).count();
+        match mark_reports_before_voting(document.members.len()).saturating_sub(reports) {
             0 => Readiness::Ready,
-            missing => Readiness::Unheard(missing),
+            missing => Readiness::AwaitingMarks(missing),
         }
     }
 
-    /// Feeds one message. Messages meant for proposers are ignored.
-    pub fn handle(&mut self, from: NodeId, message: Message) -> Step {
+    /// Handles one message. Messages meant for proposers are ignored.
+    pub fn handle(&mut self, from: NodeId, message: ConsensusMessage) -> AcceptorStep {
         match message {
-            Message::Prepare { epoch, parent, term, candidate } => {
+            ConsensusMessage::Prepare { epoch, parent, term, candidate } => {
                 match self.prepare(from, epoch, parent, term, candidate.as_ref()) {
-                    Ok(reply) => Step { persist: true, reply: Some(reply), ..Step::default() },
+                    Ok(reply) => AcceptorStep {
+                        persist: true,
+                        reply: Some(reply),
+                        ..AcceptorStep::default()
+                    },
                     Err(refusal) => refuse(epoch, term, refusal),
                 }
             }
-            Message::Accept { term, document, marks } => {
+            ConsensusMessage::Accept { term, document, marks } => {
                 let epoch = document.epoch;
                 match self.accept(from, term, document, &marks) {
-                    Ok(reply) => Step { persist: true, reply: Some(reply), ..Step::default() },
+                    Ok(reply) => AcceptorStep {
+                        persist: true,
+                        reply: Some(reply),
+                        ..AcceptorStep::default()
+                    },
                     Err(refusal) => refuse(epoch, term, refusal),
                 }
             }
-            Message::Chosen { document, marks } => {
+            ConsensusMessage::Chosen { document, marks } => {
                 let mut step = self.adopt(document);
-                step.persist |= self.remember(&marks);
+                step.persist |= self.remember_marks(&marks);
                 step
             }
-            Message::Init { document } => self.init(document),
-            Message::MarkQuery { mark } => self.answer_mark(from, mark),
-            Message::MarkAnswer { remembered, mark, newest } => {
-                let mut step = newest.map_or_else(Step::default, |newest| self.adopt(newest));
-                step.persist |= self.hear_mark(from, remembered);
-                step.persist |= self.remember(&Marks::from([(from, mark)]));
+            ConsensusMessage::Init { document } => self.init(document),
+            ConsensusMessage::MarkQuery { mark } => self.reply_to_mark_query(from, mark),
+            ConsensusMessage::MarkAnswer { remembered, mark, newest } => {
+                let mut step =
+                    newest.map_or_else(AcceptorStep::default, |newest| self.adopt(newest));
+                step.persist |= self.observe_remembered_mark(from, remembered);
+                step.persist |= self.remember_marks(&RollbackMarks::from([(from, mark)]));
                 step
             }
-            Message::Promise { .. }
-            | Message::Accepted { .. }
-            | Message::Refuse { .. }
-            | Message::InitAccepted { .. }
-            | Message::InitHeld { .. }
-            | Message::InitRefused { .. } => Step::default(),
+            ConsensusMessage::Promise { .. }
+            | ConsensusMessage::Accepted { .. }
+            | ConsensusMessage::Refuse { .. }
+            | ConsensusMessage::InitAccepted { .. }
+            | ConsensusMessage::InitHeld { .. }
+            | ConsensusMessage::InitRefused { .. } => AcceptorStep::default(),
         }
     }
 
@@ -167,102 +165,101 @@ impl Acceptor {
         epoch: u64,
         parent: DocumentHash,
         term: Term,
-        candidate: Option<&Sealed>,
-    ) -> Result<Message, Refusal> {
-        self.may_vote(from, epoch, parent, term)?;
+        candidate: Option<&SealedDocument>,
+    ) -> Result<ConsensusMessage, BallotRejection> {
+        self.check_can_vote(from, epoch, parent, term)?;
         if let Some(candidate) = candidate {
-            self.judge(candidate)?;
+            self.check_candidate(candidate)?;
         }
-        // Not even the same term twice: a proposer rolled back to before it used the term would
-        // otherwise use it for something else.
+        // Refuse even an equal term. A proposer that was rolled back could otherwise reuse the term
+        // for another document.
         if let Some(promised) = self.state.promised.filter(|promised| *promised >= term) {
-            return Err(Refusal::Promised(promised));
+            return Err(BallotRejection::Promised(promised));
         }
         self.state.promised = Some(term);
         self.state.mark += 1;
         let (accepted, mark) = (self.state.accepted.clone(), self.state.own_mark());
-        Ok(Message::Promise { epoch, term, accepted, mark })
+        Ok(ConsensusMessage::Promise { epoch, term, accepted, mark })
     }
 
     fn accept(
         &mut self,
         from: NodeId,
         term: Term,
-        document: Sealed,
-        marks: &Marks,
-    ) -> Result<Message, Refusal> {
+        document: SealedDocument,
+        marks: &RollbackMarks,
+    ) -> Result<ConsensusMessage, BallotRejection> {
         let epoch = document.epoch;
-        self.may_vote(from, epoch, document.parent_hash.unwrap_or(document.hash()), term)?;
-        self.judge(&document)?;
+        self.check_can_vote(from, epoch, document.parent_hash.unwrap_or(document.hash()), term)?;
+        self.check_candidate(&document)?;
         if let Some(promised) = self.state.promised.filter(|promised| *promised > term) {
-            return Err(Refusal::Promised(promised));
+            return Err(BallotRejection::Promised(promised));
         }
         let vote = Vote { term, document };
-        if self.state.accepted.as_ref().is_some_and(|held| held.term == term && *held != vote) {
-            return Err(Refusal::Promised(term));
+        if self.state.accepted.as_ref().is_some_and(|stored| stored.term == term && *stored != vote)
+        {
+            return Err(BallotRejection::Promised(term));
         }
-        self.remember(marks);
+        self.remember_marks(marks);
         self.state.promised = Some(term);
         self.state.accepted = Some(vote);
         self.state.mark += 1;
-        Ok(Message::Accepted { epoch, term, mark: self.state.own_mark() })
+        Ok(ConsensusMessage::Accepted { epoch, term, mark: self.state.own_mark() })
     }
 
-    /// What both phases ask first.
-    fn may_vote(
+    fn check_can_vote(
         &self,
         from: NodeId,
         epoch: u64,
         parent: DocumentHash,
         term: Term,
-    ) -> Result<(), Refusal> {
-        let newest = self.newest().ok_or(Refusal::Behind(0))?;
+    ) -> Result<(), BallotRejection> {
+        let newest = self.newest().ok_or(BallotRejection::Behind(0))?;
         if epoch <= newest.epoch {
-            return Err(Refusal::Newer(newest.clone()));
+            return Err(BallotRejection::Newer(newest.clone()));
         }
         if epoch > newest.epoch + 1 {
-            return Err(Refusal::Behind(newest.epoch));
+            return Err(BallotRejection::Behind(newest.epoch));
         }
         if parent != newest.hash() {
-            return Err(Refusal::Fork(newest.hash()));
+            return Err(BallotRejection::Fork(newest.hash()));
         }
         if term.node != from || !newest.members.contains_key(&from) {
-            return Err(Refusal::NotMember);
+            return Err(BallotRejection::NotMember);
         }
         match self.readiness() {
             Readiness::Ready => Ok(()),
-            Readiness::NotMember => Err(Refusal::NotMember),
-            Readiness::Unheard(_) | Readiness::Recovering => Err(Refusal::NotReady),
+            Readiness::NotMember => Err(BallotRejection::NotMember),
+            Readiness::AwaitingMarks(_) | Readiness::Recovering => Err(BallotRejection::NotReady),
         }
     }
 
-    fn judge(&self, child: &Sealed) -> Result<(), Refusal> {
-        let parent = self.newest().ok_or(Refusal::Behind(0))?;
-        legal_child(parent, child).map_err(|illegal| Refusal::Illegal {
+    fn check_candidate(&self, child: &SealedDocument) -> Result<(), BallotRejection> {
+        let parent = self.newest().ok_or(BallotRejection::Behind(0))?;
+        check_child(parent, child).map_err(|illegal| BallotRejection::Illegal {
             code: illegal.code().to_owned(),
             detail: illegal.to_string(),
         })
     }
 
-    /// Takes a document that is known to be chosen: told so by its proposer, or pulled from a peer.
-    pub fn adopt(&mut self, document: Sealed) -> Step {
+    /// Adopts a chosen document, which was announced by its proposer or pulled from a peer.
+    pub fn adopt(&mut self, document: SealedDocument) -> AcceptorStep {
         match self.check_newer(&document) {
-            Err(error) => Step { refused: Some(error), ..Step::default() },
-            Ok(false) => Step::default(),
+            Err(error) => AcceptorStep { refused: Some(error), ..AcceptorStep::default() },
+            Ok(false) => AcceptorStep::default(),
             Ok(true) => {
-                // Votes belong to the child of the document before; this one's child is a new
-                // decree.
+                // The votes belong to the Paxos instance of an epoch that has been decided.
                 self.state.promised = None;
                 self.state.accepted = None;
                 self.state.init = None;
                 self.state.peers.retain(|peer, _| document.members.contains_key(peer));
                 self.state.chosen = Some(document.clone());
-                Step { persist: true, adopted: Some(document), ..Step::default() }
+                AcceptorStep { persist: true, adopted: Some(document), ..AcceptorStep::default() }
             }
         }
     }
 
-    fn check_newer(&self, offered: &Sealed) -> Result<bool, AdoptError> {
+    fn check_newer(&self, offered: &SealedDocument) -> Result<bool, AdoptError> {
         let known = self.newest().or(self.state.init.as_ref());
         if known.is_some_and(|known| known.cluster_id != offered.cluster_id) {
             return Err(AdoptError::Foreign(offered.cluster_id));
@@ -287,16 +284,16 @@ impl Acceptor {
         }
     }
 
-    fn init(&mut self, document: Sealed) -> Step {
-        let reply = |message| Step { reply: Some(message), ..Step::default() };
+    fn init(&mut self, document: SealedDocument) -> AcceptorStep {
+        let reply = |message| AcceptorStep { reply: Some(message), ..AcceptorStep::default() };
         if let Some(chosen) = self.newest() {
-            return reply(Message::InitHeld { document: chosen.clone(), chosen: true });
+            return reply(ConsensusMessage::InitHeld { document: chosen.clone(), chosen: true });
         }
-        if let Some(held) = self.state.init.as_ref().filter(|held| **held != document) {
-            return reply(Message::InitHeld { document: held.clone(), chosen: false });
+        if let Some(stored) = self.state.init.as_ref().filter(|stored| **stored != document) {
+            return reply(ConsensusMessage::InitHeld { document: stored.clone(), chosen: false });
         }
         let refused = |code: &str, detail: String| {
-            reply(Message::InitRefused { code: code.to_owned(), detail })
+            reply(ConsensusMessage::InitRefused { code: code.to_owned(), detail })
         };
         if let Err(invalid) = document.validate() {
             return refused("invalid_document", invalid.to_string());
@@ -316,23 +313,27 @@ impl Acceptor {
             self.state.init = Some(document);
             self.state.mark += 1;
         }
-        Step { persist, ..reply(Message::InitAccepted { hash }) }
+        AcceptorStep { persist, ..reply(ConsensusMessage::InitAccepted { hash }) }
     }
 
-    fn answer_mark(&mut self, from: NodeId, mark: Mark) -> Step {
+    fn reply_to_mark_query(&mut self, from: NodeId, mark: RollbackMark) -> AcceptorStep {
         let remembered = self.state.peers.get(&from).copied();
         let newest = self.newest().filter(|newest| newest.epoch > mark.epoch).cloned();
-        let answer = Message::MarkAnswer { remembered, mark: self.state.own_mark(), newest };
-        let persist = self.remember(&Marks::from([(from, mark)]));
-        Step { persist, reply: Some(answer), ..Step::default() }
+        let reply =
+            ConsensusMessage::MarkAnswer { remembered, mark: self.state.own_mark(), newest };
+        let persist = self.remember_marks(&RollbackMarks::from([(from, mark)]));
+        AcceptorStep { persist, reply: Some(reply), ..AcceptorStep::default() }
     }
 
-    /// A peer said which mark it remembers of this node, in an answer or by gossip. Returns whether
-    /// the state must be stored: this node has forgotten votes if the peer remembers more than it
-    /// does itself.
-    pub fn hear_mark(&mut self, from: NodeId, remembered: Option<Mark>) -> bool {
+    /// Records a peer's copy of this node's mark, from a reply or from gossip. A copy above the
+    /// local mark means that this node has forgotten votes. Returns whether to store the state.
+    pub fn observe_remembered_mark(
+        &mut self,
+        from: NodeId,
+        remembered: Option<RollbackMark>,
+    ) -> bool {
         if from != self.state.node {
-            self.heard.insert(from);
+            self.reported_by.insert(from);
         }
         match remembered {
             Some(mark) if mark.count > self.state.mark => {
@@ -342,9 +343,9 @@ impl Acceptor {
         }
     }
 
-    /// Keeps marks told by or about other members. Returns whether the state must be stored; marks
-    /// that came by gossip may wait for the next beat.
-    pub fn remember(&mut self, marks: &Marks) -> bool {
+    /// Records the marks of other members, and returns whether the state must be stored. For marks
+    /// from gossip, storing may wait until the next [`Self::tick_mark`].
+    pub fn remember_marks(&mut self, marks: &RollbackMarks) -> bool {
         let Some(document) = &self.state.chosen else { return false };
         let mut changed = false;
         for (peer, mark) in marks {
@@ -355,33 +356,33 @@ impl Acceptor {
         changed
     }
 
-    /// Once a second: raises the own mark, which is gossiped once it is stored. Not before the
-    /// start rule is met and not while recovering: a mark that climbs by time alone would soon hide
-    /// that it was rolled back. `AcceptorState::encode_marks` is enough to store.
-    pub fn beat(&mut self) -> Option<Mark> {
+    /// Increments this node's mark, which is gossiped once stored. Call it once a second; storing
+    /// `AcceptorState::encode_marks` is enough. Returns `None` unless the node may vote, because a
+    /// mark that advanced with time alone would soon hide a rollback.
+    pub fn tick_mark(&mut self) -> Option<RollbackMark> {
         (self.readiness() == Readiness::Ready).then(|| {
             self.state.mark += 1;
             self.state.own_mark()
         })
     }
 
-    /// A term of this node's own above `above` and above every one it used or promised. The state
-    /// must be stored before the term is used.
-    pub(super) fn mint(&mut self, above: Option<Term>) -> Term {
+    /// Allocates a term for this node, higher than `above` and than any that it has used or
+    /// promised. The state must be stored before the term is used.
+    pub(super) fn next_term(&mut self, above: Option<Term>) -> Term {
         let promised = self.state.promised.max(above).map_or(0, |term| term.counter);
-        self.state.minted = self.state.minted.max(promised) + 1;
-        Term { counter: self.state.minted, node: self.state.node }
+        self.state.last_term_counter = self.state.last_term_counter.max(promised) + 1;
+        Term { counter: self.state.last_term_counter, node: self.state.node }
     }
 
-    /// The next term of this node's own will be above this one.
-    pub(super) fn outbid(&mut self, by: Term) {
-        self.state.minted = self.state.minted.max(by.counter);
+    /// Ensures that this node's next term is higher than `by`.
+    pub(super) fn observe_term(&mut self, by: Term) {
+        self.state.last_term_counter = self.state.last_term_counter.max(by.counter);
     }
 
-    /// Ends a recovery: `term` was promised by enough others, none of whom had promised more, and
-    /// `highest` is the vote of the highest term among them. Only [`super::Recovery`] calls this,
-    /// and the models that show what happens when it is called too early.
-    pub fn recovered(&mut self, term: Term, highest: Option<Vote>) {
+    /// Ends a recovery. Enough other members have promised `term`, and `highest` is their accepted
+    /// proposal with the highest term. Public only so that the model checker can call it too early;
+    /// otherwise only [`super::Recovery`] calls it.
+    pub fn finish_recovery(&mut self, term: Term, highest: Option<Vote>) {
         let mine = self.state.accepted.take();
         self.state.accepted = [mine, highest].into_iter().flatten().max_by_key(|vote| vote.term);
         self.state.promised = self.state.promised.max(Some(term));
@@ -389,15 +390,15 @@ impl Acceptor {
         self.state.mark = self.state.mark.max(behind.count) + 1;
     }
 
-    /// The decree that a recovery asks about: epoch, parent, the other members, how many of them
-    /// must answer. None while nothing was forgotten, or while the newest document known here is
-    /// older than one this node already knew when it voted: pull that first.
-    pub(super) fn recovery_needs(&self) -> Option<(u64, DocumentHash, Vec<NodeId>, usize)> {
+    /// Returns the epoch being decided, its parent's hash, the other members, and how many of them
+    /// must reply. Returns `None` if no votes were forgotten, or if this node must first fetch the
+    /// newer document that it had when it last voted.
+    pub(super) fn recovery_params(&self) -> Option<(u64, DocumentHash, Vec<NodeId>, usize)> {
         let behind = self.state.behind?;
         let newest = self.newest().filter(|newest| self.lists_me(newest))?;
         let me = self.state.node;
         let others = newest.members.keys().copied().filter(|id| *id != me).collect();
-        let needed = answers_to_recover(newest.members.len());
+        let needed = replies_to_recover(newest.members.len());
         (newest.epoch >= behind.epoch).then(|| (newest.epoch + 1, newest.hash(), others, needed))
     }
 
@@ -406,8 +407,11 @@ impl Acceptor {
     }
 }
 
-fn refuse(epoch: u64, term: Term, refusal: Refusal) -> Step {
-    Step { reply: Some(Message::Refuse { epoch, term, refusal }), ..Step::default() }
+fn refuse(epoch: u64, term: Term, refusal: BallotRejection) -> AcceptorStep {
+    AcceptorStep {
+        reply: Some(ConsensusMessage::Refuse { epoch, term, refusal }),
+        ..AcceptorStep::default()
+    }
 }
 
 #[cfg(test)]

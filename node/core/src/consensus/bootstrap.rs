@@ -3,108 +3,106 @@
 //! There is no majority before epoch 1, so every listed node must be empty and accept. Two clusters
 //! can then never share a node. A node that has accepted a first document returns it in response to
 //! any other, and can finish the bootstrap if the proposer dies. Two partly accepted first
-//! documents block each other until an administrator wipes the nodes of one, which hold no data
-//! yet.
+//! documents block each other until an administrator wipes the nodes that accepted one of them.
+//! Those nodes hold no data yet.
 
 use std::collections::BTreeSet;
 
 use super::acceptor::Acceptor;
-use super::message::{Marks, Message};
+use super::message::{ConsensusMessage, RollbackMarks};
 use crate::id::NodeId;
-use crate::ring::Sealed;
+use crate::ring::SealedDocument;
 
 /// One attempt to form a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Forming {
-    document: Sealed,
+pub struct BootstrapAttempt {
+    document: SealedDocument,
     accepted: BTreeSet<NodeId>,
-    over: bool,
+    finished: bool,
 }
 
-/// How an attempt ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum FormingOutcome {
-    /// All named accepted: the document is in force.
-    Formed(Sealed),
-    /// The cluster was formed before, this is its newest document (the same cluster id).
-    AlreadyFormed(Sealed),
-    /// This node holds another first document, or belongs to another cluster. Nothing is in force
-    /// by this attempt; it will fail again until that node is wiped, or that document wins.
-    Conflict { node: NodeId, holds: Sealed },
-    /// This node cannot use the document.
+pub enum BootstrapOutcome {
+    /// Every listed node accepted the document, so it is in effect.
+    Formed(SealedDocument),
+    /// The cluster with this ID already exists. Carries its newest document.
+    AlreadyFormed(SealedDocument),
+    /// `node` holds a different first document or belongs to another cluster. The attempt had no
+    /// effect, and retries fail until that node is wiped or its document wins.
+    Conflict { node: NodeId, holds: SealedDocument },
     Refused {
         node: NodeId,
-        /// Stable word.
+        /// Stable error code.
         code: String,
-        /// For people.
         detail: String,
     },
 }
 
-impl Forming {
-    /// Asks every node that the document names, the own one included.
-    pub fn start(document: Sealed) -> (Self, Vec<(NodeId, Message)>) {
-        let init = Message::Init { document: document.clone() };
+impl BootstrapAttempt {
+    /// Starts an attempt. Returns an `Init` message for every listed node, including the local one.
+    pub fn start(document: SealedDocument) -> (Self, Vec<(NodeId, ConsensusMessage)>) {
+        let init = ConsensusMessage::Init { document: document.clone() };
         let send = document.members.keys().map(|node| (*node, init.clone())).collect();
-        (Self { document, accepted: BTreeSet::new(), over: false }, send)
+        (Self { document, accepted: BTreeSet::new(), finished: false }, send)
     }
 
-    /// Takes up an attempt that somebody left unfinished and this node accepted.
-    pub fn resume(acceptor: &Acceptor) -> Option<(Self, Vec<(NodeId, Message)>)> {
+    /// Resumes an unfinished attempt whose document this node has accepted.
+    pub fn resume(acceptor: &Acceptor) -> Option<(Self, Vec<(NodeId, ConsensusMessage)>)> {
         acceptor.state().init.clone().map(Self::start)
     }
 
-    /// The document to be put in force.
-    pub fn document(&self) -> &Sealed {
+    pub fn document(&self) -> &SealedDocument {
         &self.document
     }
 
-    /// Who has not accepted yet.
-    pub fn silent(&self) -> Vec<NodeId> {
-        let named = self.document.members.keys();
-        named.filter(|node| !self.accepted.contains(*node)).copied().collect()
+    pub fn pending_nodes(&self) -> Vec<NodeId> {
+        let listed = self.document.members.keys();
+        listed.filter(|node| !self.accepted.contains(*node)).copied().collect()
     }
 
-    /// Feeds an answer: what to send, and how the attempt ended once it did. Nodes that did not
-    /// answer are asked again by starting again.
+    /// Handles a reply. Returns the messages to send and, once the attempt ends, its outcome. To
+    /// retry nodes that did not reply, start a new attempt.
     pub fn receive(
         &mut self,
         from: NodeId,
-        message: Message,
-    ) -> (Vec<(NodeId, Message)>, Option<FormingOutcome>) {
-        if self.over || !self.document.members.contains_key(&from) {
+        message: ConsensusMessage,
+    ) -> (Vec<(NodeId, ConsensusMessage)>, Option<BootstrapOutcome>) {
+        if self.finished || !self.document.members.contains_key(&from) {
             return (Vec::new(), None);
         }
         match message {
-            Message::InitAccepted { hash } if hash == self.document.hash() => {
+            ConsensusMessage::InitAccepted { hash } if hash == self.document.hash() => {
                 self.accepted.insert(from);
             }
-            Message::InitHeld { document, chosen: true } if document == self.document => {
+            ConsensusMessage::InitHeld { document, chosen: true } if document == self.document => {
                 self.accepted.insert(from);
             }
-            Message::InitHeld { document, chosen } => {
-                self.over = true;
-                let same = document.cluster_id == self.document.cluster_id;
-                let outcome = if chosen && same {
-                    FormingOutcome::AlreadyFormed(document)
+            ConsensusMessage::InitHeld { document, chosen } => {
+                self.finished = true;
+                let same_cluster = document.cluster_id == self.document.cluster_id;
+                let outcome = if chosen && same_cluster {
+                    BootstrapOutcome::AlreadyFormed(document)
                 } else {
-                    FormingOutcome::Conflict { node: from, holds: document }
+                    BootstrapOutcome::Conflict { node: from, holds: document }
                 };
                 return (Vec::new(), Some(outcome));
             }
-            Message::InitRefused { code, detail } => {
-                self.over = true;
-                return (Vec::new(), Some(FormingOutcome::Refused { node: from, code, detail }));
+            ConsensusMessage::InitRefused { code, detail } => {
+                self.finished = true;
+                return (Vec::new(), Some(BootstrapOutcome::Refused { node: from, code, detail }));
             }
             _ => {}
         }
         if self.accepted.len() < self.document.members.len() {
             return (Vec::new(), None);
         }
-        self.over = true;
-        let chosen = Message::Chosen { document: self.document.clone(), marks: Marks::new() };
+        self.finished = true;
+        let chosen = ConsensusMessage::Chosen {
+            document: self.document.clone(),
+            marks: RollbackMarks::new(),
+        };
         let send = self.document.members.keys().map(|node| (*node, chosen.clone())).collect();
-        (send, Some(FormingOutcome::Formed(self.document.clone())))
+        (send, Some(BootstrapOutcome::Formed(self.document.clone())))
     }
 }
 

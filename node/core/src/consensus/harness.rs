@@ -1,60 +1,69 @@
-//! A few acceptors in one place, for the unit tests of this room: messages arrive at once and in
-//! order, except at nodes that are cut off.
+//! In-memory acceptors for unit tests. Delivery is immediate and ordered, except for isolated
+//! nodes.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::*;
 use crate::id::NodeId;
-use crate::ring::Sealed;
+use crate::ring::SealedDocument;
 use crate::ring::fixtures::{cluster, node};
 
-/// Members of one cluster, all started and ready.
-pub(super) struct Members {
+pub(super) struct TestCluster {
     pub(super) acceptors: BTreeMap<NodeId, Acceptor>,
-    pub(super) cut_off: BTreeSet<NodeId>,
-    pub(super) first: Sealed,
+    pub(super) isolated: BTreeSet<NodeId>,
+    pub(super) first: SealedDocument,
 }
 
-impl Members {
-    /// `count` members at epoch 1 that have heard each other's marks.
+impl TestCluster {
+    /// Creates `count` members at epoch 1 that have exchanged rollback marks.
     pub(super) fn new(count: u8) -> Self {
-        Self::with(count, count)
+        Self::with_non_members(count, count)
     }
 
-    /// The same, and nodes up to `all` that are started and no members.
-    pub(super) fn with(count: u8, all: u8) -> Self {
-        let first = Sealed::new(cluster(count, 1));
+    /// Creates `total` started nodes, of which the first `count` are members.
+    pub(super) fn with_non_members(count: u8, total: u8) -> Self {
+        let first = SealedDocument::new(cluster(count, 1));
         let start = |number| {
             let mut acceptor = Acceptor::start(AcceptorState::blank(node(number)));
             acceptor.adopt(first.clone());
-            (0..all).for_each(|peer| {
-                acceptor.hear_mark(node(peer), None);
+            (0..total).for_each(|peer| {
+                acceptor.observe_remembered_mark(node(peer), None);
             });
             (node(number), acceptor)
         };
-        let acceptors = (0..all).map(start).collect();
-        Self { acceptors, cut_off: BTreeSet::new(), first }
+        let acceptors = (0..total).map(start).collect();
+        Self { acceptors, isolated: BTreeSet::new(), first }
     }
 
-    pub(super) fn at(&mut self, number: u8) -> &mut Acceptor {
+    pub(super) fn acceptor_mut(&mut self, number: u8) -> &mut Acceptor {
         self.acceptors.get_mut(&node(number)).expect("a node of this test")
     }
 
-    pub(super) fn ask(&mut self, to: NodeId, from: NodeId, message: Message) -> Option<Message> {
-        if self.cut_off.contains(&to) || self.cut_off.contains(&from) && to != from {
+    pub(super) fn deliver(
+        &mut self,
+        to: NodeId,
+        from: NodeId,
+        message: ConsensusMessage,
+    ) -> Option<ConsensusMessage> {
+        if self.isolated.contains(&to) || self.isolated.contains(&from) && to != from {
             return None;
         }
         self.acceptors.get_mut(&to)?.handle(from, message).reply
     }
 
-    /// Runs a round started by node `number` to its end, or until no message is left.
-    pub(super) fn round(&mut self, number: u8, candidate: &Sealed, above: Option<Term>) -> Outcome {
-        let started = Proposer::start(self.at(number), candidate.clone(), above);
+    /// Runs a Paxos round proposed by node `number` until no message is left.
+    pub(super) fn run_round(
+        &mut self,
+        number: u8,
+        candidate: &SealedDocument,
+        above: Option<Term>,
+    ) -> RoundOutcome {
+        let started = Proposer::start(self.acceptor_mut(number), candidate.clone(), above);
         let (mut proposer, send) = started.expect("may propose");
         let mut queue: VecDeque<_> = send.into();
         let mut outcome = None;
         while let Some((to, message)) = queue.pop_front() {
-            let Some(reply) = self.ask(to, node(number), message) else { continue };
+            let Some(reply) = self.deliver(to, node(number), message) else { continue };
             let step = proposer.receive(to, reply);
             queue.extend(step.send);
             outcome = outcome.or(step.outcome);
@@ -62,39 +71,41 @@ impl Members {
         outcome.unwrap_or_else(|| proposer.give_up())
     }
 
-    /// Node `number` starts again on a stored state and hears the marks that `peers` remember.
+    /// Restarts node `number` from `state` and queries `peers` for their copies of its rollback
+    /// mark.
     pub(super) fn restart(&mut self, number: u8, state: AcceptorState, peers: &[u8]) {
-        *self.at(number) = Acceptor::start(state);
+        *self.acceptor_mut(number) = Acceptor::start(state);
         for &peer in peers {
-            let mark = self.at(number).state().own_mark();
-            let query = Message::MarkQuery { mark };
-            let answer = self.at(peer).handle(node(number), query).reply.expect("always answered");
-            self.at(number).handle(node(peer), answer);
+            let mark = self.acceptor_mut(number).state().own_mark();
+            let query = ConsensusMessage::MarkQuery { mark };
+            let reply =
+                self.acceptor_mut(peer).handle(node(number), query).reply.expect("always answered");
+            self.acceptor_mut(number).handle(node(peer), reply);
         }
     }
 
-    /// Node `number` tries to recover until nobody outbids it.
+    /// Runs recovery on node `number`, retrying while it is outbid.
     pub(super) fn recover(&mut self, number: u8) -> Option<RecoveryOutcome> {
         let mut above = None;
         loop {
-            let (mut recovery, send) = Recovery::start(self.at(number), above)?;
+            let (mut recovery, send) = Recovery::start(self.acceptor_mut(number), above)?;
             let mut ended = None;
             for (to, message) in send {
-                let Some(reply) = self.ask(to, node(number), message) else { continue };
-                let step = recovery.receive(self.at(number), to, reply);
+                let Some(reply) = self.deliver(to, node(number), message) else { continue };
+                let step = recovery.receive(self.acceptor_mut(number), to, reply);
                 ended = ended.or(step.outcome);
             }
             match ended {
-                Some(RecoveryOutcome::Again(term)) if term > above => above = term,
+                Some(RecoveryOutcome::Retry(term)) if term > above => above = term,
                 other => return other,
             }
         }
     }
 }
 
-/// A child of a document, told apart from others by its default ttl.
-pub(super) fn child(parent: &Sealed, tag: u64) -> Sealed {
+/// Returns a child of `parent` with `tag` as its default TTL, so that children are distinguishable.
+pub(super) fn child(parent: &SealedDocument, tag: u64) -> SealedDocument {
     let mut child = parent.child();
     child.defaults.ttl = Some(tag);
-    Sealed::new(child)
+    SealedDocument::new(child)
 }

@@ -1,20 +1,20 @@
-//! What members say to each other about documents.
+//! Paxos messages for agreeing on cluster documents.
 //!
-//! Bounded: a message holds at most two documents (16 MiB each at the very most, usually some
-//! 100 KB) and one mark per member. `epoch` is always that of the decree: the child's.
+//! A message holds at most two documents (at most 16 MiB each, typically about 100 KB) and one
+//! rollback mark per member. `epoch` is always the epoch being decided. Its document is called the
+//! *child*, and the previous epoch's the *parent*.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use crate::id::NodeId;
-use crate::ring::{DocumentHash, Sealed};
+use crate::ring::{DocumentHash, SealedDocument};
 
-/// Number of a ballot: higher counters win, node ids break ties and keep proposers apart. It
-/// belongs to the ballot, never to the document.
+/// A ballot number. The higher counter wins, and the node ID keeps proposers' terms distinct.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Term {
-    /// Raised above everything heard of.
+    /// Higher than every counter that the proposer has seen.
     pub counter: u64,
     /// The proposer.
     pub node: NodeId,
@@ -23,29 +23,28 @@ pub struct Term {
 /// A document accepted under a term.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Vote {
-    /// The ballot.
     pub term: Term,
-    /// What was accepted. Not known to be chosen: never to be used or spread.
-    pub document: Sealed,
+    /// The accepted document. It is not known to be chosen, so it must not be used or propagated.
+    pub document: SealedDocument,
 }
 
-/// How far a member has come: fsynced before it is told to anybody, remembered by peers.
+/// A counter that reveals a restored volume, because peers remember a higher value than the member
+/// has. It is fsynced before it is sent.
 ///
-/// The epoch stands beside the count because a member that forgot votes has to know for which
-/// epochs it may have voted: catching up for the decree of an older epoch says nothing about votes
-/// cast in a later one, with other members.
+/// The epoch shows how far the member's lost votes may reach. Recovering an older epoch does not
+/// recover the votes of a later one, which may have other members.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
-pub struct Mark {
-    /// Raised by every promise and acceptance, and every second.
+pub struct RollbackMark {
+    /// Incremented on every promise and acceptance, and once per second.
     pub count: u64,
-    /// The newest document that the member knew then.
+    /// The epoch of the member's newest document when it reached `count`.
     pub epoch: u64,
 }
 
-impl Mark {
-    /// Takes the larger of each part.
+impl RollbackMark {
+    /// Raises each field to the maximum of both marks. Returns whether anything changed.
     pub fn raise_to(&mut self, other: Self) -> bool {
         let raised =
             Self { count: self.count.max(other.count), epoch: self.epoch.max(other.epoch) };
@@ -53,125 +52,110 @@ impl Mark {
     }
 }
 
-/// Marks of several members.
-pub type Marks = BTreeMap<NodeId, Mark>;
+pub type RollbackMarks = BTreeMap<NodeId, RollbackMark>;
 
-/// One message about documents.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Message {
-    /// First phase: promise to accept nothing below this term.
+pub enum ConsensusMessage {
+    /// Phase 1: requests a promise to accept nothing below `term`.
     Prepare {
-        /// Of the decree.
         epoch: u64,
-        /// Hash of the document of the epoch before.
+        /// Hash of the previous epoch's document.
         parent: DocumentHash,
         /// The ballot; its node is the sender.
         term: Term,
-        /// What the sender will propose if nothing was accepted before; judged before promising.
-        /// None while recovering.
-        candidate: Option<Sealed>,
+        /// The document that the sender will propose unless another was already accepted. Acceptors
+        /// validate it before they promise. `None` during recovery.
+        candidate: Option<SealedDocument>,
     },
-    /// Promised, with what was accepted before.
+    /// Grants a promise and reports any earlier vote.
     Promise {
-        /// Of the decree.
         epoch: u64,
-        /// The ballot.
         term: Term,
-        /// Accepted under the highest term so far.
+        /// The sender's vote with the highest term so far.
         accepted: Option<Vote>,
-        /// The promising member's mark, this promise included.
-        mark: Mark,
+        /// The sender's rollback mark, including this promise.
+        mark: RollbackMark,
     },
-    /// Second phase: accept this document.
+    /// Phase 2: requests acceptance of `document`.
     Accept {
         /// The ballot; its node is the sender.
         term: Term,
-        /// The decree.
-        document: Sealed,
-        /// Marks of all who promised; acceptors keep them.
-        marks: Marks,
+        document: SealedDocument,
+        /// The rollback marks of all members that promised. Acceptors store them.
+        marks: RollbackMarks,
     },
     Accepted {
-        /// Of the decree.
         epoch: u64,
-        /// The ballot.
         term: Term,
-        /// The accepting member's mark, this acceptance included.
-        mark: Mark,
+        /// The sender's rollback mark, including this acceptance.
+        mark: RollbackMark,
     },
-    /// Neither promised nor accepted.
     Refuse {
-        /// Of the decree.
         epoch: u64,
-        /// The ballot.
         term: Term,
-        /// Why.
-        refusal: Refusal,
+        refusal: BallotRejection,
     },
-    /// This document is chosen: use it, spread it.
+    /// Announces a chosen document, which the receiver may use and propagate.
     Chosen {
-        document: Sealed,
-        /// Marks of those who voted for it, as far as the sender heard them.
-        marks: Marks,
+        document: SealedDocument,
+        /// The voters' rollback marks, as far as the sender has received them.
+        marks: RollbackMarks,
     },
-    /// Form a cluster with this document of epoch 1.
+    /// Requests bootstrap of a cluster with this epoch 1 document.
     Init {
-        /// Names the receiver.
-        document: Sealed,
+        /// Must list the receiver as a member.
+        document: SealedDocument,
     },
-    /// Accepted that very first document.
-    InitAccepted { hash: DocumentHash },
-    /// Another first document was accepted before, or the cluster is formed: this is what the
-    /// sender holds.
+    /// The sender accepted the first document with this hash.
+    InitAccepted {
+        hash: DocumentHash,
+    },
+    /// The sender has accepted another first document or is in a formed cluster, with this
+    /// document.
     InitHeld {
-        document: Sealed,
-        /// Is it in force (any epoch), or merely accepted?
+        document: SealedDocument,
+        /// Whether the document (of any epoch) is in effect, rather than only accepted.
         chosen: bool,
     },
-    /// The first document is not usable here.
     InitRefused {
-        /// Stable word.
         code: String,
-        /// For people.
         detail: String,
     },
-    /// What mark do you remember of me?
+    /// Requests the rollback mark that the receiver remembers for the sender.
     MarkQuery {
-        /// The sender's mark now.
-        mark: Mark,
+        mark: RollbackMark,
     },
-    /// Answer to that; given at any time, voting or not.
+    /// The reply to `MarkQuery`. A node sends it even while it may not vote.
     MarkAnswer {
-        /// What the sender remembers of the receiver.
-        remembered: Option<Mark>,
+        /// The mark that the sender remembers for the receiver.
+        remembered: Option<RollbackMark>,
         /// The sender's own mark.
-        mark: Mark,
-        /// The sender's newest document, where it is newer than the asker's.
-        newest: Option<Sealed>,
+        mark: RollbackMark,
+        /// The sender's newest document, if it is newer than the requester's.
+        newest: Option<SealedDocument>,
     },
 }
 
-/// Why a member neither promised nor accepted. It changed nothing, except where a term is named.
+/// Why a member neither promised nor accepted. Its state is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Refusal {
-    /// The decree was made: this is the newest document. The proposal is stale for good.
-    Newer(Sealed),
-    /// The refusing member knows only the document of this epoch (0: none). Send it the parent.
+pub enum BallotRejection {
+    /// The epoch is already decided. Carries the member's newest document.
+    Newer(SealedDocument),
+    /// The member has only this epoch (0 for none). The proposer should send it the parent.
     Behind(u64),
-    /// Promised to another, higher ballot. A higher term may get through.
+    /// The member promised this higher term. A retry with a still higher term may succeed.
     Promised(Term),
-    /// It is starting or recovering and must not vote yet. Asking later helps.
+    /// The member is starting or recovering and must not vote yet. A later retry may succeed.
     NotReady,
-    /// It, or the proposer, is no member of the epoch before. The same member refuses again.
+    /// The acceptor or the proposer is not a member in the previous epoch. Retrying does not help.
     NotMember,
-    /// The child is not a legal step from its parent. It is refused for ever.
+    /// The child is not a legal successor of its parent. The rejection is permanent.
     Illegal {
-        /// Stable word, of `IllegalChange::code`.
+        /// Stable error code from `IllegalChange::code`.
         code: String,
-        /// For people.
         detail: String,
     },
-    /// It holds another document under the parent's epoch: the ring is forked, or the sender is of
-    /// another cluster. Nothing helps but a person.
+    /// The member holds a different document for the parent's epoch, so the history has forked or
+    /// the sender belongs to another cluster. An administrator must intervene.
     Fork(DocumentHash),
 }

@@ -1,35 +1,35 @@
 //! Consensus: members agree on each cluster document with Paxos.
 //!
-//! For each epoch the members of the epoch before are the acceptors of one single-decree Paxos
-//! (Lamport, "Paxos Made Simple", 2001): a proposer gathers promises of a majority for its term,
-//! takes over the proposal accepted under the highest term if there is one, and has a majority
-//! accept. The decree of epoch e+1 is a child of the document of epoch e, judged by every acceptor
-//! (`crate::ring::transitions`). Epoch 1 has no members before it: all nodes that it names must accept
-//! it, each blank.
+//! Each epoch is one instance (*decree*) of single-decree Paxos (Lamport, "Paxos Made Simple",
+//! 2001), whose acceptors are the members of the previous epoch. A proposer gathers promises for
+//! its term (ballot number) from a majority, adopts the proposal accepted under the highest term if
+//! there is one, and gets a majority to accept. Every acceptor checks that the new document is a
+//! legal successor, or *child*, of the previous one (`crate::ring::operation::transitions`). Epoch
+//! 1 has no predecessor, so all nodes that it names must be blank and accept it.
 //!
-//! A volume may be rolled back by whoever owns the disks. What Paxos needs of stable storage is
-//! then gone, so every vote raises a *mark* that peers remember: a member whose mark is behind what
-//! a peer remembers has forgotten votes, and votes again only after it has caught up with enough
-//! others (`Recovery`). Not covered: a volume rolled back while nobody who saw its last votes can
-//! be reached.
+//! Paxos assumes stable storage, but an administrator can roll a volume back. Every vote therefore
+//! increments a *rollback mark* that peers remember. A member whose mark is lower than a peer
+//! remembers has forgotten votes, and votes again only after catching up from enough other members
+//! (`Recovery`). A rollback goes undetected if no peer that saw the member's last votes is
+//! reachable.
 //!
-//! Everything here is a state machine fed with messages. The shell sends what it is told to send
-//! and, where a step says so, fsyncs [`Acceptor::state`] before anything leaves. The node's own
-//! acceptor is asked by the same messages as everybody else's. `tests/model_ballots/` searches
-//! these very machines for forks.
+//! All types here are state machines driven by messages. The caller sends the messages that they
+//! return. If a step has `persist` set, the caller first fsyncs [`Acceptor::state`]. A node's own
+//! acceptor receives the same messages as any other. The `model_ballots` tests check that these
+//! state machines never choose two documents for one epoch.
 //!
-//! # Why it is so
+//! # Rationale
 //!
-//! - A mark carries the epoch its owner knew beside the count. A member rolled back by several epochs could
-//!   otherwise catch up on the decree of an old one, be cleared, and vote again for a later one in which it had
-//!   voted before.
-//! - The mark stands still until the start rule is met and while votes are being recovered: a mark that climbs by
-//!   time alone would soon pass what peers remember and hide the rollback.
-//! - A promise is refused even for the term already promised, and only a member that may vote may propose: a
-//!   proposer that was rolled back can then not use one of its terms for a second document.
-//! - The first phase carries the candidate, so that an illegal child is refused before anything is promised.
-//! - After a start all members are asked for the mark they remember, though half of them are enough to vote: whoever
-//!   answers could be the one that saw the last votes.
+//! - A mark carries its owner's epoch as well as the count. Otherwise a member rolled back by
+//!   several epochs could recover on an old decree, and then vote a second time in a later decree.
+//! - The mark does not advance while the member is recovering, or until enough peers have reported
+//!   the mark that they remember. A mark that advanced with time alone would soon pass the
+//!   remembered one and hide the rollback.
+//! - A prepare is refused even for the term already promised, and only a member that may vote may
+//!   propose. A rolled-back proposer therefore cannot reuse one of its terms for a second document.
+//! - A prepare carries the proposed document, so that an illegal one is refused before any promise.
+//! - After a boot, a member queries all others for the mark that they remember, although it needs
+//!   only half of them to vote. Any of them could be the one that saw its last votes.
 
 pub mod acceptor;
 pub mod bootstrap;
@@ -40,27 +40,26 @@ pub mod proposer;
 pub mod recovery;
 pub mod state;
 
-pub use acceptor::{Acceptor, AdoptError, Readiness, Step};
-pub use bootstrap::{Forming, FormingOutcome};
-pub use message::{Mark, Marks, Message, Refusal, Term, Vote};
-pub use proposer::{Outcome, Proposer, ProposerStep, StartError, back_off_ms};
+pub use acceptor::{Acceptor, AcceptorStep, AdoptError, Readiness};
+pub use bootstrap::{BootstrapAttempt, BootstrapOutcome};
+pub use message::{BallotRejection, ConsensusMessage, RollbackMark, RollbackMarks, Term, Vote};
+pub use proposer::{Proposer, ProposerStep, RoundOutcome, StartError, back_off_ms};
 pub use recovery::{Recovery, RecoveryOutcome, RecoveryStep};
 pub use state::{AcceptorState, StateError};
 
-/// Votes that choose a document among `members` acceptors.
 pub const fn majority(members: usize) -> usize {
     members / 2 + 1
 }
 
-/// Other members that must have told a member the mark they remember of it, after every start,
-/// before it votes.
-pub const fn heard_before_voting(members: usize) -> usize {
+/// Returns how many peers must report their copy of a member's rollback mark before that member may
+/// vote after a boot.
+pub const fn mark_reports_before_voting(members: usize) -> usize {
     members / 2
 }
 
-/// Other members, none of them recovering itself, from which a member that forgot votes catches up.
-/// Any majority that it voted in holds at least one of them: M/2 rounded up and M/2 rounded down
-/// are together more than the M - 1 others.
-pub const fn answers_to_recover(members: usize) -> usize {
+/// Returns how many peers, none of them recovering, must reply to a member that forgot votes. With
+/// M members, each majority that it voted in had at least floor(M/2) of its M - 1 peers, so any
+/// ceil(M/2) peers include one of them.
+pub const fn replies_to_recover(members: usize) -> usize {
     members.div_ceil(2)
 }

@@ -1,117 +1,107 @@
-//! The proposer: one round for one child document.
+//! The Paxos proposer: runs one round to choose the next (*child*) cluster document.
 //!
-//! Prepare, take over what was accepted under the highest term, have it accepted, tell everybody.
-//! A round that meets a newer document gives up with it; one that is outbid is started anew with a
-//! higher term, after a pause drawn by the caller. Nothing here is stored: a proposer that dies
-//! leaves a round that any other may finish.
+//! A round prepares, adopts the vote with the highest term (ballot number) if there is one, gets
+//! the document accepted, and announces it. A round that finds a newer document ends and returns
+//! that document. If a round is outbid, the caller retries with a higher term after a random
+//! backoff. The proposer stores nothing, because any other proposer can finish the round if it
+//! crashes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::acceptor::{Acceptor, Readiness};
 use super::majority;
-use super::message::{Marks, Message, Refusal, Term, Vote};
+use super::message::{BallotRejection, ConsensusMessage, RollbackMarks, Term, Vote};
 use crate::id::NodeId;
-use crate::ring::{DocumentHash, IllegalChange, Sealed, legal_child};
+use crate::ring::{DocumentHash, IllegalChange, SealedDocument, check_child};
 
-/// One round.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Proposer {
-    parent: Sealed,
-    candidate: Sealed,
+    parent: SealedDocument,
+    candidate: SealedDocument,
     term: Term,
     phase: Phase,
-    promised: Marks,
+    promised: RollbackMarks,
     highest: Option<Vote>,
-    accepted: Marks,
+    accepted: RollbackMarks,
     refused: BTreeSet<NodeId>,
-    brought_up: BTreeSet<NodeId>,
+    sent_parent: BTreeSet<NodeId>,
     outbid: Option<Term>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Phase {
     Preparing,
-    /// With the document that was sent out to be accepted.
-    Accepting(Sealed),
-    Over,
+    /// Holds the document that was sent in `Accept`.
+    Accepting(SealedDocument),
+    Finished,
 }
 
-/// What to do after a message.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProposerStep {
-    /// Send these; those to the own node go to its acceptor.
-    pub send: Vec<(NodeId, Message)>,
-    /// The round is over.
-    pub outcome: Option<Outcome>,
+    /// Messages to send. Those addressed to the local node go to its acceptor.
+    pub send: Vec<(NodeId, ConsensusMessage)>,
+    /// Set when the round ends.
+    pub outcome: Option<RoundOutcome>,
 }
 
-/// How a round ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
-    /// A majority accepted this document. It may be another one's that was taken over: compare
-    /// hashes. Then the candidate was not chosen and never will be. Feed the own acceptor its
-    /// `Chosen` and store it before anybody is answered: the marks in it are what a voter that is
-    /// rolled back now would learn it by.
-    Chosen(Sealed),
-    /// The decree was made before: this is the newest document. The candidate was not chosen by
-    /// this round; had an earlier round of it won, the newest is it or a descendant.
-    Stale(Sealed),
-    /// An acceptor judges the candidate illegal. It was not chosen and cannot be.
-    Illegal {
-        /// Stable word.
-        code: String,
-        /// For people.
-        detail: String,
-    },
-    /// Too many members refused. Start again above `outbid`, after a pause. If `may_be_chosen`, the
-    /// document went out to be accepted and may still win.
+pub enum RoundOutcome {
+    /// A majority accepted this document. It may be another proposer's, in which case the candidate
+    /// will never be chosen, so compare hashes.
+    ///
+    /// The local acceptor must handle and persist the `Chosen` message before any client gets a
+    /// response. The message's rollback marks reveal a voter whose volume is restored afterwards.
+    Chosen(SealedDocument),
+    /// The epoch was already decided. Carries the newest document, which is the candidate or its
+    /// descendant if an earlier round chose the candidate.
+    Stale(SealedDocument),
+    /// An acceptor rejected the candidate as illegal. It was not chosen and cannot be.
+    Illegal { code: String, detail: String },
+    /// Too many members refused. Back off, then retry with a term above `outbid`.
     NoMajority {
-        /// The highest term that was in the way.
+        /// The highest competing term.
         outbid: Option<Term>,
-        /// The outcome of the candidate is unknown.
+        /// Whether `Accept` was sent, so that the document may still be chosen.
         may_be_chosen: bool,
     },
-    /// A member holds another document under the parent's epoch. A person must look.
+    /// A member holds a different document for the parent's epoch. An administrator must intervene.
     Fork { node: NodeId, holds: DocumentHash },
 }
 
-/// Why no round was started. Nothing was sent; nothing was changed.
+/// The reason why a round could not start. Nothing was sent or changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StartError {
-    /// No cluster yet.
     #[error("this node is not part of a cluster yet")]
     NoCluster,
-    /// The candidate is no child of the newest document, which is here.
+    /// The candidate is not a child of the newest document. Carries that document.
     #[error("the document is based on a stale parent; the current epoch is {}", .0.epoch)]
-    Stale(Sealed),
-    /// Refused for ever.
+    Stale(SealedDocument),
     #[error(transparent)]
     Illegal(#[from] IllegalChange),
-    /// This node cannot vote (yet), so it must not propose: its terms could repeat. Ask a member
-    /// that can.
+    /// This node may not vote yet. It must not propose either, because it could reuse a term.
     #[error("this node cannot propose changes yet ({0:?}); use another member")]
     NotReady(Readiness),
 }
 
 impl Proposer {
-    /// Starts a round for `candidate`. The acceptor's state must be stored before the messages
-    /// leave. `above` is the term that outbid the round before, if there was one.
+    /// Starts a round for `candidate`. The acceptor's state must be persisted before the messages
+    /// are sent. `above` is the term that outbid the previous round, if any.
     pub fn start(
         acceptor: &mut Acceptor,
-        candidate: Sealed,
+        candidate: SealedDocument,
         above: Option<Term>,
-    ) -> Result<(Self, Vec<(NodeId, Message)>), StartError> {
+    ) -> Result<(Self, Vec<(NodeId, ConsensusMessage)>), StartError> {
         let parent = acceptor.newest().ok_or(StartError::NoCluster)?.clone();
         if candidate.parent_hash != Some(parent.hash()) {
             return Err(StartError::Stale(parent));
         }
-        legal_child(&parent, &candidate)?;
+        check_child(&parent, &candidate)?;
         match acceptor.readiness() {
             Readiness::Ready => {}
             other => return Err(StartError::NotReady(other)),
         }
         let round = Self {
-            term: acceptor.mint(above),
+            term: acceptor.next_term(above),
             parent,
             candidate,
             phase: Phase::Preparing,
@@ -119,32 +109,27 @@ impl Proposer {
             highest: None,
             accepted: BTreeMap::new(),
             refused: BTreeSet::new(),
-            brought_up: BTreeSet::new(),
+            sent_parent: BTreeSet::new(),
             outbid: None,
         };
         let send = round.members().map(|member| (member, round.prepare())).collect();
         Ok((round, send))
     }
 
-    /// The round's term.
     pub fn term(&self) -> Term {
         self.term
     }
 
-    /// The document this round was started for.
-    pub fn candidate(&self) -> &Sealed {
-        &self.candidate
-    }
-
-    /// Feeds an answer. Answers to other rounds, and all answers once the round is over, are
-    /// ignored.
-    pub fn receive(&mut self, from: NodeId, message: Message) -> ProposerStep {
-        if self.phase == Phase::Over || !self.parent.members.contains_key(&from) {
+    /// Handles a reply. Ignores replies to other rounds, and all replies once the round has ended.
+    pub fn receive(&mut self, from: NodeId, message: ConsensusMessage) -> ProposerStep {
+        if self.phase == Phase::Finished || !self.parent.members.contains_key(&from) {
             return ProposerStep::default();
         }
-        let decree = (self.candidate.epoch, self.term);
+        let ballot = (self.candidate.epoch, self.term);
         match message {
-            Message::Promise { epoch, term, accepted, mark } if (epoch, term) == decree => {
+            ConsensusMessage::Promise { epoch, term, accepted, mark }
+                if (epoch, term) == ballot =>
+            {
                 if self.phase != Phase::Preparing {
                     return ProposerStep::default();
                 }
@@ -157,26 +142,26 @@ impl Proposer {
                 }
                 self.propose_if_promised()
             }
-            Message::Accepted { epoch, term, mark } if (epoch, term) == decree => {
+            ConsensusMessage::Accepted { epoch, term, mark } if (epoch, term) == ballot => {
                 self.accepted.insert(from, mark);
                 self.choose_if_accepted()
             }
-            Message::Refuse { epoch, term, refusal } if (epoch, term) == decree => {
-                self.refuse(from, refusal)
+            ConsensusMessage::Refuse { epoch, term, refusal } if (epoch, term) == ballot => {
+                self.on_refusal(from, refusal)
             }
             _ => ProposerStep::default(),
         }
     }
 
-    /// What the caller may say when it waits no longer.
-    pub fn give_up(&mut self) -> Outcome {
+    /// Ends the round without a majority, for example after a timeout.
+    pub fn give_up(&mut self) -> RoundOutcome {
         let may_be_chosen = matches!(self.phase, Phase::Accepting(_));
-        self.phase = Phase::Over;
-        Outcome::NoMajority { outbid: self.outbid, may_be_chosen }
+        self.phase = Phase::Finished;
+        RoundOutcome::NoMajority { outbid: self.outbid, may_be_chosen }
     }
 
     fn propose_if_promised(&mut self) -> ProposerStep {
-        if self.promised.len() < self.needed() {
+        if self.promised.len() < self.quorum_size() {
             return ProposerStep::default();
         }
         let document = self.highest.as_ref().map_or(&self.candidate, |vote| &vote.document).clone();
@@ -187,46 +172,54 @@ impl Proposer {
     }
 
     fn choose_if_accepted(&mut self) -> ProposerStep {
-        if self.accepted.len() < self.needed() {
+        if self.accepted.len() < self.quorum_size() {
             return ProposerStep::default();
         }
-        let Phase::Accepting(document) = std::mem::replace(&mut self.phase, Phase::Over) else {
+        let Phase::Accepting(document) = std::mem::replace(&mut self.phase, Phase::Finished) else {
             return ProposerStep::default();
         };
         let mut marks = self.promised.clone();
         for (member, mark) in &self.accepted {
             marks.entry(*member).or_default().raise_to(*mark);
         }
-        let listeners: BTreeSet<_> =
+        let recipients: BTreeSet<_> =
             self.members().chain(document.members.keys().copied()).collect();
-        let chosen = Message::Chosen { document: document.clone(), marks };
-        let send = listeners.into_iter().map(|node| (node, chosen.clone())).collect();
-        ProposerStep { send, outcome: Some(Outcome::Chosen(document)) }
+        let chosen = ConsensusMessage::Chosen { document: document.clone(), marks };
+        let send = recipients.into_iter().map(|node| (node, chosen.clone())).collect();
+        ProposerStep { send, outcome: Some(RoundOutcome::Chosen(document)) }
     }
 
-    fn refuse(&mut self, from: NodeId, refusal: Refusal) -> ProposerStep {
-        let over = |round: &mut Self, outcome| {
-            round.phase = Phase::Over;
+    fn on_refusal(&mut self, from: NodeId, refusal: BallotRejection) -> ProposerStep {
+        let finish = |round: &mut Self, outcome| {
+            round.phase = Phase::Finished;
             ProposerStep { send: Vec::new(), outcome: Some(outcome) }
         };
         match refusal {
-            Refusal::Newer(newest) => return over(self, Outcome::Stale(newest)),
-            Refusal::Illegal { code, detail } => {
-                return over(self, Outcome::Illegal { code, detail });
+            BallotRejection::Newer(newest) => return finish(self, RoundOutcome::Stale(newest)),
+            BallotRejection::Illegal { code, detail } => {
+                return finish(self, RoundOutcome::Illegal { code, detail });
             }
-            Refusal::Fork(holds) => return over(self, Outcome::Fork { node: from, holds }),
-            Refusal::Behind(epoch) if epoch < self.parent.epoch && self.brought_up.insert(from) => {
-                let parent = Message::Chosen { document: self.parent.clone(), marks: Marks::new() };
-                let again = self.accept().unwrap_or_else(|| self.prepare());
-                return ProposerStep { send: vec![(from, parent), (from, again)], outcome: None };
+            BallotRejection::Fork(holds) => {
+                return finish(self, RoundOutcome::Fork { node: from, holds });
             }
-            Refusal::Promised(term) => self.outbid = self.outbid.max(Some(term)),
-            Refusal::Behind(_) | Refusal::NotReady | Refusal::NotMember => {}
+            BallotRejection::Behind(epoch)
+                if epoch < self.parent.epoch && self.sent_parent.insert(from) =>
+            {
+                let parent = ConsensusMessage::Chosen {
+                    document: self.parent.clone(),
+                    marks: RollbackMarks::new(),
+                };
+                let retry = self.accept().unwrap_or_else(|| self.prepare());
+                return ProposerStep { send: vec![(from, parent), (from, retry)], outcome: None };
+            }
+            BallotRejection::Promised(term) => self.outbid = self.outbid.max(Some(term)),
+            BallotRejection::Behind(_) | BallotRejection::NotReady | BallotRejection::NotMember => {
+            }
         }
         self.refused.insert(from);
-        if self.parent.members.len() - self.refused.len() < self.needed() {
+        if self.parent.members.len() - self.refused.len() < self.quorum_size() {
             let outcome = self.give_up();
-            return over(self, outcome);
+            return finish(self, outcome);
         }
         ProposerStep::default()
     }
@@ -235,12 +228,12 @@ impl Proposer {
         self.parent.members.keys().copied()
     }
 
-    fn needed(&self) -> usize {
+    fn quorum_size(&self) -> usize {
         majority(self.parent.members.len())
     }
 
-    fn prepare(&self) -> Message {
-        Message::Prepare {
+    fn prepare(&self) -> ConsensusMessage {
+        ConsensusMessage::Prepare {
             epoch: self.candidate.epoch,
             parent: self.parent.hash(),
             term: self.term,
@@ -248,19 +241,19 @@ impl Proposer {
         }
     }
 
-    fn accept(&self) -> Option<Message> {
+    fn accept(&self) -> Option<ConsensusMessage> {
         let Phase::Accepting(document) = &self.phase else { return None };
         let (document, marks) = (document.clone(), self.promised.clone());
-        Some(Message::Accept { term: self.term, document, marks })
+        Some(ConsensusMessage::Accept { term: self.term, document, marks })
     }
 }
 
-/// How long to wait before round number `attempt` (from 1), so that two proposers do not outbid
-/// each other for ever: a random part of a span that doubles from 20 ms to 1.28 s. `draw` is
-/// uniform over all of u64.
-pub fn back_off_ms(attempt: u32, draw: u64) -> u64 {
+/// Returns the backoff before round `attempt` (from 1), which keeps two proposers from outbidding
+/// each other forever. It lies in the upper half of a window that doubles from 20 ms to 1.28 s.
+/// `random` must be uniform over `u64`.
+pub fn back_off_ms(attempt: u32, random: u64) -> u64 {
     let span = 20u64 << attempt.saturating_sub(1).min(6);
-    span / 2 + draw % (span / 2 + 1)
+    span / 2 + random % (span / 2 + 1)
 }
 
 #[cfg(test)]

@@ -1,27 +1,29 @@
-//! How a member that forgot votes earns the right to vote again.
+//! Recovers the Paxos votes that a member lost when its volume was rolled back. Until then it must
+//! not vote.
 //!
-//! It runs the first phase of a new term, above all it hears, among the *other* members. Half of
-//! all members, rounded up, must promise, none of them recovering itself. Every majority that this
-//! member voted in holds one of them; so whatever may have been chosen with its vote was accepted
-//! by one of those who now promise (and is taken over), or can no longer be accepted by them under
-//! the old term. Reading their votes without raising them would not do: an old ballot could still
-//! reach them afterwards. Counting itself among the answers would not do either.
+//! The member runs phase 1 among the *other* members, with a term above all that it has seen. It
+//! needs promises from half of all members, rounded up, none of which may be recovering. Every
+//! majority that included this member also includes one of those. So a document that a lost vote
+//! may have helped to choose is either reported in a promise and adopted, or can no longer be
+//! accepted by those members under the old term. Reading their votes without a new promise would be
+//! unsafe, because an old ballot could still reach them afterwards. Counting the recovering member
+//! itself would be unsafe too.
 //!
-//! The decree asked about is that of the newest document; it must be at least as new as the newest
-//! one that peers remember this member to have known, or votes cast under that would stay
-//! forgotten.
+//! Recovery covers only the epoch after the member's newest cluster document. That document must be
+//! at least as new as the epoch in the rollback mark that peers remember, or the member's last
+//! votes would stay lost.
 //!
-//! Of three members two that recover at once wait for each other for ever, since neither may answer
-//! the other: what both forgot nobody can know, and a person has to decide.
+//! If two of three members recover at once, they wait forever, because neither may promise. Votes
+//! that both lost cannot be reconstructed, so an administrator must intervene.
 
 use std::collections::BTreeMap;
 
-use super::acceptor::{Acceptor, Step};
-use super::message::{Message, Refusal, Term, Vote};
+use super::acceptor::{Acceptor, AcceptorStep};
+use super::message::{BallotRejection, ConsensusMessage, Term, Vote};
 use crate::id::NodeId;
 use crate::ring::DocumentHash;
 
-/// One attempt to catch up.
+/// One recovery attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Recovery {
     epoch: u64,
@@ -33,67 +35,65 @@ pub struct Recovery {
     outbid: Option<Term>,
 }
 
-/// What came of an answer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RecoveryStep {
-    /// The acceptor's state changed, as after [`Acceptor::handle`].
-    pub acceptor: Step,
-    /// The attempt is over.
+    /// Changes to the acceptor's state, as returned by [`Acceptor::handle`].
+    pub acceptor: AcceptorStep,
+    /// Set when the attempt ends.
     pub outcome: Option<RecoveryOutcome>,
 }
 
-/// How an attempt ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RecoveryOutcome {
-    /// The member may vote again, once its state is stored.
+    /// The member may vote again once its state is persisted.
     Recovered,
-    /// Somebody has promised this term or more, or a newer document came: start again, above it.
-    Again(Option<Term>),
+    /// Another member has promised a competing term, or a newer document arrived. Retry with a term
+    /// above the enclosed one, if any.
+    Retry(Option<Term>),
 }
 
 impl Recovery {
-    /// Starts an attempt, with a term above `above` (what ended the attempt before). None if
-    /// nothing was forgotten or the document that peers remember is not here yet. The acceptor's
-    /// state must be stored before the messages leave.
+    /// Starts an attempt with a term above `above`, the term that ended the previous attempt.
+    /// Returns `None` if no votes were lost, or if the document of the epoch that peers remember
+    /// has not arrived yet. The acceptor's state must be persisted before the messages are sent.
     pub fn start(
         acceptor: &mut Acceptor,
         above: Option<Term>,
-    ) -> Option<(Self, Vec<(NodeId, Message)>)> {
-        let (epoch, parent, others, needed) = acceptor.recovery_needs()?;
-        let term = acceptor.mint(above);
-        let prepare = Message::Prepare { epoch, parent, term, candidate: None };
+    ) -> Option<(Self, Vec<(NodeId, ConsensusMessage)>)> {
+        let (epoch, parent, others, needed) = acceptor.recovery_params()?;
+        let term = acceptor.next_term(above);
+        let prepare = ConsensusMessage::Prepare { epoch, parent, term, candidate: None };
         let send = others.iter().map(|other| (*other, prepare.clone())).collect();
         let promised = BTreeMap::new();
         Some((Self { epoch, parent, term, needed, others, promised, outbid: None }, send))
     }
 
-    /// The attempt's term.
     pub fn term(&self) -> Term {
         self.term
     }
 
-    /// Feeds an answer of another member; `acceptor` is the recovering member's own.
+    /// Handles another member's reply. `acceptor` is the local, recovering acceptor.
     pub fn receive(
         &mut self,
         acceptor: &mut Acceptor,
         from: NodeId,
-        message: Message,
+        message: ConsensusMessage,
     ) -> RecoveryStep {
-        let still = acceptor.recovery_needs().map(|(epoch, parent, ..)| (epoch, parent));
-        if still != Some((self.epoch, self.parent)) {
-            // Nothing left to recover, or another document came in between.
-            let outcome = still.map(|_| RecoveryOutcome::Again(self.outbid));
+        let current = acceptor.recovery_params().map(|(epoch, parent, ..)| (epoch, parent));
+        if current != Some((self.epoch, self.parent)) {
+            // Recovery is complete, or a newer document has arrived.
+            let outcome = current.map(|_| RecoveryOutcome::Retry(self.outbid));
             return RecoveryStep { outcome, ..RecoveryStep::default() };
         }
-        let decree = (self.epoch, self.term);
+        let ballot = (self.epoch, self.term);
         match message {
-            Message::Promise { epoch, term, accepted, .. }
-                if (epoch, term) == decree && self.others.contains(&from) =>
+            ConsensusMessage::Promise { epoch, term, accepted, .. }
+                if (epoch, term) == ballot && self.others.contains(&from) =>
             {
                 self.promised.insert(from, accepted);
             }
-            Message::Refuse { epoch, term, refusal } if (epoch, term) == decree => {
-                return self.refuse(acceptor, refusal);
+            ConsensusMessage::Refuse { epoch, term, refusal } if (epoch, term) == ballot => {
+                return self.on_refusal(acceptor, refusal);
             }
             _ => return RecoveryStep::default(),
         }
@@ -101,24 +101,24 @@ impl Recovery {
             return RecoveryStep::default();
         }
         let votes = std::mem::take(&mut self.promised).into_values().flatten();
-        acceptor.recovered(self.term, votes.max_by_key(|vote| vote.term));
+        acceptor.finish_recovery(self.term, votes.max_by_key(|vote| vote.term));
         RecoveryStep {
-            acceptor: Step { persist: true, ..Step::default() },
+            acceptor: AcceptorStep { persist: true, ..AcceptorStep::default() },
             outcome: Some(RecoveryOutcome::Recovered),
         }
     }
 
-    fn refuse(&mut self, acceptor: &mut Acceptor, refusal: Refusal) -> RecoveryStep {
+    fn on_refusal(&mut self, acceptor: &mut Acceptor, refusal: BallotRejection) -> RecoveryStep {
         match refusal {
-            Refusal::Promised(term) => {
+            BallotRejection::Promised(term) => {
                 self.outbid = self.outbid.max(Some(term));
-                acceptor.outbid(term);
-                let outcome = Some(RecoveryOutcome::Again(self.outbid));
+                acceptor.observe_term(term);
+                let outcome = Some(RecoveryOutcome::Retry(self.outbid));
                 RecoveryStep { outcome, ..RecoveryStep::default() }
             }
-            Refusal::Newer(newest) => {
+            BallotRejection::Newer(newest) => {
                 let acceptor = acceptor.adopt(newest);
-                let outcome = Some(RecoveryOutcome::Again(self.outbid));
+                let outcome = Some(RecoveryOutcome::Retry(self.outbid));
                 RecoveryStep { acceptor, outcome }
             }
             _ => RecoveryStep::default(),

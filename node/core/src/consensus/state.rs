@@ -1,82 +1,79 @@
-//! What a member must not forget about ballots.
+//! The durable state of the Paxos acceptor for cluster documents.
 //!
-//! Votes and documents are one value, fsynced as a whole before an answer leaves. Marks change every
-//! second and a document may be large, so marks have a small file of their own beside it. Marks only
-//! grow: whichever file is newer, the larger mark is the right one, and the two need no common
-//! transaction.
+//! Votes and documents form one value, which is fsynced before any reply is sent. Rollback marks,
+//! the counters that reveal a restored volume, change every second. Since a document may be large,
+//! the marks also have a small file of their own. They only grow, so the larger mark is correct
+//! whichever file is newer, and the two files need not be written atomically together.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::message::{Mark, Marks, Term, Vote};
+use super::message::{RollbackMark, RollbackMarks, Term, Vote};
 use crate::id::NodeId;
-use crate::ring::Sealed;
+use crate::ring::SealedDocument;
 
-/// Version of the stored form.
 const VERSION: u32 = 1;
 
 /// The stable storage of an acceptor. Written as one file by atomic replacement.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct AcceptorState {
-    /// Version of this form.
     pub version: u32,
-    /// Whose.
     pub node: NodeId,
-    /// Raised at every start.
+    /// Incremented at every start.
     pub boot: u64,
-    /// Own mark's count. Its epoch is that of `chosen`.
+    /// The count of this node's rollback mark. The mark's epoch is the epoch of `chosen`.
     pub mark: u64,
-    /// Highest counter ever used in a term of this node's own.
-    pub minted: u64,
-    /// What a peer remembered of this node beyond its own mark: votes are forgotten.
-    pub behind: Option<Mark>,
+    /// The highest counter that this node has used in its own terms.
+    #[serde(rename = "minted")]
+    pub last_term_counter: u64,
+    /// A peer's copy of this node's mark, if it was higher than `mark` and so revealed lost votes.
+    pub behind: Option<RollbackMark>,
     /// The newest document known to be chosen.
-    pub chosen: Option<Sealed>,
-    /// A first document accepted and not known to be chosen; a node accepts one at most.
-    pub init: Option<Sealed>,
-    /// Highest term promised for the child of `chosen`.
+    pub chosen: Option<SealedDocument>,
+    /// A first document that was accepted but is not known to be chosen.
+    pub init: Option<SealedDocument>,
+    /// The highest term promised for the epoch after `chosen`.
     pub promised: Option<Term>,
-    /// Accepted under the highest term for the child of `chosen`.
+    /// The vote with the highest term for the epoch after `chosen`.
     pub accepted: Option<Vote>,
-    /// Marks remembered of the other members.
-    pub peers: Marks,
+    /// The rollback marks of the other members.
+    pub peers: RollbackMarks,
 }
 
-/// The marks alone: what is stored after a beat.
+/// The file of rollback marks, written after each heartbeat.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct MarksFile {
     version: u32,
     node: NodeId,
     mark: u64,
-    peers: Marks,
+    peers: RollbackMarks,
 }
 
-/// The stored bytes cannot be used. The node must not start on them: a guess could fork the ring.
+/// The stored state is unusable. The node must not start, because with guessed votes two documents
+/// could be chosen for one epoch.
 #[derive(Debug, thiserror::Error)]
 pub enum StateError {
-    /// Written by a version of the program that this one does not know.
     #[error("the stored consensus state has version {0}; this binary supports {VERSION}")]
     UnknownVersion(u64),
     /// Written by another node: volumes were mixed up.
     #[error("the stored rollback marks belong to node {0}")]
     OtherNode(NodeId),
-    /// Not what was written.
     #[error("the stored consensus state is corrupted: {0}")]
-    Damaged(#[from] serde_json::Error),
+    Corrupt(#[from] serde_json::Error),
 }
 
 impl AcceptorState {
-    /// The state of a node that knows no cluster.
+    /// Returns the state of a node that belongs to no cluster.
     pub fn blank(node: NodeId) -> Self {
         Self {
             version: VERSION,
             node,
             boot: 0,
             mark: 0,
-            minted: 0,
+            last_term_counter: 0,
             behind: None,
             chosen: None,
             init: None,
@@ -86,27 +83,26 @@ impl AcceptorState {
         }
     }
 
-    /// The bytes to store.
     pub fn encode(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("plain structs with string keys always have a JSON form")
     }
 
-    /// Reads what [`Self::encode`] wrote.
     pub fn decode(bytes: &[u8]) -> Result<Self, StateError> {
         check_version(bytes)?;
         Ok(serde_json::from_slice(bytes)?)
     }
 
-    /// The marks alone, a few hundred bytes: enough to store after [`super::Acceptor::beat`] and
-    /// after marks came by gossip. Votes and documents need [`Self::encode`].
+    /// Encodes only the rollback marks, a few hundred bytes. This is enough after
+    /// [`super::Acceptor::tick_mark`] and after marks arrive by gossip. Changes to votes or
+    /// documents need [`Self::encode`].
     pub fn encode_marks(&self) -> Vec<u8> {
         let (version, node, mark, peers) = (VERSION, self.node, self.mark, self.peers.clone());
         serde_json::to_vec(&MarksFile { version, node, mark, peers })
             .expect("plain structs with string keys always have a JSON form")
     }
 
-    /// Adds what [`Self::encode_marks`] wrote, before the start: the larger of each mark holds.
-    pub fn add_marks(&mut self, bytes: &[u8]) -> Result<(), StateError> {
+    /// Merges in the larger marks from [`Self::encode_marks`]. Call it before the acceptor starts.
+    pub fn merge_marks(&mut self, bytes: &[u8]) -> Result<(), StateError> {
         check_version(bytes)?;
         let file: MarksFile = serde_json::from_slice(bytes)?;
         if file.node != self.node {
@@ -122,9 +118,8 @@ impl AcceptorState {
         Ok(())
     }
 
-    /// Own mark as peers are told it.
-    pub fn own_mark(&self) -> Mark {
-        Mark { count: self.mark, epoch: self.epoch() }
+    pub fn own_mark(&self) -> RollbackMark {
+        RollbackMark { count: self.mark, epoch: self.epoch() }
     }
 
     /// Epoch of the newest chosen document; 0 without one.
@@ -148,43 +143,44 @@ mod tests {
     use crate::ring::fixtures::{cluster, node};
 
     #[test]
-    fn the_stored_form_comes_back() {
+    fn state_encoding_round_trips() {
         let mut state = AcceptorState::blank(node(0));
-        let document = Sealed::new(cluster(3, 3));
+        let document = SealedDocument::new(cluster(3, 3));
         let term = Term { counter: 4, node: node(1) };
-        state.accepted = Some(Vote { term, document: Sealed::new(document.child()) });
+        state.accepted = Some(Vote { term, document: SealedDocument::new(document.child()) });
         state.chosen = Some(document);
         state.promised = Some(term);
-        state.peers.insert(node(2), Mark { count: 9, epoch: 1 });
+        state.peers.insert(node(2), RollbackMark { count: 9, epoch: 1 });
         assert_eq!(AcceptorState::decode(&state.encode()).unwrap(), state);
     }
 
     #[test]
-    fn unknown_versions_and_damage_are_refused() {
+    fn decode_rejects_unknown_version_and_corruption() {
         let state = AcceptorState { version: 2, ..AcceptorState::blank(node(0)) };
         let unknown = AcceptorState::decode(&state.encode());
         assert!(matches!(unknown, Err(StateError::UnknownVersion(2))));
         let bytes = AcceptorState::blank(node(0)).encode();
-        let cut = AcceptorState::decode(&bytes[..bytes.len() - 1]);
-        assert!(matches!(cut, Err(StateError::Damaged(_))));
+        let truncated = AcceptorState::decode(&bytes[..bytes.len() - 1]);
+        assert!(matches!(truncated, Err(StateError::Corrupt(_))));
     }
 
     #[test]
-    fn the_larger_mark_of_the_two_files_holds() {
-        let mark = |count| Mark { count, epoch: 1 };
+    fn merge_marks_keeps_larger_mark() {
+        let mark = |count| RollbackMark { count, epoch: 1 };
         let mut state = AcceptorState::blank(node(0));
-        state.chosen = Some(Sealed::new(cluster(3, 3)));
+        state.chosen = Some(SealedDocument::new(cluster(3, 3)));
         state.mark = 5;
-        state.peers = Marks::from([(node(1), mark(7)), (node(2), mark(1))]);
+        state.peers = RollbackMarks::from([(node(1), mark(7)), (node(2), mark(1))]);
         let mut later = state.clone();
         later.mark = 6;
-        later.peers = Marks::from([(node(1), mark(6)), (node(2), mark(2)), (node(9), mark(1))]);
-        state.add_marks(&later.encode_marks()).unwrap();
+        later.peers =
+            RollbackMarks::from([(node(1), mark(6)), (node(2), mark(2)), (node(9), mark(1))]);
+        state.merge_marks(&later.encode_marks()).unwrap();
         assert_eq!(state.mark, 6);
-        assert_eq!(state.peers, Marks::from([(node(1), mark(7)), (node(2), mark(2))]));
-        state.add_marks(&AcceptorState { mark: 1, ..state.clone() }.encode_marks()).unwrap();
+        assert_eq!(state.peers, RollbackMarks::from([(node(1), mark(7)), (node(2), mark(2))]));
+        state.merge_marks(&AcceptorState { mark: 1, ..state.clone() }.encode_marks()).unwrap();
         assert_eq!(state.mark, 6);
         let other = AcceptorState::blank(node(1)).encode_marks();
-        assert!(matches!(state.add_marks(&other), Err(StateError::OtherNode(_))));
+        assert!(matches!(state.merge_marks(&other), Err(StateError::OtherNode(_))));
     }
 }

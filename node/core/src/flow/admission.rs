@@ -1,33 +1,30 @@
-//! How much of each kind of work one worker has at a time.
+//! Limits the in-flight work of one worker, per kind of work.
 //!
-//! Each kind has a share of its own, in count and in bytes, which no other kind can take: a flood of clients
-//! leaves room for what other nodes ask for, and repair never fills a worker. Kinds are ordered by what
-//! yields to what. A worker that is behind takes on nothing new of its clients, and one piece at a time of
-//! what can wait; what other coordinators ask for their clients it still takes, since they have admitted it
-//! already and a refusal would waste what was done. Every kind gets on with at least one piece: nothing
-//! starves under any load, and no piece is too large for an empty share.
+//! Each kind has its own quota of items and bytes, so a flood of clients leaves capacity for other
+//! nodes' requests, and repair never saturates a worker. A lagging worker admits only one client
+//! request and one item of each background kind at a time. It still admits replica requests,
+//! because their coordinators have already admitted the client and a rejection would waste that
+//! work. A kind with nothing in flight always admits one item of any size, so no kind starves.
 
-/// Kinds of work, from the first to be served to the last.
+/// Kinds of work, from highest to lowest priority.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Work {
-    /// What a client asked of this node.
+pub enum WorkKind {
+    /// Requests from this node's clients.
     Client,
-    /// What another node asks for its clients.
+    /// Requests from other coordinators on behalf of their clients.
     Replica,
-    /// Copies that come back to their owner.
     Handoff,
-    /// Comparing and repairing replicas, and reclaim.
+    /// Anti-entropy, repair and reclaim.
     Repair,
-    /// Copies of partitions that move.
+    /// Streaming of partitions that are moving.
     Stream,
 }
 
-impl Work {
-    /// Every kind, in order.
+impl WorkKind {
     pub const ALL: [Self; 5] =
         [Self::Client, Self::Replica, Self::Handoff, Self::Repair, Self::Stream];
 
-    /// A word for metrics.
+    /// Returns the metric label.
     pub fn name(self) -> &'static str {
         match self {
             Self::Client => "client",
@@ -39,56 +36,49 @@ impl Work {
     }
 }
 
-/// A bound on work, or how much of it there is.
+/// An amount of work: a limit, the current usage, or the cost of one item.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Share {
-    /// Pieces; some weigh as much as several.
+pub struct Quota {
+    /// The number of items. A heavy item counts as several.
     pub count: usize,
     pub bytes: usize,
 }
 
-/// The bounds of all kinds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Shares([Share; Work::ALL.len()]);
+pub struct Quotas([Quota; WorkKind::ALL.len()]);
 
-/// The share of what can wait, beside that of what other nodes ask for their clients.
-const PARTS: usize = 8;
+/// Each background kind's quota is the replica quota divided by this.
+const BACKGROUND_DIVISOR: usize = 8;
 
-impl Shares {
-    /// Requests of this node's clients, and those of other nodes: for their clients as much as is said, and
-    /// an eighth of it for each kind that can wait.
-    pub fn new(clients: Share, others: Share) -> Self {
-        let part = |whole: usize| (whole / PARTS).max(1);
-        let background = Share { count: part(others.count), bytes: part(others.bytes) };
-        Self(Work::ALL.map(|work| match work {
-            Work::Client => clients,
-            Work::Replica => others,
-            Work::Handoff | Work::Repair | Work::Stream => background,
+impl Quotas {
+    pub fn new(clients: Quota, replicas: Quota) -> Self {
+        let fraction = |total: usize| (total / BACKGROUND_DIVISOR).max(1);
+        let background = Quota { count: fraction(replicas.count), bytes: fraction(replicas.bytes) };
+        Self(WorkKind::ALL.map(|work| match work {
+            WorkKind::Client => clients,
+            WorkKind::Replica => replicas,
+            WorkKind::Handoff | WorkKind::Repair | WorkKind::Stream => background,
         }))
     }
 
-    /// The bound of one kind.
-    pub fn of(&self, work: Work) -> Share {
+    pub fn get(&self, work: WorkKind) -> Quota {
         self.0[work as usize]
     }
 }
 
-/// Why a piece of work is not taken on. Nothing was done.
+/// The reason why work was rejected. None of the work was done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Full {
-    /// Its kind has as many pieces in work as it may have.
+pub enum ShedReason {
     Count,
-    /// They hold as many bytes as they may hold.
     Bytes,
-    /// The worker is behind.
+    /// The worker is lagging.
     Behind,
 }
 
-impl Full {
-    /// Every reason, in order.
+impl ShedReason {
     pub const ALL: [Self; 3] = [Self::Count, Self::Bytes, Self::Behind];
 
-    /// A word for metrics.
+    /// Returns the metric label.
     pub fn name(self) -> &'static str {
         match self {
             Self::Count => "count",
@@ -98,83 +88,72 @@ impl Full {
     }
 }
 
-/// What one worker has in work.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Admission {
-    shares: Shares,
-    held: [Share; Work::ALL.len()],
-    refused: u64,
+    quotas: Quotas,
+    in_flight: [Quota; WorkKind::ALL.len()],
+    rejected: u64,
 }
 
 impl Admission {
-    /// Nothing in work.
-    pub fn new(shares: Shares) -> Self {
-        Self { shares, held: Default::default(), refused: 0 }
+    pub fn new(quotas: Quotas) -> Self {
+        Self { quotas, in_flight: Default::default(), rejected: 0 }
     }
 
-    /// What is in work of one kind.
-    pub fn held(&self, work: Work) -> Share {
-        self.held[work as usize]
+    pub fn in_flight(&self, work: WorkKind) -> Quota {
+        self.in_flight[work as usize]
     }
 
-    /// Whether anything is.
     pub fn is_idle(&self) -> bool {
-        self.held.iter().all(|held| held.count == 0)
+        self.in_flight.iter().all(|in_flight| in_flight.count == 0)
     }
 
-    /// Whether a piece would be taken on now.
-    ///
-    /// # Errors
-    /// Why not; it is counted.
-    pub fn judge(&mut self, work: Work, piece: Share, behind: bool) -> Result<(), Full> {
-        self.verdict(work, piece, behind).inspect_err(|_| self.turn_away())
+    /// Checks whether an item would be admitted, without reserving quota. Counts a rejection.
+    pub fn check(&mut self, work: WorkKind, cost: Quota, lagging: bool) -> Result<(), ShedReason> {
+        self.evaluate(work, cost, lagging).inspect_err(|_| self.count_rejection())
     }
 
-    /// Counts somebody who is refused for another reason than what is in work.
-    pub fn turn_away(&mut self) {
-        self.refused += 1;
+    /// Counts a rejection, including one for a reason other than quota.
+    pub fn count_rejection(&mut self) {
+        self.rejected += 1;
     }
 
-    fn verdict(&self, work: Work, piece: Share, behind: bool) -> Result<(), Full> {
-        let (held, share) = (self.held(work), self.shares.of(work));
-        if held.count == 0 {
+    fn evaluate(&self, work: WorkKind, cost: Quota, lagging: bool) -> Result<(), ShedReason> {
+        let (in_flight, quota) = (self.in_flight(work), self.quotas.get(work));
+        if in_flight.count == 0 {
             return Ok(());
         }
-        if behind && work != Work::Replica {
-            return Err(Full::Behind);
+        if lagging && work != WorkKind::Replica {
+            return Err(ShedReason::Behind);
         }
-        if held.count.saturating_add(piece.count) > share.count {
-            return Err(Full::Count);
+        if in_flight.count.saturating_add(cost.count) > quota.count {
+            return Err(ShedReason::Count);
         }
-        if held.bytes.saturating_add(piece.bytes) > share.bytes {
-            return Err(Full::Bytes);
+        if in_flight.bytes.saturating_add(cost.bytes) > quota.bytes {
+            return Err(ShedReason::Bytes);
         }
         Ok(())
     }
 
-    /// Takes a piece on, if it may be. [`Self::leave`] must follow with the same piece.
-    ///
-    /// # Errors
-    /// As [`Self::judge`].
-    pub fn enter(&mut self, work: Work, piece: Share, behind: bool) -> Result<(), Full> {
-        self.judge(work, piece, behind)?;
-        let held = &mut self.held[work as usize];
-        held.count += piece.count;
-        held.bytes += piece.bytes;
+    /// Admits an item if [`Self::check`] allows it. It must later be released with the same cost.
+    pub fn admit(&mut self, work: WorkKind, cost: Quota, lagging: bool) -> Result<(), ShedReason> {
+        self.check(work, cost, lagging)?;
+        let in_flight = &mut self.in_flight[work as usize];
+        in_flight.count += cost.count;
+        in_flight.bytes += cost.bytes;
         Ok(())
     }
 
-    /// A piece that was taken on is done, or was given up.
-    pub fn leave(&mut self, work: Work, piece: Share) {
-        let held = &mut self.held[work as usize];
-        held.count = held.count.saturating_sub(piece.count);
-        held.bytes = held.bytes.saturating_sub(piece.bytes);
+    /// Releases the quota of an item that finished or was cancelled.
+    pub fn release(&mut self, work: WorkKind, cost: Quota) {
+        let in_flight = &mut self.in_flight[work as usize];
+        in_flight.count = in_flight.count.saturating_sub(cost.count);
+        in_flight.bytes = in_flight.bytes.saturating_sub(cost.bytes);
     }
 
-    /// When those refused should come back, in milliseconds: spread evenly, so that they do not come back
-    /// together.
-    pub fn pause_ms(&self) -> u64 {
-        1_000 * (1 + self.refused % 3)
+    /// Cycles through 1, 2 and 3 s, so that rejected clients do not all retry at once.
+    pub fn retry_after_ms(&self) -> u64 {
+        1_000 * (1 + self.rejected % 3)
     }
 }
 
@@ -183,68 +162,68 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    const ONE: Share = Share { count: 1, bytes: 10 };
+    const ONE: Quota = Quota { count: 1, bytes: 10 };
 
-    fn small() -> Admission {
-        let clients = Share { count: 4, bytes: usize::MAX };
-        Admission::new(Shares::new(clients, Share { count: 16, bytes: 800 }))
+    fn small_admission() -> Admission {
+        let clients = Quota { count: 4, bytes: usize::MAX };
+        Admission::new(Quotas::new(clients, Quota { count: 16, bytes: 800 }))
     }
 
     #[test]
-    fn each_kind_has_a_share_that_no_other_can_take() {
-        let mut all = small();
-        for work in Work::ALL {
-            let mut taken = 0;
-            let full = loop {
-                match all.enter(work, ONE, false) {
-                    Ok(()) => taken += 1,
-                    Err(full) => break full,
+    fn admission_quotas_are_independent_per_kind() {
+        let mut admission = small_admission();
+        for work in WorkKind::ALL {
+            let mut admitted_count = 0;
+            let reason = loop {
+                match admission.admit(work, ONE, false) {
+                    Ok(()) => admitted_count += 1,
+                    Err(reason) => break reason,
                 }
             };
             let expected = match work {
-                Work::Client => 4,
-                Work::Replica => 16,
-                Work::Handoff | Work::Repair | Work::Stream => 2,
+                WorkKind::Client => 4,
+                WorkKind::Replica => 16,
+                WorkKind::Handoff | WorkKind::Repair | WorkKind::Stream => 2,
             };
-            assert_eq!((taken, full), (expected, Full::Count), "{}", work.name());
+            assert_eq!((admitted_count, reason), (expected, ShedReason::Count), "{}", work.name());
         }
-        all.leave(Work::Repair, ONE);
-        assert_eq!(all.enter(Work::Stream, ONE, false), Err(Full::Count));
-        assert_eq!(all.enter(Work::Repair, ONE, false), Ok(()));
+        admission.release(WorkKind::Repair, ONE);
+        assert_eq!(admission.admit(WorkKind::Stream, ONE, false), Err(ShedReason::Count));
+        assert_eq!(admission.admit(WorkKind::Repair, ONE, false), Ok(()));
     }
 
     #[test]
-    fn bytes_are_bounded_and_one_piece_always_fits() {
-        let mut all = small();
-        let large = Share { count: 1, bytes: 10_000 };
-        assert_eq!(all.enter(Work::Replica, large, false), Ok(()));
-        assert_eq!(all.enter(Work::Replica, ONE, false), Err(Full::Bytes));
-        all.leave(Work::Replica, large);
-        assert_eq!(all.enter(Work::Replica, ONE, false), Ok(()));
-        let heavy = Share { count: 16, bytes: 0 };
-        assert_eq!(all.enter(Work::Client, heavy, false), Ok(()));
-        assert_eq!(all.enter(Work::Client, ONE, false), Err(Full::Count));
+    fn admission_limits_bytes_but_admits_first_item() {
+        let mut admission = small_admission();
+        let large = Quota { count: 1, bytes: 10_000 };
+        assert_eq!(admission.admit(WorkKind::Replica, large, false), Ok(()));
+        assert_eq!(admission.admit(WorkKind::Replica, ONE, false), Err(ShedReason::Bytes));
+        admission.release(WorkKind::Replica, large);
+        assert_eq!(admission.admit(WorkKind::Replica, ONE, false), Ok(()));
+        let heavy = Quota { count: 16, bytes: 0 };
+        assert_eq!(admission.admit(WorkKind::Client, heavy, false), Ok(()));
+        assert_eq!(admission.admit(WorkKind::Client, ONE, false), Err(ShedReason::Count));
     }
 
     #[test]
-    fn a_worker_that_is_behind_refuses_new_clients_and_what_can_wait_but_for_one() {
-        let mut all = small();
-        for work in Work::ALL {
-            assert_eq!(all.enter(work, ONE, true), Ok(()), "the first: {}", work.name());
-            let second = all.enter(work, ONE, true);
-            let expected = if work == Work::Replica { Ok(()) } else { Err(Full::Behind) };
+    fn lagging_worker_admits_one_item_except_replica_work() {
+        let mut admission = small_admission();
+        for work in WorkKind::ALL {
+            assert_eq!(admission.admit(work, ONE, true), Ok(()), "the first: {}", work.name());
+            let second = admission.admit(work, ONE, true);
+            let expected = if work == WorkKind::Replica { Ok(()) } else { Err(ShedReason::Behind) };
             assert_eq!(second, expected, "{}", work.name());
         }
     }
 
     #[test]
-    fn those_refused_are_sent_away_for_different_times() {
-        let mut all = small();
-        all.enter(Work::Client, ONE, true).unwrap();
+    fn retry_after_is_spread_evenly() {
+        let mut admission = small_admission();
+        admission.admit(WorkKind::Client, ONE, true).unwrap();
         let mut pauses: Vec<u64> = (0..6)
             .map(|_| {
-                all.enter(Work::Client, ONE, true).unwrap_err();
-                all.pause_ms()
+                admission.admit(WorkKind::Client, ONE, true).unwrap_err();
+                admission.retry_after_ms()
             })
             .collect();
         pauses.sort_unstable();
@@ -252,30 +231,30 @@ mod tests {
     }
 
     proptest! {
-        /// However work comes and goes, no kind holds more than its share, or than its largest piece.
+        /// No kind ever exceeds the larger of its quota and its largest item.
         #[test]
-        fn shares_are_kept(
+        fn admission_never_exceeds_quotas(
             steps in prop::collection::vec(
                 (0_usize..5, 1_usize..6, 0_usize..300, any::<bool>(), any::<bool>()), 0..300),
         ) {
-            let mut all = small();
-            let mut inside: Vec<(Work, Share)> = Vec::new();
-            for (which, count, bytes, behind, leaves) in steps {
-                if leaves && let Some((work, piece)) = inside.pop() {
-                    all.leave(work, piece);
+            let mut admission = small_admission();
+            let mut admitted: Vec<(WorkKind, Quota)> = Vec::new();
+            for (kind_index, count, bytes, lagging, releases) in steps {
+                if releases && let Some((work, cost)) = admitted.pop() {
+                    admission.release(work, cost);
                     continue;
                 }
-                let (work, piece) = (Work::ALL[which], Share { count, bytes });
-                if all.enter(work, piece, behind).is_ok() {
-                    inside.push((work, piece));
+                let (work, cost) = (WorkKind::ALL[kind_index], Quota { count, bytes });
+                if admission.admit(work, cost, lagging).is_ok() {
+                    admitted.push((work, cost));
                 }
-                let (held, share) = (all.held(work), all.shares.of(work));
-                prop_assert!(held.count <= share.count.max(5) && held.bytes <= share.bytes.max(300));
+                let (in_flight, quota) = (admission.in_flight(work), admission.quotas.get(work));
+                prop_assert!(in_flight.count <= quota.count.max(5) && in_flight.bytes <= quota.bytes.max(300));
             }
-            for (work, piece) in inside.drain(..) {
-                all.leave(work, piece);
+            for (work, cost) in admitted.drain(..) {
+                admission.release(work, cost);
             }
-            prop_assert!(all.is_idle());
+            prop_assert!(admission.is_idle());
         }
     }
 }

@@ -1,60 +1,60 @@
-//! Whether a worker is behind: what was due came late, and went on to do so.
+//! Detects sustained lag of a worker's event loop.
 //!
-//! How long work waits for its turn, not how much of it waits, says whether a worker keeps up: a burst is
-//! worked off, a standing queue is not. So a worker counts as behind once everything was later than the
-//! target for a whole interval, and no longer as soon as something is in time. Lately behind, it counts as
-//! behind again at once: under lasting overload the wait then stays near the target. Source: CoDel (Nichols
-//! and Jacobson, "Controlling Queue Delay", ACM Queue 2012; RFC 8289), with refusal in the place of drops.
+//! Queue length does not distinguish a burst, which drains, from a standing queue, but waiting time
+//! does. A worker is lagging once every sample has exceeded the target for a whole interval, and
+//! stops lagging at the first sample within the target. A single pause, however long, does not
+//! count, because the next sample is on time. A worker that lagged recently is flagged again at
+//! once, which keeps the wait near the target under sustained overload.
 //!
-//! A single pause, however long, is no standing queue: the next look is in time.
+//! Source: CoDel (Nichols and Jacobson, "Controlling Queue Delay", ACM Queue 2012; RFC 8289), with
+//! rejections instead of drops.
 
-/// How long everything must have been late.
+/// How long every sample must exceed the target before the worker is lagging.
 const INTERVAL_US: u64 = 100_000;
-/// For how long after it caught up a worker counts as behind at once.
-const AGAIN_US: u64 = 1_000_000;
+/// For this long after a worker catches up, a single late sample flags it again.
+const RELAPSE_US: u64 = 1_000_000;
 
-/// The judge of one worker. Times are microseconds of a steady clock.
+/// The lag detector of one worker. Times are microseconds on a monotonic clock.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Backlog {
+pub struct LagDetector {
     target_us: u64,
-    late_us: u64,
+    lag_us: u64,
     late_since_us: Option<u64>,
-    behind: bool,
+    lagging: bool,
     caught_up_us: Option<u64>,
 }
 
-impl Backlog {
-    /// A worker that is in time. Lateness up to `target_us` is in time.
+impl LagDetector {
     pub fn new(target_us: u64) -> Self {
-        Self { target_us, late_us: 0, late_since_us: None, behind: false, caught_up_us: None }
+        Self { target_us, lag_us: 0, late_since_us: None, lagging: false, caught_up_us: None }
     }
 
-    /// Hears at `now_us` by how much something came late that was due, the lowest of what came since it
-    /// was last told. Work that ended counts as in time: tell 0 when there is nothing left to do.
-    pub fn feel(&mut self, now_us: u64, late_us: u64) {
-        self.late_us = late_us;
-        if late_us <= self.target_us {
-            if self.behind {
+    /// Records a sample: the lowest lag observed since the previous call. Pass 0 when the worker
+    /// has no work left.
+    pub fn record_lag(&mut self, now_us: u64, lag_us: u64) {
+        self.lag_us = lag_us;
+        if lag_us <= self.target_us {
+            if self.lagging {
                 self.caught_up_us = Some(now_us);
             }
-            (self.behind, self.late_since_us) = (false, None);
+            (self.lagging, self.late_since_us) = (false, None);
             return;
         }
         let since = *self.late_since_us.get_or_insert(now_us);
-        let lately = self.caught_up_us.is_some_and(|then| now_us.saturating_sub(then) < AGAIN_US);
-        if lately || now_us.saturating_sub(since) >= INTERVAL_US {
-            self.behind = true;
+        let recently =
+            self.caught_up_us.is_some_and(|then_us| now_us.saturating_sub(then_us) < RELAPSE_US);
+        if recently || now_us.saturating_sub(since) >= INTERVAL_US {
+            self.lagging = true;
         }
     }
 
-    /// Whether the worker is behind.
-    pub fn is_behind(&self) -> bool {
-        self.behind
+    pub fn is_lagging(&self) -> bool {
+        self.lagging
     }
 
-    /// What was last felt, in microseconds.
-    pub fn late_us(&self) -> u64 {
-        self.late_us
+    /// Returns the most recent sample.
+    pub fn lag_us(&self) -> u64 {
+        self.lag_us
     }
 }
 
@@ -66,67 +66,68 @@ mod tests {
     const TARGET: u64 = 50_000;
 
     #[test]
-    fn a_standing_queue_counts_and_a_burst_does_not() {
-        let mut backlog = Backlog::new(TARGET);
-        // Behind for 90 ms, then in time.
+    fn lag_detector_flags_standing_queue_but_not_burst() {
+        let mut detector = LagDetector::new(TARGET);
+        // Late for 90 ms, then on time.
         for (now, late) in [(0, 60_000), (40_000, 90_000), (90_000, 51_000), (95_000, 50_000)] {
-            backlog.feel(now, late);
-            assert!(!backlog.is_behind(), "at {now}");
+            detector.record_lag(now, late);
+            assert!(!detector.is_lagging(), "at {now}");
         }
-        backlog.feel(200_000, 60_000);
-        backlog.feel(299_999, 60_000);
-        assert!(!backlog.is_behind());
-        backlog.feel(300_000, 60_000);
-        assert!(backlog.is_behind());
-        assert_eq!(backlog.late_us(), 60_000);
-        backlog.feel(310_000, 0);
-        assert!(!backlog.is_behind(), "one look in time is enough");
+        detector.record_lag(200_000, 60_000);
+        detector.record_lag(299_999, 60_000);
+        assert!(!detector.is_lagging());
+        detector.record_lag(300_000, 60_000);
+        assert!(detector.is_lagging());
+        assert_eq!(detector.lag_us(), 60_000);
+        detector.record_lag(310_000, 0);
+        assert!(!detector.is_lagging(), "one sample within the target is enough");
     }
 
     #[test]
-    fn a_worker_that_was_behind_lately_is_behind_again_at_once() {
-        let mut backlog = Backlog::new(TARGET);
-        backlog.feel(0, 60_000);
-        backlog.feel(100_000, 60_000);
-        backlog.feel(200_000, 0);
-        backlog.feel(300_000, 51_000);
-        assert!(backlog.is_behind());
-        backlog.feel(400_000, 0);
-        backlog.feel(1_400_000, 60_000);
-        assert!(!backlog.is_behind(), "a second later that is forgotten");
+    fn lag_detector_flags_relapse_immediately() {
+        let mut detector = LagDetector::new(TARGET);
+        detector.record_lag(0, 60_000);
+        detector.record_lag(100_000, 60_000);
+        detector.record_lag(200_000, 0);
+        detector.record_lag(300_000, 51_000);
+        assert!(detector.is_lagging());
+        detector.record_lag(400_000, 0);
+        detector.record_lag(1_400_000, 60_000);
+        assert!(!detector.is_lagging(), "lag more than a second ago does not count");
     }
 
     #[test]
-    fn one_long_pause_is_no_standing_queue() {
-        let mut backlog = Backlog::new(TARGET);
-        backlog.feel(0, 0);
-        backlog.feel(60_000_000, 60_000_000);
-        assert!(!backlog.is_behind());
-        backlog.feel(60_010_000, 10);
-        backlog.feel(60_020_000, 60_000);
-        assert!(!backlog.is_behind(), "the pause before says nothing of now");
+    fn lag_detector_ignores_single_long_pause() {
+        let mut detector = LagDetector::new(TARGET);
+        detector.record_lag(0, 0);
+        detector.record_lag(60_000_000, 60_000_000);
+        assert!(!detector.is_lagging());
+        detector.record_lag(60_010_000, 10);
+        detector.record_lag(60_020_000, 60_000);
+        assert!(!detector.is_lagging(), "an earlier pause does not count");
     }
 
     proptest! {
-        /// Behind means that everything was late for an interval, or that it was behind within the last second.
+        /// A worker is lagging only if all samples were late for an interval, or if it lagged
+        /// within the last second.
         #[test]
-        fn nobody_is_called_behind_without_cause(
-            looks in prop::collection::vec((1_u64..60_000, 0_u64..100_000), 1..200),
+        fn lag_detector_flags_only_sustained_or_recent_lag(
+            samples in prop::collection::vec((1_u64..60_000, 0_u64..100_000), 1..200),
         ) {
-            let mut backlog = Backlog::new(TARGET);
-            let (mut now, mut late_since, mut last_behind) = (0, None, None::<u64>);
-            for (step, late) in looks {
+            let mut detector = LagDetector::new(TARGET);
+            let (mut now, mut late_since, mut last_lagging) = (0, None, None::<u64>);
+            for (step, late) in samples {
                 now += step;
-                backlog.feel(now, late);
+                detector.record_lag(now, late);
                 late_since = if late > TARGET { late_since.or(Some(now)) } else { None };
-                let long = late_since.is_some_and(|since| now - since >= INTERVAL_US);
-                if backlog.is_behind() {
+                let sustained = late_since.is_some_and(|since| now - since >= INTERVAL_US);
+                if detector.is_lagging() {
                     prop_assert!(late > TARGET);
-                    let lately = last_behind.is_some_and(|then| now - then < AGAIN_US + 60_000);
-                    prop_assert!(long || lately);
-                    last_behind = Some(now);
+                    let recently = last_lagging.is_some_and(|then_us| now - then_us < RELAPSE_US + 60_000);
+                    prop_assert!(sustained || recently);
+                    last_lagging = Some(now);
                 } else {
-                    prop_assert!(!long);
+                    prop_assert!(!sustained);
                 }
             }
         }

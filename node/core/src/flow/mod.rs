@@ -1,28 +1,23 @@
-//! Admission control and load shedding, based on a worker's lag and its in-flight work of each
-//! kind.
+//! Admission control and load shedding, based on a worker's lag and its in-flight work.
 //!
-//! What is refused early costs little and says so; what is queued for too long costs as much as what
-//! succeeds, and nobody waits for it any more. So every kind of work has a share of its own
-//! ([`Admission`]), and a worker that is behind ([`Backlog`]) takes on nothing new of its clients and next
-//! to nothing of what can wait.
+//! Rejecting a request early is cheap. A request that is queued for too long costs as much as a
+//! successful one, although its client has stopped waiting. So each kind of work has its own quota
+//! ([`Admission`]), and a lagging worker ([`LagDetector`]) rejects new client requests and almost
+//! all background work. Under light load, fewer workers serve the clients ([`WorkerPacking`]).
 //!
-//! Where there is little to do, fewer workers do it ([`Packing`]).
-//!
-//! Everything here is a function of what it is told.
-//!
-//! Shares are kept apart ([`Admission`]): no kind of work takes the room of another, and each gets on with at least
-//! one piece under any load. What keeps the cluster together (gossip, ballots, the document) has connections of its
-//! own, runs on a thread of its own and is never refused for want of room. A request holds no place while its body
-//! comes in, so a thousand clients that trickle bodies keep nobody out. *Late* is judged by the wait, not by a
-//! length ([`Backlog`], after CoDel); it is the second bound, since a request that waits at several nodes waits as
-//! often: `http.requests_max` is the first. A worker that is late still takes what other coordinators ask, since
-//! their clients were admitted already. `Retry-After` is 1 to 3 s in turn, so that those refused do not come back
-//! together.
+//! - No kind of work can use another's quota, and under any load each may have one item in flight.
+//! - Control traffic (gossip, ballots, the cluster document) has its own connections and thread,
+//!   and is never shed.
+//! - A request uses no quota while its body is being received, so slow senders do not block others.
+//! - Lag is measured by waiting time, not by queue length, as in CoDel. A request waits at every
+//!   node that it visits, so lag is only a backstop and `http.requests_max` is the main limit.
+//! - A lagging worker still serves other coordinators, whose clients have already been admitted.
+//! - `Retry-After` cycles from 1 to 3 s, so that rejected clients do not all retry at once.
 
 pub mod admission;
 pub mod backlog;
 pub mod packing;
 
-pub use admission::{Admission, Full, Share, Shares, Work};
-pub use backlog::Backlog;
-pub use packing::{Packing, Report};
+pub use admission::{Admission, Quota, Quotas, ShedReason, WorkKind};
+pub use backlog::LagDetector;
+pub use packing::{LoadReport, WorkerPacking};

@@ -1,75 +1,77 @@
-//! On how many workers the busy connections of a node are served.
+//! Decides how many workers serve a node's busy connections.
 //!
-//! Each worker makes batches of its own and is woken for them. So where half a core would do, two workers take a
-//! fifth more processor time than one. A node therefore measures what all workers need while each serves its own
-//! connections, and then packs those on as few workers, its *hosts*, as have room for that.
+//! Each worker builds its own batches and is woken separately, so for a load of half a core, two
+//! workers use a fifth more CPU time than one. A node therefore measures the total CPU use while
+//! each worker serves its own connections, and then packs the connections onto as few workers, the
+//! *hosts*, as can carry that load.
 //!
-//! Packing must never be what limits a node. It ends as soon as a host is nearly full or late, and then stays away for
-//! longer each time. It also ends now and then for no reason: a host that gets only half of a core from its machine
-//! looks neither full nor late, and only a new measurement shows that there is more to do.
+//! Packing must never limit throughput. It ends as soon as a host is nearly saturated or lagging,
+//! and then backs off exponentially. It also ends periodically, because a host that gets only half
+//! a core from its machine appears neither saturated nor lagging, and only a new measurement
+//! reveals the unmet demand.
 
-use super::Backlog;
+use super::LagDetector;
 
-/// For how long the need of all workers is measured.
 const MEASURE_US: u64 = 1_000_000;
-/// For how long a measurement holds.
+/// How long connections stay packed before the load is measured again.
 const PACKED_US: u64 = 30_000_000;
-/// Of a core, in thousandths: what a host is planned for, and above what it is full.
-const PLANNED: u64 = 667;
-const FULL: u64 = 850;
-/// Over what time a host is judged.
-const JUDGE_US: u64 = 100_000;
-/// A host at which everything waits longer than this is late.
-const LATE_US: u64 = 10_000;
-/// From a host that was full or late to the next measurement: at first, and at most.
+/// A host's target and maximum CPU use, in thousandths of a core.
+const TARGET_CPU_PERMILLE: u64 = 667;
+const MAX_CPU_PERMILLE: u64 = 850;
+/// The window over which a host's CPU use is checked.
+const CHECK_INTERVAL_US: u64 = 100_000;
+/// A host is lagging if its lag stays above this.
+const MAX_LAG_US: u64 = 10_000;
+/// The initial and maximum backoff between an overloaded host and the next measurement.
 const PAUSE_MIN_US: u64 = 4_000_000;
 const PAUSE_MAX_US: u64 = 256_000_000;
 
-/// What a worker tells, some twenty times a second while it has work. Times are microseconds.
+/// A worker's load sample, sent about twenty times a second while it has work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Report {
-    /// Its number, from 0.
+pub struct LoadReport {
     pub worker: usize,
-    /// By a steady clock that all workers share.
+    /// Read from a monotonic clock that all workers share.
     pub now_us: u64,
-    /// Processor time of its thread since it began.
-    pub processor_us: u64,
-    /// By how much something came late that was due.
-    pub late_us: u64,
+    /// Cumulative CPU time of the worker's thread.
+    pub cpu_us: u64,
+    /// Event loop lag.
+    pub lag_us: u64,
 }
 
 #[derive(Debug, Clone)]
-struct Worker {
-    processor_us: u64,
-    /// When it was judged last, and its processor time then.
-    judged: (u64, u64),
-    backlog: Backlog,
+struct WorkerLoad {
+    cpu_us: u64,
+    /// The time of the last check, and the CPU time at that point.
+    last_check: (u64, u64),
+    lag_detector: LagDetector,
 }
 
 #[derive(Debug, Clone, Copy)]
 enum Phase {
     Paused { until_us: u64 },
-    Measuring { since_us: u64, processor_us: u64 },
+    Measuring { since_us: u64, cpu_us: u64 },
     Packed { hosts: usize, until_us: u64 },
 }
 
-/// See the head of this file.
 #[derive(Debug, Clone)]
-pub struct Packing {
-    workers: Vec<Worker>,
+pub struct WorkerPacking {
+    workers: Vec<WorkerLoad>,
     phase: Phase,
     pause_us: u64,
 }
 
-impl Packing {
-    /// So many workers, each with its own connections.
+impl WorkerPacking {
     pub fn new(workers: usize) -> Self {
-        let worker = Worker { processor_us: 0, judged: (0, 0), backlog: Backlog::new(LATE_US) };
+        let worker = WorkerLoad {
+            cpu_us: 0,
+            last_check: (0, 0),
+            lag_detector: LagDetector::new(MAX_LAG_US),
+        };
         let phase = Phase::Paused { until_us: 0 };
         Self { workers: vec![worker; workers], phase, pause_us: PAUSE_MIN_US }
     }
 
-    /// How many workers serve busy connections: those with the lowest numbers.
+    /// Returns how many workers, counted from index 0, serve busy connections.
     pub fn hosts(&self) -> usize {
         match self.phase {
             Phase::Packed { hosts, .. } => hosts,
@@ -77,25 +79,25 @@ impl Packing {
         }
     }
 
-    /// Hears from a worker.
-    pub fn hear(&mut self, report: Report) {
-        let (now_us, strained) = (report.now_us, self.workers[report.worker].is_strained(report));
-        let all_us: u64 = self.workers.iter().map(|worker| worker.processor_us).sum();
-        let measure = Phase::Measuring { since_us: now_us, processor_us: all_us };
+    pub fn record(&mut self, report: LoadReport) {
+        let (now_us, overloaded) =
+            (report.now_us, self.workers[report.worker].check_overload(report));
+        let total_cpu_us: u64 = self.workers.iter().map(|worker| worker.cpu_us).sum();
+        let measure = Phase::Measuring { since_us: now_us, cpu_us: total_cpu_us };
         self.phase = match self.phase {
             Phase::Paused { until_us } if now_us >= until_us => measure,
-            Phase::Measuring { since_us, processor_us } if now_us >= since_us + MEASURE_US => {
-                let took_us = now_us - since_us;
-                let thousandths = all_us.saturating_sub(processor_us) * 1_000 / took_us;
-                let hosts = thousandths.div_ceil(PLANNED).max(1) as usize;
-                // A time without work says nothing of the work that begins now.
-                let is_telling = took_us < 2 * MEASURE_US;
-                match is_telling && hosts < self.workers.len() {
+            Phase::Measuring { since_us, cpu_us } if now_us >= since_us + MEASURE_US => {
+                let elapsed_us = now_us - since_us;
+                let permille = total_cpu_us.saturating_sub(cpu_us) * 1_000 / elapsed_us;
+                let hosts = permille.div_ceil(TARGET_CPU_PERMILLE).max(1) as usize;
+                // A measurement that spans an idle period does not reflect the new load.
+                let is_representative = elapsed_us < 2 * MEASURE_US;
+                match is_representative && hosts < self.workers.len() {
                     true => Phase::Packed { hosts, until_us: now_us + PACKED_US },
                     false => measure,
                 }
             }
-            Phase::Packed { hosts, .. } if strained && report.worker < hosts => {
+            Phase::Packed { hosts, .. } if overloaded && report.worker < hosts => {
                 let until_us = now_us + self.pause_us;
                 self.pause_us = (2 * self.pause_us).min(PAUSE_MAX_US);
                 Phase::Paused { until_us }
@@ -109,17 +111,18 @@ impl Packing {
     }
 }
 
-impl Worker {
-    /// Takes its report. Whether it is full or late.
-    fn is_strained(&mut self, report: Report) -> bool {
-        self.processor_us = report.processor_us;
-        self.backlog.feel(report.now_us, report.late_us);
-        let took_us = report.now_us.saturating_sub(self.judged.0);
-        let used_us = report.processor_us.saturating_sub(self.judged.1);
-        if took_us >= JUDGE_US {
-            self.judged = (report.now_us, report.processor_us);
+impl WorkerLoad {
+    /// Records the report and returns whether the worker is saturated or lagging.
+    fn check_overload(&mut self, report: LoadReport) -> bool {
+        self.cpu_us = report.cpu_us;
+        self.lag_detector.record_lag(report.now_us, report.lag_us);
+        let elapsed_us = report.now_us.saturating_sub(self.last_check.0);
+        let used_us = report.cpu_us.saturating_sub(self.last_check.1);
+        if elapsed_us >= CHECK_INTERVAL_US {
+            self.last_check = (report.now_us, report.cpu_us);
         }
-        self.backlog.is_behind() || (took_us >= JUDGE_US && used_us * 1_000 > took_us * FULL)
+        self.lag_detector.is_lagging()
+            || (elapsed_us >= CHECK_INTERVAL_US && used_us * 1_000 > elapsed_us * MAX_CPU_PERMILLE)
     }
 }
 
@@ -127,53 +130,54 @@ impl Worker {
 mod tests {
     use super::*;
 
-    const PULSE_US: u64 = 50_000;
+    const SAMPLE_INTERVAL_US: u64 = 50_000;
 
     struct Node {
-        packing: Packing,
+        packing: WorkerPacking,
         now_us: u64,
-        processor_us: Vec<u64>,
-        /// Of a core, in thousandths, what the machine gives a thread.
-        granted: u64,
-        late_us: u64,
+        cpu_us: Vec<u64>,
+        /// The CPU that the machine grants a thread, in thousandths of a core.
+        cpu_limit: u64,
+        lag_us: u64,
     }
 
     impl Node {
-        fn of(workers: usize) -> Self {
-            let (packing, processor_us) = (Packing::new(workers), vec![0; workers]);
-            Self { packing, now_us: 0, processor_us, granted: 1_000, late_us: 0 }
+        fn new(workers: usize) -> Self {
+            let (packing, cpu_us) = (WorkerPacking::new(workers), vec![0; workers]);
+            Self { packing, now_us: 0, cpu_us, cpu_limit: 1_000, lag_us: 0 }
         }
 
-        /// Has clients want so many thousandths of a core. How many hosts there were after each pulse.
-        fn serve(&mut self, wanted: u64, ms: u64) -> Vec<usize> {
-            let pulse = |_| {
-                self.now_us += PULSE_US;
+        /// Simulates `demand` thousandths of a core. Returns the host count after each sample.
+        fn serve(&mut self, demand: u64, ms: u64) -> Vec<usize> {
+            let sample = |_| {
+                self.now_us += SAMPLE_INTERVAL_US;
                 let hosts = self.packing.hosts();
-                let each = (wanted / hosts as u64).min(self.granted) * PULSE_US / 1_000;
-                for (worker, used) in self.processor_us.iter_mut().enumerate().take(hosts) {
-                    *used += each;
-                    let (now_us, late_us) = (self.now_us, self.late_us);
-                    self.packing.hear(Report { worker, now_us, processor_us: *used, late_us });
+                let cpu_per_host_us =
+                    (demand / hosts as u64).min(self.cpu_limit) * SAMPLE_INTERVAL_US / 1_000;
+                for (worker, used) in self.cpu_us.iter_mut().enumerate().take(hosts) {
+                    *used += cpu_per_host_us;
+                    let (now_us, lag_us) = (self.now_us, self.lag_us);
+                    self.packing.record(LoadReport { worker, now_us, cpu_us: *used, lag_us });
                 }
                 self.packing.hosts()
             };
-            (0..ms * 1_000 / PULSE_US).map(pulse).collect()
+            (0..ms * 1_000 / SAMPLE_INTERVAL_US).map(sample).collect()
         }
     }
 
     #[test]
-    fn there_are_as_many_hosts_as_the_load_needs() {
-        for (wanted, hosts) in [(0, 1), (600, 1), (700, 2), (2_500, 4), (5_000, 8), (8_000, 8)] {
-            let seen = Node::of(8).serve(wanted, 10_000);
-            assert!(seen[..20].iter().all(|hosts| *hosts == 8), "{wanted}: {seen:?}");
-            assert!(seen[21..].iter().all(|seen| *seen == hosts), "{wanted}: {seen:?}");
+    fn packing_sizes_hosts_to_load() {
+        for (demand, hosts) in [(0, 1), (600, 1), (700, 2), (2_500, 4), (5_000, 8), (8_000, 8)] {
+            let seen = Node::new(8).serve(demand, 10_000);
+            assert!(seen[..20].iter().all(|hosts| *hosts == 8), "{demand}: {seen:?}");
+            assert!(seen[21..].iter().all(|seen| *seen == hosts), "{demand}: {seen:?}");
         }
     }
 
     #[test]
-    fn a_host_that_fills_up_ends_packing_within_a_fifth_of_a_second() {
+    fn packing_ends_within_200_ms_of_saturation() {
         for before_ms in [2_000, 2_050] {
-            let mut node = Node::of(8);
+            let mut node = Node::new(8);
             node.serve(300, before_ms);
             assert_eq!(node.serve(800, 1_000), [1; 20], "there is still room");
             assert_eq!(node.serve(4_000, 200).last(), Some(&8));
@@ -182,40 +186,40 @@ mod tests {
     }
 
     #[test]
-    fn a_host_that_stays_late_ends_packing_and_one_pause_does_not() {
-        let mut node = Node::of(2);
+    fn packing_ends_on_sustained_lag_only() {
+        let mut node = Node::new(2);
         node.serve(300, 2_000);
-        for (late_us, ms, hosts) in [(500_000, 50, 1), (0, 50, 1), (11_000, 150, 2)] {
-            node.late_us = late_us;
+        for (lag_us, ms, hosts) in [(500_000, 50, 1), (0, 50, 1), (11_000, 150, 2)] {
+            node.lag_us = lag_us;
             assert_eq!(node.serve(300, ms).last(), Some(&hosts));
         }
     }
 
     #[test]
-    fn packing_that_fails_again_and_again_is_tried_ever_more_rarely() {
-        let mut node = Node::of(2);
-        let mut tries = Vec::new();
+    fn packing_backs_off_after_repeated_failures() {
+        let mut node = Node::new(2);
+        let mut packed_at_s = Vec::new();
         while node.now_us < 1_000_000_000 {
             let was_packed = node.packing.hosts() == 1;
-            node.late_us = if was_packed { 20_000 } else { 0 };
+            node.lag_us = if was_packed { 20_000 } else { 0 };
             if node.serve(300, 50) == [1] && !was_packed {
-                tries.push(node.now_us / 1_000_000);
+                packed_at_s.push(node.now_us / 1_000_000);
             }
         }
-        assert_eq!(tries, [1, 6, 15, 32, 65, 130, 259, 517, 774]);
+        assert_eq!(packed_at_s, [1, 6, 15, 32, 65, 130, 259, 517, 774]);
     }
 
     #[test]
-    fn a_host_that_is_starved_of_its_core_does_not_hide_more_load_for_long() {
-        let mut node = Node::of(8);
-        node.granted = 500;
+    fn packing_remeasures_load_of_cpu_starved_host() {
+        let mut node = Node::new(8);
+        node.cpu_limit = 500;
         assert_eq!(node.serve(300, 2_000).last(), Some(&1));
         assert_eq!(node.serve(8_000, 32_000).last(), Some(&6));
     }
 
     #[test]
-    fn a_long_silence_is_no_measurement() {
-        let mut node = Node::of(8);
+    fn packing_discards_measurement_spanning_idle_period() {
+        let mut node = Node::new(8);
         node.serve(100, 100);
         node.now_us += 60_000_000;
         assert!(node.serve(8_000, 3_000).iter().all(|hosts| *hosts == 8));

@@ -1,81 +1,89 @@
-//! Two processes that claim one node id: which one is listened to, and who is told.
+//! Detects two processes that claim the same node ID, as after a volume is cloned or rolled back.
 //!
-//! A volume that was copied, or put back to an older state, makes two processes carry one identity.
-//! Of two starts the larger (boot, nonce) is listed; messages of the other are refused and answered
-//! with the listed one. Others tell of the copy. The process itself first takes a claim for a memory
-//! of a start from before its volume was put back ([`Event::OwnIdInUse`]: it may go on above that
-//! boot); a claim that goes on beating is another process, and then the one that is not listed must
-//! serve nothing ([`Event::Twin`]).
+//! Member lists keep the process with the larger (boot number, nonce), called the *listed* process.
+//! Peers reject the other one's messages, reply with the listed entry, and report the clone.
+//!
+//! A process that sees a claim to its own ID first assumes that peers remember a boot from before a
+//! rollback ([`GossipEvent::OwnIdInUse`]), and may continue with a higher boot number. If the
+//! claimant keeps sending heartbeats, it is a live duplicate, and the unlisted process must stop
+//! serving ([`GossipEvent::DuplicateProcess`]).
 
-use crate::gossip::member::{Ghost, RETIRED_TAGS_MAX};
-use crate::gossip::message::Entry;
+use crate::gossip::member::{RETIRED_TAGS_MAX, StaleProcess};
+use crate::gossip::message::MemberEntry;
 use crate::gossip::profile::Profile;
-use crate::gossip::state::{Gossip, Rival};
-use crate::gossip::view::Event;
+use crate::gossip::state::{DuplicateClaim, Gossip};
+use crate::gossip::view::GossipEvent;
 
-/// Intervals for which a process with an older boot must go on beating before it counts as a copy
-/// of the volume: longer than a message can be late.
-const GHOST_INTERVALS: u64 = 5;
-/// Intervals for which another process with this node's id is watched, and the heartbeats in that
-/// time that prove it to be running: more than the lists of a large cluster can differ by.
-const TWIN_INTERVALS: u64 = 20;
-const TWIN_BEATS: u64 = 15;
+/// For how many intervals a process with an older boot number must keep sending heartbeats to count
+/// as a clone. Longer than any message delay.
+const STALE_PROCESS_INTERVALS: u64 = 5;
+/// Another process with this node's ID counts as running once it has been observed for this many
+/// intervals and its counter has risen by `DUPLICATE_HEARTBEATS`. In a large cluster, peers hold
+/// different old counters of a dead process, so the rise must exceed that spread.
+const DUPLICATE_INTERVALS: u64 = 20;
+const DUPLICATE_HEARTBEATS: u64 = 15;
 
 impl Gossip {
-    /// A message says something of this node's own id.
-    pub(super) fn absorb_own_id(&mut self, entry: &Entry) {
+    pub(super) fn merge_own_id(&mut self, entry: &MemberEntry) {
         let profile = &entry.profile;
         let (theirs, mine) = ((profile.boot, profile.nonce), (self.me.boot, self.me.nonce));
         if profile.boot < mine.0 || theirs == mine {
             let tag = profile.tag();
-            if tag != self.my_tag && !self.my_retired.contains(&tag) {
-                self.my_retired.insert(0, tag);
-                self.my_retired.truncate(RETIRED_TAGS_MAX);
+            if tag != self.my_tag && !self.my_retired_tags.contains(&tag) {
+                self.my_retired_tags.insert(0, tag);
+                self.my_retired_tags.truncate(RETIRED_TAGS_MAX);
             }
             return;
         }
         let (boot, address) = (profile.boot, profile.addresses.peer.clone());
-        let (counter, first_ms) = (entry.pulse.counter, self.lived_ms);
-        if self.rival.as_ref().is_none_or(|rival| rival.process != theirs) {
-            let twin = self.rival.as_ref().is_some_and(|rival| rival.beats);
-            let rival = Rival { process: theirs, address, counter, first_ms, beats: twin };
+        let (counter, first_ms) = (entry.heartbeat.counter, self.detector_ms);
+        if self.duplicate_claim.as_ref().is_none_or(|rival| rival.process != theirs) {
+            let confirmed = self.duplicate_claim.as_ref().is_some_and(|rival| rival.confirmed);
+            let rival = DuplicateClaim { process: theirs, address, counter, first_ms, confirmed };
             let address = rival.address.clone();
-            self.rival = Some(rival);
-            self.tell(Event::OwnIdInUse { boot, address });
+            self.duplicate_claim = Some(rival);
+            self.emit(GossipEvent::OwnIdInUse { boot, address });
             return;
         }
         let interval_ms = self.config.interval_ms;
-        let Some(rival) = self.rival.as_mut().filter(|rival| !rival.beats) else { return };
-        let watched = first_ms.saturating_sub(rival.first_ms) >= TWIN_INTERVALS * interval_ms;
-        if theirs > mine && watched && counter.saturating_sub(rival.counter) >= TWIN_BEATS {
-            rival.beats = true;
-            self.tell(Event::Twin { boot, address });
+        let Some(rival) = self.duplicate_claim.as_mut().filter(|rival| !rival.confirmed) else {
+            return;
+        };
+        let observed_long_enough =
+            first_ms.saturating_sub(rival.first_ms) >= DUPLICATE_INTERVALS * interval_ms;
+        if theirs > mine
+            && observed_long_enough
+            && counter.saturating_sub(rival.counter) >= DUPLICATE_HEARTBEATS
+        {
+            rival.confirmed = true;
+            self.emit(GossipEvent::DuplicateProcess { boot, address });
         }
     }
 
-    /// A process with an older boot says by itself that it is this member. One message may be late;
-    /// one that goes on beating is a second process.
-    pub(super) fn notice_ghost(&mut self, index: usize, entry: &Entry) {
-        let (lived, wait) = (self.lived_ms, GHOST_INTERVALS * self.config.interval_ms);
+    /// Handles a message sent by a process with an older boot number of this member. A single
+    /// message may just be late, but continued heartbeats prove a second process.
+    pub(super) fn track_stale_process(&mut self, index: usize, entry: &MemberEntry) {
+        let (detector_ms, wait_ms) =
+            (self.detector_ms, STALE_PROCESS_INTERVALS * self.config.interval_ms);
         let process = (entry.profile.boot, entry.profile.nonce);
-        let counter = entry.pulse.counter;
-        let ghost = &mut self.members[index].ghost;
-        match ghost.filter(|ghost| ghost.process == process) {
-            None => *ghost = Some(Ghost { process, counter, first_ms: lived }),
-            Some(known) if counter > known.counter && lived - known.first_ms >= wait => {
-                self.tell_of_clone(index, &entry.profile);
+        let counter = entry.heartbeat.counter;
+        let stale = &mut self.members[index].stale_process;
+        match stale.filter(|stale| stale.process == process) {
+            None => *stale = Some(StaleProcess { process, counter, first_ms: detector_ms }),
+            Some(known) if counter > known.counter && detector_ms - known.first_ms >= wait_ms => {
+                self.report_clone(index, &entry.profile);
             }
             Some(_) => {}
         }
     }
 
-    pub(super) fn tell_of_clone(&mut self, index: usize, other: &Profile) {
+    pub(super) fn report_clone(&mut self, index: usize, other: &Profile) {
         let member = &mut self.members[index];
-        if !member.clone_told {
-            member.clone_told = true;
-            let name = |profile: &Profile| (profile.boot, profile.addresses.peer.clone());
-            let (id, listed) = (other.id, name(&member.profile));
-            self.tell(Event::Cloned { id, listed, other: name(other) });
+        if !member.clone_reported {
+            member.clone_reported = true;
+            let describe = |profile: &Profile| (profile.boot, profile.addresses.peer.clone());
+            let (id, listed) = (other.id, describe(&member.profile));
+            self.emit(GossipEvent::Cloned { id, listed, other: describe(other) });
         }
     }
 }

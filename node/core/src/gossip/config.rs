@@ -1,9 +1,8 @@
-//! The settings of gossip, as plain data checked once.
+//! Gossip settings and their validation.
 
-/// How often, to how many, and when silence counts as death.
 #[derive(Debug, Clone, PartialEq)]
 pub struct GossipConfig {
-    /// Milliseconds between two raises of the own counter; 50 to 10,000.
+    /// Milliseconds between heartbeats; 50 to 10,000.
     pub interval_ms: u64,
     /// Members that get the list each interval; 1 to 16.
     pub fanout: usize,
@@ -13,19 +12,18 @@ pub struct GossipConfig {
     pub phi_down: f64,
     /// Silence beyond the mean that is always accepted, in milliseconds.
     pub pause_ms: u64,
-    /// The least standard deviation that phi reckons with, in milliseconds: without a floor a very
-    /// regular link would be called dead after one late message.
+    /// The minimum standard deviation used for phi, in milliseconds. Without it, one late message
+    /// on a very regular link would mark the member down.
     pub deviation_floor_ms: u64,
-    /// Members through which a suspected one is asked before it is considered down; at most 16.
+    /// The number of members that probe a suspect indirectly before it is marked down; at most 16.
     pub probe_helpers: usize,
-    /// Rows of other members in one periodic list; the whole list where that has no more. 64 to
-    /// 32,768.
+    /// The maximum number of other members' rows in a periodic list; 64 to 32,768.
     pub rows_max: usize,
-    /// A member that is down for this long and that no document names is forgotten.
+    /// A member that has been down for this long and is not in the cluster document is forgotten.
     pub forget_after_ms: u64,
-    /// Most members that are remembered; those that the document names are always taken.
+    /// The maximum number of tracked members. Members in the cluster document are always admitted.
     pub members_max: usize,
-    /// Most bytes of one message: room for a row of every member, 12 bytes each, and 8 KiB.
+    /// The maximum message size. Must fit 12 bytes per member plus 8 KiB.
     pub message_max_bytes: usize,
 }
 
@@ -47,7 +45,6 @@ impl Default for GossipConfig {
     }
 }
 
-/// A setting that cannot work. Nothing was built; the same settings fail again.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 #[error("gossip.{field}: {rule}")]
 pub struct ConfigError {
@@ -56,7 +53,6 @@ pub struct ConfigError {
 }
 
 impl GossipConfig {
-    /// Whether the settings can work together.
     pub fn check(&self) -> Result<(), ConfigError> {
         let rules = [
             ("interval_ms", "must be 50 to 10000", (50..=10_000).contains(&self.interval_ms)),
@@ -91,7 +87,7 @@ impl GossipConfig {
                 (8_192 + 12 * self.members_max..=1_048_576).contains(&self.message_max_bytes),
             ),
         ];
-        match rules.into_iter().find(|(_, _, holds)| !holds) {
+        match rules.into_iter().find(|(_, _, is_valid)| !is_valid) {
             Some((field, rule, _)) => Err(ConfigError { field, rule }),
             None => Ok(()),
         }
@@ -103,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn defaults_work_and_nonsense_is_named() {
+    fn config_accepts_defaults_and_names_invalid_field() {
         GossipConfig::default().check().unwrap();
         let bad = GossipConfig { fanout: 0, ..GossipConfig::default() };
         assert_eq!(bad.check().unwrap_err().to_string(), "gossip.fanout: must be 1 to 16");

@@ -1,21 +1,20 @@
-//! One member in the list of a node: what was heard, and what is believed.
+//! A node's record of one member: its last heartbeat and its status.
 
 use std::sync::Arc;
 
 use crate::gossip::config::GossipConfig;
-use crate::gossip::message::{Entry, Pulse};
-use crate::gossip::pending_probes::ANSWER_INTERVALS;
-use crate::gossip::phi_accrual::Arrivals;
-use crate::gossip::profile::{Profile, Tag};
-use crate::gossip::view::Status;
+use crate::gossip::message::{HeartbeatState, MemberEntry};
+use crate::gossip::pending_probes::PROBE_TIMEOUT_INTERVALS;
+use crate::gossip::phi_accrual::ArrivalWindow;
+use crate::gossip::profile::{Profile, ProfileTag};
+use crate::gossip::view::MemberStatus;
 
-/// Superseded tags that are remembered, so that they are not asked for again.
+/// Superseded profile tags remembered per member, so that their profiles are not requested again.
 pub(super) const RETIRED_TAGS_MAX: usize = 4;
 
-/// A process that still claims an older boot of a node: perhaps a message that was late, perhaps a
-/// copy of its volume.
+/// A process that claims an older boot number of a node: either a late message or a cloned volume.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Ghost {
+pub(super) struct StaleProcess {
     pub process: (u64, u64),
     pub counter: u64,
     pub first_ms: u64,
@@ -24,74 +23,80 @@ pub(super) struct Ghost {
 #[derive(Debug)]
 pub(super) struct Member {
     pub profile: Arc<Profile>,
-    pub tag: Tag,
-    pub pulse: Pulse,
-    pub arrivals: Arrivals,
-    pub status: Status,
+    pub tag: ProfileTag,
+    pub heartbeat: HeartbeatState,
+    pub arrivals: ArrivalWindow,
+    pub status: MemberStatus,
     pub since_ms: u64,
-    /// When something about it changed that everybody must learn: it became known, its profile was
-    /// replaced, or another thing is believed of it. On the lived clock.
-    pub news_ms: u64,
-    /// Since when it is asked itself and through others, on the lived clock; none while it is heard.
+    /// When the member joined or its profile or status last changed, on the failure detector's
+    /// clock.
+    pub changed_ms: u64,
+    /// When probing began, on the detector clock. `None` while heartbeats arrive.
     pub probed_ms: Option<u64>,
-    pub retired: Vec<Tag>,
-    pub ghost: Option<Ghost>,
-    /// The highest mark that is remembered of it: a copy, since every heartbeat is compared with it.
+    pub retired_tags: Vec<ProfileTag>,
+    pub stale_process: Option<StaleProcess>,
+    /// The member's highest known rollback mark, cached for comparison with every heartbeat.
     pub remembered_mark: u64,
-    /// Whether a copy of its volume was told of in this start.
-    pub clone_told: bool,
-    /// Whether a mark behind the remembered one was told of in this start.
-    pub mark_told: bool,
+    /// Ensures that a cloned volume is reported once per boot of the member.
+    pub clone_reported: bool,
+    /// Ensures that a mark below the remembered one is reported once per boot of the member.
+    pub rollback_reported: bool,
 }
 
 impl Member {
-    /// A member just heard of. `lived_ms` is the time that suspicion reckons in, `now_ms` that of
-    /// the caller's clock.
-    pub fn new(entry: Entry, tag: Tag, lived_ms: u64, now_ms: u64, interval_ms: u64) -> Self {
-        let status = if entry.pulse.leaving { Status::Down } else { Status::Alive };
+    /// `detector_ms` is the failure detector's clock, and `now_ms` the caller's.
+    pub fn new(
+        entry: MemberEntry,
+        tag: ProfileTag,
+        detector_ms: u64,
+        now_ms: u64,
+        interval_ms: u64,
+    ) -> Self {
+        let status = if entry.heartbeat.leaving { MemberStatus::Down } else { MemberStatus::Alive };
         Self {
             profile: entry.profile,
             tag,
-            pulse: entry.pulse,
-            arrivals: Arrivals::new(lived_ms, interval_ms),
+            heartbeat: entry.heartbeat,
+            arrivals: ArrivalWindow::new(detector_ms, interval_ms),
             status,
             since_ms: now_ms,
-            news_ms: lived_ms,
+            changed_ms: detector_ms,
             probed_ms: None,
-            retired: Vec::new(),
-            ghost: None,
+            retired_tags: Vec::new(),
+            stale_process: None,
             remembered_mark: 0,
-            clone_told: false,
-            mark_told: false,
+            clone_reported: false,
+            rollback_reported: false,
         }
     }
 
-    /// What its silence up to `lived_ms` says. Nobody is down who was not asked in vain before.
-    pub fn assess(&self, lived_ms: u64, config: &GossipConfig, pause_ms: u64) -> Status {
-        // Only a heartbeat brings back who is down; doubt that came later does not.
-        if self.pulse.leaving || self.status == Status::Down {
-            return Status::Down;
+    /// Returns the member's status. Silence makes it a suspect; it is marked down only after probes
+    /// also go unanswered.
+    pub fn assess(&self, detector_ms: u64, config: &GossipConfig, pause_ms: u64) -> MemberStatus {
+        // Only a heartbeat revives a member that is down, even if `pause_ms` has grown since.
+        if self.heartbeat.leaving || self.status == MemberStatus::Down {
+            return MemberStatus::Down;
         }
-        let phi = self.arrivals.phi(lived_ms, config, pause_ms);
-        let patience = ANSWER_INTERVALS * config.interval_ms;
-        let asked = |since: u64| lived_ms.saturating_sub(since) >= patience;
-        if phi >= config.phi_down && self.probed_ms.is_some_and(asked) {
-            Status::Down
+        let phi = self.arrivals.phi(detector_ms, config, pause_ms);
+        let timeout_ms = PROBE_TIMEOUT_INTERVALS * config.interval_ms;
+        let timed_out = |since: u64| detector_ms.saturating_sub(since) >= timeout_ms;
+        if phi >= config.phi_down && self.probed_ms.is_some_and(timed_out) {
+            MemberStatus::Down
         } else if phi >= config.phi_suspect {
-            Status::Suspect
+            MemberStatus::Suspect
         } else {
-            Status::Alive
+            MemberStatus::Alive
         }
     }
 
-    /// Takes a newer pulse of the same process; the caller has compared their ages.
-    pub fn advance(&mut self, pulse: Pulse, lived_ms: u64) {
-        self.arrivals.heard(lived_ms, self.status.is_up());
+    /// Records a heartbeat of the same process. The caller has checked that it is newer.
+    pub fn advance(&mut self, heartbeat: HeartbeatState, detector_ms: u64) {
+        self.arrivals.record(detector_ms, self.status.is_up());
         self.probed_ms = None;
-        self.pulse = pulse;
+        self.heartbeat = heartbeat;
     }
 
-    /// Which process of the node this is.
+    /// Returns the (boot, nonce) pair that identifies the member's process.
     pub fn process(&self) -> (u64, u64) {
         (self.profile.boot, self.profile.nonce)
     }

@@ -1,29 +1,23 @@
-//! What nodes send each other: lists, questions for profiles, and answers.
+//! Gossip messages: member lists, profile requests and replies.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::gossip::profile::{Profile, Tag};
+use crate::gossip::profile::{Profile, ProfileTag};
 use crate::id::NodeId;
-use crate::reclaim::Held;
-use crate::ring::Sealed;
+use crate::reclaim::FallbackReport;
 
-/// A version of the cluster document, by number and hash.
+/// Identifies a version of the cluster document by epoch and hash.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct DocumentId {
     pub epoch: u64,
-    /// SHA-256 of its canonical JSON.
+    /// SHA-256 of the document's canonical JSON.
     pub hash: [u8; 32],
 }
 
-impl DocumentId {
-    /// The name of a document.
-    pub fn of(document: &Sealed) -> Self {
-        Self { epoch: document.epoch, hash: document.hash().0 }
-    }
-}
+impl DocumentId {}
 
 impl std::fmt::Debug for DocumentId {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -32,136 +26,127 @@ impl std::fmt::Debug for DocumentId {
     }
 }
 
-/// Why a member serves no data though it runs, as it says itself. What passes within seconds is not told,
-/// nor what keeps a node from being heard at all.
+/// Why a running member serves no data, as reported by that member. Omits conditions that last only
+/// seconds, and those that stop gossip too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub enum NotServing {
-    /// Its volume was put back to an older state or lost its data: what it holds counts as nothing until
-    /// it was rebuilt.
+pub enum NotServingCause {
+    /// Its volume was rolled back or lost its data. Its replicas do not count until it is rebuilt.
     NeedsRebuild,
-    /// The newest document that it knows does not name it.
+    /// It is not listed in its newest cluster document.
     NotMember,
 }
 
-/// What many members have in common at a time: sent once per list, not once per row.
+/// State that is usually equal on many members, so a list carries each distinct value only once.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Standing {
+pub struct NodeState {
     /// The document that the member uses, if it has one.
     pub document: Option<DocumentId>,
-    /// The generation (G of reclaim) that it has reached.
+    /// The reclaim generation that the member has reached.
     pub generation: u64,
-    /// Until when it held fallback replicas, for reclaim.
-    pub held: Held,
-    /// Why it serves no data, if so.
-    pub not_serving: Option<NotServing>,
-    /// It keeps fallback replicas that were counted and that their owners do not all have yet.
-    pub keeps_copies: bool,
+    /// The last generation in which the member held fallback replicas, as reclaim needs it.
+    pub fallback_report: FallbackReport,
+    pub not_serving: Option<NotServingCause>,
+    /// Whether the member stores fallback replicas that counted towards a quorum and have not
+    /// reached all their owners.
+    pub has_fallback_replicas: bool,
 }
 
-/// What changes every interval about a member.
+/// The part of a member's state that changes every interval.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Pulse {
-    /// How often it answered a suspicion in this start.
+pub struct HeartbeatState {
+    /// The number of suspicions that the member has refuted in this boot.
     pub refutation: u32,
-    /// Raised every interval.
+    /// Incremented every interval.
     pub counter: u64,
-    /// The number that it fsyncs every second and with every vote.
+    /// The rollback mark, which the member fsyncs every second and with every vote.
     pub mark: u64,
-    /// Which document and generation it is at.
-    pub standing: Standing,
-    /// It is stopping in good order.
+    pub node_state: NodeState,
+    /// Whether the member is shutting down gracefully.
     pub leaving: bool,
 }
 
-impl Pulse {
-    /// What decides between two pulses of one process.
-    pub fn age(&self) -> (u32, u64) {
+impl HeartbeatState {
+    /// Returns the key that orders the heartbeats of one process.
+    pub fn version(&self) -> (u32, u64) {
         (self.refutation, self.counter)
     }
 }
 
-/// A member in full.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Entry {
-    /// What changes rarely.
+pub struct MemberEntry {
     pub profile: Arc<Profile>,
-    /// What changes every interval.
-    pub pulse: Pulse,
+    pub heartbeat: HeartbeatState,
 }
 
-/// One message; carries its sender in full, so that one message is enough to become known.
+/// Every message carries the sender's full entry, so one is enough to discover the sender.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Message {
-    /// Who sends.
-    pub sender: Entry,
-    /// What it says.
-    pub body: Body,
+pub struct GossipMessage {
+    pub sender: MemberEntry,
+    pub body: MessageBody,
 }
 
-/// What a message says.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub enum Body {
-    /// The member list, or a part of it.
+pub enum MessageBody {
+    /// All or part of the member list.
     List {
-        part: Part,
-        /// The standings that the rows refer to by position.
-        standings: Vec<Standing>,
-        /// Packed rows in the order of their tags.
+        kind: ListKind,
+        /// The node states, which rows refer to by index.
+        node_states: Vec<NodeState>,
+        /// Packed rows, sorted by tag.
         rows: Bytes,
     },
-    /// The receiver's list named profiles that the sender does not know.
-    Want { tags: Vec<Tag> },
-    /// The profiles that were asked for.
+    /// Requests the profiles for tags that were in the receiver's list but are unknown to the
+    /// sender.
+    Want {
+        tags: Vec<ProfileTag>,
+    },
     Profiles {
-        /// Each in full.
-        entries: Vec<Entry>,
+        entries: Vec<MemberEntry>,
     },
 }
 
-/// What part of its sender's list a message carries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Part {
-    /// All of it: what the receiver knows besides, the sender does not know.
-    All,
-    /// As much as fits into a message.
-    Some,
-    /// What the sender of another list did not know, or knew less of. Not answered again.
-    Answer,
-    /// Members of whom the sender hears nothing: the receiver answers with what it knows besides,
-    /// asks those of whom it knows no more, and tells what it hears.
+pub enum ListKind {
+    /// The whole list. A member without a row is unknown to the sender.
+    Complete,
+    /// As many rows as fit into a message.
+    Partial,
+    /// The rows that were missing or outdated in the receiver's list. It gets no further reply.
+    Reply,
+    /// The sender's suspects. The receiver replies with any newer rows, pings the other suspects,
+    /// and relays their heartbeats.
     Probe,
-    /// The receiver's own row: it answers at once with a larger counter.
+    /// The receiver's own row. The receiver replies immediately with a higher counter.
     Ping,
 }
 
-/// Where a message goes.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Target {
+pub enum Recipient {
     /// A known member; its address is [`crate::gossip::Gossip::peer_address`].
     Node(NodeId),
-    /// A peer address, whoever answers there: a seed, or a process that the list does not lead to.
+    /// A peer address: a seed, or a process that another with the same node ID has superseded.
     Address(String),
 }
 
-/// A message to be sent. It may be lost, doubled or late without harm.
+/// A message to send. Loss, duplication and delay are harmless.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Send {
-    /// Where it goes.
-    pub to: Target,
-    /// What it says.
-    pub message: Message,
+pub struct OutgoingMessage {
+    pub to: Recipient,
+    pub message: GossipMessage,
 }
 
-impl Message {
-    /// An upper bound of its encoded size in bytes.
+impl GossipMessage {
+    /// Returns an upper bound of the encoded size in bytes.
     pub fn size_bound(&self) -> usize {
-        // A pulse and a standing have at most 175 and 151 bytes: usually 9 of them are what is held.
-        let entry = |entry: &Entry| entry.profile.size_bound() + 175;
+        // Encoded, a `HeartbeatState` takes at most 175 bytes and a `NodeState` at most 151.
+        let entry = |entry: &MemberEntry| entry.profile.size_bound() + 175;
         let body = match &self.body {
-            Body::List { standings, rows, .. } => 16 + standings.len() * 151 + rows.len(),
-            Body::Want { tags } => 8 + tags.len() * 6,
-            Body::Profiles { entries } => 8 + entries.iter().map(entry).sum::<usize>(),
+            MessageBody::List { node_states, rows, .. } => {
+                16 + node_states.len() * 151 + rows.len()
+            }
+            MessageBody::Want { tags } => 8 + tags.len() * 6,
+            MessageBody::Profiles { entries } => 8 + entries.iter().map(entry).sum::<usize>(),
         };
         entry(&self.sender) + body
     }

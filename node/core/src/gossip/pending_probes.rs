@@ -4,21 +4,21 @@ use std::collections::BTreeSet;
 
 use crate::id::NodeId;
 
-/// Intervals between the first question and the end of patience.
-pub(super) const ANSWER_INTERVALS: u64 = 2;
+/// Intervals after the first probe at which probing times out.
+pub(super) const PROBE_TIMEOUT_INTERVALS: u64 = 2;
 
-/// Others that wait for a sign of life of a member.
+/// An indirect probe that this node runs on behalf of other nodes.
 #[derive(Debug)]
-pub(super) struct Relay {
-    pub(super) askers: Vec<NodeId>,
-    /// What was known of the member when it was pinged: (refutation, counter).
-    pub(super) known: (u32, u64),
-    pub(super) asked_ms: u64,
+pub(super) struct ProbeRelay {
+    pub(super) requesters: Vec<NodeId>,
+    /// The member's (refutation, counter) when it was pinged.
+    pub(super) pinged_version: (u32, u64),
+    pub(super) pinged_ms: u64,
 }
 
-/// The helpers of the last round, and whether any of them answered.
+/// The members last asked to probe indirectly, and whether any of them replied.
 #[derive(Debug, Default)]
-pub(super) struct Round {
+pub(super) struct ProbeRound {
     pub(super) helpers: BTreeSet<NodeId>,
-    pub(super) answered: bool,
+    pub(super) replied: bool,
 }

@@ -1,24 +1,22 @@
-//! Phi accrual failure detector: rates a member's silence against the regularity of its past
-//! heartbeats.
+//! Phi accrual failure detector: rates a member's silence against its past heartbeat intervals.
 //!
-//! The intervals between advances of a member's counter, as this node saw them, are kept in a
-//! bounded window and taken as normally distributed. Phi is -log10 of the chance that a heartbeat
-//! comes later than the present silence: phi 1 is wrong one time in ten, phi 8 one in 10^8 (as far
-//! as the distribution holds, hence the floor on the deviation and the accepted pause).
+//! The observed intervals between advances of a member's counter are kept in a bounded window and
+//! modelled as normally distributed. Phi is -log10 of the probability that a heartbeat takes longer
+//! than the current silence: phi 1 is a false positive one time in ten, phi 8 one time in 10^8. The
+//! model is only approximate, hence the floor on the deviation and the accepted pause.
 //!
 //! Source: Hayashibara, Defago, Yared, Katayama, "The phi Accrual Failure Detector" (SRDS 2004).
-//! The tail of the normal distribution is taken by Sampford's bound, Q(x) < 4 phi(x) / (3x +
-//! sqrt(x^2 + 8)): monotone, never under- or overflows in its logarithm, and within 0.06 of the
-//! exact phi for all x >= 0.
+//! The normal tail is approximated by Sampford's bound, Q(x) < 4 pdf(x) / (3x + sqrt(x^2 + 8)). It
+//! is monotone, its logarithm never underflows or overflows, and it is within 0.06 of the exact phi
+//! for all x >= 0.
 
 use crate::gossip::config::GossipConfig;
 
-/// Intervals that are remembered.
 const WINDOW: usize = 32;
 
 /// The recent intervals between a member's heartbeats, in milliseconds.
 #[derive(Debug, Clone)]
-pub(super) struct Arrivals {
+pub(super) struct ArrivalWindow {
     samples: [u16; WINDOW],
     filled: u8,
     next: u8,
@@ -27,9 +25,8 @@ pub(super) struct Arrivals {
     last_ms: u64,
 }
 
-impl Arrivals {
-    /// A member first heard of at `now_ms`. Two made-up intervals, one and two gossip intervals
-    /// long, stand in for the history that is not there yet.
+impl ArrivalWindow {
+    /// Seeds the window with synthetic samples of one and two gossip intervals.
     pub fn new(now_ms: u64, interval_ms: u64) -> Self {
         let mut arrivals =
             Self { samples: [0; WINDOW], filled: 0, next: 0, sum: 0, squares: 0, last_ms: now_ms };
@@ -38,21 +35,19 @@ impl Arrivals {
         arrivals
     }
 
-    /// A heartbeat came; `learn` says whether its interval belongs to the usual ones (the end of an
-    /// outage does not).
-    pub fn heard(&mut self, now_ms: u64, learn: bool) {
-        if learn {
+    /// Records a heartbeat. `keep_sample` is false for an atypical interval, as after an outage.
+    pub fn record(&mut self, now_ms: u64, keep_sample: bool) {
+        if keep_sample {
             self.push(now_ms.saturating_sub(self.last_ms));
         }
         self.last_ms = now_ms;
     }
 
-    /// When the last heartbeat came.
     pub fn last_ms(&self) -> u64 {
         self.last_ms
     }
 
-    /// Suspicion at `now_ms`; never negative. `pause_ms` of silence beyond the mean are accepted.
+    /// Returns the suspicion level (at least 0), tolerating `pause_ms` of silence beyond the mean.
     pub fn phi(&self, now_ms: u64, config: &GossipConfig, pause_ms: u64) -> f64 {
         let silence = now_ms.saturating_sub(self.last_ms);
         if silence <= pause_ms {
@@ -62,19 +57,19 @@ impl Arrivals {
         let mean = f64::from(self.sum) / count;
         let variance = (self.squares as f64 / count - mean * mean).max(0.0);
         let deviation = variance.sqrt().max(config.deviation_floor_ms as f64);
-        phi_of((silence as f64 - pause_ms as f64 - mean) / deviation)
+        phi_at((silence as f64 - pause_ms as f64 - mean) / deviation)
     }
 
     fn push(&mut self, interval_ms: u64) {
         let sample = u16::try_from(interval_ms).unwrap_or(u16::MAX);
-        let place = &mut self.samples[usize::from(self.next)];
+        let slot = &mut self.samples[usize::from(self.next)];
         if usize::from(self.filled) == WINDOW {
-            self.sum -= u32::from(*place);
-            self.squares -= u64::from(*place).pow(2);
+            self.sum -= u32::from(*slot);
+            self.squares -= u64::from(*slot).pow(2);
         } else {
             self.filled += 1;
         }
-        *place = sample;
+        *slot = sample;
         self.sum += u32::from(sample);
         self.squares += u64::from(sample).pow(2);
         self.next = (self.next + 1) % WINDOW as u8;
@@ -82,7 +77,7 @@ impl Arrivals {
 }
 
 /// -log10 of the upper tail of the normal distribution at `x` deviations.
-fn phi_of(x: f64) -> f64 {
+fn phi_at(x: f64) -> f64 {
     const HALF_LOG10_TAU: f64 = 0.399_089_934_179_057_5;
     let log_tail = |x: f64| {
         let factor = 4.0 / (3.0 * x + (x * x + 8.0).sqrt());
@@ -91,7 +86,8 @@ fn phi_of(x: f64) -> f64 {
     if x >= 0.0 {
         return -log_tail(x);
     }
-    // The bound is 13 % high at 0; scaled so that the two halves meet there.
+    // Mirror the bound for negative `x`. It is 13 % too high at 0, so scale the mirrored half to
+    // keep the function continuous there.
     let at_zero = 10_f64.powf(log_tail(0.0));
     -(1.0 - (1.0 - at_zero) / at_zero * 10_f64.powf(log_tail(-x))).log10()
 }
@@ -101,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_tail_is_that_of_the_normal_distribution() {
+    fn phi_matches_normal_distribution_tail() {
         for (x, tail) in [
             (-2.0, 0.977_249_868),
             (-1.0, 0.841_344_746),
@@ -113,17 +109,17 @@ mod tests {
             (8.0, 6.220_961e-16),
         ] {
             let exact: f64 = -f64::log10(tail);
-            assert!((phi_of(x) - exact).abs() < 0.06, "x {x}: {} for {exact}", phi_of(x));
+            assert!((phi_at(x) - exact).abs() < 0.06, "x {x}: {} for {exact}", phi_at(x));
         }
-        assert!(phi_of(1e6).is_finite());
+        assert!(phi_at(1e6).is_finite());
     }
 
     #[test]
     fn phi_only_rises_with_silence() {
         let config = GossipConfig::default();
-        let mut arrivals = Arrivals::new(0, 1_000);
+        let mut arrivals = ArrivalWindow::new(0, 1_000);
         for second in 1..100 {
-            arrivals.heard(second * 1_000, true);
+            arrivals.record(second * 1_000, true);
         }
         let mut last = 0.0;
         for silence in (0..30_000).step_by(10) {
@@ -137,25 +133,26 @@ mod tests {
     #[test]
     fn irregular_heartbeats_are_given_more_time() {
         let config = GossipConfig::default();
-        let (mut regular, mut irregular) = (Arrivals::new(0, 1_000), Arrivals::new(0, 1_000));
+        let (mut regular, mut irregular) =
+            (ArrivalWindow::new(0, 1_000), ArrivalWindow::new(0, 1_000));
         let mut now = 0;
         for round in 0..100 {
             now += 1_000;
-            regular.heard(now, true);
-            irregular.heard(now + if round % 2 == 0 { 900 } else { 0 }, true);
+            regular.record(now, true);
+            irregular.record(now + if round % 2 == 0 { 900 } else { 0 }, true);
         }
-        let phi = |arrivals: &Arrivals, at| arrivals.phi(at, &config, 2_500);
+        let phi = |arrivals: &ArrivalWindow, at| arrivals.phi(at, &config, 2_500);
         assert!(phi(&regular, now + 6_000) > phi(&irregular, now + 6_900));
         assert!(phi(&regular, now + 6_000) > regular.phi(now + 6_000, &config, 3_500));
     }
 
     #[test]
-    fn the_window_forgets_and_stays_exact() {
-        let mut arrivals = Arrivals::new(0, 1_000);
+    fn arrival_window_evicts_samples_and_keeps_exact_sums() {
+        let mut arrivals = ArrivalWindow::new(0, 1_000);
         let mut now = 0;
         for round in 0..500_u64 {
             now += 1 + round * 131 % 70_000;
-            arrivals.heard(now, round % 7 != 0);
+            arrivals.record(now, round % 7 != 0);
         }
         let samples = &arrivals.samples[..usize::from(arrivals.filled)];
         assert_eq!(samples.len(), WINDOW);

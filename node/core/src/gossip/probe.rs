@@ -1,43 +1,40 @@
-//! Probes: a silent member is asked itself, and through others, before it is considered down.
+//! Probes a silent member, directly and indirectly, before it is marked down.
 //!
-//! A node that suspects members sends each of them a `Ping` and sends their rows as one `Probe` to
-//! a few members that are alive. Whoever is asked answers at once with what it knows besides, and
-//! pings those of whom it knows no more; what it then hears is relayed. A member that is pinged
-//! raises its counter and answers whoever asked. So a path that is broken between two nodes only
-//! makes neither of them believe that the other is down.
+//! A node sends each suspect a `Ping`, and sends all suspects' rows as one `Probe` to a few live
+//! members, the helpers. A helper replies immediately with any newer rows, pings the remaining
+//! suspects, and relays their heartbeats. A pinged member increments its counter and replies. So
+//! one broken link does not make either end mark the other down.
 //!
-//! Bounds: members asked for in one tick, relays that wait, and one ping of a member per interval
-//! and node, so that a slow member is not buried under the questions of a thousand.
+//! A node pings a member once per interval, so that a large cluster does not flood a slow member.
 //!
-//! Source: SWIM (Das, Gupta, Motivala, 2002) for asking through others.
+//! Source: SWIM (Das, Gupta, Motivala, 2002) for indirect probes.
 
 use rand::Rng;
 
 use crate::gossip::member::Member;
-use crate::gossip::message::{Part, Send, Target};
-use crate::gossip::pending_probes::Relay;
+use crate::gossip::message::{ListKind, OutgoingMessage, Recipient};
+use crate::gossip::pending_probes::ProbeRelay;
 use crate::gossip::state::Gossip;
-use crate::gossip::view::Status;
+use crate::gossip::view::MemberStatus;
 use crate::id::NodeId;
 
-/// Members that are asked for in one tick, those that wait longest first.
-const SUSPECTS_AT_ONCE: usize = 64;
-/// Members about which others wait for an answer.
+const SUSPECTS_PER_TICK: usize = 64;
+/// The maximum number of members probed on behalf of other nodes.
 const RELAYS_MAX: usize = 256;
-/// Nodes that wait for an answer about one member.
-const ASKERS_MAX: usize = 16;
-/// Intervals that a relay waits for its member.
+/// The maximum number of nodes waiting for one relay.
+const REQUESTERS_MAX: usize = 16;
 const RELAY_INTERVALS: u64 = 2;
 impl Gossip {
-    /// The questions about every suspected member. Judges the round before: if none of its helpers
-    /// answered, the fault may be this node's.
-    pub(super) fn probes<R: Rng + ?Sized>(&mut self, rng: &mut R) -> Vec<Send> {
-        let round = std::mem::take(&mut self.round);
-        if !round.helpers.is_empty() && !round.answered {
-            self.doubt.raise();
+    /// Returns this tick's pings and indirect probes. If no helper replied to the previous tick's
+    /// probes, the fault may be local, so this node's health is penalized.
+    pub(super) fn probes<R: Rng + ?Sized>(&mut self, rng: &mut R) -> Vec<OutgoingMessage> {
+        let round = std::mem::take(&mut self.probe_round);
+        if !round.helpers.is_empty() && !round.replied {
+            self.local_health.penalize();
         }
-        let (lived, patience) = (self.lived_ms, RELAY_INTERVALS * self.config.interval_ms);
-        self.relays.retain(|_, relay| lived.saturating_sub(relay.asked_ms) < patience);
+        let (detector_ms, timeout_ms) =
+            (self.detector_ms, RELAY_INTERVALS * self.config.interval_ms);
+        self.relays.retain(|_, relay| detector_ms.saturating_sub(relay.pinged_ms) < timeout_ms);
         let suspects = self.suspects();
         if suspects.is_empty() {
             return Vec::new();
@@ -45,88 +42,98 @@ impl Gossip {
         let mut sends = Vec::new();
         for &index in &suspects {
             let member = &mut self.members[index];
-            member.probed_ms.get_or_insert(lived);
-            let to = Target::Node(member.profile.id);
-            let body = self.list(std::iter::once(index), Part::Ping);
-            sends.push(self.reply(to, body));
+            member.probed_ms.get_or_insert(detector_ms);
+            let to = Recipient::Node(member.profile.id);
+            let body = self.list(std::iter::once(index), ListKind::Ping);
+            sends.push(self.outgoing(to, body));
         }
         self.counters.pings += suspects.len() as u64;
         let helpers = self.sample(rng, self.config.probe_helpers, |member| {
-            member.status == Status::Alive && !member.pulse.leaving
+            member.status == MemberStatus::Alive && !member.heartbeat.leaving
         });
         for to in helpers {
-            if let Target::Node(id) = &to {
-                self.round.helpers.insert(*id);
+            if let Recipient::Node(id) = &to {
+                self.probe_round.helpers.insert(*id);
             }
-            let body = self.list(suspects.iter().copied(), Part::Probe);
-            sends.push(self.reply(to, body));
+            let body = self.list(suspects.iter().copied(), ListKind::Probe);
+            sends.push(self.outgoing(to, body));
             self.counters.probes += 1;
         }
         sends
     }
 
-    /// The suspected members to ask for, in the order of their tags.
+    /// Returns the indexes of the suspects to probe, sorted by tag.
     fn suspects(&self) -> Vec<usize> {
-        let suspected = |(_, member): &(usize, &Member)| member.status == Status::Suspect;
+        let suspected = |(_, member): &(usize, &Member)| member.status == MemberStatus::Suspect;
         let numbered = self.members.iter().enumerate().filter(suspected);
         let mut suspects: Vec<usize> = numbered.map(|(index, _)| index).collect();
-        if suspects.len() > SUSPECTS_AT_ONCE {
-            // Those that nobody asked for yet come first.
+        if suspects.len() > SUSPECTS_PER_TICK {
+            // Suspects that have not been probed come first, then those silent for longest.
             suspects.sort_by_key(|&index| {
                 let member = &self.members[index];
                 (member.probed_ms.is_some(), member.arrivals.last_ms())
             });
-            suspects.truncate(SUSPECTS_AT_ONCE);
+            suspects.truncate(SUSPECTS_PER_TICK);
         }
         suspects.sort_by_key(|&index| self.members[index].tag);
         suspects
     }
 
-    /// Somebody asks about the members that its rows named, as far as this node knows no more:
-    /// they are pinged, and who asked is told when they answer.
-    pub(super) fn ask_for(&mut self, asker: NodeId, indexes: Vec<usize>) -> Vec<Send> {
+    /// Pings the members at `indexes`, for which this node has no newer heartbeat than `requester`,
+    /// and registers `requester` for their replies.
+    pub(super) fn probe_on_behalf(
+        &mut self,
+        requester: NodeId,
+        indexes: Vec<usize>,
+    ) -> Vec<OutgoingMessage> {
         let mut sends = Vec::new();
-        for index in indexes.into_iter().take(SUSPECTS_AT_ONCE) {
+        for index in indexes.into_iter().take(SUSPECTS_PER_TICK) {
             let member = &self.members[index];
-            let (id, known) = (member.profile.id, member.pulse.age());
-            let waiting = self.relays.contains_key(&id);
-            if id == asker || member.pulse.leaving || (!waiting && self.relays.len() >= RELAYS_MAX)
+            let (id, pinged_version) = (member.profile.id, member.heartbeat.version());
+            let already_pinged = self.relays.contains_key(&id);
+            if id == requester
+                || member.heartbeat.leaving
+                || (!already_pinged && self.relays.len() >= RELAYS_MAX)
             {
                 continue;
             }
-            let asked_ms = self.lived_ms;
-            let relay = self.relays.entry(id).or_insert(Relay { askers: vec![], known, asked_ms });
-            if relay.askers.len() < ASKERS_MAX && !relay.askers.contains(&asker) {
-                relay.askers.push(asker);
+            let pinged_ms = self.detector_ms;
+            let relay = self.relays.entry(id).or_insert(ProbeRelay {
+                requesters: vec![],
+                pinged_version,
+                pinged_ms,
+            });
+            if relay.requesters.len() < REQUESTERS_MAX && !relay.requesters.contains(&requester) {
+                relay.requesters.push(requester);
             }
-            if !waiting {
-                let body = self.list(std::iter::once(index), Part::Ping);
-                sends.push(self.reply(Target::Node(id), body));
+            if !already_pinged {
+                let body = self.list(std::iter::once(index), ListKind::Ping);
+                sends.push(self.outgoing(Recipient::Node(id), body));
                 self.counters.pings += 1;
             }
         }
         sends
     }
 
-    /// `from` was heard itself: tells those who asked about it.
-    pub(super) fn relay(&mut self, from: NodeId) -> Vec<Send> {
+    /// After a message from `from`, relays its new heartbeat to the nodes that are waiting for it.
+    pub(super) fn relay_heartbeat(&mut self, from: NodeId) -> Vec<OutgoingMessage> {
         let Some(&index) = self.by_id.get(&from) else { return Vec::new() };
-        let age = self.members[index].pulse.age();
-        if self.relays.get(&from).is_none_or(|relay| age <= relay.known) {
+        let version = self.members[index].heartbeat.version();
+        if self.relays.get(&from).is_none_or(|relay| version <= relay.pinged_version) {
             return Vec::new();
         }
-        let askers = self.relays.remove(&from).map(|relay| relay.askers).unwrap_or_default();
-        self.counters.relayed += askers.len() as u64;
+        let requesters =
+            self.relays.remove(&from).map(|relay| relay.requesters).unwrap_or_default();
+        self.counters.relayed += requesters.len() as u64;
         let mut sends = Vec::new();
-        for asker in askers {
-            let body = self.list(std::iter::once(index), Part::Answer);
-            sends.push(self.reply(Target::Node(asker), body));
+        for requester in requesters {
+            let body = self.list(std::iter::once(index), ListKind::Reply);
+            sends.push(self.outgoing(Recipient::Node(requester), body));
         }
         sends
     }
 
-    /// A helper of the present round answered.
-    pub(super) fn hear_helper(&mut self, from: NodeId) {
-        self.round.answered |= self.round.helpers.contains(&from);
+    pub(super) fn record_helper_reply(&mut self, from: NodeId) {
+        self.probe_round.replied |= self.probe_round.helpers.contains(&from);
     }
 }

@@ -1,129 +1,125 @@
-//! The state of one node's gossip: its own pulse, the list, and what it tells its owner.
+//! The gossip state of one node: its own heartbeat, the member list and pending events.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use crate::gossip::config::{ConfigError, GossipConfig};
-use crate::gossip::local_health::Doubt;
+use crate::gossip::local_health::LocalHealth;
 use crate::gossip::member::{Member, RETIRED_TAGS_MAX};
-use crate::gossip::message::{DocumentId, Entry, Message, NotServing, Pulse, Standing};
-use crate::gossip::pending_probes::{Relay, Round};
-use crate::gossip::profile::{Addresses, DISK_FULL, Heartbeat, Labels, Profile, ProfileError, Tag};
-use crate::gossip::view::{Alarm, Counters, Event, MemberView, Refusal, Status};
+use crate::gossip::message::{
+    DocumentId, GossipMessage, HeartbeatState, MemberEntry, NodeState, NotServingCause,
+};
+use crate::gossip::pending_probes::{ProbeRelay, ProbeRound};
+use crate::gossip::profile::{
+    Addresses, DISK_FULL_SUFFIX, HeartbeatVersion, Labels, Profile, ProfileError, ProfileTag,
+};
+use crate::gossip::view::{
+    Alarm, GossipCounters, GossipEvent, GossipRejection, MemberStatus, MemberView,
+};
 use crate::id::{ClusterId, NodeId};
-use crate::reclaim::Held;
+use crate::reclaim::FallbackReport;
 
 /// Events kept until [`Gossip::take_events`]; more are dropped and counted.
 const EVENTS_MAX: usize = 1_024;
 
-/// This node, as it says of itself.
 #[derive(Debug, Clone)]
-pub struct Me {
-    /// Identity, written on the volume.
+pub struct LocalNode {
+    /// Stored on the volume.
     pub id: NodeId,
-    /// Which start this is; raised and fsynced before.
+    /// The boot number, already incremented and fsynced.
     pub boot: u64,
-    /// Drawn for this start.
+    /// Chosen randomly at every start.
     pub nonce: u64,
     /// The cluster, nil before the node belongs to one.
     pub cluster: ClusterId,
-    /// Where this node is reached.
     pub addresses: Addresses,
-    /// What it runs on.
     pub labels: Labels,
-    /// Version of the program.
     pub version: String,
-    /// The mark on the volume.
+    /// The rollback mark stored on the volume.
     pub mark: u64,
-    /// The document that it uses, if it has one.
     pub document: Option<DocumentId>,
-    /// The generation that it has reached.
     pub generation: u64,
 }
 
-/// Gossip cannot be set up. Nothing was built; the same settings fail again.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum GossipError {
-    /// A setting is out of its range.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// What the node says of itself would be refused by every other.
+    /// Every peer would reject this node's profile.
     #[error("this node's gossip profile is invalid: {0}")]
     Profile(#[from] ProfileError),
 }
 
-/// Another process with this node's id, at its boot or a later one.
+/// Another process that claims this node's ID with the same or a higher boot number.
 #[derive(Debug)]
-pub(super) struct Rival {
+pub(super) struct DuplicateClaim {
     pub process: (u64, u64),
     pub address: String,
-    /// The counter that it was first heard with, and when.
+    /// The heartbeat counter first seen, and when it was seen.
     pub counter: u64,
     pub first_ms: u64,
-    /// It goes on beating: it is no memory of a start before the volume was put back.
-    pub beats: bool,
+    /// Whether the process keeps sending heartbeats. If not, it may only be an earlier run of this
+    /// node that peers remember from before a volume rollback.
+    pub confirmed: bool,
 }
 
-/// Where a tag leads in the list.
+/// Maps a profile tag to a member's index.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct TagPlace {
-    pub tag: Tag,
+pub(super) struct TagEntry {
+    pub tag: ProfileTag,
     pub index: u32,
     /// False for a superseded tag of the same member.
     pub current: bool,
 }
 
-/// The gossip of one node: a state machine.
 #[derive(Debug)]
 pub struct Gossip {
     pub(super) config: GossipConfig,
     pub(super) me: Arc<Profile>,
-    pub(super) my_tag: Tag,
-    pub(super) my_retired: Vec<Tag>,
-    pub(super) pulse: Pulse,
-    /// What the next pulse will carry.
+    pub(super) my_tag: ProfileTag,
+    pub(super) my_retired_tags: Vec<ProfileTag>,
+    pub(super) heartbeat: HeartbeatState,
+    /// The rollback mark and node state for the next heartbeat.
     pub(super) mark: u64,
-    pub(super) standing: Standing,
+    pub(super) node_state: NodeState,
     pub(super) members: Vec<Member>,
     pub(super) by_id: BTreeMap<NodeId, usize>,
     /// Sorted by tag.
-    pub(super) by_tag: Vec<TagPlace>,
+    pub(super) by_tag: Vec<TagEntry>,
     pub(super) seeds: Vec<String>,
     pub(super) pinned: BTreeSet<NodeId>,
     pub(super) marks: BTreeMap<NodeId, u64>,
-    /// Profiles that were asked for, and when.
-    pub(super) asked: BTreeMap<Tag, u64>,
-    /// Members about which others asked, and who.
-    pub(super) relays: BTreeMap<NodeId, Relay>,
-    /// Whom this node asked about its suspects last.
-    pub(super) round: Round,
-    pub(super) doubt: Doubt,
-    /// Clusters that were told of as foreign.
-    pub(super) foreign_told: BTreeSet<ClusterId>,
-    /// The other process with this node's id that was told of last.
-    pub(super) rival: Option<Rival>,
+    /// When each outstanding profile was requested.
+    pub(super) requested_tags: BTreeMap<ProfileTag, u64>,
+    /// Indirect probes run for other nodes, by probed member.
+    pub(super) relays: BTreeMap<NodeId, ProbeRelay>,
+    pub(super) probe_round: ProbeRound,
+    pub(super) local_health: LocalHealth,
+    pub(super) foreign_reported: BTreeSet<ClusterId>,
+    /// The most recently reported claim to this node's ID.
+    pub(super) duplicate_claim: Option<DuplicateClaim>,
     pub(super) started_ms: Option<u64>,
     pub(super) last_now_ms: u64,
-    pub(super) lived_ms: u64,
-    pub(super) counters: Counters,
-    events: VecDeque<Event>,
+    pub(super) detector_ms: u64,
+    pub(super) counters: GossipCounters,
+    events: VecDeque<GossipEvent>,
 }
 
-/// What routing needs to know of a member.
+/// The information about a member that routing needs.
 #[derive(Debug, Clone, Copy)]
 pub struct Contact<'a> {
-    /// Who it is, and where.
     pub profile: &'a Profile,
-    /// What it said of itself last.
-    pub standing: &'a Standing,
-    /// What is believed of it.
-    pub status: Status,
+    pub node_state: &'a NodeState,
+    pub status: MemberStatus,
 }
 
 impl Gossip {
-    /// Gossip of a node that knows nobody yet. `seeds` are peer addresses (`host:port`); the
-    /// node's own may be among them.
-    pub fn new(me: Me, seeds: Vec<String>, config: GossipConfig) -> Result<Self, GossipError> {
+    /// `seeds` are peer addresses (`host:port`) and may include the node's own.
+    pub fn new(
+        me: LocalNode,
+        seeds: Vec<String>,
+        config: GossipConfig,
+    ) -> Result<Self, GossipError> {
         config.check()?;
         let profile = Profile {
             id: me.id,
@@ -137,114 +133,109 @@ impl Gossip {
             version: me.version,
         };
         profile.check()?;
-        let standing = Standing {
+        let node_state = NodeState {
             document: me.document,
             generation: me.generation,
-            held: Held::anything(me.generation),
-            ..Standing::default()
+            fallback_report: FallbackReport::assume_all(me.generation),
+            ..NodeState::default()
         };
         Ok(Self {
             config,
             my_tag: profile.tag(),
             me: Arc::new(profile),
-            my_retired: Vec::new(),
-            pulse: Pulse { mark: me.mark, standing, ..Pulse::default() },
+            my_retired_tags: Vec::new(),
+            heartbeat: HeartbeatState { mark: me.mark, node_state, ..HeartbeatState::default() },
             mark: me.mark,
-            standing,
+            node_state,
             members: Vec::new(),
             by_id: BTreeMap::new(),
             by_tag: Vec::new(),
             seeds,
             pinned: BTreeSet::new(),
             marks: BTreeMap::new(),
-            asked: BTreeMap::new(),
+            requested_tags: BTreeMap::new(),
             relays: BTreeMap::new(),
-            round: Round::default(),
-            doubt: Doubt::default(),
-            foreign_told: BTreeSet::new(),
-            rival: None,
+            probe_round: ProbeRound::default(),
+            local_health: LocalHealth::default(),
+            foreign_reported: BTreeSet::new(),
+            duplicate_claim: None,
             started_ms: None,
             last_now_ms: 0,
-            lived_ms: 0,
-            counters: Counters::default(),
+            detector_ms: 0,
+            counters: GossipCounters::default(),
             events: VecDeque::new(),
         })
     }
 
-    /// The settings.
     pub fn config(&self) -> &GossipConfig {
         &self.config
     }
 
-    /// The mark that the next pulse carries; it never falls.
+    /// Raises the rollback mark, never lowers it. Like the setters below, this takes effect with
+    /// the next heartbeat.
     pub fn set_mark(&mut self, mark: u64) {
         self.mark = self.mark.max(mark);
     }
 
-    /// The document that the next pulse names.
     pub fn set_document(&mut self, document: Option<DocumentId>) {
-        self.standing.document = document;
+        self.node_state.document = document;
     }
 
-    /// The generation that the next pulse names.
     pub fn set_generation(&mut self, generation: u64) {
-        self.standing.generation = generation;
+        self.node_state.generation = generation;
     }
 
-    /// What the next pulse says of fallback replicas.
-    pub fn set_held(&mut self, held: Held) {
-        self.standing.held = held;
+    pub fn set_fallback_report(&mut self, report: FallbackReport) {
+        self.node_state.fallback_report = report;
     }
 
-    /// Why the node serves no data, as the next pulse says.
-    pub fn set_not_serving(&mut self, why: Option<NotServing>) {
-        self.standing.not_serving = why;
+    pub fn set_not_serving(&mut self, reason: Option<NotServingCause>) {
+        self.node_state.not_serving = reason;
     }
 
-    /// Whether the node keeps fallback replicas, as the next pulse says.
-    pub fn set_keeps_copies(&mut self, keeps: bool) {
-        self.standing.keeps_copies = keeps;
+    pub fn set_has_fallback_replicas(&mut self, has_replicas: bool) {
+        self.node_state.has_fallback_replicas = has_replicas;
     }
 
-    /// The addresses to ask while their nodes are unknown.
+    /// Sets the peer addresses to contact while no live member has them.
     pub fn set_seeds(&mut self, seeds: Vec<String>) {
         self.seeds = seeds;
     }
 
-    /// The members that the document names: never forgotten, taken even when the list is full, and
-    /// their marks are kept.
+    /// Pins the members of the cluster document. They are never forgotten, are admitted even when
+    /// the list is full, and keep their remembered rollback marks.
     pub fn pin(&mut self, ids: BTreeSet<NodeId>) {
         self.pinned = ids;
     }
 
-    /// The cluster that this node now belongs to; members of others are dropped from the list.
+    /// Sets this node's cluster and drops the members of other clusters.
     pub fn set_cluster(&mut self, cluster: ClusterId) {
         if self.me.cluster != cluster {
-            // An id has no text, so that the profile stays within its bounds.
-            let _ = self.revise(|profile| profile.cluster = cluster);
-            self.drop_members(|member| !is_ours(cluster, member.profile.cluster));
+            // Cannot fail, because changing an ID does not lengthen the profile.
+            let _ = self.update_profile(|profile| profile.cluster = cluster);
+            self.drop_members(|member| !is_compatible_cluster(cluster, member.profile.cluster));
         }
     }
 
-    /// Whether the disk of this node is full, as it tells the others.
     pub fn set_disk_full(&mut self, full: bool) {
-        // A version that has no room for it stays as it is.
-        let _ = self.revise(|profile| {
-            let version = profile.version.trim_end_matches(DISK_FULL);
+        // A version string that is too long for the suffix stays unchanged.
+        let _ = self.update_profile(|profile| {
+            let version = profile.version.trim_end_matches(DISK_FULL_SUFFIX);
             profile.version =
-                if full { format!("{version}{DISK_FULL}") } else { version.to_owned() };
+                if full { format!("{version}{DISK_FULL_SUFFIX}") } else { version.to_owned() };
         });
     }
 
-    /// Goes on as a later start of the node, after [`Event::OwnIdInUse`] said that the cluster
-    /// remembers one; the caller has fsynced `boot`. A boot that is not higher is ignored.
+    /// Continues with a higher boot number after [`GossipEvent::OwnIdInUse`] showed that the
+    /// cluster remembers a later boot. The caller must have fsynced `boot`. A number that is not
+    /// higher is ignored.
     pub fn adopt_boot(&mut self, boot: u64) {
         if boot > self.me.boot {
-            let _ = self.revise(|profile| profile.boot = boot);
+            let _ = self.update_profile(|profile| profile.boot = boot);
         }
     }
 
-    fn revise(&mut self, change: impl FnOnce(&mut Profile)) -> Result<(), ProfileError> {
+    fn update_profile(&mut self, change: impl FnOnce(&mut Profile)) -> Result<(), ProfileError> {
         let mut profile = Profile::clone(&self.me);
         change(&mut profile);
         if profile == *self.me {
@@ -252,54 +243,59 @@ impl Gossip {
         }
         profile.check()?;
         profile.revision += 1;
-        self.my_retired.insert(0, self.my_tag);
-        self.my_retired.truncate(RETIRED_TAGS_MAX);
+        self.my_retired_tags.insert(0, self.my_tag);
+        self.my_retired_tags.truncate(RETIRED_TAGS_MAX);
         self.my_tag = profile.tag();
         self.me = Arc::new(profile);
         Ok(())
     }
 
-    /// Everyone known, this node included, in no order, and nothing of it copied: the node asks after every message.
+    /// Iterates over all known nodes, including this one, in no particular order. Copies nothing,
+    /// because it is called after every message.
     pub fn contacts(&self) -> impl Iterator<Item = Contact<'_>> {
         let others = self.members.iter().map(|member| Contact {
             profile: &member.profile,
-            standing: &member.pulse.standing,
+            node_state: &member.heartbeat.node_state,
             status: member.status,
         });
-        let me = Contact { profile: &self.me, standing: &self.standing, status: Status::Alive };
+        let me = Contact {
+            profile: &self.me,
+            node_state: &self.node_state,
+            status: MemberStatus::Alive,
+        };
         others.chain([me])
     }
 
-    /// Everyone known, this node included, by id. `phi` is taken at `now_ms`; the status is the one
-    /// of the last tick or message.
+    /// Returns all known nodes, including this one, sorted by ID. `phi` is computed at `now_ms`,
+    /// while the status dates from the last tick or message.
     pub fn members(&self, now_ms: u64) -> Vec<MemberView> {
-        let lived = self.lived_at(now_ms);
-        let pause_ms = self.doubt.stretch(self.config.pause_ms);
+        let detector_ms = self.detector_time_at(now_ms);
+        let pause_ms = self.local_health.scale_pause(self.config.pause_ms);
         let mut views: Vec<MemberView> = self
             .by_id
             .values()
             .map(|&index| {
                 let member = &self.members[index];
-                let phi = member.arrivals.phi(lived, &self.config, pause_ms);
-                self.view(&member.profile, &member.pulse, member.status, phi, member.since_ms)
+                let phi = member.arrivals.phi(detector_ms, &self.config, pause_ms);
+                self.view(&member.profile, &member.heartbeat, member.status, phi, member.since_ms)
             })
             .collect();
-        let mine = Pulse { mark: self.mark, standing: self.standing, ..self.pulse };
+        let mine =
+            HeartbeatState { mark: self.mark, node_state: self.node_state, ..self.heartbeat };
         let since_ms = self.started_ms.unwrap_or(now_ms);
-        let place = views.partition_point(|view| view.id < self.me.id);
-        views.insert(place, self.view(&self.me, &mine, Status::Alive, 0.0, since_ms));
+        let position = views.partition_point(|view| view.id < self.me.id);
+        views.insert(position, self.view(&self.me, &mine, MemberStatus::Alive, 0.0, since_ms));
         views
     }
 
-    /// What is believed of a node: alive for this node itself, none if it is unknown.
-    pub fn status_of(&self, id: NodeId) -> Option<Status> {
+    /// Returns a node's status, or `None` if it is unknown. The local node is always alive.
+    pub fn status_of(&self, id: NodeId) -> Option<MemberStatus> {
         if id == self.me.id {
-            return Some(Status::Alive);
+            return Some(MemberStatus::Alive);
         }
         self.by_id.get(&id).map(|&index| self.members[index].status)
     }
 
-    /// Where a node's peer listener is, if the node is known.
     pub fn peer_address(&self, id: NodeId) -> Option<&str> {
         if id == self.me.id {
             return Some(&self.me.addresses.peer);
@@ -307,109 +303,106 @@ impl Gossip {
         self.by_id.get(&id).map(|&index| self.members[index].profile.addresses.peer.as_str())
     }
 
-    /// The newest document that any member named, this node included, and the members that are up
-    /// and use it. None when nobody has one.
+    /// Returns the newest document that any node announces, and the live peers that use it.
     pub fn newest_document(&self) -> Option<(DocumentId, Vec<NodeId>)> {
-        let theirs = self.members.iter().filter_map(|member| member.pulse.standing.document);
-        let newest = theirs.chain(self.standing.document).max()?;
-        let holders = self
+        let theirs = self.members.iter().filter_map(|member| member.heartbeat.node_state.document);
+        let newest = theirs.chain(self.node_state.document).max()?;
+        let up_to_date = self
             .by_id
             .values()
             .map(|&index| &self.members[index])
             .filter(|member| member.status.is_up())
-            .filter(|member| member.pulse.standing.document == Some(newest))
+            .filter(|member| member.heartbeat.node_state.document == Some(newest))
             .map(|member| member.profile.id)
             .collect();
-        Some((newest, holders))
+        Some((newest, up_to_date))
     }
 
-    /// The highest mark remembered of a node.
+    /// Returns the highest rollback mark seen from a node.
     pub fn remembered_mark(&self, id: NodeId) -> Option<u64> {
         self.marks.get(&id).copied()
     }
 
-    /// What happened since the last call.
-    pub fn take_events(&mut self) -> Vec<Event> {
+    pub fn take_events(&mut self) -> Vec<GossipEvent> {
         self.events.drain(..).collect()
     }
 
-    /// How much this node doubts itself, 0 to 4: the more, the longer it waits before it judges
-    /// others.
-    pub fn doubt(&self) -> u32 {
-        self.doubt.level()
+    /// Returns a score from 0 (healthy) to 4, which lengthens the wait before suspecting others.
+    pub fn local_health(&self) -> u32 {
+        self.local_health.score()
     }
 
-    /// The other process that goes on claiming this node's id, if it is the one that the cluster
-    /// listens to: its boot and peer address. Final for this start.
-    pub fn twin(&self) -> Option<(u64, &str)> {
-        let rival = self.rival.as_ref().filter(|rival| rival.beats)?;
-        Some((rival.process.0, &rival.address))
+    /// Returns the boot number and peer address of a live process with this node's ID that the
+    /// cluster prefers over this one. Once set, it stays set until a restart.
+    pub fn duplicate_process(&self) -> Option<(u64, &str)> {
+        let duplicate_claim =
+            self.duplicate_claim.as_ref().filter(|duplicate_claim| duplicate_claim.confirmed)?;
+        Some((duplicate_claim.process.0, &duplicate_claim.address))
     }
 
-    /// Counts since the start.
-    pub fn counters(&self) -> &Counters {
+    pub fn counters(&self) -> &GossipCounters {
         &self.counters
     }
 
     fn view(
         &self,
         profile: &Profile,
-        pulse: &Pulse,
-        status: Status,
+        heartbeat: &HeartbeatState,
+        status: MemberStatus,
         phi: f64,
         since_ms: u64,
     ) -> MemberView {
         MemberView {
             id: profile.id,
-            me: profile.id == self.me.id,
+            is_local: profile.id == self.me.id,
             cluster: profile.cluster,
             addresses: profile.addresses.clone(),
             labels: profile.labels.clone(),
-            version: profile.version.trim_end_matches(DISK_FULL).to_owned(),
-            heartbeat: Heartbeat {
+            version: profile.version.trim_end_matches(DISK_FULL_SUFFIX).to_owned(),
+            heartbeat: HeartbeatVersion {
                 boot: profile.boot,
-                refutation: pulse.refutation,
-                counter: pulse.counter,
+                refutation: heartbeat.refutation,
+                counter: heartbeat.counter,
             },
             nonce: profile.nonce,
             status,
             phi,
             since_ms,
-            leaving: pulse.leaving,
-            mark: pulse.mark,
-            remembered_mark: self.marks.get(&profile.id).copied().unwrap_or(0).max(pulse.mark),
-            document: pulse.standing.document,
-            generation: pulse.standing.generation,
-            held: pulse.standing.held,
-            not_serving: pulse.standing.not_serving,
-            keeps_copies: pulse.standing.keeps_copies,
-            disk_full: profile.version.ends_with(DISK_FULL),
+            leaving: heartbeat.leaving,
+            mark: heartbeat.mark,
+            remembered_mark: self.marks.get(&profile.id).copied().unwrap_or(0).max(heartbeat.mark),
+            document: heartbeat.node_state.document,
+            generation: heartbeat.node_state.generation,
+            fallback_report: heartbeat.node_state.fallback_report,
+            not_serving: heartbeat.node_state.not_serving,
+            has_fallback_replicas: heartbeat.node_state.has_fallback_replicas,
+            disk_full: profile.version.ends_with(DISK_FULL_SUFFIX),
         }
     }
 
-    /// Suspicion reckons in lived time: at most two intervals pass between two calls, so that a
-    /// node that was paused does not hold everybody else for dead when it wakes up.
-    pub(super) fn live_until(&mut self, now_ms: u64) {
-        self.lived_ms = self.lived_at(now_ms);
+    /// Advances the failure detector's clock. It advances at most two intervals per call, so a
+    /// paused node does not mark its peers down when it resumes.
+    pub(super) fn advance_clock(&mut self, now_ms: u64) {
+        self.detector_ms = self.detector_time_at(now_ms);
         self.started_ms.get_or_insert(now_ms);
         self.last_now_ms = now_ms.max(self.last_now_ms);
     }
 
-    fn lived_at(&self, now_ms: u64) -> u64 {
+    fn detector_time_at(&self, now_ms: u64) -> u64 {
         let last = if self.started_ms.is_some() { self.last_now_ms } else { now_ms };
-        self.lived_ms + now_ms.saturating_sub(last).min(2 * self.config.interval_ms)
+        self.detector_ms + now_ms.saturating_sub(last).min(2 * self.config.interval_ms)
     }
 
-    pub(super) fn my_entry(&self) -> Entry {
-        Entry { profile: self.me.clone(), pulse: self.pulse }
+    pub(super) fn my_entry(&self) -> MemberEntry {
+        MemberEntry { profile: self.me.clone(), heartbeat: self.heartbeat }
     }
 
-    pub(super) fn message(&self, body: crate::gossip::message::Body) -> Message {
-        Message { sender: self.my_entry(), body }
+    pub(super) fn message(&self, body: crate::gossip::message::MessageBody) -> GossipMessage {
+        GossipMessage { sender: self.my_entry(), body }
     }
 
-    pub(super) fn tell(&mut self, event: Event) {
-        if let Some(alarm) = Alarm::of(&event) {
+    pub(super) fn emit(&mut self, event: GossipEvent) {
+        if let Some(alarm) = Alarm::from_event(&event) {
             *self.counters.alarms.entry(alarm).or_default() += 1;
         }
         if self.events.len() < EVENTS_MAX {
@@ -419,27 +412,28 @@ impl Gossip {
         }
     }
 
-    pub(super) fn refuse(&mut self, reason: Refusal) {
+    pub(super) fn refuse(&mut self, reason: GossipRejection) {
         *self.counters.refused.entry(reason).or_default() += 1;
     }
 
-    /// Sets what is believed of a member, and tells of it if that is new.
-    pub(super) fn believe(&mut self, index: usize, status: Status, now_ms: u64) {
+    pub(super) fn set_status(&mut self, index: usize, status: MemberStatus, now_ms: u64) {
         let member = &mut self.members[index];
         if member.status == status {
             return;
         }
         let from = std::mem::replace(&mut member.status, status);
         member.since_ms = now_ms;
-        member.news_ms = self.lived_ms;
+        member.changed_ms = self.detector_ms;
         let id = member.profile.id;
         *self.counters.changes.entry((from, status)).or_default() += 1;
-        self.tell(Event::Changed { id, from, to: status });
+        self.emit(GossipEvent::Changed { id, from, to: status });
     }
 
     pub(super) fn remember_mark(&mut self, id: NodeId, mark: u64) {
-        let room = self.marks.len() < 2 * self.config.members_max;
-        if id != self.me.id && (room || self.marks.contains_key(&id) || self.pinned.contains(&id)) {
+        let has_capacity = self.marks.len() < 2 * self.config.members_max;
+        if id != self.me.id
+            && (has_capacity || self.marks.contains_key(&id) || self.pinned.contains(&id))
+        {
             let remembered = self.marks.entry(id).or_default();
             *remembered = mark.max(*remembered);
             if let Some(&index) = self.by_id.get(&id) {
@@ -448,30 +442,28 @@ impl Gossip {
         }
     }
 
-    /// Drops the members that `gone` names from the list.
-    pub(super) fn drop_members(&mut self, gone: impl Fn(&Member) -> bool) -> Vec<NodeId> {
-        let (out, kept): (Vec<_>, Vec<_>) =
-            std::mem::take(&mut self.members).into_iter().partition(gone);
+    pub(super) fn drop_members(&mut self, should_drop: impl Fn(&Member) -> bool) -> Vec<NodeId> {
+        let (dropped, kept): (Vec<_>, Vec<_>) =
+            std::mem::take(&mut self.members).into_iter().partition(should_drop);
         self.members = kept;
-        if out.is_empty() {
+        if dropped.is_empty() {
             return Vec::new();
         }
         let numbered = || self.members.iter().enumerate();
         self.by_id = numbered().map(|(index, member)| (member.profile.id, index)).collect();
         self.by_tag = numbered()
             .flat_map(|(index, member)| {
-                let place = move |tag, current| TagPlace { tag, index: index as u32, current };
-                let retired = member.retired.iter().map(move |&tag| place(tag, false));
-                retired.chain([place(member.tag, true)])
+                let tag_entry = move |tag, current| TagEntry { tag, index: index as u32, current };
+                let retired = member.retired_tags.iter().map(move |&tag| tag_entry(tag, false));
+                retired.chain([tag_entry(member.tag, true)])
             })
             .collect();
-        self.by_tag.sort_unstable_by_key(|place| place.tag);
-        out.into_iter().map(|member| member.profile.id).collect()
+        self.by_tag.sort_unstable_by_key(|tag_entry| tag_entry.tag);
+        dropped.into_iter().map(|member| member.profile.id).collect()
     }
 }
 
-/// Whether a member of cluster `theirs` may be in the list of a node of cluster `ours`: the same,
-/// or one of them belongs to none yet.
-pub(super) fn is_ours(ours: ClusterId, theirs: ClusterId) -> bool {
+/// Whether nodes of these clusters may gossip. A nil ID means that the node has no cluster yet.
+pub(super) fn is_compatible_cluster(ours: ClusterId, theirs: ClusterId) -> bool {
     ours.is_nil() || theirs.is_nil() || ours == theirs
 }

@@ -1,48 +1,53 @@
-//! Hinted handoff progress of one fallback replica, and when it may be deleted.
+//! Tracks the handoff of one fallback replica, to decide when it may be deleted.
 //!
-//! It may be deleted once every node in the partition entry has stored exactly its contents, all
-//! under one version of the entry. A newer version or a new write restarts delivery.
-//! Acknowledgements under two versions never add up, because a node may have lost its volume
-//! between two tenures; the models find a counterexample otherwise.
+//! It may be deleted once every owner has stored exactly its contents, all under one version of the
+//! partition's *entry* (its owner list in the cluster document). A newer version or a new write
+//! restarts delivery. Acknowledgements under two versions never add up, because a node may have
+//! lost its volume and regained the partition in between. The model checker finds a counterexample
+//! otherwise.
 
 use std::collections::BTreeSet;
 
 use crate::id::NodeId;
 
-/// Acknowledgements of one copy.
+/// The owners that have acknowledged one fallback replica.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Handoff {
-    /// Version and hash of the entry, and what the copy held.
-    under: Option<((u64, u64), u128)>,
-    stored: BTreeSet<NodeId>,
+pub struct HandoffProgress {
+    /// The entry's version and hash, and the replica's fingerprint, for which `acked` is valid.
+    target: Option<((u64, u64), u128)>,
+    acked: BTreeSet<NodeId>,
 }
 
-impl Handoff {
-    /// Who still has to store a copy with this fingerprint under this entry (version and hash).
-    pub fn missing(&mut self, entry: (u64, u64), copy: u128, owners: &[NodeId]) -> Vec<NodeId> {
-        if self.under != Some((entry, copy)) {
-            self.under = Some((entry, copy));
-            self.stored.clear();
+impl HandoffProgress {
+    /// Returns the owners that have yet to store the replica. Discards all acknowledgements if
+    /// `entry` (version and hash) or `fingerprint` has changed.
+    pub fn missing(
+        &mut self,
+        entry: (u64, u64),
+        fingerprint: u128,
+        owners: &[NodeId],
+    ) -> Vec<NodeId> {
+        if self.target != Some((entry, fingerprint)) {
+            self.target = Some((entry, fingerprint));
+            self.acked.clear();
         }
-        owners.iter().copied().filter(|owner| !self.stored.contains(owner)).collect()
+        owners.iter().copied().filter(|owner| !self.acked.contains(owner)).collect()
     }
 
-    /// Whether it is this entry and this copy that acknowledgements count for.
-    pub fn is_under(&self, entry: (u64, u64), copy: u128) -> bool {
-        self.under == Some((entry, copy))
+    pub fn is_tracking(&self, entry: (u64, u64), fingerprint: u128) -> bool {
+        self.target == Some((entry, fingerprint))
     }
 
-    /// An owner stored, durably, what [`Self::missing`] was last asked about.
-    pub fn stored(&mut self, owner: NodeId) {
-        self.stored.insert(owner);
+    /// Records that `owner` durably stored the replica last passed to [`Self::missing`].
+    pub fn acked(&mut self, owner: NodeId) {
+        self.acked.insert(owner);
     }
 
-    /// Whether the copy may be deleted: all `owners` of this very entry stored this very copy, and
-    /// there is at least one.
-    pub fn complete(&self, entry: (u64, u64), copy: u128, owners: &[NodeId]) -> bool {
-        self.is_under(entry, copy)
+    /// Whether the replica may be deleted, because all owners have stored it under this entry.
+    pub fn is_complete(&self, entry: (u64, u64), fingerprint: u128, owners: &[NodeId]) -> bool {
+        self.is_tracking(entry, fingerprint)
             && !owners.is_empty()
-            && owners.iter().all(|owner| self.stored.contains(owner))
+            && owners.iter().all(|owner| self.acked.contains(owner))
     }
 }
 
@@ -53,20 +58,20 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn acknowledgements_of_two_versions_do_not_add_up() {
+    fn handoff_does_not_combine_acks_across_entry_versions() {
         let owners = [node(0), node(1)];
-        let mut back = Handoff::default();
-        assert_eq!(back.missing((1, 7), 9, &owners), owners);
-        back.stored(node(0));
-        assert_eq!(back.missing((1, 7), 9, &owners), [node(1)]);
-        assert_eq!(back.missing((2, 8), 9, &owners), owners, "a new version begins anew");
-        back.stored(node(1));
-        assert!(!back.complete((2, 8), 9, &owners));
-        back.stored(node(0));
-        assert!(back.complete((2, 8), 9, &owners));
-        assert!(!back.complete((2, 8), 10, &owners), "the copy grew meanwhile");
-        assert!(!back.complete((1, 7), 9, &owners));
-        assert!(!back.complete((2, 8), 9, &[]), "nobody is not everybody");
+        let mut progress = HandoffProgress::default();
+        assert_eq!(progress.missing((1, 7), 9, &owners), owners);
+        progress.acked(node(0));
+        assert_eq!(progress.missing((1, 7), 9, &owners), [node(1)]);
+        assert_eq!(progress.missing((2, 8), 9, &owners), owners, "a new version restarts delivery");
+        progress.acked(node(1));
+        assert!(!progress.is_complete((2, 8), 9, &owners));
+        progress.acked(node(0));
+        assert!(progress.is_complete((2, 8), 9, &owners));
+        assert!(!progress.is_complete((2, 8), 10, &owners), "the replica changed in the meantime");
+        assert!(!progress.is_complete((1, 7), 9, &owners));
+        assert!(!progress.is_complete((2, 8), 9, &[]), "at least one owner is required");
     }
 
     #[derive(Debug, Clone)]
@@ -77,9 +82,9 @@ mod tests {
     }
 
     proptest! {
-        /// Against a model that remembers who stored what under which version.
+        /// Checks against a model that records each (version, fingerprint, owner) stored.
         #[test]
-        fn a_copy_goes_only_when_every_owner_of_one_version_has_it(
+        fn handoff_completes_only_when_all_owners_acknowledge(
             steps in prop::collection::vec(
                 prop_oneof![
                     (0_u64..3).prop_map(Step::Entry),
@@ -94,23 +99,23 @@ mod tests {
                 1 => vec![node(1), node(2)],
                 _ => vec![node(0), node(1), node(2)],
             };
-            let (mut version, mut copy) = (0, 0);
-            let mut back = Handoff::default();
+            let (mut version, mut fingerprint) = (0, 0);
+            let mut progress = HandoffProgress::default();
             let mut model: BTreeSet<(u64, u128, NodeId)> = BTreeSet::new();
             for step in steps {
                 match step {
                     Step::Entry(to) => version = to,
-                    Step::Grow => copy += 1,
+                    Step::Grow => fingerprint += 1,
                     Step::Send(to) => {
-                        if back.missing((version, 0), copy, &owners(version)).contains(&node(to)) {
-                            back.stored(node(to));
-                            model.insert((version, copy, node(to)));
+                        if progress.missing((version, 0), fingerprint, &owners(version)).contains(&node(to)) {
+                            progress.acked(node(to));
+                            model.insert((version, fingerprint, node(to)));
                         }
                     }
                 }
-                if back.complete((version, 0), copy, &owners(version)) {
-                    let has = |owner: &NodeId| model.contains(&(version, copy, *owner));
-                    prop_assert!(owners(version).iter().all(has));
+                if progress.is_complete((version, 0), fingerprint, &owners(version)) {
+                    let has_stored = |owner: &NodeId| model.contains(&(version, fingerprint, *owner));
+                    prop_assert!(owners(version).iter().all(has_stored));
                 }
             }
         }

@@ -1,98 +1,97 @@
-//! How fast data that moves may go beside clients: a [`Pace`] whose budget falls when clients wait longer
-//! than they did at best, and rises again when they do not.
+//! Throttles data movement in favour of clients: a [`ByteRateLimiter`] whose rate falls when client
+//! latency rises above its baseline, and recovers afterwards.
 //!
-//! Judged in windows of a second in which enough requests were answered. What clients wait at best is the
-//! lowest mean of the last minute or so, so that a load that is slow by itself is not taken for harm. Halved
-//! at once, risen by eighths: additive increase, multiplicative decrease, on delay as in LEDBAT (RFC 6817).
-//! An eighth of the budget is always granted, so that a move ends under any load.
+//! Latency is evaluated in one-second windows that contain enough requests. The baseline is the
+//! lowest mean of about the last minute, so an inherently slow workload is not mistaken for
+//! interference. The rate is halved or raised by an eighth of the maximum: additive increase and
+//! multiplicative decrease, driven by delay as in LEDBAT (RFC 6817). It never falls below an
+//! eighth, so a move completes under any load.
 
 use std::collections::VecDeque;
 
-use super::rate_limit::Pace;
+use super::rate_limit::ByteRateLimiter;
 
-/// Length of a window.
 const WINDOW_MS: u64 = 1_000;
-/// Requests without which a window says nothing.
-const ENOUGH: u64 = 8;
-/// After so long without enough requests there is nobody to yield to.
-const QUIET_MS: u64 = 5_000;
-/// Windows that are remembered.
+/// The minimum number of requests for a window to be evaluated.
+const MIN_REQUESTS: u64 = 8;
+/// After this long with too few requests, the full rate is restored.
+const IDLE_MS: u64 = 5_000;
 const WINDOWS: usize = 64;
-/// Waiting times below this are taken for equal.
+/// Latencies below this are treated as equal.
 const FLOOR_US: u64 = 1_000;
-/// The share of the budget that is always granted, and by which it rises.
-const PARTS: u64 = 8;
+/// The maximum rate divided by this is both the minimum rate and the increment.
+const RATE_STEPS: u64 = 8;
 
-/// The budget of one direction of one node.
+/// The throttle of one node, in one direction.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Throttle {
-    pace: Pace,
-    most: u64,
+pub struct AdaptiveThrottle {
+    limiter: ByteRateLimiter,
+    max_rate: u64,
     rate: u64,
     since_ms: u64,
-    answered: u64,
-    waited_us: u64,
+    requests: u64,
+    total_latency_us: u64,
     means_us: VecDeque<u64>,
 }
 
-impl Throttle {
-    /// At most `bytes_per_s`, with which it begins. 0 counts as 1.
+impl AdaptiveThrottle {
+    /// Starts at the maximum rate, `bytes_per_s`. A rate of 0 counts as 1.
     pub fn new(bytes_per_s: u64) -> Self {
-        let most = bytes_per_s.max(1);
+        let max_rate = bytes_per_s.max(1);
         Self {
-            pace: Pace::new(most),
-            most,
-            rate: most,
+            limiter: ByteRateLimiter::new(max_rate),
+            max_rate,
+            rate: max_rate,
             since_ms: 0,
-            answered: 0,
-            waited_us: 0,
+            requests: 0,
+            total_latency_us: 0,
             means_us: VecDeque::new(),
         }
     }
 
-    /// The bytes a second that are granted now.
     pub fn rate(&self) -> u64 {
         self.rate
     }
 
-    /// Hears at `now_ms` (of a steady clock) how many requests of clients were ever answered and how long
-    /// they waited together.
-    pub fn feel(&mut self, now_ms: u64, answered: u64, waited_us: u64) {
+    /// Adjusts the rate from the cumulative count and latency of client requests. `now_ms` is on a
+    /// monotonic clock.
+    pub fn record_latency(&mut self, now_ms: u64, requests: u64, total_latency_us: u64) {
         let age = now_ms.saturating_sub(self.since_ms);
-        let count = answered.saturating_sub(self.answered);
-        if age < WINDOW_MS || (count < ENOUGH && age < QUIET_MS) {
+        let count = requests.saturating_sub(self.requests);
+        if age < WINDOW_MS || (count < MIN_REQUESTS && age < IDLE_MS) {
             return;
         }
-        let waited = waited_us.saturating_sub(self.waited_us);
-        (self.since_ms, self.answered, self.waited_us) = (now_ms, answered, waited_us);
-        if age > 2 * QUIET_MS {
-            // Nothing moved meanwhile: the mean of so long a time says nothing of now.
+        let latency_us = total_latency_us.saturating_sub(self.total_latency_us);
+        (self.since_ms, self.requests, self.total_latency_us) =
+            (now_ms, requests, total_latency_us);
+        if age > 2 * IDLE_MS {
+            // This is only called while data moves. After a long gap, the mean is too old to use.
             return;
         }
-        self.rate = if count < ENOUGH { self.most } else { self.judged(waited / count) };
-        self.pace.at(self.rate);
+        self.rate =
+            if count < MIN_REQUESTS { self.max_rate } else { self.next_rate(latency_us / count) };
+        self.limiter.set_rate(self.rate);
     }
 
-    /// The rate after a window in which clients waited so long in the mean.
-    fn judged(&mut self, mean_us: u64) -> u64 {
+    fn next_rate(&mut self, mean_us: u64) -> u64 {
         if self.means_us.len() == WINDOWS {
             self.means_us.pop_front();
         }
         self.means_us.push_back(mean_us);
-        let best = self.means_us.iter().copied().min().unwrap_or(mean_us).max(FLOOR_US);
-        let part = (self.most / PARTS).max(1);
-        if mean_us > best * 2 {
-            (self.rate / 2).max(part)
-        } else if mean_us * 2 <= best * 3 {
-            (self.rate + part).min(self.most)
+        let baseline = self.means_us.iter().copied().min().unwrap_or(mean_us).max(FLOOR_US);
+        let step = (self.max_rate / RATE_STEPS).max(1);
+        if mean_us > baseline * 2 {
+            (self.rate / 2).max(step)
+        } else if mean_us * 2 <= baseline * 3 {
+            (self.rate + step).min(self.max_rate)
         } else {
             self.rate
         }
     }
 
-    /// Notes that `bytes` went at `now_ms`. The answer is the pause in milliseconds before more may go.
-    pub fn take(&mut self, now_ms: u64, bytes: u64) -> u64 {
-        self.pace.take(now_ms, bytes)
+    /// Records `bytes` transferred. Returns the pause before the next transfer, in ms.
+    pub fn consume(&mut self, now_ms: u64, bytes: u64) -> u64 {
+        self.limiter.consume(now_ms, bytes)
     }
 }
 
@@ -101,53 +100,59 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Seconds of clients that wait so long, 20 requests each; the rate after each.
-    fn rates(throttle: &mut Throttle, from_s: u64, means_us: &[u64]) -> Vec<u64> {
+    /// For each entry of `means_us`, simulates one second in which 20 requests have that mean
+    /// latency. Returns the rate after each second.
+    fn rates(throttle: &mut AdaptiveThrottle, from_s: u64, means_us: &[u64]) -> Vec<u64> {
         let mut rates = Vec::new();
         for (second, mean) in (from_s + 1..).zip(means_us) {
-            let (answered, waited) = (throttle.answered + 20, throttle.waited_us + 20 * mean);
-            throttle.feel(second * 1_000, answered, waited);
+            let (requests, latency_us) =
+                (throttle.requests + 20, throttle.total_latency_us + 20 * mean);
+            throttle.record_latency(second * 1_000, requests, latency_us);
             rates.push(throttle.rate());
         }
         rates
     }
 
     #[test]
-    fn it_yields_to_clients_that_wait_and_comes_back() {
-        let mut throttle = Throttle::new(8_000);
+    fn throttle_backs_off_on_client_latency_and_recovers() {
+        let mut throttle = AdaptiveThrottle::new(8_000);
         assert_eq!(
             rates(&mut throttle, 0, &[2_000, 2_500, 5_000, 9_000]),
             [8_000, 8_000, 4_000, 2_000]
         );
-        assert_eq!(rates(&mut throttle, 4, &[9_000, 9_000]), [1_000, 1_000], "an eighth stays");
+        assert_eq!(
+            rates(&mut throttle, 4, &[9_000, 9_000]),
+            [1_000, 1_000],
+            "the rate never falls below an eighth"
+        );
         assert_eq!(rates(&mut throttle, 6, &[3_500, 3_000, 2_000]), [1_000, 2_000, 3_000]);
-        // Nobody is there to yield to.
-        let (answered, waited) = (throttle.answered + 3, throttle.waited_us);
-        throttle.feel(10_000, answered, waited);
-        assert_eq!(throttle.rate(), 3_000, "too few requests say nothing yet");
-        throttle.feel(14_000, answered, waited);
+        // The clients go idle.
+        let (requests, latency_us) = (throttle.requests + 3, throttle.total_latency_us);
+        throttle.record_latency(10_000, requests, latency_us);
+        assert_eq!(throttle.rate(), 3_000, "too few requests to evaluate");
+        throttle.record_latency(14_000, requests, latency_us);
         assert_eq!(throttle.rate(), 8_000);
     }
 
     #[test]
-    fn fast_clients_and_clients_that_were_always_slow_are_not_yielded_to() {
-        let mut throttle = Throttle::new(8_000);
+    fn throttle_ignores_low_or_constant_latency() {
+        let mut throttle = AdaptiveThrottle::new(8_000);
         assert_eq!(rates(&mut throttle, 0, &[100, 900, 1_900]), [8_000; 3]);
-        let mut throttle = Throttle::new(8_000);
+        let mut throttle = AdaptiveThrottle::new(8_000);
         assert_eq!(rates(&mut throttle, 0, &[400_000; 20]), [8_000; 20]);
     }
 
     proptest! {
         #[test]
-        fn an_eighth_is_always_granted_and_never_more_than_all(
-            most in 8_u64..1_000_000,
+        fn throttle_rate_stays_between_eighth_and_maximum(
+            max_rate in 8_u64..1_000_000,
             means in prop::collection::vec(0_u64..1_000_000, 1..200),
         ) {
-            let mut throttle = Throttle::new(most);
+            let mut throttle = AdaptiveThrottle::new(max_rate);
             for rate in rates(&mut throttle, 0, &means) {
-                prop_assert!((most / PARTS..=most).contains(&rate));
+                prop_assert!((max_rate / RATE_STEPS..=max_rate).contains(&rate));
             }
-            let pause = throttle.take(means.len() as u64 * 1_000, most);
+            let pause = throttle.consume(means.len() as u64 * 1_000, max_rate);
             prop_assert!(pause <= 2_000);
         }
     }

@@ -5,38 +5,37 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// Stands for the first key at or behind it.
+/// A position in a listing. It refers to the first key at or after it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Place {
-    /// The hash of a key.
+pub struct ListPosition {
     pub hash: u64,
-    /// Among keys of one hash, the key as the list calls it ([`super::name`]); empty before all of them. At most one byte
-    /// longer than such a name.
+    /// The encoded name ([`super::name`]), which orders keys with the same hash. [`Self::after`]
+    /// can make it one byte longer than any name.
     pub key: Bytes,
 }
 
-impl Place {
+impl ListPosition {
     /// Before every key.
     pub const START: Self = Self { hash: 0, key: Bytes::new() };
 
-    /// Right before a key, or where it would be.
-    pub fn of(hash: u64, key: &[u8]) -> Self {
+    /// Returns the position immediately before a key, whether or not the key exists.
+    pub fn new(hash: u64, key: &[u8]) -> Self {
         Self { hash, key: Bytes::copy_from_slice(key) }
     }
 
-    /// Before every key of a hash.
+    /// Returns the position before all keys with this hash.
     pub const fn at_hash(hash: u64) -> Self {
         Self { hash, key: Bytes::new() }
     }
 
-    /// Right behind this place, so that the key of it is left out.
+    /// Returns the immediate successor, which skips the key at this position.
     #[must_use]
     pub fn after(&self) -> Self {
         Self { hash: self.hash, key: [&self.key[..], &[0]].concat().into() }
     }
 
-    /// Behind every key of a hash; `None` behind the last of all.
-    pub fn behind_hash(hash: u64) -> Option<Self> {
+    /// Returns the position after all keys with this hash, or `None` for the highest hash.
+    pub fn after_hash(hash: u64) -> Option<Self> {
         hash.checked_add(1).map(Self::at_hash)
     }
 }
@@ -46,13 +45,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_lies_between_a_key_and_the_place_behind_it() {
-        let key = Place::of(7, b"a");
+    fn position_after_key_is_its_immediate_successor() {
+        let key = ListPosition::new(7, b"a");
         let after = key.after();
         assert!(key < after);
-        assert!(after <= Place::of(7, b"a\0") && after < Place::of(7, b"aa"));
-        assert!(after < Place::behind_hash(7).unwrap());
-        assert_eq!(Place::behind_hash(u64::MAX), None);
-        assert!(Place::START < Place::of(0, b"a"));
+        assert!(after <= ListPosition::new(7, b"a\0") && after < ListPosition::new(7, b"aa"));
+        assert!(after < ListPosition::after_hash(7).unwrap());
+        assert_eq!(ListPosition::after_hash(u64::MAX), None);
+        assert!(ListPosition::START < ListPosition::new(0, b"a"));
     }
 }

@@ -1,34 +1,33 @@
-//! What a key with everything stored under it adds to its leaf.
+//! Record digests, which the Merkle tree's leaves combine by XOR.
 //!
-//! XXH3-128 under a secret that all members of a cluster share and nobody else knows. Without the secret
-//! nobody can choose keys or values whose digests cancel each other in the XOR of a leaf. The fast hash is
-//! enough for that, since no digest ever leaves the cluster; a cryptographic one would cost each write
-//! more than all else that trees do. A small set is hashed in one piece: a stream costs as much again for
-//! its state, and each write makes up to two digests.
+//! The hash is XXH3-128 under a secret that only the cluster's members know. Without the secret, a
+//! client cannot choose keys or values whose digests cancel out in a leaf. A fast hash suffices
+//! because no digest leaves the cluster, and a cryptographic one would cost each write more than
+//! all other tree maintenance. Small records are hashed in one call, because setting up a stream
+//! doubles the cost and each write computes up to two digests.
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::fmt;
 use xxhash_rust::xxh3::{Xxh3, xxh3_128_with_secret};
 
-/// Bytes of an XXH3 secret.
 const SECRET_BYTES: usize = 192;
-/// What is hashed in one piece.
+/// Inputs up to this size are hashed in one call.
 const SMALL_BYTES: usize = 512;
 
-/// The digest of one key and the set stored under it.
+/// The digest of one key and its sibling set.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct KeyDigest(pub [u8; 16]);
 
 impl KeyDigest {
-    /// What it adds to its leaf.
+    /// Returns the digest's contribution to its leaf.
     pub fn leaf(self) -> u64 {
         let [a, b, c, d, e, f, g, h, ..] = self.0;
         u64::from_le_bytes([a, b, c, d, e, f, g, h])
     }
 }
 
-/// The key of the digests of one cluster.
+/// A cluster's secret key for digests.
 #[derive(Clone)]
 pub struct TreeKey {
     secret: Box<[u8; SECRET_BYTES]>,
@@ -42,44 +41,43 @@ impl fmt::Debug for TreeKey {
 }
 
 impl TreeKey {
-    /// The key that belongs to a secret of the cluster.
     pub fn new(cluster_secret: &[u8]) -> Self {
         let block = |number: u8| {
             let hash = Sha256::new().chain_update(b"kvasir tree").chain_update([number]);
             hash.chain_update(cluster_secret).finalize()
         };
         let mut secret = Box::new([0; SECRET_BYTES]);
-        for (number, part) in (0..).zip(secret.chunks_mut(32)) {
-            part.copy_from_slice(&block(number));
+        for (number, segment) in (0..).zip(secret.chunks_mut(32)) {
+            segment.copy_from_slice(&block(number));
         }
         let mut fingerprint = [0; 8];
         fingerprint.copy_from_slice(&block(u8::MAX)[..8]);
         Self { secret, fingerprint: u64::from_le_bytes(fingerprint) }
     }
 
-    /// Tells keys apart, and tells nothing of them.
+    /// Identifies the key without revealing it.
     pub fn fingerprint(&self) -> u64 {
         self.fingerprint
     }
 
-    /// The digest of a key, named by its place (see [`super::place`]), with its canonical set.
-    pub fn digest(&self, place: &[u8], set: &[u8]) -> KeyDigest {
-        let length = (place.len() as u32).to_le_bytes();
-        let (key_at, set_at) = (length.len(), length.len() + place.len());
-        let end = set_at + set.len();
+    /// Hashes a sort key (see `encode_sort_key`) and its canonically encoded sibling set.
+    pub fn digest(&self, sort_key: &[u8], set: &[u8]) -> KeyDigest {
+        let length = (sort_key.len() as u32).to_le_bytes();
+        let (key_offset, set_offset) = (length.len(), length.len() + sort_key.len());
+        let end = set_offset + set.len();
         if end > SMALL_BYTES {
-            return self.digest_in_pieces([&length, place, set]);
+            return self.digest_streaming([&length, sort_key, set]);
         }
-        let mut whole = [0; SMALL_BYTES];
-        whole[..key_at].copy_from_slice(&length);
-        whole[key_at..set_at].copy_from_slice(place);
-        whole[set_at..end].copy_from_slice(set);
-        KeyDigest(xxh3_128_with_secret(&whole[..end], &*self.secret).to_le_bytes())
+        let mut buffer = [0; SMALL_BYTES];
+        buffer[..key_offset].copy_from_slice(&length);
+        buffer[key_offset..set_offset].copy_from_slice(sort_key);
+        buffer[set_offset..end].copy_from_slice(set);
+        KeyDigest(xxh3_128_with_secret(&buffer[..end], &*self.secret).to_le_bytes())
     }
 
-    fn digest_in_pieces(&self, pieces: [&[u8]; 3]) -> KeyDigest {
+    fn digest_streaming(&self, slices: [&[u8]; 3]) -> KeyDigest {
         let mut hash = Xxh3::with_secret(*self.secret);
-        pieces.into_iter().for_each(|piece| hash.update(piece));
+        slices.into_iter().for_each(|slice| hash.update(slice));
         KeyDigest(hash.digest128().to_le_bytes())
     }
 }
@@ -89,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_part_counts_and_so_does_the_key() {
+    fn digest_depends_on_key_set_and_secret() {
         let (key, other) = (TreeKey::new(b"one"), TreeKey::new(b"two"));
         let digests = [
             key.digest(b"place", b"set"),
@@ -104,16 +102,22 @@ mod tests {
         assert_ne!(key.fingerprint(), other.fingerprint());
     }
 
-    /// What lies on disks was hashed in pieces.
+    /// The two must agree, because digests that are already on disk were computed by streaming.
     #[test]
-    fn one_piece_or_several_make_the_same_digest() {
+    fn digest_is_equal_for_one_shot_and_streaming() {
         let (key, bytes) = (TreeKey::new(b"one"), Vec::from_iter((0..=250).cycle().take(600)));
-        for place in [1, 30, 235, 236, 300] {
+        for sort_key in [1, 30, 235, 236, 300] {
             for set in 0..=600 {
-                let (place, set) = (&bytes[..place], &bytes[..set]);
-                let length = (place.len() as u32).to_le_bytes();
-                let pieces = key.digest_in_pieces([&length, place, set]);
-                assert_eq!(key.digest(place, set), pieces, "{} and {}", place.len(), set.len());
+                let (sort_key, set) = (&bytes[..sort_key], &bytes[..set]);
+                let length = (sort_key.len() as u32).to_le_bytes();
+                let streamed = key.digest_streaming([&length, sort_key, set]);
+                assert_eq!(
+                    key.digest(sort_key, set),
+                    streamed,
+                    "{} and {}",
+                    sort_key.len(),
+                    set.len()
+                );
             }
         }
     }

@@ -1,222 +1,201 @@
-//! The side that begins a comparison, as a state machine: it says what is to be done next and is told what
-//! came of it. Whoever drives it sends, reads and merges; nothing is decided there.
+//! The initiator of an anti-entropy exchange, as a state machine. It returns the next step, and the
+//! caller performs the I/O and reports the result.
 //!
-//! Sums of partitions first; where they differ, sums [`STEP`] bits below, down to the leaves of the
-//! shallower tree or to where one side holds nothing; there the digests of single keys; then the sets that
-//! differ, the other side's first. What is merged here and thereby equal there is not sent back.
+//! The exchange first compares each partition's *sum*, the XOR of its Merkle leaves. Where sums
+//! differ, it descends [`DESCENT_BITS`] bits at a time, down to the leaves of the shallower tree or
+//! until one side is empty. It then compares the digests of single keys in those *spans* and
+//! transfers the differing records, the peer's first. A record that equals the peer's after merging
+//! is not sent back.
 //!
-//! Memory is bounded whatever the other side says: deeper nodes go before shallower ones, and pieces are
-//! worked off before there are more than [`SPANS_MAX`]. Every answer makes progress or ends it.
+//! Memory is bounded for any replies: deeper tree nodes are processed first, and the descent stops
+//! while [`SPANS_MAX`] spans are queued. Every reply either makes progress or ends the exchange.
 
 use super::digest::KeyDigest;
 use super::message::{
-    Answer, Ask, DIGESTS_MAX, Held, Malformed, PAGE_BYTES, PIECES_MAX, Piece, SUMS_MAX, Verdict,
-    unpack,
+    DIGESTS_MAX, KeyRecord, Malformed, MerkleReply, MerkleRequest, PAGE_BYTES, RANGES_MAX,
+    RangeDigests, SUMS_MAX, SumVerdict, unpack,
 };
-use super::position::Node;
-use super::tree::Tree;
+use super::position::Subtree;
+use super::tree::MerkleTree;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// Bits gone down at a time. Two make the fewest bytes: one more round for half of them.
-const STEP: u8 = 2;
-/// Pieces that wait at most, up to what one answer about sums adds.
+/// Bits descended per request. A larger step would save round trips, but send more bytes.
+const DESCENT_BITS: u8 = 2;
+/// The descent stops at this many queued spans, though a single reply may add more.
 const SPANS_MAX: usize = 4_096;
-/// Own sets read at a time.
 const READS_MAX: usize = 64;
 
-/// What bounds an exchange.
 #[derive(Clone, Debug)]
-pub struct Limits {
-    /// Only keys of this bucket are repaired.
+pub struct ExchangeLimits {
+    /// If set, only keys of this bucket are repaired.
     pub bucket: Option<Bytes>,
-    /// Digests of keys listed at a time, at most `DIGESTS_MAX`.
+    /// The maximum number of key digests per listing, capped at `DIGESTS_MAX`.
     pub digests: usize,
 }
 
-impl Default for Limits {
+impl Default for ExchangeLimits {
     fn default() -> Self {
         Self { bucket: None, digests: 2_048 }
     }
 }
 
-/// A piece of the key space in which something differs.
+/// A key range in which the replicas differ.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Span {
-    /// The subtree that it is a part of.
-    pub node: Node,
-    /// The first place in it; empty: where the node begins.
+pub struct KeySpan {
+    pub node: Subtree,
+    /// The first sort key, inclusive. Empty for the start of the subtree.
     pub from: Bytes,
-    /// The first place behind it; empty: where the node ends.
+    /// The end sort key, exclusive. Empty for the end of the subtree.
     pub to: Bytes,
 }
 
-/// The keys of a span.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Listed {
-    /// Ascending.
+pub struct SpanListing {
+    /// Sort keys and digests, in ascending order.
     pub entries: Vec<(Bytes, KeyDigest)>,
-    /// The span was too long: it was listed up to before this place.
+    /// The first sort key that was not listed, if the limit was reached.
     pub next: Option<Bytes>,
 }
 
-/// What is to be done next.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
-    /// Ask the other side, about one partition where one is named; tell [`Exchange::answered`].
-    Ask {
-        /// The partition that the message is about.
+pub enum ExchangeStep {
+    /// Send the request to the peer, then call [`Exchange::on_reply`].
+    Request {
+        /// Set if the request concerns a single partition.
         partition: Option<u32>,
-        ask: Ask,
+        request: MerkleRequest,
     },
-    /// List own keys, at most as many as [`Limits::digests`] in all; tell [`Exchange::listed`].
-    List {
-        partition: u32,
-        /// Where.
-        spans: Vec<Span>,
-    },
-    /// Merge these here, durably; tell [`Exchange::merged`].
-    Merge {
-        partition: u32,
-        /// What the other side holds.
-        sets: Vec<Held>,
-    },
-    /// Read what is stored here at these places; tell [`Exchange::read`].
-    Read {
-        partition: u32,
-        /// Where.
-        places: Vec<Bytes>,
-    },
+    /// List the local keys in the spans, at most [`ExchangeLimits::digests`] in total, then call
+    /// [`Exchange::on_listed`].
+    List { partition: u32, spans: Vec<KeySpan> },
+    /// Merge the peer's records durably into the local replica, then call [`Exchange::on_merged`].
+    Merge { partition: u32, sets: Vec<KeyRecord> },
+    /// Read the local records with these sort keys, then call [`Exchange::on_read`].
+    Read { partition: u32, sort_keys: Vec<Bytes> },
     /// Everything was compared, and repaired where both sides could.
     Done,
 }
 
-/// What came of merging one set here.
+/// The result of merging one of the peer's records locally.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Merged {
-    /// The key.
-    pub place: Bytes,
-    /// The own set changed.
+pub struct MergeOutcome {
+    pub sort_key: Bytes,
+    /// The local record changed.
     pub changed: bool,
-    /// The own set is now what the other side sent.
-    pub same: bool,
+    /// The local record equals the peer's after the merge.
+    pub matches_peer: bool,
 }
 
-/// What an exchange did so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Tally {
-    /// Questions asked.
-    pub asks: u64,
-    /// Pieces of the key space whose keys were compared.
-    pub pieces: u64,
-    /// Sets taken from the other side.
+pub struct ExchangeStats {
+    pub requests: u64,
+    /// Key ranges whose keys were compared.
+    pub ranges: u64,
+    /// Records received from the peer.
     pub received: u64,
-    /// Sets given to the other side.
+    /// Records sent to the peer.
     pub sent: u64,
     /// Keys that changed on either side.
     pub repaired: u64,
 }
 
-/// How a partition compared.
+/// The result of comparing a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Compared {
-    /// Both sides held the same, or hold it now.
+pub enum PartitionComparison {
+    /// The replicas were equal or have been repaired.
     Equal,
-    /// It differs, and is not repaired yet.
+    /// The replicas differ and have not been repaired yet.
     Differs,
-    /// A side could not vouch for its tree, or does not own it.
+    /// One side's tree is unverified there, or it does not own the partition.
     Unknown,
 }
 
 #[derive(Debug)]
-enum Waiting {
+enum PendingStep {
     Nothing,
-    Sums(Vec<(Node, u64)>),
-    Listing(Vec<Span>),
-    Keys { spans: Vec<Span>, listed: Vec<Listed> },
+    Sums(Vec<(Subtree, u64)>),
+    Listing(Vec<KeySpan>),
+    Keys { spans: Vec<KeySpan>, listed: Vec<SpanListing> },
     Merging,
     Reading,
     Storing(Vec<Bytes>),
 }
 
-/// A comparison of this node with one other.
 #[derive(Debug)]
 pub struct Exchange {
     k: u8,
-    limits: Limits,
+    limits: ExchangeLimits,
     /// Depth of the shallower tree.
     bits: u8,
     roots: VecDeque<u32>,
     frontier: BTreeMap<u8, Vec<u32>>,
-    spans: BTreeMap<u32, Vec<Span>>,
+    spans: BTreeMap<u32, Vec<KeySpan>>,
     span_count: usize,
-    /// The partition whose keys are at work.
-    at: u32,
-    theirs: Vec<Held>,
+    /// The partition whose keys are being compared.
+    current_partition: u32,
+    received: Vec<KeyRecord>,
     wanted: BTreeSet<Bytes>,
-    changed_here: BTreeSet<Bytes>,
-    outbox: VecDeque<(Bytes, Held)>,
-    waiting: Waiting,
-    compared: BTreeMap<u32, Compared>,
-    tally: Tally,
+    counted_as_repaired: BTreeSet<Bytes>,
+    outbox: VecDeque<(Bytes, KeyRecord)>,
+    pending: PendingStep,
+    compared: BTreeMap<u32, PartitionComparison>,
+    stats: ExchangeStats,
 }
 
 impl Exchange {
-    /// Compares these partitions of a ring of 2^k, all of which both sides own.
+    /// Starts comparing `partitions` of a ring with 2^k partitions. Both sides must own them.
     pub fn new(
-        tree: &Tree,
+        tree: &MerkleTree,
         k: u8,
         partitions: impl IntoIterator<Item = u32>,
-        limits: Limits,
+        limits: ExchangeLimits,
     ) -> Self {
         let mut compared = BTreeMap::new();
         let mut roots = VecDeque::new();
         for index in partitions {
-            if tree.vouches(Node { depth: k, index }) {
+            if tree.is_verified(Subtree { depth: k, index }) {
                 roots.push_back(index);
             } else {
-                compared.insert(index, Compared::Unknown);
+                compared.insert(index, PartitionComparison::Unknown);
             }
         }
         Self {
             k,
-            limits: Limits { digests: limits.digests.clamp(1, DIGESTS_MAX), ..limits },
+            limits: ExchangeLimits { digests: limits.digests.clamp(1, DIGESTS_MAX), ..limits },
             bits: tree.bits(),
             roots,
             frontier: BTreeMap::new(),
             spans: BTreeMap::new(),
             span_count: 0,
-            at: 0,
-            theirs: Vec::new(),
+            current_partition: 0,
+            received: Vec::new(),
             wanted: BTreeSet::new(),
-            changed_here: BTreeSet::new(),
+            counted_as_repaired: BTreeSet::new(),
             outbox: VecDeque::new(),
-            waiting: Waiting::Nothing,
+            pending: PendingStep::Nothing,
             compared,
-            tally: Tally::default(),
+            stats: ExchangeStats::default(),
         }
     }
 
-    /// What was done so far.
-    pub fn tally(&self) -> Tally {
-        self.tally
+    pub fn stats(&self) -> ExchangeStats {
+        self.stats
     }
 
-    /// Only keys of this bucket are repaired.
     pub fn bucket(&self) -> Option<&Bytes> {
         self.limits.bucket.as_ref()
     }
 
-    /// How many keys may be listed at a time.
     pub fn digests(&self) -> usize {
         self.limits.digests
     }
 
-    /// How far each partition has come.
-    pub fn compared(&self) -> impl Iterator<Item = (u32, Compared)> {
-        let repaired = matches!(self.waiting, Waiting::Nothing) && self.is_idle();
+    /// Returns each partition's result so far.
+    pub fn compared(&self) -> impl Iterator<Item = (u32, PartitionComparison)> {
+        let repaired = matches!(self.pending, PendingStep::Nothing) && self.is_idle();
         self.compared.iter().map(move |(index, compared)| match compared {
-            Compared::Differs if repaired => (*index, Compared::Equal),
+            PartitionComparison::Differs if repaired => (*index, PartitionComparison::Equal),
             other => (*index, *other),
         })
     }
@@ -225,95 +204,107 @@ impl Exchange {
         self.roots.is_empty()
             && self.frontier.is_empty()
             && self.span_count == 0
-            && self.theirs.is_empty()
+            && self.received.is_empty()
             && self.wanted.is_empty()
             && self.outbox.is_empty()
     }
 
-    /// What is to be done next. Ask again only when it was done and told.
-    pub fn next(&mut self, tree: &Tree) -> Step {
+    /// Returns the next step. Report its result before calling this again.
+    pub fn next(&mut self, tree: &MerkleTree) -> ExchangeStep {
         if !self.outbox.is_empty() {
             return self.store();
         }
-        if !self.theirs.is_empty() {
-            self.waiting = Waiting::Merging;
-            return Step::Merge { partition: self.at, sets: std::mem::take(&mut self.theirs) };
+        if !self.received.is_empty() {
+            self.pending = PendingStep::Merging;
+            return ExchangeStep::Merge {
+                partition: self.current_partition,
+                sets: std::mem::take(&mut self.received),
+            };
         }
         if !self.wanted.is_empty() {
-            let mut places = Vec::new();
-            while places.len() < READS_MAX
-                && let Some(place) = self.wanted.pop_first()
+            let mut sort_keys = Vec::new();
+            while sort_keys.len() < READS_MAX
+                && let Some(sort_key) = self.wanted.pop_first()
             {
-                places.push(place);
+                sort_keys.push(sort_key);
             }
-            self.waiting = Waiting::Reading;
-            return Step::Read { partition: self.at, places };
+            self.pending = PendingStep::Reading;
+            return ExchangeStep::Read { partition: self.current_partition, sort_keys };
         }
-        self.changed_here.clear();
+        self.counted_as_repaired.clear();
         if self.span_count < SPANS_MAX {
             if let Some((depth, nodes)) = self.frontier.pop_last() {
-                return self.go_down(tree, depth, nodes);
+                return self.descend(tree, depth, nodes);
             }
             if !self.roots.is_empty() {
-                let some = self.roots.len().min(SUMS_MAX);
-                let parents = self.roots.drain(..some).collect();
-                return self.sums(tree, self.k, 0, parents);
+                let count = self.roots.len().min(SUMS_MAX);
+                let parents = self.roots.drain(..count).collect();
+                return self.request_sums(tree, self.k, 0, parents);
             }
         }
         self.list().unwrap_or_else(|| {
-            self.waiting = Waiting::Nothing;
-            Step::Done
+            self.pending = PendingStep::Nothing;
+            ExchangeStep::Done
         })
     }
 
-    fn go_down(&mut self, tree: &Tree, depth: u8, mut nodes: Vec<u32>) -> Step {
-        let step = STEP.min(self.bits.saturating_sub(depth));
-        let some = nodes.len().min(SUMS_MAX >> step);
-        let parents = nodes.split_off(nodes.len() - some);
+    fn descend(&mut self, tree: &MerkleTree, depth: u8, mut nodes: Vec<u32>) -> ExchangeStep {
+        let step = DESCENT_BITS.min(self.bits.saturating_sub(depth));
+        let count = nodes.len().min(SUMS_MAX >> step);
+        let parents = nodes.split_off(nodes.len() - count);
         if !nodes.is_empty() {
             self.frontier.insert(depth, nodes);
         }
-        self.sums(tree, depth, step, parents)
+        self.request_sums(tree, depth, step, parents)
     }
 
-    fn sums(&mut self, tree: &Tree, depth: u8, step: u8, parents: Vec<u32>) -> Step {
-        let nodes = parents.iter().flat_map(|index| Node { depth, index: *index }.below(step));
-        let sums: Vec<(Node, u64)> = nodes.map(|node| (node, tree.sum(node))).collect();
+    fn request_sums(
+        &mut self,
+        tree: &MerkleTree,
+        depth: u8,
+        step: u8,
+        parents: Vec<u32>,
+    ) -> ExchangeStep {
+        let nodes =
+            parents.iter().flat_map(|index| Subtree { depth, index: *index }.descendants(step));
+        let sums: Vec<(Subtree, u64)> = nodes.map(|node| (node, tree.sum(node))).collect();
         let bytes = sums.iter().map(|(_, sum)| sum.to_le_bytes()).collect();
-        self.waiting = Waiting::Sums(sums);
-        let ask = Ask::Sums { bits: tree.bits(), depth, step, parents, sums: bytes };
-        self.ask(None, ask)
+        self.pending = PendingStep::Sums(sums);
+        let request = MerkleRequest::Sums { bits: tree.bits(), depth, step, parents, sums: bytes };
+        self.request(None, request)
     }
 
-    fn ask(&mut self, partition: Option<u32>, ask: Ask) -> Step {
-        self.tally.asks += 1;
-        Step::Ask { partition, ask }
+    fn request(&mut self, partition: Option<u32>, request: MerkleRequest) -> ExchangeStep {
+        self.stats.requests += 1;
+        ExchangeStep::Request { partition, request }
     }
 
-    fn list(&mut self) -> Option<Step> {
+    fn list(&mut self) -> Option<ExchangeStep> {
         let mut entry = self.spans.first_entry()?;
         let partition = *entry.key();
-        let waiting = entry.get_mut();
-        let spans = waiting.split_off(waiting.len().saturating_sub(PIECES_MAX));
-        if waiting.is_empty() {
+        let queued = entry.get_mut();
+        let spans = queued.split_off(queued.len().saturating_sub(RANGES_MAX));
+        if queued.is_empty() {
             entry.remove();
         }
         self.span_count -= spans.len();
-        self.at = partition;
-        self.waiting = Waiting::Listing(spans.clone());
-        Some(Step::List { partition, spans })
+        self.current_partition = partition;
+        self.pending = PendingStep::Listing(spans.clone());
+        Some(ExchangeStep::List { partition, spans })
     }
 
-    fn push_span(&mut self, span: Span) {
+    fn push_span(&mut self, span: KeySpan) {
         self.span_count += 1;
-        self.spans.entry(span.node.above(self.k).index).or_default().push(span);
+        self.spans.entry(span.node.ancestor(self.k).index).or_default().push(span);
     }
 
-    /// The keys of the spans asked for, in their order; fewer where the bound was met.
-    pub fn listed(&mut self, mut listed: Vec<Listed>) -> Step {
-        let Waiting::Listing(mut spans) = std::mem::replace(&mut self.waiting, Waiting::Nothing)
+    /// Takes the listings of the requested spans, in order, and returns the request that compares
+    /// them. There may be fewer listings than spans if the limit was reached.
+    pub fn on_listed(&mut self, mut listed: Vec<SpanListing>) -> ExchangeStep {
+        let PendingStep::Listing(mut spans) =
+            std::mem::replace(&mut self.pending, PendingStep::Nothing)
         else {
-            return Step::Done;
+            return ExchangeStep::Done;
         };
         listed.truncate(spans.len());
         for rest in spans.split_off(listed.len()) {
@@ -321,53 +312,57 @@ impl Exchange {
         }
         for (span, listed) in spans.iter_mut().zip(&listed) {
             if let Some(next) = &listed.next {
-                let rest = Span { from: next.clone(), ..span.clone() };
+                let rest = KeySpan { from: next.clone(), ..span.clone() };
                 span.to = next.clone();
                 self.push_span(rest);
             }
         }
-        self.tally.pieces += spans.len() as u64;
-        let piece = |(span, listed): (&Span, &Listed)| Piece {
+        self.stats.ranges += spans.len() as u64;
+        let to_range = |(span, listed): (&KeySpan, &SpanListing)| RangeDigests {
             node: span.node,
             from: span.from.clone(),
             to: span.to.clone(),
             digests: listed.entries.iter().map(|(_, digest)| *digest).collect(),
         };
-        let pieces = spans.iter().zip(&listed).map(piece).collect();
-        self.waiting = Waiting::Keys { spans, listed };
-        self.ask(Some(self.at), Ask::Keys { bucket: self.limits.bucket.clone(), pieces })
+        let ranges = spans.iter().zip(&listed).map(to_range).collect();
+        self.pending = PendingStep::Keys { spans, listed };
+        self.request(
+            Some(self.current_partition),
+            MerkleRequest::Keys { bucket: self.limits.bucket.clone(), ranges },
+        )
     }
 
-    /// What the other side answered.
-    ///
-    /// # Errors
-    /// [`Malformed`]: it does not fit the question. Give the exchange up.
-    pub fn answered(&mut self, answer: Answer) -> Result<(), Malformed> {
-        match (std::mem::replace(&mut self.waiting, Waiting::Nothing), answer) {
-            (Waiting::Sums(asked), Answer::Sums { bits, verdicts }) => {
-                self.judged(&asked, bits, &unpack(&verdicts, asked.len())?);
+    /// Handles the peer's reply. If it does not match the request, the exchange must be abandoned.
+    pub fn on_reply(&mut self, reply: MerkleReply) -> Result<(), Malformed> {
+        match (std::mem::replace(&mut self.pending, PendingStep::Nothing), reply) {
+            (PendingStep::Sums(sent_sums), MerkleReply::Sums { bits, verdicts }) => {
+                self.apply_verdicts(&sent_sums, bits, &unpack(&verdicts, sent_sums.len())?);
                 Ok(())
             }
-            (Waiting::Keys { spans, listed }, Answer::Keys { sets, wanted, cut }) => {
-                let cut = self.cut(&spans, cut)?;
-                self.theirs = sets;
-                self.tally.received += self.theirs.len() as u64;
-                for (piece, position) in wanted {
-                    let entries = listed.get(piece as usize).map(|listed| &listed.entries);
+            (
+                PendingStep::Keys { spans, listed },
+                MerkleReply::Keys { sets, wanted, resume_at },
+            ) => {
+                let resume_at = self.requeue_remainder(&spans, resume_at)?;
+                self.received = sets;
+                self.stats.received += self.received.len() as u64;
+                for (range_index, position) in wanted {
+                    let entries = listed.get(range_index as usize).map(|listed| &listed.entries);
                     let entry = entries.and_then(|entries| entries.get(position as usize));
-                    let (place, _) = entry.ok_or(Malformed("a key that was not listed"))?;
-                    if cut.as_ref().is_none_or(|(p, at)| (piece, place) < (*p, at)) {
-                        self.wanted.insert(place.clone());
+                    let (sort_key, _) = entry.ok_or(Malformed("a key that was not listed"))?;
+                    if resume_at.as_ref().is_none_or(|(p, at)| (range_index, sort_key) < (*p, at)) {
+                        self.wanted.insert(sort_key.clone());
                     }
                 }
                 Ok(())
             }
-            (Waiting::Storing(places), Answer::Stored { changed, .. }) => {
+            (PendingStep::Storing(sort_keys), MerkleReply::Stored { changed, .. }) => {
                 for at in changed {
-                    let place = places
+                    let sort_key = sort_keys
                         .get(at as usize)
                         .ok_or(Malformed("acknowledgement of a record that was not sent"))?;
-                    self.tally.repaired += u64::from(self.changed_here.insert(place.clone()));
+                    self.stats.repaired +=
+                        u64::from(self.counted_as_repaired.insert(sort_key.clone()));
                 }
                 Ok(())
             }
@@ -375,26 +370,27 @@ impl Exchange {
         }
     }
 
-    fn judged(&mut self, asked: &[(Node, u64)], bits: u8, verdicts: &[Verdict]) {
+    fn apply_verdicts(&mut self, sent_sums: &[(Subtree, u64)], bits: u8, verdicts: &[SumVerdict]) {
         self.bits = self.bits.min(bits.max(self.k));
-        for ((node, mine), verdict) in asked.iter().zip(verdicts) {
-            let partition = node.above(self.k).index;
+        for ((node, mine), verdict) in sent_sums.iter().zip(verdicts) {
+            let partition = node.ancestor(self.k).index;
             match verdict {
-                Verdict::Equal => {
-                    self.compared.entry(partition).or_insert(Compared::Equal);
+                SumVerdict::Equal => {
+                    self.compared.entry(partition).or_insert(PartitionComparison::Equal);
                 }
-                Verdict::Unknown => {
-                    self.compared.insert(partition, Compared::Unknown);
+                SumVerdict::Unknown => {
+                    self.compared.insert(partition, PartitionComparison::Unknown);
                 }
-                Verdict::Differs | Verdict::Empty => {
-                    let known = self.compared.entry(partition).or_insert(Compared::Differs);
-                    if *known == Compared::Equal {
-                        *known = Compared::Differs;
+                SumVerdict::Differs | SumVerdict::Empty => {
+                    let known =
+                        self.compared.entry(partition).or_insert(PartitionComparison::Differs);
+                    if *known == PartitionComparison::Equal {
+                        *known = PartitionComparison::Differs;
                     }
-                    let alone = *mine == 0 || *verdict == Verdict::Empty;
-                    if alone || node.depth >= self.bits {
+                    let one_side_empty = *mine == 0 || *verdict == SumVerdict::Empty;
+                    if one_side_empty || node.depth >= self.bits {
                         let (from, to) = (Bytes::new(), Bytes::new());
-                        self.push_span(Span { node: *node, from, to });
+                        self.push_span(KeySpan { node: *node, from, to });
                     } else {
                         self.frontier.entry(node.depth).or_default().push(node.index);
                     }
@@ -403,63 +399,63 @@ impl Exchange {
         }
     }
 
-    /// Puts back what the other side did not come to.
-    fn cut(
+    /// Requeues the spans that the peer's reply did not cover because it was cut short.
+    fn requeue_remainder(
         &mut self,
-        spans: &[Span],
-        cut: Option<(u32, Bytes)>,
+        spans: &[KeySpan],
+        resume_at: Option<(u32, Bytes)>,
     ) -> Result<Option<(u32, Bytes)>, Malformed> {
-        let Some((piece, place)) = cut else { return Ok(None) };
-        let span =
-            spans.get(piece as usize).ok_or(Malformed("a key range that was not requested"))?;
-        let inside = span.node.holds(&place) && (span.to.is_empty() || place < span.to);
-        let ahead = inside && place > span.from;
-        if !ahead && piece == 0 {
+        let Some((range_index, sort_key)) = resume_at else { return Ok(None) };
+        let span = spans
+            .get(range_index as usize)
+            .ok_or(Malformed("a key range that was not requested"))?;
+        let inside = span.node.contains(&sort_key) && (span.to.is_empty() || sort_key < span.to);
+        let made_progress = inside && sort_key > span.from;
+        if !made_progress && range_index == 0 {
             return Err(Malformed("the response makes no progress"));
         }
-        let from = if ahead { place.clone() } else { span.from.clone() };
-        self.push_span(Span { from, ..span.clone() });
-        for rest in &spans[piece as usize + 1..] {
+        let from = if made_progress { sort_key.clone() } else { span.from.clone() };
+        self.push_span(KeySpan { from, ..span.clone() });
+        for rest in &spans[range_index as usize + 1..] {
             self.push_span(rest.clone());
         }
-        Ok(Some((piece, place)))
+        Ok(Some((range_index, sort_key)))
     }
 
-    /// What came of the sets that were to be merged here.
-    pub fn merged(&mut self, merged: Vec<Merged>) {
-        self.waiting = Waiting::Nothing;
-        for Merged { place, changed, same } in merged {
-            if changed && self.changed_here.insert(place.clone()) {
-                self.tally.repaired += 1;
+    pub fn on_merged(&mut self, merged: Vec<MergeOutcome>) {
+        self.pending = PendingStep::Nothing;
+        for MergeOutcome { sort_key, changed, matches_peer } in merged {
+            if changed && self.counted_as_repaired.insert(sort_key.clone()) {
+                self.stats.repaired += 1;
             }
-            if same {
-                self.wanted.remove(&place);
+            if matches_peer {
+                self.wanted.remove(&sort_key);
             } else {
-                self.wanted.insert(place);
+                self.wanted.insert(sort_key);
             }
         }
     }
 
-    /// What is stored here at the places asked for; nothing for a place where nothing is.
-    pub fn read(&mut self, held: Vec<(Bytes, Held)>) {
-        self.waiting = Waiting::Nothing;
-        self.outbox.extend(held);
+    /// Takes the records of a read step. Missing keys are omitted.
+    pub fn on_read(&mut self, records: Vec<(Bytes, KeyRecord)>) {
+        self.pending = PendingStep::Nothing;
+        self.outbox.extend(records);
     }
 
-    fn store(&mut self) -> Step {
-        let (mut places, mut sets, mut bytes) = (Vec::new(), Vec::new(), 0);
-        while let Some((_, held)) = self.outbox.front() {
-            if !sets.is_empty() && bytes + held.bytes() > PAGE_BYTES {
+    fn store(&mut self) -> ExchangeStep {
+        let (mut sort_keys, mut sets, mut bytes) = (Vec::new(), Vec::new(), 0);
+        while let Some((_, record)) = self.outbox.front() {
+            if !sets.is_empty() && bytes + record.bytes() > PAGE_BYTES {
                 break;
             }
-            bytes += held.bytes();
-            if let Some((place, held)) = self.outbox.pop_front() {
-                places.push(place);
-                sets.push(held);
+            bytes += record.bytes();
+            if let Some((sort_key, record)) = self.outbox.pop_front() {
+                sort_keys.push(sort_key);
+                sets.push(record);
             }
         }
-        self.tally.sent += sets.len() as u64;
-        self.waiting = Waiting::Storing(places);
-        self.ask(Some(self.at), Ask::Store { sets })
+        self.stats.sent += sets.len() as u64;
+        self.pending = PendingStep::Storing(sort_keys);
+        self.request(Some(self.current_partition), MerkleRequest::Store { sets })
     }
 }

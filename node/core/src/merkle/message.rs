@@ -1,164 +1,146 @@
-//! What two nodes say to each other about their trees. The shell encodes it.
+//! The messages of an anti-entropy exchange. A *sum* is the XOR of the Merkle leaves in a subtree.
 //!
-//! Each message is bounded: sums by [`SUMS_MAX`], digests by [`DIGESTS_MAX`], sets by [`PAGE_BYTES`] except
-//! that a single larger set travels alone. What a peer sends is checked here before anything is done with
-//! it.
+//! Each message is bounded: sums by [`SUMS_MAX`], digests by [`DIGESTS_MAX`], and records by
+//! [`PAGE_BYTES`], except that a single larger record is sent alone. A peer's message is validated
+//! here before it is used.
 
 use super::digest::KeyDigest;
-use super::position::{BITS_MAX, BITS_MIN, Node};
+use super::position::{BITS_MAX, BITS_MIN, Subtree};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// Most sums in a message.
 pub const SUMS_MAX: usize = 8_192;
-/// Most pieces of the key space in a message.
-pub const PIECES_MAX: usize = 256;
-/// Most digests of keys in a message.
+pub const RANGES_MAX: usize = 256;
 pub const DIGESTS_MAX: usize = 8_192;
-/// Sets in a message end after so many bytes.
 pub const PAGE_BYTES: usize = 256 << 10;
-/// Most bits between a node and the sums sent for it.
+/// The maximum number of bits between a parent and the subtrees whose sums are sent.
 pub const STEP_MAX: u8 = 4;
 
-/// What one side says of the sums of a node that the other sent.
+/// The responder's result for one of the requester's sums.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Verdict {
-    /// They are equal.
+pub enum SumVerdict {
     Equal,
-    /// They differ.
     Differs,
-    /// They differ, and there seems to be nothing here.
+    /// The sums differ, and the responder's subtree appears to be empty.
     Empty,
-    /// This side cannot vouch for its sums, or does not own the node.
+    /// The responder's subtree is unverified, or the responder does not own it.
     Unknown,
 }
 
-impl Verdict {
-    /// All of them, by the number that travels.
+impl SumVerdict {
+    /// Indexed by wire value.
     pub const ALL: [Self; 4] = [Self::Equal, Self::Differs, Self::Empty, Self::Unknown];
 }
 
-/// One key with all that is stored under it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Held {
+pub struct KeyRecord {
     pub bucket: Bytes,
     pub key: Bytes,
-    /// The canonical set.
+    /// The sibling set in canonical encoding.
     pub set: Bytes,
 }
 
-impl Held {
-    /// Bytes that it takes in a message.
+impl KeyRecord {
+    /// Returns the record's approximate size in a message.
     pub fn bytes(&self) -> usize {
         self.bucket.len() + self.key.len() + self.set.len() + 16
     }
 }
 
-/// A piece of the key space and the digests of every key that the asker holds in it.
+/// A key range, with the digests of all the requester's keys in it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Piece {
-    /// The subtree that it is a part of.
-    pub node: Node,
-    /// The first place in it; empty: where the node begins.
+pub struct RangeDigests {
+    pub node: Subtree,
+    /// The first sort key, inclusive. Empty for the start of the subtree.
     pub from: Bytes,
-    /// The first place behind it; empty: where the node ends.
+    /// The end sort key, exclusive. Empty for the end of the subtree.
     pub to: Bytes,
-    /// In the order of their places.
+    /// Ordered by sort key.
     pub digests: Vec<KeyDigest>,
 }
 
-/// A question of the side that compares.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Ask {
-    /// Which of these sums are equal there?
+pub enum MerkleRequest {
+    /// Compares these sums with the responder's.
     Sums {
-        /// How deep the tree of the asker is.
+        /// The depth of the requester's tree.
         bits: u8,
         /// Depth of the parents.
         depth: u8,
-        /// For each parent the sums of all nodes so many bits below it.
+        /// The sums belong to the subtrees this many bits below each parent.
         step: u8,
-        /// Indexes of the parents.
         parents: Vec<u32>,
         /// The sums, little-endian, parent by parent.
         sums: Vec<[u8; 8]>,
     },
-    /// What is there that is not among these digests, and which of these are not there? All pieces lie in
-    /// one partition, the one that the request names.
+    /// Compares key digests in both directions. All ranges must be in the partition that the
+    /// enclosing request names.
     Keys {
         /// Only keys of this bucket.
         bucket: Option<Bytes>,
-        /// Where to look.
-        pieces: Vec<Piece>,
+        ranges: Vec<RangeDigests>,
     },
-    /// Merge these. All of them lie in one partition, the one that the request names.
-    Store { sets: Vec<Held> },
+    /// Merges these records. All must be in the partition that the enclosing request names.
+    Store { sets: Vec<KeyRecord> },
 }
 
-/// The answer to an [`Ask`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Answer {
-    /// To [`Ask::Sums`].
+pub enum MerkleReply {
     Sums {
-        /// How deep the tree of the answering side is.
+        /// The depth of the responder's tree.
         bits: u8,
         /// Two bits for each sum, the first in the lowest bits.
         verdicts: Bytes,
     },
-    /// To [`Ask::Keys`].
     Keys {
-        /// What the asker lacks or holds otherwise.
-        sets: Vec<Held>,
-        /// Digests that are not held here, by piece and position.
+        /// The records that the requester lacks or has in another version.
+        sets: Vec<KeyRecord>,
+        /// The requester's digests that the responder lacks, as (range index, digest index).
         wanted: Vec<(u32, u32)>,
-        /// From this piece and place on nothing was looked at: ask again.
-        cut: Option<(u32, Bytes)>,
+        /// If the reply was cut short, the range index and sort key at which to resume.
+        resume_at: Option<(u32, Bytes)>,
     },
-    /// To [`Ask::Store`]: all of it is stored and synced.
+    /// All records were stored and synced.
     Stored {
-        /// Which of the sets changed something, by position.
+        /// The indexes of the sent records that changed the responder's data.
         changed: Vec<u32>,
         /// How long to wait before sending more, in milliseconds.
         pause_ms: u64,
     },
 }
 
-/// A message breaks its bounds. Nothing was done.
+/// A message violates its bounds and was not processed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Malformed(pub &'static str);
 
-fn refuse_unless(good: bool, what: &'static str) -> Result<(), Malformed> {
-    if good { Ok(()) } else { Err(Malformed(what)) }
+fn ensure(condition: bool, message: &'static str) -> Result<(), Malformed> {
+    if condition { Ok(()) } else { Err(Malformed(message)) }
 }
 
-impl Ask {
-    /// Checks all bounds of a question from outside.
-    ///
-    /// # Errors
-    /// [`Malformed`]: refuse it.
+impl MerkleRequest {
     pub fn check(&self) -> Result<(), Malformed> {
         match self {
             Self::Sums { bits, depth, step, parents, sums } => {
-                refuse_unless((BITS_MIN..=BITS_MAX).contains(bits), "invalid Merkle tree depth")?;
-                let deep = *step <= STEP_MAX && depth.saturating_add(*step) <= *bits;
-                refuse_unless(
-                    deep,
+                ensure((BITS_MIN..=BITS_MAX).contains(bits), "invalid Merkle tree depth")?;
+                let within_tree = *step <= STEP_MAX && depth.saturating_add(*step) <= *bits;
+                ensure(
+                    within_tree,
                     "hashes requested below the leaves, or too many for one tree node",
                 )?;
-                let whole = sums.len() == parents.len() << step;
-                refuse_unless(whole && sums.len() <= SUMS_MAX, "invalid number of hashes")?;
-                let valid = |index: &u32| Node { depth: *depth, index: *index }.is_valid();
-                refuse_unless(parents.iter().all(valid), "invalid Merkle tree node")
+                let complete = sums.len() == parents.len() << step;
+                ensure(complete && sums.len() <= SUMS_MAX, "invalid number of hashes")?;
+                let valid = |index: &u32| Subtree { depth: *depth, index: *index }.is_valid();
+                ensure(parents.iter().all(valid), "invalid Merkle tree node")
             }
-            Self::Keys { bucket, pieces } => {
+            Self::Keys { bucket, ranges } => {
                 let bucket = bucket.as_ref().is_none_or(|b| (1..=255).contains(&b.len()));
-                refuse_unless(bucket, "a bucket name must be 1 to 255 bytes")?;
-                refuse_unless(pieces.len() <= PIECES_MAX, "invalid number of key ranges")?;
-                let digests: usize = pieces.iter().map(|piece| piece.digests.len()).sum();
-                refuse_unless(digests <= DIGESTS_MAX, "invalid number of digests")?;
-                refuse_unless(
-                    pieces.iter().all(Piece::is_sound),
+                ensure(bucket, "a bucket name must be 1 to 255 bytes")?;
+                ensure(ranges.len() <= RANGES_MAX, "invalid number of key ranges")?;
+                let digests: usize = ranges.iter().map(|range| range.digests.len()).sum();
+                ensure(digests <= DIGESTS_MAX, "invalid number of digests")?;
+                ensure(
+                    ranges.iter().all(RangeDigests::is_valid),
                     "a key range is outside its tree node",
                 )
             }
@@ -167,15 +149,15 @@ impl Ask {
     }
 }
 
-impl Piece {
-    fn is_sound(&self) -> bool {
-        let inside = |place: &Bytes| place.is_empty() || self.node.holds(place);
+impl RangeDigests {
+    fn is_valid(&self) -> bool {
+        let inside = |sort_key: &Bytes| sort_key.is_empty() || self.node.contains(sort_key);
         self.node.is_valid() && inside(&self.from) && inside(&self.to)
     }
 }
 
 /// Writes verdicts, two bits each.
-pub(super) fn pack(verdicts: impl Iterator<Item = Verdict>) -> Bytes {
+pub(super) fn pack(verdicts: impl Iterator<Item = SumVerdict>) -> Bytes {
     let mut out = Vec::new();
     for (at, verdict) in verdicts.enumerate() {
         if at % 4 == 0 {
@@ -188,13 +170,10 @@ pub(super) fn pack(verdicts: impl Iterator<Item = Verdict>) -> Bytes {
     out.into()
 }
 
-/// Reads verdicts.
-///
-/// # Errors
-/// There are not exactly `count` of them.
-pub(super) fn unpack(bytes: &[u8], count: usize) -> Result<Vec<Verdict>, Malformed> {
-    refuse_unless(bytes.len() == count.div_ceil(4), "invalid number of comparison results")?;
-    let verdict = |at: usize| Verdict::ALL[usize::from(bytes[at / 4] >> (2 * (at % 4)) & 3)];
+/// Reads verdicts. Fails unless the length matches `count`.
+pub(super) fn unpack(bytes: &[u8], count: usize) -> Result<Vec<SumVerdict>, Malformed> {
+    ensure(bytes.len() == count.div_ceil(4), "invalid number of comparison results")?;
+    let verdict = |at: usize| SumVerdict::ALL[usize::from(bytes[at / 4] >> (2 * (at % 4)) & 3)];
     Ok((0..count).map(verdict).collect())
 }
 
@@ -203,8 +182,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn verdicts_come_back_and_their_number_is_checked() {
-        let verdicts = [0, 1, 2, 3, 1, 0, 3].map(|at| Verdict::ALL[at]);
+    fn verdicts_round_trip_and_count_is_checked() {
+        let verdicts = [0, 1, 2, 3, 1, 0, 3].map(|at| SumVerdict::ALL[at]);
         let packed = pack(verdicts.into_iter());
         assert_eq!(packed.len(), 2);
         assert_eq!(unpack(&packed, 7), Ok(verdicts.to_vec()));
@@ -213,9 +192,9 @@ mod tests {
     }
 
     #[test]
-    fn questions_out_of_bounds_are_refused() {
+    fn request_check_rejects_out_of_bounds_values() {
         let sums = |bits, depth, step, parents: Vec<u32>, sums| {
-            Ask::Sums { bits, depth, step, parents, sums: vec![[0; 8]; sums] }.check()
+            MerkleRequest::Sums { bits, depth, step, parents, sums: vec![[0; 8]; sums] }.check()
         };
         assert_eq!(sums(20, 6, 2, vec![63], 4), Ok(()));
         assert!(sums(27, 6, 2, vec![63], 4).is_err(), "a tree too deep");
@@ -225,17 +204,19 @@ mod tests {
         assert!(sums(20, 6, 2, vec![64], 4).is_err(), "no such node");
         assert!(sums(20, 6, 2, vec![63], 3).is_err(), "a sum is missing");
         assert!(sums(20, 16, 0, vec![1; SUMS_MAX + 1], SUMS_MAX + 1).is_err(), "too many");
-        let node = Node { depth: 8, index: 1 };
-        let keys = |piece: Piece, count, bucket: Option<&'static str>| {
-            Ask::Keys { bucket: bucket.map(Bytes::from), pieces: vec![piece; count] }.check()
+        let node = Subtree { depth: 8, index: 1 };
+        let keys = |range: RangeDigests, count, bucket: Option<&'static str>| {
+            MerkleRequest::Keys { bucket: bucket.map(Bytes::from), ranges: vec![range; count] }
+                .check()
         };
-        let whole = Piece { node, from: Bytes::new(), to: Bytes::new(), digests: vec![] };
-        assert_eq!(keys(whole.clone(), PIECES_MAX, Some("b")), Ok(()));
-        assert!(keys(whole.clone(), PIECES_MAX + 1, None).is_err());
-        assert!(keys(whole.clone(), 1, Some("")).is_err());
+        let full_range =
+            RangeDigests { node, from: Bytes::new(), to: Bytes::new(), digests: vec![] };
+        assert_eq!(keys(full_range.clone(), RANGES_MAX, Some("b")), Ok(()));
+        assert!(keys(full_range.clone(), RANGES_MAX + 1, None).is_err());
+        assert!(keys(full_range.clone(), 1, Some("")).is_err());
         let digests = vec![KeyDigest([0; 16]); DIGESTS_MAX / 2 + 1];
-        assert!(keys(Piece { digests, ..whole.clone() }, 2, None).is_err());
-        let elsewhere = super::super::place(2 << 56, b"b", b"k");
-        assert!(keys(Piece { from: elsewhere, ..whole }, 1, None).is_err());
+        assert!(keys(RangeDigests { digests, ..full_range.clone() }, 2, None).is_err());
+        let elsewhere = super::super::encode_sort_key(2 << 56, b"b", b"k");
+        assert!(keys(RangeDigests { from: elsewhere, ..full_range }, 1, None).is_err());
     }
 }

@@ -1,49 +1,57 @@
 //! Anti-entropy with Merkle trees: finds and repairs the differences between two replicas of a
 //! partition with little traffic.
 //!
-//! A node keeps one [`Tree`] over all that it stores: 2^bits leaves, each the XOR of a keyed digest of
-//! every key under it and of the whole set stored there. Because leaves stand at a fixed depth of the
-//! hash, a partition of any k is a subtree, a dropped range is a range of leaves, and trees of different
-//! depth compare at the smaller one. [`Exchange`] is the side that begins: it sends sums, goes down only
-//! where they differ, compares the digests of single keys there, and moves only the sets that differ, in
-//! both directions, by merge. [`respond`] is the other side. [`Schedule`] says whom to compare with next.
+//! A node keeps one [`MerkleTree`] over all of its data. Each leaf is the XOR of the keyed digests
+//! of its records. The XOR over a subtree is its *sum*. The initiator, [`Exchange`], sends sums,
+//! descends where they differ, and compares the digests of single keys there. Only the differing
+//! records are transferred, in both directions, and merged. [`respond`] implements the responder.
+//! [`ExchangeSchedule`] selects the next peer.
 //!
-//! Invariants: absence is never evidence of deletion, since nothing here erases; a message of any size
-//! from a peer costs bounded memory; whoever cannot vouch for a part of its tree says so and is left alone
-//! there. Source: Merkle 1987 as used in Dynamo (DeCandia et al. 2007, section 4.7); leaves that are sums
-//! and can be changed in place: Bellare and Micciancio 1997.
+//! Invariants: a missing record is never evidence of deletion, so this module erases nothing. A
+//! peer's message of any size costs bounded memory. Parts of a tree that may not match the data are
+//! *unverified*: the node reports them as unknown, and peers skip them.
 //!
-//! # How it runs
+//! Sources: Merkle 1987, as used in Dynamo (DeCandia et al. 2007, section 4.7); Bellare and
+//! Micciancio 1997 for leaves that are updated incrementally.
 //!
-//! - **The tree** (`tree.rs`): 2^`tree_bits` leaves of 8 bytes, a leaf the XOR over its keys of a keyed hash of
-//!   (bucket, key, canonical set). The depth is one of hash bits, so a partition of any k is a subtree, doubling k
-//!   changes nothing, a range drop zeroes leaves, and trees of different depth compare at the smaller one. Chunks of
-//!   256 leaves exist only where a key is: a node takes the share of the ring that it owns.
-//! - **Kept by the engine's observer** (`replica/merkle_tree.rs`): a change is one XOR and a mark. Each flush stores the
-//!   tree with the table; a start replays the log into it. So a crash costs no rebuild. Only what was salvaged,
-//!   stored while the tree was off, or cut by a drop in the middle of a leaf is *in doubt*: a node says so when
-//!   asked and is left alone there.
-//! - **Rebuild and scrub are one thing** (`background/merkle_scrub.rs`): a snapshot and a chunk of the tree are taken at
-//!   one instant; the data of the snapshot is read; the XOR of both is what the chunk is wrong by, however much was
-//!   written meanwhile. What is in doubt is done at once, the rest once per `scrub_interval`. Ranges that the engine
-//!   lost stay in doubt until they are dropped.
-//! - **The exchange** (`exchange.rs`, driven by `background/anti_entropy.rs`, answered by `peer_service/anti_entropy.rs`): sums of all
-//!   shared partitions in one question; two bits deeper where they differ, down to leaves or to where one side has
-//!   nothing; there digests of keys; then the sets, the other side's first, the own ones only where the merge is not
-//!   what the other has. Pages of 256 KiB; keys and sets only under the partition's entry, as any data request.
-//! - **Reads** compare single leaves too, to spare the second owner a lookup (`replica/merkle_leaves.rs`).
-//! - **Who is next** (`schedule.rs`): a node back after longer than hints last, or while hints were dropped; then
-//!   what `kvasir repair start` or a `repair` operation asks for; then everyone in turn.
-//! - **Pace**: after each step a rest of four times what it took while clients are served; a receiver of sets asks
-//!   for pauses as in a handoff (`handoff.rate`).
+//! # In the node
 //!
-//! A leaf holds the first 64 bits of a 128-bit digest: two different leaves are taken for equal once in 2^64
-//! comparisons, and it halves memory and sidecar. The hash is XXH3-128 under a secret drawn from the cluster's, not
-//! a cryptographic one, since no digest leaves the cluster.
+//! - **Tree** (`tree.rs`): 2^`tree_bits` leaves of 8 bytes. A digest covers (bucket, key, canonical
+//!   sibling set). Each leaf covers a hash prefix of fixed length. So every partition is a subtree,
+//!   doubling the partitions changes nothing, dropping a range zeroes leaves, and trees of
+//!   different depth are compared at the smaller one. Chunks of 256 leaves are allocated on first
+//!   use, so memory follows the owned share of the ring.
+//! - **Updates** (`replica/merkle_tree.rs`): the storage engine's observer applies each change as
+//!   one XOR and a dirty flag. Each flush stores the tree with the table, and startup replays the
+//!   log into it, so a crash needs no rebuild. A range is unverified only if it was salvaged,
+//!   written while the tree was disabled, or split mid-leaf by a range drop.
+//! - **Rebuild and scrub** (`background/merkle_scrub.rs`) are the same procedure. It snapshots the
+//!   data and a chunk of the tree at the same instant, and recomputes the leaves from the data. The
+//!   XOR of the two is the chunk's error, regardless of later writes. Unverified chunks are
+//!   scrubbed immediately, the others once per `scrub_interval`. Ranges that the engine lost stay
+//!   unverified until they are dropped.
+//! - **Exchange** (`exchange.rs`, driven by `background/anti_entropy.rs`, served by
+//!   `peer_service/anti_entropy.rs`): one request carries the sums of all shared partitions.
+//!   Differing subtrees are expanded two bits at a time, down to the leaves or until one side is
+//!   empty. Key digests follow, then the peer's records, then those local records that still differ
+//!   after merging. Pages are 256 KiB. Like any data request, one for keys or records is refused
+//!   unless both sides have the same version of the partition's owner list.
+//! - **Reads** compare single leaves too: if two owners' leaves match, the second need not look up
+//!   the record (`replica/merkle_leaves.rs`).
+//! - **Scheduling** (`schedule.rs`): first come nodes that were down for longer than hints last or
+//!   while hints were dropped, then repairs requested by `kvasir repair start` or a `repair`
+//!   operation, then all peers in turn.
+//! - **Pacing**: while clients are served, each step is followed by a pause of four times its
+//!   duration. The receiver of records requests pauses as in hinted handoff (`handoff.rate`).
 //!
-//! A start after a crash reads the old value of every replayed record, which a start without a tree does not.
-//! Records wait until there is a memtable of them and are looked up in the order of their keys, so each block of a
-//! table is read once for all records in it.
+//! A leaf holds the first 64 bits of the 128-bit digests. This halves the tree in memory and on
+//! disk, and different leaves compare equal once in 2^64 comparisons. The hash is XXH3-128 under a
+//! key derived from the cluster's secret. It need not be cryptographic, since no digest leaves the
+//! cluster.
+//!
+//! With a tree, crash recovery must read the old value of every replayed record. Records are
+//! collected until they fill a memtable and looked up in key order, so each table block is read
+//! once for all of its records.
 
 mod checkpoint;
 mod digest;
@@ -51,20 +59,28 @@ mod exchange;
 mod message;
 mod pacing;
 mod position;
+mod range_state;
 pub mod respond;
 mod schedule;
-mod state;
 mod tree;
 
-pub use checkpoint::Restored;
+pub use checkpoint::RestoreOutcome;
 pub use digest::{KeyDigest, TreeKey};
-pub use exchange::{Compared, Exchange, Limits, Listed, Merged, Span, Step, Tally};
-pub use message::{Answer, Ask, Held, Malformed, PAGE_BYTES, Piece, Verdict};
-pub use pacing::rest_ms;
-pub use position::{BITS_MAX, BITS_MIN, Node, place};
-pub use schedule::{Cause, Job, Metrics, Neighbours, Past, Round, Schedule, Scope};
-pub use state::state;
-pub use tree::{CHUNK_LEAVES, Cut, Edge, Stale, Tree};
+pub use exchange::{
+    Exchange, ExchangeLimits, ExchangeStats, ExchangeStep, KeySpan, MergeOutcome,
+    PartitionComparison, SpanListing,
+};
+pub use message::{
+    KeyRecord, Malformed, MerkleReply, MerkleRequest, PAGE_BYTES, RangeDigests, SumVerdict,
+};
+pub use pacing::step_pause_ms;
+pub use position::{BITS_MAX, BITS_MIN, Subtree, encode_sort_key};
+pub use range_state::range_state;
+pub use schedule::{
+    ExchangeCause, ExchangeJob, ExchangeSchedule, ExchangeSummary, Neighbours, RepairRound,
+    RepairScope, ScheduleMetrics,
+};
+pub use tree::{CHUNK_LEAVES, ChunkSnapshot, MerkleTree, RangeEdge, StaleSnapshot};
 
 #[cfg(test)]
 mod tests;

@@ -1,58 +1,60 @@
-//! The side that is asked: what it says of sums, and how it finds what the asker lacks.
+//! The responder of an anti-entropy exchange: compares subtree hashes (*sums*) and finds the keys
+//! that the requester lacks.
 
 use super::digest::KeyDigest;
-use super::message::{Answer, Ask, Malformed, Verdict, pack};
-use super::position::Node;
-use super::tree::Tree;
+use super::message::{Malformed, MerkleReply, MerkleRequest, SumVerdict, pack};
+use super::position::Subtree;
+use super::tree::MerkleTree;
 use std::collections::BTreeMap;
 
-/// Compares sums with the own tree. `serves` says whether this node may speak for a node of the tree: it owns
-/// the partition, or for nodes above partitions, all of them.
-///
-/// # Errors
-/// [`Malformed`] for anything but sums within their bounds.
-pub fn sums(tree: &Tree, ask: &Ask, serves: impl Fn(Node) -> bool) -> Result<Answer, Malformed> {
-    ask.check()?;
-    let Ask::Sums { bits: _, depth, step, parents, sums } = ask else {
+/// Answers a `Sums` request from the local tree. `serves` returns whether this node owns every
+/// partition that a subtree overlaps.
+pub fn sums(
+    tree: &MerkleTree,
+    request: &MerkleRequest,
+    serves: impl Fn(Subtree) -> bool,
+) -> Result<MerkleReply, Malformed> {
+    request.check()?;
+    let MerkleRequest::Sums { bits: _, depth, step, parents, sums: their_sums } = request else {
         return Err(Malformed("not a request for Merkle tree hashes"));
     };
-    let mut sums = sums.iter().map(|sum| u64::from_le_bytes(*sum));
+    let mut their_sums = their_sums.iter().map(|sum| u64::from_le_bytes(*sum));
     let mut verdicts = Vec::with_capacity(parents.len() << step);
     for index in parents {
-        let parent = Node { depth: *depth, index: *index };
-        let vouches = serves(parent) && tree.vouches(parent);
-        for (node, theirs) in parent.below(*step).zip(&mut sums) {
-            // A node below the own leaves has no sum here; the asker learns how deep this tree is.
+        let parent = Subtree { depth: *depth, index: *index };
+        let verified = serves(parent) && tree.is_verified(parent);
+        for (node, theirs) in parent.descendants(*step).zip(&mut their_sums) {
+            // A subtree below the local leaves has no sum. The reply carries this tree's depth, so
+            // that the requester stops descending.
             verdicts.push(match tree.sum(node) {
-                _ if !vouches || node.depth > tree.bits() => Verdict::Unknown,
-                mine if mine == theirs => Verdict::Equal,
-                0 => Verdict::Empty,
-                _ => Verdict::Differs,
+                _ if !verified || node.depth > tree.bits() => SumVerdict::Unknown,
+                mine if mine == theirs => SumVerdict::Equal,
+                0 => SumVerdict::Empty,
+                _ => SumVerdict::Differs,
             });
         }
     }
-    Ok(Answer::Sums { bits: tree.bits(), verdicts: pack(verdicts.into_iter()) })
+    Ok(MerkleReply::Sums { bits: tree.bits(), verdicts: pack(verdicts.into_iter()) })
 }
 
-/// The digests of a piece that were not met here yet.
+/// The requester's digests of a key range that no local key has matched yet.
 #[derive(Debug)]
-pub struct Matching(BTreeMap<KeyDigest, u32>);
+pub struct DigestMatcher(BTreeMap<KeyDigest, u32>);
 
-impl Matching {
-    /// Nothing was met yet.
+impl DigestMatcher {
     pub fn new(digests: &[KeyDigest]) -> Self {
         Self(digests.iter().copied().zip(0..).collect())
     }
 
-    /// A key that is held here. True if the asker lacks it or holds it otherwise: send it.
-    pub fn lacks(&mut self, held: KeyDigest) -> bool {
-        self.0.remove(&held).is_none()
+    /// Matches a local key's digest. Returns true if the requester lacks that version of the key.
+    pub fn requester_lacks(&mut self, digest: KeyDigest) -> bool {
+        self.0.remove(&digest).is_none()
     }
 
-    /// Positions of what the asker holds and this side does not.
-    pub fn wanted(self) -> Vec<u32> {
-        let mut wanted: Vec<u32> = self.0.into_values().collect();
-        wanted.sort_unstable();
-        wanted
+    /// Returns the indexes of the requester's digests that no local key matched.
+    pub fn into_unmatched(self) -> Vec<u32> {
+        let mut unmatched: Vec<u32> = self.0.into_values().collect();
+        unmatched.sort_unstable();
+        unmatched
     }
 }

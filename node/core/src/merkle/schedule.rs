@@ -1,188 +1,170 @@
-//! With whom to compare next: those first whose hints may not tell them all that they missed, then what
-//! somebody asked for, then everyone in turn, each once per interval.
+//! Selects the peer for the next anti-entropy exchange. Peers that may have missed hints come
+//! first, then requested *rounds* (one exchange with each peer, started by an administrator or an
+//! operation), then every peer once per interval.
 //!
-//! A comparison names one neighbour and all partitions that both own, so a pass over equal replicas costs
-//! one question each. What each pair of replicas last came to is remembered: how old the oldest
-//! comparison is, and how many partitions are known to differ.
+//! An exchange covers all partitions shared with one peer, so equal replicas cost one request per
+//! peer. The schedule remembers the last result for each *pair* of a local and a peer's replica, to
+//! report the age of the oldest comparison and the number of partitions known to differ.
 
-use super::exchange::{Compared, Tally};
+use super::exchange::{ExchangeStats, PartitionComparison};
 use crate::id::NodeId;
 use crate::ring::Partition;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// A comparison that failed is tried again after this time, if the interval is not shorter.
+/// A failed exchange is retried after this time, or after the interval if that is shorter.
 const RETRY_MS: u64 = 5_000;
-/// Requested rounds that wait for another; more are refused.
 const ROUNDS_MAX: usize = 16;
-/// Comparisons that are remembered for the status.
-const PAST_MAX: usize = 8;
+const HISTORY_MAX: usize = 8;
 
-/// With whom this node shares partitions, and who of them is up.
+/// The peers that share partitions with this node, and their liveness.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Neighbours {
     /// The ring has 2^k partitions.
     pub k: u8,
-    /// For each other owner the partitions that this node owns too.
+    /// The partitions shared with each peer.
     pub shared: BTreeMap<NodeId, Vec<u32>>,
-    /// Who is not considered down.
+    /// The peers that are not considered down.
     pub up: BTreeSet<NodeId>,
-    /// Hints that this node ever dropped or let expire.
+    /// The cumulative count of hints that this node dropped or let expire.
     pub hints_lost: u64,
 }
 
-/// What a requested round covers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Scope {
-    /// Only these partitions; all when there are none named.
+pub struct RepairScope {
+    /// The partitions to compare, or `None` for all.
     pub partitions: Option<BTreeSet<u32>>,
     /// Only keys of this bucket.
     pub bucket: Option<Bytes>,
-    /// The operation that asked for it.
+    /// The operation that requested the round.
     pub operation: Option<String>,
 }
 
-/// A comparison to be made now.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Job {
-    /// With whom.
+pub struct ExchangeJob {
     pub peer: NodeId,
     /// The ring has 2^k partitions.
     pub k: u8,
-    /// Which of them.
     pub partitions: Vec<u32>,
     /// Only keys of this bucket.
     pub bucket: Option<Bytes>,
-    /// Why it is made now.
-    pub cause: Cause,
+    pub cause: ExchangeCause,
 }
 
-/// Why a comparison is made, the most urgent first.
+/// The reason for an exchange, from most to least urgent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Cause {
-    /// The neighbour was away for longer than hints last, or hints were lost meanwhile.
+pub enum ExchangeCause {
+    /// The peer was down for longer than hints last, or hints were lost in the meantime.
     Returned,
-    /// It belongs to the requested round.
-    Asked,
-    /// It is the neighbour's turn.
-    Turn,
+    Requested,
+    Periodic,
 }
 
-/// A comparison that ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Past {
-    /// With whom.
+pub struct ExchangeSummary {
     pub peer: NodeId,
-    /// Why it was made.
-    pub cause: Cause,
-    /// Partitions that it was about.
+    pub cause: ExchangeCause,
     pub partitions: u32,
-    /// Those that are known to be equal since.
+    /// The number of partitions that ended up equal.
     pub equal: u32,
     /// Keys that changed on either side.
     pub repaired: u64,
 }
 
-/// A requested round, running or the last one that ended.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Round {
-    /// What it covers.
-    pub scope: Scope,
+pub struct RepairRound {
+    pub scope: RepairScope,
     /// Pairs of replicas to compare.
     pub total: u32,
-    /// Pairs that were compared.
     pub done: u32,
-    /// Pairs given up: the neighbour is down, did not answer, or a tree could not be relied upon.
+    /// Pairs skipped because the peer was down or did not respond, or a tree was unverified.
     pub skipped: u32,
     /// Keys that changed on either side.
     pub repaired: u64,
     /// Bytes sent and received.
     pub bytes: u64,
-    /// It is over.
     pub finished: bool,
     waiting: BTreeSet<NodeId>,
 }
 
-/// Metrics for status and metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Metrics {
-    /// Partitions that some neighbour holds otherwise, as far as is known.
+pub struct ScheduleMetrics {
+    /// Partitions known to differ on some peer.
     pub differing: u64,
     /// Pairs of replicas that were never compared.
-    pub never: u64,
-    /// Age of the oldest comparison of a pair; of the pair itself, if it was never compared.
+    pub never_compared: u64,
+    /// The age of the oldest comparison. A pair that was never compared counts from its creation.
     pub oldest_ms: u64,
-    /// Neighbours to be compared with before others.
+    /// Peers that have priority because they may have missed hints.
     pub urgent: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Pair {
+struct ReplicaPair {
     since_ms: u64,
-    at_ms: Option<u64>,
+    compared_ms: Option<u64>,
     differs: bool,
 }
 
 #[derive(Debug, Default)]
-struct Peer {
-    pairs: BTreeMap<u32, Pair>,
+struct PeerState {
+    pairs: BTreeMap<u32, ReplicaPair>,
     up: bool,
     tried_ms: Option<u64>,
     failed: bool,
-    /// When it went down, and the hints lost until then.
+    /// When the peer went down, and the count of lost hints at that time.
     down: Option<(u64, u64)>,
     urgent: bool,
 }
 
-/// Decides with whom to compare next.
 #[derive(Debug)]
-pub struct Schedule {
+pub struct ExchangeSchedule {
     interval_ms: u64,
-    window_ms: u64,
+    hint_window_ms: u64,
     k: u8,
-    peers: BTreeMap<NodeId, Peer>,
-    round: Option<Round>,
-    queue: VecDeque<Scope>,
-    past: VecDeque<Past>,
+    peers: BTreeMap<NodeId, PeerState>,
+    round: Option<RepairRound>,
+    queue: VecDeque<RepairScope>,
+    history: VecDeque<ExchangeSummary>,
     paused: bool,
 }
 
-impl Schedule {
-    /// Everyone once per `interval_ms`; whoever was down for `window_ms` or more is compared with first.
-    pub fn new(interval_ms: u64, window_ms: u64) -> Self {
+impl ExchangeSchedule {
+    /// Visits each peer once per `interval_ms`. One that was down for `hint_window_ms` has
+    /// priority.
+    pub fn new(interval_ms: u64, hint_window_ms: u64) -> Self {
         Self {
             interval_ms,
-            window_ms,
+            hint_window_ms,
             k: 0,
             peers: BTreeMap::new(),
             round: None,
             queue: VecDeque::new(),
-            past: VecDeque::new(),
+            history: VecDeque::new(),
             paused: false,
         }
     }
 
-    /// Takes in who is there.
-    pub fn update(&mut self, now_ms: u64, now: &Neighbours) {
-        if self.k != now.k {
+    pub fn update(&mut self, now_ms: u64, neighbours: &Neighbours) {
+        if self.k != neighbours.k {
             self.peers.values_mut().for_each(|peer| peer.pairs.clear());
-            self.k = now.k;
+            self.k = neighbours.k;
         }
-        self.peers.retain(|node, _| now.shared.contains_key(node));
-        for (node, partitions) in &now.shared {
+        self.peers.retain(|node, _| neighbours.shared.contains_key(node));
+        for (node, partitions) in &neighbours.shared {
             let peer = self.peers.entry(*node).or_default();
             let shared: BTreeSet<u32> = partitions.iter().copied().collect();
             peer.pairs.retain(|index, _| shared.contains(index));
             for index in shared {
-                let new = Pair { since_ms: now_ms, at_ms: None, differs: false };
+                let new = ReplicaPair { since_ms: now_ms, compared_ms: None, differs: false };
                 peer.pairs.entry(index).or_insert(new);
             }
-            peer.up = now.up.contains(node);
+            peer.up = neighbours.up.contains(node);
             match peer.down {
-                None if !peer.up => peer.down = Some((now_ms, now.hints_lost)),
+                None if !peer.up => peer.down = Some((now_ms, neighbours.hints_lost)),
                 Some((since, lost)) if peer.up => {
-                    let long = now_ms.saturating_sub(since) >= self.window_ms;
-                    peer.urgent |= long || now.hints_lost > lost;
+                    let outlasted_hints = now_ms.saturating_sub(since) >= self.hint_window_ms;
+                    peer.urgent |= outlasted_hints || neighbours.hints_lost > lost;
                     peer.down = None;
                 }
                 _ => {}
@@ -190,78 +172,98 @@ impl Schedule {
         }
     }
 
-    /// Stops everything until [`Self::resume`].
     pub fn pause(&mut self) {
         self.paused = true;
     }
 
-    /// Goes on.
     pub fn resume(&mut self) {
         self.paused = false;
     }
 
-    /// Whether it is paused.
     pub fn is_paused(&self) -> bool {
         self.paused
     }
 
-    /// Asks for a round. False if too many wait already.
-    pub fn request(&mut self, scope: Scope) -> bool {
+    /// Starts or queues a round. Returns false if the queue is full.
+    pub fn request(&mut self, scope: RepairScope) -> bool {
         if self.round.as_ref().is_none_or(|round| round.finished) {
             self.round = Some(self.begin(scope));
             return true;
         }
-        let room = self.queue.len() < ROUNDS_MAX;
-        if room {
+        let has_capacity = self.queue.len() < ROUNDS_MAX;
+        if has_capacity {
             self.queue.push_back(scope);
         }
-        room
+        has_capacity
     }
 
-    fn begin(&self, scope: Scope) -> Round {
-        let pairs = |peer: &Peer| covered(peer, &scope).len() as u32;
+    fn begin(&self, scope: RepairScope) -> RepairRound {
+        let pairs = |peer: &PeerState| partitions_in_scope(peer, &scope).len() as u32;
         let waiting: BTreeSet<NodeId> =
             self.peers.iter().filter(|(_, p)| pairs(p) > 0).map(|(n, _)| *n).collect();
         let total = self.peers.values().map(pairs).sum();
-        Round { total, finished: waiting.is_empty(), waiting, scope, ..Round::default() }
+        RepairRound {
+            total,
+            finished: waiting.is_empty(),
+            waiting,
+            scope,
+            ..RepairRound::default()
+        }
     }
 
-    /// The requested round that runs, or the last one.
-    pub fn round(&self) -> Option<&Round> {
+    /// Returns the current or most recent requested round.
+    pub fn round(&self) -> Option<&RepairRound> {
         self.round.as_ref()
     }
 
-    /// The next comparison, if one is due.
-    pub fn next(&mut self, now_ms: u64) -> Option<Job> {
+    pub fn next(&mut self, now_ms: u64) -> Option<ExchangeJob> {
         if self.paused {
             return None;
         }
-        let urgent = self.peers.iter().find(|(_, peer)| peer.urgent && peer.due(now_ms, 0));
+        let urgent = self.peers.iter().find(|(_, peer)| peer.urgent && peer.is_due(now_ms, 0));
         if let Some((node, peer)) = urgent {
-            return Some(self.job(*node, covered(peer, &Scope::default()), None, Cause::Returned));
+            return Some(self.job(
+                *node,
+                partitions_in_scope(peer, &RepairScope::default()),
+                None,
+                ExchangeCause::Returned,
+            ));
         }
         if let Some(job) = self.next_of_round() {
             return Some(job);
         }
-        let due = self.peers.iter().filter(|(_, peer)| peer.due(now_ms, self.interval_ms));
+        let due = self.peers.iter().filter(|(_, peer)| peer.is_due(now_ms, self.interval_ms));
         let (node, peer) = due.min_by_key(|(_, peer)| peer.tried_ms)?;
-        Some(self.job(*node, covered(peer, &Scope::default()), None, Cause::Turn))
+        Some(self.job(
+            *node,
+            partitions_in_scope(peer, &RepairScope::default()),
+            None,
+            ExchangeCause::Periodic,
+        ))
     }
 
-    fn job(&self, peer: NodeId, partitions: Vec<u32>, bucket: Option<Bytes>, cause: Cause) -> Job {
-        Job { peer, k: self.k, partitions, bucket, cause }
+    fn job(
+        &self,
+        peer: NodeId,
+        partitions: Vec<u32>,
+        bucket: Option<Bytes>,
+        cause: ExchangeCause,
+    ) -> ExchangeJob {
+        ExchangeJob { peer, k: self.k, partitions, bucket, cause }
     }
 
-    fn next_of_round(&mut self) -> Option<Job> {
+    fn next_of_round(&mut self) -> Option<ExchangeJob> {
         loop {
             let round = self.round.as_mut().filter(|round| !round.finished)?;
             let up = |node: &&NodeId| self.peers.get(*node).is_some_and(|peer| peer.up);
             if let Some(node) = round.waiting.iter().find(up).copied() {
-                let (partitions, bucket) =
-                    (covered(&self.peers[&node], &round.scope), round.scope.bucket.clone());
-                return Some(self.job(node, partitions, bucket, Cause::Asked));
+                let (partitions, bucket) = (
+                    partitions_in_scope(&self.peers[&node], &round.scope),
+                    round.scope.bucket.clone(),
+                );
+                return Some(self.job(node, partitions, bucket, ExchangeCause::Requested));
             }
-            // Whoever is left is down or shares nothing any more.
+            // The remaining peers are down or no longer share a partition.
             round.waiting.clear();
             round.skipped = round.total.saturating_sub(round.done);
             round.finished = true;
@@ -270,88 +272,89 @@ impl Schedule {
         }
     }
 
-    /// A comparison ended; `through` says whether it came to its end.
-    pub fn done(
+    /// Records the result of an exchange. `completed` is false if it ended early.
+    pub fn record_result(
         &mut self,
         now_ms: u64,
-        job: &Job,
-        (compared, through): (&[(u32, Compared)], bool),
-        (tally, bytes): (Tally, u64),
+        job: &ExchangeJob,
+        (compared, completed): (&[(u32, PartitionComparison)], bool),
+        (stats, bytes): (ExchangeStats, u64),
     ) {
-        let equal = compared.iter().filter(|(_, compared)| *compared == Compared::Equal).count();
-        self.past.truncate(PAST_MAX - 1);
-        self.past.push_front(Past {
+        let equal =
+            compared.iter().filter(|(_, compared)| *compared == PartitionComparison::Equal).count();
+        self.history.truncate(HISTORY_MAX - 1);
+        self.history.push_front(ExchangeSummary {
             peer: job.peer,
             cause: job.cause,
             partitions: job.partitions.len() as u32,
             equal: equal as u32,
-            repaired: tally.repaired,
+            repaired: stats.repaired,
         });
-        let asked = job.cause == Cause::Asked;
-        if let Some(round) = self.round.as_mut().filter(|round| asked && !round.finished) {
+        let requested = job.cause == ExchangeCause::Requested;
+        if let Some(round) = self.round.as_mut().filter(|round| requested && !round.finished) {
             round.waiting.remove(&job.peer);
             round.done += equal as u32;
             round.skipped += (job.partitions.len() - equal.min(job.partitions.len())) as u32;
-            round.repaired += tally.repaired;
+            round.repaired += stats.repaired;
             round.bytes += bytes;
         }
         let Some(peer) = self.peers.get_mut(&job.peer) else { return };
         peer.tried_ms = Some(now_ms);
-        peer.failed = !through;
-        peer.urgent &= !(through && job.bucket.is_none());
-        // What was repaired in one bucket says nothing of the others.
+        peer.failed = !completed;
+        peer.urgent &= !(completed && job.bucket.is_none());
+        // Repairing one bucket does not prove that the whole partition is equal.
         for (index, compared) in compared.iter().filter(|_| job.bucket.is_none()) {
             let Some(pair) = peer.pairs.get_mut(index).filter(|_| job.k == self.k) else {
                 continue;
             };
             match compared {
-                Compared::Equal => (pair.at_ms, pair.differs) = (Some(now_ms), false),
-                Compared::Differs => pair.differs = true,
-                Compared::Unknown => {}
+                PartitionComparison::Equal => {
+                    (pair.compared_ms, pair.differs) = (Some(now_ms), false)
+                }
+                PartitionComparison::Differs => pair.differs = true,
+                PartitionComparison::Unknown => {}
             }
         }
     }
 
-    /// The last comparisons, the newest first; a few.
-    pub fn past(&self) -> impl Iterator<Item = Past> + '_ {
-        self.past.iter().copied()
+    /// Returns the recent exchanges, newest first.
+    pub fn history(&self) -> impl Iterator<Item = ExchangeSummary> + '_ {
+        self.history.iter().copied()
     }
 
-    /// Neighbours to be compared with before others, each with the number of partitions to compare.
-    pub fn first(&self) -> impl Iterator<Item = (NodeId, u32)> + '_ {
-        let first = self.peers.iter().filter(|(_, peer)| peer.urgent);
-        first.map(|(node, peer)| (*node, peer.pairs.len() as u32))
+    /// Returns the peers that have priority, each with its number of shared partitions.
+    pub fn urgent_peers(&self) -> impl Iterator<Item = (NodeId, u32)> + '_ {
+        let urgent = self.peers.iter().filter(|(_, peer)| peer.urgent);
+        urgent.map(|(node, peer)| (*node, peer.pairs.len() as u32))
     }
 
-    /// For each partition that is compared with anybody, the age of its oldest comparison; of a pair of
-    /// replicas itself, if it was never compared.
+    /// Returns the age of each partition's oldest comparison, or of a pair that was never compared.
     pub fn ages(&self, now_ms: u64) -> BTreeMap<Partition, u64> {
         let mut ages = BTreeMap::new();
         for (index, pair) in self.peers.values().flat_map(|peer| &peer.pairs) {
-            let age = now_ms.saturating_sub(pair.at_ms.unwrap_or(pair.since_ms));
+            let age = now_ms.saturating_sub(pair.compared_ms.unwrap_or(pair.since_ms));
             let oldest = ages.entry(Partition { k: self.k, index: *index }).or_insert(age);
             *oldest = age.max(*oldest);
         }
         ages
     }
 
-    /// Metrics for status and metrics.
-    pub fn figures(&self, now_ms: u64) -> Metrics {
+    pub fn metrics(&self, now_ms: u64) -> ScheduleMetrics {
         let pairs = || self.peers.values().flat_map(|peer| &peer.pairs);
         let differing: BTreeSet<u32> =
             pairs().filter(|(_, pair)| pair.differs).map(|(index, _)| *index).collect();
-        let oldest = pairs().map(|(_, pair)| pair.at_ms.unwrap_or(pair.since_ms)).min();
-        Metrics {
+        let oldest = pairs().map(|(_, pair)| pair.compared_ms.unwrap_or(pair.since_ms)).min();
+        ScheduleMetrics {
             differing: differing.len() as u64,
-            never: pairs().filter(|(_, pair)| pair.at_ms.is_none()).count() as u64,
+            never_compared: pairs().filter(|(_, pair)| pair.compared_ms.is_none()).count() as u64,
             oldest_ms: oldest.map_or(0, |at| now_ms.saturating_sub(at)),
             urgent: self.peers.values().filter(|peer| peer.urgent).count() as u64,
         }
     }
 }
 
-impl Peer {
-    fn due(&self, now_ms: u64, interval_ms: u64) -> bool {
+impl PeerState {
+    fn is_due(&self, now_ms: u64, interval_ms: u64) -> bool {
         let pause = match self.failed {
             true if interval_ms == 0 => RETRY_MS,
             true => RETRY_MS.min(interval_ms),
@@ -362,9 +365,10 @@ impl Peer {
     }
 }
 
-fn covered(peer: &Peer, scope: &Scope) -> Vec<u32> {
-    let named = |index: &u32| scope.partitions.as_ref().is_none_or(|named| named.contains(index));
-    peer.pairs.keys().copied().filter(named).collect()
+fn partitions_in_scope(peer: &PeerState, scope: &RepairScope) -> Vec<u32> {
+    let selected =
+        |index: &u32| scope.partitions.as_ref().is_none_or(|selected| selected.contains(index));
+    peer.pairs.keys().copied().filter(selected).collect()
 }
 
 #[cfg(test)]
@@ -372,115 +376,137 @@ mod tests {
     use super::*;
     use crate::ring::fixtures::node;
 
-    fn with(up: &[u8], hints_lost: u64) -> Neighbours {
+    fn neighbours_with(up: &[u8], hints_lost: u64) -> Neighbours {
         let shared = BTreeMap::from([(node(1), vec![0, 1, 2]), (node(2), vec![2, 3])]);
         Neighbours { k: 2, shared, up: up.iter().map(|n| node(*n)).collect(), hints_lost }
     }
 
-    fn end(schedule: &mut Schedule, now_ms: u64, job: &Job, as_what: Compared) {
-        let compared: Vec<_> = job.partitions.iter().map(|index| (*index, as_what)).collect();
-        let (through, tally) =
-            (as_what != Compared::Differs, Tally { repaired: 1, ..Tally::default() });
-        schedule.done(now_ms, job, (&compared, through), (tally, 100));
+    fn finish(
+        schedule: &mut ExchangeSchedule,
+        now_ms: u64,
+        job: &ExchangeJob,
+        result: PartitionComparison,
+    ) {
+        let compared: Vec<_> = job.partitions.iter().map(|index| (*index, result)).collect();
+        let (completed, stats) = (
+            result != PartitionComparison::Differs,
+            ExchangeStats { repaired: 1, ..ExchangeStats::default() },
+        );
+        schedule.record_result(now_ms, job, (&compared, completed), (stats, 100));
     }
 
     #[test]
-    fn everyone_has_a_turn_per_interval_and_failures_come_again_soon() {
-        let mut schedule = Schedule::new(60_000, 1_000_000);
-        schedule.update(0, &with(&[1, 2], 0));
+    fn schedule_visits_each_peer_and_retries_failures_early() {
+        let mut schedule = ExchangeSchedule::new(60_000, 1_000_000);
+        schedule.update(0, &neighbours_with(&[1, 2], 0));
         let first = schedule.next(0).unwrap();
         assert_eq!((first.peer, &first.partitions[..]), (node(1), &[0, 1, 2][..]));
-        assert_eq!(schedule.figures(7).never, 5);
-        end(&mut schedule, 0, &first, Compared::Equal);
+        assert_eq!(schedule.metrics(7).never_compared, 5);
+        finish(&mut schedule, 0, &first, PartitionComparison::Equal);
         let second = schedule.next(1).unwrap();
         assert_eq!(second.peer, node(2));
-        end(&mut schedule, 1, &second, Compared::Differs);
-        assert_eq!(schedule.figures(1).differing, 2);
+        finish(&mut schedule, 1, &second, PartitionComparison::Differs);
+        assert_eq!(schedule.metrics(1).differing, 2);
         assert_eq!(schedule.next(2), None);
-        assert_eq!(schedule.next(5_001).map(|job| job.peer), Some(node(2)), "it failed");
-        end(&mut schedule, 5_001, &second, Compared::Equal);
-        assert_eq!(schedule.figures(8_000), Metrics { oldest_ms: 8_000, ..Metrics::default() });
+        assert_eq!(
+            schedule.next(5_001).map(|job| job.peer),
+            Some(node(2)),
+            "a failed exchange is retried early"
+        );
+        finish(&mut schedule, 5_001, &second, PartitionComparison::Equal);
+        assert_eq!(
+            schedule.metrics(8_000),
+            ScheduleMetrics { oldest_ms: 8_000, ..ScheduleMetrics::default() }
+        );
         let ages: Vec<(u32, u64)> =
             schedule.ages(8_000).into_iter().map(|(p, age)| (p.index, age)).collect();
         assert_eq!(ages, [(0, 8_000), (1, 8_000), (2, 8_000), (3, 2_999)]);
         assert_eq!(schedule.next(60_000).map(|job| job.peer), Some(node(1)));
-        schedule.update(60_000, &with(&[2], 0));
+        schedule.update(60_000, &neighbours_with(&[2], 0));
         assert_eq!(schedule.next(60_000), None, "down");
-        schedule.update(60_000, &Neighbours { k: 3, ..with(&[1, 2], 0) });
-        assert_eq!(schedule.figures(60_000).never, 5, "another ring has to be compared anew");
+        schedule.update(60_000, &Neighbours { k: 3, ..neighbours_with(&[1, 2], 0) });
+        assert_eq!(
+            schedule.metrics(60_000).never_compared,
+            5,
+            "a new partition count resets all comparisons"
+        );
     }
 
     #[test]
-    fn who_was_away_longer_than_hints_last_comes_first() {
-        let mut schedule = Schedule::new(60_000, 10_000);
-        schedule.update(0, &with(&[1, 2], 0));
+    fn schedule_prioritizes_peer_down_longer_than_hint_window() {
+        let mut schedule = ExchangeSchedule::new(60_000, 10_000);
+        schedule.update(0, &neighbours_with(&[1, 2], 0));
         for at in [0, 1] {
             let job = schedule.next(at).unwrap();
-            end(&mut schedule, at, &job, Compared::Equal);
+            finish(&mut schedule, at, &job, PartitionComparison::Equal);
         }
-        for (away, lost, urgent) in [(9_999, 0, false), (10_000, 0, true), (5, 1, true)] {
-            schedule.update(100, &with(&[1], 0));
-            schedule.update(100 + away, &with(&[1, 2], lost));
-            assert_eq!(schedule.figures(0).urgent, u64::from(urgent), "{away} {lost}");
-            let first: Vec<_> = schedule.first().collect();
+        for (down_ms, lost, urgent) in [(9_999, 0, false), (10_000, 0, true), (5, 1, true)] {
+            schedule.update(100, &neighbours_with(&[1], 0));
+            schedule.update(100 + down_ms, &neighbours_with(&[1, 2], lost));
+            assert_eq!(schedule.metrics(0).urgent, u64::from(urgent), "{down_ms} {lost}");
+            let first: Vec<_> = schedule.urgent_peers().collect();
             assert_eq!(first, if urgent { vec![(node(2), 2)] } else { vec![] });
-            let job = schedule.next(100 + away);
+            let job = schedule.next(100 + down_ms);
             assert_eq!(job.as_ref().map(|job| job.peer), urgent.then_some(node(2)));
             if let Some(job) = job {
-                assert_eq!(job.partitions, [2, 3], "exactly what both own");
-                end(&mut schedule, 100 + away, &job, Compared::Equal);
-                let past = schedule.past().next().unwrap();
-                assert_eq!((past.peer, past.cause), (node(2), Cause::Returned));
+                assert_eq!(job.partitions, [2, 3], "exactly the shared partitions");
+                finish(&mut schedule, 100 + down_ms, &job, PartitionComparison::Equal);
+                let past = schedule.history().next().unwrap();
+                assert_eq!((past.peer, past.cause), (node(2), ExchangeCause::Returned));
                 assert_eq!((past.partitions, past.equal, past.repaired), (2, 2, 1));
             }
         }
         for at in 0..20 {
-            let job = schedule.job(node(1), vec![at], None, Cause::Turn);
-            end(&mut schedule, 0, &job, Compared::Equal);
+            let job = schedule.job(node(1), vec![at], None, ExchangeCause::Periodic);
+            finish(&mut schedule, 0, &job, PartitionComparison::Equal);
         }
-        assert_eq!(schedule.past().count(), PAST_MAX);
+        assert_eq!(schedule.history().count(), HISTORY_MAX);
     }
 
     #[test]
-    fn who_was_away_goes_before_what_was_asked_for() {
-        let mut schedule = Schedule::new(60_000, 10_000);
-        schedule.update(0, &with(&[1], 0));
-        assert!(schedule.request(Scope::default()));
-        schedule.update(20_000, &with(&[1, 2], 0));
+    fn schedule_prefers_returned_peer_to_requested_round() {
+        let mut schedule = ExchangeSchedule::new(60_000, 10_000);
+        schedule.update(0, &neighbours_with(&[1], 0));
+        assert!(schedule.request(RepairScope::default()));
+        schedule.update(20_000, &neighbours_with(&[1, 2], 0));
         let job = schedule.next(20_000).unwrap();
-        assert_eq!((job.peer, job.cause), (node(2), Cause::Returned));
-        end(&mut schedule, 20_000, &job, Compared::Equal);
-        assert_eq!(schedule.round().unwrap().done, 0, "it is no part of the round");
+        assert_eq!((job.peer, job.cause), (node(2), ExchangeCause::Returned));
+        finish(&mut schedule, 20_000, &job, PartitionComparison::Equal);
+        assert_eq!(
+            schedule.round().unwrap().done,
+            0,
+            "an urgent exchange does not count towards the round"
+        );
         let job = schedule.next(20_000).unwrap();
-        assert_eq!((job.peer, job.cause), (node(1), Cause::Asked));
+        assert_eq!((job.peer, job.cause), (node(1), ExchangeCause::Requested));
     }
 
     #[test]
-    fn a_requested_round_covers_what_was_asked_for_and_ends() {
-        let mut schedule = Schedule::new(60_000, 10_000);
-        schedule.update(0, &with(&[1, 2], 0));
-        let scope = Scope { partitions: Some([2].into()), ..Scope::default() };
+    fn requested_round_covers_its_scope_and_finishes() {
+        let mut schedule = ExchangeSchedule::new(60_000, 10_000);
+        schedule.update(0, &neighbours_with(&[1, 2], 0));
+        let scope = RepairScope { partitions: Some([2].into()), ..RepairScope::default() };
         assert!(schedule.request(scope.clone()));
-        assert!(schedule.request(Scope::default()), "waits");
+        assert!(schedule.request(RepairScope::default()), "waits");
         let round = schedule.round().unwrap();
         assert_eq!((round.total, round.finished), (2, false));
         let first = schedule.next(0).unwrap();
         assert_eq!((first.peer, &first.partitions[..]), (node(1), &[2][..]));
-        end(&mut schedule, 0, &first, Compared::Equal);
-        schedule.update(1, &with(&[1], 0));
+        finish(&mut schedule, 0, &first, PartitionComparison::Equal);
+        schedule.update(1, &neighbours_with(&[1], 0));
         assert_eq!(schedule.next(1).unwrap().partitions, [0, 1, 2], "the next round");
         assert_eq!(schedule.round().unwrap().total, 5);
         schedule.pause();
         assert_eq!(schedule.next(1), None);
         schedule.resume();
         let job = schedule.next(1).unwrap();
-        end(&mut schedule, 1, &job, Compared::Unknown);
+        finish(&mut schedule, 1, &job, PartitionComparison::Unknown);
         assert_eq!(schedule.next(1), None);
         let round = schedule.round().unwrap();
         assert_eq!((round.finished, round.done, round.skipped, round.repaired), (true, 0, 5, 1));
         for _ in 0..=ROUNDS_MAX {
             assert!(schedule.request(scope.clone()));
         }
-        assert!(!schedule.request(scope), "too many wait");
+        assert!(!schedule.request(scope), "the queue is full");
     }
 }

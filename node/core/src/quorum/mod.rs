@@ -1,18 +1,18 @@
 //! Quorums: consistency levels, counting of acknowledgements, hedged reads and read repair.
 //!
-//! A [`Level`] says how many acknowledgements a request wants, a [`Tally`] counts them for one
-//! request, and [`read_repair`] compares what the replicas of a read answered. Tallies count per data
-//! center from the first day: `each_quorum` wants a majority in every one of them, the `local_*`
-//! levels look at one only, and the others count over all replicas.
+//! A [`ConsistencyLevel`] defines how many acknowledgements a request needs, a [`QuorumTally`]
+//! counts them for one request, and [`read_repair`] compares the replies to a read. Counts are kept
+//! per data center: `each_quorum` needs a majority in every one, the `local_*` levels consider only
+//! one, and the others count all replicas.
 //!
-//! Everything here is a function of what it is told; whoever waits for replies owns the clock.
+//! The module is pure. The caller waits for replies and keeps the time.
 
 pub mod hedging;
 pub mod level;
 pub mod read_repair;
 pub mod tally;
 
-pub use hedging::{Budget, Speeds};
-pub use level::{Level, LevelError};
-pub use read_repair::Replies;
-pub use tally::{Progress, Shortage, Tally};
+pub use hedging::{HedgeBudget, ReplicaLatencies};
+pub use level::{ConsistencyLevel, LevelError};
+pub use read_repair::ReadReplies;
+pub use tally::{DatacenterShortfall, QuorumProgress, QuorumTally};

@@ -9,51 +9,50 @@ use smallvec::SmallVec;
 
 use crate::id::NodeId;
 
-/// How much is known of the record behind a replica's digest.
+/// Whether the record behind a replica's digest has been fetched.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Record {
+enum RecordState {
     Missing,
     Requested,
-    /// It was received, from this replica or another one, or there is none.
+    /// The record was received, from this replica or another, or does not exist.
     Known,
 }
 
 /// The responses to one read. `D` is the digest of a record; `None` stands for no record.
 #[derive(Debug, Clone, Default)]
-pub struct Replies<D>(SmallVec<[(NodeId, Option<D>, Record); 2]>);
+pub struct ReadReplies<D>(SmallVec<[(NodeId, Option<D>, RecordState); 2]>);
 
-impl<D: Copy + Eq> Replies<D> {
-    /// A replica sent its digest.
-    pub fn digest(&mut self, node: NodeId, digest: Option<D>) {
+impl<D: Copy + Eq> ReadReplies<D> {
+    pub fn add_digest(&mut self, node: NodeId, digest: Option<D>) {
         let known = digest.is_none() || self.resolved().any(|(_, other)| other == digest);
-        self.0.push((node, digest, if known { Record::Known } else { Record::Missing }));
+        self.0.push((node, digest, if known { RecordState::Known } else { RecordState::Missing }));
     }
 
-    /// A replica sent its record, which may have changed since it sent a digest.
-    pub fn record(&mut self, node: NodeId, digest: Option<D>) {
+    /// Adds a reply that carries the record, replacing that replica's possibly outdated digest.
+    pub fn add_record(&mut self, node: NodeId, digest: Option<D>) {
         self.0.retain(|(other, ..)| *other != node);
         for (.., record) in self.0.iter_mut().filter(|(_, other, _)| *other == digest) {
-            *record = Record::Known;
+            *record = RecordState::Known;
         }
-        self.0.push((node, digest, Record::Known));
+        self.0.push((node, digest, RecordState::Known));
     }
 
-    /// The replicas whose record is known. Only they count towards R: a digest alone may hide a newer write.
+    /// The replicas whose record is known. Only they count towards R, because an unmatched digest
+    /// may stand for a newer write.
     pub fn resolved(&self) -> impl Iterator<Item = (NodeId, Option<D>)> {
-        let known = self.0.iter().filter(|(.., record)| *record == Record::Known);
+        let known = self.0.iter().filter(|(.., record)| *record == RecordState::Known);
         known.map(|(node, digest, _)| (*node, *digest))
     }
 
-    /// Whether all replicas that responded hold the same.
     pub fn agree(&self) -> bool {
         self.0.iter().all(|(_, digest, _)| *digest == self.0[0].1)
     }
 
-    /// A replica whose record is needed. Each is returned once.
+    /// Returns a replica whose record must be fetched. Each is returned once.
     pub fn next_to_fetch(&mut self) -> Option<NodeId> {
         let (node, _, record) =
-            self.0.iter_mut().find(|(.., record)| *record == Record::Missing)?;
-        *record = Record::Requested;
+            self.0.iter_mut().find(|(.., record)| *record == RecordState::Missing)?;
+        *record = RecordState::Requested;
         Some(*node)
     }
 }
@@ -66,26 +65,26 @@ mod tests {
         NodeId::from_bytes([number; 16])
     }
 
-    fn resolved(replies: &Replies<u8>) -> Vec<u8> {
+    fn resolved(replies: &ReadReplies<u8>) -> Vec<u8> {
         replies.resolved().map(|(node, _)| node.as_bytes()[0]).collect()
     }
 
     #[test]
-    fn a_digest_counts_once_its_record_is_known() {
-        let mut replies = Replies::default();
-        replies.digest(node(1), Some(7));
+    fn digest_counts_once_its_record_is_known() {
+        let mut replies = ReadReplies::default();
+        replies.add_digest(node(1), Some(7));
         assert!(resolved(&replies).is_empty());
-        replies.record(node(2), Some(7));
-        replies.digest(node(3), Some(7));
+        replies.add_record(node(2), Some(7));
+        replies.add_digest(node(3), Some(7));
         assert_eq!(resolved(&replies), [1, 2, 3]);
         assert!(replies.agree() && replies.next_to_fetch().is_none());
     }
 
     #[test]
-    fn a_missing_key_is_a_difference_but_needs_no_fetch() {
-        let mut replies = Replies::default();
-        replies.record(node(1), Some(7));
-        replies.digest(node(2), None);
+    fn missing_key_is_a_difference_but_needs_no_fetch() {
+        let mut replies = ReadReplies::default();
+        replies.add_record(node(1), Some(7));
+        replies.add_digest(node(2), None);
         assert_eq!(resolved(&replies), [1, 2]);
         assert!(!replies.agree() && replies.next_to_fetch().is_none());
     }
@@ -93,12 +92,12 @@ mod tests {
     #[test]
     fn one_fetch_resolves_equal_digests_unless_the_record_has_changed() {
         for (fetched, next) in [(8, None), (9, Some(node(3)))] {
-            let mut replies = Replies::default();
-            replies.record(node(1), Some(7));
-            replies.digest(node(2), Some(8));
-            replies.digest(node(3), Some(8));
+            let mut replies = ReadReplies::default();
+            replies.add_record(node(1), Some(7));
+            replies.add_digest(node(2), Some(8));
+            replies.add_digest(node(3), Some(8));
             assert_eq!(replies.next_to_fetch(), Some(node(2)));
-            replies.record(node(2), Some(fetched));
+            replies.add_record(node(2), Some(fetched));
             assert_eq!(resolved(&replies).contains(&3), next.is_none());
             assert_eq!([replies.next_to_fetch(), replies.next_to_fetch()], [next, None]);
         }

@@ -1,18 +1,19 @@
-//! Counting the acknowledgements of one request.
+//! Counts the acknowledgements of one request.
 //!
-//! Invariants, held against a brute-force oracle in `tests.rs`:
-//! - a replica counts at most once, however often it answers;
-//! - a slot that changes hands counts once, when all of its owners stored (`crate::ring::moves`); one
-//!   that nobody can count for stays among the N and never counts;
-//! - an owner and its stand-in together count at most once: they share one slot;
-//! - `Done` never goes back;
-//! - `Failed` is said as soon as the outstanding answers can no longer reach the level, and not
-//!   before. It is taken back only by facts: an acknowledgement that arrives after its node was
-//!   given up counts all the same, since the copy is there; also that of a stand-in in whose place
-//!   another was called meanwhile.
+//! A key has N replica *slots*. A slot has one owner, or two while it moves between nodes.
+//!
+//! Invariants, checked against a brute-force oracle in `tests.rs`:
+//! - A replica counts at most once, however often it replies.
+//! - A moving slot counts once, when all of its owners have acknowledged (`crate::ring::moves`). A
+//!   slot without an eligible node remains part of N but never counts.
+//! - An owner and its fallback node share one slot, so together they count at most once.
+//! - `Done` is final.
+//! - `Failed` is reported exactly when the outstanding replies can no longer reach the level. A
+//!   late acknowledgement from a node that was given up on still counts, because the data is
+//!   stored. This includes a fallback node that has since been replaced.
 //!
 //! Source: Dynamo (DeCandia et al. 2007) section 4.5 for the N/R/W counts and 4.6 for sloppy
-//! quorums; `each_quorum` and the local levels follow the usual reading for several data centers.
+//! quorums. `each_quorum` and the local levels have their usual meaning for multiple data centers.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -21,28 +22,24 @@ use serde::{Deserialize, Serialize};
 use smallvec::{SmallVec, smallvec};
 
 use crate::id::NodeId;
-use crate::quorum::{Level, LevelError};
+use crate::quorum::{ConsistencyLevel, LevelError};
 
-/// Where a request stands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Progress {
-    /// The level is not reached, and the outstanding answers can still reach it.
+pub enum QuorumProgress {
+    /// The level is not reached yet, but the outstanding replies can still reach it.
     NeedMore,
-    /// The level is reached. Final.
     Done,
-    /// The outstanding answers can no longer reach the level.
     Failed,
 }
 
-/// What is known of one node's answer, from worst to best.
+/// The state of one node's reply, ordered from worst to best.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Answer {
+enum ReplyState {
     Failed,
     Outstanding,
     Acknowledged,
 }
 
-/// One replica: its owner, or both owners while it moves.
 #[derive(Debug)]
 struct Slot {
     datacenter: usize,
@@ -50,91 +47,84 @@ struct Slot {
     owners: Range<usize>,
 }
 
-/// The part of a tally that responses do not change. For three replicas it is one allocation, to save cache misses.
+/// The immutable part of a tally. Up to three replicas fit one allocation, which saves cache
+/// misses.
 #[derive(Debug)]
 struct Layout {
-    /// Each with the index of its slot.
+    /// Owner nodes, each with the index of its slot.
     owners: SmallVec<[(NodeId, usize); 3]>,
     slots: SmallVec<[Slot; 3]>,
-    needs: SmallVec<[Need; 1]>,
+    requirements: SmallVec<[Requirement; 1]>,
     quorum: bool,
 }
 
-/// A number of acknowledgements wanted within a scope.
+/// The acknowledgements required within a *scope*: one data center or all of them.
 #[derive(Debug, Clone)]
-struct Need {
-    /// The data center counted, with its name; or all of them.
+struct Requirement {
+    /// The index and name of the data center counted, or `None` for all.
     datacenter: Option<(usize, String)>,
     required: u32,
 }
 
-impl Need {
+impl Requirement {
     fn counts(&self, slot: &Slot) -> bool {
         self.datacenter.as_ref().is_none_or(|(datacenter, _)| *datacenter == slot.datacenter)
     }
 }
 
-/// A data center in which a level was not reached that counts it by itself.
+/// A data center that fell short of a per-data-center consistency level.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Shortage {
-    /// Its name.
+pub struct DatacenterShortfall {
     pub datacenter: String,
-    /// Acknowledgements counted there.
     pub acks: u32,
-    /// Acknowledgements wanted there.
     pub required: u32,
 }
 
-/// The count of one request over the replicas of one key.
-///
-/// Cloning an empty tally and counting owners do not allocate, so the keys of a partition start from one template.
+/// The acknowledgements of one request from the replicas of one key. Cloning an empty tally and
+/// counting owners do not allocate, so all keys of a partition can start from one template.
 #[derive(Debug)]
-pub struct Tally {
+pub struct QuorumTally {
     layout: Rc<Layout>,
     /// Fallback nodes, each with the index of its slot.
     fallbacks: Vec<(NodeId, usize)>,
-    /// Of the owners, then of the fallback nodes.
-    answers: SmallVec<[Answer; 16]>,
-    /// What they amount to for each slot.
-    states: SmallVec<[Answer; 16]>,
-    /// Indexes of the counted answers, in order of arrival.
+    /// The owners' replies, followed by the fallback nodes'.
+    replies: SmallVec<[ReplyState; 16]>,
+    /// The combined state of each slot's replies.
+    slot_states: SmallVec<[ReplyState; 16]>,
+    /// Indexes of the counted replies, in order of arrival.
     acks: SmallVec<[u16; 8]>,
-    progress: Progress,
+    progress: QuorumProgress,
 }
 
-/// The derived one would clone element by element.
-impl Clone for Tally {
+/// Hand-written because the derived `Clone` would copy each `SmallVec` element by element.
+impl Clone for QuorumTally {
     fn clone(&self) -> Self {
         Self {
             layout: self.layout.clone(),
             fallbacks: self.fallbacks.clone(),
-            answers: SmallVec::from_slice(&self.answers),
-            states: SmallVec::from_slice(&self.states),
+            replies: SmallVec::from_slice(&self.replies),
+            slot_states: SmallVec::from_slice(&self.slot_states),
             acks: SmallVec::from_slice(&self.acks),
             progress: self.progress,
         }
     }
 }
 
-impl Tally {
-    /// A count for `level` over the owners of a key and their data centers; `local` is the data
-    /// center of the coordinator.
-    ///
-    /// Fails when the level cannot be reached even if every replica answers, or when a node is
-    /// named twice.
+impl QuorumTally {
+    /// Creates a tally over a key's owners and their data centers. `local` is the coordinator's
+    /// data center. Fails if the level is unreachable or a node is listed twice.
     pub fn new<D: AsRef<str>>(
-        level: Level,
+        level: ConsistencyLevel,
         replicas: &[(NodeId, D)],
         local: &str,
     ) -> Result<Self, LevelError> {
         let slots = replicas.iter().map(|(node, name)| (vec![*node], name.as_ref()));
-        Self::over(level, &slots.collect::<Vec<_>>(), local)
+        Self::from_slots(level, &slots.collect::<Vec<_>>(), local)
     }
 
-    /// As [`Tally::new`], over slots: each counts once, when all of its nodes acknowledged. A slot
-    /// without nodes is one that cannot count now.
-    pub fn over<D: AsRef<str>>(
-        level: Level,
+    /// Like [`QuorumTally::new`], but each slot may have several nodes or none.
+    pub fn from_slots<D: AsRef<str>>(
+        level: ConsistencyLevel,
         replicas: &[(Vec<NodeId>, D)],
         local: &str,
     ) -> Result<Self, LevelError> {
@@ -152,21 +142,26 @@ impl Tally {
             sizes[datacenter] += 1;
             for node in nodes {
                 if owners.iter().any(|(other, _)| other == node) {
-                    return Err(LevelError::ReplicaTwice(*node));
+                    return Err(LevelError::DuplicateReplica(*node));
                 }
                 owners.push((*node, slots.len()));
             }
             slots.push(Slot { datacenter, owners: owners.len() - nodes.len()..owners.len() });
         }
-        let needs = needs(level, (&names, &sizes), local)?;
-        let quorum = is_quorum(&needs, &sizes);
+        let required = requirements(level, (&names, &sizes), local)?;
+        let quorum = is_quorum(&required, &sizes);
         let mut tally = Self {
-            answers: smallvec![Answer::Outstanding; owners.len()],
-            states: smallvec![Answer::Outstanding; slots.len()],
-            layout: Rc::new(Layout { owners, slots, needs: needs.into_iter().collect(), quorum }),
+            replies: smallvec![ReplyState::Outstanding; owners.len()],
+            slot_states: smallvec![ReplyState::Outstanding; slots.len()],
+            layout: Rc::new(Layout {
+                owners,
+                slots,
+                requirements: required.into_iter().collect(),
+                quorum,
+            }),
             fallbacks: Vec::new(),
             acks: SmallVec::new(),
-            progress: Progress::NeedMore,
+            progress: QuorumProgress::NeedMore,
         };
         for slot in 0..replicas.len() {
             tally.recount(slot);
@@ -174,16 +169,17 @@ impl Tally {
         Ok(tally)
     }
 
-    /// Counts an acknowledgement. A second one of the same node changes nothing.
-    pub fn ack(&mut self, node: NodeId) -> Result<Progress, LevelError> {
+    /// Counts an acknowledgement. Duplicates are ignored.
+    pub fn ack(&mut self, node: NodeId) -> Result<QuorumProgress, LevelError> {
         let (index, slot) = self.find(node)?;
-        if self.answers[index] == Answer::Acknowledged {
+        if self.replies[index] == ReplyState::Acknowledged {
             return Ok(self.progress);
         }
-        let before = self.states[slot];
-        self.answers[index] = Answer::Acknowledged;
+        let before = self.slot_states[slot];
+        self.replies[index] = ReplyState::Acknowledged;
         self.recount(slot);
-        if before != Answer::Acknowledged && self.states[slot] == Answer::Acknowledged {
+        if before != ReplyState::Acknowledged && self.slot_states[slot] == ReplyState::Acknowledged
+        {
             let owners = self.layout.slots[slot].owners.clone();
             for counted in if owners.contains(&index) { owners } else { index..index + 1 } {
                 self.acks.push(counted as u16);
@@ -192,48 +188,45 @@ impl Tally {
         Ok(self.progress)
     }
 
-    /// Notes that a node will not acknowledge: it refused, its link broke, or its time is up. An
-    /// acknowledgement that was already counted stays.
-    pub fn fail(&mut self, node: NodeId) -> Result<Progress, LevelError> {
+    /// Records that a node refused, disconnected or timed out. An earlier acknowledgement stays.
+    pub fn fail(&mut self, node: NodeId) -> Result<QuorumProgress, LevelError> {
         let (index, slot) = self.find(node)?;
-        if self.answers[index] == Answer::Outstanding {
-            self.answers[index] = Answer::Failed;
+        if self.replies[index] == ReplyState::Outstanding {
+            self.replies[index] = ReplyState::Failed;
         }
         Ok(self.recount(slot))
     }
 
-    /// Lets `stand_in` answer in the place of `owner`. The two share one slot, so that both
-    /// acknowledging counts once, and the owner's late answer still counts if it comes first.
-    /// A stand-in that failed may be followed by another; its late acknowledgement still counts.
-    ///
-    /// Refused when `owner` is no owner here, when `stand_in` already has a place in this count,
-    /// or when the owner has a stand-in that has not failed.
-    pub fn stand_in(&mut self, owner: NodeId, stand_in: NodeId) -> Result<Progress, LevelError> {
+    /// Lets `fallback` acknowledge in place of `owner`. Fails if `owner` is not an owner,
+    /// `fallback` is already in the tally, or the slot has a fallback node that has not failed.
+    pub fn add_fallback(
+        &mut self,
+        owner: NodeId,
+        fallback: NodeId,
+    ) -> Result<QuorumProgress, LevelError> {
         let (index, slot) = self.find(owner)?;
         if index >= self.layout.owners.len() {
             return Err(LevelError::NotCounted(owner));
         }
-        if self.find(stand_in).is_ok()
-            || self.fallback_answers(slot).any(|answer| answer != Answer::Failed)
+        if self.find(fallback).is_ok()
+            || self.fallback_replies(slot).any(|reply| reply != ReplyState::Failed)
         {
-            return Err(LevelError::ReplicaTwice(stand_in));
+            return Err(LevelError::DuplicateReplica(fallback));
         }
-        self.fallbacks.push((stand_in, slot));
-        self.answers.push(Answer::Outstanding);
+        self.fallbacks.push((fallback, slot));
+        self.replies.push(ReplyState::Outstanding);
         Ok(self.recount(slot))
     }
 
-    /// Where the request stands.
-    pub fn progress(&self) -> Progress {
+    pub fn progress(&self) -> QuorumProgress {
         self.progress
     }
 
-    /// How many slots are counted.
     pub fn counted(&self) -> u32 {
-        self.within(&Need { datacenter: None, required: 0 }).0
+        self.count_slots(&Requirement { datacenter: None, required: 0 }).0
     }
 
-    /// The nodes whose acknowledgement counted, in order of arrival: owners, both of a slot that moves, and fallback nodes.
+    /// The owners and fallback nodes whose acknowledgement counted, in order of arrival.
     pub fn acks(&self) -> Vec<NodeId> {
         self.acks
             .iter()
@@ -241,13 +234,11 @@ impl Tally {
             .collect()
     }
 
-    /// The owners among [`Tally::acks`], in order of arrival.
     pub fn owner_acks(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.acks.iter().filter_map(|index| Some(self.layout.owners.get(usize::from(*index))?.0))
     }
 
-    /// The fallback nodes among [`Tally::acks`], in order of arrival.
-    pub fn stand_in_acks(&self) -> impl Iterator<Item = NodeId> + '_ {
+    pub fn fallback_acks(&self) -> impl Iterator<Item = NodeId> + '_ {
         let indexes = self
             .acks
             .iter()
@@ -257,12 +248,12 @@ impl Tally {
 
     /// Whether a node has acknowledged, even if its slot does not count yet.
     pub fn has_acked(&self, node: NodeId) -> bool {
-        self.find(node).is_ok_and(|(index, _)| self.answers[index] == Answer::Acknowledged)
+        self.find(node).is_ok_and(|(index, _)| self.replies[index] == ReplyState::Acknowledged)
     }
 
     /// Whether the slot of a node can no longer count without a new fallback node.
     pub fn is_vacant(&self, node: NodeId) -> bool {
-        self.find(node).is_ok_and(|(_, slot)| self.states[slot] == Answer::Failed)
+        self.find(node).is_ok_and(|(_, slot)| self.slot_states[slot] == ReplyState::Failed)
     }
 
     /// The first owner of the slot in which a node counts.
@@ -271,132 +262,152 @@ impl Tally {
         Some(self.layout.owners[self.layout.slots[slot].owners.start].0)
     }
 
-    /// How many acknowledgements the level wants in all: the sum over data centers for
-    /// `each_quorum`.
+    /// Returns the required acknowledgements, summed over data centers for `each_quorum`.
     pub fn required(&self) -> u32 {
-        self.layout.needs.iter().map(|need| need.required).sum()
+        self.layout.requirements.iter().map(|requirement| requirement.required).sum()
     }
 
-    /// How many acknowledgements count towards the level: of each data center that it counts by itself at
-    /// most as many as it wants there.
-    pub fn towards(&self) -> u32 {
-        self.layout.needs.iter().map(|need| self.within(need).0.min(need.required)).sum()
+    /// Returns the acknowledgements that count towards the level, at most `required` per scope.
+    pub fn effective_acks(&self) -> u32 {
+        self.layout
+            .requirements
+            .iter()
+            .map(|requirement| self.count_slots(requirement).0.min(requirement.required))
+            .sum()
     }
 
-    /// The data centers that the level counts by themselves and in which it cannot be reached, by name; where
-    /// it still can be, those in which it is not. None where it counts over all of them.
-    pub fn shortages(&self) -> Vec<Shortage> {
-        let failed = self.progress() == Progress::Failed;
-        let short = |need: &Need| {
-            let (_, datacenter) = need.datacenter.clone()?;
-            let (acks, open) = self.within(need);
-            let (required, hope) = (need.required, if failed { open } else { 0 });
-            (acks + hope < required).then_some(Shortage { datacenter, acks, required })
+    /// Returns the data centers that fall short, sorted by name. If the request has failed, these
+    /// are the ones that cannot reach the level; otherwise, those that have not reached it yet.
+    /// Empty for levels that count over all data centers.
+    pub fn shortfalls(&self) -> Vec<DatacenterShortfall> {
+        let failed = self.progress() == QuorumProgress::Failed;
+        let short = |requirement: &Requirement| {
+            let (_, datacenter) = requirement.datacenter.clone()?;
+            let (acks, outstanding) = self.count_slots(requirement);
+            let (required, possible) = (requirement.required, if failed { outstanding } else { 0 });
+            (acks + possible < required).then_some(DatacenterShortfall {
+                datacenter,
+                acks,
+                required,
+            })
         };
-        self.layout.needs.iter().filter_map(short).collect()
+        self.layout.requirements.iter().filter_map(short).collect()
     }
 
-    /// Whether the level still wants an acknowledgement where this node would be counted.
-    pub fn wants(&self, node: NodeId) -> bool {
-        self.any_need_of(node, |need| self.within(need).0 < need.required)
-    }
-
-    /// Whether the level cannot be reached for want of acknowledgements where this node would be counted.
-    pub fn lacks(&self, node: NodeId) -> bool {
-        self.any_need_of(node, |need| {
-            let (counted, open) = self.within(need);
-            counted + open < need.required
+    /// Returns whether the scope in which `node` counts still needs acknowledgements.
+    pub fn needs_ack_from(&self, node: NodeId) -> bool {
+        self.any_requirement_of(node, |requirement| {
+            self.count_slots(requirement).0 < requirement.required
         })
     }
 
-    /// The first of `waiting` that has to be asked as well: with the answers of those in `asked` that have
-    /// not failed the level would not be reached. None where it would, or where nobody waiting helps.
-    pub fn next_to_ask(&self, asked: &[NodeId], waiting: &[NodeId]) -> Option<NodeId> {
-        let hoped = |slot: &usize| match self.states[*slot] {
-            Answer::Outstanding => {
+    /// Returns whether the scope in which `node` counts can no longer reach the level.
+    pub fn is_short_at(&self, node: NodeId) -> bool {
+        self.any_requirement_of(node, |requirement| {
+            let (counted, outstanding) = self.count_slots(requirement);
+            counted + outstanding < requirement.required
+        })
+    }
+
+    /// Returns the first of `candidates` that helps to reach the level, if the `queried` nodes that
+    /// have not failed are too few.
+    pub fn next_to_query(&self, queried: &[NodeId], candidates: &[NodeId]) -> Option<NodeId> {
+        let can_count = |slot: &usize| match self.slot_states[*slot] {
+            ReplyState::Outstanding => {
                 let owners = &self.layout.owners[self.layout.slots[*slot].owners.clone()];
-                owners.iter().all(|(node, _)| asked.contains(node))
+                owners.iter().all(|(node, _)| queried.contains(node))
             }
-            state => state == Answer::Acknowledged,
+            state => state == ReplyState::Acknowledged,
         };
-        let short = self.layout.needs.iter().filter(|need| {
-            let required = need.required as usize;
-            asked.len() + self.acks.len() < required
-                || self.scope(need).filter(hoped).count() < required
+        let short = self.layout.requirements.iter().filter(|requirement| {
+            let required = requirement.required as usize;
+            queried.len() + self.acks.len() < required
+                || self.slots_in_scope(requirement).filter(can_count).count() < required
         });
-        let helps = |need: &Need, node: &NodeId| {
-            self.find(*node).is_ok_and(|(_, slot)| need.counts(&self.layout.slots[slot]))
+        let helps = |requirement: &Requirement, node: &NodeId| {
+            self.find(*node).is_ok_and(|(_, slot)| requirement.counts(&self.layout.slots[slot]))
         };
         short
-            .filter_map(|need| waiting.iter().position(|node| helps(need, node)))
+            .filter_map(|requirement| candidates.iter().position(|node| helps(requirement, node)))
             .min()
-            .map(|index| waiting[index])
+            .map(|index| candidates[index])
     }
 
-    /// The nodes that have not answered yet, owners before fallback nodes.
+    /// Returns the nodes that have not replied yet, owners before fallback nodes.
     pub fn outstanding(&self) -> Vec<NodeId> {
-        let silent =
-            self.nodes().zip(&self.answers).filter(|(_, answer)| **answer == Answer::Outstanding);
-        silent.map(|((node, _), _)| *node).collect()
+        let pending =
+            self.nodes().zip(&self.replies).filter(|(_, reply)| **reply == ReplyState::Outstanding);
+        pending.map(|((node, _), _)| *node).collect()
     }
 
-    /// Whether any two requests at this level share a replica, in the whole or in one data center:
-    /// then a read writes back what it merged before it answers, so that the next such read cannot
-    /// see less.
+    /// Returns whether any two requests at this level share a replica, overall or within one data
+    /// center. If so, a read writes back its merged result before responding, so that a later read
+    /// at this level cannot see older data.
     pub fn is_quorum(&self) -> bool {
         self.layout.quorum
     }
 
-    /// An answer in this slot has changed. A slot needs all of its owners, or any of its fallback nodes.
-    fn recount(&mut self, slot: usize) -> Progress {
-        let owners = self.answers[self.layout.slots[slot].owners.clone()].iter().copied();
-        self.states[slot] =
-            self.fallback_answers(slot).fold(owners.min().unwrap_or(Answer::Failed), Answer::max);
-        self.progress = Progress::Done;
-        for need in &self.layout.needs {
-            let (counted, open) = self.within(need);
-            if counted + open < need.required {
-                self.progress = Progress::Failed;
+    /// Updates a slot and the progress after a reply changed. A slot needs all of its owners, or
+    /// any of its fallback nodes.
+    fn recount(&mut self, slot: usize) -> QuorumProgress {
+        let owners = self.replies[self.layout.slots[slot].owners.clone()].iter().copied();
+        self.slot_states[slot] = self
+            .fallback_replies(slot)
+            .fold(owners.min().unwrap_or(ReplyState::Failed), ReplyState::max);
+        self.progress = QuorumProgress::Done;
+        for requirement in &self.layout.requirements {
+            let (counted, outstanding) = self.count_slots(requirement);
+            if counted + outstanding < requirement.required {
+                self.progress = QuorumProgress::Failed;
                 break;
             }
-            if counted < need.required {
-                self.progress = Progress::NeedMore;
+            if counted < requirement.required {
+                self.progress = QuorumProgress::NeedMore;
             }
         }
         self.progress
     }
 
-    fn fallback_answers(&self, slot: usize) -> impl Iterator<Item = Answer> {
-        let indexes = self.fallbacks.iter().enumerate().filter(move |(_, (_, of))| *of == slot);
-        indexes.map(|(index, _)| self.answers[self.layout.owners.len() + index])
+    fn fallback_replies(&self, slot: usize) -> impl Iterator<Item = ReplyState> {
+        let indexes = self
+            .fallbacks
+            .iter()
+            .enumerate()
+            .filter(move |(_, (_, fallback_slot))| *fallback_slot == slot);
+        indexes.map(|(index, _)| self.replies[self.layout.owners.len() + index])
     }
 
-    fn scope(&self, need: &Need) -> impl Iterator<Item = usize> {
-        (0..self.layout.slots.len()).filter(|slot| need.counts(&self.layout.slots[*slot]))
+    fn slots_in_scope(&self, requirement: &Requirement) -> impl Iterator<Item = usize> {
+        (0..self.layout.slots.len()).filter(|slot| requirement.counts(&self.layout.slots[*slot]))
     }
 
-    /// Slots within the scope of a need that are acknowledged, and those that still may be.
-    fn within(&self, need: &Need) -> (u32, u32) {
-        let (mut counted, mut open) = (0, 0);
-        for (&state, _) in
-            self.states.iter().zip(&self.layout.slots).filter(|(_, slot)| need.counts(slot))
+    /// Returns the numbers of acknowledged and outstanding slots in a requirement's scope.
+    fn count_slots(&self, requirement: &Requirement) -> (u32, u32) {
+        let (mut counted, mut outstanding) = (0, 0);
+        for (&state, _) in self
+            .slot_states
+            .iter()
+            .zip(&self.layout.slots)
+            .filter(|(_, slot)| requirement.counts(slot))
         {
-            counted += u32::from(state == Answer::Acknowledged);
-            open += u32::from(state == Answer::Outstanding);
+            counted += u32::from(state == ReplyState::Acknowledged);
+            outstanding += u32::from(state == ReplyState::Outstanding);
         }
-        (counted, open)
+        (counted, outstanding)
     }
 
-    fn any_need_of(&self, node: NodeId, holds: impl Fn(&Need) -> bool) -> bool {
+    fn any_requirement_of(&self, node: NodeId, predicate: impl Fn(&Requirement) -> bool) -> bool {
         let Ok((_, slot)) = self.find(node) else { return false };
-        self.layout.needs.iter().any(|need| need.counts(&self.layout.slots[slot]) && holds(need))
+        self.layout.requirements.iter().any(|requirement| {
+            requirement.counts(&self.layout.slots[slot]) && predicate(requirement)
+        })
     }
 
     fn nodes(&self) -> impl Iterator<Item = &(NodeId, usize)> {
         self.layout.owners.iter().chain(&self.fallbacks)
     }
 
-    /// The indexes of a node's answer and of its slot.
+    /// Returns the indexes of a node's reply and of its slot.
     fn find(&self, node: NodeId) -> Result<(usize, usize), LevelError> {
         match self.nodes().enumerate().find(|(_, (other, _))| *other == node) {
             Some((index, (_, slot))) => Ok((index, *slot)),
@@ -405,15 +416,15 @@ impl Tally {
     }
 }
 
-/// The counts that a level wants over data centers of the given names and sizes.
-fn needs(
-    level: Level,
+/// Returns a level's requirements for data centers with these names and replica counts.
+fn requirements(
+    level: ConsistencyLevel,
     (names, sizes): (&[&str], &[u32]),
     local: &str,
-) -> Result<Vec<Need>, LevelError> {
+) -> Result<Vec<Requirement>, LevelError> {
     let all: u32 = sizes.iter().sum();
-    let over_all = |required| Ok(vec![Need { datacenter: None, required }]);
-    let over_one = |dc: usize, required: fn(u32) -> u32| Need {
+    let over_all = |required| Ok(vec![Requirement { datacenter: None, required }]);
+    let over_one = |dc: usize, required: fn(u32) -> u32| Requirement {
         datacenter: Some((dc, names[dc].to_owned())),
         required: required(sizes[dc]),
     };
@@ -422,25 +433,27 @@ fn needs(
         Err(_) => Err(LevelError::NoLocalReplica { level, datacenter: local.to_owned() }),
     };
     match level {
-        Level::Exactly(0) => Err(LevelError::Zero),
-        Level::Exactly(asked) if asked > all => {
-            Err(LevelError::MoreThanReplicas { asked, replicas: all })
+        ConsistencyLevel::Exactly(0) => Err(LevelError::Zero),
+        ConsistencyLevel::Exactly(requested) if requested > all => {
+            Err(LevelError::MoreThanReplicas { requested, replicas: all })
         }
-        Level::Exactly(asked) => over_all(asked),
-        Level::One => over_all(1),
-        Level::Quorum => over_all(Level::majority(all)),
-        Level::All => over_all(all),
-        Level::LocalOne => over_local(|_| 1),
-        Level::LocalQuorum => over_local(Level::majority),
-        Level::EachQuorum => Ok((0..sizes.len()).map(|dc| over_one(dc, Level::majority)).collect()),
+        ConsistencyLevel::Exactly(requested) => over_all(requested),
+        ConsistencyLevel::One => over_all(1),
+        ConsistencyLevel::Quorum => over_all(ConsistencyLevel::majority(all)),
+        ConsistencyLevel::All => over_all(all),
+        ConsistencyLevel::LocalOne => over_local(|_| 1),
+        ConsistencyLevel::LocalQuorum => over_local(ConsistencyLevel::majority),
+        ConsistencyLevel::EachQuorum => {
+            Ok((0..sizes.len()).map(|dc| over_one(dc, ConsistencyLevel::majority)).collect())
+        }
     }
 }
 
-/// Whether one of the needs is a majority of what it counts over.
-fn is_quorum(needs: &[Need], sizes: &[u32]) -> bool {
-    needs.iter().any(|need| {
-        let size = need.datacenter.as_ref().map_or_else(|| sizes.iter().sum(), |dc| sizes[dc.0]);
-        need.required >= Level::majority(size)
+fn is_quorum(requirements: &[Requirement], sizes: &[u32]) -> bool {
+    requirements.iter().any(|requirement| {
+        let size =
+            requirement.datacenter.as_ref().map_or_else(|| sizes.iter().sum(), |dc| sizes[dc.0]);
+        requirement.required >= ConsistencyLevel::majority(size)
     })
 }
 

@@ -1,64 +1,62 @@
-//! What all owners of a partition have confirmed in one round, while it waits to be erased.
+//! A batch of dead records that wait to be erased. All owners of the partition have *confirmed*
+//! them, that is, reported holding them durably in one *round* (scan of the partition).
 //!
-//! The wait lasts minutes, so a batch does not name its records. It has a [`Watermark`] for each
-//! owner, and remembers only the exceptions: the keys on which the owners differed. A new document, a
-//! restart of an owner or a lost SSTable ends the batch, and the next round finds its records again.
+//! The wait lasts minutes, so a batch does not list its records. It has a [`Watermark`] for each
+//! owner, and remembers only the *exemptions*: the ring hashes on which the owners differed. A new
+//! cluster document, an owner's restart or a lost SSTable invalidates the batch, and the next round
+//! finds its records again.
 
 use std::collections::BTreeMap;
 
-use super::message::{Erasure, OwnerState, Page, SpentRows, Watermark};
-use super::rule::{Margins, Report, Wait};
+use super::message::{Erasure, OwnerState, SpentRows, SweepPage, Watermark};
+use super::rule::{GenerationMargins, MemberReport, WaitReason};
 use crate::id::NodeId;
 
-/// Exceptions in one message.
 const EXEMPT_PER_PAGE: usize = 4_096;
 
-/// Why a member holds up what could be erased.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Hold {
-    /// It was not heard in this start of the node that asks.
+pub enum BlockReason {
+    /// This node has had no heartbeat from the member since it started.
     Unheard,
-    /// It has not reached the generation from which its word counts.
+    /// The member's generation is too low for its report on fallback replicas to be conclusive.
     Generation,
-    /// It keeps fallback replicas that may be of the deleted values.
-    Copies,
-    /// It knows another document.
+    /// The member stores fallback replicas that may contain the deleted values.
+    FallbackReplicas,
+    /// The member has a different cluster document.
     Document,
 }
 
-/// Whether a batch may be erased.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Due {
-    /// Yes: holders may erase from this generation on, which this node has reached.
+pub enum BatchReadiness {
+    /// Owners may erase from this generation on, and this node has reached it.
     Now(u64),
-    /// Not yet: it is a matter of this node's own generation.
+    /// This node's own generation is still too low.
     Soon,
-    /// Not yet: these members hold it up.
-    Held(Vec<(NodeId, Hold)>),
-    /// It never may: the document changed since. Begin anew.
-    Void,
+    /// These members block erasure.
+    Blocked(Vec<(NodeId, BlockReason)>),
+    /// The document has changed, so the batch must be discarded.
+    Invalid,
 }
 
-/// See the module.
 #[derive(Debug, Clone)]
-pub struct Batch {
+pub struct ReclaimBatch {
     document: u64,
     /// The highest generation among the confirmations.
     confirmed: u64,
     cutoff_ms: u64,
     owners: BTreeMap<NodeId, OwnerState>,
-    /// The records up to this ring hash were compared, and all exceptions among them are known.
+    /// The records up to this ring hash were compared, and all exemptions among them are known.
     last_hash: Option<u64>,
-    /// Ascending.
+    /// Ring hashes that must not be erased, ascending.
     exempt: Vec<u64>,
-    /// Whether the exceptions have outgrown their memory, so that the batch takes no more pages.
+    /// The exemptions have reached their limit, so the batch accepts no more pages.
     is_full: bool,
     records: u64,
     rows: Vec<SpentRows>,
 }
 
-impl Batch {
-    /// An empty batch under the document of this epoch. The slowest clock sets the cutoff.
+impl ReclaimBatch {
+    /// `document` is the cluster document's epoch. The slowest owner's clock sets the age cutoff.
     pub fn new(document: u64, owners: BTreeMap<NodeId, OwnerState>, min_age_ms: u64) -> Self {
         let now_ms = owners.values().map(|owner| owner.now_ms).min().unwrap_or(0);
         Self {
@@ -74,12 +72,11 @@ impl Batch {
         }
     }
 
-    /// Epoch of the document.
     pub fn document(&self) -> u64 {
         self.document
     }
 
-    /// As they were when the round began.
+    /// Returns the owners' states at the start of the round.
     pub fn owners(&self) -> &BTreeMap<NodeId, OwnerState> {
         &self.owners
     }
@@ -90,12 +87,11 @@ impl Batch {
         Watermark { sequence, cutoff_ms: self.cutoff_ms }
     }
 
-    /// How many dead records wait.
     pub fn records(&self) -> u64 {
         self.records
     }
 
-    /// The rows that wait.
+    /// Returns the obsolete rows of causal contexts that are pruned when the batch is erased.
     pub fn rows(&self) -> &[SpentRows] {
         &self.rows
     }
@@ -104,7 +100,7 @@ impl Batch {
     /// Returns the ring hashes on which they differ, each with the index of a page that has it.
     pub fn compare(
         &mut self,
-        pages: &[Page],
+        pages: &[SweepPage],
         last_hash: u64,
         exempt_max: usize,
     ) -> Vec<(u64, usize)> {
@@ -117,35 +113,36 @@ impl Batch {
             for (index, list) in lists.iter().enumerate() {
                 let is_everywhere =
                     |record| lists.iter().all(|other| other.binary_search(record).is_ok());
-                let own = list.iter().filter(|record| !is_everywhere(record));
-                differing.extend(own.map(|(hash, _)| (*hash, index)));
+                let unmatched = list.iter().filter(|record| !is_everywhere(record));
+                differing.extend(unmatched.map(|(hash, _)| (*hash, index)));
             }
             differing.sort_unstable();
             differing.dedup_by_key(|(hash, _)| *hash);
         }
         if !self.is_full {
-            let room = exempt_max.saturating_sub(self.exempt.len());
-            self.exempt.extend(differing.iter().take(room).map(|(hash, _)| *hash));
-            self.is_full = differing.len() > room;
-            let last = differing.get(room).map_or(Some(last_hash), |(hash, _)| hash.checked_sub(1));
-            let is_taken = |(hash, _): &&(u64, u64)| {
+            let capacity = exempt_max.saturating_sub(self.exempt.len());
+            self.exempt.extend(differing.iter().take(capacity).map(|(hash, _)| *hash));
+            self.is_full = differing.len() > capacity;
+            let last =
+                differing.get(capacity).map_or(Some(last_hash), |(hash, _)| hash.checked_sub(1));
+            let is_included = |(hash, _): &&(u64, u64)| {
                 Some(*hash) <= last && self.exempt.binary_search(hash).is_err()
             };
             self.records +=
-                lists.first().map_or(0, |all| all.iter().filter(is_taken).count()) as u64;
+                lists.first().map_or(0, |all| all.iter().filter(is_included).count()) as u64;
             self.last_hash = last;
         }
         differing
     }
 
-    /// Adds rows that all owners have confirmed, the last of them at this generation.
+    /// Adds rows that all owners have confirmed. `generation` is that of the last confirmation.
     pub fn add_rows(&mut self, rows: Vec<SpentRows>, generation: u64) {
         self.confirmed = self.confirmed.max(generation);
         self.rows.extend(rows);
     }
 
-    /// What an owner is to erase in a page that begins at `from_hash`, and the ring hash at which
-    /// that page must end so that its exceptions fit into a message.
+    /// Returns what an owner may erase in the page that starts at `from_hash`, and the ring hash at
+    /// which that page must end for its exemptions to fit into a message.
     pub fn erasure(&self, owner: NodeId, from_hash: u64) -> Option<(Erasure, u64)> {
         let last_hash = self.last_hash.filter(|last| *last >= from_hash && self.records > 0)?;
         let exempt = &self.exempt[self.exempt.partition_point(|hash| *hash < from_hash)..];
@@ -158,63 +155,66 @@ impl Batch {
         Some((erasure, page_end))
     }
 
-    /// Whether the confirmations still hold, given the owners as a later round has found them.
+    /// Whether the confirmations still hold, given the owner states in the `later` batch.
     pub fn is_valid_in(&self, later: &Self) -> bool {
-        fn terms(batch: &Batch) -> impl Iterator<Item = impl PartialEq> {
+        fn terms(batch: &ReclaimBatch) -> impl Iterator<Item = impl PartialEq> {
             batch.owners.iter().map(|(node, owner)| (*node, owner.term))
         }
         self.document == later.document && terms(self).eq(terms(later))
     }
 
-    /// Whether the batch may be erased, given this node's generation and document, the holders of the
-    /// partition, and what every member of the document told of itself.
-    pub fn due(
+    /// Decides whether the batch may be erased, given this node's generation and document epoch.
+    pub fn readiness(
         &self,
-        (own, document): (u64, u64),
-        holders: &[NodeId],
-        reports: &BTreeMap<NodeId, Option<Report>>,
-    ) -> Due {
-        let confirmed = holders.iter().all(|holder| self.owners.contains_key(holder));
-        if document != self.document || !confirmed || holders.is_empty() {
-            return Due::Void;
+        (own_generation, document): (u64, u64),
+        current_owners: &[NodeId],
+        reports: &BTreeMap<NodeId, Option<MemberReport>>,
+    ) -> BatchReadiness {
+        let all_confirmed = current_owners.iter().all(|owner| self.owners.contains_key(owner));
+        if document != self.document || !all_confirmed || current_owners.is_empty() {
+            return BatchReadiness::Invalid;
         }
-        let (mut from, mut held) = (0, Vec::new());
+        let (mut erase_from, mut blockers) = (0, Vec::new());
         for (member, report) in reports {
             let Some(report) = *report else {
-                held.push((*member, Hold::Unheard));
+                blockers.push((*member, BlockReason::Unheard));
                 continue;
             };
-            let one = [report].into_iter();
-            match Margins::RULE.erases_from(self.confirmed, self.document, one) {
-                Ok(generation) => from = from.max(generation),
-                Err((_, wait)) => held.push((*member, wait.into())),
+            let single = [report].into_iter();
+            match GenerationMargins::RULE.erase_generation(self.confirmed, self.document, single) {
+                Ok(generation) => erase_from = erase_from.max(generation),
+                Err((_, wait)) => blockers.push((*member, wait.into())),
             }
         }
-        if !held.is_empty() {
-            return Due::Held(held);
+        if !blockers.is_empty() {
+            return BatchReadiness::Blocked(blockers);
         }
-        if own >= from && from > 0 { Due::Now(from) } else { Due::Soon }
+        if own_generation >= erase_from && erase_from > 0 {
+            BatchReadiness::Now(erase_from)
+        } else {
+            BatchReadiness::Soon
+        }
     }
 }
 
-impl Hold {
-    /// A stable word for status and metrics.
-    pub const fn word(self) -> &'static str {
+impl BlockReason {
+    /// Returns the stable name used in status and metrics.
+    pub const fn name(self) -> &'static str {
         match self {
             Self::Unheard => "unheard",
             Self::Generation => "generation",
-            Self::Copies => "copies",
+            Self::FallbackReplicas => "copies",
             Self::Document => "document",
         }
     }
 }
 
-impl From<Wait> for Hold {
-    fn from(wait: Wait) -> Self {
+impl From<WaitReason> for BlockReason {
+    fn from(wait: WaitReason) -> Self {
         match wait {
-            Wait::Report { .. } => Self::Generation,
-            Wait::Copies => Self::Copies,
-            Wait::Document => Self::Document,
+            WaitReason::MemberReport { .. } => Self::Generation,
+            WaitReason::FallbackReplicas => Self::FallbackReplicas,
+            WaitReason::Document => Self::Document,
         }
     }
 }
@@ -222,70 +222,93 @@ impl From<Wait> for Hold {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::reclaim::{Held, Term};
+    use crate::reclaim::{FallbackReport, OwnerTerm};
 
     fn node(number: u8) -> NodeId {
         NodeId::from_bytes([number; 16])
     }
 
     /// Owner n is at sequence number 100 n, and its clock is n seconds ahead.
-    fn batch(generations: &[u64]) -> Batch {
+    fn batch(generations: &[u64]) -> ReclaimBatch {
         let owner = |(number, generation): (u8, &u64)| {
             let (sequence, now_ms) = (100 * u64::from(number), 9_000 + 1_000 * u64::from(number));
-            let (generation, term) = (*generation, Term { boot: 1, lost: 0 });
+            let (generation, term) = (*generation, OwnerTerm { boot: 1, lost_tables: 0 });
             let state = OwnerState { generation, term, sequence, now_ms, tag: 0, has_dead: true };
             (node(number), state)
         };
-        Batch::new(7, (1..).zip(generations).map(owner).collect(), 3_000)
+        ReclaimBatch::new(7, (1..).zip(generations).map(owner).collect(), 3_000)
     }
 
-    fn page(dead: &[(u64, u64)]) -> Page {
-        Page { dead: dead.to_vec(), ..Page::default() }
+    fn page(dead: &[(u64, u64)]) -> SweepPage {
+        SweepPage { dead: dead.to_vec(), ..SweepPage::default() }
     }
 
-    fn reports(generations: &[Option<u64>]) -> BTreeMap<NodeId, Option<Report>> {
+    fn reports(generations: &[Option<u64>]) -> BTreeMap<NodeId, Option<MemberReport>> {
         let report = |g: &Option<u64>| {
-            g.map(|generation| Report { generation, document: 7, held: Held::default() })
+            g.map(|generation| MemberReport {
+                generation,
+                document: 7,
+                fallbacks: FallbackReport::default(),
+            })
         };
         (1..).map(node).zip(generations.iter().map(report)).collect()
     }
 
     #[test]
     fn batch_is_erased_three_generations_after_the_last_confirmation() {
-        let holders = [node(1), node(2)];
+        let current_owners = [node(1), node(2)];
         let all = reports(&[Some(9), Some(9), Some(9)]);
-        assert_eq!(batch(&[4]).due((9, 7), &holders, &all), Due::Void, "one did not confirm");
+        assert_eq!(
+            batch(&[4]).readiness((9, 7), &current_owners, &all),
+            BatchReadiness::Invalid,
+            "one owner did not confirm"
+        );
         let mut batch = batch(&[4, 5]);
-        assert_eq!(batch.due((8, 7), &holders, &all), Due::Now(8));
-        assert_eq!(batch.due((7, 7), &holders, &all), Due::Soon);
-        assert_eq!(batch.due((8, 8), &holders, &all), Due::Void, "another document");
+        assert_eq!(batch.readiness((8, 7), &current_owners, &all), BatchReadiness::Now(8));
+        assert_eq!(batch.readiness((7, 7), &current_owners, &all), BatchReadiness::Soon);
+        assert_eq!(
+            batch.readiness((8, 8), &current_owners, &all),
+            BatchReadiness::Invalid,
+            "another document"
+        );
         let down = reports(&[Some(8), Some(7), None]);
-        let held = vec![(node(2), Hold::Generation), (node(3), Hold::Unheard)];
-        assert_eq!(batch.due((8, 7), &holders, &down), Due::Held(held));
-        assert_eq!(batch.due((8, 7), &holders, &BTreeMap::new()), Due::Soon, "no members");
+        let blockers = vec![(node(2), BlockReason::Generation), (node(3), BlockReason::Unheard)];
+        assert_eq!(
+            batch.readiness((8, 7), &current_owners, &down),
+            BatchReadiness::Blocked(blockers)
+        );
+        assert_eq!(
+            batch.readiness((8, 7), &current_owners, &BTreeMap::new()),
+            BatchReadiness::Soon,
+            "no members"
+        );
         batch.add_rows(Vec::new(), 6);
-        assert_eq!(batch.due((9, 7), &holders, &all), Due::Now(9));
+        assert_eq!(batch.readiness((9, 7), &current_owners, &all), BatchReadiness::Now(9));
     }
 
     #[test]
-    fn a_member_that_keeps_or_kept_copies_holds_up() {
+    fn batch_is_blocked_by_current_or_recent_fallback_replicas() {
         let batch = batch(&[4]);
         let mut all = reports(&[Some(9), Some(9)]);
-        let mut held = Held::default();
-        held.note(9, Some(5));
-        all.insert(node(2), Some(Report { generation: 9, document: 7, held }));
-        let waits = Due::Held(vec![(node(2), Hold::Copies)]);
-        assert_eq!(batch.due((9, 7), &[node(1)], &all), waits);
-        held.note(9, None);
-        all.insert(node(2), Some(Report { generation: 9, document: 7, held }));
-        assert_eq!(batch.due((11, 7), &[node(1)], &all), Due::Soon, "it is on its way until 12");
-        assert_eq!(batch.due((12, 7), &[node(1)], &all), Due::Now(12));
+        let mut fallbacks = FallbackReport::default();
+        fallbacks.record(9, Some(5));
+        all.insert(node(2), Some(MemberReport { generation: 9, document: 7, fallbacks }));
+        let blocked = BatchReadiness::Blocked(vec![(node(2), BlockReason::FallbackReplicas)]);
+        assert_eq!(batch.readiness((9, 7), &[node(1)], &all), blocked);
+        fallbacks.record(9, None);
+        all.insert(node(2), Some(MemberReport { generation: 9, document: 7, fallbacks }));
+        assert_eq!(
+            batch.readiness((11, 7), &[node(1)], &all),
+            BatchReadiness::Soon,
+            "a delivery may be in flight until generation 12"
+        );
+        assert_eq!(batch.readiness((12, 7), &[node(1)], &all), BatchReadiness::Now(12));
     }
 
     #[test]
     fn batch_exempts_every_key_that_is_not_equal_on_all_owners() {
         let mut batch = batch(&[4, 4]);
-        // 2 differs, 3 and 4 are on one owner only, and the second owner has not read as far as 9.
+        // Hash 2 differs, 3 and 4 are on one owner only, and the second owner has not yet read 9.
         let pages = [page(&[(1, 1), (2, 1), (3, 1), (9, 1)]), page(&[(1, 1), (2, 7), (4, 1)])];
         assert_eq!(batch.compare(&pages, 8, 100), [(2, 0), (3, 0), (4, 1)]);
         let watermark = Watermark { sequence: 200, cutoff_ms: 7_000 };

@@ -1,21 +1,21 @@
-//! Which records are garbage, and how owners tell that theirs are the same.
+//! Identifies dead records, and fingerprints them so that owners can compare them.
 
 use crate::version::SiblingSet;
 
-/// Whether a record shows nothing from `cutoff_ms` on, and has no later timestamp or pending
-/// deadline. An owner may miss its erasure. Every later write is then dated after all that it holds,
-/// so it has no effect on them.
+/// Whether a record has no visible value from `cutoff_ms` on, no later timestamp or TTL deadline,
+/// and no uncommitted Paxos proposal. The age matters because an owner may miss the erasure. Every
+/// later write is newer than anything in that leftover record, and so is unaffected by it.
 pub fn is_dead(set: &SiblingSet, keeps_siblings: bool, cutoff_ms: u64) -> bool {
-    let is_old = set.siblings().values().all(|sibling| sibling.stamp.millis() <= cutoff_ms)
+    let is_old = set.siblings().values().all(|sibling| sibling.timestamp.millis() <= cutoff_ms)
         && set.timeline().latest_ms() <= cutoff_ms;
     is_old
         && !set.is_empty()
         && !set.has_open_proposal()
-        && if keeps_siblings { set.shows_nothing(cutoff_ms) } else { set.is_over(cutoff_ms) }
+        && if keeps_siblings { set.is_invisible(cutoff_ms) } else { set.is_dead(cutoff_ms) }
 }
 
-/// Of a record that is dead by `cutoff_ms`. It is the same whether or not an owner has freed the
-/// values, so one that was down meanwhile need not be repaired first.
+/// Returns the fingerprint of a record that is dead by `cutoff_ms`. It ignores whether the bytes of
+/// expired values were already freed, so an owner that was down need not be repaired first.
 pub fn fingerprint(mut set: SiblingSet, cutoff_ms: u64) -> u64 {
     set.free_expired(cutoff_ms);
     u128::from_be_bytes(set.digest().0) as u64
@@ -24,17 +24,18 @@ pub fn fingerprint(mut set: SiblingSet, cutoff_ms: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::version::{Actor, Context, Sibling, Stamp};
+    use crate::version::{Actor, Context, Sibling, Timestamp};
 
     const SIBLINGS: bool = true;
 
-    fn write(tag: u64, stamp_ms: u64, expires_ms: Option<u64>) -> SiblingSet {
-        let value = Sibling { expires_ms, ..Sibling::value(Stamp::from_millis(stamp_ms), "v") };
+    fn write(tag: u64, timestamp_ms: u64, expires_ms: Option<u64>) -> SiblingSet {
+        let value =
+            Sibling { expires_ms, ..Sibling::value(Timestamp::from_millis(timestamp_ms), "v") };
         SiblingSet::delta(Context::new(), Actor { tag, serial: 0 }.dot(1), value)
     }
 
     #[test]
-    fn dead_record_shows_nothing_in_its_mode_and_names_no_later_time() {
+    fn record_is_dead_once_invisible_and_older_than_cutoff() {
         let dead_from = |set: &SiblingSet, mode| (0..100).find(|at| is_dead(set, mode, *at));
         let (lasting, expiring) = (write(1, 10, None), write(2, 20, Some(30)));
         assert_eq!(dead_from(&expiring, SIBLINGS), Some(30));

@@ -1,92 +1,94 @@
-//! What the leader of a partition and its owners say to each other in a round. Postcard; new
-//! variants go to the end.
+//! The messages of a reclaim *round*, in which a partition's leader has all owners scan it page by
+//! page. Owners list (*confirm*) their dead records, and erase those that an earlier round
+//! confirmed. Messages are encoded with postcard, so new variants go at the end.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::version::Dot;
 
-/// The first byte of a request. Those of 0.7, which erased key by key, begin with a lower one.
+/// The first byte of a request. Version 0.7, which erases key by key, sends a lower value.
 pub const PROTOCOL: u8 = 8;
 
-/// For how long a confirmation is good: until the next start, and until an SSTable is lost.
+/// The period in which an owner's confirmations hold. A restart or a lost SSTable ends it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Term {
+pub struct OwnerTerm {
     pub boot: u64,
-    /// How many SSTables the owner has lost.
-    pub lost: u64,
+    pub lost_tables: u64,
 }
 
-/// An owner at the beginning of a round.
+/// An owner's state at the start of a round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OwnerState {
-    /// Its store's changes up to this one are synced.
+    /// The owner's store is synced up to this sequence number.
     pub sequence: u64,
-    /// From after those changes.
+    /// The owner's reclaim generation, read after that sync.
     pub generation: u64,
-    pub term: Term,
+    pub term: OwnerTerm,
     pub now_ms: u64,
-    /// Of the dots that it assigns now, whose rows must stay.
+    /// The actor tag of the dots that the owner currently assigns. Causal context rows with this
+    /// tag must not be pruned.
     pub tag: u64,
-    /// Whether the partition may have dead records here.
+    /// Whether the owner may have dead records in the partition.
     pub has_dead: bool,
 }
 
-/// The records of one owner that were dead by the cutoff, and have not been written since its store
-/// was at the sequence number. Any write takes a key out, so nothing is remembered per key.
+/// Selects an owner's records that were dead by the cutoff and have not been written since the
+/// sequence number. Any write removes a key from the selection, so no per-key state is needed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Watermark {
     pub sequence: u64,
     pub cutoff_ms: u64,
 }
 
-/// The part of a due batch that lies in a page.
+/// The records to erase within one page.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Erasure {
     pub watermark: Watermark,
     /// Nothing beyond this ring hash is erased.
     pub last_hash: u64,
-    /// Nor these, which are ascending.
+    /// Ring hashes that must not be erased, ascending.
     pub exempt: Vec<u64>,
 }
 
-/// Asks for one page of the partition's scan.
+/// Requests one page of the partition's scan.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SweepRequest {
     /// Ring hashes, inclusive. The page may end earlier.
     pub range: (u64, u64),
-    /// What the previous round has confirmed.
+    /// The records to erase, which the previous round confirmed.
     pub erase: Option<Erasure>,
-    /// What this round compares.
+    /// The records to list for comparison in this round.
     pub list: Watermark,
 }
 
-/// What an owner found in a page.
+/// The result of scanning one page on an owner.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Page {
+pub struct SweepPage {
     /// The ring hash and the fingerprint of each record that is to be compared, ascending.
     pub dead: Vec<(u64, u64)>,
-    /// The first ring hash that it has not read completely; none at the end of the range.
+    /// The first ring hash that was not read completely, or `None` at the end of the range.
     pub next: Option<u64>,
 }
 
-/// Rows of a key's causal context whose writes were all superseded ([`crate::version::prune`]).
+/// Rows (one per actor) of a key's causal context that are *spent*: all their writes were
+/// superseded ([`crate::version::prune`]).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SpentRows {
     pub bucket: Bytes,
     pub key: Bytes,
-    /// One row after the other, as [`crate::version::Context::row`] gives them.
+    /// The rows, concatenated in the form that [`crate::version::Context::row`] returns.
     pub rows: Vec<Dot>,
 }
 
 impl SpentRows {
-    /// Bytes that it takes in memory and in a message, about.
+    /// Returns the approximate size in memory and in a message.
     pub fn bytes(&self) -> usize {
         self.bucket.len() + self.key.len() + size_of::<Self>() + size_of_val(&self.rows[..])
     }
 }
 
-/// A step of a round, under the document of an epoch.
+/// A step of a round. `document` is the epoch of the cluster document.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReclaimRequest {
     Begin {
@@ -94,33 +96,33 @@ pub enum ReclaimRequest {
     },
     Sweep {
         document: u64,
-        term: Term,
+        term: OwnerTerm,
         page: SweepRequest,
     },
-    /// Asks for the keys with these ring hashes, so that the leader can repair them.
+    /// Requests the keys with these ring hashes, so that the leader can repair them.
     Keys {
         hashes: Vec<u64>,
     },
-    /// Asks which of these rows are spent, durably.
+    /// Requests durable confirmation of which of these rows are spent.
     ConfirmRows {
         document: u64,
-        term: Term,
+        term: OwnerTerm,
         keys: Vec<SpentRows>,
     },
-    /// Drops the rows of a due batch where they are still spent.
+    /// Drops rows that an earlier round confirmed, if they are still spent.
     PruneRows {
         document: u64,
-        term: Term,
+        term: OwnerTerm,
         keys: Vec<SpentRows>,
     },
 }
 
-/// In the order of the requests.
+/// The variants are in the order of their requests.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReclaimResponse {
     Began(OwnerState),
-    Page(Page),
-    /// With their buckets.
+    SweepPage(SweepPage),
+    /// (bucket, key) pairs.
     Keys(Vec<(Bytes, Bytes)>),
     RowsConfirmed {
         generation: u64,
@@ -130,13 +132,13 @@ pub enum ReclaimResponse {
     Rejected(RejectReason),
 }
 
-/// Why an owner does not take part. A later round may succeed.
+/// The reason why an owner does not take part. A later round may succeed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RejectReason {
-    /// It confirms nothing until its generation has risen once since its start.
+    /// An owner confirms nothing until its generation has advanced once since it started.
     JustStarted,
     OtherDocument,
-    /// It was restarted, or lost an SSTable, since the round began.
+    /// The owner restarted or lost an SSTable since the round began.
     OtherTerm,
     StoreFailed,
 }

@@ -1,109 +1,107 @@
-//! The rule itself, in numbers: what is refused as too old, when a member may begin the next
-//! generation, and from which generation a set that all holders confirmed may be erased.
+//! The reclaim rule: which data is rejected as too old, when a member may begin the next
+//! generation, and from which generation a dead record may be erased. Erasure is counted from the
+//! *confirmation*, in which all owners reported holding that record durably.
 //!
-//! The numbers are exact. With refusal below one generation under one's own, erasing two generations
-//! after the confirmation is refuted by search and three hold; `node/core/tests/model_reclaim` does both.
+//! The margins are tight. Given that data more than one generation old is rejected, erasing two
+//! generations after the confirmation has a counterexample, and three is safe. The `model_reclaim`
+//! tests check both.
 
-use super::held::Held;
+use super::fallback_report::FallbackReport;
 
-/// How far apart generations may be. [`Margins::RULE`] is the product's; others exist to be refuted.
+/// The rule's distances in generations. Only the model checker uses others than [`Self::RULE`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Margins {
-    /// A carrier so many generations below one's own is still taken.
+pub struct GenerationMargins {
+    /// A message with replica data is accepted up to this many generations below the receiver's.
     pub late: u64,
-    /// Copies stamped so many generations above the confirmation still count as able to hold the value.
-    pub copies: u64,
-    /// A report on fallback replicas counts from so many generations after the confirmation.
+    /// Fallback replicas with data from up to this many generations after the confirmation may
+    /// still contain the deleted value.
+    pub fallbacks: u64,
+    /// A report on fallback replicas counts from this many generations after the confirmation.
     pub report: u64,
-    /// Erasing begins so many generations after the confirmation, and after the last such copy.
+    /// Erasure begins this many generations after both the confirmation and the last generation in
+    /// which a member held a fallback replica that may contain the value.
     pub erase: u64,
 }
 
-/// What a member says of itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Report {
-    /// The generation that it reached, durably.
+pub struct MemberReport {
+    /// The generation that the member has persisted.
     pub generation: u64,
-    /// The epoch of the newest cluster document that it knew then.
+    /// The epoch of its newest cluster document at that time.
     pub document: u64,
-    /// The fallback replicas that it holds and held.
-    pub held: Held,
+    /// Its current and past fallback replicas.
+    pub fallbacks: FallbackReport,
 }
 
-/// Why a set may not be erased yet. Waiting helps, unless the member never comes back.
+/// Why a record may not be erased yet. It clears in time, unless the member never returns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Wait {
-    /// The member must reach this generation before its report counts.
-    Report {
-        /// From which its report counts.
-        from: u64,
-    },
-    /// The member still holds a copy that may be of the value.
-    Copies,
-    /// The member knows another document: who is a member is not settled.
+pub enum WaitReason {
+    /// The member must reach generation `from` before its report counts.
+    MemberReport { from: u64 },
+    /// The member still holds a fallback replica that may contain the value.
+    FallbackReplicas,
+    /// The member has a different cluster document, so the list of members is uncertain.
     Document,
 }
 
-impl Margins {
-    /// The product's.
-    pub const RULE: Self = Self { late: 1, copies: 1, report: 3, erase: 3 };
+impl GenerationMargins {
+    pub const RULE: Self = Self { late: 1, fallbacks: 1, report: 3, erase: 3 };
 
-    /// Whether a member takes what is stamped so: stores it, merges it, repairs from it.
-    pub const fn takes(self, own: u64, stamp: u64) -> bool {
-        stamp.saturating_add(self.late) >= own
+    /// Whether data is recent enough to store or repair from. Older data could revive an erased
+    /// key.
+    pub const fn accepts(self, own_generation: u64, data_generation: u64) -> bool {
+        data_generation.saturating_add(self.late) >= own_generation
     }
 
-    /// Whether a member that hears of this generation was put back: all others went on without it.
-    pub const fn is_behind(self, own: u64, heard: u64) -> bool {
-        heard >= own.saturating_add(2)
+    /// Whether a peer shows that the cluster advanced without this member, as after a rollback.
+    pub const fn is_behind(self, own_generation: u64, peer_generation: u64) -> bool {
+        peer_generation >= own_generation.saturating_add(2)
     }
 
-    /// Whether a member may begin the next generation, given the generation that all members, itself
-    /// too, reached, each with the epoch of the document under which it was seen there. Whoever knows a
-    /// newer document may know a member that must be waited for.
-    pub fn rises(
+    /// Returns whether a member may begin the next generation. `observed` has the generation and
+    /// document epoch of every member, including this one. A newer document blocks the advance,
+    /// because it may list another member to wait for.
+    pub fn may_advance(
         self,
-        own: u64,
+        own_generation: u64,
         document: u64,
-        mut seen: impl Iterator<Item = (u64, u64)>,
+        mut observed: impl Iterator<Item = (u64, u64)>,
     ) -> bool {
-        seen.all(|(reached, theirs)| reached >= own && theirs <= document)
+        observed.all(|(reached, theirs)| reached >= own_generation && theirs <= document)
     }
 
-    /// Whether a member may confirm. `started_at` is its generation at its start, `highest` the highest
-    /// that it heard of: what it did before the start may still be on its way to itself.
-    pub const fn confirms(self, own: u64, started_at: u64, highest: u64) -> bool {
-        own > started_at && !self.is_behind(own, highest)
+    /// Returns whether a member may confirm records. `started_at` is its generation at startup, and
+    /// `highest` the highest that it has seen. It must have advanced since startup, because data
+    /// from before the restart may still be in flight to it.
+    pub const fn may_confirm(self, own_generation: u64, started_at: u64, highest: u64) -> bool {
+        own_generation > started_at && !self.is_behind(own_generation, highest)
     }
 
-    /// From which generation on a set may be erased by its holders, where `confirmed` is the highest
-    /// generation among their confirmations, all of which name `document`, and `reports` has one of every
-    /// member of that document.
-    ///
-    /// # Errors
-    /// The first member, by place, for which it has to wait.
-    pub fn erases_from(
+    /// Returns the generation from which the owners may erase a record, or else the index of the
+    /// first member to wait for. `confirmed` is the highest generation among the confirmations, all
+    /// made under the cluster document with epoch `document`. `reports` must cover all its members.
+    pub fn erase_generation(
         self,
         confirmed: u64,
         document: u64,
-        reports: impl Iterator<Item = Report>,
-    ) -> Result<u64, (usize, Wait)> {
-        let stamp = confirmed.saturating_add(self.copies);
-        let mut last = confirmed;
-        for (place, report) in reports.enumerate() {
+        reports: impl Iterator<Item = MemberReport>,
+    ) -> Result<u64, (usize, WaitReason)> {
+        let data_generation = confirmed.saturating_add(self.fallbacks);
+        let mut last_held = confirmed;
+        for (index, report) in reports.enumerate() {
             if report.document != document {
-                return Err((place, Wait::Document));
+                return Err((index, WaitReason::Document));
             }
             let from = confirmed.saturating_add(self.report);
             if report.generation < from {
-                return Err((place, Wait::Report { from }));
+                return Err((index, WaitReason::MemberReport { from }));
             }
-            if report.held.holds(stamp) {
-                return Err((place, Wait::Copies));
+            if report.fallbacks.holds(data_generation) {
+                return Err((index, WaitReason::FallbackReplicas));
             }
-            last = last.max(report.held.until(stamp));
+            last_held = last_held.max(report.fallbacks.last_held(data_generation));
         }
-        Ok(last.saturating_add(self.erase))
+        Ok(last_held.saturating_add(self.erase))
     }
 }
 
@@ -111,32 +109,52 @@ impl Margins {
 mod tests {
     use super::*;
 
-    const RULE: Margins = Margins::RULE;
+    const RULE: GenerationMargins = GenerationMargins::RULE;
 
     #[test]
-    fn the_numbers_are_those_of_the_design() {
-        assert!(RULE.takes(5, 4) && RULE.takes(5, 9) && !RULE.takes(5, 3));
+    fn margins_match_the_design() {
+        assert!(RULE.accepts(5, 4) && RULE.accepts(5, 9) && !RULE.accepts(5, 3));
         assert!(!RULE.is_behind(5, 6) && RULE.is_behind(5, 7));
-        let rises = |seen: [(u64, u64); 2]| RULE.rises(5, 2, seen.into_iter());
-        assert!(rises([(5, 2), (6, 1)]) && !rises([(5, 2), (4, 2)]) && !rises([(5, 2), (5, 3)]));
-        assert!(!RULE.confirms(5, 5, 5) && RULE.confirms(6, 5, 7) && !RULE.confirms(6, 5, 8));
+        let advances = |observed: [(u64, u64); 2]| RULE.may_advance(5, 2, observed.into_iter());
+        assert!(
+            advances([(5, 2), (6, 1)])
+                && !advances([(5, 2), (4, 2)])
+                && !advances([(5, 2), (5, 3)])
+        );
+        assert!(
+            !RULE.may_confirm(5, 5, 5) && RULE.may_confirm(6, 5, 7) && !RULE.may_confirm(6, 5, 8)
+        );
     }
 
     #[test]
-    fn a_member_that_did_not_report_or_holds_a_copy_is_waited_for() {
-        let at = |generation, held| Report { generation, document: 2, held };
-        let clear = Held::default();
-        assert_eq!(RULE.erases_from(4, 2, [at(7, clear), at(8, clear)].into_iter()), Ok(7));
+    fn erasure_waits_for_reports_and_fallback_replicas() {
+        let at = |generation, fallbacks| MemberReport { generation, document: 2, fallbacks };
+        let clear = FallbackReport::default();
+        assert_eq!(RULE.erase_generation(4, 2, [at(7, clear), at(8, clear)].into_iter()), Ok(7));
         let late = [at(7, clear), at(6, clear)].into_iter();
-        assert_eq!(RULE.erases_from(4, 2, late), Err((1, Wait::Report { from: 7 })));
+        assert_eq!(
+            RULE.erase_generation(4, 2, late),
+            Err((1, WaitReason::MemberReport { from: 7 }))
+        );
         let other = [at(7, clear)].into_iter();
-        assert_eq!(RULE.erases_from(4, 3, other), Err((0, Wait::Document)));
-        let mut held = clear;
-        held.note(7, Some(5));
-        assert_eq!(RULE.erases_from(4, 2, [at(7, held)].into_iter()), Err((0, Wait::Copies)));
-        held.note(9, None);
-        assert_eq!(RULE.erases_from(4, 2, [at(9, held)].into_iter()), Ok(10), "held until 7");
-        held.note(9, Some(6));
-        assert_eq!(RULE.erases_from(4, 2, [at(9, held)].into_iter()), Ok(10), "a newer copy");
+        assert_eq!(RULE.erase_generation(4, 3, other), Err((0, WaitReason::Document)));
+        let mut fallbacks = clear;
+        fallbacks.record(7, Some(5));
+        assert_eq!(
+            RULE.erase_generation(4, 2, [at(7, fallbacks)].into_iter()),
+            Err((0, WaitReason::FallbackReplicas))
+        );
+        fallbacks.record(9, None);
+        assert_eq!(
+            RULE.erase_generation(4, 2, [at(9, fallbacks)].into_iter()),
+            Ok(10),
+            "held until 7"
+        );
+        fallbacks.record(9, Some(6));
+        assert_eq!(
+            RULE.erase_generation(4, 2, [at(9, fallbacks)].into_iter()),
+            Ok(10),
+            "a newer fallback replica"
+        );
     }
 }

@@ -1,25 +1,26 @@
 //! Consistent hashing: maps a key to its position on the ring.
 //!
-//! xxh3-64, seeded with the cluster's seed, over (bucket length as one byte, bucket, key). The
-//! length byte keeps ("ab", "c") and ("a", "bc") apart. The algorithm is frozen: a different answer
-//! for the same bytes would lose every stored key.
+//! The hash is xxh3-64, seeded with the cluster's seed, over (bucket length as one byte, bucket,
+//! key). The length byte distinguishes ("ab", "c") from ("a", "bc"). The algorithm is frozen: any
+//! change would make every stored key unreachable.
 
 use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
 
-/// So many bytes are hashed in one piece: a stream begins with a state of 576 bytes.
+/// Inputs up to this size are hashed in one call, as streaming first initializes 576 bytes.
 const SMALL_BYTES: usize = 128;
 
-/// Point of the ring for a key: the partition is its top bits, tables are sorted by it.
+/// Returns a key's position on the ring. Its top bits select the partition, and SSTables are sorted
+/// by it.
 ///
-/// `bucket` is 1 to 255 bytes; a longer one is cut off by the single length byte, so callers check
-/// the limit first (every request path does).
+/// # Panics
+/// If `bucket` is longer than 255 bytes. Every request path checks this limit first.
 pub fn key_hash(seed: u64, bucket: &[u8], key: &[u8]) -> u64 {
     assert!(bucket.len() <= 255, "bucket names have at most 255 bytes");
-    let mut whole = [bucket.len() as u8; SMALL_BYTES];
-    if let Some(whole) = whole.get_mut(..1 + bucket.len() + key.len()) {
-        whole[1..=bucket.len()].copy_from_slice(bucket);
-        whole[1 + bucket.len()..].copy_from_slice(key);
-        return xxh3_64_with_seed(whole, seed);
+    let mut buffer = [bucket.len() as u8; SMALL_BYTES];
+    if let Some(buffer) = buffer.get_mut(..1 + bucket.len() + key.len()) {
+        buffer[1..=bucket.len()].copy_from_slice(bucket);
+        buffer[1 + bucket.len()..].copy_from_slice(key);
+        return xxh3_64_with_seed(buffer, seed);
     }
     let mut state = Xxh3::with_seed(seed);
     state.update(&[bucket.len() as u8]);
@@ -33,9 +34,8 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Frozen answers: these may never change, or stored keys move.
     #[test]
-    fn keys_of_every_length_hash_as_their_stream_does() {
+    fn key_hash_matches_streaming_for_every_length() {
         let key: Vec<u8> = (0..=255).collect();
         for (seed, length) in [0, 7].into_iter().flat_map(|seed| (0..256).map(move |n| (seed, n))) {
             let mut stream = Xxh3::with_seed(seed);
@@ -45,13 +45,13 @@ mod tests {
     }
 
     #[test]
-    fn the_hash_is_frozen() {
-        let answers = [
+    fn key_hash_is_frozen() {
+        let hashes = [
             key_hash(0, b"default", b"a"),
             key_hash(1, b"default", b"a"),
             key_hash(0xfeed_beef, b"b", b""),
         ];
-        assert_eq!(answers, FROZEN);
+        assert_eq!(hashes, FROZEN);
     }
     const FROZEN: [u64; 3] =
         [10_042_724_260_111_569_522, 6_234_300_905_905_226_421, 13_019_485_057_101_102_559];
@@ -63,17 +63,17 @@ mod tests {
             bucket in prop::collection::vec(any::<u8>(), 1..40),
             key in prop::collection::vec(any::<u8>(), 0..300),
         ) {
-            let mut whole = vec![bucket.len() as u8];
-            whole.extend_from_slice(&bucket);
-            whole.extend_from_slice(&key);
+            let mut buffer = vec![bucket.len() as u8];
+            buffer.extend_from_slice(&bucket);
+            buffer.extend_from_slice(&key);
             prop_assert_eq!(
                 key_hash(seed, &bucket, &key),
-                xxhash_rust::xxh3::xxh3_64_with_seed(&whole, seed)
+                xxhash_rust::xxh3::xxh3_64_with_seed(&buffer, seed)
             );
         }
 
         #[test]
-        fn the_border_between_bucket_and_key_counts(text in prop::collection::vec(any::<u8>(), 3..20)) {
+        fn key_hash_depends_on_bucket_boundary(text in prop::collection::vec(any::<u8>(), 3..20)) {
             let a = key_hash(7, &text[..1], &text[1..]);
             let b = key_hash(7, &text[..2], &text[2..]);
             prop_assert_ne!(a, b);

@@ -1,13 +1,26 @@
 //! The cluster document: everything that all members must agree on, as one versioned value.
 //!
-//! It stands in these terms nowhere else, neither in a node's configuration nor in an operator's
-//! memory. It changes only by ballot (`crate::consensus`), one legal step at a time
-//! (`super::transitions`). Its text form is JSON; the canonical form, over which [`Document::hash`] is
-//! taken, is that JSON without spaces, fields in the order of the structs, maps in key order.
-//! Unknown fields are refused: a node that does not know a field cannot agree on it.
+//! The document is the only source of this state; neither a node's configuration nor the operator
+//! keeps it. Each version (*epoch*) is a *child* of the previous one, chosen by consensus
+//! (`crate::consensus`) and checked by `super::operation::transitions`. Its text form is JSON. The
+//! canonical form, which [`Document::hash`] covers, has no whitespace, fields in struct order and
+//! maps in key order. Unknown fields are rejected, because a node cannot agree on a field that it
+//! does not understand.
 //!
-//! A field that was added later is left out while it is empty, so that stored documents keep their hash
-//! and older nodes can read them.
+//! A field that was added later is omitted while it is empty, so that stored documents keep their
+//! hash and older nodes can read them.
+
+pub mod buckets;
+pub mod check;
+pub mod clear;
+pub mod handover;
+pub mod member;
+pub mod names;
+pub mod outgoing;
+pub mod progress;
+pub mod record;
+pub mod restore;
+pub mod slot;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,63 +29,62 @@ use std::sync::Arc;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 use sha2::{Digest, Sha256};
 
-use super::member::Member;
-use super::moves::Place;
-use super::names::{BucketName, TokenSecret, from_hex, hex_u64, to_hex};
+use super::moves::SlotStage;
 use super::partition::Partition;
-use super::record::OperationRecord;
-use super::restore::Restores;
-use super::slot::Slot;
 use crate::id::{ClusterId, NodeId};
-use crate::quorum::Level;
+use crate::quorum::ConsistencyLevel;
+use member::Member;
+use names::{BucketName, TokenSecret, from_hex, hex_u64, to_hex};
+use record::OperationRecord;
+use restore::RestoreLocks;
+use slot::Slot;
 
-/// What all members agree on. One value per epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Document {
-    /// Born with the first document, never changed.
+    /// Set by the first document and never changed.
     pub cluster_id: ClusterId,
-    /// For people; 1 to 63 bytes. Never changed.
+    /// The human-readable name, 1 to 128 bytes. Never changed.
     pub cluster_name: String,
-    /// 1 for the document of `init`, one more for each child.
+    /// The version number: 1 for the first document, one more for each child.
     pub epoch: u64,
-    /// Hash of the document of the epoch before; none at epoch 1 only.
+    /// Hash of the previous epoch's document. `None` only at epoch 1.
     pub parent_hash: Option<DocumentHash>,
     /// Seed of [`super::key_hash`]; 16 hexadecimal digits in JSON. Never changed.
     #[serde(with = "hex_u64")]
     pub seed: u64,
-    /// Key that signs the tokens of this cluster. Never changed.
+    /// The key that signs causal context tokens and list cursors. Never changed.
     pub token_secret: TokenSecret,
-    /// The ring is cut into 2^this partitions.
+    /// The ring has 2^`partition_bits` partitions.
     pub partition_bits: u8,
-    /// The nodes of the cluster: the acceptors of the next epoch's ballot.
+    /// The nodes of the cluster. They vote on the next epoch's document.
     pub members: BTreeMap<NodeId, Member>,
-    /// Copies of every partition per data center (N). Fixed at creation.
+    /// The replication factor (N) of each data center. Fixed at creation.
     pub replication: BTreeMap<String, u32>,
-    /// Settings of every bucket that has no entry of its own.
+    /// The settings of undeclared buckets.
     pub defaults: BucketSettings,
     pub buckets: BTreeMap<BucketName, BucketSettings>,
     /// Owners of each partition, by index: exactly 2^`partition_bits` entries.
     pub table: Vec<PartitionEntry>,
-    /// Changes of the cluster that were asked for, by the id given by whoever asked.
+    /// Submitted operations, by the ID that the requester chose.
     pub operations: BTreeMap<String, OperationRecord>,
     /// Buckets that are locked for a restore.
-    #[serde(default, skip_serializing_if = "Restores::is_empty")]
-    pub restores: Restores,
+    #[serde(default, skip_serializing_if = "RestoreLocks::is_empty")]
+    pub restores: RestoreLocks,
     #[serde(default, skip_serializing_if = "Clears::is_empty")]
     pub clears: Clears,
 }
 
-/// The buckets that were cleared ([`super::clear`]).
+/// The buckets that were cleared ([`clear`]).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Clears {
-    /// Each with the epoch of its last clear. An entry is never removed.
+    /// The epoch of each bucket's last clear. Entries are never removed.
     pub buckets: BTreeMap<BucketName, u64>,
-    /// The epoch of the last announcement.
+    /// The epoch of the last document that announced an upcoming clear.
     pub(super) announced: u64,
     pub(super) nonce: u32,
-    /// [`Document::base_epoch`] at that time.
+    /// [`Document::base_epoch`] at the last announcement.
     pub(super) base: u64,
 }
 
@@ -81,7 +93,7 @@ impl Clears {
         *self == Self::default()
     }
 
-    /// The current incarnation of a bucket.
+    /// Returns the epoch of a bucket's last clear, or 0. Records from before it are hidden.
     pub fn incarnation(&self, bucket: &[u8]) -> u64 {
         self.buckets.get(bucket).copied().unwrap_or(0)
     }
@@ -92,70 +104,66 @@ impl Clears {
     }
 }
 
-/// Settings of a bucket: what a request means that does not say otherwise.
+/// A bucket's settings, which apply unless a request overrides them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct BucketSettings {
-    /// Replicas that must answer a read.
-    pub r: Level,
-    /// Copies that must be stored before a write is confirmed.
-    pub w: Level,
-    /// How safe a counted copy is on its replica's disk.
+    /// The consistency level of reads.
+    pub r: ConsistencyLevel,
+    /// The consistency level of writes.
+    pub w: ConsistencyLevel,
     pub durability: Durability,
-    /// May stand-ins count while owners are down?
+    /// Whether fallback replicas count while owners are down.
     pub sloppy: bool,
-    /// Seconds after which a write without its own ttl expires; none for never.
+    /// The default TTL in seconds, or `None` for no expiry.
     pub ttl: Option<u64>,
     /// How concurrent writes are resolved. Fixed once the bucket is declared.
     pub mode: Mode,
-    /// Which writes are linearizable. Left out while `off`, since version 0.6 does not know it.
-    #[serde(default, skip_serializing_if = "Atomic::is_off")]
-    pub atomic: Atomic,
+    /// Which writes are linearizable. Omitted while `off`, since version 0.6 cannot parse it.
+    #[serde(default, skip_serializing_if = "AtomicMode::is_off")]
+    pub atomic: AtomicMode,
 }
 
 impl Default for BucketSettings {
-    /// Majorities, `group`, sloppy, no expiry, siblings, nothing atomic.
     fn default() -> Self {
         Self {
-            r: Level::Quorum,
-            w: Level::Quorum,
+            r: ConsistencyLevel::Quorum,
+            w: ConsistencyLevel::Quorum,
             durability: Durability::Group,
             sloppy: true,
             ttl: None,
             mode: Mode::Siblings,
-            atomic: Atomic::Off,
+            atomic: AtomicMode::Off,
         }
     }
 }
 
-/// When a counted copy is on disk, relative to its acknowledgement.
+/// When a replica syncs a write to disk, relative to acknowledging it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Durability {
     /// Appended to the process's buffer only.
     Memory,
-    /// Handed to the operating system; synced every few milliseconds, after the answer.
+    /// Passed to the operating system, and synced within milliseconds of the acknowledgement.
     Periodic,
-    /// Synced before the answer, in a batch with others.
+    /// Synced before the acknowledgement, in a batch with others.
     Group,
-    /// Synced before the answer, without waiting for a batch.
+    /// Synced before the acknowledgement, without waiting for a batch.
     Each,
 }
 
-/// Which writes of a bucket are linearizable ([`crate::atomic`]), and so need a majority of the key's owners.
+/// Which writes of a bucket are linearizable ([`crate::atomic`]) and need a majority of owners.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Atomic {
-    /// None.
+pub enum AtomicMode {
     #[default]
     Off,
-    /// Those that depend on what the key holds.
+    /// Writes that depend on the key's current value.
     Conditional,
-    /// Every write.
     All,
 }
 
-impl Atomic {
+impl AtomicMode {
     pub fn is_off(&self) -> bool {
         *self == Self::Off
     }
@@ -165,12 +173,12 @@ impl Atomic {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Mode {
-    /// All of them are kept and the client resolves.
+    /// All are kept as siblings, and the client resolves them.
     Siblings,
-    /// The highest stamp is shown, the others are covered.
+    /// The write with the highest timestamp is returned and hides the others.
     LastWriteWins,
-    /// As `lastWriteWins`, and how long a key lives may change by itself: for commands of Redis. Only where every member
-    /// runs a version that knows it.
+    /// Like `lastWriteWins`, but a key's TTL can change separately from its value, as Redis
+    /// commands require. Every member must run a version that supports it.
     Redis,
 }
 
@@ -179,7 +187,8 @@ pub enum Mode {
 pub struct PartitionEntry {
     /// The epoch that last changed this entry. Requests carry it.
     pub version: u64,
-    /// Per data center, in order of preference.
+    /// The replica slots per data center, in order of preference. Each has one owner, and a
+    /// *successor* while it moves to another node.
     pub slots: BTreeMap<String, Vec<Slot>>,
 }
 
@@ -187,12 +196,11 @@ pub struct PartitionEntry {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Owner {
     pub node: NodeId,
-    /// Where.
     pub datacenter: String,
 }
 
 impl Document {
-    /// A child that differs only in what makes it one: the next epoch, and this one's hash.
+    /// Returns a copy with the next epoch and this document's hash as its parent.
     pub fn child(&self) -> Self {
         Self { epoch: self.epoch + 1, parent_hash: Some(self.hash()), ..self.clone() }
     }
@@ -202,44 +210,42 @@ impl Document {
         serde_json::to_vec(self).expect("plain structs with string keys always have a JSON form")
     }
 
-    /// SHA-256 of the canonical bytes. Costs a pass over the whole document: see [`Sealed`].
+    /// Serializes and hashes the whole document. [`SealedDocument`] caches the result.
     pub fn hash(&self) -> DocumentHash {
-        DocumentHash::of(&self.canonical())
+        DocumentHash::from_canonical(&self.canonical())
     }
 
-    /// The partition of this ring in which a hash lies.
     pub fn partition_of(&self, hash: u64) -> Partition {
-        Partition::of(hash, self.partition_bits)
+        Partition::from_hash(hash, self.partition_bits)
     }
 
-    /// The entry of a partition; none when the partition is cut by another k or out of range.
+    /// Returns a partition's entry, or `None` if this ring does not have that partition.
     pub fn entry(&self, partition: Partition) -> Option<&PartitionEntry> {
         (partition.k == self.partition_bits)
             .then(|| self.table.get(partition.index as usize))
             .flatten()
     }
 
-    /// Owners of a partition ([`PartitionEntry::owners`]). Empty for a partition that this ring does
-    /// not have.
+    /// Returns [`PartitionEntry::owners`], or nothing if this ring does not have the partition.
     pub fn owners(&self, partition: Partition) -> Vec<Owner> {
         let entry = self.entry(partition);
         entry.into_iter().flat_map(|entry| entry.owners()).collect()
     }
 
-    /// Settings that hold for a bucket.
     pub fn settings(&self, bucket: &[u8]) -> &BucketSettings {
         self.buckets.get(bucket).unwrap_or(&self.defaults)
     }
 
-    /// Does any slot of the table name this node?
+    /// Whether the node owns or is receiving any replica.
     pub fn owns_anything(&self, node: NodeId) -> bool {
-        self.table.iter().any(|entry| entry.names(node))
+        self.table.iter().any(|entry| entry.contains_node(node))
     }
 }
 
 impl PartitionEntry {
-    /// Owners of the partition, data centers in name order, slots in their order: whoever stores
-    /// its writes. Both of a slot that moves, and not the one that a slot under replacement lost.
+    /// Returns the nodes that store the partition's writes, ordered by data center name and slot.
+    /// Includes both nodes of a moving slot, but not the lost owner of a slot that is being
+    /// replaced.
     pub fn owners(&self) -> impl Iterator<Item = Owner> {
         self.slots.iter().flat_map(|(datacenter, slots)| {
             let writers = slots.iter().flat_map(Slot::writers);
@@ -247,35 +253,35 @@ impl PartitionEntry {
         })
     }
 
-    /// Does a slot of this entry name the node, as owner or as successor?
-    pub fn names(&self, node: NodeId) -> bool {
-        self.slots.values().flatten().any(|slot| slot.named().any(|named| named == node))
+    /// Whether the node owns or is receiving a replica of this partition.
+    pub fn contains_node(&self, node: NodeId) -> bool {
+        self.slots.values().flatten().any(|slot| slot.named_nodes().any(|named| named == node))
     }
 
-    /// The slot that changes hands, with its data center; at most one does.
+    /// Returns the moving slot and its data center. At most one slot moves at a time.
     pub fn moving(&self) -> Option<(&str, &Slot)> {
         let all = self.slots.iter().flat_map(|(dc, slots)| slots.iter().map(move |s| (&**dc, s)));
-        all.into_iter().find(|(_, slot)| slot.state.moves())
+        all.into_iter().find(|(_, slot)| slot.state.is_moving())
     }
 
-    /// The number of that slot, counted over all data centers.
-    pub fn moving_number(&self) -> Option<usize> {
-        self.slots.values().flatten().position(|slot| slot.state.moves())
+    /// Returns the index of the moving slot, counted over all data centers.
+    pub fn moving_index(&self) -> Option<usize> {
+        self.slots.values().flatten().position(|slot| slot.state.is_moving())
     }
 
-    /// Every slot with its data center, as the rules of moves see it.
-    pub fn places(&self) -> Vec<(&str, Place<NodeId>)> {
+    /// Returns each slot's data center and state, in the form that `ring::moves` uses.
+    pub fn slot_states(&self) -> Vec<(&str, SlotStage<NodeId>)> {
         let all = self.slots.iter().flat_map(|(dc, slots)| slots.iter().map(move |s| (dc, s)));
-        all.map(|(dc, slot)| (dc.as_str(), slot.place())).collect()
+        all.map(|(dc, slot)| (dc.as_str(), slot.stage())).collect()
     }
 
-    /// The tenure under which this node holds data of the partition, or comes to hold it.
+    /// Returns the node's *tenure*: the epoch in which it gained, or began to receive, its replica.
     pub fn tenure(&self, node: NodeId) -> Option<u64> {
         self.slots.values().flatten().find_map(|slot| slot.tenure(node))
     }
 
-    /// Hash of the entry's canonical JSON (xxh3-64): with (partition, version) it tells two rings
-    /// apart that must not be mixed. A check against accidents, not against forgery.
+    /// Returns the xxh3-64 of the entry's canonical JSON. It reveals two nodes whose entries differ
+    /// despite equal versions. It guards against accidents, not forgery.
     pub fn entry_hash(&self) -> u64 {
         let bytes = serde_json::to_vec(self).expect("plain structs always have a JSON form");
         xxhash_rust::xxh3::xxh3_64(&bytes)
@@ -287,7 +293,7 @@ impl PartitionEntry {
 pub struct DocumentHash(pub [u8; 32]);
 
 impl DocumentHash {
-    fn of(canonical: &[u8]) -> Self {
+    fn from_canonical(canonical: &[u8]) -> Self {
         Self(Sha256::digest(canonical).into())
     }
 }
@@ -324,21 +330,20 @@ impl<'de> Deserialize<'de> for DocumentHash {
     }
 }
 
-/// A document that will not change any more, with its hash taken once. Cheap to clone; compares,
-/// orders and hashes by the document's hash. Travels as the document alone: the reader takes the
-/// hash itself and trusts nobody's.
+/// An immutable document with its cached hash. It is cheap to clone, and compares, orders and
+/// hashes by that hash. Only the document is serialized: the receiver recomputes the hash instead
+/// of trusting the sender's.
 #[derive(Clone)]
-pub struct Sealed {
+pub struct SealedDocument {
     document: Arc<Document>,
     hash: DocumentHash,
     size: usize,
 }
 
-impl Sealed {
-    /// Takes the document's hash.
+impl SealedDocument {
     pub fn new(document: Document) -> Self {
         let canonical = document.canonical();
-        let hash = DocumentHash::of(&canonical);
+        let hash = DocumentHash::from_canonical(&canonical);
         Self { document: Arc::new(document), hash, size: canonical.len() }
     }
 
@@ -351,13 +356,12 @@ impl Sealed {
         self.hash
     }
 
-    /// The document, shared.
-    pub fn share(&self) -> Arc<Document> {
+    pub fn to_arc(&self) -> Arc<Document> {
         Arc::clone(&self.document)
     }
 }
 
-impl std::ops::Deref for Sealed {
+impl std::ops::Deref for SealedDocument {
     type Target = Document;
 
     fn deref(&self) -> &Document {
@@ -365,45 +369,45 @@ impl std::ops::Deref for Sealed {
     }
 }
 
-impl fmt::Debug for Sealed {
+impl fmt::Debug for SealedDocument {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "epoch {} ({:?})", self.epoch, self.hash)
     }
 }
 
-impl PartialEq for Sealed {
+impl PartialEq for SealedDocument {
     fn eq(&self, other: &Self) -> bool {
         self.hash == other.hash
     }
 }
 
-impl Eq for Sealed {}
+impl Eq for SealedDocument {}
 
-impl PartialOrd for Sealed {
+impl PartialOrd for SealedDocument {
     fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl Ord for Sealed {
+impl Ord for SealedDocument {
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
         self.hash.cmp(&other.hash)
     }
 }
 
-impl std::hash::Hash for Sealed {
+impl std::hash::Hash for SealedDocument {
     fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
         self.hash.hash(state);
     }
 }
 
-impl Serialize for Sealed {
+impl Serialize for SealedDocument {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         self.document.serialize(serializer)
     }
 }
 
-impl<'de> Deserialize<'de> for Sealed {
+impl<'de> Deserialize<'de> for SealedDocument {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         Document::deserialize(deserializer).map(Self::new)
     }

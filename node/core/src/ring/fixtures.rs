@@ -1,19 +1,18 @@
-//! Small clusters for the tests of this crate.
+//! Small clusters for tests.
 
+use super::document::member::{Member, MemberState};
+use super::document::names::TokenSecret;
 use super::document::{BucketSettings, Document};
-use super::first::NewCluster;
-use super::layout::suggest_bits;
-use super::member::{Member, MemberState};
-use super::names::TokenSecret;
+use super::planner::first::NewCluster;
+use super::planner::layout::suggest_bits;
 use crate::id::{ClusterId, NodeId};
 
-/// Node number `number` of every test.
-pub(crate) fn node(number: u8) -> NodeId {
+pub fn node(number: u8) -> NodeId {
     NodeId::from_bytes([number + 1; 16])
 }
 
 /// A node on a machine, rack and zone of its own.
-pub(crate) fn member(number: u8) -> Member {
+pub fn member(number: u8) -> Member {
     Member {
         machine: format!("machine{number}"),
         rack: format!("rack{number}"),
@@ -24,16 +23,16 @@ pub(crate) fn member(number: u8) -> Member {
     }
 }
 
-/// A first document for nodes 0 to `nodes` - 1 with `copies` copies.
-pub(crate) fn cluster(nodes: u8, copies: u32) -> Document {
-    centers(nodes, copies, 1)
+/// Returns a first document for nodes 0 to `nodes` - 1 with replication factor `replicas`.
+pub fn cluster(nodes: u8, replicas: u32) -> Document {
+    multi_dc_cluster(nodes, replicas, 1)
 }
 
-/// The same with the nodes dealt out to data centers `dc1` and so on, and `copies` copies in each.
-pub(crate) fn centers(nodes: u8, copies: u32, centers: u8) -> Document {
+/// Like [`cluster`], but spread over data centers `dc1`, `dc2`, ... with `replicas` in each.
+pub fn multi_dc_cluster(nodes: u8, replicas: u32, datacenters: u8) -> Document {
     let name = |number: u8| format!("dc{}", number + 1);
-    let member = |number: u8| Member { datacenter: name(number % centers), ..member(number) };
-    let all = copies * u32::from(centers);
+    let member = |number: u8| Member { datacenter: name(number % datacenters), ..member(number) };
+    let all = replicas * u32::from(datacenters);
     let new = NewCluster {
         cluster_id: ClusterId::from_bytes([0xc1; 16]),
         cluster_name: "test".into(),
@@ -41,7 +40,7 @@ pub(crate) fn centers(nodes: u8, copies: u32, centers: u8) -> Document {
         token_secret: TokenSecret([7; 32]),
         partition_bits: suggest_bits(usize::from(nodes), all).min(5),
         members: (0..nodes).map(|number| (node(number), member(number))).collect(),
-        replication: (0..centers).map(|number| (name(number), copies)).collect(),
+        replication: (0..datacenters).map(|number| (name(number), replicas)).collect(),
         defaults: BucketSettings::default(),
     };
     Document::first(new).expect("enough machines").0

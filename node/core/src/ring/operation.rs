@@ -1,52 +1,57 @@
-//! Operations: changes of the cluster that somebody asked for, idempotent by the id they gave.
+//! Operations: requested changes to the cluster, idempotent by a caller-supplied ID.
 //!
-//! A posted operation becomes one child document (`plan`); its record stands in the document, so a
-//! second post of the same id finds it there whoever receives it. What moves no data is done in the
-//! epoch that records it; what does takes its plan along (`super::posting`) and runs until its moves
-//! are over (`super::driver`).
+//! [`plan`] turns a submitted operation into the next (*child*) cluster document. The document
+//! keeps a record of the operation, so any node recognizes a retry with the same ID. An operation
+//! that moves no data completes in the epoch that records it. One that moves data is recorded with
+//! its plan (`posting`) and runs until its moves finish (`driver`).
+
+pub mod driver;
+pub mod ending;
+pub(super) mod posting;
+pub(super) mod refused;
+pub mod takeover;
+pub mod transitions;
+pub mod waiting;
 
 use std::collections::BTreeSet;
 
-use super::document::{Document, Sealed};
+use super::document::{Document, SealedDocument};
 use super::partition::Partition;
-use super::posting;
-pub use super::record::{
+
+pub use super::document::record::{
     KEPT_OPERATIONS, Operation, OperationKind, OperationRecord, OperationState,
 };
-pub use super::refused::OperationRefused;
-use super::transitions::legal_child;
 use crate::id::NodeId;
+pub use refused::OperationRefused;
+use transitions::check_child;
 
-/// What became of a posted operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Planned {
-    /// Propose this child of the document.
+pub enum PlannedOperation {
+    /// The next document, to be proposed.
     Child(Box<Document>),
     /// The document already holds the operation under its id.
     AlreadyRecorded(Box<OperationRecord>),
 }
 
-/// [`plan_for`] an operation that replaces nobody.
-///
-/// # Errors
-/// See [`OperationRefused`].
-pub fn plan(parent: &Sealed, id: &str, operation: &Operation) -> Result<Planned, OperationRefused> {
+/// Calls [`plan_for`] for an operation that replaces no member.
+pub fn plan(
+    parent: &SealedDocument,
+    id: &str,
+    operation: &Operation,
+) -> Result<PlannedOperation, OperationRefused> {
     plan_for(parent, id, operation, None)
 }
 
-/// Turns a posted operation into the next document. The same id and contents again find the record;
-/// a join of a member that is there, and a leave of a node that is not, are recorded as done where no
-/// data is to move. `replaces` is the dead member of a replace.
-///
-/// # Errors
-/// See [`OperationRefused`].
+/// Turns an operation into the next document, or returns the existing record if the ID and contents
+/// match it. If no data has to move, a join of an existing member and a leave of a non-member are
+/// recorded as done. `replaces` is the dead member of a replace.
 pub fn plan_for(
-    parent: &Sealed,
+    parent: &SealedDocument,
     id: &str,
     operation: &Operation,
     replaces: Option<NodeId>,
-) -> Result<Planned, OperationRefused> {
-    if let Some(recorded) = recorded(parent, id, operation, replaces)? {
+) -> Result<PlannedOperation, OperationRefused> {
+    if let Some(recorded) = find_recorded(parent, id, operation, replaces)? {
         return Ok(recorded);
     }
     let leaves_with_data = operation.kind == OperationKind::Leave && operation.rebalance;
@@ -55,7 +60,7 @@ pub fn plan_for(
             "`also` is valid only for a leave that moves data",
         ));
     }
-    let mut child = begun(parent);
+    let mut child = new_child(parent);
     let mut state = OperationState::Done;
     match operation.kind {
         _ if operation.rebalance => state = posting::begin(&mut child, operation, replaces)?,
@@ -68,59 +73,55 @@ pub fn plan_for(
     record(parent, child, id, operation, state)
 }
 
-/// Turns a posted rebuild of a node into the next document: its copies of the partitions that it says to
-/// have `lost` are rebuilt on itself. The same id and node again find the record, whatever is lost by
-/// then.
-///
-/// # Errors
-/// See [`OperationRefused`].
+/// Returns the next document, in which `node` rebuilds its replicas of the `lost` partitions. A
+/// retry with the same ID and node returns the existing record, even if `lost` differs.
 pub fn plan_rebuild(
-    parent: &Sealed,
+    parent: &SealedDocument,
     id: &str,
     node: NodeId,
     lost: &BTreeSet<Partition>,
-) -> Result<Planned, OperationRefused> {
+) -> Result<PlannedOperation, OperationRefused> {
     let kind = OperationKind::Rebuild;
     let operation =
         Operation { kind, node: Some(node), member: None, rebalance: true, also: BTreeSet::new() };
-    if let Some(recorded) = recorded(parent, id, &operation, None)? {
+    if let Some(recorded) = find_recorded(parent, id, &operation, None)? {
         return Ok(recorded);
     }
     let state = posting::rebuild(parent, node, lost)?;
-    record(parent, begun(parent), id, &operation, state)
+    record(parent, new_child(parent), id, &operation, state)
 }
 
-/// The record that the id stands for, if it is of this very operation. Who leaves `also` is no part of what
-/// was asked for: whoever asks again after a crash may have come to another answer by then.
-fn recorded(
+/// Returns the record with this ID, or an error if it describes a different operation. `also` is
+/// not compared, because a caller that retries after a crash may have computed a different set.
+fn find_recorded(
     parent: &Document,
     id: &str,
     operation: &Operation,
     replaces: Option<NodeId>,
-) -> Result<Option<Planned>, OperationRefused> {
+) -> Result<Option<PlannedOperation>, OperationRefused> {
     let Some(record) = parent.operations.get(id) else { return Ok(None) };
     let also = record.operation.also.clone();
-    let asked = Operation { also, ..operation.clone() };
-    if record.operation == asked && record.replaces() == replaces {
-        Ok(Some(Planned::AlreadyRecorded(Box::new(record.clone()))))
+    let requested = Operation { also, ..operation.clone() };
+    if record.operation == requested && record.replaces() == replaces {
+        Ok(Some(PlannedOperation::AlreadyRecorded(Box::new(record.clone()))))
     } else {
         Err(OperationRefused::IdReused(id.to_owned()))
     }
 }
 
-fn begun(parent: &Sealed) -> Document {
+fn new_child(parent: &SealedDocument) -> Document {
     let (epoch, parent_hash) = (parent.epoch + 1, Some(parent.hash()));
     Document { epoch, parent_hash, ..Document::clone(parent) }
 }
 
-/// The child with the operation's record in it, judged.
+/// Adds the operation's record to `child` and validates the result.
 fn record(
-    parent: &Sealed,
+    parent: &SealedDocument,
     mut child: Document,
     id: &str,
     operation: &Operation,
     state: OperationState,
-) -> Result<Planned, OperationRefused> {
+) -> Result<PlannedOperation, OperationRefused> {
     while child.operations.len() >= KEPT_OPERATIONS {
         let ended = child.operations.iter().filter(|(_, record)| !record.is_running());
         let oldest = ended.min_by_key(|(id, record)| (record.finished, *id));
@@ -134,17 +135,14 @@ fn record(
         started: child.epoch,
     };
     child.operations.insert(id.to_owned(), record);
-    let child = Sealed::new(child);
-    legal_child(parent, &child)?;
-    Ok(Planned::Child(Box::new(Document::clone(&child))))
+    let child = SealedDocument::new(child);
+    check_child(parent, &child)?;
+    Ok(PlannedOperation::Child(Box::new(Document::clone(&child))))
 }
 
-/// The document in which a running operation is taken back: what has not reached its second step is
-/// undone, the rest goes forward. None if it was taken back before.
-///
-/// # Errors
-/// [`OperationRefused::NotRunning`].
-pub fn cancel(parent: &Sealed, id: &str) -> Result<Option<Document>, OperationRefused> {
+/// Returns the document that cancels a running operation, or `None` if it is already cancelled.
+/// Moves in their first step are undone, and later ones complete.
+pub fn cancel(parent: &SealedDocument, id: &str) -> Result<Option<Document>, OperationRefused> {
     let mut child = parent.child();
     let record = child.operations.get_mut(id);
     match record.map(|record| &mut record.state) {
@@ -165,13 +163,14 @@ fn join(child: &mut Document, operation: &Operation) -> Result<(), OperationRefu
     let (Some(node), Some(member)) = (operation.node, &operation.member) else {
         return Err(OperationRefused::Malformed("join needs a node and its member entry"));
     };
-    if let Some(present) = child.members.get(&node) {
-        if !member.takes_up(present) {
+    if let Some(existing) = child.members.get(&node) {
+        if !member.can_replace(existing) {
             return Err(OperationRefused::MemberExists(node));
         }
-        // One that is still being drained has its weight again when that is over or taken back.
-        let leads_out = posting::leads_out(child, node).filter(|_| present != member);
-        if let Some(id) = leads_out {
+        // A member can get its weight back only after its drain has finished or been cancelled.
+        let draining_operation =
+            posting::draining_operation(child, node).filter(|_| existing != member);
+        if let Some(id) = draining_operation {
             return Err(OperationRefused::Busy(id.clone()));
         }
     }
@@ -190,21 +189,21 @@ fn leave(child: &mut Document, operation: &Operation) -> Result<(), OperationRef
     Ok(())
 }
 
-/// The member stands on another machine now; all else of it stays. That two copies share the
-/// machine afterwards is no reason to refuse: they do already.
+/// Changes only the member's machine. This is allowed even if two replicas then share a machine,
+/// because physically they already do.
 fn relocate(child: &mut Document, operation: &Operation) -> Result<(), OperationRefused> {
-    let (Some(node), Some(place)) = (operation.node, &operation.member) else {
+    let (Some(node), Some(updated)) = (operation.node, &operation.member) else {
         return Err(OperationRefused::Malformed("relocate needs a node and its member entry"));
     };
-    let Some(present) = child.members.get_mut(&node) else {
+    let Some(existing) = child.members.get_mut(&node) else {
         return Err(OperationRefused::NotAMember(node));
     };
-    present.machine.clone_from(&place.machine);
-    if present == place { Ok(()) } else { Err(OperationRefused::PlaceDiffers(node)) }
+    existing.machine.clone_from(&updated.machine);
+    if existing == updated { Ok(()) } else { Err(OperationRefused::LocationDiffers(node)) }
 }
 
-/// The record is all there is: whoever it names begins to compare when the document reaches it. It tells
-/// by itself how far it is.
+/// Validates a repair. Recording it is enough, because the affected nodes start comparing replicas
+/// when they receive the document, and report their own progress.
 fn repair(document: &Document, operation: &Operation) -> Result<(), OperationRefused> {
     if operation.member.is_some() {
         return Err(OperationRefused::Malformed("repair takes no member entry"));
@@ -223,90 +222,89 @@ mod tests {
     use crate::ring::fixtures::{cluster, member, node};
     use crate::ring::{IllegalChange, Member};
 
-    fn ask(kind: OperationKind, number: u8) -> Operation {
+    fn request(kind: OperationKind, number: u8) -> Operation {
         let member = (kind == OperationKind::Join).then(|| member(number));
         let (node, also) = (Some(node(number)), BTreeSet::new());
         Operation { kind, node, member, rebalance: false, also }
     }
 
-    fn child(planned: Planned) -> Sealed {
+    fn child(planned: PlannedOperation) -> SealedDocument {
         match planned {
-            Planned::Child(child) => Sealed::new(*child),
-            Planned::AlreadyRecorded(record) => panic!("recorded: {record:?}"),
+            PlannedOperation::Child(child) => SealedDocument::new(*child),
+            PlannedOperation::AlreadyRecorded(record) => panic!("recorded: {record:?}"),
         }
     }
 
     #[test]
-    fn a_join_adds_a_member_that_owns_nothing_and_a_leave_removes_it() {
-        let first = Sealed::new(cluster(3, 3));
-        let joined = child(plan(&first, "j", &ask(OperationKind::Join, 3)).unwrap());
+    fn join_adds_empty_member_and_leave_removes_it() {
+        let first = SealedDocument::new(cluster(3, 3));
+        let joined = child(plan(&first, "j", &request(OperationKind::Join, 3)).unwrap());
         assert!(joined.members.contains_key(&node(3)));
         assert!(!joined.owns_anything(node(3)));
         assert_eq!(joined.operations["j"].finished, 2);
-        let left = child(plan(&joined, "l", &ask(OperationKind::Leave, 3)).unwrap());
+        let left = child(plan(&joined, "l", &request(OperationKind::Leave, 3)).unwrap());
         assert_eq!(left.members, first.members);
         assert_eq!(left.table, first.table);
     }
 
     #[test]
-    fn the_same_id_is_the_same_operation() {
-        let first = Sealed::new(cluster(3, 3));
-        let joined = child(plan(&first, "j", &ask(OperationKind::Join, 3)).unwrap());
-        let again = plan(&joined, "j", &ask(OperationKind::Join, 3)).unwrap();
-        assert!(matches!(again, Planned::AlreadyRecorded(record) if record.finished == 2));
-        let other = plan(&joined, "j", &ask(OperationKind::Join, 4));
+    fn operations_are_idempotent_by_id() {
+        let first = SealedDocument::new(cluster(3, 3));
+        let joined = child(plan(&first, "j", &request(OperationKind::Join, 3)).unwrap());
+        let again = plan(&joined, "j", &request(OperationKind::Join, 3)).unwrap();
+        assert!(matches!(again, PlannedOperation::AlreadyRecorded(record) if record.finished == 2));
+        let other = plan(&joined, "j", &request(OperationKind::Join, 4));
         assert_eq!(other, Err(OperationRefused::IdReused("j".into())));
     }
 
     #[test]
-    fn what_is_not_built_is_refused() {
-        let first = Sealed::new(cluster(3, 3));
+    fn unsupported_operations_and_invalid_cancels_are_rejected() {
+        let first = SealedDocument::new(cluster(3, 3));
         for kind in [OperationKind::Drain, OperationKind::Rebuild, OperationKind::Replace] {
-            let refused = plan(&first, "x", &ask(kind, 0));
+            let refused = plan(&first, "x", &request(kind, 0));
             assert!(matches!(refused, Err(OperationRefused::Unsupported { .. })));
         }
-        let moving = Operation { rebalance: true, ..ask(OperationKind::Rebuild, 0) };
+        let moving = Operation { rebalance: true, ..request(OperationKind::Rebuild, 0) };
         let refused = plan(&first, "x", &moving).unwrap_err();
         assert_eq!(refused.to_string(), "Rebuild is not supported with rebalancing");
-        // What runs is taken back once; what does not cannot be.
-        let moving = Operation { rebalance: true, ..ask(OperationKind::Join, 3) };
+        // Cancelling twice changes nothing. Cancelling an operation that is not running fails.
+        let moving = Operation { rebalance: true, ..request(OperationKind::Join, 3) };
         let running = child(plan(&first, "j", &moving).unwrap());
-        let back = Sealed::new(cancel(&running, "j").unwrap().unwrap());
-        assert_eq!(legal_child(&running, &back), Ok(()));
-        assert_eq!(cancel(&back, "j"), Ok(None));
-        assert_eq!(cancel(&back, "k"), Err(OperationRefused::NotRunning("k".into())));
+        let cancelled = SealedDocument::new(cancel(&running, "j").unwrap().unwrap());
+        assert_eq!(check_child(&running, &cancelled), Ok(()));
+        assert_eq!(cancel(&cancelled, "j"), Ok(None));
+        assert_eq!(cancel(&cancelled, "k"), Err(OperationRefused::NotRunning("k".into())));
     }
 
     #[test]
-    fn an_owner_cannot_leave() {
-        let first = Sealed::new(cluster(3, 3));
-        let refused = plan(&first, "x", &ask(OperationKind::Leave, 0));
+    fn leave_rejects_a_member_that_owns_slots() {
+        let first = SealedDocument::new(cluster(3, 3));
+        let refused = plan(&first, "x", &request(OperationKind::Leave, 0));
         let illegal = OperationRefused::Illegal(IllegalChange::MemberOwns(node(0)));
         assert_eq!(refused, Err(illegal));
-        let elsewhere = Operation { node: None, ..ask(OperationKind::Leave, 0) };
+        let elsewhere = Operation { node: None, ..request(OperationKind::Leave, 0) };
         assert!(matches!(plan(&first, "x", &elsewhere), Err(OperationRefused::Malformed(_))));
     }
 
     #[test]
-    fn a_member_joins_once_with_one_place() {
-        let first = Sealed::new(cluster(3, 3));
-        let same = plan(&first, "x", &ask(OperationKind::Join, 0)).unwrap();
+    fn join_rejects_a_different_entry_for_existing_member() {
+        let first = SealedDocument::new(cluster(3, 3));
+        let same = plan(&first, "x", &request(OperationKind::Join, 0)).unwrap();
         assert_eq!(child(same).members, first.members);
-        let mut moved = ask(OperationKind::Join, 0);
+        let mut moved = request(OperationKind::Join, 0);
         moved.member = Some(member(9));
         assert_eq!(plan(&first, "x", &moved), Err(OperationRefused::MemberExists(node(0))));
     }
 
-    /// A relocate of node `number` to a machine.
-    fn to(number: u8, machine: &str) -> Operation {
-        let place = Member { machine: machine.into(), ..member(number) };
-        Operation { member: Some(place), ..ask(OperationKind::Relocate, number) }
+    fn relocate_to(number: u8, machine: &str) -> Operation {
+        let updated = Member { machine: machine.into(), ..member(number) };
+        Operation { member: Some(updated), ..request(OperationKind::Relocate, number) }
     }
 
     #[test]
-    fn a_relocate_changes_the_machine_of_one_member_even_where_copies_then_share_it() {
-        let first = Sealed::new(cluster(3, 3));
-        let moved = child(plan(&first, "r1", &to(0, "machine1")).unwrap());
+    fn relocate_allows_replicas_to_share_a_machine() {
+        let first = SealedDocument::new(cluster(3, 3));
+        let moved = child(plan(&first, "r1", &relocate_to(0, "machine1")).unwrap());
         assert_eq!(moved.members[&node(0)].machine, "machine1");
         let others = |document: &Document| {
             let mut members = document.members.clone();
@@ -314,59 +312,59 @@ mod tests {
             members
         };
         assert_eq!((others(&moved), &moved.table), (others(&first), &first.table));
-        let again = plan(&moved, "r1", &to(0, "machine1")).unwrap();
-        assert!(matches!(again, Planned::AlreadyRecorded(record) if record.finished == 2));
-        let reused = plan(&moved, "r1", &to(0, "machine2"));
+        let again = plan(&moved, "r1", &relocate_to(0, "machine1")).unwrap();
+        assert!(matches!(again, PlannedOperation::AlreadyRecorded(record) if record.finished == 2));
+        let reused = plan(&moved, "r1", &relocate_to(0, "machine2"));
         assert_eq!(reused, Err(OperationRefused::IdReused("r1".into())));
-        // Away again, and once more to where it is: recorded, and nothing else differs.
-        let away = child(plan(&moved, "r2", &to(0, "machine9")).unwrap());
+        // Move the node again, then to its current machine, which only adds a record.
+        let away = child(plan(&moved, "r2", &relocate_to(0, "machine9")).unwrap());
         assert_eq!(away.members[&node(0)].machine, "machine9");
-        let same = child(plan(&away, "r3", &to(0, "machine9")).unwrap());
+        let same = child(plan(&away, "r3", &relocate_to(0, "machine9")).unwrap());
         assert_eq!(same.members, away.members);
     }
 
     #[test]
-    fn a_relocate_changes_nothing_but_the_machine() {
-        let first = Sealed::new(cluster(3, 3));
+    fn relocate_changes_only_the_machine() {
+        let first = SealedDocument::new(cluster(3, 3));
         let elsewhere: [fn(&mut Member); 4] = [
-            |place| place.zone = "other".into(),
-            |place| place.rack = String::new(),
-            |place| place.datacenter = "dc2".into(),
-            |place| place.weight += 1,
+            |updated| updated.zone = "other".into(),
+            |updated| updated.rack = String::new(),
+            |updated| updated.datacenter = "dc2".into(),
+            |updated| updated.weight += 1,
         ];
         for change in elsewhere {
-            let mut operation = to(0, "machine9");
+            let mut operation = relocate_to(0, "machine9");
             operation.member.as_mut().map(change).unwrap();
             let refused = plan(&first, "r", &operation);
-            assert_eq!(refused, Err(OperationRefused::PlaceDiffers(node(0))));
+            assert_eq!(refused, Err(OperationRefused::LocationDiffers(node(0))));
         }
-        let stranger = plan(&first, "r", &to(7, "machine9"));
-        assert_eq!(stranger, Err(OperationRefused::NotAMember(node(7))));
-        let bare = plan(&first, "r", &ask(OperationKind::Relocate, 0));
+        let non_member = plan(&first, "r", &relocate_to(7, "machine9"));
+        assert_eq!(non_member, Err(OperationRefused::NotAMember(node(7))));
+        let bare = plan(&first, "r", &request(OperationKind::Relocate, 0));
         assert!(matches!(bare, Err(OperationRefused::Malformed(_))));
     }
 
     #[test]
-    fn a_repair_is_recorded_and_changes_nothing_else() {
-        let first = Sealed::new(cluster(3, 3));
-        let all = Operation { node: None, ..ask(OperationKind::Repair, 0) };
-        let asked = child(plan(&first, "a", &all).unwrap());
-        assert_eq!(asked.operations["a"].operation, all);
-        assert_eq!((&asked.members, &asked.table), (&first.members, &first.table));
-        let one = child(plan(&asked, "b", &ask(OperationKind::Repair, 1)).unwrap());
+    fn repair_only_adds_a_record() {
+        let first = SealedDocument::new(cluster(3, 3));
+        let all = Operation { node: None, ..request(OperationKind::Repair, 0) };
+        let recorded = child(plan(&first, "a", &all).unwrap());
+        assert_eq!(recorded.operations["a"].operation, all);
+        assert_eq!((&recorded.members, &recorded.table), (&first.members, &first.table));
+        let one = child(plan(&recorded, "b", &request(OperationKind::Repair, 1)).unwrap());
         assert_eq!(one.operations.len(), 2);
-        let stranger = plan(&one, "c", &ask(OperationKind::Repair, 7));
-        assert_eq!(stranger, Err(OperationRefused::NotAMember(node(7))));
-        let odd = Operation { member: Some(member(1)), ..ask(OperationKind::Repair, 1) };
+        let non_member = plan(&one, "c", &request(OperationKind::Repair, 7));
+        assert_eq!(non_member, Err(OperationRefused::NotAMember(node(7))));
+        let odd = Operation { member: Some(member(1)), ..request(OperationKind::Repair, 1) };
         assert!(matches!(plan(&one, "d", &odd), Err(OperationRefused::Malformed(_))));
     }
 
     #[test]
-    fn only_the_oldest_records_are_forgotten() {
-        let mut document = Sealed::new(cluster(3, 3));
+    fn operation_history_evicts_the_oldest_records() {
+        let mut document = SealedDocument::new(cluster(3, 3));
         for number in 0..KEPT_OPERATIONS + 5 {
             let kind = if number % 2 == 0 { OperationKind::Join } else { OperationKind::Leave };
-            document = child(plan(&document, &format!("op{number}"), &ask(kind, 3)).unwrap());
+            document = child(plan(&document, &format!("op{number}"), &request(kind, 3)).unwrap());
         }
         assert_eq!(document.operations.len(), KEPT_OPERATIONS);
         assert!(!document.operations.contains_key("op4"));

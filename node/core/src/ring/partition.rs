@@ -1,8 +1,8 @@
 //! Partitions: the 2^k equal arcs into which the ring is cut.
 //!
-//! A partition is always named by (k, index), never by the index alone: after a doubling index 5
-//! means another arc. Doubling splits (k, i) into (k+1, 2i) and (k+1, 2i+1), so a partition of any
-//! k is a contiguous range of hashes and of table keys.
+//! A partition is always named by (k, index), because after a doubling of the partition count the
+//! same index means another arc. Doubling splits (k, i) into (k+1, 2i) and (k+1, 2i+1), so a
+//! partition of any k is a contiguous range of hashes and of storage keys.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -16,19 +16,17 @@ pub const MAX_PARTITION_BITS: u8 = 16;
 pub struct Partition {
     /// The ring is cut into 2^k arcs; 0 to [`MAX_PARTITION_BITS`].
     pub k: u8,
-    /// Which arc, 0 to 2^k - 1.
     pub index: u32,
 }
 
 impl Partition {
-    /// The partition of this ring (cut into 2^k arcs) in which a hash lies.
-    pub fn of(hash: u64, k: u8) -> Self {
+    pub fn from_hash(hash: u64, k: u8) -> Self {
         assert!(k <= MAX_PARTITION_BITS);
         let index = if k == 0 { 0 } else { (hash >> (64 - u32::from(k))) as u32 };
         Self { k, index }
     }
 
-    /// The first and the last hash of the arc, both inside it.
+    /// Returns the first and the last hash of the partition, inclusive.
     pub fn range(&self) -> (u64, u64) {
         if self.k == 0 {
             return (0, u64::MAX);
@@ -38,9 +36,8 @@ impl Partition {
         (first, first | (u64::MAX >> self.k))
     }
 
-    /// Does this hash lie in the arc?
     pub fn contains(&self, hash: u64) -> bool {
-        Self::of(hash, self.k).index == self.index
+        Self::from_hash(hash, self.k).index == self.index
     }
 
     /// The two halves into which a doubling of k splits the arc, lower half first.
@@ -49,7 +46,6 @@ impl Partition {
         (Self { k, index }, Self { k, index: index + 1 })
     }
 
-    /// Could this be a partition at all: k in bounds, index below 2^k?
     pub fn is_valid(&self) -> bool {
         self.k <= MAX_PARTITION_BITS && self.index < count(self.k)
     }
@@ -60,7 +56,6 @@ impl Partition {
     }
 }
 
-/// How many partitions a ring has that is cut by k bits.
 pub fn count(k: u8) -> u32 {
     1 << k.min(MAX_PARTITION_BITS)
 }
@@ -77,10 +72,10 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn the_whole_ring_is_one_partition_at_k_zero() {
+    fn partition_at_k_zero_covers_the_whole_ring() {
         let whole = Partition { k: 0, index: 0 };
         assert_eq!(whole.range(), (0, u64::MAX));
-        assert_eq!(Partition::of(u64::MAX, 0), whole);
+        assert_eq!(Partition::from_hash(u64::MAX, 0), whole);
         assert!(!Partition { k: 0, index: 1 }.is_valid());
     }
 
@@ -99,8 +94,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_hash_lies_in_its_partition_and_in_one_half(hash: u64, k in 0u8..MAX_PARTITION_BITS) {
-            let partition = Partition::of(hash, k);
+        fn hash_is_in_its_partition_and_exactly_one_half(hash: u64, k in 0u8..MAX_PARTITION_BITS) {
+            let partition = Partition::from_hash(hash, k);
             prop_assert!(partition.is_valid());
             let (first, last) = partition.range();
             prop_assert!(first <= hash && hash <= last);
@@ -108,7 +103,7 @@ mod tests {
             prop_assert_eq!(low.contains(hash), !high.contains(hash));
             prop_assert_eq!(low.range().0, first);
             prop_assert_eq!(high.range().1, last);
-            let half = Partition::of(hash, k + 1);
+            let half = Partition::from_hash(hash, k + 1);
             prop_assert!(half == low || half == high);
         }
     }

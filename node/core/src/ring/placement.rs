@@ -1,60 +1,57 @@
-//! The view of a document that requests are routed with: owners, entry hashes, walk order.
+//! The routing view of a cluster document: owners, partition versions and the ring walk.
 //!
-//! Built once per document; lookups copy nothing. Walking the ring from a partition meets its
-//! owners first, then the owners of the following partitions, each node once, and last the members
-//! that own nothing: the order in which stand-ins are looked for.
+//! The view is built once per document, and lookups copy nothing. A walk from a partition visits
+//! each node once: the partition's owners, then the owners of the following partitions, and last
+//! the members that own nothing. Nodes for fallback replicas are chosen in this order.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::consistent_hash::key_hash;
-use super::document::{Document, DocumentHash, Owner, PartitionEntry, Sealed};
-use super::moves::Place;
+use super::document::slot::Slot;
+use super::document::{Document, DocumentHash, Owner, PartitionEntry, SealedDocument};
+use super::moves::SlotStage;
 use super::partition::Partition;
-use super::slot::Slot;
 use crate::id::NodeId;
 
-/// A document made ready for routing.
+/// A cluster document, indexed for routing.
 #[derive(Clone, Debug)]
 pub struct Ring {
-    document: Sealed,
-    partitions: Vec<Prepared>,
-    /// Each member's number within its data center, by id.
+    document: SealedDocument,
+    partitions: Vec<PartitionRouting>,
+    /// Each member's position in its data center, in order of node ID.
     ordinals: BTreeMap<NodeId, u32>,
 }
 
-/// One partition, ready.
 #[derive(Clone, Debug)]
-struct Prepared {
+struct PartitionRouting {
     owners: Vec<Owner>,
-    seats: Vec<Seat>,
-    /// The state of each slot.
-    places: smallvec::SmallVec<[Place<NodeId>; 3]>,
-    /// Version and hash of its entry.
+    slots: Vec<ReplicaSlot>,
+    stages: smallvec::SmallVec<[SlotStage<NodeId>; 3]>,
+    /// The version and hash of the partition's entry.
     version: (u64, u64),
 }
 
-/// What counts once in a request: a slot, with whom it takes to count it.
+/// One replica as a request sees it. It counts once, even while it moves and has two writers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Seat {
-    /// Where it counts.
+pub struct ReplicaSlot {
     pub datacenter: String,
-    /// All of them have to store a write; none where the slot cannot count.
+    /// The nodes that must all store a write. Empty if the slot cannot count for writes.
     pub writers: Vec<NodeId>,
-    /// Who answers reads; none where the slot cannot count.
+    /// The node that serves reads, or `None` if the slot cannot count for reads.
     pub reader: Option<NodeId>,
 }
 
 impl Ring {
-    /// Prepares a valid document.
-    pub fn new(document: Sealed) -> Self {
+    /// Indexes a document, which must be valid.
+    pub fn new(document: SealedDocument) -> Self {
         let cleared = document.clears.latest();
-        let prepared = document.table.iter().map(|entry| Prepared {
+        let routing = document.table.iter().map(|entry| PartitionRouting {
             owners: entry.owners().collect(),
-            seats: seats(entry).collect(),
-            places: entry.slots.values().flatten().map(Slot::place).collect(),
+            slots: slots(entry).collect(),
+            stages: entry.slots.values().flatten().map(Slot::stage).collect(),
             version: (entry.version.max(cleared), entry.entry_hash()),
         });
-        let partitions = prepared.collect();
+        let partitions = routing.collect();
         let mut counts: BTreeMap<&str, u32> = BTreeMap::new();
         let ordinals = document.members.iter().map(|(node, member)| {
             (*node, *counts.entry(&member.datacenter).and_modify(|count| *count += 1).or_default())
@@ -63,24 +60,22 @@ impl Ring {
         Self { document, partitions, ordinals }
     }
 
-    /// A sort key for choosing among equally good members. It is the same for all partitions, so that a node's requests
-    /// share few frames, and rotated for each `from`, so that the load is even.
+    /// A sort key with which node `from` chooses among equally good members. It is the same for all
+    /// partitions, so that the node's requests go to few peers and batch well. It is rotated for
+    /// each `from`, so that the load is even.
     pub fn preference(&self, from: NodeId, to: NodeId) -> u32 {
         let ordinal = |node| self.ordinals.get(&node).copied().unwrap_or(0);
         ordinal(to).wrapping_sub(ordinal(from))
     }
 
-    /// The document behind it.
     pub fn document(&self) -> &Document {
         &self.document
     }
 
-    /// The document with its hash.
-    pub fn sealed(&self) -> &Sealed {
+    pub fn sealed(&self) -> &SealedDocument {
         &self.document
     }
 
-    /// The document's epoch.
     pub fn epoch(&self) -> u64 {
         self.document.epoch
     }
@@ -89,68 +84,60 @@ impl Ring {
         self.document.hash()
     }
 
-    /// Where a key lies: its hash and its partition.
     pub fn locate(&self, bucket: &[u8], key: &[u8]) -> (u64, Partition) {
         let hash = key_hash(self.document.seed, bucket, key);
         (hash, self.document.partition_of(hash))
     }
 
-    /// Owners of a partition: whoever stores its writes, data centers in name order, slots in their
-    /// order. Empty for a partition that this ring does not have.
+    /// Returns the nodes that store the partition's writes, by data center name and then by slot.
     pub fn owners(&self, partition: Partition) -> &[Owner] {
-        self.prepared(partition).map_or(&[], |prepared| &prepared.owners)
+        self.routing(partition).map_or(&[], |routing| &routing.owners)
     }
 
-    /// The slots of a partition as requests count them, in the order of the owners. Empty for a
-    /// partition that this ring does not have.
-    pub fn seats(&self, partition: Partition) -> &[Seat] {
-        self.prepared(partition).map_or(&[], |prepared| &prepared.seats)
+    /// Returns the partition's replicas, in the order of its owners.
+    pub fn slots(&self, partition: Partition) -> &[ReplicaSlot] {
+        self.routing(partition).map_or(&[], |routing| &routing.slots)
     }
 
-    /// Version of a partition's entry and the hash of the entry, as requests carry them. A clear of any bucket counts
-    /// as a new version.
+    /// Returns the version and hash of the partition's entry in the cluster document, which
+    /// requests carry. Clearing any bucket counts as a new version.
     pub fn version(&self, partition: Partition) -> Option<(u64, u64)> {
-        Some(self.prepared(partition)?.version)
+        Some(self.routing(partition)?.version)
     }
 
-    /// The slot of a partition that names a node, and the node's tenure in it.
-    pub fn place_of(&self, partition: Partition, node: NodeId) -> Option<(Place<NodeId>, u64)> {
-        self.prepared(partition)?
-            .places
-            .iter()
-            .find_map(|place| Some((*place, place.tenure(node)?)))
+    /// Returns the move stage of the node's replica, and the epoch in which the node gained it.
+    pub fn stage_of(&self, partition: Partition, node: NodeId) -> Option<(SlotStage<NodeId>, u64)> {
+        self.routing(partition)?.stages.iter().find_map(|stage| Some((*stage, stage.tenure(node)?)))
     }
 
-    /// Is the node an owner of the partition: does it store its writes?
     pub fn is_owner(&self, partition: Partition, node: NodeId) -> bool {
         self.owners(partition).iter().any(|owner| owner.node == node)
     }
 
-    /// Does the node answer reads of the partition? Then it may coordinate too.
+    /// Whether the node serves reads of the partition, which also allows it to coordinate requests.
     pub fn is_reader(&self, partition: Partition, node: NodeId) -> bool {
-        self.seats(partition).iter().any(|seat| seat.reader == Some(node))
+        self.slots(partition).iter().any(|slot| slot.reader == Some(node))
     }
 
-    /// Every member once, in the order met from a partition: its owners, the owners of the
-    /// partitions that follow, the members that own nothing by id. Lazy: the first few cost little.
+    /// Lazily yields every member once, in the order that the module header describes.
     pub fn walk(&self, partition: Partition) -> impl Iterator<Item = Owner> + '_ {
-        let start = self.prepared(partition).map_or(0, |_| partition.index as usize);
+        let start = self.routing(partition).map_or(0, |_| partition.index as usize);
         let around = self.partitions.iter().cycle().skip(start).take(self.partitions.len());
-        let met = around.flat_map(|prepared| prepared.owners.iter().cloned());
+        let owners = around.flat_map(|routing| routing.owners.iter().cloned());
         let rest = self
             .document
             .members
             .iter()
             .map(|(&node, member)| Owner { node, datacenter: member.datacenter.clone() });
         let mut seen = BTreeSet::new();
-        let everyone = self.document.members.len();
-        met.chain(rest).filter(move |owner| seen.insert(owner.node)).take(everyone)
+        let member_count = self.document.members.len();
+        owners.chain(rest).filter(move |owner| seen.insert(owner.node)).take(member_count)
     }
 
-    /// Who could stand in for owners of a partition in one data center: the walk, without the
-    /// owners, without machines that hold an owner, one node per machine. The caller skips who is
-    /// not healthy with `usable`, so that a machine whose first node is down offers its next.
-    pub fn further_machines<'a>(
+    /// Yields the nodes in `datacenter` that could hold a fallback replica, in walk order: one per
+    /// machine, skipping machines that host an owner. `usable` filters out unhealthy nodes first,
+    /// so that a machine whose first node is down offers its next one.
+    pub fn fallback_candidates<'a>(
         &'a self,
         partition: Partition,
         datacenter: &'a str,
@@ -170,16 +157,16 @@ impl Ring {
         })
     }
 
-    fn prepared(&self, partition: Partition) -> Option<&Prepared> {
+    fn routing(&self, partition: Partition) -> Option<&PartitionRouting> {
         (partition.k == self.document.partition_bits)
             .then(|| self.partitions.get(partition.index as usize))
             .flatten()
     }
 }
 
-fn seats(entry: &PartitionEntry) -> impl Iterator<Item = Seat> {
+fn slots(entry: &PartitionEntry) -> impl Iterator<Item = ReplicaSlot> {
     let slots = entry.slots.iter().flat_map(|(dc, slots)| slots.iter().map(move |s| (dc, s)));
-    slots.map(|(datacenter, slot)| Seat {
+    slots.map(|(datacenter, slot)| ReplicaSlot {
         datacenter: datacenter.clone(),
         writers: slot.writers().collect(),
         reader: slot.reader(),
@@ -194,55 +181,54 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn the_walk_begins_with_the_owners_and_meets_everyone_once() {
+    fn walk_starts_with_owners_and_visits_each_member_once() {
         let mut document = cluster(6, 3);
         let idle = node(99);
         let mut member = document.members[&node(0)].clone();
         member.machine = "idle".into();
         document.members.insert(idle, member);
-        let ring = Ring::new(Sealed::new(document));
+        let ring = Ring::new(SealedDocument::new(document));
         for partition in Partition::all(ring.document().partition_bits) {
             let walk: Vec<_> = ring.walk(partition).collect();
             assert_eq!(&walk[..3], ring.owners(partition));
             assert_eq!(walk.len(), 7);
-            assert_eq!(walk[6].node, idle, "who owns nothing comes last");
+            assert_eq!(walk[6].node, idle, "members without slots come last");
             let distinct: BTreeSet<_> = walk.iter().map(|owner| owner.node).collect();
             assert_eq!(distinct.len(), 7);
         }
     }
 
     #[test]
-    fn a_stand_in_is_on_a_machine_of_its_own() {
+    fn fallback_candidates_are_on_distinct_machines() {
         let mut document = cluster(6, 3);
-        // Nodes 4 and 5 share a machine.
         document.members.get_mut(&node(5)).unwrap().machine =
             document.members[&node(4)].machine.clone();
-        let ring = Ring::new(Sealed::new(document));
+        let ring = Ring::new(SealedDocument::new(document));
         for partition in Partition::all(ring.document().partition_bits) {
             let machine = |owner: &Owner| ring.document().members[&owner.node].machine.clone();
             let mut machines: Vec<_> = ring.owners(partition).iter().map(machine).collect();
-            machines.extend(ring.further_machines(partition, "dc1", |_| true).map(|o| machine(&o)));
+            machines
+                .extend(ring.fallback_candidates(partition, "dc1", |_| true).map(|o| machine(&o)));
             let distinct: BTreeSet<_> = machines.iter().collect();
             let doubled = ring.is_owner(partition, node(4)) && ring.is_owner(partition, node(5));
             assert_eq!(distinct.len(), machines.len() - usize::from(doubled));
             assert_eq!(distinct.len(), 5, "every machine is offered");
-            assert_eq!(ring.further_machines(partition, "dc1", |n| n == node(77)).count(), 0);
-            assert_eq!(ring.further_machines(partition, "elsewhere", |_| true).count(), 0);
+            assert_eq!(ring.fallback_candidates(partition, "dc1", |n| n == node(77)).count(), 0);
+            assert_eq!(ring.fallback_candidates(partition, "elsewhere", |_| true).count(), 0);
         }
     }
 
     #[test]
-    fn a_partition_of_another_cut_has_no_owners() {
-        let ring = Ring::new(Sealed::new(cluster(3, 3)));
+    fn partition_outside_the_ring_has_no_owners() {
+        let ring = Ring::new(SealedDocument::new(cluster(3, 3)));
         let k = ring.document().partition_bits;
         assert!(ring.owners(Partition { k: k + 1, index: 0 }).is_empty());
         assert!(ring.owners(Partition { k, index: 1 << k }).is_empty());
         assert_eq!(ring.version(Partition { k: k + 1, index: 0 }), None);
     }
 
-    /// Who stores, who answers and who owns, in every state of a slot.
     #[test]
-    fn a_seat_counts_when_all_of_its_writers_stored() {
+    fn slot_state_determines_writers_reader_and_owners() {
         let next = Successor { node: node(7), since: 2 };
         let states: [(SlotState, &[u8], Option<u8>); 5] = [
             (SlotState::Stable, &[0], Some(0)),
@@ -261,12 +247,12 @@ mod tests {
                 slot.owner = node(1 + index as u8);
             }
             let k = document.partition_bits;
-            let ring = Ring::new(Sealed::new(document));
+            let ring = Ring::new(SealedDocument::new(document));
             let partition = Partition { k, index: 0 };
-            let seats = ring.seats(partition);
+            let slots = ring.slots(partition);
             let numbers = |numbers: &[u8]| numbers.iter().copied().map(node).collect::<Vec<_>>();
-            assert_eq!((seats.len(), &seats[0].writers), (3, &numbers(writers)), "{state:?}");
-            assert_eq!(seats[0].reader, reader.map(node), "{state:?}");
+            assert_eq!((slots.len(), &slots[0].writers), (3, &numbers(writers)), "{state:?}");
+            assert_eq!(slots[0].reader, reader.map(node), "{state:?}");
             let owners: Vec<_> = ring.owners(partition).iter().map(|owner| owner.node).collect();
             assert_eq!(owners, [numbers(writers), numbers(&[1, 2])].concat());
             assert_eq!(ring.is_owner(partition, node(7)), writers.contains(&7));
@@ -276,9 +262,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_key_lies_where_the_document_says(bucket in "[a-z]{1,8}", key in "[a-z]{1,20}") {
+        fn key_lookup_agrees_with_the_document(bucket in "[a-z]{1,8}", key in "[a-z]{1,20}") {
             let document = cluster(5, 3);
-            let ring = Ring::new(Sealed::new(document.clone()));
+            let ring = Ring::new(SealedDocument::new(document.clone()));
             let (hash, partition) = ring.locate(bucket.as_bytes(), key.as_bytes());
             prop_assert!(partition.contains(hash));
             prop_assert_eq!(ring.owners(partition), &document.owners(partition)[..]);

@@ -1,60 +1,63 @@
-//! The counters of one replica of a partition, which every write updates.
+//! The usage counters of one replica of a partition, updated by every write.
 //!
-//! A key expires without a write, so keys with a TTL are counted in a histogram by their time of expiry. A record's bin depends
-//! on the record alone, so it leaves the bin that it entered.
+//! A key expires without a write, so keys with a TTL are counted in a histogram by expiry time. A
+//! record's bin depends only on the record, so removing a record decrements the bin that adding it
+//! incremented.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::report::{BucketUsage, PartitionUsage, Selection};
+use super::report::{BucketUsage, PartitionUsage, UsageQuery};
 use crate::ring::{BucketName, Clears, Document, Mode};
-use crate::version::{Summary, Visible};
+use crate::version::{RecordSummary, Visibility};
 
-/// Buckets of a partition that are counted by name. Clients can make any number.
+/// The most buckets per partition that are counted by name, since clients can create any number.
 pub const BUCKETS_MAX: usize = 2_048;
-/// A bin is at most one in so many of the TTL, which is for how long an expired key may still count.
+/// A bin spans at most 1/64 of the TTL, which bounds how long an expired key is still counted.
 const BINS_PER_TTL: u64 = 64;
 const BIN_MIN_MS: u64 = 256;
 /// Bins are kept for this long after they expire, in case the clock is set back.
-const KEPT_MS: u64 = 60_000;
+const BIN_RETENTION_MS: u64 = 60_000;
 
-/// Keys if siblings are kept, and if the last write wins.
-type Keys = [i64; 2];
+/// Two key counts: for buckets that keep siblings, and for buckets in which the last write wins.
+type KeysByMode = [i64; 2];
 
-/// One incarnation of one bucket. Signed, because during a recount a record can be removed before it is added.
+/// The counts of one *incarnation* of a bucket (its contents between two clears). They are signed,
+/// because during a recount a record can be removed before it is added.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Tally {
+struct BucketCounts {
     records: i64,
     bytes: i64,
-    persistent: Keys,
+    persistent: KeysByMode,
     /// Records with a value and a TTL, expired or not.
     with_ttl: i64,
-    /// By the end of their bin.
-    expiring: BTreeMap<u64, Keys>,
+    /// Key counts by the end time of their bin.
+    expiring: BTreeMap<u64, KeysByMode>,
 }
 
-/// See the module. The order of fields is the stored format.
+/// The usage counters of one replica. The order of the fields is the stored format.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counters {
-    /// With their incarnations, of which there is usually one.
-    buckets: BTreeMap<BucketName, Vec<(u64, Tally)>>,
-    /// While it exists, no name is added: the bucket may have records in here.
-    unnamed: Option<Tally>,
-    /// Bins up to this time are gone.
+    /// The counts of each bucket by incarnation. There is usually only one.
+    buckets: BTreeMap<BucketName, Vec<(u64, BucketCounts)>>,
+    /// The combined counts of the buckets beyond `BUCKETS_MAX`. While this exists, no new name is
+    /// added, because that bucket may already have records counted here.
+    unnamed: Option<BucketCounts>,
+    /// Bins up to this time have been dropped.
     horizon_ms: u64,
-    /// Not all stored records are in it.
+    /// Whether some stored records are not counted yet.
     partial: bool,
 }
 
-impl Tally {
-    fn add(&mut self, summary: Summary, bytes: usize, sign: i64, horizon_ms: u64) {
+impl BucketCounts {
+    fn add(&mut self, summary: RecordSummary, bytes: usize, sign: i64, horizon_ms: u64) {
         self.records += sign;
         self.bytes += sign * bytes as i64;
-        self.with_ttl += sign * i64::from(matches!(summary.latest, Visible::Until { .. }));
+        self.with_ttl += sign * i64::from(matches!(summary.latest, Visibility::Until { .. }));
         for (mode, visible) in [summary.any, summary.latest].into_iter().enumerate() {
-            let Visible::Until { expires_ms, ttl_ms } = visible else {
-                self.persistent[mode] += sign * i64::from(visible == Visible::Always);
+            let Visibility::Until { expires_ms, ttl_ms } = visible else {
+                self.persistent[mode] += sign * i64::from(visible == Visibility::Always);
                 continue;
             };
             let bin = expires_ms | ((1 << (ttl_ms / BINS_PER_TTL).max(BIN_MIN_MS).ilog2()) - 1);
@@ -84,13 +87,12 @@ impl Tally {
 }
 
 impl Counters {
-    /// For records that are still to be counted.
+    /// Creates counters for a replica whose records have yet to be counted.
     pub fn partial() -> Self {
         Self { partial: true, ..Self::default() }
     }
 
-    /// All records have been added.
-    pub fn complete(&mut self) {
+    pub fn mark_complete(&mut self) {
         self.partial = false;
     }
 
@@ -98,12 +100,12 @@ impl Counters {
         !self.partial
     }
 
-    /// Adds a record of so many bytes with `sign` 1, or removes it with -1.
-    pub fn add(&mut self, bucket: &[u8], summary: Summary, bytes: usize, sign: i64) {
-        let has_room = self.unnamed.is_none() && self.buckets.len() < BUCKETS_MAX;
-        let tallies = match self.buckets.get_mut(bucket) {
-            Some(tallies) => tallies,
-            None => match BucketName::new(bucket).filter(|_| has_room) {
+    /// Adds a record of size `bytes` if `sign` is 1, or removes it if `sign` is -1.
+    pub fn add(&mut self, bucket: &[u8], summary: RecordSummary, bytes: usize, sign: i64) {
+        let has_capacity = self.unnamed.is_none() && self.buckets.len() < BUCKETS_MAX;
+        let incarnations = match self.buckets.get_mut(bucket) {
+            Some(incarnations) => incarnations,
+            None => match BucketName::new(bucket).filter(|_| has_capacity) {
                 Some(name) => self.buckets.entry(name).or_insert(Vec::with_capacity(1)),
                 None => {
                     self.unnamed.get_or_insert_default().add(summary, bytes, sign, self.horizon_ms);
@@ -112,113 +114,124 @@ impl Counters {
                 }
             },
         };
-        let at = tallies
+        let at = incarnations
             .iter()
             .position(|(incarnation, _)| *incarnation == summary.incarnation)
             .unwrap_or_else(|| {
-                tallies.push((summary.incarnation, Tally::default()));
-                tallies.len() - 1
+                incarnations.push((summary.incarnation, BucketCounts::default()));
+                incarnations.len() - 1
             });
-        tallies[at].1.add(summary, bytes, sign, self.horizon_ms);
-        if tallies[at].1.is_zero() {
-            tallies.remove(at);
-            if tallies.is_empty() {
+        incarnations[at].1.add(summary, bytes, sign, self.horizon_ms);
+        if incarnations[at].1.is_zero() {
+            incarnations.remove(at);
+            if incarnations.is_empty() {
                 self.buckets.remove(bucket);
             }
         }
     }
 
-    /// Drops the bins of the past. If the clock was set back beyond those that are left, a recount is needed.
+    /// Drops expired bins. If the clock was set back into the dropped bins, requests a recount.
     pub fn advance(&mut self, now_ms: u64) {
-        self.partial |= now_ms < self.horizon_ms && self.tallies().next().is_some();
-        if now_ms < self.horizon_ms || now_ms.saturating_sub(KEPT_MS) > self.horizon_ms {
-            self.horizon_ms = now_ms.saturating_sub(KEPT_MS);
+        self.partial |= now_ms < self.horizon_ms && self.all_counts().next().is_some();
+        if now_ms < self.horizon_ms || now_ms.saturating_sub(BIN_RETENTION_MS) > self.horizon_ms {
+            self.horizon_ms = now_ms.saturating_sub(BIN_RETENTION_MS);
         }
-        for tally in
-            self.buckets.values_mut().flatten().map(|(_, tally)| tally).chain(&mut self.unnamed)
+        for counts in
+            self.buckets.values_mut().flatten().map(|(_, counts)| counts).chain(&mut self.unnamed)
         {
-            tally.expiring.retain(|bin, _| *bin > self.horizon_ms);
+            counts.expiring.retain(|bin, _| *bin > self.horizon_ms);
         }
     }
 
-    fn tallies(&self) -> impl Iterator<Item = &Tally> {
-        self.buckets.values().flatten().map(|(_, tally)| tally).chain(&self.unnamed)
+    fn all_counts(&self) -> impl Iterator<Item = &BucketCounts> {
+        self.buckets.values().flatten().map(|(_, counts)| counts).chain(&self.unnamed)
     }
 
-    /// Of all records, cleared ones included; none unless complete.
+    /// Returns the size of all records, including cleared ones, unless the count is incomplete.
     pub fn bytes(&self) -> Option<u64> {
-        self.is_complete().then(|| self.tallies().map(|tally| tally.bytes.max(0) as u64).sum())
+        self.is_complete().then(|| self.all_counts().map(|counts| counts.bytes.max(0) as u64).sum())
     }
 
     /// Whether any record may hold an expired value.
     pub fn may_hold_expired(&self, now_ms: u64) -> bool {
         self.partial
             || self
-                .tallies()
-                .any(|tally| tally.with_ttl > tally.usage(Mode::Redis, now_ms).expiring as i64)
+                .all_counts()
+                .any(|counts| counts.with_ttl > counts.usage(Mode::Redis, now_ms).expiring as i64)
     }
 
-    /// How many records show no value at `now_ms`: deleted and expired keys. None unless complete.
+    /// Returns the number of deleted and expired keys at `now_ms`, unless the count is incomplete.
     pub fn dead_records(&self, document: &Document, now_ms: u64) -> Option<u64> {
-        let named = self.buckets.iter().flat_map(|(name, tallies)| {
+        let named = self.buckets.iter().flat_map(|(name, incarnations)| {
             let mode = document.settings(name.as_bytes()).mode;
-            tallies.iter().map(move |(_, tally)| tally.usage(mode, now_ms))
+            incarnations.iter().map(move |(_, counts)| counts.usage(mode, now_ms))
         });
-        let unnamed = self.unnamed.iter().map(|tally| tally.usage(document.defaults.mode, now_ms));
+        let unnamed =
+            self.unnamed.iter().map(|counts| counts.usage(document.defaults.mode, now_ms));
         let dead = named.chain(unnamed).map(|usage| usage.records.saturating_sub(usage.keys));
         self.is_complete().then(|| dead.sum())
     }
 
     /// Whether every record is counted under the name of its bucket.
-    pub fn names_all(&self) -> bool {
+    pub fn is_fully_named(&self) -> bool {
         !self.partial && self.unnamed.is_none()
     }
 
-    /// Whether there may be a record of this incarnation of the bucket.
+    /// Whether there may be a record of this or a later incarnation of the bucket.
     pub fn may_hold(&self, bucket: &[u8], incarnation: u64) -> bool {
-        !self.names_all()
-            || self.buckets.get(bucket).into_iter().flatten().any(|(of, _)| *of >= incarnation)
+        !self.is_fully_named()
+            || self
+                .buckets
+                .get(bucket)
+                .into_iter()
+                .flatten()
+                .any(|(stored, _)| *stored >= incarnation)
     }
 
-    /// The buckets that still have records from before their last clear, and how many.
+    /// Returns how many records each bucket still has from before its last clear, if it has any.
     pub fn cleared<'a>(
         &'a self,
         clears: &'a Clears,
     ) -> impl Iterator<Item = (&'a BucketName, u64)> {
-        self.buckets.iter().filter_map(|(name, tallies)| {
+        self.buckets.iter().filter_map(|(name, incarnations)| {
             let current = clears.buckets.get(name)?;
-            let records: i64 =
-                tallies.iter().filter(|(of, _)| of < current).map(|(_, tally)| tally.records).sum();
+            let records: i64 = incarnations
+                .iter()
+                .filter(|(stored, _)| stored < current)
+                .map(|(_, counts)| counts.records)
+                .sum();
             (records > 0).then_some((name, records as u64))
         })
     }
 
-    /// What the selected buckets hold at `now_ms`; none unless complete.
+    /// Returns the usage of the selected buckets at `now_ms`, or `None` if the count is incomplete.
     pub fn usage(
         &self,
         document: &Document,
-        selection: &Selection,
+        selection: &UsageQuery,
         now_ms: u64,
     ) -> Option<PartitionUsage> {
-        let one = |(name, tallies): (&BucketName, &Vec<(u64, Tally)>)| {
+        let bucket_usage = |(name, incarnations): (&BucketName, &Vec<(u64, BucketCounts)>)| {
             let current = document.clears.incarnation(name.as_bytes());
-            let (_, tally) = tallies.iter().find(|(incarnation, _)| *incarnation == current)?;
-            Some((name.clone(), tally.usage(document.settings(name.as_bytes()).mode, now_ms)))
+            let (_, counts) =
+                incarnations.iter().find(|(incarnation, _)| *incarnation == current)?;
+            Some((name.clone(), counts.usage(document.settings(name.as_bytes()).mode, now_ms)))
         };
         let unnamed =
-            self.unnamed.as_ref().map(|tally| tally.usage(document.defaults.mode, now_ms));
+            self.unnamed.as_ref().map(|counts| counts.usage(document.defaults.mode, now_ms));
         self.is_complete().then(|| match selection {
-            Selection::Buckets(names) => PartitionUsage {
+            UsageQuery::Buckets(names) => PartitionUsage {
                 buckets: names
                     .iter()
-                    .filter_map(|name| one(self.buckets.get_key_value(name)?))
+                    .filter_map(|name| bucket_usage(self.buckets.get_key_value(name)?))
                     .collect(),
                 unnamed: unnamed
                     .filter(|_| names.iter().any(|name| !self.buckets.contains_key(name))),
             },
-            Selection::Node | Selection::AllBuckets => {
-                PartitionUsage { buckets: self.buckets.iter().filter_map(one).collect(), unnamed }
-            }
+            UsageQuery::Node | UsageQuery::AllBuckets => PartitionUsage {
+                buckets: self.buckets.iter().filter_map(bucket_usage).collect(),
+                unnamed,
+            },
         })
     }
 }
@@ -229,13 +242,13 @@ mod tests {
 
     const HOUR: u64 = 3_600_000;
 
-    fn expiring(expires_ms: u64) -> Summary {
-        let visible = Visible::Until { expires_ms, ttl_ms: HOUR };
-        Summary { incarnation: 0, any: visible, latest: visible }
+    fn expiring(expires_ms: u64) -> RecordSummary {
+        let visible = Visibility::Until { expires_ms, ttl_ms: HOUR };
+        RecordSummary { incarnation: 0, any: visible, latest: visible }
     }
 
     fn keys(counters: &Counters, at_ms: u64) -> u64 {
-        counters.tallies().map(|tally| tally.usage(Mode::Redis, at_ms).keys).sum()
+        counters.all_counts().map(|counts| counts.usage(Mode::Redis, at_ms).keys).sum()
     }
 
     #[test]
@@ -249,7 +262,7 @@ mod tests {
                 (live..=live + 3_600 / BINS_PER_TTL).contains(&keys(&counters, at_ms)),
                 "at {at_ms}"
             );
-            assert!(counters.tallies().all(|tally| tally.expiring.len() < 140));
+            assert!(counters.all_counts().all(|counts| counts.expiring.len() < 140));
         }
         assert!(counters.may_hold_expired(5 * HOUR));
         times.for_each(|at_ms| counters.add(b"b", expiring(at_ms + HOUR), 10, -1));
@@ -257,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_is_set_back_far_asks_for_a_recount() {
+    fn clock_set_far_back_triggers_a_recount() {
         let mut counters = Counters::default();
         counters.add(b"b", expiring(HOUR), 10, 1);
         counters.advance(9 * HOUR);
@@ -268,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bucket_beyond_the_limit_is_never_counted_by_half() {
+    fn bucket_beyond_the_limit_stays_entirely_unnamed() {
         let mut counters = Counters::default();
         let mut add =
             |bucket: usize, sign| counters.add(&bucket.to_be_bytes(), expiring(HOUR), 10, sign);

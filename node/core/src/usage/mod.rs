@@ -1,10 +1,10 @@
-//! Keys and bytes per bucket, without a scan: each replica keeps [`Counters`] for each partition, and [`combine`] makes the
-//! cluster's from what the nodes report.
+//! Key and byte counts per bucket, without a scan. Each replica keeps [`Counters`] for its
+//! partition, and [`combine`] computes the cluster's totals from the nodes' reports.
 
 mod counters;
 mod report;
 
 pub use counters::{BUCKETS_MAX, Counters};
 pub use report::{
-    BucketUsage, ClusterUsage, NodeUsage, PartitionUsage, Report, Selection, combine,
+    BucketUsage, ClusterUsage, NodeUsage, PartitionUsage, UsageQuery, UsageReport, combine,
 };

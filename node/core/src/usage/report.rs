@@ -1,4 +1,4 @@
-//! What nodes tell each other of their counts, and the cluster's counts that follow from it.
+//! The usage reports that nodes exchange, and the cluster totals computed from them.
 
 use std::collections::BTreeMap;
 
@@ -6,16 +6,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::ring::{BucketName, Partition};
 
-/// What a bucket holds, counting one replica of each key.
+/// A bucket's usage, counting one replica of each key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct BucketUsage {
     /// Keys that a read finds.
     pub keys: u64,
-    /// Those of them that have a TTL.
+    /// Keys that have a TTL.
     pub expiring: u64,
-    /// Keys, with the deleted and expired ones that are not reclaimed yet.
+    /// All keys, including deleted and expired ones that have not been reclaimed.
     pub records: u64,
-    /// Of all records with their keys and metadata, before compression.
+    /// The uncompressed size of all records, including keys and metadata.
     pub bytes: u64,
 }
 
@@ -28,21 +28,21 @@ impl std::ops::AddAssign for BucketUsage {
     }
 }
 
-/// What one node holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeUsage {
-    /// Keys of which it has a replica; none while it is counting them.
+    /// Keys of which the node has a replica, or `None` while it is counting them.
     pub keys: Option<u64>,
     /// SSTables and commit logs.
     pub disk_bytes: u64,
 }
 
-/// One replica of a partition, or the sum of several.
+/// The usage of one replica of a partition, or the sum of several.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionUsage {
     pub buckets: BTreeMap<BucketName, BucketUsage>,
-    /// The buckets that were too many to be counted by name, if any that was asked for may be among them.
+    /// The total of the buckets beyond the limit for counting by name. Present only if it may
+    /// include a requested bucket.
     pub unnamed: Option<BucketUsage>,
 }
 
@@ -59,12 +59,12 @@ impl PartitionUsage {
         self.buckets.values().chain(&self.unnamed).map(|usage| usage.keys).sum()
     }
 
-    /// Keeps the names of the `most` largest buckets that may be `shown`, and adds the others to the unnamed ones.
-    pub fn name_only(&mut self, most: usize, shown: impl Fn(&[u8]) -> bool) {
+    /// Keeps the `limit` largest visible buckets by name, and adds the rest to `unnamed`.
+    pub fn keep_largest_names(&mut self, limit: usize, is_visible: impl Fn(&[u8]) -> bool) {
         let mut all = Vec::from_iter(std::mem::take(&mut self.buckets));
         all.sort_by_key(|(_, usage)| std::cmp::Reverse(usage.bytes));
         for (name, usage) in all {
-            match self.buckets.len() < most && shown(name.as_bytes()) {
+            match self.buckets.len() < limit && is_visible(name.as_bytes()) {
                 true => _ = self.buckets.insert(name, usage),
                 false => *self.unnamed.get_or_insert_default() += usage,
             }
@@ -72,34 +72,33 @@ impl PartitionUsage {
     }
 }
 
-/// What a node is asked for. The order of variants is the format.
+/// A request for a node's usage. The order of the variants is the wire format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Selection {
-    /// Its [`NodeUsage`].
+pub enum UsageQuery {
     Node,
     Buckets(Vec<BucketName>),
     AllBuckets,
 }
 
-/// Its response.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Report {
+pub struct UsageReport {
     pub node: Option<NodeUsage>,
-    /// The partitions that it serves reads of, and has counted.
+    /// The partitions that the node serves reads of and has finished counting.
     pub partitions: Vec<(Partition, PartitionUsage)>,
 }
 
-/// `GET /v1/usage`.
+/// The response to `GET /v1/usage`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterUsage {
-    /// Those that have records.
+    /// The buckets that have records.
     pub buckets: BTreeMap<BucketName, BucketUsage>,
     /// If false, some partitions are missing from the counts.
     pub complete: bool,
 }
 
-/// Adds up the partitions of a ring of 2^`bits`. Each counts with the median of its replicas, which outvotes a stale one.
-pub fn combine<'a>(bits: u8, reports: impl Iterator<Item = &'a Report>) -> ClusterUsage {
+/// Sums the usage of all 2^`bits` partitions. Each partition contributes the median of its
+/// replicas, so a stale replica is outvoted.
+pub fn combine<'a>(bits: u8, reports: impl Iterator<Item = &'a UsageReport>) -> ClusterUsage {
     let mut partitions: BTreeMap<Partition, Vec<&PartitionUsage>> = BTreeMap::new();
     for (partition, usage) in reports.flat_map(|report| &report.partitions) {
         partitions.entry(*partition).or_default().push(usage);
@@ -107,15 +106,15 @@ pub fn combine<'a>(bits: u8, reports: impl Iterator<Item = &'a Report>) -> Clust
     let mut total = ClusterUsage { complete: true, ..ClusterUsage::default() };
     for partition in Partition::all(bits) {
         let replicas = partitions.remove(&partition).unwrap_or_default();
-        let whole = replicas.iter().filter(|replica| replica.unnamed.is_none());
-        total.complete &= whole.clone().next().is_some();
+        let fully_named = replicas.iter().filter(|replica| replica.unnamed.is_none());
+        total.complete &= fully_named.clone().next().is_some();
         let mut buckets: BTreeMap<&BucketName, Vec<BucketUsage>> = BTreeMap::new();
         for (name, usage) in replicas.iter().flat_map(|replica| &replica.buckets) {
             buckets.entry(name).or_default().push(*usage);
         }
         for (name, mut counts) in buckets {
             counts.extend(
-                whole
+                fully_named
                     .clone()
                     .filter(|replica| !replica.buckets.contains_key(name))
                     .map(|_| BucketUsage::default()),
@@ -132,7 +131,7 @@ pub fn combine<'a>(bits: u8, reports: impl Iterator<Item = &'a Report>) -> Clust
 mod tests {
     use super::*;
 
-    /// The keys of one bucket, from those of each replica in a ring of two partitions.
+    /// Combines (partition index, key count) reports for two partitions into (total, is complete).
     fn keys(replicas: &[(u32, u64)]) -> (u64, bool) {
         let partitions = replicas.iter().map(|&(index, keys)| {
             let usage = BucketUsage { keys, records: keys, ..BucketUsage::default() };
@@ -140,12 +139,13 @@ mod tests {
                 (keys > 0).then(|| (BucketName::new(b"b").unwrap(), usage)).into_iter().collect();
             (Partition { k: 1, index }, PartitionUsage { buckets, unnamed: None })
         });
-        let total = combine(1, [Report { node: None, partitions: partitions.collect() }].iter());
+        let total =
+            combine(1, [UsageReport { node: None, partitions: partitions.collect() }].iter());
         (total.buckets.values().map(|usage| usage.keys).sum(), total.complete)
     }
 
     #[test]
-    fn a_stale_replica_is_outvoted_and_a_missing_partition_is_reported() {
+    fn combine_outvotes_stale_replicas_and_flags_missing_partitions() {
         assert_eq!(keys(&[(0, 9), (0, 5), (0, 5), (1, 0), (1, 2), (1, 2)]), (7, true));
         assert_eq!(keys(&[(0, 9), (0, 0), (0, 0), (1, 2)]), (2, true));
         assert_eq!(keys(&[(0, 5), (0, 5)]), (5, false));

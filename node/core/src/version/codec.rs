@@ -1,23 +1,25 @@
-//! Sets and contexts as bytes, versions 1, 2 and 4; version 3 is in [`super::table`], and 5 in `timeline`. Canonical: one value, one encoding.
+//! The binary encoding of sibling sets (*sets* below) and causal contexts, versions 1, 2 and 4.
+//! Version 3 is in [`super::table`], and version 5 in `timeline`.
 //!
-//! Canonical bytes matter because trees and digests compare hashes of them, and because whatever
-//! decodes must mean the same on every node. The decoder therefore refuses any byte string that the
-//! encoder would not have written, and checks every length against what is left before it keeps
-//! anything, so hostile input costs no more memory than it has bytes.
+//! Each value has exactly one encoding, because Merkle trees and digests compare hashes of the
+//! bytes. The decoder rejects any bytes that the encoder would not have written. It checks every
+//! length against the remaining input before allocating, so hostile input cannot use more memory
+//! than its own size.
 //!
 //! ```text
-//! set      = version(1) context count sibling*            siblings by rising dot; a later version if it must be
+//! set      = version(1) context count sibling*            siblings sorted by dot; lowest version that fits
 //!          | 4 fields(1) [incarnation] [register] set     an envelope around any other version; fields: 1, 2
-//! context  = count (actor count)* count dot*              vector by rising actor, cloud by rising dot
+//! context  = count (actor count)* count dot*              vector sorted by actor, cloud sorted by dot
 //! actor    = tag(8, big-endian) serial
 //! dot      = actor count
-//! sibling  = dot stamp(8, big-endian) flags(1) [expires] [length type] [length value]
+//! sibling  = dot timestamp(8, big-endian) flags(1) [expires] [length type] [length value]
 //! flags      1 value (else tombstone), 2 content type follows, 4 expiry follows;
-//!            in version 2 also 8 a value that leaves the life of the key alone, 16 a life alone;
-//!            in version 3 also 8 without a value, 32 with a value the field of a hash, whose name stands before the
-//!            value, and 64 a member of a set, whose name follows
+//!            version 2 adds: 8 a value that keeps the key's TTL, 16 only a TTL;
+//!            version 3 adds: 8 without a value, 32 a hash field (its name precedes the value),
+//!            64 a set member (its name follows)
 //! ```
-//! Numbers not given a width are LEB128 in their shortest form.
+//! Numbers without a stated width are LEB128 in their shortest form. A context's *cloud* holds the
+//! dots that are not contiguous with its version vector.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -27,21 +29,20 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use super::dot::{Actor, Dot};
-use super::hybrid_clock::Stamp;
+use super::hybrid_clock::Timestamp;
 use super::register::{Ballot, Register};
 use super::set::SiblingSet;
 use super::sibling::{Payload, Sibling};
-use super::table::{self, Omitted, TABLE_VERSION};
+use super::table::{self, OmittedElements, TABLE_VERSION};
 use super::timeline::TIMELINE_VERSION;
 use super::version_vector::Context;
 
-/// Versions of the set layout above. Sets that need nothing else are written in the first, so that every version of
-/// Kvasir reads them.
+/// The base layout. Sets use it whenever possible, so that every version of Kvasir can read them.
 pub const SET_VERSION: u8 = 1;
-/// Of sets with lives in buckets of the `redis` mode ([`super::redis_commands`]).
+/// The layout for Redis siblings that only change the key's TTL, or that leave it unchanged.
 pub const TYPED_VERSION: u8 = 2;
 
-/// Of sets in a bucket that was cleared, and of those with a [`Register`].
+/// The layout for sets in a bucket that has been cleared, or with Paxos state ([`Register`]).
 pub const ENVELOPE_VERSION: u8 = 4;
 
 /// Each bit of an envelope's second byte announces a field.
@@ -51,34 +52,29 @@ const FIELD_REGISTER: u8 = 2;
 const FLAG_VALUE: u8 = 1;
 const FLAG_CONTENT_TYPE: u8 = 2;
 const FLAG_EXPIRES: u8 = 4;
-const FLAG_KEPT: u8 = 8;
-const FLAG_LIFE: u8 = 16;
+const FLAG_KEEP_TTL: u8 = 8;
+const FLAG_TTL: u8 = 16;
 const FLAG_FIELD: u8 = 32;
 const FLAG_MEMBER: u8 = 64;
 
-/// Fewest bytes that an actor with a count can take.
+/// Minimum size of an actor and a count.
 const ROW_MIN_BYTES: usize = 10;
-/// Fewest bytes that a sibling can take: a tombstone.
+/// Minimum size of a sibling, which is that of a tombstone.
 const SIBLING_MIN_BYTES: usize = ROW_MIN_BYTES + 9;
 
-/// The bytes are not what this version of Kvasir writes. Nothing was changed; the same bytes fail
-/// again.
+/// The bytes are not a valid encoding for this version of Kvasir.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
     /// Written by another version of Kvasir, or not by Kvasir at all. Upgrading this node may help.
-    #[error("{what} has version {found}, but this node supports only version {known}")]
+    #[error("{item} has version {found}, but this node supports only version {known}")]
     UnknownVersion {
-        /// Which layout.
-        what: &'static str,
-        /// The version byte found.
+        /// The structure that was being decoded.
+        item: &'static str,
         found: u8,
-        /// The version that can be read.
         known: u8,
     },
-    /// The bytes end in the middle of something.
     #[error("unexpected end of data while reading {0}")]
     Truncated(&'static str),
-    /// The bytes could be read, but are not the one form in which this value is written.
     #[error("not in canonical form: {0}")]
     NotCanonical(&'static str),
 }
@@ -88,8 +84,7 @@ pub enum CodecError {
 pub struct Digest(pub [u8; 16]);
 
 impl Digest {
-    /// That of a set with these canonical bytes.
-    pub fn of(set: &[u8]) -> Self {
+    pub fn from_encoded(set: &[u8]) -> Self {
         let mut digest = [0; 16];
         digest.copy_from_slice(&Sha256::digest(set)[..16]);
         Self(digest)
@@ -109,28 +104,26 @@ impl fmt::Debug for Digest {
 }
 
 impl SiblingSet {
-    /// The canonical bytes.
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(self.weight());
+        let mut out = Vec::with_capacity(self.size_estimate());
         self.encode_into(&mut out);
         out
     }
 
-    /// Roughly the bytes it takes when encoded, with the head of a record.
-    pub(super) fn weight(&self) -> usize {
-        let values: usize = self.siblings().values().map(Sibling::weight).sum();
+    /// Estimates the encoded size in bytes, including a record header.
+    pub(super) fn size_estimate(&self) -> usize {
+        let values: usize = self.siblings().values().map(Sibling::size_estimate).sum();
         16 * (1 + self.context().vector().len())
             + values
-            + self.register().map_or(0, Register::weight)
+            + self.register().map_or(0, Register::size_estimate)
     }
 
-    /// Appends the canonical bytes.
     pub fn encode_into(&self, out: &mut Vec<u8>) {
-        self.encode_with(&Omitted::default(), out);
+        self.encode_with(&OmittedElements::default(), out);
     }
 
-    /// The same for an excerpt, with the parts that it lacks.
-    pub(super) fn encode_with(&self, omitted: &Omitted<'_>, out: &mut Vec<u8>) {
+    /// Appends the canonical bytes of a partly decoded set, reinserting its `omitted` elements.
+    pub(super) fn encode_with(&self, omitted: &OmittedElements<'_>, out: &mut Vec<u8>) {
         let (cleared, register) = (self.incarnation() > 0, self.register());
         if cleared || register.is_some() {
             let fields = if cleared { FIELD_INCARNATION } else { 0 };
@@ -153,50 +146,44 @@ impl SiblingSet {
         }
     }
 
-    /// The first version that has all that is in it.
+    /// Returns the lowest layout version that can represent this set.
     fn version(&self) -> u8 {
-        let of = |sibling: &Sibling| match sibling.payload {
+        let min_version = |sibling: &Sibling| match sibling.payload {
             Payload::Tombstone | Payload::Value { .. } => SET_VERSION,
-            Payload::Kept(_) | Payload::Life => TYPED_VERSION,
-            Payload::Void | Payload::Field { .. } | Payload::Member(_) => TABLE_VERSION,
+            Payload::KeepTtl(_) | Payload::Ttl => TYPED_VERSION,
+            Payload::KeepTtlTombstone | Payload::Field { .. } | Payload::Member(_) => TABLE_VERSION,
         };
-        match self.counts().is_empty() && !self.context().misses_counts() {
+        match self.increments().is_empty() && !self.context().has_increment_gaps() {
             _ if !self.timeline().is_empty() => TIMELINE_VERSION,
-            true => self.siblings().values().map(of).max().unwrap_or(SET_VERSION),
+            true => self.siblings().values().map(min_version).max().unwrap_or(SET_VERSION),
             false => TABLE_VERSION,
         }
     }
 
-    /// Reads canonical bytes, copying the values.
-    ///
-    /// # Errors
-    /// [`CodecError`] if the bytes are not exactly what [`Self::encode`] writes for some set.
+    /// Decodes a set, copying the values. Accepts only bytes that [`Self::encode`] can produce.
     pub fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         Self::read(Reader::new(bytes))
     }
 
-    /// Reads canonical bytes; the values share the memory of `bytes`.
-    ///
-    /// # Errors
-    /// As [`Self::decode`].
+    /// Like [`Self::decode`], but the values share the memory of `bytes`.
     pub fn decode_shared(bytes: &Bytes) -> Result<Self, CodecError> {
         Self::read(Reader::shared(bytes))
     }
 
-    /// Hash of the canonical bytes.
     pub fn digest(&self) -> Digest {
-        Digest::of(&self.encode())
+        Digest::from_encoded(&self.encode())
     }
 
-    /// Reads a set that ends where the reader ends.
+    /// Reads a set that takes up the rest of the input.
     pub(super) fn read(reader: Reader<'_>) -> Result<Self, CodecError> {
-        Self::read_without(reader, |_, _| false)
+        Self::read_omitting(reader, |_, _| false)
     }
 
-    /// The same without some siblings of version 3. `omit` gets a reader at the sibling, which it may move past it.
-    pub(super) fn read_without<'a>(
+    /// Like [`Self::read`], but leaves out the version 3 siblings for which `omit` returns true.
+    /// `omit` gets a reader at the sibling, and may advance it past the sibling.
+    pub(super) fn read_omitting<'a>(
         mut reader: Reader<'a>,
-        omit: impl FnMut(table::Entry<'a>, &mut Reader<'a>) -> bool,
+        omit: impl FnMut(table::EncodedSibling<'a>, &mut Reader<'a>) -> bool,
     ) -> Result<Self, CodecError> {
         let (incarnation, register, version) = reader.envelope(Register::read)?;
         let set = match version {
@@ -214,13 +201,12 @@ impl SiblingSet {
 }
 
 impl Sibling {
-    /// Roughly the bytes it takes when encoded.
-    fn weight(&self) -> usize {
-        let before = match &self.payload {
+    fn size_estimate(&self) -> usize {
+        let prefix = match &self.payload {
             Payload::Field { name, .. } => name.len(),
             payload => payload.content_type().map_or(0, str::len),
         };
-        self.payload.value().map_or(32, |bytes| 32 + bytes.len() + before)
+        self.payload.value().map_or(32, |bytes| 32 + bytes.len() + prefix)
     }
 }
 
@@ -233,19 +219,16 @@ pub(super) fn put_number(out: &mut Vec<u8>, mut number: u64) {
     out.push(number as u8);
 }
 
-/// Appends an actor.
 pub(super) fn put_actor(out: &mut Vec<u8>, actor: &Actor) {
     out.extend_from_slice(&actor.tag.to_be_bytes());
     put_number(out, actor.serial);
 }
 
-/// Appends a dot.
 pub(super) fn put_dot(out: &mut Vec<u8>, dot: &Dot) {
     put_actor(out, &dot.actor);
     put_number(out, dot.count);
 }
 
-/// Appends a context.
 pub(super) fn put_context(out: &mut Vec<u8>, context: &Context) {
     put_number(out, context.vector().len() as u64);
     for (actor, count) in context.vector() {
@@ -258,7 +241,7 @@ pub(super) fn put_context(out: &mut Vec<u8>, context: &Context) {
 }
 
 pub(super) fn put_sibling(out: &mut Vec<u8>, sibling: &Sibling) {
-    out.extend_from_slice(&sibling.stamp.0.to_be_bytes());
+    out.extend_from_slice(&sibling.timestamp.0.to_be_bytes());
     let mut flags = 0;
     if sibling.expires_ms.is_some() {
         flags |= FLAG_EXPIRES;
@@ -268,48 +251,48 @@ pub(super) fn put_sibling(out: &mut Vec<u8>, sibling: &Sibling) {
         Payload::Tombstone => 0,
         Payload::Value { .. } if content_type.is_some() => FLAG_VALUE | FLAG_CONTENT_TYPE,
         Payload::Value { .. } => FLAG_VALUE,
-        Payload::Kept(_) => FLAG_VALUE | FLAG_KEPT,
-        Payload::Life => FLAG_LIFE,
-        Payload::Void => FLAG_KEPT,
+        Payload::KeepTtl(_) => FLAG_VALUE | FLAG_KEEP_TTL,
+        Payload::Ttl => FLAG_TTL,
+        Payload::KeepTtlTombstone => FLAG_KEEP_TTL,
         Payload::Field { .. } => FLAG_VALUE | FLAG_FIELD,
         Payload::Member(_) => FLAG_MEMBER,
     };
     out.push(flags);
-    if let Some(at) = sibling.expires_ms {
-        put_number(out, at);
+    if let Some(expires_ms) = sibling.expires_ms {
+        put_number(out, expires_ms);
     }
-    let before = match &sibling.payload {
+    let prefix = match &sibling.payload {
         Payload::Field { name, .. } => Some(&name[..]),
         _ => content_type.map(str::as_bytes),
     };
     let value = sibling.payload.value().map(|bytes| &bytes[..]);
-    for text in [before, value].into_iter().flatten() {
+    for text in [prefix, value].into_iter().flatten() {
         put_number(out, text.len() as u64);
         out.extend_from_slice(text);
     }
 }
 
-/// A list for so many items. They are only claimed so far: beyond a few it grows with what is there.
-pub(super) fn room_for<T>(count: usize) -> Vec<T> {
+/// Allocates a vector for `count` items. The count is untrusted, so the initial capacity is capped.
+pub(super) fn bounded_vec<T>(count: usize) -> Vec<T> {
     Vec::with_capacity(count.min(1_024))
 }
 
-/// A sibling without its value. The methods are those of [`Payload`].
+/// A sibling without its value. Its methods mirror those of [`Payload`].
 #[derive(Clone, Copy)]
-pub(super) struct Outline<'a> {
-    /// Of a field or member.
+pub(super) struct SiblingHeader<'a> {
+    /// The name of a field or member.
     pub name: &'a [u8],
-    pub stamp: Stamp,
+    pub timestamp: Timestamp,
     pub expires_ms: Option<u64>,
     flags: u8,
 }
 
-impl Outline<'_> {
+impl SiblingHeader<'_> {
     pub fn has_value(self) -> bool {
         self.flags & (FLAG_VALUE | FLAG_MEMBER) != 0
     }
 
-    pub fn is_part(self) -> bool {
+    pub fn is_element(self) -> bool {
         self.flags & (FLAG_FIELD | FLAG_MEMBER) != 0
     }
 
@@ -317,16 +300,16 @@ impl Outline<'_> {
         self.flags & FLAG_MEMBER != 0
     }
 
-    pub fn is_text(self) -> bool {
-        !self.is_part() && self.flags & FLAG_LIFE == 0
+    pub fn is_string_entry(self) -> bool {
+        !self.is_element() && self.flags & FLAG_TTL == 0
     }
 
     pub fn is_ttl_change(self) -> bool {
-        self.flags & FLAG_LIFE != 0
+        self.flags & FLAG_TTL != 0
     }
 
-    pub fn tells_life(self) -> bool {
-        !self.is_part() && self.flags & FLAG_KEPT == 0
+    pub fn is_ttl_setting(self) -> bool {
+        !self.is_element() && self.flags & FLAG_KEEP_TTL == 0
     }
 }
 
@@ -348,42 +331,39 @@ impl<'a> Reader<'a> {
         Self { rest: bytes, shared: Some(bytes) }
     }
 
-    /// Takes `length` bytes, which are there or an error says so.
     pub(super) fn take(
         &mut self,
         length: usize,
-        what: &'static str,
+        item: &'static str,
     ) -> Result<&'a [u8], CodecError> {
         let (taken, rest) =
-            self.rest.split_at_checked(length).ok_or(CodecError::Truncated(what))?;
+            self.rest.split_at_checked(length).ok_or(CodecError::Truncated(item))?;
         self.rest = rest;
         Ok(taken)
     }
 
-    /// Takes one byte.
-    pub(super) fn byte(&mut self, what: &'static str) -> Result<u8, CodecError> {
-        Ok(self.take(1, what)?[0])
+    pub(super) fn byte(&mut self, item: &'static str) -> Result<u8, CodecError> {
+        Ok(self.take(1, item)?[0])
     }
 
-    /// Takes the version byte, which must be `known`.
-    pub(super) fn version(&mut self, what: &'static str, known: u8) -> Result<(), CodecError> {
-        match self.byte(what)? {
+    pub(super) fn version(&mut self, item: &'static str, known: u8) -> Result<(), CodecError> {
+        match self.byte(item)? {
             found if found == known => Ok(()),
-            found => Err(CodecError::UnknownVersion { what, found, known }),
+            found => Err(CodecError::UnknownVersion { item, found, known }),
         }
     }
 
-    /// The incarnation of a set, and the version of what follows, which is no envelope.
+    /// Reads a set's envelope, if any. Returns the incarnation and the inner layout's version.
     pub(super) fn set_header(&mut self) -> Result<(u64, u8), CodecError> {
         self.envelope(Register::skip).map(|(incarnation, _, version)| (incarnation, version))
     }
 
-    /// The ballot of a set's register, if it has one.
-    pub(super) fn accepted(&mut self) -> Result<Option<Ballot>, CodecError> {
+    /// Reads the ballot of a set's register, if it has one.
+    pub(super) fn accepted_ballot(&mut self) -> Result<Option<Ballot>, CodecError> {
         self.envelope(Register::skip).map(|(_, ballot, _)| ballot)
     }
 
-    /// As [`Self::set_header`], with what `register` makes of the register between the two.
+    /// Like [`Self::set_header`], but also reads the set's register, if any, with `register`.
     #[inline]
     fn envelope<T>(
         &mut self,
@@ -397,7 +377,7 @@ impl<'a> Reader<'a> {
             ENVELOPE_VERSION => self.byte("an envelope")?,
             found => {
                 return Err(CodecError::UnknownVersion {
-                    what: "set",
+                    item: "set",
                     found,
                     known: TIMELINE_VERSION,
                 });
@@ -419,10 +399,11 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Passes over a sibling without copying or checking it.
+    /// Skips a sibling without copying or validating it, and returns its header.
     #[inline(always)]
-    pub(super) fn outline(&mut self) -> Result<Outline<'a>, CodecError> {
-        let (stamp, flags) = (Stamp(self.fixed("a stamp")?), self.byte("a sibling's flags")?);
+    pub(super) fn skip_sibling(&mut self) -> Result<SiblingHeader<'a>, CodecError> {
+        let (timestamp, flags) =
+            (Timestamp(self.fixed("a stamp")?), self.byte("a sibling's flags")?);
         let expires_ms =
             (flags & FLAG_EXPIRES != 0).then(|| self.number("an expiry")).transpose()?;
         let mut texts = [&[][..]; 2];
@@ -434,10 +415,9 @@ impl<'a> Reader<'a> {
                 *text = self.take(usize::try_from(length).unwrap_or(usize::MAX), "a value")?;
             }
         }
-        Ok(Outline { name: texts[0], stamp, expires_ms, flags })
+        Ok(SiblingHeader { name: texts[0], timestamp, expires_ms, flags })
     }
 
-    /// What is still to be read.
     pub(super) fn rest(&self) -> &'a [u8] {
         self.rest
     }
@@ -450,17 +430,17 @@ impl<'a> Reader<'a> {
         }
     }
 
-    pub(super) fn fixed(&mut self, what: &'static str) -> Result<u64, CodecError> {
+    pub(super) fn fixed(&mut self, item: &'static str) -> Result<u64, CodecError> {
         let mut bytes = [0; 8];
-        bytes.copy_from_slice(self.take(8, what)?);
+        bytes.copy_from_slice(self.take(8, item)?);
         Ok(u64::from_be_bytes(bytes))
     }
 
     #[inline(always)]
-    pub(super) fn number(&mut self, what: &'static str) -> Result<u64, CodecError> {
+    pub(super) fn number(&mut self, item: &'static str) -> Result<u64, CodecError> {
         let mut number = 0;
         for position in 0..10 {
-            let byte = self.byte(what)?;
+            let byte = self.byte(item)?;
             if position == 9 && byte > 1 {
                 break;
             }
@@ -475,12 +455,16 @@ impl<'a> Reader<'a> {
         Err(CodecError::NotCanonical("a number exceeds 64 bits"))
     }
 
-    /// A number of items of at least `least` bytes each, which must fit into what is left.
-    pub(super) fn count(&mut self, what: &'static str, least: usize) -> Result<usize, CodecError> {
-        let count = self.number(what)?;
-        let most = (self.rest.len() / least) as u64;
-        if count > most {
-            return Err(CodecError::Truncated(what));
+    /// Reads an item count, and checks that the remaining input can hold that many items.
+    pub(super) fn count(
+        &mut self,
+        item: &'static str,
+        min_item_bytes: usize,
+    ) -> Result<usize, CodecError> {
+        let count = self.number(item)?;
+        let max_count = (self.rest.len() / min_item_bytes) as u64;
+        if count > max_count {
+            return Err(CodecError::Truncated(item));
         }
         Ok(count as usize)
     }
@@ -493,10 +477,10 @@ impl<'a> Reader<'a> {
         Ok(Dot { actor: self.actor()?, count: self.number("a count")? })
     }
 
-    /// Dots in rising order, as runs.
-    fn dots(&mut self, what: &'static str) -> Result<BTreeMap<Dot, u64>, CodecError> {
+    /// Reads ascending dots. Returns each consecutive range as its first dot and its last count.
+    fn dots(&mut self, item: &'static str) -> Result<BTreeMap<Dot, u64>, CodecError> {
         let mut runs: BTreeMap<Dot, u64> = BTreeMap::new();
-        for _ in 0..self.count(what, ROW_MIN_BYTES)? {
+        for _ in 0..self.count(item, ROW_MIN_BYTES)? {
             let dot = self.dot()?;
             match runs.last_entry() {
                 Some(last) if last.key().actor.dot(*last.get()) >= dot => {
@@ -514,7 +498,7 @@ impl<'a> Reader<'a> {
     fn set(&mut self, version: u8) -> Result<SiblingSet, CodecError> {
         let context = self.context()?;
         let count = self.count("siblings", SIBLING_MIN_BYTES)?;
-        let mut siblings = room_for(count);
+        let mut siblings = bounded_vec(count);
         for _ in 0..count {
             let dot = self.dot()?;
             if siblings.last().is_some_and(|(last, _)| *last >= dot) {
@@ -528,7 +512,7 @@ impl<'a> Reader<'a> {
 
     pub(super) fn context(&mut self) -> Result<Context, CodecError> {
         let count = self.count("the version vector", ROW_MIN_BYTES)?;
-        let mut vector = room_for(count);
+        let mut vector = bounded_vec(count);
         for _ in 0..count {
             let Dot { actor, count } = self.dot()?;
             if vector.last().is_some_and(|(last, _)| *last >= actor) {
@@ -537,26 +521,26 @@ impl<'a> Reader<'a> {
             vector.push((actor, count));
         }
         let cloud = self.dots("the dot cloud")?;
-        let unfolded =
+        let not_canonical =
             CodecError::NotCanonical("the dot cloud holds dots that belong in the version vector");
-        Context::from_canonical(vector.into(), cloud).ok_or(unfolded)
+        Context::from_canonical(vector.into(), cloud).ok_or(not_canonical)
     }
 
     pub(super) fn sibling(&mut self, version: u8) -> Result<Sibling, CodecError> {
-        let stamp = Stamp(self.fixed("a stamp")?);
+        let timestamp = Timestamp(self.fixed("a stamp")?);
         let flags = self.byte("a sibling's flags")?;
-        let (typed, parts) = (version >= TYPED_VERSION, version >= TABLE_VERSION);
-        let known = match flags & !FLAG_EXPIRES {
+        let (typed, has_elements) = (version >= TYPED_VERSION, version >= TABLE_VERSION);
+        let is_known_kind = match flags & !FLAG_EXPIRES {
             0 | FLAG_VALUE => true,
-            written if written == FLAG_VALUE | FLAG_CONTENT_TYPE => true,
-            FLAG_LIFE => typed,
-            // These leave the life alone, and so have none.
+            kind if kind == FLAG_VALUE | FLAG_CONTENT_TYPE => true,
+            FLAG_TTL => typed,
+            // The remaining kinds keep the key's TTL, and so cannot have an expiry.
             _ if flags & FLAG_EXPIRES != 0 => false,
-            FLAG_KEPT | FLAG_MEMBER => parts,
-            written if written == FLAG_VALUE | FLAG_FIELD => parts,
-            written => typed && written == FLAG_VALUE | FLAG_KEPT,
+            FLAG_KEEP_TTL | FLAG_MEMBER => has_elements,
+            kind if kind == FLAG_VALUE | FLAG_FIELD => has_elements,
+            kind => typed && kind == FLAG_VALUE | FLAG_KEEP_TTL,
         };
-        if !known {
+        if !is_known_kind {
             return Err(CodecError::NotCanonical("a sibling has unknown flags"));
         }
         let expires_ms = match flags & FLAG_EXPIRES {
@@ -569,28 +553,28 @@ impl<'a> Reader<'a> {
         };
         let payload = match flags {
             FLAG_MEMBER => Payload::Member(self.value("a member")?),
-            FLAG_KEPT => Payload::Void,
-            _ if flags & FLAG_LIFE != 0 => Payload::Life,
+            FLAG_KEEP_TTL => Payload::KeepTtlTombstone,
+            _ if flags & FLAG_TTL != 0 => Payload::Ttl,
             _ if flags & FLAG_VALUE == 0 => Payload::Tombstone,
-            _ if flags & FLAG_KEPT != 0 => Payload::Kept(self.value("a value")?),
+            _ if flags & FLAG_KEEP_TTL != 0 => Payload::KeepTtl(self.value("a value")?),
             _ if flags & FLAG_FIELD != 0 => {
                 Payload::Field { name: self.value("a field")?, value: self.value("a value")? }
             }
             _ => Payload::Value { bytes: self.value("a value")?, content_type },
         };
-        Ok(Sibling { stamp, expires_ms, payload })
+        Ok(Sibling { timestamp, expires_ms, payload })
     }
 
-    fn text(&mut self, what: &'static str) -> Result<String, CodecError> {
-        let length = self.count(what, 1)?;
-        let bytes = self.take(length, what)?;
+    fn text(&mut self, item: &'static str) -> Result<String, CodecError> {
+        let length = self.count(item, 1)?;
+        let bytes = self.take(length, item)?;
         let text = std::str::from_utf8(bytes);
         Ok(text.map_err(|_| CodecError::NotCanonical("a content type is not UTF-8"))?.to_owned())
     }
 
-    pub(super) fn value(&mut self, what: &'static str) -> Result<Bytes, CodecError> {
-        let length = self.count(what, 1)?;
-        let bytes = self.take(length, what)?;
+    pub(super) fn value(&mut self, item: &'static str) -> Result<Bytes, CodecError> {
+        let length = self.count(item, 1)?;
+        let bytes = self.take(length, item)?;
         Ok(match self.shared {
             Some(shared) => shared.slice_ref(bytes),
             None => Bytes::copy_from_slice(bytes),

@@ -4,7 +4,8 @@
 //! {"type":"hash","value":{"field":"5"}}
 //! {"type":"set","value":["member",{"base64":"AP8="}]}
 //! ```
-//! What is not UTF-8 is written as base64. A hash with such a name is a list of pairs, since an object has no room for it.
+//! Bytes that are not UTF-8 are written as base64. A hash with such a field name becomes a list of
+//! pairs, since object keys must be strings.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -15,26 +16,26 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::dot::Dot;
-use super::hybrid_clock::Stamp;
-use super::redis_commands::{Key, Leaf};
-use super::redis_value::Kind;
+use super::hybrid_clock::Timestamp;
+use super::redis_commands::{PendingEntry, RedisKey};
+use super::redis_value::RedisType;
 use super::set::SiblingSet;
 use super::sibling::{Payload, Sibling};
 use super::view::Group;
 
-/// The media type of such a value. Written under it to a key of a `redis` bucket, it is a hash or a set again.
+/// The media type of this encoding. A `redis` bucket stores a value of this type as a hash or set.
 pub const MEDIA_TYPE: &str = "application/vnd.kvasir.parts+json";
 
-/// The value is no hash and no set. Nothing was stored; the same fails again.
+/// The value is not an encoded hash or set. Nothing was stored, and a retry fails again.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the value is not a hash or set in the JSON format that reads return: {0}")]
-pub struct NotWhole(String);
+pub struct InvalidCollection(String);
 
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
 enum Text {
     Plain(String),
-    Coded { base64: String },
+    Base64 { base64: String },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -46,7 +47,7 @@ enum Fields {
 
 #[derive(Serialize, Deserialize)]
 #[serde(tag = "type", content = "value", rename_all = "lowercase")]
-enum Whole {
+enum Collection {
     Hash(Fields),
     Set(Vec<Text>),
 }
@@ -55,25 +56,24 @@ impl From<&[u8]> for Text {
     fn from(bytes: &[u8]) -> Self {
         match std::str::from_utf8(bytes) {
             Ok(text) => Self::Plain(text.to_owned()),
-            Err(_) => Self::Coded { base64: STANDARD.encode(bytes) },
+            Err(_) => Self::Base64 { base64: STANDARD.encode(bytes) },
         }
     }
 }
 
 impl Text {
-    fn bytes(self) -> Result<Bytes, NotWhole> {
+    fn into_bytes(self) -> Result<Bytes, InvalidCollection> {
         match self {
             Self::Plain(text) => Ok(text.into()),
-            Self::Coded { base64 } => STANDARD
+            Self::Base64 { base64 } => STANDARD
                 .decode(base64)
                 .map(Bytes::from)
-                .map_err(|error| NotWhole(error.to_string())),
+                .map_err(|error| InvalidCollection(error.to_string())),
         }
     }
 }
 
-/// A hash in this encoding.
-pub fn hash(fields: &[(Bytes, Bytes)]) -> Bytes {
+pub fn encode_hash(fields: &[(Bytes, Bytes)]) -> Bytes {
     let named = fields.iter().map(|(name, value)| {
         Some((std::str::from_utf8(name).ok()?.to_owned(), Text::from(&value[..])))
     });
@@ -82,23 +82,22 @@ pub fn hash(fields: &[(Bytes, Bytes)]) -> Bytes {
         Some(named) => Fields::Named(named),
         None => Fields::Pairs(fields.iter().map(pair).collect()),
     };
-    serde_json::to_vec(&Whole::Hash(fields)).unwrap_or_default().into()
+    serde_json::to_vec(&Collection::Hash(fields)).unwrap_or_default().into()
 }
 
-/// A set in this encoding.
-pub fn set<'a>(members: impl Iterator<Item = &'a Bytes>) -> Bytes {
-    let whole = Whole::Set(members.map(|name| Text::from(&name[..])).collect());
-    serde_json::to_vec(&whole).unwrap_or_default().into()
+pub fn encode_set<'a>(members: impl Iterator<Item = &'a Bytes>) -> Bytes {
+    let collection = Collection::Set(members.map(|name| Text::from(&name[..])).collect());
+    serde_json::to_vec(&collection).unwrap_or_default().into()
 }
 
-/// A key that is there, as one value with its media type.
-fn value(key: &Key) -> Payload {
+/// Renders an existing key as a single value with its media type.
+fn value(key: &RedisKey) -> Payload {
     let bytes = match key.kind() {
-        Some(Kind::Hash) => {
-            hash(&key.parts().map(|(name, value)| (name.clone(), value)).collect::<Vec<_>>())
-        }
-        Some(Kind::Set) => set(key.parts().map(|(name, _)| name)),
-        Some(Kind::Text) | None => {
+        Some(RedisType::Hash) => encode_hash(
+            &key.elements().map(|(name, value)| (name.clone(), value)).collect::<Vec<_>>(),
+        ),
+        Some(RedisType::Set) => encode_set(key.elements().map(|(name, _)| name)),
+        Some(RedisType::String) | None => {
             let bytes = key.value().unwrap_or_default();
             return Payload::Value { bytes, content_type: None };
         }
@@ -106,63 +105,65 @@ fn value(key: &Key) -> Payload {
     Payload::Value { bytes, content_type: Some(MEDIA_TYPE.to_owned()) }
 }
 
-/// What is to be written so that a key is the hash or set in a value, and nothing of what it was.
-///
-/// # Errors
-/// [`NotWhole`].
-pub fn read(value: &[u8], ends_ms: Option<u64>) -> Result<Vec<Leaf>, NotWhole> {
-    let whole: Whole =
-        serde_json::from_slice(value).map_err(|error| NotWhole(error.to_string()))?;
-    let field =
-        |name: Text, value: Text| Ok(Payload::Field { name: name.bytes()?, value: value.bytes()? });
-    let parts: Vec<Payload> = match whole {
-        Whole::Set(names) => names
+/// Decodes a hash or set into the entries of a write that replaces the whole key.
+pub fn decode(
+    value: &[u8],
+    expires_ms: Option<u64>,
+) -> Result<Vec<PendingEntry>, InvalidCollection> {
+    let collection: Collection =
+        serde_json::from_slice(value).map_err(|error| InvalidCollection(error.to_string()))?;
+    let field = |name: Text, value: Text| {
+        Ok(Payload::Field { name: name.into_bytes()?, value: value.into_bytes()? })
+    };
+    let elements: Vec<Payload> = match collection {
+        Collection::Set(names) => names
             .into_iter()
-            .map(|name| name.bytes().map(Payload::Member))
+            .map(|name| name.into_bytes().map(Payload::Member))
             .collect::<Result<_, _>>(),
-        Whole::Hash(Fields::Named(fields)) => {
+        Collection::Hash(Fields::Named(fields)) => {
             fields.into_iter().map(|(name, value)| field(Text::Plain(name), value)).collect()
         }
-        Whole::Hash(Fields::Pairs(pairs)) => {
+        Collection::Hash(Fields::Pairs(pairs)) => {
             pairs.into_iter().map(|(name, value)| field(name, value)).collect()
         }
     }?;
-    let leaf = |payload, ends_ms| Leaf { payload, ends_ms, stamp: None };
-    let life = ends_ms.map(|at| leaf(Payload::Life, Some(at)));
-    let parts = parts.into_iter().map(|payload| leaf(payload, None));
-    Ok([leaf(Payload::Tombstone, None)].into_iter().chain(life).chain(parts).collect())
+    let entry = |payload, expires_ms| PendingEntry { payload, expires_ms, timestamp: None };
+    let ttl = expires_ms.map(|at| entry(Payload::Ttl, Some(at)));
+    let elements = elements.into_iter().map(|payload| entry(payload, None));
+    Ok([entry(Payload::Tombstone, None)].into_iter().chain(ttl).chain(elements).collect())
 }
 
 impl SiblingSet {
-    /// What a read at `now_ms` shows of a set with increments, fields or members. `value` makes the value.
-    pub(super) fn whole(
+    /// Like [`Self::collapse`], but the caller builds the payload.
+    pub(super) fn collapse_with(
         &self,
         now_ms: u64,
-        value: impl FnOnce(&Self) -> Payload,
+        build_payload: impl FnOnce(&Self) -> Payload,
     ) -> Option<Group<'_>> {
-        let sight = self.sight(now_ms);
-        sight.kind?;
-        let (mut dots, mut newest): (Vec<Dot>, _) = (Vec::new(), Stamp::default());
-        let text = sight.text.map(|(dot, _)| dot);
-        for (dot, sibling) in self.siblings().iter().filter(|(dot, one)| !sight.is_gone(**dot, one))
+        let resolved = self.resolve(now_ms);
+        resolved.kind?;
+        let (mut dots, mut newest): (Vec<Dot>, _) = (Vec::new(), Timestamp::default());
+        let text = resolved.text.map(|(dot, _)| dot);
+        for (dot, sibling) in
+            self.siblings().iter().filter(|(dot, one)| !resolved.is_hidden(**dot, one))
         {
-            if sibling.payload.part().is_some() || text == Some(*dot) {
+            if sibling.payload.element_name().is_some() || text == Some(*dot) {
                 dots.push(*dot);
-                newest = newest.max(sibling.stamp);
+                newest = newest.max(sibling.timestamp);
             }
         }
-        for run in self.counts().runs().filter_map(|run| sight.counted(run)) {
+        for run in self.increments().runs().filter_map(|run| resolved.visible_run(run)) {
             dots.extend([run.first, run.first.actor.dot(run.last)]);
         }
         dots.sort_unstable();
         dots.dedup();
-        let (payload, expires_ms) = (value(self), sight.ends_ms);
-        let sibling = Sibling { stamp: newest, expires_ms, payload };
-        Some(Group { dots, stamp: newest, sibling: Cow::Owned(sibling), expires_ms })
+        let (payload, expires_ms) = (build_payload(self), resolved.expires_ms);
+        let sibling = Sibling { timestamp: newest, expires_ms, payload };
+        Some(Group { dots, timestamp: newest, sibling: Cow::Owned(sibling), expires_ms })
     }
 
-    /// The same, with the value as clients see it.
-    pub(super) fn shown_whole(&self, now_ms: u64) -> Option<Group<'_>> {
-        self.whole(now_ms, |set| value(&Key::of(set, now_ms)))
+    /// Presents a key with increments, fields or members as the single value that clients read.
+    pub(super) fn collapse(&self, now_ms: u64) -> Option<Group<'_>> {
+        self.collapse_with(now_ms, |set| value(&RedisKey::from_set(set, now_ms)))
     }
 }

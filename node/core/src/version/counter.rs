@@ -1,10 +1,9 @@
-//! Counter CRDT: a counter's value is the number of dots that it holds.
+//! Counter CRDT: a counter's value is the number of dots (write IDs) that it holds.
 //!
-//! An increment by k takes k consecutive dots, stored as a run, so a million increments take as
-//! many bytes as one. Counters merge like all other writes: overwriting a number removes exactly
-//! the increments that were read, not concurrent ones.
-//!
-//! A run holds dots of one counter. Where a part of it was taken away elsewhere, the rest stays.
+//! An increment by k takes k consecutive dots. They are stored as one range, called a *run*, so a
+//! million increments take as many bytes as one. Counters merge like all other writes: overwriting
+//! a number removes exactly the increments that were read, even if they are only part of a run, and
+//! keeps concurrent ones.
 
 use std::collections::BTreeMap;
 
@@ -13,112 +12,111 @@ use bytes::Bytes;
 use super::dot::Dot;
 use super::version_vector::Context;
 
-/// What increments are of, and which way they go.
+/// The target and direction of increments.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Counter {
-    /// The field of a hash; none: the key itself.
+    /// The hash field, or `None` for the key itself.
     pub field: Option<Bytes>,
-    /// Each takes one away.
+    /// Whether each dot subtracts one instead of adding one.
     pub down: bool,
 }
 
-/// Dots of one counter without a hole between them.
+/// Consecutive dots of one counter.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Run<'a> {
-    /// The first of them.
+pub struct IncrementRun<'a> {
     pub first: Dot,
-    /// The count of the last.
+    /// The count of the last dot.
     pub last: u64,
-    /// What they count.
-    pub of: &'a Counter,
+    pub counter: &'a Counter,
 }
 
-impl Run<'_> {
-    /// What it adds to the number.
+impl IncrementRun<'_> {
     pub fn amount(&self) -> i128 {
         let dots = i128::from(self.last) - i128::from(self.first.count) + 1;
-        if self.of.down { -dots } else { dots }
+        if self.counter.down { -dots } else { dots }
     }
 }
 
-/// The increments that nothing superseded. Runs of one counter that touch are one.
+/// The increments that have not been superseded. Adjacent runs of the same counter are coalesced.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
-pub struct Counts(BTreeMap<Dot, (u64, Counter)>);
+pub struct Increments(BTreeMap<Dot, (u64, Counter)>);
 
-impl Counts {
-    /// None.
+impl Increments {
     pub const fn new() -> Self {
         Self(BTreeMap::new())
     }
 
-    /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// All runs in the order of their dots.
-    pub fn runs(&self) -> impl ExactSizeIterator<Item = Run<'_>> + '_ {
-        self.0.iter().map(|(&first, (last, of))| Run { first, last: *last, of })
+    /// Returns all runs in the order of their dots.
+    pub fn runs(&self) -> impl ExactSizeIterator<Item = IncrementRun<'_>> + '_ {
+        self.0.iter().map(|(&first, (last, counter))| IncrementRun { first, last: *last, counter })
     }
 
-    /// Adds a run of dots that are not held yet.
-    pub fn add(&mut self, Run { mut first, mut last, of }: Run<'_>) {
+    /// Adds a run, none of whose dots may be present yet.
+    pub fn add(&mut self, IncrementRun { mut first, mut last, counter }: IncrementRun<'_>) {
         let before = self.0.range(first.actor.dot(0)..first).next_back();
-        if let Some((&before, (end, one))) = before
+        if let Some((&before, (end, existing))) = before
             && *end == first.count - 1
-            && one == of
+            && existing == counter
         {
             first = before;
         }
         let next = first.actor.dot(last.saturating_add(1));
-        if self.0.get(&next).is_some_and(|(_, one)| one == of)
+        if self.0.get(&next).is_some_and(|(_, existing)| existing == counter)
             && let Some((end, _)) = self.0.remove(&next)
         {
             last = end;
         }
-        self.0.insert(first, (last, of.clone()));
+        self.0.insert(first, (last, counter.clone()));
     }
 
-    /// What is held of a run of dots, piece by piece.
-    pub fn within(&self, first: Dot, last: u64) -> impl Iterator<Item = Run<'_>> + '_ {
+    /// Returns the stored runs, clipped to the dots from `first` to count `last`.
+    pub fn within(&self, first: Dot, last: u64) -> impl Iterator<Item = IncrementRun<'_>> + '_ {
         let begin =
             self.0.range(first.actor.dot(0)..=first).next_back().map_or(first, |(dot, _)| *dot);
-        let held = self
+        let overlapping = self
             .0
             .range(begin..=first.actor.dot(last))
             .filter(move |(_, (end, _))| *end >= first.count);
-        held.map(move |(dot, (end, of))| Run { first: first.max(*dot), last: last.min(*end), of })
+        overlapping.map(move |(dot, (end, counter))| IncrementRun {
+            first: first.max(*dot),
+            last: last.min(*end),
+            counter,
+        })
     }
 
-    /// Whether any dot of an actor is held.
-    pub fn has(&self, first: Dot, last: Dot) -> bool {
+    /// Whether any run starts between `first` and `last`, inclusive.
+    pub fn has_run_in(&self, first: Dot, last: Dot) -> bool {
         self.0.range(first..=last).next().is_some()
     }
 
-    /// What is left once these dots are covered.
+    /// Returns the increments that `covered` does not cover.
     #[must_use]
     pub fn without(&self, covered: &Context) -> Self {
-        let mut left = Self::new();
+        let mut remaining = Self::new();
         for run in self.runs() {
             for (from, last) in covered.missing(run.first, run.last) {
-                left.add(Run { first: run.first.actor.dot(from), last, ..run });
+                remaining.add(IncrementRun { first: run.first.actor.dot(from), last, ..run });
             }
         }
-        left
+        remaining
     }
 
-    /// Merges what is held and known here with what is held and known elsewhere: a dot stays if both hold it, or if one
-    /// does and the other has not heard of it.
+    /// Merges the increments of two replicas, given their contexts. A dot stays if both have it, or
+    /// if one has it and the other's context does not cover it.
     #[must_use]
-    pub(super) fn merged(&self, known: &Context, other: &Self, known_there: &Context) -> Self {
-        let mut all = self.without(known_there);
+    pub(super) fn merged(&self, context: &Context, other: &Self, other_context: &Context) -> Self {
+        let mut all = self.without(other_context);
         for run in self.runs() {
             for both in other.within(run.first, run.last) {
-                // One dot counts for one counter. Should corruption make them differ, the greater one is kept everywhere.
-                all.add(Run { of: both.of.max(run.of), ..both });
+                // Only corruption gives a dot two counters. Keep the greater to converge.
+                all.add(IncrementRun { counter: both.counter.max(run.counter), ..both });
             }
         }
-        for run in other.without(known).runs() {
+        for run in other.without(context).runs() {
             all.add(run);
         }
         all

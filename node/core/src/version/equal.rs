@@ -1,42 +1,41 @@
-//! What a write takes the place of besides what its client has seen: siblings of the same value.
+//! Lets a write supersede siblings with the same value, even if its client has not seen them.
 //!
-//! Equal values are shown as one, so a client that writes a value again, since the first answer was lost, does not
-//! know that there are two of it. Were the first one left alone, it would come back as soon as somebody replaced
-//! the second. So a write covers the equal siblings of its coordinator by their names, and the writer's token
-//! does too. A value that differs is never covered unseen.
+//! Reads present equal values as one, so a client that retries a write after a lost response does
+//! not notice the duplicate. If the first sibling stayed, it would reappear as soon as the second
+//! was replaced. The context of a write, and the writer's token, therefore also cover the dots of
+//! the equal siblings on the coordinator. A different value is covered only if the client saw it.
 //!
-//! These names are not what the client has seen: what an equal sibling had replaced elsewhere goes there with that
-//! sibling, or with a whole set, and not by this write.
+//! The write covers only these dots, not their causal history. Another replica drops the values
+//! that an equal sibling superseded when it receives that sibling's write or a full sibling set.
 
 use super::dot::Dot;
 use super::set::SiblingSet;
 use super::sibling::{Payload, Sibling};
 use super::version_vector::Context;
 
-/// Siblings that differ from a write in stamp and end alone.
+/// The siblings that differ from a write only in timestamp and expiry.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Equals {
-    /// Their names.
+pub struct EqualSiblings {
     pub dots: Vec<Dot>,
-    /// When the last of them and the write itself ends; none: never. Each was promised to its writer.
+    /// The latest expiry of these siblings and the write, since each expiry was promised to its
+    /// writer. `None` means never.
     pub expires_ms: Option<u64>,
 }
 
 impl SiblingSet {
-    /// The siblings of the same value and content type as `written` that `seen` does not cover. Deletes have none:
-    /// there is nothing that could come back.
-    pub fn equals(&self, written: &Sibling, seen: &Context) -> Equals {
-        let mut equals = Equals { dots: Vec::new(), expires_ms: written.expires_ms };
+    /// Finds the siblings with the same value and content type as `written` that `seen` does not
+    /// cover. A delete has none, since a tombstone cannot reappear as a value.
+    pub fn equal_siblings(&self, written: &Sibling, seen: &Context) -> EqualSiblings {
+        let mut equal = EqualSiblings { dots: Vec::new(), expires_ms: written.expires_ms };
         if !matches!(written.payload, Payload::Value { .. }) {
-            return equals;
+            return equal;
         }
         for (&dot, sibling) in self.siblings() {
             if !seen.covers(&dot) && sibling.payload == written.payload {
-                equals.dots.push(dot);
-                equals.expires_ms =
-                    equals.expires_ms.zip(sibling.expires_ms).map(|(a, b)| a.max(b));
+                equal.dots.push(dot);
+                equal.expires_ms = equal.expires_ms.zip(sibling.expires_ms).map(|(a, b)| a.max(b));
             }
         }
-        equals
+        equal
     }
 }

@@ -1,35 +1,34 @@
 //! Working on a few fields or members of a large hash or set without decoding the others.
 //!
-//! An excerpt is an ordinary set that lacks parts which a command cannot affect, so commands, minting and merging run on it
-//! unchanged. It keeps one such part, which stands for the others: the key exists, and has its type. It must never be sent to
-//! another replica, which would take the missing parts for removed.
+//! An *excerpt* is an ordinary [`SiblingSet`] without the elements that a command cannot affect, so
+//! commands, dot assignment and merging work on it unchanged. It keeps one unaffected element as a
+//! representative, so that the key still exists and has its type. An excerpt must never be sent to
+//! another replica, which would treat the missing elements as removed.
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::codec::{CodecError, Reader};
+use super::command::{KeyCommand, KeyOp};
 use super::dot::Dot;
-use super::hybrid_clock::Stamp;
+use super::hybrid_clock::Timestamp;
 use super::record::Record;
-use super::redis_commands::PART_BYTES;
+use super::redis_commands::ELEMENT_OVERHEAD_BYTES;
 use super::set::SiblingSet;
-use super::step::{Step, What};
-use super::table::{Omitted, Stretch, TABLE_VERSION};
+use super::table::{EncodedSpan, OmittedElements, TABLE_VERSION};
 use super::version_vector::Context;
-use crate::limits::PARTS_MAX_BYTES;
+use crate::limits::COLLECTION_MAX_BYTES;
 
 impl Record {
-    /// Decodes a record for a write or merge with the context `touched`. [`Self::encode_with`] puts the rest back.
-    ///
-    /// # Errors
-    /// As [`Self::decode`], but what is omitted is only checked for its length.
+    /// Decodes only as much of a record as a write or merge with the context `touched` needs.
+    /// [`Self::encode_with`] puts the rest back. Only the length of omitted elements is validated.
     pub fn excerpt<'a>(
         bytes: &'a [u8],
         touched: &Context,
-    ) -> Result<(Self, Omitted<'a>), CodecError> {
-        let (mut stretches, mut ranges) = (Vec::<Stretch<'a>>::new(), None);
-        // Whether the last stretch reaches up to the current sibling, and no new one can come between.
-        let (mut open, mut represented) = (false, false);
+    ) -> Result<(Self, OmittedElements<'a>), CodecError> {
+        let (mut spans, mut ranges) = (Vec::<EncodedSpan<'a>>::new(), None);
+        // Consecutive omitted elements share a span, unless a new sibling could land between them.
+        let (mut can_extend_span, mut has_representative) = (false, false);
         let record = Self::read(Reader::new(bytes), |entry, reader| {
             let ranges = ranges.get_or_insert_with(|| {
                 let mut all = Vec::from_iter(
@@ -42,27 +41,27 @@ impl Record {
                 all
             });
             while ranges.pop_if(|(first, last)| first.actor.dot(*last) < entry.dot).is_some() {
-                open = false;
+                can_extend_span = false;
             }
             let omit = ranges.last().is_none_or(|(first, _)| entry.dot < *first)
-                && reader.outline().is_ok_and(|sibling| sibling.is_part())
-                && std::mem::replace(&mut represented, true);
+                && reader.skip_sibling().is_ok_and(|sibling| sibling.is_element())
+                && std::mem::replace(&mut has_representative, true);
             let length = entry.bytes.len() - reader.rest().len();
-            match stretches.last_mut() {
+            match spans.last_mut() {
                 _ if !omit => {}
-                Some(last) if open && last.first.dot.actor == entry.dot.actor => {
+                Some(last) if can_extend_span && last.first.dot.actor == entry.dot.actor => {
                     (last.siblings, last.length) = (last.siblings + 1, last.length + length);
                 }
-                _ => stretches.push(Stretch { first: entry, siblings: 1, length }),
+                _ => spans.push(EncodedSpan { first: entry, siblings: 1, length }),
             }
-            open = omit;
+            can_extend_span = omit;
             omit
         })?;
-        Ok((record, Omitted(stretches)))
+        Ok((record, OmittedElements(spans)))
     }
 }
 
-/// A set that was read. A hash or a set stays encoded until it is known how much of it is needed.
+/// A sibling set whose fields or members stay encoded until the caller knows which ones it needs.
 #[derive(Debug)]
 pub enum LazySet {
     Decoded(SiblingSet),
@@ -70,72 +69,73 @@ pub enum LazySet {
 }
 
 impl LazySet {
-    /// # Errors
-    /// As [`SiblingSet::decode`].
-    pub fn of(bytes: &Bytes) -> Result<Self, CodecError> {
+    pub fn from_bytes(bytes: &Bytes) -> Result<Self, CodecError> {
         Ok(match Reader::new(bytes).set_header()? {
             (_, TABLE_VERSION..) => Self::Encoded(bytes.clone()),
             _ => Self::Decoded(SiblingSet::decode_shared(bytes)?),
         })
     }
 
-    /// # Errors
-    /// As [`SiblingSet::decode`].
-    pub fn whole(self) -> Result<SiblingSet, CodecError> {
+    pub fn decode(self) -> Result<SiblingSet, CodecError> {
         match self {
             Self::Decoded(set) => Ok(set),
             Self::Encoded(bytes) => SiblingSet::decode_shared(&bytes),
         }
     }
 
-    /// A set on which these steps do and tell at `now_ms` what they would on the whole, except for its length.
-    ///
-    /// # Errors
-    /// As [`SiblingSet::decode`].
-    pub fn for_steps(self, steps: &[Step], now_ms: u64) -> Result<SiblingSet, CodecError> {
+    /// Decodes an excerpt on which `commands` have the same effects and results at `now_ms` as on
+    /// the full sibling set, except for the reported length.
+    pub fn decode_for(
+        self,
+        commands: &[KeyCommand],
+        now_ms: u64,
+    ) -> Result<SiblingSet, CodecError> {
         if let Self::Encoded(bytes) = &self
-            && let Some(set) = Names::of(steps).and_then(|names| names.excerpt(bytes, now_ms))
+            && let Some(set) = ElementFilter::from_commands(commands)
+                .and_then(|filter| filter.excerpt(bytes, now_ms))
         {
             return Ok(set);
         }
-        self.whole()
+        self.decode()
     }
 }
 
-/// The parts that steps name, as a Bloom filter: decoding a few others does no harm.
-struct Names {
+/// A Bloom filter of the elements that commands name. A false positive only costs a decode.
+struct ElementFilter {
     bits: [u64; 256],
-    /// The most that the steps add to the size of the key.
+    /// An upper bound on the bytes that the commands add to the key.
     growth: usize,
 }
 
-impl Names {
-    /// None if a step depends on parts that it does not name.
-    fn of(steps: &[Step]) -> Option<Self> {
-        let mut names = Self { bits: [0; 256], growth: 0 };
+impl ElementFilter {
+    /// Returns `None` if a command depends on elements that it does not name.
+    fn from_commands(commands: &[KeyCommand]) -> Option<Self> {
+        let mut filter = Self { bits: [0; 256], growth: 0 };
         let mut add = |name: &Bytes, value_bytes: usize| {
             let (word, bit) = Self::position(name);
-            names.bits[word] |= bit;
-            names.growth += name.len() + value_bytes + PART_BYTES;
+            filter.bits[word] |= bit;
+            filter.growth += name.len() + value_bytes + ELEMENT_OVERHEAD_BYTES;
         };
-        for step in steps {
-            match &step.what {
-                What::Fields(fields) => {
+        for command in commands {
+            match &command.op {
+                KeyOp::SetFields(fields) => {
                     fields.iter().for_each(|(name, value)| add(name, value.len()))
                 }
-                What::NewField(name, value) => add(name, value.len()),
-                What::Add(Some(name), _) => add(name, 1),
-                // Without names, a step asks for the length.
-                What::Members(all) | What::Remove(_, all) | What::Parts(_, Some(all))
-                    if !all.is_empty() =>
+                KeyOp::SetFieldIfAbsent(name, value) => add(name, value.len()),
+                KeyOp::IncrBy(Some(name), _) => add(name, 1),
+                // A command with an empty list of names requests the length.
+                KeyOp::AddMembers(elements)
+                | KeyOp::RemoveElements(_, elements)
+                | KeyOp::GetElements(_, Some(elements))
+                    if !elements.is_empty() =>
                 {
-                    all.iter().for_each(|name| add(name, 0))
+                    elements.iter().for_each(|name| add(name, 0))
                 }
-                What::Live(_) | What::Delete => {}
+                KeyOp::SetExpiry(_) | KeyOp::Delete => {}
                 _ => return None,
             }
         }
-        Some(names)
+        Some(filter)
     }
 
     fn position(name: &[u8]) -> (usize, u64) {
@@ -143,47 +143,50 @@ impl Names {
         (usize::from(hash as u8), 1 << (hash >> 58))
     }
 
-    /// None if the other parts matter after all: the key may reach its size limit, or a write would have to remove them because
-    /// they have expired or are of another type.
+    /// Decodes the excerpt. Returns `None` if the omitted elements matter: the key may reach its
+    /// size limit, or a write would have to remove them because they expired or have another type.
     fn excerpt(&self, bytes: &Bytes, now_ms: u64) -> Option<SiblingSet> {
-        // A stored part takes at least this much beside its name and value.
+        // The minimum stored size of an element, apart from its name and value.
         const STORED_BYTES: usize = 12;
-        let (mut parts, mut members, mut newest) = (0, 0, None::<(Stamp, _, Reader<'_>)>);
-        // Of plain and of atomic writes, whose times differ.
-        let mut oldest = [None::<(Stamp, Dot)>; 2];
-        let set = SiblingSet::read_without(Reader::shared(bytes), |entry, reader| {
-            let at = *reader;
-            let Some(part) = reader.outline().ok().filter(|sibling| sibling.is_part()) else {
+        let (mut elements, mut members, mut newest) = (0, 0, None::<(Timestamp, _, Reader<'_>)>);
+        // The oldest element of plain and of atomic writes, since expiry dates the two differently.
+        let mut oldest = [None::<(Timestamp, Dot)>; 2];
+        let set = SiblingSet::read_omitting(Reader::shared(bytes), |entry, reader| {
+            let position = *reader;
+            let Some(element) = reader.skip_sibling().ok().filter(|sibling| sibling.is_element())
+            else {
                 return false;
             };
-            (parts, members) = (parts + 1, members + usize::from(part.is_member()));
+            (elements, members) = (elements + 1, members + usize::from(element.is_member()));
             let oldest = &mut oldest[usize::from(entry.dot.actor.is_atomic())];
-            if oldest.is_none_or(|(stamp, _)| part.stamp < stamp) {
-                *oldest = Some((part.stamp, entry.dot));
+            if oldest.is_none_or(|(timestamp, _)| element.timestamp < timestamp) {
+                *oldest = Some((element.timestamp, entry.dot));
             }
-            let (word, bit) = Self::position(part.name);
+            let (word, bit) = Self::position(element.name);
             let omit = self.bits[word] & bit == 0;
-            if omit && newest.as_ref().is_none_or(|(stamp, ..)| *stamp <= part.stamp) {
-                newest = Some((part.stamp, entry.dot, at));
+            if omit && newest.as_ref().is_none_or(|(timestamp, ..)| *timestamp <= element.timestamp)
+            {
+                newest = Some((element.timestamp, entry.dot, position));
             }
-            // A set of version 3 must have a reason to be one.
-            omit && parts > 1
+            // Keep the first element, because the decoder rejects layout version 3 as non-canonical
+            // for contents that an older layout can hold.
+            omit && elements > 1
         });
         let mut set = set.ok()?;
-        let Some((_, dot, mut at)) = newest else { return Some(set) };
-        set.insert(dot, at.sibling(TABLE_VERSION).ok()?);
-        let sight = set.sight(now_ms);
+        let Some((_, dot, mut position)) = newest else { return Some(set) };
+        set.insert(dot, position.sibling(TABLE_VERSION).ok()?);
+        let resolved = set.resolve(now_ms);
         let size = bytes.len()
-            + parts * (PART_BYTES - STORED_BYTES)
-            + set.counts().runs().len() * PART_BYTES;
-        let all_shown = !sight.expiries.has_expired_setting()
+            + elements * (ELEMENT_OVERHEAD_BYTES - STORED_BYTES)
+            + set.increments().runs().len() * ELEMENT_OVERHEAD_BYTES;
+        let all_visible = !resolved.expiries.has_expired_setting()
             && !oldest
                 .iter()
                 .flatten()
-                .any(|(stamp, dot)| sight.expiries.removes_part(*dot, *stamp))
-            && (members == 0 || members == parts)
-            && !sight.is_gone(dot, &set.siblings()[&dot]);
-        drop(sight);
-        (all_shown && size + self.growth <= PARTS_MAX_BYTES).then_some(set)
+                .any(|(timestamp, dot)| resolved.expiries.removes_element(*dot, *timestamp))
+            && (members == 0 || members == elements)
+            && !resolved.is_hidden(dot, &set.siblings()[&dot]);
+        drop(resolved);
+        (all_visible && size + self.growth <= COLLECTION_MAX_BYTES).then_some(set)
     }
 }

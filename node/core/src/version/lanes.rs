@@ -1,60 +1,72 @@
-//! On which lanes a node counts: each counter has one of its own, so that its increments stay one run.
+//! Assigns increments to lanes, the independently numbered dot sequences of an actor. Each counter
+//! gets its own lane, so that its dots are consecutive and can be stored as one range (a *run*).
 
 use std::collections::BTreeMap;
 
-use super::counter::{Counter, Counts, Run};
+use super::counter::{Counter, IncrementRun, Increments};
 use super::dot::Actor;
 use super::set::SiblingSet;
 use super::version_vector::Context;
 
-/// A lane ends here; its counter goes on on another.
+/// The highest count on a lane. A counter that reaches it continues on another lane.
 const LANE_MAX: u64 = 1 << 63;
 
-/// The increments of a write: so many of each counter, on lanes of this actor, which `set` is the own record of.
+/// Assigns dots to the `requested` increments of each counter, on the lanes of the actor `base`.
+/// `set` is the local record.
 ///
-/// Those that the actor holds of the same counter come along, unless the write covers them: so the next increment makes good
-/// a lost one, and a context hardly ever has holes.
-pub(super) fn increments(
+/// The result also repeats the actor's earlier increments of the same counter, unless the
+/// command supersedes them. A replica that missed one thus gets it with the next.
+pub(super) fn allocate_increments(
     set: &SiblingSet,
-    own: Actor,
+    base: Actor,
     covered: &Context,
-    wanted: &[(Counter, u64)],
-) -> Counts {
-    let mut given = Counts::new();
-    if wanted.is_empty() {
-        return given;
+    requested: &[(Counter, u64)],
+) -> Increments {
+    let mut allocated = Increments::new();
+    if requested.is_empty() {
+        return allocated;
     }
-    // What lies on each lane; the last one takes all that have found none.
-    let of_own = |run: &Run<'_>| run.first.actor.base() == own;
-    let held = set.counts().runs().filter(of_own);
+    // Find the counter of each lane. The last lane is shared by counters that find no free one.
+    let is_local = |run: &IncrementRun<'_>| run.first.actor.base() == base;
+    let local_runs = set.increments().runs().filter(is_local);
     let mut lanes: BTreeMap<u16, &Counter> =
-        held.map(|run| (run.first.actor.lane(), run.of)).collect();
+        local_runs.map(|run| (run.first.actor.lane(), run.counter)).collect();
     let mut highest: BTreeMap<Actor, u64> = BTreeMap::new();
-    for (of, amount) in wanted {
-        let mut left = *amount;
-        while left > 0 {
-            let top = |lane| {
-                let actor = own.on_lane(lane);
+    for (counter, amount) in requested {
+        let mut remaining = *amount;
+        while remaining > 0 {
+            let highest_count = |lane| {
+                let actor = base.on_lane(lane);
                 highest.get(&actor).copied().unwrap_or_else(|| set.context().highest(&actor))
             };
-            let has_room = |lane: &u16| top(*lane) < LANE_MAX;
-            let same = lanes.iter().find(|(lane, one)| **one == of && has_room(lane));
-            let free = || (1..u16::MAX).find(|lane| !lanes.contains_key(lane) && has_room(lane));
-            let lane = same.map(|(lane, _)| *lane).or_else(free).unwrap_or(u16::MAX);
-            let (actor, before) = (own.on_lane(lane), top(lane));
-            let taken = left.min(LANE_MAX.saturating_sub(before).max(1));
-            for run in set.counts().within(actor.dot(1), before.max(1)).filter(|run| run.of == of) {
+            let has_capacity = |lane: &u16| highest_count(*lane) < LANE_MAX;
+            let existing_lane =
+                lanes.iter().find(|(lane, assigned)| **assigned == counter && has_capacity(lane));
+            let free =
+                || (1..u16::MAX).find(|lane| !lanes.contains_key(lane) && has_capacity(lane));
+            let lane = existing_lane.map(|(lane, _)| *lane).or_else(free).unwrap_or(u16::MAX);
+            let (actor, before) = (base.on_lane(lane), highest_count(lane));
+            let taken = remaining.min(LANE_MAX.saturating_sub(before).max(1));
+            for run in set
+                .increments()
+                .within(actor.dot(1), before.max(1))
+                .filter(|run| run.counter == counter)
+            {
                 for (from, last) in covered.missing(run.first, run.last) {
-                    if !given.has(actor.dot(from), actor.dot(last)) {
-                        given.add(Run { first: actor.dot(from), last, of });
+                    if !allocated.has_run_in(actor.dot(from), actor.dot(last)) {
+                        allocated.add(IncrementRun { first: actor.dot(from), last, counter });
                     }
                 }
             }
-            given.add(Run { first: actor.dot(before + 1), last: before + taken, of });
+            allocated.add(IncrementRun {
+                first: actor.dot(before + 1),
+                last: before + taken,
+                counter,
+            });
             highest.insert(actor, before + taken);
-            lanes.insert(lane, of);
-            left -= taken;
+            lanes.insert(lane, counter);
+            remaining -= taken;
         }
     }
-    given
+    allocated
 }

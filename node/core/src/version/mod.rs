@@ -1,23 +1,31 @@
 //! Versioning with vector clocks (dotted version vectors): a record is a causal context plus the
 //! siblings that no write has superseded.
 //!
-//! A write is named by a [`Dot`]: an [`Actor`] (one start of one node) and a count. A
-//! [`SiblingSet`] holds the dots it has heard of, its [`Context`], and the siblings among them that
-//! no write has seen and replaced. Sets from different replicas are merged without coordination and
-//! in any order; the client gets the context back as an opaque [`Token`] and sends it with its next
-//! write, which supersedes exactly what the client saw.
+//! A write is identified by a [`Dot`]: an [`Actor`] (one boot of one node) and a count. A
+//! [`SiblingSet`] holds a [`Context`], the dots that it has seen, and the siblings that no later
+//! write has replaced. Sibling sets from different replicas merge in any order, without
+//! coordination. A client receives the context as an opaque [`Token`] and sends it with its next
+//! write, which supersedes exactly the values that the client saw.
 //!
-//! Reading order: [`dot`] names writes, [`version_vector`] collects names, [`hybrid_clock`] orders them for
-//! people, [`sibling`] is one written value, [`counter`] are increments, [`set`] merges, [`view`] shows a set to a client,
-//! [`lww`] is the reading rule of last-write-wins buckets, [`equal`] how a repeated write leaves no shadow. [`codec`] and
-//! [`table`] lay sets out as bytes, [`record`] is what a replica stores, [`mint`] makes new dots (those of increments on
-//! `lanes`) and judges incoming contexts, [`token`] carries a context through a client, [`shape`] is a set without its
-//! values, [`prune`] drops what a context need not say any more, [`freeing`] frees expired values, and [`summary`]
-//! tells whether a record counts as a key. [`register`] is the state of atomic operations ([`crate::atomic`]).
-//!
-//! Redis commands: [`step`] says what one does, [`redis_value`] what a key shows, and [`redis_commands`] runs the one on the other, with
-//! the [`number`]s of Redis. [`collection`] is a hash or a set as one value, and an [`excerpt`] a few of its parts.
-//! `expiry` is the rule for TTLs, which needs a [`Timeline`] in the set and a [`Timing`] in each write.
+//! In reading order:
+//! - Causality: [`dot`] identifies writes, [`version_vector`] holds causal contexts, and
+//!   [`hybrid_clock`] timestamps writes.
+//! - Values: [`sibling`] is one written value, [`counter`] holds increments, and [`set`] merges
+//!   siblings.
+//! - Reads: [`view`] presents a sibling set to a client, [`lww`] picks the winner in
+//!   last-write-wins buckets, and [`equal`] handles the duplicates that retried writes leave.
+//! - Storage: [`codec`] and [`table`] encode sibling sets, and [`record`] is the unit that a
+//!   replica stores. [`shape`] is a sibling set without its values, and [`summary`] decides whether
+//!   a record counts as a key.
+//! - Writes: [`dot_allocator`] assigns dots (using `lanes` for increments) and validates incoming
+//!   contexts. [`token`] encodes a context for clients. [`register`] is the state of atomic
+//!   operations ([`crate::atomic`]).
+//! - Cleanup: [`prune`] drops obsolete context entries, and [`freeing`] frees expired values.
+//! - Redis: [`command`] defines commands, [`redis_value`] derives a key's visible value, and
+//!   [`redis_commands`] applies a command to it, using Redis's [`number`] formats. [`collection`]
+//!   encodes a Redis hash or set as one value, and an [`excerpt`] holds a few of its elements.
+//! - TTLs: `expiry` has the rules, which use a [`Timeline`] in the sibling set and a
+//!   [`WriteTiming`] in each write.
 //!
 //! Theory: the dot kernel of delta-state CRDTs (Almeida, Shoker, Baquero, "Delta State Replicated
 //! Data Types", 2018) used as a multi-value register, and dotted version vectors (Preguiça et al.,
@@ -25,8 +33,10 @@
 
 pub mod codec;
 pub mod collection;
+pub mod command;
 pub mod counter;
 pub mod dot;
+pub mod dot_allocator;
 pub mod equal;
 pub mod excerpt;
 mod expiry;
@@ -34,7 +44,6 @@ pub mod freeing;
 pub mod hybrid_clock;
 mod lanes;
 pub mod lww;
-pub mod mint;
 pub mod number;
 pub mod prune;
 pub mod record;
@@ -45,7 +54,6 @@ pub mod set;
 pub mod shape;
 pub mod sibling;
 mod sorted;
-pub mod step;
 pub mod summary;
 pub mod table;
 mod timeline;
@@ -55,26 +63,26 @@ pub mod version_vector;
 pub mod view;
 
 pub use codec::{CodecError, Digest};
-pub use counter::{Counter, Counts};
+pub use command::{CommandError, Condition, Expiry, KeyCommand, KeyOp, OpResult, Script};
+pub use counter::{Counter, Increments};
 pub use dot::{Actor, Dot};
-pub use equal::Equals;
+pub use dot_allocator::{ContextRefused, DotAllocator, LocalWrite};
+pub use equal::EqualSiblings;
 pub use excerpt::LazySet;
-pub use hybrid_clock::{HybridClock, Stamp};
+pub use hybrid_clock::{HybridClock, Timestamp};
 pub use lww::Outranked;
-pub use mint::{ContextRefused, Minted, Minter};
 pub use record::Record;
-pub use redis_commands::{Change, Key, Leaf};
-pub use redis_value::Kind;
+pub use redis_commands::{KeyChange, PendingEntry, RedisKey};
+pub use redis_value::RedisType;
 pub use register::{Ballot, Register};
 pub use set::SiblingSet;
 pub use shape::Shape;
-pub use sibling::{Life, Payload, Sibling};
+pub use sibling::{Payload, Sibling, Ttl};
 pub use sorted::SortedMap;
-pub use step::{Only, Script, Step, Told, Until, What, Wrong};
-pub use summary::{Summary, Visible};
-pub use table::Omitted;
+pub use summary::{RecordSummary, Visibility};
+pub use table::OmittedElements;
 pub use timeline::Timeline;
-pub use timing::Timing;
+pub use timing::WriteTiming;
 pub use token::{Token, TokenError, TokenKey};
 pub use version_vector::Context;
 pub use view::{Etag, Group, View, Vtag};

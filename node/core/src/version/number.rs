@@ -1,85 +1,80 @@
-//! Numbers as Redis reads and writes them: whole ones in one form, and decimal fractions.
+//! Parsing and formatting of integers and floats, as Redis does it.
 //!
-//! Fractions are added as decimals, with the 17 places that Redis shows. So 0.1 and 0.2 make 0.3 here, where a sum of
-//! binary fractions may end in another digit. What has more than 20 digits before the point is added as a binary
-//! fraction.
+//! Floats are added as decimals with the 17 decimal places that Redis prints, so 0.1 + 0.2 is
+//! exactly 0.3. Numbers with more than 20 digits before the point are added as `f64`.
 
 use bytes::Bytes;
 
-/// Places behind the point.
-const PLACES: u32 = 17;
-const UNIT: i128 = 10_i128.pow(PLACES);
-/// Largest part before the point that is added exactly.
+const DECIMAL_PLACES: u32 = 17;
+const UNIT: i128 = 10_i128.pow(DECIMAL_PLACES);
+/// The largest magnitude that is added exactly.
 const EXACT_MAX: i128 = 10_i128.pow(20);
 
-/// A whole number in its one form: no blanks, no plus, no needless zeros.
-pub fn integer(text: &[u8]) -> Option<i64> {
+/// Parses an integer in canonical form: no whitespace, plus sign or leading zeros.
+pub fn parse_integer(text: &[u8]) -> Option<i64> {
     let digits = text.strip_prefix(b"-").unwrap_or(text);
-    let plain = match digits {
+    let is_canonical = match digits {
         [b'0'] => text.len() == 1,
         [b'1'..=b'9', rest @ ..] => rest.len() < 19 && rest.iter().all(u8::is_ascii_digit),
         _ => false,
     };
-    std::str::from_utf8(text).ok().filter(|_| plain)?.parse().ok()
+    std::str::from_utf8(text).ok().filter(|_| is_canonical)?.parse().ok()
 }
 
-/// A number that may have a fraction.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Fraction {
-    /// So many units of the last place.
+pub enum RedisFloat {
+    /// A fixed-point decimal, in units of 10^-17.
     Exact(i128),
-    /// One that is too large for that.
+    /// A number too large for `Exact`.
     Binary(f64),
 }
 
-impl Fraction {
-    /// The number in a text, as C reads them, but for hexadecimal ones.
-    pub fn read(text: &[u8]) -> Option<Self> {
+impl RedisFloat {
+    /// Parses a float as C does, except for hexadecimal notation.
+    pub fn parse(text: &[u8]) -> Option<Self> {
         let text = std::str::from_utf8(text).ok()?;
-        let known = |byte: u8| matches!(byte, b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' | b'E');
+        let is_decimal = |byte: u8| matches!(byte, b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' | b'E');
         let binary: f64 = text.parse().ok()?;
-        if !text.bytes().all(known) {
+        if !text.bytes().all(is_decimal) {
             return binary.is_infinite().then_some(Self::Binary(binary));
         }
-        Some(exact(text).map_or(Self::Binary(binary), Self::Exact))
+        Some(parse_exact(text).map_or(Self::Binary(binary), Self::Exact))
     }
 
-    /// A whole number.
-    pub fn whole(number: i128) -> Self {
+    pub fn from_integer(number: i128) -> Self {
         match number.checked_mul(UNIT) {
             Some(units) if number.abs() <= EXACT_MAX => Self::Exact(units),
             _ => Self::Binary(number as f64),
         }
     }
 
-    /// The sum; none where it is no number, or without end.
-    pub fn plus(self, other: Self) -> Option<Self> {
-        if let (Self::Exact(one), Self::Exact(other)) = (self, other) {
-            let sum = one + other;
+    /// Returns the sum, or `None` if it is NaN or infinite.
+    pub fn checked_add(self, right: Self) -> Option<Self> {
+        if let (Self::Exact(left), Self::Exact(right)) = (self, right) {
+            let sum = left + right;
             if sum.abs() <= EXACT_MAX * UNIT {
                 return Some(Self::Exact(sum));
             }
         }
-        let sum = self.binary() + other.binary();
+        let sum = self.to_f64() + right.to_f64();
         sum.is_finite().then_some(Self::Binary(sum))
     }
 
-    fn binary(self) -> f64 {
+    fn to_f64(self) -> f64 {
         match self {
             Self::Exact(units) => units as f64 / UNIT as f64,
             Self::Binary(number) => number,
         }
     }
 
-    /// The number in its one form.
-    pub fn text(self) -> Bytes {
+    pub fn to_bytes(self) -> Bytes {
         let text = match self {
             Self::Binary(number) => format!("{number}"),
             Self::Exact(units) => {
-                let (whole, rest) =
+                let (integral, rest) =
                     (units.unsigned_abs() / UNIT as u128, units.unsigned_abs() % UNIT as u128);
                 let sign = if units < 0 { "-" } else { "" };
-                let text = format!("{sign}{whole}.{rest:017}");
+                let text = format!("{sign}{integral}.{rest:017}");
                 text.trim_end_matches('0').trim_end_matches('.').to_string()
             }
         };
@@ -87,8 +82,8 @@ impl Fraction {
     }
 }
 
-/// The units of the last place in a number, rounded; none where it is too large.
-fn exact(text: &str) -> Option<i128> {
+/// Parses a decimal into rounded units of 10^-17. Returns `None` if it is too large.
+fn parse_exact(text: &str) -> Option<i128> {
     let (mantissa, exponent) = match text.split_once(['e', 'E']) {
         Some((mantissa, exponent)) => (mantissa, exponent.parse::<i32>().ok()?),
         None => (text, 0),
@@ -97,10 +92,11 @@ fn exact(text: &str) -> Option<i128> {
         Some(digits) => (true, digits),
         None => (false, mantissa.strip_prefix('+').unwrap_or(mantissa)),
     };
-    let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
-    let mut shift =
-        exponent.checked_add(PLACES as i32)?.checked_sub(i32::try_from(fraction.len()).ok()?)?;
-    let mut digits = format!("{whole}{fraction}");
+    let (integral, fraction) = digits.split_once('.').unwrap_or((digits, ""));
+    let mut shift = exponent
+        .checked_add(DECIMAL_PLACES as i32)?
+        .checked_sub(i32::try_from(fraction.len()).ok()?)?;
+    let mut digits = format!("{integral}{fraction}");
     let mut rounds_up = false;
     while shift < 0 && !digits.is_empty() {
         rounds_up = digits.pop() >= Some('5');
@@ -120,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whole_numbers_have_one_form() {
+    fn integers_parse_only_in_canonical_form() {
         for (text, number) in [
             ("0", Some(0)),
             ("-7", Some(-7)),
@@ -137,13 +133,13 @@ mod tests {
             ("", None),
             ("1.0", None),
         ] {
-            assert_eq!(integer(text.as_bytes()), number, "{text}");
+            assert_eq!(parse_integer(text.as_bytes()), number, "{text}");
         }
     }
 
     #[test]
-    fn fractions_are_added_as_decimals() {
-        for (one, other, sum) in [
+    fn floats_are_added_as_decimals() {
+        for (left, right, sum) in [
             ("0.1", "0.2", "0.3"),
             ("3.0", "1.1", "4.1"),
             ("5.0e3", "2.0e2", "5200"),
@@ -158,15 +154,15 @@ mod tests {
             ("1e20", "1e20", "200000000000000000000"),
             (".5", "5.", "5.5"),
         ] {
-            let [one, other] =
-                [one, other].map(|text| Fraction::read(text.as_bytes()).expect(text));
-            assert_eq!(one.plus(other).map(Fraction::text), Some(sum.into()));
+            let [left, right] =
+                [left, right].map(|text| RedisFloat::parse(text.as_bytes()).expect(text));
+            assert_eq!(left.checked_add(right).map(RedisFloat::to_bytes), Some(sum.into()));
         }
         for text in ["", " 1", "1 ", "abc", "1e", "nan", "0x10", "1\0", "--1", ".", "e5"] {
-            assert_eq!(Fraction::read(text.as_bytes()), None, "{text}");
+            assert_eq!(RedisFloat::parse(text.as_bytes()), None, "{text}");
         }
-        let inf = Fraction::read(b"inf").expect("a number without end");
-        assert_eq!(inf.plus(Fraction::whole(1)), None);
-        assert_eq!(Fraction::whole(i128::from(i64::MAX)).text(), i64::MAX.to_string());
+        let inf = RedisFloat::parse(b"inf").expect("infinity parses");
+        assert_eq!(inf.checked_add(RedisFloat::from_integer(1)), None);
+        assert_eq!(RedisFloat::from_integer(i128::from(i64::MAX)).to_bytes(), i64::MAX.to_string());
     }
 }

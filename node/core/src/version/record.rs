@@ -1,7 +1,7 @@
-//! What one replica stores under a key: the set, and a note for itself. Version 1.
+//! The record that a replica stores under a key: the sibling set, and the replica's current actor.
 //!
-//! The note names the actor on which this replica may go on counting under the key. It is local: a
-//! mint sets it, nothing that comes from outside ever does, and it is gone when the record is.
+//! The current actor is the one that this replica may reuse for its next write to the key. It is
+//! local state: only a local write sets it, and it disappears with the record.
 //!
 //! ```text
 //! record = version(1) flags(1) [actor] set        flags: 1 an actor follows
@@ -13,74 +13,64 @@ use super::codec::{CodecError, Reader, put_actor};
 use super::dot::Actor;
 use super::register::Ballot;
 use super::set::SiblingSet;
-use super::table::{Entry, Omitted};
+use super::table::{EncodedSibling, OmittedElements};
 
-/// Version of the record layout above.
 pub const RECORD_VERSION: u8 = 1;
 
-const FLAG_COUNTING: u8 = 1;
-/// A set without any dot: its version, and that there is nothing of three kinds.
+const FLAG_CURRENT_ACTOR: u8 = 1;
+/// The size of an empty sibling set: the version and three zero counts.
 const EMPTY_SET_BYTES: usize = 4;
 
-/// The value that a replica keeps in its store under a key.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Record {
-    /// What is known about the key.
+    /// The replicated state of the key.
     pub set: SiblingSet,
-    /// The actor of this replica's last mint under the key. Only [`super::mint`] reads or sets it;
-    /// it may be outdated, which the minter judges.
-    pub counting: Option<Actor>,
+    /// The actor of this replica's last local write to the key. Only [`super::dot_allocator`] uses
+    /// it, after checking that it is from this boot.
+    pub current_actor: Option<Actor>,
 }
 
 impl Record {
-    /// A record that was never minted in: what a replica starts from when it only merges.
-    pub fn merged(set: SiblingSet) -> Self {
-        Self { set, counting: None }
+    /// Creates a record with no current actor, as on a replica that has only merged.
+    pub fn from_set(set: SiblingSet) -> Self {
+        Self { set, current_actor: None }
     }
 
-    /// The canonical bytes.
     pub fn encode(&self) -> Vec<u8> {
-        self.encode_with(&Omitted::default())
+        self.encode_with(&OmittedElements::default())
     }
 
-    /// The same for a changed [excerpt](Self::excerpt).
-    pub fn encode_with(&self, omitted: &Omitted<'_>) -> Vec<u8> {
+    /// Encodes a modified [excerpt](Self::excerpt), reinserting the `omitted` elements.
+    pub fn encode_with(&self, omitted: &OmittedElements<'_>) -> Vec<u8> {
         let mut out = Vec::with_capacity(
-            self.set.weight() + omitted.0.iter().map(|stretch| stretch.length).sum::<usize>(),
+            self.set.size_estimate() + omitted.0.iter().map(|span| span.length).sum::<usize>(),
         );
         out.extend([RECORD_VERSION, 0]);
-        if let Some(actor) = &self.counting {
-            out[1] = FLAG_COUNTING;
+        if let Some(actor) = &self.current_actor {
+            out[1] = FLAG_CURRENT_ACTOR;
             put_actor(&mut out, actor);
         }
         self.set.encode_with(omitted, &mut out);
         out
     }
 
-    /// Reads canonical bytes, copying the values.
-    ///
-    /// # Errors
-    /// [`CodecError`] if the bytes are not exactly what [`Self::encode`] writes for some record. An
-    /// unreadable record is an error for its caller, never an absent one.
+    /// Decodes a record, copying the values. Fails unless the bytes are exactly an output of
+    /// [`Self::encode`]. The caller must treat an unreadable record as an error, never as absent.
     pub fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         Self::read(Reader::new(bytes), |_, _| false)
     }
 
-    /// Reads canonical bytes; the values share the memory of `bytes`.
-    ///
-    /// # Errors
-    /// As [`Self::decode`].
+    /// Like [`Self::decode`], but the values share the memory of `bytes`.
     pub fn decode_shared(bytes: &Bytes) -> Result<Self, CodecError> {
         Self::read(Reader::shared(bytes), |_, _| false)
     }
 
-    /// The canonical bytes of the set in a stored record, as they stand there: what digests are made of. None
-    /// if these are not the first bytes of a record.
+    /// Returns the sibling set's bytes, which digests cover, or `None` if the header is invalid.
     pub fn set_bytes(record: &[u8]) -> Option<&[u8]> {
         let (head, rest) = record.split_first_chunk()?;
         match head {
             [RECORD_VERSION, 0] => Some(rest),
-            [RECORD_VERSION, FLAG_COUNTING] => {
+            [RECORD_VERSION, FLAG_CURRENT_ACTOR] => {
                 let (_tag, serial) = rest.split_first_chunk::<8>()?;
                 let end = serial.iter().position(|byte| byte & 0x80 == 0)?;
                 serial.get(end + 1..)
@@ -89,39 +79,35 @@ impl Record {
         }
     }
 
-    /// The incarnation of the set in a stored record; none if these are not the first bytes of one.
+    /// Reads the incarnation of a stored record. Returns `None` if the header is invalid.
     pub fn incarnation(record: &[u8]) -> Option<u64> {
         Some(Reader::new(Self::set_bytes(record)?).set_header().ok()?.0)
     }
 
-    /// The highest ballot that was accepted into a stored record.
-    ///
-    /// # Errors
-    /// These are not the first bytes of a record.
-    pub fn accepted(record: &[u8]) -> Result<Option<Ballot>, CodecError> {
+    /// Reads the highest accepted ballot of a stored record. Fails if the header is invalid.
+    pub fn accepted_ballot(record: &[u8]) -> Result<Option<Ballot>, CodecError> {
         let set = Self::set_bytes(record).ok_or(CodecError::Truncated("a record's header"))?;
-        Reader::new(set).accepted()
+        Reader::new(set).accepted_ballot()
     }
 
-    /// Whether an encoded set knows of no write.
     pub fn is_empty_set(set: &[u8]) -> bool {
         set.len() <= EMPTY_SET_BYTES
     }
 
     pub(super) fn read<'a>(
         mut reader: Reader<'a>,
-        omit: impl FnMut(Entry<'a>, &mut Reader<'a>) -> bool,
+        omit: impl FnMut(EncodedSibling<'a>, &mut Reader<'a>) -> bool,
     ) -> Result<Self, CodecError> {
         reader.version("stored record", RECORD_VERSION)?;
-        let counting = match reader.byte("a record's flags")? {
+        let current_actor = match reader.byte("a record's flags")? {
             0 => None,
-            FLAG_COUNTING => Some(reader.actor()?),
+            FLAG_CURRENT_ACTOR => Some(reader.actor()?),
             _ => return Err(CodecError::NotCanonical("a record has unknown flags")),
         };
-        let set = SiblingSet::read_without(reader, omit)?;
-        if counting.is_some_and(|actor| !set.context().counts_on(actor)) {
+        let set = SiblingSet::read_omitting(reader, omit)?;
+        if current_actor.is_some_and(|actor| !set.context().has_contiguous_dots(actor)) {
             return Err(CodecError::NotCanonical("a record has no dot of its current actor"));
         }
-        Ok(Self { set, counting })
+        Ok(Self { set, current_actor })
     }
 }

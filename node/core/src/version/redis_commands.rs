@@ -5,18 +5,19 @@
 //! - SET writes both the value and the TTL. So does a delete.
 //! - EXPIRE and PERSIST write only the TTL. An EXPIRE concurrent with a SET cannot bring the old
 //!   value back, and the later of the two sets the TTL.
-//! - APPEND and SET with KEEPTTL write a value and rewrite the current TTL *with its old
-//!   timestamp*: it may have been part of the replaced value, and a concurrent EXPIRE must win over
-//!   it.
-//! - INCR writes increments; HSET and SADD write one entry per name, replacing only the entries of
-//!   those names. HDEL and SREM write nothing.
+//! - APPEND and SET with KEEPTTL write a value, and rewrite the current TTL *with its old
+//!   timestamp*. The TTL may have been part of the replaced value, and a concurrent EXPIRE must win
+//!   over it.
+//! - INCR writes increments. HSET and SADD write one entry per name, replacing only the entries
+//!   with those names. HDEL and SREM write no entries.
 //!
-//! A command runs on what a quorum holds ([`Key::of`]) and covers only what it has read. Commands of one transaction run
-//! one after another on one such reading and leave one write ([`Key::change`]).
+//! A command runs on the result of a quorum read ([`RedisKey::from_set`]), and supersedes only the
+//! entries that it has read. The commands of a transaction run in order on a single read, and
+//! produce a single write ([`RedisKey::into_change`]).
 //!
-//! Unless the commands are atomic ([`crate::atomic`]), two clients may do so at the same moment. Then the later write of a
-//! value stays. Of increments none is lost, and what was added to a hash or a set beside a delete stays. Whoever reads
-//! afterwards sees the same everywhere.
+//! Unless commands are atomic ([`crate::atomic`]), two clients may change a key concurrently. The
+//! later value then wins, no increment is lost, and elements added concurrently with a delete
+//! survive. Later reads return the same result on every node.
 
 mod change;
 
@@ -27,379 +28,394 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use rand::seq::index::sample;
 
-use super::hybrid_clock::Stamp;
-use super::number::{Fraction, integer};
-use super::redis_value::{Kind, joined};
+use super::command::{CommandError, Condition, Expiry, KeyCommand, KeyOp, OpResult};
+use super::hybrid_clock::Timestamp;
+use super::number::{RedisFloat, parse_integer};
+use super::redis_value::{RedisType, apply_increments};
 use super::set::SiblingSet;
 use super::sibling::Payload;
-use super::step::{Only, Step, Told, Until, What, Wrong};
-use crate::limits::{PARTS_MAX_BYTES, VALUE_HARD_MAX_BYTES};
-pub use change::{Change, Leaf};
+use crate::limits::{COLLECTION_MAX_BYTES, VALUE_HARD_MAX_BYTES};
+pub use change::{KeyChange, PendingEntry};
 
-/// What a part of a hash or a set takes beside its name and value, about.
-pub const PART_BYTES: usize = 16;
+/// The approximate size of a field or member, apart from its name and value.
+pub const ELEMENT_OVERHEAD_BYTES: usize = 16;
 
-/// A text with the increments beside it.
+/// A string or field value, together with its increments.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct Cell {
+struct ValueCell {
     text: Option<Bytes>,
-    stamp: Stamp,
-    /// All increments, if there are any.
+    timestamp: Timestamp,
     sum: Option<i128>,
-    /// Those that steps added.
+    /// The sum of the increments that the current commands added.
     added: i128,
-    /// Whether a step added to it, even if the total is 0.
-    counted: bool,
+    /// Whether a command incremented the value, even if the total is 0.
+    incremented: bool,
 }
 
-impl Cell {
-    fn of(text: Bytes) -> Self {
+impl ValueCell {
+    fn new(text: Bytes) -> Self {
         Self { text: Some(text), ..Self::default() }
     }
 
-    fn shown(&self) -> Option<Bytes> {
-        joined(self.text.as_ref(), self.sum)
+    fn value(&self) -> Option<Bytes> {
+        apply_increments(self.text.as_ref(), self.sum)
     }
 
-    /// Of what is shown.
     fn length(&self) -> usize {
         match self.sum {
             None => self.text.as_ref().map_or(0, Bytes::len),
-            Some(_) => self.shown().map_or(0, |text| text.len()),
+            Some(_) => self.value().map_or(0, |text| text.len()),
         }
     }
 
     fn add(&mut self, by: i64) {
-        self.counted = true;
+        self.incremented = true;
         self.sum = Some(self.sum.unwrap_or(0) + i128::from(by));
         self.added += i128::from(by);
     }
 
-    /// How many increments are to be written, up or down. A total of 0 is written too: it may
-    /// have created the number, and a `WATCH` must see it.
+    /// Returns the increments to write, as (is decrement, amount). A total of 0 is written as +1
+    /// and -1, because it may have created the number, and a `WATCH` must see it.
     fn increments(&self) -> impl Iterator<Item = (bool, u64)> {
-        // The numbers before and after have 64 bits, and so has their distance.
+        // The old and new numbers have 64 bits, so their distance fits in a `u64`.
         let (down, amount) = (self.added < 0, self.added.unsigned_abs() as u64);
-        let nought = (self.counted && amount == 0).then_some([(false, 1), (true, 1)]);
-        nought.into_iter().flatten().chain((amount > 0).then_some((down, amount)))
+        let zero = (self.incremented && amount == 0).then_some([(false, 1), (true, 1)]);
+        zero.into_iter().flatten().chain((amount > 0).then_some((down, amount)))
     }
 }
 
-/// How much of what was read steps have replaced as a whole.
+/// How much of the key the commands have overwritten.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-enum Whole {
+enum Overwrite {
     #[default]
     Nothing,
-    /// The value, and the life stays.
+    /// The value, but not the TTL.
     Value,
-    /// All of it: the last part of a hash or a set was taken away.
+    /// Everything, because the last field or member was removed.
     Emptied,
-    /// All of it.
+    /// The value and the TTL.
     All,
 }
 
-/// What steps have written.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct Wrote {
-    whole: Whole,
-    life: bool,
-    /// Something beside what stays, such as increments.
-    beside: bool,
-    /// Parts that were given a value or taken away.
+struct WriteSet {
+    overwrite: Overwrite,
+    ttl_changed: bool,
+    /// Whether a write is needed although nothing was overwritten, as after increments.
+    incremental: bool,
+    /// The fields or members that were set or removed.
     names: BTreeSet<Bytes>,
 }
 
-/// A key as it is read, and as steps change it.
+/// The in-memory state of a key, on which commands run.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Key {
+pub struct RedisKey {
     now_ms: u64,
-    kind: Option<Kind>,
-    text: Cell,
-    parts: BTreeMap<Bytes, Cell>,
-    /// What the parts take, about.
+    kind: Option<RedisType>,
+    text: ValueCell,
+    elements: BTreeMap<Bytes, ValueCell>,
     bytes: usize,
-    ends_ms: Option<u64>,
-    wrote: Wrote,
-    /// Sums are written as values, not as increments.
+    expires_ms: Option<u64>,
+    writes: WriteSet,
+    /// Whether increments are written as the resulting number ([`Self::add_to_text`]).
     atomic: bool,
-    /// Up to which length APPEND and SETRANGE may write.
+    /// The maximum length of a string after APPEND or SETRANGE.
     value_max_bytes: usize,
 }
 
-impl Key {
-    /// The key at a time, in Unix milliseconds.
-    pub fn of(set: &SiblingSet, now_ms: u64) -> Self {
-        let sight = set.sight(now_ms);
-        let (text, parts, wrote) = (Cell::default(), BTreeMap::new(), Wrote::default());
-        let (kind, ends_ms) = (sight.kind, sight.ends_ms);
+impl RedisKey {
+    pub fn from_set(set: &SiblingSet, now_ms: u64) -> Self {
+        let resolved = set.resolve(now_ms);
+        let (text, elements, writes) = (ValueCell::default(), BTreeMap::new(), WriteSet::default());
+        let (kind, expires_ms) = (resolved.kind, resolved.expires_ms);
         let (atomic, value_max_bytes) = (false, VALUE_HARD_MAX_BYTES);
-        let mut key =
-            Self { now_ms, kind, text, parts, bytes: 0, ends_ms, wrote, atomic, value_max_bytes };
-        key.text.text = sight.text.and_then(|(_, sibling)| sibling.payload.value().cloned());
-        if kind.is_none_or(|kind| kind == Kind::Text) && set.counts().is_empty() {
+        let mut key = Self {
+            now_ms,
+            kind,
+            text,
+            elements,
+            bytes: 0,
+            expires_ms,
+            writes,
+            atomic,
+            value_max_bytes,
+        };
+        key.text.text = resolved.text.and_then(|(_, sibling)| sibling.payload.value().cloned());
+        if kind.is_none_or(|kind| kind == RedisType::String) && set.increments().is_empty() {
             return key;
         }
-        for (_, sibling) in set.siblings().iter().filter(|(dot, one)| !sight.is_gone(**dot, one)) {
-            let Some(name) = sibling.payload.part() else { continue };
-            let cell = key.parts.entry(name.clone()).or_default();
-            // Dots rise: of equal stamps the last one counts.
-            if cell.text.is_none() || sibling.stamp >= cell.stamp {
+        for (_, sibling) in
+            set.siblings().iter().filter(|(dot, one)| !resolved.is_hidden(**dot, one))
+        {
+            let Some(name) = sibling.payload.element_name() else { continue };
+            let cell = key.elements.entry(name.clone()).or_default();
+            // Dots are in ascending order, so the last one wins among equal timestamps.
+            if cell.text.is_none() || sibling.timestamp >= cell.timestamp {
                 let value = match &sibling.payload {
                     Payload::Field { value, .. } => value.clone(),
                     _ => Bytes::new(),
                 };
-                (cell.text, cell.stamp) = (Some(value), sibling.stamp);
+                (cell.text, cell.timestamp) = (Some(value), sibling.timestamp);
             }
         }
-        for run in set.counts().runs().filter_map(|run| sight.counted(run)) {
-            let cell = match &run.of.field {
+        for run in set.increments().runs().filter_map(|run| resolved.visible_run(run)) {
+            let cell = match &run.counter.field {
                 None => &mut key.text,
-                Some(name) => key.parts.entry(name.clone()).or_default(),
+                Some(name) => key.elements.entry(name.clone()).or_default(),
             };
             cell.sum = Some(cell.sum.unwrap_or(0) + run.amount());
         }
-        key.bytes = key.parts.iter().map(|(name, cell)| size(name, cell)).sum();
+        key.bytes = key.elements.iter().map(|(name, cell)| element_size(name, cell)).sum();
         key
     }
 
-    /// The same for commands that no other atomic command runs beside.
+    /// Like [`Self::from_set`], for commands that are serialized with all other atomic commands.
     pub(crate) fn atomic(set: &SiblingSet, now_ms: u64) -> Self {
-        Self { atomic: true, ..Self::of(set, now_ms) }
+        Self { atomic: true, ..Self::from_set(set, now_ms) }
     }
 
-    /// Lowers the length to which steps may extend a string.
+    /// Lowers the length to which commands may extend a string.
     #[must_use]
     pub fn with_value_limit(self, max_bytes: usize) -> Self {
         Self { value_max_bytes: self.value_max_bytes.min(max_bytes), ..self }
     }
 
-    /// The approximate size of its value, hash or set.
+    /// Returns the approximate size of the string, hash or set.
     pub fn bytes(&self) -> usize {
         self.bytes + self.text.text.as_ref().map_or(0, Bytes::len)
     }
 
-    /// What removes the entries that have expired by `now_ms`; none if there are none.
-    pub(crate) fn expiry(set: &SiblingSet, now_ms: u64) -> Option<Change> {
+    /// Returns the write that removes the entries that have expired by `now_ms`, if there are any.
+    pub(crate) fn expiry_change(set: &SiblingSet, now_ms: u64) -> Option<KeyChange> {
         let expiries = set.expiries(now_ms);
         expiries.last()?;
-        let has_expired = set.siblings().iter().any(|(dot, one)| expiries.removes(*dot, one))
-            || set
-                .counts()
-                .runs()
-                .any(|run| run.first.count <= expiries.removed_count(run.first.actor));
+        let has_expired =
+            set.siblings().iter().any(|(dot, sibling)| expiries.removes(*dot, sibling))
+                || set
+                    .increments()
+                    .runs()
+                    .any(|run| run.first.count <= expiries.removed_count(run.first.actor));
         if !has_expired {
             return None;
         }
-        let mut key = Self::of(set, now_ms);
+        let mut key = Self::from_set(set, now_ms);
         match key.kind {
-            None => key.delete(Whole::All),
-            Some(_) if expiries.newest_past().is_some() => key.live(Until::Ever),
-            Some(_) => key.wrote.beside = true,
+            None => key.delete(Overwrite::All),
+            Some(_) if expiries.newest_past().is_some() => key.set_expiry(Expiry::Never),
+            Some(_) => key.writes.incremental = true,
         }
-        key.change(set)
+        key.into_change(set)
     }
 
-    /// What it is; none where it is not there.
-    pub fn kind(&self) -> Option<Kind> {
+    pub fn kind(&self) -> Option<RedisType> {
         self.kind
     }
 
-    /// The value of a string.
     pub fn value(&self) -> Option<Bytes> {
-        self.text.shown().filter(|_| self.kind == Some(Kind::Text))
+        self.text.value().filter(|_| self.kind == Some(RedisType::String))
     }
 
-    /// The parts of a hash or a set in the order of their names; members have an empty value.
-    pub fn parts(&self) -> impl Iterator<Item = (&Bytes, Bytes)> + '_ {
-        self.parts.iter().map(|(name, cell)| (name, cell.shown().unwrap_or_default()))
+    /// Returns the fields or members, sorted by name. Members have an empty value.
+    pub fn elements(&self) -> impl Iterator<Item = (&Bytes, Bytes)> + '_ {
+        self.elements.iter().map(|(name, cell)| (name, cell.value().unwrap_or_default()))
     }
 
-    /// When it ends, in Unix milliseconds.
-    pub fn ends_ms(&self) -> Option<u64> {
-        self.ends_ms
+    pub fn expires_ms(&self) -> Option<u64> {
+        self.expires_ms
     }
 
-    /// The same key later.
+    /// Advances the key's clock, deleting the key if it expires.
     #[cfg(test)]
-    pub(super) fn later(mut self, now_ms: u64) -> Self {
+    pub(super) fn advance_to(mut self, now_ms: u64) -> Self {
         self.now_ms = now_ms;
-        if self.ends_ms.is_some_and(|at| at <= now_ms) {
-            self.delete(Whole::All);
+        if self.expires_ms.is_some_and(|at| at <= now_ms) {
+            self.delete(Overwrite::All);
         }
         self
     }
 
-    /// Takes one step.
-    pub fn take(&mut self, step: &Step) -> Told {
-        let mut told = Told {
+    pub fn apply(&mut self, command: &KeyCommand) -> OpResult {
+        let mut result = OpResult {
             present: self.kind.is_some(),
-            value: if step.shows { self.value() } else { None },
-            ends_ms: self.ends_ms,
+            value: if command.return_value { self.value() } else { None },
+            expires_ms: self.expires_ms,
             kind: self.kind,
-            ..Told::default()
+            ..OpResult::default()
         };
-        let replaces = matches!(step.what, What::Set(..) | What::Delete | What::Live(_));
-        let outcome = match self.fits(Kind::Text) {
-            // What is to be shown is no string.
-            Err(wrong) if step.shows && replaces => Err(wrong),
-            _ if !self.may(step) => Ok(false),
-            _ => self.does(&step.what, &mut told).map(|()| true),
+        let replaces = matches!(command.op, KeyOp::Set(..) | KeyOp::Delete | KeyOp::SetExpiry(_));
+        let outcome = match self.check_type(RedisType::String) {
+            // The command must return the old value, but the key is not a string.
+            Err(error) if command.return_value && replaces => Err(error),
+            _ if !self.condition_holds(command) => Ok(false),
+            _ => self.execute(&command.op, &mut result).map(|()| true),
         };
-        told.done = outcome.unwrap_or(false);
-        told.wrong = outcome.err();
-        told.length = match self.kind {
-            Some(Kind::Hash | Kind::Set) => self.parts.len() as u64,
-            Some(Kind::Text) => self.text.length() as u64,
+        result.applied = outcome.unwrap_or(false);
+        result.error = outcome.err();
+        result.length = match self.kind {
+            Some(RedisType::Hash | RedisType::Set) => self.elements.len() as u64,
+            Some(RedisType::String) => self.text.length() as u64,
             None => 0,
         };
-        told
+        result
     }
 
-    fn may(&self, step: &Step) -> bool {
-        let next = match step.what {
-            What::Live(Until::Time(at_ms)) => Some(at_ms),
+    fn condition_holds(&self, command: &KeyCommand) -> bool {
+        let next = match command.op {
+            KeyOp::SetExpiry(Expiry::At(at_ms)) => Some(at_ms),
             _ => None,
         };
         let present = self.kind.is_some();
-        match (step.only, self.ends_ms) {
-            (Only::Always, _) => true,
-            (Only::Absent, _) => !present,
-            (Only::Present, _) => present,
-            (Only::Endless, ends) => present && ends.is_none(),
-            (Only::Ending, ends) => present && ends.is_some(),
-            (Only::Later, ends) => present && ends.is_some_and(|ends| next > Some(ends)),
-            (Only::EndingEarlier, ends) => present && ends.is_some_and(|ends| next < Some(ends)),
-            (Only::Earlier, ends) => present && ends.is_none_or(|ends| next < Some(ends)),
+        match (command.condition, self.expires_ms) {
+            (Condition::Always, _) => true,
+            (Condition::Absent, _) => !present,
+            (Condition::Present, _) => present,
+            (Condition::NoTtl, expires) => present && expires.is_none(),
+            (Condition::HasTtl, expires) => present && expires.is_some(),
+            (Condition::ExtendsTtl, expires) => {
+                present && expires.is_some_and(|expires| next > Some(expires))
+            }
+            (Condition::ShortensExistingTtl, expires) => {
+                present && expires.is_some_and(|expires| next < Some(expires))
+            }
+            (Condition::ShortensTtl, expires) => {
+                present && expires.is_none_or(|expires| next < Some(expires))
+            }
         }
     }
 
-    fn fits(&self, kind: Kind) -> Result<(), Wrong> {
-        self.kind.is_none_or(|own| own == kind).then_some(()).ok_or(Wrong::Type)
+    fn check_type(&self, kind: RedisType) -> Result<(), CommandError> {
+        self.kind.is_none_or(|current| current == kind).then_some(()).ok_or(CommandError::WrongType)
     }
 
-    /// Does it, or leaves the key as it is.
-    fn does(&mut self, what: &What, told: &mut Told) -> Result<(), Wrong> {
-        match what {
-            What::Look | What::Watch | What::Unchanged(_) | What::Script(_) => {}
-            What::Set(value, until) => {
-                self.replace(value.clone(), *until == Until::Kept);
-                self.live(*until);
+    /// Executes `op`. On error, the key is unchanged.
+    fn execute(&mut self, op: &KeyOp, result: &mut OpResult) -> Result<(), CommandError> {
+        match op {
+            KeyOp::Get | KeyOp::Watch | KeyOp::RequireUnchanged(_) | KeyOp::Script(_) => {}
+            KeyOp::Set(value, expiry) => {
+                self.replace(value.clone(), *expiry == Expiry::Keep);
+                self.set_expiry(*expiry);
             }
-            What::Delete => self.delete(Whole::All),
-            What::Write(place, bytes) => self.write(*place, bytes)?,
-            What::Live(until) => self.live(*until),
-            What::Add(field, by) => told.value = Some(self.add(field.as_ref(), *by)?),
-            What::AddFraction(field, by) => {
-                told.value = Some(self.add_fraction(field.as_ref(), by)?);
+            KeyOp::Delete => self.delete(Overwrite::All),
+            KeyOp::WriteRange(offset, bytes) => self.write_range(*offset, bytes)?,
+            KeyOp::SetExpiry(expiry) => self.set_expiry(*expiry),
+            KeyOp::IncrBy(field, by) => result.value = Some(self.add(field.as_ref(), *by)?),
+            KeyOp::IncrByFloat(field, by) => {
+                result.value = Some(self.add_float(field.as_ref(), by)?);
             }
-            What::Parts(kind, names) => {
-                self.fits(*kind)?;
-                told.parts = match names {
-                    None => self.parts().map(|(name, value)| (name.clone(), Some(value))).collect(),
-                    Some(names) => names.iter().map(|name| self.part(name)).collect(),
+            KeyOp::GetElements(kind, names) => {
+                self.check_type(*kind)?;
+                result.elements = match names {
+                    None => {
+                        self.elements().map(|(name, value)| (name.clone(), Some(value))).collect()
+                    }
+                    Some(names) => names.iter().map(|name| self.element(name)).collect(),
                 };
             }
-            What::Fields(fields) => {
-                told.changed =
-                    self.put(Kind::Hash, fields.iter().map(|(name, value)| (name, value)))?;
+            KeyOp::SetFields(fields) => {
+                result.changed =
+                    self.put(RedisType::Hash, fields.iter().map(|(name, value)| (name, value)))?;
             }
-            What::NewField(name, value) => {
-                self.fits(Kind::Hash)?;
-                if !self.parts.contains_key(name) {
-                    told.changed = self.put(Kind::Hash, [(name, value)].into_iter())?;
+            KeyOp::SetFieldIfAbsent(name, value) => {
+                self.check_type(RedisType::Hash)?;
+                if !self.elements.contains_key(name) {
+                    result.changed = self.put(RedisType::Hash, [(name, value)].into_iter())?;
                 }
             }
-            What::Members(names) => {
+            KeyOp::AddMembers(names) => {
                 let empty = Bytes::new();
-                told.changed = self.put(Kind::Set, names.iter().map(|name| (name, &empty)))?;
+                result.changed =
+                    self.put(RedisType::Set, names.iter().map(|name| (name, &empty)))?;
             }
-            What::Remove(kind, names) => {
-                self.fits(*kind)?;
-                told.changed = self.remove(names);
+            KeyOp::RemoveElements(kind, names) => {
+                self.check_type(*kind)?;
+                result.changed = self.remove(names);
             }
-            What::Pop(count, seed) => {
-                self.fits(Kind::Set)?;
-                let names = chosen(self.parts.keys(), *count, *seed);
+            KeyOp::Pop(count, seed) => {
+                self.check_type(RedisType::Set)?;
+                let names = sample_names(self.elements.keys(), *count, *seed);
                 self.remove(&names);
-                told.parts = names.into_iter().map(|name| (name, Some(Bytes::new()))).collect();
+                result.elements =
+                    names.into_iter().map(|name| (name, Some(Bytes::new()))).collect();
             }
         }
         Ok(())
     }
 
-    /// Gives the key a value in the place of all that it holds.
-    fn replace(&mut self, value: Bytes, keeps_life: bool) {
-        let keeps = keeps_life && self.kind.is_some();
-        let whole = match self.wrote.whole {
-            Whole::Nothing | Whole::Value if keeps => Whole::Value,
-            _ => Whole::All,
+    fn replace(&mut self, value: Bytes, keep_ttl: bool) {
+        let keeps_ttl = keep_ttl && self.kind.is_some();
+        let overwrite = match self.writes.overwrite {
+            Overwrite::Nothing | Overwrite::Value if keeps_ttl => Overwrite::Value,
+            _ => Overwrite::All,
         };
-        self.clear(whole);
-        (self.kind, self.text) = (Some(Kind::Text), Cell::of(value));
+        self.clear(overwrite);
+        (self.kind, self.text) = (Some(RedisType::String), ValueCell::new(value));
     }
 
-    fn delete(&mut self, whole: Whole) {
-        self.clear(whole);
-        (self.kind, self.ends_ms) = (None, None);
+    fn delete(&mut self, overwrite: Overwrite) {
+        self.clear(overwrite);
+        (self.kind, self.expires_ms) = (None, None);
     }
 
-    fn clear(&mut self, whole: Whole) {
-        (self.text, self.bytes, self.wrote.whole) = (Cell::default(), 0, whole);
-        self.parts.clear();
-        self.wrote.names.clear();
+    fn clear(&mut self, overwrite: Overwrite) {
+        (self.text, self.bytes, self.writes.overwrite) = (ValueCell::default(), 0, overwrite);
+        self.elements.clear();
+        self.writes.names.clear();
     }
 
-    fn write(&mut self, place: Option<u64>, bytes: &Bytes) -> Result<(), Wrong> {
-        self.fits(Kind::Text)?;
+    fn write_range(&mut self, offset: Option<u64>, bytes: &Bytes) -> Result<(), CommandError> {
+        self.check_type(RedisType::String)?;
         let old = self.value().unwrap_or_default();
-        let place = place.unwrap_or(old.len() as u64);
-        let end = place.saturating_add(bytes.len() as u64);
+        let offset = offset.unwrap_or(old.len() as u64);
+        let end = offset.saturating_add(bytes.len() as u64);
         if end > self.value_max_bytes as u64 {
-            return Err(Wrong::Length);
+            return Err(CommandError::ValueTooLarge);
         }
-        let (place, end) = (place as usize, end as usize);
-        // Without this reference, a value that an earlier step wrote is changed in place, so a run
-        // of APPENDs copies it once.
+        let (offset, end) = (offset as usize, end as usize);
+        // Drop this reference so that a value from an earlier command is changed in place.
+        // Consecutive APPENDs then copy it only once.
         self.text.text = None;
         let mut value = old.try_into_mut().unwrap_or_else(|shared| {
-            let mut copy = BytesMut::with_capacity(shared.len().max(end));
-            copy.extend_from_slice(&shared);
-            copy
+            let mut owned = BytesMut::with_capacity(shared.len().max(end));
+            owned.extend_from_slice(&shared);
+            owned
         });
         value.resize(value.len().max(end), 0);
-        value[place..end].copy_from_slice(bytes);
+        value[offset..end].copy_from_slice(bytes);
         self.replace(value.freeze(), true);
         Ok(())
     }
 
-    fn live(&mut self, until: Until) {
-        self.ends_ms = match until {
-            Until::Kept => return,
-            Until::Ever => None,
-            Until::Time(at_ms) => Some(at_ms),
+    fn set_expiry(&mut self, expiry: Expiry) {
+        self.expires_ms = match expiry {
+            Expiry::Keep => return,
+            Expiry::Never => None,
+            Expiry::At(at_ms) => Some(at_ms),
         };
-        self.wrote.life = true;
-        if self.ends_ms.is_some_and(|at| at <= self.now_ms) {
-            self.delete(Whole::All);
+        self.writes.ttl_changed = true;
+        if self.expires_ms.is_some_and(|at| at <= self.now_ms) {
+            self.delete(Overwrite::All);
         }
     }
 
-    /// The number that is to be changed, as a text.
-    fn number(&self, field: Option<&Bytes>) -> Result<Option<Bytes>, Wrong> {
+    /// Returns the current text of the number to change: the key's value or a hash field.
+    fn number(&self, field: Option<&Bytes>) -> Result<Option<Bytes>, CommandError> {
         match field {
-            None => self.fits(Kind::Text).map(|()| self.value()),
-            Some(name) => {
-                self.fits(Kind::Hash).map(|()| self.parts.get(name).and_then(Cell::shown))
-            }
+            None => self.check_type(RedisType::String).map(|()| self.value()),
+            Some(name) => self
+                .check_type(RedisType::Hash)
+                .map(|()| self.elements.get(name).and_then(ValueCell::value)),
         }
     }
 
-    fn add(&mut self, field: Option<&Bytes>, by: i64) -> Result<Bytes, Wrong> {
+    fn add(&mut self, field: Option<&Bytes>, by: i64) -> Result<Bytes, CommandError> {
         let old = self.number(field)?;
-        let number = old.as_ref().map_or(Some(0), |text| integer(text)).ok_or(Wrong::Number)?;
-        let sum = Bytes::from(number.checked_add(by).ok_or(Wrong::Overflow)?.to_string());
+        let number = old
+            .as_ref()
+            .map_or(Some(0), |text| parse_integer(text))
+            .ok_or(CommandError::NotAnInteger)?;
+        let sum = Bytes::from(number.checked_add(by).ok_or(CommandError::Overflow)?.to_string());
         match (by, old) {
-            // Nothing that could be counted would be left.
+            // Adding 0 creates no increments, so a new key needs an explicit value.
             (0, None) => self.rewrite(field, sum.clone())?,
             _ if self.atomic => self.add_to_text(field, by, &sum)?,
             _ => self.counter(field)?.add(by),
@@ -407,126 +423,138 @@ impl Key {
         Ok(sum)
     }
 
-    /// Leaves plain increments beside the new text. As a part of it they would be lost to a concurrent SET or DEL that came
-    /// before them, or outlive one that has read them.
-    fn add_to_text(&mut self, field: Option<&Bytes>, by: i64, sum: &Bytes) -> Result<(), Wrong> {
-        let cell = field.map_or(Some(&self.text), |name| self.parts.get(name));
-        let apart = cell.and_then(|cell| {
-            let text = cell.text.as_ref().map_or(Some(0), |text| integer(text))?;
+    /// Adds an atomic increment to the stored text of a number. Existing non-atomic increments stay
+    /// separate, because in the text they would be lost to a concurrent SET or DEL that preceded
+    /// them, or would survive one that has read them.
+    fn add_to_text(
+        &mut self,
+        field: Option<&Bytes>,
+        by: i64,
+        sum: &Bytes,
+    ) -> Result<(), CommandError> {
+        let cell = field.map_or(Some(&self.text), |name| self.elements.get(name));
+        let split = cell.and_then(|cell| {
+            let text = cell.text.as_ref().map_or(Some(0), |text| parse_integer(text))?;
             Some((cell.sum?, text.checked_add(by)?))
         });
-        let Some((increments, text)) = apart else { return self.rewrite(field, sum.clone()) };
+        let Some((increments, text)) = split else { return self.rewrite(field, sum.clone()) };
         self.rewrite(field, text.to_string().into())?;
         let cell = match field {
             None => &mut self.text,
-            Some(name) => self.parts.entry(name.clone()).or_default(),
+            Some(name) => self.elements.entry(name.clone()).or_default(),
         };
         cell.sum = Some(increments);
         Ok(())
     }
 
-    fn add_fraction(&mut self, field: Option<&Bytes>, by: &Bytes) -> Result<Bytes, Wrong> {
+    fn add_float(&mut self, field: Option<&Bytes>, by: &Bytes) -> Result<Bytes, CommandError> {
         let old = self.number(field)?.unwrap_or_else(|| Bytes::from_static(b"0"));
-        let number = Fraction::read(&old).ok_or(Wrong::Fraction)?;
-        let sum =
-            number.plus(Fraction::read(by).ok_or(Wrong::Fraction)?).ok_or(Wrong::Endless)?.text();
+        let number = RedisFloat::parse(&old).ok_or(CommandError::NotAFloat)?;
+        let sum = number
+            .checked_add(RedisFloat::parse(by).ok_or(CommandError::NotAFloat)?)
+            .ok_or(CommandError::NotFinite)?
+            .to_bytes();
         self.rewrite(field, sum.clone())?;
         Ok(sum)
     }
 
-    fn rewrite(&mut self, field: Option<&Bytes>, text: Bytes) -> Result<(), Wrong> {
+    fn rewrite(&mut self, field: Option<&Bytes>, text: Bytes) -> Result<(), CommandError> {
         match field {
             None => self.replace(text, true),
-            Some(name) => drop(self.put(Kind::Hash, [(name, &text)].into_iter())?),
+            Some(name) => drop(self.put(RedisType::Hash, [(name, &text)].into_iter())?),
         }
         Ok(())
     }
 
-    /// The number of the key, or of a field that may be new.
-    fn counter(&mut self, field: Option<&Bytes>) -> Result<&mut Cell, Wrong> {
-        self.wrote.beside = true;
+    /// Returns the cell to increment: the key's value, or a field that is created if necessary.
+    fn counter(&mut self, field: Option<&Bytes>) -> Result<&mut ValueCell, CommandError> {
+        self.writes.incremental = true;
         let Some(name) = field else {
-            self.kind = Some(Kind::Text);
+            self.kind = Some(RedisType::String);
             return Ok(&mut self.text);
         };
-        if !self.parts.contains_key(name) {
-            let more = size(name, &Cell::default());
-            self.has_room(more)?;
-            self.bytes += more;
+        if !self.elements.contains_key(name) {
+            let growth = element_size(name, &ValueCell::default());
+            self.check_capacity(growth)?;
+            self.bytes += growth;
         }
-        self.kind = Some(Kind::Hash);
-        Ok(self.parts.entry(name.clone()).or_default())
+        self.kind = Some(RedisType::Hash);
+        Ok(self.elements.entry(name.clone()).or_default())
     }
 
-    fn part(&self, name: &Bytes) -> (Bytes, Option<Bytes>) {
-        (name.clone(), self.parts.get(name).map(|cell| cell.shown().unwrap_or_default()))
+    fn element(&self, name: &Bytes) -> (Bytes, Option<Bytes>) {
+        (name.clone(), self.elements.get(name).map(|cell| cell.value().unwrap_or_default()))
     }
 
-    fn has_room(&self, more: usize) -> Result<(), Wrong> {
-        let fits = more == 0 || self.bytes + more <= PARTS_MAX_BYTES;
-        fits.then_some(()).ok_or(Wrong::Size)
+    fn check_capacity(&self, growth: usize) -> Result<(), CommandError> {
+        let within_limit = growth == 0 || self.bytes + growth <= COLLECTION_MAX_BYTES;
+        within_limit.then_some(()).ok_or(CommandError::CollectionTooLarge)
     }
 
-    /// Gives parts their values; says how many of them are new.
+    /// Sets fields or members, and returns how many are new.
     fn put<'a>(
         &mut self,
-        kind: Kind,
-        parts: impl Iterator<Item = (&'a Bytes, &'a Bytes)> + Clone,
-    ) -> Result<u64, Wrong> {
-        self.fits(kind)?;
-        let more = |(name, value): (&Bytes, &Bytes)| {
-            let before = self.parts.get(name).map_or(0, |cell| size(name, cell));
-            (name.len() + value.len() + PART_BYTES).saturating_sub(before)
+        kind: RedisType,
+        elements: impl Iterator<Item = (&'a Bytes, &'a Bytes)> + Clone,
+    ) -> Result<u64, CommandError> {
+        self.check_type(kind)?;
+        let growth = |(name, value): (&Bytes, &Bytes)| {
+            let before = self.elements.get(name).map_or(0, |cell| element_size(name, cell));
+            (name.len() + value.len() + ELEMENT_OVERHEAD_BYTES).saturating_sub(before)
         };
-        self.has_room(parts.clone().map(more).sum())?;
-        let before = self.parts.len();
-        for (name, value) in parts {
-            let cell = Cell::of(value.clone());
-            self.bytes += size(name, &cell);
-            if let Some(old) = self.parts.insert(name.clone(), cell) {
-                self.bytes -= size(name, &old);
+        self.check_capacity(elements.clone().map(growth).sum())?;
+        let before = self.elements.len();
+        for (name, value) in elements {
+            let cell = ValueCell::new(value.clone());
+            self.bytes += element_size(name, &cell);
+            if let Some(old) = self.elements.insert(name.clone(), cell) {
+                self.bytes -= element_size(name, &old);
             }
-            self.wrote.names.insert(name.clone());
+            self.writes.names.insert(name.clone());
         }
         self.kind = Some(kind);
-        Ok((self.parts.len() - before) as u64)
+        Ok((self.elements.len() - before) as u64)
     }
 
-    /// Takes parts away; says how many were there. A key without any is none.
+    /// Removes elements, and returns how many existed. Removing the last one deletes the key.
     fn remove(&mut self, names: &[Bytes]) -> u64 {
-        let mut gone = 0;
+        let mut removed = 0;
         for name in names {
-            if let Some(cell) = self.parts.remove(name) {
-                self.bytes -= size(name, &cell);
-                self.wrote.names.insert(name.clone());
-                gone += 1;
+            if let Some(cell) = self.elements.remove(name) {
+                self.bytes -= element_size(name, &cell);
+                self.writes.names.insert(name.clone());
+                removed += 1;
             }
         }
-        if gone > 0 && self.parts.is_empty() {
-            let whole = self.wrote.whole;
-            self.delete(if whole == Whole::Nothing { Whole::Emptied } else { whole });
+        if removed > 0 && self.elements.is_empty() {
+            let overwrite = self.writes.overwrite;
+            self.delete(if overwrite == Overwrite::Nothing {
+                Overwrite::Emptied
+            } else {
+                overwrite
+            });
         }
-        gone
+        removed
     }
 }
 
-fn size(name: &Bytes, cell: &Cell) -> usize {
-    name.len() + cell.text.as_ref().map_or(0, Bytes::len) + PART_BYTES
+fn element_size(name: &Bytes, cell: &ValueCell) -> usize {
+    name.len() + cell.text.as_ref().map_or(0, Bytes::len) + ELEMENT_OVERHEAD_BYTES
 }
 
-/// So many different names, by a number that was drawn for it.
-fn chosen<'a>(names: impl Iterator<Item = &'a Bytes>, count: u64, seed: u64) -> Vec<Bytes> {
+/// Picks up to `count` distinct names, deterministically from `seed`.
+fn sample_names<'a>(names: impl Iterator<Item = &'a Bytes>, count: u64, seed: u64) -> Vec<Bytes> {
     let names: Vec<&Bytes> = names.collect();
     let count = names.len().min(usize::try_from(count).unwrap_or(usize::MAX));
-    let places = sample(&mut SmallRng::seed_from_u64(seed), names.len(), count);
-    places.into_iter().map(|place| names[place].clone()).collect()
+    let indexes = sample(&mut SmallRng::seed_from_u64(seed), names.len(), count);
+    indexes.into_iter().map(|index| names[index].clone()).collect()
 }
 
 impl SiblingSet {
-    /// Whether a read at `now_ms` shows nothing of it, whatever the mode of its bucket.
-    pub fn shows_nothing(&self, now_ms: u64) -> bool {
-        match self.is_typed() {
-            true => self.sight(now_ms).kind.is_none(),
+    /// Whether a read at `now_ms` finds no value, in any bucket mode.
+    pub fn is_invisible(&self, now_ms: u64) -> bool {
+        match self.is_redis_only() {
+            true => self.resolve(now_ms).kind.is_none(),
             false => self.live(now_ms).next().is_none(),
         }
     }

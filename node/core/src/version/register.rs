@@ -1,5 +1,5 @@
-//! The Paxos state of a key ([`crate::atomic`]). It is a part of the key's set, so that read repair, anti-entropy and moves
-//! carry it, and reclaim erases it with the key's tombstone.
+//! The Paxos state of a key ([`crate::atomic`]). It is stored in the key's sibling set, so that
+//! read repair, anti-entropy and moves carry it, and reclaim erases it with the key's tombstone.
 //!
 //! ```text
 //! register = ballot dot count ballot* open(1) [length set]
@@ -14,38 +14,37 @@ use serde::{Deserialize, Serialize};
 use super::codec::{CodecError, Reader, put_dot, put_number};
 use super::dot::Dot;
 
-/// Most receipts of a register.
 pub const RECEIPTS_MAX: usize = 8;
-/// Fewest bytes of a ballot.
 const BALLOT_MIN_BYTES: usize = 10;
 
-/// Names and orders the attempts to change a key.
+/// Identifies and orders the attempts to change a key.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct Ballot {
-    /// Of the partition's entry. It leads, so that the fence of a move does the work of the promises that stay behind.
+    /// The version of the partition's entry in the cluster document. Promises are not copied when a
+    /// partition moves, so this sorts first: a ballot with the new version outranks them all.
     pub version: u64,
     /// A Lamport counter.
     pub round: u64,
-    /// Drawn at random at each start of the proposing node.
+    /// Drawn at random at each boot of the proposing node.
     pub proposer: u64,
 }
 
-/// See the module.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Register {
-    /// The highest that was accepted.
+    /// The highest accepted ballot.
     pub ballot: Ballot,
-    /// Of the last atomic write; count 0 before the first. Later ones count on from it, also after its row was pruned.
+    /// The dot of the last atomic write, with count 0 before the first. Later atomic writes
+    /// continue from it, even after its actor was pruned from the causal context.
     pub last: Dot,
-    /// For each recent proposer, the attempt whose commands were last included. Lowest first.
+    /// For each recent proposer, its last ballot whose commands were applied. Sorted ascending.
     pub receipts: Vec<Ballot>,
-    /// The encoded set that was proposed, until it is committed. No read shows it.
+    /// The encoded proposal while it is accepted but not committed. Reads do not return it.
     pub open: Option<Bytes>,
 }
 
-/// A merge keeps the greater: that of the higher ballot, and a committed one before an open one.
+/// A merge keeps the greater register: the one with the higher ballot, or else the committed one.
 impl Ord for Register {
     fn cmp(&self, other: &Self) -> Ordering {
         fn rank(register: &Register) -> impl Ord {
@@ -63,8 +62,7 @@ impl PartialOrd for Register {
 }
 
 impl Register {
-    /// Roughly the bytes it takes when encoded.
-    pub(super) fn weight(&self) -> usize {
+    pub(super) fn size_estimate(&self) -> usize {
         64 + 16 * self.receipts.len() + self.open.as_ref().map_or(0, Bytes::len)
     }
 
@@ -95,7 +93,7 @@ impl Register {
         Ok(Self { ballot, last, receipts, open })
     }
 
-    /// Passes over a register without copying its proposal. Returns its ballot.
+    /// Skips a register without copying its proposal, and returns its ballot.
     pub(super) fn skip(reader: &mut Reader<'_>) -> Result<Ballot, CodecError> {
         let (ballot, _) = (reader.ballot()?, reader.dot()?);
         for _ in 0..reader.count("receipts", BALLOT_MIN_BYTES)? {

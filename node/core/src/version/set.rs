@@ -1,22 +1,21 @@
-//! The set under a key, and its merge.
+//! The sibling set of a key, and its merge.
 //!
-//! Merge keeps a sibling if both sides hold it, or if one side holds it and the other's context
-//! does not cover its dot: covered but not held means that the other side saw it superseded. The
-//! context of the result is the union. Merge is commutative, associative, idempotent and only ever
-//! grows the context, so replicas may exchange sets and deltas in any order, late and repeatedly.
+//! A merge keeps a sibling if both sides hold it, or if one side holds it and the other's context
+//! does not cover its dot. A dot that is covered but not held has been superseded. The resulting
+//! context is the union of both. The merge is commutative, associative and idempotent, and never
+//! shrinks the context, so replicas may exchange state in any order, late and repeatedly.
 //!
-//! Increments are held beside the siblings and merged by the same rule ([`super::counter`]).
+//! A sibling set also has:
+//! - Increments, which merge by the same rule ([`super::counter`]).
+//! - An incarnation, which changes when the bucket is cleared ([`crate::ring::document::clear`]).
+//!   In a merge, the later incarnation replaces the earlier.
+//! - The key's Paxos state, of which a merge keeps the newer ([`super::register`]).
+//! - A timeline for expiry, which merges by maximum (`timeline.rs`).
 //!
-//! A set belongs to one incarnation of its bucket ([`crate::ring::clear`]), and replaces any set of an earlier one.
-//!
-//! The Paxos state of the key travels with it, and the newer one is kept ([`super::register`]).
-//!
-//! So does its timeline, which merges by maximum.
-//!
-//! Invariant: the context covers the dot of every sibling and of every increment. It holds by construction; the decoder
-//! refuses bytes that break it.
+//! Invariant: the context covers the dot of every sibling and every increment. The constructors
+//! ensure this, and the decoder rejects bytes that violate it.
 
-use super::counter::{Counts, Run};
+use super::counter::{IncrementRun, Increments};
 use super::dot::{Actor, Dot};
 use super::register::Register;
 use super::sibling::Sibling;
@@ -24,94 +23,89 @@ use super::sorted::SortedMap;
 use super::timeline::Timeline;
 use super::version_vector::Context;
 
-/// A causal context and the siblings among its dots that nothing superseded.
+/// A causal context, and the siblings in it that have not been superseded.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct SiblingSet {
     context: Context,
     siblings: SortedMap<Dot, Sibling>,
-    counts: Counts,
+    increments: Increments,
     incarnation: u64,
     register: Option<Box<Register>>,
-    /// Never an empty one.
+    /// An empty timeline is always stored as `None`.
     timeline: Option<Box<Timeline>>,
 }
 
 impl SiblingSet {
-    /// The set of a key that was never written.
     pub const fn new() -> Self {
         Self {
             context: Context::new(),
             siblings: SortedMap::new(),
-            counts: Counts::new(),
+            increments: Increments::new(),
             incarnation: 0,
             register: None,
             timeline: None,
         }
     }
 
-    /// What one write adds: the context its client had seen plus the new dot, and one sibling. This
-    /// is what travels to the replicas; each merges it.
+    /// Builds the delta that one write sends to replicas: its sibling, and `seen` plus its dot.
     pub fn delta(mut seen: Context, dot: Dot, sibling: Sibling) -> Self {
         seen.insert(dot);
         Self { context: seen, siblings: vec![(dot, sibling)].into(), ..Self::new() }
     }
 
-    /// The set with these parts, or `None` if a sibling's dot is not covered by the context.
+    /// Returns `None` if the context does not cover every sibling's dot.
     pub fn from_parts(context: Context, siblings: SortedMap<Dot, Sibling>) -> Option<Self> {
-        let sound = siblings.keys().all(|dot| dot.count > 0 && context.covers(dot));
-        sound.then_some(Self { context, siblings, ..Self::new() })
+        let valid = siblings.keys().all(|dot| dot.count > 0 && context.covers(dot));
+        valid.then_some(Self { context, siblings, ..Self::new() })
     }
 
-    /// This set, which had no increments, with these, or `None` if one of them is not covered by the context.
-    pub fn with_counts(self, counts: Counts) -> Option<Self> {
-        let covered = |run: Run<'_>| {
+    /// Replaces the increments. Returns `None` if the context does not cover them all.
+    pub fn with_increments(self, increments: Increments) -> Option<Self> {
+        let covered = |run: IncrementRun<'_>| {
             run.first.count > 0 && self.context.missing(run.first, run.last).is_empty()
         };
-        let sound = counts.runs().all(covered);
-        sound.then_some(Self { counts, ..self })
+        let valid = increments.runs().all(covered);
+        valid.then_some(Self { increments, ..self })
     }
 
-    /// The same content in another incarnation of its bucket.
     #[must_use]
     pub fn in_incarnation(self, incarnation: u64) -> Self {
         Self { incarnation, ..self }
     }
 
-    /// The epoch of the last clear of its bucket before it was written; 0 if there was none.
+    /// Returns the epoch of the bucket's last clear before these writes, or 0 if there was none.
     pub fn incarnation(&self) -> u64 {
         self.incarnation
     }
 
-    /// The same content with this Paxos state.
     #[must_use]
     pub fn with_register(self, register: Option<Register>) -> Self {
         Self { register: register.map(Box::new), ..self }
     }
 
-    /// The Paxos state; none unless an atomic operation has changed the key.
+    /// Returns the Paxos state, which exists once an atomic operation has changed the key.
     pub fn register(&self) -> Option<&Register> {
         self.register.as_deref()
     }
 
-    /// Whether it holds a proposal that may yet be committed. Reclaim must leave such a record alone: a copy of the proposal
-    /// would bring back what the erased dots had superseded.
+    /// Whether a Paxos proposal is accepted but not committed. Reclaim must not erase such a
+    /// record: another replica may still commit the proposal, and would bring back values that only
+    /// the erased context marked as superseded.
     pub fn has_open_proposal(&self) -> bool {
         self.register().is_some_and(|register| register.open.is_some())
     }
 
-    /// What expiry needs to know beside the siblings.
     pub fn timeline(&self) -> &Timeline {
         self.timeline.as_deref().unwrap_or(Timeline::EMPTY)
     }
 
-    /// The same content, which had no timeline, with this one.
     #[must_use]
     pub(super) fn with_timeline(mut self, timeline: Timeline) -> Self {
         self.timeline = Some(timeline).filter(|timeline| !timeline.is_empty()).map(Box::new);
         self
     }
 
-    /// Merges a timeline, and drops what it says about superseded TTL settings.
+    /// Merges a timeline, and drops its entries for superseded TTL writes.
     pub(crate) fn add_timeline(&mut self, other: &Timeline) {
         if self.timeline.is_none() && other.is_empty() {
             return;
@@ -126,7 +120,7 @@ impl SiblingSet {
         self.context.covers(dot) && !self.siblings.contains_key(dot)
     }
 
-    /// The context must cover the dot.
+    /// Inserts a sibling, whose dot the context must already cover.
     pub(super) fn insert(&mut self, dot: Dot, sibling: Sibling) {
         self.siblings.insert(dot, sibling);
     }
@@ -135,44 +129,42 @@ impl SiblingSet {
         self.siblings.values_mut()
     }
 
-    /// Every dot this set has heard of.
     pub fn context(&self) -> &Context {
         &self.context
     }
 
-    /// The siblings by dot: tombstones and expired ones included.
+    /// Returns the siblings by dot, including tombstones and expired ones.
     pub fn siblings(&self) -> &SortedMap<Dot, Sibling> {
         &self.siblings
     }
 
-    /// The increments of its numbers.
-    pub fn counts(&self) -> &Counts {
-        &self.counts
+    pub fn increments(&self) -> &Increments {
+        &self.increments
     }
 
-    /// Whether it holds what stands only in buckets of the `redis` mode.
-    pub fn is_typed(&self) -> bool {
-        self.has_parts() || self.siblings.values().any(|sibling| sibling.payload.is_typed())
+    /// Whether any entry is of a kind that occurs only in `redis` buckets.
+    pub fn is_redis_only(&self) -> bool {
+        self.has_elements() || self.siblings.values().any(|sibling| sibling.payload.is_redis_only())
     }
 
-    /// Whether it holds increments, fields or members: what no later write takes the place of as a whole.
-    pub fn has_parts(&self) -> bool {
-        !self.counts.is_empty() || self.siblings.values().any(Sibling::is_part)
+    /// Whether there are increments, fields or members, which merge instead of being overwritten.
+    pub fn has_elements(&self) -> bool {
+        !self.increments.is_empty() || self.siblings.values().any(Sibling::is_element)
     }
 
-    /// Whether nothing was ever written or proposed here. A set of tombstones is not empty.
+    /// Whether nothing was ever written or proposed. Tombstones count as writes.
     pub fn is_empty(&self) -> bool {
         self.context.is_empty() && self.register.is_none() && self.timeline.is_none()
     }
 
-    /// The siblings that a read at `now_ms` (Unix milliseconds) shows.
+    /// Returns the siblings that are visible at `now_ms` (Unix milliseconds).
     pub fn live(&self, now_ms: u64) -> impl Iterator<Item = (Dot, &Sibling)> + '_ {
         let all = self.siblings.iter().map(|(&dot, sibling)| (dot, sibling));
         all.filter(move |(_, sibling)| sibling.is_live(now_ms))
     }
 
-    /// This set without the rows of these actors, none of which has a sibling.
-    pub(super) fn without(mut self, actors: impl Iterator<Item = Actor>) -> Self {
+    /// Removes these actors from the context. None of them may have a sibling.
+    pub(super) fn without_actors(mut self, actors: impl Iterator<Item = Actor>) -> Self {
         for actor in actors {
             self.context.forget(&actor);
             self.timeline.iter_mut().for_each(|timeline| timeline.forget(actor));
@@ -181,7 +173,6 @@ impl SiblingSet {
         self
     }
 
-    /// The merge of two sets.
     #[must_use]
     pub fn merge(&self, other: &SiblingSet) -> SiblingSet {
         let mut merged = self.clone();
@@ -189,7 +180,7 @@ impl SiblingSet {
         merged
     }
 
-    /// Merges `other` into this set; says whether anything changed.
+    /// Merges `other` into this set, and returns whether anything changed.
     pub fn merge_in(&mut self, other: &SiblingSet) -> bool {
         if self.incarnation != other.incarnation {
             let newer = other.incarnation > self.incarnation;
@@ -198,7 +189,7 @@ impl SiblingSet {
             }
             return newer;
         }
-        let mut changed = self.merge_counts(other);
+        let mut changed = self.merge_increments(other);
         if other.register > self.register {
             self.register.clone_from(&other.register);
             changed = true;
@@ -209,11 +200,12 @@ impl SiblingSet {
             keep
         });
         for (dot, sibling) in &other.siblings {
-            // One dot names one write, but one side may have freed its value. Should corruption
-            // make them differ otherwise, the greater one is kept everywhere and replicas still agree.
-            let loses = |mine: &Sibling| (mine.has_value(), mine) < (sibling.has_value(), sibling);
-            if let Some(mine) = self.siblings.get_mut(dot).filter(|mine| loses(mine)) {
-                mine.clone_from(sibling);
+            // Under one dot, a value wins over its expired form whose bytes were freed. Any other
+            // difference is corruption, and all replicas keep the greater sibling to converge.
+            let loses =
+                |local: &Sibling| (local.has_value(), local) < (sibling.has_value(), sibling);
+            if let Some(local) = self.siblings.get_mut(dot).filter(|local| loses(local)) {
+                local.clone_from(sibling);
                 changed = true;
             }
         }
@@ -228,14 +220,14 @@ impl SiblingSet {
         before.is_none_or(|before| before != self.timeline)
     }
 
-    /// Merges the increments of `other`, whose context is not joined yet; says whether they changed.
-    fn merge_counts(&mut self, other: &SiblingSet) -> bool {
-        if self.counts.is_empty() && other.counts.is_empty() {
+    /// Merges increments, and returns whether they changed. Call it before joining the contexts.
+    fn merge_increments(&mut self, other: &SiblingSet) -> bool {
+        if self.increments.is_empty() && other.increments.is_empty() {
             return false;
         }
-        let merged = self.counts.merged(&self.context, &other.counts, &other.context);
-        let changed = merged != self.counts;
-        self.counts = merged;
+        let merged = self.increments.merged(&self.context, &other.increments, &other.context);
+        let changed = merged != self.increments;
+        self.increments = merged;
         changed
     }
 }

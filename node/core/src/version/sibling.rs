@@ -2,99 +2,91 @@
 
 use bytes::Bytes;
 
-use super::hybrid_clock::Stamp;
+use super::hybrid_clock::Timestamp;
 
-/// What one write left under a key.
+/// The entry that one write stores under a key.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Sibling {
-    /// When it was written, by the hybrid clock of its coordinator.
-    pub stamp: Stamp,
-    /// Unix milliseconds from which on it counts as deleted; never rewritten when that happens.
+    /// The time of the write, by its coordinator's hybrid clock.
+    pub timestamp: Timestamp,
+    /// The time, in Unix milliseconds, from which the sibling counts as deleted. Expiry does not
+    /// rewrite the sibling.
     pub expires_ms: Option<u64>,
-    /// The value or the tombstone.
     pub payload: Payload,
 }
 
-/// How long a value lives, as its writer says it.
+/// A value's time to live, as requested by its writer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
-pub enum Life {
-    /// So many milliseconds from its stamp on.
-    Lasts(u64),
-    /// Until this moment, in Unix milliseconds: the same one however often it is written.
-    Ends(u64),
+pub enum Ttl {
+    /// Milliseconds from the write's timestamp.
+    Relative(u64),
+    /// A deadline in Unix milliseconds, which stays the same if the write is repeated.
+    Absolute(u64),
 }
 
-impl Life {
+impl Ttl {
     /// In a request: no expiry, even where the bucket has a TTL. It is never stored.
-    pub const UNLIMITED: Self = Self::Ends(u64::MAX);
+    pub const UNLIMITED: Self = Self::Absolute(u64::MAX);
 
-    /// The moment of the end of a value with this stamp, in Unix milliseconds.
-    pub fn end_ms(self, stamp: Stamp) -> u64 {
+    /// Returns the expiry time, in Unix milliseconds, of a value written at `timestamp`.
+    pub fn expires_ms(self, timestamp: Timestamp) -> u64 {
         match self {
-            Self::Lasts(ms) => stamp.millis().saturating_add(ms),
-            Self::Ends(at_ms) => at_ms,
+            Self::Relative(ms) => timestamp.millis().saturating_add(ms),
+            Self::Absolute(at_ms) => at_ms,
         }
     }
 }
 
-/// What was written: a value, or what became of the one that was there.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Payload {
-    /// The key was deleted.
     Tombstone,
-    /// The key was given a value.
     Value {
-        /// The value as the client sent it.
         bytes: Bytes,
-        /// The client's `Content-Type`, if it sent one.
         content_type: Option<String>,
     },
-    /// The key was given another value and lives on as long as it did. Only in buckets of the `redis` mode.
-    Kept(Bytes),
-    /// The key was told how long to live, whatever its value. Only in buckets of the `redis` mode.
-    Life,
-    /// A value went that had left the life of the key alone, and so does this. Only in buckets of the `redis` mode.
-    Void,
-    /// A field of a hash was given a value. Only in buckets of the `redis` mode.
+    /// A value that keeps the key's TTL. Only in `redis` buckets.
+    KeepTtl(Bytes),
+    /// A change of the key's TTL that leaves its value alone. Only in `redis` buckets.
+    Ttl,
+    /// Marks the removal of a `KeepTtl` value, and keeps the key's TTL. Only in `redis` buckets.
+    KeepTtlTombstone,
+    /// A field of a hash. Only in `redis` buckets.
     Field {
-        /// Its name.
         name: Bytes,
         value: Bytes,
     },
-    /// A set was given a member. Only in buckets of the `redis` mode.
+    /// A member of a set. Only in `redis` buckets.
     Member(Bytes),
 }
 
 impl Payload {
-    /// The value, if one was written; of a set its member.
+    /// Returns the written value, if any. For a set member, this is its name.
     pub fn value(&self) -> Option<&Bytes> {
         match self {
-            Self::Value { bytes, .. } | Self::Kept(bytes) => Some(bytes),
+            Self::Value { bytes, .. } | Self::KeepTtl(bytes) => Some(bytes),
             Self::Field { value, .. } => Some(value),
             Self::Member(name) => Some(name),
-            Self::Tombstone | Self::Life | Self::Void => None,
+            Self::Tombstone | Self::Ttl | Self::KeepTtlTombstone => None,
         }
     }
 
-    /// The name of the field or member, if it is a part of a hash or a set.
-    pub fn part(&self) -> Option<&Bytes> {
+    pub fn element_name(&self) -> Option<&Bytes> {
         match self {
             Self::Field { name, .. } | Self::Member(name) => Some(name),
             _ => None,
         }
     }
 
-    /// Whether it says what the key as a whole holds, be it nothing.
-    pub fn is_text(&self) -> bool {
-        !matches!(self, Self::Life | Self::Field { .. } | Self::Member(_))
+    /// Whether this sets or deletes the key's string value.
+    pub fn is_string_entry(&self) -> bool {
+        !matches!(self, Self::Ttl | Self::Field { .. } | Self::Member(_))
     }
 
-    /// Whether it says how long the key lives.
-    pub fn tells_life(&self) -> bool {
-        matches!(self, Self::Tombstone | Self::Value { .. } | Self::Life)
+    /// Whether this sets or clears the key's TTL.
+    pub fn is_ttl_setting(&self) -> bool {
+        matches!(self, Self::Tombstone | Self::Value { .. } | Self::Ttl)
     }
 
-    /// The content type that its writer named.
     pub fn content_type(&self) -> Option<&str> {
         match self {
             Self::Value { content_type, .. } => content_type.as_deref(),
@@ -102,20 +94,20 @@ impl Payload {
         }
     }
 
-    /// Whether it stands only in buckets of the `redis` mode, which not every version can read.
-    pub fn is_typed(&self) -> bool {
+    /// Whether this payload occurs only in `redis` buckets. Not every Kvasir version can read it.
+    pub fn is_redis_only(&self) -> bool {
         !matches!(self, Self::Tombstone | Self::Value { .. })
     }
 }
 
 impl Sibling {
-    /// What remains of a field or member whose bytes were freed ([`super::freeing`]). No write has this stamp.
-    pub(super) const FREED_PART: Self =
-        Self { stamp: Stamp(0), expires_ms: None, payload: Payload::Void };
+    /// Replaces an expired field or member ([`super::freeing`]). No real write has this timestamp.
+    pub(super) const FREED_ELEMENT: Self =
+        Self { timestamp: Timestamp(0), expires_ms: None, payload: Payload::KeepTtlTombstone };
 
-    /// Whether it is a field or a member, or was one before it was freed.
-    pub fn is_part(&self) -> bool {
-        self.payload.part().is_some() || *self == Self::FREED_PART
+    /// Whether this is a field or member, possibly a freed one.
+    pub fn is_element(&self) -> bool {
+        self.payload.element_name().is_some() || *self == Self::FREED_ELEMENT
     }
 
     pub fn has_value(&self) -> bool {
@@ -123,28 +115,26 @@ impl Sibling {
     }
 
     /// A value that does not expire and has no content type.
-    pub fn value(stamp: Stamp, bytes: impl Into<Bytes>) -> Self {
+    pub fn value(timestamp: Timestamp, bytes: impl Into<Bytes>) -> Self {
         let payload = Payload::Value { bytes: bytes.into(), content_type: None };
-        Self { stamp, expires_ms: None, payload }
+        Self { timestamp, expires_ms: None, payload }
     }
 
-    pub fn tombstone(stamp: Stamp) -> Self {
-        Self { stamp, expires_ms: None, payload: Payload::Tombstone }
+    pub fn tombstone(timestamp: Timestamp) -> Self {
+        Self { timestamp, expires_ms: None, payload: Payload::Tombstone }
     }
 
-    /// Whether it shows no value at `now_ms` (Unix milliseconds): there is none in it, or its time is over.
-    /// Once dead it stays dead, for a clock that does not go back.
+    /// Whether the sibling has no value or has expired by `now_ms` (Unix milliseconds).
     pub fn is_dead(&self, now_ms: u64) -> bool {
         let expired = self.expires_ms.is_some_and(|at| at <= now_ms);
         expired || self.payload.value().is_none()
     }
 
-    /// Whether a read at `now_ms` (Unix milliseconds) shows it: neither a tombstone nor expired.
     pub fn is_live(&self, now_ms: u64) -> bool {
         !self.is_dead(now_ms)
     }
 
-    /// Whether it expires later than another one, or never while the other one does.
+    /// Whether this sibling expires after `other`. No expiry counts as the latest.
     pub fn outlives(&self, other: &Self) -> bool {
         let end = |sibling: &Self| sibling.expires_ms.unwrap_or(u64::MAX);
         end(self) > end(other)
@@ -156,12 +146,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_dies_at_its_time_and_a_tombstone_was_never_alive() {
-        let value = Sibling::value(Stamp(1), "v");
+    fn sibling_is_dead_when_expired_or_a_tombstone() {
+        let value = Sibling::value(Timestamp(1), "v");
         let short = Sibling { expires_ms: Some(10), ..value.clone() };
         assert!(!value.is_dead(u64::MAX));
         assert_eq!([9, 10, 11].map(|now| short.is_dead(now)), [false, true, true]);
-        assert!(Sibling::tombstone(Stamp(1)).is_dead(0));
+        assert!(Sibling::tombstone(Timestamp(1)).is_dead(0));
         assert!([9, 10].iter().all(|now| short.is_dead(*now) != short.is_live(*now)));
     }
 }

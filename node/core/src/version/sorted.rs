@@ -1,12 +1,14 @@
-//! A map whose entries stand side by side in the order of their keys.
+//! A map stored as a sorted vector.
 //!
-//! Sets are read from bytes in that order, changed once and written again, and most have one sibling: a tree would take
-//! room for eleven. One insert moves all that stands behind it, so many are made at once, by [`Extend`].
+//! A key's siblings are decoded in order, changed once and encoded again. Most keys have one
+//! sibling, for which a B-tree would allocate space for eleven. An insert shifts all later entries,
+//! so use [`Extend`] to add many at once.
 
 use std::fmt;
 use std::ops::{Index, RangeInclusive};
 
-/// See the top of the file.
+use smallvec::SmallVec;
+
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SortedMap<K, V>(Vec<(K, V)>);
 
@@ -26,11 +28,11 @@ impl<K: Ord, V> SortedMap<K, V> {
     }
 
     pub fn get(&self, key: &K) -> Option<&V> {
-        self.place(key).ok().map(|at| &self.0[at].1)
+        self.search(key).ok().map(|at| &self.0[at].1)
     }
 
     pub fn contains_key(&self, key: &K) -> bool {
-        self.place(key).is_ok()
+        self.search(key).is_ok()
     }
 
     pub fn iter(&self) -> Iter<'_, K, V> {
@@ -55,11 +57,11 @@ impl<K: Ord, V> SortedMap<K, V> {
     }
 
     pub(super) fn get_mut(&mut self, key: &K) -> Option<&mut V> {
-        self.place(key).ok().map(|at| &mut self.0[at].1)
+        self.search(key).ok().map(|at| &mut self.0[at].1)
     }
 
     pub(super) fn insert(&mut self, key: K, value: V) {
-        match self.place(&key) {
+        match self.search(&key) {
             Ok(at) => self.0[at].1 = value,
             Err(at) => self.0.insert(at, (key, value)),
         }
@@ -78,10 +80,10 @@ impl<K: Ord, V> SortedMap<K, V> {
         if self.is_empty() {
             return self.0.clone_from(&other.0);
         }
-        let mut new = Vec::new();
+        let mut new = SmallVec::<[_; 2]>::new();
         for (key, value) in other {
             match self.get_mut(key) {
-                Some(own) => merge(own, value),
+                Some(existing) => merge(existing, value),
                 None => new.push((key.clone(), value.clone())),
             }
         }
@@ -90,16 +92,16 @@ impl<K: Ord, V> SortedMap<K, V> {
         }
     }
 
-    fn place(&self, key: &K) -> Result<usize, usize> {
-        self.0.binary_search_by(|(known, _)| known.cmp(key))
+    fn search(&self, key: &K) -> Result<usize, usize> {
+        self.0.binary_search_by(|(existing, _)| existing.cmp(key))
     }
 
-    /// Of entries with one key the last stays.
-    fn order(&mut self) {
+    /// Restores the order. Among entries with the same key, the last one wins.
+    fn sort_and_dedup(&mut self) {
         if self.0.is_sorted_by(|a, b| a.0 < b.0) {
             return;
         }
-        // This sort finds runs that are in order, and merges them.
+        // The stable sort detects sorted runs and merges them.
         self.0.sort_by(|a, b| a.0.cmp(&b.0));
         self.0.dedup_by(|later, kept| {
             let same = later.0 == kept.0;
@@ -120,7 +122,7 @@ impl<K: Ord, V> Default for SortedMap<K, V> {
 impl<K: Ord, V> From<Vec<(K, V)>> for SortedMap<K, V> {
     fn from(entries: Vec<(K, V)>) -> Self {
         let mut map = Self(entries);
-        map.order();
+        map.sort_and_dedup();
         map
     }
 }
@@ -134,7 +136,7 @@ impl<K: Ord, V> FromIterator<(K, V)> for SortedMap<K, V> {
 impl<K: Ord, V> Extend<(K, V)> for SortedMap<K, V> {
     fn extend<I: IntoIterator<Item = (K, V)>>(&mut self, entries: I) {
         self.0.extend(entries);
-        self.order();
+        self.sort_and_dedup();
     }
 }
 
@@ -171,7 +173,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_holds_what_a_tree_holds(
+        fn sorted_map_matches_btree_map(
             rounds in prop::collection::vec(prop::collection::vec((0_u8..24, any::<u8>()), 1..12), 1..6),
         ) {
             let (mut map, mut tree) = (SortedMap::new(), BTreeMap::new());
@@ -180,7 +182,7 @@ mod tests {
                 map.insert(key, value);
                 map.extend(entries[1..].iter().copied());
                 tree.extend(entries);
-                map.retain(|known| *known != value % 24);
+                map.retain(|existing| *existing != value % 24);
                 tree.remove(&(value % 24));
                 prop_assert!(map.iter().eq(&tree));
                 prop_assert!((0..24).all(|key| map.get(&key) == tree.get(&key)));

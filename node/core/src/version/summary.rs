@@ -1,22 +1,23 @@
-//! Until when a stored record counts as a key. This runs twice in every write, so it reads the bytes in place; a property test
-//! holds it to what reads show.
+//! Determines until when a stored record is visible to reads, for the usage counters. This runs
+//! twice in every write, so it reads the bytes in place. A property test checks it against real
+//! reads.
 
 use smallvec::SmallVec;
 
-use super::codec::{CodecError, Outline, Reader};
+use super::codec::{CodecError, Reader, SiblingHeader};
 use super::dot::{Actor, Dot};
 use super::expiry::{Expiries, TtlSetting, TtlSettings};
-use super::hybrid_clock::Stamp;
+use super::hybrid_clock::Timestamp;
 use super::record::Record;
 use super::table::{self, TABLE_VERSION};
 use super::timeline::{TIMELINE_VERSION, Timeline};
 
-/// For how long reads show a key. Longer is greater.
+/// How long a key stays visible to reads. A longer time compares greater.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Visible {
+pub enum Visibility {
     #[default]
     Never,
-    /// Before `expires_ms`, which was set `ttl_ms` earlier.
+    /// Visible before `expires_ms`. The TTL was set `ttl_ms` before that time.
     Until {
         expires_ms: u64,
         ttl_ms: u64,
@@ -24,29 +25,29 @@ pub enum Visible {
     Always,
 }
 
-/// What counting needs to know of a record. The store does not know the modes of buckets, so it has both answers.
+/// A record's visibility in both bucket modes, since the store does not know which one applies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Summary {
+pub struct RecordSummary {
     pub incarnation: u64,
-    /// In a bucket that keeps siblings.
-    pub any: Visible,
-    /// In one where the last write wins.
-    pub latest: Visible,
+    /// Visibility in a bucket that keeps siblings.
+    pub any: Visibility,
+    /// Visibility in a last-write-wins bucket.
+    pub latest: Visibility,
 }
 
-impl Visible {
-    fn by(stamp: Stamp, deadline_ms: Option<u64>) -> Self {
+impl Visibility {
+    fn from_deadline(timestamp: Timestamp, deadline_ms: Option<u64>) -> Self {
         let until = |expires_ms: u64| Self::Until {
             expires_ms,
-            ttl_ms: expires_ms.saturating_sub(stamp.millis()),
+            ttl_ms: expires_ms.saturating_sub(timestamp.millis()),
         };
         deadline_ms.map_or(Self::Always, until)
     }
 }
 
-impl Summary {
-    /// Bytes that are no record are never visible.
-    pub fn of(record: &[u8]) -> Self {
+impl RecordSummary {
+    /// Summarizes an encoded record. An invalid record is never visible.
+    pub fn from_record(record: &[u8]) -> Self {
         Record::set_bytes(record)
             .and_then(|set| Self::read(Reader::new(set)).ok())
             .unwrap_or_default()
@@ -65,36 +66,38 @@ impl Summary {
             siblings: reader,
             actors: is_table.then_some(&actors[..]),
             text: None,
-            part: None,
+            element: None,
             increments: SmallVec::new(),
         };
-        let (mut any, mut settings) = (Visible::Never, TtlSettings::new());
+        let (mut any, mut settings) = (Visibility::Never, TtlSettings::new());
         for_each_sibling(&mut reader, entries.actors, |dot, sibling| {
-            let Outline { stamp, expires_ms: deadline_ms, .. } = sibling;
-            if sibling.is_part() {
-                if entries.part.is_none_or(|(_, newest)| newest <= stamp) {
-                    entries.part = Some((dot, stamp));
+            let SiblingHeader { timestamp, expires_ms: deadline_ms, .. } = sibling;
+            if sibling.is_element() {
+                if entries.element.is_none_or(|(_, newest)| newest <= timestamp) {
+                    entries.element = Some((dot, timestamp));
                 }
                 return;
             }
-            // Dots rise, so of equal stamps the last one counts.
-            if sibling.is_text() && entries.text.is_none_or(|(_, text)| text.stamp <= stamp) {
+            // Dots are in ascending order, so the last one wins among equal timestamps.
+            if sibling.is_string_entry()
+                && entries.text.is_none_or(|(_, text)| text.timestamp <= timestamp)
+            {
                 entries.text = Some((dot, sibling));
             }
-            if sibling.tells_life() {
+            if sibling.is_ttl_setting() {
                 let is_change = sibling.is_ttl_change();
-                settings.push(TtlSetting { stamp, dot, deadline_ms, is_change });
+                settings.push(TtlSetting { timestamp, dot, deadline_ms, is_change });
             }
             if sibling.has_value() {
-                any = any.max(Visible::by(stamp, deadline_ms));
+                any = any.max(Visibility::from_deadline(timestamp, deadline_ms));
             }
         })?;
-        let any = entries.part.map_or(any, |_| Visible::Always);
+        let any = entries.element.map_or(any, |_| Visibility::Always);
         let runs = if is_table { reader.number("increments")? } else { 0 };
         if timeline.last_expiry.is_none() && settings.iter().all(|ttl| ttl.deadline_ms.is_none()) {
             let has_text = entries.text.is_some_and(|(_, text)| text.has_value());
-            let has_entries = has_text || entries.part.is_some() || runs > 0;
-            let latest = if has_entries { Visible::Always } else { Visible::Never };
+            let has_entries = has_text || entries.element.is_some() || runs > 0;
+            let latest = if has_entries { Visibility::Always } else { Visibility::Never };
             return Ok(Self { incarnation, any, latest });
         }
         for _ in 0..runs {
@@ -103,16 +106,16 @@ impl Summary {
         if version == TIMELINE_VERSION {
             timeline.read_tail(&mut reader, &actors)?;
         }
-        let at_first = Expiries::new(TtlSettings::from_slice(&settings), &timeline, 0);
-        let latest = match at_first.current().filter(|ttl| ttl.deadline_ms.is_some()) {
-            _ if !entries.survive(&at_first, &timeline)? => Visible::Never,
+        let initial = Expiries::new(TtlSettings::from_slice(&settings), &timeline, 0);
+        let latest = match initial.current().filter(|ttl| ttl.deadline_ms.is_some()) {
+            _ if !entries.any_survives(&initial, &timeline)? => Visibility::Never,
             Some(ttl)
                 if !entries
-                    .survive(&Expiries::new(settings, &timeline, u64::MAX), &timeline)? =>
+                    .any_survives(&Expiries::new(settings, &timeline, u64::MAX), &timeline)? =>
             {
-                Visible::by(ttl.stamp, ttl.deadline_ms)
+                Visibility::from_deadline(ttl.timestamp, ttl.deadline_ms)
             }
-            _ => Visible::Always,
+            _ => Visibility::Always,
         };
         Ok(Self { incarnation, any, latest })
     }
@@ -120,33 +123,40 @@ impl Summary {
 
 type Actors = SmallVec<[Actor; 8]>;
 
-/// The entries of a stored set that can keep its key visible.
+/// The entries of a stored record that can keep its key visible.
 struct Entries<'a> {
-    /// At the first sibling, with the actors of a table.
+    /// A reader at the first sibling. `actors` is the actor table, if the layout has one.
     siblings: Reader<'a>,
     actors: Option<&'a [Actor]>,
-    /// The newest of each.
-    text: Option<(Dot, Outline<'a>)>,
-    part: Option<(Dot, Stamp)>,
-    /// The last dot of each run.
+    /// The newest string entry; `element` is the newest field or member.
+    text: Option<(Dot, SiblingHeader<'a>)>,
+    element: Option<(Dot, Timestamp)>,
+    /// The last dot of each range of increments.
     increments: SmallVec<[Dot; 4]>,
 }
 
 impl Entries<'_> {
-    /// Whether these expiries leave any.
-    fn survive(&self, expiries: &Expiries<'_>, timeline: &Timeline) -> Result<bool, CodecError> {
-        let is_text_left = self.text.is_some_and(|(dot, text)| match text.tells_life() {
-            true => text.has_value() && !expiries.removes_setting(dot, text.stamp),
-            false => text.has_value() && !expiries.removes_kept(dot, text.stamp),
+    fn any_survives(
+        &self,
+        expiries: &Expiries<'_>,
+        timeline: &Timeline,
+    ) -> Result<bool, CodecError> {
+        let text_survives = self.text.is_some_and(|(dot, text)| match text.is_ttl_setting() {
+            true => text.has_value() && !expiries.removes_setting(dot, text.timestamp),
+            false => text.has_value() && !expiries.removes_keep_ttl(dot, text.timestamp),
         });
-        let mut survives = is_text_left
-            || self.part.is_some_and(|(dot, stamp)| !expiries.removes_part(dot, stamp))
+        let mut survives = text_survives
+            || self
+                .element
+                .is_some_and(|(dot, timestamp)| !expiries.removes_element(dot, timestamp))
             || self.increments.iter().any(|last| last.count > expiries.removed_count(last.actor));
-        let latest_ms = self.part.map(|(_, stamp)| stamp.millis().max(timeline.atomic_from_ms));
+        let latest_ms =
+            self.element.map(|(_, timestamp)| timestamp.millis().max(timeline.atomic_from_ms));
         if !survives && latest_ms.is_some_and(|latest_ms| !expiries.removes_until(latest_ms)) {
-            // Timestamps do not decide, so an older part may outlive the newest.
+            // An older element may outlive the newest, since expiry depends on dots as well.
             for_each_sibling(&mut { self.siblings }, self.actors, |dot, sibling| {
-                survives |= sibling.is_part() && !expiries.removes_part(dot, sibling.stamp);
+                survives |=
+                    sibling.is_element() && !expiries.removes_element(dot, sibling.timestamp);
             })?;
         }
         Ok(survives)
@@ -157,23 +167,23 @@ impl Entries<'_> {
 fn for_each_sibling<'a>(
     reader: &mut Reader<'a>,
     actors: Option<&[Actor]>,
-    mut each: impl FnMut(Dot, Outline<'a>),
+    mut visit: impl FnMut(Dot, SiblingHeader<'a>),
 ) -> Result<(), CodecError> {
     for _ in 0..reader.number("siblings")? {
         let dot = match actors {
             Some(actors) => table::dot(reader, actors)?,
             None => reader.dot()?,
         };
-        each(dot, reader.outline()?);
+        visit(dot, reader.skip_sibling()?);
     }
     Ok(())
 }
 
-/// Collects the actors if the set is a table.
+/// Skips the context, collecting its actors if the layout has an actor table.
 fn skip_context(reader: &mut Reader<'_>, actors: Option<&mut Actors>) -> Result<(), CodecError> {
     let Some(actors) = actors else {
-        for what in ["a context", "the dot cloud"] {
-            (0..reader.number(what)?).try_for_each(|_| reader.dot().map(drop))?;
+        for item in ["a context", "the dot cloud"] {
+            (0..reader.number(item)?).try_for_each(|_| reader.dot().map(drop))?;
         }
         return Ok(());
     };

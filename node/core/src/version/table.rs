@@ -1,78 +1,77 @@
-//! Sets as bytes, version 3: those with increments, fields or members, which only buckets of the `redis` mode have.
+//! Version 3 of the sibling set encoding, for keys with increments, fields or members. Only `redis`
+//! buckets have these.
 //!
-//! There may be thousands of entries, so each actor stands once in a table and is named by its place there; and a
-//! context may miss millions of increments, so what lies beyond holes is written as runs.
+//! A key may have thousands of entries, so each actor is stored once in a table and referenced by
+//! index. A context may lack millions of increments, so the dots after a gap are stored as *runs*
+//! of consecutive dots. `counts` holds the increments, also as runs.
 //!
 //! ```text
 //! set      = version(1) rows siblings counts
-//! rows     = count row*                              by rising actor
-//! row      = tag(8, big-endian) lane serial contiguous count (gap more)*
-//! siblings = count (place count sibling)*            by rising dot; the sibling as in version 2
-//! counts   = count (place count more flags(1) [length field])*      by rising dot; flags: 1 down, 2 of a field
+//! rows     = count row*                              sorted by actor
+//! row      = tag(8, big-endian) lane serial contiguous count (gap extra)*
+//! siblings = count (index count sibling)*            sorted by dot; sibling as in version 2
+//! counts   = count (index count extra flags(1) [length field])*     sorted by dot; flags: 1 decrement, 2 field
 //! ```
-//! A run begins `gap` dots after the end of what is covered before it, and has one dot and `more`. Numbers are LEB128.
+//! A run skips `gap` dots after the last covered one, and has 1 + `extra` dots. Numbers are LEB128.
 
 use std::collections::BTreeMap;
 
-use super::codec::{CodecError, Reader, put_number, put_sibling, room_for};
-use super::counter::{Counter, Counts, Run};
+use super::codec::{CodecError, Reader, bounded_vec, put_number, put_sibling};
+use super::counter::{Counter, IncrementRun, Increments};
 use super::dot::{Actor, Dot};
 use super::set::SiblingSet;
 use super::timeline::{TIMELINE_VERSION, Timeline};
 use super::version_vector::Context;
 
-/// Version of the layout above.
 pub const TABLE_VERSION: u8 = 3;
 
 const FLAG_DOWN: u8 = 1;
 const FLAG_FIELD: u8 = 2;
 
-/// Fewest bytes of a row, of a sibling and of a run of increments.
 const ROW_MIN_BYTES: usize = 12;
 const SIBLING_MIN_BYTES: usize = 11;
 const RUN_MIN_BYTES: usize = 4;
 
-/// A sibling as a decoder comes to it.
 #[derive(Clone, Copy)]
-pub(super) struct Entry<'a> {
+pub(super) struct EncodedSibling<'a> {
     pub dot: Dot,
-    /// From its first byte to the end of the set.
+    /// The input from the sibling's first byte onwards, including all that follows the sibling.
     pub bytes: &'a [u8],
 }
 
-/// Consecutive siblings of one actor, as they are stored.
-pub(super) struct Stretch<'a> {
-    pub first: Entry<'a>,
+/// Consecutive siblings of one actor, still encoded.
+pub(super) struct EncodedSpan<'a> {
+    pub first: EncodedSibling<'a>,
     pub siblings: u64,
     pub length: usize,
 }
 
 /// The fields and members that were left encoded when a record was read ([`super::excerpt`]).
 #[derive(Default)]
-pub struct Omitted<'a>(pub(super) Vec<Stretch<'a>>);
+pub struct OmittedElements<'a>(pub(super) Vec<EncodedSpan<'a>>);
 
-impl Stretch<'_> {
-    fn put(&self, out: &mut Vec<u8>, place: u64) -> Result<(), CodecError> {
+impl EncodedSpan<'_> {
+    fn put(&self, out: &mut Vec<u8>, index: u64) -> Result<(), CodecError> {
         let bytes = &self.first.bytes[..self.length];
-        if Reader::new(bytes).number("an actor index")? == place {
+        if Reader::new(bytes).number("an actor index")? == index {
             out.extend_from_slice(bytes);
             return Ok(());
         }
-        // A new actor has entered the table before this one.
+        // A new actor was inserted before this one in the table, so the indexes must be rewritten.
         let mut reader = Reader::new(bytes);
         for _ in 0..self.siblings {
             reader.number("an actor index")?;
             let rest = reader.rest();
             reader.number("a count")?;
-            reader.outline()?;
-            put_number(out, place);
+            reader.skip_sibling()?;
+            put_number(out, index);
             out.extend_from_slice(&rest[..rest.len() - reader.rest().len()]);
         }
         Ok(())
     }
 }
 
-/// Appends a context, and gives its actors in their places.
+/// Appends a context, and returns its actor table.
 pub(super) fn put_rows(out: &mut Vec<u8>, context: &Context) -> Vec<Actor> {
     let mut rows: BTreeMap<Actor, Vec<(u64, u64)>> =
         context.vector().map(|(actor, _)| (actor, Vec::new())).collect();
@@ -95,37 +94,41 @@ pub(super) fn put_rows(out: &mut Vec<u8>, context: &Context) -> Vec<Actor> {
     rows.into_keys().collect()
 }
 
-/// Appends a set behind its version.
-pub(super) fn put_set(out: &mut Vec<u8>, set: &SiblingSet, Omitted(stretches): &Omitted<'_>) {
+/// Appends the part of a sibling set that follows the version byte.
+pub(super) fn put_set(
+    out: &mut Vec<u8>,
+    set: &SiblingSet,
+    OmittedElements(spans): &OmittedElements<'_>,
+) {
     let timeline = Some(set.timeline()).filter(|timeline| !timeline.is_empty());
     timeline.inspect(|timeline| timeline.put_head(out));
     let actors = put_rows(out, set.context());
-    let mut place = places(&actors);
+    let mut index_of = actor_indexes(&actors);
     put_number(
         out,
-        set.siblings().len() as u64 + stretches.iter().map(|stretch| stretch.siblings).sum::<u64>(),
+        set.siblings().len() as u64 + spans.iter().map(|span| span.siblings).sum::<u64>(),
     );
-    let mut stretches = stretches.iter().peekable();
+    let mut spans = spans.iter().peekable();
     for next in set.siblings().iter().map(Some).chain([None]) {
-        while let Some(stretch) =
-            stretches.next_if(|stretch| next.is_none_or(|(dot, _)| stretch.first.dot < *dot))
+        while let Some(span) =
+            spans.next_if(|span| next.is_none_or(|(dot, _)| span.first.dot < *dot))
         {
-            stretch.put(out, place(&stretch.first.dot)).expect("these bytes were read before");
+            span.put(out, index_of(&span.first.dot)).expect("these bytes were read before");
         }
         let Some((dot, sibling)) = next else { break };
-        put_number(out, place(dot));
+        put_number(out, index_of(dot));
         put_number(out, dot.count);
         put_sibling(out, sibling);
     }
-    let mut place = places(&actors);
-    put_number(out, set.counts().runs().len() as u64);
-    for Run { first, last, of } in set.counts().runs() {
-        put_number(out, place(&first));
+    let mut index_of = actor_indexes(&actors);
+    put_number(out, set.increments().runs().len() as u64);
+    for IncrementRun { first, last, counter } in set.increments().runs() {
+        put_number(out, index_of(&first));
         put_number(out, first.count);
         put_number(out, last - first.count);
-        let field = if of.field.is_some() { FLAG_FIELD } else { 0 };
-        out.push(if of.down { FLAG_DOWN } else { 0 } | field);
-        if let Some(name) = &of.field {
+        let field = if counter.field.is_some() { FLAG_FIELD } else { 0 };
+        out.push(if counter.down { FLAG_DOWN } else { 0 } | field);
+        if let Some(name) = &counter.field {
             put_number(out, name.len() as u64);
             out.extend_from_slice(name);
         }
@@ -133,32 +136,32 @@ pub(super) fn put_set(out: &mut Vec<u8>, set: &SiblingSet, Omitted(stretches): &
     timeline.inspect(|timeline| timeline.put_tail(out, &actors));
 }
 
-/// The places of the actors of dots that rise, as their places do.
-fn places(actors: &[Actor]) -> impl FnMut(&Dot) -> u64 + '_ {
+/// Returns a function that maps dots, which must be ascending, to the indexes of their actors.
+fn actor_indexes(actors: &[Actor]) -> impl FnMut(&Dot) -> u64 + '_ {
     let mut actors = actors.iter().zip(0..).peekable();
     move |dot| {
         while actors.next_if(|(actor, _)| **actor != dot.actor).is_some() {}
-        actors.peek().map_or(0, |(_, place)| *place)
+        actors.peek().map_or(0, |(_, index)| *index)
     }
 }
 
-/// Reads what stands behind the version of a set, which ends where the reader ends.
+/// Reads the part of a sibling set that follows the version byte, up to the end of the input.
 pub(super) fn read_set<'a>(
     reader: &mut Reader<'a>,
     version: u8,
-    mut omit: impl FnMut(Entry<'a>, &mut Reader<'a>) -> bool,
+    mut omit: impl FnMut(EncodedSibling<'a>, &mut Reader<'a>) -> bool,
 ) -> Result<SiblingSet, CodecError> {
     let has_timeline = version == TIMELINE_VERSION;
     let mut timeline =
         if has_timeline { Timeline::read_head(reader)? } else { Timeline::default() };
-    let (context, actors) = rows(reader)?;
+    let (context, actors) = read_rows(reader)?;
     let count = reader.count("siblings", SIBLING_MIN_BYTES)?;
-    let mut siblings = room_for(count);
+    let mut siblings = bounded_vec(count);
     for _ in 0..count {
         let (bytes, dot) = (reader.rest(), dot(reader, &actors)?);
-        let mut past = *reader;
-        if omit(Entry { dot, bytes }, &mut past) {
-            *reader = past;
+        let mut advanced = *reader;
+        if omit(EncodedSibling { dot, bytes }, &mut advanced) {
+            *reader = advanced;
             continue;
         }
         if siblings.last().is_some_and(|(last, _)| *last >= dot) {
@@ -166,24 +169,24 @@ pub(super) fn read_set<'a>(
         }
         siblings.push((dot, reader.sibling(TABLE_VERSION)?));
     }
-    let (mut counts, mut before) = (Counts::new(), None::<Dot>);
-    let number = reader.count("increments", RUN_MIN_BYTES)?;
-    for _ in 0..number {
+    let (mut increments, mut previous_end) = (Increments::new(), None::<Dot>);
+    let run_count = reader.count("increments", RUN_MIN_BYTES)?;
+    for _ in 0..run_count {
         let first = dot(reader, &actors)?;
         let last = first.count.checked_add(reader.number("the length of a run")?);
         let last = last.ok_or(CodecError::NotCanonical("a run length overflows"))?;
-        if first.count == 0 || before.is_some_and(|end| end >= first) {
+        if first.count == 0 || previous_end.is_some_and(|end| end >= first) {
             return Err(CodecError::NotCanonical("increments are not in order"));
         }
-        before = Some(first.actor.dot(last));
-        counts.add(Run { first, last, of: &counter(reader)? });
+        previous_end = Some(first.actor.dot(last));
+        increments.add(IncrementRun { first, last, counter: &read_counter(reader)? });
     }
-    if counts.runs().len() != number {
+    if increments.runs().len() != run_count {
         return Err(CodecError::NotCanonical("a run of increments is fragmented"));
     }
     let uncovered = CodecError::NotCanonical("a stored dot is not in the causal context");
-    let set =
-        SiblingSet::from_parts(context, siblings.into()).and_then(|set| set.with_counts(counts));
+    let set = SiblingSet::from_parts(context, siblings.into())
+        .and_then(|set| set.with_increments(increments));
     let set = set.ok_or(uncovered)?;
     if has_timeline {
         timeline.read_tail(reader, &actors)?;
@@ -196,20 +199,20 @@ pub(super) fn read_set<'a>(
 
 #[inline(always)]
 pub(super) fn dot(reader: &mut Reader<'_>, actors: &[Actor]) -> Result<Dot, CodecError> {
-    let place = reader.number("an actor index")?;
-    let actor = usize::try_from(place).ok().and_then(|place| actors.get(place));
+    let index = reader.number("an actor index")?;
+    let actor = usize::try_from(index).ok().and_then(|index| actors.get(index));
     let unknown = CodecError::NotCanonical("an actor index is out of range");
     Ok(Dot { actor: *actor.ok_or(unknown)?, count: reader.number("a count")? })
 }
 
-/// Reads a context, and gives its actors in their places.
-pub(super) fn rows(reader: &mut Reader<'_>) -> Result<(Context, Vec<Actor>), CodecError> {
+/// Reads a context, and returns it with its actor table.
+pub(super) fn read_rows(reader: &mut Reader<'_>) -> Result<(Context, Vec<Actor>), CodecError> {
     let (mut vector, mut cloud, mut actors) = (Vec::new(), BTreeMap::new(), Vec::new());
     for _ in 0..reader.count("the table of actors", ROW_MIN_BYTES)? {
         let tag = reader.fixed("an actor")?;
         let lane = u16::try_from(reader.number("a lane")?).ok();
-        let own = Actor { tag, serial: reader.number("an actor's serial")? };
-        let actor = lane.filter(|_| own.lane() == 0).map(|lane| own.on_lane(lane));
+        let base = Actor { tag, serial: reader.number("an actor's serial")? };
+        let actor = lane.filter(|_| base.lane() == 0).map(|lane| base.on_lane(lane));
         let actor = actor.ok_or(CodecError::NotCanonical("a lane or a serial is too high"))?;
         if actors.last().is_some_and(|last| *last >= actor) {
             return Err(CodecError::NotCanonical("the table of actors is not in order"));
@@ -223,20 +226,20 @@ pub(super) fn rows(reader: &mut Reader<'_>) -> Result<(Context, Vec<Actor>), Cod
             vector.push((actor, end));
         }
         for _ in 0..runs {
-            let (gap, more) = (reader.number("a gap")?, reader.number("the length of a run")?);
+            let (gap, extra) = (reader.number("a gap")?, reader.number("the length of a run")?);
             let first = end.checked_add(gap).and_then(|end| end.checked_add(1));
-            let run = first.and_then(|first| Some((first, first.checked_add(more)?)));
+            let run = first.and_then(|first| Some((first, first.checked_add(extra)?)));
             let (first, last) = run.ok_or(CodecError::NotCanonical("a run length overflows"))?;
             cloud.insert(actor.dot(first), last);
             end = last;
         }
         actors.push(actor);
     }
-    let unfolded = CodecError::NotCanonical("there is no gap between two runs");
-    Ok((Context::from_canonical(vector.into(), cloud).ok_or(unfolded)?, actors))
+    let not_canonical = CodecError::NotCanonical("there is no gap between two runs");
+    Ok((Context::from_canonical(vector.into(), cloud).ok_or(not_canonical)?, actors))
 }
 
-/// Passes over a run of increments, and returns its last dot.
+/// Skips a run of increments, and returns its last dot.
 pub(super) fn skip_run(reader: &mut Reader<'_>, actors: &[Actor]) -> Result<Dot, CodecError> {
     let first = dot(reader, actors)?;
     let last = first.count.saturating_add(reader.number("the length of a run")?);
@@ -247,7 +250,7 @@ pub(super) fn skip_run(reader: &mut Reader<'_>, actors: &[Actor]) -> Result<Dot,
     Ok(first.actor.dot(last))
 }
 
-fn counter(reader: &mut Reader<'_>) -> Result<Counter, CodecError> {
+fn read_counter(reader: &mut Reader<'_>) -> Result<Counter, CodecError> {
     let flags = reader.byte("the target of increments")?;
     let field = match flags & !FLAG_DOWN {
         0 => None,

@@ -1,71 +1,71 @@
-//! The times that [expiry](super::expiry) needs and that siblings do not carry: when increments were
-//! written, what the writer of a TTL had seen, and when the key last expired.
+//! The times that [expiry](super::expiry) needs and siblings do not carry: when increments were
+//! written, which writes the writer of a TTL had seen, and when the key last expired.
 //!
-//! A timeline belongs to a set of a `redis` bucket. Every field merges by maximum, so a set with a
-//! timeline is still a CRDT. Such a set is stored in layout 5, which surrounds [layout 3](super::table):
+//! A *TTL write* is any write that sets or clears the key's TTL. A *TTL change* is one that does
+//! nothing else, such as `EXPIRE` or `PERSIST`.
+//!
+//! A timeline belongs to a sibling set of a `redis` bucket. Every field merges by maximum, so the
+//! whole is still a CRDT. It is stored in layout 5, which wraps [layout 3](super::table):
 //!
 //! ```text
-//! set     = version(1) expired [stamp(8, big-endian)] atomic-from  rows siblings counts  lanes ttls
-//! lanes   = count (actor written expired)*               by rising actor
-//! ttls    = count (actor count since seen)*              by rising dot; since: 0 if unknown, else 1 + the time
-//! seen    = count (actor count)*                         by rising actor
+//! set     = version(1) expired [timestamp(8, big-endian)] atomic-from  rows siblings counts  lanes ttls
+//! lanes   = count (actor written expired)*               sorted by actor
+//! ttls    = count (actor count since seen)*              sorted by dot; since: 0 if unknown, else 1 + the time
+//! seen    = count (actor count)*                         sorted by actor
 //! actor   = index [tag(8, big-endian) serial]            in full if the index is the number of rows
 //! ```
-//! `expired` is 0 and has no stamp if the key never expired. Times are Unix milliseconds.
+//! If the key never expired, `expired` is 0 and has no timestamp. Times are Unix milliseconds.
 
-use super::codec::{CodecError, Reader, put_actor, put_number, room_for};
+use super::codec::{CodecError, Reader, bounded_vec, put_actor, put_number};
 use super::dot::{Actor, Dot};
-use super::hybrid_clock::Stamp;
+use super::hybrid_clock::Timestamp;
 use super::sorted::SortedMap;
 
-/// Version of the layout above.
 pub const TIMELINE_VERSION: u8 = 5;
 
 /// The highest count of each actor.
 pub(super) type VersionVector = SortedMap<Actor, u64>;
 
-/// See the module.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct Timeline {
     /// The last expiry that a write has seen. The write replaced the TTL, but older entries may
-    /// still arrive from the other side of a partition.
+    /// still arrive from the other side of a network partition.
     pub(super) last_expiry: Option<PastExpiry>,
-    /// The last expiry that an atomic operation has seen. The atomic writes in the set came after
-    /// it, even if their timestamps lag.
+    /// The last expiry that an atomic operation has seen. The key's atomic writes came after it,
+    /// even if their timestamps lag.
     pub(super) atomic_from_ms: u64,
     pub(super) lanes: SortedMap<Actor, LaneTimes>,
-    /// By the dot of a TTL setting, until that is superseded.
+    /// Details of each TTL write by its dot, kept until that write is superseded.
     pub(super) ttls: SortedMap<Dot, TtlDetails>,
 }
 
-/// An expiry whose TTL setting was replaced. Of two, the one that was set later counts: it has either
-/// cancelled the other, or removes more.
+/// An expiry whose TTL write has been replaced. A merge keeps the one with the later timestamp,
+/// which either cancelled the other or removes more.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub(super) struct PastExpiry {
-    /// Only a TTL setting after this timestamp can cancel it.
-    pub stamp: Stamp,
-    /// Never 0.
+    /// Only a TTL write after this timestamp can cancel the expiry.
+    pub timestamp: Timestamp,
+    /// The deadline. Never 0, which encodes "no expiry".
     pub at_ms: u64,
 }
 
-/// About the increments of one actor on one counter.
+/// Expiry metadata for one actor's increments of one counter.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub(super) struct LaneTimes {
-    /// The time of the latest; 0 if all were written without a timeline.
+    /// The time of the latest increment, or 0 if all were written without a timeline.
     pub written_ms: u64,
-    /// Those up to this count have expired. Each later increment repeats this, or it would make
-    /// them look new on a replica that missed their removal.
+    /// Increments up to this count have expired. Every later increment repeats this number;
+    /// otherwise it would revive them on a replica that missed their removal.
     pub expired_count: u64,
 }
 
-/// About one TTL setting.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub(super) struct TtlDetails {
-    /// The time of the first in a series of TTL changes, each of which replaced the one before.
-    /// For a tombstone that took an older timestamp, the time of its write.
+    /// The time from which the write cancels earlier deadlines. A TTL change inherits it from the
+    /// changes that it replaced. For a tombstone with an older timestamp, it is the real time.
     pub since_ms: Option<u64>,
-    /// Writes that expire with it whatever their timestamps: those that its writer had seen, and
-    /// those that were knowingly made under it.
+    /// The writes that expire with this TTL regardless of their timestamps: those that its writer
+    /// had seen, and those that were made under it but got a timestamp past its deadline.
     pub seen: VersionVector,
 }
 
@@ -79,7 +79,7 @@ impl LaneTimes {
 impl TtlDetails {
     fn join(&mut self, other: &Self) {
         self.since_ms = self.since_ms.max(other.since_ms);
-        self.seen.join(&other.seen, |own, other| *own = *other.max(own));
+        self.seen.join(&other.seen, |local, other| *local = *other.max(local));
     }
 }
 
@@ -91,17 +91,16 @@ impl Timeline {
         ttls: SortedMap::new(),
     };
 
-    /// Whether it says nothing, so that its set needs no layout 5.
     pub fn is_empty(&self) -> bool {
         self == Self::EMPTY
     }
 
     /// The time of a sibling for the purposes of expiry.
-    pub(super) fn time_ms(&self, dot: Dot, stamp: Stamp) -> u64 {
-        stamp.millis().max(if dot.actor.is_atomic() { self.atomic_from_ms } else { 0 })
+    pub(super) fn time_ms(&self, dot: Dot, timestamp: Timestamp) -> u64 {
+        timestamp.millis().max(if dot.actor.is_atomic() { self.atomic_from_ms } else { 0 })
     }
 
-    /// The latest time that it names; 0 if none.
+    /// Returns the latest expiry or increment time, or 0 if there is none.
     pub fn latest_ms(&self) -> u64 {
         let expired_ms = self.last_expiry.map_or(0, |expiry| expiry.at_ms);
         self.lanes.values().map(|lane| lane.written_ms).fold(expired_ms, u64::max)
@@ -118,22 +117,22 @@ impl Timeline {
         self.ttls.join(&other.ttls, TtlDetails::join);
     }
 
-    /// Drops what it says about an actor whose writes were all superseded.
+    /// Drops the entries of an actor whose writes were all superseded.
     pub(super) fn forget(&mut self, actor: Actor) {
         self.lanes.retain(|other| *other != actor);
         self.ttls.values_mut().for_each(|ttl| ttl.seen.retain(|other| *other != actor));
     }
 
-    /// Appends the fields that precede the table.
+    /// Appends the fields that precede the layout 3 data.
     pub(super) fn put_head(&self, out: &mut Vec<u8>) {
         put_number(out, self.last_expiry.map_or(0, |expiry| expiry.at_ms));
         if let Some(expiry) = self.last_expiry {
-            out.extend_from_slice(&expiry.stamp.0.to_be_bytes());
+            out.extend_from_slice(&expiry.timestamp.0.to_be_bytes());
         }
         put_number(out, self.atomic_from_ms);
     }
 
-    /// Appends the fields that follow the table, which has these actors.
+    /// Appends the fields that follow the layout 3 data, whose actor table is `actors`.
     pub(super) fn put_tail(&self, out: &mut Vec<u8>, actors: &[Actor]) {
         let put_entry = |out: &mut Vec<u8>, actor: &Actor, number: u64| {
             let index = actors.binary_search(actor).ok();
@@ -160,7 +159,7 @@ impl Timeline {
     pub(super) fn read_head(reader: &mut Reader<'_>) -> Result<Self, CodecError> {
         let last_expiry = match reader.number("an expiry")? {
             0 => None,
-            at_ms => Some(PastExpiry { at_ms, stamp: Stamp(reader.fixed("a stamp")?) }),
+            at_ms => Some(PastExpiry { at_ms, timestamp: Timestamp(reader.fixed("a stamp")?) }),
         };
         Ok(Self { last_expiry, atomic_from_ms: reader.number("an expiry")?, ..Self::default() })
     }
@@ -189,7 +188,7 @@ fn read_map<K: Ord, V>(
     entry: impl Fn(&mut Reader<'_>) -> Result<(K, V), CodecError>,
 ) -> Result<SortedMap<K, V>, CodecError> {
     let count = reader.count("a timeline", 2)?;
-    let mut entries = room_for(count);
+    let mut entries = bounded_vec(count);
     for _ in 0..count {
         entries.push(entry(reader)?);
     }
@@ -199,7 +198,6 @@ fn read_map<K: Ord, V>(
     }
 }
 
-/// An actor and a number.
 fn read_entry(reader: &mut Reader<'_>, actors: &[Actor]) -> Result<(Actor, u64), CodecError> {
     let index = usize::try_from(reader.number("an actor index")?).unwrap_or(usize::MAX);
     let actor = match index == actors.len() {

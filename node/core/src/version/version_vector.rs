@@ -1,12 +1,12 @@
 //! The causal context, Kvasir's vector clock: a set of dots, stored as a version vector plus a dot
 //! cloud.
 //!
-//! The vector says "everything this actor minted up to count n"; the cloud holds what lies beyond a
-//! hole, as runs of dots. Holes are legal (a delta may overtake an earlier one) and are kept until filled.
+//! A vector entry covers all dots of an actor up to some count. The *cloud* holds the dots after a
+//! gap, as *runs* of consecutive dots. Gaps arise when a delta overtakes an earlier one.
 //!
-//! Invariant (canonical form): no vector entry is 0, and between the vector, the runs of an actor and each other
-//! there is always a hole. Hence two contexts are equal as values exactly if they cover the same dots,
-//! and every set of dots has one encoding.
+//! Invariant (canonical form): no vector entry is 0, and a gap separates each run from its actor's
+//! vector entry and other runs. Two contexts are therefore equal if and only if they cover the same
+//! dots, and every set of dots has one encoding.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -14,7 +14,6 @@ use std::fmt;
 use super::dot::{Actor, Dot};
 use super::sorted::SortedMap;
 
-/// A set of dots in canonical form.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Context {
     vector: SortedMap<Actor, u64>,
@@ -23,17 +22,14 @@ pub struct Context {
 }
 
 impl Context {
-    /// The context that covers nothing.
     pub const fn new() -> Self {
         Self { vector: SortedMap::new(), cloud: BTreeMap::new() }
     }
 
-    /// Whether no dot is covered.
     pub fn is_empty(&self) -> bool {
         self.vector.is_empty() && self.cloud.is_empty()
     }
 
-    /// Whether `dot` is in the set.
     pub fn covers(&self, dot: &Dot) -> bool {
         dot.count <= self.contiguous(&dot.actor)
             || self.run_at(dot).is_some_and(|(_, last)| dot.count <= last)
@@ -41,31 +37,31 @@ impl Context {
 
     /// Whether every dot of `other` is in this set too.
     pub fn includes(&self, other: &Context) -> bool {
-        let holds = |first: &Dot, last: u64| {
+        let covers_run = |first: &Dot, last: u64| {
             last <= self.contiguous(&first.actor)
                 || self.run_at(first).is_some_and(|(_, end)| last <= end)
         };
         other.vector.iter().all(|(actor, &count)| self.contiguous(actor) >= count)
-            && other.cloud.iter().all(|(first, &last)| holds(first, last))
+            && other.cloud.iter().all(|(first, &last)| covers_run(first, last))
     }
 
-    /// The count up to which everything of `actor` is covered; 0 if not even its first dot is.
+    /// Returns the count up to which all dots of `actor` are covered, or 0 if its first dot is not.
     pub fn contiguous(&self, actor: &Actor) -> u64 {
         self.vector.get(actor).copied().unwrap_or(0)
     }
 
-    /// The highest count covered of `actor`, holes or not; 0 if none.
+    /// Returns the highest covered count of `actor`, ignoring gaps, or 0 if there is none.
     pub fn highest(&self, actor: &Actor) -> u64 {
         let above = self.run_at(&actor.dot(u64::MAX));
         above.map_or_else(|| self.contiguous(actor), |(_, last)| last)
     }
 
-    /// Adds one dot. A count of 0 names no write and is ignored.
+    /// Adds one dot. A count of 0 identifies no write and is ignored.
     pub fn insert(&mut self, dot: Dot) {
         self.insert_run(dot, dot.count);
     }
 
-    /// Adds the dots from one to the count of another of its actor.
+    /// Adds the dots of one actor, from `first` up to count `last`.
     pub fn insert_run(&mut self, mut first: Dot, mut last: u64) {
         let (actor, known) = (first.actor, self.contiguous(&first.actor));
         if first.count == 0 || last < first.count || last <= known {
@@ -87,54 +83,46 @@ impl Context {
         self.cloud.insert(first, last);
     }
 
-    /// Adds every dot of `other`.
     pub fn join(&mut self, other: &Context) {
         if self.is_empty() {
             return self.clone_from(other);
         }
-        let mut new = Vec::new();
-        for (actor, count) in other.vector() {
-            match self.vector.get_mut(&actor) {
-                Some(known) => *known = count.max(*known),
-                None => new.push((actor, count)),
-            }
-        }
-        self.vector.extend(new);
+        self.vector.join(&other.vector, |known, count| *known = (*count).max(*known));
         other.vector.keys().for_each(|actor| self.absorb(*actor));
         for (&first, &last) in &other.cloud {
             self.insert_run(first, last);
         }
     }
 
-    /// The vector part: each actor with the count up to which it is covered without a hole.
+    /// Returns each actor with the count up to which its dots are covered without a gap.
     pub fn vector(&self) -> impl ExactSizeIterator<Item = (Actor, u64)> + '_ {
         self.vector.iter().map(|(&actor, &count)| (actor, count))
     }
 
-    /// The cloud part: runs of dots beyond a hole, in order; each as its first dot and the count of its last.
+    /// Returns the dot cloud as ordered runs, each given by its first dot and its last count.
     pub fn runs(&self) -> impl ExactSizeIterator<Item = (Dot, u64)> + '_ {
         self.cloud.iter().map(|(&first, &last)| (first, last))
     }
 
-    /// The same dots one by one. Where increments were missed there may be millions of them.
+    /// Returns the dots of the cloud one by one. If increments were missed, there may be millions.
     pub fn cloud(&self) -> impl Iterator<Item = Dot> + '_ {
         self.runs().flat_map(|(first, last)| (first.count..=last).map(move |c| first.actor.dot(c)))
     }
 
-    /// Whether increments lie beyond a hole: there may be so many that only runs hold them.
-    pub(super) fn misses_counts(&self) -> bool {
+    /// Whether the cloud contains increments. There may be too many to encode except as runs.
+    pub(super) fn has_increment_gaps(&self) -> bool {
         self.cloud.keys().any(|dot| dot.actor.lane() > 0)
     }
 
-    /// Each actor that occurs, with the highest count covered of it, in order.
+    /// Returns each actor, in order, with its highest covered count.
     pub fn rows(&self) -> impl Iterator<Item = (Actor, u64)> + '_ {
         let mut actors: BTreeSet<Actor> = self.vector.keys().copied().collect();
         actors.extend(self.cloud.keys().map(|dot| dot.actor));
         actors.into_iter().map(|actor| (actor, self.highest(&actor)))
     }
 
-    /// The row of one actor as dots: the one up to which it is covered without a hole, with count 0 where not
-    /// even the first is, and each one beyond a hole, in order.
+    /// Returns the row of one actor: its last contiguous dot (with count 0 if there is none),
+    /// followed by each of its dots in the cloud.
     pub fn row(&self, actor: Actor) -> impl Iterator<Item = Dot> + '_ {
         let beyond = self.cloud.range(actor.dot(0)..=actor.dot(u64::MAX));
         let beyond = beyond.flat_map(move |(first, &last)| {
@@ -143,7 +131,7 @@ impl Context {
         std::iter::once(actor.dot(self.contiguous(&actor))).chain(beyond)
     }
 
-    /// The rows of the actors with this tag.
+    /// Returns the last count of each vector entry and run whose actor has this tag.
     pub(crate) fn rows_of_tag(&self, tag: u64) -> impl Iterator<Item = (Actor, u64)> + '_ {
         let first = Actor { tag, serial: 0 };
         let last = Actor { tag, serial: u64::MAX };
@@ -152,15 +140,15 @@ impl Context {
         vector.chain(cloud.map(|(dot, &last)| (dot.actor, last)))
     }
 
-    /// Whether any dot of an actor is covered without a hole before it, on whichever lane.
-    pub(super) fn counts_on(&self, actor: Actor) -> bool {
+    /// Whether the version vector has an entry for `actor` on any lane.
+    pub(super) fn has_contiguous_dots(&self, actor: Actor) -> bool {
         self.contiguous(&actor) > 0
             || self
                 .rows_of_tag(actor.tag)
-                .any(|(one, _)| one.base() == actor && self.contiguous(&one) > 0)
+                .any(|(other, _)| other.base() == actor && self.contiguous(&other) > 0)
     }
 
-    /// The parts of a run that are not in the set, in order: the first and the last count of each.
+    /// Returns the ranges of a run that are not covered, in order, as (first count, last count).
     pub(super) fn missing(&self, first: Dot, last: u64) -> Vec<(u64, u64)> {
         let (actor, mut missing) = (first.actor, Vec::new());
         let Some(next) = self.contiguous(&actor).checked_add(1) else { return missing };
@@ -182,31 +170,30 @@ impl Context {
         missing
     }
 
-    /// Forgets every dot of an actor.
     pub(super) fn forget(&mut self, actor: &Actor) {
         self.vector.retain(|known| known != actor);
         self.cloud.retain(|dot, _| dot.actor != *actor);
     }
 
-    /// The context with these parts, or `None` if they are not in canonical form.
+    /// Returns `None` unless `vector` and `cloud` are in canonical form.
     pub(super) fn from_canonical(
         vector: SortedMap<Actor, u64>,
         cloud: BTreeMap<Dot, u64>,
     ) -> Option<Self> {
         let context = Self { vector, cloud };
         let mut before: Option<Dot> = None;
-        let beyond_a_hole = |(first, &last): (&Dot, &u64)| {
+        let follows_gap = |(first, &last): (&Dot, &u64)| {
             let end = before.filter(|end| end.actor == first.actor).map(|end| end.count);
             let end = end.unwrap_or_else(|| context.contiguous(&first.actor));
             before = Some(first.actor.dot(last));
             first.count.saturating_sub(1) > end && last >= first.count
         };
-        let canonical = context.cloud.iter().all(beyond_a_hole);
-        let counted = context.vector.values().all(|&count| count > 0);
-        (canonical && counted).then_some(context)
+        let canonical = context.cloud.iter().all(follows_gap);
+        let nonzero = context.vector.values().all(|&count| count > 0);
+        (canonical && nonzero).then_some(context)
     }
 
-    /// The last run of an actor that begins at a dot or before it.
+    /// Returns the actor's last run that starts at or before `dot`.
     fn run_at(&self, dot: &Dot) -> Option<(Dot, u64)> {
         if self.cloud.is_empty() {
             return None;
@@ -215,13 +202,13 @@ impl Context {
         Some((*first, *last))
     }
 
-    /// The next run that overlaps with one, or follows it without a hole.
+    /// Returns the first run that starts within the given run or directly after it.
     fn next_run(&self, first: Dot, last: u64) -> Option<(Dot, u64)> {
         let until = first.actor.dot(last.saturating_add(1));
         self.cloud.range(first..=until).next().map(|(next, end)| (*next, *end))
     }
 
-    /// Moves into the vector what is next in line for it.
+    /// Moves the actor's runs that have become contiguous from the cloud into the vector.
     fn absorb(&mut self, actor: Actor) {
         if self.cloud.is_empty() {
             return;

@@ -1,76 +1,77 @@
 //! Frees expired values on this node while reclaim is blocked (`kvasir_core::version::freeing`).
 //!
-//! Otherwise their whole records are erased minutes later, and freeing them first would only add writes, and differences
-//! between replicas for anti-entropy to find.
+//! Otherwise reclaim erases the whole records minutes later, and freeing the values first would
+//! only add writes, and differences between replicas for anti-entropy to find.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use kvasir_core::reclaim::Hold;
-use kvasir_core::version::{Record, Summary, Visible};
+use kvasir_core::reclaim::BlockReason;
+use kvasir_core::version::{Record, RecordSummary, Visibility};
 use kvasir_storage::Change;
 use tokio::time::{Instant, sleep};
 
 use super::metrics::ReclaimMetrics;
-use crate::replica::{Replica, View, Views};
+use crate::replica::{ClusterView, Replica, SharedView};
 
-/// Between two checks whether a pass is due.
-const ROUND: Duration = Duration::from_secs(1);
-/// A generation that lasts so many times its minimum is stalled.
-const STALLED: u32 = 3;
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// A generation is stalled once it has lasted this many times its minimum duration.
+const STALL_FACTOR: u32 = 3;
 
-/// See the module.
-pub(super) struct Freer<'a> {
+pub(super) struct ExpiredValueFreer<'a> {
     pub replica: &'a Replica,
-    pub views: &'a Views,
+    pub views: &'a SharedView,
     pub metrics: &'a ReclaimMetrics,
     pub generation: Duration,
     pub pause: Duration,
     pub rate: u64,
 }
 
-impl Freer<'_> {
-    /// Runs until the node stops.
+impl ExpiredValueFreer<'_> {
     pub async fn run(&self) {
-        let (mut generation, mut since, mut freed_until_ms) = (0, Instant::now(), 0);
+        let (mut generation, mut generation_began, mut freed_until_ms) = (0, Instant::now(), 0);
         loop {
-            sleep(ROUND).await;
+            sleep(POLL_INTERVAL).await;
             let view = self.views.load();
             if view.generation != generation {
-                (generation, since) = (view.generation, Instant::now());
+                (generation, generation_began) = (view.generation, Instant::now());
             }
             let cutoff_ms = self.cutoff_ms();
-            // In a merge, 0.6 may prefer the freed form.
-            if cutoff_ms != freed_until_ms && !view.has_outdated() && self.is_blocked(&view, since)
+            // Wait until no node runs 0.6, whose merge may prefer the freed form.
+            if cutoff_ms != freed_until_ms
+                && !view.has_outdated()
+                && self.is_blocked(&view, generation_began)
             {
-                self.pass().await;
+                self.run_pass().await;
                 freed_until_ms = cutoff_ms;
             }
         }
     }
 
-    /// Rounded, so that all replicas free the same records at the same time.
+    /// Returns the expiry cutoff, rounded so that all replicas free the same records together.
     fn cutoff_ms(&self) -> u64 {
-        let pause_ms = self.pause.max(ROUND).as_millis() as u64;
+        let pause_ms = self.pause.max(POLL_INTERVAL).as_millis() as u64;
         self.replica.expiry_cutoff_ms() / pause_ms * pause_ms
     }
 
-    fn is_blocked(&self, view: &View, generation_began: Instant) -> bool {
+    fn is_blocked(&self, view: &ClusterView, generation_began: Instant) -> bool {
         view.formed.as_ref().is_some_and(|formed| {
             view.is_upgrading
-                || generation_began.elapsed() >= self.generation * STALLED
-                || self.metrics.held_up_by().values().any(|hold| *hold == Hold::Copies)
-                // Each step of a move aborts the waiting batches.
+                || generation_began.elapsed() >= self.generation * STALL_FACTOR
+                || self.metrics.blocked_by().values().any(|reason| *reason == BlockReason::FallbackReplicas)
+                // Each step of a move changes the cluster document, which cancels pending erasures.
                 || formed.ring.document().table.iter().any(|entry| entry.moving().is_some())
         })
     }
 
-    async fn pass(&self) {
+    async fn run_pass(&self) {
         let usage = self.replica.usage();
         for partition in usage.partitions() {
-            // A pass can take minutes, in which much more expires.
+            // Read the time per partition, because sweeping all of them can take minutes.
             let (now_ms, cutoff_ms) = (self.replica.now_ms(), self.cutoff_ms());
-            if usage.of(partition, |counters| counters.may_hold_expired(now_ms)) == Some(true) {
+            if usage.with_counters(partition, |counters| counters.may_hold_expired(now_ms))
+                == Some(true)
+            {
                 match self
                     .replica
                     .sweep((partition, None), self.rate, move |stored| freed(stored, cutoff_ms))
@@ -87,7 +88,7 @@ impl Freer<'_> {
 }
 
 fn freed(stored: &[u8], cutoff_ms: u64) -> Change {
-    if matches!(Summary::of(stored).latest, Visible::Until { expires_ms, .. } if expires_ms <= cutoff_ms)
+    if matches!(RecordSummary::from_record(stored).latest, Visibility::Until { expires_ms, .. } if expires_ms <= cutoff_ms)
         && let Ok(mut record) = Record::decode(stored)
         && record.set.free_expired(cutoff_ms)
     {

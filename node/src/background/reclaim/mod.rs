@@ -1,10 +1,13 @@
-//! Reclaim: erases deleted and expired keys of the partitions that this node leads. The rule is in `kvasir_core::reclaim`, and
-//! an owner's part in [`Holder`].
+//! Reclaim: erases deleted and expired (*dead*) keys. The safety rule is in `kvasir_core::reclaim`,
+//! and the owner's side of the protocol in [`ReclaimOwner`].
 //!
-//! `schedule` decides which partition has a `round` next, and `pace` how fast that reads. Replicas that differ are made equal
-//! on the way, so reclaim does not depend on anti-entropy.
+//! A partition's first live owner *leads* it. In each *round*, the leader has all owners scan the
+//! partition and confirm a *batch* of dead records, which a later round erases. `schedule` picks
+//! the partition for the next `round`, and `pace` limits how fast a round reads. Replicas that
+//! differ are repaired along the way, so reclaim does not depend on anti-entropy.
 //!
-//! While a member is down, the generation cannot advance, so dead records are only measured, and `expired` frees their values.
+//! While a member is down, the generation cannot advance, so dead records are only measured, and
+//! `expired` frees their values.
 
 mod expired;
 mod metrics;
@@ -20,45 +23,40 @@ use std::time::Duration;
 use futures_util::future::join3;
 
 use crate::peer::Peers;
-use crate::replica::{Holder, Replica, Views};
-use expired::Freer;
+use crate::replica::{ReclaimOwner, Replica, SharedView};
+use expired::ExpiredValueFreer;
 pub use metrics::ReclaimMetrics;
 use owners::Owners;
-use pace::Pace;
-pub use round::EmptyRound;
-use round::Rounds;
+use pace::ScanPacer;
+pub use round::EmptyPaxosRound;
+use round::RoundRunner;
 
-/// Generations from a batch's confirmation to its erasure, at most.
+/// The maximum number of generations between a batch's confirmation and its erasure.
 const GENERATIONS_PER_ROUND: u32 = 4;
 
-/// The task and what it works with.
-pub struct Reclaiming {
-    /// The local replica.
+pub struct ReclaimTask {
     pub replica: Arc<Replica>,
-    /// This node as one of the owners.
-    pub holder: Arc<Holder>,
-    /// Cluster document and member list.
-    pub views: Arc<Views>,
-    /// Connections of the worker that runs this.
+    /// This node's side of the protocol as an owner.
+    pub local_owner: Arc<ReclaimOwner>,
+    pub views: Arc<SharedView>,
     pub peers: Rc<Peers>,
     pub metrics: Arc<ReclaimMetrics>,
-    pub empty_round: EmptyRound,
-    /// The least that a generation lasts.
+    pub empty_round: EmptyPaxosRound,
+    /// The minimum duration of a generation.
     pub generation: Duration,
-    /// Tombstones younger than this stay.
+    /// Tombstones younger than this are kept.
     pub min_age: Duration,
-    /// From the start of one round of a partition to that of the next.
+    /// The time between the starts of two rounds of a partition.
     pub pause: Duration,
-    /// Bytes per second that scans read while little is dead; 0 disables reclaim.
+    /// The scan rate in bytes per second while few records are dead; 0 disables reclaim.
     pub rate: u64,
 }
 
-impl Reclaiming {
-    /// Runs until the node stops.
+impl ReclaimTask {
     pub async fn run(self) {
         let Self {
             replica,
-            holder,
+            local_owner,
             views,
             peers,
             metrics,
@@ -71,10 +69,10 @@ impl Reclaiming {
         if rate == 0 {
             return;
         }
-        let (owners, pace) = (&Owners { replica, holder, peers }, &Pace::new(rate));
+        let (owners, pace) = (&Owners { replica, local_owner, peers }, &ScanPacer::new(rate));
         let (replica, views, metrics) = (&*owners.replica, &*views, &*metrics);
-        let rounds = Rounds { owners, views, metrics, pace, empty_round, min_age };
-        let freer = Freer { replica, views, metrics, generation, pause, rate };
+        let rounds = RoundRunner { owners, views, metrics, pace, empty_round, min_age };
+        let freer = ExpiredValueFreer { replica, views, metrics, generation, pause, rate };
         let period = pause.max(generation * GENERATIONS_PER_ROUND);
         let throttle = pace.throttle((replica, views, metrics), period);
         join3(schedule::run(&rounds, pause), throttle, freer.run()).await;

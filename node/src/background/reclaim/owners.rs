@@ -1,4 +1,4 @@
-//! The owners of a partition as its leader sees them: who they are, and how it asks and repairs them.
+//! The requests and repairs that the leader of a partition's reclaim sends to the owners.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use kvasir_core::id::NodeId;
 use kvasir_core::reclaim::{
-    Batch, PROTOCOL, ReclaimRequest, ReclaimResponse, Report, SpentRows, Term,
+    MemberReport, OwnerTerm, PROTOCOL, ReclaimBatch, ReclaimRequest, ReclaimResponse, SpentRows,
 };
 use kvasir_core::ring::{Durability, Partition, SlotState};
 use kvasir_core::version::SiblingSet;
@@ -18,17 +18,16 @@ use kvasir_storage::TableKey;
 use tokio::time::Instant;
 
 use crate::peer::{Peers, Reply, Request, Route};
-use crate::replica::{Formed, Holder, Replica, View};
+use crate::replica::{ClusterView, FormedCluster, ReclaimOwner, Replica};
 
-/// Longest wait for one response.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Keys of one page whose replicas are made equal; the others have their turn in a later round.
+/// The maximum number of keys repaired per scanned page. The rest wait for the next scan.
 const REPAIRS_MAX: usize = 256;
-const REPAIRS_AT_ONCE: usize = 16;
+const CONCURRENT_REPAIRS: usize = 16;
 
-/// The partitions whose first owner that is up is this node, in order; none unless it serves data.
-pub(super) fn led(view: &View) -> Vec<Partition> {
-    let Some(formed) = view.formed.as_ref().filter(|_| view.retired.is_none()) else {
+/// Returns, in order, the partitions whose first live owner is this node, if it is serving.
+pub(super) fn led_partitions(view: &ClusterView) -> Vec<Partition> {
+    let Some(formed) = view.formed.as_ref().filter(|_| view.not_serving_reason.is_none()) else {
         return Vec::new();
     };
     let leads = |partition: &Partition| {
@@ -38,26 +37,26 @@ pub(super) fn led(view: &View) -> Vec<Partition> {
     Partition::all(formed.ring.document().partition_bits).filter(leads).collect()
 }
 
-/// A partition of this node, under one view.
+/// A partition whose reclaim this node leads, as of one cluster view.
 pub(super) struct LedPartition {
-    pub view: Arc<View>,
-    pub formed: Arc<Formed>,
+    pub view: Arc<ClusterView>,
+    pub formed: Arc<FormedCluster>,
     route: Route,
     pub owners: Vec<NodeId>,
 }
 
 impl LedPartition {
-    /// None unless this node serves as an owner.
-    pub fn of(view: Arc<View>, partition: Partition) -> Option<Self> {
-        let formed = view.formed.clone().filter(|_| view.retired.is_none())?;
+    /// Returns `None` unless this node is serving as an owner.
+    pub fn new(view: Arc<ClusterView>, partition: Partition) -> Option<Self> {
+        let formed = view.formed.clone().filter(|_| view.not_serving_reason.is_none())?;
         let (version, entry_hash) = formed.ring.version(partition)?;
         let owners: Vec<NodeId> = formed.ring.owners(partition).iter().map(|o| o.node).collect();
         let route = Route { partition, version, entry_hash };
         owners.contains(&view.me).then_some(Self { view, formed, route, owners })
     }
 
-    /// Whether a batch could be confirmed and erased: the partition is not moving, and no member is down or runs 0.7.
-    pub fn is_settled(&self) -> bool {
+    /// Whether the partition is not moving, and no member is down or runs version 0.7.
+    pub fn can_reclaim(&self) -> bool {
         let document = self.formed.ring.document();
         let stable = document.entry(self.route.partition).is_some_and(|entry| {
             entry.slots.values().flatten().all(|slot| slot.state == SlotState::Stable)
@@ -67,7 +66,7 @@ impl LedPartition {
             && document.members.keys().all(|node| self.view.rank(*node) < 2)
     }
 
-    /// Whether all owners are reachable, and are known to have reached a generation.
+    /// Returns whether all other owners are reachable and have reported at least `generation`.
     pub fn has_reached(&self, generation: u64) -> bool {
         let mut others = self.owners.iter().filter(|owner| **owner != self.view.me);
         others.all(|owner| {
@@ -76,17 +75,18 @@ impl LedPartition {
         })
     }
 
-    /// The epoch that confirmations name. Clears change neither members nor owners, and so do not count.
+    /// Returns the cluster document epoch under which owners confirm dead records. Bucket clears
+    /// are ignored, because they change neither members nor owners.
     pub fn epoch(&self) -> u64 {
         self.formed.ring.document().base_epoch()
     }
 
-    /// What each member of the document has reported.
-    pub fn reports(&self) -> BTreeMap<NodeId, Option<Report>> {
+    /// Returns each member's last gossiped report, with epochs adjusted as in [`Self::epoch`].
+    pub fn reports(&self) -> BTreeMap<NodeId, Option<MemberReport>> {
         let members = self.formed.ring.document().members.keys();
-        let alike = self.epoch()..=self.formed.ring.epoch();
-        let rebased = |report: Report| match alike.contains(&report.document) {
-            true => Report { document: *alike.start(), ..report },
+        let equivalent_epochs = self.epoch()..=self.formed.ring.epoch();
+        let rebased = |report: MemberReport| match equivalent_epochs.contains(&report.document) {
+            true => MemberReport { document: *equivalent_epochs.start(), ..report },
             false => report,
         };
         members
@@ -98,62 +98,70 @@ impl LedPartition {
         self.route.partition
     }
 
-    /// The ring hash of a key.
     pub fn hash(&self, rows: &SpentRows) -> u64 {
         self.formed.ring.locate(&rows.bucket, &rows.key).0
     }
 }
 
-/// The owners of any partition, this node included.
+/// A client for the owners of any partition, including this node.
 pub(super) struct Owners {
     pub replica: Arc<Replica>,
-    pub holder: Arc<Holder>,
+    pub local_owner: Arc<ReclaimOwner>,
     pub peers: Rc<Peers>,
 }
 
 impl Owners {
-    /// Sends each owner of a batch the request for its term. None unless all take part.
-    pub async fn ask_all(
+    /// Sends each owner a request with the term that it reported for `batch`. A term changes when
+    /// the owner restarts or loses an SSTable. Returns `None` unless all owners accept.
+    pub async fn request_all(
         &self,
         led: &LedPartition,
-        batch: &Batch,
-        request: impl Fn(Term) -> ReclaimRequest,
+        batch: &ReclaimBatch,
+        request: impl Fn(OwnerTerm) -> ReclaimRequest,
     ) -> Option<Vec<ReclaimResponse>> {
         let owners = batch.owners().iter();
-        let responses = owners.map(|(owner, state)| self.ask(led, *owner, request(state.term)));
+        let responses = owners.map(|(owner, state)| self.request(led, *owner, request(state.term)));
         join_all(responses).await.into_iter().collect()
     }
 
-    /// Repairs the keys on which a page differed, as [`Batch::compare`] returns them.
-    pub async fn repair(&self, led: &LedPartition, batch: &Batch, differing: &[(u64, usize)]) {
+    /// Repairs the keys on which the owners' pages differed ([`ReclaimBatch::compare`]).
+    pub async fn repair(
+        &self,
+        led: &LedPartition,
+        batch: &ReclaimBatch,
+        differing: &[(u64, usize)],
+    ) {
         for (index, owner) in batch.owners().keys().enumerate() {
             let listed = differing.iter().take(REPAIRS_MAX).filter(|(_, page)| *page == index);
             let hashes = Vec::from_iter(listed.map(|(hash, _)| *hash));
             if !hashes.is_empty()
                 && let Some(ReclaimResponse::Keys(keys)) =
-                    self.ask(led, *owner, ReclaimRequest::Keys { hashes }).await
+                    self.request(led, *owner, ReclaimRequest::Keys { hashes }).await
             {
-                self.equalize_all(led, keys).await;
+                self.repair_keys(led, keys).await;
             }
         }
     }
 
-    /// Repairs the first of these keys, each of which comes with its bucket.
-    pub async fn equalize_all(&self, led: &LedPartition, keys: Vec<(Bytes, Bytes)>) {
-        let equalize = |(bucket, key)| self.equalize(led, bucket, key);
-        stream::iter(keys).take(REPAIRS_MAX).for_each_concurrent(REPAIRS_AT_ONCE, equalize).await;
+    /// Repairs up to [`REPAIRS_MAX`] of these (bucket, key) pairs.
+    pub async fn repair_keys(&self, led: &LedPartition, keys: Vec<(Bytes, Bytes)>) {
+        let repair_key = |(bucket, key)| self.repair_key(led, bucket, key);
+        stream::iter(keys)
+            .take(REPAIRS_MAX)
+            .for_each_concurrent(CONCURRENT_REPAIRS, repair_key)
+            .await;
     }
 
-    /// Brings all owners to the same set of a key. What fails is tried in a later round.
-    async fn equalize(&self, led: &LedPartition, bucket: Bytes, name: Bytes) {
+    /// Brings all owners to the same sibling set for a key. The next scan retries after a failure.
+    async fn repair_key(&self, led: &LedPartition, bucket: Bytes, name: Bytes) {
         let key = TableKey::new(led.formed.ring.locate(&bucket, &name).0, &bucket, &name);
-        // The view was taken before anything is read here.
-        let stamp = led.view.generation;
+        // A generation must predate the reads below, and the view does.
+        let generation = led.view.generation;
         let (mut merged, mut found) = (SiblingSet::new(), Vec::new());
         for owner in &led.owners {
             let set = match *owner == led.view.me {
                 true => self.replica.read(&key).await.ok(),
-                false => self.read_there(led, *owner, (&bucket, &name)).await,
+                false => self.read_remote(led, *owner, (&bucket, &name)).await,
             };
             let Some(set) = set else { return };
             merged.merge_in(&set);
@@ -165,7 +173,7 @@ impl Owners {
         for (owner, _) in found.into_iter().filter(|(_, set)| *set != merged) {
             if owner == led.view.me {
                 let stored =
-                    self.replica.merge(&key, merged.clone(), stamp, Durability::Group).await;
+                    self.replica.merge(&key, merged.clone(), generation, Durability::Group).await;
                 drop(stored);
             } else {
                 let request = Request::Apply {
@@ -179,7 +187,7 @@ impl Owners {
         }
     }
 
-    async fn read_there(
+    async fn read_remote(
         &self,
         led: &LedPartition,
         owner: NodeId,
@@ -187,22 +195,22 @@ impl Owners {
     ) -> Option<SiblingSet> {
         let request = Request::Read { bucket: bucket.clone(), key: key.clone() };
         match self.call(led, owner, request).await? {
-            (Reply::Set(bytes), stamp) if self.replica.generation().takes(stamp) => {
+            (Reply::Set(bytes), generation) if self.replica.generation().accepts(generation) => {
                 SiblingSet::decode(&bytes).ok()
             }
             _ => None,
         }
     }
 
-    /// None if the owner does not take part.
-    pub async fn ask(
+    /// Sends a request to one owner. Returns `None` if the owner rejects it or does not respond.
+    pub async fn request(
         &self,
         led: &LedPartition,
         owner: NodeId,
         request: ReclaimRequest,
     ) -> Option<ReclaimResponse> {
         let response = if owner == led.view.me {
-            self.holder.respond(&led.view, led.partition(), request).await
+            self.local_owner.respond(&led.view, led.partition(), request).await
         } else {
             let body = postcard::to_extend(&request, vec![PROTOCOL]).ok()?;
             match self.call(led, owner, Request::Reclaim(body.into())).await? {
@@ -229,8 +237,8 @@ impl Owners {
         let address = led.view.reachable(owner)?;
         let head = (Some(led.route), led.view.generation);
         let deadline = Instant::now() + TIMEOUT;
-        let answer =
-            self.peers.call_stamped(owner, address, head, &request, deadline).await.ok()?;
-        Some((answer.reply, answer.generation))
+        let response =
+            self.peers.call_with_generation(owner, address, head, &request, deadline).await.ok()?;
+        Some((response.reply, response.generation))
     }
 }

@@ -1,61 +1,61 @@
-//! Limits how fast the scans read, and slows writes if reclaim falls behind even without that limit.
+//! Limits how fast reclaim scans read, and slows client writes if reclaim falls behind although it
+//! scans without pausing. A *round* is one scan of one partition.
 
 use std::cell::Cell;
 use std::time::Duration;
 
-use kvasir_core::reclaim::Throttle;
+use kvasir_core::reclaim::WriteThrottle;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::metrics::ReclaimMetrics;
-use crate::replica::reclaim::Findings;
-use crate::replica::{Replica, Views, rest_after};
+use crate::replica::reclaim::PageFindings;
+use crate::replica::{Replica, SharedView, sweep_pause};
 
-/// How often in a period the throttle checks whether reclaim is working.
+/// How often per period the throttle samples whether reclaim is busy.
 const SAMPLES: u32 = 20;
 
-/// Shared by the rounds that this node leads.
-pub(super) struct Pace {
+/// The rate limiter shared by this node's concurrent rounds.
+pub(super) struct ScanPacer {
     /// Bytes per second.
     rate: u64,
-    /// When what was read so far is paid for.
-    paid_at: Cell<Instant>,
-    /// Rounds that run, and those of them that rest.
+    /// The earliest time for the next read, given the bytes read so far.
+    resume_at: Cell<Instant>,
+    /// The rounds in progress. `sleeping` counts those of them that are waiting for the rate limit.
     running: Cell<u32>,
-    resting: Cell<u32>,
+    sleeping: Cell<u32>,
 }
 
-impl Pace {
+impl ScanPacer {
     pub fn new(rate: u64) -> Self {
-        let (running, resting) = Default::default();
-        Self { rate, paid_at: Cell::new(Instant::now()), running, resting }
+        let (running, sleeping) = Default::default();
+        Self { rate, resume_at: Cell::new(Instant::now()), running, sleeping }
     }
 
-    /// Counts the time of a round as work.
-    pub async fn work<T>(&self, round: impl Future<Output = T>) -> T {
+    pub async fn track_round<T>(&self, round: impl Future<Output = T>) -> T {
         counted(&self.running, round).await
     }
 
-    /// Rests after a page of a round.
-    pub async fn rest(&self, page: &Findings) {
-        let cost = rest_after((page.live_bytes, page.dead_bytes + page.erased_bytes), self.rate);
+    /// Sleeps after a page for as long as the rate limit requires.
+    pub async fn sleep_after(&self, page: &PageFindings) {
+        let cost = sweep_pause((page.live_bytes, page.dead_bytes + page.erased_bytes), self.rate);
         if !cost.is_zero() {
-            self.paid_at.set(self.paid_at.get().max(Instant::now()) + cost);
-            counted(&self.resting, sleep_until(self.paid_at.get())).await;
+            self.resume_at.set(self.resume_at.get().max(Instant::now()) + cost);
+            counted(&self.sleeping, sleep_until(self.resume_at.get())).await;
         }
     }
 
     /// Adjusts the delay of writes once in each `period`, until the node stops.
     pub async fn throttle(
         &self,
-        (replica, views, metrics): (&Replica, &Views, &ReclaimMetrics),
+        (replica, views, metrics): (&Replica, &SharedView, &ReclaimMetrics),
         period: Duration,
     ) {
-        let mut throttle = Throttle::default();
+        let mut throttle = WriteThrottle::default();
         loop {
             let mut busy = 0;
             for _ in 0..SAMPLES {
                 sleep(period / SAMPLES).await;
-                busy += u64::from(self.running.get() > self.resting.get());
+                busy += u64::from(self.running.get() > self.sleeping.get());
             }
             let backlog = metrics.backlog(&views.load(), replica).keys;
             let delay = throttle.adjust(backlog, 100 * busy / u64::from(SAMPLES));
@@ -73,9 +73,9 @@ impl Pace {
     }
 }
 
-async fn counted<T>(count: &Cell<u32>, work: impl Future<Output = T>) -> T {
+async fn counted<T>(count: &Cell<u32>, future: impl Future<Output = T>) -> T {
     count.set(count.get() + 1);
-    let done = work.await;
+    let output = future.await;
     count.set(count.get() - 1);
-    done
+    output
 }

@@ -1,5 +1,9 @@
-//! One round of a partition. All owners scan it page by page: they erase the batch of the previous
-//! round, and the leader compares what has died since, which becomes the next batch.
+//! One reclaim *round*: a page-by-page scan of a partition on all its owners.
+//!
+//! The owners erase the *batch* of dead records that the previous round confirmed. The leader (this
+//! node) compares the records that have died since, which become the next batch. Records on which
+//! the owners differ are the batch's *exceptions*. A batch also lists *spent rows*: causal context
+//! entries whose writes were all superseded, and which can be pruned.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
@@ -9,63 +13,63 @@ use futures_util::future::{LocalBoxFuture, join, join_all};
 use futures_util::{StreamExt, stream};
 use kvasir_core::id::NodeId;
 use kvasir_core::reclaim::{
-    Batch, Page, ReclaimRequest, ReclaimResponse, SpentRows, SweepRequest, Watermark,
+    ReclaimBatch, ReclaimRequest, ReclaimResponse, SpentRows, SweepPage, SweepRequest, Watermark,
 };
 use kvasir_storage::TableKey;
 use tokio::time::{Instant, sleep};
 
 use super::metrics::ReclaimMetrics;
 use super::owners::{LedPartition, Owners};
-use super::pace::Pace;
-use crate::replica::reclaim::Findings;
-use crate::replica::{SWEEP_RETRY, Views};
+use super::pace::ScanPacer;
+use crate::replica::reclaim::PageFindings;
+use crate::replica::{SWEEP_RETRY, SharedView};
 
-/// Bytes of spent rows in a batch, which travel in one message.
+/// The maximum size of a batch's spent rows, which are sent in one message.
 const ROWS_MAX_BYTES: usize = 256 << 10;
-/// Rounds of Paxos that run at once.
-const PROPOSALS_AT_ONCE: usize = 32;
-/// A round ends if an owner's store has had no room for its erasures for so long.
-const STALL_MAX: Duration = Duration::from_secs(60);
+const CONCURRENT_PROPOSALS: usize = 32;
+/// A round is abandoned if an owner's store has had no capacity for its erasures for this long.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Runs a round of Paxos without commands, which decides an open proposal.
-pub type EmptyRound = Box<dyn Fn(TableKey) -> LocalBoxFuture<'static, ()>>;
+/// Runs a round of Paxos without commands, which decides a key's uncommitted proposal.
+pub type EmptyPaxosRound = Box<dyn Fn(TableKey) -> LocalBoxFuture<'static, ()>>;
 
-/// Leads rounds.
-pub(super) struct Rounds<'a> {
+pub(super) struct RoundRunner<'a> {
     pub owners: &'a Owners,
-    pub views: &'a Views,
+    pub views: &'a SharedView,
     pub metrics: &'a ReclaimMetrics,
-    pub pace: &'a Pace,
-    pub empty_round: EmptyRound,
+    pub pace: &'a ScanPacer,
+    pub empty_round: EmptyPaxosRound,
     pub min_age: Duration,
 }
 
-/// A batch that may be erased, by owners that have reached a generation.
-pub(super) type DueBatch<'a> = (&'a Batch, u64);
+/// A batch that is due, and the generation that the owners must have reached to erase it.
+pub(super) type DueBatch<'a> = (&'a ReclaimBatch, u64);
 
-impl Rounds<'_> {
-    /// Returns the next batch, whose exceptions and rows take at most `memory` bytes each. None if an
-    /// owner did not take part to the end; `due` may then be erased in part, and can be tried again.
+impl RoundRunner<'_> {
+    /// Runs one round and returns the next batch, whose exceptions and rows take at most `memory`
+    /// bytes each. Returns `None` if an owner failed or is not ready. `due` may then be partly
+    /// erased, and can be retried.
     pub async fn run(
         &self,
         led: &LedPartition,
         due: Option<DueBatch<'_>>,
         memory: usize,
-    ) -> Option<Batch> {
+    ) -> Option<ReclaimBatch> {
         let mut batch = self.begin(led).await?;
-        let is_early = |from| batch.owners().values().any(|owner| owner.generation < from);
+        let is_early =
+            |min_generation| batch.owners().values().any(|owner| owner.generation < min_generation);
         let due = match due {
             Some((due, _)) if !due.is_valid_in(&batch) => {
-                self.metrics.void.fetch_add(1, Relaxed);
+                self.metrics.aborted.fetch_add(1, Relaxed);
                 None
             }
-            Some((_, from)) if is_early(from) => return None,
+            Some((_, min_generation)) if is_early(min_generation) => return None,
             due => due.map(|(due, _)| due),
         };
-        if let Some(rows) = due.map(Batch::rows).filter(|rows| !rows.is_empty()) {
+        if let Some(rows) = due.map(ReclaimBatch::rows).filter(|rows| !rows.is_empty()) {
             let (document, keys) = (batch.document(), || rows.to_vec());
             let prune = |term| ReclaimRequest::PruneRows { document, term, keys: keys() };
-            self.owners.ask_all(led, &batch, prune).await?;
+            self.owners.request_all(led, &batch, prune).await?;
         }
         let rows = self.scan(led, &mut batch, due, memory).await?;
         if !rows.is_empty() {
@@ -81,90 +85,90 @@ impl Rounds<'_> {
         while let Some(from) = next {
             let request =
                 SweepRequest { range: (from, last), erase: None, list: Watermark::default() };
-            let scan = self.owners.holder.sweep(&led.formed, led.partition(), request);
+            let scan = self.owners.local_owner.sweep(&led.formed, led.partition(), request);
             let Ok(scan) = scan.await else { return };
             (dead, bytes) = (dead + scan.findings.dead, bytes + scan.findings.dead_bytes);
             next = scan.page.next;
             let live_bytes = scan.findings.live_bytes + scan.findings.dead_bytes;
-            self.pace.rest(&Findings { live_bytes, ..Findings::default() }).await;
+            self.pace.sleep_after(&PageFindings { live_bytes, ..PageFindings::default() }).await;
         }
         self.metrics.set_scanned(led.partition(), dead, bytes);
     }
 
-    async fn begin(&self, led: &LedPartition) -> Option<Batch> {
+    async fn begin(&self, led: &LedPartition) -> Option<ReclaimBatch> {
         let document = led.epoch();
         let begin = async |owner: &NodeId| match self
             .owners
-            .ask(led, *owner, ReclaimRequest::Begin { document })
+            .request(led, *owner, ReclaimRequest::Begin { document })
             .await?
         {
             ReclaimResponse::Began(state) => Some((*owner, state)),
             _ => None,
         };
-        // A leader that has just started need not ask the others.
+        // Query the local owner first, so that a leader that is not ready contacts no others.
         let own = begin(&led.view.me).await?;
         let others = led.owners.iter().filter(|owner| **owner != led.view.me);
         let others = join_all(others.map(begin)).await;
         let states: Option<BTreeMap<_, _>> = others.into_iter().chain([Some(own)]).collect();
-        Some(Batch::new(document, states?, self.min_age.as_millis() as u64))
+        Some(ReclaimBatch::new(document, states?, self.min_age.as_millis() as u64))
     }
 
     /// Fills `batch`, erases `due`, and returns the spent rows that the leader has found.
     async fn scan(
         &self,
         led: &LedPartition,
-        batch: &mut Batch,
-        due: Option<&Batch>,
+        batch: &mut ReclaimBatch,
+        due: Option<&ReclaimBatch>,
         memory: usize,
     ) -> Option<Vec<SpentRows>> {
-        // Without dead records, only the leader looks for open proposals and spent rows.
-        let compares = batch.owners().values().any(|owner| owner.has_dead);
+        // Without dead records, only the leader scans, for uncommitted proposals and spent rows.
+        let has_dead = batch.owners().values().any(|owner| owner.has_dead);
         let tags = Vec::from_iter(batch.owners().values().map(|owner| owner.tag));
-        let (mut rows, mut room) = (Vec::new(), memory.min(ROWS_MAX_BYTES));
-        let ((mut from, last), mut advanced) = (led.partition().range(), Instant::now());
-        let (mut dead, mut dead_bytes, due) = (0, 0, due.filter(|_| compares));
+        let (mut rows, mut bytes_left) = (Vec::new(), memory.min(ROWS_MAX_BYTES));
+        let ((mut from, last), mut last_progress) = (led.partition().range(), Instant::now());
+        let (mut dead, mut dead_bytes, due) = (0, 0, due.filter(|_| has_dead));
         loop {
-            // Requests carry the generation, which rises during a long scan.
-            let led = LedPartition::of(self.views.load(), led.partition())?;
-            let (pages, mut findings) = self.read_pages(&led, (batch, due), from, compares).await?;
+            // Reload the view, because requests need the current generation, which may advance.
+            let led = LedPartition::new(self.views.load(), led.partition())?;
+            let (pages, mut findings) = self.read_pages(&led, (batch, due), from, has_dead).await?;
             let next = pages.iter().filter_map(|page| page.next).min();
             if next == Some(from) {
-                (advanced.elapsed() < STALL_MAX).then_some(())?;
+                (last_progress.elapsed() < STALL_TIMEOUT).then_some(())?;
                 sleep(SWEEP_RETRY).await;
                 continue;
             }
-            if compares {
+            if has_dead {
                 let compared = next.map_or(last, |next| next - 1);
                 let differing = batch.compare(&pages, compared, memory / size_of::<u64>());
                 self.owners.repair(&led, batch, &differing).await;
             }
             for found in findings.take_rows(&tags) {
                 let is_new = rows.last().is_none_or(|last| led.hash(last) < led.hash(&found));
-                if let Some(left) = room.checked_sub(found.bytes()).filter(|_| is_new) {
-                    room = left;
+                if let Some(left) = bytes_left.checked_sub(found.bytes()).filter(|_| is_new) {
+                    bytes_left = left;
                     rows.push(found);
                 }
             }
             let proposals = stream::iter(std::mem::take(&mut findings.open_proposals));
-            proposals.for_each_concurrent(PROPOSALS_AT_ONCE, &self.empty_round).await;
+            proposals.for_each_concurrent(CONCURRENT_PROPOSALS, &self.empty_round).await;
             (dead, dead_bytes) = (dead + findings.dead, dead_bytes + findings.dead_bytes);
-            self.pace.rest(&findings).await;
+            self.pace.sleep_after(&findings).await;
             let Some(next) = next else { break };
-            (from, advanced) = (next, Instant::now());
+            (from, last_progress) = (next, Instant::now());
         }
         self.metrics.set_scanned(led.partition(), dead, dead_bytes);
         Some(rows)
     }
 
-    /// The page of each owner that begins at `from`, in the order of their IDs; only the leader's
-    /// unless they are compared.
+    /// Reads the page that begins at `from` on the leader and, if `all_owners` is set, on the other
+    /// owners. Returns the pages in the order of the owners' IDs.
     async fn read_pages(
         &self,
         led: &LedPartition,
-        (batch, due): (&Batch, Option<&Batch>),
+        (batch, due): (&ReclaimBatch, Option<&ReclaimBatch>),
         from: u64,
-        compares: bool,
-    ) -> Option<(Vec<Page>, Findings)> {
+        all_owners: bool,
+    ) -> Option<(Vec<SweepPage>, PageFindings)> {
         let (me, document, (_, last)) = (led.view.me, batch.document(), led.partition().range());
         let end = due.and_then(|due| due.erasure(me, from)).map_or(last, |(_, end)| end.min(last));
         let request = |owner| SweepRequest {
@@ -172,18 +176,19 @@ impl Rounds<'_> {
             erase: due.and_then(|due| due.erasure(owner, from)).map(|(erasure, _)| erasure),
             list: batch.watermark(owner),
         };
-        let others = batch.owners().iter().filter(|(owner, _)| compares && **owner != me);
+        let others = batch.owners().iter().filter(|(owner, _)| all_owners && **owner != me);
         let others = join_all(others.map(async |(owner, state)| {
             let sweep = ReclaimRequest::Sweep { document, term: state.term, page: request(*owner) };
-            match self.owners.ask(led, *owner, sweep).await? {
-                ReclaimResponse::Page(page) => Some(page),
+            match self.owners.request(led, *owner, sweep).await? {
+                ReclaimResponse::SweepPage(page) => Some(page),
                 _ => None,
             }
         }));
-        let (holder, term) = (&self.owners.holder, batch.owners().get(&me)?.term);
-        let own = holder.sweep(&led.formed, led.partition(), request(me));
-        let (others, own) = join(others, holder.within(&led.formed, (document, term), own)).await;
-        let (mut pages, own) = (others.into_iter().collect::<Option<Vec<Page>>>()?, own.ok()?);
+        let (local_owner, term) = (&self.owners.local_owner, batch.owners().get(&me)?.term);
+        let own = local_owner.sweep(&led.formed, led.partition(), request(me));
+        let (others, own) =
+            join(others, local_owner.run_step(&led.formed, (document, term), own)).await;
+        let (mut pages, own) = (others.into_iter().collect::<Option<Vec<SweepPage>>>()?, own.ok()?);
         pages.insert(batch.owners().range(..me).count().min(pages.len()), own.page);
         for page in &mut pages {
             page.next = page.next.or((end < last).then(|| end + 1));
@@ -194,29 +199,32 @@ impl Rounds<'_> {
     async fn confirm_rows(
         &self,
         led: &LedPartition,
-        batch: &mut Batch,
+        batch: &mut ReclaimBatch,
         rows: Vec<SpentRows>,
     ) -> Option<()> {
-        let led = LedPartition::of(self.views.load(), led.partition())?;
+        let led = LedPartition::new(self.views.load(), led.partition())?;
         let document = batch.document();
         let confirm = |term| ReclaimRequest::ConfirmRows { document, term, keys: rows.clone() };
-        let (mut highest, mut everywhere) = (0, vec![true; rows.len()]);
-        for response in self.owners.ask_all(&led, batch, confirm).await? {
+        let (mut highest, mut obsolete_on_all) = (0, vec![true; rows.len()]);
+        for response in self.owners.request_all(&led, batch, confirm).await? {
             let ReclaimResponse::RowsConfirmed { generation, spent } = response else {
                 return None;
             };
             (spent.len() == rows.len()).then_some(())?;
-            everywhere.iter_mut().zip(spent).for_each(|(all, here)| *all &= here);
+            obsolete_on_all
+                .iter_mut()
+                .zip(spent)
+                .for_each(|(all, is_spent_here)| *all &= is_spent_here);
             highest = highest.max(generation);
         }
         let (mut confirmed, mut differing) = (Vec::new(), Vec::new());
-        for (found, is_spent) in rows.into_iter().zip(everywhere) {
+        for (found, is_spent) in rows.into_iter().zip(obsolete_on_all) {
             match is_spent {
                 true => confirmed.push(found),
                 false => differing.push((found.bucket, found.key)),
             }
         }
-        self.owners.equalize_all(&led, differing).await;
+        self.owners.repair_keys(&led, differing).await;
         batch.add_rows(confirmed, highest);
         Some(())
     }

@@ -1,5 +1,5 @@
-//! Decides when each partition that this node leads has its next round, and keeps the batches that
-//! wait in between.
+//! Schedules the reclaim rounds (scans) of the partitions that this node leads. Between two rounds
+//! it keeps each partition's *batch*: the dead records that the next round may erase.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
@@ -7,126 +7,134 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use kvasir_core::id::NodeId;
-use kvasir_core::reclaim::{Batch, Due, Hold};
+use kvasir_core::reclaim::{BatchReadiness, BlockReason, ReclaimBatch};
 use kvasir_core::ring::Partition;
 use tokio::time::{Instant, sleep};
 
-use super::owners::{LedPartition, led};
-use super::round::Rounds;
-use crate::planted::Bug;
+use super::owners::{LedPartition, led_partitions};
+use super::round::RoundRunner;
+use crate::planted::{Bug, is_planted};
 
-/// Between two checks which partitions are ready.
-const TICK: Duration = Duration::from_secs(1);
-/// After a round that failed.
-const RETRY_MAX: Duration = Duration::from_secs(10);
-/// Rounds that run at once, so that one waits for the network while another reads.
-const ROUNDS_AT_ONCE: usize = 2;
-/// For the exceptions of all batches, and as much again for their rows.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
+/// Rounds run concurrently so that one can read while another waits for the network.
+const CONCURRENT_ROUNDS: usize = 2;
+/// The memory limit for the keys that all batches exempt from erasure. Their lists of causal
+/// context rows to prune may use the same amount again.
 const MEMORY_BYTES: usize = 16 << 20;
 
-/// A partition between two rounds.
 #[derive(Default)]
-struct Waiting {
-    batch: Option<Batch>,
+struct PartitionState {
+    batch: Option<ReclaimBatch>,
     not_before: Option<Instant>,
 }
 
-/// What a partition is ready for.
 enum Step {
-    /// With the generation from which its batch may be erased, if it has one.
+    /// Runs a round. Holds the generation from which the batch, if any, may be erased.
     Round(Option<u64>),
     Measure,
 }
 
-/// Runs until the node stops. `pause` is the least time from one round of a partition to the next.
-pub(super) async fn run(rounds: &Rounds<'_>, pause: Duration) {
-    let mut partitions = BTreeMap::<Partition, Waiting>::new();
+/// Runs until the node stops. `pause` is the minimum time between two rounds of a partition.
+pub(super) async fn run(rounds: &RoundRunner<'_>, pause: Duration) {
+    let mut partitions = BTreeMap::<Partition, PartitionState>::new();
     loop {
-        let mut held = BTreeMap::new();
-        let led = led(&rounds.views.load());
-        partitions.retain(|partition, waiting| {
+        let mut blockers = BTreeMap::new();
+        let led = led_partitions(&rounds.views.load());
+        partitions.retain(|partition, state| {
             let is_led = led.binary_search(partition).is_ok();
             if !is_led {
-                waiting.set(rounds, None);
+                state.set_batch(rounds, None);
             }
             is_led
         });
         for partition in &led {
             partitions.entry(*partition).or_default();
         }
-        let (memory, began) = (MEMORY_BYTES / led.len().max(1), Instant::now());
-        // Each partition is judged when its turn comes, since the others may take long.
-        let ready = partitions.iter_mut().filter_map(|(partition, waiting)| {
-            let (led, step) = waiting.next_step(rounds, *partition, &mut held)?;
-            Some((led, step, waiting))
+        let (memory, started) = (MEMORY_BYTES / led.len().max(1), Instant::now());
+        // Decide lazily, because the rounds of earlier partitions may take a long time.
+        let ready = partitions.iter_mut().filter_map(|(partition, state)| {
+            let (led, step) = state.next_step(rounds, *partition, &mut blockers)?;
+            Some((led, step, state))
         });
-        let take = async |(led, step, waiting): (LedPartition, Step, &mut Waiting)| {
-            waiting.take_step(rounds, &led, step, (pause, memory)).await;
+        let take_step = async |(led, step, state): (LedPartition, Step, &mut PartitionState)| {
+            state.take_step(rounds, &led, step, (pause, memory)).await;
         };
-        stream::iter(ready).for_each_concurrent(ROUNDS_AT_ONCE, take).await;
-        rounds.metrics.set_held_up_by(held);
-        sleep(TICK.saturating_sub(began.elapsed())).await;
+        stream::iter(ready).for_each_concurrent(CONCURRENT_ROUNDS, take_step).await;
+        rounds.metrics.set_blocked_by(blockers);
+        sleep(POLL_INTERVAL.saturating_sub(started.elapsed())).await;
     }
 }
 
-impl Waiting {
-    /// Members that block the batch are added to `held`.
+impl PartitionState {
+    /// Returns the step that is due, if any. Adds the members that block the batch to `blockers`.
     fn next_step(
         &mut self,
-        rounds: &Rounds<'_>,
+        rounds: &RoundRunner<'_>,
         partition: Partition,
-        held: &mut BTreeMap<NodeId, Hold>,
+        blockers: &mut BTreeMap<NodeId, BlockReason>,
     ) -> Option<(LedPartition, Step)> {
-        let is_rested = self.not_before.is_none_or(|at| at <= Instant::now());
-        if !is_rested && self.batch.is_none() {
+        let is_pause_over = self.not_before.is_none_or(|at| at <= Instant::now());
+        if !is_pause_over && self.batch.is_none() {
             return None;
         }
         let (led, replica) =
-            (LedPartition::of(rounds.views.load(), partition)?, &rounds.owners.replica);
-        let now = (replica.generation().now(), led.epoch());
-        let step =
-            match self.batch.as_ref().map(|batch| batch.due(now, &led.owners, &led.reports())) {
-                None => Some(Step::Round(None)),
-                Some(Due::Void) => {
-                    rounds.metrics.void.fetch_add(1, Relaxed);
-                    self.set(rounds, None);
-                    Some(Step::Round(None))
-                }
-                Some(_) if replica.planted().is(Bug::EraseEarly) => Some(Step::Round(Some(0))),
-                Some(Due::Now(from)) => led.has_reached(from).then_some(Step::Round(Some(from))),
-                Some(Due::Soon) => None,
-                Some(Due::Held(members)) => {
-                    // Waiting for generations is normal. The control thread reports a member that stalls them.
-                    held.extend(members.into_iter().filter(|(_, why)| *why != Hold::Generation));
-                    None
-                }
-            };
-        let step = if led.is_settled() { step } else { Some(Step::Measure) };
-        step.filter(|_| is_rested).map(|step| (led, step))
+            (LedPartition::new(rounds.views.load(), partition)?, &rounds.owners.replica);
+        let now = (replica.generation().current(), led.epoch());
+        let step = match self
+            .batch
+            .as_ref()
+            .map(|batch| batch.readiness(now, &led.owners, &led.reports()))
+        {
+            None => Some(Step::Round(None)),
+            Some(BatchReadiness::Invalid) => {
+                rounds.metrics.aborted.fetch_add(1, Relaxed);
+                self.set_batch(rounds, None);
+                Some(Step::Round(None))
+            }
+            Some(_) if is_planted(Bug::EraseEarly) => Some(Step::Round(Some(0))),
+            Some(BatchReadiness::Now(min_generation)) => {
+                led.has_reached(min_generation).then_some(Step::Round(Some(min_generation)))
+            }
+            Some(BatchReadiness::Soon) => None,
+            Some(BatchReadiness::Blocked(members)) => {
+                // A wait for a generation is normal. The control thread reports a stalled one.
+                blockers.extend(
+                    members.into_iter().filter(|(_, reason)| *reason != BlockReason::Generation),
+                );
+                None
+            }
+        };
+        let step = if led.can_reclaim() { step } else { Some(Step::Measure) };
+        step.filter(|_| is_pause_over).map(|step| (led, step))
     }
 
     async fn take_step(
         &mut self,
-        rounds: &Rounds<'_>,
+        rounds: &RoundRunner<'_>,
         led: &LedPartition,
         step: Step,
         (pause, memory): (Duration, usize),
     ) {
         self.not_before = Some(Instant::now() + pause);
-        let Step::Round(from) = step else { return rounds.measure(led).await };
-        match rounds.pace.work(rounds.run(led, self.batch.as_ref().zip(from), memory)).await {
-            Some(batch) => self.set(rounds, Some(batch).filter(|batch| keys(batch) > 0)),
-            None => self.not_before = Some(Instant::now() + pause.min(RETRY_MAX)),
+        let Step::Round(min_generation) = step else { return rounds.measure(led).await };
+        match rounds
+            .pace
+            .track_round(rounds.run(led, self.batch.as_ref().zip(min_generation), memory))
+            .await
+        {
+            Some(batch) => self.set_batch(rounds, Some(batch).filter(|batch| key_count(batch) > 0)),
+            None => self.not_before = Some(Instant::now() + pause.min(RETRY_DELAY_MAX)),
         }
     }
 
-    fn set(&mut self, rounds: &Rounds<'_>, batch: Option<Batch>) {
-        rounds.metrics.waiting.fetch_add(batch.as_ref().map_or(0, keys), Relaxed);
+    fn set_batch(&mut self, rounds: &RoundRunner<'_>, batch: Option<ReclaimBatch>) {
+        rounds.metrics.waiting.fetch_add(batch.as_ref().map_or(0, key_count), Relaxed);
         let before = std::mem::replace(&mut self.batch, batch);
-        rounds.metrics.waiting.fetch_sub(before.as_ref().map_or(0, keys), Relaxed);
+        rounds.metrics.waiting.fetch_sub(before.as_ref().map_or(0, key_count), Relaxed);
     }
 }
 
-fn keys(batch: &Batch) -> u64 {
+fn key_count(batch: &ReclaimBatch) -> u64 {
     batch.records() + batch.rows().len() as u64
 }

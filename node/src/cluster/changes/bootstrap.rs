@@ -1,88 +1,87 @@
-//! Cluster bootstrap (`POST /v1/cluster/init`): builds the first cluster document from what the
-//! listed nodes gossip.
+//! Cluster bootstrap (`POST /v1/cluster/init`): builds the first cluster document from the gossip
+//! of the listed nodes.
 //!
-//! The request is refused before any vote if a node is undiscovered or this node sees an existing
-//! cluster. A later failure leaves votes behind, and repeating the request completes them.
+//! The request is rejected before any vote if a node is undiscovered or this node sees an existing
+//! cluster. If it fails later, the votes stay, and repeating the request completes the attempt.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kvasir_core::admin_api::problem::code;
-use kvasir_core::admin_api::{Answered, DocumentAnswer, InitRequest, Problem};
-use kvasir_core::consensus::FormingOutcome;
+use kvasir_admin_api::problem::code;
+use kvasir_admin_api::{ApiResult, DocumentResponse, InitRequest, Problem};
+use kvasir_core::consensus::BootstrapOutcome;
 use kvasir_core::gossip::MemberView;
 use kvasir_core::id::{ClusterId, NodeId};
-use kvasir_core::ring::check::MAX_MEMBERS;
-use kvasir_core::ring::check::{MAX_DATACENTERS, MAX_REPLICATION};
-use kvasir_core::ring::first::NewCluster;
-use kvasir_core::ring::{Atomic, Document, Member, Restores, Sealed, TokenSecret, layout, restore};
+use kvasir_core::ring::document::check::MAX_MEMBERS;
+use kvasir_core::ring::document::check::{MAX_DATACENTERS, MAX_REPLICATION};
+use kvasir_core::ring::document::restore;
+use kvasir_core::ring::planner::first::NewCluster;
+use kvasir_core::ring::planner::layout;
+use kvasir_core::ring::{AtomicMode, Document, Member, RestoreLocks, SealedDocument, TokenSecret};
 use rand::Rng;
 
-use super::{ANSWER_WITHIN, Changes, json, member, problem};
+use super::{Changes, RESPONSE_TIMEOUT, member, problem, to_json};
 use crate::cluster::ballots;
 
-/// What to do about a node that is not blank.
 const WRONG_VOLUME: &str = "start those nodes with empty data directories, or let this node join \
                             their cluster instead of forming one";
 
-/// 503 `nodes_not_ready`, naming the nodes.
-fn not_ready<T>(detail: String, nodes: Vec<String>, hint: &str) -> Answered<T> {
+fn not_ready<T>(detail: String, nodes: Vec<String>, hint: &str) -> ApiResult<T> {
     let problem = Problem::new(code::NODES_NOT_READY, detail).hint(hint);
     Err(Box::new(problem.fact("nodes", nodes)))
 }
 
 impl Changes {
-    /// Forms the cluster of the nodes that are named.
-    ///
-    /// # Errors
-    /// Nothing was formed, or what an earlier request had begun.
-    pub async fn form(&self, request: InitRequest) -> Answered<DocumentAnswer> {
+    /// Forms a cluster of the listed nodes. Fails if a different request has already formed it.
+    pub async fn form(&self, request: InitRequest) -> ApiResult<DocumentResponse> {
         if let Some(newest) = self.0.newest() {
-            let newest = DocumentAnswer::of(&newest, false);
+            let newest = DocumentResponse::new(&newest, false);
             let problem =
                 Problem::new(code::ALREADY_FORMED, "this node is already part of a cluster");
-            return Err(Box::new(problem.fact("newest", json(&newest))));
+            return Err(Box::new(problem.fact("newest", to_json(&newest))));
         }
         if self.0.acceptor.lock().await.state().init.is_none() {
-            self.nobody_belongs_elsewhere()?;
+            self.check_no_existing_cluster()?;
         }
-        let cluster = self.first(&request)?;
-        let (mut document, warnings) = Document::first(cluster).map_err(unplannable)?;
+        let cluster = self.new_cluster(&request)?;
+        let (mut document, warnings) = Document::first(cluster).map_err(plan_problem)?;
         if request.await_restore {
-            document.restores = Restores::initial();
+            document.restores = RestoreLocks::initial();
         }
         for warning in warnings {
             tracing::warn!(%warning, "placement warning for the initial layout");
         }
-        let (control, first) = (self.0.clone(), Sealed::new(document));
-        let asked = first.clone();
+        let (control, first) = (self.0.clone(), SealedDocument::new(document));
+        let requested = first.clone();
         let attempt = tokio::task::spawn_local(async move { ballots::form(&control, first).await });
-        let outcome = match tokio::time::timeout(ANSWER_WITHIN, attempt).await {
+        let outcome = match tokio::time::timeout(RESPONSE_TIMEOUT, attempt).await {
             Ok(Ok(outcome)) => outcome,
-            Ok(Err(_)) | Err(_) => Err(ballots::FormError::Silent(Vec::new())),
+            Ok(Err(_)) | Err(_) => Err(ballots::FormError::NoResponse(Vec::new())),
         };
         match outcome {
-            // Also when it was an earlier attempt at the same that was finished.
-            Ok(formed) if same_wish(&asked, &formed) => Ok(DocumentAnswer::of(&formed, true)),
+            // This includes finishing an earlier attempt of the same request.
+            Ok(formed) if is_same_request(&requested, &formed) => {
+                Ok(DocumentResponse::new(&formed, true))
+            }
             Ok(formed) => {
                 let detail = "the cluster was formed by an earlier init request";
-                let newest = DocumentAnswer::of(&formed, false);
+                let newest = DocumentResponse::new(&formed, false);
                 let problem = Problem::new(code::ALREADY_FORMED, detail);
-                Err(Box::new(problem.fact("newest", json(&newest))))
+                Err(Box::new(problem.fact("newest", to_json(&newest))))
             }
-            Err(ballots::FormError::Outcome(FormingOutcome::Conflict { node, holds })) => {
+            Err(ballots::FormError::Outcome(BootstrapOutcome::Conflict { node, holds })) => {
                 let detail = format!(
                     "node {node} belongs to another cluster, {}; no cluster was formed",
                     holds.cluster_id
                 );
                 not_ready(detail, vec![node.to_string()], WRONG_VOLUME)
             }
-            Err(ballots::FormError::Outcome(FormingOutcome::Refused { node, detail, .. })) => {
-                problem(code::BAD_REQUEST, format!("node {node}: {detail}"))
-            }
+            Err(ballots::FormError::Outcome(BootstrapOutcome::Refused {
+                node, detail, ..
+            })) => problem(code::BAD_REQUEST, format!("node {node}: {detail}")),
             Err(ballots::FormError::Outcome(_)) => {
                 problem(code::INTERNAL, "the attempt to form the cluster ended without a result")
             }
-            Err(ballots::FormError::Silent(nodes)) => {
+            Err(ballots::FormError::NoResponse(nodes)) => {
                 let nodes = nodes.iter().map(ToString::to_string).collect();
                 let hint =
                     "check that every listed node is running, then send the same request again";
@@ -91,21 +90,21 @@ impl Changes {
         }
     }
 
-    fn first(&self, request: &InitRequest) -> Answered<NewCluster> {
-        let members = self.named(request)?;
-        copies_where_members_are(&members, &request.replication)?;
+    fn new_cluster(&self, request: &InitRequest) -> ApiResult<NewCluster> {
+        let members = self.resolve_members(request)?;
+        check_replication(&members, &request.replication)?;
         let mut defaults = request.defaults.clone().unwrap_or_default().settings();
-        let known = self.0.gossip.borrow().members(self.0.now_ms());
-        if known
+        let discovered = self.0.gossip.borrow().members(self.0.now_ms());
+        if discovered
             .iter()
             .any(|node| members.contains_key(&node.id) && !restore::is_supported_by(&node.version))
         {
-            // That node could not read the setting.
-            defaults.atomic = Atomic::Off;
+            // An older node could not read the setting.
+            defaults.atomic = AtomicMode::Off;
         }
-        let copies = request.replication.values().sum();
+        let replicas = request.replication.values().sum();
         let bits =
-            request.partition_bits.unwrap_or_else(|| layout::suggest_bits(members.len(), copies));
+            request.partition_bits.unwrap_or_else(|| layout::suggest_bits(members.len(), replicas));
         let mut rng = self.0.rng.borrow_mut();
         let mut secret = [0; 32];
         rng.fill_bytes(&mut secret);
@@ -121,8 +120,8 @@ impl Changes {
         })
     }
 
-    /// The nodes that an init names, by peer address or node id, as gossip knows them.
-    fn named(&self, request: &InitRequest) -> Answered<BTreeMap<NodeId, Member>> {
+    /// Looks up the listed nodes in gossip, by peer address or node id.
+    fn resolve_members(&self, request: &InitRequest) -> ApiResult<BTreeMap<NodeId, Member>> {
         if request.nodes.len() > MAX_MEMBERS {
             return problem(
                 code::BAD_REQUEST,
@@ -130,33 +129,34 @@ impl Changes {
             );
         }
         let now = self.0.now_ms();
-        let known = self.0.gossip.borrow().members(now);
-        let (mut members, mut unheard) = (BTreeMap::new(), Vec::new());
+        let discovered = self.0.gossip.borrow().members(now);
+        let (mut members, mut undiscovered) = (BTreeMap::new(), Vec::new());
         for name in &request.nodes {
             let found =
-                known.iter().find(|m| m.addresses.peer == *name || m.id.to_string() == *name);
+                discovered.iter().find(|m| m.addresses.peer == *name || m.id.to_string() == *name);
             match found {
                 Some(view) => members.insert(view.id, member(view)),
                 None => {
-                    unheard.push(name.clone());
+                    undiscovered.push(name.clone());
                     None
                 }
             };
         }
-        if unheard.is_empty() {
+        if undiscovered.is_empty() {
             return Ok(members);
         }
         let hint = "check that the nodes are running and list each other as seeds, then try again";
-        not_ready("gossip has not discovered every listed node yet".to_string(), unheard, hint)
+        not_ready("gossip has not discovered every listed node yet".to_string(), undiscovered, hint)
     }
 
-    /// A blank node must not form a second cluster beside one that it hears of: a volume of another
-    /// cluster would block it for ever, and a node that lost its volume would split its own.
-    fn nobody_belongs_elsewhere(&self) -> Answered<()> {
-        let known = self.0.gossip.borrow().members(self.0.now_ms());
+    /// Checks that no live, discovered node belongs to a cluster. A blank node must not form a
+    /// second cluster beside an existing one. A node from another cluster would block the attempt
+    /// forever, and a member that merely lost its volume would split its own cluster.
+    fn check_no_existing_cluster(&self) -> ApiResult<()> {
+        let discovered = self.0.gossip.borrow().members(self.0.now_ms());
         let belongs = |m: &&MemberView| !m.cluster.is_nil() || m.document.is_some();
         let formed: Vec<&MemberView> =
-            known.iter().filter(|m| !m.me && m.status.is_up()).filter(belongs).collect();
+            discovered.iter().filter(|m| !m.is_local && m.status.is_up()).filter(belongs).collect();
         if formed.is_empty() {
             return Ok(());
         }
@@ -169,22 +169,23 @@ impl Changes {
     }
 }
 
-/// Refuses copies that no document may ask for, and a member in a data center without any: it would own
-/// nothing, most likely by a slip in its settings.
-fn copies_where_members_are(
+/// Rejects invalid replication factors, and a member in a data center without replicas. Such a
+/// member would own nothing, most likely because of a mistake in its configuration.
+fn check_replication(
     members: &BTreeMap<NodeId, Member>,
     replication: &BTreeMap<String, u32>,
-) -> Answered<()> {
+) -> ApiResult<()> {
     if !(1..=MAX_DATACENTERS).contains(&replication.len()) {
         let detail = format!("`replication` names {} data centers", replication.len());
         let hint =
             format!("list 1 to {MAX_DATACENTERS} data centers, each with its replication factor");
         return Err(Box::new(Problem::new(code::BAD_REQUEST, detail).hint(hint)));
     }
-    let wrong = replication.iter().find(|(_, copies)| !(1..=MAX_REPLICATION).contains(copies));
-    if let Some((datacenter, copies)) = wrong {
+    let invalid =
+        replication.iter().find(|(_, replicas)| !(1..=MAX_REPLICATION).contains(replicas));
+    if let Some((datacenter, replicas)) = invalid {
         let detail =
-            format!("`replication` requests {copies} replicas in data center {datacenter}");
+            format!("`replication` requests {replicas} replicas in data center {datacenter}");
         let hint =
             format!("the replication factor of a data center must be 1 to {MAX_REPLICATION}");
         return Err(Box::new(Problem::new(code::BAD_REQUEST, detail).hint(hint)));
@@ -200,7 +201,7 @@ fn copies_where_members_are(
     Err(Box::new(Problem::new(code::BAD_REQUEST, detail).hint(hint)))
 }
 
-fn unplannable(error: layout::PlanError) -> Box<Problem> {
+fn plan_problem(error: layout::PlanError) -> Box<Problem> {
     let hint = "start more nodes or lower the replication factor; to try several nodes on one host, \
          give each its own node.machine";
     Box::new(match error {
@@ -210,11 +211,11 @@ fn unplannable(error: layout::PlanError) -> Box<Problem> {
 }
 
 /// Whether two first documents were made from the same request.
-fn same_wish(asked: &Document, formed: &Document) -> bool {
-    asked.cluster_name == formed.cluster_name
-        && asked.replication == formed.replication
-        && asked.partition_bits == formed.partition_bits
-        && asked.defaults == formed.defaults
-        && asked.restores == formed.restores
-        && asked.members.keys().eq(formed.members.keys())
+fn is_same_request(requested: &Document, formed: &Document) -> bool {
+    requested.cluster_name == formed.cluster_name
+        && requested.replication == formed.replication
+        && requested.partition_bits == formed.partition_bits
+        && requested.defaults == formed.defaults
+        && requested.restores == formed.restores
+        && requested.members.keys().eq(formed.members.keys())
 }

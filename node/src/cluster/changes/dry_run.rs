@@ -1,39 +1,45 @@
-//! What an operation that moves data would do: the planner's answer, with what this node knows of
-//! sizes and of who is down.
+//! Dry run of an operation that moves data: the planner's result, combined with this node's size
+//! estimates and the members that it sees as down.
 //!
-//! The size of a partition replica is an estimate: tables and log of this node's store divided by
-//! the partition replicas that it owns. Keys are hashed, so replicas are about equal; log that was
-//! flushed already and data that compaction has not dropped yet count too.
+//! The size of a partition replica is estimated as the size of this node's SSTables and commit log,
+//! divided by the number of partition replicas that it owns. Keys are hashed, so replicas are about
+//! equal. The estimate includes log that is already flushed and data that compaction has not
+//! dropped yet.
 
 use std::collections::BTreeSet;
 
-use kvasir_core::admin_api::planned::Known;
-use kvasir_core::admin_api::{Answered, OperationPlan, OperationRequest};
+use kvasir_admin_api::planned::PlanInputs;
+use kvasir_admin_api::{ApiResult, OperationPlan, OperationRequest};
 use kvasir_core::id::NodeId;
 use kvasir_core::ring::{Document, Member};
 
 use super::Changes;
 
 impl Changes {
-    /// Plans an operation that moves data; `member` is the place of a joining or replacing node.
+    /// Plans an operation that moves data. `member` is the entry of a joining or replacing node.
     pub(super) fn plan_moves(
         &self,
         request: OperationRequest,
         newest: &Document,
         member: Option<Member>,
-    ) -> Answered<OperationPlan> {
-        let heard = self.0.gossip.borrow().members(self.0.now_ms());
-        let down = heard.iter().filter(|member| !member.status.is_up()).map(|member| member.id);
-        let down: BTreeSet<NodeId> = down.collect();
+    ) -> ApiResult<OperationPlan> {
+        let members = self.0.gossip.borrow().members(self.0.now_ms());
+        // A member that gossip has never heard from counts as down too.
+        let mut down: BTreeSet<NodeId> = newest.members.keys().copied().collect();
+        members
+            .iter()
+            .filter(|member| member.status.is_up())
+            .for_each(|up| _ = down.remove(&up.id));
+        down.extend(members.iter().filter(|member| !member.status.is_up()).map(|member| member.id));
         let replica_bytes = self.replica_bytes(newest);
-        let known = Known { member, down, replica_bytes };
-        OperationPlan::moving(request, newest, known).map_err(Box::new)
+        let inputs = PlanInputs { member, down, replica_bytes };
+        OperationPlan::with_moves(request, newest, inputs).map_err(Box::new)
     }
 
-    /// Bytes of one partition replica, in the mean of those that this node owns; 0 if none.
+    /// Returns the mean size in bytes of this node's partition replicas, or 0 if it has none.
     pub(super) fn replica_bytes(&self, newest: &Document) -> u64 {
         let me = self.0.identity.node;
-        let owned = newest.table.iter().filter(|entry| entry.names(me)).count() as u64;
+        let owned = newest.table.iter().filter(|entry| entry.contains_node(me)).count() as u64;
         let stats = self.0.replica.store().stats();
         (stats.table_bytes + stats.log_bytes).checked_div(owned).unwrap_or(0)
     }

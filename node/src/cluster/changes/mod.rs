@@ -1,5 +1,4 @@
-//! Cluster changes requested through the admin API: bootstrap, operations and direct updates of the
-//! cluster document.
+//! Admin API changes of the cluster: bootstrap, operations and direct edits of its document.
 
 mod bootstrap;
 mod dry_run;
@@ -8,53 +7,46 @@ mod operations;
 use std::rc::Rc;
 use std::time::Duration;
 
-use kvasir_core::admin_api::problem::code;
-use kvasir_core::admin_api::{Answered, DocumentAnswer, DocumentPut, Problem};
+use kvasir_admin_api::problem::code;
+use kvasir_admin_api::{ApiResult, DocumentPut, DocumentResponse, Problem};
 use kvasir_core::gossip::MemberView;
-use kvasir_core::ring::{Document, Member, MemberState, Sealed, TokenSecret};
+use kvasir_core::ring::{Document, Member, MemberState, SealedDocument, TokenSecret};
 
 use super::ballots;
 use super::control::Control;
 use super::errors::ProposeError;
 
-/// Longest wait for the outcome of a change; it may still come afterwards.
-const ANSWER_WITHIN: Duration = Duration::from_secs(15);
+/// The longest wait for the outcome of a change. The change may still take effect afterwards.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
-fn problem<T>(code: &str, detail: impl Into<String>) -> Answered<T> {
+fn problem<T>(code: &str, detail: impl Into<String>) -> ApiResult<T> {
     Err(Box::new(Problem::new(code, detail)))
 }
 
-/// Makes changes for whoever may ask for them; lives on the control thread.
+/// Applies the cluster changes of authorized requests. Runs on the control thread.
 pub struct Changes(pub Rc<Control>);
 
-/// What a node answers that belongs to no cluster.
 pub fn not_formed() -> Box<Problem> {
     let problem = Problem::new(code::NOT_FORMED, "this node is not part of a cluster yet");
     Box::new(problem.hint("`kvasir status` on this node says how to form or join one"))
 }
 
 impl Changes {
-    /// The newest document.
-    ///
-    /// # Errors
-    /// This node belongs to no cluster.
-    pub fn newest(&self) -> Answered<Sealed> {
+    pub fn newest(&self) -> ApiResult<SealedDocument> {
         self.0.newest().ok_or_else(not_formed)
     }
 
-    /// Proposes a document that somebody wrote, and waits until it or another one is chosen.
-    ///
-    /// # Errors
-    /// It is no legal successor of the newest one, or too few members answered.
-    pub async fn put(&self, put: DocumentPut) -> Answered<DocumentAnswer> {
+    /// Proposes a user-supplied document, and waits until it or another one is chosen. Fails if it
+    /// is not a legal successor of the newest one, or if too few members respond.
+    pub async fn put(&self, put: DocumentPut) -> ApiResult<DocumentResponse> {
         let (parent, mut document) = put.parse().map_err(Box::new)?;
         let newest = self.newest()?;
-        // Readers without the bearer token are shown the document without its secret.
+        // A document that was read without the bearer token has its secret zeroed, so restore it.
         if document.token_secret == TokenSecret([0; 32]) {
             document.token_secret = newest.token_secret;
         }
         if parent != newest.hash() {
-            return Err(stale(&newest));
+            return Err(stale_parent_problem(&newest));
         }
         if document.parent_hash != Some(parent) {
             let detail = "`document.parentHash` must equal `parentHash`";
@@ -63,29 +55,29 @@ impl Changes {
         self.propose(document).await
     }
 
-    async fn propose(&self, document: Document) -> Answered<DocumentAnswer> {
-        match self.proposed(Sealed::new(document)).await {
-            Ok(chosen) => Ok(DocumentAnswer::of(&chosen, true)),
-            Err(error) => Err(self.refused(error)),
+    async fn propose(&self, document: Document) -> ApiResult<DocumentResponse> {
+        match self.run_proposal(SealedDocument::new(document)).await {
+            Ok(chosen) => Ok(DocumentResponse::new(&chosen, true)),
+            Err(error) => Err(self.proposal_problem(error)),
         }
     }
 
-    /// Runs a proposal in a task of its own: a client that goes away must not stop it half-way.
-    async fn proposed(&self, document: Sealed) -> Result<Sealed, ProposeError> {
+    /// Runs a proposal in its own task, so that a client that disconnects cannot stop it halfway.
+    async fn run_proposal(&self, document: SealedDocument) -> Result<SealedDocument, ProposeError> {
         let control = self.0.clone();
         let round =
             tokio::task::spawn_local(async move { ballots::propose(&control, document).await });
         let unknown = ProposeError::NoMajority { may_be_chosen: true };
-        match tokio::time::timeout(ANSWER_WITHIN, round).await {
+        match tokio::time::timeout(RESPONSE_TIMEOUT, round).await {
             Ok(Ok(outcome)) => outcome,
             Ok(Err(_)) | Err(_) => Err(unknown),
         }
     }
 
-    fn refused(&self, error: ProposeError) -> Box<Problem> {
+    fn proposal_problem(&self, error: ProposeError) -> Box<Problem> {
         let detail = error.to_string();
         match error {
-            ProposeError::Stale(newest) => stale(&newest),
+            ProposeError::Stale(newest) => stale_parent_problem(&newest),
             ProposeError::Illegal { code: rule, .. } => {
                 Box::new(Problem::new(code::ILLEGAL_CHANGE, detail).fact("rule", rule))
             }
@@ -104,14 +96,14 @@ impl Changes {
     }
 }
 
-fn json(answer: &DocumentAnswer) -> serde_json::Value {
-    serde_json::to_value(answer).unwrap_or_default()
+fn to_json(response: &DocumentResponse) -> serde_json::Value {
+    serde_json::to_value(response).unwrap_or_default()
 }
 
-fn stale(newest: &Sealed) -> Box<Problem> {
+fn stale_parent_problem(newest: &SealedDocument) -> Box<Problem> {
     let detail = format!("the current epoch is {}", newest.epoch);
-    let newest = DocumentAnswer::of(newest, false);
-    let problem = Problem::new(code::STALE_PARENT, detail).fact("newest", json(&newest));
+    let newest = DocumentResponse::new(newest, false);
+    let problem = Problem::new(code::STALE_PARENT, detail).fact("newest", to_json(&newest));
     Box::new(problem.hint("apply the change to the latest cluster document and try again"))
 }
 

@@ -4,30 +4,28 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use kvasir_admin_api::AccessStatus;
 use kvasir_core::access::token::Token;
-use kvasir_core::access::{Rules, User};
-use kvasir_core::admin_api::AccessStatus;
+use kvasir_core::access::{AccessRules, User};
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 
 use super::failures::Failures;
-use super::refusal::{Reason, Refusal};
-use crate::remote::{Known, Proof, Remote};
+use super::refusal::{AccessDenied, DenialReason};
+use crate::remote::{AuthMethod, Authentication, RemoteClient};
 
-/// What a node knows of its users.
-pub struct Proofs {
-    /// Those of the access file; none: there is no such file.
-    rules: Option<Mutex<Arc<Rules>>>,
+pub struct Authenticator {
+    rules: Option<Mutex<Arc<AccessRules>>>,
     allow_plain: bool,
     admin: Arc<User>,
     admin_hash: Mutex<Option<[u8; 32]>>,
-    /// Rises with each change of what is above.
-    number: AtomicU64,
+    /// Incremented whenever the rules or the admin token change.
+    version: AtomicU64,
     is_stale: AtomicBool,
 }
 
-/// What the log calls somebody of whom nothing is known.
-const NOBODY: &str = "-";
+/// The user name in the log for an unidentified caller.
+const UNKNOWN_USER: &str = "-";
 
 /// The token in an `Authorization` header.
 pub fn bearer(header: &[u8]) -> Option<&str> {
@@ -36,28 +34,26 @@ pub fn bearer(header: &[u8]) -> Option<&str> {
     std::str::from_utf8(token).ok()
 }
 
-/// Whose token somebody says that it is.
-pub fn claimed(shown: Option<&[u8]>) -> &str {
-    let token = shown.and_then(bearer).and_then(Token::read);
-    token.map_or(NOBODY, |token| token.user)
+/// Returns the user that a token claims to belong to, without verifying it.
+pub fn claimed_user(credentials: Option<&[u8]>) -> &str {
+    let token = credentials.and_then(bearer).and_then(Token::parse);
+    token.map_or(UNKNOWN_USER, |token| token.user)
 }
 
-/// What an address is told that showed too much that was wrong.
-pub fn slowed() -> Refusal {
+pub fn rate_limited() -> AccessDenied {
     let detail = "this address sent too many invalid tokens within one second";
     let hint = "wait a second, and check for other clients at this address that use an old token";
-    Refusal::new(Reason::TooManyRefused, detail, hint)
+    AccessDenied::new(DenialReason::TooManyRefused, detail, hint)
 }
 
-impl Proofs {
-    /// Without an admin token yet.
-    pub fn new(rules: Option<Rules>, allow_plain: bool) -> Self {
+impl Authenticator {
+    pub fn new(rules: Option<AccessRules>, allow_plain: bool) -> Self {
         Self {
             rules: rules.map(|rules| Mutex::new(Arc::new(rules))),
             allow_plain,
-            admin: Arc::new(User::almighty("admin")),
+            admin: Arc::new(User::superuser("admin")),
             admin_hash: Mutex::default(),
-            number: AtomicU64::new(0),
+            version: AtomicU64::new(0),
             is_stale: AtomicBool::new(false),
         }
     }
@@ -67,31 +63,30 @@ impl Proofs {
         self.rules.is_none()
     }
 
-    /// Takes this admin token from now on, without surrounding blanks; after an empty one there is none. True when it is
-    /// another than before.
+    /// Sets the admin token, trimming whitespace. An empty token removes it. Returns whether it
+    /// changed.
     pub fn replace_admin_token(&self, token: &str) -> bool {
         let token = token.trim();
         let hash = (!token.is_empty()).then(|| Sha256::digest(token).into());
-        let mut held = self.admin_hash.lock().unwrap_or_else(PoisonError::into_inner);
-        let changed = std::mem::replace(&mut *held, hash) != hash;
-        self.number.fetch_add(u64::from(changed), Ordering::Release);
+        let mut current = self.admin_hash.lock().unwrap_or_else(PoisonError::into_inner);
+        let changed = std::mem::replace(&mut *current, hash) != hash;
+        self.version.fetch_add(u64::from(changed), Ordering::Release);
         changed
     }
 
-    /// Takes these rules from now on, in the place of those of an access file.
-    pub fn replace_rules(&self, new: Rules) {
+    /// Replaces the rules. Does nothing if the node has no access file.
+    pub fn replace_rules(&self, new: AccessRules) {
         if let Some(rules) = &self.rules {
             *rules.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(new);
-            self.number.fetch_add(1, Ordering::Release);
+            self.version.fetch_add(1, Ordering::Release);
         }
     }
 
-    /// Says whether the access file has become one that cannot be used.
+    /// Records whether the latest reload of the access file failed.
     pub fn set_stale(&self, is_stale: bool) {
         self.is_stale.store(is_stale, Ordering::Relaxed);
     }
 
-    /// Whether the rules in force are older than their file.
     pub fn is_stale(&self) -> bool {
         self.is_stale.load(Ordering::Relaxed)
     }
@@ -101,96 +96,102 @@ impl Proofs {
         let rules = self.rules();
         AccessStatus {
             file: (!self.is_open()).then(|| rules.fingerprint().to_owned()),
-            anonymous: self.is_open() || rules.anonymous().reaches_data(),
+            anonymous: self.is_open() || rules.anonymous().has_data_access(),
             reload_failed: self.is_stale(),
         }
     }
 
-    fn rules(&self) -> Arc<Rules> {
-        let held = self.rules.as_ref();
-        let rules = held.map(|rules| rules.lock().unwrap_or_else(PoisonError::into_inner).clone());
+    fn rules(&self) -> Arc<AccessRules> {
+        let current = self.rules.as_ref();
+        let rules =
+            current.map(|rules| rules.lock().unwrap_or_else(PoisonError::into_inner).clone());
         rules.unwrap_or_default()
     }
 
-    /// Whoever shows nothing.
+    /// Returns the user for requests without credentials.
     pub fn anonymous(&self) -> Arc<User> {
         self.rules().anonymous().clone()
     }
 
-    /// Whether there is an admin token.
     pub fn has_admin_token(&self) -> bool {
         self.admin_hash.lock().unwrap_or_else(PoisonError::into_inner).is_some()
     }
 
-    /// Whoever has the admin token, if this is it.
-    pub fn admin(&self, token: &str) -> Option<Known> {
-        let shown: [u8; 32] = Sha256::digest(token).into();
-        let held = *self.admin_hash.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_it: bool = held?.ct_eq(&shown).into();
-        let (user, proof) = (self.admin.clone(), Proof::AdminToken);
-        is_it.then_some(Known { user, proof, shown: None, rules: 0 })
+    pub fn admin(&self, token: &str) -> Option<Authentication> {
+        let token_hash: [u8; 32] = Sha256::digest(token).into();
+        let current = *self.admin_hash.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_match: bool = current?.ct_eq(&token_hash).into();
+        let (user, method) = (self.admin.clone(), AuthMethod::AdminToken);
+        is_match.then_some(Authentication { user, method, credential: None, rules_version: 0 })
     }
 
-    /// Who asks, by what they show now. What was found out last stays with the connection: another request that shows the
-    /// same under the same rules costs a comparison.
-    ///
-    /// # Errors
-    /// A token of the access file that is wrong, or came where others can read it.
-    pub fn who(
+    /// Authenticates the caller. The result is cached on the connection, so another request with
+    /// the same credentials under the same rules costs one comparison. Fails if a user's token is
+    /// wrong or was sent in plaintext from another machine.
+    pub fn authenticate(
         &self,
-        shown: Option<&[u8]>,
-        remote: &Remote,
+        credentials: Option<&[u8]>,
+        remote: &RemoteClient,
         failures: &Failures,
-    ) -> Result<Arc<Known>, Refusal> {
-        let rules = self.number.load(Ordering::Acquire);
-        if let Some(known) = &*remote.known.borrow()
-            && known.rules == rules
-            && known.shown.as_deref() == shown
+    ) -> Result<Arc<Authentication>, AccessDenied> {
+        let rules_version = self.version.load(Ordering::Acquire);
+        if let Some(identity) = &*remote.authentication.borrow()
+            && identity.rules_version == rules_version
+            && identity.credential.as_deref() == credentials
         {
-            return Ok(known.clone());
+            return Ok(identity.clone());
         }
-        let (user, proof) = self.prove(shown, remote, failures)?;
-        let known = Arc::new(Known { user, proof, shown: shown.map(<[u8]>::to_vec), rules });
-        *remote.known.borrow_mut() = (proof != Proof::Unseen).then(|| known.clone());
-        Ok(known)
+        let (user, method) = self.verify(credentials, remote, failures)?;
+        let identity = Arc::new(Authentication {
+            user,
+            method,
+            credential: credentials.map(<[u8]>::to_vec),
+            rules_version,
+        });
+        *remote.authentication.borrow_mut() =
+            (method != AuthMethod::Throttled).then(|| identity.clone());
+        Ok(identity)
     }
 
-    fn prove(
+    fn verify(
         &self,
-        shown: Option<&[u8]>,
-        remote: &Remote,
+        credentials: Option<&[u8]>,
+        remote: &RemoteClient,
         failures: &Failures,
-    ) -> Result<(Arc<User>, Proof), Refusal> {
+    ) -> Result<(Arc<User>, AuthMethod), AccessDenied> {
         let rules = self.rules();
-        // Another scheme is for somebody on the way, such as a proxy with passwords of its own.
-        let Some(text) = shown.and_then(bearer) else {
-            let certified = rules.of_certificate(remote.names());
-            let nobody = (rules.anonymous(), Proof::Nothing);
-            let (user, proof) = certified.map_or(nobody, |user| (user, Proof::Certificate));
-            return Ok((user.clone(), proof));
+        // Ignore other schemes, which are meant for a proxy with its own passwords, for example.
+        let Some(text) = credentials.and_then(bearer) else {
+            let certified = rules.user_for_certificate(remote.names());
+            let anonymous = (rules.anonymous(), AuthMethod::Anonymous);
+            let (user, method) =
+                certified.map_or(anonymous, |user| (user, AuthMethod::Certificate));
+            return Ok((user.clone(), method));
         };
-        let Some(token) = Token::read(text) else {
-            // The admin token may be a word that can be guessed, so it is not even looked at where somebody guesses.
-            if failures.is_slowed(&remote.address) {
-                return Ok((rules.anonymous().clone(), Proof::Unseen));
+        let Some(token) = Token::parse(text) else {
+            // The admin token may be guessable, so it is not checked for a rate-limited address.
+            if failures.is_rate_limited(&remote.address) {
+                return Ok((rules.anonymous().clone(), AuthMethod::Throttled));
             }
-            let nobody = || (rules.anonymous().clone(), Proof::Unknown);
-            return Ok(self.admin(text).map_or_else(nobody, |known| (known.user, known.proof)));
+            let anonymous = || (rules.anonymous().clone(), AuthMethod::Unknown);
+            return Ok(self
+                .admin(text)
+                .map_or_else(anonymous, |identity| (identity.user, identity.method)));
         };
-        if !self.allow_plain && !remote.is_encrypted() && !remote.is_here() {
+        if !self.allow_plain && !remote.is_encrypted() && !remote.is_loopback() {
             let detail = "the token was sent from another machine over a plaintext connection and may \
                  have been intercepted";
             let hint = "use TLS and a new token, or set access.allow_plain on the nodes";
-            return Err(Refusal::new(Reason::TokenExposed, detail, hint));
+            return Err(AccessDenied::new(DenialReason::TokenExposed, detail, hint));
         }
-        if let Some(user) = rules.of_token(token) {
-            return Ok((user.clone(), Proof::Token));
+        if let Some(user) = rules.user_for_token(token) {
+            return Ok((user.clone(), AuthMethod::Token));
         }
-        if failures.is_slowed(&remote.address) {
-            return Err(slowed());
+        if failures.is_rate_limited(&remote.address) {
+            return Err(rate_limited());
         }
         let detail = format!("the token does not belong to user {}", token.user);
         let hint = "use a token whose hash is in this node's access file";
-        Err(Refusal::new(Reason::TokenRefused, detail, hint))
+        Err(AccessDenied::new(DenialReason::TokenRefused, detail, hint))
     }
 }

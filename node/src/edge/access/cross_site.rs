@@ -10,26 +10,24 @@ use std::net::IpAddr;
 use hyper::header::{HOST, HeaderName, ORIGIN, USER_AGENT};
 use hyper::{HeaderMap, Method};
 
-use super::refusal::{Reason, Refusal};
+use super::refusal::{AccessDenied, DenialReason};
 
 const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
-/// Ends of names that nobody can have on the internet.
-const LOCAL_ENDS: [&str; 5] = [".localhost", ".local", ".internal", ".test", ".home.arpa"];
+/// Domain suffixes that cannot be registered on the internet.
+const LOCAL_SUFFIXES: [&str; 5] = [".localhost", ".local", ".internal", ".test", ".home.arpa"];
 
-/// Refuses what a page of somebody else asks for. `port` is that of a listener that only this machine reaches.
-///
-/// # Errors
-/// [`Reason::ForeignPage`].
+/// Rejects cross-site browser requests. `port` is set for a loopback listener.
 pub fn check(
     method: &Method,
     headers: &HeaderMap,
     origins: &[String],
     port: Option<u16>,
-) -> Result<(), Refusal> {
+) -> Result<(), AccessDenied> {
     let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
-    let named = |origin: &str| origins.iter().any(|one| one == "*" || one == origin);
+    let is_allowed =
+        |origin: &str| origins.iter().any(|allowed| allowed == "*" || allowed == origin);
     let origin = || text(ORIGIN);
-    if method == Method::POST && !origin().is_some_and(named) {
+    if method == Method::POST && !origin().is_some_and(is_allowed) {
         let host = text(HOST).unwrap_or_default();
         let foreign = match text(FETCH_SITE) {
             Some(site) => matches!(site, "cross-site" | "same-site"),
@@ -44,31 +42,29 @@ pub fn check(
             || text(USER_AGENT).is_some_and(|agent| agent.starts_with("Mozilla/")))
         && let Some(host) = text(HOST)
         && is_foreign(host, port)
-        && !origins.iter().any(|one| one == "*" || authority(one) == host)
+        && !origins.iter().any(|allowed| allowed == "*" || authority(allowed) == host)
     {
         return Err(refusal("a browser addressed this loopback port by a non-local host name"));
     }
     Ok(())
 }
 
-/// The stricter rule for data on the admin port, where `http.origins` does not apply. Other sites get
-/// nothing, whatever the method. A caller without credentials must use an address that no DNS
-/// server can rebind, whatever the port, since a tunnel may have changed it.
-///
-/// # Errors
-/// [`Reason::ForeignPage`].
-pub fn check_data(headers: &HeaderMap, has_credentials: bool) -> Result<(), Refusal> {
-    let refuse = |detail, hint| Err(Refusal::new(Reason::ForeignPage, detail, hint));
+/// Applies the stricter rule for data on the admin port, where `http.origins` does not apply.
+/// Cross-site requests are rejected for every method. A caller without credentials must use a host
+/// that DNS cannot rebind. The host's port is ignored, since a tunnel may have changed it.
+pub fn check_data(headers: &HeaderMap, has_credentials: bool) -> Result<(), AccessDenied> {
+    let refuse = |detail, hint| Err(AccessDenied::new(DenialReason::ForeignPage, detail, hint));
     if headers.get(FETCH_SITE).is_some_and(|site| site != "same-origin" && site != "none") {
         return refuse("cross-site browser requests are not allowed", "use the console at /ui/");
     }
-    let is_fixed = |host: &str| {
+    let cannot_be_rebound = |host: &str| {
         let name = host.rsplit_once(':').map_or(host, |(name, _)| name);
         name.starts_with('[')
             || name.parse::<IpAddr>().is_ok()
             || name.eq_ignore_ascii_case("localhost")
     };
-    if !has_credentials && headers.get(HOST).is_some_and(|host| !host.to_str().is_ok_and(is_fixed))
+    if !has_credentials
+        && headers.get(HOST).is_some_and(|host| !host.to_str().is_ok_and(cannot_be_rebound))
     {
         return refuse(
             "without a token, data is served only under an IP address or `localhost`",
@@ -78,10 +74,10 @@ pub fn check_data(headers: &HeaderMap, has_credentials: bool) -> Result<(), Refu
     Ok(())
 }
 
-fn refusal(detail: &str) -> Refusal {
+fn refusal(detail: &str) -> AccessDenied {
     let hint = "add the page's origin to http.origins, open 127.0.0.1 directly, or use a non-browser \
          client";
-    Refusal::new(Reason::ForeignPage, detail, hint)
+    AccessDenied::new(DenialReason::ForeignPage, detail, hint)
 }
 
 /// Host and port of an origin.
@@ -89,18 +85,18 @@ fn authority(origin: &str) -> &str {
     origin.split_once("://").map_or(origin, |(_, authority)| authority)
 }
 
-/// Whether a `Host` is a name that somebody elsewhere may have had lead to this port. A proxy in front of it has
-/// another port, and its callers say that one.
+/// Whether `host` is a public name that an attacker may have rebound to this port. Requests through
+/// a proxy pass, because they carry the proxy's port.
 fn is_foreign(host: &str, port: u16) -> bool {
-    let (name, given) = host.rsplit_once(':').unwrap_or((host, "80"));
+    let (name, host_port) = host.rsplit_once(':').unwrap_or((host, "80"));
     let name = name.trim_end_matches('.');
-    given.parse() == Ok(port)
+    host_port.parse() == Ok(port)
         && !name.starts_with('[')
         && name.parse::<IpAddr>().is_err()
         && name.contains('.')
-        && !LOCAL_ENDS.iter().any(|end| {
-            let start = name.len().saturating_sub(end.len());
-            name.as_bytes()[start..].eq_ignore_ascii_case(end.as_bytes())
+        && !LOCAL_SUFFIXES.iter().any(|suffix| {
+            let start = name.len().saturating_sub(suffix.len());
+            name.as_bytes()[start..].eq_ignore_ascii_case(suffix.as_bytes())
         })
 }
 
@@ -118,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_of_others_do_not_post() {
+    fn cross_site_posts_are_rejected() {
         let host = ("host", "127.0.0.1:8100");
         for (lines, expected) in [
             (&[host][..], true),
@@ -136,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn browsers_come_to_loopback_by_its_own_names() {
+    fn loopback_rejects_browsers_using_public_host_names() {
         let browser = ("user-agent", "Mozilla/5.0 (X11; Linux x86_64)");
         for (host, expected) in [
             ("127.0.0.1:8100", true),
@@ -150,7 +146,10 @@ mod tests {
             ("a.example.:8100", false),
         ] {
             assert_eq!(passes("GET", &[browser, ("host", host)], Some(8100)), expected, "{host}");
-            assert!(passes("GET", &[browser, ("host", host)], None), "{host}: others reach it");
+            assert!(
+                passes("GET", &[browser, ("host", host)], None),
+                "{host}: not a loopback listener"
+            );
             assert!(passes("GET", &[("host", host)], Some(8100)), "{host}: no browser");
         }
         let page = [("origin", "http://a.example:8100"), ("host", "a.example:8100")];

@@ -1,6 +1,7 @@
-//! What was refused, and what was allowed to nobody in particular: counted by port and reason, told in the log, and slowed down where one address goes on trying.
+//! Counts denied and anonymous requests by port and reason, and rate-limits both the audit log and
+//! addresses that keep sending invalid tokens.
 //!
-//! Memory is bounded: addresses are kept for a second, and beyond so many the rest share one count.
+//! Memory is bounded: addresses are kept for one second, and those beyond a limit share a counter.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -9,32 +10,30 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::refusal::Reason;
+use super::refusal::DenialReason;
 
-/// Wrong proofs that one address may show in a second before the next is refused unseen.
-pub const WRONG_MAX: u32 = 10;
-/// Refusals that the log tells of in a second.
-const TOLD_MAX: u32 = 10;
-/// Addresses that are counted one by one.
+/// Invalid tokens that one address may send per second before further ones are rejected unchecked.
+pub const MAX_INVALID_TOKENS: u32 = 10;
+/// Denials that are logged per second.
+const MAX_LOGGED_DENIALS: u32 = 10;
+/// The most addresses that are counted individually.
 const ADDRESSES_MAX: usize = 4_096;
 const SECOND: Duration = Duration::from_secs(1);
 
-/// A port that asks who is there.
+/// A port that authenticates its clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Port {
     /// The client API.
     Http,
     /// Probes, metrics, cluster administration.
     Admin,
-    /// The port for Redis clients.
     Redis,
 }
 
 impl Port {
-    /// All of them.
     pub const ALL: [Self; 3] = [Self::Http, Self::Admin, Self::Redis];
 
-    /// Its label.
+    /// The port's label in metrics and logs.
     pub fn name(self) -> &'static str {
         match self {
             Self::Http => "http",
@@ -44,80 +43,78 @@ impl Port {
     }
 }
 
-/// Counts of a node, over all its listeners.
+/// A node's counters, over all its listeners.
 #[derive(Debug, Default)]
 pub struct Failures {
-    counts: [[AtomicU64; Reason::ALL.len()]; Port::ALL.len()],
+    counts: [[AtomicU64; DenialReason::ALL.len()]; Port::ALL.len()],
     anonymous: [AtomicU64; Port::ALL.len()],
-    present: Mutex<Present>,
+    window: Mutex<Window>,
 }
 
-/// The present second.
+/// The counters of the current one-second window.
 #[derive(Debug, Default)]
-struct Present {
+struct Window {
     began: Option<Instant>,
-    wrong: BTreeMap<Box<str>, u32>,
-    /// Of all addresses that found no room in `wrong`.
+    invalid_tokens: BTreeMap<Box<str>, u32>,
+    /// The shared count of the addresses that did not fit in `invalid_tokens`.
     others: u32,
-    told: u32,
+    logged: u32,
 }
 
-impl Present {
-    fn at(&mut self, now: Instant) -> &mut Self {
+impl Window {
+    fn advance_to(&mut self, now: Instant) -> &mut Self {
         if self.began.is_none_or(|began| now - began >= SECOND) {
             *self = Self { began: Some(now), ..Self::default() };
         }
         self
     }
 
-    fn of(&self, host: &str) -> u32 {
-        let full = self.wrong.len() >= ADDRESSES_MAX;
-        self.wrong.get(host).copied().unwrap_or(if full { self.others } else { 0 })
+    fn invalid_count(&self, host: &str) -> u32 {
+        let full = self.invalid_tokens.len() >= ADDRESSES_MAX;
+        self.invalid_tokens.get(host).copied().unwrap_or(if full { self.others } else { 0 })
     }
 }
 
-/// An address without its port: whoever tries again comes from another one.
+/// Strips the port from an address, since a client's retries come from other ports.
 fn host(address: &str) -> &str {
     address.rsplit_once(':').map_or(address, |(host, _)| host)
 }
 
 impl Failures {
-    fn present<T>(&self, look: impl FnOnce(&mut Present) -> T) -> T {
-        let mut present = self.present.lock().unwrap_or_else(PoisonError::into_inner);
-        look(present.at(Instant::now()))
+    fn window<T>(&self, f: impl FnOnce(&mut Window) -> T) -> T {
+        let mut window = self.window.lock().unwrap_or_else(PoisonError::into_inner);
+        f(window.advance_to(Instant::now()))
     }
 
-    /// Whether an address has shown too much that was wrong to be looked at in this second.
-    pub fn is_slowed(&self, address: &str) -> bool {
-        self.present(|present| present.of(host(address)) >= WRONG_MAX)
+    pub fn is_rate_limited(&self, address: &str) -> bool {
+        self.window(|window| window.invalid_count(host(address)) >= MAX_INVALID_TOKENS)
     }
 
-    /// Counts a refusal. True where the log is to tell of it.
-    pub fn note(&self, port: Port, reason: Reason, address: &str) -> bool {
+    /// Counts a denial, and returns whether to log it.
+    pub fn record(&self, port: Port, reason: DenialReason, address: &str) -> bool {
         self.counts[port as usize][reason as usize].fetch_add(1, Relaxed);
-        self.present(|present| {
-            if reason == Reason::TokenRefused {
-                let (host, full) = (host(address), present.wrong.len() >= ADDRESSES_MAX);
-                match present.wrong.get_mut(host) {
+        self.window(|window| {
+            if reason == DenialReason::TokenRefused {
+                let (host, full) = (host(address), window.invalid_tokens.len() >= ADDRESSES_MAX);
+                match window.invalid_tokens.get_mut(host) {
                     Some(count) => *count += 1,
-                    None if full => present.others += 1,
+                    None if full => window.others += 1,
                     None => {
-                        present.wrong.insert(host.into(), 1);
+                        window.invalid_tokens.insert(host.into(), 1);
                     }
                 }
             }
-            present.told += 1;
-            present.told <= TOLD_MAX
+            window.logged += 1;
+            window.logged <= MAX_LOGGED_DENIALS
         })
     }
 
-    /// Requests of a port that were allowed although nothing proved who asked.
+    /// The counter of requests on a port that were allowed without authentication.
     pub fn anonymous(&self, port: Port) -> &AtomicU64 {
         &self.anonymous[port as usize]
     }
 
-    /// How often a port refused for this reason.
-    pub fn count(&self, port: Port, reason: Reason) -> u64 {
+    pub fn count(&self, port: Port, reason: DenialReason) -> u64 {
         self.counts[port as usize][reason as usize].load(Relaxed)
     }
 }
@@ -127,29 +124,32 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn an_address_is_slowed_for_a_second_and_others_are_not() {
+    async fn rate_limit_applies_per_address_for_one_second() {
         let failures = Failures::default();
-        let wrong = |address: &str| failures.note(Port::Http, Reason::TokenRefused, address);
-        for port in 1..=WRONG_MAX {
-            assert!(!failures.is_slowed("10.0.0.1:9"));
-            assert!(wrong(&format!("10.0.0.1:{port}")), "the log tells of the first ones");
+        let deny = |address: &str| failures.record(Port::Http, DenialReason::TokenRefused, address);
+        for port in 1..=MAX_INVALID_TOKENS {
+            assert!(!failures.is_rate_limited("10.0.0.1:9"));
+            assert!(deny(&format!("10.0.0.1:{port}")), "the first denials are logged");
         }
-        assert!(failures.is_slowed("10.0.0.1:9") && !failures.is_slowed("10.0.0.2:9"));
-        assert!(!wrong("10.0.0.3:1"), "the log has enough of this second");
+        assert!(failures.is_rate_limited("10.0.0.1:9") && !failures.is_rate_limited("10.0.0.2:9"));
+        assert!(!deny("10.0.0.3:1"), "the log is rate-limited");
         tokio::time::advance(SECOND).await;
-        assert!(!failures.is_slowed("10.0.0.1:9") && wrong("10.0.0.3:1"));
-        assert_eq!(failures.count(Port::Http, Reason::TokenRefused), u64::from(WRONG_MAX) + 2);
-        assert_eq!(failures.count(Port::Admin, Reason::TokenRefused), 0);
+        assert!(!failures.is_rate_limited("10.0.0.1:9") && deny("10.0.0.3:1"));
+        assert_eq!(
+            failures.count(Port::Http, DenialReason::TokenRefused),
+            u64::from(MAX_INVALID_TOKENS) + 2
+        );
+        assert_eq!(failures.count(Port::Admin, DenialReason::TokenRefused), 0);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn however_many_addresses_try_memory_stays_bounded() {
+    async fn rate_limit_memory_is_bounded_for_many_addresses() {
         let failures = Failures::default();
         for number in 0..2 * ADDRESSES_MAX {
-            failures.note(Port::Redis, Reason::TokenRefused, &format!("host-{number}:1"));
+            failures.record(Port::Redis, DenialReason::TokenRefused, &format!("host-{number}:1"));
         }
-        assert_eq!(failures.present(|present| present.wrong.len()), ADDRESSES_MAX);
-        assert!(!failures.is_slowed("host-0:1"), "it tried once");
-        assert!(failures.is_slowed("host-99999:1"), "the rest is counted as one");
+        assert_eq!(failures.window(|window| window.invalid_tokens.len()), ADDRESSES_MAX);
+        assert!(!failures.is_rate_limited("host-0:1"), "the address failed only once");
+        assert!(failures.is_rate_limited("host-99999:1"), "further addresses share one counter");
     }
 }

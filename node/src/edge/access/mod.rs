@@ -1,13 +1,15 @@
 //! Authentication and authorization on the client and admin ports.
 //!
-//! Without an access file ([`Access::is_open`]) everybody may read and write, and what changes something for all wants the
-//! bearer token of this node. On a loopback listener it wants nothing, unless `access.trust_loopback` says otherwise.
+//! Without an access file ([`Access::is_open`]) any client may read and write, and cluster-wide
+//! changes require this node's bearer token. A loopback listener requires no token, unless
+//! `access.trust_loopback` is off.
 //!
-//! With one, [`kvasir_core::access`] judges each request by who asks ([`authentication`]). Who that is stays with the connection
-//! as long as it shows the same and the rules are the same; a changed file or token makes an end of it.
+//! With an access file, each request is authenticated ([`authentication`]) and checked against
+//! [`kvasir_core::access`]. The identity is cached on the connection until its credentials, the
+//! file or the admin token change.
 //!
-//! Only hashes of tokens are kept, and they are compared in constant time, so neither a memory dump nor the time of a
-//! refusal tells one. All listeners of a node share what is here.
+//! Only hashes of tokens are kept, and they are compared in constant time, so that neither a memory
+//! dump nor response timing reveals a token. All listeners of a node share this state.
 
 mod admin_data;
 pub mod authentication;
@@ -22,67 +24,62 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use hyper::header::AUTHORIZATION;
 use hyper::{HeaderMap, Method};
-use kvasir_core::access::{Cluster, Rights, Rules, User};
+use kvasir_core::access::{AccessRules, ClusterRole, Rights, User};
 
-use crate::remote::{Known, Proof, Remote};
-use authentication::Proofs;
+use crate::remote::{AuthMethod, Authentication, RemoteClient};
+use authentication::Authenticator;
 use failures::{Failures, Port};
-use refusal::{Reason, Refusal};
+use refusal::{AccessDenied, DenialReason};
 
-/// The rule of one listener.
+/// The access policy of one listener.
 #[derive(Clone)]
 pub struct Access {
     port: Port,
-    /// Its number, where only this machine reaches the listener.
-    loopback: Option<u16>,
-    shared: Arc<Shared>,
+    /// The port number, if the listener is reachable only from this machine.
+    loopback_port: Option<u16>,
+    shared: Arc<SharedAccess>,
 }
 
-/// What all listeners of a node share.
-struct Shared {
+struct SharedAccess {
     trusts_loopback: bool,
-    proofs: Proofs,
+    authenticator: Authenticator,
     failures: Failures,
 }
 
-/// What somebody wants to do with the keys or the settings of a bucket.
+/// The rights that a request needs on a bucket.
 #[derive(Debug, Clone, Copy)]
-pub struct Wish<'a> {
+pub struct AccessRequest<'a> {
     /// The route or command, without the key.
     pub route: &'static str,
-    /// The bucket.
     pub bucket: &'a [u8],
-    /// What it takes.
     pub rights: Rights,
 }
 
-impl<'a> Wish<'a> {
-    /// Changing the settings of a bucket.
+impl<'a> AccessRequest<'a> {
     pub fn settings(bucket: &'a [u8]) -> Self {
         Self { route: "/v1/buckets/{bucket}", bucket, rights: Rights::ADMIN }
     }
 
-    /// Calling a route that is about no bucket.
-    pub fn of_route(route: &'static str) -> Self {
+    /// A request to a route that involves no bucket.
+    pub fn for_route(route: &'static str) -> Self {
         Self { route, bucket: b"", rights: Rights::NONE }
     }
 }
 
-/// What a request shows of who sent it.
-pub fn shown(headers: &HeaderMap) -> Option<&[u8]> {
+pub fn credentials(headers: &HeaderMap) -> Option<&[u8]> {
     headers.get(AUTHORIZATION).map(|value| value.as_bytes())
 }
 
-/// The number of a listener that only this machine can reach. Real listeners know their numeric address; one without (a
-/// simulated host) nobody else can reach.
-fn loopback(address: &str) -> Option<u16> {
+/// Returns the port of a listener that is reachable only from this machine. Real listeners have a
+/// numeric address. One without it belongs to a simulated host, and counts as loopback.
+fn loopback_port(address: &str) -> Option<u16> {
     match address.parse::<SocketAddr>() {
         Ok(address) => address.ip().is_loopback().then_some(address.port()),
         Err(_) => Some(address.rsplit(':').next().and_then(|port| port.parse().ok()).unwrap_or(0)),
     }
 }
 
-/// Without the tokens.
+/// Omits the tokens.
 impl fmt::Debug for Access {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "Access({})", self.port.name())
@@ -90,283 +87,304 @@ impl fmt::Debug for Access {
 }
 
 impl Access {
-    /// The rule of a node that has no admin token yet, on no listener: see [`Access::on`]. `rules` are those of its access
-    /// file, if it has one.
-    pub fn new(trusts_loopback: bool, rules: Option<Rules>, allow_plain: bool) -> Self {
-        let (proofs, failures) = (Proofs::new(rules, allow_plain), Failures::default());
-        let shared = Arc::new(Shared { trusts_loopback, proofs, failures });
-        Self { port: Port::Admin, loopback: None, shared }
+    /// Creates a node's policy, without an admin token or a listener (see
+    /// [`Access::for_listener`]). `rules` come from the access file, if any. `allow_plain` accepts
+    /// user tokens without TLS.
+    pub fn new(trusts_loopback: bool, rules: Option<AccessRules>, allow_plain: bool) -> Self {
+        let (authenticator, failures) =
+            (Authenticator::new(rules, allow_plain), Failures::default());
+        let shared = Arc::new(SharedAccess { trusts_loopback, authenticator, failures });
+        Self { port: Port::Admin, loopback_port: None, shared }
     }
 
-    /// The rule of a listener at this address.
-    pub fn on(&self, port: Port, address: &str) -> Self {
-        Self { port, loopback: loopback(address), shared: self.shared.clone() }
+    pub fn for_listener(&self, port: Port, address: &str) -> Self {
+        Self { port, loopback_port: loopback_port(address), shared: self.shared.clone() }
     }
 
-    /// What was refused on all listeners.
+    /// The denials on all listeners.
     pub fn failures(&self) -> &Failures {
         &self.shared.failures
     }
 
-    /// What proves who somebody is.
-    pub fn proofs(&self) -> &Proofs {
-        &self.shared.proofs
+    pub fn authenticator(&self) -> &Authenticator {
+        &self.shared.authenticator
     }
 
-    /// Whether there is no access file, so that everybody may read and write.
+    /// Whether there is no access file, so that any client may read and write.
     pub fn is_open(&self) -> bool {
-        self.shared.proofs.is_open()
+        self.shared.authenticator.is_open()
     }
 
-    /// Who asks, by what they show now. Where there is an access file.
-    ///
-    /// # Errors
-    /// See [`Reason`].
-    pub fn who(&self, shown: Option<&[u8]>, remote: &Remote) -> Result<Arc<Known>, Refusal> {
-        self.shared.proofs.who(shown, remote, &self.shared.failures)
-    }
-
-    /// Whether the caller may do something with a bucket. Costs nothing where there is no access file.
-    ///
-    /// # Errors
-    /// See [`Reason`].
-    pub fn may(
+    pub fn authenticate(
         &self,
-        shown: Option<&[u8]>,
-        remote: &Remote,
-        wish: Wish<'_>,
-    ) -> Result<(), Refusal> {
+        credentials: Option<&[u8]>,
+        remote: &RemoteClient,
+    ) -> Result<Arc<Authentication>, AccessDenied> {
+        self.shared.authenticator.authenticate(credentials, remote, &self.shared.failures)
+    }
+
+    /// Checks that the caller has the requested rights on a bucket. Free without an access file.
+    pub fn authorize(
+        &self,
+        credentials: Option<&[u8]>,
+        remote: &RemoteClient,
+        request: AccessRequest<'_>,
+    ) -> Result<(), AccessDenied> {
         if self.is_open() {
             return Ok(());
         }
-        self.judge(shown, remote, wish).map(drop)
+        self.check_rights(credentials, remote, request).map(drop)
     }
 
-    /// The same without a trace, for what is left out of a list.
-    pub fn shows(&self, shown: Option<&[u8]>, remote: &Remote, bucket: &[u8]) -> bool {
-        self.allows(shown, remote, bucket, Rights::READ)
+    /// Whether the caller may read a bucket. Records no denial, so it suits filtering a list.
+    pub fn can_read(
+        &self,
+        credentials: Option<&[u8]>,
+        remote: &RemoteClient,
+        bucket: &[u8],
+    ) -> bool {
+        self.allows(credentials, remote, bucket, Rights::READ)
     }
 
-    /// The same for any rights.
+    /// Whether the caller has `rights` on a bucket. Records no denial.
     pub fn allows(
         &self,
-        shown: Option<&[u8]>,
-        remote: &Remote,
+        credentials: Option<&[u8]>,
+        remote: &RemoteClient,
         bucket: &[u8],
         rights: Rights,
     ) -> bool {
-        let known = || self.who(shown, remote).ok();
+        let identity = || self.authenticate(credentials, remote).ok();
         self.is_open()
-            || known().is_some_and(|known| known.user.lacks(bucket, rights) == Rights::NONE)
+            || identity().is_some_and(|identity| {
+                identity.user.missing_rights(bucket, rights) == Rights::NONE
+            })
     }
 
-    fn judge(
+    fn check_rights(
         &self,
-        shown: Option<&[u8]>,
-        remote: &Remote,
-        wish: Wish<'_>,
-    ) -> Result<Arc<Known>, Refusal> {
-        let known = self.who(shown, remote);
-        let known = known.inspect_err(|refusal| self.tell(refusal, (shown, remote), wish))?;
-        let missing = known.user.lacks(wish.bucket, wish.rights);
+        credentials: Option<&[u8]>,
+        remote: &RemoteClient,
+        request: AccessRequest<'_>,
+    ) -> Result<Arc<Authentication>, AccessDenied> {
+        let identity = self.authenticate(credentials, remote);
+        let identity = identity
+            .inspect_err(|refusal| self.record_denial(refusal, (credentials, remote), request))?;
+        let missing = identity.user.missing_rights(request.bucket, request.rights);
         if missing == Rights::NONE {
-            if matches!(known.proof, Proof::Nothing | Proof::Unknown | Proof::Unseen) {
+            if matches!(
+                identity.method,
+                AuthMethod::Anonymous | AuthMethod::Unknown | AuthMethod::Throttled
+            ) {
                 self.shared.failures.anonymous(self.port).fetch_add(1, Relaxed);
             }
-            return Ok(known);
+            return Ok(identity);
         }
-        let bucket = wish.bucket.escape_ascii().to_string();
-        let what = match bucket.is_empty() {
+        let bucket = request.bucket.escape_ascii().to_string();
+        let permission = match bucket.is_empty() {
             true => format!("the permission `{missing}` in all buckets (`*`)"),
             false => format!("the permission `{missing}` in the bucket `{bucket}`"),
         };
-        let mut refusal = lacking(&known, &what);
+        let mut refusal = permission_denied(&identity, &permission);
         refusal.missing = Some(Box::new((missing.to_string(), bucket)));
-        self.tell(&refusal, (shown, remote), wish);
+        self.record_denial(&refusal, (credentials, remote), request);
         Err(refusal)
     }
 
-    /// Whether the caller may change the settings of a bucket.
-    ///
-    /// # Errors
-    /// See [`Reason`].
-    pub fn may_set(
+    /// Checks that the caller may change the settings of a bucket.
+    pub fn authorize_settings(
         &self,
         headers: &HeaderMap,
-        remote: &Remote,
-        wish: Wish<'_>,
-    ) -> Result<Arc<Known>, Refusal> {
+        remote: &RemoteClient,
+        request: AccessRequest<'_>,
+    ) -> Result<Arc<Authentication>, AccessDenied> {
         if self.is_open() {
-            self.guard(headers, remote, wish)
+            self.require_admin_token(headers, remote, request)
         } else {
-            self.judge(shown(headers), remote, wish)
+            self.check_rights(credentials(headers), remote, request)
         }
     }
 
-    /// Whether the caller may change the cluster.
-    ///
-    /// # Errors
-    /// See [`Reason`].
-    pub fn may_operate(
+    /// Checks that the caller may change the cluster.
+    pub fn authorize_operate(
         &self,
         headers: &HeaderMap,
-        remote: &Remote,
+        remote: &RemoteClient,
         route: &'static str,
-    ) -> Result<Arc<Known>, Refusal> {
-        let wish = Wish::of_route(route);
+    ) -> Result<Arc<Authentication>, AccessDenied> {
+        let request = AccessRequest::for_route(route);
         if self.is_open() {
-            return self.guard(headers, remote, wish);
+            return self.require_admin_token(headers, remote, request);
         }
-        let shown = shown(headers);
-        let known = self.who(shown, remote).and_then(|known| match known.user.cluster {
-            Cluster::Operate => Ok(known),
-            _ => Err(lacking(&known, "permission to operate the cluster")),
-        });
-        known.inspect_err(|refusal| self.tell(refusal, (shown, remote), wish))
-    }
-
-    /// Whether the caller may see the state of the cluster, and if so, whether its secrets as well. A token that proves
-    /// nothing does no harm where none is needed.
-    ///
-    /// # Errors
-    /// See [`Reason`].
-    pub fn may_view(
-        &self,
-        headers: &HeaderMap,
-        remote: &Remote,
-        route: &'static str,
-    ) -> Result<bool, Refusal> {
-        let wish = Wish::of_route(route);
-        let shown = shown(headers);
-        if self.is_open() {
-            let guard = self.guarded(headers, remote);
-            if let Err(refusal) = guard.as_ref()
-                && refusal.reason != Reason::TokenRequired
-            {
-                self.tell(refusal, (shown, remote), wish);
+        let credentials = credentials(headers);
+        let identity = self.authenticate(credentials, remote).and_then(|identity| {
+            match identity.user.cluster {
+                ClusterRole::Operate => Ok(identity),
+                _ => Err(permission_denied(&identity, "permission to operate the cluster")),
             }
-            return Ok(guard.is_ok());
+        });
+        identity.inspect_err(|refusal| self.record_denial(refusal, (credentials, remote), request))
+    }
+
+    /// Checks that the caller may view the cluster's state, and returns whether it may also see
+    /// secrets. An invalid token is ignored if no token is needed.
+    pub fn authorize_view(
+        &self,
+        headers: &HeaderMap,
+        remote: &RemoteClient,
+        route: &'static str,
+    ) -> Result<bool, AccessDenied> {
+        let request = AccessRequest::for_route(route);
+        let credentials = credentials(headers);
+        if self.is_open() {
+            let admin = self.check_admin_token(headers, remote);
+            if let Err(refusal) = admin.as_ref()
+                && refusal.reason != DenialReason::TokenRequired
+            {
+                self.record_denial(refusal, (credentials, remote), request);
+            }
+            return Ok(admin.is_ok());
         }
-        let known = self.who(shown, remote);
-        let cluster = known.as_ref().map_or(Cluster::None, |known| known.user.cluster);
-        if cluster.max(self.shared.proofs.anonymous().cluster) >= Cluster::View {
-            return Ok(cluster == Cluster::Operate);
+        let identity = self.authenticate(credentials, remote);
+        let cluster = identity.as_ref().map_or(ClusterRole::None, |identity| identity.user.cluster);
+        if cluster.max(self.shared.authenticator.anonymous().cluster) >= ClusterRole::View {
+            return Ok(cluster == ClusterRole::Operate);
         }
-        let refusal = match known {
-            Ok(known) => lacking(&known, "permission to view the cluster"),
+        let refusal = match identity {
+            Ok(identity) => permission_denied(&identity, "permission to view the cluster"),
             Err(refusal) => refusal,
         };
-        self.tell(&refusal, (shown, remote), wish);
+        self.record_denial(&refusal, (credentials, remote), request);
         Err(refusal)
     }
 
-    /// The rule without an access file, for what changes something for all.
-    fn guard(
+    /// Authorizes a cluster-wide change when there is no access file, and records a denial.
+    fn require_admin_token(
         &self,
         headers: &HeaderMap,
-        remote: &Remote,
-        wish: Wish<'_>,
-    ) -> Result<Arc<Known>, Refusal> {
-        self.guarded(headers, remote)
-            .inspect_err(|refusal| self.tell(refusal, (shown(headers), remote), wish))
+        remote: &RemoteClient,
+        request: AccessRequest<'_>,
+    ) -> Result<Arc<Authentication>, AccessDenied> {
+        self.check_admin_token(headers, remote).inspect_err(|refusal| {
+            self.record_denial(refusal, (credentials(headers), remote), request)
+        })
     }
 
-    fn guarded(&self, headers: &HeaderMap, remote: &Remote) -> Result<Arc<Known>, Refusal> {
-        if self.loopback.is_some() && self.shared.trusts_loopback {
-            let user = Arc::new(User::almighty("anonymous"));
-            return Ok(Arc::new(Known { user, proof: Proof::Loopback, shown: None, rules: 0 }));
+    fn check_admin_token(
+        &self,
+        headers: &HeaderMap,
+        remote: &RemoteClient,
+    ) -> Result<Arc<Authentication>, AccessDenied> {
+        if self.loopback_port.is_some() && self.shared.trusts_loopback {
+            let user = Arc::new(User::superuser("anonymous"));
+            return Ok(Arc::new(Authentication {
+                user,
+                method: AuthMethod::Loopback,
+                credential: None,
+                rules_version: 0,
+            }));
         }
         let mut given = headers.get_all(AUTHORIZATION).iter();
         let Some(header) = given.next() else {
             let detail = "this route needs a bearer token on this listener";
             let hint = "send `Authorization: Bearer TOKEN` with the token from admin.token_file";
-            return Err(Refusal::new(Reason::TokenRequired, detail, hint));
+            return Err(AccessDenied::new(DenialReason::TokenRequired, detail, hint));
         };
-        if self.shared.failures.is_slowed(&remote.address) {
-            return Err(authentication::slowed());
+        if self.shared.failures.is_rate_limited(&remote.address) {
+            return Err(authentication::rate_limited());
         }
         let token = authentication::bearer(header.as_bytes()).filter(|_| given.next().is_none());
-        if let Some(known) = token.and_then(|token| self.shared.proofs.admin(token)) {
-            return Ok(Arc::new(known));
+        if let Some(identity) = token.and_then(|token| self.shared.authenticator.admin(token)) {
+            return Ok(Arc::new(identity));
         }
-        let detail = match self.shared.proofs.has_admin_token() {
+        let detail = match self.shared.authenticator.has_admin_token() {
             false => "this node has no token configured, so the route works on loopback only",
             true => "the token does not match this node's admin token",
         };
         let hint = "use the token from admin.token_file, or the node's loopback listener";
-        Err(Refusal::new(Reason::TokenRefused, detail, hint))
+        Err(AccessDenied::new(DenialReason::TokenRefused, detail, hint))
     }
 
-    /// Refuses what a browser sends for a page of somebody else; `origins` may.
-    ///
-    /// # Errors
-    /// [`Reason::ForeignPage`].
-    pub fn check_page(
+    /// Rejects cross-site browser requests, except from `origins`.
+    pub fn check_cross_site(
         &self,
         method: &Method,
         headers: &HeaderMap,
         origins: &[String],
-        remote: &Remote,
-    ) -> Result<(), Refusal> {
-        cross_site::check(method, headers, origins, self.loopback).inspect_err(|refusal| {
-            self.tell(refusal, (None, remote), Wish::of_route("any"));
+        remote: &RemoteClient,
+    ) -> Result<(), AccessDenied> {
+        cross_site::check(method, headers, origins, self.loopback_port).inspect_err(|refusal| {
+            self.record_denial(refusal, (None, remote), AccessRequest::for_route("any"));
         })
     }
 
-    /// Counts a refusal, and has the log tell of it unless it has enough of them.
-    pub fn tell(
+    /// Counts a denial, and writes it to the audit log unless that is rate-limited.
+    pub fn record_denial(
         &self,
-        refusal: &Refusal,
-        (shown, remote): (Option<&[u8]>, &Remote),
-        wish: Wish<'_>,
+        refusal: &AccessDenied,
+        (credentials, remote): (Option<&[u8]>, &RemoteClient),
+        request: AccessRequest<'_>,
     ) {
-        if !self.shared.failures.note(self.port, refusal.reason, &remote.address) {
+        if !self.shared.failures.record(self.port, refusal.reason, &remote.address) {
             return;
         }
-        let known = remote.known.borrow().clone();
-        let known = known.filter(|known| known.shown.as_deref() == shown);
-        let (user, proof) = match &known {
-            Some(known) => (&*known.user.name, known.proof),
-            // Whoever it says that it is: the log is to tell whose old token goes on.
-            None => (authentication::claimed(shown), Proof::Unknown),
+        let identity = remote.authentication.borrow().clone();
+        let identity = identity.filter(|identity| identity.credential.as_deref() == credentials);
+        let (user, proof) = match &identity {
+            Some(identity) => (&*identity.user.name, identity.method),
+            // Log the claimed user, so that operators can see whose old token is still in use.
+            None => (authentication::claimed_user(credentials), AuthMethod::Unknown),
         };
-        self.audit((user, proof), remote, wish, refusal.reason.name());
+        self.audit((user, proof), remote, request, refusal.reason.name());
     }
 
-    /// Has the log tell of a change, with the status that it was answered with.
-    pub fn changed(&self, known: &Known, remote: &Remote, wish: Wish<'_>, status: u16) {
-        self.audit((&known.user.name, known.proof), remote, wish, &status.to_string());
+    /// Writes a change to the audit log, with the HTTP status of its response.
+    pub fn audit_change(
+        &self,
+        identity: &Authentication,
+        remote: &RemoteClient,
+        request: AccessRequest<'_>,
+        status: u16,
+    ) {
+        self.audit((&identity.user.name, identity.method), remote, request, &status.to_string());
     }
 
-    fn audit(&self, (user, proof): (&str, Proof), remote: &Remote, wish: Wish<'_>, outcome: &str) {
-        let bucket = wish.bucket.escape_ascii().to_string();
+    fn audit(
+        &self,
+        (user, proof): (&str, AuthMethod),
+        remote: &RemoteClient,
+        request: AccessRequest<'_>,
+        outcome: &str,
+    ) {
+        let bucket = request.bucket.escape_ascii().to_string();
         tracing::info!(
             target: "kvasir::audit",
-            api = self.port.name(), user, proof = proof.name(), address = remote.address, route = wish.route, bucket,
+            api = self.port.name(), user, proof = proof.name(), address = remote.address, route = request.route, bucket,
             outcome, "audit"
         );
     }
 }
 
-/// What somebody is told who lacks something.
-fn lacking(known: &Known, what: &str) -> Refusal {
+fn permission_denied(identity: &Authentication, permission: &str) -> AccessDenied {
     let hint =
         "send `Authorization: Bearer TOKEN` with the token of a user who has this permission";
-    let (reason, detail) = match known.proof {
-        Proof::Nothing => (Reason::TokenRequired, format!("this request requires {what}")),
-        Proof::Unseen => return authentication::slowed(),
-        Proof::Unknown => {
-            (Reason::TokenRefused, "this node does not recognise the token".to_owned())
+    let (reason, detail) = match identity.method {
+        AuthMethod::Anonymous => {
+            (DenialReason::TokenRequired, format!("this request requires {permission}"))
         }
-        _ => (Reason::NotAllowed, format!("{} lacks {what}", known.user.name)),
+        AuthMethod::Throttled => return authentication::rate_limited(),
+        AuthMethod::Unknown => {
+            (DenialReason::TokenRefused, "this node does not recognise the token".to_owned())
+        }
+        _ => (DenialReason::NotAllowed, format!("{} lacks {permission}", identity.user.name)),
     };
     let hint = match reason {
-        Reason::NotAllowed => {
+        DenialReason::NotAllowed => {
             "grant the permission in the user's KVUser, or else in the access file of every node"
         }
         _ => hint,
     };
-    Refusal::new(reason, detail, hint)
+    AccessDenied::new(reason, detail, hint)
 }
 
 #[cfg(test)]

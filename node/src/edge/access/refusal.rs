@@ -1,27 +1,25 @@
-//! Why somebody was not let through, for every port to say in its own form.
+//! Access denials, which each port encodes in its own protocol.
 
-use kvasir_core::admin_api::Problem;
-use kvasir_core::admin_api::problem::code;
+use kvasir_admin_api::Problem;
+use kvasir_admin_api::problem::code;
 
-/// What was wrong.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reason {
-    /// Nothing was shown that proves who asks.
+pub enum DenialReason {
+    /// The request has no credentials.
     TokenRequired,
-    /// What was shown proves nothing.
+    /// The credentials are invalid.
     TokenRefused,
-    /// A token came on a connection on which others can read it.
+    /// A token was sent over a connection that others can read.
     TokenExposed,
-    /// The address showed too much that was wrong within a second.
+    /// The address sent too many invalid tokens within a second.
     TooManyRefused,
-    /// It is known who asks, and they may not.
+    /// The authenticated user lacks the permission.
     NotAllowed,
-    /// A browser asks for a page of somebody else.
+    /// A cross-site browser request.
     ForeignPage,
 }
 
-impl Reason {
-    /// All of them.
+impl DenialReason {
     pub const ALL: [Self; 6] = [
         Self::TokenRequired,
         Self::TokenRefused,
@@ -31,7 +29,7 @@ impl Reason {
         Self::ForeignPage,
     ];
 
-    /// The code of the error, and the label of its count.
+    /// The error code, which is also the metric label.
     pub fn name(self) -> &'static str {
         match self {
             Self::TokenRequired => code::TOKEN_REQUIRED,
@@ -44,28 +42,23 @@ impl Reason {
     }
 }
 
-/// A refusal with its words.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{detail}. try: {hint}")]
-pub struct Refusal {
-    /// What was wrong.
-    pub reason: Reason,
-    /// The same about this very request.
+pub struct AccessDenied {
+    pub reason: DenialReason,
     pub detail: String,
-    /// The way out.
     pub hint: String,
-    /// The right that is missing, and the bucket, where it is about one.
+    /// The missing right and the bucket, if the denial concerns one.
     pub missing: Option<Box<(String, String)>>,
 }
 
-impl Refusal {
-    /// One with these words.
-    pub fn new(reason: Reason, detail: impl Into<String>, hint: impl Into<String>) -> Self {
+impl AccessDenied {
+    pub fn new(reason: DenialReason, detail: impl Into<String>, hint: impl Into<String>) -> Self {
         Self { reason, detail: detail.into(), hint: hint.into(), missing: None }
     }
 
-    /// As the admin port says it.
-    pub fn problem(self) -> Box<Problem> {
+    /// Converts to the admin port's error format.
+    pub fn into_problem(self) -> Box<Problem> {
         Box::new(Problem::new(self.reason.name(), self.detail).hint(self.hint))
     }
 }

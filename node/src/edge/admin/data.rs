@@ -1,19 +1,19 @@
 //! The routes under `/v1/data`: a part of the client API, passed to a worker.
 //!
-//! Values travel only inside JSON, in batches. No stored bytes are ever a response of their own, so
-//! a browser cannot run them as a page or script of the console's origin.
+//! Values travel only inside JSON, in batches. Stored bytes are never a whole response body, so a
+//! browser cannot run them as a page or script of the console's origin.
 
 use bytes::Bytes;
 use hyper::Request;
 use hyper::http::request::Parts;
-use kvasir_core::admin_api::problem::code;
-use kvasir_core::admin_api::{Answered, Problem};
+use kvasir_admin_api::problem::code;
+use kvasir_admin_api::{ApiResult, Problem};
 
 use crate::edge::http::gateway::GatewayError;
 
-/// Those that would select streams or bypass restore locks are not among them. Most are passed on so that the client
-/// API can refuse them.
-const PASSED_ON: [&str; 9] = [
+/// The headers that are passed to the client API, most of them only so that it can reject them.
+/// Headers that would select streaming or bypass restore locks are deliberately left out.
+const FORWARDED_HEADERS: [&str; 9] = [
     "authorization",
     "content-encoding",
     "content-range",
@@ -25,12 +25,13 @@ const PASSED_ON: [&str; 9] = [
     "x-kvasir-ttl",
 ];
 
-/// The request as the client API knows it.
-pub(super) fn client_request(head: &Parts, body: Bytes) -> Answered<Request<Bytes>> {
+/// Rewrites an admin request as a request to the client API.
+pub(super) fn client_request(head: &Parts, body: Bytes) -> ApiResult<Request<Bytes>> {
     let target = head.uri.path_and_query().map_or("", |target| target.as_str());
     let mut request =
         Request::builder().method(&head.method).uri(target.replacen("/v1/data/", "/v1/", 1));
-    for (name, value) in head.headers.iter().filter(|(name, _)| PASSED_ON.contains(&name.as_str()))
+    for (name, value) in
+        head.headers.iter().filter(|(name, _)| FORWARDED_HEADERS.contains(&name.as_str()))
     {
         request = request.header(name, value);
     }

@@ -1,13 +1,17 @@
-//! The metrics page, written from plain figures at scrape.
+//! Renders the Prometheus metrics page from plain counters at scrape time.
 //!
-//! Nothing counts in Prometheus types: each room keeps plain numbers, and this module is the only one
-//! that knows their metric names. `docs/reference/metrics.md` lists every name; a test holds the two together.
-//! Rules: base units, `_total` on counters, small label sets, never a key, value or client address.
+//! Subsystems count in plain numbers rather than Prometheus types, and only this module has their
+//! metric names. `docs/reference/metrics.md` lists every name, and a test keeps the two in sync.
+//!
+//! Conventions: base units, `_total` on counters, small label sets, and never a key, value or
+//! client address.
 
 mod access;
 mod atomic;
 mod buckets;
 mod clients;
+mod cluster;
+mod node;
 mod notifications;
 mod operations;
 mod reclaim;
@@ -20,58 +24,33 @@ use prometheus::process_collector::ProcessCollector;
 use prometheus::proto::{Counter, Gauge, LabelPair, Metric, MetricFamily, MetricType};
 use prometheus::{Registry, TextEncoder};
 
-use super::backend::{GossipMetrics, Metrics, RingMetrics};
 use crate::background::RepairMetrics;
-use crate::cluster::Unfit;
 use crate::coordinator;
 use crate::peer::PeerStats;
-use crate::replica::{MoveMetrics, Shelves};
-use kvasir_core::gossip;
+use crate::replica::{HintUsage, MoveMetrics};
 use kvasir_storage::StoreStats;
 
-/// Everything as Prometheus text.
-///
-/// # Errors
-/// A name or label that the format cannot carry: a defect, since all of them stand in this file.
-pub fn page(figures: &Metrics) -> Result<String, prometheus::Error> {
-    let mut families = gather(figures);
-    let process = Registry::new();
-    #[cfg(target_os = "linux")]
-    process.register(Box::new(ProcessCollector::for_self()))?;
-    families.extend(process.gather());
-    TextEncoder::new().encode_to_string(&families)
-}
-
-/// The families of this node, in the order of docs/reference/metrics.md.
-fn gather(figures: &Metrics) -> Vec<MetricFamily> {
-    let mut page = Page(Vec::new());
-    page.node(figures);
-    page.gossip(&figures.gossip);
-    page.clients(&figures.http, &figures.redis);
-    page.access(&figures.access);
-    page.pressure(&figures.pressure, &figures.bounds);
-    page.peers(&figures.peers);
-    page.tls(figures.tls.as_ref());
-    page.ring(&figures.ring);
-    page.handoff(&figures.shelves);
-    page.repair(&figures.repair);
-    page.moves(&figures.moves);
-    page.operations(&figures.operations);
-    page.reclaim(figures);
-    page.buckets(figures);
-    page.coordination(&figures.coordination);
-    page.atomic(&figures.coordination);
-    page.notifications(figures);
-    page.store(&figures.store);
-    page.0
-}
-
-struct Page(Vec<MetricFamily>);
+/// Metric families in the order in which they were written. Each subsystem has one method.
+#[derive(Default)]
+pub struct MetricsPage(Vec<MetricFamily>);
 
 type Labels<'a> = &'a [(&'a str, &'a str)];
 
-impl Page {
-    /// Adds a family; one without a value yet is left out, since the format has no form for it.
+/// Pairs of a label's value and a sample.
+trait Rows<'a>: IntoIterator<Item = (&'a str, u64)> {}
+impl<'a, T: IntoIterator<Item = (&'a str, u64)>> Rows<'a> for T {}
+
+impl MetricsPage {
+    /// Renders the Prometheus text format. Only an invalid name or label (a bug) fails.
+    pub fn render(mut self) -> Result<String, prometheus::Error> {
+        let process = Registry::new();
+        #[cfg(target_os = "linux")]
+        process.register(Box::new(ProcessCollector::for_self()))?;
+        self.0.extend(process.gather());
+        TextEncoder::new().encode_to_string(&self.0)
+    }
+
+    /// Adds a metric family, unless it is empty, which the format cannot represent.
     fn family(&mut self, name: &str, kind: MetricType, help: &str, metrics: Vec<Metric>) {
         if metrics.is_empty() {
             return;
@@ -85,24 +64,24 @@ impl Page {
     }
 
     fn gauges(&mut self, name: &str, help: &str, values: &[(Labels<'_>, f64)]) {
-        let metrics = values.iter().map(|(labels, value)| {
-            let mut gauge = Gauge::default();
-            gauge.set_value(*value);
-            let mut metric = Metric::from_label(pairs(labels));
-            metric.set_gauge(gauge);
-            metric
-        });
+        let metrics = values.iter().map(|(labels, value)| gauge_sample(labels, *value));
         self.family(name, MetricType::GAUGE, help, metrics.collect());
     }
 
     fn counters(&mut self, name: &str, help: &str, values: &[(Labels<'_>, u64)]) {
-        let metrics = values.iter().map(|(labels, value)| {
-            let mut counter = Counter::default();
-            counter.set_value(*value as f64);
-            let mut metric = Metric::from_label(pairs(labels));
-            metric.set_counter(counter);
-            metric
-        });
+        let metrics = values.iter().map(|(labels, value)| counter_sample(labels, *value as f64));
+        self.family(name, MetricType::COUNTER, help, metrics.collect());
+    }
+
+    /// Adds a gauge for each value of one label.
+    fn gauges_by<'a>(&mut self, label: &str, name: &str, help: &str, rows: impl Rows<'a>) {
+        let metrics = rows.into_iter().map(|(text, n)| gauge_sample(&[(label, text)], n as f64));
+        self.family(name, MetricType::GAUGE, help, metrics.collect());
+    }
+
+    /// Adds a counter for each value of one label.
+    fn counters_by<'a>(&mut self, label: &str, name: &str, help: &str, rows: impl Rows<'a>) {
+        let metrics = rows.into_iter().map(|(text, n)| counter_sample(&[(label, text)], n as f64));
         self.family(name, MetricType::COUNTER, help, metrics.collect());
     }
 
@@ -114,49 +93,38 @@ impl Page {
         self.counters(name, help, &[(&[], value)]);
     }
 
-    /// A counter of time.
-    fn seconds(&mut self, name: &str, help: &str, seconds: f64) {
-        let mut counter = Counter::default();
-        counter.set_value(seconds);
-        let mut metric = Metric::from_label(Vec::new());
-        metric.set_counter(counter);
-        self.family(name, MetricType::COUNTER, help, vec![metric]);
-    }
-
-    fn repair(&mut self, repair: &RepairMetrics) {
-        let (known, tree) = (&repair.known, &repair.tree);
+    pub fn repair(&mut self, repair: &RepairMetrics) {
+        let (summary, tree) = (&repair.schedule, &repair.tree);
         let bytes = "Bytes of anti-entropy traffic, including frame headers.";
-        let directions: [(Labels<'_>, u64); 2] = [
-            (&[("direction", "sent")], repair.sent_bytes),
-            (&[("direction", "received")], repair.received_bytes),
-        ];
-        self.counters("repair_bytes_total", bytes, &directions);
+        let directions = [("sent", repair.sent_bytes), ("received", repair.received_bytes)];
+        self.counters_by("direction", "repair_bytes_total", bytes, directions);
         let keys = "Keys repaired by anti-entropy, on this node or its peer.";
         self.counter("repair_keys_total", keys, repair.repaired);
-        let results: [(Labels<'_>, u64); 2] = [
-            (&[("result", "through")], repair.through),
-            (&[("result", "ended_early")], repair.failed),
-        ];
-        self.counters("repair_comparisons_total", "Anti-entropy exchanges, by result.", &results);
-        let seconds = known.oldest_ms as f64 / 1_000.0;
+        let results = [("through", repair.completed), ("ended_early", repair.failed)];
+        let help = "Anti-entropy exchanges, by result.";
+        self.counters_by("result", "repair_comparisons_total", help, results);
+        let seconds = summary.oldest_ms as f64 / 1_000.0;
         let oldest = "Longest time since anti-entropy last compared a pair of replicas.";
         self.gauge("repair_oldest_comparison_seconds", oldest, seconds);
-        let ages: Vec<(String, f64)> = repair
-            .ages
-            .iter()
-            .map(|(partition, age_ms)| (partition.to_string(), *age_ms as f64 / 1_000.0))
-            .collect();
-        let labels: Vec<[(&str, &str); 1]> =
-            ages.iter().map(|(partition, _)| [("partition", partition.as_str())]).collect();
-        let ages = ages.iter().zip(&labels).map(|((_, age), labels)| (&labels[..], *age));
+        let ages = repair.ages.iter().map(|(partition, age_ms)| {
+            gauge_sample(&[("partition", &partition.to_string())], *age_ms as f64 / 1_000.0)
+        });
         let help =
             "Longest time since the partition was last compared with one of its other owners.";
-        self.gauges("repair_partition_age_seconds", help, &ages.collect::<Vec<_>>());
+        self.family("repair_partition_age_seconds", MetricType::GAUGE, help, ages.collect());
         let paused = f64::from(u8::from(repair.paused));
         for (name, help, value) in [
-            ("repair_never_compared", "Replica pairs never compared.", known.never as f64),
-            ("repair_differing_partitions", "Partitions known to differ.", known.differing as f64),
-            ("repair_urgent_nodes", "Nodes prioritised for anti-entropy.", known.urgent as f64),
+            (
+                "repair_never_compared",
+                "Replica pairs never compared.",
+                summary.never_compared as f64,
+            ),
+            (
+                "repair_differing_partitions",
+                "Partitions known to differ.",
+                summary.differing as f64,
+            ),
+            ("repair_urgent_nodes", "Nodes prioritised for anti-entropy.", summary.urgent as f64),
             ("repair_paused", "1 while anti-entropy is paused.", paused),
             ("repair_tree_bytes", "Merkle tree memory usage.", tree.memory_bytes as f64),
             ("repair_tree_max_bytes", "Merkle tree memory limit.", tree.memory_max_bytes as f64),
@@ -175,138 +143,36 @@ impl Page {
         }
     }
 
-    fn moves(&mut self, moves: &MoveMetrics) {
-        let both = |(taken, given): (u64, u64)| -> [([(&'static str, &'static str); 1], u64); 2] {
-            [([("direction", "taken")], taken), ([("direction", "given")], given)]
-        };
-        let (taken, given) = (moves.taken, moves.given);
+    pub fn moves(&mut self, moves: &MoveMetrics) {
+        let by_direction = |(received, sent)| [("taken", received), ("given", sent)];
+        let (received, sent) = (moves.received, moves.sent);
         for (name, help, values) in [
-            ("moves_bytes_total", "Bytes transferred by partition moves.", (taken.0, given.0)),
-            ("moves_pieces_total", "Chunks transferred by partition moves.", (taken.1, given.1)),
+            ("moves_bytes_total", "Bytes transferred by partition moves.", (received.0, sent.0)),
+            ("moves_pieces_total", "Chunks transferred by partition moves.", (received.1, sent.1)),
         ] {
-            let rows = both(values);
-            self.counters(name, help, &rows.each_ref().map(|(label, value)| (&label[..], *value)));
+            self.counters_by("direction", name, help, by_direction(values));
         }
         for (name, help, values) in [
             ("moves_slots", "Slots moving to or from this node.", moves.slots),
             ("moves_rate_bytes", "Current rate limit for moves, in bytes per second.", moves.rates),
         ] {
-            let rows = both(values);
-            let rows = rows.each_ref().map(|(label, value)| (&label[..], *value as f64));
-            self.gauges(name, help, &rows);
+            self.gauges_by("direction", name, help, by_direction(values));
         }
-        let results: [(Labels<'_>, u64); 2] =
-            [(&[("result", "whole")], moves.copied), (&[("result", "stopped")], moves.stopped)];
-        self.counters("moves_copies_total", "Incoming replica transfers, by result.", &results);
+        let results = [("whole", moves.copied), ("stopped", moves.interrupted)];
+        let help = "Incoming replica transfers, by result.";
+        self.counters_by("result", "moves_copies_total", help, results);
         let bad = "Chunks corrupted in transit.";
-        self.counter("moves_bad_pieces_total", bad, moves.bad_pieces);
-        let seconds = moves.copying_ms as f64 / 1_000.0;
-        self.seconds("moves_copying_seconds_total", "Time spent on replica transfers.", seconds);
+        self.counter("moves_bad_pieces_total", bad, moves.bad_chunks);
+        let seconds = vec![counter_sample(&[], moves.copying_ms as f64 / 1_000.0)];
+        let help = "Time spent on replica transfers.";
+        self.family("moves_copying_seconds_total", MetricType::COUNTER, help, seconds);
         let removed = "Replicas removed from this node after moving to another.";
         self.counter("moves_removed_copies_total", removed, moves.removed);
         let leaving = "Replicas moving to other nodes, or moved and not yet removed.";
         self.gauge("moves_leaving_copies", leaving, moves.leaving as f64);
     }
 
-    fn node(&mut self, figures: &Metrics) {
-        let node = figures.node.to_string();
-        let labels: Labels<'_> = &[
-            ("node", &node),
-            ("version", &figures.version),
-            ("datacenter", &figures.datacenter),
-            ("zone", &figures.zone),
-            ("rack", &figures.rack),
-        ];
-        self.gauges(
-            "node_info",
-            "Node identity and location as labels; always 1.",
-            &[(labels, 1.0)],
-        );
-        let members = figures.members;
-        self.gauges(
-            "gossip_members",
-            "Members known to gossip, by state.",
-            &[
-                (&[("state", "alive")], members.alive as f64),
-                (&[("state", "suspect")], members.suspect as f64),
-                (&[("state", "down")], members.down as f64),
-            ],
-        );
-        self.counter(
-            "clock_stamps_ahead_total",
-            "Timestamps received that were over a minute ahead and did not advance this clock.",
-            figures.stamps_ahead,
-        );
-        let lead = figures.stamps_lead_ms as f64 / 1_000.0;
-        self.gauge(
-            "clock_lead_seconds",
-            "Lead of this node's timestamps over its wall clock.",
-            lead,
-        );
-        let failed = u8::from(figures.store_failed);
-        self.gauge(
-            "storage_failed",
-            "1 after a failed fsync stopped the node from acknowledging writes.",
-            failed,
-        );
-        let help = "Storage failures on this volume, across all restarts.";
-        self.counter("storage_failures_total", help, figures.store_failures);
-        let labels = Unfit::CODES.map(|code| [("reason", code)]);
-        let rows = labels.each_ref().map(|label| {
-            let holds = figures.unfit == Some(label[0].1);
-            (&label[..], f64::from(u8::from(holds)))
-        });
-        self.gauges("node_unfit", "1 while the node is not serving data, by reason.", &rows);
-        if let Some(free) = figures.disk_free_bytes {
-            self.gauge("disk_free_bytes", "Bytes free on the volume.", free as f64);
-        }
-        if let Some(all) = figures.disk_bytes {
-            self.gauge("disk_size_bytes", "Size of the volume in bytes.", all as f64);
-        }
-        let help = "1 while the disk is full: deletes are accepted, new values go to other nodes.";
-        self.gauge("disk_full", help, f64::from(u8::from(figures.disk_full)));
-    }
-
-    fn gossip(&mut self, figures: &GossipMetrics) {
-        let counters = &figures.counters;
-        let help = "Local health score, 0 (healthy) to 4; higher values slow failure detection.";
-        self.gauge("gossip_doubt", help, figures.doubt);
-        for (name, help, value) in [
-            ("sent", "Gossip messages queued for sending.", counters.sent),
-            ("received", "Gossip messages received.", counters.received),
-            ("pings", "Direct probes sent to silent members.", counters.pings),
-            ("probes", "Indirect probes of silent members, sent via peers.", counters.probes),
-            ("relayed", "Indirect probe responses relayed to the requester.", counters.relayed),
-            ("refutations", "Refutations of reports that this node is down.", counters.refutations),
-        ] {
-            self.counter(&format!("gossip_{name}_total"), help, value);
-        }
-        let labels = gossip::Refusal::ALL.map(|reason| {
-            let count = counters.refused.get(&reason).copied().unwrap_or(0);
-            ([("reason", reason.name())], count)
-        });
-        let rows = labels.each_ref().map(|(label, count)| (&label[..], *count));
-        self.counters("gossip_refused_total", "Gossip messages rejected, by reason.", &rows);
-        let labels = gossip::Alarm::ALL.map(|alarm| {
-            let count = counters.alarms.get(&alarm).copied().unwrap_or(0);
-            ([("reason", alarm.name())], count)
-        });
-        let rows = labels.each_ref().map(|(label, count)| (&label[..], *count));
-        self.counters(
-            "gossip_alarms_total",
-            "Gossip alarms that need attention, by reason.",
-            &rows,
-        );
-        let labels = gossip::Status::ALL.map(|to| {
-            let changes = counters.changes.iter().filter(|((_, status), _)| *status == to);
-            ([("to", to.name())], changes.map(|(_, count)| count).sum())
-        });
-        let rows = labels.each_ref().map(|(label, count)| (&label[..], *count));
-        let help = "Member state transitions, by new state.";
-        self.counters("gossip_changes_total", help, &rows);
-    }
-
-    fn peers(&mut self, stats: &PeerStats) {
+    pub fn peers(&mut self, stats: &PeerStats) {
         let read = |count: &AtomicU64| count.load(Relaxed);
         let help = "Open peer connections, inbound and outbound.";
         self.gauge("peer_connections", help, read(&stats.open) as f64);
@@ -347,44 +213,15 @@ impl Page {
         ] {
             self.counter(name, help, read(count));
         }
-        let goodbyes: Vec<_> = stats.goodbyes().map(|(code, n)| ([("reason", code)], n)).collect();
-        let rows: Vec<(Labels<'_>, u64)> = goodbyes.iter().map(|(l, n)| (&l[..], *n)).collect();
         let help = "Peer connections rejected or closed, by reason.";
-        self.counters("peer_goodbyes_total", help, &rows);
+        self.counters_by("reason", "peer_goodbyes_total", help, stats.close_counts());
     }
 
-    fn ring(&mut self, ring: &RingMetrics) {
-        let partitions = &ring.partitions;
-        let help = "Epoch of the newest cluster document; 0 before the cluster is formed.";
-        self.gauge("ring_epoch", help, ring.epoch as f64);
-        let help = "Unfinished restores. Their buckets refuse clients and backups.";
-        self.gauge("ring_restores", help, ring.restores as f64);
-        self.gauge("ring_members", "Members in the cluster document.", ring.members as f64);
-        self.gauges(
-            "ring_partitions",
-            "Partitions by state; a partition can be in several states.",
-            &[
-                (&[("state", "whole")], partitions.whole.into()),
-                (&[("state", "under_replicated")], partitions.under_replicated.into()),
-                (&[("state", "no_quorum")], partitions.no_quorum.into()),
-                (&[("state", "no_owner")], partitions.no_owner.into()),
-                (&[("state", "unreadable")], partitions.unreadable.into()),
-                (&[("state", "unwritable")], partitions.unwritable.into()),
-                (&[("state", "moving")], partitions.moving.into()),
-                (&[("state", "shared_machine")], partitions.shared_machine.into()),
-            ],
-        );
-        let help = "Partition replicas that this node owns.";
-        self.gauge("ring_owned_partitions", help, ring.owned_partitions as f64);
-        let help = "This node's share of all partition replicas.";
-        self.gauge("ring_owned_ratio", help, ring.owned_ratio);
-    }
-
-    fn handoff(&mut self, shelves: &Shelves) {
-        let (copies, hints) = shelves.held();
+    pub fn handoff(&mut self, hint_usage: &HintUsage) {
+        let (fallbacks, hints) = hint_usage.totals();
         for (name, help, value) in [
-            ("copies", "Fallback replicas held for owners that were down.", copies.entries),
-            ("copy_bytes", "Bytes of fallback replicas.", copies.bytes),
+            ("copies", "Fallback replicas held for owners that were down.", fallbacks.entries),
+            ("copy_bytes", "Bytes of fallback replicas.", fallbacks.bytes),
             ("hints", "Hints held for owners that missed a write.", hints.entries),
             ("hint_bytes", "Bytes of hints.", hints.bytes),
         ] {
@@ -395,66 +232,83 @@ impl Page {
         self.gauge(
             "handoff_uncountable",
             help,
-            f64::from(u8::from(shelves.uncountable().is_some())),
+            f64::from(u8::from(hint_usage.load_error().is_some())),
         );
         for (name, help, count) in [
             (
                 "copies_refused",
                 "Fallback writes rejected at the size limit.",
-                &shelves.copies_refused,
+                &hint_usage.fallbacks_refused,
             ),
-            ("hints_overflowed", "Hints dropped at the size limit.", &shelves.hints_overflowed),
-            ("hints_expired", "Hints dropped because they expired.", &shelves.hints_expired),
+            ("hints_overflowed", "Hints dropped at the size limit.", &hint_usage.hints_overflowed),
+            ("hints_expired", "Hints dropped because they expired.", &hint_usage.hints_expired),
             (
                 "copies_returned",
                 "Fallback replicas delivered to all owners.",
-                &shelves.copies_handed_back,
+                &hint_usage.fallbacks_delivered,
             ),
-            ("hints_returned", "Hints delivered to their owner.", &shelves.hints_handed_back),
-            ("taken_back", "Records received through hinted handoff.", &shelves.taken_back),
+            ("hints_returned", "Hints delivered to their owner.", &hint_usage.hints_delivered),
+            (
+                "taken_back",
+                "Records received through hinted handoff.",
+                &hint_usage.handoffs_received,
+            ),
         ] {
             self.counter(&format!("handoff_{name}_total"), help, count.load(Relaxed));
         }
     }
 
-    fn coordination(&mut self, figures: &coordinator::Metrics) {
+    pub fn coordination(&mut self, metrics: &coordinator::Metrics) {
         for (name, help, count) in [
-            ("reads_hedged", "Hedged reads: reads sent to one extra owner.", &figures.hedged),
+            ("reads_hedged", "Hedged reads: reads sent to one extra owner.", &metrics.hedged),
             (
                 "read_hedges_withheld",
                 "Reads not hedged because the hedging budget was exhausted.",
-                &figures.hedges_withheld,
+                &metrics.hedges_withheld,
             ),
             (
                 "reads_at_once",
                 "Keys in Redis pipelines read directly from local memory, without batching.",
-                &figures.read_at_once,
+                &metrics.inline_reads,
             ),
-            ("reads_differing", "Reads that found inconsistent replicas.", &figures.differing),
+            (
+                "reads_differing",
+                "Reads that found inconsistent replicas.",
+                &metrics.divergent_reads,
+            ),
             (
                 "reads_without_owner",
                 "Reads of a key to which only fallback replicas responded.",
-                &figures.reads_without_owner,
+                &metrics.reads_without_owner,
             ),
-            ("read_repairs", "Read repairs sent.", &figures.repairs),
-            ("forwards", "Requests forwarded to an owner of the key.", &figures.forwarded),
+            ("read_repairs", "Read repairs sent.", &metrics.repairs),
+            ("forwards", "Requests forwarded to an owner of the key.", &metrics.forwarded),
+            (
+                "silent_peers",
+                "Times a peer was avoided after a late response.",
+                &metrics.silent_peers,
+            ),
             (
                 "covering_rounds",
                 "Writes reissued to supersede a newer version found on a replica.",
-                &figures.covering_rounds,
+                &metrics.covering_rounds,
             ),
-            ("cross_center_writes", "Writes sent to another data center.", &figures.crossings),
+            (
+                "cross_center_writes",
+                "Writes sent to another data center.",
+                &metrics.cross_dc_writes,
+            ),
             (
                 "relays_given_up",
                 "Times a forwarder in another data center failed, was slow or missed an owner.",
-                &figures.relays_given_up,
+                &metrics.relays_bypassed,
             ),
         ] {
             self.counter(&format!("coordinator_{name}_total"), help, count.load(Relaxed));
         }
     }
 
-    fn store(&mut self, stats: &StoreStats) {
+    pub fn store(&mut self, stats: &StoreStats) {
         for (name, help, value) in [
             ("memtable_bytes", "Bytes in memtables.", stats.memtable_bytes),
             ("memtables_waiting", "Frozen memtables not flushed yet.", stats.immutable_memtables),
@@ -488,24 +342,20 @@ impl Page {
         ] {
             self.gauge(&format!("storage_{name}"), help, value as f64);
         }
-        let waits = stats.log_job_ms as f64 / 1e3;
+        let wait_seconds = stats.log_job_ms as f64 / 1e3;
         self.gauge(
             "storage_log_wait_seconds",
             "Time the current commit log I/O has been waiting for the disk.",
-            waits,
+            wait_seconds,
         );
-        // A family without rows cannot be written: before the first flush level 0 has no table.
-        let levels: Vec<String> =
-            (0..stats.tables_by_level.len().max(1)).map(|l| l.to_string()).collect();
-        let labels: Vec<_> = levels.iter().map(|level| [("level", level.as_str())]).collect();
+        // Level 0 is reported even before the first flush, so that the family is never empty.
+        let levels = Vec::from_iter((0..stats.tables_by_level.len().max(1)).map(|l| l.to_string()));
         for (name, help, values) in [
             ("storage_tables", "SSTables by level.", &stats.tables_by_level),
             ("storage_level_bytes", "Bytes of SSTables by level.", &stats.bytes_by_level),
         ] {
             let values = values.iter().copied().chain(std::iter::repeat(0));
-            let rows: Vec<(Labels<'_>, f64)> =
-                labels.iter().zip(values).map(|(l, n)| (&l[..], n as f64)).collect();
-            self.gauges(name, help, &rows);
+            self.gauges_by("level", name, help, levels.iter().map(String::as_str).zip(values));
         }
         for (name, help, value) in store_counters(stats) {
             self.counter(&format!("storage_{name}_total"), help, value);
@@ -557,7 +407,21 @@ fn store_counters(stats: &StoreStats) -> [(&'static str, &'static str, u64); 26]
     ]
 }
 
-fn pairs(labels: Labels<'_>) -> Vec<LabelPair> {
+fn gauge_sample(labels: Labels<'_>, value: f64) -> Metric {
+    let (mut metric, mut gauge) = (Metric::from_label(label_pairs(labels)), Gauge::default());
+    gauge.set_value(value);
+    metric.set_gauge(gauge);
+    metric
+}
+
+fn counter_sample(labels: Labels<'_>, value: f64) -> Metric {
+    let (mut metric, mut counter) = (Metric::from_label(label_pairs(labels)), Counter::default());
+    counter.set_value(value);
+    metric.set_counter(counter);
+    metric
+}
+
+fn label_pairs(labels: Labels<'_>) -> Vec<LabelPair> {
     let pair = |(name, value): &(&str, &str)| {
         let mut pair = LabelPair::default();
         pair.set_name((*name).to_owned());

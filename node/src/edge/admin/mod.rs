@@ -1,9 +1,8 @@
-//! The admin port: probes, metrics, status, the cluster document, operations, the replica read,
-//! and the web console.
+//! The admin port: probes, metrics, status, the cluster document, operations, reads of the local
+//! replica, and the web console.
 //!
-//! It has a listener, connections and bounds of its own, so that a client port under load cannot
-//! take the probes with it. The connection loop and its framing rules are those of
-//! [`crate::edge::http::server`].
+//! It has its own listener, connections and limits, so that load on a client port cannot make the
+//! probes fail. It uses the connection loop of [`crate::edge::http::server`].
 
 pub mod backend;
 mod console;
@@ -14,7 +13,7 @@ mod operation_metrics;
 mod query;
 pub mod routes;
 
-pub use backend::{AdminBackend, GossipMetrics, MemberMetrics, Metrics, RingMetrics};
+pub use backend::AdminBackend;
 pub use operation_metrics::OperationMetrics;
 pub use routes::Admin;
 

@@ -1,54 +1,58 @@
 //! Operation metrics: how many are running, waiting or failed, and this node's rebuild progress.
 //! Derived from the cluster document and gossip, without counters.
 
-use kvasir_core::admin_api::{OperationKind, OperationStatus};
+use kvasir_admin_api::{OperationKind, OperationStatus};
 use kvasir_core::gossip::MemberView;
 use kvasir_core::id::NodeId;
-use kvasir_core::ring::{Document, MoveStage, ending};
+use kvasir_core::ring::operation::ending;
+use kvasir_core::ring::{Document, MoveStage};
 
-/// Operations of the newest document.
+/// Counts of the operations in the newest cluster document.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct OperationMetrics {
-    /// Those that move data and wait for nobody.
+    /// Operations that are moving data and are not blocked.
     pub running: u64,
-    /// Those whose moves wait for a node that is down, serves nothing or is behind.
+    /// Operations whose moves wait for a node that is down, not serving or behind.
     pub waiting: u64,
-    /// Those that failed at what is still to be done.
+    /// Failed operations whose work is still incomplete.
     pub failed: u64,
-    /// This node's own copies that a running rebuild makes anew: to come, under way, done.
+    /// This node's replicas in a running rebuild: waiting, moving and done.
     pub rebuilt: [u64; 3],
-    /// Bytes of keys and sets in those that are done.
+    /// Bytes of keys and records in the replicas that are done.
     pub rebuilt_bytes: u64,
 }
 
 impl OperationMetrics {
-    /// What a document and gossip say; `me` is the node whose rebuild is looked at.
-    pub fn of(document: &Document, members: &[MemberView], me: NodeId) -> Self {
-        let mut figures = Self::default();
+    /// `me` is the node whose rebuild is counted.
+    pub fn from_document(document: &Document, members: &[MemberView], me: NodeId) -> Self {
+        let mut metrics = Self::default();
         for (id, record) in &document.operations {
-            if ending::is_left_undone(document, record) {
-                figures.failed += 1;
+            if ending::is_unresolved_failure(document, record) {
+                metrics.failed += 1;
             }
             if !record.is_running() {
                 continue;
             }
-            let status = OperationStatus::of(id, record).told(document, members);
+            let status =
+                OperationStatus::from_record(id, record).with_wait_reason(document, members);
             match status.message {
-                None => figures.running += 1,
-                Some(_) => figures.waiting += 1,
+                None => metrics.running += 1,
+                Some(_) => metrics.waiting += 1,
             }
-            let of_this = record.operation.kind == OperationKind::Rebuild;
-            for one in record.moves().iter().filter(|one| of_this && one.to == me) {
-                let stage = match one.stage {
+            let is_rebuild = record.operation.kind == OperationKind::Rebuild;
+            for replica_move in
+                record.moves().iter().filter(|replica_move| is_rebuild && replica_move.to == me)
+            {
+                let stage = match replica_move.stage {
                     MoveStage::Waiting => 0,
                     MoveStage::Moving => 1,
                     MoveStage::Moved => 2,
                     MoveStage::Dropped => continue,
                 };
-                figures.rebuilt[stage] += 1;
-                figures.rebuilt_bytes += one.bytes;
+                metrics.rebuilt[stage] += 1;
+                metrics.rebuilt_bytes += replica_move.bytes;
             }
         }
-        figures
+        metrics
     }
 }

@@ -1,60 +1,61 @@
-//! Query parameters that carry a value.
+//! Parses the admin port's query parameters, other than boolean flags.
 
 use bytes::Bytes;
-use kvasir_core::admin_api::activity::STEP_MAX_SECONDS;
-use kvasir_core::admin_api::problem::code;
-use kvasir_core::admin_api::{Answered, Problem};
+use kvasir_admin_api::activity::STEP_MAX_SECONDS;
+use kvasir_admin_api::problem::code;
+use kvasir_admin_api::{ApiResult, Problem};
 use kvasir_core::limits::{BUCKET_MAX_BYTES, KEY_MAX_BYTES};
 
 use crate::edge::http::path::unescape;
 
-/// Five minutes in all.
+/// With this step, the activity report covers five minutes.
 const STEP_DEFAULT_SECONDS: u32 = 5;
 
 pub(super) fn bad_query(detail: String) -> Box<Problem> {
     Box::new(Problem::new(code::BAD_QUERY, detail))
 }
 
-/// The decoded value of each of `names`. Unknown and repeated parameters are refused.
-fn values<const N: usize>(query: Option<&str>, names: [&str; N]) -> Answered<[Option<Bytes>; N]> {
+/// Returns the decoded value of each of `names`. Rejects unknown and repeated parameters.
+fn values<const N: usize>(query: Option<&str>, names: [&str; N]) -> ApiResult<[Option<Bytes>; N]> {
     let mut values = [const { None }; N];
     for pair in query.unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-        let Some(at) = names.iter().position(|known| *known == name) else {
+        let Some(index) = names.iter().position(|candidate| *candidate == name) else {
             let names = names.join("` and `");
             return Err(bad_query(format!("unknown parameter; this route accepts only `{names}`")));
         };
         let value = value.replace('+', " ");
         let value = unescape(value.as_bytes())
             .ok_or_else(|| bad_query(format!("`{name}` has invalid percent-encoding")))?;
-        if values[at].replace(Bytes::from(value.into_owned())).is_some() {
+        if values[index].replace(Bytes::from(value.into_owned())).is_some() {
             return Err(bad_query(format!("`{name}` is given more than once")));
         }
     }
     Ok(values)
 }
 
-fn sized(name: &str, value: Option<Bytes>, max: usize) -> Answered<Bytes> {
+fn require_length(name: &str, value: Option<Bytes>, max: usize) -> ApiResult<Bytes> {
     let value = value.filter(|value| (1..=max).contains(&value.len()));
     value.ok_or_else(|| bad_query(format!("`{name}` must be 1 to {max} bytes")))
 }
 
-/// `?step=SECONDS`, optional.
-pub(super) fn step(query: Option<&str>) -> Answered<u32> {
+pub(super) fn step(query: Option<&str>) -> ApiResult<u32> {
     let [Some(step)] = values(query, ["step"])? else { return Ok(STEP_DEFAULT_SECONDS) };
     let step = std::str::from_utf8(&step).ok().and_then(|text| text.parse().ok());
     step.filter(|step| (1..=STEP_MAX_SECONDS).contains(step))
         .ok_or_else(|| bad_query(format!("`step` must be 1 to {STEP_MAX_SECONDS} (seconds)")))
 }
 
-/// `?bucket=NAME`, optional.
-pub(super) fn bucket(query: Option<&str>) -> Answered<Option<Bytes>> {
+pub(super) fn bucket(query: Option<&str>) -> ApiResult<Option<Bytes>> {
     let [bucket] = values(query, ["bucket"])?;
-    bucket.map(|bucket| sized("bucket", Some(bucket), BUCKET_MAX_BYTES)).transpose()
+    bucket.map(|bucket| require_length("bucket", Some(bucket), BUCKET_MAX_BYTES)).transpose()
 }
 
-/// `?bucket=NAME&key=KEY`. A browser would normalise a key such as `..` in a path.
-pub(super) fn bucket_and_key(query: Option<&str>) -> Answered<(Bytes, Bytes)> {
+/// Parses `?bucket=NAME&key=KEY`. The key is not in the path, where a browser would normalise `..`.
+pub(super) fn bucket_and_key(query: Option<&str>) -> ApiResult<(Bytes, Bytes)> {
     let [bucket, key] = values(query, ["bucket", "key"])?;
-    Ok((sized("bucket", bucket, BUCKET_MAX_BYTES)?, sized("key", key, KEY_MAX_BYTES)?))
+    Ok((
+        require_length("bucket", bucket, BUCKET_MAX_BYTES)?,
+        require_length("key", key, KEY_MAX_BYTES)?,
+    ))
 }

@@ -1,8 +1,7 @@
-//! From a request on the admin port to its answer.
+//! Routes requests on the admin port.
 //!
-//! [`kvasir_core::admin_api::routes::ROUTES`] is the only list of routes: what is not in it does not
-//! exist, who may call it stands there, and what it marks as not built answers 501. The order is:
-//! route, access, query, body, backend.
+//! [`kvasir_admin_api::routes::ROUTES`] lists all routes and their access rules. Unimplemented ones
+//! return 501. A request is processed in this order: route, access, query, body, backend.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -13,13 +12,12 @@ use hyper::body::{Body, Incoming};
 use hyper::header::{ALLOW, CONTENT_TYPE, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE};
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, Request, Response, StatusCode};
-use kvasir_core::access::{Cluster, Rights};
-use kvasir_core::admin_api::operations::BUILT;
-use kvasir_core::admin_api::problem::code;
-use kvasir_core::admin_api::routes::{self, ROUTES, Route};
-use kvasir_core::admin_api::{
-    Answered, OperationPlan, OperationRequest, Probe, Problem, routes::Access as By,
-};
+use kvasir_admin_api::operations::SUPPORTED_OPERATIONS_HINT;
+use kvasir_admin_api::problem::code;
+use kvasir_admin_api::routes::RouteAccess;
+use kvasir_admin_api::routes::{self, ROUTES, Route};
+use kvasir_admin_api::{ApiResult, OperationPlan, OperationRequest, Probe, Problem};
+use kvasir_core::access::{ClusterRole, Rights};
 use kvasir_core::limits::{BUCKET_MAX_BYTES, KEY_MAX_BYTES};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -27,30 +25,30 @@ use tokio::time::timeout;
 
 use super::backend::AdminBackend;
 use super::query::{self, bad_query};
-use super::{console, data, metrics};
-use crate::edge::access::refusal::Refusal;
-use crate::edge::access::{Access, Wish, shown};
-use crate::edge::http::Answer;
+use super::{console, data};
+use crate::edge::access::refusal::AccessDenied;
+use crate::edge::access::{Access, AccessRequest, credentials};
+use crate::edge::budget::{Budget, BudgetReservation};
+use crate::edge::http::HttpResponse;
 use crate::edge::http::batch;
-use crate::edge::http::body::{self, Budget, Taken};
-use crate::edge::http::content::Content;
+use crate::edge::http::body;
+use crate::edge::http::content::ResponseBody;
 use crate::edge::http::json::Complexity;
 use crate::edge::http::limits::HttpLimits;
 use crate::edge::http::path::unescape;
-use crate::edge::http::problem::{Code, body_answer};
+use crate::edge::http::problem::{Code, problem_response};
 use crate::edge::http::server::Handler;
-use crate::remote::{Known, Remote};
+use crate::remote::{Authentication, RemoteClient};
 
-/// Largest body: a cluster document with 64 K partitions has a few MiB.
+/// Sized for a cluster document with 64 K partitions, which takes a few MiB.
 const BODY_MAX_BYTES: usize = 16 << 20;
-/// Most JSON values and objects of a body. The largest cluster document has fewer.
+/// The JSON limit for a cluster document, above what the largest one needs.
 const DOCUMENT_MAX: Complexity = Complexity { values: 1_500_000, objects: 400_000 };
-/// The same for other bodies, of which the largest names 64 K partitions.
+/// The limit for other bodies, of which the largest lists 64 K partitions.
 const REQUEST_MAX: Complexity = Complexity { values: 200_000, objects: 66_000 };
-/// Longest that a change of the document is waited for.
-const PATIENCE: Duration = Duration::from_secs(30);
+const BACKEND_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The admin port over a backend.
+/// The request handler of the admin port.
 pub struct Admin<B> {
     backend: Rc<B>,
     access: Access,
@@ -59,14 +57,12 @@ pub struct Admin<B> {
 }
 
 impl<B: AdminBackend> Admin<B> {
-    /// The port of one listener, with the access rule that belongs to its address.
     pub fn new(backend: Rc<B>, access: Access) -> Self {
         let limits = Self::limits();
         let budget = Budget::new(limits.bodies_max_bytes, Arc::default());
         Self { backend, access, limits, budget }
     }
 
-    /// The bounds of the port's connections.
     pub fn limits() -> HttpLimits {
         HttpLimits {
             connections_max: 256,
@@ -75,48 +71,49 @@ impl<B: AdminBackend> Admin<B> {
         }
     }
 
-    pub async fn answer<R>(&self, request: Request<R>, remote: &Remote) -> Answer
+    pub async fn respond<R>(&self, request: Request<R>, remote: &RemoteClient) -> HttpResponse
     where
         R: Body<Data = Bytes>,
         R::Error: std::fmt::Display,
     {
         let (head, body) = request.into_parts();
-        let route = match find(head.method.as_str(), head.uri.path()) {
+        let route = match find_route(head.method.as_str(), head.uri.path()) {
             Ok(route) => route,
-            Err(problem) => return refusal(&problem, head.uri.path()),
+            Err(problem) => return error_response(&problem, head.uri.path()),
         };
         let path = head.uri.path().to_owned();
-        let (may_see_secrets, changes) = match self.judge(route, &head, remote) {
-            Ok(judged) => judged,
-            Err(refused) => return refusal(&refused.problem(), &path),
+        let (may_see_secrets, audited_identity) = match self.authorize(route, &head, remote) {
+            Ok(authorized) => authorized,
+            Err(denial) => return error_response(&denial.into_problem(), &path),
         };
-        let answered = match route.built {
-            true => self.call(route, (&head, remote), body, may_see_secrets).await,
+        let result = match route.implemented {
+            true => self.dispatch(route, (&head, remote), body, may_see_secrets).await,
             false => Err(unsupported("this route")),
         };
-        let mut answer = answered.unwrap_or_else(|problem| refusal(&problem, &path));
-        if route.access == By::Data || route.path == routes::WHOAMI {
-            console::protect(answer.headers_mut());
+        let mut response = result.unwrap_or_else(|problem| error_response(&problem, &path));
+        if route.access == RouteAccess::Data || route.path == routes::WHOAMI {
+            console::add_security_headers(response.headers_mut());
         }
-        if let Some(known) = changes {
-            self.access.changed(
-                &known,
+        if let Some(identity) = audited_identity {
+            self.access.audit_change(
+                &identity,
                 remote,
-                Wish::of_route(route.path),
-                answer.status().as_u16(),
+                AccessRequest::for_route(route.path),
+                response.status().as_u16(),
             );
         }
-        answer
+        response
     }
 
-    /// Whether the caller may, and if so, whether secrets are shown as well, and who is about to change something.
-    fn judge(
+    /// Authorizes a request. Returns whether the caller may see secrets and, for a change, the
+    /// identity to audit.
+    fn authorize(
         &self,
         route: &Route,
         head: &Parts,
-        remote: &Remote,
-    ) -> Result<(bool, Option<Arc<Known>>), Refusal> {
-        const FOR_ALL: [&str; 8] = [
+        remote: &RemoteClient,
+    ) -> Result<(bool, Option<Arc<Authentication>>), AccessDenied> {
+        const PUBLIC_ROUTES: [&str; 8] = [
             routes::LIVEZ,
             routes::READYZ,
             routes::STARTUPZ,
@@ -126,29 +123,30 @@ impl<B: AdminBackend> Admin<B> {
             routes::UI_REDIRECT,
             routes::UI_FILE,
         ];
-        self.access.check_page(&head.method, &head.headers, &[], remote)?;
-        if route.access == By::Data {
+        self.access.check_cross_site(&head.method, &head.headers, &[], remote)?;
+        if route.access == RouteAccess::Data {
             let tls = self.backend.clients_need_tls();
-            let known = self.access.may_reach_data((&head.headers, remote), route.path, tls)?;
-            return Ok((known.user.cluster == Cluster::Operate, None));
+            let identity = self.access.authorize_data((&head.headers, remote), route.path, tls)?;
+            return Ok((identity.user.cluster == ClusterRole::Operate, None));
         }
-        if route.access == By::Token {
-            let known = self.access.may_operate(&head.headers, remote, route.path)?;
-            let only_asks = route.method == "GET" || flag(head.uri.query(), "dryRun") == Ok(true);
-            return Ok((true, (!only_asks).then_some(known)));
+        if route.access == RouteAccess::Token {
+            let identity = self.access.authorize_operate(&head.headers, remote, route.path)?;
+            let is_read_only =
+                route.method == "GET" || flag(head.uri.query(), "dryRun") == Ok(true);
+            return Ok((true, (!is_read_only).then_some(identity)));
         }
-        let for_all = FOR_ALL.contains(&route.path)
+        let is_public = PUBLIC_ROUTES.contains(&route.path)
             || self.access.is_open() && route.path != routes::DOCUMENT;
-        Ok((!for_all && self.access.may_view(&head.headers, remote, route.path)?, None))
+        Ok((!is_public && self.access.authorize_view(&head.headers, remote, route.path)?, None))
     }
 
-    async fn call<R>(
+    async fn dispatch<R>(
         &self,
         route: &Route,
-        (head, remote): (&Parts, &Remote),
+        (head, remote): (&Parts, &RemoteClient),
         body: R,
         may_see_secrets: bool,
-    ) -> Answered<Answer>
+    ) -> ApiResult<HttpResponse>
     where
         R: Body<Data = Bytes>,
         R::Error: std::fmt::Display,
@@ -160,19 +158,20 @@ impl<B: AdminBackend> Admin<B> {
             (_, routes::READYZ) => Ok(probe(&backend.readyz(), flag("verbose")?)),
             (_, routes::STARTUPZ) => Ok(probe(&backend.startupz(), flag("verbose")?)),
             (_, routes::STATUS) => {
-                let mut status = patient(backend.status(flag("usage")?)).await?;
-                status.access = Some(self.access.proofs().status());
+                let mut status = with_timeout(backend.status(flag("usage")?)).await?;
+                status.access = Some(self.access.authenticator().status());
                 Ok(json(&status))
             }
             (_, routes::METRICS) => {
                 no_query(head.uri.query())?;
                 metrics_page(backend.as_ref(), |bucket| {
-                    self.access.shows(shown(&head.headers), remote, bucket)
+                    self.access.can_read(credentials(&head.headers), remote, bucket)
                 })
             }
             (_, routes::OPERATIONS) => {
                 let dry_run = flag("dryRun")?;
-                let request: OperationRequest = self.read(body, &head.headers, REQUEST_MAX).await?;
+                let request: OperationRequest =
+                    self.read_json(body, &head.headers, REQUEST_MAX).await?;
                 self.operate(request, dry_run).await
             }
             (_, routes::UI | routes::UI_REDIRECT | routes::UI_FILE) => {
@@ -183,27 +182,28 @@ impl<B: AdminBackend> Admin<B> {
             }
             (_, routes::WHOAMI) => {
                 let (bucket, tls) = (query::bucket(head.uri.query())?, backend.clients_need_tls());
-                let about = (route.path, bucket.as_deref());
-                let whoami = self.access.whoami((&head.headers, remote), about, tls);
-                Ok(json(&whoami.map_err(Refusal::problem)?))
+                let route_and_bucket = (route.path, bucket.as_deref());
+                let whoami = self.access.whoami((&head.headers, remote), route_and_bucket, tls);
+                Ok(json(&whoami.map_err(AccessDenied::into_problem)?))
             }
             (_, routes::OWNERS) => self.owners(head, remote, may_see_secrets).await,
-            _ if route.access == By::Data => self.pass_on(head, remote, body).await,
+            _ if route.access == RouteAccess::Data => {
+                self.forward_to_client_api(head, remote, body).await
+            }
             _ => {
                 no_query(head.uri.query())?;
-                self.plain(route, head, body, may_see_secrets).await
+                self.dispatch_without_query(route, head, body, may_see_secrets).await
             }
         }
     }
 
-    /// The routes that take no query.
-    async fn plain<R>(
+    async fn dispatch_without_query<R>(
         &self,
         route: &Route,
         head: &Parts,
         body: R,
         may_see_secrets: bool,
-    ) -> Answered<Answer>
+    ) -> ApiResult<HttpResponse>
     where
         R: Body<Data = Bytes>,
         R::Error: std::fmt::Display,
@@ -211,19 +211,19 @@ impl<B: AdminBackend> Admin<B> {
         let backend = &self.backend;
         match (route.method, route.path) {
             ("GET", routes::DOCUMENT) => {
-                let mut answer = backend.document()?;
-                if !may_see_secrets && let Some(secret) = answer.document.get_mut("tokenSecret") {
+                let mut response = backend.document()?;
+                if !may_see_secrets && let Some(secret) = response.document.get_mut("tokenSecret") {
                     *secret = "".into();
                 }
-                Ok(json(&answer))
+                Ok(json(&response))
             }
             ("PUT", routes::DOCUMENT) => {
-                let put = self.read(body, &head.headers, DOCUMENT_MAX).await?;
-                Ok(json(&patient(backend.put_document(put)).await?))
+                let put = self.read_json(body, &head.headers, DOCUMENT_MAX).await?;
+                Ok(json(&with_timeout(backend.put_document(put)).await?))
             }
             (_, routes::INIT) => {
-                let request = self.read(body, &head.headers, REQUEST_MAX).await?;
-                Ok(json(&patient(backend.init(request)).await?))
+                let request = self.read_json(body, &head.headers, REQUEST_MAX).await?;
+                Ok(json(&with_timeout(backend.init(request)).await?))
             }
             ("GET", routes::OPERATION) => {
                 let id = last_segment(head.uri.path(), "/v1/operations/")?;
@@ -232,78 +232,93 @@ impl<B: AdminBackend> Admin<B> {
             ("GET", routes::REPAIR) => Ok(json(&backend.repair_status())),
             ("POST", routes::REPAIR) => {
                 let status =
-                    backend.post_repair(self.read(body, &head.headers, REQUEST_MAX).await?)?;
-                let mut answer = json(&status);
-                *answer.status_mut() = StatusCode::ACCEPTED;
-                Ok(answer)
+                    backend.post_repair(self.read_json(body, &head.headers, REQUEST_MAX).await?)?;
+                let mut response = json(&status);
+                *response.status_mut() = StatusCode::ACCEPTED;
+                Ok(response)
             }
             ("DELETE", routes::OPERATION) => {
                 let id = last_segment(head.uri.path(), "/v1/operations/")?;
-                Ok(json(&patient(backend.cancel_operation(id)).await?))
+                Ok(json(&with_timeout(backend.cancel_operation(id)).await?))
             }
             (_, routes::REPLICA) => {
                 let (bucket, key) = bucket_and_key(head.uri.path())?;
-                Ok(json(&patient(backend.replica_read(bucket, key)).await?))
+                Ok(json(&with_timeout(backend.replica_read(bucket, key)).await?))
             }
             _ => Err(unsupported("this route")),
         }
     }
 
-    /// Replicas hold deleted and expired values too, so only operators see them, as on [`routes::REPLICA`].
-    async fn owners(&self, head: &Parts, remote: &Remote, operates: bool) -> Answered<Answer> {
+    /// Returns the owners of a key. Only operators also see the replicas' contents, as on
+    /// [`routes::REPLICA`], because these include deleted and expired values.
+    async fn owners(
+        &self,
+        head: &Parts,
+        remote: &RemoteClient,
+        is_operator: bool,
+    ) -> ApiResult<HttpResponse> {
         let (bucket, key) = query::bucket_and_key(head.uri.query())?;
-        if !operates {
-            let wish = Wish { route: routes::OWNERS, bucket: &bucket, rights: Rights::READ };
-            self.access.may(shown(&head.headers), remote, wish).map_err(Refusal::problem)?;
+        if !is_operator {
+            let request =
+                AccessRequest { route: routes::OWNERS, bucket: &bucket, rights: Rights::READ };
+            self.access
+                .authorize(credentials(&head.headers), remote, request)
+                .map_err(AccessDenied::into_problem)?;
         }
-        Ok(json(&self.backend.owners((bucket, key), operates).await?))
+        Ok(json(&self.backend.owners((bucket, key), is_operator).await?))
     }
 
-    /// Has the client API answer, with the caller's credentials.
-    async fn pass_on<R>(&self, head: &Parts, remote: &Remote, body: R) -> Answered<Answer>
+    /// Passes the request to the client API, with the caller's credentials.
+    async fn forward_to_client_api<R>(
+        &self,
+        head: &Parts,
+        remote: &RemoteClient,
+        body: R,
+    ) -> ApiResult<HttpResponse>
     where
         R: Body<Data = Bytes>,
         R::Error: std::fmt::Display,
     {
         let gateway = self.backend.gateway();
-        let slot = gateway.enter().map_err(data::problem)?;
+        let slot = gateway.try_reserve().map_err(data::problem)?;
         let limits = (&self.limits, batch::BODY_MAX_BYTES);
-        // The slots bound these bodies, which must not use up the budget of changes to the cluster.
+        // Use a separate budget, so that these bodies cannot starve cluster changes. The gateway
+        // reservation already bounds their number.
         let budget = Budget::new(batch::BODY_MAX_BYTES, Arc::default());
         let (body, _) = read_body(body, &head.headers, limits, &budget).await?;
         let request = data::client_request(head, body)?;
-        let Ok(response) = timeout(PATIENCE, gateway.send(slot, request, remote)).await else {
+        let Ok(response) = timeout(BACKEND_TIMEOUT, gateway.send(slot, request, remote)).await
+        else {
             let detail = "the node did not respond within 30 s; a write may still be stored";
             return Err(Box::new(Problem::new(code::UNAVAILABLE, detail)));
         };
-        Ok(response.map_err(data::problem)?.map(Content::from))
+        Ok(response.map_err(data::problem)?.map(ResponseBody::from))
     }
 
-    async fn operate(&self, request: OperationRequest, dry_run: bool) -> Answered<Answer> {
+    async fn operate(&self, request: OperationRequest, dry_run: bool) -> ApiResult<HttpResponse> {
         request.validate().map_err(Box::new)?;
-        if dry_run && request.moves_data() && !OperationPlan::is_planned(request.kind) {
+        if dry_run && request.moves_data() && !OperationPlan::supports_dry_run(request.kind) {
             let mut problem = unsupported("a dry run of this kind of operation");
-            *problem = problem.hint(BUILT);
+            *problem = problem.hint(SUPPORTED_OPERATIONS_HINT);
             return Err(problem);
         }
         if dry_run {
-            return Ok(json(&patient(self.backend.plan_operation(request)).await?));
+            return Ok(json(&with_timeout(self.backend.plan_operation(request)).await?));
         }
-        Ok(json(&patient(self.backend.post_operation(request)).await?))
+        Ok(json(&with_timeout(self.backend.post_operation(request)).await?))
     }
 
-    /// Reads a JSON body.
-    async fn read<T, R>(&self, body: R, headers: &HeaderMap, most: Complexity) -> Answered<T>
+    async fn read_json<T, R>(&self, body: R, headers: &HeaderMap, limit: Complexity) -> ApiResult<T>
     where
         T: DeserializeOwned,
         R: Body<Data = Bytes>,
         R::Error: std::fmt::Display,
     {
-        let (bytes, _taken) =
+        let (bytes, _reservation) =
             read_body(body, headers, (&self.limits, BODY_MAX_BYTES), &self.budget).await?;
-        let found = Complexity::of(&bytes);
-        if found.values > most.values || found.objects > most.objects {
-            let Complexity { values, objects } = most;
+        let complexity = Complexity::measure(&bytes);
+        if complexity.values > limit.values || complexity.objects > limit.objects {
+            let Complexity { values, objects } = limit;
             let detail =
                 format!("the body has more than {values} JSON values or {objects} objects");
             return Err(Box::new(Problem::new(code::BODY_TOO_LARGE, detail)));
@@ -318,8 +333,12 @@ impl<B: AdminBackend> Admin<B> {
 }
 
 impl<B: AdminBackend + 'static> Handler for Admin<B> {
-    async fn handle(self: Rc<Self>, request: Request<Incoming>, remote: Rc<Remote>) -> Answer {
-        self.answer(request, &remote).await
+    async fn handle(
+        self: Rc<Self>,
+        request: Request<Incoming>,
+        remote: Rc<RemoteClient>,
+    ) -> HttpResponse {
+        self.respond(request, &remote).await
     }
 }
 
@@ -328,7 +347,7 @@ async fn read_body<R>(
     headers: &HeaderMap,
     limits: (&HttpLimits, usize),
     budget: &Budget,
-) -> Answered<(Bytes, Taken)>
+) -> ApiResult<(Bytes, BudgetReservation)>
 where
     R: Body<Data = Bytes>,
     R::Error: std::fmt::Display,
@@ -343,27 +362,27 @@ where
     })
 }
 
-/// The route of a method and a raw path; `HEAD` is `GET` without the body.
-fn find(method: &str, path: &str) -> Answered<&'static Route> {
+/// Finds the route for a method and an undecoded path. `HEAD` uses the `GET` route.
+fn find_route(method: &str, path: &str) -> ApiResult<&'static Route> {
     let method = if method == "HEAD" { "GET" } else { method };
-    let mut fitting = ROUTES.iter().filter(|route| fits(route.path, path)).peekable();
-    if fitting.peek().is_none() {
+    let mut matching = ROUTES.iter().filter(|route| matches_pattern(route.path, path)).peekable();
+    if matching.peek().is_none() {
         return Err(Box::new(Problem::new(code::UNKNOWN_ROUTE, "the admin port has no such path")));
     }
-    fitting.find(|route| route.method == method).ok_or_else(|| {
-        let detail = format!("this path accepts only {}", allowed(path));
+    matching.find(|route| route.method == method).ok_or_else(|| {
+        let detail = format!("this path accepts only {}", allowed_methods(path));
         Box::new(Problem::new(code::METHOD_NOT_ALLOWED, detail))
     })
 }
 
-fn allowed(path: &str) -> String {
-    let fitting = ROUTES.iter().filter(|route| fits(route.path, path));
-    fitting.map(|route| route.method).collect::<Vec<_>>().join(", ")
+fn allowed_methods(path: &str) -> String {
+    let matching = ROUTES.iter().filter(|route| matches_pattern(route.path, path));
+    matching.map(|route| route.method).collect::<Vec<_>>().join(", ")
 }
 
-/// Whether a path fits a pattern: a segment in braces is any non-empty one, and the last may hold
-/// slashes where it is a key.
-fn fits(pattern: &str, path: &str) -> bool {
+/// Whether a path matches a route pattern. A segment in braces matches any non-empty segment, and a
+/// final `{key}` may contain slashes.
+fn matches_pattern(pattern: &str, path: &str) -> bool {
     let mut segments = path.split('/');
     for part in pattern.split('/') {
         match segments.next() {
@@ -376,9 +395,9 @@ fn fits(pattern: &str, path: &str) -> bool {
     segments.next().is_none()
 }
 
-/// `?name`, `?name=true` or `?name=false`; anything else is refused.
-fn flag(query: Option<&str>, name: &str) -> Answered<bool> {
-    let mut set = None;
+/// Parses `?name`, `?name=true` or `?name=false`, and rejects any other parameter.
+fn flag(query: Option<&str>, name: &str) -> ApiResult<bool> {
+    let mut parsed = None;
     for pair in query.unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
         let value = match pair.split_once('=').unwrap_or((pair, "true")) {
             (given, "true") if given == name => true,
@@ -392,14 +411,14 @@ fn flag(query: Option<&str>, name: &str) -> Answered<bool> {
                 )));
             }
         };
-        if set.replace(value).is_some() {
+        if parsed.replace(value).is_some() {
             return Err(bad_query(format!("`{name}` is given more than once")));
         }
     }
-    Ok(set.unwrap_or(false))
+    Ok(parsed.unwrap_or(false))
 }
 
-fn no_query(query: Option<&str>) -> Answered<()> {
+fn no_query(query: Option<&str>) -> ApiResult<()> {
     match query.unwrap_or_default() {
         "" => Ok(()),
         _ => Err(bad_query("this route takes no parameters".to_owned())),
@@ -410,19 +429,19 @@ fn bad_path(detail: &str) -> Box<Problem> {
     Box::new(Problem::new(code::BAD_PATH, detail))
 }
 
-fn unsupported(what: &str) -> Box<Problem> {
-    let detail = format!("{what} is not supported");
+fn unsupported(feature: &str) -> Box<Problem> {
+    let detail = format!("{feature} is not supported");
     Box::new(Problem::new(code::UNSUPPORTED_OPERATION, detail))
 }
 
-fn last_segment(path: &str, prefix: &str) -> Answered<String> {
+fn last_segment(path: &str, prefix: &str) -> ApiResult<String> {
     let raw = path.strip_prefix(prefix).unwrap_or_default();
     let bytes = unescape(raw.as_bytes()).ok_or_else(|| bad_path("invalid percent-encoding"))?;
     let text = String::from_utf8(bytes.into_owned()).map_err(|_| bad_path("not UTF-8"))?;
     if text.len() > 64 { Err(bad_path("an id must be at most 64 bytes")) } else { Ok(text) }
 }
 
-fn bucket_and_key(path: &str) -> Answered<(Bytes, Bytes)> {
+fn bucket_and_key(path: &str) -> ApiResult<(Bytes, Bytes)> {
     let rest = path.strip_prefix("/v1/replica/").unwrap_or_default();
     let (bucket, key) = rest.split_once('/').unwrap_or((rest, ""));
     let decode = |text: &str| {
@@ -439,16 +458,16 @@ fn bucket_and_key(path: &str) -> Answered<(Bytes, Bytes)> {
     Ok((bucket, key))
 }
 
-/// Waits for the backend, but not for ever. What it was doing goes on or not; the answer says so.
-async fn patient<T>(answer: impl Future<Output = Answered<T>>) -> Answered<T> {
-    timeout(PATIENCE, answer).await.unwrap_or_else(|_| {
+/// Waits for the backend. After a timeout, the change may still take effect.
+async fn with_timeout<T>(response: impl Future<Output = ApiResult<T>>) -> ApiResult<T> {
+    timeout(BACKEND_TIMEOUT, response).await.unwrap_or_else(|_| {
         let detail = "the node did not respond within 30 s; a change may still be committed";
         let hint = "read /v1/cluster/document before trying again";
         Err(Box::new(Problem::new(code::UNAVAILABLE, detail).hint(hint)))
     })
 }
 
-fn json(value: &impl Serialize) -> Answer {
+fn json(value: &impl Serialize) -> HttpResponse {
     match serde_json::to_vec(value) {
         Ok(mut body) => {
             body.push(b'\n');
@@ -456,50 +475,50 @@ fn json(value: &impl Serialize) -> Answer {
         }
         Err(error) => {
             let detail = format!("cannot encode the response as JSON: {error}");
-            body_answer(&Problem::new(code::INTERNAL, detail))
+            problem_response(&Problem::new(code::INTERNAL, detail))
         }
     }
 }
 
-fn content(status: StatusCode, content_type: &'static str, body: Vec<u8>) -> Answer {
-    let mut answer = Response::new(Content::from(body));
-    *answer.status_mut() = status;
-    answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
-    answer
+fn content(status: StatusCode, content_type: &'static str, body: Vec<u8>) -> HttpResponse {
+    let mut response = Response::new(ResponseBody::from(body));
+    *response.status_mut() = status;
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response
 }
 
-fn probe(probe: &Probe, verbose: bool) -> Answer {
-    let mut answer = if verbose {
+fn probe(probe: &Probe, verbose: bool) -> HttpResponse {
+    let mut response = if verbose {
         json(probe)
     } else {
-        content(StatusCode::OK, "text/plain; charset=utf-8", probe.plain().into_bytes())
+        content(StatusCode::OK, "text/plain; charset=utf-8", probe.plain_text().into_bytes())
     };
     let status = StatusCode::from_u16(probe.http_status());
-    *answer.status_mut() = status.unwrap_or(StatusCode::SERVICE_UNAVAILABLE);
-    answer
+    *response.status_mut() = status.unwrap_or(StatusCode::SERVICE_UNAVAILABLE);
+    response
 }
 
-/// The page is public, but the names of buckets are not.
-fn metrics_page(backend: &impl AdminBackend, shows: impl Fn(&[u8]) -> bool) -> Answered<Answer> {
-    const BUCKETS_MAX: usize = 100;
-    let mut metrics = backend.figures();
-    metrics.usage.name_only(BUCKETS_MAX, shows);
-    let page = metrics::page(&metrics).map_err(|error| {
+/// Renders the metrics. The page is public, so it names only buckets that the caller may read.
+fn metrics_page(
+    backend: &impl AdminBackend,
+    can_read: impl Fn(&[u8]) -> bool,
+) -> ApiResult<HttpResponse> {
+    let page = backend.metrics(&can_read).render().map_err(|error| {
         Box::new(Problem::new(code::INTERNAL, format!("cannot encode the metrics: {error}")))
     })?;
     Ok(content(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", page.into_bytes()))
 }
 
-/// A problem with the headers that belong to its status.
-fn refusal(problem: &Problem, path: &str) -> Answer {
-    let mut answer = body_answer(problem);
-    let headers = answer.headers_mut();
+/// Builds an error response, with the headers that its status requires.
+fn error_response(problem: &Problem, path: &str) -> HttpResponse {
+    let mut response = problem_response(problem);
+    let headers = response.headers_mut();
     match problem.status {
         401 => {
             headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
         405 => {
-            if let Ok(value) = HeaderValue::try_from(allowed(path)) {
+            if let Ok(value) = HeaderValue::try_from(allowed_methods(path)) {
                 headers.insert(ALLOW, value);
             }
         }
@@ -508,5 +527,5 @@ fn refusal(problem: &Problem, path: &str) -> Answer {
         }
         _ => {}
     }
-    answer
+    response
 }

@@ -1,13 +1,18 @@
-//! One request of the client API from its head to its answer.
+//! Handles one request of the client API.
 //!
-//! The order is: who asks, path, query, headers, whether the worker takes on more, body, conditions, coordinator. So
-//! whatever is wrong with a head is said before its body is read in, and nothing reaches the coordinator half
-//! checked. A worker that has too much in work, or is behind, says so (`overloaded`) before it reads a body,
-//! and once more after it: while a body comes in its request holds no place, so that slow clients keep nobody
-//! out. The time of a write begins when its body is there; how long that may take is said by [`super::body`].
+//! The steps are: authentication, path, query, headers, admission control, body, conditions,
+//! coordinator. Errors in the head are thus reported before the body is read, and only valid
+//! requests reach the coordinator.
 //!
-//! Conditions on writes are atomic, and judged by the coordinator. In a bucket without atomic operations they are a read
-//! followed by the write, which takes the token of that read: a write in between becomes a sibling.
+//! Admission control runs both before and after the body is read. The request holds no permit in
+//! between, so slow clients cannot lock others out. A write's timeout starts once its body has
+//! arrived; [`super::body`] limits how long that may take.
+//!
+//! The coordinator evaluates write conditions atomically. In a bucket without atomic operations, a
+//! conditional write is instead a read followed by a write with that read's causal context, so a
+//! write in between becomes a sibling.
+
+mod keys;
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -20,187 +25,198 @@ use hyper::http::request::Parts;
 use hyper::{HeaderMap, Method, Request};
 use kvasir_core::access::Rights;
 use kvasir_core::ring::BucketName;
-use kvasir_core::usage::Selection;
-use kvasir_core::version::Life;
+use kvasir_core::usage::UsageQuery;
+use kvasir_core::version::Ttl;
 use tokio::time::Instant;
 
-use super::batch::{self, Terms};
-use super::body::{self, Budget};
-use super::buckets::{self, Buckets};
+use super::batch::{self, BatchOptions};
+use super::body;
+use super::buckets;
 use super::clear;
-use super::content::{Answer, json, json_text};
+use super::content::{HttpResponse, json, json_text};
 use super::cors;
-use super::get;
 use super::headers;
-use super::key_request::{Wanted, key_operation, rights};
+use super::key_request::{KeyParams, key_operation, required_rights};
 use super::limits::HttpLimits;
-use super::list::{self, Listing, Slots};
-use super::path::{self, Action, Route};
+use super::list::{self, ListSlots, Listing};
+use super::path::{self, KeyAction, Route};
 use super::problem::{Code, Problem};
-use super::query::{self, Asked, Query};
+use super::query::{self, Query, RequestKind};
 use super::restores;
 use super::server::Handler;
 use super::stats::HttpStats;
-use super::value_limit::ValueLimit;
-use super::watch::{self, Watchers};
+use super::watch::Watchers;
 use super::write;
 use crate::backpressure::Pressure;
-use crate::coordinator::{
-    Caller, Conditions, Coordinator, DeleteRequest, GetOutcome, KeyRequest, PutRequest,
-    RequestError, Showing, WatchOutcome, WatchRequest,
-};
-use crate::edge::access::{Access, Wish, shown};
-use crate::edge::admission::{BATCH, Gate, ONE};
-use crate::edge::stats::{Operation, Raised};
-use crate::remote::Remote;
+use crate::coordinator::{Conditions, Coordinator, KeyRequest};
+use crate::edge::access::{Access, AccessRequest, credentials};
+use crate::edge::admission::{AdmissionGate, BATCH_WEIGHT, SINGLE_WEIGHT};
+use crate::edge::buckets::Buckets;
+use crate::edge::budget::Budget;
+use crate::edge::stats::{GaugeGuard, Operation};
+use crate::remote::RemoteClient;
 
 /// The client API over one coordinator; one per worker.
-pub struct Api<C> {
-    coordinator: Rc<C>,
+pub struct Api {
+    coordinator: Rc<dyn Coordinator>,
     buckets: Rc<dyn Buckets>,
     access: Access,
     limits: HttpLimits,
     budget: Budget,
-    lists: Slots,
+    lists: ListSlots,
     watchers: Watchers,
     stats: Arc<HttpStats>,
-    gate: Gate,
+    gate: AdmissionGate,
 }
 
-fn name() -> Answer {
+fn name() -> HttpResponse {
     json(&serde_json::json!({ "name": "kvasir", "version": env!("CARGO_PKG_VERSION") }))
 }
 
-/// What this API takes and answers, for programs that make clients and tests.
-const DESCRIPTION: &[u8] = include_bytes!("openapi.json");
+const OPENAPI_SPEC: &[u8] = include_bytes!("openapi.json");
 
-impl<C: Coordinator + 'static> Api<C> {
-    /// The API with its own body budget. `access` is the rule of its listener, `pressure` that of its worker.
+impl Api {
     pub fn new(
-        coordinator: Rc<C>,
+        coordinator: Rc<dyn Coordinator>,
         buckets: Rc<dyn Buckets>,
         access: Access,
         limits: HttpLimits,
         stats: Arc<HttpStats>,
         pressure: Rc<Pressure>,
     ) -> Self {
-        let budget = Budget::new(limits.bodies_max_bytes, stats.clone());
-        let gate = Gate::new(pressure, limits.answers_max_bytes);
-        let (lists, watchers) = (Slots::default(), Watchers::new(&limits));
+        let budget = Budget::new(limits.bodies_max_bytes, stats.body_bytes.clone());
+        let gate = AdmissionGate::new(pressure, limits.answers_max_bytes);
+        let (lists, watchers) = (ListSlots::default(), Watchers::new(&limits));
         Self { coordinator, buckets, access, limits, budget, lists, watchers, stats, gate }
     }
 
-    /// What another port of the same worker shares with this one.
-    pub fn parts(&self) -> (Rc<C>, Rc<dyn Buckets>, Gate, Budget) {
+    /// Returns the state that the worker's other ports share with this one.
+    pub fn shared_parts(&self) -> (Rc<dyn Coordinator>, Rc<dyn Buckets>, AdmissionGate, Budget) {
         let (coordinator, buckets) = (self.coordinator.clone(), self.buckets.clone());
         (coordinator, buckets, self.gate.clone(), self.budget.clone())
     }
 
-    /// Answers one request, and counts it. A browser is told whether its page may see the answer.
-    pub async fn answer<B>(&self, request: Request<B>, remote: &Rc<Remote>) -> Answer
+    /// Handles one request, records its metrics and adds CORS headers.
+    pub async fn respond<B>(&self, request: Request<B>, remote: &Rc<RemoteClient>) -> HttpResponse
     where
         B: Body<Data = Bytes>,
         B::Error: std::fmt::Display,
     {
-        let Some(origin) = cors::allowed(&self.limits.origins, request.headers()) else {
-            return self.counted(request, remote).await;
+        let Some(origin) = cors::allowed_origin(&self.limits.origins, request.headers()) else {
+            return self.dispatch(request, remote).await;
         };
-        let mut answer = match cors::preflight(request.method(), request.headers()) {
-            Some(answer) => {
-                self.stats.answered(Operation::Other, answer.status().as_u16(), Duration::ZERO, 0);
-                answer
+        let mut response = match cors::preflight(request.method(), request.headers()) {
+            Some(response) => {
+                self.stats.record_response(
+                    Operation::Other,
+                    response.status().as_u16(),
+                    Duration::ZERO,
+                    0,
+                );
+                response
             }
-            None => self.counted(request, remote).await,
+            None => self.dispatch(request, remote).await,
         };
-        cors::name(&mut answer, origin);
-        answer
+        cors::add_headers(&mut response, origin);
+        response
     }
 
-    async fn counted<B>(&self, request: Request<B>, remote: &Rc<Remote>) -> Answer
+    async fn dispatch<B>(&self, request: Request<B>, remote: &Rc<RemoteClient>) -> HttpResponse
     where
         B: Body<Data = Bytes>,
         B::Error: std::fmt::Display,
     {
         let started = Instant::now();
-        let _in_flight = Raised::by_one(&self.stats.in_flight);
+        let _in_flight = GaugeGuard::by_one(&self.stats.in_flight);
         let only_reads = request.method().is_safe();
         let (head, body) = request.into_parts();
         let origins = &self.limits.origins;
-        let page = self.access.check_page(&head.method, &head.headers, origins, remote);
-        let route = page.map_err(Problem::from);
+        let cross_site_check =
+            self.access.check_cross_site(&head.method, &head.headers, origins, remote);
+        let route = cross_site_check.map_err(Problem::from);
         let route = route.and_then(|()| path::route(&head.method, head.uri.path()));
-        // What is seldom asked for is boxed: its future would make that of every request as large.
-        let (operation, answer) = match route {
+        // Rare routes are boxed so that their futures do not enlarge the future of every request.
+        let (operation, response) = match route {
             Ok(Route::Key { bucket, key, action }) => {
                 let query = query::parse(head.uri.query(), action, self.limits.timeout_max);
                 let operation = key_operation(action, query.as_ref().ok());
-                (operation, self.key((&head, body), (bucket, key, query), action, remote).await)
+                let response =
+                    self.handle_key((&head, body), (bucket, key, query), action, remote).await;
+                (operation, response)
             }
-            Ok(Route::Name) => (Operation::Other, Ok(name())),
-            Ok(Route::Description) => (Operation::Other, Ok(json_text(DESCRIPTION))),
+            Ok(Route::Root) => (Operation::Other, Ok(name())),
+            Ok(Route::OpenApi) => (Operation::Other, Ok(json_text(OPENAPI_SPEC))),
             Ok(Route::List { bucket }) => {
                 (Operation::List, Box::pin(self.list(&head, bucket, remote)).await)
             }
             Ok(Route::Batch) => (Operation::Batch, Box::pin(self.batch(&head, body, remote)).await),
             Ok(Route::Buckets) => {
-                let shows = |bucket: &[u8]| self.access.shows(shown(&head.headers), remote, bucket);
-                (Operation::Bucket, buckets::list(&head, &*self.buckets, shows))
+                let is_visible = |bucket: &[u8]| {
+                    self.access.can_read(credentials(&head.headers), remote, bucket)
+                };
+                (Operation::Bucket, buckets::list(&head, &*self.buckets, is_visible))
             }
             Ok(Route::Usage) => (Operation::Bucket, Box::pin(self.usage(&head, remote)).await),
             Ok(Route::Clear(bucket)) => {
                 (Operation::Bucket, Box::pin(self.clear(&head, body, &bucket, remote)).await)
             }
             Ok(Route::Bucket { bucket, change: false }) => {
-                (Operation::Bucket, self.settings(&head, bucket, remote))
+                (Operation::Bucket, self.get_settings(&head, bucket, remote))
             }
             Ok(Route::Bucket { bucket, change: true }) => {
-                (Operation::Bucket, Box::pin(self.set(head, body, bucket, remote)).await)
+                (Operation::Bucket, Box::pin(self.put_settings(head, body, bucket, remote)).await)
             }
-            Ok(Route::Restore(id)) => {
-                (Operation::Bucket, Box::pin(self.lock(&head, body, id, remote)).await)
-            }
+            Ok(Route::Restore(id)) => (
+                Operation::Bucket,
+                Box::pin(self.change_restore_lock(&head, body, id, remote)).await,
+            ),
             Err(problem) => (Operation::Other, Err(problem)),
         };
-        // What was refused early says nothing of how long requests take.
-        let begun = answer.as_ref().err().is_none_or(Problem::was_begun);
-        // Settings are no data: their changes say by themselves what may be in force.
-        let stores = !only_reads && operation != Operation::Bucket;
-        let operation = if begun { operation } else { Operation::Other };
-        let answer = answer.unwrap_or_else(|problem| {
-            let problem = if stores { problem.of_write() } else { problem };
-            let is_outside = problem.code() == Code::NotFormed;
-            match is_outside.then(|| self.buckets.admission_advice()).flatten() {
-                Some(advice) => problem.next(advice).answer(),
-                None => problem.answer(),
-            }
-        });
-        if answer.body().is_in_pieces() {
-            // Counted at its end, by whoever makes the pieces.
-            return answer;
+        // Early rejections count as `Other`, because they would skew the operation's latency.
+        let was_started = response.as_ref().err().is_none_or(Problem::was_started);
+        // Errors of data writes get `may_be_stored`. Settings changes report that in their own way.
+        let is_write = !only_reads && operation != Operation::Bucket;
+        let operation = if was_started { operation } else { Operation::Other };
+        let response = response.unwrap_or_else(|problem| self.error_response(problem, is_write));
+        if response.body().is_streamed() {
+            // The producer of a streamed body records the metrics when the stream ends.
+            return response;
         }
-        let bytes = answer.body().size_hint().exact().unwrap_or(0);
-        self.stats.answered(operation, answer.status().as_u16(), started.elapsed(), bytes);
-        answer
+        let bytes = response.body().size_hint().exact().unwrap_or(0);
+        self.stats.record_response(operation, response.status().as_u16(), started.elapsed(), bytes);
+        response
     }
 
-    fn settings(
+    fn error_response(&self, problem: Problem, is_write: bool) -> HttpResponse {
+        let problem = if is_write { problem.for_write() } else { problem };
+        let is_not_formed = problem.code() == Code::NotFormed;
+        match is_not_formed.then(|| self.buckets.admission_advice()).flatten() {
+            Some(advice) => problem.hint(advice).to_response(),
+            None => problem.to_response(),
+        }
+    }
+
+    fn get_settings(
         &self,
         head: &Parts,
         bucket: BucketName,
-        remote: &Remote,
-    ) -> Result<Answer, Problem> {
-        let wish = Wish { rights: Rights::READ, ..Wish::settings(bucket.as_bytes()) };
-        self.access.may(shown(&head.headers), remote, wish)?;
+        remote: &RemoteClient,
+    ) -> Result<HttpResponse, Problem> {
+        let access_request =
+            AccessRequest { rights: Rights::READ, ..AccessRequest::settings(bucket.as_bytes()) };
+        self.access.authorize(credentials(&head.headers), remote, access_request)?;
         buckets::get(head, bucket, &*self.buckets)
     }
 
-    async fn usage(&self, head: &Parts, remote: &Remote) -> Result<Answer, Problem> {
+    async fn usage(&self, head: &Parts, remote: &RemoteClient) -> Result<HttpResponse, Problem> {
         let deadline = Instant::now() + buckets::timeout(head, &self.limits)?;
-        self.gate.may_tell()?;
-        let _permit = self.gate.enter(BATCH)?;
-        let usage = self.coordinator.usage(Selection::AllBuckets, deadline).await;
+        self.gate.check_response_budget()?;
+        let _permit = self.gate.enter(BATCH_WEIGHT)?;
+        let usage = self.coordinator.usage(UsageQuery::AllBuckets, deadline).await;
         let usage = usage.map_err(|error| write::problem(&error, false))?;
-        Ok(buckets::usage(usage, |bucket| self.access.shows(shown(&head.headers), remote, bucket)))
+        Ok(buckets::usage(usage, |bucket| {
+            self.access.can_read(credentials(&head.headers), remote, bucket)
+        }))
     }
 
     async fn clear<B>(
@@ -208,138 +224,156 @@ impl<C: Coordinator + 'static> Api<C> {
         head: &Parts,
         body: B,
         bucket: &BucketName,
-        remote: &Remote,
-    ) -> Result<Answer, Problem>
+        remote: &RemoteClient,
+    ) -> Result<HttpResponse, Problem>
     where
         B: Body<Data = Bytes>,
         B::Error: std::fmt::Display,
     {
         let (route, rights) = ("/v1/buckets/{bucket}/clear", Rights::ADMIN | Rights::WRITE);
-        let wish = Wish { route, bucket: bucket.as_bytes(), rights };
-        let known = self.access.may_set(&head.headers, remote, wish)?;
-        headers::unconditional(&head.headers, "a clear")?;
+        let access_request = AccessRequest { route, bucket: bucket.as_bytes(), rights };
+        let identity = self.access.authorize_settings(&head.headers, remote, access_request)?;
+        headers::reject_conditions(&head.headers, "a clear")?;
         let limits = (&self.limits, self.limits.value_max_bytes);
-        // A body may have been meant to select keys. Some clients cannot send a POST without one.
+        // Reject a body, since the client may expect it to select keys. Accept `{}` and `null`,
+        // since some clients cannot send a POST without a body.
         let (body, _) = body::read(body, &head.headers, limits, &self.budget).await?;
         if !matches!(body.trim_ascii(), b"" | b"{}" | b"null") {
             let problem = Problem::new(Code::BadBody, "a clear takes no body; nothing was changed");
-            return Err(problem.next("Send no body to remove all keys, or delete some in a batch."));
+            return Err(problem.hint("Send no body to remove all keys, or delete some in a batch."));
         }
-        self.buckets.admit(wish.bucket, None).map_err(|error| buckets::problem(&error))?;
-        let _permit = self.gate.enter(BATCH)?;
-        let answer =
+        self.buckets
+            .check_restore_locks(access_request.bucket, None)
+            .map_err(|error| buckets::problem(&error))?;
+        let _permit = self.gate.enter(BATCH_WEIGHT)?;
+        let response =
             clear::post(head, bucket, (&*self.coordinator, &*self.buckets), &self.limits).await;
-        let status = answer.as_ref().map_or_else(|refused| refused.code().status(), Answer::status);
-        self.access.changed(&known, remote, wish, status.as_u16());
-        answer
+        let status =
+            response.as_ref().map_or_else(|problem| problem.code().status(), HttpResponse::status);
+        self.access.audit_change(&identity, remote, access_request, status.as_u16());
+        response
     }
 
-    async fn set<B>(
+    async fn put_settings<B>(
         &self,
         head: Parts,
         body: B,
         bucket: BucketName,
-        remote: &Remote,
-    ) -> Result<Answer, Problem>
+        remote: &RemoteClient,
+    ) -> Result<HttpResponse, Problem>
     where
         B: Body<Data = Bytes>,
         B::Error: std::fmt::Display,
     {
         let name = bucket.clone();
-        let known = self.access.may_set(&head.headers, remote, Wish::settings(name.as_bytes()))?;
-        headers::unconditional(&head.headers, "bucket settings")?;
+        let identity = self.access.authorize_settings(
+            &head.headers,
+            remote,
+            AccessRequest::settings(name.as_bytes()),
+        )?;
+        headers::reject_conditions(&head.headers, "bucket settings")?;
         let bounds = (&self.limits, &self.budget);
-        let answer = buckets::put((head, body), bucket, &*self.buckets, bounds).await;
-        let status = answer.as_ref().map_or_else(|refused| refused.code().status(), Answer::status);
-        self.access.changed(&known, remote, Wish::settings(name.as_bytes()), status.as_u16());
-        answer
+        let response = buckets::put((head, body), bucket, &*self.buckets, bounds).await;
+        let status =
+            response.as_ref().map_or_else(|problem| problem.code().status(), HttpResponse::status);
+        self.access.audit_change(
+            &identity,
+            remote,
+            AccessRequest::settings(name.as_bytes()),
+            status.as_u16(),
+        );
+        response
     }
 
-    async fn lock<B>(
+    async fn change_restore_lock<B>(
         &self,
         head: &Parts,
         body: B,
         id: u64,
-        remote: &Remote,
-    ) -> Result<Answer, Problem>
+        remote: &RemoteClient,
+    ) -> Result<HttpResponse, Problem>
     where
         B: Body<Data = Bytes>,
         B::Error: std::fmt::Display,
     {
-        headers::unconditional(&head.headers, "restore locks")?;
-        let may = |bucket: &[u8]| self.may_restore(&head.headers, bucket, remote);
-        restores::change((head, body), id, &*self.buckets, (&self.limits, &self.budget), may).await
+        headers::reject_conditions(&head.headers, "restore locks")?;
+        let authorize = |bucket: &[u8]| self.authorize_restore(&head.headers, bucket, remote);
+        restores::change((head, body), id, &*self.buckets, (&self.limits, &self.budget), authorize)
+            .await
     }
 
-    fn may_restore(
+    fn authorize_restore(
         &self,
         headers: &HeaderMap,
         bucket: &[u8],
-        remote: &Remote,
+        remote: &RemoteClient,
     ) -> Result<(), Problem> {
-        let wish = Wish { route: "/v1/restores/{id}", bucket, rights: Rights::ADMIN };
-        Ok(self.access.may(shown(headers), remote, wish)?)
+        let access_request =
+            AccessRequest { route: "/v1/restores/{id}", bucket, rights: Rights::ADMIN };
+        Ok(self.access.authorize(credentials(headers), remote, access_request)?)
     }
 
-    /// Refuses a request for a bucket that somebody else has locked. Returns the restore lock that the request holds.
-    fn admit(
+    /// Rejects a request for a bucket that a restore has locked, unless the request belongs to that
+    /// restore. Returns the ID of the lock that the request holds.
+    fn check_restore_lock(
         &self,
         headers: &HeaderMap,
         bucket: &[u8],
-        remote: &Remote,
+        remote: &RemoteClient,
     ) -> Result<Option<u64>, Problem> {
-        let holder = headers::restore(headers)?;
-        if holder.is_some() {
-            self.may_restore(headers, bucket, remote)?;
+        let lock_id = headers::restore(headers)?;
+        if lock_id.is_some() {
+            self.authorize_restore(headers, bucket, remote)?;
         }
-        self.buckets.admit(bucket, holder).map_err(|error| buckets::problem(&error))?;
-        Ok(holder)
+        self.buckets
+            .check_restore_locks(bucket, lock_id)
+            .map_err(|error| buckets::problem(&error))?;
+        Ok(lock_id)
     }
 
-    async fn key<B>(
+    async fn handle_key<B>(
         &self,
         (head, body): (&Parts, B),
         (bucket, key, query): (Bytes, Bytes, Result<Query, Problem>),
-        action: Action,
-        remote: &Remote,
-    ) -> Result<Answer, Problem>
+        action: KeyAction,
+        remote: &RemoteClient,
+    ) -> Result<HttpResponse, Problem>
     where
         B: Body<Data = Bytes>,
         B::Error: std::fmt::Display,
     {
         let query = query?;
-        let restore = self.admit_key((&bucket, action, &query), &head.headers, remote)?;
+        let restore = self.authorize_key((&bucket, action, &query), &head.headers, remote)?;
         let deadline = self.deadline(&query);
-        let request = Wanted { bucket, key, query, deadline, restore };
+        let request = KeyParams { bucket, key, query, deadline, restore };
         match action {
-            Action::Get if request.query.wait.is_some() => {
+            KeyAction::Get if request.query.wait.is_some() => {
                 Box::pin(self.watch(request, &head.headers, remote)).await
             }
-            Action::Get => self.get(request, &head.headers).await,
-            Action::Put => self.put(request, &head.headers, body).await,
-            Action::Delete => self.delete(request, &head.headers).await,
+            KeyAction::Get => self.get(request, &head.headers).await,
+            KeyAction::Put => self.put(request, &head.headers, body).await,
+            KeyAction::Delete => self.delete(request, &head.headers).await,
         }
     }
 
-    /// [`Self::admit`], if the client has the rights for this request.
-    fn admit_key(
+    /// Checks the client's rights for this request, then calls [`Self::check_restore_lock`].
+    fn authorize_key(
         &self,
-        (bucket, action, query): (&[u8], Action, &Query),
+        (bucket, action, query): (&[u8], KeyAction, &Query),
         headers: &HeaderMap,
-        remote: &Remote,
+        remote: &RemoteClient,
     ) -> Result<Option<u64>, Problem> {
         if !self.access.is_open() {
-            let wish = Wish {
+            let access_request = AccessRequest {
                 route: "/v1/kv/{bucket}/{key}",
                 bucket,
-                rights: rights(action, query, headers),
+                rights: required_rights(action, query, headers),
             };
-            self.access.may(shown(headers), remote, wish)?;
+            self.access.authorize(credentials(headers), remote, access_request)?;
         }
-        self.admit(headers, bucket, remote)
+        self.check_restore_lock(headers, bucket, remote)
     }
 
-    /// When a request that begins now must be answered.
     fn deadline(&self, query: &Query) -> Instant {
         Instant::now() + query.timeout.unwrap_or(self.limits.timeout_default)
     }
@@ -348,243 +382,101 @@ impl<C: Coordinator + 'static> Api<C> {
         &self,
         head: &Parts,
         bucket: Bytes,
-        remote: &Rc<Remote>,
-    ) -> Result<Answer, Problem> {
-        let query = query::parse(head.uri.query(), Asked::List, self.limits.timeout_max)?;
+        remote: &Rc<RemoteClient>,
+    ) -> Result<HttpResponse, Problem> {
+        let query = query::parse(head.uri.query(), RequestKind::List, self.limits.timeout_max)?;
         let timeout = query.timeout.unwrap_or(self.limits.timeout_default);
-        let lines = list::wants_lines(&head.headers) && head.method != Method::HEAD;
-        let still = self.may_list(&head.headers, &bucket, remote);
-        still.as_ref().map_or(Ok(()), |still| still())?;
-        self.admit(&head.headers, &bucket, remote)?;
-        self.gate.may_tell()?;
-        let _permit = self.gate.enter(ONE)?;
+        let is_ndjson = list::accepts_ndjson(&head.headers) && head.method != Method::HEAD;
+        let authorize = self.list_authorizer(&head.headers, &bucket, remote);
+        authorize.as_ref().map_or(Ok(()), |authorize| authorize())?;
+        self.check_restore_lock(&head.headers, &bucket, remote)?;
+        self.gate.check_response_budget()?;
+        let _permit = self.gate.enter(SINGLE_WEIGHT)?;
         let coordinator = self.coordinator.clone();
         let conditions = headers::list_conditions(&head.headers, query.part.is_some())?;
-        let listing = Listing { coordinator, bucket, query, conditions, timeout, still };
-        listing.answer(lines, &self.lists, &self.stats).await
+        let listing = Listing { coordinator, bucket, query, conditions, timeout, authorize };
+        listing.respond(is_ndjson, &self.lists, &self.stats).await
     }
 
-    /// Whether a list may go on; none where everybody may. One in lines can outlive the token that it began with.
-    fn may_list(
+    /// Returns a check that the client may still list the bucket, because a streamed listing can
+    /// outlive its token. `None` if access control is off.
+    fn list_authorizer(
         &self,
         headers: &HeaderMap,
         bucket: &Bytes,
-        remote: &Rc<Remote>,
+        remote: &Rc<RemoteClient>,
     ) -> Option<Box<dyn Fn() -> Result<(), Problem>>> {
         if self.access.is_open() {
             return None;
         }
         let (access, bucket, remote) = (self.access.clone(), bucket.clone(), remote.clone());
-        let shown = shown(headers).map(<[u8]>::to_vec);
+        let credential = credentials(headers).map(<[u8]>::to_vec);
         Some(Box::new(move || {
-            let wish = Wish { route: "/v1/kv/{bucket}", bucket: &bucket, rights: Rights::READ };
-            Ok(access.may(shown.as_deref(), &remote, wish)?)
+            let access_request =
+                AccessRequest { route: "/v1/kv/{bucket}", bucket: &bucket, rights: Rights::READ };
+            Ok(access.authorize(credential.as_deref(), &remote, access_request)?)
         }))
     }
 
-    async fn batch<B>(&self, head: &Parts, body: B, remote: &Remote) -> Result<Answer, Problem>
+    async fn batch<B>(
+        &self,
+        head: &Parts,
+        body: B,
+        remote: &RemoteClient,
+    ) -> Result<HttpResponse, Problem>
     where
         B: Body<Data = Bytes>,
         B::Error: std::fmt::Display,
     {
-        let query = query::parse(head.uri.query(), Asked::Batch, self.limits.timeout_max)?;
-        headers::unconditional(&head.headers, "a batch")?;
-        let repeats = headers::repeats(&head.headers)?;
-        self.gate.may_tell()?;
-        self.gate.judge(BATCH)?;
+        let query = query::parse(head.uri.query(), RequestKind::Batch, self.limits.timeout_max)?;
+        headers::reject_conditions(&head.headers, "a batch")?;
+        let is_retry = headers::is_retry(&head.headers)?;
+        self.gate.check_response_budget()?;
+        self.gate.check(BATCH_WEIGHT)?;
         let limits = &self.limits;
         let read =
             body::read(body, &head.headers, (limits, batch::BODY_MAX_BYTES), &self.budget).await;
-        let (body, _taken) = read.map_err(batch::too_long)?;
-        let bytes = &self.stats.of(Operation::Batch).request_bytes;
+        let (body, _reservation) = read.map_err(batch::map_too_large)?;
+        let bytes = &self.stats.operation(Operation::Batch).request_bytes;
         bytes.fetch_add(body.len() as u64, Relaxed);
         let items = batch::items(&body)?;
-        let _permit = self.gate.enter(BATCH)?;
-        let holder = headers::restore(&head.headers)?;
-        let query = Query { life: holder.map(|_| Life::UNLIMITED), ..query };
-        let (deadline, restore) = (self.deadline(&query), restores::held(&*self.buckets, holder));
-        let terms = Terms { deadline, query, limits: limits.clone(), repeats, restore };
-        let may = |item: &KeyRequest| {
+        let _permit = self.gate.enter(BATCH_WEIGHT)?;
+        let lock_id = headers::restore(&head.headers)?;
+        let query = Query { ttl: lock_id.map(|_| Ttl::UNLIMITED), ..query };
+        let (deadline, restore) =
+            (self.deadline(&query), restores::find_lock(&*self.buckets, lock_id));
+        let options = BatchOptions { deadline, query, limits: limits.clone(), is_retry, restore };
+        // The outcome of a condition tells the client about the stored value.
+        let write_rights = |conditions: &Conditions| match conditions.is_empty() {
+            true => Rights::WRITE,
+            false => Rights::READ | Rights::WRITE,
+        };
+        let authorize = |item: &KeyRequest| {
             let (bucket, rights) = match item {
                 KeyRequest::Get(get) => (&get.bucket, Rights::READ),
-                KeyRequest::Put(put) => (&put.bucket, Rights::WRITE),
-                KeyRequest::Delete(delete) => (&delete.bucket, Rights::WRITE),
+                KeyRequest::Put(put) => (&put.bucket, write_rights(&put.conditions)),
+                KeyRequest::Delete(delete) => (&delete.bucket, write_rights(&delete.conditions)),
                 KeyRequest::Update(update) => (&update.bucket, Rights::READ | Rights::WRITE),
             };
-            let wish = Wish { route: "/v1/batch", bucket, rights };
-            self.access.may(shown(&head.headers), remote, wish)?;
-            self.admit(&head.headers, bucket, remote).map(drop)
+            let access_request = AccessRequest { route: "/v1/batch", bucket, rights };
+            self.access.authorize(credentials(&head.headers), remote, access_request)?;
+            self.check_restore_lock(&head.headers, bucket, remote).map(drop)
         };
-        Ok(batch::answer(&*self.coordinator, items, &terms, may).await)
-    }
-
-    async fn get(&self, request: Wanted, headers: &HeaderMap) -> Result<Answer, Problem> {
-        let wishes = request.wishes(headers)?;
-        self.gate.may_tell()?;
-        let _permit = self.gate.enter(ONE)?;
-        let outcome = self.look(&request, false).await?;
-        let answer = |outcome: &GetOutcome| {
-            // Other responses may have used up the memory during the read.
-            self.gate.may_tell()?;
-            let has_several = outcome.set.siblings().len() > 1;
-            if outcome.showing == Showing::Siblings
-                && has_several
-                && outcome.view().groups.len() > 1
-            {
-                self.stats.conflicts_shown.fetch_add(1, Relaxed);
-            }
-            Ok(get::answer(outcome, &wishes))
-        };
-        outcome.process(request.deadline, answer).await
-    }
-
-    async fn watch(
-        &self,
-        request: Wanted,
-        headers: &HeaderMap,
-        remote: &Remote,
-    ) -> Result<Answer, Problem> {
-        let (mut wishes, token) = (request.wishes(headers)?, headers::token(headers)?);
-        self.watchers.admit(remote)?;
-        let _waiting = Raised::by_one(&self.stats.watchers);
-        let (etags, wait) =
-            (wishes.conditions.if_none_match.take(), request.query.wait.unwrap_or_default());
-        let watched = WatchRequest { get: request.read(), token, etags, wait };
-        let news = watch::wait(&*self.coordinator, watched, remote).await;
-        // The client may have lost its rights meanwhile.
-        self.admit_key((&request.bucket, Action::Get, &request.query), headers, remote)?;
-        match news.map_err(|error| write::problem(&error, false))? {
-            WatchOutcome::Changed(outcome) => {
-                let answer = |outcome: &GetOutcome| {
-                    self.gate.may_tell()?;
-                    Ok(get::answer(outcome, &wishes))
-                };
-                outcome.process(request.deadline, answer).await
-            }
-            WatchOutcome::Unchanged { responders, replicas } => {
-                Ok(watch::not_modified(headers, responders.owners, replicas))
-            }
-        }
-    }
-
-    async fn put<B>(&self, request: Wanted, headers: &HeaderMap, body: B) -> Result<Answer, Problem>
-    where
-        B: Body<Data = Bytes>,
-        B::Error: std::fmt::Display,
-    {
-        headers::means_what_is_done(headers)?;
-        let token = headers::token(headers)?;
-        let repeats = headers::repeats(headers)?;
-        let content_type = headers::content_type(headers)?;
-        let conditions = headers::conditions(headers)?;
-        let form = headers::sibling_form(headers);
-        if request.query.returnbody {
-            self.gate.may_tell()?;
-        }
-        self.gate.judge(ONE)?;
-        let limit = ValueLimit::new(
-            &self.limits,
-            &request.bucket,
-            restores::held(&*self.buckets, request.restore).as_ref(),
-        );
-        let limits = (&self.limits, limit.body_max_bytes(content_type.as_deref()));
-        let (value, _taken) = body::read(body, headers, limits, &self.budget).await?;
-        limit.check(&value, content_type.as_deref())?;
-        // The locks may have changed while the body came in.
-        self.buckets
-            .admit(&request.bucket, request.restore)
-            .map_err(|error| buckets::problem(&error))?;
-        let request = Wanted { deadline: self.deadline(&request.query), ..request };
-        let _permit = self.gate.enter(ONE)?;
-        self.stats.of(Operation::Put).request_bytes.fetch_add(value.len() as u64, Relaxed);
-        let (token, conditions) = self.judged(&request, conditions, token).await?;
-        let Wanted { bucket, key, query, deadline, restore } = request;
-        let put = PutRequest {
-            caller: Caller::Nobody,
-            bucket,
-            key,
-            value,
-            content_type,
-            token,
-            w: query.w,
-            life: query.life.or(restore.map(|_| Life::UNLIMITED)),
-            sloppy: query.sloppy,
-            durability: query.durability,
-            return_set: query.returnbody,
-            repeats,
-            conditions,
-            deadline,
-        };
-        match self.coordinator.put(put).await {
-            Ok(outcome) => Ok(write::put_answer(&outcome, form)),
-            Err(error) => Err(write::problem(&error, true)),
-        }
-    }
-
-    async fn delete(&self, request: Wanted, headers: &HeaderMap) -> Result<Answer, Problem> {
-        headers::means_what_is_done(headers)?;
-        let token = headers::token(headers)?;
-        let conditions = headers::conditions(headers)?;
-        let _permit = self.gate.enter(ONE)?;
-        let (token, conditions) = self.judged(&request, conditions, token).await?;
-        let Wanted { bucket, key, query, deadline, .. } = request;
-        let delete = DeleteRequest {
-            caller: Caller::Nobody,
-            bucket,
-            key,
-            token,
-            w: query.w,
-            sloppy: query.sloppy,
-            durability: query.durability,
-            conditions,
-            deadline,
-        };
-        match self.coordinator.delete(delete).await {
-            Ok(outcome) => Ok(write::delete_answer(&outcome)),
-            Err(error) => Err(write::problem(&error, true)),
-        }
-    }
-
-    /// The token and the conditions to write with. Those that cannot be atomic are judged here.
-    async fn judged(
-        &self,
-        request: &Wanted,
-        conditions: Conditions,
-        token: Option<String>,
-    ) -> Result<(Option<String>, Conditions), Problem> {
-        if conditions.is_empty() || !self.buckets.atomic(&request.bucket).is_off() {
-            return Ok((token, conditions));
-        }
-        let outcome = Box::pin(self.look(request, true)).await?;
-        let tag = outcome.view().etag().map(|etag| etag.to_string());
-        let Some(reason) = conditions.failure(tag.as_deref()) else {
-            return Ok((token.or(outcome.token), Conditions::default()));
-        };
-        if outcome.responders.owners == 0 && tag.is_none() {
-            let detail = "no owner of the key responded, so If-Match cannot be checked";
-            return Err(Problem::new(Code::QuorumNotReached, detail)
-                .next("Try again when an owner is back."));
-        }
-        let failed =
-            RequestError::ConditionFailed { reason: reason.to_string(), token: outcome.token };
-        Err(write::problem(&failed, true))
-    }
-
-    async fn look(&self, request: &Wanted, for_write: bool) -> Result<GetOutcome, Problem> {
-        self.coordinator
-            .get(request.read())
-            .await
-            .map_err(|error| write::problem(&error, for_write))
+        Ok(batch::execute((&*self.coordinator, &*self.buckets), items, &options, authorize).await)
     }
 }
 
-impl<C: Coordinator + 'static> Handler for Api<C> {
-    async fn handle(self: Rc<Self>, request: Request<Incoming>, remote: Rc<Remote>) -> Answer {
-        self.answer(request, &remote).await
+impl Handler for Api {
+    async fn handle(
+        self: Rc<Self>,
+        request: Request<Incoming>,
+        remote: Rc<RemoteClient>,
+    ) -> HttpResponse {
+        self.respond(request, &remote).await
     }
 
-    fn unread(&self) -> Arc<AtomicU64> {
-        self.gate.pressure().answers()
+    fn unread_bytes(&self) -> Arc<AtomicU64> {
+        self.gate.pressure().responses()
     }
 
     fn watchers(&self) -> usize {

@@ -1,68 +1,57 @@
-//! Batches: several requests for single keys in one body, several results in one answer.
+//! Batches: several single-key requests in one body, and their results in one response.
 //!
-//! The body is a JSON array of items or one item a line, and the answer has the form of the body. It is
-//! bounded in bytes before it is read and in items while it is, and read whole before anything is done:
-//! a body that is no JSON, or too much of it, does nothing. From then on each item answers for itself:
-//! one that cannot be used, or fails, says so in its result and stops no other.
+//! The body is a JSON array or newline-delimited JSON, and the response uses the same format. The
+//! byte limit applies while reading and the item limit while parsing. The whole body is parsed
+//! before any item runs, so a malformed or oversized batch has no effect. After that, items are
+//! independent: an invalid or failed item reports its error in its own result.
 
-use std::cell::Cell;
+mod run;
+
 use std::fmt;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use futures_util::StreamExt;
-use hyper::Response;
-use hyper::header::{CONTENT_TYPE, HeaderValue};
+use hyper::header::HeaderValue;
 use kvasir_core::limits::{BUCKET_MAX_BYTES, CONTENT_TYPE_MAX_BYTES, KEY_MAX_BYTES};
 use kvasir_core::ring::RestoreLock;
-use kvasir_core::version::Life;
+use kvasir_core::version::Ttl;
+use serde::Deserialize;
 use serde::de::{Deserializer, SeqAccess, Visitor};
-use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use tokio::time::Instant;
 
-use super::content::{Answer, Content};
-use super::get::{self, Listed};
+pub use self::run::execute;
+use super::headers;
 use super::limits::HttpLimits;
-use super::list::NDJSON;
 use super::problem::{Code, Problem};
 use super::query::{self, Query};
-use super::time_slice::TimeSlice;
 use super::value_limit::ValueLimit;
-use super::{json, write};
-use crate::coordinator::batch::side_by_side;
 use crate::coordinator::{
-    Acks, Caller, Conditions, Coordinator, DeleteRequest, GetOutcome, GetRequest, KeyOutcome,
-    KeyRequest, PutRequest,
+    Conditions, DeleteRequest, EntityTags, GetRequest, KeyRequest, PutRequest,
 };
 
-/// Most items of a batch.
 pub const ITEMS_MAX: usize = 1_000;
-/// Longest body of a batch.
 pub const BODY_MAX_BYTES: usize = 8 << 20;
-/// Bytes of results after which no further key is read or shown.
-const RESULTS_MAX_BYTES: usize = 32 << 20;
-/// Longest explanation of why an item cannot be used.
 const DETAIL_MAX_CHARS: usize = 512;
+const ETAG_DIGITS: usize = 16;
+/// Bounds the memory of a parsed condition. It is enough for about fifty ETags.
+const CONDITION_MAX_BYTES: usize = 1_024;
 
-/// How the items of a body are written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Form {
-    /// A JSON array.
+pub enum BatchFormat {
     Array,
-    /// A JSON object a line.
     Lines,
 }
 
-/// One item as it stands in the body, before anything but its JSON was checked: as a tree, a body of small numbers
-/// would take sixteen times the memory that it is counted with.
+/// An item as a slice of the body, checked only for JSON syntax. Parsed into a tree, a body of
+/// small numbers would use sixteen times the memory that it is charged for.
 #[derive(Debug, Clone, Copy)]
-pub struct Written<'a>(&'a RawValue);
+pub struct RawItem<'a>(&'a RawValue);
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Fields {
+struct ItemFields {
     op: String,
     #[serde(default)]
     bucket: Option<String>,
@@ -84,48 +73,47 @@ struct Fields {
     ttl: Option<String>,
     #[serde(default)]
     expires_ms: Option<u64>,
+    #[serde(default)]
+    if_match: Option<String>,
+    #[serde(default)]
+    if_none_match: Option<String>,
 }
 
-/// What holds for all items of a batch.
+/// Options that apply to all items of a batch.
 #[derive(Debug, Clone)]
-pub struct Terms {
-    /// Levels, sloppiness, durability, and the expiry of puts that name none.
+pub struct BatchOptions {
+    /// Consistency levels, sloppy quorum, durability and the default TTL of puts.
     pub query: Query,
-    /// For the size of values.
     pub limits: HttpLimits,
-    /// When the client stops waiting, for the whole batch.
     pub deadline: Instant,
-    /// The same batch was sent before, so that its puts may be stored.
-    pub repeats: bool,
-    /// The restore lock that the batch holds.
+    /// Whether the batch was sent before, so that its puts may already be stored.
+    pub is_retry: bool,
     pub restore: Option<RestoreLock>,
 }
 
-/// The items of a body.
-///
-/// # Errors
-/// [`Code::BadBatch`]: it is no JSON, or no list of items; [`Code::BatchTooLarge`]: too many items.
-pub fn items(body: &[u8]) -> Result<(Form, Vec<Written<'_>>), Problem> {
+/// Splits a body into items. Fails with [`Code::BadBatch`] or [`Code::BatchTooLarge`].
+pub fn items(body: &[u8]) -> Result<(BatchFormat, Vec<RawItem<'_>>), Problem> {
     let first = body.iter().find(|byte| !byte.is_ascii_whitespace());
-    let (form, items) = match first {
-        Some(b'[') => (Form::Array, array(body)?),
-        Some(b'{') => (Form::Lines, lines(body)?),
+    let (format, items) = match first {
+        Some(b'[') => (BatchFormat::Array, array(body)?),
+        Some(b'{') => (BatchFormat::Lines, lines(body)?),
         _ => {
-            return Err(bad("the body is neither a JSON array nor newline-delimited JSON objects"));
+            return Err(bad_batch(
+                "the body is neither a JSON array nor newline-delimited JSON objects",
+            ));
         }
     };
     match items.is_empty() {
-        true => Err(bad("the batch is empty")),
-        false => Ok((form, items)),
+        true => Err(bad_batch("the batch is empty")),
+        false => Ok((format, items)),
     }
 }
 
-fn bad(detail: impl Into<String>) -> Problem {
+fn bad_batch(detail: impl Into<String>) -> Problem {
     Problem::new(Code::BadBatch, detail).with("may_be_stored", false)
 }
 
-/// A body longer than a batch may be, in the words of a batch.
-pub fn too_long(problem: Problem) -> Problem {
+pub fn map_too_large(problem: Problem) -> Problem {
     if problem.code() != Code::ValueTooLarge {
         return problem;
     }
@@ -134,19 +122,19 @@ pub fn too_long(problem: Problem) -> Problem {
     problem.with("limit_bytes", BODY_MAX_BYTES as u64).with("may_be_stored", false).close()
 }
 
-fn too_many() -> Problem {
+fn too_many_items() -> Problem {
     let detail = format!("the batch has more than {ITEMS_MAX} items");
     let problem = Problem::new(Code::BatchTooLarge, detail);
     problem.with("limit_items", ITEMS_MAX as u64).with("may_be_stored", false)
 }
 
-/// At most one item more than a batch may have, so that reading ends there.
-struct Array<'a>(Vec<Written<'a>>);
+/// A JSON array of items. Deserialization stops as soon as it exceeds the item limit.
+struct Array<'a>(Vec<RawItem<'a>>);
 
 impl<'de> Deserialize<'de> for Array<'de> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Items;
-        impl<'de> Visitor<'de> for Items {
+        struct ItemsVisitor;
+        impl<'de> Visitor<'de> for ItemsVisitor {
             type Value = Array<'de>;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -156,7 +144,7 @@ impl<'de> Deserialize<'de> for Array<'de> {
             fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Array<'de>, A::Error> {
                 let mut items = Vec::new();
                 while let Some(item) = seq.next_element::<&'de RawValue>()? {
-                    items.push(Written(item));
+                    items.push(RawItem(item));
                     if items.len() > ITEMS_MAX {
                         return Err(serde::de::Error::custom(TOO_MANY));
                     }
@@ -164,120 +152,119 @@ impl<'de> Deserialize<'de> for Array<'de> {
                 Ok(Array(items))
             }
         }
-        deserializer.deserialize_seq(Items)
+        deserializer.deserialize_seq(ItemsVisitor)
     }
 }
 
-/// How the reader of an array says that it stopped at the bound.
+/// The serde error message that signals that the item limit was exceeded.
 const TOO_MANY: &str = "too many items in the batch";
 
-fn array(body: &[u8]) -> Result<Vec<Written<'_>>, Problem> {
+fn array(body: &[u8]) -> Result<Vec<RawItem<'_>>, Problem> {
     match serde_json::from_slice::<Array>(body) {
         Ok(Array(items)) => Ok(items),
-        Err(error) if error.to_string().starts_with(TOO_MANY) => Err(too_many()),
-        Err(error) => Err(bad(format!("the body is not a valid JSON array: {error}"))),
+        Err(error) if error.to_string().starts_with(TOO_MANY) => Err(too_many_items()),
+        Err(error) => Err(bad_batch(format!("the body is not a valid JSON array: {error}"))),
     }
 }
 
-fn lines(body: &[u8]) -> Result<Vec<Written<'_>>, Problem> {
+fn lines(body: &[u8]) -> Result<Vec<RawItem<'_>>, Problem> {
     let mut items = Vec::new();
     for (number, line) in body.split(|byte| *byte == b'\n').enumerate() {
         if line.iter().all(u8::is_ascii_whitespace) {
             continue;
         }
         if items.len() == ITEMS_MAX {
-            return Err(too_many());
+            return Err(too_many_items());
         }
         let item = serde_json::from_slice(line);
-        let item = item.map_err(|e| bad(format!("line {} is not valid JSON: {e}", number + 1)))?;
-        items.push(Written(item));
+        let item =
+            item.map_err(|e| bad_batch(format!("line {} is not valid JSON: {e}", number + 1)))?;
+        items.push(RawItem(item));
     }
     Ok(items)
 }
 
-impl Written<'_> {
-    /// The request that an item stands for.
-    ///
-    /// # Errors
-    /// Why it cannot be used; the code is the one that a request of its own would get, or
-    /// [`Code::BadItem`].
-    pub fn read(self, terms: &Terms) -> Result<KeyRequest, Problem> {
-        let fields: Fields =
-            serde_json::from_str(self.0.get()).map_err(|error| unusable(error.to_string()))?;
-        let bucket = bucket(either("bucket", fields.bucket, fields.bucket_b64)?)?;
-        let key = key(either("key", fields.key, fields.key_b64)?)?;
-        let value = either("value", fields.value, fields.value_b64)?;
-        let life = life(fields.ttl.as_deref(), fields.expires_ms)?;
+impl RawItem<'_> {
+    /// Converts the item into a request. An invalid item fails with the code that it would get
+    /// outside a batch, or else with [`Code::BadItem`].
+    pub fn parse(self, options: &BatchOptions) -> Result<KeyRequest, Problem> {
+        let fields: ItemFields =
+            serde_json::from_str(self.0.get()).map_err(|error| bad_item(error.to_string()))?;
+        let bucket = bucket(text_or_base64("bucket", fields.bucket, fields.bucket_b64)?)?;
+        let key = key(text_or_base64("key", fields.key, fields.key_b64)?)?;
+        let value = text_or_base64("value", fields.value, fields.value_b64)?;
+        let item_ttl = parse_ttl(fields.ttl.as_deref(), fields.expires_ms)?;
         let token = fields.context.map(token).transpose()?;
+        let conditions = conditions(fields.if_match, fields.if_none_match)?;
         let content_type = fields.content_type;
-        let only_puts = value.is_some() || life.is_some() || content_type.is_some();
-        if fields.op != "put" && only_puts {
-            let what = "`value`, `ttl`, `expires_ms` and `content_type` require `put`";
-            return Err(unusable(what.into()));
+        let has_put_fields = value.is_some() || item_ttl.is_some() || content_type.is_some();
+        if fields.op != "put" && has_put_fields {
+            let detail = "`value`, `ttl`, `expires_ms` and `content_type` require `put`";
+            return Err(bad_item(detail.into()));
         }
-        let Terms { query, deadline, repeats, .. } = terms;
-        let (caller, deadline) = (Caller::Nobody, *deadline);
+        let BatchOptions { query, deadline, is_retry, .. } = options;
+        let deadline = *deadline;
         let (sloppy, durability) = (query.sloppy, query.durability);
         match fields.op.as_str() {
-            "get" if token.is_some() => Err(unusable("`context` is not allowed with `get`".into())),
+            "get" if token.is_some() || !conditions.is_empty() => {
+                Err(bad_item("`context` and conditions are not allowed with `get`".into()))
+            }
             "get" => {
                 let r = query.r;
-                Ok(KeyRequest::Get(GetRequest { caller, bucket, key, r, sloppy, deadline }))
+                Ok(KeyRequest::Get(GetRequest { bucket, key, r, sloppy, deadline }))
             }
             "delete" => {
                 let w = query.w;
                 let delete = DeleteRequest {
-                    caller,
                     bucket,
                     key,
                     token,
                     w,
                     sloppy,
                     durability,
-                    conditions: Conditions::default(),
+                    conditions,
                     deadline,
                 };
                 Ok(KeyRequest::Delete(delete))
             }
             "put" => {
                 let value = value.ok_or_else(|| {
-                    unusable("`put` needs exactly one of `value` and `value_b64`".into())
+                    bad_item("`put` needs exactly one of `value` and `value_b64`".into())
                 })?;
-                ValueLimit::new(&terms.limits, &bucket, terms.restore.as_ref())
+                ValueLimit::new(&options.limits, &bucket, options.restore.as_ref())
                     .check(&value, content_type.as_deref())?;
                 check_content_type(content_type.as_deref())?;
                 Ok(KeyRequest::Put(PutRequest {
-                    conditions: Conditions::default(),
-                    caller,
+                    conditions,
                     bucket,
                     key,
                     value,
                     content_type,
                     token,
                     w: query.w,
-                    life: life.or(query.life),
+                    ttl: item_ttl.or(query.ttl),
                     sloppy,
                     durability,
                     return_set: false,
-                    repeats: *repeats,
+                    is_retry: *is_retry,
                     deadline,
                 }))
             }
             other => {
                 let other: String = other.chars().take(32).collect();
-                Err(unusable(format!("`op` is `{other}`; expected get, put or delete")))
+                Err(bad_item(format!("`op` is `{other}`; expected get, put or delete")))
             }
         }
     }
 }
 
-/// The parser quotes what it did not expect, however long that is.
-fn unusable(detail: String) -> Problem {
+/// Truncates `detail`, because serde quotes unexpected input of any length.
+fn bad_item(detail: String) -> Problem {
     Problem::new(Code::BadItem, String::from_iter(detail.chars().take(DETAIL_MAX_CHARS)))
 }
 
-fn bucket(given: Option<Bytes>) -> Result<Bytes, Problem> {
-    let bucket = given.ok_or_else(|| Problem::new(Code::BadItem, "`bucket` is missing"))?;
+fn bucket(field: Option<Bytes>) -> Result<Bytes, Problem> {
+    let bucket = field.ok_or_else(|| Problem::new(Code::BadItem, "`bucket` is missing"))?;
     if bucket.is_empty() || bucket.len() > BUCKET_MAX_BYTES {
         let detail = format!("the bucket name has {} bytes; 1 to 255 are allowed", bucket.len());
         return Err(Problem::new(Code::BadBucket, detail));
@@ -285,8 +272,8 @@ fn bucket(given: Option<Bytes>) -> Result<Bytes, Problem> {
     Ok(bucket)
 }
 
-fn key(given: Option<Bytes>) -> Result<Bytes, Problem> {
-    let key = given.ok_or_else(|| Problem::new(Code::BadItem, "`key` or `key_b64` is missing"))?;
+fn key(field: Option<Bytes>) -> Result<Bytes, Problem> {
+    let key = field.ok_or_else(|| Problem::new(Code::BadItem, "`key` or `key_b64` is missing"))?;
     if key.is_empty() || key.len() > KEY_MAX_BYTES {
         let code = if key.is_empty() { Code::EmptyKey } else { Code::KeyTooLong };
         let detail = format!("the key has {} bytes; 1 to {KEY_MAX_BYTES} are allowed", key.len());
@@ -295,22 +282,24 @@ fn key(given: Option<Bytes>) -> Result<Bytes, Problem> {
     Ok(key)
 }
 
-fn life(ttl: Option<&str>, expires_ms: Option<u64>) -> Result<Option<Life>, Problem> {
+fn parse_ttl(ttl: Option<&str>, expires_ms: Option<u64>) -> Result<Option<Ttl>, Problem> {
     match (ttl, expires_ms) {
         (Some(_), Some(_)) => {
             let detail = "`ttl` and `expires_ms` are mutually exclusive";
             Err(Problem::new(Code::BadItem, detail))
         }
-        (Some(ttl), None) => Ok(Some(Life::Lasts(query::ttl(ttl)?))),
-        (None, Some(at)) => Ok(Some(Life::Ends(query::moment("expires_ms", &at.to_string())?))),
+        (Some(ttl), None) => Ok(Some(Ttl::Relative(query::ttl(ttl)?))),
+        (None, Some(at)) => {
+            Ok(Some(Ttl::Absolute(query::unix_millis("expires_ms", &at.to_string())?)))
+        }
         (None, None) => Ok(None),
     }
 }
 
 fn check_content_type(content_type: Option<&str>) -> Result<(), Problem> {
     let text = content_type.unwrap_or("a/b");
-    let plain = HeaderValue::from_str(text).is_ok() && text.is_ascii();
-    if !plain || text.is_empty() || text.len() > CONTENT_TYPE_MAX_BYTES {
+    let is_printable = HeaderValue::from_str(text).is_ok() && text.is_ascii();
+    if !is_printable || text.is_empty() || text.len() > CONTENT_TYPE_MAX_BYTES {
         let detail =
             format!("`content_type` must be 1 to {CONTENT_TYPE_MAX_BYTES} printable bytes");
         return Err(Problem::new(Code::BadItem, detail));
@@ -328,132 +317,39 @@ fn token(text: String) -> Result<String, Problem> {
     }
 }
 
-/// The bytes of a field that is text or, under another name, base64.
-fn either(
+fn conditions(if_match: Option<String>, if_none: Option<String>) -> Result<Conditions, Problem> {
+    let if_match = condition("if_match", if_match)?;
+    Ok(Conditions { if_match, if_none_match: condition("if_none_match", if_none)? })
+}
+
+/// Parses a condition in the syntax of its header. A single ETag needs no quotes.
+fn condition(name: &str, text: Option<String>) -> Result<Option<EntityTags>, Problem> {
+    let Some(text) = text else { return Ok(None) };
+    let hash = text.split('-').next().unwrap_or_default();
+    let is_bare = hash.len() == ETAG_DIGITS && hash.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let tags = match text.len() {
+        1..=CONDITION_MAX_BYTES if is_bare => Some(EntityTags::Listed(vec![(text, false)])),
+        1..=CONDITION_MAX_BYTES => headers::entity_tags(&[&text]),
+        _ => None,
+    };
+    let detail = || format!("`{name}` must be * or ETags, in at most {CONDITION_MAX_BYTES} bytes");
+    tags.map(Some).ok_or_else(|| bad_item(detail()))
+}
+
+/// Returns the bytes of a field given either as text in `name` or as base64 in `name_b64`.
+fn text_or_base64(
     name: &str,
     text: Option<String>,
     base64: Option<String>,
 ) -> Result<Option<Bytes>, Problem> {
     match (text, base64) {
-        (Some(_), Some(_)) => Err(unusable(format!("both `{name}` and `{name}_b64` are given"))),
+        (Some(_), Some(_)) => Err(bad_item(format!("both `{name}` and `{name}_b64` are given"))),
         (Some(text), None) => Ok(Some(text.into())),
         (None, Some(base64)) => match STANDARD.decode(base64) {
             Ok(bytes) => Ok(Some(bytes.into())),
-            Err(error) => Err(unusable(format!("`{name}_b64`: {error}"))),
+            Err(error) => Err(bad_item(format!("`{name}_b64`: {error}"))),
         },
         (None, None) => Ok(None),
-    }
-}
-
-/// The result of one item.
-#[derive(Serialize)]
-#[serde(untagged)]
-enum Told {
-    Stored {
-        status: u16,
-        context: String,
-        acks: String,
-    },
-    Found {
-        status: u16,
-        context: Option<String>,
-        replicas: String,
-        owners: String,
-        siblings: Vec<Listed>,
-    },
-    Problem(Box<kvasir_core::admin_api::Problem>),
-    Absent {
-        #[serde(flatten)]
-        problem: Box<kvasir_core::admin_api::Problem>,
-        context: Option<String>,
-        replicas: String,
-        owners: String,
-    },
-}
-
-/// Does the items of a batch that the caller may do, and answers with their results in the order of the items.
-pub async fn answer(
-    coordinator: &impl Coordinator,
-    (form, items): (Form, Vec<Written<'_>>),
-    terms: &Terms,
-    may: impl Fn(&KeyRequest) -> Result<(), Problem>,
-) -> Answer {
-    let (used, slice) = (Cell::new(0), TimeSlice::new());
-    let (used, may) = (&used, &may);
-    let results = side_by_side(items, |written| {
-        slice.part(async move {
-            let told = match written.read(terms).and_then(|item| may(&item).map(|()| item)) {
-                Err(problem) => refused(problem),
-                Ok(item) => one(coordinator, item, || used.get() > RESULTS_MAX_BYTES).await,
-            };
-            let text = json::to_vec(&told);
-            used.set(used.get() + text.len());
-            text
-        })
-    });
-    let (open, between, end) = match form {
-        Form::Array => ("[", ",\n", "]\n"),
-        Form::Lines => ("", "\n", "\n"),
-    };
-    let results: Vec<Vec<u8>> = slice.run(results.collect()).await;
-    let mut body = Vec::with_capacity(used.get() + results.len() * between.len() + 3);
-    for (number, text) in results.into_iter().enumerate() {
-        body.extend_from_slice(if number > 0 { between } else { open }.as_bytes());
-        body.extend_from_slice(&text);
-    }
-    body.extend_from_slice(end.as_bytes());
-    let mut answer = Response::new(Content::from(body));
-    let media = if form == Form::Array { "application/json" } else { NDJSON };
-    answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(media));
-    answer
-}
-
-fn refused(problem: Problem) -> Told {
-    Told::Problem(Box::new(problem.with("may_be_stored", false).body().clone()))
-}
-
-fn full() -> Told {
-    let detail = format!(
-        "earlier results reached the limit of {RESULTS_MAX_BYTES} bytes; read this key separately"
-    );
-    refused(Problem::new(Code::BatchTooLarge, detail))
-}
-
-/// `is_full` tells whether earlier results have used up the response.
-async fn one(coordinator: &impl Coordinator, item: KeyRequest, is_full: impl Fn() -> bool) -> Told {
-    let is_write = !matches!(item, KeyRequest::Get(_));
-    if !is_write && is_full() {
-        return full();
-    }
-    match item.run(coordinator).await {
-        // The reads that ran beside this one may have been large.
-        Ok(KeyOutcome::Get(_)) if is_full() => full(),
-        Ok(KeyOutcome::Get(outcome)) => found(&outcome),
-        Ok(KeyOutcome::Put(outcome)) => stored(outcome.token, &outcome.acks),
-        Ok(KeyOutcome::Delete(outcome)) => stored(outcome.token, &outcome.acks),
-        Ok(KeyOutcome::Update(_)) => {
-            refused(Problem::new(Code::Internal, "no item of a batch has steps"))
-        }
-        Err(error) => Told::Problem(Box::new(write::problem(&error, is_write).body().clone())),
-    }
-}
-
-fn stored(context: String, acks: &Acks) -> Told {
-    Told::Stored { status: 204, context, acks: write::acks_text(acks) }
-}
-
-fn found(outcome: &GetOutcome) -> Told {
-    let siblings = get::listed(&outcome.view().groups);
-    let context = outcome.token.clone();
-    let replicas = format!("{}/{}", outcome.agreed, outcome.replicas);
-    let owners = format!("{}/{}", outcome.responders.owners, outcome.replicas);
-    match siblings.len() {
-        0 => {
-            let problem = Box::new(get::not_found(outcome).body().clone());
-            Told::Absent { problem, context, replicas, owners }
-        }
-        1 => Told::Found { status: 200, context, replicas, owners, siblings },
-        _ => Told::Found { status: 300, context, replicas, owners, siblings },
     }
 }
 
@@ -463,20 +359,20 @@ mod tests {
     use proptest::prelude::*;
     use std::time::Duration;
 
-    fn terms() -> Terms {
+    fn options() -> BatchOptions {
         let deadline = Instant::now() + Duration::from_secs(5);
         let limits = HttpLimits { value_max_bytes: 10, ..HttpLimits::default() };
-        Terms { query: Query::default(), limits, deadline, repeats: false, restore: None }
+        BatchOptions { query: Query::default(), limits, deadline, is_retry: false, restore: None }
     }
 
     fn read(body: &str) -> Result<Vec<Result<KeyRequest, Code>>, Code> {
         let (_, items) = items(body.as_bytes()).map_err(|problem| problem.code())?;
-        let read = |item: Written<'_>| item.read(&terms()).map_err(|problem| problem.code());
+        let read = |item: RawItem<'_>| item.parse(&options()).map_err(|problem| problem.code());
         Ok(items.into_iter().map(read).collect())
     }
 
     #[tokio::test]
-    async fn both_forms_hold_the_same_items() {
+    async fn array_and_ndjson_parse_to_the_same_items() {
         let get = r#"{"op":"get","bucket":"b","key":"k"}"#;
         let put = r#"{"op":"put","bucket":"b","key_b64":"AP8=","value_b64":"AAE=","ttl":"60s"}"#;
         let array = read(&format!(" [{get},\n{put}]")).unwrap();
@@ -485,12 +381,12 @@ mod tests {
             assert!(matches!(&items[0], Ok(KeyRequest::Get(get)) if get.key == "k"));
             let Ok(KeyRequest::Put(put)) = &items[1] else { panic!("{items:?}") };
             assert_eq!((&put.key[..], &put.value[..]), (&[0, 255][..], &[0, 1][..]));
-            assert_eq!(put.life, Some(Life::Lasts(60_000)));
+            assert_eq!(put.ttl, Some(Ttl::Relative(60_000)));
         }
     }
 
     #[tokio::test]
-    async fn a_body_that_is_no_batch_is_refused_whole() {
+    async fn malformed_batch_is_rejected_entirely() {
         let item = r#"{"op":"get","bucket":"b","key":"k"}"#;
         let cut = format!("[{item},");
         let broken = format!("{item}\nno json\n");
@@ -504,16 +400,16 @@ mod tests {
     }
 
     #[test]
-    fn items_take_no_memory_beside_the_body() {
+    fn raw_items_borrow_from_the_body() {
         let body = format!("[[{}],\n{{\"op\":1}}]", ["0"; 100_000].join(","));
         let (_, read) = items(body.as_bytes()).unwrap();
         let within =
-            |item: &Written<'_>| body.as_bytes().as_ptr_range().contains(&item.0.get().as_ptr());
+            |item: &RawItem<'_>| body.as_bytes().as_ptr_range().contains(&item.0.get().as_ptr());
         assert!(read.len() == 2 && read.iter().all(within));
     }
 
     #[tokio::test]
-    async fn an_item_that_cannot_be_used_says_why_and_stops_no_other() {
+    async fn invalid_item_fails_without_affecting_others() {
         let long = "k".repeat(KEY_MAX_BYTES + 1);
         let long_key = format!(r#"{{"op":"get","bucket":"b","key":"{long}"}}"#);
         let long_bucket = format!(r#"{{"op":"get","bucket":"{}","key":"k"}}"#, "b".repeat(256));
@@ -535,6 +431,10 @@ mod tests {
             (r#"{"op":"put","bucket":"b","key":"k","value":"v","context":""}"#, Code::BadContext),
             (r#"{"op":"get","bucket":"b","key":""}"#, Code::EmptyKey),
             (r#"{"op":"get","bucket":"","key":"k"}"#, Code::BadBucket),
+            (r#"{"op":"get","bucket":"b","key":"k","if_match":"*"}"#, Code::BadItem),
+            (r#"{"op":"delete","bucket":"b","key":"k","if_match":""}"#, Code::BadItem),
+            (r#"{"op":"delete","bucket":"b","key":"k","if_none_match":"\"a"}"#, Code::BadItem),
+            (r#"{"op":"delete","bucket":"b","key":"k","if_none_match":"true"}"#, Code::BadItem),
             ("7", Code::BadItem),
             (&long_key, Code::KeyTooLong),
             (&long_bucket, Code::BadBucket),
@@ -548,7 +448,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_a_batch_or_refused(body in prop::collection::vec(any::<u8>(), 0..80)) {
+        fn batch_parser_never_panics(body in prop::collection::vec(any::<u8>(), 0..80)) {
             let _ = items(&body);
             let _ = items(&[b"[", &body[..]].concat());
             let _ = items(&[b"{", &body[..]].concat());

@@ -1,22 +1,21 @@
-//! The byte stream of one connection as the parser sees it: screened and timed.
+//! Wraps a connection's byte stream with framing validation and timeouts before hyper parses it.
 //!
-//! Reads go through [`Screen`]. Where it finds a fault in a head, the parser gets a request of our
-//! own instead of the broken one; the service answers it with the fault, after the answers to the
-//! requests before it, and the connection ends. Where a body is broken, the parser sees the stream
-//! end and the reader of the body says so.
+//! Reads pass through [`FramingValidator`]. If a request head is invalid, hyper receives a
+//! synthetic request instead. The service responds to it with the error, after the responses to
+//! earlier requests, and the connection closes. If a body is invalid, hyper sees the end of the
+//! stream and the body reader reports the error.
 //!
-//! The clocks here cover what the parser does not: a connection that never sends a byte, a head
-//! that trickles in, idleness between requests, and a client that does not read its answer, or reads it in
-//! drips: after a grace it must keep up a minimal rate, or have read all of it where unread answers fill the memory
-//! meant for them. While a request is being answered or its body read none
-//! of them runs; [`super::body`] and the request's deadline do.
+//! The timers here cover the cases that hyper does not: a connection that never sends a byte, a
+//! slowly sent head, idleness between requests, and a client that reads its response too slowly.
+//! After a grace period the client must read at a minimum rate. If the memory for unread responses
+//! is full, it must finish within the grace period. While a request is being read or handled, the
+//! limits of [`super::body`] and the request deadline apply instead.
 //!
-//! A connection that waits for a request may be told to leave, to make room for another. One on which no
-//! request ever came is told why it ends, by an answer; one that is kept between requests just ends, as
-//! clients expect of those.
+//! A connection that is waiting for a request can be evicted to make room for another. If it never
+//! sent a request, it gets an error response. An idle keep-alive connection simply closes.
 //!
-//! The parser reads nothing while a request is being answered, so it would not notice that a watcher has gone. During a
-//! watch the stream therefore reads ahead by itself.
+//! Hyper does not read while a request is being handled, so it would miss the disconnect of a
+//! client that waits for a key to change (a watch). The stream reads ahead to detect it.
 
 use std::cell::{Cell, RefCell};
 use std::future::Future;
@@ -32,106 +31,105 @@ use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use super::framing::{Fault, Screen};
+use super::framing::{FramingError, FramingValidator};
 use super::limits::HttpLimits;
 use super::problem::Code;
-use crate::backpressure::Unread;
-use crate::remote::{Presence, Remote};
+use crate::backpressure::UnreadBytes;
+use crate::remote::{DisconnectWatch, RemoteClient};
 
-/// Target of the request that stands for a fault. Sent by a client it is an unknown route.
+/// Path of the synthetic request that carries a framing error. A client that requests this path
+/// itself gets a 404.
 pub const FAULT_TARGET: &str = "/.fault";
 const FAULT_REQUEST: &[u8] = b"GET /.fault HTTP/1.1\r\nConnection: close\r\n\r\n";
-/// A request is light if it has no more bytes than this, together with its answer.
-const LIGHT_BYTES: usize = 16 << 10;
-/// Most bytes of pipelined requests that are read ahead during a watch.
-const AHEAD_BYTES: usize = 16 << 10;
+/// A request is light if it and its response total at most this many bytes.
+const LIGHT_REQUEST_MAX_BYTES: usize = 16 << 10;
+/// Limit on the pipelined bytes that are read ahead during a watch.
+const READ_AHEAD_MAX_BYTES: usize = 16 << 10;
 
-/// What stream and service of one connection share.
+/// State shared between the stream and the service of one connection.
 #[derive(Debug, Default)]
-pub struct Shared {
-    /// Requests being answered.
+pub struct ConnectionState {
     pub in_flight: Cell<u32>,
-    /// Requests that were begun since it opened.
-    pub begun: Cell<u64>,
-    /// Requests that the parser has whole, with their bodies.
-    pub whole: Cell<u64>,
-    /// Why the connection ends, once it does.
-    pub fault: Cell<Option<Fault>>,
-    /// Why it ended without a word, if it did.
-    pub quiet: Cell<Option<Quiet>>,
-    /// Whether the next answer is the last one and says so.
-    pub ends: Cell<bool>,
-    /// Bytes of answers that the client did not read yet.
-    pub unread: Unread,
-    /// Who is at the other end.
-    pub remote: Rc<Remote>,
-    /// How many of the last requests were light, without a break.
-    pub light: Cell<u32>,
-    /// Requests whose answers the stream has taken whole.
-    flushed: Cell<u64>,
-    /// Whether it waits for a further request, of which nothing has come.
-    kept: Cell<bool>,
-    /// Since when it waits for the end of a head, if it does.
-    waits_since: Cell<Option<Instant>>,
-    leaves: Cell<bool>,
-    task: RefCell<Option<Waker>>,
+    pub requests_started: Cell<u64>,
+    /// Requests passed to hyper completely, including their bodies.
+    pub requests_received: Cell<u64>,
+    /// The error that closes the connection, if any.
+    pub fault: Cell<Option<FramingError>>,
+    /// Set if the connection closed without a response.
+    pub silent_close: Cell<Option<SilentClose>>,
+    /// Whether the next response is the last and announces the close.
+    pub close_after_response: Cell<bool>,
+    /// Response bytes that the client has not read yet.
+    pub unread: UnreadBytes,
+    pub remote: Rc<RemoteClient>,
+    /// Number of consecutive light requests so far; see `LIGHT_REQUEST_MAX_BYTES`.
+    pub light_streak: Cell<u32>,
+    /// Responses written completely to the stream.
+    responses_flushed: Cell<u64>,
+    /// Whether the connection is between requests and no byte of the next has arrived.
+    keep_alive_idle: Cell<bool>,
+    /// When the connection started waiting for a complete request head, if it is waiting.
+    waiting_since: Cell<Option<Instant>>,
+    evicted: Cell<bool>,
+    waker: RefCell<Option<Waker>>,
 }
 
-/// Why a connection ended between two requests, without a word.
+/// Why a connection closed between requests without a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Quiet {
-    /// No further request came.
+pub enum SilentClose {
     Idle,
-    /// It made room for another.
-    MadeRoom,
+    /// Closed to make room for another connection.
+    Evicted,
 }
 
-impl Shared {
-    /// Of a connection that just opened; `unread` is the sum of its worker.
-    pub fn new(unread: Arc<AtomicU64>, remote: Rc<Remote>) -> Self {
-        Self { unread: Unread::of(unread), remote, ..Self::default() }
+impl ConnectionState {
+    /// `unread` is the worker's total of unread response bytes.
+    pub fn new(unread: Arc<AtomicU64>, remote: Rc<RemoteClient>) -> Self {
+        Self { unread: UnreadBytes::new(unread), remote, ..Self::default() }
     }
 
-    /// Since when the connection has waited for a request, unless it was told to leave.
-    pub fn waits_since(&self) -> Option<Instant> {
-        self.waits_since.get().filter(|_| !self.leaves.get())
+    /// Returns when the connection started waiting for a request, unless it was evicted.
+    pub fn waiting_since(&self) -> Option<Instant> {
+        self.waiting_since.get().filter(|_| !self.evicted.get())
     }
 
-    /// Since when nothing of the connection is held but its stream, so that another parser could go on with it.
-    pub fn rests_since(&self) -> Option<Instant> {
-        let begun = self.begun.get();
-        let answered = self.flushed.get() == begun && self.whole.get() == begun;
-        self.waits_since().filter(|_| answered && self.kept.get() && !self.ends.get())
+    /// Returns when the connection went idle. An idle connection has no buffered data, so its
+    /// stream can be handed to another worker.
+    pub fn idle_since(&self) -> Option<Instant> {
+        let started = self.requests_started.get();
+        let all_flushed =
+            self.responses_flushed.get() == started && self.requests_received.get() == started;
+        self.waiting_since().filter(|_| {
+            all_flushed && self.keep_alive_idle.get() && !self.close_after_response.get()
+        })
     }
 
-    /// Has the connection end, unless a request comes first.
-    pub fn leave(&self) {
-        self.leaves.set(true);
-        if let Some(task) = self.task.borrow_mut().take() {
-            task.wake();
+    /// Closes the connection, unless a request arrives first.
+    pub fn evict(&self) {
+        self.evicted.set(true);
+        if let Some(waker) = self.waker.borrow_mut().take() {
+            waker.wake();
         }
     }
 
-    /// Whether it was told to leave.
-    pub fn is_leaving(&self) -> bool {
-        self.leaves.get()
+    pub fn is_evicted(&self) -> bool {
+        self.evicted.get()
     }
 
-    fn wait(&self, since: Option<Instant>, cx: &Context<'_>) {
-        self.waits_since.set(since);
-        let mut task = self.task.borrow_mut();
-        if !task.as_ref().is_some_and(|known| known.will_wake(cx.waker())) {
-            *task = Some(cx.waker().clone());
+    fn mark_waiting(&self, since: Option<Instant>, cx: &Context<'_>) {
+        self.waiting_since.set(since);
+        let mut waker = self.waker.borrow_mut();
+        if !waker.as_ref().is_some_and(|waker| waker.will_wake(cx.waker())) {
+            *waker = Some(cx.waker().clone());
         }
     }
 }
 
-/// A timer that is set again and again.
 #[derive(Default)]
-struct Alarm(Option<Pin<Box<Sleep>>>);
+struct Timer(Option<Pin<Box<Sleep>>>);
 
-impl Alarm {
-    /// Ready once `at` has passed; otherwise wakes the task then.
+impl Timer {
+    /// Ready once `at` has passed; otherwise schedules a wakeup for then.
     fn poll(&mut self, at: Instant, cx: &mut Context<'_>) -> Poll<()> {
         let sleep = self.0.get_or_insert_with(|| Box::pin(sleep_until(at)));
         if sleep.deadline() != at {
@@ -141,214 +139,235 @@ impl Alarm {
     }
 }
 
-/// A screened, timed stream.
-pub struct Screened<S> {
+pub struct ValidatedStream<S> {
     stream: S,
-    screen: Screen,
-    /// The beginning of a head that is not whole yet.
-    held: BytesMut,
-    /// Judged bytes that did not fit into the parser's buffer.
+    validator: FramingValidator,
+    /// The start of an incomplete request head.
+    partial_head: BytesMut,
+    /// Validated bytes that did not fit into hyper's buffer.
     staged: BytesMut,
-    /// Bytes that were read ahead, and are not judged yet.
-    ahead: BytesMut,
-    /// No more bytes will be passed after `staged`.
-    over: bool,
-    /// Whether a head was passed before.
-    used: bool,
-    /// Since when the connection rests, or since when its head comes in.
-    since: Option<Instant>,
-    alarm: Alarm,
-    /// Since when no byte of an answer could be written.
-    stuck_since: Option<Instant>,
-    /// Since when the client has been behind with an answer, and what was written of it.
+    /// Bytes read ahead and not validated yet.
+    read_ahead_buf: BytesMut,
+    /// Whether hyper sees the end of the stream after `staged`.
+    eof: bool,
+    /// Whether hyper has received at least one request head.
+    has_request: bool,
+    /// When the connection went idle, or when the current head started to arrive.
+    waiting_since: Option<Instant>,
+    read_timer: Timer,
+    /// When writes stopped making progress.
+    stalled_since: Option<Instant>,
+    /// When the client fell behind in reading a response. `written` counts that response's bytes.
     behind_since: Option<Instant>,
     written: u64,
-    /// Bytes in both directions since all requests were answered last.
-    carried: usize,
-    write_alarm: Alarm,
+    /// Bytes sent and received since the last time that all responses were flushed.
+    transferred: usize,
+    write_timer: Timer,
     head_timeout: Duration,
     idle_timeout: Duration,
     write_timeout: Duration,
     bytes_per_second: u64,
-    answers_max_bytes: u64,
-    shared: Rc<Shared>,
+    responses_max_bytes: u64,
+    state: Rc<ConnectionState>,
 }
 
-impl<S> Screened<S> {
-    /// Screens `stream`.
-    pub fn new(stream: S, limits: &HttpLimits, shared: Rc<Shared>) -> Self {
+impl<S> ValidatedStream<S> {
+    pub fn new(stream: S, limits: &HttpLimits, state: Rc<ConnectionState>) -> Self {
         Self {
             stream,
-            screen: Screen::new(),
-            held: BytesMut::new(),
+            validator: FramingValidator::new(),
+            partial_head: BytesMut::new(),
             staged: BytesMut::new(),
-            ahead: BytesMut::new(),
-            over: false,
-            used: false,
-            since: None,
-            alarm: Alarm::default(),
-            stuck_since: None,
+            read_ahead_buf: BytesMut::new(),
+            eof: false,
+            has_request: false,
+            waiting_since: None,
+            read_timer: Timer::default(),
+            stalled_since: None,
             behind_since: None,
             written: 0,
-            carried: 0,
-            write_alarm: Alarm::default(),
+            transferred: 0,
+            write_timer: Timer::default(),
             head_timeout: limits.head_timeout,
             idle_timeout: limits.idle_timeout,
             write_timeout: limits.write_timeout,
             bytes_per_second: limits.body_bytes_per_second.max(1) as u64,
-            answers_max_bytes: limits.answers_max_bytes,
-            shared,
+            responses_max_bytes: limits.answers_max_bytes,
+            state,
         }
     }
 
-    /// Goes on with a connection that has rested since then.
-    pub fn resume(stream: S, since: Instant, limits: &HttpLimits, shared: Rc<Shared>) -> Self {
-        [&shared.begun, &shared.whole, &shared.flushed].iter().for_each(|count| count.set(0));
-        Self { used: true, since: Some(since), ..Self::new(stream, limits, shared) }
+    /// Takes over a connection that has been idle since `since`.
+    pub fn resume(
+        stream: S,
+        since: Instant,
+        limits: &HttpLimits,
+        state: Rc<ConnectionState>,
+    ) -> Self {
+        [&state.requests_started, &state.requests_received, &state.responses_flushed]
+            .iter()
+            .for_each(|count| count.set(0));
+        Self { has_request: true, waiting_since: Some(since), ..Self::new(stream, limits, state) }
     }
 
-    /// The stream itself, and whether the client may still be sending what nobody will read.
+    /// Returns the stream, and whether the client may still be sending data that will not be read.
     pub fn into_inner(self) -> (S, bool) {
-        self.shared.unread.clear();
-        self.shared.waits_since.set(None);
-        let unread = self.shared.fault.get().is_some() || !self.screen.in_head();
-        (self.stream, unread)
+        self.state.unread.clear();
+        self.state.waiting_since.set(None);
+        let may_be_sending = self.state.fault.get().is_some() || !self.validator.in_head();
+        (self.stream, may_be_sending)
     }
 
-    /// Judges what was read into `buf` after `before` and leaves there what may pass.
-    fn admit(&mut self, buf: &mut ReadBuf<'_>, before: usize) {
+    /// Validates the bytes in `buf` after offset `before`, and keeps only those hyper may see.
+    fn validate(&mut self, buf: &mut ReadBuf<'_>, before: usize) {
         let fresh = &buf.filled()[before..];
-        self.carried = self.carried.saturating_add(fresh.len());
-        let (passed, fault) = if self.held.is_empty() {
-            let (passed, fault) = self.screen.judge(fresh);
-            self.held.extend_from_slice(&fresh[passed..]);
+        self.transferred = self.transferred.saturating_add(fresh.len());
+        let (passed, fault) = if self.partial_head.is_empty() {
+            let (passed, fault) = self.validator.validate(fresh);
+            self.partial_head.extend_from_slice(&fresh[passed..]);
             buf.set_filled(before + passed);
             (passed, fault)
         } else {
-            self.held.extend_from_slice(fresh);
+            self.partial_head.extend_from_slice(fresh);
             buf.set_filled(before);
-            let (passed, fault) = self.screen.judge(&self.held);
-            self.staged = self.held.split_to(passed);
+            let (passed, fault) = self.validator.validate(&self.partial_head);
+            self.staged = self.partial_head.split_to(passed);
             (passed, fault)
         };
         if passed > 0 {
-            // Whatever is held now began just now.
-            self.used = true;
-            self.since = None;
+            // Any partial head that remains started with this read.
+            self.has_request = true;
+            self.waiting_since = None;
         }
-        if !self.held.is_empty() {
-            self.since.get_or_insert_with(Instant::now);
+        if !self.partial_head.is_empty() {
+            self.waiting_since.get_or_insert_with(Instant::now);
         }
         if let Some(fault) = fault {
-            self.end(fault);
+            self.fail(fault);
         }
     }
 
-    fn end(&mut self, fault: Fault) {
-        self.shared.fault.set(Some(fault));
-        self.held.clear();
-        self.over = true;
-        if self.screen.in_head() {
+    fn fail(&mut self, fault: FramingError) {
+        self.state.fault.set(Some(fault));
+        self.partial_head.clear();
+        self.eof = true;
+        if self.validator.in_head() {
             self.staged.extend_from_slice(FAULT_REQUEST);
         }
     }
 
-    /// Ready when the client took too long; what follows from it is done then.
-    fn poll_patience(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        let resting = self.held.is_empty();
-        if resting && (!self.screen.in_head() || self.shared.in_flight.get() > 0) {
-            self.since = None;
-            self.shared.waits_since.set(None);
+    /// Ready once the client has timed out or was evicted. The stream then ends.
+    fn poll_read_timeout(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let nothing_buffered = self.partial_head.is_empty();
+        if nothing_buffered && (!self.validator.in_head() || self.state.in_flight.get() > 0) {
+            self.waiting_since = None;
+            self.state.waiting_since.set(None);
             return Poll::Pending;
         }
-        let since = *self.since.get_or_insert_with(Instant::now);
-        self.shared.wait(Some(since), cx);
-        let kept = resting && self.used;
-        self.shared.kept.set(kept);
-        let leaves = self.shared.leaves.get();
-        if !leaves {
-            let patience = if kept { self.idle_timeout } else { self.head_timeout };
-            std::task::ready!(self.alarm.poll(since + patience, cx));
+        let since = *self.waiting_since.get_or_insert_with(Instant::now);
+        self.state.mark_waiting(Some(since), cx);
+        let keep_alive_idle = nothing_buffered && self.has_request;
+        self.state.keep_alive_idle.set(keep_alive_idle);
+        let evicted = self.state.evicted.get();
+        if !evicted {
+            let timeout = if keep_alive_idle { self.idle_timeout } else { self.head_timeout };
+            std::task::ready!(self.read_timer.poll(since + timeout, cx));
         }
-        let detail = match (leaves, resting) {
-            _ if kept => {
-                self.shared.quiet.set(Some(if leaves { Quiet::MadeRoom } else { Quiet::Idle }));
-                self.over = true;
+        let detail = match (evicted, nothing_buffered) {
+            _ if keep_alive_idle => {
+                self.state.silent_close.set(Some(if evicted {
+                    SilentClose::Evicted
+                } else {
+                    SilentClose::Idle
+                }));
+                self.eof = true;
                 return Poll::Ready(());
             }
             (true, _) => "closing an idle connection to admit a new one",
             (false, true) => "timed out waiting for a request",
             (false, false) => "timed out reading the request headers",
         };
-        let code = if leaves { Code::TooManyConnections } else { Code::RequestTimeout };
-        self.end(Fault { code, detail });
+        let code = if evicted { Code::TooManyConnections } else { Code::RequestTimeout };
+        self.fail(FramingError { code, detail });
         Poll::Ready(())
     }
 
-    /// Turns a write that waits too long for the client into an error.
-    fn timed<T>(&mut self, poll: Poll<io::Result<T>>, cx: &mut Context<'_>) -> Poll<io::Result<T>> {
+    /// Fails a write that has waited too long for the client.
+    fn apply_write_timeout<T>(
+        &mut self,
+        poll: Poll<io::Result<T>>,
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<T>> {
         if poll.is_ready() {
-            self.stuck_since = None;
+            self.stalled_since = None;
             return poll;
         }
         let now = Instant::now();
-        let stuck = *self.stuck_since.get_or_insert(now);
-        let full = self.shared.unread.bytes().1 >= self.answers_max_bytes;
-        let paced = if full { 0 } else { self.written * 1_000 / self.bytes_per_second };
-        let behind = *self.behind_since.get_or_insert(now) + Duration::from_millis(paced);
-        let since = stuck.min(behind);
-        std::task::ready!(self.write_alarm.poll(since + self.write_timeout, cx));
+        let stalled = *self.stalled_since.get_or_insert(now);
+        let is_budget_full = self.state.unread.bytes().1 >= self.responses_max_bytes;
+        let grace_ms =
+            if is_budget_full { 0 } else { self.written * 1_000 / self.bytes_per_second };
+        let behind = *self.behind_since.get_or_insert(now) + Duration::from_millis(grace_ms);
+        let since = stalled.min(behind);
+        std::task::ready!(self.write_timer.poll(since + self.write_timeout, cx));
         Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
     }
 
-    /// The stream has taken all that was written.
+    /// Marks the responses as flushed and updates `light_streak`, if no request is in flight.
     fn note_flushed(&mut self) {
-        let shared = &self.shared;
-        let begun = shared.begun.get();
-        if shared.in_flight.get() == 0 && shared.flushed.replace(begun) < begun {
-            let is_light = std::mem::take(&mut self.carried) <= LIGHT_BYTES;
-            shared.light.set(if is_light { shared.light.get().saturating_add(1) } else { 0 });
+        let state = &self.state;
+        let started = state.requests_started.get();
+        if state.in_flight.get() == 0 && state.responses_flushed.replace(started) < started {
+            let is_light = std::mem::take(&mut self.transferred) <= LIGHT_REQUEST_MAX_BYTES;
+            state.light_streak.set(if is_light {
+                state.light_streak.get().saturating_add(1)
+            } else {
+                0
+            });
         }
     }
 
-    /// [`Self::timed`], and counts what the client took.
-    fn counted(
+    fn record_write(
         &mut self,
         poll: Poll<io::Result<usize>>,
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<usize>> {
         if let Poll::Ready(Ok(count)) = &poll {
             self.written += *count as u64;
-            self.carried = self.carried.saturating_add(*count);
+            self.transferred = self.transferred.saturating_add(*count);
         }
-        self.timed(poll, cx)
+        self.apply_write_timeout(poll, cx)
     }
 }
 
-impl<S: AsyncRead + Unpin> Screened<S> {
-    /// Reads what was read ahead, and then the stream.
+impl<S: AsyncRead + Unpin> ValidatedStream<S> {
+    /// Reads from the read-ahead buffer first, then from the stream.
     fn poll_source(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        if self.ahead.is_empty() {
+        if self.read_ahead_buf.is_empty() {
             return Pin::new(&mut self.stream).poll_read(cx, buf);
         }
-        buf.put_slice(&self.ahead.split_to(self.ahead.len().min(buf.remaining())));
+        buf.put_slice(
+            &self.read_ahead_buf.split_to(self.read_ahead_buf.len().min(buf.remaining())),
+        );
         Poll::Ready(Ok(()))
     }
 
-    /// Looks for the end of the stream while a request waits for it, and has the task woken when more arrives.
+    /// Detects a disconnect during a watch, and registers a wakeup for further input.
     fn read_ahead(&mut self, cx: &mut Context<'_>) {
-        let presence = &self.shared.remote.presence;
-        while presence.get() == Presence::Watched && self.ahead.len() < AHEAD_BYTES {
+        let watch = &self.state.remote.disconnect_watch;
+        while watch.get() == DisconnectWatch::Watched
+            && self.read_ahead_buf.len() < READ_AHEAD_MAX_BYTES
+        {
             let mut bytes = [0; 512];
             let mut buf = ReadBuf::new(&mut bytes);
             match Pin::new(&mut self.stream).poll_read(cx, &mut buf) {
                 Poll::Pending => return,
                 Poll::Ready(Ok(())) if !buf.filled().is_empty() => {
-                    self.ahead.extend_from_slice(buf.filled());
+                    self.read_ahead_buf.extend_from_slice(buf.filled());
                 }
                 // TLS reports a close without close_notify as an error.
                 Poll::Ready(_) => {
-                    presence.set(Presence::Gone);
+                    watch.set(DisconnectWatch::Disconnected);
                     cx.waker().wake_by_ref();
                 }
             }
@@ -356,7 +375,7 @@ impl<S: AsyncRead + Unpin> Screened<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Screened<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for ValidatedStream<S> {
     fn poll_read(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -369,35 +388,35 @@ impl<S: AsyncRead + Unpin> AsyncRead for Screened<S> {
                 buf.put_slice(&this.staged[..count]);
                 this.staged.advance(count);
                 if this.staged.is_empty() {
-                    this.shared.whole.set(this.screen.whole());
+                    this.state.requests_received.set(this.validator.complete_requests());
                 }
                 return Poll::Ready(Ok(()));
             }
-            if this.over || buf.remaining() == 0 {
+            if this.eof || buf.remaining() == 0 {
                 return Poll::Ready(Ok(()));
             }
             let before = buf.filled().len();
             match this.poll_source(cx, buf) {
-                Poll::Ready(Ok(())) if buf.filled().len() == before => this.over = true,
+                Poll::Ready(Ok(())) if buf.filled().len() == before => this.eof = true,
                 Poll::Ready(Ok(())) => {
-                    if this.held.is_empty() {
-                        this.since = None;
-                        this.shared.waits_since.set(None);
+                    if this.partial_head.is_empty() {
+                        this.waiting_since = None;
+                        this.state.waiting_since.set(None);
                     }
-                    this.admit(buf, before);
+                    this.validate(buf, before);
                     if buf.filled().len() > before {
-                        this.shared.whole.set(this.screen.whole());
+                        this.state.requests_received.set(this.validator.complete_requests());
                         return Poll::Ready(Ok(()));
                     }
                 }
                 Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
-                Poll::Pending => std::task::ready!(this.poll_patience(cx)),
+                Poll::Pending => std::task::ready!(this.poll_read_timeout(cx)),
             }
         }
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Screened<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for ValidatedStream<S> {
     fn poll_write(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -405,7 +424,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Screened<S> {
     ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         let poll = Pin::new(&mut this.stream).poll_write(cx, bytes);
-        this.counted(poll, cx)
+        this.record_write(poll, cx)
     }
 
     fn poll_write_vectored(
@@ -415,25 +434,26 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Screened<S> {
     ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         let poll = Pin::new(&mut this.stream).poll_write_vectored(cx, parts);
-        this.counted(poll, cx)
+        this.record_write(poll, cx)
     }
 
     fn is_write_vectored(&self) -> bool {
         self.stream.is_write_vectored()
     }
 
-    /// The parser flushes once it has written all that it holds, so whoever was answered has the answer then. It also
-    /// does so after each poll of a request, which is the only call that the stream gets during a watch.
+    /// Hyper flushes after writing all its buffered output, so a completed flush means that pending
+    /// responses were sent. It also flushes after each poll of a request, which is the only call
+    /// that the stream gets during a watch.
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         this.read_ahead(cx);
         let poll = Pin::new(&mut this.stream).poll_flush(cx);
         if poll.is_ready() {
-            this.shared.unread.clear();
+            this.state.unread.clear();
             (this.behind_since, this.written) = (None, 0);
             this.note_flushed();
         }
-        this.timed(poll, cx)
+        this.apply_write_timeout(poll, cx)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

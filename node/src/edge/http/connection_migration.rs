@@ -1,190 +1,196 @@
 //! Connection migration between worker threads.
 //!
-//! Under light load, [`Packing`] selects a subset of the workers as hosts. The others migrate their
-//! busy connections to a host, as *guests*, which makes the host's batches larger. A connection
-//! migrates only between requests, when its stream is its only state, so the client does not
-//! notice.
+//! Under light load, [`WorkerPacking`] selects some workers as *hosts*. The other workers migrate
+//! their busy connections to a host, which can then process requests in larger batches. A
+//! connection migrates only between requests, when it has no state besides its stream.
 //!
 //! The connection still counts towards the limit of the worker that accepted it, and returns there
-//! when it goes idle, carries a large transfer, or packing ends. A host accepts few guests, so that
-//! they use little of its capacity.
+//! when it goes idle, carries a large transfer, or packing ends. A host accepts few migrated
+//! connections, so that they use little of its capacity.
 
 use std::rc::Rc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use kvasir_core::flow::{Packing, Report};
+use kvasir_core::flow::{LoadReport, WorkerPacking};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::limits::HttpLimits;
-use crate::remote::Remote;
+use crate::remote::RemoteClient;
 
-/// With so many connections batches are large already.
-const SEATS_MAX: usize = 64;
+/// Limit on migrated connections per host. More would gain little, as batches are already large.
+const MIGRATION_SLOTS_MAX: usize = 64;
 
-/// A stream on its way to another thread, which calls this.
-pub type Detached<S> = Box<dyn FnOnce(Rc<Remote>) -> S + Send>;
+/// A stream in transit between threads. The receiving thread calls it to attach the stream.
+pub type Detached<S> = Box<dyn FnOnce(Rc<RemoteClient>) -> S + Send>;
 
-/// Takes a stream from its thread, or gives it back if it cannot leave.
+/// Detaches a stream from its thread, or returns it unchanged if it cannot migrate.
 pub type Detach<S> = fn(S) -> Result<Detached<S>, S>;
 
 /// A connection between two requests.
-pub struct Resting<S> {
+pub struct IdleConnection<S> {
     pub stream: S,
-    /// When the last answer was written.
+    /// When the last response was written.
     pub since: Instant,
 }
 
-/// How many guests a host takes, where it answers so many requests at once: if each of them sent or fetched the
-/// largest value, they would take a quarter of the memory for that.
-pub fn seats(limits: &HttpLimits, requests_max: usize) -> usize {
+/// Returns how many migrated connections a host accepts. They may use at most a sixteenth of its
+/// `requests_max`, and a quarter of its memory budget if each transfers a value of maximum size.
+pub fn migration_slots(limits: &HttpLimits, requests_max: usize) -> usize {
     let bytes = (limits.bodies_max_bytes as u64).min(limits.answers_max_bytes);
     let values = bytes / 4 / limits.value_max_bytes.max(1) as u64;
-    SEATS_MAX.min(requests_max / 16).min(usize::try_from(values).unwrap_or(usize::MAX))
+    MIGRATION_SLOTS_MAX.min(requests_max / 16).min(usize::try_from(values).unwrap_or(usize::MAX))
 }
 
-/// A connection as it comes to its host.
-pub struct Guest<S> {
-    resting: Resting<Detached<S>>,
-    remote: Remote,
-    way_back: WayBack<S>,
+/// A connection in transit to its host.
+pub struct MigratedConnection<S> {
+    idle: IdleConnection<Detached<S>>,
+    remote: RemoteClient,
+    return_handle: ReturnHandle<S>,
 }
 
-impl<S> Guest<S> {
-    /// On the thread of the host.
-    pub fn arrive(self) -> (Resting<S>, Rc<Remote>, WayBack<S>) {
+impl<S> MigratedConnection<S> {
+    /// Must be called on the host's thread.
+    pub fn attach(self) -> (IdleConnection<S>, Rc<RemoteClient>, ReturnHandle<S>) {
         let remote = Rc::new(self.remote);
-        (self.resting.attach(remote.clone()), remote, self.way_back)
+        (self.idle.attach(remote.clone()), remote, self.return_handle)
     }
 }
 
-impl<S> Resting<Detached<S>> {
-    fn attach(self, remote: Rc<Remote>) -> Resting<S> {
-        Resting { stream: (self.stream)(remote), since: self.since }
+impl<S> IdleConnection<Detached<S>> {
+    fn attach(self, remote: Rc<RemoteClient>) -> IdleConnection<S> {
+        IdleConnection { stream: (self.stream)(remote), since: self.since }
     }
 }
 
-/// To the worker that lent a connection. Dropped, it tells that one that the connection has ended.
-pub struct WayBack<S> {
-    lender: usize,
-    sender: oneshot::Sender<Resting<Detached<S>>>,
-    _seat: OwnedSemaphorePermit,
+/// Returns a connection to the worker that accepted it. Dropping the handle signals to that worker
+/// that the connection has closed.
+pub struct ReturnHandle<S> {
+    origin: usize,
+    sender: oneshot::Sender<IdleConnection<Detached<S>>>,
+    _permit: OwnedSemaphorePermit,
 }
 
-/// Room for one guest at a host.
-pub struct Seat {
+/// Capacity reserved at a host for one migrated connection.
+pub struct MigrationSlot {
     host: usize,
     permit: OwnedSemaphorePermit,
 }
 
-/// What all workers share.
-struct All<S> {
-    doors: Vec<(mpsc::Sender<Guest<S>>, Arc<Semaphore>)>,
-    packing: Mutex<Packing>,
-    /// What that one said last.
+struct MigrationState<S> {
+    inboxes: Vec<(mpsc::Sender<MigratedConnection<S>>, Arc<Semaphore>)>,
+    packing: Mutex<WorkerPacking>,
+    /// The latest value of `packing.hosts()`.
     hosts: AtomicUsize,
     started: Instant,
     detach: Detach<S>,
 }
 
-/// The part of one worker in it.
-pub struct Lender<S> {
-    number: usize,
-    all: Arc<All<S>>,
+/// One worker's handle for migrating connections.
+pub struct Migrator<S> {
+    worker_index: usize,
+    shared: Arc<MigrationState<S>>,
 }
 
-/// The same, and the guests that come to it.
+/// A worker's [`Migrator`] and its queue of incoming connections.
 pub struct ConnectionMigration<S> {
-    pub lender: Lender<S>,
-    pub guests: mpsc::Receiver<Guest<S>>,
+    pub migrator: Migrator<S>,
+    pub incoming: mpsc::Receiver<MigratedConnection<S>>,
 }
 
 impl<S> ConnectionMigration<S> {
-    /// One for each of so many workers.
-    pub fn among(workers: usize, seats: usize, detach: Detach<S>) -> Vec<Self> {
+    pub fn for_workers(workers: usize, slots: usize, detach: Detach<S>) -> Vec<Self> {
         let (senders, receivers): (Vec<_>, Vec<_>) =
-            (0..workers).map(|_| mpsc::channel(seats.max(1))).unzip();
-        let door = |sender| (sender, Arc::new(Semaphore::new(seats)));
-        let all = Arc::new(All {
-            doors: senders.into_iter().map(door).collect(),
-            packing: Mutex::new(Packing::new(workers)),
+            (0..workers).map(|_| mpsc::channel(slots.max(1))).unzip();
+        let inbox = |sender| (sender, Arc::new(Semaphore::new(slots)));
+        let shared = Arc::new(MigrationState {
+            inboxes: senders.into_iter().map(inbox).collect(),
+            packing: Mutex::new(WorkerPacking::new(workers)),
             hosts: AtomicUsize::new(workers),
             started: Instant::now(),
             detach,
         });
-        let one = |(number, guests)| Self { lender: Lender { number, all: all.clone() }, guests };
-        receivers.into_iter().enumerate().map(one).collect()
+        let for_worker = |(worker_index, incoming)| Self {
+            migrator: Migrator { worker_index, shared: shared.clone() },
+            incoming,
+        };
+        receivers.into_iter().enumerate().map(for_worker).collect()
     }
 }
 
-impl<S> Clone for Lender<S> {
+impl<S> Clone for Migrator<S> {
     fn clone(&self) -> Self {
-        Self { number: self.number, all: self.all.clone() }
+        Self { worker_index: self.worker_index, shared: self.shared.clone() }
     }
 }
 
-impl<S> Lender<S> {
-    /// Tells the processor time of this worker's thread so far, and how late it is.
-    pub fn report(&self, processor: Duration, late: Duration) {
+impl<S> Migrator<S> {
+    /// Reports this worker's cumulative CPU time and its event loop lag.
+    pub fn report(&self, cpu_time: Duration, lag: Duration) {
         let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
-        let mut packing = self.all.packing.lock().unwrap_or_else(PoisonError::into_inner);
-        packing.hear(Report {
-            worker: self.number,
-            now_us: micros(self.all.started.elapsed()),
-            processor_us: micros(processor),
-            late_us: micros(late),
+        let mut packing = self.shared.packing.lock().unwrap_or_else(PoisonError::into_inner);
+        packing.record(LoadReport {
+            worker: self.worker_index,
+            now_us: micros(self.shared.started.elapsed()),
+            cpu_us: micros(cpu_time),
+            lag_us: micros(lag),
         });
-        self.all.hosts.store(packing.hosts(), Relaxed);
+        self.shared.hosts.store(packing.hosts(), Relaxed);
     }
 
     fn host_of(&self, worker: usize) -> usize {
-        worker % self.all.hosts.load(Relaxed)
+        worker % self.shared.hosts.load(Relaxed)
     }
 
-    /// Room at another worker, if busy connections of this one should be there.
-    pub fn seat(&self) -> Option<Seat> {
-        let host = self.host_of(self.number);
-        let seats = &self.all.doors[host].1;
-        // Asked after every request: where the answer is no, nothing is written that threads share.
-        if host == self.number || seats.available_permits() == 0 {
+    /// Reserves capacity at this worker's host. Returns `None` if that is this worker, or is full.
+    pub fn reserve_slot(&self) -> Option<MigrationSlot> {
+        let host = self.host_of(self.worker_index);
+        let slots = &self.shared.inboxes[host].1;
+        // This runs after every request, so check with a read before contending on the semaphore.
+        if host == self.worker_index || slots.available_permits() == 0 {
             return None;
         }
-        Some(Seat { host, permit: seats.clone().try_acquire_owned().ok()? })
+        Some(MigrationSlot { host, permit: slots.clone().try_acquire_owned().ok()? })
     }
 
-    /// Lends a connection and waits until it is back. `None`: it ended there.
-    pub async fn lend(
+    /// Migrates a connection and waits for it to return. Returns `None` if it closed at the host.
+    pub async fn migrate(
         &self,
-        Resting { stream, since }: Resting<S>,
-        remote: &Rc<Remote>,
-        Seat { host, permit }: Seat,
-    ) -> Option<Resting<S>> {
-        let resting = match (self.all.detach)(stream) {
-            Ok(stream) => Resting { stream, since },
-            Err(stream) => return Some(Resting { stream, since }),
+        IdleConnection { stream, since }: IdleConnection<S>,
+        remote: &Rc<RemoteClient>,
+        MigrationSlot { host, permit }: MigrationSlot,
+    ) -> Option<IdleConnection<S>> {
+        let idle = match (self.shared.detach)(stream) {
+            Ok(stream) => IdleConnection { stream, since },
+            Err(stream) => return Some(IdleConnection { stream, since }),
         };
-        let (sender, back) = oneshot::channel();
-        let way_back = WayBack { lender: self.number, sender, _seat: permit };
-        let guest = Guest { resting, remote: Remote::clone(remote), way_back };
-        let resting = match self.all.doors[host].0.try_send(guest) {
-            Ok(()) => back.await.ok()?,
+        let (sender, returned) = oneshot::channel();
+        let return_handle = ReturnHandle { origin: self.worker_index, sender, _permit: permit };
+        let migrated =
+            MigratedConnection { idle, remote: RemoteClient::clone(remote), return_handle };
+        let idle = match self.shared.inboxes[host].0.try_send(migrated) {
+            Ok(()) => returned.await.ok()?,
             // The host is stopping.
-            Err(refused) => refused.into_inner().resting,
+            Err(error) => error.into_inner().idle,
         };
-        Some(resting.attach(remote.clone()))
+        Some(idle.attach(remote.clone()))
     }
 
-    /// Whether this worker is still the host of a guest.
-    pub fn hosts(&self, guest: &WayBack<S>) -> bool {
-        self.host_of(guest.lender) == self.number
+    /// Returns whether this worker is still the right host for a migrated connection.
+    pub fn is_host_of(&self, handle: &ReturnHandle<S>) -> bool {
+        self.host_of(handle.origin) == self.worker_index
     }
 
-    /// Sends a guest home. If its worker has stopped, it ends.
-    pub fn give_back(&self, Resting { stream, since }: Resting<S>, way_back: WayBack<S>) {
-        if let Ok(stream) = (self.all.detach)(stream) {
-            let _ = way_back.sender.send(Resting { stream, since });
+    /// Returns a connection to the worker that accepted it, or closes it if that worker stopped.
+    pub fn send_back(
+        &self,
+        IdleConnection { stream, since }: IdleConnection<S>,
+        return_handle: ReturnHandle<S>,
+    ) {
+        if let Ok(stream) = (self.shared.detach)(stream) {
+            let _ = return_handle.sender.send(IdleConnection { stream, since });
         }
     }
 }

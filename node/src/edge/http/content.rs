@@ -1,8 +1,8 @@
-//! The body of an answer: whole, or in pieces that are made while the client reads.
+//! Response bodies: buffered, or streamed in chunks that are produced as the client reads.
 //!
-//! Pieces pass through a channel of one, so that whoever makes them waits for the client, and stops when
-//! the client is gone. A body that ends early looks like one that ends: what is sent in pieces says
-//! itself whether it is complete.
+//! Chunks pass through a channel of capacity one, so the producer waits for the client and stops
+//! when the client disconnects. A truncated stream looks like a finished one, so streamed content
+//! must itself indicate that it is complete.
 
 use std::any::Any;
 use std::convert::Infallible;
@@ -16,67 +16,62 @@ use hyper::header::{CONTENT_TYPE, HeaderValue};
 use serde::Serialize;
 use tokio::sync::mpsc;
 
-/// An answer. Its body is whole before the first byte is sent, but for lists in lines.
-pub type Answer = hyper::Response<Content>;
+/// The body is fully buffered before sending, except for NDJSON listings.
+pub type HttpResponse = hyper::Response<ResponseBody>;
 
-pub fn json(value: &impl Serialize) -> Answer {
+pub fn json(value: &impl Serialize) -> HttpResponse {
     let mut text = serde_json::to_vec(value).unwrap_or_default();
     text.push(b'\n');
     json_text(text)
 }
 
-/// An answer of text that is JSON already.
-pub fn json_text(text: impl Into<Bytes>) -> Answer {
-    let mut answer = Answer::new(Content::from(text));
-    answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    answer
+pub fn json_text(text: impl Into<Bytes>) -> HttpResponse {
+    let mut response = HttpResponse::new(ResponseBody::from(text));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    response
 }
 
-/// The body of an answer.
-pub enum Content {
-    Whole(Full<Bytes>),
-    /// It comes while it is read.
-    Pieces {
-        /// The next pieces.
-        next: mpsc::Receiver<Bytes>,
-        /// What lives until the last piece was sent.
-        held: Vec<Box<dyn Any>>,
+pub enum ResponseBody {
+    Buffered(Full<Bytes>),
+    Streamed {
+        chunks: mpsc::Receiver<Bytes>,
+        /// Kept alive until the last chunk has been sent.
+        guards: Vec<Box<dyn Any>>,
     },
 }
 
-impl Content {
-    /// A body in pieces, and where they are put in. Putting fails once the client is gone.
-    pub fn pieces() -> (mpsc::Sender<Bytes>, Self) {
-        let (sender, next) = mpsc::channel(1);
-        (sender, Self::Pieces { next, held: Vec::new() })
+impl ResponseBody {
+    /// Creates a streamed body and its sender. Sending fails once the client has disconnected.
+    pub fn channel() -> (mpsc::Sender<Bytes>, Self) {
+        let (sender, chunks) = mpsc::channel(1);
+        (sender, Self::Streamed { chunks, guards: Vec::new() })
     }
 
-    /// Keeps something alive until the body was sent. A whole body is as good as sent.
+    /// Keeps `guard` alive until a streamed body has been sent. A buffered body drops it at once.
     pub fn hold(&mut self, guard: impl Any) {
-        if let Self::Pieces { held, .. } = self {
-            held.push(Box::new(guard));
+        if let Self::Streamed { guards, .. } = self {
+            guards.push(Box::new(guard));
         }
     }
 
-    /// Whether it comes in pieces.
-    pub fn is_in_pieces(&self) -> bool {
-        matches!(self, Self::Pieces { .. })
+    pub fn is_streamed(&self) -> bool {
+        matches!(self, Self::Streamed { .. })
     }
 }
 
-impl Default for Content {
+impl Default for ResponseBody {
     fn default() -> Self {
-        Self::Whole(Full::default())
+        Self::Buffered(Full::default())
     }
 }
 
-impl<T: Into<Bytes>> From<T> for Content {
+impl<T: Into<Bytes>> From<T> for ResponseBody {
     fn from(bytes: T) -> Self {
-        Self::Whole(Full::new(bytes.into()))
+        Self::Buffered(Full::new(bytes.into()))
     }
 }
 
-impl Body for Content {
+impl Body for ResponseBody {
     type Data = Bytes;
     type Error = Infallible;
 
@@ -85,24 +80,24 @@ impl Body for Content {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
         match self.get_mut() {
-            Self::Whole(whole) => Pin::new(whole).poll_frame(cx),
-            Self::Pieces { next, .. } => {
-                next.poll_recv(cx).map(|piece| Some(Ok(Frame::data(piece?))))
+            Self::Buffered(body) => Pin::new(body).poll_frame(cx),
+            Self::Streamed { chunks, .. } => {
+                chunks.poll_recv(cx).map(|chunk| Some(Ok(Frame::data(chunk?))))
             }
         }
     }
 
     fn is_end_stream(&self) -> bool {
         match self {
-            Self::Whole(whole) => whole.is_end_stream(),
-            Self::Pieces { .. } => false,
+            Self::Buffered(body) => body.is_end_stream(),
+            Self::Streamed { .. } => false,
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match self {
-            Self::Whole(whole) => whole.size_hint(),
-            Self::Pieces { .. } => SizeHint::default(),
+            Self::Buffered(body) => body.size_hint(),
+            Self::Streamed { .. } => SizeHint::default(),
         }
     }
 }

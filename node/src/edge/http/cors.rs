@@ -1,8 +1,6 @@
 //! Cross-origin resource sharing (CORS) for the origins in `http.origins`.
 //!
-//! A browser sends a preflight request (`OPTIONS`) and hides responses that do not allow the page's
-//! origin. Unlisted origins get the same responses as without this setting, which the browser
-//! withholds from the page.
+//! Responses to other origins get no CORS headers, so the browser hides them from the page.
 
 use hyper::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
@@ -11,42 +9,42 @@ use hyper::header::{
 };
 use hyper::{HeaderMap, Method, Response, StatusCode};
 
-use super::content::{Answer, Content};
+use super::content::{HttpResponse, ResponseBody};
 
 const METHODS: HeaderValue = HeaderValue::from_static("GET, HEAD, PUT, DELETE, POST");
-/// What a page may read of an answer beside its body.
-const EXPOSED: HeaderValue = HeaderValue::from_static(
+/// Response headers that a page may read.
+const EXPOSED_HEADERS: HeaderValue = HeaderValue::from_static(
     "ETag, Last-Modified, Retry-After, X-Kvasir-Context, X-Kvasir-Replicas, X-Kvasir-Owners, X-Kvasir-TTL, X-Kvasir-Acks",
 );
-/// How long a browser need not ask again, in seconds.
+/// How long a browser may cache a preflight response, in seconds.
 const MAX_AGE: HeaderValue = HeaderValue::from_static("600");
 
-/// The page behind a request, if it is one whose pages are served.
-pub fn allowed(origins: &[String], headers: &HeaderMap) -> Option<HeaderValue> {
+/// Returns the request's origin header if `origins` lists it or contains `*`.
+pub fn allowed_origin(origins: &[String], headers: &HeaderMap) -> Option<HeaderValue> {
     let origin = headers.get(ORIGIN)?;
-    let named = |one: &String| one == "*" || one.as_bytes() == origin.as_bytes();
-    origins.iter().any(named).then(|| origin.clone())
+    let is_match = |entry: &String| entry == "*" || entry.as_bytes() == origin.as_bytes();
+    origins.iter().any(is_match).then(|| origin.clone())
 }
 
-/// The answer to a browser that asks whether it may send a request; none if this is another question.
-pub fn preflight(method: &Method, headers: &HeaderMap) -> Option<Answer> {
+/// Returns the response to a preflight request, or `None` for any other request.
+pub fn preflight(method: &Method, headers: &HeaderMap) -> Option<HttpResponse> {
     if method != Method::OPTIONS || !headers.contains_key(ACCESS_CONTROL_REQUEST_METHOD) {
         return None;
     }
-    let mut answer = Response::new(Content::default());
-    *answer.status_mut() = StatusCode::NO_CONTENT;
-    answer.headers_mut().insert(ACCESS_CONTROL_ALLOW_METHODS, METHODS);
-    if let Some(asked) = headers.get(ACCESS_CONTROL_REQUEST_HEADERS) {
-        answer.headers_mut().insert(ACCESS_CONTROL_ALLOW_HEADERS, asked.clone());
+    let mut response = Response::new(ResponseBody::default());
+    *response.status_mut() = StatusCode::NO_CONTENT;
+    response.headers_mut().insert(ACCESS_CONTROL_ALLOW_METHODS, METHODS);
+    if let Some(requested) = headers.get(ACCESS_CONTROL_REQUEST_HEADERS) {
+        response.headers_mut().insert(ACCESS_CONTROL_ALLOW_HEADERS, requested.clone());
     }
-    answer.headers_mut().insert(ACCESS_CONTROL_MAX_AGE, MAX_AGE);
-    Some(answer)
+    response.headers_mut().insert(ACCESS_CONTROL_MAX_AGE, MAX_AGE);
+    Some(response)
 }
 
-/// Has the browser show an answer to its page.
-pub fn name(answer: &mut Answer, origin: HeaderValue) {
-    let headers = answer.headers_mut();
+/// Adds the headers that let a page from `origin` read the response.
+pub fn add_headers(response: &mut HttpResponse, origin: HeaderValue) {
+    let headers = response.headers_mut();
     headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
-    headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, EXPOSED);
+    headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, EXPOSED_HEADERS);
     headers.append(VARY, HeaderValue::from_static("Origin"));
 }

@@ -14,37 +14,34 @@ use hyper::Uri;
 
 use super::problem::Code;
 
-/// Largest head: request line and all header fields. A 64 KiB token fits.
+/// Limit for the request line and all header fields together. A 64 KiB causal context fits.
 pub const HEAD_MAX_BYTES: usize = 96 * 1024;
-/// Most header fields of one head.
 pub const HEADERS_MAX: usize = 100;
-/// Longest request target; a key of 4,096 escaped bytes has 12 KiB.
+/// Leaves room for the longest key, which takes 12 KiB when percent-encoded.
 const TARGET_MAX_BYTES: usize = 60_000;
-/// Longest chunk-size line and largest trailer section.
 const CHUNK_LINE_MAX_BYTES: usize = 256;
 const TRAILER_MAX_BYTES: usize = 8 * 1024;
 
-/// Why a connection ends: a code for the answer and a detail.
+/// An error that closes the connection, with the code and detail for its response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Fault {
-    /// The code of the answer.
+pub struct FramingError {
     pub code: Code,
-    /// What is wrong, without any byte of the request.
+    /// Never quotes the request.
     pub detail: &'static str,
 }
 
-const fn malformed(detail: &'static str) -> Fault {
-    Fault { code: Code::MalformedRequest, detail }
+const fn malformed(detail: &'static str) -> FramingError {
+    FramingError { code: Code::MalformedRequest, detail }
 }
 
-/// Where in the stream of one connection the next byte lies.
+/// The position of the next byte within a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum At {
-    /// In a head, of which nothing was passed yet.
+enum FramingState {
+    /// In a request head, none of which has been passed on yet.
     Head,
-    /// In a body of known length with so many bytes left.
+    /// In a body of known length, with this many bytes left.
     Body(u64),
-    /// In a line that begins a chunk; so many of its bytes were seen.
+    /// In a chunk-size line, `seen` bytes in.
     ChunkLine {
         seen: usize,
         size: u64,
@@ -59,7 +56,7 @@ enum At {
     /// The CR, then the LF after the data of a chunk.
     ChunkDataCr,
     ChunkDataLf,
-    /// In the trailer section: bytes seen in all, bytes of this line, and whether a CR came last.
+    /// In the trailer: `seen` bytes in total, `line` on this line, `cr` if the last byte was CR.
     Trailer {
         seen: usize,
         line: usize,
@@ -67,169 +64,182 @@ enum At {
     },
 }
 
-/// How a body is framed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Framing {
     Length(u64),
     Chunked,
 }
 
-/// The machine. Feed it every byte of the connection in order.
+/// The state machine for one connection. Must be fed every byte in order.
 #[derive(Debug)]
-pub struct Screen {
-    at: At,
-    /// Bytes of the present head that were looked at for its end.
+pub struct FramingValidator {
+    state: FramingState,
+    /// Bytes of the current head already scanned for its end.
     scanned: usize,
-    /// An empty line stood before the present head. One may: old clients end a body with it.
-    blank: bool,
-    /// Requests of which every byte was passed.
-    whole: u64,
+    /// Whether an empty line preceded this head. Old clients send one after a body, so one is fine.
+    saw_empty_line: bool,
+    complete_requests: u64,
 }
 
-impl Default for Screen {
+impl Default for FramingValidator {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl Screen {
-    /// A fresh connection.
+impl FramingValidator {
     pub fn new() -> Self {
-        Self { at: At::Head, scanned: 0, blank: false, whole: 0 }
+        Self { state: FramingState::Head, scanned: 0, saw_empty_line: false, complete_requests: 0 }
     }
 
     /// Whether the next byte begins or continues a head, rather than a body.
     pub fn in_head(&self) -> bool {
-        self.at == At::Head
+        self.state == FramingState::Head
     }
 
-    /// How many requests came in whole, with their bodies.
-    pub fn whole(&self) -> u64 {
-        self.whole
+    /// Returns how many requests have been received completely, including their bodies.
+    pub fn complete_requests(&self) -> u64 {
+        self.complete_requests
     }
 
-    /// Judges `bytes`, the not yet passed part of the stream. Returns how many of them may pass
-    /// now; the rest is the beginning of a head and comes again, with more after it. A fault tells
-    /// how many sound bytes precede it.
-    pub fn judge(&mut self, bytes: &[u8]) -> (usize, Option<Fault>) {
+    /// Validates `bytes`, the part of the stream not yet passed on, and returns how many may pass.
+    /// The rest is an incomplete head and must be submitted again with more data. On an error, only
+    /// the valid bytes before it are counted.
+    pub fn validate(&mut self, bytes: &[u8]) -> (usize, Option<FramingError>) {
         let mut passed = 0;
         loop {
             let rest = &bytes[passed..];
             if rest.is_empty() {
                 return (passed, None);
             }
-            if self.at == At::Head && !self.blank && rest.starts_with(b"\r\n") {
-                (self.blank, self.scanned) = (true, 0);
+            if self.state == FramingState::Head && !self.saw_empty_line && rest.starts_with(b"\r\n")
+            {
+                (self.saw_empty_line, self.scanned) = (true, 0);
                 passed += 2;
                 continue;
             }
-            let step = if self.at == At::Head { self.head(rest) } else { self.body(rest) };
+            let step = if self.state == FramingState::Head {
+                self.scan_head(rest)
+            } else {
+                self.scan_body(rest)
+            };
             match step {
                 Ok(0) => return (passed, None),
                 Ok(count) => {
                     passed += count;
-                    self.whole += u64::from(self.at == At::Head);
+                    self.complete_requests += u64::from(self.state == FramingState::Head);
                 }
                 Err(fault) => return (passed, Some(fault)),
             }
         }
     }
 
-    /// The length of the head that begins `bytes`, 0 if it is not whole yet.
-    fn head(&mut self, bytes: &[u8]) -> Result<usize, Fault> {
+    /// Returns the length of the head at the start of `bytes`, or 0 if it is incomplete.
+    fn scan_head(&mut self, bytes: &[u8]) -> Result<usize, FramingError> {
         let window = &bytes[..bytes.len().min(HEAD_MAX_BYTES)];
-        let Some(end) = find_end(window, self.scanned)? else {
+        let Some(end) = find_head_end(window, self.scanned)? else {
             if bytes.len() >= HEAD_MAX_BYTES {
                 let detail = "the request line and headers together exceed 96 KiB";
-                return Err(Fault { code: Code::HeaderTooLarge, detail });
+                return Err(FramingError { code: Code::HeaderTooLarge, detail });
             }
             self.scanned = bytes.len();
             return Ok(0);
         };
-        let framing = examine(&bytes[..end])?;
-        (self.blank, self.scanned) = (false, 0);
-        self.at = match framing {
-            Framing::Length(0) => At::Head,
-            Framing::Length(length) => At::Body(length),
+        let framing = validate_head(&bytes[..end])?;
+        (self.saw_empty_line, self.scanned) = (false, 0);
+        self.state = match framing {
+            Framing::Length(0) => FramingState::Head,
+            Framing::Length(length) => FramingState::Body(length),
             Framing::Chunked => CHUNK_START,
         };
         Ok(end)
     }
 
-    /// How many of `bytes` belong to the present part of a body; at least 1.
-    fn body(&mut self, bytes: &[u8]) -> Result<usize, Fault> {
-        match self.at {
-            At::Body(left) => {
+    /// Returns how many of `bytes` belong to the current part of the body; at least 1.
+    fn scan_body(&mut self, bytes: &[u8]) -> Result<usize, FramingError> {
+        match self.state {
+            FramingState::Body(left) => {
                 let count = take(bytes, left);
                 let left = left - count as u64;
-                self.at = if left == 0 { At::Head } else { At::Body(left) };
+                self.state = if left == 0 { FramingState::Head } else { FramingState::Body(left) };
                 Ok(count)
             }
-            At::ChunkData(left) => {
+            FramingState::ChunkData(left) => {
                 let count = take(bytes, left);
                 let left = left - count as u64;
-                self.at = if left == 0 { At::ChunkDataCr } else { At::ChunkData(left) };
+                self.state = if left == 0 {
+                    FramingState::ChunkDataCr
+                } else {
+                    FramingState::ChunkData(left)
+                };
                 Ok(count)
             }
-            at => {
-                self.at = chunk_byte(at, bytes[0])?;
+            state => {
+                self.state = chunk_byte(state, bytes[0])?;
                 Ok(1)
             }
         }
     }
 }
 
-const CHUNK_START: At = At::ChunkLine { seen: 0, size: 0, digits: 0, extension: false };
+const CHUNK_START: FramingState =
+    FramingState::ChunkLine { seen: 0, size: 0, digits: 0, extension: false };
 
 fn take(bytes: &[u8], left: u64) -> usize {
     usize::try_from(left).map_or(bytes.len(), |left| left.min(bytes.len()))
 }
 
-/// One byte of chunked framing.
-fn chunk_byte(at: At, byte: u8) -> Result<At, Fault> {
-    let broken = malformed("the body has invalid chunked encoding");
-    match (at, byte) {
-        (At::ChunkLine { digits: 1.., size, .. }, b'\r') => Ok(At::ChunkLineEnd { size }),
-        (At::ChunkLine { seen, size, digits, extension }, byte) => {
+/// Advances the chunked-encoding state by one byte.
+fn chunk_byte(state: FramingState, byte: u8) -> Result<FramingState, FramingError> {
+    let invalid = malformed("the body has invalid chunked encoding");
+    match (state, byte) {
+        (FramingState::ChunkLine { digits: 1.., size, .. }, b'\r') => {
+            Ok(FramingState::ChunkLineEnd { size })
+        }
+        (FramingState::ChunkLine { seen, size, digits, extension }, byte) => {
             let seen = seen + 1;
             if seen > CHUNK_LINE_MAX_BYTES {
-                return Err(broken);
+                return Err(invalid);
             }
             if extension || (byte == b';' && digits > 0) {
-                let sound = byte == b'\t' || (0x20..0x7f).contains(&byte);
-                let at = At::ChunkLine { seen, size, digits, extension: true };
-                return sound.then_some(at).ok_or(broken);
+                let is_valid = byte == b'\t' || (0x20..0x7f).contains(&byte);
+                let state = FramingState::ChunkLine { seen, size, digits, extension: true };
+                return is_valid.then_some(state).ok_or(invalid);
             }
-            let digit = char::from(byte).to_digit(16).ok_or(broken)?;
+            let digit = char::from(byte).to_digit(16).ok_or(invalid)?;
             if digits == 16 {
-                return Err(broken);
+                return Err(invalid);
             }
             let size = size << 4 | u64::from(digit);
-            Ok(At::ChunkLine { seen, size, digits: digits + 1, extension })
+            Ok(FramingState::ChunkLine { seen, size, digits: digits + 1, extension })
         }
-        (At::ChunkLineEnd { size: 0 }, b'\n') => Ok(At::Trailer { seen: 0, line: 0, cr: false }),
-        (At::ChunkLineEnd { size }, b'\n') => Ok(At::ChunkData(size)),
-        (At::ChunkDataCr, b'\r') => Ok(At::ChunkDataLf),
-        (At::ChunkDataLf, b'\n') => Ok(CHUNK_START),
-        (At::Trailer { line: 0, cr: true, .. }, b'\n') => Ok(At::Head),
-        (At::Trailer { seen, cr: true, .. }, b'\n') => {
-            Ok(At::Trailer { seen: seen + 1, line: 0, cr: false })
+        (FramingState::ChunkLineEnd { size: 0 }, b'\n') => {
+            Ok(FramingState::Trailer { seen: 0, line: 0, cr: false })
         }
-        (At::Trailer { seen, line, cr: false }, byte) if seen < TRAILER_MAX_BYTES => match byte {
-            b'\r' => Ok(At::Trailer { seen: seen + 1, line, cr: true }),
-            b'\t' | 0x20..=0x7e | 0x80.. => {
-                Ok(At::Trailer { seen: seen + 1, line: line + 1, cr: false })
+        (FramingState::ChunkLineEnd { size }, b'\n') => Ok(FramingState::ChunkData(size)),
+        (FramingState::ChunkDataCr, b'\r') => Ok(FramingState::ChunkDataLf),
+        (FramingState::ChunkDataLf, b'\n') => Ok(CHUNK_START),
+        (FramingState::Trailer { line: 0, cr: true, .. }, b'\n') => Ok(FramingState::Head),
+        (FramingState::Trailer { seen, cr: true, .. }, b'\n') => {
+            Ok(FramingState::Trailer { seen: seen + 1, line: 0, cr: false })
+        }
+        (FramingState::Trailer { seen, line, cr: false }, byte) if seen < TRAILER_MAX_BYTES => {
+            match byte {
+                b'\r' => Ok(FramingState::Trailer { seen: seen + 1, line, cr: true }),
+                b'\t' | 0x20..=0x7e | 0x80.. => {
+                    Ok(FramingState::Trailer { seen: seen + 1, line: line + 1, cr: false })
+                }
+                _ => Err(invalid),
             }
-            _ => Err(broken),
-        },
-        _ => Err(broken),
+        }
+        _ => Err(invalid),
     }
 }
 
-/// The length of the head up to and with its empty line, looking only at bytes not scanned before.
-/// Control bytes are refused as soon as they are seen.
-fn find_end(bytes: &[u8], scanned: usize) -> Result<Option<usize>, Fault> {
-    // The last three bytes scanned may be the beginning of the end.
+/// Returns the length of the head including its empty line, skipping bytes already scanned. Rejects
+/// control bytes as soon as they appear.
+fn find_head_end(bytes: &[u8], scanned: usize) -> Result<Option<usize>, FramingError> {
+    // The last three bytes scanned may be the start of the terminator.
     let from = scanned.saturating_sub(3);
     for (index, &byte) in bytes.iter().enumerate().skip(from) {
         match byte {
@@ -256,8 +266,8 @@ fn find_end(bytes: &[u8], scanned: usize) -> Result<Option<usize>, Fault> {
     Ok(None)
 }
 
-/// Checks a whole head line by line; returns how its body is framed.
-fn examine(head: &[u8]) -> Result<Framing, Fault> {
+/// Validates a complete head, and returns how its body is framed.
+fn validate_head(head: &[u8]) -> Result<Framing, FramingError> {
     let mut lines = head.split(|&byte| byte == b'\n').map(|line| &line[..line.len().max(1) - 1]);
     let version_minor = request_line(lines.next().unwrap_or_default())?;
     let (mut length, mut chunked, mut hosts, mut count) = (None, false, 0, 0);
@@ -266,7 +276,7 @@ fn examine(head: &[u8]) -> Result<Framing, Fault> {
         count += 1;
         if count > HEADERS_MAX {
             let detail = "the request has more than 100 header fields";
-            return Err(Fault { code: Code::HeaderTooLarge, detail });
+            return Err(FramingError { code: Code::HeaderTooLarge, detail });
         }
         if name.eq_ignore_ascii_case(b"content-length") {
             if length.replace(content_length(value)?).is_some() {
@@ -291,21 +301,21 @@ fn examine(head: &[u8]) -> Result<Framing, Fault> {
     }
 }
 
-/// `METHOD SP target SP HTTP/1.x` with single spaces; returns x.
-fn request_line(line: &[u8]) -> Result<u8, Fault> {
-    let shape = malformed("the request line is not `METHOD target HTTP/1.1`");
+/// Validates `METHOD SP target SP HTTP/1.x`, and returns the minor version x.
+fn request_line(line: &[u8]) -> Result<u8, FramingError> {
+    let bad_format = malformed("the request line is not `METHOD target HTTP/1.1`");
     let mut parts = line.split(|&byte| byte == b' ');
     let (Some(method), Some(target), Some(version), None) =
         (parts.next(), parts.next(), parts.next(), parts.next())
     else {
-        return Err(shape);
+        return Err(bad_format);
     };
     if method.is_empty() || !method.iter().all(|&byte| is_token(byte)) || target.is_empty() {
-        return Err(shape);
+        return Err(bad_format);
     }
     if target.len() > TARGET_MAX_BYTES {
         let detail = "the request target has more than 60,000 bytes";
-        return Err(Fault { code: Code::UriTooLong, detail });
+        return Err(FramingError { code: Code::UriTooLong, detail });
     }
     if target.contains(&b'#') {
         return Err(malformed("the request target contains `#`; in a key, encode it as %23"));
@@ -322,8 +332,8 @@ fn request_line(line: &[u8]) -> Result<u8, Fault> {
     }
 }
 
-/// Name and trimmed value of a header line.
-fn field(line: &[u8]) -> Result<(&[u8], &[u8]), Fault> {
+/// Splits a header line into its name and trimmed value.
+fn field(line: &[u8]) -> Result<(&[u8], &[u8]), FramingError> {
     if line[0] == b' ' || line[0] == b'\t' {
         return Err(malformed("a header is folded over two lines"));
     }
@@ -339,7 +349,7 @@ fn field(line: &[u8]) -> Result<(&[u8], &[u8]), Fault> {
     Ok((name, &value[start..end]))
 }
 
-fn content_length(value: &[u8]) -> Result<u64, Fault> {
+fn content_length(value: &[u8]) -> Result<u64, FramingError> {
     let digits = !value.is_empty() && value.iter().all(u8::is_ascii_digit);
     let text = if digits { std::str::from_utf8(value).ok() } else { None };
     let length = text.and_then(|text| text.parse().ok());
@@ -355,14 +365,14 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Feeds in pieces; returns what passed and the first fault.
-    fn feed(bytes: &[u8], piece: usize) -> (Vec<u8>, Option<Fault>) {
-        let mut screen = Screen::new();
-        let (mut held, mut passed) = (Vec::new(), Vec::new());
-        for part in bytes.chunks(piece.max(1)) {
-            held.extend_from_slice(part);
-            let (count, fault) = screen.judge(&held);
-            passed.extend(held.drain(..count));
+    /// Feeds `bytes` in reads of `read_size`; returns the bytes that passed and the first error.
+    fn feed(bytes: &[u8], read_size: usize) -> (Vec<u8>, Option<FramingError>) {
+        let mut validator = FramingValidator::new();
+        let (mut pending, mut passed) = (Vec::new(), Vec::new());
+        for part in bytes.chunks(read_size.max(1)) {
+            pending.extend_from_slice(part);
+            let (count, fault) = validator.validate(&pending);
+            passed.extend(pending.drain(..count));
             if fault.is_some() {
                 return (passed, fault);
             }
@@ -370,15 +380,15 @@ mod tests {
         (passed, None)
     }
 
-    fn fault(bytes: &[u8]) -> Option<Fault> {
-        let (_, whole) = feed(bytes, bytes.len());
-        let (_, drip) = feed(bytes, 1);
-        assert_eq!(whole, drip, "the cut of the stream must not matter");
-        whole
+    fn fault(bytes: &[u8]) -> Option<FramingError> {
+        let (_, at_once) = feed(bytes, bytes.len());
+        let (_, bytewise) = feed(bytes, 1);
+        assert_eq!(at_once, bytewise, "the read size must not matter");
+        at_once
     }
 
     #[test]
-    fn sound_requests_pass_whole_in_any_cut() {
+    fn valid_requests_pass_at_any_read_size() {
         for request in [
             &b"GET /v1/kv/b/k HTTP/1.1\r\nHost: x\r\n\r\n"[..],
             b"GET / HTTP/1.0\r\n\r\n",
@@ -391,8 +401,8 @@ mod tests {
             b"OPTIONS * HTTP/1.1\r\n\r\n",
             b"GET http://x/v1/kv/b/k HTTP/1.1\r\n\r\n",
         ] {
-            for piece in [1, 2, 3, 7, request.len()] {
-                let (passed, fault) = feed(request, piece);
+            for read_size in [1, 2, 3, 7, request.len()] {
+                let (passed, fault) = feed(request, read_size);
                 assert_eq!((passed.as_slice(), fault), (request, None));
             }
         }
@@ -493,7 +503,7 @@ mod tests {
     }
 
     #[test]
-    fn heads_have_bounds() {
+    fn head_size_limits_are_enforced() {
         let token = "a".repeat(64 * 1024);
         let head = format!("GET / HTTP/1.1\r\nX-Kvasir-Context: {token}\r\n\r\n");
         assert_eq!(fault(head.as_bytes()), None);
@@ -508,7 +518,7 @@ mod tests {
     }
 
     #[test]
-    fn what_precedes_a_fault_passes() {
+    fn requests_before_an_error_pass() {
         let first = b"GET / HTTP/1.1\r\n\r\n";
         let bytes = [&first[..], b"GET / HTTP/9\r\n\r\n"].concat();
         let (passed, fault) = feed(&bytes, bytes.len());
@@ -517,7 +527,7 @@ mod tests {
     }
 
     fn lines() -> impl Strategy<Value = Vec<u8>> {
-        let piece = prop_oneof![
+        let fragment = prop_oneof![
             Just(b"PUT /k HTTP/1.1\r\n".to_vec()),
             Just(b"Content-Length: 4\r\n".to_vec()),
             Just(b"Transfer-Encoding: chunked\r\n".to_vec()),
@@ -526,14 +536,14 @@ mod tests {
             Just(b"0\r\n\r\n".to_vec()),
             prop::collection::vec(any::<u8>(), 0..6),
         ];
-        prop::collection::vec(piece, 0..20).prop_map(|pieces| pieces.concat())
+        prop::collection::vec(fragment, 0..20).prop_map(|fragments| fragments.concat())
     }
 
     proptest! {
         #[test]
-        fn the_cut_never_matters_and_nothing_panics(bytes in lines(), piece in 1usize..20) {
+        fn validation_is_independent_of_read_size(bytes in lines(), read_size in 1usize..20) {
             let (whole, fault) = feed(&bytes, bytes.len());
-            let (cut, cut_fault) = feed(&bytes, piece);
+            let (cut, cut_fault) = feed(&bytes, read_size);
             prop_assert!(bytes.starts_with(&whole));
             prop_assert_eq!((whole, fault), (cut, cut_fault));
         }

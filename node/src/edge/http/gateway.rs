@@ -1,8 +1,8 @@
-//! Carries client requests from the admin port to a worker, so that the control thread, which
-//! sends the heartbeats, coordinates no reads or writes.
+//! Forwards data requests from the admin port to a worker. The admin port runs on the control
+//! thread, which sends the heartbeats and therefore must not coordinate reads or writes.
 //!
-//! The worker handles them like requests on the client port: it authenticates the caller again,
-//! and applies the same permissions, limits and admission control.
+//! The worker handles them like requests on the client port: it authenticates the caller again, and
+//! applies the same permissions, limits and admission control.
 
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -13,12 +13,11 @@ use hyper::{Request, Response};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use super::api::Api;
-use crate::coordinator::Coordinator;
-use crate::remote::{Remote, Shown};
+use crate::remote::{PeerIdentity, RemoteClient};
 
-/// Requests at once, each from before its body is read until its response is sent.
+/// Limit on concurrent requests, each counted from before its body is read until its response ends.
 pub const IN_FLIGHT_MAX: usize = 8;
-/// Largest response: that of a batch stops growing at 32 MiB.
+/// Large enough for a batch response, which stops growing at 32 MiB.
 const RESPONSE_MAX_BYTES: usize = 48 << 20;
 
 /// Why a request got no response from a worker.
@@ -32,45 +31,44 @@ pub enum GatewayError {
     TooLarge,
 }
 
-/// One of the [`IN_FLIGHT_MAX`] requests.
-pub struct Slot {
+/// A permit for one of the [`IN_FLIGHT_MAX`] requests.
+pub struct GatewaySlot {
     _permit: OwnedSemaphorePermit,
 }
 
 /// A request on its way to the worker.
-pub struct Job {
+pub struct GatewayJob {
     pub request: Request<Bytes>,
     address: String,
-    /// What the caller's TLS handshake proved, if there was one.
-    shown: Option<Shown>,
-    slot: Slot,
+    /// The identity from the caller's TLS handshake, if any.
+    identity: Option<PeerIdentity>,
+    slot: GatewaySlot,
     reply: oneshot::Sender<Result<Response<Bytes>, GatewayError>>,
 }
 
-impl Job {
-    /// The other end of the admin connection, with what its handshake proved and nothing else.
-    pub fn caller(&self) -> Rc<Remote> {
-        let remote = Remote::at(self.address.clone());
-        self.shown.iter().for_each(|shown| remote.show(shown.clone()));
+impl GatewayJob {
+    /// Returns the peer of the admin connection, with only its address and TLS identity.
+    pub fn caller(&self) -> Rc<RemoteClient> {
+        let remote = RemoteClient::new(self.address.clone());
+        self.identity.iter().for_each(|identity| remote.set_identity(identity.clone()));
         remote
     }
 
-    /// Ends the request with this response.
     pub fn finish(self, response: Result<Response<Bytes>, GatewayError>) {
         let Self { slot, reply, .. } = self;
-        let hold = |body| Bytes::from_owner(Unsent { body, _slot: slot });
+        let attach_slot = |body| Bytes::from_owner(UnsentBody { body, _slot: slot });
         // The caller may have disconnected.
-        let _ = reply.send(response.map(|response| response.map(hold)));
+        let _ = reply.send(response.map(|response| response.map(attach_slot)));
     }
 }
 
-/// Keeps the slot taken while a slow reader keeps the body in memory.
-struct Unsent {
+/// A response body that holds its request's permit for as long as the body stays in memory.
+struct UnsentBody {
     body: Bytes,
-    _slot: Slot,
+    _slot: GatewaySlot,
 }
 
-impl AsRef<[u8]> for Unsent {
+impl AsRef<[u8]> for UnsentBody {
     fn as_ref(&self) -> &[u8] {
         &self.body
     }
@@ -79,8 +77,8 @@ impl AsRef<[u8]> for Unsent {
 /// The queue between the admin port and one worker.
 pub struct Gateway {
     slots: Arc<Semaphore>,
-    jobs: mpsc::Sender<Job>,
-    inbox: Mutex<Option<mpsc::Receiver<Job>>>,
+    jobs: mpsc::Sender<GatewayJob>,
+    inbox: Mutex<Option<mpsc::Receiver<GatewayJob>>>,
 }
 
 impl Default for Gateway {
@@ -91,47 +89,41 @@ impl Default for Gateway {
 }
 
 impl Gateway {
-    /// Makes room for a request.
-    ///
-    /// # Errors
-    /// [`GatewayError::Busy`].
-    pub fn enter(&self) -> Result<Slot, GatewayError> {
+    pub fn try_reserve(&self) -> Result<GatewaySlot, GatewayError> {
         let permit = self.slots.clone().try_acquire_owned();
-        permit.map(|permit| Slot { _permit: permit }).map_err(|_| GatewayError::Busy)
+        permit.map(|permit| GatewaySlot { _permit: permit }).map_err(|_| GatewayError::Busy)
     }
 
-    /// Has the worker handle a request of this caller. The caller sets the deadline.
-    ///
-    /// # Errors
-    /// See [`GatewayError`].
+    /// Forwards a request to the worker and awaits the response, without a timeout.
     pub async fn send(
         &self,
-        slot: Slot,
+        slot: GatewaySlot,
         request: Request<Bytes>,
-        remote: &Remote,
+        remote: &RemoteClient,
     ) -> Result<Response<Bytes>, GatewayError> {
         let (reply, response) = oneshot::channel();
-        let shown = remote.is_encrypted().then(|| Shown { names: remote.names().to_vec() });
-        let job = Job { request, address: remote.address.clone(), shown, slot, reply };
-        // The queue has room for every slot.
+        let identity =
+            remote.is_encrypted().then(|| PeerIdentity { names: remote.names().to_vec() });
+        let job = GatewayJob { request, address: remote.address.clone(), identity, slot, reply };
+        // The queue has room for every permit, so this fails only if the worker has stopped.
         self.jobs.try_send(job).map_err(|_| GatewayError::Stopping)?;
         response.await.unwrap_or(Err(GatewayError::Stopping))
     }
 
-    /// The other end of the queue, for the first worker that asks.
-    pub fn take_inbox(&self) -> Option<mpsc::Receiver<Job>> {
+    /// Returns the receiving end of the queue to the first worker that calls this.
+    pub fn take_inbox(&self) -> Option<mpsc::Receiver<GatewayJob>> {
         self.inbox.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 }
 
 /// Handles the requests of the admin port. Must run inside a `LocalSet`.
-pub async fn serve<C: Coordinator + 'static>(mut inbox: mpsc::Receiver<Job>, api: Rc<Api<C>>) {
+pub async fn serve(mut inbox: mpsc::Receiver<GatewayJob>, api: Rc<Api>) {
     while let Some(mut job) = inbox.recv().await {
         let api = api.clone();
         tokio::task::spawn_local(async move {
             let remote = job.caller();
             let request = std::mem::take(&mut job.request).map(Full::new);
-            let (head, body) = api.answer(request, &remote).await.into_parts();
+            let (head, body) = api.respond(request, &remote).await.into_parts();
             let body = Limited::new(body, RESPONSE_MAX_BYTES).collect().await;
             let response = body.map(|body| Response::from_parts(head, body.to_bytes()));
             job.finish(response.map_err(|_| GatewayError::TooLarge));

@@ -1,9 +1,9 @@
-//! Answers to reads: one value raw, several as a list, a multipart body or a refusal.
+//! Responses to reads: one raw value, or siblings as a JSON list, a multipart body or a 409.
 //!
-//! Every answer but an error carries the token of what it shows, also where nothing is shown: a
-//! write after a delete must supersede the tombstone. Several live values are 300, or 409 for a
-//! client that takes neither form, so that code which only tests for a status below 400 never
-//! stores a list as if it were the value.
+//! Every response except a failed read carries the causal context, even if there is no value,
+//! because a write after a delete must supersede the tombstone. Several live values yield 300, with
+//! a JSON or multipart body. A client that accepts neither format gets 409, so that it cannot
+//! mistake the list for the value if it only checks for a status below 400.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -16,54 +16,55 @@ use hyper::{HeaderMap, Response, StatusCode};
 use kvasir_core::version::{Etag, Group, View, Vtag};
 use serde::Serialize;
 
-use super::content::{Answer, Content};
-use super::headers::{CONTEXT, REPLICAS, SiblingForm, TTL, put_owners};
+use super::content::{HttpResponse, ResponseBody};
+use super::headers::{CONTEXT, REPLICAS, SiblingFormat, TTL, fraction, set_owners};
 use super::json;
 use super::problem::{Code, Problem};
-use crate::coordinator::{Conditions, GetOutcome, Verdict};
+use crate::coordinator::{ConditionResult, Conditions, GetOutcome};
 use kvasir_core::date::{http_date, rfc3339};
 
-/// So many has the answer with one value.
-const HEADERS: usize = 13;
-const OCTETS: &str = "application/octet-stream";
-/// What the tag of a list has behind that of its siblings: each form has one of its own.
-const JSON: &str = "-json";
-const MULTIPART: &str = "-multipart";
+/// Number of headers in a single-value response.
+const HEADER_CAPACITY: usize = 13;
+const OCTET_STREAM: &str = "application/octet-stream";
+/// Appended to the ETag of a sibling list, so that each format has its own ETag.
+const JSON_ETAG_SUFFIX: &str = "-json";
+const MULTIPART_ETAG_SUFFIX: &str = "-multipart";
 
-/// How the client wants the answer.
 #[derive(Debug, Clone)]
-pub struct Wishes {
-    /// One sibling of several.
+pub struct ReadOptions {
+    /// Selects one of several siblings.
     pub vtag: Option<Vtag>,
-    /// `If-Match`, `If-None-Match`.
     pub conditions: Conditions,
-    /// By `Accept`.
-    pub form: SiblingForm,
+    /// Chosen by `Accept`.
+    pub format: SiblingFormat,
 }
 
-/// The answer to a read.
-pub fn answer(outcome: &GetOutcome, wishes: &Wishes) -> Answer {
+pub fn response(outcome: &GetOutcome, options: &ReadOptions) -> HttpResponse {
     let view = outcome.view();
-    let mut answer = match chosen(&view, wishes, outcome) {
-        Ok(answer) => answer,
-        Err(problem) => problem.answer(),
+    let mut response = match select_response(&view, options, outcome) {
+        Ok(response) => response,
+        Err(problem) => problem.to_response(),
     };
-    dress(answer.headers_mut(), outcome, &view);
-    answer
+    add_read_headers(response.headers_mut(), outcome, &view);
+    response
 }
 
-/// The problem of a read that shows no value.
+/// Returns the error for a read that found no live value.
 pub fn not_found(outcome: &GetOutcome) -> Problem {
     if outcome.responders.owners > 0 {
         return Problem::new(Code::NotFound, "no live value is stored under the key");
     }
     let detail = "no owner of the key responded, and no fallback replica holds a live value; the key may exist";
     Problem::new(Code::NotFound, detail)
-        .next("Read again when an owner is back, or set sloppy=false to get an error instead.")
+        .hint("Read again when an owner is back, or set sloppy=false to get an error instead.")
 }
 
-fn chosen(view: &View<'_>, wishes: &Wishes, outcome: &GetOutcome) -> Result<Answer, Problem> {
-    let (groups, tag) = match wishes.vtag {
+fn select_response(
+    view: &View<'_>,
+    options: &ReadOptions,
+    outcome: &GetOutcome,
+) -> Result<HttpResponse, Problem> {
+    let (groups, tag) = match options.vtag {
         Some(vtag) if !view.groups.is_empty() => {
             let group = view.find(vtag).ok_or_else(|| {
                 let detail = format!("none of the {} live values has this vtag", view.groups.len());
@@ -73,58 +74,61 @@ fn chosen(view: &View<'_>, wishes: &Wishes, outcome: &GetOutcome) -> Result<Answ
         }
         _ => (view.groups.as_slice(), view.etag().map(|etag: Etag| etag.to_string())),
     };
-    // Conditions count for nothing where the answer is no success without them (RFC 9110, 13.2.1): a cache must not
-    // be told that the list which it holds is what this client takes.
-    let (tag, conditions) = match (groups, wishes.form) {
-        ([_], _) => (tag, wishes.conditions.clone()),
-        (_, SiblingForm::Multipart) => (tag.map(|tag| tag + MULTIPART), Conditions::default()),
-        _ => (tag.map(|tag| tag + JSON), Conditions::default()),
-    };
-    match conditions.judge(tag.as_deref()) {
-        Verdict::Hold => {}
-        // 412 would say that the key has changed.
-        Verdict::MatchFailed if groups.is_empty() && outcome.responders.owners == 0 => {}
-        Verdict::MatchFailed => {
-            return Err(Problem::new(
-                Code::PreconditionFailed,
-                "If-Match does not match the key's current ETag",
-            ));
+    // Conditions apply only to a single value, because other responses are not 2xx (RFC 9110,
+    // 13.2.1). A 304 for a sibling list could also make a cache serve its stored list in a format
+    // that this client does not accept.
+    let (tag, conditions) = match (groups, options.format) {
+        ([_], _) => (tag, options.conditions.clone()),
+        (_, SiblingFormat::Multipart) => {
+            (tag.map(|tag| tag + MULTIPART_ETAG_SUFFIX), Conditions::default())
         }
-        Verdict::NoneMatchFailed => {
-            let mut answer = Response::new(Content::default());
-            *answer.status_mut() = StatusCode::NOT_MODIFIED;
-            put_tag(answer.headers_mut(), tag.as_deref());
-            return Ok(answer);
+        _ => (tag.map(|tag| tag + JSON_ETAG_SUFFIX), Conditions::default()),
+    };
+    match conditions.evaluate(tag.as_deref()) {
+        ConditionResult::Satisfied => {}
+        // No owner responded, so the key's state is unknown. A 412 would claim that it changed.
+        ConditionResult::MatchFailed if groups.is_empty() && outcome.responders.owners == 0 => {}
+        ConditionResult::MatchFailed => {
+            let detail = "If-Match does not match the key's current ETag";
+            return Err(with_etag(Problem::new(Code::PreconditionFailed, detail), tag.as_deref()));
+        }
+        ConditionResult::NoneMatchFailed => {
+            let mut response = Response::new(ResponseBody::default());
+            *response.status_mut() = StatusCode::NOT_MODIFIED;
+            set_etag(response.headers_mut(), tag.as_deref());
+            return Ok(response);
         }
     }
-    let mut answer = match groups {
+    let mut response = match groups {
         [] => return Err(not_found(outcome)),
-        [one] => raw(one),
-        several => match wishes.form {
-            SiblingForm::Json => list(several),
-            SiblingForm::Multipart => multipart(several),
-            SiblingForm::Refuse => {
-                let detail = format!("{} live values are stored under the key", several.len());
-                let count = several.len() as u64;
+        [group] => raw_response(group),
+        siblings => match options.format {
+            SiblingFormat::Json => json_list(siblings),
+            SiblingFormat::Multipart => multipart(siblings),
+            SiblingFormat::Refuse => {
+                let detail = format!("{} live values are stored under the key", siblings.len());
+                let count = siblings.len() as u64;
                 return Err(Problem::new(Code::Siblings, detail).with("siblings", count));
             }
         },
     };
-    put_tag(answer.headers_mut(), tag.as_deref());
+    set_etag(response.headers_mut(), tag.as_deref());
     if let Some(newest) = groups.first() {
-        // Clocks of nodes differ, and nothing was modified after it was sent.
-        let modified = http_date(newest.stamp.millis().min(outcome.now_ms));
+        // Node clocks differ, and `Last-Modified` must not be in the future.
+        let modified = http_date(newest.timestamp.millis().min(outcome.now_ms));
         if let Ok(value) = HeaderValue::try_from(modified) {
-            answer.headers_mut().insert(LAST_MODIFIED, value);
+            response.headers_mut().insert(LAST_MODIFIED, value);
         }
     }
-    Ok(answer)
+    Ok(response)
 }
 
-/// Headers of every answer to a read: the token, and how many replicas agreed. Without a word a cache on the way may
-/// call a value fresh for a tenth of its age, and show it with a token of then; and a browser would run a stored page
-/// as one of this node's, which may read and write everything here.
-fn dress(headers: &mut HeaderMap, outcome: &GetOutcome, view: &View<'_>) {
+/// Adds the headers common to all read responses.
+///
+/// Without `no-cache`, a proxy may treat a value as fresh for a tenth of its age and serve it with
+/// a stale causal context. Without the sandbox, a browser would run a stored HTML page under this
+/// node's origin, with access to all data.
+fn add_read_headers(headers: &mut HeaderMap, outcome: &GetOutcome, view: &View<'_>) {
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     headers.insert(VARY, HeaderValue::from_static("Accept"));
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
@@ -134,60 +138,66 @@ fn dress(headers: &mut HeaderMap, outcome: &GetOutcome, view: &View<'_>) {
     {
         headers.insert(CONTEXT, value);
     }
-    if let Ok(value) = HeaderValue::try_from(format!("{}/{}", outcome.agreed, outcome.replicas)) {
-        headers.insert(REPLICAS, value);
-    }
-    put_owners(headers, outcome.responders.owners, outcome.replicas);
-    // Only a single shown value has one life to speak of.
-    if let [one] = view.groups.as_slice()
-        && let Some(left) = life(one, outcome.now_ms)
-        && let Ok(value) = HeaderValue::try_from(left)
+    headers.insert(REPLICAS, fraction(outcome.agreed, outcome.replicas));
+    set_owners(headers, outcome.responders.owners, outcome.replicas);
+    // A TTL is only meaningful for a single value.
+    if let [group] = view.groups.as_slice()
+        && let Some(ttl) = remaining_ttl(group, outcome.now_ms)
+        && let Ok(value) = HeaderValue::try_from(ttl)
     {
         headers.insert(TTL, value);
     }
 }
 
-/// Seconds that a value has left, rounded up, in the form that `ttl=` takes.
-fn life(group: &Group<'_>, now_ms: u64) -> Option<String> {
+/// Returns the remaining TTL in seconds, rounded up, in the syntax of `ttl=`.
+fn remaining_ttl(group: &Group<'_>, now_ms: u64) -> Option<String> {
     let expires_ms = group.expires_ms?;
     Some(format!("{}s", expires_ms.saturating_sub(now_ms).div_ceil(1_000)))
 }
 
-/// Says by which tag a client may ask whether what it read is still so.
-pub fn put_tag(headers: &mut HeaderMap, tag: Option<&str>) {
+pub fn quote_etag(tag: &str) -> String {
+    ["\"", tag, "\""].concat()
+}
+
+/// Adds the key's current ETag to a failed condition, so that the client can wait for a change.
+pub fn with_etag(problem: Problem, tag: Option<&str>) -> Problem {
+    tag.into_iter().fold(problem, |problem, tag| problem.header(ETAG, &quote_etag(tag)))
+}
+
+pub fn set_etag(headers: &mut HeaderMap, tag: Option<&str>) {
     if let Some(tag) = tag
-        && let Ok(value) = HeaderValue::try_from(["\"", tag, "\""].concat())
+        && let Ok(value) = HeaderValue::try_from(quote_etag(tag))
     {
         headers.insert(ETAG, value);
     }
 }
 
-/// Value and content type of a group; groups are made of values only.
-fn parts<'a>(group: &'a Group<'_>) -> (Bytes, Option<&'a str>) {
+/// Returns the value and content type of a group of equal siblings, which are never tombstones.
+fn value_and_type<'a>(group: &'a Group<'_>) -> (Bytes, Option<&'a str>) {
     let payload = &group.sibling.payload;
     (payload.value().cloned().unwrap_or_default(), payload.content_type())
 }
 
-fn raw(group: &Group<'_>) -> Answer {
-    let (bytes, content_type) = parts(group);
+fn raw_response(group: &Group<'_>) -> HttpResponse {
+    let (bytes, content_type) = value_and_type(group);
     let content_type = content_type.and_then(|text| HeaderValue::from_str(text).ok());
-    let mut answer = Response::new(Content::from(bytes));
-    answer.headers_mut().reserve(HEADERS);
-    let fallback = HeaderValue::from_static(OCTETS);
-    answer.headers_mut().insert(CONTENT_TYPE, content_type.unwrap_or(fallback));
-    answer
+    let mut response = Response::new(ResponseBody::from(bytes));
+    response.headers_mut().reserve(HEADER_CAPACITY);
+    let fallback = HeaderValue::from_static(OCTET_STREAM);
+    response.headers_mut().insert(CONTENT_TYPE, content_type.unwrap_or(fallback));
+    response
 }
 
-fn several(content_type: HeaderValue, body: Bytes) -> Answer {
-    let mut answer = Response::new(Content::from(body));
-    *answer.status_mut() = StatusCode::MULTIPLE_CHOICES;
-    answer.headers_mut().insert(CONTENT_TYPE, content_type);
-    answer
+fn multiple_choices(content_type: HeaderValue, body: Bytes) -> HttpResponse {
+    let mut response = Response::new(ResponseBody::from(body));
+    *response.status_mut() = StatusCode::MULTIPLE_CHOICES;
+    response.headers_mut().insert(CONTENT_TYPE, content_type);
+    response
 }
 
-/// One sibling of the JSON list; for `json::to_vec`.
+/// One sibling in the JSON list. Serialize it with `json::to_vec`.
 #[derive(Serialize)]
-pub struct Listed {
+pub struct SiblingJson {
     vtag: String,
     content_type: Option<String>,
     value_b64: Bytes,
@@ -196,41 +206,40 @@ pub struct Listed {
     tombstone: bool,
 }
 
-/// The values of a view, as a list shows them.
-pub fn listed(groups: &[Group<'_>]) -> Vec<Listed> {
+pub fn siblings_json(groups: &[Group<'_>]) -> Vec<SiblingJson> {
     groups
         .iter()
         .map(|group| {
-            let (bytes, content_type) = parts(group);
-            Listed {
+            let (bytes, content_type) = value_and_type(group);
+            SiblingJson {
                 vtag: group.vtag().to_string(),
                 content_type: content_type.map(str::to_owned),
                 value_b64: bytes,
-                modified: rfc3339(group.stamp.millis()),
+                modified: rfc3339(group.timestamp.millis()),
                 expires: group.expires_ms.map(rfc3339),
-                // Tombstones are never shown; the field keeps the list's shape for readers.
+                // Tombstones are never listed; the field keeps the format stable for clients.
                 tombstone: false,
             }
         })
         .collect()
 }
 
-fn list(groups: &[Group<'_>]) -> Answer {
-    let mut body = json::to_vec(&listed(groups));
+fn json_list(groups: &[Group<'_>]) -> HttpResponse {
+    let mut body = json::to_vec(&siblings_json(groups));
     body.push(b'\n');
-    several(HeaderValue::from_static("application/json"), body.into())
+    multiple_choices(HeaderValue::from_static("application/json"), body.into())
 }
 
-fn multipart(groups: &[Group<'_>]) -> Answer {
+fn multipart(groups: &[Group<'_>]) -> HttpResponse {
     let boundary = boundary(groups);
     let mut body = BytesMut::new();
     for group in groups {
-        let (bytes, content_type) = parts(group);
+        let (bytes, content_type) = value_and_type(group);
         let head = format!(
             "--{boundary}\r\nContent-Type: {}\r\nETag: \"{}\"\r\nLast-Modified: {}\r\n\r\n",
-            content_type.filter(|text| HeaderValue::from_str(text).is_ok()).unwrap_or(OCTETS),
+            content_type.filter(|text| HeaderValue::from_str(text).is_ok()).unwrap_or(OCTET_STREAM),
             group.vtag(),
-            http_date(group.stamp.millis())
+            http_date(group.timestamp.millis())
         );
         body.put_slice(head.as_bytes());
         body.put_slice(&bytes);
@@ -238,24 +247,26 @@ fn multipart(groups: &[Group<'_>]) -> Answer {
     }
     body.put_slice(format!("--{boundary}--\r\n").as_bytes());
     let content_type = HeaderValue::try_from(format!("multipart/mixed; boundary={boundary}"));
-    several(content_type.unwrap_or(HeaderValue::from_static(OCTETS)), body.freeze())
+    multiple_choices(content_type.unwrap_or(HeaderValue::from_static(OCTET_STREAM)), body.freeze())
 }
 
-/// A boundary that no value contains: derived from the tags, and from the values where one holds that.
+/// Returns a multipart boundary that no value contains. It is derived from the vtags and, after a
+/// collision, from the values.
 fn boundary(groups: &[Group<'_>]) -> String {
     let tags: String = groups.iter().take(2).map(|group| group.vtag().to_string()).collect();
     let mut number = 0u64;
     loop {
         let boundary = format!("kvasir-{tags}-{number}");
-        let inside = |group: &Group<'_>| {
-            memchr::memmem::find(&parts(group).0, boundary.as_bytes()).is_some()
+        let contains_boundary = |group: &Group<'_>| {
+            memchr::memmem::find(&value_and_type(group).0, boundary.as_bytes()).is_some()
         };
-        if !groups.iter().any(inside) {
+        if !groups.iter().any(contains_boundary) {
             return boundary;
         }
-        // Counting up would search all values again for each number that one of them lists.
+        // Hash the values for the next candidate. With a counter, a crafted value could contain
+        // many candidates and force a full search for each.
         let mut hasher = DefaultHasher::new();
-        groups.iter().for_each(|group| (number, parts(group).0).hash(&mut hasher));
+        groups.iter().for_each(|group| (number, value_and_type(group).0).hash(&mut hasher));
         number = hasher.finish();
     }
 }

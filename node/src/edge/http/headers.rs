@@ -1,5 +1,8 @@
-//! Request headers of key requests: the causal token, conditions, the content type, and what kinds
-//! of body the client takes. What would make a write mean something else than is done is refused.
+//! Headers of key requests: the causal context, conditions, content type and accepted formats.
+//! Unsupported headers that would change the meaning of a write are rejected.
+
+use std::array::from_fn;
+use std::sync::LazyLock;
 
 use hyper::HeaderMap;
 use hyper::header::{
@@ -9,36 +12,44 @@ use hyper::header::{
 use kvasir_core::limits::{CONTENT_TYPE_MAX_BYTES, TOKEN_HEADER_MAX_BYTES};
 
 use super::problem::{Code, Problem};
-use crate::coordinator::{Conditions, Tags};
+use crate::coordinator::{Conditions, EntityTags};
 
-/// The causal token, in requests and answers.
+/// The causal context, in requests and responses.
 pub const CONTEXT: HeaderName = HeaderName::from_static("x-kvasir-context");
-/// `true` in a put or a batch that was sent before and whose answer did not come.
+/// `true` on a put or batch that is resent because no response arrived.
 pub const REPEATS: HeaderName = HeaderName::from_static("x-kvasir-repeats");
 /// The id of the restore lock that a request holds.
 pub const RESTORE: HeaderName = HeaderName::from_static("x-kvasir-restore");
-/// `agreed/N` in answers to reads.
+/// `agreed/N` in read responses: how many of the N replicas agreed on the result.
 pub const REPLICAS: HeaderName = HeaderName::from_static("x-kvasir-replicas");
-/// `owners/N` in answers to reads: how many of the replicas that took part were owners.
+/// `owners/N` in read responses: how many of the responding replicas were owners.
 pub const OWNERS: HeaderName = HeaderName::from_static("x-kvasir-owners");
-/// Life left of a value, with its unit, in answers to reads.
+/// A value's remaining TTL, with its unit, in read responses.
 pub const TTL: HeaderName = HeaderName::from_static("x-kvasir-ttl");
-/// The counted acknowledgements in answers to writes.
+/// In write responses, the acknowledgements that counted towards the consistency level.
 pub const ACKS: HeaderName = HeaderName::from_static("x-kvasir-acks");
 
-/// Says how many of a key's N owners took part in a read.
-pub fn put_owners(headers: &mut HeaderMap, owners: u32, replicas: u32) {
-    if let Ok(value) = HeaderValue::try_from(format!("{owners}/{replicas}")) {
-        headers.insert(OWNERS, value);
+pub fn set_owners(headers: &mut HeaderMap, owners: u32, replicas: u32) {
+    headers.insert(OWNERS, fraction(owners, replicas));
+}
+
+/// Formats `count/total`. Every read has two of these, so those with single digits are formatted
+/// only once.
+pub fn fraction(count: u32, total: u32) -> HeaderValue {
+    static TEXTS: LazyLock<[[String; 10]; 10]> =
+        LazyLock::new(|| from_fn(|count| from_fn(|total| format!("{count}/{total}"))));
+    match TEXTS.get(count as usize).and_then(|row| row.get(total as usize)) {
+        Some(text) => HeaderValue::from_static(text),
+        None => format!("{count}/{total}").try_into().expect("digits are valid in a header"),
     }
 }
 
-/// The encoded token, if the request carries one.
+/// Returns the encoded causal context, if the request carries one.
 pub fn token(headers: &HeaderMap) -> Result<Option<String>, Problem> {
-    let Some(text) = single(headers, &CONTEXT, Code::BadContext)? else { return Ok(None) };
+    let Some(text) = single_value(headers, &CONTEXT, Code::BadContext)? else { return Ok(None) };
     if text.is_empty() {
-        let next = "Omit the header to write without a causal context.";
-        return Err(Problem::new(Code::BadContext, "X-Kvasir-Context is empty").next(next));
+        let hint = "Omit the header to write without a causal context.";
+        return Err(Problem::new(Code::BadContext, "X-Kvasir-Context is empty").hint(hint));
     }
     if text.len() > TOKEN_HEADER_MAX_BYTES {
         let detail = format!(
@@ -50,24 +61,24 @@ pub fn token(headers: &HeaderMap) -> Result<Option<String>, Problem> {
     Ok(Some(text.to_owned()))
 }
 
-/// Whether the request says that it repeats an earlier one.
-pub fn repeats(headers: &HeaderMap) -> Result<bool, Problem> {
-    match single(headers, &REPEATS, Code::BadHeader)? {
+pub fn is_retry(headers: &HeaderMap) -> Result<bool, Problem> {
+    match single_value(headers, &REPEATS, Code::BadHeader)? {
         None | Some("false") => Ok(false),
         Some("true") => Ok(true),
         Some(_) => Err(Problem::new(Code::BadHeader, "X-Kvasir-Repeats is neither true nor false")),
     }
 }
 
-/// The restore lock that the request claims to hold.
+/// Returns the ID of the restore lock that the request claims to hold.
 pub fn restore(headers: &HeaderMap) -> Result<Option<u64>, Problem> {
-    let id = single(headers, &RESTORE, Code::BadHeader)?.map(str::parse).transpose();
+    let id = single_value(headers, &RESTORE, Code::BadHeader)?.map(str::parse).transpose();
     id.map_err(|_| Problem::new(Code::BadHeader, "X-Kvasir-Restore is not a number"))
 }
 
-/// The content type to store, if the request names one.
 pub fn content_type(headers: &HeaderMap) -> Result<Option<String>, Problem> {
-    let Some(text) = single(headers, &CONTENT_TYPE, Code::BadHeader)? else { return Ok(None) };
+    let Some(text) = single_value(headers, &CONTENT_TYPE, Code::BadHeader)? else {
+        return Ok(None);
+    };
     if text.len() > CONTENT_TYPE_MAX_BYTES {
         let detail = format!("Content-Type has more than {CONTENT_TYPE_MAX_BYTES} bytes");
         return Err(Problem::new(Code::BadHeader, detail));
@@ -75,11 +86,11 @@ pub fn content_type(headers: &HeaderMap) -> Result<Option<String>, Problem> {
     Ok((!text.is_empty()).then(|| text.to_owned()))
 }
 
-/// Refuses a write with a header that changes its meaning in a way that is not supported. Were it left out of
-/// account, a newer value would be deleted, or a part or an encoded form stored as the value.
-pub fn means_what_is_done(headers: &HeaderMap) -> Result<(), Problem> {
-    let refused = |detail: &str, next: &str| Err(Problem::new(Code::BadHeader, detail).next(next));
-    // Beside If-Match it counts for nothing (RFC 9110, 13.1.4).
+/// Rejects unsupported headers that change the meaning of a write. Ignoring them could delete a
+/// newer value, or store a fragment or an encoded form as the value.
+pub fn reject_unsupported(headers: &HeaderMap) -> Result<(), Problem> {
+    let refused = |detail: &str, hint: &str| Err(Problem::new(Code::BadHeader, detail).hint(hint));
+    // If-Unmodified-Since is ignored when If-Match is present (RFC 9110, 13.1.4).
     if headers.contains_key(IF_UNMODIFIED_SINCE) && !headers.contains_key(IF_MATCH) {
         let detail = "If-Unmodified-Since is not supported for writes";
         return refused(detail, "Send If-Match with the ETag of a read.");
@@ -98,47 +109,48 @@ pub fn means_what_is_done(headers: &HeaderMap) -> Result<(), Problem> {
     };
     if !headers.get_all(CONTENT_ENCODING).iter().all(is_plain) {
         let detail = "Content-Encoding is not supported: it is not stored with the value";
-        let next =
+        let hint =
             "Send the value unencoded, or give the encoding as its Content-Type: application/gzip.";
-        return refused(detail, next);
+        return refused(detail, hint);
     }
     Ok(())
 }
 
-/// Refuses the headers of a write to one key on a route that changes something else. Ignoring a condition or a
-/// context would do more than was asked for.
-pub fn unconditional(headers: &HeaderMap, route: &str) -> Result<(), Problem> {
-    const CONDITION: &str =
-        "Remove the header; only a PUT or DELETE of one key can be conditional.";
-    const CONTEXTS: &str = "Remove the header; a batch takes a `context` in each item.";
-    for (name, shown, next) in [
-        (IF_MATCH, "If-Match", CONDITION),
-        (IF_NONE_MATCH, "If-None-Match", CONDITION),
-        (IF_UNMODIFIED_SINCE, "If-Unmodified-Since", CONDITION),
-        (CONTEXT, "X-Kvasir-Context", CONTEXTS),
+/// Rejects the headers of single-key writes on other routes. Ignoring a condition or context would
+/// change more than the client requested.
+pub fn reject_conditions(headers: &HeaderMap, route: &str) -> Result<(), Problem> {
+    const CONDITION_HINT: &str =
+        "Remove the header; a batch takes `if_match` and `if_none_match` in each item.";
+    const CONTEXT_HINT: &str = "Remove the header; a batch takes a `context` in each item.";
+    for (name, display_name, hint) in [
+        (IF_MATCH, "If-Match", CONDITION_HINT),
+        (IF_NONE_MATCH, "If-None-Match", CONDITION_HINT),
+        (IF_UNMODIFIED_SINCE, "If-Unmodified-Since", CONDITION_HINT),
+        (CONTEXT, "X-Kvasir-Context", CONTEXT_HINT),
     ] {
         if headers.contains_key(name) {
-            let detail = format!("{shown} is not supported for {route}; nothing was changed");
-            return Err(Problem::new(Code::BadHeader, detail).next(next));
+            let detail =
+                format!("{display_name} is not supported for {route}; nothing was changed");
+            return Err(Problem::new(Code::BadHeader, detail).hint(hint));
         }
     }
-    means_what_is_done(headers)
+    reject_unsupported(headers)
 }
 
-/// The conditions of a list. Only a part of the ring has an ETag that `If-Match` could name.
+/// Parses a listing's conditions. Only a listing of one part of the ring has an ETag.
 pub fn list_conditions(headers: &HeaderMap, is_part: bool) -> Result<Conditions, Problem> {
     if is_part {
         return conditions(headers);
     }
     if headers.contains_key(IF_MATCH) {
         let problem = Problem::new(Code::BadHeader, "If-Match is not supported for a whole list");
-        return Err(problem.next("Remove the header, or list one `part` of the ring."));
+        return Err(problem.hint("Remove the header, or list one `part` of the ring."));
     }
     Ok(Conditions::default())
 }
 
-/// The only value of a header as visible ASCII.
-fn single<'a>(
+/// Returns a header's value, which must occur at most once and be visible ASCII.
+fn single_value<'a>(
     headers: &'a HeaderMap,
     name: &HeaderName,
     code: Code,
@@ -154,7 +166,6 @@ fn single<'a>(
     }
 }
 
-/// Reads `If-Match` and `If-None-Match`.
 pub fn conditions(headers: &HeaderMap) -> Result<Conditions, Problem> {
     Ok(Conditions {
         if_match: tags(headers, &IF_MATCH)?,
@@ -162,23 +173,28 @@ pub fn conditions(headers: &HeaderMap) -> Result<Conditions, Problem> {
     })
 }
 
-fn tags(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Tags>, Problem> {
-    let mut list = Vec::new();
-    let mut any = false;
-    let broken =
-        || Problem::new(Code::BadHeader, format!("{name} is neither * nor a list of quoted tags"));
-    let mut lines = headers.get_all(name).iter().peekable();
-    if lines.peek().is_none() {
+fn tags(headers: &HeaderMap, name: &HeaderName) -> Result<Option<EntityTags>, Problem> {
+    if !headers.contains_key(name) {
         return Ok(None);
     }
+    let lines: Option<Vec<&str>> = headers.get_all(name).iter().map(|l| l.to_str().ok()).collect();
+    let malformed =
+        || Problem::new(Code::BadHeader, format!("{name} is neither * nor a list of quoted tags"));
+    lines.and_then(|lines| entity_tags(&lines)).map(Some).ok_or_else(malformed)
+}
+
+/// Parses the lines of `If-Match` or `If-None-Match`.
+pub fn entity_tags(lines: &[&str]) -> Option<EntityTags> {
+    let mut list = Vec::new();
+    let mut any = false;
     for line in lines {
-        let mut rest = line.to_str().map_err(|_| broken())?.trim();
+        let mut rest = line.trim();
         if rest == "*" {
             any = true;
             continue;
         }
         loop {
-            // A list may have empty places (RFC 9110, 5.6.1).
+            // A list may have empty elements (RFC 9110, 5.6.1).
             rest = rest.trim_start_matches([',', ' ', '\t']);
             if rest.is_empty() {
                 break;
@@ -187,36 +203,36 @@ fn tags(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Tags>, Problem>
                 Some(quoted) => (true, quoted),
                 None => (false, rest),
             };
-            let inner = quoted.strip_prefix('"').ok_or_else(broken)?;
-            let (tag, after) = inner.split_once('"').ok_or_else(broken)?;
+            let inner = quoted.strip_prefix('"')?;
+            let (tag, after) = inner.split_once('"')?;
             list.push((tag.to_owned(), weak));
             rest = after.trim_start();
             if !rest.is_empty() && !rest.starts_with(',') {
-                return Err(broken());
+                return None;
             }
         }
     }
     match (any, list.is_empty()) {
-        (true, true) => Ok(Some(Tags::Any)),
-        (false, false) => Ok(Some(Tags::Listed(list))),
-        _ => Err(broken()),
+        (true, true) => Some(EntityTags::Any),
+        (false, false) => Some(EntityTags::Listed(list)),
+        _ => None,
     }
 }
 
-/// How to show several siblings.
+/// The response format for a key with several siblings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SiblingForm {
+pub enum SiblingFormat {
     /// 300 with a JSON list.
     Json,
     /// 300 with every body in `multipart/mixed`.
     Multipart,
-    /// 409 with a problem body: the client takes neither.
+    /// 409 with a problem body: the client accepts neither format.
     Refuse,
 }
 
-/// Chooses the form by `Accept`: the higher quality wins, then the more specific range, then JSON.
-/// Without the header, or where it cannot be read, JSON.
-pub fn sibling_form(headers: &HeaderMap) -> SiblingForm {
+/// Chooses the format by `Accept`: the higher quality wins, then the more specific range, then
+/// JSON. Defaults to JSON if the header is missing or unreadable.
+pub fn sibling_format(headers: &HeaderMap) -> SiblingFormat {
     let mut json = (0, 0);
     let mut multipart = (0, 0);
     let mut seen = false;
@@ -229,34 +245,34 @@ pub fn sibling_form(headers: &HeaderMap) -> SiblingForm {
             }
             seen = true;
             let quality = parts.find_map(|part| part.strip_prefix("q=")).map_or(1_000, quality);
-            let specific = match media.as_str() {
+            let specificity = match media.as_str() {
                 "*/*" => 1,
                 "application/*" | "multipart/*" => 2,
                 _ => 3,
             };
             if matches!(media.as_str(), "*/*" | "application/*" | "application/json") {
-                json = most_specific(json, (specific, quality));
+                json = most_specific(json, (specificity, quality));
             }
             if matches!(media.as_str(), "*/*" | "multipart/*" | "multipart/mixed") {
-                multipart = most_specific(multipart, (specific, quality));
+                multipart = most_specific(multipart, (specificity, quality));
             }
         }
     }
-    let rank = |(specific, quality): (u8, u32)| (quality, specific);
+    let rank = |(specificity, quality): (u8, u32)| (quality, specificity);
     match (json.1, multipart.1) {
-        _ if !seen => SiblingForm::Json,
-        (0, 0) => SiblingForm::Refuse,
-        _ if rank(multipart) > rank(json) => SiblingForm::Multipart,
-        _ => SiblingForm::Json,
+        _ if !seen => SiblingFormat::Json,
+        (0, 0) => SiblingFormat::Refuse,
+        _ if rank(multipart) > rank(json) => SiblingFormat::Multipart,
+        _ => SiblingFormat::Json,
     }
 }
 
-/// The range that decides about a type: the most specific one that names it.
-fn most_specific(held: (u8, u32), new: (u8, u32)) -> (u8, u32) {
-    if new.0 > held.0 { new } else { held }
+/// Returns the more specific of two `(specificity, quality)` media ranges.
+fn most_specific(current: (u8, u32), new: (u8, u32)) -> (u8, u32) {
+    if new.0 > current.0 { new } else { current }
 }
 
-/// `0` to `1` with up to three decimals, in thousandths; anything else counts as 1.
+/// Parses a quality value (up to three decimals) into thousandths. Invalid values count as 1.0.
 fn quality(text: &str) -> u32 {
     let (whole, decimals) = text.split_once('.').unwrap_or((text, ""));
     let digits = decimals.len() <= 3 && decimals.bytes().all(|b| b.is_ascii_digit());
@@ -269,7 +285,7 @@ fn quality(text: &str) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::coordinator::Verdict;
+    use crate::coordinator::ConditionResult;
     use proptest::prelude::*;
 
     fn headers(pairs: &[(&'static str, &str)]) -> HeaderMap {
@@ -281,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn one_token_or_none() {
+    fn context_header_is_optional_and_single() {
         assert_eq!(token(&headers(&[])), Ok(None));
         assert_eq!(token(&headers(&[("x-kvasir-context", "abc")])), Ok(Some("abc".to_owned())));
         let long = "a".repeat(TOKEN_HEADER_MAX_BYTES);
@@ -297,17 +313,17 @@ mod tests {
     }
 
     #[test]
-    fn a_request_says_whether_it_repeats_another() {
-        let said = |value| repeats(&headers(&[("x-kvasir-repeats", value)]));
+    fn repeats_header_is_a_boolean() {
+        let parse = |value| is_retry(&headers(&[("x-kvasir-repeats", value)]));
         assert_eq!(
-            (repeats(&headers(&[])), said("false"), said("true")),
+            (is_retry(&headers(&[])), parse("false"), parse("true")),
             (Ok(false), Ok(false), Ok(true))
         );
-        assert_eq!(said("1").unwrap_err().code(), Code::BadHeader);
+        assert_eq!(parse("1").unwrap_err().code(), Code::BadHeader);
     }
 
     #[test]
-    fn a_content_type_is_one_short_text() {
+    fn content_type_is_single_and_bounded() {
         assert_eq!(
             content_type(&headers(&[("content-type", "text/plain")])),
             Ok(Some("text/plain".to_owned()))
@@ -320,44 +336,50 @@ mod tests {
     }
 
     #[test]
-    fn a_header_that_changes_what_a_write_means_is_refused() {
+    fn unsupported_write_headers_are_rejected() {
         let date = ("if-unmodified-since", "Sun, 06 Nov 1994 08:49:37 GMT");
         for good in [
             headers(&[]),
             headers(&[("content-encoding", "Identity")]),
             headers(&[date, ("if-match", "\"a\"")]),
         ] {
-            assert_eq!(means_what_is_done(&good), Ok(()), "{good:?}");
+            assert_eq!(reject_unsupported(&good), Ok(()), "{good:?}");
         }
-        for (bad, instead) in [
+        for (bad, expected_hint) in [
             (headers(&[date]), "If-Match"),
             (headers(&[("content-range", "bytes 5-9/10")]), "whole value"),
             (headers(&[("content-encoding", "gzip")]), "application/gzip"),
             (headers(&[("content-encoding", "identity, br")]), "unencoded"),
         ] {
-            let problem = means_what_is_done(&bad).unwrap_err();
+            let problem = reject_unsupported(&bad).unwrap_err();
             assert_eq!(problem.code(), Code::BadHeader, "{bad:?}");
             let hint = problem.body().hint.as_deref().unwrap_or_default();
-            assert!(hint.contains(instead), "{hint}");
+            assert!(hint.contains(expected_hint), "{hint}");
         }
     }
 
     #[test]
-    fn conditions_judge() {
-        let judge = |name: &'static str, value: &str, shown: Option<&str>| {
-            conditions(&headers(&[(name, value)])).unwrap().judge(shown)
+    fn conditions_are_parsed_and_evaluated() {
+        let evaluate = |name: &'static str, value: &str, etag: Option<&str>| {
+            conditions(&headers(&[(name, value)])).unwrap().evaluate(etag)
         };
-        assert_eq!(judge("if-match", "\"a\"", Some("a")), Verdict::Hold);
-        assert_eq!(judge("if-match", "\"b\", \"a\"", Some("a")), Verdict::Hold);
-        assert_eq!(judge("if-match", ", \"b\",, \"a-json\" ,", Some("a")), Verdict::Hold);
-        assert_eq!(judge("if-match", "W/\"a\"", Some("a")), Verdict::MatchFailed);
-        assert_eq!(judge("if-match", "\"b\"", Some("a")), Verdict::MatchFailed);
-        assert_eq!(judge("if-match", "*", Some("a")), Verdict::Hold);
-        assert_eq!(judge("if-match", "*", None), Verdict::MatchFailed);
-        assert_eq!(judge("if-none-match", "*", None), Verdict::Hold);
-        assert_eq!(judge("if-none-match", "*", Some("a")), Verdict::NoneMatchFailed);
-        assert_eq!(judge("if-none-match", "W/\"a\"", Some("a")), Verdict::NoneMatchFailed);
-        assert_eq!(judge("if-none-match", "\"b\"", Some("a")), Verdict::Hold);
+        assert_eq!(evaluate("if-match", "\"a\"", Some("a")), ConditionResult::Satisfied);
+        assert_eq!(evaluate("if-match", "\"b\", \"a\"", Some("a")), ConditionResult::Satisfied);
+        assert_eq!(
+            evaluate("if-match", ", \"b\",, \"a-json\" ,", Some("a")),
+            ConditionResult::Satisfied
+        );
+        assert_eq!(evaluate("if-match", "W/\"a\"", Some("a")), ConditionResult::MatchFailed);
+        assert_eq!(evaluate("if-match", "\"b\"", Some("a")), ConditionResult::MatchFailed);
+        assert_eq!(evaluate("if-match", "*", Some("a")), ConditionResult::Satisfied);
+        assert_eq!(evaluate("if-match", "*", None), ConditionResult::MatchFailed);
+        assert_eq!(evaluate("if-none-match", "*", None), ConditionResult::Satisfied);
+        assert_eq!(evaluate("if-none-match", "*", Some("a")), ConditionResult::NoneMatchFailed);
+        assert_eq!(
+            evaluate("if-none-match", "W/\"a\"", Some("a")),
+            ConditionResult::NoneMatchFailed
+        );
+        assert_eq!(evaluate("if-none-match", "\"b\"", Some("a")), ConditionResult::Satisfied);
         assert!(conditions(&headers(&[])).unwrap().is_empty());
         for bad in ["a", "", "\"a", "\"a\" \"b\"", "*, \"a\"", "w/\"a\""] {
             let error = conditions(&headers(&[("if-match", bad)])).unwrap_err();
@@ -366,25 +388,25 @@ mod tests {
     }
 
     #[test]
-    fn accept_chooses_the_form() {
-        for (accept, form) in [
-            ("*/*", SiblingForm::Json),
-            ("application/json", SiblingForm::Json),
-            ("application/json, multipart/mixed", SiblingForm::Json),
-            ("multipart/mixed", SiblingForm::Multipart),
-            ("multipart/mixed, */*", SiblingForm::Multipart),
-            ("multipart/mixed;q=0.5, application/json;q=0.4", SiblingForm::Multipart),
-            ("multipart/mixed;q=0.5, application/json", SiblingForm::Json),
-            ("multipart/mixed;q=0, */*", SiblingForm::Json),
-            ("application/json;q=0, */*;q=0.1", SiblingForm::Multipart),
-            ("application/octet-stream", SiblingForm::Refuse),
-            ("text/html", SiblingForm::Refuse),
-            ("application/json;q=0", SiblingForm::Refuse),
-            ("", SiblingForm::Json),
+    fn accept_selects_the_sibling_format() {
+        for (accept, format) in [
+            ("*/*", SiblingFormat::Json),
+            ("application/json", SiblingFormat::Json),
+            ("application/json, multipart/mixed", SiblingFormat::Json),
+            ("multipart/mixed", SiblingFormat::Multipart),
+            ("multipart/mixed, */*", SiblingFormat::Multipart),
+            ("multipart/mixed;q=0.5, application/json;q=0.4", SiblingFormat::Multipart),
+            ("multipart/mixed;q=0.5, application/json", SiblingFormat::Json),
+            ("multipart/mixed;q=0, */*", SiblingFormat::Json),
+            ("application/json;q=0, */*;q=0.1", SiblingFormat::Multipart),
+            ("application/octet-stream", SiblingFormat::Refuse),
+            ("text/html", SiblingFormat::Refuse),
+            ("application/json;q=0", SiblingFormat::Refuse),
+            ("", SiblingFormat::Json),
         ] {
-            assert_eq!(sibling_form(&headers(&[("accept", accept)])), form, "{accept}");
+            assert_eq!(sibling_format(&headers(&[("accept", accept)])), format, "{accept}");
         }
-        assert_eq!(sibling_form(&headers(&[])), SiblingForm::Json);
+        assert_eq!(sibling_format(&headers(&[])), SiblingFormat::Json);
     }
 
     proptest! {
@@ -395,8 +417,8 @@ mod tests {
             for name in [CONTEXT, IF_MATCH, IF_NONE_MATCH, ACCEPT, CONTENT_TYPE] {
                 map.insert(name, value.clone());
             }
-            let _ = (token(&map), content_type(&map), sibling_form(&map));
-            let _ = conditions(&map).map(|conditions| conditions.judge(Some("a")));
+            let _ = (token(&map), content_type(&map), sibling_format(&map));
+            let _ = conditions(&map).map(|conditions| conditions.evaluate(Some("a")));
         }
     }
 }

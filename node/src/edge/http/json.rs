@@ -1,5 +1,5 @@
-//! JSON responses that carry values. Byte strings are written as base64, straight into the output: as a `String` they would be
-//! copied once more, and searched for characters to escape.
+//! JSON helpers. Byte strings are written as base64 straight into the output, because an
+//! intermediate `String` would be copied again and scanned for characters to escape.
 
 use std::io::{self, Write};
 
@@ -9,7 +9,7 @@ use serde::Serialize;
 use serde_json::ser::{Formatter, Serializer};
 
 /// Enough for the result of a read with a small value.
-const USUAL_BYTES: usize = 768;
+const INITIAL_CAPACITY: usize = 768;
 
 struct Base64Bytes;
 
@@ -24,15 +24,15 @@ impl Formatter for Base64Bytes {
 
 /// Compact JSON, with each `Bytes` as a base64 string.
 pub(super) fn to_vec(value: &impl Serialize) -> Vec<u8> {
-    let mut out = Vec::with_capacity(USUAL_BYTES);
+    let mut out = Vec::with_capacity(INITIAL_CAPACITY);
     value
         .serialize(&mut Serializer::with_formatter(&mut out, Base64Bytes))
         .expect("plain data encodes into a vector");
     out
 }
 
-/// What parsing a JSON text into a tree would allocate, counted without allocating. A short text
-/// can take a hundred times its length.
+/// The number of nodes in a JSON text. Limiting it bounds the memory of the parsed tree, which can
+/// be a hundred times the text's length.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Complexity {
     /// Elements of arrays and members of objects; an empty array or object counts one.
@@ -41,22 +41,23 @@ pub struct Complexity {
 }
 
 impl Complexity {
-    /// The text need not be valid.
-    pub fn of(text: &[u8]) -> Self {
-        let (mut found, mut rest, mut in_string) = (Self::default(), text, false);
+    /// Counts without allocating. The text need not be valid JSON.
+    pub fn measure(text: &[u8]) -> Self {
+        let (mut complexity, mut rest, mut in_string) = (Self::default(), text, false);
         while let [byte, after @ ..] = rest {
             rest = after;
             match (byte, in_string) {
                 (b'"', _) => in_string = !in_string,
                 (b'\\', true) => rest = rest.get(1..).unwrap_or_default(),
-                (b',' | b'[', false) => found.values += 1,
+                (b',' | b'[', false) => complexity.values += 1,
                 (b'{', false) => {
-                    found = Self { values: found.values + 1, objects: found.objects + 1 }
+                    complexity =
+                        Self { values: complexity.values + 1, objects: complexity.objects + 1 }
                 }
                 _ => {}
             }
         }
-        found
+        complexity
     }
 }
 
@@ -69,8 +70,8 @@ mod tests {
 
     #[test]
     fn complexity_counts_nothing_inside_strings() {
-        let found = Complexity::of(br#"{"a,[{": [1, "\",{", "\\", {}]}"#);
-        assert_eq!(found, Complexity { values: 6, objects: 2 });
+        let complexity = Complexity::measure(br#"{"a,[{": [1, "\",{", "\\", {}]}"#);
+        assert_eq!(complexity, Complexity { values: 6, objects: 2 });
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! What the head of a request for one key says.
+//! The parsed head of a single-key request.
 
 use bytes::Bytes;
 use hyper::HeaderMap;
@@ -6,50 +6,48 @@ use hyper::header::{IF_MATCH, IF_NONE_MATCH};
 use kvasir_core::access::Rights;
 use tokio::time::Instant;
 
-use super::get::Wishes;
+use super::get::ReadOptions;
 use super::headers;
-use super::path::Action;
+use super::path::KeyAction;
 use super::problem::Problem;
 use super::query::Query;
-use crate::coordinator::{Caller, GetRequest};
+use crate::coordinator::GetRequest;
 use crate::edge::stats::Operation;
 
-/// A key request after its head was read.
-pub(super) struct Wanted {
+pub(super) struct KeyParams {
     pub bucket: Bytes,
     pub key: Bytes,
     pub query: Query,
     pub deadline: Instant,
-    /// The restore lock that it holds.
+    /// The ID of the restore lock that the request holds.
     pub restore: Option<u64>,
 }
 
-/// What a request for a key takes: one that tells what is there, or depends on it, reads as well.
-pub(super) fn rights(action: Action, query: &Query, headers: &HeaderMap) -> Rights {
-    let looks =
+/// Returns the rights that a request needs. A write that returns or depends on the stored value
+/// also needs the read right.
+pub(super) fn required_rights(action: KeyAction, query: &Query, headers: &HeaderMap) -> Rights {
+    let reads_value =
         query.returnbody || headers.contains_key(IF_MATCH) || headers.contains_key(IF_NONE_MATCH);
     match action {
-        Action::Get => Rights::READ,
-        Action::Put | Action::Delete if looks => Rights::READ | Rights::WRITE,
-        Action::Put | Action::Delete => Rights::WRITE,
+        KeyAction::Get => Rights::READ,
+        KeyAction::Put | KeyAction::Delete if reads_value => Rights::READ | Rights::WRITE,
+        KeyAction::Put | KeyAction::Delete => Rights::WRITE,
     }
 }
 
-/// Its label in metrics.
-pub(super) fn key_operation(action: Action, query: Option<&Query>) -> Operation {
+/// Returns the request's label in metrics.
+pub(super) fn key_operation(action: KeyAction, query: Option<&Query>) -> Operation {
     match action {
-        Action::Get if query.is_some_and(|query| query.wait.is_some()) => Operation::Watch,
-        Action::Get => Operation::Get,
-        Action::Put => Operation::Put,
-        Action::Delete => Operation::Delete,
+        KeyAction::Get if query.is_some_and(|query| query.wait.is_some()) => Operation::Watch,
+        KeyAction::Get => Operation::Get,
+        KeyAction::Put => Operation::Put,
+        KeyAction::Delete => Operation::Delete,
     }
 }
 
-impl Wanted {
-    /// The read of its key.
-    pub fn read(&self) -> GetRequest {
+impl KeyParams {
+    pub fn to_get_request(&self) -> GetRequest {
         GetRequest {
-            caller: Caller::Nobody,
             bucket: self.bucket.clone(),
             key: self.key.clone(),
             r: self.query.r,
@@ -58,9 +56,9 @@ impl Wanted {
         }
     }
 
-    /// How the result of that read is to be shown.
-    pub fn wishes(&self, headers: &HeaderMap) -> Result<Wishes, Problem> {
-        let (conditions, form) = (headers::conditions(headers)?, headers::sibling_form(headers));
-        Ok(Wishes { vtag: self.query.vtag, conditions, form })
+    pub fn read_options(&self, headers: &HeaderMap) -> Result<ReadOptions, Problem> {
+        let (conditions, format) =
+            (headers::conditions(headers)?, headers::sibling_format(headers));
+        Ok(ReadOptions { vtag: self.query.vtag, conditions, format })
     }
 }

@@ -1,49 +1,47 @@
-//! Bounds of the client port, all from the configuration. Plain data.
+//! Limits of the client port, taken from the configuration.
 
 use std::time::Duration;
 
 use kvasir_core::limits::VALUE_DEFAULT_MAX_BYTES;
 use kvasir_core::ring::DATABASES;
 
-/// What one listener allows.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HttpLimits {
-    /// Largest request body in bytes: the largest value.
+    /// Maximum size of a value, and thus of its request body.
     pub value_max_bytes: usize,
-    /// Largest value of the Redis port.
+    /// Maximum size of a value on the Redis port.
     pub redis_value_max_bytes: usize,
-    /// Deadline of a request without `timeout`.
+    /// Timeout of a request without a `timeout` parameter.
     pub timeout_default: Duration,
-    /// Largest `timeout`.
+    /// Maximum value of the `timeout` parameter.
     pub timeout_max: Duration,
-    /// From the first byte of a head, or from accepting the connection, to the end of the head.
+    /// Time allowed for a request head, from its first byte or from accepting the connection.
     pub head_timeout: Duration,
-    /// Between two requests on one connection.
+    /// Time allowed between two requests on one connection.
     pub idle_timeout: Duration,
-    /// A body may take this long, and longer by one second for each `body_bytes_per_second`.
+    /// Time allowed for a body, plus one second for each `body_bytes_per_second` received.
     pub body_timeout: Duration,
-    /// Slowest body that is waited for once `body_timeout` is over, and slowest reader of an answer once
-    /// `write_timeout` is.
+    /// Minimum rate for sending a body after `body_timeout`, and for reading a response after
+    /// `write_timeout`.
     pub body_bytes_per_second: usize,
-    /// How long a client may leave an answer unread before it is cut off. It may take longer for it by one second
-    /// for each `body_bytes_per_second`.
+    /// Time allowed for reading a response, plus one second for each `body_bytes_per_second` read.
     pub write_timeout: Duration,
-    /// Connections of this listener.
     pub connections_max: usize,
-    /// Further ones that watch keys.
+    /// Additional connections allowed for requests that wait for a key to change.
     pub watch_connections: usize,
-    /// Bytes of request bodies held at once by this listener; more is refused with 503.
+    /// Memory for request bodies on this listener. Requests beyond it get 503.
     pub bodies_max_bytes: usize,
-    /// Bytes of answers that clients of this listener have not read. Beyond it reads are refused with 503, and each
-    /// of these answers must be read within `write_timeout`.
+    /// Memory for responses that this listener's clients have not read. Beyond it, reads get 503
+    /// and each unread response must be read within `write_timeout`.
     pub answers_max_bytes: u64,
-    /// Pages whose browsers may use this port.
+    /// Origins allowed to use this port from a browser (CORS).
     pub origins: Vec<String>,
 }
 
 impl HttpLimits {
-    /// The largest value of a bucket. What a Redis client stored must fit when it is restored or imported.
-    pub fn value_max_bytes_of(&self, bucket: &[u8]) -> usize {
+    /// Returns the maximum value size in a bucket. Redis databases also allow the Redis port's
+    /// limit, so that values stored by Redis clients can be restored or imported over HTTP.
+    pub fn value_max_bytes_for(&self, bucket: &[u8]) -> usize {
         match DATABASES.iter().any(|name| name.as_bytes() == bucket) {
             true => self.value_max_bytes.max(self.redis_value_max_bytes),
             false => self.value_max_bytes,

@@ -1,11 +1,11 @@
-//! Lists of keys: a page as JSON, or all pages as lines while the client reads.
+//! Key listings: one page as JSON, or all pages streamed as NDJSON.
 //!
-//! A line that begins with `next` closes a page: whatever came before it is complete, and its cursor goes
-//! on there. The last line of a whole list is one whose `next` is null. A stream that ends with any other
-//! line was cut off; an error that comes after the head was sent is a line of its own, the last one.
+//! In a stream, each page ends with a footer line whose `next` field is the cursor to resume from.
+//! A complete listing ends with a footer whose `next` is null; a stream that ends with any other
+//! line was truncated. An error after the response head has been sent is reported as the last line.
 //!
-//! A page holds what its own bounds allow, and a stream one page and the piece that the client is reading,
-//! so memory does not grow with the bucket. How many lists a listener makes at once is bounded too.
+//! Pages are bounded, and a stream holds only one page and the chunk being sent, so memory does not
+//! grow with the bucket. The number of concurrent listings per listener is bounded too.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -17,65 +17,62 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use hyper::header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
 use hyper::{HeaderMap, Response, StatusCode};
-use kvasir_core::merkle::{Node, rest_ms};
+use kvasir_core::merkle::{Subtree, step_pause_ms};
 use kvasir_core::version::Group;
 use serde::Serialize;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::content::{Answer, Content};
-use super::get::put_tag;
-use super::headers::{REPLICAS, put_owners};
+use super::content::{HttpResponse, ResponseBody};
+use super::get::set_etag;
+use super::headers::{REPLICAS, set_owners};
 use super::problem::{Code, Problem};
 use super::query::Query;
 use super::stats::HttpStats;
 use super::write;
 use crate::coordinator::{
-    Caller, Conditions, Coordinator, GetOutcome, ListPage, ListRequest, ListedKey, PAGE_KEYS_MAX,
-    PartState, Responders, Verdict,
+    ConditionResult, Conditions, Coordinator, GetOutcome, ListPage, ListRequest, ListedKey,
+    PAGE_KEYS_MAX, Responders, SubtreeState,
 };
 use crate::edge::stats::Operation;
 use kvasir_core::date::rfc3339;
 
-/// Keys of a page where the client does not say.
+/// Keys per page if the client sets no `limit`.
 const LIMIT_DEFAULT: usize = 1_000;
-/// Keys of one page of a stream.
-const STREAM_PAGE: usize = 1_000;
-/// How long it may take to find out whether a part of the ring has changed.
-const STATE_PATIENCE: Duration = Duration::from_secs(2);
-/// Lists that one listener makes at once.
+const STREAM_PAGE_KEYS: usize = 1_000;
+/// Timeout for computing the ETag of a part of the ring.
+const PART_STATE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum concurrent listings per listener.
 const LISTS_MAX: usize = 16;
 
-/// The media type of lines of JSON.
 pub const NDJSON: &str = "application/x-ndjson";
 
-/// Places for lists under way.
+/// Counts the listings in progress.
 #[derive(Clone, Default)]
-pub struct Slots(Rc<Cell<usize>>);
+pub struct ListSlots(Rc<Cell<usize>>);
 
-/// A place that is taken; given back on drop.
-pub struct Slot(Slots);
+/// A permit for one listing, released on drop.
+pub struct ListSlot(ListSlots);
 
-impl Slots {
-    fn take(&self) -> Result<Slot, Problem> {
+impl ListSlots {
+    fn acquire(&self) -> Result<ListSlot, Problem> {
         if self.0.get() >= LISTS_MAX {
             let detail =
                 format!("this listener is at its limit of {LISTS_MAX} concurrent listings");
             return Err(Problem::new(Code::Overloaded, detail).retry_after_ms(1_000));
         }
         self.0.set(self.0.get() + 1);
-        Ok(Slot(self.clone()))
+        Ok(ListSlot(self.clone()))
     }
 }
 
-impl Drop for Slot {
+impl Drop for ListSlot {
     fn drop(&mut self) {
         self.0.0.set(self.0.0.get() - 1);
     }
 }
 
-/// Whether the client wants lines instead of a page.
-pub fn wants_lines(headers: &HeaderMap) -> bool {
+pub fn accepts_ndjson(headers: &HeaderMap) -> bool {
     let ranges = headers.get_all(ACCEPT).into_iter().filter_map(|line| line.to_str().ok());
     ranges.flat_map(|line| line.split(',')).any(|range| {
         let mut parts = range.split(';').map(str::trim);
@@ -84,70 +81,71 @@ pub fn wants_lines(headers: &HeaderMap) -> bool {
     })
 }
 
-/// A list that was asked for.
-pub struct Listing<C> {
-    /// Who makes the pages.
-    pub coordinator: Rc<C>,
+pub struct Listing {
+    pub coordinator: Rc<dyn Coordinator>,
     /// Empty for all buckets.
     pub bucket: Bytes,
-    /// What the query says.
     pub query: Query,
-    /// What the client knows of a part of the ring.
+    /// Conditions on the ETag of the listed part of the ring.
     pub conditions: Conditions,
-    /// How long each page may take.
+    /// Timeout per page.
     pub timeout: Duration,
-    /// Whether the caller still may, asked before each further page; none: everybody may.
-    pub still: Option<Box<dyn Fn() -> Result<(), Problem>>>,
+    /// Rechecks the caller's rights before each further page. `None` if access control is off.
+    pub authorize: Option<Box<dyn Fn() -> Result<(), Problem>>>,
 }
 
-impl<C: Coordinator + 'static> Listing<C> {
-    /// A page, or the beginning of a stream of them.
-    ///
-    /// # Errors
-    /// The first page failed.
-    pub async fn answer(
+impl Listing {
+    /// Responds with one page, or starts a stream.
+    pub async fn respond(
         self,
-        lines: bool,
-        slots: &Slots,
+        ndjson: bool,
+        slots: &ListSlots,
         stats: &Arc<HttpStats>,
-    ) -> Result<Answer, Problem> {
-        let asked = self.query.limit;
-        let slot = slots.take()?;
-        let state = self.state().await;
+    ) -> Result<HttpResponse, Problem> {
+        let requested_limit = self.query.limit;
+        let slot = slots.acquire()?;
+        let state = self.part_state().await;
         let etag = state.as_ref().map(|state| state.etag.as_str());
-        match self.conditions.judge(etag) {
-            Verdict::NoneMatchFailed => {
-                let mut answer = Response::new(Content::default());
-                *answer.status_mut() = StatusCode::NOT_MODIFIED;
-                put_tag(answer.headers_mut(), etag);
+        match self.conditions.evaluate(etag) {
+            ConditionResult::NoneMatchFailed => {
+                let mut response = Response::new(ResponseBody::default());
+                *response.status_mut() = StatusCode::NOT_MODIFIED;
+                set_etag(response.headers_mut(), etag);
                 if let Some(state) = &state {
-                    put_owners(answer.headers_mut(), state.owners, state.replicas);
+                    set_owners(response.headers_mut(), state.owners, state.replicas);
                 }
-                return Ok(answer);
+                return Ok(response);
             }
-            Verdict::MatchFailed => {
+            ConditionResult::MatchFailed => {
                 let detail = "If-Match does not match the current ETag of this part of the ring";
                 return Err(Problem::new(Code::PreconditionFailed, detail));
             }
-            Verdict::Hold => {}
+            ConditionResult::Satisfied => {}
         }
-        let mut answer = if lines {
-            self.stream(asked, slot, stats.clone()).await?
+        let mut response = if ndjson {
+            self.stream(requested_limit, slot, stats.clone()).await?
         } else {
-            self.one(asked, stats).await?
+            self.single_page(requested_limit, stats).await?
         };
-        put_tag(answer.headers_mut(), etag);
-        Ok(answer)
+        set_etag(response.headers_mut(), etag);
+        Ok(response)
     }
 
-    /// That of the part of the ring, before its first page is read: later writes may be in the pages, earlier ones are.
-    async fn state(&self) -> Option<PartState> {
+    /// Returns the ETag of the hash range that `part=` selects, unless the listing is resumed. It
+    /// is read before the first page, so the pages include every write that it reflects.
+    async fn part_state(&self) -> Option<SubtreeState> {
         let part = self.query.part.filter(|_| self.query.cursor.is_none())?;
-        self.coordinator.state(part, Instant::now() + self.timeout.min(STATE_PATIENCE)).await
+        self.coordinator
+            .subtree_state(part, Instant::now() + self.timeout.min(PART_STATE_TIMEOUT))
+            .await
     }
 
-    async fn one(&self, asked: Option<u64>, stats: &HttpStats) -> Result<Answer, Problem> {
-        let limit = match asked {
+    async fn single_page(
+        &self,
+        requested_limit: Option<u64>,
+        stats: &HttpStats,
+    ) -> Result<HttpResponse, Problem> {
+        let limit = match requested_limit {
             None => LIMIT_DEFAULT,
             Some(limit) if limit <= PAGE_KEYS_MAX as u64 => limit as usize,
             Some(_) => {
@@ -157,22 +155,24 @@ impl<C: Coordinator + 'static> Listing<C> {
                 return Err(Problem::new(Code::BadQueryValue, detail));
             }
         };
-        let (begun, served) = (Instant::now(), stats.waited().0);
-        let page = self.page(self.query.cursor.clone(), limit).await?;
-        let rest_ms = rest_ms(begun.elapsed().as_millis() as u64, stats.waited().0 - served);
-        let mut body = serde_json::to_vec(&whole(&page, rest_ms)).unwrap_or_default();
+        let (started, requests_before) = (Instant::now(), stats.key_latency_totals().0);
+        let page = self.fetch_page(self.query.cursor.clone(), limit).await?;
+        let rest_ms = step_pause_ms(
+            started.elapsed().as_millis() as u64,
+            stats.key_latency_totals().0 - requests_before,
+        );
+        let mut body = serde_json::to_vec(&page_json(&page, rest_ms)).unwrap_or_default();
         body.push(b'\n');
-        let mut answer = Response::new(Content::from(body));
-        dress(answer.headers_mut(), "application/json", &page);
-        Ok(answer)
+        let mut response = Response::new(ResponseBody::from(body));
+        add_page_headers(response.headers_mut(), "application/json", &page);
+        Ok(response)
     }
 
-    async fn page(&self, cursor: Option<String>, limit: usize) -> Result<ListPage, Problem> {
+    async fn fetch_page(&self, cursor: Option<String>, limit: usize) -> Result<ListPage, Problem> {
         let request = ListRequest {
             page_time: None,
-            caller: Caller::Nobody,
             bucket: self.bucket.clone(),
-            part: self.query.part.unwrap_or(Node::RING),
+            subtree: self.query.part.unwrap_or(Subtree::RING),
             prefix: self.query.prefix.clone(),
             cursor,
             from_hash: 0,
@@ -187,68 +187,68 @@ impl<C: Coordinator + 'static> Listing<C> {
 
     async fn stream(
         self,
-        asked: Option<u64>,
-        slot: Slot,
+        requested_limit: Option<u64>,
+        slot: ListSlot,
         stats: Arc<HttpStats>,
-    ) -> Result<Answer, Problem> {
+    ) -> Result<HttpResponse, Problem> {
         let started = Instant::now();
-        let mut left = asked.unwrap_or(u64::MAX);
-        let page = self.page(self.query.cursor.clone(), page_of(left)).await?;
-        let (pieces, content) = Content::pieces();
-        let mut answer = Response::new(content);
-        dress(answer.headers_mut(), NDJSON, &page);
+        let mut remaining = requested_limit.unwrap_or(u64::MAX);
+        let page = self.fetch_page(self.query.cursor.clone(), page_limit(remaining)).await?;
+        let (chunks, content) = ResponseBody::channel();
+        let mut response = Response::new(content);
+        add_page_headers(response.headers_mut(), NDJSON, &page);
         tokio::task::spawn_local(async move {
             let mut sent = 0;
             let mut page = Some(page);
-            while let Some(one) = page.take() {
-                left = left.saturating_sub(one.keys.len() as u64);
-                if !put(&pieces, lines(&one), &mut sent).await {
+            while let Some(current) = page.take() {
+                remaining = remaining.saturating_sub(current.keys.len() as u64);
+                if !send_chunk(&chunks, lines(&current), &mut sent).await {
                     break;
                 }
-                let Some(next) = one.next.filter(|_| left > 0) else { break };
-                let still = self.still.as_ref().map_or(Ok(()), |still| still());
-                let further = match still {
-                    Ok(()) => self.page(Some(next), page_of(left)).await,
-                    Err(refused) => Err(refused),
+                let Some(next) = current.next.filter(|_| remaining > 0) else { break };
+                let authorized = self.authorize.as_ref().map_or(Ok(()), |authorized| authorized());
+                let next_page = match authorized {
+                    Ok(()) => self.fetch_page(Some(next), page_limit(remaining)).await,
+                    Err(problem) => Err(problem),
                 };
-                page = match further {
+                page = match next_page {
                     Ok(page) => Some(page),
                     Err(problem) => {
-                        stats.problem(problem.code());
-                        let broken = line(&Broken { error: problem.body() });
-                        put(&pieces, broken, &mut sent).await;
+                        stats.record_problem(problem.code());
+                        let error_line = line(&ErrorLine { error: problem.body() });
+                        send_chunk(&chunks, error_line, &mut sent).await;
                         None
                     }
                 };
             }
-            stats.answered(Operation::ListStream, 200, started.elapsed(), sent);
+            stats.record_response(Operation::ListStream, 200, started.elapsed(), sent);
             drop(slot);
         });
-        Ok(answer)
+        Ok(response)
     }
 }
 
-fn page_of(left: u64) -> usize {
-    left.min(STREAM_PAGE as u64) as usize
+fn page_limit(remaining: u64) -> usize {
+    remaining.min(STREAM_PAGE_KEYS as u64) as usize
 }
 
-/// Hands a piece to the client; false if it is gone.
-async fn put(pieces: &mpsc::Sender<Bytes>, piece: Vec<u8>, sent: &mut u64) -> bool {
-    *sent += piece.len() as u64;
-    pieces.send(piece.into()).await.is_ok()
+/// Sends a chunk to the client. Returns false if the client has disconnected.
+async fn send_chunk(chunks: &mpsc::Sender<Bytes>, chunk: Vec<u8>, sent: &mut u64) -> bool {
+    *sent += chunk.len() as u64;
+    chunks.send(chunk.into()).await.is_ok()
 }
 
-fn dress(headers: &mut HeaderMap, content_type: &'static str, page: &ListPage) {
+fn add_page_headers(headers: &mut HeaderMap, content_type: &'static str, page: &ListPage) {
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     if let Ok(value) = HeaderValue::try_from(format!("{}/{}", page.agreed, page.replicas)) {
         headers.insert(REPLICAS, value);
     }
-    put_owners(headers, page.owners, page.replicas);
+    set_owners(headers, page.owners, page.replicas);
 }
 
 #[derive(Serialize)]
-struct Key<'a> {
+struct KeyJson<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     bucket: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -260,11 +260,11 @@ struct Key<'a> {
     siblings: usize,
     bytes: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
-    values: Option<Vec<Value>>,
+    values: Option<Vec<ValueJson>>,
 }
 
 #[derive(Serialize)]
-struct Value {
+struct ValueJson {
     vtag: String,
     content_type: Option<String>,
     value_b64: String,
@@ -273,9 +273,8 @@ struct Value {
     expires_ms: Option<u64>,
 }
 
-/// What closes a page.
 #[derive(Serialize)]
-struct Close<'a> {
+struct PageFooter<'a> {
     next: Option<&'a str>,
     progress: f64,
     agreed: u32,
@@ -285,30 +284,30 @@ struct Close<'a> {
 }
 
 #[derive(Serialize)]
-struct Whole<'a> {
-    keys: Vec<Key<'a>>,
+struct PageJson<'a> {
+    keys: Vec<KeyJson<'a>>,
     #[serde(flatten)]
-    close: Close<'a>,
+    footer: PageFooter<'a>,
     rest_ms: u64,
 }
 
 #[derive(Serialize)]
-struct Broken<'a> {
-    error: &'a kvasir_core::admin_api::Problem,
+struct ErrorLine<'a> {
+    error: &'a kvasir_admin_api::Problem,
 }
 
-/// A name as text, or in base64 where it is none.
-fn named(name: &Bytes) -> (Option<&str>, Option<String>) {
+/// Returns a name as text if it is UTF-8, and as base64 otherwise.
+fn text_or_base64(name: &Bytes) -> (Option<&str>, Option<String>) {
     let text = std::str::from_utf8(name).ok();
     (text, text.is_none().then(|| STANDARD.encode(name)))
 }
 
-fn key<'a>(page: &ListPage, listed: &'a ListedKey) -> Key<'a> {
+fn key<'a>(page: &ListPage, listed: &'a ListedKey) -> KeyJson<'a> {
     let (siblings, bytes) = listed.counts(page.now_ms);
     let values = listed.set.as_ref().map(|set| {
         let outcome = GetOutcome {
             set: set.clone(),
-            showing: listed.showing,
+            conflict_mode: listed.conflict_mode,
             token: None,
             responders: Responders::default(),
             agreed: page.agreed,
@@ -318,41 +317,40 @@ fn key<'a>(page: &ListPage, listed: &'a ListedKey) -> Key<'a> {
         outcome.view().groups.iter().map(value).collect()
     });
     let (bucket, bucket_b64) =
-        if page.names_buckets { named(&listed.bucket) } else { (None, None) };
-    let (key, key_b64) = named(&listed.key);
-    Key { bucket, bucket_b64, key, key_b64, siblings, bytes, values }
+        if page.has_multiple_buckets { text_or_base64(&listed.bucket) } else { (None, None) };
+    let (key, key_b64) = text_or_base64(&listed.key);
+    KeyJson { bucket, bucket_b64, key, key_b64, siblings, bytes, values }
 }
 
-fn value(group: &Group<'_>) -> Value {
+fn value(group: &Group<'_>) -> ValueJson {
     let payload = &group.sibling.payload;
     let bytes = payload.value().cloned().unwrap_or_default();
     let content_type = payload.content_type().map(str::to_owned);
     let expires_ms = group.expires_ms;
-    Value {
+    ValueJson {
         vtag: group.vtag().to_string(),
         content_type,
         value_b64: STANDARD.encode(bytes),
-        modified: rfc3339(group.stamp.millis()),
+        modified: rfc3339(group.timestamp.millis()),
         expires: expires_ms.map(rfc3339),
         expires_ms,
     }
 }
 
-fn close(page: &ListPage) -> Close<'_> {
-    Close {
+fn page_footer(page: &ListPage) -> PageFooter<'_> {
+    PageFooter {
         next: page.next.as_deref(),
-        // Four digits say enough about how far it is.
         progress: (page.progress * 1e4).floor() / 1e4,
         agreed: page.agreed,
         replicas: page.replicas,
-        standins: page.standins,
+        standins: page.fallbacks,
         owners: page.owners,
     }
 }
 
-fn whole(page: &ListPage, rest_ms: u64) -> Whole<'_> {
+fn page_json(page: &ListPage, rest_ms: u64) -> PageJson<'_> {
     let keys = page.keys.iter().map(|listed| key(page, listed)).collect();
-    Whole { keys, close: close(page), rest_ms }
+    PageJson { keys, footer: page_footer(page), rest_ms }
 }
 
 fn line(value: &impl Serialize) -> Vec<u8> {
@@ -366,6 +364,6 @@ fn lines(page: &ListPage) -> Vec<u8> {
     for listed in &page.keys {
         out.extend_from_slice(&line(&key(page, listed)));
     }
-    out.extend_from_slice(&line(&close(page)));
+    out.extend_from_slice(&line(&page_footer(page)));
     out
 }

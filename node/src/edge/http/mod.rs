@@ -1,16 +1,16 @@
 //! The client API over HTTP/1.1.
 //!
-//! Bytes come in through [`framing`], which lets only well-framed requests through; [`server`] runs
-//! the connections of a listener over any byte stream ([`connection`] is one of them, and
-//! [`connection_migration`] moves it between workers); [`api`] is
-//! the life of one request: the parsers ([`path`], [`query`], [`headers`], [`body`]) turn it into
-//! the plain structs of [`crate::coordinator::request`], and the writers ([`get`], [`mod@write`],
-//! [`list`], [`batch`]) turn outcomes into answers. Every error is a [`problem::Problem`].
+//! - [`framing`] admits only well-framed requests.
+//! - [`server`] runs the connections of a listener over any byte stream. [`connection`] handles
+//!   one, and [`connection_migration`] moves it between workers.
+//! - [`api`] handles one request. The parsers ([`path`], [`query`], [`headers`], [`body`]) turn it
+//!   into the plain structs of [`crate::coordinator::request`], and the writers ([`get`],
+//!   [`mod@write`], [`list`], [`batch`]) turn outcomes into responses.
 //!
-//! What clients may ask and what they are answered stands in `docs/reference/http.md`; tests of [`problem`] and [`query`] hold
-//! it to the codes and parameters that there are.
+//! Every error is a [`problem::Problem`]. `docs/reference/http.md` specifies the API, and tests in
+//! [`problem`] and [`query`] check it against the actual codes and parameters.
 //!
-//! Nothing here decides about replicas, and nothing here is allocated by a length that a client
+//! This layer makes no decisions about replicas, and never allocates by a length that a client
 //! merely claims.
 
 pub mod api;
@@ -18,6 +18,7 @@ pub mod batch;
 pub mod body;
 pub mod buckets;
 pub mod clear;
+mod conditions;
 pub mod connection;
 pub mod connection_migration;
 pub mod content;
@@ -42,7 +43,7 @@ mod value_limit;
 mod watch;
 pub mod write;
 
-pub use content::Answer;
+pub use content::HttpResponse;
 
 #[cfg(test)]
 mod tests;

@@ -10,74 +10,75 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::connection::Shared;
+use super::connection::ConnectionState;
 
-/// Connections beyond the bound while as many, told to make room, have not gone yet.
-pub const LEAVING_MAX: usize = 64;
-/// A connection that asked for something within this time makes room for nobody, and is not closed unasked.
-pub(super) const USED_WITHIN: Duration = Duration::from_secs(1);
+/// How far the limit may be exceeded while evicted connections are still closing.
+pub const EVICTING_MAX: usize = 64;
+/// How long a connection must be idle before it may be evicted, or closed during shutdown without a
+/// final response.
+pub(super) const MIN_IDLE_TIME: Duration = Duration::from_secs(1);
 
-/// The connections that count towards the bound.
+/// The connections that count towards the limit.
 #[derive(Default)]
-pub(super) struct Open {
-    connections: RefCell<BTreeMap<u64, Rc<Shared>>>,
-    leaving: Cell<usize>,
-    next: Cell<u64>,
-    /// Until then nobody will have rested for long enough.
+pub(super) struct OpenConnections {
+    connections: RefCell<BTreeMap<u64, Rc<ConnectionState>>>,
+    evicting: Cell<usize>,
+    next_id: Cell<u64>,
+    /// No connection will have been idle long enough to evict before this time.
     full_until: Cell<Option<Instant>>,
 }
 
-impl Open {
+impl OpenConnections {
     pub(super) fn count(&self) -> usize {
         self.connections.borrow().len()
     }
 
-    /// Whether one more may come; at the bound, whether another makes room for it.
-    pub(super) fn has_room(&self, most: usize) -> bool {
+    /// Returns whether another connection may be accepted, evicting an idle one if at the limit.
+    pub(super) fn try_make_room(&self, limit: usize) -> bool {
         let open = self.connections.borrow();
-        if open.len() < most + self.leaving.get() {
+        if open.len() < limit + self.evicting.get() {
             return true;
         }
-        if self.leaving.get() >= LEAVING_MAX {
+        if self.evicting.get() >= EVICTING_MAX {
             return false;
         }
         let now = Instant::now();
         if self.full_until.get().is_some_and(|until| now < until) {
             return false;
         }
-        let waiting = open.values().filter_map(|one| Some((one.waits_since()?, one)));
+        let waiting = open.values().filter_map(|state| Some((state.waiting_since()?, state)));
         let longest = waiting.min_by_key(|(since, _)| *since);
-        let Some((_, leaves)) = longest.filter(|(since, _)| now - *since >= USED_WITHIN) else {
-            let rested = longest.map_or(now, |(since, _)| since) + USED_WITHIN;
-            self.full_until.set(Some(rested));
+        let Some((_, victim)) = longest.filter(|(since, _)| now - *since >= MIN_IDLE_TIME) else {
+            let evictable_at = longest.map_or(now, |(since, _)| since) + MIN_IDLE_TIME;
+            self.full_until.set(Some(evictable_at));
             return false;
         };
-        self.leaving.set(self.leaving.get() + 1);
-        leaves.leave();
+        self.evicting.set(self.evicting.get() + 1);
+        victim.evict();
         true
     }
 }
 
-/// A connection that counts towards the bound.
-pub(super) struct Counted {
-    open: Rc<Open>,
-    number: u64,
-    pub(super) shared: Rc<Shared>,
+/// Counts a connection towards the limit until dropped.
+pub(super) struct TrackedConnection {
+    open: Rc<OpenConnections>,
+    id: u64,
+    pub(super) state: Rc<ConnectionState>,
 }
 
-impl Counted {
-    pub(super) fn new(open: &Rc<Open>, shared: Rc<Shared>) -> Self {
-        let number = open.next.replace(open.next.get() + 1);
-        open.connections.borrow_mut().insert(number, shared.clone());
-        Self { open: open.clone(), number, shared }
+impl TrackedConnection {
+    pub(super) fn new(open: &Rc<OpenConnections>, state: Rc<ConnectionState>) -> Self {
+        let id = open.next_id.replace(open.next_id.get() + 1);
+        open.connections.borrow_mut().insert(id, state.clone());
+        Self { open: open.clone(), id, state }
     }
 }
 
-impl Drop for Counted {
+impl Drop for TrackedConnection {
     fn drop(&mut self) {
-        self.open.connections.borrow_mut().remove(&self.number);
-        if self.shared.is_leaving() {
-            self.open.leaving.set(self.open.leaving.get() - 1);
+        self.open.connections.borrow_mut().remove(&self.id);
+        if self.state.is_evicted() {
+            self.open.evicting.set(self.open.evicting.get() - 1);
         }
     }
 }

@@ -1,8 +1,8 @@
-//! The path of a request as a route: bytes in, bytes out.
+//! Maps a request's method and path to a route.
 //!
-//! A path is cut at its slashes first and percent-decoded once afterwards, so `%2F` is a slash of a
-//! bucket or key and never a cut. A key is the rest of the path, slashes included. Nothing is
-//! normalised: `..`, `//` and letter case are bytes like others, and equal bytes are equal keys.
+//! A path is split at slashes first and then percent-decoded once, so `%2F` is a slash within a
+//! bucket or key, never a separator. The key is the rest of the path, slashes included. Nothing is
+//! normalised: `..`, `//` and letter case are preserved, and keys are compared byte by byte.
 
 use std::borrow::Cow;
 
@@ -14,63 +14,54 @@ use kvasir_core::ring::BucketName;
 
 use super::problem::{Code, Problem};
 
-/// Where a request goes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Route {
-    /// Who answers: load balancers and people ask it to see whether anybody does.
-    Name,
-    /// The OpenAPI file of this API.
-    Description,
-    /// One key of one bucket.
+    /// Returns the server's name and version. Load balancers and users call it as a liveness check.
+    Root,
+    OpenApi,
     Key {
         /// 1 to 255 bytes.
         bucket: Bytes,
         /// 1 to 4,096 bytes.
         key: Bytes,
-        /// What to do with it.
-        action: Action,
+        action: KeyAction,
     },
-    /// The keys of a bucket, or of all.
+    /// Lists the keys of one bucket, or of all buckets.
     List {
         /// 1 to 255 bytes; empty for all buckets.
         bucket: Bytes,
     },
-    /// Several requests in one.
     Batch,
-    /// The restore lock of this id.
+    /// The restore lock with this ID.
     Restore(u64),
-    /// Keys and bytes of all buckets.
+    /// Key and byte counts of all buckets.
     Usage,
-    /// Empty this bucket.
+    /// Removes all keys of this bucket.
     Clear(BucketName),
     /// The settings of all buckets.
     Buckets,
     /// The settings of one bucket.
     Bucket {
         bucket: BucketName,
-        /// Whether they are to be changed.
+        /// True for `PUT`.
         change: bool,
     },
 }
 
-/// What a request does with a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Action {
-    /// `GET` or `HEAD`; for the latter hyper leaves the body out.
+pub enum KeyAction {
+    /// `GET` or `HEAD`. Hyper omits the body for `HEAD`.
     Get,
-    /// `PUT`.
     Put,
-    /// `DELETE`.
     Delete,
 }
 
 const KEY_METHODS: &str = "GET, HEAD, PUT, DELETE";
 
-/// The route of a method and a raw path.
 pub fn route(method: &Method, path: &str) -> Result<Route, Problem> {
     if path == "/" {
         return match *method {
-            Method::GET | Method::HEAD => Ok(Route::Name),
+            Method::GET | Method::HEAD => Ok(Route::Root),
             _ => Err(method_not_allowed(method, "GET, HEAD")),
         };
     }
@@ -85,7 +76,7 @@ pub fn route(method: &Method, path: &str) -> Result<Route, Problem> {
             _ => Err(method_not_allowed(method, "POST")),
         },
         "openapi.json" if rest == "openapi.json" => match *method {
-            Method::GET | Method::HEAD => Ok(Route::Description),
+            Method::GET | Method::HEAD => Ok(Route::OpenApi),
             _ => Err(method_not_allowed(method, "GET, HEAD")),
         },
         "usage" if rest == "usage" => match *method {
@@ -107,7 +98,8 @@ pub fn route(method: &Method, path: &str) -> Result<Route, Problem> {
     }
 }
 
-/// `rest` is empty or begins with a slash. Names hold no plain slash, so that routes below a bucket stay free.
+/// Routes the path after `/v1/buckets`. `rest` is empty or starts with a slash. A slash in a bucket
+/// name must be escaped, which leaves room for sub-routes.
 fn bucket_route(method: &Method, rest: &str) -> Result<Route, Problem> {
     if rest.len() <= 1 {
         return match method.as_str() {
@@ -148,14 +140,14 @@ fn key_route(method: &Method, rest: &str) -> Result<Route, Problem> {
         return Err(Problem::new(Code::BadBucket, detail));
     }
     let action = match method.as_str() {
-        "GET" | "HEAD" => Action::Get,
-        "PUT" => Action::Put,
-        "DELETE" => Action::Delete,
+        "GET" | "HEAD" => KeyAction::Get,
+        "PUT" => KeyAction::Put,
+        "DELETE" => KeyAction::Delete,
         _ => return Err(method_not_allowed(method, KEY_METHODS)),
     };
     let Some(key) = key else {
         return match action {
-            Action::Get => Ok(Route::List { bucket }),
+            KeyAction::Get => Ok(Route::List { bucket }),
             _ => Err(Problem::new(Code::EmptyKey, "the path has a bucket but no key")),
         };
     };
@@ -182,7 +174,7 @@ fn decode(text: &str, part: &str) -> Result<Bytes, Problem> {
     }
 }
 
-/// The bytes that a percent-encoded text stands for; none where an escape is broken.
+/// Percent-decodes `text`. Returns `None` if an escape is malformed.
 pub fn unescape(text: &[u8]) -> Option<Cow<'_, [u8]>> {
     if !text.contains(&b'%') {
         return Some(Cow::Borrowed(text));
@@ -206,7 +198,6 @@ fn unknown_route() -> Problem {
     Problem::new(Code::UnknownRoute, "the client API has no such path")
 }
 
-/// The answer to a method that a route does not take.
 pub fn method_not_allowed(method: &Method, allowed: &str) -> Problem {
     let method: String = method.as_str().chars().take(32).collect();
     let detail = format!("{method} is not one of {allowed}");
@@ -256,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_hold_at_their_edge() {
+    fn name_length_limits_are_exact() {
         let long = |n: usize| "k".repeat(n);
         assert!(get(&format!("/v1/kv/b/{}", long(4_096))).is_ok());
         assert_eq!(get(&format!("/v1/kv/b/{}", long(4_097))), Err(Code::KeyTooLong));
@@ -275,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_there_and_what_does_not_exist() {
+    fn routes_and_methods_are_matched() {
         let code = |method: Method, path: &str| route(&method, path).unwrap_err().code();
         for path in ["/v1/kv", "/v1/kv/"] {
             assert_eq!(route(&Method::GET, path), Ok(Route::List { bucket: Bytes::new() }));
@@ -288,41 +279,41 @@ mod tests {
         assert_eq!(code(Method::GET, "/v1/batch"), Code::MethodNotAllowed);
         assert_eq!(code(Method::POST, "/v1/kv/b/k"), Code::MethodNotAllowed);
         assert_eq!(code(Method::PUT, "/v1/kv/b"), Code::EmptyKey);
-        assert_eq!(route(&Method::HEAD, "/"), Ok(Route::Name));
-        assert_eq!(route(&Method::GET, "/v1/openapi.json"), Ok(Route::Description));
+        assert_eq!(route(&Method::HEAD, "/"), Ok(Route::Root));
+        assert_eq!(route(&Method::GET, "/v1/openapi.json"), Ok(Route::OpenApi));
         assert_eq!(code(Method::PUT, "/v1/openapi.json"), Code::MethodNotAllowed);
         assert_eq!(code(Method::POST, "/"), Code::MethodNotAllowed);
         for path in ["//", "/v1", "/v1/", "/v2/kv/b/k", "/v1/kvx/b/k", "/v1/batch/x", "", "*"] {
             assert_eq!(code(Method::GET, path), Code::UnknownRoute, "{path}");
         }
-        let refused = route(&Method::PATCH, "/v1/kv/b/k").unwrap_err().answer();
-        assert_eq!(refused.headers()["allow"], KEY_METHODS);
+        let response = route(&Method::PATCH, "/v1/kv/b/k").unwrap_err().to_response();
+        assert_eq!(response.headers()["allow"], KEY_METHODS);
     }
 
     #[test]
     fn buckets_are_named_by_one_segment() {
-        let of = |method: Method, path: &str| route(&method, path).map_err(|p| p.code());
+        let route_of = |method: Method, path: &str| route(&method, path).map_err(|p| p.code());
         for path in ["/v1/buckets", "/v1/buckets/"] {
-            assert_eq!(of(Method::GET, path), Ok(Route::Buckets), "{path}");
-            assert_eq!(of(Method::PUT, path), Err(Code::MethodNotAllowed), "{path}");
+            assert_eq!(route_of(Method::GET, path), Ok(Route::Buckets), "{path}");
+            assert_eq!(route_of(Method::PUT, path), Err(Code::MethodNotAllowed), "{path}");
         }
         let bucket = BucketName::new(b"a/b\xff").unwrap();
         for (method, change) in [(Method::GET, false), (Method::HEAD, false), (Method::PUT, true)] {
-            let found = of(method, "/v1/buckets/a%2fb%FF");
+            let found = route_of(method, "/v1/buckets/a%2fb%FF");
             assert_eq!(found, Ok(Route::Bucket { bucket: bucket.clone(), change }));
         }
-        assert_eq!(of(Method::DELETE, "/v1/buckets/b"), Err(Code::MethodNotAllowed));
+        assert_eq!(route_of(Method::DELETE, "/v1/buckets/b"), Err(Code::MethodNotAllowed));
         for path in ["/v1/buckets/a/b", "/v1/buckets//", "/v1/buckets//b", "/v1/bucketsx"] {
-            assert_eq!(of(Method::GET, path), Err(Code::UnknownRoute), "{path}");
+            assert_eq!(route_of(Method::GET, path), Err(Code::UnknownRoute), "{path}");
         }
         let long = format!("/v1/buckets/{}", "b".repeat(256));
-        assert_eq!(of(Method::GET, &long), Err(Code::BadBucket));
-        assert_eq!(of(Method::PUT, "/v1/buckets/%g0"), Err(Code::BadPercentEncoding));
+        assert_eq!(route_of(Method::GET, &long), Err(Code::BadBucket));
+        assert_eq!(route_of(Method::PUT, "/v1/buckets/%g0"), Err(Code::BadPercentEncoding));
     }
 
     proptest! {
         #[test]
-        fn every_key_has_an_encoding_that_finds_it(key in prop::collection::vec(any::<u8>(), 1..200)) {
+        fn percent_encoding_round_trips_any_key(key in prop::collection::vec(any::<u8>(), 1..200)) {
             let path: String = key.iter().map(|b| format!("%{b:02x}")).collect();
             prop_assert_eq!(get(&format!("/v1/kv/b/{path}")), Ok((b"b".to_vec(), key)));
         }

@@ -1,32 +1,31 @@
-//! Errors as clients see them: `application/problem+json` (RFC 9457) with a stable `code`.
+//! Client-facing errors: `application/problem+json` (RFC 9457) with a stable `code`.
 //!
-//! One table names every code with its status, its title and what to do next. A code never changes
-//! its meaning; programs match on it and people read `detail` and `hint`. Bodies name parameters,
-//! limits and states, never keys, values or tokens. The admin port has a table of its own beside
-//! the body that both share, [`kvasir_core::admin_api::Problem`].
+//! One table lists every code with its status, title and hint. A code never changes its meaning:
+//! programs match on it, while `detail` and `hint` are human-readable. Bodies may mention
+//! parameters, limits and states, but never keys, values or tokens. The admin port has its own
+//! table and shares the body type, [`kvasir_admin_api::Problem`].
 
 use hyper::header::{
     CONNECTION, CONTENT_TYPE, HeaderName, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE,
 };
 use hyper::{Response, StatusCode};
-use kvasir_core::admin_api;
+use kvasir_admin_api as admin_api;
 use serde_json::Value;
 
-use super::content::{Answer, Content};
-use crate::edge::access::refusal::{Reason, Refusal};
-use crate::edge::admission::TurnedAway;
+use super::content::{HttpResponse, ResponseBody};
+use crate::edge::access::refusal::{AccessDenied, DenialReason};
+use crate::edge::admission::Rejected;
 
-/// One row of the table: the Rust name, the code, the status, the title, what to do next.
+/// Each row has the variant name, code, status, title and hint.
 macro_rules! codes {
     ($($name:ident $code:literal $status:literal $title:literal $next:literal)*) => {
-        /// Every code that the client port answers with.
+        /// The error codes of the client port.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Code {
             $(#[doc = $title] $name,)*
         }
 
         impl Code {
-            /// Every code, in the order of the table.
             pub const ALL: &[Code] = &[$(Code::$name,)*];
 
             fn row(self) -> (&'static str, u16, &'static str, &'static str) {
@@ -156,12 +155,11 @@ codes! {
 }
 
 impl Code {
-    /// The code as text, stable for ever.
+    /// Returns the stable string form of the code.
     pub fn name(self) -> &'static str {
         self.row().0
     }
 
-    /// Its HTTP status.
     pub fn status(self) -> StatusCode {
         StatusCode::from_u16(self.row().1).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
     }
@@ -172,29 +170,28 @@ impl Code {
     }
 }
 
-/// One error answer: the body that all ports share, and what goes with it on the wire.
+/// An error response: the body that all ports share, plus its HTTP headers.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Problem {
     code: Code,
     close: bool,
-    begun: bool,
-    // Boxed, so that the answers that are no errors do not pay for its size.
+    started: bool,
+    // Boxed to keep `Result<_, Problem>` small.
     body: Box<admin_api::Problem>,
     headers: Vec<(HeaderName, HeaderValue)>,
 }
 
 impl Problem {
-    /// A problem with what went wrong in this very request.
     pub fn new(code: Code, detail: impl Into<String>) -> Self {
-        let (name, status, title, next) = code.row();
-        let body = admin_api::Problem::new(name, detail).with_status(status, title).hint(next);
-        Self { code, close: false, begun: true, body: Box::new(body), headers: Vec::new() }
+        let (name, status, title, hint) = code.row();
+        let body = admin_api::Problem::new(name, detail).with_status(status, title).hint(hint);
+        Self { code, close: false, started: true, body: Box::new(body), headers: Vec::new() }
     }
 
-    /// Replaces the table's advice.
+    /// Replaces the code's default hint.
     #[must_use]
-    pub fn next(mut self, next: impl Into<String>) -> Self {
-        *self.body = self.body.hint(next);
+    pub fn hint(mut self, hint: impl Into<String>) -> Self {
+        *self.body = self.body.hint(hint);
         self
     }
 
@@ -205,14 +202,14 @@ impl Problem {
         self
     }
 
-    /// The same for a write, which always hears whether it may be stored: not, unless this says so already.
+    /// Adds `may_be_stored: false` unless already set, because every failed write must report it.
     #[must_use]
-    pub fn of_write(mut self) -> Self {
+    pub fn for_write(mut self) -> Self {
         self.body.facts.entry("may_be_stored".to_owned()).or_insert(false.into());
         self
     }
 
-    /// Adds a header. A value that no header can carry is left out.
+    /// Adds a header, unless `value` is not a valid header value.
     #[must_use]
     pub fn header(mut self, name: HeaderName, value: &str) -> Self {
         if let Ok(value) = HeaderValue::from_str(value) {
@@ -228,73 +225,74 @@ impl Problem {
         self.header(RETRY_AFTER, &seconds.to_string())
     }
 
-    /// Closes the connection after the answer, because the framing of what follows is lost or
-    /// not worth reading.
+    /// Closes the connection after the response, for when the remaining input is unusable.
     #[must_use]
     pub fn close(mut self) -> Self {
         self.close = true;
         self
     }
 
-    /// Says that the node refused the request before it began with it.
+    /// Marks the request as rejected before any work on it started.
     #[must_use]
-    pub fn not_begun(mut self) -> Self {
-        self.begun = false;
+    pub fn rejected_early(mut self) -> Self {
+        self.started = false;
         self
     }
 
-    /// Whether the node had begun with the request.
-    pub fn was_begun(&self) -> bool {
-        self.begun
+    pub fn was_started(&self) -> bool {
+        self.started
     }
 
     pub fn code(&self) -> Code {
         self.code
     }
 
-    /// The body alone, for an answer that holds several.
+    /// Returns the body alone, for embedding in another response.
     pub fn body(&self) -> &admin_api::Problem {
         &self.body
     }
 
-    /// What went wrong in this very request.
+    pub fn header_value(&self, name: &HeaderName) -> Option<&str> {
+        self.headers.iter().find(|(candidate, _)| candidate == name)?.1.to_str().ok()
+    }
+
     pub fn detail(&self) -> &str {
         &self.body.detail
     }
 
-    /// The whole answer. Its extensions carry the [`Code`], for whoever counts.
-    pub fn answer(&self) -> Answer {
-        let mut answer = body_answer(&self.body);
-        answer.extensions_mut().insert(self.code);
-        let headers = answer.headers_mut();
+    /// Builds the HTTP response. Its extensions carry the [`Code`] for metrics.
+    pub fn to_response(&self) -> HttpResponse {
+        let mut response = problem_response(&self.body);
+        response.extensions_mut().insert(self.code);
+        let headers = response.headers_mut();
         headers.extend(self.headers.iter().map(|(name, value)| (name.clone(), value.clone())));
         if self.close {
             headers.insert(CONNECTION, HeaderValue::from_static("close"));
         }
-        answer
+        response
     }
 }
 
-impl From<TurnedAway> for Problem {
-    fn from(turned_away: TurnedAway) -> Self {
-        let problem = Self::new(Code::Overloaded, turned_away.to_string());
+impl From<Rejected> for Problem {
+    fn from(rejected: Rejected) -> Self {
+        let problem = Self::new(Code::Overloaded, rejected.to_string());
         let problem = problem.with("may_be_stored", false);
-        problem.retry_after_ms(turned_away.pause_ms).not_begun()
+        problem.retry_after_ms(rejected.pause_ms).rejected_early()
     }
 }
 
-impl From<Refusal> for Problem {
-    fn from(refusal: Refusal) -> Self {
-        let code = match refusal.reason {
-            Reason::TokenRequired => Code::TokenRequired,
-            Reason::TokenRefused => Code::TokenRefused,
-            Reason::TokenExposed => Code::TokenExposed,
-            Reason::TooManyRefused => Code::TooManyRefused,
-            Reason::NotAllowed => Code::NotAllowed,
-            Reason::ForeignPage => Code::ForeignPage,
+impl From<AccessDenied> for Problem {
+    fn from(denial: AccessDenied) -> Self {
+        let code = match denial.reason {
+            DenialReason::TokenRequired => Code::TokenRequired,
+            DenialReason::TokenRefused => Code::TokenRefused,
+            DenialReason::TokenExposed => Code::TokenExposed,
+            DenialReason::TooManyRefused => Code::TooManyRefused,
+            DenialReason::NotAllowed => Code::NotAllowed,
+            DenialReason::ForeignPage => Code::ForeignPage,
         };
-        let mut problem = Self::new(code, refusal.detail).next(refusal.hint).not_begun();
-        if let Some((right, bucket)) = refusal.missing.map(|missing| *missing) {
+        let mut problem = Self::new(code, denial.detail).hint(denial.hint).rejected_early();
+        if let Some((right, bucket)) = denial.missing.map(|missing| *missing) {
             problem = problem.with("right", right).with("bucket", bucket);
         }
         match code {
@@ -305,16 +303,15 @@ impl From<Refusal> for Problem {
     }
 }
 
-/// A problem body as an answer with its status.
-pub fn body_answer(body: &admin_api::Problem) -> Answer {
+pub fn problem_response(body: &admin_api::Problem) -> HttpResponse {
     let mut text = serde_json::to_vec(body).unwrap_or_default();
     text.push(b'\n');
-    let mut answer = Response::new(Content::from(text));
+    let mut response = Response::new(ResponseBody::from(text));
     let status = StatusCode::from_u16(body.status);
-    *answer.status_mut() = status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    *response.status_mut() = status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let media_type = HeaderValue::from_static(admin_api::problem::MEDIA_TYPE);
-    answer.headers_mut().insert(CONTENT_TYPE, media_type);
-    answer
+    response.headers_mut().insert(CONTENT_TYPE, media_type);
+    response
 }
 
 #[cfg(test)]
@@ -326,7 +323,7 @@ mod tests {
     fn codes_are_unique_and_well_formed() {
         let mut seen = BTreeSet::new();
         for (code, status, title) in Code::table() {
-            assert!(seen.insert(code), "{code} stands twice in the table");
+            assert!(seen.insert(code), "{code} appears twice in the table");
             assert!(code.bytes().all(|b| b.is_ascii_lowercase() || b == b'_'), "{code}");
             assert!((400..=511).contains(&status), "{code}: {status}");
             assert!(title.ends_with('.'), "{code}: {title}");
@@ -335,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn every_code_is_on_the_page_of_the_client_api() {
+    fn error_codes_are_documented() {
         let page = include_str!("../../../../docs/reference/http.md");
         for (code, status, title) in Code::table() {
             let row = format!("| `{code}` | {status} | {title} ");
@@ -344,24 +341,24 @@ mod tests {
         let rows = page.lines().filter(|line| line.starts_with("| `") && line.contains("` | 4"));
         let known = |row: &str| Code::table().any(|(code, ..)| row.contains(&format!("`{code}`")));
         assert_eq!(rows.filter(|row| !known(row)).collect::<Vec<_>>(), Vec::<&str>::new());
-        let description: Value = serde_json::from_str(include_str!("openapi.json")).unwrap();
-        let told = &description["components"]["schemas"]["Problem"]["properties"]["code"]["enum"];
+        let spec: Value = serde_json::from_str(include_str!("openapi.json")).unwrap();
+        let documented = &spec["components"]["schemas"]["Problem"]["properties"]["code"]["enum"];
         let all: Vec<&str> = Code::table().map(|(code, ..)| code).collect();
-        assert_eq!(*told, serde_json::json!(all), "openapi.json");
+        assert_eq!(*documented, serde_json::json!(all), "openapi.json");
     }
 
     #[test]
-    fn a_problem_carries_everything() {
+    fn problem_response_has_status_headers_and_body() {
         let problem = Problem::new(Code::QuorumNotReached, "1 of 2 required replicas responded")
             .with("acks", 1)
             .with("may_be_stored", true)
             .retry_after_ms(1_001)
             .close();
-        let answer = problem.answer();
-        assert_eq!(answer.status(), 503);
-        assert_eq!(answer.headers()["content-type"], "application/problem+json");
-        assert_eq!(answer.headers()["retry-after"], "2");
-        assert_eq!(answer.headers()["connection"], "close");
+        let response = problem.to_response();
+        assert_eq!(response.status(), 503);
+        assert_eq!(response.headers()["content-type"], "application/problem+json");
+        assert_eq!(response.headers()["retry-after"], "2");
+        assert_eq!(response.headers()["connection"], "close");
         let body = serde_json::to_value(&*problem.body).unwrap();
         assert_eq!(body["code"], "quorum_not_reached");
         assert_eq!(body["acks"], 1);

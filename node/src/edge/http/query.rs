@@ -1,79 +1,74 @@
-//! Query parameters of requests: known, given once, and within their rule, or refused by name.
+//! Parses query parameters. An unknown, repeated or invalid parameter is rejected with an error
+//! that names it.
 //!
-//! Values are read as forms write them: `+` is a space, `%2B` a plus sign. A parameter that belongs to another method
-//! is refused like an unknown one, because ignoring `w=` on a read would hide a mistake.
+//! Values use form encoding: `+` is a space and `%2B` a plus sign. A parameter of another method is
+//! rejected as unknown, because ignoring `w=` on a read would hide a mistake.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use kvasir_core::limits::KEY_MAX_BYTES;
-use kvasir_core::merkle::{BITS_MIN, Node};
-use kvasir_core::quorum::Level;
-use kvasir_core::version::{Life, Vtag};
+use kvasir_core::merkle::{BITS_MIN, Subtree};
+use kvasir_core::quorum::ConsistencyLevel;
+use kvasir_core::version::{Ttl, Vtag};
 
-use super::path::{Action, unescape};
+use super::path::{KeyAction, unescape};
 use super::problem::{Code, Problem};
 use crate::coordinator::Durability;
 
-/// The last moment at which a value may end: that of the year 9999, in Unix milliseconds.
+/// The latest allowed expiry: the end of the year 9999, in Unix milliseconds.
 const EXPIRES_MAX_MS: u64 = 253_402_300_799_999;
-/// Below it a moment was meant in seconds: the year 5138 as seconds, March 1973 as milliseconds.
+/// Smaller timestamps are presumed to be in seconds by mistake. This is the year 5138 in seconds,
+/// but March 1973 in milliseconds.
 const SECONDS_MAX: u64 = 100_000_000_000;
-/// Most parts into which a list may cut the ring.
+/// Maximum number of parts into which a listing may split the ring.
 const PARTS_MAX: u32 = 1 << BITS_MIN;
-/// Longest life of a value: one hundred years, in milliseconds.
+/// One hundred years.
 const TTL_MAX_MS: u64 = 100 * 366 * 86_400_000;
 
-/// What a query may say. Absent means the bucket's setting.
+/// Parsed query parameters. Where one is absent, the bucket's setting applies.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Query {
-    /// `r`, for reads.
-    pub r: Option<Level>,
-    /// `w`, for writes.
-    pub w: Option<Level>,
-    /// `timeout`: how long the client waits.
+    pub r: Option<ConsistencyLevel>,
+    pub w: Option<ConsistencyLevel>,
     pub timeout: Option<Duration>,
-    /// `ttl` or `expires_ms`, for puts.
-    pub life: Option<Life>,
-    /// `sloppy`.
+    /// From `ttl` or `expires_ms`.
+    pub ttl: Option<Ttl>,
     pub sloppy: Option<bool>,
-    /// `durability`, for writes.
     pub durability: Option<Durability>,
-    /// `returnbody`, for puts.
+    /// Whether the response to a put includes the key's values.
     pub returnbody: bool,
-    /// `vtag`, for reads.
+    /// Selects one sibling of a read.
     pub vtag: Option<Vtag>,
-    /// `wait`, for reads: how long to wait for a change.
+    /// How long a read waits for the key to change.
     pub wait: Option<Duration>,
-    /// `prefix`, for lists; any bytes.
+    /// The prefix of the keys to list; any bytes.
     pub prefix: Bytes,
-    /// `cursor`, for lists.
     pub cursor: Option<String>,
-    /// `limit`, for lists; at least 1.
+    /// The most keys to list; at least 1.
     pub limit: Option<u64>,
-    /// `values`, for lists.
+    /// Whether a listing includes the values.
     pub values: bool,
-    /// `part`, for lists.
-    pub part: Option<Node>,
+    /// The part of the hash ring to list.
+    pub part: Option<Subtree>,
 }
 
-/// What a query belongs to.
+/// The kind of request, which determines the allowed parameters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Asked {
-    /// A request for one key.
-    Key(Action),
+pub enum RequestKind {
+    Key(KeyAction),
     List,
     Batch,
 }
 
-impl From<Action> for Asked {
-    fn from(action: Action) -> Self {
+impl From<KeyAction> for RequestKind {
+    fn from(action: KeyAction) -> Self {
         Self::Key(action)
     }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Name {
+enum Param {
     R,
     W,
     Timeout,
@@ -91,208 +86,209 @@ enum Name {
     Part,
 }
 
-const GET: Asked = Asked::Key(Action::Get);
-const PUT: Asked = Asked::Key(Action::Put);
-const DELETE: Asked = Asked::Key(Action::Delete);
-const LIST: Asked = Asked::List;
-const BATCH: Asked = Asked::Batch;
+const GET: RequestKind = RequestKind::Key(KeyAction::Get);
+const PUT: RequestKind = RequestKind::Key(KeyAction::Put);
+const DELETE: RequestKind = RequestKind::Key(KeyAction::Delete);
+const LIST: RequestKind = RequestKind::List;
+const BATCH: RequestKind = RequestKind::Batch;
 
-const NAMES: [(&str, Name, &[Asked]); 15] = [
-    ("r", Name::R, &[GET, LIST, BATCH]),
-    ("w", Name::W, &[PUT, DELETE, BATCH]),
-    ("timeout", Name::Timeout, &[GET, PUT, DELETE, LIST, BATCH]),
-    ("ttl", Name::Ttl, &[PUT]),
-    ("expires_ms", Name::ExpiresMs, &[PUT]),
-    ("sloppy", Name::Sloppy, &[GET, PUT, DELETE, LIST, BATCH]),
-    ("durability", Name::Durability, &[PUT, DELETE, BATCH]),
-    ("returnbody", Name::Returnbody, &[PUT]),
-    ("vtag", Name::Vtag, &[GET]),
-    ("wait", Name::Wait, &[GET]),
-    ("prefix", Name::Prefix, &[LIST]),
-    ("cursor", Name::Cursor, &[LIST]),
-    ("limit", Name::Limit, &[LIST]),
-    ("values", Name::Values, &[LIST]),
-    ("part", Name::Part, &[LIST]),
+const PARAMS: [(&str, Param, &[RequestKind]); 15] = [
+    ("r", Param::R, &[GET, LIST, BATCH]),
+    ("w", Param::W, &[PUT, DELETE, BATCH]),
+    ("timeout", Param::Timeout, &[GET, PUT, DELETE, LIST, BATCH]),
+    ("ttl", Param::Ttl, &[PUT]),
+    ("expires_ms", Param::ExpiresMs, &[PUT]),
+    ("sloppy", Param::Sloppy, &[GET, PUT, DELETE, LIST, BATCH]),
+    ("durability", Param::Durability, &[PUT, DELETE, BATCH]),
+    ("returnbody", Param::Returnbody, &[PUT]),
+    ("vtag", Param::Vtag, &[GET]),
+    ("wait", Param::Wait, &[GET]),
+    ("prefix", Param::Prefix, &[LIST]),
+    ("cursor", Param::Cursor, &[LIST]),
+    ("limit", Param::Limit, &[LIST]),
+    ("values", Param::Values, &[LIST]),
+    ("part", Param::Part, &[LIST]),
 ];
 
-/// Reads the raw query of a request. `timeout_max` bounds `timeout` and `wait`.
+/// Parses the raw query string. `timeout_max` bounds `timeout` and `wait`.
 pub fn parse(
     raw: Option<&str>,
-    asked: impl Into<Asked>,
+    kind: impl Into<RequestKind>,
     timeout_max: Duration,
 ) -> Result<Query, Problem> {
-    let asked = asked.into();
+    let kind = kind.into();
     let mut query = Query::default();
-    let mut seen: Vec<Name> = Vec::new();
+    let mut seen: Vec<Param> = Vec::new();
     for pair in raw.unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
         let value = &*value.replace('+', " ");
-        let (text, name) = known(name, asked)?;
+        let (text, name) = find_param(name, kind)?;
         if seen.contains(&name) {
             let detail = format!("`{text}` is given more than once");
             return Err(Problem::new(Code::RepeatedQuery, detail));
         }
         seen.push(name);
-        if name == Name::Prefix {
+        if name == Param::Prefix {
             query.prefix = prefix(text, value)?;
             continue;
         }
         let value = unescape(value.as_bytes()).and_then(|v| String::from_utf8(v.into_owned()).ok());
-        let value = value.ok_or_else(|| bad(text, "it is not percent-encoded UTF-8"))?;
-        set(&mut query, (text, name), &value, timeout_max)?;
+        let value = value.ok_or_else(|| bad_value(text, "it is not percent-encoded UTF-8"))?;
+        set_param(&mut query, (text, name), &value, timeout_max)?;
     }
     Ok(query)
 }
 
-fn known(name: &str, asked: Asked) -> Result<(&'static str, Name), Problem> {
-    let row = NAMES.iter().find(|(known, ..)| *known == name);
+fn find_param(name: &str, kind: RequestKind) -> Result<(&'static str, Param), Problem> {
+    let row = PARAMS.iter().find(|(candidate, ..)| *candidate == name);
     match row {
-        Some(&(text, name, of)) if of.contains(&asked) => Ok((text, name)),
+        Some(&(text, name, kinds)) if kinds.contains(&kind) => Ok((text, name)),
         _ => {
-            let fitting = NAMES.iter().filter(|(.., of)| of.contains(&asked));
-            let fitting: Vec<&str> = fitting.map(|(text, ..)| *text).collect();
-            let shown: String = name.chars().take(64).collect();
-            let detail = format!("unknown parameter `{shown}`; allowed: {}", fitting.join(", "));
+            let allowed = PARAMS.iter().filter(|(.., kinds)| kinds.contains(&kind));
+            let allowed: Vec<&str> = allowed.map(|(text, ..)| *text).collect();
+            let truncated: String = name.chars().take(64).collect();
+            let detail =
+                format!("unknown parameter `{truncated}`; allowed: {}", allowed.join(", "));
             Err(Problem::new(Code::UnknownQuery, detail))
         }
     }
 }
 
-fn set(
+fn set_param(
     query: &mut Query,
-    (text, name): (&str, Name),
+    (text, name): (&str, Param),
     value: &str,
     timeout_max: Duration,
 ) -> Result<(), Problem> {
     match name {
-        Name::R => query.r = Some(level(text, value)?),
-        Name::W => query.w = Some(level(text, value)?),
-        Name::Timeout => {
+        Param::R => query.r = Some(level(text, value)?),
+        Param::W => query.w = Some(level(text, value)?),
+        Param::Timeout => {
             query.timeout = Some(self::timeout(value, timeout_max)?);
         }
-        Name::Ttl | Name::ExpiresMs if query.life.is_some() => {
-            return Err(bad(text, "`ttl` and `expires_ms` are mutually exclusive"));
+        Param::Ttl | Param::ExpiresMs if query.ttl.is_some() => {
+            return Err(bad_value(text, "`ttl` and `expires_ms` are mutually exclusive"));
         }
-        Name::Ttl => query.life = Some(Life::Lasts(duration(text, value, TTL_MAX_MS)?)),
-        Name::ExpiresMs => query.life = Some(Life::Ends(moment(text, value)?)),
-        Name::Sloppy => query.sloppy = Some(truth(text, value)?),
-        Name::Returnbody => query.returnbody = truth(text, value)?,
-        Name::Durability => {
+        Param::Ttl => query.ttl = Some(Ttl::Relative(duration(text, value, TTL_MAX_MS)?)),
+        Param::ExpiresMs => query.ttl = Some(Ttl::Absolute(unix_millis(text, value)?)),
+        Param::Sloppy => query.sloppy = Some(boolean(text, value)?),
+        Param::Returnbody => query.returnbody = boolean(text, value)?,
+        Param::Durability => {
             query.durability = Some(match value {
                 "memory" => Durability::Memory,
                 "periodic" => Durability::Periodic,
                 "group" => Durability::Group,
                 "each" => Durability::Each,
-                _ => return Err(bad(text, "it must be memory, periodic, group or each")),
+                _ => return Err(bad_value(text, "it must be memory, periodic, group or each")),
             });
         }
-        Name::Vtag => {
+        Param::Vtag => {
             let rule = "it must be a vtag from the list of siblings: 16 hexadecimal digits";
-            query.vtag = Some(value.parse().map_err(|_| bad(text, rule))?);
+            query.vtag = Some(value.parse().map_err(|_| bad_value(text, rule))?);
         }
-        Name::Cursor => query.cursor = Some(value.to_owned()),
-        Name::Limit => {
+        Param::Cursor => query.cursor = Some(value.to_owned()),
+        Param::Limit => {
             let limit = value.parse().ok().filter(|limit| *limit > 0 && !value.starts_with('+'));
-            query.limit = Some(limit.ok_or_else(|| bad(text, "it must be a positive integer"))?);
+            query.limit =
+                Some(limit.ok_or_else(|| bad_value(text, "it must be a positive integer"))?);
         }
-        Name::Values => query.values = truth(text, value)?,
-        Name::Part => query.part = Some(part(text, value)?),
-        Name::Wait => {
+        Param::Values => query.values = boolean(text, value)?,
+        Param::Part => query.part = Some(part(text, value)?),
+        Param::Wait => {
             let max_ms = timeout_max.as_millis() as u64;
             query.wait = Some(Duration::from_millis(duration(text, value, max_ms)?));
         }
-        // Read before it is taken for text.
-        Name::Prefix => {}
+        // Handled in `parse`, because a prefix need not be UTF-8.
+        Param::Prefix => {}
     }
     Ok(())
 }
 
-/// One of so many equal parts of the ring, from 0.
-fn part(name: &str, value: &str) -> Result<Node, Problem> {
+/// Parses `INDEX/COUNT`: one of `COUNT` equal parts of the ring, numbered from 0.
+fn part(name: &str, value: &str) -> Result<Subtree, Problem> {
     let number = |text: &str| text.parse::<u32>().ok().filter(|_| !text.starts_with('+'));
-    let numbers = value.split_once('/').and_then(|(at, of)| Some((number(at)?, number(of)?)));
-    let part = numbers.filter(|(at, of)| at < of && of.is_power_of_two() && *of <= PARTS_MAX);
-    let part = part.map(|(index, of)| Node { depth: of.trailing_zeros() as u8, index });
+    let numbers =
+        value.split_once('/').and_then(|(index, count)| Some((number(index)?, number(count)?)));
+    let part = numbers
+        .filter(|(index, count)| index < count && count.is_power_of_two() && *count <= PARTS_MAX);
+    let part = part.map(|(index, count)| Subtree { depth: count.trailing_zeros() as u8, index });
     part.ok_or_else(|| {
         let rule = format!(
             "it must be INDEX/COUNT, like 3/64, where INDEX starts at 0 and COUNT is a power of \
              two up to {PARTS_MAX}"
         );
-        bad(name, &rule)
+        bad_value(name, &rule)
     })
 }
 
 fn prefix(name: &str, value: &str) -> Result<Bytes, Problem> {
-    let bytes = unescape(value.as_bytes()).ok_or_else(|| bad(name, "it is not percent-encoded"))?;
+    let bytes =
+        unescape(value.as_bytes()).ok_or_else(|| bad_value(name, "it is not percent-encoded"))?;
     match bytes.len() {
         length if length > KEY_MAX_BYTES => {
             let rule = format!("it has {length} bytes; at most {KEY_MAX_BYTES} are allowed");
-            Err(bad(name, &rule))
+            Err(bad_value(name, &rule))
         }
         _ => Ok(bytes.into_owned().into()),
     }
 }
 
-/// A life in milliseconds, written as in a query.
-///
-/// # Errors
-/// It is no duration, or longer than a value may live.
+/// Parses a TTL in query syntax into milliseconds, up to the maximum TTL.
 pub fn ttl(value: &str) -> Result<u64, Problem> {
     duration("ttl", value, TTL_MAX_MS)
 }
 
-/// A moment in Unix milliseconds. One in seconds would lie in the first months of 1970, and its value be gone at once.
-///
-/// # Errors
-/// It is none.
-pub fn moment(name: &str, value: &str) -> Result<u64, Problem> {
+/// Parses a Unix time in milliseconds. Rejects a time that looks like seconds, which would fall in
+/// early 1970 and expire the value immediately.
+pub fn unix_millis(name: &str, value: &str) -> Result<u64, Problem> {
     let digits = !value.is_empty() && value.bytes().all(|byte| byte.is_ascii_digit());
     match value.parse() {
         Ok(at_ms) if digits && (SECONDS_MAX..=EXPIRES_MAX_MS).contains(&at_ms) => Ok(at_ms),
         Ok(at) if digits && (1..SECONDS_MAX).contains(&at) => {
             let rule = format!("{at} is far in the past; if it is in seconds, write {at}000");
-            Err(bad(name, &rule))
+            Err(bad_value(name, &rule))
         }
-        _ => Err(bad(name, "it must be a Unix time in milliseconds, like 1798761600000")),
+        _ => Err(bad_value(name, "it must be a Unix time in milliseconds, like 1798761600000")),
     }
 }
 
-/// A `timeout` of a request that takes no other parameter, at most `max`.
 pub(super) fn timeout(value: &str, max: Duration) -> Result<Duration, Problem> {
     let max = u64::try_from(max.as_millis()).unwrap_or(u64::MAX);
     duration("timeout", value, max).map(Duration::from_millis)
 }
 
-fn bad(name: &str, rule: &str) -> Problem {
+fn bad_value(name: &str, rule: &str) -> Problem {
     Problem::new(Code::BadQueryValue, format!("`{name}`: {rule}"))
 }
 
-fn level(name: &str, value: &str) -> Result<Level, Problem> {
-    value.parse().map_err(|error: kvasir_core::quorum::LevelError| bad(name, &error.to_string()))
+fn level(name: &str, value: &str) -> Result<ConsistencyLevel, Problem> {
+    value
+        .parse()
+        .map_err(|error: kvasir_core::quorum::LevelError| bad_value(name, &error.to_string()))
 }
 
-fn truth(name: &str, value: &str) -> Result<bool, Problem> {
+fn boolean(name: &str, value: &str) -> Result<bool, Problem> {
     match value {
         "true" => Ok(true),
         "false" => Ok(false),
-        _ => Err(bad(name, "it must be true or false")),
+        _ => Err(bad_value(name, "it must be true or false")),
     }
 }
 
-/// Milliseconds of a duration, from 1 to `max`.
+/// Parses a duration into milliseconds, from 1 to `max`.
 fn duration(name: &str, value: &str, max: u64) -> Result<u64, Problem> {
     let ms = value.parse::<crate::config::Duration>().ok().map(crate::config::Duration::as_millis);
     ms.filter(|ms| (1..=max).contains(ms)).ok_or_else(|| {
         let rule = format!(
             "it must be from 1ms to {}: a whole number and ms, s, m, h or d, like 60s; without a unit it is seconds",
-            shown(max)
+            format_duration(max)
         );
-        bad(name, &rule)
+        bad_value(name, &rule)
     })
 }
 
-/// A number of milliseconds in its largest whole unit.
-fn shown(ms: u64) -> String {
+/// Formats milliseconds in the largest unit that divides them.
+fn format_duration(ms: u64) -> String {
     let units = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1_000, "s")];
     match units.iter().find(|(unit, _)| ms >= *unit && ms.is_multiple_of(*unit)) {
         Some((unit, name)) => format!("{}{name}", ms / unit),
@@ -306,48 +302,48 @@ mod tests {
     use proptest::prelude::*;
 
     fn get(raw: &str) -> Result<Query, Code> {
-        parse(Some(raw), Action::Get, Duration::from_secs(60)).map_err(|p| p.code())
+        parse(Some(raw), KeyAction::Get, Duration::from_secs(60)).map_err(|p| p.code())
     }
 
     fn put(raw: &str) -> Result<Query, Code> {
-        parse(Some(raw), Action::Put, Duration::from_secs(60)).map_err(|p| p.code())
+        parse(Some(raw), KeyAction::Put, Duration::from_secs(60)).map_err(|p| p.code())
     }
 
     fn list(raw: &str) -> Result<Query, Code> {
-        parse(Some(raw), Asked::List, Duration::from_secs(60)).map_err(|p| p.code())
+        parse(Some(raw), RequestKind::List, Duration::from_secs(60)).map_err(|p| p.code())
     }
 
     #[test]
-    fn every_parameter_is_on_the_page_of_the_client_api() {
+    fn query_parameters_are_documented() {
         let page = include_str!("../../../../docs/reference/http.md");
-        for (name, ..) in NAMES {
+        for (name, ..) in PARAMS {
             assert!(page.contains(&format!("`{name}`")), "docs/reference/http.md lacks `{name}`");
         }
     }
 
     #[test]
-    fn the_description_has_every_parameter_where_it_is_taken() {
-        let description: serde_json::Value =
-            serde_json::from_str(include_str!("openapi.json")).unwrap();
-        let paths = &description["paths"];
+    fn openapi_lists_the_accepted_parameters() {
+        let spec: serde_json::Value = serde_json::from_str(include_str!("openapi.json")).unwrap();
+        let paths = &spec["paths"];
         let key = &paths["/v1/kv/{bucket}/{key}"];
-        for (asked, operation) in [
+        for (kind, operation) in [
             (GET, &key["get"]),
             (PUT, &key["put"]),
             (DELETE, &key["delete"]),
             (LIST, &paths["/v1/kv/{bucket}"]["get"]),
             (BATCH, &paths["/v1/batch"]["post"]),
         ] {
-            let taken = NAMES.iter().filter(|(.., all)| all.contains(&asked));
-            let told = operation["parameters"].as_array().unwrap().iter();
-            let told = told.map(|it| it["$ref"].as_str().unwrap().rsplit('/').next().unwrap());
-            let parameters = &description["components"]["parameters"];
-            let mut told: Vec<&str> =
-                told.filter(|name| parameters[*name]["in"] == "query").collect();
-            let mut taken: Vec<&str> = taken.map(|(name, ..)| *name).collect();
-            told.sort_unstable();
-            taken.sort_unstable();
-            assert_eq!(told, taken, "{asked:?}");
+            let accepted = PARAMS.iter().filter(|(.., kinds)| kinds.contains(&kind));
+            let documented = operation["parameters"].as_array().unwrap().iter();
+            let documented = documented
+                .map(|parameter| parameter["$ref"].as_str().unwrap().rsplit('/').next().unwrap());
+            let parameters = &spec["components"]["parameters"];
+            let mut documented: Vec<&str> =
+                documented.filter(|name| parameters[*name]["in"] == "query").collect();
+            let mut accepted: Vec<&str> = accepted.map(|(name, ..)| *name).collect();
+            documented.sort_unstable();
+            accepted.sort_unstable();
+            assert_eq!(documented, accepted, "{kind:?}");
         }
     }
 
@@ -360,13 +356,13 @@ mod tests {
             (Some(7), true, Some("AQ"))
         );
         let part = |raw| list(raw).unwrap().part;
-        assert_eq!(part("part=3/64"), Some(Node { depth: 6, index: 3 }));
-        assert_eq!(part("part=0/1"), Some(Node::RING));
-        assert_eq!(part("part=65535%2F65536"), Some(Node { depth: 16, index: 65_535 }));
-        let edge = "a".repeat(4_096);
-        assert_eq!(list(&format!("prefix={edge}")).unwrap().prefix.len(), 4_096);
+        assert_eq!(part("part=3/64"), Some(Subtree { depth: 6, index: 3 }));
+        assert_eq!(part("part=0/1"), Some(Subtree::RING));
+        assert_eq!(part("part=65535%2F65536"), Some(Subtree { depth: 16, index: 65_535 }));
+        let longest = "a".repeat(4_096);
+        assert_eq!(list(&format!("prefix={longest}")).unwrap().prefix.len(), 4_096);
         for raw in [
-            &format!("prefix=a{edge}"),
+            &format!("prefix=a{longest}"),
             "prefix=%f",
             "limit=0",
             "limit=-1",
@@ -387,29 +383,29 @@ mod tests {
             assert_eq!(list(raw), Err(Code::UnknownQuery), "{raw}");
         }
         assert_eq!(list("prefix=a&prefix=a"), Err(Code::RepeatedQuery));
-        let batch = |raw| parse(Some(raw), Asked::Batch, Duration::from_secs(60));
+        let batch = |raw| parse(Some(raw), RequestKind::Batch, Duration::from_secs(60));
         assert!(batch("r=2&w=2&sloppy=false&durability=each&timeout=9s").is_ok());
         assert_eq!(batch("limit=1").unwrap_err().code(), Code::UnknownQuery);
     }
 
     #[test]
-    fn everything_that_is_known_is_read() {
+    fn valid_parameters_are_parsed() {
         let query = get("r=2&timeout=500ms&sloppy=false&vtag=0123456789abcdef").unwrap();
-        assert_eq!(query.r, Some(Level::Exactly(2)));
+        assert_eq!(query.r, Some(ConsistencyLevel::Exactly(2)));
         assert_eq!(query.timeout, Some(Duration::from_millis(500)));
         assert_eq!(query.sloppy, Some(false));
         assert_eq!(query.vtag.unwrap().to_string(), "0123456789abcdef");
         let query = put("w=each_quorum&ttl=2d&durability=each&returnbody=true").unwrap();
-        assert_eq!(query.w, Some(Level::EachQuorum));
-        assert_eq!(query.life, Some(Life::Lasts(172_800_000)));
+        assert_eq!(query.w, Some(ConsistencyLevel::EachQuorum));
+        assert_eq!(query.ttl, Some(Ttl::Relative(172_800_000)));
         assert_eq!(query.durability, Some(Durability::Each));
         assert!(query.returnbody);
         assert_eq!(get(""), Ok(Query::default()));
-        assert_eq!(get("&&r=%71uorum&").unwrap().r, Some(Level::Quorum));
+        assert_eq!(get("&&r=%71uorum&").unwrap().r, Some(ConsistencyLevel::Quorum));
     }
 
     #[test]
-    fn unknown_and_foreign_and_repeated_names_are_refused() {
+    fn unknown_misplaced_and_repeated_parameters_are_rejected() {
         for raw in ["n=3", "R=2", "w=2", "ttl=1s", "=", "=2", "r%3D=2", "durability=group", "é=1"]
         {
             assert_eq!(get(raw), Err(Code::UnknownQuery), "{raw}");
@@ -424,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn values_outside_their_rule_are_refused() {
+    fn invalid_values_are_rejected() {
         for value in ["", "0", "-1", "+2", "1e400", "NaN", "two", "4294967296", "2.0", "%ff", "%"] {
             assert_eq!(get(&format!("r={value}")), Err(Code::BadQueryValue), "{value}");
         }
@@ -434,10 +430,10 @@ mod tests {
         for value in ["9223372036854775807s", "18446744073709551615ms", "36601d", "1 2s", "1S"] {
             assert_eq!(put(&format!("ttl={value}")), Err(Code::BadQueryValue), "{value}");
         }
-        let life = |raw: &str| put(raw).unwrap().life;
-        assert_eq!(life("ttl=1ms"), Some(Life::Lasts(1)));
-        assert_eq!(life("ttl=90"), life("ttl=90s"));
-        assert_eq!(life("ttl=2147483648s"), Some(Life::Lasts(2_147_483_648_000)));
+        let ttl_of = |raw: &str| put(raw).unwrap().ttl;
+        assert_eq!(ttl_of("ttl=1ms"), Some(Ttl::Relative(1)));
+        assert_eq!(ttl_of("ttl=90"), ttl_of("ttl=90s"));
+        assert_eq!(ttl_of("ttl=2147483648s"), Some(Ttl::Relative(2_147_483_648_000)));
         for value in [
             "",
             "0",
@@ -452,7 +448,7 @@ mod tests {
         ] {
             assert_eq!(put(&format!("expires_ms={value}")), Err(Code::BadQueryValue), "{value}");
         }
-        assert_eq!(life("expires_ms=253402300799999"), Some(Life::Ends(253_402_300_799_999)));
+        assert_eq!(ttl_of("expires_ms=253402300799999"), Some(Ttl::Absolute(253_402_300_799_999)));
         for raw in ["ttl=1s&expires_ms=5", "expires_ms=5&ttl=1s"] {
             assert_eq!(put(raw), Err(Code::BadQueryValue), "{raw}");
         }
@@ -465,21 +461,22 @@ mod tests {
     }
 
     #[test]
-    fn the_detail_names_the_parameter_and_the_rule() {
-        let problem = parse(Some("timeout=61s"), Action::Get, Duration::from_secs(60)).unwrap_err();
-        let shown = format!("{problem:?}");
-        assert!(shown.contains("`timeout`: it must be from 1ms to 1m"), "{shown}");
-        let seconds = parse(Some("expires_ms=1798761600"), Action::Put, Duration::from_secs(60));
-        let shown = format!("{:?}", seconds.unwrap_err());
-        assert!(shown.contains("if it is in seconds, write 1798761600000"), "{shown}");
+    fn error_detail_names_parameter_and_rule() {
+        let problem =
+            parse(Some("timeout=61s"), KeyAction::Get, Duration::from_secs(60)).unwrap_err();
+        let text = format!("{problem:?}");
+        assert!(text.contains("`timeout`: it must be from 1ms to 1m"), "{text}");
+        let seconds = parse(Some("expires_ms=1798761600"), KeyAction::Put, Duration::from_secs(60));
+        let text = format!("{:?}", seconds.unwrap_err());
+        assert!(text.contains("if it is in seconds, write 1798761600000"), "{text}");
     }
 
     proptest! {
         #[test]
         fn random_queries_never_panic(raw in ".{0,200}", name in 0usize..15, value in ".{0,40}") {
             let _ = get(&raw);
-            let _ = put(&format!("{}={value}", NAMES[name].0));
-            let _ = list(&format!("{}={value}", NAMES[name].0));
+            let _ = put(&format!("{}={value}", PARAMS[name].0));
+            let _ = list(&format!("{}={value}", PARAMS[name].0));
         }
     }
 }

@@ -1,10 +1,12 @@
-//! Connections of one listener: accepted up to a bound, served, drained.
+//! Accepts, serves and drains the connections of one listener.
 //!
-//! A connection is one task on the worker that accepted it, which may lend it to another ([`super::connection_migration`]).
-//! Draining stops accepting, lets every request in flight finish and cuts the rest off after a grace. A connection that
-//! rests is closed, but not one that was used a moment ago: its client may be sending the next request just now, and
-//! would never learn what became of it. So that one is answered too, with word that the connection ends.
-//! HTTP/1.1 only: what is not spoken cannot be flooded.
+//! Each connection is a task on the worker that accepted it, which may migrate it to another
+//! ([`super::connection_migration`]). Draining stops accepting, lets requests in flight finish, and
+//! closes whatever remains after a grace period. Idle connections are closed at once, except
+//! recently used ones: their client may be sending a request right now and would never learn its
+//! outcome. Such a request is still served, with `Connection: close`.
+//!
+//! Only HTTP/1.1 is supported, to keep the surface for flooding attacks small.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -29,70 +31,63 @@ use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::connection::{FAULT_TARGET, Quiet, Screened, Shared};
-use super::connection_migration::{ConnectionMigration, Guest, Lender, Resting};
-use super::content::Answer;
-use super::framing::Fault;
+use super::connection::{ConnectionState, FAULT_TARGET, SilentClose, ValidatedStream};
+use super::connection_migration::{
+    ConnectionMigration, IdleConnection, MigratedConnection, Migrator,
+};
+use super::content::HttpResponse;
+use super::framing::FramingError;
 use super::limits::HttpLimits;
-use super::open_connections::{Counted, Open, USED_WITHIN};
+use super::open_connections::{MIN_IDLE_TIME, OpenConnections, TrackedConnection};
 use super::problem::{Code, Problem};
 use super::stats::HttpStats;
-use crate::edge::stats::{Operation, Raised};
-use crate::remote::Remote;
+use crate::edge::accept::Accept;
+use crate::edge::stats::{GaugeGuard, Operation};
+use crate::remote::RemoteClient;
 use kvasir_core::date::http_date;
 
-/// Bytes of an unwanted body that are read and dropped after the answer, and for how long: many clients write all of
-/// it before they read, and closing earlier would reset the connection under the answer.
-const UNWANTED_BYTES: usize = 64 << 20;
-const UNWANTED: Duration = Duration::from_secs(10);
-/// The same for a connection that is one too many.
+/// Limits for discarding an unread request body after the response. Many clients write the whole
+/// body before they read, and closing earlier would reset the connection and lose the response.
+const DISCARD_MAX_BYTES: usize = 64 << 20;
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(10);
+/// Bytes discarded from a connection that is rejected at the connection limit.
 const LINGER_BYTES: usize = 64 * 1024;
-/// Longest wait for more of it.
-const LINGER: Duration = Duration::from_secs(1);
-/// Connections beyond the bound that were told so and have not gone yet. One more, and the first is cut off.
-pub const REFUSALS_MAX: usize = 256;
-/// How long a server that stops takes in connections that the system had accepted for it, and how soon it sees that
-/// there are no more.
-const QUEUED: Duration = Duration::from_secs(1);
-const QUEUED_PAUSE: Duration = Duration::from_millis(10);
-/// After so many light requests in a row a connection is worth lending.
-pub(super) const LIGHT_RUN: u32 = 64;
+/// Timeout for each read while discarding input.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
+/// Limit on rejected connections that are still closing. Beyond it, the oldest is dropped.
+pub const REJECTIONS_MAX: usize = 256;
+/// How long a stopping server keeps accepting from the kernel's backlog, and how long an accept may
+/// block before the backlog counts as empty.
+const BACKLOG_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+const BACKLOG_ACCEPT_TIMEOUT: Duration = Duration::from_millis(10);
+/// After this many consecutive small requests, a connection is worth migrating.
+pub(super) const LIGHT_STREAK_MIN: u32 = 64;
 
-/// Answers the requests of a listener.
 pub trait Handler: 'static {
-    /// Answers one request. Runs on the thread that accepted the connection.
+    /// Handles one request on the thread that serves the connection.
     fn handle(
         self: Rc<Self>,
         request: Request<Incoming>,
-        remote: Rc<Remote>,
-    ) -> impl Future<Output = Answer>;
+        remote: Rc<RemoteClient>,
+    ) -> impl Future<Output = HttpResponse>;
 
-    /// The sum in which the bytes of its answers are counted until clients have read them.
-    fn unread(&self) -> Arc<AtomicU64> {
+    /// Returns the counter for response bytes that clients have not read yet.
+    fn unread_bytes(&self) -> Arc<AtomicU64> {
         Arc::default()
     }
 
-    /// Connections that do not count towards the bound, because they watch keys.
+    /// Returns how many connections watch keys. These do not count towards the connection limit.
     fn watchers(&self) -> usize {
         0
     }
 }
 
-/// Where connections come from.
-pub trait Accept {
-    /// A connection's byte stream.
-    type Stream: AsyncRead + AsyncWrite + Unpin + 'static;
-    /// The next connection and who is at its other end. Cancelling the future loses none.
-    fn accept(&mut self) -> impl Future<Output = io::Result<(Self::Stream, Rc<Remote>)>>;
-}
-
-/// One listener's worth of connections.
 pub struct Server<H> {
     handler: Rc<H>,
     limits: HttpLimits,
     stats: Arc<HttpStats>,
-    dates: Rc<Dates>,
-    unread: Arc<AtomicU64>,
+    dates: Rc<DateCache>,
+    unread_bytes: Arc<AtomicU64>,
 }
 
 impl<H: Handler> Server<H> {
@@ -103,9 +98,9 @@ impl<H: Handler> Server<H> {
         stats: Arc<HttpStats>,
         wall_ms: Rc<dyn Fn() -> u64>,
     ) -> Self {
-        let unread = handler.unread();
-        let dates = Rc::new(Dates { wall_ms, last: RefCell::default() });
-        Self { handler, limits, stats, dates, unread }
+        let unread_bytes = handler.unread_bytes();
+        let dates = Rc::new(DateCache { wall_ms, last: RefCell::default() });
+        Self { handler, limits, stats, dates, unread_bytes }
     }
 
     /// Serves until `drain` turns true (or its sender is gone), then waits up to `grace` for the
@@ -116,53 +111,54 @@ impl<H: Handler> Server<H> {
         drain: watch::Receiver<bool>,
         grace: Duration,
     ) {
-        self.run_with(listener, None, drain, grace).await;
+        self.run_with_migration(listener, None, drain, grace).await;
     }
 
-    /// As [`Self::run`], as one of several workers that lend each other connections.
-    pub async fn run_with<A: Accept>(
+    /// Like [`Self::run`], but exchanges connections with other workers.
+    pub async fn run_with_migration<A: Accept>(
         self: Rc<Self>,
         mut listener: A,
-        mut lending: Option<ConnectionMigration<A::Stream>>,
+        mut migration: Option<ConnectionMigration<A::Stream>>,
         mut drain: watch::Receiver<bool>,
         grace: Duration,
     ) {
-        let lender = lending.as_ref().map(|lending| lending.lender.clone());
+        let migrator = migration.as_ref().map(|migration| migration.migrator.clone());
         let mut tasks = JoinSet::new();
-        let (open, mut refusals) = (Rc::new(Open::default()), Refusals::default());
+        let (open, mut rejections) = (Rc::new(OpenConnections::default()), Rejections::default());
         let stop = drain.clone();
         loop {
             tokio::select! {
                 biased;
                 _ = drain.wait_for(|draining| *draining) => break,
                 Some(ended) = tasks.join_next() => log_panic(ended),
-                Some((guest, host)) = next_guest(&mut lending) => {
-                    tasks.spawn_local(self.clone().host(guest, host, stop.clone()));
+                Some((migrated, host)) = next_migrated(&mut migration) => {
+                    tasks.spawn_local(self.clone().serve_migrated(migrated, host, stop.clone()));
                 }
                 accepted = listener.accept() => match accepted {
                     Ok(accepted) => {
-                        if let Some(refused) = self.admit(accepted, &open, &lender, &stop, &mut tasks) {
-                            refusals.add(refused, &mut tasks).await;
+                        if let Some(refused) = self.admit(accepted, &open, &migrator, &stop, &mut tasks) {
+                            rejections.add(refused, &mut tasks).await;
                         }
                     }
                     Err(error) => {
-                        // Out of descriptors, most likely: a pause lets others finish.
+                        // Probably out of file descriptors. Pause until some are freed.
                         tracing::warn!(%error, "accepting a connection failed");
                         sleep(Duration::from_millis(50)).await;
                     }
                 },
             }
         }
-        lending.iter_mut().for_each(|lending| lending.guests.close());
-        while let Some((guest, host)) = next_guest(&mut lending).await {
-            tasks.spawn_local(self.clone().host(guest, host, stop.clone()));
+        migration.iter_mut().for_each(|migration| migration.incoming.close());
+        while let Some((migrated, host)) = next_migrated(&mut migration).await {
+            tasks.spawn_local(self.clone().serve_migrated(migrated, host, stop.clone()));
         }
-        // Who waits in the queue of the system connected before anybody could know: closing it would reset them.
-        let until = Instant::now() + QUEUED;
+        // Clients in the kernel's backlog connected before the drain began. Closing the listener
+        // would reset them.
+        let until = Instant::now() + BACKLOG_DRAIN_TIMEOUT;
         while Instant::now() < until
-            && let Ok(Ok(accepted)) = timeout(QUEUED_PAUSE, listener.accept()).await
+            && let Ok(Ok(accepted)) = timeout(BACKLOG_ACCEPT_TIMEOUT, listener.accept()).await
         {
-            let _ = self.admit(accepted, &open, &lender, &stop, &mut tasks);
+            let _ = self.admit(accepted, &open, &migrator, &stop, &mut tasks);
         }
         drop(listener);
         let all = async { while tasks.join_next().await.map(log_panic).is_some() {} };
@@ -172,12 +168,12 @@ impl<H: Handler> Server<H> {
         }
     }
 
-    /// Serves a connection, or gives it back if there is no room for it.
+    /// Starts serving a connection, or returns its stream if the connection limit is reached.
     fn admit<S>(
         self: &Rc<Self>,
-        (stream, remote): (S, Rc<Remote>),
-        open: &Rc<Open>,
-        lender: &Option<Lender<S>>,
+        (stream, remote): (S, Rc<RemoteClient>),
+        open: &Rc<OpenConnections>,
+        migrator: &Option<Migrator<S>>,
         drain: &watch::Receiver<bool>,
         tasks: &mut JoinSet<()>,
     ) -> Option<S>
@@ -185,207 +181,224 @@ impl<H: Handler> Server<H> {
         S: AsyncRead + AsyncWrite + Unpin + 'static,
     {
         self.stats.accepted.fetch_add(1, Relaxed);
-        if open.has_room(self.limits.connections_max + self.handler.watchers()) {
-            let shared = Rc::new(Shared::new(self.unread.clone(), remote));
-            let (server, open, drain) = (self.clone(), Counted::new(open, shared), drain.clone());
-            let lender = lender.clone();
+        if open.try_make_room(self.limits.connections_max + self.handler.watchers()) {
+            let state = Rc::new(ConnectionState::new(self.unread_bytes.clone(), remote));
+            let (server, open, drain) =
+                (self.clone(), TrackedConnection::new(open, state), drain.clone());
+            let migrator = migrator.clone();
             tasks.spawn_local(async move {
-                server.serve_own(stream, lender, drain, &open.shared).await;
+                server.serve_own(stream, migrator, drain, &open.state).await;
                 drop(open);
             });
             return None;
         }
         self.stats.refused_connections.fetch_add(1, Relaxed);
-        self.stats.problem(Code::TooManyConnections);
+        self.stats.record_problem(Code::TooManyConnections);
         Some(stream)
     }
 
-    /// Serves one connection of nobody in particular until either side ends it.
+    /// Serves one connection from an unspecified peer until either side closes it.
     pub async fn serve<S>(&self, stream: S, drain: watch::Receiver<bool>)
     where
         S: AsyncRead + AsyncWrite + Unpin + 'static,
     {
-        let shared = Rc::new(Shared::new(self.unread.clone(), Rc::default()));
-        self.serve_own(stream, None, drain, &shared).await;
+        let state = Rc::new(ConnectionState::new(self.unread_bytes.clone(), Rc::default()));
+        self.serve_own(stream, None, drain, &state).await;
     }
 
-    /// Serves a connection that this worker accepted, or has it served.
+    /// Serves a connection that this worker accepted, migrating it when worthwhile.
     async fn serve_own<S>(
         &self,
         stream: S,
-        lender: Option<Lender<S>>,
+        migrator: Option<Migrator<S>>,
         mut drain: watch::Receiver<bool>,
-        shared: &Rc<Shared>,
+        state: &Rc<ConnectionState>,
     ) where
         S: AsyncRead + AsyncWrite + Unpin + 'static,
     {
-        let _open = Raised::by_one(&self.stats.connections);
-        let mut screened = Screened::new(stream, &self.limits, shared.clone());
-        let is_busy = || shared.light.get() >= LIGHT_RUN;
-        let seat = |_: &mut Context<'_>, _| lender.as_ref().filter(|_| is_busy())?.seat();
-        while let Some((resting, seat)) = self.converse(screened, &mut drain, shared, seat).await
-            && let Some(lender) = &lender
-            && let Some(Resting { stream, since }) =
-                lender.lend(resting, &shared.remote, seat).await
+        let _open = GaugeGuard::by_one(&self.stats.connections);
+        let mut validated = ValidatedStream::new(stream, &self.limits, state.clone());
+        let is_busy = || state.light_streak.get() >= LIGHT_STREAK_MIN;
+        let slot = |_: &mut Context<'_>, _| migrator.as_ref().filter(|_| is_busy())?.reserve_slot();
+        while let Some((idle, slot)) =
+            self.drive_connection(validated, &mut drain, state, slot).await
+            && let Some(migrator) = &migrator
+            && let Some(IdleConnection { stream, since }) =
+                migrator.migrate(idle, &state.remote, slot).await
         {
-            shared.light.set(0);
-            screened = Screened::resume(stream, since, &self.limits, shared.clone());
+            state.light_streak.set(0);
+            validated = ValidatedStream::resume(stream, since, &self.limits, state.clone());
         }
     }
 
-    /// Serves the connection of another worker for as long as it is busy with light requests and this one is its host.
-    async fn host<S>(
+    /// Serves a connection migrated from another worker, and sends it back once it goes idle, makes
+    /// a large request, or should be served elsewhere.
+    async fn serve_migrated<S>(
         self: Rc<Self>,
-        guest: Guest<S>,
-        host: Lender<S>,
+        migrated: MigratedConnection<S>,
+        host: Migrator<S>,
         mut drain: watch::Receiver<bool>,
     ) where
         S: AsyncRead + AsyncWrite + Unpin + 'static,
     {
-        let _guest = Raised::by_one(&self.stats.guests);
-        let (Resting { stream, since }, remote, way_back) = guest.arrive();
-        let shared = Rc::new(Shared::new(self.unread.clone(), remote));
-        shared.light.set(LIGHT_RUN);
-        let screened = Screened::resume(stream, since, &self.limits, shared.clone());
-        let mut unused = pin!(sleep_until(since + USED_WITHIN));
-        let goes = |cx: &mut Context<'_>, since: Instant| {
-            // Set anew when it rings, not by each request.
-            while unused.as_mut().poll(cx).is_ready() {
-                if unused.deadline() >= since + USED_WITHIN {
+        let _migrated = GaugeGuard::by_one(&self.stats.migrated);
+        let (IdleConnection { stream, since }, remote, return_handle) = migrated.attach();
+        let state = Rc::new(ConnectionState::new(self.unread_bytes.clone(), remote));
+        state.light_streak.set(LIGHT_STREAK_MIN);
+        let validated = ValidatedStream::resume(stream, since, &self.limits, state.clone());
+        let mut idle_timer = pin!(sleep_until(since + MIN_IDLE_TIME));
+        let should_return = |cx: &mut Context<'_>, since: Instant| {
+            // Reset the timer only when it fires, not on every request.
+            while idle_timer.as_mut().poll(cx).is_ready() {
+                if idle_timer.deadline() >= since + MIN_IDLE_TIME {
                     return Some(());
                 }
-                unused.as_mut().reset(since + USED_WITHIN);
+                idle_timer.as_mut().reset(since + MIN_IDLE_TIME);
             }
-            (shared.light.get() < LIGHT_RUN || !host.hosts(&way_back)).then_some(())
+            (state.light_streak.get() < LIGHT_STREAK_MIN || !host.is_host_of(&return_handle))
+                .then_some(())
         };
-        if let Some((resting, ())) = self.converse(screened, &mut drain, &shared, goes).await {
-            host.give_back(resting, way_back);
+        if let Some((idle, ())) =
+            self.drive_connection(validated, &mut drain, &state, should_return).await
+        {
+            host.send_back(idle, return_handle);
         }
     }
 
-    /// Answers requests until the connection ends (`None`) or is to move. `moves` is asked between two requests,
-    /// with the time since which it rests.
-    async fn converse<S, T>(
+    /// Serves requests until the connection closes (`None`) or should migrate. `should_migrate` is
+    /// called between requests, with the time at which the connection went idle.
+    async fn drive_connection<S, T>(
         &self,
-        screened: Screened<S>,
+        validated: ValidatedStream<S>,
         drain: &mut watch::Receiver<bool>,
-        shared: &Rc<Shared>,
-        mut moves: impl FnMut(&mut Context<'_>, Instant) -> Option<T>,
-    ) -> Option<(Resting<S>, T)>
+        state: &Rc<ConnectionState>,
+        mut should_migrate: impl FnMut(&mut Context<'_>, Instant) -> Option<T>,
+    ) -> Option<(IdleConnection<S>, T)>
     where
         S: AsyncRead + AsyncWrite + Unpin + 'static,
     {
-        let service = service_fn(|request| self.respond(request, shared.clone()));
+        let service = service_fn(|request| self.respond(request, state.clone()));
         let mut connection = http1::Builder::new()
             .half_close(true)
             .auto_date_header(false)
-            .serve_connection(TokioIo::new(screened), service);
-        // Who came while the server was stopping already has its first request on the way.
-        let came = drain.borrow().then(Instant::now);
-        let mut last_call = pin!(async {
+            .serve_connection(TokioIo::new(validated), service);
+        // A client accepted during the drain is probably about to send its first request.
+        let accepted_at = drain.borrow().then(Instant::now);
+        let mut drain_started = pin!(async {
             let _ = drain.wait_for(|draining| *draining).await;
-            shared.ends.set(true);
-            if let Some(since) = shared.waits_since().or(came) {
-                sleep_until(since + USED_WITHIN).await;
+            state.close_after_response.set(true);
+            if let Some(since) = state.waiting_since().or(accepted_at) {
+                sleep_until(since + MIN_IDLE_TIME).await;
             }
         });
         let mut closing = false;
-        let moving = loop {
-            let spoken = poll_fn(|cx| match connection.poll_without_shutdown(cx) {
+        let migrating = loop {
+            let served = poll_fn(|cx| match connection.poll_without_shutdown(cx) {
                 Poll::Ready(ended) => Poll::Ready(ended.map(|()| None)),
                 Poll::Pending => {
-                    let rests = shared.rests_since();
-                    let moving = rests.and_then(|since| Some((since, moves(cx, since)?)));
-                    moving.map_or(Poll::Pending, |moving| Poll::Ready(Ok(Some(moving))))
+                    let idle_since = state.idle_since();
+                    let migrating =
+                        idle_since.and_then(|since| Some((since, should_migrate(cx, since)?)));
+                    migrating.map_or(Poll::Pending, |migrating| Poll::Ready(Ok(Some(migrating))))
                 }
             });
             tokio::select! {
                 biased;
-                () = &mut last_call, if !closing => {
+                () = &mut drain_started, if !closing => {
                     closing = true;
                     Pin::new(&mut connection).graceful_shutdown();
                 }
-                ended = spoken => {
-                    break ended.inspect_err(|error| self.note_end(error)).unwrap_or_default();
+                ended = served => {
+                    break ended.inspect_err(|error| self.record_close_error(error)).unwrap_or_default();
                 }
             }
         };
-        let (stream, unread) = connection.into_parts().io.into_inner().into_inner();
-        if let Some((since, to)) = moving {
-            return Some((Resting { stream, since }, to));
+        let (stream, may_be_sending) = connection.into_parts().io.into_inner().into_inner();
+        if let Some((since, migration)) = migrating {
+            return Some((IdleConnection { stream, since }, migration));
         }
-        match shared.quiet.get() {
-            Some(Quiet::Idle) => self.stats.idle.fetch_add(1, Relaxed),
-            Some(Quiet::MadeRoom) => self.stats.made_room.fetch_add(1, Relaxed),
+        match state.silent_close.get() {
+            Some(SilentClose::Idle) => self.stats.idle.fetch_add(1, Relaxed),
+            Some(SilentClose::Evicted) => self.stats.evicted.fetch_add(1, Relaxed),
             None => 0,
         };
-        let _ = timeout(UNWANTED, finish(stream, if unread { UNWANTED_BYTES } else { 0 })).await;
+        let _ = timeout(
+            DISCARD_TIMEOUT,
+            lingering_close(stream, if may_be_sending { DISCARD_MAX_BYTES } else { 0 }),
+        )
+        .await;
         None
     }
 
     fn respond(
         &self,
         request: Request<Incoming>,
-        shared: Rc<Shared>,
-    ) -> Pin<Box<dyn Future<Output = Result<Answer, Infallible>>>> {
+        state: Rc<ConnectionState>,
+    ) -> Pin<Box<dyn Future<Output = Result<HttpResponse, Infallible>>>> {
         let handler = self.handler.clone();
         let dates = self.dates.clone();
-        let fault = shared.fault.get().filter(|_| request.uri().path() == FAULT_TARGET);
+        let fault = state.fault.get().filter(|_| request.uri().path() == FAULT_TARGET);
         if let Some(fault) = fault {
-            self.note_fault(fault);
+            self.record_framing_error(fault);
         }
-        let remote = shared.remote.clone();
-        let counted = InFlight::new(shared);
-        let number = counted.0.begun.get();
+        let remote = state.remote.clone();
+        let in_flight = InFlight::new(state);
+        let request_number = in_flight.0.requests_started.get();
         let has_body = !request.body().is_end_stream();
         let chunked = request.headers().contains_key(TRANSFER_ENCODING);
         let stats = self.stats.clone();
         Box::pin(async move {
-            let mut answer = match fault {
+            let mut response = match fault {
                 Some(fault) => {
                     let status = fault.code.status().as_u16();
-                    stats.answered(Operation::Other, status, Duration::ZERO, 0);
-                    // It may have been a write: of what was broken nobody knows.
-                    let problem = Problem::new(fault.code, fault.detail).of_write().close();
+                    stats.record_response(Operation::Other, status, Duration::ZERO, 0);
+                    // The malformed request may have been a write, so include `may_be_stored`.
+                    let problem = Problem::new(fault.code, fault.detail).for_write().close();
                     match fault.code {
-                        Code::TooManyConnections => problem.retry_after_ms(1_000).answer(),
-                        _ => problem.answer(),
+                        Code::TooManyConnections => problem.retry_after_ms(1_000).to_response(),
+                        _ => problem.to_response(),
                     }
                 }
                 None => handler.handle(request, remote).await,
             };
-            if let Some(code) = answer.extensions_mut().remove::<Code>() {
-                stats.problem(code);
+            if let Some(code) = response.extensions_mut().remove::<Code>() {
+                stats.record_problem(code);
             }
             if let Some(date) = dates.now() {
-                answer.headers_mut().insert(DATE, date);
+                response.headers_mut().insert(DATE, date);
             }
-            // What nobody read of a body, the parser skips where it has it already and in one piece; else it ends
-            // the connection. Not told so, a client would send its next request in vain.
-            let refused = answer.status().is_client_error() || answer.status().is_server_error();
-            let unread = refused && has_body && (chunked || counted.0.whole.get() < number);
-            if counted.0.ends.get() || unread || counted.0.remote.is_outdated() {
-                answer.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+            // Hyper closes the connection after an unread body, unless the body is fully buffered
+            // and not chunked. Announce the close, or the client's next request would be lost.
+            let is_error =
+                response.status().is_client_error() || response.status().is_server_error();
+            let body_unread = is_error
+                && has_body
+                && (chunked || in_flight.0.requests_received.get() < request_number);
+            if in_flight.0.close_after_response.get()
+                || body_unread
+                || in_flight.0.remote.is_outdated()
+            {
+                response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             }
-            // One in pieces is made while it is read: at most one piece waits.
-            counted.0.unread.add(answer.body().size_hint().exact().unwrap_or(0));
-            // A body in pieces is not answered before its end.
-            answer.body_mut().hold(counted);
-            Ok(answer)
+            // A streamed body counts as zero, because at most one of its chunks is buffered.
+            in_flight.0.unread.add(response.body().size_hint().exact().unwrap_or(0));
+            // A streamed response stays in flight until its last chunk.
+            response.body_mut().hold(in_flight);
+            Ok(response)
         })
     }
 
-    fn note_fault(&self, fault: Fault) {
+    fn record_framing_error(&self, fault: FramingError) {
         let counter = match fault.code {
             Code::RequestTimeout => &self.stats.timeouts,
-            Code::TooManyConnections => &self.stats.made_room,
+            Code::TooManyConnections => &self.stats.evicted,
             _ => &self.stats.malformed,
         };
         counter.fetch_add(1, Relaxed);
         tracing::debug!(code = fault.code.name(), detail = fault.detail, "connection ended");
     }
 
-    fn note_end(&self, error: &hyper::Error) {
+    fn record_close_error(&self, error: &hyper::Error) {
         let source = std::error::Error::source(error).and_then(|e| e.downcast_ref::<io::Error>());
         if source.is_some_and(|error| error.kind() == io::ErrorKind::TimedOut) {
             self.stats.timeouts.fetch_add(1, Relaxed);
@@ -394,30 +407,29 @@ impl<H: Handler> Server<H> {
     }
 }
 
-/// The `Date` of answers, put into words once a second.
-struct Dates {
+/// Caches the `Date` header, formatting it once per second.
+struct DateCache {
     wall_ms: Rc<dyn Fn() -> u64>,
     last: RefCell<Option<(u64, HeaderValue)>>,
 }
 
-impl Dates {
+impl DateCache {
     fn now(&self) -> Option<HeaderValue> {
         let (second, mut last) = ((self.wall_ms)() / 1_000, self.last.borrow_mut());
-        if last.as_ref().is_none_or(|(then, _)| *then != second) {
+        if last.as_ref().is_none_or(|(cached_second, _)| *cached_second != second) {
             *last = Some((second, http_date(second * 1_000).try_into().ok()?));
         }
         last.as_ref().map(|(_, date)| date.clone())
     }
 }
 
-/// A request of a connection while it is being answered.
-struct InFlight(Rc<Shared>);
+struct InFlight(Rc<ConnectionState>);
 
 impl InFlight {
-    fn new(shared: Rc<Shared>) -> Self {
-        shared.in_flight.set(shared.in_flight.get() + 1);
-        shared.begun.set(shared.begun.get() + 1);
-        Self(shared)
+    fn new(state: Rc<ConnectionState>) -> Self {
+        state.in_flight.set(state.in_flight.get() + 1);
+        state.requests_started.set(state.requests_started.get() + 1);
+        Self(state)
     }
 }
 
@@ -427,12 +439,12 @@ impl Drop for InFlight {
     }
 }
 
-/// The next connection that another worker lends this one. `None`: no more will come.
-async fn next_guest<S>(
-    lending: &mut Option<ConnectionMigration<S>>,
-) -> Option<(Guest<S>, Lender<S>)> {
-    let ConnectionMigration { lender, guests } = lending.as_mut()?;
-    Some((guests.recv().await?, lender.clone()))
+/// Returns the next connection migrated to this worker, or `None` if no more will arrive.
+async fn next_migrated<S>(
+    migration: &mut Option<ConnectionMigration<S>>,
+) -> Option<(MigratedConnection<S>, Migrator<S>)> {
+    let ConnectionMigration { migrator, incoming } = migration.as_mut()?;
+    Some((incoming.recv().await?, migrator.clone()))
 }
 
 fn log_panic(ended: Result<(), tokio::task::JoinError>) {
@@ -443,60 +455,60 @@ fn log_panic(ended: Result<(), tokio::task::JoinError>) {
     }
 }
 
-/// Ends the sending side, and reads up to `left` bytes more where the client may still be sending.
-async fn finish<S: AsyncRead + AsyncWrite + Unpin>(mut stream: S, mut left: usize) {
-    if !matches!(timeout(LINGER, stream.shutdown()).await, Ok(Ok(()))) || left == 0 {
+/// Shuts down the sending side, then reads and discards up to `left` bytes from the client.
+async fn lingering_close<S: AsyncRead + AsyncWrite + Unpin>(mut stream: S, mut left: usize) {
+    if !matches!(timeout(LINGER_TIMEOUT, stream.shutdown()).await, Ok(Ok(()))) || left == 0 {
         return;
     }
-    let mut waste = vec![0; 16 * 1024];
+    let mut discard = vec![0; 16 * 1024];
     while left > 0 {
-        match timeout(LINGER, stream.read(&mut waste)).await {
+        match timeout(LINGER_TIMEOUT, stream.read(&mut discard)).await {
             Ok(Ok(count)) if count > 0 => left = left.saturating_sub(count),
             _ => return,
         }
     }
 }
 
-/// Connections beyond the bound while they are told so, and for a moment after it.
+/// Connections over the limit that are receiving their 503 or lingering after it.
 #[derive(Default)]
-struct Refusals(VecDeque<(Rc<Cell<bool>>, AbortHandle)>);
+struct Rejections(VecDeque<(Rc<Cell<bool>>, AbortHandle)>);
 
-impl Refusals {
-    /// Tells one more. At the bound whoever was told first is cut off; where it was not told yet, that is
-    /// waited for, and so are those that connect next: nobody is sent away without a word.
+impl Rejections {
+    /// Rejects a connection. At [`REJECTIONS_MAX`], first drops the oldest rejected connection once
+    /// its response is written. Accepting pauses meanwhile, so every client gets a response.
     async fn add<S>(&mut self, stream: S, tasks: &mut JoinSet<()>)
     where
         S: AsyncRead + AsyncWrite + Unpin + 'static,
     {
         self.0.retain(|(_, task)| !task.is_finished());
-        while self.0.len() >= REFUSALS_MAX
-            && let Some((told, task)) = self.0.front()
+        while self.0.len() >= REJECTIONS_MAX
+            && let Some((responded, task)) = self.0.front()
         {
-            if told.get() || task.is_finished() {
+            if responded.get() || task.is_finished() {
                 task.abort();
                 self.0.pop_front();
             } else {
                 tokio::task::yield_now().await;
             }
         }
-        let told = Rc::new(Cell::new(false));
-        let telling = told.clone();
+        let responded = Rc::new(Cell::new(false));
+        let task_responded = responded.clone();
         let task = tasks.spawn_local(async move {
-            let _ = timeout(LINGER, refuse(stream, &telling)).await;
+            let _ = timeout(LINGER_TIMEOUT, reject(stream, &task_responded)).await;
         });
-        self.0.push_back((told, task));
+        self.0.push_back((responded, task));
     }
 }
 
-/// Tells a client that the node has too many connections.
-async fn refuse<S>(mut stream: S, told: &Cell<bool>) -> io::Result<()>
+/// Sends the `too_many_connections` response and closes the connection.
+async fn reject<S>(mut stream: S, responded: &Cell<bool>) -> io::Result<()>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let detail = "the connection limit is reached";
-    let problem = Problem::new(Code::TooManyConnections, detail).of_write();
-    let answer = problem.retry_after_ms(1_000).answer();
-    let body = http_body_util::BodyExt::collect(answer.into_body()).await;
+    let problem = Problem::new(Code::TooManyConnections, detail).for_write();
+    let response = problem.retry_after_ms(1_000).to_response();
+    let body = http_body_util::BodyExt::collect(response.into_body()).await;
     let body = body.map(http_body_util::Collected::to_bytes).unwrap_or_default();
     let head = format!(
         "HTTP/1.1 503 Service Unavailable\r\nContent-Type: application/problem+json\r\n\
@@ -505,7 +517,7 @@ where
     );
     stream.write_all(&[head.as_bytes(), &body].concat()).await?;
     stream.flush().await?;
-    told.set(true);
-    finish(stream, LINGER_BYTES).await;
+    responded.set(true);
+    lingering_close(stream, LINGER_BYTES).await;
     Ok(())
 }

@@ -1,7 +1,8 @@
-//! Keeps a request that consists of many parts from holding its worker.
+//! Keeps a request with many parts from monopolizing its worker.
 //!
-//! The parts of a batch are polled in one go, and one that finds its key in memory never waits. So
-//! once the request has run for a slice, its parts pause until the worker has served other clients.
+//! The items of a batch are polled together, and one that finds its key in memory never waits. Once
+//! the request has run for a time slice, its parts therefore pause until the worker has served
+//! other clients.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -11,45 +12,43 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// How long a request runs before others get their turn.
 const SLICE: Duration = Duration::from_millis(2);
 
-/// The current turn of one request.
 pub(super) struct TimeSlice {
-    ends: Cell<Instant>,
+    deadline: Cell<Instant>,
 }
 
 impl TimeSlice {
     pub fn new() -> Self {
-        Self { ends: Cell::new(Instant::now() + SLICE) }
+        Self { deadline: Cell::new(Instant::now() + SLICE) }
     }
 
-    /// Runs the whole request. A new slice begins whenever the worker returns to it.
+    /// Runs the whole request. Each poll starts a new slice.
     pub async fn run<T>(&self, request: impl Future<Output = T>) -> T {
         let mut request = pin!(request);
         loop {
-            let turn = poll_fn(|context| {
-                self.ends.set(Instant::now() + SLICE);
+            let slice = poll_fn(|context| {
+                self.deadline.set(Instant::now() + SLICE);
                 match request.as_mut().poll(context) {
                     Poll::Pending if self.is_over() => Poll::Ready(None),
                     polled => polled.map(Some),
                 }
             });
-            if let Some(output) = turn.await {
+            if let Some(output) = slice.await {
                 return output;
             }
-            // This task is already woken, so its own yield would end before the runtime has polled
-            // its sockets. That of another task does not.
+            // Paused parts have already woken this task, so `yield_now` here would return before
+            // the runtime polls for I/O. Waiting for another task's yield lets that poll happen.
             let _ = tokio::task::spawn_local(tokio::task::yield_now()).await;
         }
     }
 
     fn is_over(&self) -> bool {
-        Instant::now() >= self.ends.get()
+        Instant::now() >= self.deadline.get()
     }
 
-    /// Runs a part of it, only while the slice lasts.
-    pub async fn part<T>(&self, part: impl Future<Output = T>) -> T {
+    /// Runs one part of the request, pausing whenever the slice is used up.
+    pub async fn run_part<T>(&self, part: impl Future<Output = T>) -> T {
         let mut part = pin!(part);
         poll_fn(|context| {
             if !self.is_over() {
@@ -69,10 +68,10 @@ mod tests {
     use futures_util::StreamExt;
 
     use super::*;
-    use crate::coordinator::batch::side_by_side;
+    use crate::coordinator::request::batch::run_concurrently;
 
     #[tokio::test]
-    async fn a_time_slice_lets_a_timer_fire_between_parts_that_never_wait() {
+    async fn time_slice_lets_timers_fire_between_ready_parts() {
         let (slice, done) = (TimeSlice::new(), Rc::new(Cell::new(0)));
         let work = async || {
             std::thread::sleep(2 * SLICE);
@@ -86,7 +85,9 @@ mod tests {
             }
             seen.get()
         });
-        tasks.run_until(slice.run(side_by_side(0..20, |_| slice.part(work())).count())).await;
+        tasks
+            .run_until(slice.run(run_concurrently(0..20, |_| slice.run_part(work())).count()))
+            .await;
         assert!(tasks.run_until(other).await.unwrap() <= 3 && done.get() == 20);
     }
 }

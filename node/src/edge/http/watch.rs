@@ -1,8 +1,8 @@
-//! `GET` with `wait`: how many connections may watch, and the response when nothing has changed.
+//! `GET` with `wait`, which watches a key until it changes.
 //!
-//! A watcher takes no place among the requests in flight. Its connection takes a slot of its own from its first watch until it
-//! closes, so that watchers which all reconnect or all wake at once do not lock other clients out. A wait ends when its
-//! client closes the connection.
+//! A watch bypasses admission control. Instead, its connection holds a permit from its first watch
+//! until it closes. Many watchers that reconnect or wake at once thus cannot lock other clients
+//! out. A wait ends when the client closes the connection.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -14,30 +14,30 @@ use hyper::{HeaderMap, Response, StatusCode};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use super::content::{Answer, Content};
-use super::headers::{CONTEXT, put_owners};
+use super::content::{HttpResponse, ResponseBody};
+use super::headers::{CONTEXT, set_owners};
 use super::limits::HttpLimits;
 use super::problem::{Code, Problem};
 use crate::coordinator::{Coordinator, GetRequest, RequestError, WatchOutcome, WatchRequest};
-use crate::remote::{Presence, Remote};
+use crate::remote::{DisconnectWatch, RemoteClient};
 
-/// The slots of one worker.
+/// Limits the watching connections of one worker.
 pub(super) struct Watchers {
-    slots: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     total: usize,
-    /// So many do not count as ordinary connections.
+    /// How many watching connections are exempt from the ordinary connection limit.
     reserved: usize,
 }
 
 impl Watchers {
     pub fn new(limits: &HttpLimits) -> Self {
         let total = limits.watch_connections + limits.connections_max / 2;
-        Self { slots: Arc::new(Semaphore::new(total)), total, reserved: limits.watch_connections }
+        Self { permits: Arc::new(Semaphore::new(total)), total, reserved: limits.watch_connections }
     }
 
-    pub fn admit(&self, remote: &Remote) -> Result<(), Problem> {
+    pub fn admit(&self, remote: &RemoteClient) -> Result<(), Problem> {
         if remote.watch_slot.get().is_none() {
-            let slot = self.slots.clone().try_acquire_owned().map_err(|_| {
+            let slot = self.permits.clone().try_acquire_owned().map_err(|_| {
                 let detail = "too many connections are watching keys; raise http.watch_connections or the open file limit";
                 Problem::new(Code::Overloaded, detail).retry_after_ms(1_000)
             })?;
@@ -46,45 +46,46 @@ impl Watchers {
         Ok(())
     }
 
-    /// The reserved connections that are in use.
+    /// Returns how many connections are currently exempt from the ordinary connection limit.
     pub fn connections(&self) -> usize {
-        self.reserved.min(self.total - self.slots.available_permits())
+        self.reserved.min(self.total - self.permits.available_permits())
     }
 }
 
-/// Watches a key while the client is there.
+/// Watches a key for as long as the client stays connected.
 pub(super) async fn wait(
-    coordinator: &impl Coordinator,
+    coordinator: &dyn Coordinator,
     request: WatchRequest,
-    remote: &Remote,
+    remote: &RemoteClient,
 ) -> Result<WatchOutcome, RequestError> {
     let timeout = request.get.deadline.saturating_duration_since(Instant::now());
-    remote.presence.set(Presence::Watched);
-    // The connection wakes this task when it sets that.
-    let gone = poll_fn(|_| match remote.presence.get() {
-        Presence::Gone => Poll::Ready(()),
+    remote.disconnect_watch.set(DisconnectWatch::Watched);
+    // The connection wakes this task when it sets `DisconnectWatch::Disconnected`.
+    let disconnected = poll_fn(|_| match remote.disconnect_watch.get() {
+        DisconnectWatch::Disconnected => Poll::Ready(()),
         _ => Poll::Pending,
     });
     let outcome = tokio::select! {
         biased;
         outcome = coordinator.watch(request.clone()) => Some(outcome),
-        () = gone => None,
+        () = disconnected => None,
     };
-    remote.presence.set(Presence::Unwatched);
+    remote.disconnect_watch.set(DisconnectWatch::Unwatched);
     if let Some(outcome) = outcome {
         return outcome;
     }
-    // The client may have closed only its sending side, so it gets what the end of the wait would have brought.
+    // The client may have only half-closed, so respond as if the wait had expired.
     let get = GetRequest { deadline: Instant::now() + timeout, ..request.get };
     coordinator.watch(WatchRequest { get, wait: Duration::ZERO, ..request }).await
 }
 
-/// Returns the client's own context, so that it can always go on with that of the last response.
-pub(super) fn not_modified(request: &HeaderMap, owners: u32, replicas: u32) -> Answer {
-    let mut answer = Response::new(Content::default());
-    *answer.status_mut() = StatusCode::NOT_MODIFIED;
-    answer.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
-    answer.headers_mut().extend(request.get(CONTEXT).map(|token| (CONTEXT, token.clone())));
-    put_owners(answer.headers_mut(), owners, replicas);
-    answer
+/// Builds a 304. It echoes the client's causal context, so that a client can always take the
+/// context for its next watch from the last response.
+pub(super) fn not_modified(request: &HeaderMap, owners: u32, replicas: u32) -> HttpResponse {
+    let mut response = Response::new(ResponseBody::default());
+    *response.status_mut() = StatusCode::NOT_MODIFIED;
+    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
+    response.headers_mut().extend(request.get(CONTEXT).map(|token| (CONTEXT, token.clone())));
+    set_owners(response.headers_mut(), owners, replicas);
+    response
 }

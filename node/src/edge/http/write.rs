@@ -1,64 +1,61 @@
-//! Answers to writes: the new token, who acknowledged, and what an error left behind.
+//! Responses to writes, and the mapping of coordinator errors to problems.
 
 use std::fmt::Write as _;
 
-use hyper::header::{ETAG, HeaderValue};
+use hyper::header::HeaderValue;
 use hyper::{HeaderMap, Response, StatusCode};
 
-use super::content::{Answer, Content};
-use super::get::{self, Wishes};
-use super::headers::{ACKS, CONTEXT, SiblingForm};
+use super::content::{HttpResponse, ResponseBody};
+use super::get::{self, ReadOptions};
+use super::headers::{ACKS, CONTEXT, SiblingFormat};
 use super::problem::{Code, Problem};
 use crate::coordinator::{Acks, Conditions, DeleteOutcome, Durability, PutOutcome, RequestError};
 
-/// The answer to a put: 204, or what is stored now where the client asked for it. Several siblings
-/// are always shown then, as JSON where the client takes neither form: the write was applied, and
-/// a 409 would say otherwise.
-pub fn put_answer(outcome: &PutOutcome, form: SiblingForm) -> Answer {
-    let shown = outcome.returned.as_ref().filter(|returned| !returned.view().groups.is_empty());
-    let mut answer = match shown {
+/// Responds to a put with 204, or with the stored value if the client requested it. Siblings are
+/// then always returned, as JSON if the client accepts neither format, because a 409 would suggest
+/// that the write failed.
+pub fn put_response(outcome: &PutOutcome, format: SiblingFormat) -> HttpResponse {
+    let live_result =
+        outcome.returned.as_ref().filter(|returned| !returned.view().groups.is_empty());
+    let mut response = match live_result {
         Some(returned) => {
-            let form = if form == SiblingForm::Refuse { SiblingForm::Json } else { form };
-            let wishes = Wishes { vtag: None, conditions: Conditions::default(), form };
-            get::answer(returned, &wishes)
+            let format = if format == SiblingFormat::Refuse { SiblingFormat::Json } else { format };
+            let options = ReadOptions { vtag: None, conditions: Conditions::default(), format };
+            get::response(returned, &options)
         }
         None => {
-            let mut answer = no_content(&outcome.token);
-            let etag = outcome
-                .etag
-                .as_ref()
-                .and_then(|etag| HeaderValue::try_from(format!("\"{etag}\"")).ok());
-            answer.headers_mut().extend(etag.map(|etag| (ETAG, etag)));
-            answer
+            let mut response = no_content(&outcome.token);
+            get::set_etag(response.headers_mut(), outcome.etag.as_deref());
+            response
         }
     };
-    put_acks(answer.headers_mut(), &outcome.acks);
-    answer
+    set_acks(response.headers_mut(), &outcome.acks);
+    response
 }
 
-/// The answer to a delete: 204, whether or not something was there.
-pub fn delete_answer(outcome: &DeleteOutcome) -> Answer {
-    let mut answer = no_content(&outcome.token);
-    put_acks(answer.headers_mut(), &outcome.acks);
-    answer
+/// Responds to a delete with 204, whether or not the key existed.
+pub fn delete_response(outcome: &DeleteOutcome) -> HttpResponse {
+    let mut response = no_content(&outcome.token);
+    set_acks(response.headers_mut(), &outcome.acks);
+    response
 }
 
-fn no_content(token: &str) -> Answer {
-    let mut answer = Response::new(Content::default());
-    *answer.status_mut() = StatusCode::NO_CONTENT;
+fn no_content(token: &str) -> HttpResponse {
+    let mut response = Response::new(ResponseBody::default());
+    *response.status_mut() = StatusCode::NO_CONTENT;
     if let Ok(value) = HeaderValue::from_str(token) {
-        answer.headers_mut().insert(CONTEXT, value);
+        response.headers_mut().insert(CONTEXT, value);
     }
-    answer
+    response
 }
 
-fn put_acks(headers: &mut HeaderMap, acks: &Acks) {
+fn set_acks(headers: &mut HeaderMap, acks: &Acks) {
     if let Ok(value) = HeaderValue::try_from(acks_text(acks)) {
         headers.insert(ACKS, value);
     }
 }
 
-/// `owners=ID,ID; standins=ID; durability=group`.
+/// Formats acknowledgements as `owners=ID,ID; standins=ID; durability=group`.
 pub fn acks_text(acks: &Acks) -> String {
     let durability = match acks.durability {
         Durability::Memory => "memory",
@@ -66,13 +63,12 @@ pub fn acks_text(acks: &Acks) -> String {
         Durability::Group => "group",
         Durability::Each => "each",
     };
-    // Every answer to a write has it: one piece of memory is enough.
+    // Runs for every write, so allocate only once.
     let mut text = String::with_capacity(160);
-    for (name, ids) in [("owners=", &acks.owners), ("; standins=", &acks.standins)] {
+    for (name, ids) in [("owners=", &acks.owners), ("; standins=", &acks.fallbacks)] {
         text.push_str(name);
-        for (place, id) in ids.iter().enumerate() {
-            text.push_str(if place > 0 { "," } else { "" });
-            // Writing into a text does not fail.
+        for (index, id) in ids.iter().enumerate() {
+            text.push_str(if index > 0 { "," } else { "" });
             let _ = write!(text, "{id}");
         }
     }
@@ -81,8 +77,7 @@ pub fn acks_text(acks: &Acks) -> String {
     text
 }
 
-/// The problem that says an error of the coordinator. Errors of writes always say whether the
-/// write may be stored.
+/// Converts a coordinator error into a problem. For a write, always includes `may_be_stored`.
 pub fn problem(error: &RequestError, is_write: bool) -> Problem {
     let code = match error {
         RequestError::QuorumNotReached { .. } | RequestError::NoMajority { .. } => {
@@ -93,33 +88,39 @@ pub fn problem(error: &RequestError, is_write: bool) -> Problem {
         RequestError::Overloaded { .. } => Code::Overloaded,
         RequestError::BadToken { .. } => Code::BadContext,
         RequestError::BadCursor { .. } => Code::BadCursor,
-        RequestError::ContextRefused { .. } => Code::ContextRefused,
+        RequestError::ContextRejected { .. } => Code::ContextRefused,
         RequestError::Level(_) => Code::BadLevel,
         RequestError::TooManySiblings { .. } => Code::TooManySiblings,
         RequestError::BadValue { .. } => Code::BadValue,
-        RequestError::StandInsFull => Code::StandInsFull,
+        RequestError::HintStoreFull => Code::StandInsFull,
         RequestError::DiskFull { .. } => Code::DiskFull,
         RequestError::DiskFailed { .. } => Code::DiskFailed,
         RequestError::NotFormed => Code::NotFormed,
         RequestError::NotServing { .. }
         | RequestError::Moved { .. }
-        | RequestError::HoldsParts { .. } => Code::NotServing,
+        | RequestError::HoldsElements { .. } => Code::NotServing,
     };
     let mut problem = Problem::new(code, error.to_string());
     if is_write {
         problem = problem.with("may_be_stored", error.may_be_stored());
     }
     match error {
-        RequestError::QuorumNotReached { acks, required, short, .. }
-        | RequestError::Deadline { acks, required, short, .. } => {
+        RequestError::QuorumNotReached { acks, required, shortages, .. }
+        | RequestError::Deadline { acks, required, shortages, .. } => {
             let problem = problem.with("acks", *acks).with("required", *required);
-            let names: Vec<String> = short.iter().map(|one| one.datacenter.clone()).collect();
+            let names: Vec<String> =
+                shortages.iter().map(|shortage| shortage.datacenter.clone()).collect();
             if names.is_empty() { problem } else { problem.with("data_centers", names) }
         }
         RequestError::NoMajority { acks, required, .. } => {
-            problem.with("acks", *acks).with("required", *required)
+            let hint = "Try again when a majority of the key's owners is back.";
+            problem.with("acks", *acks).with("required", *required).hint(hint)
         }
-        RequestError::ConditionFailed { token: Some(token), .. } => problem.header(CONTEXT, token),
+        RequestError::ConditionFailed { token, etag, .. } => {
+            let problem =
+                token.iter().fold(problem, |problem, token| problem.header(CONTEXT, token));
+            get::with_etag(problem, etag.as_deref())
+        }
         RequestError::Overloaded { retry_after_ms } => problem.retry_after_ms(*retry_after_ms),
         RequestError::NotFormed | RequestError::NotServing { .. } | RequestError::Moved { .. } => {
             problem.retry_after_ms(1_000)

@@ -1,146 +1,149 @@
-//! Whose connection it is, and what they may: `AUTH`, and the refusals in the words by which clients of Redis know them.
+//! Authentication and authorization of Redis connections, with the error messages that Redis
+//! clients recognize.
 
 use std::rc::Rc;
 
 use bytes::Bytes;
 use kvasir_core::access::Rights;
-use kvasir_core::version::{Only, What};
+use kvasir_core::version::{Condition, KeyOp};
 
-use super::codec::Answer;
-use super::command::Planned;
+use super::codec::RedisReply;
+use super::command::CommandPlan;
 use super::run::bucket;
-use crate::edge::access::refusal::{Reason, Refusal};
-use crate::edge::access::{Access, Wish};
-use crate::remote::{Known, Proof, Remote};
+use crate::edge::access::refusal::{AccessDenied, DenialReason};
+use crate::edge::access::{Access, AccessRequest};
+use crate::remote::{AuthMethod, Authentication, RemoteClient};
 
-/// What clients send for a user where they were given a password alone.
-const DEFAULT: &str = "default";
+/// The user name that clients send when configured with only a password.
+const DEFAULT_USER: &str = "default";
 
-fn error(text: impl Into<String>) -> Answer {
-    Answer::Error(text.into())
+fn error(text: impl Into<String>) -> RedisReply {
+    RedisReply::Error(text.into())
 }
 
-fn required() -> Answer {
+fn auth_required() -> RedisReply {
     error("NOAUTH Authentication required.")
 }
 
-/// The client of one connection.
-pub struct Caller {
-    remote: Rc<Remote>,
-    /// The token that it logged in with, as a header would have it.
-    shown: Option<Vec<u8>>,
+/// The authentication state of one connection.
+pub struct ClientAuth {
+    remote: Rc<RemoteClient>,
+    /// The token from `AUTH`, formatted as an `Authorization` header value.
+    credential: Option<Vec<u8>>,
 }
 
-impl Caller {
-    /// One that showed no token yet.
-    pub fn new(remote: Rc<Remote>) -> Self {
-        Self { remote, shown: None }
+impl ClientAuth {
+    pub fn new(remote: Rc<RemoteClient>) -> Self {
+        Self { remote, credential: None }
     }
 
-    /// The same connection, whose client is to show its token anew.
-    pub fn anew(&self) -> Self {
+    pub fn logged_out(&self) -> Self {
         Self::new(self.remote.clone())
     }
 
-    /// `AUTH`: a token, whose user may be named beside it. Whoever fails stays who they were.
-    ///
-    /// # Errors
-    /// `WRONGPASS`.
+    /// Handles `AUTH` with a token and an optional user name. On failure, returns `WRONGPASS` and
+    /// keeps the previous identity.
     pub fn log_in(
         &mut self,
         access: &Access,
         user: Option<&Bytes>,
         token: &[u8],
-    ) -> Result<(), Answer> {
-        let shown = [b"Bearer ", token].concat();
-        let fits = |known: &Known| {
-            let named = user.filter(|user| ***user != *DEFAULT.as_bytes());
-            matches!(known.proof, Proof::Token | Proof::AdminToken)
-                && named.is_none_or(|user| **user == *known.user.name.as_bytes())
+    ) -> Result<(), RedisReply> {
+        let credential = [b"Bearer ", token].concat();
+        let matches_user = |identity: &Authentication| {
+            let named = user.filter(|user| ***user != *DEFAULT_USER.as_bytes());
+            matches!(identity.method, AuthMethod::Token | AuthMethod::AdminToken)
+                && named.is_none_or(|user| **user == *identity.user.name.as_bytes())
         };
-        let refusal = match access.who(Some(&shown), &self.remote) {
-            Ok(known) if fits(&known) => {
-                self.shown = Some(shown);
+        let denial = match access.authenticate(Some(&credential), &self.remote) {
+            Ok(identity) if matches_user(&identity) => {
+                self.credential = Some(credential);
                 return Ok(());
             }
-            Ok(_) => Refusal::new(
-                Reason::TokenRefused,
+            Ok(_) => AccessDenied::new(
+                DenialReason::TokenRefused,
                 "invalid username-password pair or user is disabled.",
                 "",
             ),
-            Err(refusal) => refusal,
+            Err(denial) => denial,
         };
-        let wish = Wish { route: "auth", bucket: b"", rights: Rights::NONE };
-        access.tell(&refusal, (Some(&shown), &self.remote), wish);
-        Err(match refusal.reason {
-            Reason::TokenExposed => error(format!("WRONGPASS {refusal}")),
+        let access_request = AccessRequest { route: "auth", bucket: b"", rights: Rights::NONE };
+        access.record_denial(&denial, (Some(&credential), &self.remote), access_request);
+        Err(match denial.reason {
+            DenialReason::TokenExposed => error(format!("WRONGPASS {denial}")),
             _ => error("WRONGPASS invalid username-password pair or user is disabled."),
         })
     }
 
-    /// Whether the client may send commands at all.
-    ///
-    /// # Errors
-    /// `NOAUTH`.
-    pub fn is_known(&self, access: &Access) -> Result<(), Answer> {
+    /// Fails with `NOAUTH` unless the client may send commands at all.
+    pub fn check_authenticated(&self, access: &Access) -> Result<(), RedisReply> {
         if access.is_open() {
             return Ok(());
         }
-        match access.who(self.shown.as_deref(), &self.remote) {
-            Ok(known) if known.proof != Proof::Nothing || !known.user.grants.is_empty() => Ok(()),
-            _ => Err(required()),
+        match access.authenticate(self.credential.as_deref(), &self.remote) {
+            Ok(identity)
+                if identity.method != AuthMethod::Anonymous || !identity.user.grants.is_empty() =>
+            {
+                Ok(())
+            }
+            _ => Err(auth_required()),
         }
     }
 
-    /// Whether it may do something with a database.
-    ///
-    /// # Errors
-    /// `NOAUTH`, `NOPERM`.
-    pub fn may(
+    /// Checks the client's rights on a database. Fails with `NOAUTH` or `NOPERM`.
+    pub fn authorize(
         &self,
         access: &Access,
         command: &'static str,
         (database, rights): (u8, Rights),
-    ) -> Result<(), Answer> {
+    ) -> Result<(), RedisReply> {
         let bucket = bucket(database);
-        let wish = Wish { route: command, bucket: &bucket, rights };
-        access.may(self.shown.as_deref(), &self.remote, wish).map_err(|refusal| {
-            match refusal.reason {
-                Reason::NotAllowed => error(format!(
-                    "NOPERM this user has no permissions to run the '{command}' command: {refusal}"
+        let access_request = AccessRequest { route: command, bucket: &bucket, rights };
+        access.authorize(self.credential.as_deref(), &self.remote, access_request).map_err(
+            |denial| match denial.reason {
+                DenialReason::NotAllowed => error(format!(
+                    "NOPERM this user has no permissions to run the '{command}' command: {denial}"
                 )),
-                _ => required(),
-            }
-        })
+                _ => auth_required(),
+            },
+        )
     }
 
-    /// Unlike a refusal by [`Self::may`], a no is neither counted nor logged.
+    /// Checks the read right. Unlike [`Self::authorize`], does not count or log a denial.
     pub fn may_read(&self, access: &Access, database: u8) -> bool {
-        access.shows(self.shown.as_deref(), &self.remote, &bucket(database))
+        access.can_read(self.credential.as_deref(), &self.remote, &bucket(database))
     }
 
-    /// The same for writing.
+    /// Like [`Self::may_read`], for the write right.
     pub fn may_write(&self, access: &Access, database: u8) -> bool {
-        access.allows(self.shown.as_deref(), &self.remote, &bucket(database), Rights::WRITE)
+        access.allows(self.credential.as_deref(), &self.remote, &bucket(database), Rights::WRITE)
     }
 
-    /// `ACL WHOAMI`.
-    pub fn name(&self, access: &Access) -> Answer {
+    /// Handles `ACL WHOAMI`.
+    pub fn whoami(&self, access: &Access) -> RedisReply {
         if access.is_open() {
-            return Answer::text(DEFAULT);
+            return RedisReply::text(DEFAULT_USER);
         }
-        let known = access.who(self.shown.as_deref(), &self.remote);
-        known.map_or_else(|_| required(), |known| Answer::text(known.user.name.clone()))
+        let identity = access.authenticate(self.credential.as_deref(), &self.remote);
+        identity.map_or_else(
+            |_| auth_required(),
+            |identity| RedisReply::text(identity.user.name.clone()),
+        )
     }
 }
 
-/// What a command on keys takes. One that tells of what was there before, or depends on it, reads as well.
-pub fn rights(planned: &Planned) -> Rights {
+/// Returns the rights that a command needs. A write that returns or depends on the previous value
+/// also needs the read right.
+pub fn required_rights(planned: &CommandPlan) -> Rights {
     planned.steps.iter().fold(Rights::NONE, |all, (_, step)| {
-        all | match step.what {
-            What::Look | What::Parts(..) | What::Watch | What::Unchanged(_) => Rights::READ,
-            What::Script(ref script) if !script.may_write => Rights::READ,
-            _ if step.shows || step.only != Only::Always => Rights::READ | Rights::WRITE,
+        all | match step.op {
+            KeyOp::Get | KeyOp::GetElements(..) | KeyOp::Watch | KeyOp::RequireUnchanged(_) => {
+                Rights::READ
+            }
+            KeyOp::Script(ref script) if !script.may_write => Rights::READ,
+            _ if step.return_value || step.condition != Condition::Always => {
+                Rights::READ | Rights::WRITE
+            }
             _ => Rights::WRITE,
         }
     })

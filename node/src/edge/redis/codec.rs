@@ -1,89 +1,95 @@
-//! The wire of Redis: commands as arrays of byte strings or as a line of words, and answers in RESP2 or RESP3.
+//! The Redis wire protocol: parses array and inline commands, and encodes replies in RESP2 or
+//! RESP3.
 //!
-//! An argument is taken out of what was read as it stands there, without a copy. Whatever a client claims to send is
-//! held against the bounds before room is made for it.
+//! Arguments are sliced from the input buffer without copying. Declared lengths are checked against
+//! the limits before any memory is allocated.
 
 use bytes::{Buf, Bytes, BytesMut};
 
-/// Most arguments of a command.
 pub const ARGUMENTS_MAX: usize = 65_536;
-/// Room for more is made as they arrive.
-const ARGUMENTS_USUAL: usize = 8;
-/// Longest command that is a line of words, and longest line that names a length.
+/// The argument list grows beyond this only as arguments arrive.
+const ARGUMENTS_INITIAL_CAPACITY: usize = 8;
+/// Maximum length of an inline command or of a length line.
 const LINE_MAX_BYTES: usize = 64 * 1024;
 
-/// Longest argument that is read and dropped where it is too long; a client that claims more is cut off.
-const DROPPED_MAX_BYTES: usize = 512 << 20;
-/// Room for what is read at once.
+/// An oversized argument up to this length is read and discarded. Declaring a longer one closes the
+/// connection.
+const DISCARD_MAX_BYTES: usize = 512 << 20;
 pub const READ_BYTES: usize = 16 << 10;
 
-/// Why a connection ends: nobody knows where the next command begins.
+/// A framing error. It closes the connection, because the start of the next command is unknown.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("Protocol error: {0}")]
-pub struct Fault(pub String);
+pub struct ProtocolError(pub String);
 
-fn fault<T>(why: impl Into<String>) -> Result<T, Fault> {
-    Err(Fault(why.into()))
+fn protocol_error<T>(message: impl Into<String>) -> Result<T, ProtocolError> {
+    Err(ProtocolError(message.into()))
 }
 
-/// One command on its way in.
+/// An incremental command parser.
 #[derive(Debug)]
-pub struct Reader {
-    /// Most bytes of a command.
-    most: usize,
-    /// Arguments that are still to come; none where the next command has not begun.
-    left: Option<usize>,
-    /// Bytes that are still to come of the argument under way, with the end of its line, once they are known.
-    next: Option<usize>,
+pub struct CommandReader {
+    max_bytes: usize,
+    /// Arguments still expected, or `None` between commands.
+    args_remaining: Option<usize>,
+    /// Bytes still expected for the current argument, including its CRLF, once its length is known.
+    arg_bytes_remaining: Option<usize>,
     arguments: Vec<Bytes>,
     bytes: usize,
 }
 
-impl Reader {
-    /// Nothing was read yet. No command may be longer than `most` bytes.
-    pub fn new(most: usize) -> Self {
-        Self { most, left: None, next: None, arguments: Vec::new(), bytes: 0 }
+impl CommandReader {
+    pub fn new(max_bytes: usize) -> Self {
+        Self {
+            max_bytes,
+            args_remaining: None,
+            arg_bytes_remaining: None,
+            arguments: Vec::new(),
+            bytes: 0,
+        }
     }
 
-    /// Whether a command has begun and is not all there.
-    pub fn is_amid(&self) -> bool {
-        self.left.is_some()
+    pub fn is_mid_command(&self) -> bool {
+        self.args_remaining.is_some()
     }
 
-    /// Bytes that the command under way takes, those that it only says it has among them.
-    pub fn claimed(&self) -> usize {
-        if self.bytes > self.most { 0 } else { self.bytes }
+    /// Returns the current command's declared size so far, or 0 if the command is being discarded.
+    pub fn declared_bytes(&self) -> usize {
+        if self.bytes > self.max_bytes { 0 } else { self.bytes }
     }
 
-    /// Takes the next command out of what was read; none where it is not all there. One that is too long has no words
-    /// left.
-    ///
-    /// # Errors
-    /// [`Fault`]; the connection is of no use any more.
-    pub fn take(&mut self, input: &mut BytesMut) -> Result<Option<Vec<Bytes>>, Fault> {
+    /// Removes the next command from `input`, or returns `None` if it is incomplete. An oversized
+    /// command is returned with no arguments. After an error, the connection must be closed.
+    pub fn next_command(
+        &mut self,
+        input: &mut BytesMut,
+    ) -> Result<Option<Vec<Bytes>>, ProtocolError> {
         loop {
-            let Some(left) = self.left else {
+            let Some(left) = self.args_remaining else {
                 match input.first() {
                     None => return Ok(None),
                     Some(b'*') => {
                         let Some(count) = self.number(input, "invalid multibulk length")? else {
                             return Ok(None);
                         };
-                        // Redis takes an empty command for none.
-                        self.left = usize::try_from(count).ok().filter(|count| *count > 0);
-                        if self.left.is_some_and(|count| count > ARGUMENTS_MAX) {
-                            return fault("invalid multibulk length");
+                        // Redis ignores empty commands.
+                        self.args_remaining =
+                            usize::try_from(count).ok().filter(|count| *count > 0);
+                        if self.args_remaining.is_some_and(|count| count > ARGUMENTS_MAX) {
+                            return protocol_error("invalid multibulk length");
                         }
-                        self.arguments.reserve_exact(self.left.unwrap_or(0).min(ARGUMENTS_USUAL));
+                        self.arguments.reserve_exact(
+                            self.args_remaining.unwrap_or(0).min(ARGUMENTS_INITIAL_CAPACITY),
+                        );
                         continue;
                     }
                     Some(_) => match line(input, words)? {
                         None => return Ok(None),
                         Some(words) => match words {
                             words if words.is_empty() => continue,
-                            // A page in a browser can send such lines, with commands in the body behind them.
+                            // Stop web pages from sending commands in an HTTP body.
                             words if is_http(&words[0]) => {
-                                return fault("HTTP request sent to the Redis port");
+                                return protocol_error("HTTP request sent to the Redis port");
                             }
                             words => return Ok(Some(words)),
                         },
@@ -94,17 +100,17 @@ impl Reader {
                 return Ok(None);
             }
             if left > 1 {
-                self.left = Some(left - 1);
+                self.args_remaining = Some(left - 1);
                 continue;
             }
-            (self.left, self.bytes) = (None, 0);
+            (self.args_remaining, self.bytes) = (None, 0);
             return Ok(Some(std::mem::take(&mut self.arguments)));
         }
     }
 
-    /// Takes the next argument out of what was read; false where it is not all there.
-    fn argument(&mut self, input: &mut BytesMut) -> Result<bool, Fault> {
-        let rest = match self.next {
+    /// Removes the next argument from `input`. Returns false if it is incomplete.
+    fn argument(&mut self, input: &mut BytesMut) -> Result<bool, ProtocolError> {
+        let rest = match self.arg_bytes_remaining {
             Some(rest) => rest,
             None => match input.first() {
                 None => return Ok(false),
@@ -113,53 +119,53 @@ impl Reader {
                         return Ok(false);
                     };
                     let length = usize::try_from(length).ok();
-                    let Some(length) = length.filter(|length| *length <= DROPPED_MAX_BYTES) else {
-                        return fault("invalid bulk length");
+                    let Some(length) = length.filter(|length| *length <= DISCARD_MAX_BYTES) else {
+                        return protocol_error("invalid bulk length");
                     };
                     self.bytes = self.bytes.saturating_add(length);
                     length + 2
                 }
                 Some(other) => {
                     let other = char::from(*other).escape_default();
-                    return fault(format!("expected '$', got '{other}'"));
+                    return protocol_error(format!("expected '$', got '{other}'"));
                 }
             },
         };
-        if self.bytes > self.most {
+        if self.bytes > self.max_bytes {
             self.arguments.clear();
-            let gone = input.len().min(rest);
-            input.advance(gone);
-            self.next = Some(rest - gone).filter(|rest| *rest > 0);
-            if self.next.is_some() {
+            let discarded = input.len().min(rest);
+            input.advance(discarded);
+            self.arg_bytes_remaining = Some(rest - discarded).filter(|rest| *rest > 0);
+            if self.arg_bytes_remaining.is_some() {
                 return Ok(false);
             }
         } else if input.len() < rest {
-            self.next = Some(rest);
-            // As much again as there is: memory follows what arrived, not what was claimed.
+            self.arg_bytes_remaining = Some(rest);
+            // At most double the buffer, since the declared length is untrusted.
             input.reserve((rest - input.len()).min(input.len().max(READ_BYTES)));
             return Ok(false);
         } else {
-            self.next = None;
+            self.arg_bytes_remaining = None;
             self.arguments.push(input.split_to(rest - 2).freeze());
             input.advance(2);
         }
         Ok(true)
     }
 
-    /// The number behind the mark that a line begins with.
-    fn number(&self, input: &mut BytesMut, why: &str) -> Result<Option<i64>, Fault> {
+    /// Consumes a line and parses the number after its type byte.
+    fn number(&self, input: &mut BytesMut, message: &str) -> Result<Option<i64>, ProtocolError> {
         if let Some((number, bytes)) = short_number(input) {
             input.advance(bytes);
             return Ok(Some(number));
         }
         line(input, |line| {
             let number = std::str::from_utf8(&line[1..]).ok().and_then(|text| text.parse().ok());
-            number.map_or_else(|| fault(why), Ok)
+            number.map_or_else(|| protocol_error(message), Ok)
         })
     }
 }
 
-/// The same where it is a few digits, as nearly all are: with the bytes of its line.
+/// Fast path for the usual line of a few digits. Returns the number and the length of the line.
 fn short_number(input: &[u8]) -> Option<(i64, usize)> {
     let mut number = 0;
     for (at, byte) in input.iter().enumerate().take(10).skip(1) {
@@ -173,19 +179,19 @@ fn short_number(input: &[u8]) -> Option<(i64, usize)> {
 }
 
 fn is_http(word: &[u8]) -> bool {
-    [&b"post"[..], b"host:"].iter().any(|one| word.eq_ignore_ascii_case(one))
+    [&b"post"[..], b"host:"].iter().any(|item| word.eq_ignore_ascii_case(item))
 }
 
-/// Takes a line away, and gives what is read of it without its end.
+/// Consumes one line and passes it to `read` without its line ending.
 fn line<T>(
     input: &mut BytesMut,
-    read: impl FnOnce(&[u8]) -> Result<T, Fault>,
-) -> Result<Option<T>, Fault> {
+    read: impl FnOnce(&[u8]) -> Result<T, ProtocolError>,
+) -> Result<Option<T>, ProtocolError> {
     let Some(end) = input.iter().take(LINE_MAX_BYTES).position(|byte| *byte == b'\n') else {
         return if input.len() < LINE_MAX_BYTES {
             Ok(None)
         } else {
-            fault("too big inline request")
+            protocol_error("too big inline request")
         };
     };
     let line = &input[..end];
@@ -194,15 +200,15 @@ fn line<T>(
     read.map(Some)
 }
 
-/// The words of a line; quotes hold spaces together, and between double ones a backslash stands for what follows.
-fn words(line: &[u8]) -> Result<Vec<Bytes>, Fault> {
+/// Splits an inline command into words, honouring quotes and backslash escapes.
+fn words(line: &[u8]) -> Result<Vec<Bytes>, ProtocolError> {
     let (mut words, mut rest) = (Vec::new(), line.trim_ascii_start());
     while !rest.is_empty() {
         let (mut word, mut quote) = (Vec::new(), None);
         loop {
             let Some((&byte, after)) = rest.split_first() else {
                 if quote.is_some() {
-                    return fault("unbalanced quotes in request");
+                    return protocol_error("unbalanced quotes in request");
                 }
                 break;
             };
@@ -212,7 +218,7 @@ fn words(line: &[u8]) -> Result<Vec<Bytes>, Fault> {
                 (None, b'"' | b'\'') => quote = Some(byte),
                 (Some(open), byte) if open == byte => {
                     if rest.first().is_some_and(|next| !next.is_ascii_whitespace()) {
-                        return fault("unbalanced quotes in request");
+                        return protocol_error("unbalanced quotes in request");
                     }
                     quote = None;
                 }
@@ -234,7 +240,7 @@ fn words(line: &[u8]) -> Result<Vec<Bytes>, Fault> {
     Ok(words)
 }
 
-/// The byte that an escape stands for, and what follows it.
+/// Decodes the escape after a backslash. Returns the byte and the remaining input.
 fn escaped(rest: &[u8]) -> (u8, &[u8]) {
     let digits = rest.get(1..3).and_then(|digits| std::str::from_utf8(digits).ok());
     let byte =
@@ -256,101 +262,93 @@ fn escaped(rest: &[u8]) -> (u8, &[u8]) {
     }
 }
 
-/// An answer.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Answer {
-    /// A short word, as `OK`.
-    Word(&'static str),
-    /// The same from a script.
+pub enum RedisReply {
+    /// A static simple string, such as `OK`.
+    Simple(&'static str),
+    /// A simple string from a script.
     Status(String),
-    /// Something went wrong: a code in capitals, and what.
+    /// An upper-case error code followed by a message.
     Error(String),
-    /// A whole number.
     Number(i64),
-    /// A floating-point number from a script, as text; a byte string before RESP3.
+    /// A floating-point number from a script, as text. A bulk string in RESP2.
     Double(String),
-    /// A byte string.
     Bytes(Bytes),
-    /// There is nothing.
-    Nothing,
-    /// The same in the place of a list.
-    NoList,
-    /// Several.
-    List(Vec<Answer>),
-    /// Several that are all different, in no order; a list before RESP3.
-    Set(Vec<Answer>),
-    /// Names with values; a list of both before RESP3.
-    Map(Vec<(Answer, Answer)>),
-    /// The same where a name may come twice: a list of lists in RESP3.
-    Pairs(Vec<(Answer, Answer)>),
-    /// What a subscriber is told; a list before RESP3.
-    Push(Vec<Answer>),
-    /// Several answers to one command, one after the other.
-    Several(Vec<Answer>),
+    Null,
+    /// A null array: `*-1` in RESP2.
+    NullArray,
+    List(Vec<RedisReply>),
+    /// Distinct, unordered elements. An array in RESP2.
+    Set(Vec<RedisReply>),
+    /// Name-value pairs. A flat array in RESP2.
+    Map(Vec<(RedisReply, RedisReply)>),
+    /// Like `Map`, but names may repeat. An array of arrays in RESP3.
+    Pairs(Vec<(RedisReply, RedisReply)>),
+    /// A message to a subscriber. An array in RESP2.
+    Push(Vec<RedisReply>),
+    /// Several consecutive replies to one command.
+    Multiple(Vec<RedisReply>),
 }
 
-/// Where answers are encoded to.
-pub trait Sink {
+/// A destination for encoded replies.
+pub trait ReplySink {
     /// The buffer to which the next bytes are appended.
     fn buffer(&mut self) -> &mut BytesMut;
 
-    /// Appends a byte string, which need not be copied.
+    /// Appends a value. Implementations may avoid copying it.
     fn value(&mut self, value: &Bytes) {
         self.buffer().extend_from_slice(value);
     }
 }
 
-impl Sink for BytesMut {
+impl ReplySink for BytesMut {
     fn buffer(&mut self) -> &mut BytesMut {
         self
     }
 }
 
-impl Answer {
-    /// The answer of a command that did what it was told.
-    pub const OK: Self = Self::Word("OK");
+impl RedisReply {
+    pub const OK: Self = Self::Simple("OK");
 
-    /// Text as a byte string.
+    /// Returns `text` as a bulk string.
     pub fn text(text: impl Into<String>) -> Self {
         Self::Bytes(text.into().into())
     }
 
-    /// A byte string, or nothing.
-    pub fn maybe(bytes: Option<Bytes>) -> Self {
-        bytes.map_or(Self::Nothing, Self::Bytes)
+    pub fn bytes_or_null(bytes: Option<Bytes>) -> Self {
+        bytes.map_or(Self::Null, Self::Bytes)
     }
 
-    /// Appends it in the version of the protocol that the client speaks.
-    pub fn write(&self, sink: &mut impl Sink, resp3: bool) {
+    pub fn write(&self, sink: &mut impl ReplySink, resp3: bool) {
         let out = sink.buffer();
-        let mut mark = |mark: u8, count: usize| put_number(out, mark, count as i64);
+        let mut prefix = |prefix: u8, count: usize| put_number(out, prefix, count as i64);
         match self {
-            Self::Word(word) => put_line(out, "+", word),
-            // A line ends where it ends.
+            Self::Simple(word) => put_line(out, "+", word),
+            // An embedded line break would end the reply early.
             Self::Status(text) => put_line(out, "+", &text.replace(['\r', '\n'], " ")),
-            Self::Error(what) => put_line(out, "-", &what.replace(['\r', '\n'], " ")),
+            Self::Error(text) => put_line(out, "-", &text.replace(['\r', '\n'], " ")),
             Self::Number(number) => put_number(out, b':', *number),
             Self::Double(text) if resp3 => put_line(out, ",", text),
             Self::Double(text) => put_line(out, &format!("${}\r\n", text.len()), text),
             Self::Bytes(bytes) => {
-                mark(b'$', bytes.len());
+                prefix(b'$', bytes.len());
                 sink.value(bytes);
                 sink.buffer().extend_from_slice(b"\r\n");
             }
-            Self::Nothing => out.extend_from_slice(if resp3 { b"_\r\n" } else { b"$-1\r\n" }),
-            Self::NoList => out.extend_from_slice(if resp3 { b"_\r\n" } else { b"*-1\r\n" }),
-            Self::Several(answers) => answers.iter().for_each(|one| one.write(sink, resp3)),
+            Self::Null => out.extend_from_slice(if resp3 { b"_\r\n" } else { b"$-1\r\n" }),
+            Self::NullArray => out.extend_from_slice(if resp3 { b"_\r\n" } else { b"*-1\r\n" }),
+            Self::Multiple(replies) => replies.iter().for_each(|item| item.write(sink, resp3)),
             Self::List(list) | Self::Set(list) | Self::Push(list) => {
                 let kind = match self {
                     Self::Set(_) if resp3 => b'~',
                     Self::Push(_) if resp3 => b'>',
                     _ => b'*',
                 };
-                mark(kind, list.len());
-                list.iter().for_each(|one| one.write(sink, resp3));
+                prefix(kind, list.len());
+                list.iter().for_each(|item| item.write(sink, resp3));
             }
             Self::Pairs(pairs) => {
-                mark(b'*', if resp3 { pairs.len() } else { 2 * pairs.len() });
+                prefix(b'*', if resp3 { pairs.len() } else { 2 * pairs.len() });
                 for (name, value) in pairs {
                     if resp3 {
                         sink.buffer().extend_from_slice(b"*2\r\n");
@@ -361,9 +359,9 @@ impl Answer {
             }
             Self::Map(map) => {
                 if resp3 {
-                    mark(b'%', map.len())
+                    prefix(b'%', map.len())
                 } else {
-                    mark(b'*', 2 * map.len())
+                    prefix(b'*', 2 * map.len())
                 }
                 for (name, value) in map {
                     name.write(sink, resp3);
@@ -374,12 +372,12 @@ impl Answer {
     }
 }
 
-fn put_line(out: &mut BytesMut, mark: &str, text: &str) {
-    [mark, text, "\r\n"].iter().for_each(|part| out.extend_from_slice(part.as_bytes()));
+fn put_line(out: &mut BytesMut, prefix: &str, text: &str) {
+    [prefix, text, "\r\n"].iter().for_each(|part| out.extend_from_slice(part.as_bytes()));
 }
 
-/// Nearly every answer has such a line, so it is put together without the indirect calls of `write!`.
-fn put_number(out: &mut BytesMut, mark: u8, number: i64) {
+/// Writes a type byte, a number and CRLF. Avoids `write!`, because nearly every reply needs this.
+fn put_number(out: &mut BytesMut, prefix: u8, number: i64) {
     let mut line = *b":-9223372036854775808\r\n";
     let (mut at, mut rest) = (line.len() - 2, number.unsigned_abs());
     let mut put = |byte| {
@@ -396,7 +394,7 @@ fn put_number(out: &mut BytesMut, mark: u8, number: i64) {
     if number < 0 {
         put(b'-');
     }
-    put(mark);
+    put(prefix);
     out.extend_from_slice(&line[at..]);
 }
 
@@ -405,12 +403,15 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// All commands of some bytes that come in pieces, or the fault.
-    fn read(bytes: &[u8], piece: usize) -> Result<Vec<Vec<Bytes>>, String> {
-        let (mut reader, mut input, mut found) = (Reader::new(1_000), BytesMut::new(), vec![]);
-        for part in bytes.chunks(piece.max(1)) {
+    /// Parses `bytes` in reads of `read_size`. Returns all commands, or the error.
+    fn read(bytes: &[u8], read_size: usize) -> Result<Vec<Vec<Bytes>>, String> {
+        let (mut reader, mut input, mut found) =
+            (CommandReader::new(1_000), BytesMut::new(), vec![]);
+        for part in bytes.chunks(read_size.max(1)) {
             input.extend_from_slice(part);
-            while let Some(command) = reader.take(&mut input).map_err(|fault| fault.to_string())? {
+            while let Some(command) =
+                reader.next_command(&mut input).map_err(|error| error.to_string())?
+            {
                 found.push(command);
             }
         }
@@ -418,10 +419,10 @@ mod tests {
     }
 
     #[test]
-    fn both_forms_of_a_command_are_read_however_they_come() {
+    fn array_and_inline_commands_parse_at_any_read_size() {
         let bytes = b"*2\r\n$3\r\nGET\r\n$2\r\na\n\r\n*0\r\n\r\nPING\r\nset \"a b\" 'it\\'s' \"\\x41\\n\"\n*1\r\n$0\r\n\r\n";
-        for piece in 1..bytes.len() {
-            let commands = read(bytes, piece).unwrap();
+        for read_size in 1..bytes.len() {
+            let commands = read(bytes, read_size).unwrap();
             assert_eq!(commands[0], ["GET", "a\n"]);
             assert_eq!(commands[1], ["PING"]);
             assert_eq!(commands[2], ["set", "a b", "it's", "A\n"]);
@@ -430,17 +431,20 @@ mod tests {
     }
 
     #[test]
-    fn a_command_that_is_too_long_is_dropped_and_the_next_one_read() {
+    fn oversized_command_is_skipped() {
         let long =
             format!("*3\r\n$3\r\nSET\r\n$1\r\na\r\n$5000\r\n{}\r\nPING\r\n", "x".repeat(5_000));
-        for piece in [1, 7, 4_096, 10_000] {
-            assert_eq!(read(long.as_bytes(), piece).unwrap(), [vec![], vec![Bytes::from("PING")]]);
+        for read_size in [1, 7, 4_096, 10_000] {
+            assert_eq!(
+                read(long.as_bytes(), read_size).unwrap(),
+                [vec![], vec![Bytes::from("PING")]]
+            );
         }
     }
 
     #[test]
-    fn what_is_no_command_says_why_in_the_words_of_redis() {
-        for (bytes, why) in [
+    fn protocol_errors_use_redis_wording() {
+        for (bytes, message) in [
             (&b"*3\r\n$3\r\nSET\r\n$1\r\nx\r\nfooz\r\n"[..], "expected '$', got 'f'"),
             (b"*3\r\n$3\r\nSET\r\n$1\r\nx\r\n$2000000000\r\n", "invalid bulk length"),
             (b"*1\r\n$-10\r\n", "invalid bulk length"),
@@ -454,17 +458,17 @@ mod tests {
             (b"set \"a\r\n", "unbalanced quotes in request"),
             (&[b'a'; 70_000], "too big inline request"),
         ] {
-            assert_eq!(read(bytes, bytes.len()), Err(format!("Protocol error: {why}")));
+            assert_eq!(read(bytes, bytes.len()), Err(format!("Protocol error: {message}")));
         }
     }
 
     #[test]
-    fn answers_in_both_versions() {
-        let map = Answer::Map(vec![(Answer::text("a"), Answer::Nothing)]);
-        let all = Answer::List(vec![
-            Answer::OK,
-            Answer::Number(-1),
-            Answer::Error("ERR a\nb".into()),
+    fn replies_encode_in_resp2_and_resp3() {
+        let map = RedisReply::Map(vec![(RedisReply::text("a"), RedisReply::Null)]);
+        let all = RedisReply::List(vec![
+            RedisReply::OK,
+            RedisReply::Number(-1),
+            RedisReply::Error("ERR a\nb".into()),
             map,
         ]);
         let written = |resp3| {
@@ -478,26 +482,26 @@ mod tests {
 
     proptest! {
         #[test]
-        fn numbers_are_written_as_everybody_does(
+        fn integer_encoding_matches_display(
             number in prop_oneof![any::<i64>(), -11..1_100_i64, Just(i64::MIN), Just(i64::MAX)]
         ) {
             let mut out = BytesMut::new();
-            Answer::Number(number).write(&mut out, false);
+            RedisReply::Number(number).write(&mut out, false);
             prop_assert_eq!(out, format!(":{number}\r\n"));
         }
 
         #[test]
-        fn a_short_number_is_what_its_line_says(line in "[$][-+0-9]{0,11}(\r\n|\n|\r|\r\r\n)?") {
+        fn short_number_matches_str_parse(line in "[$][-+0-9]{0,11}(\r\n|\n|\r|\r\r\n)?") {
             if let Some((number, bytes)) = short_number(line.as_bytes()) {
                 prop_assert_eq!((line[1..bytes - 2].parse(), &line[bytes - 2..]), (Ok(number), "\r\n"));
             }
         }
 
         #[test]
-        fn any_bytes_are_commands_or_refused_however_they_come(
-            bytes in prop::collection::vec(prop::sample::select(b"*$12\r\n'\"\\xa -".to_vec()), 0..60), piece in 1_usize..9
+        fn parsing_is_independent_of_read_size(
+            bytes in prop::collection::vec(prop::sample::select(b"*$12\r\n'\"\\xa -".to_vec()), 0..60), read_size in 1_usize..9
         ) {
-            prop_assert_eq!(read(&bytes, piece), read(&bytes, bytes.len()));
+            prop_assert_eq!(read(&bytes, read_size), read(&bytes, bytes.len()));
         }
     }
 }

@@ -1,8 +1,9 @@
-//! One connection: reads commands, has its session answer them, and writes the replies.
+//! One Redis connection: reads commands, runs them through its session, and writes the replies.
 //!
-//! Many clients write a whole pipeline before they read. So a connection goes on while its replies wait: first it runs further
-//! commands, then it only buffers them. Beyond that bound it drops them and answers each with an error, because a client that
-//! is blocked in a write would never see one otherwise.
+//! Many clients write a whole pipeline before they read, so the connection must keep reading while
+//! replies are unsent. As the backlog grows, it first runs further commands, then only buffers
+//! them. Beyond the buffer limit it discards each command and replies with an error. If it stopped
+//! reading instead, the client would block in its write and never see that error.
 
 use std::future::poll_fn;
 use std::io;
@@ -15,97 +16,100 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::codec::{Answer, Fault, READ_BYTES, Reader};
-use super::reply_buffer::Out;
-use super::run::Port;
+use super::codec::{CommandReader, ProtocolError, READ_BYTES, RedisReply};
+use super::reply_buffer::ReplyBuffer;
+use super::run::RedisPort;
 use super::session::Session;
 use super::stats::PipelineStats;
-use crate::coordinator::Coordinator;
-use crate::edge::http::body::Taken;
+use crate::edge::budget::BudgetReservation;
 use crate::edge::stats::Operation;
 use crate::time_slice::{pause, timed};
 
-/// Commands of a pipeline that are run together, before their replies are sent.
-const TOGETHER: usize = 64;
-/// No further command joins them once they have so many words.
-const TOGETHER_WORDS: usize = 16_384;
-/// Bytes that are written before the connection lets other tasks run.
+/// Maximum pipelined commands that run as a group before their replies are sent.
+const GROUP_COMMANDS_MAX: usize = 64;
+/// A group takes no further command once it has this many arguments.
+const GROUP_ARGS_MAX: usize = 16_384;
+/// Bytes written before the connection yields to other tasks.
 const SEND_BYTES: usize = 1 << 20;
-/// Unsent replies up to which further commands are run.
-const AHEAD_BYTES: usize = 8 << 20;
-/// The same for the messages of a subscriber.
-const PUSH_BYTES: usize = 64 << 10;
-/// How soon a subscriber looks again whether the worker has memory for its messages.
-const MEMORY_PAUSE: Duration = Duration::from_millis(20);
-/// A client whose pipeline is at its bound, and that reads nothing for this long, is taken to be blocked in a write.
-const BLOCKED: Duration = Duration::from_secs(2);
-/// How long input is discarded at the end. Closing with unread input would reset the connection under its last reply.
+/// Further commands run only while fewer reply bytes than this are unsent.
+const UNSENT_REPLIES_MAX_BYTES: usize = 8 << 20;
+/// Subscription messages are queued only while fewer bytes than this are unsent.
+const UNSENT_PUSH_MAX_BYTES: usize = 64 << 10;
+/// How often a subscriber rechecks whether the worker has memory for its messages.
+const MEMORY_RETRY_INTERVAL: Duration = Duration::from_millis(20);
+/// A client with a full pipeline buffer that reads nothing for this long is presumed blocked.
+const BLOCKED_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long input is discarded on close. Closing with unread input would reset the connection and
+/// lose the last reply.
 const LINGER: Duration = Duration::from_secs(1);
 const DISCONNECTED: &str = "the client disconnected";
 
-/// What a connection may take.
 #[derive(Debug, Clone, Copy)]
-pub struct Limits {
-    /// Connections of the worker.
+pub struct ConnectionLimits {
+    /// Maximum connections per worker.
     pub connections_max: u64,
-    /// Bytes of commands that wait while their client does not read.
+    /// Maximum bytes of commands buffered while the client is not reading.
     pub pipeline_max_bytes: usize,
-    /// How long a client may leave a reply unread, beside one second for each 64 KiB.
+    /// How long a client may leave a reply unread, plus one second per 64 KiB.
     pub write_timeout: Duration,
-    /// How long the rest of a command may take to come.
-    pub rest_timeout: Duration,
+    /// How long the rest of a partially received command may take to arrive.
+    pub command_read_timeout: Duration,
 }
 
-/// What becomes of input.
-enum Mode {
+enum InputMode {
     Serving,
-    /// Each further command is answered with this error. So many are not answered yet.
-    Refusing(String, usize),
-    /// It is discarded until the last reply is sent.
+    /// Each further command gets this error. The number counts the errors still to be sent.
+    Rejecting(String, usize),
+    /// Input is discarded until the last reply is sent.
     Closing,
 }
 
-/// The time during which replies have been waiting for the client.
+/// A period during which replies are waiting for the client.
 struct Backlog {
     since: Instant,
-    /// When bytes last moved, in either direction, and how many in all.
-    moved: (Instant, usize),
+    /// Time of the last I/O progress in either direction, and the total bytes transferred.
+    progress: (Instant, usize),
 }
 
-pub(super) struct Connection<'a, C, S> {
-    port: &'a Port<C>,
-    limits: Limits,
+pub(super) struct Connection<'a, S> {
+    port: &'a RedisPort,
+    limits: ConnectionLimits,
     stream: &'a mut S,
     session: Session,
-    mode: Mode,
-    reader: Reader,
+    mode: InputMode,
+    reader: CommandReader,
     input: BytesMut,
-    /// The client has closed its side.
+    /// Whether the client has closed its side.
     input_ended: bool,
-    /// The memory of the input, if that is more than usual.
-    held: Option<Taken>,
-    /// Since when a command has been incomplete.
-    begun: Option<Instant>,
-    out: Out,
-    /// Whether the stream has passed on all replies. An encrypted one keeps back what its socket has no room for.
+    /// The budget reserved for input beyond the usual buffer size.
+    reservation: Option<BudgetReservation>,
+    /// When the current incomplete command started to arrive.
+    command_started: Option<Instant>,
+    out: ReplyBuffer,
+    /// Whether all replies have been flushed. `out` cannot show this, since TLS buffers data too.
     flushed: bool,
     backlog: Option<Backlog>,
 }
 
-impl<'a, C: Coordinator + 'static, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, C, S> {
-    pub fn new(port: &'a Port<C>, limits: Limits, stream: &'a mut S, session: Session) -> Self {
+impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
+    pub fn new(
+        port: &'a RedisPort,
+        limits: ConnectionLimits,
+        stream: &'a mut S,
+        session: Session,
+    ) -> Self {
         Self {
             port,
             limits,
             stream,
             session,
-            mode: Mode::Serving,
-            reader: Reader::new(port.command_max_bytes()),
+            mode: InputMode::Serving,
+            reader: CommandReader::new(port.command_max_bytes()),
             input: BytesMut::with_capacity(READ_BYTES),
             input_ended: false,
-            held: None,
-            begun: None,
-            out: Out::new(port.gate.pressure().answers()),
+            reservation: None,
+            command_started: None,
+            out: ReplyBuffer::new(port.gate.pressure().responses()),
             flushed: true,
             backlog: None,
         }
@@ -124,7 +128,7 @@ impl<'a, C: Coordinator + 'static, S: AsyncRead + AsyncWrite + Unpin> Connection
             if !self.flushed || !self.input.is_empty() {
                 pause().await;
             }
-            if self.work().await {
+            if self.produce_replies().await {
                 self.flushed = false;
                 if let Poll::Ready(Err(_)) = poll_fn(|cx| Poll::Ready(self.poll_send(cx))).await {
                     return Err(DISCONNECTED);
@@ -132,12 +136,13 @@ impl<'a, C: Coordinator + 'static, S: AsyncRead + AsyncWrite + Unpin> Connection
                 tokio::task::consume_budget().await;
                 continue;
             }
-            let is_idle = self.flushed && self.input.is_empty() && !self.reader.is_amid();
+            let is_idle = self.flushed && self.input.is_empty() && !self.reader.is_mid_command();
             if is_idle {
-                self.session.caught_up();
+                self.session.mark_caught_up();
             }
-            let is_over = !matches!(self.mode, Mode::Serving) && is_idle;
-            if is_over || (self.flushed && (self.input_ended || matches!(self.mode, Mode::Closing)))
+            let is_over = !matches!(self.mode, InputMode::Serving) && is_idle;
+            if is_over
+                || (self.flushed && (self.input_ended || matches!(self.mode, InputMode::Closing)))
             {
                 self.session.end_subscriptions(self.port);
                 let _ = timeout(LINGER, self.close()).await;
@@ -154,124 +159,135 @@ impl<'a, C: Coordinator + 'static, S: AsyncRead + AsyncWrite + Unpin> Connection
     /// Whether more replies may be added to those that are unsent.
     fn may_reply(&self) -> bool {
         let unsent = self.out.unsent();
-        unsent == 0 || (unsent < AHEAD_BYTES && self.port.gate.is_half_empty())
+        unsent == 0
+            || (unsent < UNSENT_REPLIES_MAX_BYTES && self.port.gate.has_half_response_budget())
     }
 
-    /// Whether a subscriber's messages may be copied from its mailbox, where all subscribers share them.
+    /// Whether pub/sub messages may be copied from the subscriber's mailbox to the reply buffer.
+    /// Until then, all subscribers share one copy of a message.
     fn may_push(&self) -> bool {
-        matches!(self.mode, Mode::Serving)
+        matches!(self.mode, InputMode::Serving)
             && self.may_reply()
-            && self.out.unsent() < PUSH_BYTES
-            // The other half is for the replies to other clients.
-            && self.port.gate.is_half_empty()
+            && self.out.unsent() < UNSENT_PUSH_MAX_BYTES
+            // Pub/sub may use only half of the response budget; the rest is for replies.
+            && self.port.gate.has_half_response_budget()
     }
 
-    /// Makes the next replies; false if there are none to make now.
-    async fn work(&mut self) -> bool {
+    /// Produces the next replies. Returns false if there are none right now.
+    async fn produce_replies(&mut self) -> bool {
         let (before, may_reply) = (self.out.unsent(), self.may_reply());
         match &mut self.mode {
-            Mode::Serving if may_reply => {
-                let (commands, fault) = next(&mut self.reader, &mut self.input);
+            InputMode::Serving if may_reply => {
+                let (commands, fault) = next_commands(&mut self.reader, &mut self.input);
                 if !commands.is_empty() {
-                    self.begun = None;
-                    self.session.answer(self.port, commands, &mut self.out).await;
+                    self.command_started = None;
+                    self.session.handle_pipeline(self.port, commands, &mut self.out).await;
                 }
-                if fault.is_none() && !self.session.ends && self.may_push() {
-                    self.session.push_messages(self.port, &mut self.out, PUSH_BYTES);
+                if fault.is_none() && !self.session.should_close && self.may_push() {
+                    self.session.push_messages(self.port, &mut self.out, UNSENT_PUSH_MAX_BYTES);
                 }
                 match fault {
-                    _ if self.session.ends => self.mode = Mode::Closing,
-                    Some(fault) => self.end_with(format!("ERR {fault}")),
+                    _ if self.session.should_close => self.mode = InputMode::Closing,
+                    Some(fault) => self.close_with_error(format!("ERR {fault}")),
                     None => {}
                 }
             }
-            Mode::Serving => {}
-            Mode::Refusing(message, unanswered) => {
+            InputMode::Serving => {}
+            InputMode::Rejecting(message, unanswered) => {
                 let fault = loop {
-                    match self.reader.take(&mut self.input) {
+                    match self.reader.next_command(&mut self.input) {
                         Ok(Some(_)) => *unanswered += 1,
                         ended => break ended.err(),
                     }
                 };
-                let count = if may_reply { TOGETHER.min(*unanswered) } else { 0 };
+                let count = if may_reply { GROUP_COMMANDS_MAX.min(*unanswered) } else { 0 };
                 *unanswered -= count;
                 (0..count).for_each(|_| reject(self.port, message.clone(), &mut self.out));
                 if fault.is_some() {
-                    self.mode = Mode::Closing;
+                    self.mode = InputMode::Closing;
                 }
             }
-            Mode::Closing => self.input.clear(),
+            InputMode::Closing => self.input.clear(),
         }
         self.out.unsent() > before
     }
 
-    fn end_with(&mut self, message: String) {
+    fn close_with_error(&mut self, message: String) {
         reject(self.port, message, &mut self.out);
-        (self.mode, self.flushed) = (Mode::Closing, false);
+        (self.mode, self.flushed) = (InputMode::Closing, false);
     }
 
-    /// Takes memory for the input. False if no more may be read until the client has taken replies.
-    fn reserve_input(&mut self, buffers: bool) -> bool {
-        let (budget, claimed) = (&self.port.budget, self.reader.claimed());
-        if self.held.take().is_some() && self.input.is_empty() {
-            // Frees what a large command or pipeline has left.
+    /// Reserves memory for the input. Returns false if reading must pause until replies are read.
+    fn reserve_input(&mut self, is_buffering: bool) -> bool {
+        let (budget, declared) = (&self.port.budget, self.reader.declared_bytes());
+        if self.reservation.take().is_some() && self.input.is_empty() {
+            // Frees the buffer left by a large command or pipeline.
             self.input = BytesMut::with_capacity(READ_BYTES);
         }
-        if buffers {
-            let bytes = claimed + self.input.len();
-            self.held = budget.take(bytes);
-            // The other half is for requests that can be served.
-            let fits = self.held.is_some() && budget.left() >= budget.total() / 2;
+        if is_buffering {
+            let bytes = declared + self.input.len();
+            self.reservation = budget.reserve(bytes);
+            // Buffered pipelines may use only half of the budget; the rest is for active requests.
+            let fits = self.reservation.is_some() && budget.remaining() >= budget.total() / 2;
             self.input.reserve(READ_BYTES);
             return bytes < READ_BYTES || (fits && bytes < self.limits.pipeline_max_bytes);
         }
-        if claimed > READ_BYTES && !matches!(self.mode, Mode::Closing) {
-            self.held = budget.take(claimed);
-            if self.held.is_none() {
-                self.end_with(self.port.no_memory("command", claimed));
+        if declared > READ_BYTES && !matches!(self.mode, InputMode::Closing) {
+            self.reservation = budget.reserve(declared);
+            if self.reservation.is_none() {
+                self.close_with_error(self.port.no_memory("command", declared));
             }
         }
-        // Else the end of the buffer would cut a pipeline in two.
+        // Make room for a full read, so that a pipeline is not split across two reads.
         let _ = self.input.try_reclaim(READ_BYTES);
         true
     }
 
-    /// Waits until bytes have moved in either direction, or a message has come.
+    /// Waits for I/O progress in either direction, or for a subscription message.
     async fn wait(&mut self) -> Result<(), &'static str> {
-        let buffers = matches!(self.mode, Mode::Serving) && !self.may_reply();
-        let is_full = !self.reserve_input(buffers) && !self.input_ended;
-        let is_amid = self.flushed && (!self.input.is_empty() || self.reader.is_amid());
-        self.begun = is_amid.then(|| self.begun.unwrap_or_else(Instant::now));
-        let deadline = match self.begun {
-            Some(begun) => Some(begun + self.limits.rest_timeout + slowest(self.reader.claimed())),
+        let is_buffering = matches!(self.mode, InputMode::Serving) && !self.may_reply();
+        let is_full = !self.reserve_input(is_buffering) && !self.input_ended;
+        let is_mid_command =
+            self.flushed && (!self.input.is_empty() || self.reader.is_mid_command());
+        self.command_started =
+            is_mid_command.then(|| self.command_started.unwrap_or_else(Instant::now));
+        let deadline = match self.command_started {
+            Some(started) => Some(
+                started
+                    + self.limits.command_read_timeout
+                    + transfer_allowance(self.reader.declared_bytes()),
+            ),
             None => (!self.flushed).then(|| self.write_deadline(is_full)),
         };
-        let reads = !is_full && !self.input_ended;
-        let lacks_memory = self.session.subscriber.is_some() && !self.port.gate.is_half_empty();
-        let mut timer = lacks_memory.then(|| Box::pin(sleep(MEMORY_PAUSE)));
-        let pushes = self.may_push();
-        let moved = poll_fn(|cx| {
-            let message = self.session.subscriber.as_ref().map(|one| one.poll(cx, pushes));
+        let may_read = !is_full && !self.input_ended;
+        let lacks_memory =
+            self.session.subscriber.is_some() && !self.port.gate.has_half_response_budget();
+        let mut timer = lacks_memory.then(|| Box::pin(sleep(MEMORY_RETRY_INTERVAL)));
+        let may_push = self.may_push();
+        let progress = poll_fn(|cx| {
+            let message =
+                self.session.subscriber.as_ref().map(|subscriber| subscriber.poll(cx, may_push));
             if message == Some(Poll::Ready(false)) {
                 return Poll::Ready(Err("the subscriber fell behind (redis.subscriber_max_bytes)"));
             }
-            // Before any message, since a read is what closes a connection that TLS settings no longer allow.
-            let moved = self.poll_move(cx, reads).map_err(|_| DISCONNECTED)?.is_ready();
-            let paused = timer.as_mut().is_some_and(|timer| timer.as_mut().poll(cx).is_ready());
-            match moved || paused || message == Some(Poll::Ready(true)) {
+            // Poll I/O even if a message is ready. A connection that the current TLS settings
+            // forbid is closed only on a read.
+            let progress = self.poll_io(cx, may_read).map_err(|_| DISCONNECTED)?.is_ready();
+            let retry_due = timer.as_mut().is_some_and(|timer| timer.as_mut().poll(cx).is_ready());
+            match progress || retry_due || message == Some(Poll::Ready(true)) {
                 true => Poll::Ready(Ok(())),
                 false => Poll::Pending,
             }
         });
-        let moved = match deadline {
-            Some(deadline) => timeout_at(deadline, moved).await,
-            None => Ok(moved.await),
+        let progress = match deadline {
+            Some(deadline) => timeout_at(deadline, progress).await,
+            None => Ok(progress.await),
         };
-        match moved {
-            Ok(moved) => moved,
-            Err(_) if is_amid => Err("timed out reading a command"),
+        match progress {
+            Ok(progress) => progress,
+            Err(_) if is_mid_command => Err("timed out reading a command"),
             Err(_) if is_full => {
-                self.mode = Mode::Refusing(self.too_long(), 0);
+                self.mode = InputMode::Rejecting(self.pipeline_limit_error(), 0);
                 Ok(())
             }
             Err(_) => Err("timed out waiting for the client to read its replies"),
@@ -280,14 +296,15 @@ impl<'a, C: Coordinator + 'static, S: AsyncRead + AsyncWrite + Unpin> Connection
 
     fn write_deadline(&mut self, is_full: bool) -> Instant {
         let now = Instant::now();
-        let Backlog { since, moved: (last, bytes) } =
-            *self.backlog.get_or_insert(Backlog { since: now, moved: (now, 0) });
-        let deadline = last.min(since + slowest(bytes)) + self.limits.write_timeout;
-        if is_full { deadline.min(last + BLOCKED) } else { deadline }
+        let Backlog { since, progress: (last, bytes) } =
+            *self.backlog.get_or_insert(Backlog { since: now, progress: (now, 0) });
+        let deadline = last.min(since + transfer_allowance(bytes)) + self.limits.write_timeout;
+        if is_full { deadline.min(last + BLOCKED_TIMEOUT) } else { deadline }
     }
 
-    fn too_long(&self) -> String {
-        let limit = match self.reader.claimed() + self.input.len() < self.limits.pipeline_max_bytes
+    fn pipeline_limit_error(&self) -> String {
+        let limit = match self.reader.declared_bytes() + self.input.len()
+            < self.limits.pipeline_max_bytes
         {
             true => "half of http.bodies_max_bytes",
             false => "redis.pipeline_max_bytes",
@@ -295,17 +312,17 @@ impl<'a, C: Coordinator + 'static, S: AsyncRead + AsyncWrite + Unpin> Connection
         format!("ERR not run: the pipeline exceeds {limit}. try: read replies sooner")
     }
 
-    fn poll_move(&mut self, cx: &mut Context<'_>, reads: bool) -> Poll<io::Result<()>> {
+    fn poll_io(&mut self, cx: &mut Context<'_>, may_read: bool) -> Poll<io::Result<()>> {
         let unsent = self.out.unsent();
         if !self.flushed && (self.poll_send(cx)?.is_ready() || self.out.unsent() < unsent) {
             return Poll::Ready(Ok(()));
         }
-        if !reads {
+        if !may_read {
             return Poll::Pending;
         }
         let count = ready!(pin!(self.stream.read_buf(&mut self.input)).poll(cx))?;
         self.input_ended = count == 0;
-        self.note_moved(count);
+        self.record_progress(count);
         Poll::Ready(Ok(()))
     }
 
@@ -322,46 +339,49 @@ impl<'a, C: Coordinator + 'static, S: AsyncRead + AsyncWrite + Unpin> Connection
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
             self.out.advance(count);
-            self.note_moved(count);
+            self.record_progress(count);
         }
         ready!(Pin::new(&mut *self.stream).poll_flush(cx))?;
         (self.flushed, self.backlog) = (true, None);
         Poll::Ready(Ok(()))
     }
 
-    fn note_moved(&mut self, count: usize) {
-        if let Some(Backlog { moved, .. }) = &mut self.backlog {
-            *moved = (Instant::now(), moved.1 + count);
+    fn record_progress(&mut self, count: usize) {
+        if let Some(Backlog { progress, .. }) = &mut self.backlog {
+            *progress = (Instant::now(), progress.1 + count);
         }
     }
 
     async fn close(&mut self) -> io::Result<()> {
         self.stream.shutdown().await?;
-        let mut waste = vec![0; READ_BYTES];
-        while !self.input_ended && self.stream.read(&mut waste).await? > 0 {}
+        let mut discard = vec![0; READ_BYTES];
+        while !self.input_ended && self.stream.read(&mut discard).await? > 0 {}
         Ok(())
     }
 }
 
-/// Replies to a command that was not read.
-fn reject<C>(port: &Port<C>, message: String, out: &mut Out) {
-    let answer = Answer::Error(message);
-    PipelineStats::start(&port.stats, 1).completed(Operation::Other, &answer);
-    out.add(&answer, false);
+/// Sends an error reply for a command that is not run.
+fn reject(port: &RedisPort, message: String, out: &mut ReplyBuffer) {
+    let reply = RedisReply::Error(message);
+    PipelineStats::start(&port.stats, 1).completed(Operation::Other, &reply);
+    out.add(&reply, false);
 }
 
-/// How long so many bytes may take at the slowest.
-fn slowest(bytes: usize) -> Duration {
+/// Returns the time allowed for `bytes` at the minimum rate of 64 KiB/s.
+fn transfer_allowance(bytes: usize) -> Duration {
     Duration::from_secs(bytes as u64 >> 16)
 }
 
-/// The commands that are all there, up to a bound, and what made an end of them.
-fn next(reader: &mut Reader, input: &mut BytesMut) -> (Vec<Vec<Bytes>>, Option<Fault>) {
-    let (mut commands, mut words) = (Vec::new(), 0);
-    while commands.len() < TOGETHER && words < TOGETHER_WORDS {
-        match reader.take(input) {
+/// Parses one group of complete commands. Also returns the protocol error that ended it, if any.
+fn next_commands(
+    reader: &mut CommandReader,
+    input: &mut BytesMut,
+) -> (Vec<Vec<Bytes>>, Option<ProtocolError>) {
+    let (mut commands, mut args) = (Vec::new(), 0);
+    while commands.len() < GROUP_COMMANDS_MAX && args < GROUP_ARGS_MAX {
+        match reader.next_command(input) {
             Ok(Some(command)) => {
-                words += command.len();
+                args += command.len();
                 commands.push(command);
             }
             Ok(None) => break,

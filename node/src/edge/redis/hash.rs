@@ -1,117 +1,121 @@
 //! Hash commands.
 
 use bytes::Bytes;
-use kvasir_core::version::{Kind, What};
+use kvasir_core::version::{KeyOp, RedisType};
 
-use super::codec::Answer;
+use super::codec::RedisReply;
 use super::collection::{
-    all, changed, count, has, named, names, on, pick_count, picked, scan, seed,
+    changed_count, name_replies, parse_pick_count, pick_random, plan_contains, plan_count, plan_op,
+    read_all, read_named, scan, seed,
 };
-use super::command::{Understood, error, number, syntax};
+use super::command::{Parsed, error, number, syntax_error};
 
-/// HSET, and HMSET, which does not say how many fields are new.
-pub fn hset(args: &[Bytes], _: u64) -> Understood {
-    let is_old = args[0].eq_ignore_ascii_case(b"hmset");
+/// HSET, and HMSET, which replies `OK` instead of the number of new fields.
+pub fn hset(args: &[Bytes], _: u64) -> Parsed {
+    let is_hmset = args[0].eq_ignore_ascii_case(b"hmset");
     if !args.len().is_multiple_of(2) {
-        let name = if is_old { "hmset" } else { "hset" };
+        let name = if is_hmset { "hmset" } else { "hset" };
         return error(&format!("ERR wrong number of arguments for '{name}' command"));
     }
     let fields = args[2..].chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone()));
-    on(&args[1], (What::Fields(fields.collect()), false), move |told| {
-        if is_old { Answer::OK } else { changed(told) }
+    plan_op(&args[1], (KeyOp::SetFields(fields.collect()), false), move |result| {
+        if is_hmset { RedisReply::OK } else { changed_count(result) }
     })
 }
 
-/// HSETNX.
-pub fn hsetnx(args: &[Bytes], _: u64) -> Understood {
-    on(&args[1], (What::NewField(args[2].clone(), args[3].clone()), true), changed)
+pub fn hsetnx(args: &[Bytes], _: u64) -> Parsed {
+    plan_op(
+        &args[1],
+        (KeyOp::SetFieldIfAbsent(args[2].clone(), args[3].clone()), true),
+        changed_count,
+    )
 }
 
-/// HGET.
-pub fn hget(args: &[Bytes], _: u64) -> Understood {
-    named(&args[1], Kind::Hash, &args[2..], |values| {
-        Answer::maybe(values.into_iter().next().flatten())
+pub fn hget(args: &[Bytes], _: u64) -> Parsed {
+    read_named(&args[1], RedisType::Hash, &args[2..], |values| {
+        RedisReply::bytes_or_null(values.into_iter().next().flatten())
     })
 }
 
-/// HMGET.
-pub fn hmget(args: &[Bytes], _: u64) -> Understood {
-    named(&args[1], Kind::Hash, &args[2..], |values| {
-        Answer::List(values.into_iter().map(Answer::maybe).collect())
+pub fn hmget(args: &[Bytes], _: u64) -> Parsed {
+    read_named(&args[1], RedisType::Hash, &args[2..], |values| {
+        RedisReply::List(values.into_iter().map(RedisReply::bytes_or_null).collect())
     })
 }
 
-/// HEXISTS.
-pub fn hexists(args: &[Bytes], _: u64) -> Understood {
-    has(args, Kind::Hash)
+pub fn hexists(args: &[Bytes], _: u64) -> Parsed {
+    plan_contains(args, RedisType::Hash)
 }
 
-/// HSTRLEN.
-pub fn hstrlen(args: &[Bytes], _: u64) -> Understood {
-    named(&args[1], Kind::Hash, &args[2..], |values| {
+pub fn hstrlen(args: &[Bytes], _: u64) -> Parsed {
+    read_named(&args[1], RedisType::Hash, &args[2..], |values| {
         number(values.into_iter().flatten().map(|value| value.len() as i64).sum::<i64>())
     })
 }
 
-/// HGETALL.
-pub fn hgetall(args: &[Bytes], _: u64) -> Understood {
-    all(&args[1], Kind::Hash, |told| {
-        let pair = |(name, value)| (Answer::Bytes(name), Answer::maybe(value));
-        Answer::Map(told.parts.into_iter().map(pair).collect())
+pub fn hgetall(args: &[Bytes], _: u64) -> Parsed {
+    read_all(&args[1], RedisType::Hash, |result| {
+        let pair = |(name, value)| (RedisReply::Bytes(name), RedisReply::bytes_or_null(value));
+        RedisReply::Map(result.elements.into_iter().map(pair).collect())
     })
 }
 
-/// HKEYS.
-pub fn hkeys(args: &[Bytes], _: u64) -> Understood {
-    all(&args[1], Kind::Hash, |told| Answer::List(names(told)))
+pub fn hkeys(args: &[Bytes], _: u64) -> Parsed {
+    read_all(&args[1], RedisType::Hash, |result| RedisReply::List(name_replies(result)))
 }
 
-/// HVALS.
-pub fn hvals(args: &[Bytes], _: u64) -> Understood {
-    all(&args[1], Kind::Hash, |told| {
-        Answer::List(told.parts.into_iter().map(|(_, value)| Answer::maybe(value)).collect())
+pub fn hvals(args: &[Bytes], _: u64) -> Parsed {
+    read_all(&args[1], RedisType::Hash, |result| {
+        RedisReply::List(
+            result
+                .elements
+                .into_iter()
+                .map(|(_, value)| RedisReply::bytes_or_null(value))
+                .collect(),
+        )
     })
 }
 
-/// HLEN.
-pub fn hlen(args: &[Bytes], _: u64) -> Understood {
-    count(args, Kind::Hash)
+pub fn hlen(args: &[Bytes], _: u64) -> Parsed {
+    plan_count(args, RedisType::Hash)
 }
 
-/// HDEL.
-pub fn hdel(args: &[Bytes], _: u64) -> Understood {
-    on(&args[1], (What::Remove(Kind::Hash, args[2..].to_vec()), false), changed)
+pub fn hdel(args: &[Bytes], _: u64) -> Parsed {
+    plan_op(
+        &args[1],
+        (KeyOp::RemoveElements(RedisType::Hash, args[2..].to_vec()), false),
+        changed_count,
+    )
 }
 
-/// HRANDFIELD.
-pub fn hrandfield(args: &[Bytes], now_ms: u64) -> Understood {
+pub fn hrandfield(args: &[Bytes], now_ms: u64) -> Parsed {
     let seed = seed(now_ms);
-    let (count, values) = match args {
+    let (count, with_values) = match args {
         [_, key] => {
-            return all(key, Kind::Hash, move |told| {
-                let one = picked(told, 1, seed).pop();
-                Answer::maybe(one.map(|(name, _)| name))
+            return read_all(key, RedisType::Hash, move |result| {
+                let field = pick_random(result, 1, seed).pop();
+                RedisReply::bytes_or_null(field.map(|(name, _)| name))
             });
         }
-        [_, _, count] => (pick_count(count)?, false),
+        [_, _, count] => (parse_pick_count(count)?, false),
         [_, _, count, word] if word.eq_ignore_ascii_case(b"withvalues") => {
-            (pick_count(count)?, true)
+            (parse_pick_count(count)?, true)
         }
-        _ => return syntax(),
+        _ => return syntax_error(),
     };
-    all(&args[1], Kind::Hash, move |told| {
-        let parts = picked(told, count, seed).into_iter();
-        match values {
+    read_all(&args[1], RedisType::Hash, move |result| {
+        let fields = pick_random(result, count, seed).into_iter();
+        match with_values {
             true => {
-                let pair = |(name, value)| (Answer::Bytes(name), Answer::maybe(value));
-                Answer::Pairs(parts.map(pair).collect())
+                let pair =
+                    |(name, value)| (RedisReply::Bytes(name), RedisReply::bytes_or_null(value));
+                RedisReply::Pairs(fields.map(pair).collect())
             }
-            false => Answer::List(parts.map(|(name, _)| Answer::Bytes(name)).collect()),
+            false => RedisReply::List(fields.map(|(name, _)| RedisReply::Bytes(name)).collect()),
         }
     })
 }
 
-/// HSCAN.
-pub fn hscan(args: &[Bytes], _: u64) -> Understood {
-    scan(args, Kind::Hash)
+pub fn hscan(args: &[Bytes], _: u64) -> Parsed {
+    scan(args, RedisType::Hash)
 }

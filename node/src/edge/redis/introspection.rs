@@ -1,33 +1,44 @@
 //! Key introspection: `OBJECT` and `MEMORY`.
 
 use bytes::Bytes;
-use kvasir_core::version::{Kind, Only, Step, Told, What};
+use kvasir_core::version::{Condition, KeyCommand, KeyOp, OpResult, RedisType};
 
-use super::codec::Answer;
-use super::command::{Planned, error, integer, look, number, one, planned};
+use super::codec::RedisReply;
+use super::command::{CommandPlan, error, integer, number, plan_one, plan_steps, read_op};
 
-/// What a key takes beside its name and what it holds, and a part of it.
-const KEY_BYTES: usize = 64;
-const PART_BYTES: usize = 16;
+/// Estimated overhead per key and per element, beyond names and values.
+const KEY_OVERHEAD_BYTES: usize = 64;
+const ELEMENT_OVERHEAD_BYTES: usize = 16;
 
-/// Looks at all that a key holds, whatever it is.
-fn whole(key: &Bytes, answer: impl FnOnce(Told) -> Answer + 'static) -> Result<Planned, Answer> {
-    let parts = |kind| What::Parts(kind, None);
-    let steps = [What::Look, parts(Kind::Hash), parts(Kind::Set)];
-    let steps = steps.map(|what| (key.clone(), Step { what, only: Only::Always, shows: true }));
-    planned(steps.into_iter().collect(), |told| {
-        let held =
-            told.into_iter().reduce(|one, other| if other.parts.is_empty() { one } else { other });
-        held.filter(|told| told.present).map_or(Answer::Nothing, answer)
+/// Reads a key's whole contents, whatever its type.
+fn read_any_type(
+    key: &Bytes,
+    build_reply: impl FnOnce(OpResult) -> RedisReply + 'static,
+) -> Result<CommandPlan, RedisReply> {
+    let read_elements = |kind| KeyOp::GetElements(kind, None);
+    let steps = [KeyOp::Get, read_elements(RedisType::Hash), read_elements(RedisType::Set)];
+    let steps = steps.map(|op| {
+        (key.clone(), KeyCommand { op, condition: Condition::Always, return_value: true })
+    });
+    plan_steps(steps.into_iter().collect(), |results| {
+        let stored = results
+            .into_iter()
+            .reduce(|current, other| if other.elements.is_empty() { current } else { other });
+        stored.filter(|results| results.present).map_or(RedisReply::Null, build_reply)
     })
 }
 
-/// OBJECT.
-pub fn object(args: &[Bytes], _: u64) -> Result<Planned, Answer> {
+pub fn object(args: &[Bytes], _: u64) -> Result<CommandPlan, RedisReply> {
     match (&args[1].to_ascii_uppercase()[..], args.get(2)) {
-        (b"ENCODING", Some(key)) => whole(key, |told| Answer::text(encoding(&told))),
+        (b"ENCODING", Some(key)) => {
+            read_any_type(key, |result| RedisReply::text(encoding(&result)))
+        }
         (b"REFCOUNT", Some(key)) => {
-            one(key, look(false), |told| if told.present { number(1) } else { Answer::Nothing })
+            plan_one(
+                key,
+                read_op(false),
+                |result| if result.present { number(1) } else { RedisReply::Null },
+            )
         }
         (b"FREQ" | b"IDLETIME", Some(_)) => {
             error("ERR key access time and frequency are not tracked")
@@ -36,23 +47,23 @@ pub fn object(args: &[Bytes], _: u64) -> Result<Planned, Answer> {
     }
 }
 
-/// How Redis would keep it.
-fn encoding(told: &Told) -> &'static str {
+/// Returns the encoding that Redis would use for this value.
+fn encoding(result: &OpResult) -> &'static str {
     let short = |bytes: &Bytes| bytes.len() <= 64;
     let (count, all_short) = (
-        told.parts.len(),
-        told.parts.iter().all(|(name, value)| short(name) && value.as_ref().is_none_or(short)),
+        result.elements.len(),
+        result.elements.iter().all(|(name, value)| short(name) && value.as_ref().is_none_or(short)),
     );
-    match told.kind {
-        Some(Kind::Set)
-            if count <= 512 && told.parts.iter().all(|(name, _)| integer(name).is_ok()) =>
+    match result.kind {
+        Some(RedisType::Set)
+            if count <= 512 && result.elements.iter().all(|(name, _)| integer(name).is_ok()) =>
         {
             "intset"
         }
-        Some(Kind::Set) if count <= 128 && all_short => "listpack",
-        Some(Kind::Hash) if count <= 512 && all_short => "listpack",
-        Some(Kind::Set | Kind::Hash) => "hashtable",
-        _ => match told.value.as_deref().unwrap_or_default() {
+        Some(RedisType::Set) if count <= 128 && all_short => "listpack",
+        Some(RedisType::Hash) if count <= 512 && all_short => "listpack",
+        Some(RedisType::Set | RedisType::Hash) => "hashtable",
+        _ => match result.value.as_deref().unwrap_or_default() {
             value if integer(value).is_ok() => "int",
             value if value.len() <= 44 => "embstr",
             _ => "raw",
@@ -60,14 +71,17 @@ fn encoding(told: &Told) -> &'static str {
     }
 }
 
-/// MEMORY: how many bytes a key takes on each copy, about.
-pub fn memory(args: &[Bytes], _: u64) -> Result<Planned, Answer> {
+/// `MEMORY USAGE`: estimates the size of a key on each replica.
+pub fn memory(args: &[Bytes], _: u64) -> Result<CommandPlan, RedisReply> {
     match (&args[1].to_ascii_uppercase()[..], args.get(2)) {
         (b"USAGE", Some(key)) => {
-            let about = key.len() + KEY_BYTES;
-            whole(key, move |told| {
-                let contents = told.bytes() - Told::PART_BYTES * told.parts.len();
-                number((about + contents + PART_BYTES * told.parts.len()) as i64)
+            let key_bytes = key.len() + KEY_OVERHEAD_BYTES;
+            read_any_type(key, move |result| {
+                let contents =
+                    result.bytes() - OpResult::ELEMENT_OVERHEAD_BYTES * result.elements.len();
+                number(
+                    (key_bytes + contents + ELEMENT_OVERHEAD_BYTES * result.elements.len()) as i64,
+                )
             })
         }
         _ => error("ERR unknown subcommand. Try MEMORY USAGE key"),

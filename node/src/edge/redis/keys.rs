@@ -1,183 +1,192 @@
 //! String commands, and commands on keys of any type.
 
 use bytes::Bytes;
-use kvasir_core::version::{Kind, Only, Step, Told, Until, What, Wrong};
+use kvasir_core::version::{
+    CommandError, Condition, Expiry, KeyCommand, KeyOp, OpResult, RedisType,
+};
 
-use super::codec::Answer;
-use super::command::{Understood, error, integer, look, number, one, planned, refused, syntax};
-use super::ttl::moment;
-use crate::coordinator::Few;
+use super::codec::RedisReply;
+use super::command::{
+    Parsed, error, error_reply, integer, number, plan_one, plan_steps, read_op, syntax_error,
+};
+use super::ttl::parse_expiry;
+use crate::coordinator::InlineVec;
 
-/// The same for a command on strings.
-fn text(
+/// Plans one operation on a string key. A hash or set yields `WRONGTYPE`.
+fn plan_string_op(
     key: &Bytes,
-    step: (What, Only, bool),
-    answer: impl FnOnce(Told) -> Answer + 'static,
-) -> Understood {
-    one(key, step, |told| match told.kind {
-        Some(Kind::Hash | Kind::Set) => refused(Wrong::Type),
-        _ => answer(told),
+    step: (KeyOp, Condition, bool),
+    build_reply: impl FnOnce(OpResult) -> RedisReply + 'static,
+) -> Parsed {
+    plan_one(key, step, |result| match result.kind {
+        Some(RedisType::Hash | RedisType::Set) => error_reply(CommandError::WrongType),
+        _ => build_reply(result),
     })
 }
 
-/// Reads one value.
-pub fn get(args: &[Bytes], _: u64) -> Understood {
-    text(&args[1], look(true), |told| Answer::maybe(told.value))
+pub fn get(args: &[Bytes], _: u64) -> Parsed {
+    plan_string_op(&args[1], read_op(true), |result| RedisReply::bytes_or_null(result.value))
 }
 
-/// Reads several.
-pub fn mget(args: &[Bytes], _: u64) -> Understood {
-    let (what, only, shows) = look(true);
-    let step = Step { what, only, shows };
-    planned(args[1..].iter().map(|key| (key.clone(), step.clone())).collect(), |told| {
-        Answer::List(told.into_iter().map(|told| Answer::maybe(told.value)).collect())
+pub fn mget(args: &[Bytes], _: u64) -> Parsed {
+    let (op, condition, return_value) = read_op(true);
+    let step = KeyCommand { op, condition, return_value };
+    plan_steps(args[1..].iter().map(|key| (key.clone(), step.clone())).collect(), |result| {
+        RedisReply::List(
+            result.into_iter().map(|result| RedisReply::bytes_or_null(result.value)).collect(),
+        )
     })
 }
 
-/// How long a value is.
-pub fn strlen(args: &[Bytes], _: u64) -> Understood {
-    text(&args[1], look(false), |told| number(told.length as i64))
+pub fn strlen(args: &[Bytes], _: u64) -> Parsed {
+    plan_string_op(&args[1], read_op(false), |result| number(result.length as i64))
 }
 
-/// A part of a value; places below 0 count from its end.
-pub fn getrange(args: &[Bytes], _: u64) -> Understood {
+/// Negative offsets count from the end of the value.
+pub fn getrange(args: &[Bytes], _: u64) -> Parsed {
     let (start, end) = (integer(&args[2])?, integer(&args[3])?);
-    text(&args[1], look(true), move |told| {
-        let value = told.value.unwrap_or_default();
-        let length = value.len() as i64;
-        let place = |at: i64| if at < 0 { (length + at).max(0) } else { at };
-        let both_before = start < 0 && end < 0 && start > end;
-        let (start, end) = (place(start), place(end).min(length - 1));
-        let empty = both_before || start > end || length == 0;
-        Answer::Bytes(if empty { Bytes::new() } else { value.slice(start as usize..=end as usize) })
+    plan_string_op(&args[1], read_op(true), move |result| {
+        let value = result.value.unwrap_or_default();
+        let len = value.len() as i64;
+        let resolve_offset = |at: i64| if at < 0 { (len + at).max(0) } else { at };
+        let is_inverted = start < 0 && end < 0 && start > end;
+        let (start, end) = (resolve_offset(start), resolve_offset(end).min(len - 1));
+        let empty = is_inverted || start > end || len == 0;
+        RedisReply::Bytes(if empty {
+            Bytes::new()
+        } else {
+            value.slice(start as usize..=end as usize)
+        })
     })
 }
 
-/// How many of the keys are there.
-pub fn exists(args: &[Bytes], _: u64) -> Understood {
-    let (what, only, shows) = look(false);
-    let step = Step { what, only, shows };
-    planned(args[1..].iter().map(|key| (key.clone(), step.clone())).collect(), present)
+pub fn exists(args: &[Bytes], _: u64) -> Parsed {
+    let (op, condition, return_value) = read_op(false);
+    let step = KeyCommand { op, condition, return_value };
+    plan_steps(args[1..].iter().map(|key| (key.clone(), step.clone())).collect(), count_present)
 }
 
-fn present(told: Few<Told>) -> Answer {
-    Answer::Number(told.iter().filter(|told| told.present).count() as i64)
+fn count_present(results: InlineVec<OpResult>) -> RedisReply {
+    RedisReply::Number(results.iter().filter(|results| results.present).count() as i64)
 }
 
-/// The type of a key.
-pub fn kind(args: &[Bytes], _: u64) -> Understood {
-    one(&args[1], look(false), |told| Answer::Word(name(told.kind)))
+/// Plans `TYPE`.
+pub fn kind(args: &[Bytes], _: u64) -> Parsed {
+    plan_one(&args[1], read_op(false), |result| RedisReply::Simple(type_name(result.kind)))
 }
 
-/// What Redis calls a type.
-pub fn name(kind: Option<Kind>) -> &'static str {
+pub fn type_name(kind: Option<RedisType>) -> &'static str {
     match kind {
         None => "none",
-        Some(Kind::Text) => "string",
-        Some(Kind::Hash) => "hash",
-        Some(Kind::Set) => "set",
+        Some(RedisType::String) => "string",
+        Some(RedisType::Hash) => "hash",
+        Some(RedisType::Set) => "set",
     }
 }
 
-/// Gives a key a value, with all its options.
-pub fn set(args: &[Bytes], now_ms: u64) -> Understood {
-    let (mut until, mut given, mut only, mut shows) = (None, None, Only::Always, false);
+pub fn set(args: &[Bytes], now_ms: u64) -> Parsed {
+    let (mut expiry, mut expiry_option, mut condition, mut return_value) =
+        (None, None, Condition::Always, false);
     let mut rest = args[3..].iter();
     while let Some(option) = rest.next() {
         let word = option.to_ascii_uppercase();
         match &word[..] {
-            b"NX" if only == Only::Always => only = Only::Absent,
-            b"XX" if only == Only::Always => only = Only::Present,
-            b"GET" => shows = true,
-            b"KEEPTTL" if until.is_none() => until = Some(Until::Kept),
-            b"EX" | b"PX" | b"EXAT" | b"PXAT" if until.is_none() => {
-                let Some(text) = rest.next() else { return syntax() };
-                until = Some(Until::Ever);
-                given = Some((word, text));
+            b"NX" if condition == Condition::Always => condition = Condition::Absent,
+            b"XX" if condition == Condition::Always => condition = Condition::Present,
+            b"GET" => return_value = true,
+            b"KEEPTTL" if expiry.is_none() => expiry = Some(Expiry::Keep),
+            b"EX" | b"PX" | b"EXAT" | b"PXAT" if expiry.is_none() => {
+                let Some(time_arg) = rest.next() else { return syntax_error() };
+                expiry = Some(Expiry::Never);
+                expiry_option = Some((word, time_arg));
             }
-            _ => return syntax(),
+            _ => return syntax_error(),
         }
     }
-    let until = match given {
-        Some((word, text)) => moment(&word, text, "set", now_ms)?,
-        None => until.unwrap_or(Until::Ever),
+    let expiry = match expiry_option {
+        Some((word, time_arg)) => parse_expiry(&word, time_arg, "set", now_ms)?,
+        None => expiry.unwrap_or(Expiry::Never),
     };
-    let what = What::Set(args[2].clone(), until);
-    if shows {
-        return text(&args[1], (what, only, shows), |told| Answer::maybe(told.value));
+    let op = KeyOp::Set(args[2].clone(), expiry);
+    if return_value {
+        return plan_string_op(&args[1], (op, condition, return_value), |result| {
+            RedisReply::bytes_or_null(result.value)
+        });
     }
-    one(&args[1], (what, only, shows), |told| if told.done { Answer::OK } else { Answer::Nothing })
+    plan_one(&args[1], (op, condition, return_value), |result| {
+        if result.applied { RedisReply::OK } else { RedisReply::Null }
+    })
 }
 
-/// Gives a key a value if it is not there.
-pub fn setnx(args: &[Bytes], _: u64) -> Understood {
-    let what = What::Set(args[2].clone(), Until::Ever);
-    one(&args[1], (what, Only::Absent, false), |told| number(told.done))
+pub fn setnx(args: &[Bytes], _: u64) -> Parsed {
+    let op = KeyOp::Set(args[2].clone(), Expiry::Never);
+    plan_one(&args[1], (op, Condition::Absent, false), |result| number(result.applied))
 }
 
-fn setex_in(args: &[Bytes], word: &[u8], command: &str, now_ms: u64) -> Understood {
-    let until = moment(word, &args[2], command, now_ms)?;
-    one(&args[1], (What::Set(args[3].clone(), until), Only::Always, false), |_| Answer::OK)
+fn setex_with_unit(args: &[Bytes], word: &[u8], command: &str, now_ms: u64) -> Parsed {
+    let expiry = parse_expiry(word, &args[2], command, now_ms)?;
+    plan_one(&args[1], (KeyOp::Set(args[3].clone(), expiry), Condition::Always, false), |_| {
+        RedisReply::OK
+    })
 }
 
-/// Gives a key a value for some seconds.
-pub fn setex(args: &[Bytes], now_ms: u64) -> Understood {
-    setex_in(args, b"EX", "setex", now_ms)
+pub fn setex(args: &[Bytes], now_ms: u64) -> Parsed {
+    setex_with_unit(args, b"EX", "setex", now_ms)
 }
 
-/// Gives a key a value for some milliseconds.
-pub fn psetex(args: &[Bytes], now_ms: u64) -> Understood {
-    setex_in(args, b"PX", "psetex", now_ms)
+pub fn psetex(args: &[Bytes], now_ms: u64) -> Parsed {
+    setex_with_unit(args, b"PX", "psetex", now_ms)
 }
 
-/// Gives a key a value and shows the one before.
-pub fn getset(args: &[Bytes], _: u64) -> Understood {
-    let what = What::Set(args[2].clone(), Until::Ever);
-    text(&args[1], (what, Only::Always, true), |told| Answer::maybe(told.value))
+pub fn getset(args: &[Bytes], _: u64) -> Parsed {
+    let op = KeyOp::Set(args[2].clone(), Expiry::Never);
+    plan_string_op(&args[1], (op, Condition::Always, true), |result| {
+        RedisReply::bytes_or_null(result.value)
+    })
 }
 
-/// Shows a value and deletes it.
-pub fn getdel(args: &[Bytes], _: u64) -> Understood {
-    text(&args[1], (What::Delete, Only::Present, true), |told| Answer::maybe(told.value))
+pub fn getdel(args: &[Bytes], _: u64) -> Parsed {
+    plan_string_op(&args[1], (KeyOp::Delete, Condition::Present, true), |result| {
+        RedisReply::bytes_or_null(result.value)
+    })
 }
 
-/// Shows a value and says how long it is to live.
-pub fn getex(args: &[Bytes], now_ms: u64) -> Understood {
+pub fn getex(args: &[Bytes], now_ms: u64) -> Parsed {
     let word = args.get(2).map(|word| word.to_ascii_uppercase());
     let step = match (word.as_deref(), args.len()) {
-        (None, _) => look(true),
-        (Some(b"PERSIST"), 3) => (What::Live(Until::Ever), Only::Ending, true),
+        (None, _) => read_op(true),
+        (Some(b"PERSIST"), 3) => (KeyOp::SetExpiry(Expiry::Never), Condition::HasTtl, true),
         (Some(word @ (b"EX" | b"PX" | b"EXAT" | b"PXAT")), 4) => {
-            match moment(word, &args[3], "getex", now_ms) {
-                Ok(until) => (What::Live(until), Only::Present, true),
-                // As in Redis, a key that is not there comes before a time that cannot be.
-                Err(wrong) => {
-                    let answer = |told: Told| if told.present { wrong } else { Answer::Nothing };
-                    return text(&args[1], look(false), answer);
+            match parse_expiry(word, &args[3], "getex", now_ms) {
+                Ok(expiry) => (KeyOp::SetExpiry(expiry), Condition::Present, true),
+                // As in Redis, a missing key takes precedence over an invalid time.
+                Err(reply) => {
+                    let build_reply =
+                        |result: OpResult| if result.present { reply } else { RedisReply::Null };
+                    return plan_string_op(&args[1], read_op(false), build_reply);
                 }
             }
         }
-        _ => return syntax(),
+        _ => return syntax_error(),
     };
-    text(&args[1], step, |told| Answer::maybe(told.value))
+    plan_string_op(&args[1], step, |result| RedisReply::bytes_or_null(result.value))
 }
 
-/// Gives several keys their values.
-pub fn mset(args: &[Bytes], _: u64) -> Understood {
+pub fn mset(args: &[Bytes], _: u64) -> Parsed {
     if args.len().is_multiple_of(2) {
         return error("ERR wrong number of arguments for 'mset' command");
     }
     let pairs = args[1..].chunks_exact(2);
-    let step = |value: &Bytes| Step {
-        what: What::Set(value.clone(), Until::Ever),
-        only: Only::Always,
-        shows: false,
+    let step = |value: &Bytes| KeyCommand {
+        op: KeyOp::Set(value.clone(), Expiry::Never),
+        condition: Condition::Always,
+        return_value: false,
     };
-    planned(pairs.map(|pair| (pair[0].clone(), step(&pair[1]))).collect(), |_| Answer::OK)
+    plan_steps(pairs.map(|pair| (pair[0].clone(), step(&pair[1]))).collect(), |_| RedisReply::OK)
 }
 
-/// `MSETNX`, if it names only one key.
-pub fn msetnx(args: &[Bytes], _: u64) -> Understood {
+/// `MSETNX` is supported only for a single key.
+pub fn msetnx(args: &[Bytes], _: u64) -> Parsed {
     if args.len().is_multiple_of(2) {
         return error("ERR wrong number of arguments for 'msetnx' command");
     }
@@ -187,37 +196,34 @@ pub fn msetnx(args: &[Bytes], _: u64) -> Understood {
              try: SET NX for each key, or one hash",
         );
     }
-    let what = What::Set(args[args.len() - 1].clone(), Until::Ever);
-    one(&args[1], (what, Only::Absent, false), |told| number(told.done))
+    let op = KeyOp::Set(args[args.len() - 1].clone(), Expiry::Never);
+    plan_one(&args[1], (op, Condition::Absent, false), |result| number(result.applied))
 }
 
-fn length(told: &Told) -> Answer {
-    match told.done {
-        true => number(told.length as i64),
-        false => refused(Wrong::Length),
+fn length_reply(result: &OpResult) -> RedisReply {
+    match result.applied {
+        true => number(result.length as i64),
+        false => error_reply(CommandError::ValueTooLarge),
     }
 }
 
-/// Adds to the end of a value.
-pub fn append(args: &[Bytes], _: u64) -> Understood {
-    let what = What::Write(None, args[2].clone());
-    text(&args[1], (what, Only::Always, false), |told| length(&told))
+pub fn append(args: &[Bytes], _: u64) -> Parsed {
+    let op = KeyOp::WriteRange(None, args[2].clone());
+    plan_string_op(&args[1], (op, Condition::Always, false), |result| length_reply(&result))
 }
 
-/// Writes over a part of a value.
-pub fn setrange(args: &[Bytes], _: u64) -> Understood {
-    let Ok(place) = u64::try_from(integer(&args[2])?) else {
+pub fn setrange(args: &[Bytes], _: u64) -> Parsed {
+    let Ok(offset) = u64::try_from(integer(&args[2])?) else {
         return error("ERR offset is out of range");
     };
     let step = match args[3].is_empty() {
-        true => look(false),
-        false => (What::Write(Some(place), args[3].clone()), Only::Always, false),
+        true => read_op(false),
+        false => (KeyOp::WriteRange(Some(offset), args[3].clone()), Condition::Always, false),
     };
-    text(&args[1], step, |told| length(&told))
+    plan_string_op(&args[1], step, |result| length_reply(&result))
 }
 
-/// Deletes keys.
-pub fn del(args: &[Bytes], _: u64) -> Understood {
-    let step = Step { what: What::Delete, only: Only::Always, shows: false };
-    planned(args[1..].iter().map(|key| (key.clone(), step.clone())).collect(), present)
+pub fn del(args: &[Bytes], _: u64) -> Parsed {
+    let step = KeyCommand { op: KeyOp::Delete, condition: Condition::Always, return_value: false };
+    plan_steps(args[1..].iter().map(|key| (key.clone(), step.clone())).collect(), count_present)
 }

@@ -1,18 +1,17 @@
-//! The Redis protocol (RESP) server: strings, counters, hashes, sets, TTLs and connection setup.
+//! The Redis protocol (RESP) server. Database n is the bucket `redis-n`, created on first use.
+//! `docs/reference/redis.md` gives each command's guarantees.
 //!
-//! [`codec`] parses commands and encodes replies; [`table`] lists the commands. A command on keys
-//! becomes steps ([`keys`], [`counters`], [`hash`], [`set`], [`ttl`], [`introspection`]), which
-//! the coordinator applies to the result of a quorum read. Commands that arrive together, or form one transaction,
-//! run in waves that keep their order (`order`), with one write per key ([`batching`]).
-//! [`session`] holds a connection's state, [`auth`]
-//! authenticates it, [`info`] describes the server, [`scan`] iterates over keys, [`server`]
-//! accepts connections, and `connection` moves their bytes.
-//!
-//! `script` and `watch` make the steps of atomic transactions, and [`lua`] runs a script for the coordinator. `rename`
-//! parses the commands that copy and move keys. `failure` words errors, and [`refusals`] counts those that libraries may hide.
-//!
-//! Database n is the bucket `redis-n`, created on first use. `docs/reference/redis.md` gives each
-//! command's guarantees.
+//! - [`server`] accepts connections, `connection` does their I/O, [`session`] holds their state and
+//!   [`auth`] authenticates them.
+//! - [`codec`] parses commands and encodes replies, and [`table`] lists the commands.
+//! - [`keys`], [`counters`], [`hash`], [`set`], [`ttl`] and [`introspection`] turn a command into
+//!   per-key operations, which the coordinator applies to the result of a quorum read.
+//! - Commands that arrive together, or form one transaction, run concurrently where that preserves
+//!   their order (`order`), with one write per key ([`batching`]).
+//! - `script` and `watch` build atomic transactions, and [`lua`] runs scripts for the coordinator.
+//! - [`info`] describes the server, [`scan`] iterates over keys, and `rename` copies and moves
+//!   them.
+//! - `failure` formats errors, and [`refusals`] counts those that client libraries may hide.
 
 pub mod auth;
 pub mod batching;

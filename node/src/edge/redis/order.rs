@@ -1,62 +1,63 @@
 //! Decides which commands of a pipeline or a transaction run concurrently.
 //!
 //! Clients rely on order across keys: they take a lock and read, or write and unlock, in one round
-//! trip. Different keys have different owners, so order means waiting for one command before
-//! starting the next, which would make a bulk load many times slower. The commands are therefore
-//! split into *waves*. The keys of a wave run concurrently, and a wave starts when the previous one
-//! is done. Consecutive commands share a wave only if they are on the same key, or form a long run of
-//! one kind.
+//! trip. Different keys have different owners, so keeping order means waiting for one command
+//! before starting the next. That would make a bulk load many times slower.
 //!
-//! In a transaction, all commands on a key form one write. They count as one command, which takes the
-//! position of the key's last change.
+//! The commands are therefore split into *waves*. The keys of a wave run concurrently, and a wave
+//! starts when the previous one is done. Consecutive commands share a wave only if they are on the
+//! same key, or if they look like a bulk operation: the same kind of command on many keys.
+//!
+//! In a transaction, all commands on a key form one write. They count as one command, which takes
+//! the position of the key's last change.
 
 use std::collections::HashMap;
 
 use bytes::Bytes;
-use kvasir_core::version::{Step, What};
+use kvasir_core::version::{KeyCommand, KeyOp};
 use smallvec::SmallVec;
 
-/// A run of one kind is long if it moves on to another key so often, the first included.
-const LONG_RUN: usize = 4;
-/// Most keys of a wave. Each wave has its own deadline, so that a long transaction can finish.
+/// Consecutive commands of one kind share a wave if they span at least this many keys.
+const BULK_KEYS_MIN: usize = 4;
+/// Maximum keys per wave. Each wave has its own deadline, so that a long transaction can finish.
 const WAVE_KEYS_MAX: usize = 1_024;
 
-/// How commands came that are run together.
+/// How a group of commands was submitted.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Sent {
-    /// Each for itself.
+pub enum Submission {
     Pipeline,
     /// Between `MULTI` and `EXEC`.
     Transaction,
 }
 
-/// A step of a command on one of its keys.
+/// One operation of a command, on one of its keys.
 pub(super) struct KeyStep {
     pub key: Bytes,
-    pub step: Step,
-    /// The index of the command, and that of the step in it.
+    pub step: KeyCommand,
+    /// The index of the command, and of the step within it.
     pub origin: (usize, usize),
-    /// The index of the command with which it runs.
+    /// The index of the command at whose position this step runs. See [`group_by_key`].
     pub position: usize,
 }
 
-/// Steps of different kinds take different paths, or play different roles under a lock.
+/// The kinds of operation among some steps. Different kinds must stay ordered, because they take
+/// different code paths or play different roles in a client's locking protocol.
 #[derive(Clone, Copy, Default, PartialEq)]
-struct Kinds<'a> {
+struct StepKinds<'a> {
     /// A bit for each kind.
     bits: u8,
-    /// Each script is a kind of its own: one may write the data, and the next release the lock.
+    /// Each script counts as its own kind, since one may write data and the next release a lock.
     script: Option<&'a Bytes>,
 }
 
-impl<'a> Kinds<'a> {
-    fn with(self, step: &'a Step) -> Self {
-        let kind = match (&step.what, step.is_conditional()) {
-            (What::Script(script), _) => return Self { script: Some(&script.source), ..self },
-            (What::Look | What::Parts(..), _) => 0,
-            (What::Set(..), false) => 1,
-            (What::Delete, false) => 2,
-            (What::Delete, true) => 3,
+impl<'a> StepKinds<'a> {
+    fn with(self, step: &'a KeyCommand) -> Self {
+        let kind = match (&step.op, step.is_conditional()) {
+            (KeyOp::Script(script), _) => return Self { script: Some(&script.source), ..self },
+            (KeyOp::Get | KeyOp::GetElements(..), _) => 0,
+            (KeyOp::Set(..), false) => 1,
+            (KeyOp::Delete, false) => 2,
+            (KeyOp::Delete, true) => 3,
             (_, false) => 4,
             (_, true) => 5,
         };
@@ -64,19 +65,21 @@ impl<'a> Kinds<'a> {
     }
 }
 
-/// Consecutive steps that are not ordered among each other.
+/// Consecutive steps that need no ordering among themselves.
 #[derive(Clone, Copy)]
-struct Group<'a> {
+struct StepGroup<'a> {
     steps: usize,
-    kinds: Kinds<'a>,
-    /// If all are on one key.
+    kinds: StepKinds<'a>,
+    /// The key, if all steps share one.
     key: Option<&'a Bytes>,
 }
 
-impl<'a> Group<'a> {
-    fn of(steps: &'a [KeyStep]) -> Self {
-        let kinds = steps.iter().fold(Kinds::default(), |kinds, one| kinds.with(&one.step));
-        let key = Some(&steps[0].key).filter(|key| steps[1..].iter().all(|one| one.key == **key));
+impl<'a> StepGroup<'a> {
+    fn from_steps(steps: &'a [KeyStep]) -> Self {
+        let kinds =
+            steps.iter().fold(StepKinds::default(), |kinds, key_step| kinds.with(&key_step.step));
+        let key = Some(&steps[0].key)
+            .filter(|key| steps[1..].iter().all(|key_step| key_step.key == **key));
         Self { steps: steps.len(), kinds, key }
     }
 
@@ -85,21 +88,22 @@ impl<'a> Group<'a> {
     }
 }
 
-/// Puts the steps in the order in which they run, and returns how many of them each wave has.
-pub(super) fn waves(steps: &mut [KeyStep], sent: Sent) -> SmallVec<[usize; 2]> {
+/// Sorts the steps into execution order, and returns the number of steps in each wave.
+pub(super) fn waves(steps: &mut [KeyStep], submission: Submission) -> SmallVec<[usize; 2]> {
     if steps.windows(2).all(|pair| pair[0].key == pair[1].key) {
         return Some(steps.len()).filter(|count| *count > 0).into_iter().collect();
     }
-    if sent == Sent::Transaction {
-        gather_by_key(steps);
+    if submission == Submission::Transaction {
+        group_by_key(steps);
     }
-    let commands = Vec::from_iter(steps.chunk_by(|a, b| a.position == b.position).map(Group::of));
-    let mut waves = Vec::<Group<'_>>::new();
+    let commands =
+        Vec::from_iter(steps.chunk_by(|a, b| a.position == b.position).map(StepGroup::from_steps));
+    let mut waves = Vec::<StepGroup<'_>>::new();
     for run in commands.chunk_by(|a, b| a.kinds == b.kinds) {
         let key_changes = run.windows(2).filter(|pair| !pair[0].shares_key(&pair[1])).count();
-        if key_changes + 1 >= LONG_RUN {
+        if key_changes + 1 >= BULK_KEYS_MIN {
             let steps = run.iter().map(|command| command.steps).sum();
-            waves.push(Group { steps, key: None, ..run[0] });
+            waves.push(StepGroup { steps, key: None, ..run[0] });
             continue;
         }
         for command in run {
@@ -118,7 +122,7 @@ pub(super) fn waves(steps: &mut [KeyStep], sent: Sent) -> SmallVec<[usize; 2]> {
     lengths
 }
 
-/// Adds the lengths of the parts of a wave, without separating consecutive steps on a key.
+/// Appends the wave's length, split at [`WAVE_KEYS_MAX`] keys. Steps on one key stay together.
 fn split_long(wave: &[KeyStep], lengths: &mut SmallVec<[usize; 2]>) {
     if wave.len() <= WAVE_KEYS_MAX {
         return lengths.push(wave.len());
@@ -127,22 +131,23 @@ fn split_long(wave: &[KeyStep], lengths: &mut SmallVec<[usize; 2]>) {
     lengths.extend(keys.chunks(WAVE_KEYS_MAX).map(|part| part.iter().sum::<usize>()));
 }
 
-/// Moves the steps on each key to its last change, so that a delete or a final value appears no
-/// earlier than it was sent. A later read or TTL does not count: it must not delay taking a lock.
-fn gather_by_key(steps: &mut [KeyStep]) {
-    let mut deciding = HashMap::<Bytes, (u8, usize, usize)>::new();
+/// Moves all steps on a key to the position of its last change, so that a delete or a final value
+/// takes effect no earlier than it was sent. A later read or TTL change does not move them, because
+/// that would delay taking a lock.
+fn group_by_key(steps: &mut [KeyStep]) {
+    let mut last_change = HashMap::<Bytes, (u8, usize, usize)>::new();
     for (index, KeyStep { key, step, position, .. }) in steps.iter().enumerate() {
-        let weight = match step.what {
-            What::Look | What::Parts(..) => 0,
-            What::Live(_) => 1,
+        let priority = match step.op {
+            KeyOp::Get | KeyOp::GetElements(..) => 0,
+            KeyOp::SetExpiry(_) => 1,
             _ => 2,
         };
-        let last = deciding.entry(key.clone()).or_default();
-        *last = (*last).max((weight, *position, index));
+        let last = last_change.entry(key.clone()).or_default();
+        *last = (*last).max((priority, *position, index));
     }
     // The sort is stable, so the steps on a key keep their order.
-    steps.sort_by_cached_key(|one| deciding[&one.key].2);
-    steps.iter_mut().for_each(|one| one.position = deciding[&one.key].1);
+    steps.sort_by_cached_key(|key_step| last_change[&key_step.key].2);
+    steps.iter_mut().for_each(|key_step| key_step.position = last_change[&key_step.key].1);
 }
 
 #[cfg(test)]
@@ -150,7 +155,7 @@ mod tests {
     use super::*;
     use crate::edge::redis::table::{Run, find};
 
-    fn steps_of(command: &str) -> Vec<(Bytes, Step)> {
+    fn steps_of(command: &str) -> Vec<(Bytes, KeyCommand)> {
         let args = Vec::from_iter(command.split(' ').map(|word| Bytes::from(word.to_owned())));
         let Run::Keys(plan) = find(&args[0]).unwrap().run else {
             let (source, key) = (args[1].clone(), args[2].clone());
@@ -161,21 +166,22 @@ mod tests {
                 may_write: true,
                 seed: 0,
             };
-            let (what, only) = (What::Script(script.into()), kvasir_core::version::Only::Always);
-            return vec![(key, Step { what, only, shows: true })];
+            let (op, condition) =
+                (KeyOp::Script(script.into()), kvasir_core::version::Condition::Always);
+            return vec![(key, KeyCommand { op, condition, return_value: true })];
         };
-        plan(&args, 0).unwrap_or_else(|why| panic!("{command}: {why:?}")).steps.into_vec()
+        plan(&args, 0).unwrap_or_else(|error| panic!("{command}: {error:?}")).steps.into_vec()
     }
 
-    /// The key of each step, with a space between waves.
-    fn keys_by_wave(commands: &str, sent: Sent) -> String {
+    /// Returns the key of each step, with a space between waves.
+    fn keys_by_wave(commands: &str, submission: Submission) -> String {
         let mut steps = Vec::new();
         for (position, command) in commands.split("; ").enumerate() {
             let step = |(key, step)| KeyStep { key, step, origin: (position, 0), position };
             steps.extend(steps_of(command).into_iter().map(step));
         }
-        let lengths = waves(&mut steps, sent);
-        let mut keys = steps.iter().map(|one| String::from_utf8_lossy(&one.key[..1]));
+        let lengths = waves(&mut steps, submission);
+        let mut keys = steps.iter().map(|key_step| String::from_utf8_lossy(&key_step.key[..1]));
         let wave = |length| keys.by_ref().take(length).collect::<String>();
         Vec::from_iter(lengths.into_iter().map(wave)).join(" ")
     }
@@ -197,13 +203,13 @@ mod tests {
             (four("GET #") + "; INCR n; SET p 1", "abcd n p"),
             (four("DEL #") + "; SET p 1", "abcd p"),
         ] {
-            for sent in [Sent::Pipeline, Sent::Transaction] {
-                assert_eq!(keys_by_wave(&commands, sent), expected, "{commands}");
+            for submission in [Submission::Pipeline, Submission::Transaction] {
+                assert_eq!(keys_by_wave(&commands, submission), expected, "{commands}");
             }
         }
         let mixed = four("SET # 1; EXPIRE # 9");
-        assert_eq!(keys_by_wave(&mixed, Sent::Pipeline), "aa bb cc dd");
-        assert_eq!(keys_by_wave(&mixed, Sent::Transaction), "aabbccdd");
+        assert_eq!(keys_by_wave(&mixed, Submission::Pipeline), "aa bb cc dd");
+        assert_eq!(keys_by_wave(&mixed, Submission::Transaction), "aabbccdd");
     }
 
     #[test]
@@ -215,7 +221,7 @@ mod tests {
             ("SET i 1 NX; SET p 1; MGET p i", "ii pp"),
             ("MSET a 1 b 1; INCR a", "b aa"),
         ] {
-            assert_eq!(keys_by_wave(commands, Sent::Transaction), expected, "{commands}");
+            assert_eq!(keys_by_wave(commands, Submission::Transaction), expected, "{commands}");
         }
     }
 
@@ -223,7 +229,7 @@ mod tests {
     fn order_splits_a_long_transaction_only_between_keys() {
         let sets = (0..2_000).map(|key| format!("HSET {key} f 1"));
         let commands = Vec::from_iter(sets.chain((0..2_000).map(|key| format!("EXPIRE {key} 9"))));
-        let waves = keys_by_wave(&commands.join("; "), Sent::Transaction);
+        let waves = keys_by_wave(&commands.join("; "), Submission::Transaction);
         assert_eq!(Vec::from_iter(waves.split(' ').map(str::len)), [2_048, 1_952]);
     }
 }

@@ -11,14 +11,14 @@ use tokio::time::Instant;
 
 use super::{table, unsupported};
 
-/// A command is logged at most this often for each reason.
+/// Minimum interval between log entries for one command and reason.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 const LOGGED_CHARS_MAX: usize = 300;
-/// The label of commands that Kvasir does not know, which keeps the number of series bounded.
+/// The label for all unknown commands, which bounds the metric's cardinality.
 const UNKNOWN: &str = "unknown";
 
-/// Words of `ERR` replies, with the reason that they show. Replies of scripts arrive from other
-/// nodes as text, so there is no type to go by.
+/// Maps phrases in `ERR` replies to reason labels. Script replies arrive from other nodes as text,
+/// so there is no type to match on.
 const REASONS: &[(&str, &str)] = &[
     (" for several keys", "several_keys"),
     ("cannot be changed with CONFIG", "unsupported"),
@@ -42,21 +42,23 @@ const SCRIPT_TOO_LONG: &str = "ERR the script has ";
 /// A command and a reason.
 type Labels = (&'static str, &'static str);
 
-/// The refusals of a node.
+/// A node's counts of refused commands.
 #[derive(Debug, Default)]
-pub struct Refusals(Mutex<BTreeMap<Labels, Count>>);
+pub struct Refusals(Mutex<BTreeMap<Labels, RefusalCount>>);
 
 #[derive(Debug, Default)]
-struct Count {
+struct RefusalCount {
     total: u64,
-    logged: Option<Instant>,
+    last_logged: Option<Instant>,
 }
 
-/// Why a command was refused; none for errors that Redis gives too, and for temporary ones.
+/// Returns a refusal's reason label. `None` for transient errors and those that Redis gives too.
 fn reason(reply: &str) -> Option<&'static str> {
     match reply.split_once(' ')? {
         ("CROSSSLOT", _) => Some("several_keys"),
-        ("ERR", _) => REASONS.iter().find(|(words, _)| reply.contains(words)).map(|found| found.1),
+        ("ERR", _) => {
+            REASONS.iter().find(|(phrase, _)| reply.contains(phrase)).map(|found| found.1)
+        }
         _ => None,
     }
 }
@@ -68,20 +70,20 @@ impl Refusals {
         let known =
             table::find(name).map(|command| command.name).or_else(|| unsupported::name(name));
         let command = known.unwrap_or(UNKNOWN);
-        // A script's own error, such as "rate limit exceeded", is none of Kvasir's.
-        let is_kvasirs = || {
+        // A script's own error, such as "rate limit exceeded", is not a refusal by Kvasir.
+        let is_from_kvasir = || {
             ["nothing was written", ". try: ", SCRIPT_TOO_LONG]
                 .iter()
-                .any(|words| reply.contains(words))
+                .any(|phrase| reply.contains(phrase))
         };
-        if command.starts_with("eval") && !is_kvasirs() {
+        if command.starts_with("eval") && !is_from_kvasir() {
             return;
         }
         let Some(total) = self.count((command, reason), Instant::now()) else { return };
-        // An unknown word that does not look like a command could be a password.
+        // The reply quotes the command name. An unknown name with an odd shape could be a password.
         let is_name = || name.iter().all(|byte| byte.is_ascii_alphabetic() || b"._".contains(byte));
-        let shown = if known.is_some() || (name.len() <= 20 && is_name()) { reply } else { "" };
-        let reply: String = shown.chars().take(LOGGED_CHARS_MAX).collect();
+        let loggable = if known.is_some() || (name.len() <= 20 && is_name()) { reply } else { "" };
+        let reply: String = loggable.chars().take(LOGGED_CHARS_MAX).collect();
         tracing::warn!(
             command,
             reason,
@@ -91,19 +93,19 @@ impl Refusals {
         );
     }
 
-    /// Returns the new total if it is time to log it.
+    /// Increments a count. Returns the new total if it is due to be logged.
     fn count(&self, labels: Labels, now: Instant) -> Option<u64> {
         let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let count = counts.entry(labels).or_default();
         count.total += 1;
-        let is_due = count.logged.is_none_or(|logged| now >= logged + LOG_INTERVAL);
+        let is_due = count.last_logged.is_none_or(|logged| now >= logged + LOG_INTERVAL);
         is_due.then(|| {
-            count.logged = Some(now);
+            count.last_logged = Some(now);
             count.total
         })
     }
 
-    /// Each command and reason that has occurred, with its count. There is always at least one.
+    /// Returns the count per command and reason. Always has an entry, so that the metric exists.
     pub fn totals(&self) -> Vec<(Labels, u64)> {
         let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         counts.entry((UNKNOWN, "unsupported")).or_default();

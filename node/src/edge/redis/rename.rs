@@ -1,41 +1,45 @@
 //! `COPY`, `RENAME` and `RENAMENX`: their arguments and replies. The coordinator runs them.
 
 use bytes::Bytes;
-use kvasir_core::version::Wrong;
+use kvasir_core::version::CommandError;
 
-use super::codec::Answer;
-use super::command::{bad_key, database, error, is_key, number, refused, syntax, value_too_long};
-use super::run::{Port, bucket};
-use crate::coordinator::{Coordinator, TransferError, TransferOutcome, TransferRequest};
-use crate::edge::admission::several;
+use super::codec::RedisReply;
+use super::command::{
+    bad_key, database, error, error_reply, is_valid_key, number, syntax_error, value_too_long,
+};
+use super::run::{RedisPort, bucket};
+use crate::coordinator::{TransferError, TransferOutcome, TransferRequest};
+use crate::edge::admission::weight_of_keys;
 
-/// A key with its database.
-pub(super) type Place = (u8, Bytes);
+/// A database index and a key.
+pub(super) type KeyLocation = (u8, Bytes);
 
-/// One of the three commands.
+/// A parsed `COPY`, `RENAME` or `RENAMENX`.
 pub(super) struct Transfer {
-    pub from: Place,
-    pub to: Place,
+    pub from: KeyLocation,
+    pub to: KeyLocation,
     /// Whether an existing destination is overwritten.
     replaces: bool,
     pub deletes_source: bool,
 }
 
 impl Transfer {
-    pub fn parse(own: u8, args: &[Bytes]) -> Result<Self, Answer> {
-        let is = |name: &[u8]| args[0].eq_ignore_ascii_case(name);
+    pub fn parse(current_database: u8, args: &[Bytes]) -> Result<Self, RedisReply> {
+        let is_command = |name: &[u8]| args[0].eq_ignore_ascii_case(name);
         let mut transfer = Self {
-            from: (own, args[1].clone()),
-            to: (own, args[2].clone()),
-            replaces: is(b"rename"),
-            deletes_source: !is(b"copy"),
+            from: (current_database, args[1].clone()),
+            to: (current_database, args[2].clone()),
+            replaces: is_command(b"rename"),
+            deletes_source: !is_command(b"copy"),
         };
         let mut options = args[3..].iter();
         while let Some(option) = options.next() {
             match &option.to_ascii_uppercase()[..] {
                 b"REPLACE" => transfer.replaces = true,
-                b"DB" => transfer.to.0 = options.next().map_or_else(syntax, |n| database(n))?,
-                _ => return syntax(),
+                b"DB" => {
+                    transfer.to.0 = options.next().map_or_else(syntax_error, |n| database(n))?
+                }
+                _ => return syntax_error(),
             }
         }
         match transfer.from == transfer.to && !transfer.deletes_source {
@@ -44,30 +48,30 @@ impl Transfer {
         }
     }
 
-    fn answer(&self, outcome: TransferOutcome) -> Answer {
+    fn reply(&self, outcome: TransferOutcome) -> RedisReply {
         match outcome {
             TransferOutcome::NoSource if self.deletes_source => {
-                Answer::Error("ERR no such key".to_string())
+                RedisReply::Error("ERR no such key".to_string())
             }
-            _ if self.deletes_source && self.replaces => Answer::OK,
+            _ if self.deletes_source && self.replaces => RedisReply::OK,
             _ => number(outcome == TransferOutcome::Done),
         }
     }
 }
 
-impl<C: Coordinator + 'static> Port<C> {
-    pub(super) async fn transfer(&self, transfer: &Transfer) -> Result<Answer, Answer> {
+impl RedisPort {
+    pub(super) async fn transfer(&self, transfer: &Transfer) -> Result<RedisReply, RedisReply> {
         let Transfer { from, to, replaces, deletes_source } = transfer;
         for (database, _) in [from, to] {
             self.prepare(*database).await?;
-            self.needs_atomic(&bucket(*database))?;
+            self.require_atomic(&bucket(*database))?;
         }
-        if !is_key(&from.1) {
-            return Ok(transfer.answer(TransferOutcome::NoSource));
-        } else if !is_key(&to.1) {
+        if !is_valid_key(&from.1) {
+            return Ok(transfer.reply(TransferOutcome::NoSource));
+        } else if !is_valid_key(&to.1) {
             return Err(bad_key());
         }
-        let _permit = self.gate.enter(several(2))?;
+        let _permit = self.gate.enter(weight_of_keys(2))?;
         let request = TransferRequest {
             source: (bucket(from.0), from.1.clone()),
             destination: (bucket(to.0), to.1.clone()),
@@ -77,12 +81,12 @@ impl<C: Coordinator + 'static> Port<C> {
             timeout: self.timeout,
         };
         match self.coordinator.transfer(request).await {
-            Ok(outcome) => Ok(transfer.answer(outcome)),
+            Ok(outcome) => Ok(transfer.reply(outcome)),
             Err(TransferError::Request(failure)) => Err(failure.into()),
-            Err(TransferError::TooLarge(Wrong::Length)) => {
+            Err(TransferError::TooLarge(CommandError::ValueTooLarge)) => {
                 Err(value_too_long(self.value_max_bytes))
             }
-            Err(TransferError::TooLarge(wrong)) => Err(refused(wrong)),
+            Err(TransferError::TooLarge(kind)) => Err(error_reply(kind)),
             Err(failure @ TransferError::Contended) => {
                 error(&format!("TRYAGAIN nothing was stored: {failure}"))
             }

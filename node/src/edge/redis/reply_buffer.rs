@@ -1,8 +1,8 @@
 //! A connection's reply buffer. Replies count towards the worker's memory limit until the client
-//! has read them; at the limit, reads stop for all clients.
+//! has read them. At the limit, the worker rejects the read commands of all clients.
 //!
-//! Ordinary replies are copied into one buffer. The values of very long ones are only referenced,
-//! and copied as the client reads.
+//! Ordinary replies are copied into one buffer. The values of very long replies are only
+//! referenced, and copied as the client reads.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,39 +10,38 @@ use std::sync::atomic::AtomicU64;
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use super::codec::{Answer, Sink};
-use crate::backpressure::Unread;
+use super::codec::{RedisReply, ReplySink};
+use crate::backpressure::UnreadBytes;
 
-/// A buffer that has held more is freed when it is empty.
-const KEPT_BYTES: usize = 1 << 20;
-/// Replies are copied up to this total. A reference can keep a much larger record in memory.
+/// A buffer that has held more than this is freed once it is empty.
+const RETAINED_MAX_BYTES: usize = 1 << 20;
+/// Replies are copied up to this total, because a reference can pin a much larger record.
 const COPIED_MAX_BYTES: usize = 8 << 20;
-/// The same before a message, whose payload all its subscribers share.
+/// The copy limit for a pub/sub message, whose payload is shared by all subscribers.
 const MESSAGE_COPIED_MAX_BYTES: usize = 64 << 10;
 /// A shorter value is cheaper to copy than to reference.
 const REFERENCED_MIN_BYTES: usize = 256;
-/// How much is copied at a time from what is queued.
+/// Bytes copied from the queue at a time.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// What was not sent yet: `front`, then `queue`, then `tail`.
-pub struct Out {
-    /// Empty only if the others are.
+/// Unsent bytes, in the order `front`, `queue`, `tail`.
+pub struct ReplyBuffer {
+    /// Empty only if `queue` and `tail` are too.
     front: BytesMut,
     queue: VecDeque<Bytes>,
-    /// Empty if the queue is.
+    /// Empty whenever `queue` is.
     tail: BytesMut,
-    /// Of the queue.
     queued_bytes: usize,
-    /// Up to which the answer that is being added may extend `front`.
+    /// The size to which the reply being added may grow `front`.
     copied_max_bytes: usize,
-    /// Since the buffer was last empty.
+    /// Bytes sent since the buffer was last empty.
     sent: usize,
-    unread: Unread,
+    unread: UnreadBytes,
 }
 
-impl Out {
-    /// Nothing yet, of a worker with this sum.
-    pub fn new(sum: Arc<AtomicU64>) -> Self {
+impl ReplyBuffer {
+    /// Creates an empty buffer that counts towards the worker's `unread_total`.
+    pub fn new(unread_total: Arc<AtomicU64>) -> Self {
         Self {
             front: BytesMut::new(),
             queue: VecDeque::new(),
@@ -50,41 +49,39 @@ impl Out {
             queued_bytes: 0,
             copied_max_bytes: COPIED_MAX_BYTES,
             sent: 0,
-            unread: Unread::of(sum),
+            unread: UnreadBytes::new(unread_total),
         }
     }
 
-    /// Adds an answer.
-    pub fn add(&mut self, answer: &Answer, resp3: bool) {
+    pub fn add(&mut self, reply: &RedisReply, resp3: bool) {
         let before = self.unsent();
-        self.copied_max_bytes = match answer {
-            Answer::Push(_) => MESSAGE_COPIED_MAX_BYTES,
+        self.copied_max_bytes = match reply {
+            RedisReply::Push(_) => MESSAGE_COPIED_MAX_BYTES,
             _ => COPIED_MAX_BYTES,
         };
-        answer.write(self, resp3);
+        reply.write(self, resp3);
         self.unread.add((self.unsent() - before) as u64);
     }
 
-    /// What is to be sent next.
+    /// Returns the next bytes to send.
     pub fn bytes(&self) -> &[u8] {
         &self.front
     }
 
-    /// How many bytes are to be sent in all.
     pub fn unsent(&self) -> usize {
         self.front.len() + self.queued_bytes + self.tail.len()
     }
 
-    /// So many of [`Self::bytes`] were sent.
+    /// Marks `count` bytes of [`Self::bytes`] as sent.
     pub fn advance(&mut self, count: usize) {
-        self.unread.take(count as u64);
+        self.unread.subtract(count as u64);
         self.sent = self.sent.saturating_add(count);
         if count < self.front.len() {
             self.front.advance(count);
         } else if !self.queue.is_empty() {
             self.front.clear();
             self.refill();
-        } else if std::mem::take(&mut self.sent) > KEPT_BYTES {
+        } else if std::mem::take(&mut self.sent) > RETAINED_MAX_BYTES {
             self.front = BytesMut::new();
         } else {
             self.front.clear();
@@ -114,7 +111,7 @@ impl Out {
     }
 }
 
-impl Sink for Out {
+impl ReplySink for ReplyBuffer {
     fn buffer(&mut self) -> &mut BytesMut {
         if self.queue.is_empty() { &mut self.front } else { &mut self.tail }
     }
@@ -142,27 +139,27 @@ mod tests {
     #[test]
     fn reply_buffer_sends_long_replies_in_order_without_copying_them_first() {
         let value =
-            |bytes: usize| Answer::Bytes(Vec::from_iter((0..bytes).map(|at| at as u8)).into());
-        let small = [value(0), value(200), Answer::Number(7), value(300)];
-        let answers = [
-            Answer::Push(vec![value(100_000)]),
-            Answer::List(vec![value(1 << 20); 20]),
-            Answer::List(small.iter().cycle().take(5_000).cloned().collect()),
-            Answer::List(vec![value(200); 5_000]),
-            Answer::OK,
+            |bytes: usize| RedisReply::Bytes(Vec::from_iter((0..bytes).map(|at| at as u8)).into());
+        let small = [value(0), value(200), RedisReply::Number(7), value(300)];
+        let replies = [
+            RedisReply::Push(vec![value(100_000)]),
+            RedisReply::List(vec![value(1 << 20); 20]),
+            RedisReply::List(small.iter().cycle().take(5_000).cloned().collect()),
+            RedisReply::List(vec![value(200); 5_000]),
+            RedisReply::OK,
         ];
-        let (sum, mut expected, mut sent) = (Arc::default(), BytesMut::new(), Vec::new());
-        let mut out = Out::new(Arc::clone(&sum));
-        let mut send = |out: &mut Out| {
+        let (unread_total, mut expected, mut sent) = (Arc::default(), BytesMut::new(), Vec::new());
+        let mut out = ReplyBuffer::new(Arc::clone(&unread_total));
+        let mut send = |out: &mut ReplyBuffer| {
             let count = out.bytes().len().min(70_001);
             sent.extend_from_slice(&out.bytes()[..count]);
             out.advance(count);
             assert!(out.front.len() + out.tail.len() <= COPIED_MAX_BYTES + 2 * CHUNK_BYTES);
-            assert_eq!(sum.load(Relaxed), out.unsent() as u64);
+            assert_eq!(unread_total.load(Relaxed), out.unsent() as u64);
         };
-        for answer in &answers {
-            answer.write(&mut expected, false);
-            out.add(answer, false);
+        for reply in &replies {
+            reply.write(&mut expected, false);
+            out.add(reply, false);
             send(&mut out);
         }
         while !out.bytes().is_empty() {

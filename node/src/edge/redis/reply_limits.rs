@@ -8,119 +8,129 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvasir_core::limits::VALUE_HARD_MAX_BYTES;
-use kvasir_core::version::{Step, Told, What};
+use kvasir_core::version::{KeyCommand, KeyOp, OpResult};
 use tokio::time::Instant;
 
-use super::codec::Answer;
-use super::failure::Failure;
-use crate::backpressure::Unread;
-use crate::coordinator::Few;
-use crate::edge::admission::Gate;
-use crate::glob::TooCostly;
+use super::codec::RedisReply;
+use super::failure::CommandFailure;
+use crate::backpressure::UnreadBytes;
+use crate::coordinator::InlineVec;
+use crate::edge::admission::AdmissionGate;
+use crate::glob::BudgetExceeded;
 use crate::time_slice::pause;
 
 /// A reply up to this size is never refused.
 const SMALL_BYTES: usize = 256;
-/// Above this size, a reply about the server is refused like a read while memory is short.
+/// A keyless command's reply above this size is refused while the response budget is exhausted.
 const LARGE_BYTES: usize = 128 << 10;
 
-impl From<TooCostly> for Answer {
-    fn from(error: TooCostly) -> Self {
+impl From<BudgetExceeded> for RedisReply {
+    fn from(error: BudgetExceeded) -> Self {
         Self::Error(format!("ERR {error}"))
     }
 }
 
-/// The most that the replies to one pipeline or transaction may take. The largest value fits
-/// whatever the setting.
-fn limit(gate: &Gate) -> u64 {
+/// Returns the memory limit for the replies to one pipeline or transaction. It leaves room for the
+/// largest value, however low the response budget is configured.
+fn limit(gate: &AdmissionGate) -> u64 {
     gate.unread_max().saturating_add(2 * VALUE_HARD_MAX_BYTES as u64)
 }
 
-/// The memory of an answer, counting a shared value each time that it occurs.
-fn size(answer: &Answer) -> usize {
-    let contents = match answer {
-        Answer::Bytes(bytes) => bytes.len(),
-        Answer::Status(text) | Answer::Error(text) => text.len(),
-        Answer::List(all) | Answer::Set(all) | Answer::Push(all) | Answer::Several(all) => {
-            all.iter().map(size).sum()
-        }
-        Answer::Map(pairs) | Answer::Pairs(pairs) => {
+/// Returns the size of a reply in memory, counting a shared value once per occurrence.
+fn size(reply: &RedisReply) -> usize {
+    let contents = match reply {
+        RedisReply::Bytes(bytes) => bytes.len(),
+        RedisReply::Status(text) | RedisReply::Error(text) => text.len(),
+        RedisReply::List(items)
+        | RedisReply::Set(items)
+        | RedisReply::Push(items)
+        | RedisReply::Multiple(items) => items.iter().map(size).sum(),
+        RedisReply::Map(pairs) | RedisReply::Pairs(pairs) => {
             pairs.iter().map(|(name, value)| size(name) + size(value)).sum()
         }
         _ => 0,
     };
-    size_of::<Answer>() + contents
+    size_of::<RedisReply>() + contents
 }
 
-/// Whether the result of a step, which takes `bytes`, fits beside those in `shown`.
-pub(super) fn has_room((told, bytes): (&Told, u64), shown: &Unread, gate: &Gate) -> bool {
-    !told.is_withheld() && (bytes <= SMALL_BYTES as u64 || shown.bytes().0 + bytes <= limit(gate))
+/// Returns whether a result of `bytes` fits in addition to those counted in `reply_bytes`.
+pub(super) fn has_room(
+    (result, bytes): (&OpResult, u64),
+    reply_bytes: &UnreadBytes,
+    gate: &AdmissionGate,
+) -> bool {
+    !result.is_withheld()
+        && (bytes <= SMALL_BYTES as u64 || reply_bytes.bytes().0 + bytes <= limit(gate))
 }
 
-/// Passes the reply to a command without keys if there is room for it. In a transaction, `shown`
-/// counts the replies so far.
-pub(super) fn admit(answer: Answer, shown: Option<&Unread>, gate: &Gate) -> Answer {
-    let bytes = size(&answer);
-    if bytes <= SMALL_BYTES || matches!(answer, Answer::Error(_) | Answer::Several(_)) {
-        return answer;
+/// Returns the reply to a keyless command if there is memory for it, and an error otherwise. In a
+/// transaction, `reply_bytes` counts the replies so far.
+pub(super) fn admit(
+    reply: RedisReply,
+    reply_bytes: Option<&UnreadBytes>,
+    gate: &AdmissionGate,
+) -> RedisReply {
+    let bytes = size(&reply);
+    if bytes <= SMALL_BYTES || matches!(reply, RedisReply::Error(_) | RedisReply::Multiple(_)) {
+        return reply;
     }
-    if shown.map_or(0, |shown| shown.bytes().0) + bytes as u64 > limit(gate) {
-        return Failure::ReplyTooLarge { wrote: false }.into();
+    if reply_bytes.map_or(0, |reply_bytes| reply_bytes.bytes().0) + bytes as u64 > limit(gate) {
+        return CommandFailure::ReplyTooLarge { wrote: false }.into();
     }
     if bytes > LARGE_BYTES
-        && let Err(full) = gate.may_tell()
+        && let Err(rejected) = gate.check_response_budget()
     {
-        return full.into();
+        return rejected.into();
     }
-    shown.inspect(|shown| shown.add(bytes as u64));
-    answer
+    reply_bytes.inspect(|reply_bytes| reply_bytes.add(bytes as u64));
+    reply
 }
 
-/// Whether the reply to a command with these steps may take long to build, or multiply its results.
-pub(super) fn is_costly(steps: &[(Bytes, Step)]) -> bool {
-    // A script without a key has no steps: building its reply runs it.
+/// Returns whether the reply may be slow to build, or much larger than the steps' results.
+pub(super) fn is_costly(steps: &[(Bytes, KeyCommand)]) -> bool {
+    // A script without a key has no steps, and runs while its reply is built.
     steps.is_empty()
-        || steps.iter().any(|(_, step)| match &step.what {
-            What::Parts(_, names) => names.as_ref().is_none_or(|names| names.len() > 1),
-            what => matches!(what, What::Script(_)),
+        || steps.iter().any(|(_, step)| match &step.op {
+            KeyOp::GetElements(_, names) => names.as_ref().is_none_or(|names| names.len() > 1),
+            op => matches!(op, KeyOp::Script(_)),
         })
 }
 
-/// Builds the costly replies of a pipeline or transaction, with pauses for other clients.
+/// Builds the costly replies of a pipeline or transaction, yielding to other clients in between.
 pub(super) struct CostlyReplies<'a> {
-    shown: &'a Unread,
-    gate: &'a Gate,
+    reply_bytes: &'a UnreadBytes,
+    gate: &'a AdmissionGate,
     timeout: Duration,
-    /// Set by the first reply. After it, commands that have stored nothing are refused.
+    /// Starts with the first reply. Afterwards, commands that have stored nothing are refused.
     deadline: Option<Instant>,
 }
 
 impl<'a> CostlyReplies<'a> {
-    pub fn new(shown: &'a Unread, gate: &'a Gate, timeout: Duration) -> Self {
-        Self { shown, gate, timeout, deadline: None }
+    pub fn new(reply_bytes: &'a UnreadBytes, gate: &'a AdmissionGate, timeout: Duration) -> Self {
+        Self { reply_bytes, gate, timeout, deadline: None }
     }
 
-    /// Builds one, and counts in `shown` what it adds to its results.
+    /// Builds one reply. `reply_bytes` already counts `results`, so only the excess is added.
     pub async fn build(
         &mut self,
-        answer: impl FnOnce(Few<Told>) -> Answer,
-        told: Few<Told>,
+        output: impl FnOnce(InlineVec<OpResult>) -> RedisReply,
+        results: InlineVec<OpResult>,
         wrote: bool,
-    ) -> Answer {
+    ) -> RedisReply {
         pause().await;
         let now = Instant::now();
         if now >= *self.deadline.get_or_insert(now + self.timeout) && !wrote {
-            return Failure::NotRun.into();
+            return CommandFailure::NotRun.into();
         }
-        let counted: usize = told.iter().map(Told::bytes).sum();
-        let answer = answer(told);
-        let (bytes, limit) = (size(&answer), limit(self.gate));
+        let counted: usize = results.iter().map(OpResult::bytes).sum();
+        let output = output(results);
+        let (bytes, limit) = (size(&output), limit(self.gate));
         let added = bytes.saturating_sub(counted) as u64;
-        let exceeds = added > SMALL_BYTES as u64 && self.shown.bytes().0 + added > limit;
+        let exceeds = added > SMALL_BYTES as u64 && self.reply_bytes.bytes().0 + added > limit;
         if exceeds || bytes as u64 > limit {
-            return Failure::ReplyTooLarge { wrote }.into();
+            return CommandFailure::ReplyTooLarge { wrote }.into();
         }
-        self.shown.add(added);
-        answer
+        self.reply_bytes.add(added);
+        output
     }
 }

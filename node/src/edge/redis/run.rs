@@ -1,5 +1,5 @@
-//! What the port of a worker works with: whether there is room for commands, whether their database is there, and who runs
-//! them ([`super::batching`]).
+//! One worker's Redis port: admits commands, creates their database on first use, and runs them
+//! through [`super::batching`].
 
 use std::collections::HashSet;
 use std::rc::Rc;
@@ -8,97 +8,84 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvasir_core::ring::{BucketName, DATABASES, Mode, SettingsChange};
-use kvasir_core::version::Told;
+use kvasir_core::version::OpResult;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::batching::{Gather, Results};
-use super::codec::Answer;
-use super::command::Planned;
-use super::failure::Failure;
-use super::info::About;
-use super::lua::Lua;
-use super::order::{self, Sent};
+use super::batching::{CommandBatcher, PipelineResults};
+use super::codec::RedisReply;
+use super::command::CommandPlan;
+use super::failure::CommandFailure;
+use super::info::ServerInfo;
+use super::lua::LuaEngine;
+use super::order::{self, Submission};
 use super::reply_limits::{CostlyReplies, is_costly};
 use super::stats::{Lookups, RedisStats};
-use crate::backpressure::{Permit, Unread};
+use crate::backpressure::{Permit, UnreadBytes};
 use crate::coordinator::{Coordinator, RequestError, ScriptCache};
 use crate::edge::access::Access;
-use crate::edge::admission::{Gate, several};
-use crate::edge::http::body::Budget;
-use crate::edge::http::buckets::{Buckets, SettingsError};
+use crate::edge::admission::{AdmissionGate, weight_of_keys};
+use crate::edge::buckets::{Buckets, SettingsError};
+use crate::edge::budget::Budget;
 use crate::pubsub::Broker;
 
-/// What the port of one worker works with.
-pub struct Port<C> {
-    /// The coordinator.
-    pub coordinator: Rc<C>,
-    /// Commands on keys.
-    pub gather: Rc<Gather<C>>,
-    /// Whether there is room for more.
-    pub gate: Gate,
-    /// Who may do what.
+pub struct RedisPort {
+    pub coordinator: Rc<dyn Coordinator>,
+    pub batcher: Rc<CommandBatcher>,
+    pub gate: AdmissionGate,
     pub access: Access,
-    /// Bucket settings.
     pub buckets: Rc<dyn Buckets>,
-    /// Which databases are known to be there, a bit for each.
-    pub known: std::cell::Cell<u16>,
-    /// Held by whoever has a database made.
-    pub making: Mutex<()>,
+    /// A bit for each database whose bucket is known to exist.
+    pub created_databases: std::cell::Cell<u16>,
+    /// Held while creating a database's bucket.
+    pub create_lock: Mutex<()>,
     pub pubsub: Broker,
-    pub lua: Rc<Lua>,
+    pub lua: Rc<LuaEngine>,
     pub scripts: Arc<ScriptCache>,
-    /// How long a command may take.
+    /// Timeout per command.
     pub timeout: Duration,
-    /// Largest value.
     pub value_max_bytes: usize,
-    /// Memory for what clients send.
+    /// Memory budget for client input.
     pub budget: Budget,
     /// Wall clock in Unix milliseconds.
     pub wall_ms: Rc<dyn Fn() -> u64>,
-    /// Counters.
     pub stats: Arc<RedisStats>,
-    /// What clients are told of the server.
-    pub about: About,
+    pub server_info: ServerInfo,
 }
 
-/// Before a database is asked for again.
-const AGAIN: Duration = Duration::from_millis(20);
-/// Fewer keys than these are answered sooner in a batch with those of other clients.
-const AT_ONCE_MIN: usize = 8;
-/// Keys that one client may have answered at once, while all others wait.
-const AT_ONCE_MAX: usize = 128;
-/// Once so many waves have timed out, the rest fail at once. One silent owner then fails only its
-/// own keys, and an outage does not cost a timeout for each command.
+const CREATE_RETRY_INTERVAL: Duration = Duration::from_millis(20);
+/// Minimum keys for [`RedisPort::read_from_cache`]. Fewer are served faster in a shared batch.
+const FAST_PATH_KEYS_MIN: usize = 8;
+/// Maximum keys for [`RedisPort::read_from_cache`], which blocks all other clients.
+const FAST_PATH_KEYS_MAX: usize = 128;
+/// After this many of a pipeline's waves have timed out, the rest fail at once. A single timeout
+/// thus fails only its own keys, but an outage does not cost one timeout per command.
 const TIMEOUTS_MAX: usize = 2;
-/// Bytes that a command may have beside its longest value.
-const BESIDE_BYTES: usize = 1 << 20;
+/// Bytes allowed in a command beyond the largest value.
+const COMMAND_OVERHEAD_BYTES: usize = 1 << 20;
 
-/// The bucket of a database.
 pub fn bucket(database: u8) -> Bytes {
     Bytes::from_static(DATABASES[usize::from(database)].as_bytes())
 }
 
-pub(super) fn name_of(database: u8) -> BucketName {
+pub(super) fn bucket_name(database: u8) -> BucketName {
     BucketName::new(&bucket(database)).expect("the names of databases are valid")
 }
 
-impl<C: Coordinator + 'static> Port<C> {
-    /// When a command that begins now must be answered.
+impl RedisPort {
     pub fn deadline(&self) -> Instant {
         Instant::now() + self.timeout
     }
 
-    /// Longest command.
     pub fn command_max_bytes(&self) -> usize {
-        self.value_max_bytes + BESIDE_BYTES
+        self.value_max_bytes + COMMAND_OVERHEAD_BYTES
     }
 
-    /// The error for a command or a transaction of so many bytes that finds no memory.
-    pub(super) fn no_memory(&self, what: &str, bytes: usize) -> String {
+    /// Returns the error for a command or transaction of `bytes` that exceeds the memory budget.
+    pub(super) fn no_memory(&self, subject: &str, bytes: usize) -> String {
         match self.budget.total() {
             total if bytes > total => format!(
-                "ERR the {what} exceeds the memory limit of {total} bytes (http.bodies_max_bytes). try: a shorter one"
+                "ERR the {subject} exceeds the memory limit of {total} bytes (http.bodies_max_bytes). try: a shorter one"
             ),
             _ => {
                 "TRYAGAIN nothing was stored: the memory limit for requests is reached".to_string()
@@ -106,174 +93,180 @@ impl<C: Coordinator + 'static> Port<C> {
         }
     }
 
-    /// A sum for what commands show until it is written down.
-    pub(super) fn shown(&self) -> Rc<Unread> {
-        Rc::new(Unread::of(self.gate.pressure().answers()))
+    /// Returns a counter for the memory of results that are not yet in the reply buffer.
+    pub(super) fn new_reply_counter(&self) -> Rc<UnreadBytes> {
+        Rc::new(UnreadBytes::new(self.gate.pressure().responses()))
     }
 
-    /// Whether a database has its bucket.
-    pub fn is_made(&self, database: u8) -> bool {
+    /// Returns whether the database's bucket is declared in Redis mode.
+    pub fn is_created(&self, database: u8) -> bool {
         let settings = BucketName::new(&bucket(database)).map(|name| self.buckets.settings(name));
         matches!(settings, Some(Ok(found)) if found.declared && found.settings.mode == Mode::Redis)
     }
 
-    /// Refuses a database that is being restored.
-    ///
-    /// # Errors
-    /// `LOADING`, which Redis answers while it loads its data set, and which clients retry.
-    pub fn unlocked(&self, database: u8) -> Result<(), Answer> {
-        Ok(self.buckets.admit(&bucket(database), None)?)
+    /// Fails with `LOADING` during a restore. Redis sends that error at startup, so clients retry.
+    pub fn check_unlocked(&self, database: u8) -> Result<(), RedisReply> {
+        Ok(self.buckets.check_restore_locks(&bucket(database), None)?)
     }
 
-    /// Has the bucket of a database made if it is not there.
-    ///
-    /// # Errors
-    /// It is being restored, could not be made, or was declared with another mode.
-    pub async fn prepare(&self, database: u8) -> Result<Bytes, Answer> {
+    /// Returns the database's bucket, creating it if necessary. Fails if the bucket is being
+    /// restored, cannot be created, or was declared with another mode.
+    pub async fn prepare(&self, database: u8) -> Result<Bytes, RedisReply> {
         let name = bucket(database);
-        self.unlocked(database)?;
-        if self.known.get() >> database & 1 == 1 {
+        self.check_unlocked(database)?;
+        if self.created_databases.get() >> database & 1 == 1 {
             return Ok(name);
         }
-        let bucket = name_of(database);
-        let until = self.deadline();
-        // The first of many clients has it made, and the others find it.
-        let _turn = timeout_at(until, self.making.lock()).await;
-        while self.known.get() >> database & 1 == 0 && !self.is_made(database) {
+        let bucket = bucket_name(database);
+        let deadline = self.deadline();
+        // The first client creates the bucket; the others then find it.
+        let _guard = timeout_at(deadline, self.create_lock.lock()).await;
+        while self.created_databases.get() >> database & 1 == 0 && !self.is_created(database) {
             let change = SettingsChange { mode: Some(Mode::Redis), ..SettingsChange::default() };
             match self.buckets.change(bucket.clone(), change).await {
                 Ok(_) => break,
-                Err(SettingsError::Busy | SettingsError::Races(_)) if Instant::now() < until => {
-                    sleep(AGAIN).await;
+                Err(SettingsError::Busy | SettingsError::Races(_)) if Instant::now() < deadline => {
+                    sleep(CREATE_RETRY_INTERVAL).await;
                 }
                 Err(error) => return Err(error.into()),
             }
         }
-        self.known.set(self.known.get() | 1 << database);
+        self.created_databases.set(self.created_databases.get() | 1 << database);
         Ok(name)
     }
 
-    /// Runs commands that were sent together; one answer for each. What they show is counted in `shown`.
+    /// Runs a pipeline or transaction. The replies' memory is counted in `reply_bytes`.
     pub async fn run(
         &self,
         database: u8,
-        (mut commands, sent): (Vec<Planned>, Sent),
-        shown: &Rc<Unread>,
-    ) -> Vec<Answer> {
+        (mut commands, submission): (Vec<CommandPlan>, Submission),
+        reply_bytes: &Rc<UnreadBytes>,
+    ) -> Vec<RedisReply> {
         let (bucket, _permit) = match self.admit(database, &commands).await {
             Ok(admitted) => admitted,
-            Err(answer) => return commands.iter().map(|_| answer.clone()).collect(),
+            Err(reply) => return commands.iter().map(|_| reply.clone()).collect(),
         };
-        let (count, mut refused, mut number) = (commands.len(), Vec::new(), 0);
+        let (count, mut refused, mut index) = (commands.len(), Vec::new(), 0);
         commands.retain_mut(|command| {
-            command.settle_invalid_keys();
-            let why = self.refused(&bucket, command).map(|why| (number, why));
-            let is_possible = why.is_none();
-            refused.extend(why);
-            number += 1;
-            is_possible
+            command.resolve_invalid_keys();
+            let error = self.validation_error(&bucket, command).map(|error| (index, error));
+            let is_valid = error.is_none();
+            refused.extend(error);
+            index += 1;
+            is_valid
         });
-        let mut costly = CostlyReplies::new(shown, &self.gate, self.timeout);
-        let (whole, told) = match sent {
-            Sent::Pipeline => self.at_once(&bucket, &commands, shown),
-            Sent::Transaction => (0, Vec::new()),
+        let mut costly = CostlyReplies::new(reply_bytes, &self.gate, self.timeout);
+        let (completed, op_results) = match submission {
+            Submission::Pipeline => self.read_from_cache(&bucket, &commands, reply_bytes),
+            Submission::Transaction => (0, Vec::new()),
         };
-        let (mut answers, mut told) = (Vec::with_capacity(commands.len()), told.into_iter());
-        for Planned { steps, answer } in commands.drain(..whole) {
-            let told = told.by_ref().take(steps.len()).collect();
-            answers.push(match is_costly(&steps) {
-                true => costly.build(answer, told, false).await,
-                false => answer(told),
+        let (mut replies, mut op_results) =
+            (Vec::with_capacity(commands.len()), op_results.into_iter());
+        for CommandPlan { steps, build_reply: reply } in commands.drain(..completed) {
+            let op_results = op_results.by_ref().take(steps.len()).collect();
+            replies.push(match is_costly(&steps) {
+                true => costly.build(reply, op_results, false).await,
+                false => reply(op_results),
             });
         }
         if !commands.is_empty() {
-            let results = self.run_waves((database, &bucket), (commands, sent), shown).await;
+            let results =
+                self.run_waves((database, &bucket), (commands, submission), reply_bytes).await;
             if let Some(results) = results {
-                results.reply(&mut answers, &mut costly).await;
+                results.reply(&mut replies, &mut costly).await;
             }
         }
-        // Whoever worked on them is gone: nobody knows how far it came.
-        answers.resize_with(count - refused.len(), || RequestError::mismatch(true).into());
+        // Replies are missing if the batch's task ended early. Their outcome is unknown.
+        replies.resize_with(count - refused.len(), || RequestError::unexpected_reply(true).into());
         if refused.is_empty() {
-            return answers;
+            return replies;
         }
-        let (mut done, mut refused) = (answers.into_iter(), refused.into_iter().peekable());
-        let answer = |at| {
-            refused.next_if(|(number, _)| *number == at).map(|(_, why)| why).or_else(|| done.next())
+        let (mut done, mut refused) = (replies.into_iter(), refused.into_iter().peekable());
+        let reply = |at| {
+            refused
+                .next_if(|(index, _)| *index == at)
+                .map(|(_, error)| error)
+                .or_else(|| done.next())
         };
-        (0..count).filter_map(answer).collect()
+        (0..count).filter_map(reply).collect()
     }
 
-    /// Runs commands in their order. None if their results were lost.
+    /// Runs commands in waves (see [`order`]). Returns `None` if their results were lost.
     async fn run_waves(
         &self,
         (database, bucket): (u8, &Bytes),
-        (commands, sent): (Vec<Planned>, Sent),
-        shown: &Rc<Unread>,
-    ) -> Option<Results> {
-        let atomic = self.atomic_keys(bucket, &commands);
-        let (mut results, mut steps) = Results::expect(commands, shown);
-        let (waves, mut timeouts) = (order::waves(&mut steps, sent), 0);
+        (commands, submission): (Vec<CommandPlan>, Submission),
+        reply_bytes: &Rc<UnreadBytes>,
+    ) -> Option<PipelineResults> {
+        let atomic_keys = self.atomic_keys(bucket, &commands);
+        let (mut results, mut steps) = PipelineResults::from_plans(commands, reply_bytes);
+        let (waves, mut timeouts) = (order::waves(&mut steps, submission), 0);
         let mut steps = steps.into_iter();
-        for (number, length) in waves.into_iter().enumerate() {
-            let may_go_on = match timeouts {
-                TIMEOUTS_MAX => Err(Failure::NotRun),
+        for (wave_index, length) in waves.into_iter().enumerate() {
+            let may_continue = match timeouts {
+                TIMEOUTS_MAX => Err(CommandFailure::NotRun),
                 // A restore may have begun meanwhile.
-                _ if number > 0 => self.unlocked(database).map_err(Failure::Refused),
+                _ if wave_index > 0 => {
+                    self.check_unlocked(database).map_err(CommandFailure::Rejected)
+                }
                 _ => Ok(()),
             };
-            if let Err(refusal) = may_go_on {
-                steps.for_each(|one| results.fail(one.origin.0, refusal.clone()));
+            if let Err(refusal) = may_continue {
+                steps.for_each(|key_step| results.fail(key_step.origin.0, refusal.clone()));
                 break;
             }
-            let wave = (steps.by_ref().take(length), &atomic);
-            results = self.gather.run(bucket, wave, results, self.deadline()).await?;
+            let wave = (steps.by_ref().take(length), &atomic_keys);
+            results = self.batcher.run(bucket, wave, results, self.deadline()).await?;
             timeouts += usize::from(results.timed_out);
         }
         Some(results)
     }
 
-    /// Runs the reads that the commands begin with, as far as that needs no waiting. Returns how many commands that
-    /// completes, and the results of their steps.
-    fn at_once(
+    /// Serves the leading reads from the cache, as far as possible without waiting. Returns the
+    /// number of completed commands and the results of their steps.
+    fn read_from_cache(
         &self,
         bucket: &Bytes,
-        commands: &[Planned],
-        shown: &Rc<Unread>,
-    ) -> (usize, Vec<Told>) {
+        commands: &[CommandPlan],
+        reply_bytes: &Rc<UnreadBytes>,
+    ) -> (usize, Vec<OpResult>) {
         let mut keys = 0;
         let reads = commands.iter().take_while(|command| {
             keys += command.steps.len();
-            keys <= AT_ONCE_MAX && command.steps.iter().all(|(_, step)| step.what.looks())
+            keys <= FAST_PATH_KEYS_MAX
+                && command.steps.iter().all(|(_, step)| step.op.is_read_only())
         });
         let reads = &commands[..reads.count()];
-        if reads.iter().map(|command| command.steps.len()).sum::<usize>() < AT_ONCE_MIN {
+        if reads.iter().map(|command| command.steps.len()).sum::<usize>() < FAST_PATH_KEYS_MIN {
             return (0, Vec::new());
         }
-        let (mut steps, mut told) = (reads.iter().flat_map(|command| &command.steps), Vec::new());
-        self.coordinator.read_cached(bucket, &mut steps, &mut |one| {
-            // A batch refuses what there is no room for.
-            let fits = one.bytes() == 0 || self.gate.has_room_to_tell();
+        let (mut steps, mut op_results) =
+            (reads.iter().flat_map(|command| &command.steps), Vec::new());
+        self.coordinator.read_cached(bucket, &mut steps, &mut |result| {
+            // If the budget is exhausted, leave the read to the batcher, which rejects it.
+            let fits = result.bytes() == 0 || self.gate.has_response_budget();
             if fits {
-                shown.add(one.bytes() as u64);
-                told.reserve(reads.len().saturating_sub(told.len()));
-                told.push(one);
+                reply_bytes.add(result.bytes() as u64);
+                op_results.reserve(reads.len().saturating_sub(op_results.len()));
+                op_results.push(result);
             }
             fits
         });
-        let mut left = told.len();
-        let whole = reads.iter().map_while(|command| {
+        let mut left = op_results.len();
+        let completed = reads.iter().map_while(|command| {
             left = left.checked_sub(command.steps.len())?;
             Some(())
         });
-        let (whole, mut lookups) = (whole.count(), Lookups::default());
-        told[..told.len() - left].iter().for_each(|told| lookups.count(told));
+        let (completed, mut lookups) = (completed.count(), Lookups::default());
+        op_results[..op_results.len() - left]
+            .iter()
+            .for_each(|op_results| lookups.count(op_results));
         lookups.publish(&self.stats);
-        (whole, told)
+        (completed, op_results)
     }
 
-    /// The keys on which these commands are atomic.
-    fn atomic_keys(&self, bucket: &[u8], commands: &[Planned]) -> HashSet<Bytes> {
+    /// Returns the keys on which these commands are atomic.
+    fn atomic_keys(&self, bucket: &[u8], commands: &[CommandPlan]) -> HashSet<Bytes> {
         let steps = commands.iter().flat_map(|command| &command.steps);
         let mut keys =
             steps.filter(|(_, step)| step.is_conditional()).map(|(key, _)| key.clone()).peekable();
@@ -283,33 +276,33 @@ impl<C: Coordinator + 'static> Port<C> {
         }
     }
 
-    /// Takes commands on, if there is room for them.
-    async fn admit(&self, database: u8, commands: &[Planned]) -> Result<(Bytes, Permit), Answer> {
+    async fn admit(
+        &self,
+        database: u8,
+        commands: &[CommandPlan],
+    ) -> Result<(Bytes, Permit), RedisReply> {
         let bucket = self.prepare(database).await?;
         let steps = || commands.iter().flat_map(|command| &command.steps);
-        if steps().any(|(_, step)| step.shows) {
-            self.gate.may_tell()?;
+        if steps().any(|(_, step)| step.return_value) {
+            self.gate.check_response_budget()?;
         }
-        Ok((bucket, self.gate.enter(several(steps().count()))?))
+        Ok((bucket, self.gate.enter(weight_of_keys(steps().count()))?))
     }
 
-    /// Why a command cannot be, if it cannot.
-    fn refused(&self, bucket: &[u8], command: &Planned) -> Option<Answer> {
-        let only_atomic = command.steps.iter().any(|(_, step)| step.what.is_only_atomic());
-        only_atomic
-            .then(|| self.needs_atomic(bucket).err())
+    fn validation_error(&self, bucket: &[u8], command: &CommandPlan) -> Option<RedisReply> {
+        let requires_atomic = command.steps.iter().any(|(_, step)| step.op.requires_atomic());
+        requires_atomic
+            .then(|| self.require_atomic(bucket).err())
             .flatten()
-            .or_else(|| command.exceeds(self.value_max_bytes))
+            .or_else(|| command.size_error(self.value_max_bytes))
     }
 
-    /// # Errors
-    /// The bucket has no atomic operations.
-    pub fn needs_atomic(&self, bucket: &[u8]) -> Result<(), Answer> {
+    pub fn require_atomic(&self, bucket: &[u8]) -> Result<(), RedisReply> {
         if !self.buckets.atomic(bucket).is_off() {
             return Ok(());
         }
         let bucket = String::from_utf8_lossy(bucket);
-        Err(Answer::Error(format!(
+        Err(RedisReply::Error(format!(
             "ERR WATCH, scripts, RENAME and COPY need atomic operations, which are off in this database. try: kvasir bucket set \
              {bucket} --atomic conditional"
         )))

@@ -1,80 +1,89 @@
-//! All keys of a database: SCAN, KEYS, DBSIZE, INFO keyspace and FLUSHDB, over the lists and counts of the coordinator.
+//! Commands on all keys of a database: SCAN, KEYS, DBSIZE, INFO keyspace and FLUSHDB, built on the
+//! coordinator's listings and counts.
 //!
-//! The cursor of a client is the leading bits of the hash at which the next page begins, so it is good for ever and on every
-//! node.
+//! A cursor is the leading bits of the hash at which the next page starts, so it never expires and
+//! is valid on every node.
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvasir_core::usage::Selection;
+use kvasir_core::usage::UsageQuery;
 use tokio::time::Instant;
 
-use super::codec::Answer;
-use super::command::{integer, syntax};
-use super::failure::Failure;
-use super::keys::name;
-use super::run::{Port, name_of};
-use crate::coordinator::{Coordinator, ListPage, ListRequest, ListedKey};
-use crate::edge::admission::{BATCH, ONE};
-use crate::edge::http::buckets::SettingsError;
-use crate::edge::http::clear::{self, ClearError, PAGE_KEYS};
-use crate::glob::{Matcher, beginning};
+use super::codec::RedisReply;
+use super::command::{integer, syntax_error};
+use super::failure::CommandFailure;
+use super::keys::type_name;
+use super::run::{RedisPort, bucket_name};
+use crate::coordinator::clear::{ClearError, PAGE_KEYS};
+use crate::coordinator::{ListPage, ListRequest, ListedKey};
+use crate::edge::admission::{BATCH_WEIGHT, SINGLE_WEIGHT};
+use crate::edge::buckets::SettingsError;
+use crate::edge::buckets::clear_step;
+use crate::glob::{Matcher, literal_prefix};
 
-/// Most keys that KEYS names, and most bytes of them.
-const NAMED_MAX: usize = 100_000;
-const NAMED_MAX_BYTES: usize = 16 << 20;
-/// Cursors stay below 2^53, since JavaScript clients keep them in a float and PHP's in a signed integer.
+/// Limits on the number and total size of the keys that KEYS returns.
+const KEYS_REPLY_MAX: usize = 100_000;
+const KEYS_REPLY_MAX_BYTES: usize = 16 << 20;
+/// Low hash bits that a cursor omits. Cursors must stay below 2^53, because JavaScript clients keep
+/// them in a float and PHP clients in a signed integer.
 const CURSOR_SHIFT: u32 = 11;
-/// A page that meets mostly tombstones ends after this long, well before clients time out.
+/// Time limit for a page, so that scanning many tombstones does not make clients time out.
 const PAGE_TIME: Duration = Duration::from_millis(100);
-/// Many clients send INFO when they connect, so it does not wait long for other nodes.
+/// Short, because many clients send INFO when they connect.
 const INFO_TIMEOUT: Duration = Duration::from_millis(200);
 const NO_OWNER: &str = "TRYAGAIN no owner of some keys responded, so the result would be incomplete. \
      try: another node, or kvasir status";
 const PARTLY_FLUSHED: &str = "some keys may have been deleted; repeat the command";
 
-/// Where a cursor points. A larger one is a whole hash, from a node of an earlier version.
-fn hash_of(cursor: u64) -> u64 {
+/// A cursor too large to shift is a full hash, issued by a node of an earlier version.
+fn cursor_to_hash(cursor: u64) -> u64 {
     cursor.checked_mul(1 << CURSOR_SHIFT).unwrap_or(cursor)
 }
 
-/// The reply to a flush that failed. `has_begun` if an earlier step has deleted keys.
-fn flush_failure(error: ClearError, has_begun: bool) -> Answer {
+/// Returns the reply to a failed flush. `has_deleted` is true if an earlier step deleted keys.
+fn flush_failure(error: ClearError<SettingsError>, has_deleted: bool) -> RedisReply {
     match error {
-        // Other keys of the same page may be deleted.
-        ClearError::Keys(error) => Failure::Request(error).after(PARTLY_FLUSHED),
+        // Other keys of the same page may already be deleted.
+        ClearError::Keys(error) => {
+            CommandFailure::Request(error).after_partial_write(PARTLY_FLUSHED)
+        }
         ClearError::Unconfirmed
         | ClearError::Document(SettingsError::NoMajority { may_be_chosen: true }) => {
-            Answer::Error(format!("UNKNOWN the database may have been flushed: {error}"))
+            RedisReply::Error(format!("UNKNOWN the database may have been flushed: {error}"))
         }
-        ClearError::Document(error) => flush_refusal(error.into(), has_begun),
+        ClearError::Document(error) => flush_refusal(error.into(), has_deleted),
     }
 }
 
-fn flush_refusal(refusal: Answer, has_begun: bool) -> Answer {
-    if has_begun { Failure::Refused(refusal).after(PARTLY_FLUSHED) } else { refusal }
+fn flush_refusal(refusal: RedisReply, has_deleted: bool) -> RedisReply {
+    if has_deleted {
+        CommandFailure::Rejected(refusal).after_partial_write(PARTLY_FLUSHED)
+    } else {
+        refusal
+    }
 }
 
-impl<C: Coordinator + 'static> Port<C> {
+impl RedisPort {
     async fn page(
         &self,
         bucket: &Bytes,
         (from_hash, cursor, prefix): (u64, Option<String>, &Bytes),
         limit: usize,
-    ) -> Result<ListPage, Answer> {
-        let _permit = self.gate.enter(ONE)?;
+    ) -> Result<ListPage, RedisReply> {
+        let _permit = self.gate.enter(SINGLE_WEIGHT)?;
         let list = ListRequest::keys(bucket.clone(), from_hash, limit, self.deadline());
         let (prefix, page_time) = (prefix.clone(), Some(PAGE_TIME));
         let page = self.coordinator.list(ListRequest { prefix, cursor, page_time, ..list }).await?;
-        if page.lacks_owners() { Err(Answer::Error(NO_OWNER.to_string())) } else { Ok(page) }
+        if page.lacks_owners() { Err(RedisReply::Error(NO_OWNER.to_string())) } else { Ok(page) }
     }
 
-    /// SCAN: some keys, and where to go on.
-    pub async fn scan(&self, database: u8, args: &[Bytes]) -> Result<Answer, Answer> {
-        let syntax = || Answer::Error("ERR syntax error".to_string());
+    /// SCAN: returns a page of keys and the next cursor.
+    pub async fn scan(&self, database: u8, args: &[Bytes]) -> Result<RedisReply, RedisReply> {
+        let syntax = || RedisReply::Error("ERR syntax error".to_string());
         let cursor = std::str::from_utf8(&args[1]).ok().and_then(|text| text.parse::<u64>().ok());
-        let cursor = cursor.ok_or_else(|| Answer::Error("ERR invalid cursor".to_string()))?;
-        let (mut pattern, mut count, mut wanted) = (Bytes::from_static(b"*"), 10, None);
+        let cursor = cursor.ok_or_else(|| RedisReply::Error("ERR invalid cursor".to_string()))?;
+        let (mut pattern, mut count, mut type_filter) = (Bytes::from_static(b"*"), 10, None);
         for option in args[2..].chunks(2) {
             let [word, value] = option else { return Err(syntax()) };
             match &word.to_ascii_uppercase()[..] {
@@ -85,44 +94,45 @@ impl<C: Coordinator + 'static> Port<C> {
                         .filter(|n| *n > 0)
                         .ok_or_else(syntax)?
                 }
-                b"TYPE" => wanted = Some(value.to_ascii_lowercase()),
+                b"TYPE" => type_filter = Some(value.to_ascii_lowercase()),
                 _ => return Err(syntax()),
             }
         }
         let bucket = self.prepare(database).await?;
-        let (from, prefix) = (hash_of(cursor), beginning(&pattern));
+        let (from, prefix) = (cursor_to_hash(cursor), literal_prefix(&pattern));
         let mut page = self.page(&bucket, (from, None, &prefix), count).await?;
-        // Keys that share a cursor belong to one page, or the scan would not advance.
+        // Extend the page until its cursor differs from the request's, or the scan would loop.
         while page.next_hash.is_some_and(|next| next >> CURSOR_SHIFT == from >> CURSOR_SHIFT) {
             let mut more = self.page(&bucket, (from, page.next.take(), &prefix), count).await?;
             page.keys.append(&mut more.keys);
             page = ListPage { keys: page.keys, ..more };
         }
-        let of_type = |listed: &ListedKey| {
-            let own = || name(listed.shape.kind(page.now_ms));
-            wanted.as_ref().is_none_or(|wanted| wanted == own().as_bytes())
+        let matches_type = |listed: &ListedKey| {
+            let key_type = || type_name(listed.shape.kind(page.now_ms));
+            type_filter.as_ref().is_none_or(|type_filter| type_filter == key_type().as_bytes())
         };
         let mut matcher = Matcher::default();
-        let keys =
-            page.keys.into_iter().filter(|one| matcher.fits(&pattern, &one.key) && of_type(one));
-        let keys = keys.map(|listed| Answer::Bytes(listed.key)).collect();
+        let keys = page
+            .keys
+            .into_iter()
+            .filter(|listed| matcher.is_match(&pattern, &listed.key) && matches_type(listed));
+        let keys = keys.map(|listed| RedisReply::Bytes(listed.key)).collect();
         matcher.finish()?;
         let next = (page.next_hash.unwrap_or(0) >> CURSOR_SHIFT).to_string();
-        Ok(Answer::List(vec![Answer::text(next), Answer::List(keys)]))
+        Ok(RedisReply::List(vec![RedisReply::text(next), RedisReply::List(keys)]))
     }
 
-    /// Goes through all keys, page by page.
-    async fn all(
+    async fn for_each_page(
         &self,
         database: u8,
         pattern: &[u8],
-        mut each: impl FnMut(Vec<Bytes>) -> Result<(), Answer>,
-    ) -> Result<(), Answer> {
+        mut on_page: impl FnMut(Vec<Bytes>) -> Result<(), RedisReply>,
+    ) -> Result<(), RedisReply> {
         let bucket = self.prepare(database).await?;
-        let (mut from, prefix) = (0, beginning(pattern));
+        let (mut from, prefix) = (0, literal_prefix(pattern));
         loop {
             let page = self.page(&bucket, (from, None, &prefix), PAGE_KEYS).await?;
-            each(page.keys.into_iter().map(|listed| listed.key).collect())?;
+            on_page(page.keys.into_iter().map(|listed| listed.key).collect())?;
             match page.next_hash {
                 Some(next) => from = next,
                 None => return Ok(()),
@@ -130,33 +140,34 @@ impl<C: Coordinator + 'static> Port<C> {
         }
     }
 
-    /// KEYS: all that fit a pattern, up to a bound.
-    pub async fn keys(&self, database: u8, pattern: &Bytes) -> Result<Answer, Answer> {
+    /// KEYS: returns all keys that match a pattern, up to a limit.
+    pub async fn keys(&self, database: u8, pattern: &Bytes) -> Result<RedisReply, RedisReply> {
         let (mut found, mut bytes) = (Vec::new(), 0);
-        self.all(database, pattern, |keys| {
+        self.for_each_page(database, pattern, |keys| {
             let mut matcher = Matcher::default();
-            for key in keys.into_iter().filter(|key| matcher.fits(pattern, key)) {
+            for key in keys.into_iter().filter(|key| matcher.is_match(pattern, key)) {
                 bytes += key.len();
-                found.push(Answer::Bytes(key));
+                found.push(RedisReply::Bytes(key));
             }
             matcher.finish()?;
-            match found.len() > NAMED_MAX || bytes > NAMED_MAX_BYTES {
-                true => Err(Answer::Error("ERR too many keys for one reply. try: SCAN".into())),
+            match found.len() > KEYS_REPLY_MAX || bytes > KEYS_REPLY_MAX_BYTES {
+                true => Err(RedisReply::Error("ERR too many keys for one reply. try: SCAN".into())),
                 false => Ok(()),
             }
         })
         .await?;
-        Ok(Answer::List(found))
+        Ok(RedisReply::List(found))
     }
 
-    /// DBSIZE. A small database is listed, which is exact even while replicas differ.
-    pub async fn size(&self, database: u8) -> Result<Answer, Answer> {
+    /// DBSIZE. Uses the nodes' counters for a large database. A small one is listed instead, which
+    /// is exact even while replicas differ.
+    pub async fn size(&self, database: u8) -> Result<RedisReply, RedisReply> {
         self.prepare(database).await?;
         let counts = {
-            let _permit = self.gate.enter(ONE)?;
+            let _permit = self.gate.enter(SINGLE_WEIGHT)?;
             self.coordinator
                 .usage(
-                    Selection::Buckets(vec![name_of(database)]),
+                    UsageQuery::Buckets(vec![bucket_name(database)]),
                     Instant::now() + self.timeout / 4,
                 )
                 .await?
@@ -166,30 +177,31 @@ impl<C: Coordinator + 'static> Port<C> {
             .values()
             .find(|usage| counts.complete && usage.records > PAGE_KEYS as u64)
         {
-            return Ok(Answer::Number(usage.keys as i64));
+            return Ok(RedisReply::Number(usage.keys as i64));
         }
         let mut count = 0;
-        self.all(database, b"*", |keys| {
+        self.for_each_page(database, b"*", |keys| {
             count += keys.len() as i64;
             Ok(())
         })
         .await?;
-        Ok(Answer::Number(count))
+        Ok(RedisReply::Number(count))
     }
 
-    /// The lines of INFO keyspace for these databases. INFO does not fail for want of them.
+    /// Returns the keyspace section of INFO. It is empty on failure, so that INFO still succeeds.
     pub async fn keyspace(&self, databases: Vec<u8>) -> String {
-        let Some(Ok(_permit)) = databases.first().map(|_| self.gate.enter(ONE)) else {
+        let Some(Ok(_permit)) = databases.first().map(|_| self.gate.enter(SINGLE_WEIGHT)) else {
             return String::new();
         };
-        let selection = Selection::Buckets(databases.iter().copied().map(name_of).collect());
+        let selection = UsageQuery::Buckets(databases.iter().copied().map(bucket_name).collect());
         let counts = self
             .coordinator
             .usage(selection, Instant::now() + INFO_TIMEOUT)
             .await
             .unwrap_or_default();
         let line = |database| {
-            let usage = counts.buckets.get(&name_of(database)).filter(|usage| usage.keys > 0)?;
+            let usage =
+                counts.buckets.get(&bucket_name(database)).filter(|usage| usage.keys > 0)?;
             Some(format!(
                 "db{database}:keys={},expires={},avg_ttl=0\r\n",
                 usage.keys, usage.expiring
@@ -198,29 +210,34 @@ impl<C: Coordinator + 'static> Port<C> {
         databases.into_iter().filter_map(line).collect()
     }
 
-    /// FLUSHDB and FLUSHALL. What is written meanwhile may stay.
-    pub async fn flush(&self, databases: &[u8], options: &[Bytes]) -> Result<Answer, Answer> {
+    /// FLUSHDB and FLUSHALL. Concurrent writes may survive.
+    pub async fn flush(
+        &self,
+        databases: &[u8],
+        options: &[Bytes],
+    ) -> Result<RedisReply, RedisReply> {
         match options {
             [] => {}
             [mode] if mode.eq_ignore_ascii_case(b"sync") || mode.eq_ignore_ascii_case(b"async") => {
             }
-            _ => return syntax(),
+            _ => return syntax_error(),
         }
-        let (node, mut has_begun) = ((&*self.coordinator, &*self.buckets), false);
+        let (node, mut has_deleted) = ((&*self.coordinator, &*self.buckets), false);
         for &database in databases {
-            self.prepare(database).await.map_err(|refusal| flush_refusal(refusal, has_begun))?;
+            self.prepare(database).await.map_err(|refusal| flush_refusal(refusal, has_deleted))?;
             let mut from = None;
             loop {
-                let permit = self.gate.enter(BATCH);
-                let _permit = permit.map_err(|full| flush_refusal(full.into(), has_begun))?;
-                let step = clear::step(node, &name_of(database), from, self.timeout).await;
-                from = step.map_err(|error| flush_failure(error, has_begun))?.next;
-                has_begun = true;
+                let permit = self.gate.enter(BATCH_WEIGHT);
+                let _permit =
+                    permit.map_err(|rejected| flush_refusal(rejected.into(), has_deleted))?;
+                let step = clear_step(node, &bucket_name(database), from, self.timeout).await;
+                from = step.map_err(|error| flush_failure(error, has_deleted))?.next;
+                has_deleted = true;
                 if from.is_none() {
                     break;
                 }
             }
         }
-        Ok(Answer::OK)
+        Ok(RedisReply::OK)
     }
 }

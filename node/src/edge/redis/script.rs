@@ -1,25 +1,25 @@
 //! `EVAL`, `EVALSHA` and `SCRIPT`.
 //!
-//! Clients expect a script that they loaded over one connection to be known on all others, which may lead to other nodes. So a
-//! node asks its peers before it answers `NOSCRIPT`.
+//! Clients expect a script loaded over one connection to be available on all others, which may lead
+//! to other nodes. A node therefore queries its peers before it replies `NOSCRIPT`.
 
 use std::collections::HashMap;
 
 use bytes::Bytes;
-use kvasir_core::version::{Only, Script, What};
+use kvasir_core::version::{Condition, KeyOp, Script};
 use kvasir_script::sha1_hex;
 use tokio::time::Instant;
 
-use super::codec::Answer;
+use super::codec::RedisReply;
 use super::collection::seed;
-use super::command::{Understood, error, integer, one, planned};
+use super::command::{Parsed, error, integer, plan_one, plan_steps};
 use super::lua;
-use super::run::Port;
-use crate::coordinator::{Coordinator, ScriptRequest};
+use super::run::RedisPort;
+use crate::coordinator::ScriptRequest;
 
 const SHA_BYTES: usize = 40;
 
-/// None if the text is no SHA-1.
+/// Returns `text` in lower case if it is a hexadecimal SHA-1.
 fn sha(text: &[u8]) -> Option<String> {
     let valid = text.len() == SHA_BYTES && text.iter().all(u8::is_ascii_hexdigit);
     valid.then(|| String::from_utf8_lossy(text).to_ascii_lowercase())
@@ -34,14 +34,14 @@ fn declares_no_writes(source: &[u8]) -> bool {
     })
 }
 
-/// The scripts that an open transaction will load, by their SHA-1. Its later commands are planned
-/// before that happens.
+/// The scripts of the `SCRIPT LOAD` commands queued after `MULTI`, by SHA-1. A later `EVALSHA` in
+/// the transaction needs them, because it is planned before the load runs.
 #[derive(Default)]
 pub(super) struct QueuedScripts(HashMap<String, Bytes>);
 
 impl QueuedScripts {
-    /// Notes a command that was queued.
-    pub fn note(&mut self, args: &[Bytes]) {
+    /// Records the script if the queued command is `SCRIPT LOAD`.
+    pub fn record(&mut self, args: &[Bytes]) {
         if let [name, subcommand, source] = args
             && name.eq_ignore_ascii_case(b"script")
             && subcommand.eq_ignore_ascii_case(b"load")
@@ -51,14 +51,14 @@ impl QueuedScripts {
     }
 }
 
-impl<C: Coordinator + 'static> Port<C> {
+impl RedisPort {
     /// Plans `EVAL`, `EVALSHA` or their read-only variants.
     pub(super) async fn eval(
         &self,
         (command, args): (&str, &[Bytes]),
         may_write: bool,
         queued: &QueuedScripts,
-    ) -> Understood {
+    ) -> Parsed {
         let (keys, rest) = match usize::try_from(integer(&args[2])?)
             .map(|count| args[3..].split_at_checked(count))
         {
@@ -69,7 +69,7 @@ impl<C: Coordinator + 'static> Port<C> {
         let source = match command.starts_with("evalsha") {
             true => match sha(&args[1]).and_then(|sha| queued.0.get(&sha)) {
                 Some(source) => self.lua.check(source).ok().map(|()| source.clone()),
-                None => self.source(&args[1], self.deadline()).await,
+                None => self.find_source(&args[1], self.deadline()).await,
             },
             false => self.load(&args[1]).map(|_| Some(args[1].clone()))?,
         };
@@ -93,38 +93,41 @@ impl<C: Coordinator + 'static> Port<C> {
             seed: seed(now_ms),
         };
         match keys.first() {
-            Some(key) => {
-                one(key, (What::Script(Box::new(script)), Only::Always, true), lua::answer)
-            }
+            Some(key) => plan_one(
+                key,
+                (KeyOp::Script(Box::new(script)), Condition::Always, true),
+                lua::decode_reply,
+            ),
             None => {
                 let lua = self.lua.clone();
-                planned([].into_iter().collect(), move |_| lua.run_alone(&script, now_ms))
+                plan_steps([].into_iter().collect(), move |_| lua.run_without_key(&script, now_ms))
             }
         }
     }
 
-    /// `SCRIPT`.
-    pub(super) async fn script(&self, args: &[Bytes]) -> Result<Answer, Answer> {
+    pub(super) async fn script(&self, args: &[Bytes]) -> Result<RedisReply, RedisReply> {
         let is_mode = |word: &Bytes| {
             word.eq_ignore_ascii_case(b"sync") || word.eq_ignore_ascii_case(b"async")
         };
         let deadline = self.deadline();
         match (&args[1].to_ascii_uppercase()[..], &args[2..]) {
-            (b"LOAD", [source]) => self.load(source).map(Answer::text),
+            (b"LOAD", [source]) => self.load(source).map(RedisReply::text),
             (b"EXISTS", names @ [_, ..]) => {
                 let mut found = Vec::new();
                 for name in names {
-                    found.push(Answer::Number(self.source(name, deadline).await.is_some().into()));
+                    found.push(RedisReply::Number(
+                        self.find_source(name, deadline).await.is_some().into(),
+                    ));
                 }
-                Ok(Answer::List(found))
+                Ok(RedisReply::List(found))
             }
             (b"FLUSH", modes) if modes.len() <= 1 && modes.iter().all(is_mode) => {
-                self.coordinator.ask_peers(ScriptRequest::Flush, deadline).await;
+                self.coordinator.broadcast_script_request(ScriptRequest::Flush, deadline).await;
                 self.scripts.clear();
-                Ok(Answer::OK)
+                Ok(RedisReply::OK)
             }
             (b"KILL", []) => error("NOTBUSY No scripts in execution right now."),
-            (b"LIST", _) => Ok(Answer::List(Vec::new())),
+            (b"LIST", _) => Ok(RedisReply::List(Vec::new())),
             _ => error(
                 "ERR unknown subcommand or wrong number of arguments. Try SCRIPT LOAD, EXISTS or FLUSH",
             ),
@@ -132,7 +135,7 @@ impl<C: Coordinator + 'static> Port<C> {
     }
 
     /// Caches a script that compiles, and returns its SHA-1.
-    fn load(&self, source: &[u8]) -> Result<String, Answer> {
+    fn load(&self, source: &[u8]) -> Result<String, RedisReply> {
         let sha = sha1_hex(source);
         if self.scripts.get(&sha).is_none() {
             self.lua.check(source)?;
@@ -141,12 +144,15 @@ impl<C: Coordinator + 'static> Port<C> {
         Ok(sha)
     }
 
-    async fn source(&self, name: &[u8], deadline: Instant) -> Option<Bytes> {
+    async fn find_source(&self, name: &[u8], deadline: Instant) -> Option<Bytes> {
         let sha = sha(name)?;
         if let Some(source) = self.scripts.get(&sha) {
             return Some(source);
         }
-        let source = self.coordinator.ask_peers(ScriptRequest::Get(sha.clone()), deadline).await?;
+        let source = self
+            .coordinator
+            .broadcast_script_request(ScriptRequest::Get(sha.clone()), deadline)
+            .await?;
         (self.load(&source).ok()? == sha).then_some(source)
     }
 }

@@ -1,4 +1,4 @@
-//! Accepts the connections of the port.
+//! Accepts connections on the Redis port.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -11,28 +11,27 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::connection::Connection;
-pub use super::connection::Limits;
-use super::run::Port;
+pub use super::connection::ConnectionLimits;
+use super::run::RedisPort;
 use super::session::Session;
-use crate::coordinator::Coordinator;
-use crate::edge::http::server::Accept;
-use crate::remote::Remote;
+use crate::edge::accept::Accept;
+use crate::remote::RemoteClient;
 
-/// The port of one worker.
-pub struct Server<C> {
-    port: Port<C>,
-    limits: Limits,
-    next: Cell<u64>,
-    open: Cell<u64>,
+/// The Redis server of one worker.
+pub struct Server {
+    port: RedisPort,
+    limits: ConnectionLimits,
+    next_id: Cell<u64>,
+    open_connections: Cell<u64>,
 }
 
-impl<C: Coordinator + 'static> Server<C> {
-    /// Serves nobody yet.
-    pub fn new(port: Port<C>, limits: Limits) -> Rc<Self> {
-        Rc::new(Self { port, limits, next: Cell::new(1), open: Cell::new(0) })
+impl Server {
+    pub fn new(port: RedisPort, limits: ConnectionLimits) -> Rc<Self> {
+        Rc::new(Self { port, limits, next_id: Cell::new(1), open_connections: Cell::new(0) })
     }
 
-    /// Serves until `drain` turns true, then waits up to `grace` for commands in work. Must run inside a `LocalSet`.
+    /// Serves until `drain` turns true, then waits up to `grace` for commands in flight. Must run
+    /// inside a `LocalSet`.
     pub async fn run<A: Accept>(
         self: Rc<Self>,
         mut listener: A,
@@ -64,26 +63,26 @@ impl<C: Coordinator + 'static> Server<C> {
     async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         mut stream: S,
-        remote: Rc<Remote>,
+        remote: Rc<RemoteClient>,
         drain: watch::Receiver<bool>,
     ) {
         let stats = self.port.stats.clone();
-        if self.open.get() >= self.limits.connections_max {
+        if self.open_connections.get() >= self.limits.connections_max {
             stats.refused_connections.fetch_add(1, Relaxed);
             let full = b"-ERR max number of clients reached\r\n";
             let _ = timeout(Duration::from_secs(1), stream.write_all(full)).await;
             return;
         }
-        self.open.set(self.open.get() + 1);
+        self.open_connections.set(self.open_connections.get() + 1);
         stats.connections.fetch_add(1, Relaxed);
         stats.accepted.fetch_add(1, Relaxed);
-        let id = self.next.replace(self.next.get() + 1);
+        let id = self.next_id.replace(self.next_id.get() + 1);
         let session = Session::new(id, remote);
         let connection = Connection::new(&self.port, self.limits, &mut stream, session);
         if let Err(why) = connection.run(drain).await {
             tracing::debug!(why, "a Redis connection ended");
         }
         stats.connections.fetch_sub(1, Relaxed);
-        self.open.set(self.open.get() - 1);
+        self.open_connections.set(self.open_connections.get() - 1);
     }
 }

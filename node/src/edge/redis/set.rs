@@ -3,121 +3,123 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use kvasir_core::version::{Kind, Only, Step, What};
+use kvasir_core::version::{Condition, KeyCommand, KeyOp, RedisType};
 
-use super::codec::Answer;
+use super::codec::RedisReply;
 use super::collection::{
-    all, changed, count, has, named, names, on, pick_count, picked, scan, seed,
+    changed_count, name_replies, parse_pick_count, pick_random, plan_contains, plan_count, plan_op,
+    read_all, read_named, scan, seed,
 };
-use super::command::{Understood, error, integer, number, planned, refused, syntax};
+use super::command::{Parsed, error, error_reply, integer, number, plan_steps, syntax_error};
 
-/// SCARD.
-pub fn scard(args: &[Bytes], _: u64) -> Understood {
-    count(args, Kind::Set)
+pub fn scard(args: &[Bytes], _: u64) -> Parsed {
+    plan_count(args, RedisType::Set)
 }
 
-/// SREM.
-pub fn srem(args: &[Bytes], _: u64) -> Understood {
-    on(&args[1], (What::Remove(Kind::Set, args[2..].to_vec()), false), changed)
+pub fn srem(args: &[Bytes], _: u64) -> Parsed {
+    plan_op(
+        &args[1],
+        (KeyOp::RemoveElements(RedisType::Set, args[2..].to_vec()), false),
+        changed_count,
+    )
 }
 
-/// SADD.
-pub fn sadd(args: &[Bytes], _: u64) -> Understood {
-    on(&args[1], (What::Members(args[2..].to_vec()), false), changed)
+pub fn sadd(args: &[Bytes], _: u64) -> Parsed {
+    plan_op(&args[1], (KeyOp::AddMembers(args[2..].to_vec()), false), changed_count)
 }
 
-/// SMEMBERS.
-pub fn smembers(args: &[Bytes], _: u64) -> Understood {
-    all(&args[1], Kind::Set, |told| Answer::Set(names(told)))
+pub fn smembers(args: &[Bytes], _: u64) -> Parsed {
+    read_all(&args[1], RedisType::Set, |result| RedisReply::Set(name_replies(result)))
 }
 
-/// SISMEMBER.
-pub fn sismember(args: &[Bytes], _: u64) -> Understood {
-    has(args, Kind::Set)
+pub fn sismember(args: &[Bytes], _: u64) -> Parsed {
+    plan_contains(args, RedisType::Set)
 }
 
-/// SMISMEMBER.
-pub fn smismember(args: &[Bytes], _: u64) -> Understood {
-    named(&args[1], Kind::Set, &args[2..], |values| {
-        Answer::List(values.into_iter().map(|value| number(value.is_some())).collect())
+pub fn smismember(args: &[Bytes], _: u64) -> Parsed {
+    read_named(&args[1], RedisType::Set, &args[2..], |values| {
+        RedisReply::List(values.into_iter().map(|value| number(value.is_some())).collect())
     })
 }
 
-/// SPOP.
-pub fn spop(args: &[Bytes], now_ms: u64) -> Understood {
+pub fn spop(args: &[Bytes], now_ms: u64) -> Parsed {
     let Some(count) = args.get(2) else {
-        return on(&args[1], (What::Pop(1, seed(now_ms)), true), |told| {
-            names(told).pop().unwrap_or(Answer::Nothing)
+        return plan_op(&args[1], (KeyOp::Pop(1, seed(now_ms)), true), |result| {
+            name_replies(result).pop().unwrap_or(RedisReply::Null)
         });
     };
     if args.len() > 3 {
-        return syntax();
+        return syntax_error();
     }
     let Some(count) = integer(count).ok().and_then(|count| u64::try_from(count).ok()) else {
         return error("ERR value is out of range, must be positive");
     };
-    on(&args[1], (What::Pop(count, seed(now_ms)), true), |told| Answer::Set(names(told)))
-}
-
-/// SRANDMEMBER.
-pub fn srandmember(args: &[Bytes], now_ms: u64) -> Understood {
-    let seed = seed(now_ms);
-    match args {
-        [_, key] => all(key, Kind::Set, move |told| {
-            let one = picked(told, 1, seed).pop();
-            Answer::maybe(one.map(|(name, _)| name))
-        }),
-        [_, key, count] => {
-            let count = pick_count(count)?;
-            all(key, Kind::Set, move |told| {
-                let names = picked(told, count, seed).into_iter().map(|(name, _)| name);
-                Answer::List(names.map(Answer::Bytes).collect())
-            })
-        }
-        _ => syntax(),
-    }
-}
-
-/// SSCAN.
-pub fn sscan(args: &[Bytes], _: u64) -> Understood {
-    scan(args, Kind::Set)
-}
-
-/// Members in ascending order, as steps return them.
-type Members = Vec<Bytes>;
-
-/// Reads several sets, each for itself, and makes one of the first and the others. A key that
-/// repeats among the others is read once.
-fn together(
-    keys: &[Bytes],
-    join: fn(Members, Vec<Members>) -> Members,
-    answer: impl FnOnce(Members) -> Answer + 'static,
-) -> Understood {
-    let step = Step { what: What::Parts(Kind::Set, None), only: Only::Always, shows: true };
-    let keys = keys.iter().take(1).chain(BTreeSet::from_iter(keys.iter().skip(1)));
-    planned(keys.map(|key| (key.clone(), step.clone())).collect(), move |told| {
-        if let Some(wrong) = told.iter().find_map(|told| told.wrong) {
-            return refused(wrong);
-        }
-        let sets = told.into_iter();
-        let mut sets = sets.map(|told| told.parts.into_iter().map(|(name, _)| name).collect());
-        answer(join(sets.next().unwrap_or_default(), sets.collect()))
+    plan_op(&args[1], (KeyOp::Pop(count, seed(now_ms)), true), |result| {
+        RedisReply::Set(name_replies(result))
     })
 }
 
-fn members(set: Members) -> Answer {
-    Answer::Set(set.into_iter().map(Answer::Bytes).collect())
+pub fn srandmember(args: &[Bytes], now_ms: u64) -> Parsed {
+    let seed = seed(now_ms);
+    match args {
+        [_, key] => read_all(key, RedisType::Set, move |result| {
+            let member = pick_random(result, 1, seed).pop();
+            RedisReply::bytes_or_null(member.map(|(name, _)| name))
+        }),
+        [_, key, count] => {
+            let count = parse_pick_count(count)?;
+            read_all(key, RedisType::Set, move |result| {
+                let names = pick_random(result, count, seed).into_iter().map(|(name, _)| name);
+                RedisReply::List(names.map(RedisReply::Bytes).collect())
+            })
+        }
+        _ => syntax_error(),
+    }
+}
+
+pub fn sscan(args: &[Bytes], _: u64) -> Parsed {
+    scan(args, RedisType::Set)
+}
+
+/// Members in ascending order, as reads return them.
+type Members = Vec<Bytes>;
+
+/// Reads several sets independently and combines the first with the rest, which are deduplicated.
+fn plan_set_op(
+    keys: &[Bytes],
+    combine: fn(Members, Vec<Members>) -> Members,
+    build_reply: impl FnOnce(Members) -> RedisReply + 'static,
+) -> Parsed {
+    let step = KeyCommand {
+        op: KeyOp::GetElements(RedisType::Set, None),
+        condition: Condition::Always,
+        return_value: true,
+    };
+    let keys = keys.iter().take(1).chain(BTreeSet::from_iter(keys.iter().skip(1)));
+    plan_steps(keys.map(|key| (key.clone(), step.clone())).collect(), move |results| {
+        if let Some(kind) = results.iter().find_map(|results| results.error) {
+            return error_reply(kind);
+        }
+        let sets = results.into_iter();
+        let mut sets =
+            sets.map(|results| results.elements.into_iter().map(|(name, _)| name).collect());
+        build_reply(combine(sets.next().unwrap_or_default(), sets.collect()))
+    })
+}
+
+fn set_reply(set: Members) -> RedisReply {
+    RedisReply::Set(set.into_iter().map(RedisReply::Bytes).collect())
 }
 
 fn union(mut first: Members, others: Vec<Members>) -> Members {
     first.extend(others.into_iter().flatten());
-    // The stable sort merges the sorted runs.
+    // `sort` is adaptive, so this only merges the already sorted sets.
     first.sort();
     first.dedup();
     first
 }
 
-fn common(mut first: Members, others: Vec<Members>) -> Members {
+fn intersection(mut first: Members, others: Vec<Members>) -> Members {
     for other in others {
         first.retain(|name| other.binary_search(name).is_ok());
     }
@@ -125,7 +127,7 @@ fn common(mut first: Members, others: Vec<Members>) -> Members {
 }
 
 fn difference(first: Members, others: Vec<Members>) -> Members {
-    // Goes through the others, since the first may be large and they may be many.
+    // Look up the other sets' members in `first`, to avoid scanning a large `first` once per set.
     let mut kept = vec![true; first.len()];
     for at in others.iter().flatten().filter_map(|name| first.binary_search(name).ok()) {
         kept[at] = false;
@@ -133,23 +135,19 @@ fn difference(first: Members, others: Vec<Members>) -> Members {
     first.into_iter().zip(kept).filter_map(|(name, kept)| kept.then_some(name)).collect()
 }
 
-/// SINTER.
-pub fn sinter(args: &[Bytes], _: u64) -> Understood {
-    together(&args[1..], common, members)
+pub fn sinter(args: &[Bytes], _: u64) -> Parsed {
+    plan_set_op(&args[1..], intersection, set_reply)
 }
 
-/// SUNION.
-pub fn sunion(args: &[Bytes], _: u64) -> Understood {
-    together(&args[1..], union, members)
+pub fn sunion(args: &[Bytes], _: u64) -> Parsed {
+    plan_set_op(&args[1..], union, set_reply)
 }
 
-/// SDIFF.
-pub fn sdiff(args: &[Bytes], _: u64) -> Understood {
-    together(&args[1..], difference, members)
+pub fn sdiff(args: &[Bytes], _: u64) -> Parsed {
+    plan_set_op(&args[1..], difference, set_reply)
 }
 
-/// SINTERCARD.
-pub fn sintercard(args: &[Bytes], _: u64) -> Understood {
+pub fn sintercard(args: &[Bytes], _: u64) -> Parsed {
     let count = integer(&args[1]).ok().and_then(|count| usize::try_from(count).ok());
     let Some(count) = count.filter(|count| *count > 0) else {
         return error("ERR numkeys should be greater than 0");
@@ -165,8 +163,8 @@ pub fn sintercard(args: &[Bytes], _: u64) -> Understood {
                 None => return error("ERR LIMIT can't be negative"),
             }
         }
-        _ => return syntax(),
+        _ => return syntax_error(),
     };
     let limit = if limit == 0 { usize::MAX } else { limit };
-    together(keys, common, move |set| number(set.len().min(limit) as i64))
+    plan_set_op(keys, intersection, move |set| number(set.len().min(limit) as i64))
 }

@@ -5,17 +5,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use bytes::Bytes;
-use kvasir_core::version::{Told, What};
+use kvasir_core::version::{KeyOp, OpResult};
 use tokio::time::Instant;
 
-use super::codec::Answer;
-use super::command::Planned;
+use super::codec::RedisReply;
+use super::command::CommandPlan;
 use super::refusals::Refusals;
-use crate::edge::stats::{Counts, Operation, Protocol, Raised, RequestStats};
+use crate::edge::stats::{Counts, GaugeGuard, Operation, Protocol, RequestStats};
 use crate::pubsub::PubSubStats;
 
-/// The first words of error replies, each with the HTTP status of the same failure. A word that is
-/// not listed counts as `err`.
+/// Redis error codes, each with the equivalent HTTP status. Unlisted codes count as `err`.
 const ERROR_CODES: [(&str, u16); 11] = [
     ("err", 400),
     ("wrongtype", 400),
@@ -38,25 +37,21 @@ pub struct RedisStats {
     pub pubsub: Arc<PubSubStats>,
     pub refusals: Refusals,
     problems: [AtomicU64; ERROR_CODES.len()],
-    /// Connections now.
     pub connections: AtomicU64,
-    /// Connections since the start.
     pub accepted: AtomicU64,
-    /// Reads of a key that was there, and of one that was not.
+    /// Reads of existing and of missing keys.
     pub hits: AtomicU64,
     pub misses: AtomicU64,
-    /// Connections that were one too many.
+    /// Connections rejected at the connection limit.
     pub refused_connections: AtomicU64,
-    /// Commands being processed now.
+    /// Commands currently being processed.
     pub in_flight: AtomicU64,
-    /// Commands that were answered.
+    /// Commands replied to.
     pub commands: AtomicU64,
-    /// Answers that were errors.
     pub errors: AtomicU64,
 }
 
 impl RedisStats {
-    /// Statistics that record commands in `requests`.
     pub fn new(requests: Arc<RequestStats>) -> Self {
         Self { requests, ..Self::default() }
     }
@@ -69,17 +64,17 @@ impl RedisStats {
             .map(|((code, _), count)| (*code, count.load(Relaxed)))
     }
 
-    /// Counts an error and returns its status.
-    fn problem(&self, message: &str) -> u16 {
+    /// Counts an error and returns its equivalent HTTP status.
+    fn record_error(&self, message: &str) -> u16 {
         let word = message.split(' ').next().unwrap_or_default();
-        let at = ERROR_CODES.iter().position(|(code, _)| code.eq_ignore_ascii_case(word));
-        let at = at.unwrap_or_default();
-        self.problems[at].fetch_add(1, Relaxed);
-        ERROR_CODES[at].1
+        let index = ERROR_CODES.iter().position(|(code, _)| code.eq_ignore_ascii_case(word));
+        let index = index.unwrap_or_default();
+        self.problems[index].fetch_add(1, Relaxed);
+        ERROR_CODES[index].1
     }
 }
 
-/// The reads of keys in one batch.
+/// The hits and misses of one batch.
 #[derive(Default)]
 pub(super) struct Lookups {
     hits: u64,
@@ -87,8 +82,8 @@ pub(super) struct Lookups {
 }
 
 impl Lookups {
-    pub fn count(&mut self, told: &Told) {
-        *(if told.present { &mut self.hits } else { &mut self.misses }) += 1;
+    pub fn count(&mut self, result: &OpResult) {
+        *(if result.present { &mut self.hits } else { &mut self.misses }) += 1;
     }
 
     pub fn publish(self, stats: &RedisStats) {
@@ -100,14 +95,13 @@ impl Lookups {
     }
 }
 
-/// The counts of one pipeline, published when it is dropped. Its replies are sent together, so all
-/// its commands have the same latency.
+/// The counts of one pipeline, published on drop. All its commands share one latency.
 pub(super) struct PipelineStats<'a> {
     stats: &'a RedisStats,
     started: Instant,
     counts: [Counts; Operation::ALL.len()],
     replies: u64,
-    _in_flight: Raised<'a>,
+    _in_flight: GaugeGuard<'a>,
 }
 
 impl<'a> PipelineStats<'a> {
@@ -117,7 +111,7 @@ impl<'a> PipelineStats<'a> {
             started: Instant::now(),
             counts: Default::default(),
             replies: 0,
-            _in_flight: Raised::by(&stats.in_flight, commands as u64),
+            _in_flight: GaugeGuard::by(&stats.in_flight, commands as u64),
         }
     }
 
@@ -127,27 +121,27 @@ impl<'a> PipelineStats<'a> {
     }
 
     /// Counts the outcome of a command. In a transaction, that is its part of the reply to `EXEC`.
-    pub fn completed(&mut self, operation: Operation, answer: &Answer) {
-        let status = match answer {
-            Answer::Error(message) => self.stats.problem(message),
+    pub fn completed(&mut self, operation: Operation, reply: &RedisReply) {
+        let status = match reply {
+            RedisReply::Error(message) => self.stats.record_error(message),
             _ => 200,
         };
         self.counts[operation as usize].add(status);
     }
 
-    /// The same for a command whose name is known, so that a refusal is counted by it.
-    pub fn completed_as(&mut self, name: &[u8], operation: Operation, answer: &Answer) {
-        if let Answer::Error(reply) = answer {
-            self.stats.refusals.record(name, reply);
+    /// Like [`Self::completed`], but also counts a refusal under the command's name.
+    pub fn completed_as(&mut self, name: &[u8], operation: Operation, reply: &RedisReply) {
+        if let RedisReply::Error(message) = reply {
+            self.stats.refusals.record(name, message);
         }
-        self.completed(operation, answer);
+        self.completed(operation, reply);
     }
 
-    /// Counts a reply, which may be only `QUEUED`.
-    pub fn replied(&mut self, operation: Operation, answer: &Answer, bytes: usize) {
+    /// Counts a sent reply. `QUEUED` is counted here too, although its command has not completed.
+    pub fn replied(&mut self, operation: Operation, reply: &RedisReply, bytes: usize) {
         self.replies += 1;
         self.counts[operation as usize].response_bytes += bytes as u64;
-        if matches!(answer, Answer::Error(_)) {
+        if matches!(reply, RedisReply::Error(_)) {
             self.stats.errors.fetch_add(1, Relaxed);
         }
     }
@@ -155,27 +149,27 @@ impl<'a> PipelineStats<'a> {
 
 impl Drop for PipelineStats<'_> {
     fn drop(&mut self) {
-        let took = self.started.elapsed();
+        let latency = self.started.elapsed();
         self.stats.commands.fetch_add(self.replies, Relaxed);
         for (operation, counts) in Operation::ALL.into_iter().zip(&self.counts) {
             if *counts != Counts::default() {
-                self.stats.requests.of(Protocol::Redis, operation).record(counts, took);
+                self.stats.requests.get(Protocol::Redis, operation).record(counts, latency);
             }
         }
     }
 }
 
-/// The label of a command on keys.
-pub(super) fn key_operation(command: &Planned) -> Operation {
-    match command.steps.iter().map(|(_, step)| &step.what).find(|what| !what.looks()) {
+/// Returns the metrics label of a command on keys.
+pub(super) fn key_operation(command: &CommandPlan) -> Operation {
+    match command.steps.iter().map(|(_, step)| &step.op).find(|op| !op.is_read_only()) {
         None => Operation::Get,
-        Some(What::Watch) => Operation::Get,
-        Some(What::Delete) => Operation::Delete,
+        Some(KeyOp::Watch) => Operation::Get,
+        Some(KeyOp::Delete) => Operation::Delete,
         Some(_) => Operation::Put,
     }
 }
 
-/// The label of any other command.
+/// Returns the metrics label of a command that is not planned as key operations.
 pub(super) fn session_operation(name: &[u8]) -> Operation {
     let named = [
         ("scan", Operation::List),

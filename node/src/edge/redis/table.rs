@@ -1,49 +1,45 @@
-//! Which commands there are: their arguments, where their keys stand, and who runs them.
+//! The command table: each command's arity, key positions and handler.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use bytes::Bytes;
 
-use super::codec::Answer;
-use super::command::{Planned, integer};
+use super::codec::RedisReply;
+use super::command::{CommandPlan, integer};
 use super::{counters, hash, introspection, keys, set, ttl};
 
-/// Who runs a command.
+/// How a command is run.
 #[derive(Clone, Copy)]
 pub enum Run {
-    /// It is made of steps on keys.
-    Keys(fn(&[Bytes], u64) -> Result<Planned, Answer>),
-    /// It runs a Lua script.
+    /// As operations on keys, planned from the arguments and the time in Unix milliseconds.
+    Keys(fn(&[Bytes], u64) -> Result<CommandPlan, RedisReply>),
+    /// As a Lua script.
     Script,
-    /// It is `PUBLISH`, of which a pipeline has many in flight.
+    /// `PUBLISH`, of which a pipeline can have many in flight.
     Publish,
-    /// It is about the connection, the server or all keys.
+    /// By the session: commands about the connection, the server or all keys.
     Session,
 }
 
-/// A command.
 pub struct Command {
-    /// In small letters.
+    /// In lower case.
     pub name: &'static str,
-    /// How many words it has, its name included; at least so many where it is below 0.
+    /// The number of arguments, including the name. A negative arity `-n` means at least `n`.
     pub arity: i64,
     /// `write`, `readonly`, `pubsub` or none.
     pub flag: &'static str,
-    /// Places of the first key and the last (from the end where it is below 0), and the distance between two.
+    /// First key position, last key position (negative counts from the end), and step between keys.
     pub keys: (i64, i64, i64),
-    /// Who runs it.
     pub run: Run,
 }
 
 impl Command {
-    /// Whether it can have so many words.
-    pub fn takes(&self, words: usize) -> bool {
-        let words = words as i64;
-        if self.arity < 0 { words >= -self.arity } else { words == self.arity }
+    pub fn accepts_arg_count(&self, count: usize) -> bool {
+        let count = count as i64;
+        if self.arity < 0 { count >= -self.arity } else { count == self.arity }
     }
 
-    /// Its keys in a command line.
     pub fn keys_of<'a>(&self, args: &'a [Bytes]) -> Vec<&'a Bytes> {
         let declared = || args.get(2).and_then(|count| integer(count).ok()).unwrap_or(0);
         let (first, last, step) = match self.run {
@@ -51,8 +47,8 @@ impl Command {
             _ => self.keys,
         };
         let last = if last < 0 { args.len() as i64 + last } else { last };
-        let places = (first..=last).step_by(step.max(1) as usize);
-        places.filter(|_| first > 0).filter_map(|at| args.get(at as usize)).collect()
+        let positions = (first..=last).step_by(step.max(1) as usize);
+        positions.filter(|_| first > 0).filter_map(|at| args.get(at as usize)).collect()
     }
 }
 
@@ -62,7 +58,6 @@ const NONE: (i64, i64, i64) = (0, 0, 0);
 
 macro_rules! commands {
     ($($name:literal $arity:literal $flag:literal $keys:ident $run:expr;)*) => {
-        /// All of them.
         pub static ALL_COMMANDS: &[Command] = &[
             $(Command { name: $name, arity: $arity, flag: $flag, keys: $keys, run: $run },)*
         ];
@@ -187,17 +182,17 @@ commands! {
 }
 
 static BY_NAME: LazyLock<BTreeMap<u128, &'static Command>> = LazyLock::new(|| {
-    let name = |one: &Command| packed(one.name.as_bytes()).expect("no name is that long");
-    ALL_COMMANDS.iter().map(|one| (name(one), one)).collect()
+    let name = |command: &Command| packed(command.name.as_bytes()).expect("no name is that long");
+    ALL_COMMANDS.iter().map(|command| (name(command), command)).collect()
 });
 
-/// A name in small letters and its length as one number, which is compared in one step.
+/// Packs a lower-cased name and its length into one integer for fast comparison.
 fn packed(name: &[u8]) -> Option<u128> {
-    let with = |all: u128, letter: &u8| all << 8 | u128::from(letter.to_ascii_lowercase());
-    (name.len() < 16).then(|| name.iter().fold(name.len() as u128, with))
+    let append = |bits: u128, letter: &u8| bits << 8 | u128::from(letter.to_ascii_lowercase());
+    (name.len() < 16).then(|| name.iter().fold(name.len() as u128, append))
 }
 
-/// The command of this name, in whatever letters.
+/// Looks up a command by name, ignoring case.
 pub fn find(name: &[u8]) -> Option<&'static Command> {
     BY_NAME.get(&packed(name)?).copied()
 }
@@ -207,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commands_are_found_and_say_where_their_keys_are() {
+    fn command_lookup_finds_arity_and_keys() {
         let words = |text: &str| -> Vec<Bytes> {
             text.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect()
         };
@@ -221,7 +216,7 @@ mod tests {
         ] {
             let args = words(line);
             let command = find(&args[0]).unwrap();
-            assert!(command.takes(args.len()), "{line}");
+            assert!(command.accepts_arg_count(args.len()), "{line}");
             let found: Vec<&[u8]> =
                 command.keys_of(&args).into_iter().map(|key| &key[..]).collect();
             let keys: Vec<&[u8]> =
@@ -230,11 +225,14 @@ mod tests {
         }
         assert!(find(b"\0get").is_none() && find(b"\x03get").is_none() && find(b"").is_none());
         assert!(find(b"lpush").is_none() && find(&[b'a'; 40]).is_none());
-        assert!(!find(b"get").unwrap().takes(3) && !find(b"del").unwrap().takes(1));
+        assert!(
+            !find(b"get").unwrap().accepts_arg_count(3)
+                && !find(b"del").unwrap().accepts_arg_count(1)
+        );
     }
 
     #[test]
-    fn each_is_on_the_page_and_the_page_names_no_other() {
+    fn commands_are_documented() {
         let page = include_str!("../../../../docs/reference/redis.md");
         for command in ALL_COMMANDS {
             let name = command.name.to_ascii_uppercase();

@@ -1,128 +1,123 @@
 //! TTL commands: `EXPIRE`, `TTL`, `PERSIST` and their variants.
 
 use bytes::Bytes;
-use kvasir_core::version::{Only, Until, What};
+use kvasir_core::version::{Condition, Expiry, KeyOp};
 
-use super::codec::Answer;
-use super::command::{Understood, error, integer, look, number, one};
+use super::codec::RedisReply;
+use super::command::{Parsed, error, integer, number, plan_one, read_op};
 
-/// The remaining TTL, or without `now_ms` the expiry time, in units of `unit_ms`.
-fn expiry(key: &Bytes, unit_ms: u64, now_ms: Option<u64>) -> Understood {
-    one(key, look(false), move |told| match (told.present, told.ends_ms) {
+/// Replies with the remaining TTL, or the expiry time if `now_ms` is `None`, in units of `unit_ms`.
+fn plan_ttl_read(key: &Bytes, unit_ms: u64, now_ms: Option<u64>) -> Parsed {
+    plan_one(key, read_op(false), move |result| match (result.present, result.expires_ms) {
         (false, _) => number(-2),
         (true, None) => number(-1),
         (true, Some(at)) => {
-            let left = at.saturating_sub(now_ms.unwrap_or(0));
-            let rounded = if now_ms.is_some() { left + unit_ms / 2 } else { left };
+            let remaining = at.saturating_sub(now_ms.unwrap_or(0));
+            let rounded = if now_ms.is_some() { remaining + unit_ms / 2 } else { remaining };
             number((rounded / unit_ms) as i64)
         }
     })
 }
 
-/// Seconds left.
-pub fn ttl(args: &[Bytes], now_ms: u64) -> Understood {
-    expiry(&args[1], 1_000, Some(now_ms))
+pub fn ttl(args: &[Bytes], now_ms: u64) -> Parsed {
+    plan_ttl_read(&args[1], 1_000, Some(now_ms))
 }
 
-/// Milliseconds left.
-pub fn pttl(args: &[Bytes], now_ms: u64) -> Understood {
-    expiry(&args[1], 1, Some(now_ms))
+pub fn pttl(args: &[Bytes], now_ms: u64) -> Parsed {
+    plan_ttl_read(&args[1], 1, Some(now_ms))
 }
 
-/// The expiry time in Unix seconds.
-pub fn expiretime(args: &[Bytes], _: u64) -> Understood {
-    expiry(&args[1], 1_000, None)
+pub fn expiretime(args: &[Bytes], _: u64) -> Parsed {
+    plan_ttl_read(&args[1], 1_000, None)
 }
 
-/// The expiry time in Unix milliseconds.
-pub fn pexpiretime(args: &[Bytes], _: u64) -> Understood {
-    expiry(&args[1], 1, None)
+pub fn pexpiretime(args: &[Bytes], _: u64) -> Parsed {
+    plan_ttl_read(&args[1], 1, None)
 }
 
-/// The expiry time given by `EX`, `PX`, `EXAT` or `PXAT`.
-pub(super) fn moment(
+/// Parses the expiry time given with `EX`, `PX`, `EXAT` or `PXAT`.
+pub(super) fn parse_expiry(
     word: &[u8],
     text: &[u8],
     command: &str,
     now_ms: u64,
-) -> Result<Until, Answer> {
+) -> Result<Expiry, RedisReply> {
     let given = integer(text)?;
     let invalid = || error(&format!("ERR invalid expire time in '{command}' command"));
-    let (unit, from) = match word {
+    let (unit_ms, base_ms) = match word {
         b"EX" => (1_000, now_ms),
         b"PX" => (1, now_ms),
         b"EXAT" => (1_000, 0),
         _ => (1, 0),
     };
     let at = u64::try_from(given).ok().filter(|given| *given > 0);
-    let at = at.and_then(|given| given.checked_mul(unit)?.checked_add(from));
+    let at = at.and_then(|given| given.checked_mul(unit_ms)?.checked_add(base_ms));
     match at.filter(|at| i64::try_from(*at).is_ok()) {
-        Some(at) => Ok(Until::Time(at)),
+        Some(at) => Ok(Expiry::At(at)),
         None => invalid(),
     }
 }
 
-/// Which keys the options of EXPIRE mean.
-fn only(options: &[Bytes]) -> Result<Only, Answer> {
+/// Parses the `NX`, `XX`, `GT` and `LT` options of `EXPIRE`.
+fn parse_condition(options: &[Bytes]) -> Result<Condition, RedisReply> {
     let mut chosen = [false; 4];
     for option in options {
-        let place =
+        let index =
             [&b"NX"[..], b"XX", b"GT", b"LT"].iter().position(|w| option.eq_ignore_ascii_case(w));
-        let Some(place) = place else {
+        let Some(index) = index else {
             return error(&format!("ERR Unsupported option {}", String::from_utf8_lossy(option)));
         };
-        chosen[place] = true;
+        chosen[index] = true;
     }
     Ok(match chosen {
-        [true, false, false, false] => Only::Endless,
+        [true, false, false, false] => Condition::NoTtl,
         [true, ..] => {
             return error("ERR NX and XX, GT or LT options at the same time are not compatible");
         }
         [_, _, true, true] => {
             return error("ERR GT and LT options at the same time are not compatible");
         }
-        // GT implies XX: no expiry is later than none.
-        [_, _, true, _] => Only::Later,
-        [_, true, _, true] => Only::EndingEarlier,
-        [_, _, _, true] => Only::Earlier,
-        [_, true, ..] => Only::Ending,
-        _ => Only::Present,
+        // GT implies XX, because a key without a TTL counts as expiring infinitely late.
+        [_, _, true, _] => Condition::ExtendsTtl,
+        [_, true, _, true] => Condition::ShortensExistingTtl,
+        [_, _, _, true] => Condition::ShortensTtl,
+        [_, true, ..] => Condition::HasTtl,
+        _ => Condition::Present,
     })
 }
 
-fn expire_in(args: &[Bytes], word: &[u8], command: &str, now_ms: u64) -> Understood {
-    let only = only(&args[3..])?;
-    // A time in the past deletes the key, if it can be counted in milliseconds.
-    let until = match integer(&args[2])? {
+fn expire_with_unit(args: &[Bytes], word: &[u8], command: &str, now_ms: u64) -> Parsed {
+    let condition = parse_condition(&args[3..])?;
+    // A time in the past deletes the key, unless converting it to milliseconds overflows.
+    let expiry = match integer(&args[2])? {
         given @ ..=0 if word.starts_with(b"P") || given.checked_mul(1_000).is_some() => {
-            Until::Time(0)
+            Expiry::At(0)
         }
-        _ => moment(word, &args[2], command, now_ms)?,
+        _ => parse_expiry(word, &args[2], command, now_ms)?,
     };
-    one(&args[1], (What::Live(until), only, false), |told| number(told.done))
+    plan_one(&args[1], (KeyOp::SetExpiry(expiry), condition, false), |result| {
+        number(result.applied)
+    })
 }
 
-/// Sets the TTL in seconds.
-pub fn expire(args: &[Bytes], now_ms: u64) -> Understood {
-    expire_in(args, b"EX", "expire", now_ms)
+pub fn expire(args: &[Bytes], now_ms: u64) -> Parsed {
+    expire_with_unit(args, b"EX", "expire", now_ms)
 }
 
-/// Sets the TTL in milliseconds.
-pub fn pexpire(args: &[Bytes], now_ms: u64) -> Understood {
-    expire_in(args, b"PX", "pexpire", now_ms)
+pub fn pexpire(args: &[Bytes], now_ms: u64) -> Parsed {
+    expire_with_unit(args, b"PX", "pexpire", now_ms)
 }
 
-/// Sets the expiry time in Unix seconds.
-pub fn expireat(args: &[Bytes], now_ms: u64) -> Understood {
-    expire_in(args, b"EXAT", "expireat", now_ms)
+pub fn expireat(args: &[Bytes], now_ms: u64) -> Parsed {
+    expire_with_unit(args, b"EXAT", "expireat", now_ms)
 }
 
-/// Sets the expiry time in Unix milliseconds.
-pub fn pexpireat(args: &[Bytes], now_ms: u64) -> Understood {
-    expire_in(args, b"PXAT", "pexpireat", now_ms)
+pub fn pexpireat(args: &[Bytes], now_ms: u64) -> Parsed {
+    expire_with_unit(args, b"PXAT", "pexpireat", now_ms)
 }
 
-/// Removes the TTL.
-pub fn persist(args: &[Bytes], _: u64) -> Understood {
-    one(&args[1], (What::Live(Until::Ever), Only::Ending, false), |told| number(told.done))
+pub fn persist(args: &[Bytes], _: u64) -> Parsed {
+    plan_one(&args[1], (KeyOp::SetExpiry(Expiry::Never), Condition::HasTtl, false), |result| {
+        number(result.applied)
+    })
 }

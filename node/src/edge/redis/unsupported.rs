@@ -1,6 +1,6 @@
 //! Unsupported Redis commands, each with the reason and an alternative.
 
-/// The refusal of subscriptions to keyspace notifications, and of their setting.
+/// The error for subscribing to or configuring keyspace notifications.
 pub(super) const KEYSPACE_EVENTS: &str = "ERR keyspace notifications are not supported: no node sees the \
      changes of all keys. try: PUBLISH after each write, or watch a key over HTTP";
 
@@ -53,11 +53,12 @@ const GROUPS: &[(&str, &str)] = &[
     ),
 ];
 
-/// A listed command in lower case, and why it is refused.
 fn find(name: &[u8]) -> Option<(&'static str, &'static str)> {
-    GROUPS.iter().find_map(|(names, why)| {
+    GROUPS.iter().find_map(|(names, reason)| {
         let mut names = names.split_whitespace();
-        names.find(|one| name.eq_ignore_ascii_case(one.as_bytes())).map(|one| (one, *why))
+        names
+            .find(|candidate| name.eq_ignore_ascii_case(candidate.as_bytes()))
+            .map(|candidate| (candidate, *reason))
     })
 }
 
@@ -66,10 +67,11 @@ pub(super) fn name(name: &[u8]) -> Option<&'static str> {
     find(name).map(|(name, _)| name)
 }
 
-/// What a client is told of a command that is not here.
-pub fn why(name: &[u8]) -> String {
+pub fn error_message(name: &[u8]) -> String {
     match find(name) {
-        Some((name, why)) => format!("ERR {} is not supported: {why}", name.to_ascii_uppercase()),
+        Some((name, reason)) => {
+            format!("ERR {} is not supported: {reason}", name.to_ascii_uppercase())
+        }
         None => {
             format!(
                 "ERR unknown command '{}'",

@@ -1,34 +1,34 @@
-//! `WATCH` on one key. It reads the key's fingerprint atomically, and `EXEC` is an atomic operation on that condition.
+//! `WATCH` on one key. It reads a fingerprint of the key's state linearizably, and `EXEC` becomes
+//! an atomic operation that applies only if the fingerprint is unchanged.
 
 use bytes::Bytes;
-use kvasir_core::version::{Only, Step, What};
+use kvasir_core::version::{Condition, KeyCommand, KeyOp};
 
-use super::codec::Answer;
-use super::command::{Planned, Understood, is_key, one};
-use crate::coordinator::Few;
+use super::codec::RedisReply;
+use super::command::{CommandPlan, Parsed, is_valid_key, plan_one};
+use crate::coordinator::InlineVec;
 
-/// The key that a connection watches.
 pub struct Watch {
     pub database: u8,
     pub key: Bytes,
     pub fingerprint: Bytes,
 }
 
-/// Most keys of failed `WATCH` commands that a connection remembers.
+/// Maximum keys of failed `WATCH` commands that a connection remembers.
 const FAILED_KEYS_MAX: usize = 16;
 
 /// The `WATCH` commands that have failed on a connection since its last transaction.
 ///
-/// Their transaction must not run without its condition, but a connection that went back to its pool
-/// after the error must stay usable. So a transaction counts as theirs if it was sent with them, or
-/// uses one of their keys.
+/// A transaction whose `WATCH` failed must not run unconditionally. But the client may have given
+/// up and returned the connection to its pool, and the next user's transaction must still work. A
+/// transaction is therefore discarded only if it seems to belong to the failed `WATCH`.
 #[derive(Default)]
 pub struct FailedWatches {
-    /// With their databases.
+    /// Each key with its database.
     keys: Vec<(u8, Bytes)>,
-    /// There were too many to remember.
+    /// Whether there were too many keys to remember.
     overflowed: bool,
-    /// The client may not have seen the error yet.
+    /// Whether the client may have sent further commands before it saw the error.
     pub is_recent: bool,
 }
 
@@ -37,62 +37,78 @@ impl FailedWatches {
         self.is_recent = true;
         for key in keys {
             self.remove(database, key);
-            match self.keys.len() < FAILED_KEYS_MAX && is_key(key) {
+            match self.keys.len() < FAILED_KEYS_MAX && is_valid_key(key) {
                 true => self.keys.push((database, Bytes::copy_from_slice(key))),
-                false => self.overflowed |= is_key(key),
+                false => self.overflowed |= is_valid_key(key),
             }
         }
     }
 
-    /// The key is watched after all.
+    /// Forgets the failure of a key, for example after a later `WATCH` succeeded.
     pub fn remove(&mut self, database: u8, key: &Bytes) {
         self.keys.retain(|failed| (failed.0, &failed.1) != (database, key));
     }
 
-    /// Whether a transaction on these keys must be discarded. `is_watched` if another key is watched.
-    pub fn discard<'a>(&self, mut keys: impl Iterator<Item = &'a Bytes>, is_watched: bool) -> bool {
+    /// Returns whether a transaction on `keys` must be discarded: it was pipelined with a failed
+    /// `WATCH`, uses one of its keys, or watches another key (`is_watched`).
+    pub fn must_discard<'a>(
+        &self,
+        mut keys: impl Iterator<Item = &'a Bytes>,
+        is_watched: bool,
+    ) -> bool {
         let has_failed = |key: &Bytes| self.keys.iter().any(|failed| failed.1 == *key);
         self.overflowed
             || (!self.keys.is_empty() && (self.is_recent || is_watched || keys.any(has_failed)))
     }
 }
 
-/// The refusal of a second key.
-pub fn second_key() -> Answer {
-    Answer::Error(
+pub fn second_key_error() -> RedisReply {
+    RedisReply::Error(
         "CROSSSLOT a transaction with WATCH is limited to the one key that it watches; nothing was written. try: keep \
          related data in one hash"
             .to_string(),
     )
 }
 
-/// Answers with the fingerprint.
-pub fn read(key: &Bytes) -> Understood {
-    one(key, (What::Watch, Only::Always, true), |told| Answer::maybe(told.value))
+/// Plans a read that replies with the key's fingerprint.
+pub fn plan_fingerprint_read(key: &Bytes) -> Parsed {
+    plan_one(key, (KeyOp::Watch, Condition::Always, true), |result| {
+        RedisReply::bytes_or_null(result.value)
+    })
 }
 
 impl Watch {
-    /// Goes before the commands of the transaction. Answers `OK`, or as `EXEC` does if the key has changed.
-    pub fn guard(&self) -> Understood {
-        let step = (What::Unchanged(self.fingerprint.clone()), Only::Always, false);
-        one(&self.key, step, |told| if told.done { Answer::OK } else { Answer::NoList })
+    /// Plans the check that precedes the transaction's commands. Its reply is `OK`, or the null
+    /// array that `EXEC` returns if the key has changed.
+    pub fn guard(&self) -> Parsed {
+        let step = (KeyOp::RequireUnchanged(self.fingerprint.clone()), Condition::Always, false);
+        plan_one(&self.key, step, |result| {
+            if result.applied { RedisReply::OK } else { RedisReply::NullArray }
+        })
     }
 
-    pub fn is_only_key_of(&self, database: u8, command: &Planned) -> bool {
+    pub fn is_only_key_of(&self, database: u8, command: &CommandPlan) -> bool {
         command.steps.iter().all(|(key, _)| database == self.database && *key == self.key)
     }
 
-    /// Makes a command on the watched key atomic. A plain read could show an older state than the fingerprint.
-    pub fn follow(&self, database: u8, Planned { mut steps, answer }: Planned) -> Planned {
+    /// Makes a command on the watched key atomic, by adding a `Watch` step. A plain read could
+    /// return a state older than the fingerprint.
+    pub fn make_atomic(
+        &self,
+        database: u8,
+        CommandPlan { mut steps, build_reply }: CommandPlan,
+    ) -> CommandPlan {
         if database != self.database || !steps.iter().any(|(key, _)| *key == self.key) {
-            return Planned { steps, answer };
+            return CommandPlan { steps, build_reply };
         }
-        steps
-            .push((self.key.clone(), Step { what: What::Watch, only: Only::Always, shows: false }));
-        let answer = Box::new(|mut told: Few<_>| {
-            told.pop();
-            answer(told)
+        steps.push((
+            self.key.clone(),
+            KeyCommand { op: KeyOp::Watch, condition: Condition::Always, return_value: false },
+        ));
+        let build_reply = Box::new(|mut results: InlineVec<_>| {
+            results.pop();
+            build_reply(results)
         });
-        Planned { steps, answer }
+        CommandPlan { steps, build_reply }
     }
 }

@@ -6,58 +6,58 @@ use super::*;
 
 const ROUTE: Route = Route { partition: Partition { k: 0, index: 0 }, version: 1, entry_hash: 1 };
 
-/// A read that [`Echo`] answers after `delay_ms`.
-fn item(delay_ms: u32, key: &str) -> Item {
-    Item {
+/// A read that [`EchoHandler`] replies to after `delay_ms`.
+fn item(delay_ms: u32, key: &str) -> BatchItem {
+    BatchItem {
         key: TableKey::new(0, delay_ms.to_string().as_bytes(), key.as_bytes()),
         route: ROUTE,
         operation: Operation::Read,
     }
 }
 
-/// Each reply in order of arrival, with its index and the milliseconds it took.
-async fn send(from: &Node, to: &Node, items: Vec<Item>) -> Vec<(usize, u128, Reply)> {
+/// Sends a batch. Returns each item's index, latency (ms) and reply, in order of arrival.
+async fn send(from: &TestNode, to: &TestNode, items: Vec<BatchItem>) -> Vec<(usize, u128, Reply)> {
     let (started, mut replies) = (Instant::now(), Vec::new());
     let call = BatchCall {
         peers: &from.peers,
         node: to.me.node(),
         address: &to.address,
         generation: 0,
-        document: [0; 32],
-        deadline: soon(),
+        deadline: deadline_in_1s(),
     };
-    call.send(items, |index, answer| {
-        replies.push((index, started.elapsed().as_millis(), answer.reply))
+    call.send(items, |index, response| {
+        replies.push((index, started.elapsed().as_millis(), response.reply))
     })
     .await;
     assert_eq!(count(&from.stats.calls_open), 0);
     replies
 }
 
-fn release(net: &MemoryNet, number: u8, version: &str) -> Node {
+fn start_v1_node(net: &MemoryNet, number: u8, version: &str) -> TestNode {
     let hello = Hello {
+        protocol_min: 1,
         protocol_max: 1,
         version: version.into(),
         ..Hello::blank(id(number), number.into(), 1)
     };
-    Node::with(net, hello, PoolLimits::default(), ListenerLimits::default())
+    TestNode::with(net, hello, PoolLimits::default(), ListenerLimits::default())
 }
 
 #[test]
-fn items_that_finish_together_share_one_response() {
+fn batch_items_that_finish_together_share_one_response() {
     run(async {
         let net = MemoryNet::new();
-        let (a, b) = (Node::start(&net, 1), Node::start(&net, 2));
+        let (a, b) = (TestNode::start(&net, 1), TestNode::start(&net, 2));
         assert_eq!(send(&a, &b, (0..100).map(|n| item(n % 5, "k")).collect()).await.len(), 100);
         assert_eq!((count(&a.stats.frames_out), count(&b.stats.frames_out)), (1, 1));
     });
 }
 
 #[test]
-fn a_slow_item_neither_delays_nor_fails_the_others() {
+fn batch_slow_item_does_not_affect_the_others() {
     run(async {
         let net = MemoryNet::new();
-        let (a, b) = (Node::start(&net, 1), Node::start(&net, 2));
+        let (a, b) = (TestNode::start(&net, 1), TestNode::start(&net, 2));
         let replies =
             send(&a, &b, vec![item(9_000, "stuck"), item(500, "slow"), item(0, "fast")]).await;
         assert_eq!(replies[..2], [(2, 10, set("fast").unwrap()), (1, 510, set("slow").unwrap())]);
@@ -69,13 +69,13 @@ fn a_slow_item_neither_delays_nor_fails_the_others() {
 }
 
 #[test]
-fn a_response_larger_than_the_reply_queue_arrives_in_parts() {
+fn batch_response_larger_than_reply_queue_arrives_in_parts() {
     run(async {
         let net = MemoryNet::new();
         let limits = ListenerLimits { reply_bytes: 3 << 20, ..ListenerLimits::default() };
         let (a, b) = (
-            Node::start(&net, 1),
-            Node::with(&net, Hello::blank(id(2), 2, 1), PoolLimits::default(), limits),
+            TestNode::start(&net, 1),
+            TestNode::with(&net, Hello::blank(id(2), 2, 1), PoolLimits::default(), limits),
         );
         let key = "k".repeat(4_096);
         let replies = send(&a, &b, vec![item(0, &key); BATCH_KEYS_MAX]).await;
@@ -88,10 +88,10 @@ fn a_response_larger_than_the_reply_queue_arrives_in_parts() {
 }
 
 #[test]
-fn a_batch_out_of_bounds_is_refused_as_a_whole() {
+fn batch_over_a_limit_is_refused_entirely() {
     run(async {
         let net = MemoryNet::new();
-        let (a, b) = (Node::start(&net, 1), Node::start(&net, 2));
+        let (a, b) = (TestNode::start(&net, 1), TestNode::start(&net, 2));
         for items in [vec![item(0, "k"), item(0, "")], vec![item(0, "k"); BATCH_KEYS_MAX + 1]] {
             let replies = send(&a, &b, items.clone()).await;
             let refused = replies
@@ -103,30 +103,16 @@ fn a_batch_out_of_bounds_is_refused_as_a_whole() {
 }
 
 #[test]
-fn a_peer_of_protocol_1_gets_each_item_once() {
+fn handshake_refuses_versions_before_0_7_in_both_directions() {
     run(async {
         let net = MemoryNet::new();
-        let (a, b) = (Node::start(&net, 1), release(&net, 2, "0.6.0"));
-        for round in 1..=2 {
-            let replies = send(&a, &b, vec![item(0, "x"), item(5, "y")]).await;
-            assert_eq!(replies, [(0, 0, set("x").unwrap()), (1, 5, set("y").unwrap())]);
-            assert_eq!((b.echo.handled.get(), count(&b.stats.bad_bodies)), (2 * round, 1));
-        }
-        assert!(b.echo.heads.borrow().iter().all(|(_, head)| head.route == Some(ROUTE)));
-    });
-}
-
-#[test]
-fn a_peer_older_than_0_6_is_refused_in_both_directions() {
-    run(async {
-        let net = MemoryNet::new();
-        let (new, old) = (Node::start(&net, 1), release(&net, 2, "0.5.0"));
+        let (new, old) = (TestNode::start(&net, 1), start_v1_node(&net, 2, "0.6.0"));
         let error = new.read(&old, "0", "k").await.unwrap_err();
-        assert!(error.to_string().ends_with("upgrade to 0.6 first"), "{error}");
+        assert!(error.to_string().ends_with("upgrade to 0.7 first"), "{error}");
         let error = old.read(&new, "0", "k").await.unwrap_err();
-        assert!(matches!(error, CallError::Refused(Goodbye::Protocol { .. })), "{error}");
+        assert!(matches!(error, CallError::Refused(CloseReason::Protocol { .. })), "{error}");
         assert_eq!(
-            (new.goodbyes("protocol_version"), new.echo.handled.get(), old.echo.handled.get()),
+            (new.close_count("protocol_version"), new.echo.handled.get(), old.echo.handled.get()),
             (2, 0, 0)
         );
     });

@@ -1,10 +1,11 @@
-//! Two nodes and less in virtual time: calls, faults, refusals, bounds, ends.
+//! Tests of the peer protocol on a few nodes in virtual time: calls, faults, refusals, limits and
+//! shutdown.
 
 mod batches;
 mod calls;
-mod pressed;
+mod connection_failures;
+mod overload;
 mod refusals;
-mod silence;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -25,11 +26,11 @@ use tokio::task::{LocalSet, spawn_local};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::frame::{self, FrameKind, Header};
-use super::memory_net::{Cut, MemoryNet};
+use super::memory_net::{DialFault, MemoryNet};
 use super::*;
-use crate::backpressure::{Pressure, PressureStats, Share, Shares};
+use crate::backpressure::{Pressure, PressureStats, Quota, Quotas};
 use crate::tls::Port;
-use crate::world::{BoxedStream, Fate, Net};
+use crate::world::{BoxedStream, FrameAction, Net};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -43,38 +44,49 @@ fn id(number: u8) -> NodeId {
     NodeId::from_bytes([number; 16])
 }
 
-fn soon() -> Instant {
+fn deadline_in_1s() -> Instant {
     Instant::now() + SECOND
 }
 
-/// Answers a read with its key, and what is handed back, after the milliseconds that the bucket names; `big` with too much, `busy`
-/// after half a second in which the node does nothing else. What it coordinates comes back after 600 ms, `big` with
-/// too much, and changes nothing where it begins with `read`.
+/// A handler whose behavior the request selects.
+///
+/// - A read returns its key. A read or repair takes as many milliseconds as its bucket or body
+///   specifies.
+/// - A read of the bucket `big` returns an oversized reply, and one of `busy` blocks the node for
+///   500 ms.
+/// - A request for a script is echoed after 600 ms. The body `big` gets an oversized reply, and a
+///   body that starts with `read` counts as read-only.
 #[derive(Default)]
-struct Echo {
-    heads: RefCell<Vec<(NodeId, Incoming)>>,
+struct EchoHandler {
+    heads: RefCell<Vec<(NodeId, RequestHead)>>,
     handled: Cell<usize>,
-    /// The start of each node from which data is taken; of others any.
-    listed: RefCell<BTreeMap<NodeId, u64>>,
+    /// The boot nonce from which data is accepted, per node. Unlisted nodes may use any.
+    accepted_boots: RefCell<BTreeMap<NodeId, u64>>,
 }
 
-impl PeerHandler for Echo {
-    fn carries_its_id(&self, hello: &Hello) -> bool {
-        self.listed.borrow().get(&hello.node).is_none_or(|start| *start == hello.start)
+impl PeerHandler for EchoHandler {
+    fn is_current_process(&self, hello: &Hello) -> bool {
+        self.accepted_boots.borrow().get(&hello.node).is_none_or(|nonce| *nonce == hello.boot_nonce)
     }
 
-    fn handle_batch(&self, from: NodeId, items: Vec<Item>, head: Incoming) -> Replies<'_> {
-        let each = items.into_iter().enumerate().map(|(index, item)| {
-            self.handle(from, v1::single(item), head).map(move |reply| (index, reply))
+    fn handle_batch(&self, from: NodeId, items: Vec<BatchItem>, head: RequestHead) -> Replies<'_> {
+        let replies = items.into_iter().enumerate().map(|(index, item)| {
+            let (bucket, key) = (item.key.bucket().to_vec().into(), item.key.key().to_vec().into());
+            self.handle(from, Request::Read { bucket, key }, head).map(move |reply| (index, reply))
         });
-        Box::pin(each.collect::<FuturesUnordered<_>>())
+        Box::pin(replies.collect::<FuturesUnordered<_>>())
     }
 
-    fn only_tells(&self, reply: &Reply) -> bool {
+    fn is_read_only_reply(&self, reply: &Reply) -> bool {
         matches!(reply, Reply::Coordinated(body) if body.starts_with(b"read"))
     }
 
-    fn handle(&self, from: NodeId, request: Request, head: Incoming) -> LocalBoxFuture<'_, Reply> {
+    fn handle(
+        &self,
+        from: NodeId,
+        request: Request,
+        head: RequestHead,
+    ) -> LocalBoxFuture<'_, Reply> {
         self.heads.borrow_mut().push((from, head));
         self.handled.set(self.handled.get() + 1);
         Box::pin(async move {
@@ -91,12 +103,13 @@ impl PeerHandler for Echo {
                     sleep(Duration::from_millis(wait.unwrap_or(0))).await;
                     Reply::Set(key)
                 }
-                Request::Handoff { bucket, .. } => {
-                    let wait = std::str::from_utf8(&bucket).ok().and_then(|b| b.parse().ok());
+                Request::Repair(body) => {
+                    let wait = std::str::from_utf8(&body).ok().and_then(|b| b.parse().ok());
                     sleep(Duration::from_millis(wait.unwrap_or(0))).await;
-                    Reply::HandedBack { pause_ms: 0 }
+                    Reply::Repair(body)
                 }
-                Request::Coordinate(body) => {
+                Request::Script(ScriptRequest::Get(body)) => {
+                    let body = Bytes::from(body);
                     sleep(Duration::from_millis(600)).await;
                     if body == "big" {
                         return Reply::Coordinated(Bytes::from(vec![0; frame::BODY_MAX_BYTES]));
@@ -110,60 +123,60 @@ impl PeerHandler for Echo {
     }
 }
 
-struct Node {
-    me: Me,
+struct TestNode {
+    me: LocalHello,
     peers: Peers,
     listener: PeerListener,
-    echo: Rc<Echo>,
+    echo: Rc<EchoHandler>,
     stats: Arc<PeerStats>,
     pressure: Arc<PressureStats>,
     address: String,
 }
 
-/// A worker that takes on so many requests at once, and what it counts.
-fn taking(count: usize) -> (Rc<Pressure>, Arc<PressureStats>) {
+/// Returns the backpressure state of a worker that admits `count` concurrent requests.
+fn backpressure(count: usize) -> (Rc<Pressure>, Arc<PressureStats>) {
     let stats = Arc::<PressureStats>::default();
-    let share = Share { count, bytes: 1 << 30 };
-    (Pressure::new(Shares::new(share, share), SECOND, stats.clone()), stats)
+    let quota = Quota { count, bytes: 1 << 30 };
+    (Pressure::new(Quotas::new(quota, quota), SECOND, stats.clone()), stats)
 }
 
-impl Node {
+impl TestNode {
     fn start(net: &MemoryNet, number: u8) -> Self {
         let hello = Hello::blank(id(number), u64::from(number), 1);
         Self::with(net, hello, PoolLimits::default(), ListenerLimits::default())
     }
 
     fn with(net: &MemoryNet, hello: Hello, pool: PoolLimits, limits: ListenerLimits) -> Self {
-        Self::taking(net, hello, pool, limits, 1_024)
+        Self::with_capacity(net, hello, pool, limits, 1_024)
     }
 
-    fn taking(
+    fn with_capacity(
         net: &MemoryNet,
         hello: Hello,
         pool: PoolLimits,
         limits: ListenerLimits,
         count: usize,
     ) -> Self {
-        let name = format!("n{}", hello.start);
+        let name = format!("n{}", hello.boot_nonce);
         let (host, address) = (net.host(&name), format!("{name}:8099"));
         let (me, stats, echo) =
-            (Me::new(hello), Arc::<PeerStats>::default(), Rc::<Echo>::default());
+            (LocalHello::new(hello), Arc::<PeerStats>::default(), Rc::<EchoHandler>::default());
         let peers = Peers::new(host.clone(), me.clone(), pool, stats.clone(), 1);
         let accepting = host.listen(&address, Port::Peers).unwrap();
-        let (pressure, counted) = taking(count);
+        let (pressure, pressure_stats) = backpressure(count);
         let listener =
             PeerListener::new(host, me.clone(), echo.clone(), limits, stats.clone(), pressure);
-        let runs = listener.clone();
-        spawn_local(async move { runs.run(accepting).await });
-        Self { me, peers, listener, echo, stats, pressure: counted, address }
+        let runner = listener.clone();
+        spawn_local(async move { runner.run(accepting).await });
+        Self { me, peers, listener, echo, stats, pressure: pressure_stats, address }
     }
 
-    async fn read(&self, to: &Node, bucket: &str, key: &str) -> Result<Reply, CallError> {
-        self.peers.call(to.me.node(), &to.address, None, read(bucket, key), soon()).await
+    async fn read(&self, to: &TestNode, bucket: &str, key: &str) -> Result<Reply, CallError> {
+        self.peers.call(to.me.node(), &to.address, None, read(bucket, key), deadline_in_1s()).await
     }
 
-    fn goodbyes(&self, code: &str) -> u64 {
-        self.stats.goodbyes().find(|(c, _)| *c == code).unwrap().1
+    fn close_count(&self, code: &str) -> u64 {
+        self.stats.close_counts().find(|(c, _)| *c == code).unwrap().1
     }
 }
 
@@ -182,13 +195,13 @@ fn count(counter: &AtomicU64) -> u64 {
     counter.load(Ordering::Relaxed)
 }
 
-/// A stream that plays a node by hand.
-struct Raw {
+/// A stream on which a test sends and receives frames directly.
+struct RawPeer {
     stream: BoxedStream,
     buffer: BytesMut,
 }
 
-impl Raw {
+impl RawPeer {
     async fn dial(net: &MemoryNet, address: &str) -> Self {
         let stream = net.host("raw").dial(address).await.unwrap();
         Self { stream, buffer: BytesMut::new() }
@@ -211,10 +224,10 @@ impl Raw {
         }
     }
 
-    async fn goodbye(&mut self) -> Goodbye {
-        let frame = self.frame().await.expect("a goodbye before the end");
-        assert_eq!(frame.header.kind, FrameKind::Goodbye);
-        Goodbye::parse(&frame)
+    async fn read_close_reason(&mut self) -> CloseReason {
+        let frame = self.frame().await.expect("a close frame before the end of the stream");
+        assert_eq!(frame.header.kind, FrameKind::Close);
+        CloseReason::parse(&frame)
     }
 }
 
@@ -228,13 +241,13 @@ fn request(request_id: u64, request: &Request) -> Bytes {
         .unwrap()
 }
 
-/// Listens as node `number` and hands over the first stream after the hellos.
-async fn raw_server(net: &MemoryNet, number: u8) -> (String, tokio::task::JoinHandle<Raw>) {
+/// Listens as node `number`. The task yields the first connection after its handshake.
+async fn raw_server(net: &MemoryNet, number: u8) -> (String, tokio::task::JoinHandle<RawPeer>) {
     let address = format!("raw{number}:8099");
     let mut listener = net.host(&format!("raw{number}")).listen(&address, Port::Peers).unwrap();
     let accepted = spawn_local(async move {
         let (stream, _) = listener.accept().await.unwrap();
-        let mut raw = Raw { stream, buffer: BytesMut::new() };
+        let mut raw = RawPeer { stream, buffer: BytesMut::new() };
         assert_eq!(raw.frame().await.unwrap().header.kind, FrameKind::Hello);
         raw.send(&hello(number)).await;
         raw

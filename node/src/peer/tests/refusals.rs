@@ -1,45 +1,54 @@
-//! Who and what is refused: strangers, bytes that are no frame, too much at a time, and everybody at the end.
+//! Refusals: incompatible peers, invalid frames, overload and shutdown.
 
 use super::*;
 
 #[test]
-fn who_may_not_talk_is_told_why_and_counted() {
+fn handshake_refusals_carry_a_reason_and_are_counted() {
     run(async {
         let net = MemoryNet::new();
         let blank = |number: u8| Hello::blank(id(number), u64::from(number), 1);
-        let of = |number, cluster| Hello {
+        let member_hello = |number, cluster| Hello {
             cluster: ClusterId::from_bytes([cluster; 16]),
             ..blank(number)
         };
         let node =
-            |hello| Node::with(&net, hello, PoolLimits::default(), ListenerLimits::default());
-        let (a, same, other) = (node(of(1, 7)), node(of(2, 7)), node(of(3, 8)));
-        let new = node(Hello { protocol_min: 9, protocol_max: 9, ..of(4, 7) });
-        let clone = node(Hello { start: 5, ..of(1, 7) });
+            |hello| TestNode::with(&net, hello, PoolLimits::default(), ListenerLimits::default());
+        let (a, same, other) =
+            (node(member_hello(1, 7)), node(member_hello(2, 7)), node(member_hello(3, 8)));
+        let new = node(Hello { protocol_min: 9, protocol_max: 9, ..member_hello(4, 7) });
+        let clone = node(Hello { boot_nonce: 5, ..member_hello(1, 7) });
         let fresh = node(blank(6));
         assert_eq!(a.read(&same, "0", "k").await, set("k"));
-        assert_eq!(a.read(&fresh, "0", "k").await, set("k"), "a blank node may be talked to");
-        assert_eq!(fresh.read(&other, "0", "k").await, set("k"), "and may talk to anybody");
+        assert_eq!(
+            a.read(&fresh, "0", "k").await,
+            set("k"),
+            "a member may call a node without a cluster"
+        );
+        assert_eq!(
+            fresh.read(&other, "0", "k").await,
+            set("k"),
+            "a node without a cluster may call any node"
+        );
         let refused = |result| match result {
-            Err(CallError::Refused(goodbye)) => goodbye.code(),
+            Err(CallError::Refused(reason)) => reason.code(),
             other => panic!("must be refused, got {other:?}"),
         };
         assert_eq!(refused(a.read(&other, "0", "k").await), "other_cluster");
         assert_eq!(refused(a.read(&new, "0", "k").await), "protocol_version");
-        let call = |to: &str, who: Option<NodeId>| {
+        let call = |to: &str, expected: Option<NodeId>| {
             let (peers, to) = (a.peers.clone(), to.to_string());
-            async move { peers.call(who, &to, None, read("0", "k"), soon()).await }
+            async move { peers.call(expected, &to, None, read("0", "k"), deadline_in_1s()).await }
         };
         assert_eq!(refused(call(&clone.address, None).await), "own_id");
         assert_eq!(refused(call(&a.address, None).await), "self");
         assert_eq!(refused(call(&same.address, Some(id(9))).await), "other_node");
         assert_eq!(a.read(&same, "0", "k").await, set("k"), "its own connection is not disturbed");
         for code in ["other_cluster", "protocol_version", "own_id", "self", "other_node"] {
-            assert!(a.goodbyes(code) >= 1, "{code}");
+            assert!(a.close_count(code) >= 1, "{code}");
         }
-        assert_eq!((other.goodbyes("other_cluster"), clone.goodbyes("own_id")), (1, 1));
+        assert_eq!((other.close_count("other_cluster"), clone.close_count("own_id")), (1, 1));
         assert_eq!(other.echo.handled.get() + new.echo.handled.get() + clone.echo.handled.get(), 1);
-        // A blank node that joins a cluster drops those of another one.
+        // A node that joins a cluster drops its connections to other clusters.
         fresh.me.set_document(ClusterId::from_bytes([7; 16]), 1, [1; 32]);
         assert!(fresh.read(&other, "0", "k").await.is_err());
         assert_eq!(refused(fresh.read(&other, "0", "k").await), "other_cluster");
@@ -47,54 +56,70 @@ fn who_may_not_talk_is_told_why_and_counted() {
 }
 
 #[test]
-fn of_two_processes_with_one_id_data_is_taken_from_one_alone() {
+fn duplicate_process_cannot_send_data() {
     run(async {
         let net = MemoryNet::new();
         let start = |start| {
             let hello = Hello::blank(id(1), start, 1);
-            Node::with(&net, hello, PoolLimits::default(), ListenerLimits::default())
+            TestNode::with(&net, hello, PoolLimits::default(), ListenerLimits::default())
         };
-        let (first, copy, b) = (start(1), start(5), Node::start(&net, 2));
-        assert_eq!(copy.read(&b, "0", "k").await, set("k"), "nobody knows of two yet");
-        b.echo.listed.borrow_mut().insert(id(1), 1);
-        // The connection that was open ends before the next request is looked at.
-        assert!(copy.read(&b, "0", "k").await.is_err());
-        let refused = copy.read(&b, "0", "k").await;
-        assert_eq!(refused, Err(CallError::Refused(Goodbye::Twin)));
+        let (first, duplicate, b) = (start(1), start(5), TestNode::start(&net, 2));
+        assert_eq!(
+            duplicate.read(&b, "0", "k").await,
+            set("k"),
+            "the duplicate is not detected yet"
+        );
+        b.echo.accepted_boots.borrow_mut().insert(id(1), 1);
+        // The open connection is closed before its next request is processed.
+        assert!(duplicate.read(&b, "0", "k").await.is_err());
+        let refused = duplicate.read(&b, "0", "k").await;
+        assert_eq!(refused, Err(CallError::Refused(CloseReason::DuplicateProcess)));
         assert_eq!(first.read(&b, "0", "k").await, set("k"));
         let gossip = Request::Gossip(Bytes::from_static(b"m"));
-        let told = copy.peers.call(id(2), &b.address, None, gossip, soon()).await;
-        assert_eq!(told, Ok(Reply::Message(Bytes::from_static(b"m"))), "so that it learns why");
-        assert!(b.goodbyes("twin") >= 2 && b.echo.handled.get() == 3);
+        let reply = duplicate.peers.call(id(2), &b.address, None, gossip, deadline_in_1s()).await;
+        assert_eq!(
+            reply,
+            Ok(Reply::Message(Bytes::from_static(b"m"))),
+            "gossip still works, so the duplicate can learn the cause"
+        );
+        assert!(b.close_count("twin") >= 2 && b.echo.handled.get() == 3);
     });
 }
 
 #[test]
-fn bytes_that_are_no_frame_close_only_their_connection() {
+fn invalid_frame_closes_only_its_connection() {
     run(async {
         let net = MemoryNet::new();
-        let (a, b) = (Node::start(&net, 1), Node::start(&net, 2));
+        let (a, b) = (TestNode::start(&net, 1), TestNode::start(&net, 2));
         assert_eq!(a.read(&b, "0", "k").await, set("k"));
-        let mut web = Raw::dial(&net, &b.address).await;
+        let mut web = RawPeer::dial(&net, &b.address).await;
         web.send(b"GET / HTTP/1.1\r\n\r\n").await;
-        assert_eq!(web.goodbye().await, Goodbye::Garbage);
+        assert_eq!(web.read_close_reason().await, CloseReason::InvalidHello);
         assert!(web.frame().await.is_none());
-        let mut eager = Raw::dial(&net, &b.address).await;
+        let mut eager = RawPeer::dial(&net, &b.address).await;
         eager.send(&request(1, &read("0", "k"))).await;
-        assert_eq!(eager.goodbye().await, Goodbye::Garbage, "a request before the hello");
-        let mut long = Raw::dial(&net, &b.address).await;
+        assert_eq!(
+            eager.read_close_reason().await,
+            CloseReason::InvalidHello,
+            "a request before the hello"
+        );
+        let mut long = RawPeer::dial(&net, &b.address).await;
         let header = Header::plain(FrameKind::Hello, Class::Data);
         let first = frame::encode(&header, &vec![0; 100_000]).unwrap();
         let _ = long.stream.write_all(&first[..50_000]).await;
-        assert_eq!(long.goodbye().await, Goodbye::Garbage, "a first frame beyond any hello");
-        let mut middle = Raw::dial(&net, &b.address).await;
+        assert_eq!(
+            long.read_close_reason().await,
+            CloseReason::InvalidHello,
+            "a first frame longer than any hello"
+        );
+        let mut middle = RawPeer::dial(&net, &b.address).await;
         middle.send(&hello(3)).await;
         assert_eq!(middle.frame().await.unwrap().header.kind, FrameKind::Hello);
         let mut damaged = BytesMut::from(&request(1, &read("0", "k"))[..]);
         *damaged.last_mut().unwrap() ^= 1;
         middle.send(&damaged).await;
-        assert_eq!(middle.goodbye().await, Goodbye::FramingLost);
-        let mut body = Raw::dial(&net, &b.address).await;
+        assert_eq!(middle.read_close_reason().await, CloseReason::FramingLost);
+        let mut body = RawPeer::dial(&net, &b.address).await;
         body.send(&hello(3)).await;
         body.frame().await.unwrap();
         let plain =
@@ -111,31 +136,31 @@ fn bytes_that_are_no_frame_close_only_their_connection() {
 }
 
 #[test]
-fn who_trickles_its_hello_is_cut_off() {
+fn handshake_times_out_if_hello_trickles_in() {
     run(async {
         let net = MemoryNet::new();
-        let b = Node::start(&net, 2);
-        let began = Instant::now();
-        let mut slow = Raw::dial(&net, &b.address).await;
+        let b = TestNode::start(&net, 2);
+        let started = Instant::now();
+        let mut slow = RawPeer::dial(&net, &b.address).await;
         for byte in hello(3).chunks(1) {
             if slow.stream.write_all(byte).await.is_err() {
                 break;
             }
             sleep(SECOND).await;
         }
-        let _silent = Raw::dial(&net, &b.address).await;
+        let _silent = RawPeer::dial(&net, &b.address).await;
         sleep(6 * SECOND).await;
-        assert_eq!(b.listener.open_connections(), 0, "after {:?}", began.elapsed());
-        assert_eq!(b.goodbyes("garbage"), 2);
+        assert_eq!(b.listener.open_connections(), 0, "after {:?}", started.elapsed());
+        assert_eq!(b.close_count("garbage"), 2);
     });
 }
 
 #[test]
-fn a_peer_that_reads_nothing_costs_a_bounded_queue() {
+fn send_queue_is_bounded_when_peer_reads_nothing() {
     run(async {
         let net = MemoryNet::new();
         let limits = PoolLimits { queue_count: 8, ..PoolLimits::default() };
-        let a = Node::with(&net, Hello::blank(id(1), 1, 1), limits, ListenerLimits::default());
+        let a = TestNode::with(&net, Hello::blank(id(1), 1, 1), limits, ListenerLimits::default());
         let (address, raw) = raw_server(&net, 9).await;
         let apply = Request::Apply {
             bucket: Bytes::from_static(b"b"),
@@ -145,7 +170,7 @@ fn a_peer_that_reads_nothing_costs_a_bounded_queue() {
         };
         let calls = (0..32).map(|_| {
             let (peers, address, apply) = (a.peers.clone(), address.clone(), apply.clone());
-            async move { peers.call(id(9), &address, None, apply, soon()).await }
+            async move { peers.call(id(9), &address, None, apply, deadline_in_1s()).await }
         });
         let results = join_all(calls).await;
         let sent =
@@ -162,47 +187,51 @@ fn a_peer_that_reads_nothing_costs_a_bounded_queue() {
 }
 
 #[test]
-fn a_peer_that_reads_no_answers_is_not_read_any_more() {
+fn listener_stops_reading_when_peer_reads_no_replies() {
     run(async {
         let net = MemoryNet::new();
         let limits = ListenerLimits { reply_bytes: 100_000, ..ListenerLimits::default() };
-        let b = Node::with(&net, Hello::blank(id(2), 2, 1), PoolLimits::default(), limits);
-        let mut greedy = Raw::dial(&net, &b.address).await;
+        let b = TestNode::with(&net, Hello::blank(id(2), 2, 1), PoolLimits::default(), limits);
+        let mut greedy = RawPeer::dial(&net, &b.address).await;
         greedy.send(&hello(3)).await;
         greedy.frame().await.unwrap();
-        let ask = |number| request(number, &read("0", &"k".repeat(4096)));
-        let mut asked = 0;
-        while timeout(SECOND, greedy.stream.write_all(&ask(asked))).await.is_ok_and(|w| w.is_ok()) {
-            asked += 1;
-            assert!(asked < 1000, "it is read without end");
+        let nth_request = |number| request(number, &read("0", &"k".repeat(4096)));
+        let mut sent = 0;
+        while timeout(SECOND, greedy.stream.write_all(&nth_request(sent)))
+            .await
+            .is_ok_and(|w| w.is_ok())
+        {
+            sent += 1;
+            assert!(sent < 1000, "the listener never stops reading");
         }
         assert!(b.echo.handled.get() < 150, "{}", b.echo.handled.get());
         sleep(15 * SECOND).await;
-        assert_eq!(b.listener.open_connections(), 0, "a stalled answer ends the connection");
+        assert_eq!(b.listener.open_connections(), 0, "a stalled reply ends the connection");
     });
 }
 
 #[test]
-fn answers_that_nobody_reads_are_refused_in_short() {
+fn unread_replies_over_the_limit_become_refusals() {
     run(async {
         const BOUND: u64 = 100_000;
-        for one in [true, false] {
+        for per_connection in [true, false] {
             let net = MemoryNet::new();
             let mut limits = ListenerLimits::default();
-            let bound = if one { &mut limits.reply_bytes } else { &mut limits.all_reply_bytes };
+            let bound =
+                if per_connection { &mut limits.reply_bytes } else { &mut limits.all_reply_bytes };
             *bound = BOUND as usize;
-            let b = Node::with(&net, Hello::blank(id(2), 2, 1), PoolLimits::default(), limits);
-            let mut greedy = Raw::dial(&net, &b.address).await;
+            let b = TestNode::with(&net, Hello::blank(id(2), 2, 1), PoolLimits::default(), limits);
+            let mut greedy = RawPeer::dial(&net, &b.address).await;
             greedy.send(&hello(3)).await;
             greedy.frame().await.unwrap();
             for number in 0..200 {
-                // The first ones fill the way to it.
+                // The first replies fill the stream's buffer.
                 let after = if number < 20 { "0" } else { "500" };
                 greedy.send(&request(number, &read(after, &"k".repeat(4_096)))).await;
             }
-            for (number, begins) in [(200, "write"), (201, "read")] {
-                let body = format!("{begins:4096}");
-                greedy.send(&request(number, &Request::Coordinate(body.into()))).await;
+            for (number, prefix) in [(200, "write"), (201, "read")] {
+                let body = format!("{prefix:4096}");
+                greedy.send(&request(number, &Request::Script(ScriptRequest::Get(body)))).await;
             }
             sleep(SECOND).await;
             let unread = b.pressure.unread_replies();
@@ -228,39 +257,39 @@ fn answers_that_nobody_reads_are_refused_in_short() {
 }
 
 #[test]
-fn work_in_excess_is_refused_before_it_begins() {
+fn listener_refuses_excess_work_before_starting_it() {
     run(async {
         let net = MemoryNet::new();
-        let a = Node::start(&net, 1);
+        let a = TestNode::start(&net, 1);
         let limits = ListenerLimits { requests: 4, connections: 1, ..ListenerLimits::default() };
-        let b = Node::with(&net, Hello::blank(id(2), 2, 1), PoolLimits::default(), limits);
+        let b = TestNode::with(&net, Hello::blank(id(2), 2, 1), PoolLimits::default(), limits);
         let results = join_all((0..10).map(|_| a.read(&b, "200", "k"))).await;
         let done = results.iter().filter(|r| **r == set("k")).count();
         let refused =
             |r: &&Result<_, _>| matches!(r, Ok(Reply::Refused(Refusal::Overloaded { .. })));
         assert_eq!((done, results.iter().filter(refused).count()), (4, 6));
         assert_eq!((b.echo.handled.get(), count(&b.stats.overloaded)), (4, 6));
-        let mut second = Raw::dial(&net, &b.address).await;
-        assert_eq!(second.goodbye().await, Goodbye::Busy);
+        let mut second = RawPeer::dial(&net, &b.address).await;
+        assert_eq!(second.read_close_reason().await, CloseReason::Busy);
         let big = a.read(&b, "big", "k").await;
         assert!(matches!(big, Ok(Reply::Refused(Refusal::TooLarge { .. }))), "{big:?}");
-        let write = Request::Coordinate(Bytes::from_static(b"big"));
-        let big = a.peers.call(id(2), &b.address, None, write, soon()).await;
+        let write = Request::Script(ScriptRequest::Get("big".into()));
+        let big = a.peers.call(id(2), &b.address, None, write, deadline_in_1s()).await;
         let unknown = matches!(big, Ok(Reply::Refused(Refusal::Unknown(_))));
         assert!(unknown, "it may have been applied: {big:?}");
         let late = a.read(&b, "5000", "k").await;
         assert!(matches!(late, Err(CallError::Deadline { sent: true })), "{late:?}");
         sleep(SECOND / 10).await;
-        assert_eq!(b.listener.in_work(), 0, "work ends at its deadline");
+        assert_eq!(b.listener.in_flight(), 0, "work ends at its deadline");
     });
 }
 
 #[test]
-fn draining_answers_what_is_in_work_and_refuses_the_rest() {
+fn drain_finishes_requests_in_flight_and_refuses_new_ones() {
     run(async {
         let net = MemoryNet::new();
-        let (a, b) = (Node::start(&net, 1), Node::start(&net, 2));
-        let (in_work, meanwhile, left) = tokio::join!(
+        let (a, b) = (TestNode::start(&net, 1), TestNode::start(&net, 2));
+        let (in_flight, meanwhile, unfinished) = tokio::join!(
             a.read(&b, "500", "in work"),
             async {
                 sleep(SECOND / 5).await;
@@ -271,19 +300,19 @@ fn draining_answers_what_is_in_work_and_refuses_the_rest() {
                 b.listener.drain(Instant::now() + 5 * SECOND).await
             },
         );
-        assert_eq!((in_work, left), (set("in work"), 0));
+        assert_eq!((in_flight, unfinished), (set("in work"), 0));
         assert!(matches!(meanwhile, Ok(Reply::Refused(Refusal::NotServing(_)))), "{meanwhile:?}");
-        assert_eq!(a.goodbyes("draining"), 1);
+        assert_eq!(a.close_count("draining"), 1);
         assert!(matches!(a.read(&b, "0", "k").await, Err(CallError::NotSent(_))));
-        let c = Node::start(&net, 3);
-        let ask = read("9000", "k");
-        let slow = a.peers.call(id(3), &c.address, None, ask, Instant::now() + 10 * SECOND);
+        let c = TestNode::start(&net, 3);
+        let slow_read = read("9000", "k");
+        let slow = a.peers.call(id(3), &c.address, None, slow_read, Instant::now() + 10 * SECOND);
         let drain = async {
             sleep(SECOND / 10).await;
-            c.listener.drain(soon()).await
+            c.listener.drain(deadline_in_1s()).await
         };
-        let (slow, left) = tokio::join!(slow, drain);
+        let (slow, unfinished) = tokio::join!(slow, drain);
         assert!(matches!(slow, Err(CallError::Unknown(_))), "{slow:?}");
-        assert_eq!(left, 1, "it waits no longer than it was told");
+        assert_eq!(unfinished, 1, "drain returns at its deadline");
     });
 }

@@ -1,59 +1,58 @@
-//! One page of a round, on a reader thread of the store: erases what the previous round confirmed,
-//! and lists what has died since.
+//! Scans one page of a partition for reclaim, on a reader thread of the store. The scan erases the
+//! dead (deleted or expired) records that the owners confirmed in the previous round, and lists
+//! those that have died since. It also finds *spent rows*: a row is one actor's dots in a causal
+//! context, and is spent once that actor has no sibling or increment left.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kvasir_core::reclaim::{Erasure, Page, SpentRows, SweepRequest, fingerprint, is_dead};
+use kvasir_core::reclaim::{Erasure, SpentRows, SweepPage, SweepRequest, fingerprint, is_dead};
 use kvasir_core::ring::Mode;
 use kvasir_core::version::{Dot, Record, SiblingSet};
 use kvasir_storage::{Change, Interrupted, SweepEntry, Sweeper, TableKey};
 
-use crate::planted::{Bug, Planted};
+use crate::planted::{Bug, is_planted};
 use crate::replica::local::{Replica, put};
-use crate::replica::view::Formed;
+use crate::replica::view::FormedCluster;
 
-/// Spent rows for which a record is rewritten.
+/// Minimum number of spent rows for which a record is rewritten.
 const ROWS_MIN: usize = 8;
-/// Rows of one key that go at a time.
+/// Maximum number of rows pruned from one key at a time.
 const ROWS_MAX: usize = 256;
 
-/// See the module.
 pub struct PageScan {
-    formed: Arc<Formed>,
+    formed: Arc<FormedCluster>,
     request: SweepRequest,
     now_ms: u64,
-    planted: Planted,
-    pub page: Page,
-    pub findings: Findings,
+    pub page: SweepPage,
+    pub findings: PageFindings,
 }
 
-/// What only the leader needs of a page, and so takes from its own.
+/// Results that only the round's leader needs. It takes them from its own scan of the page.
 #[derive(Debug, Default)]
-pub struct Findings {
-    /// Dead records of any age that remain, and their size.
+pub struct PageFindings {
+    /// Number and size of the remaining dead records, of any age.
     pub dead: u64,
     pub dead_bytes: u64,
     pub erased: u64,
     pub erased_bytes: u64,
     pub live_bytes: u64,
-    /// Their proposer may be gone, and no client may ever ask again.
+    /// Keys with an undecided Paxos proposal. The leader must get it decided, because the proposer
+    /// may be gone and no client may ever access the key again.
     pub open_proposals: Vec<TableKey>,
-    /// Of live records. They need no minimum age, so a key that is written all the time loses them too.
+    /// Spent rows of live records. They need no minimum age, so even a constantly written key is
+    /// pruned.
     pub spent_rows: Vec<SpentRows>,
 }
 
 impl PageScan {
-    pub(super) fn new(formed: Arc<Formed>, request: SweepRequest, replica: &Replica) -> Self {
+    pub(super) fn new(
+        formed: Arc<FormedCluster>,
+        request: SweepRequest,
+        replica: &Replica,
+    ) -> Self {
         let (page, findings) = Default::default();
-        Self {
-            formed,
-            request,
-            now_ms: replica.now_ms(),
-            planted: replica.planted(),
-            page,
-            findings,
-        }
+        Self { formed, request, now_ms: replica.now_ms(), page, findings }
     }
 
     fn may_erase(&self, entry: &SweepEntry<'_>, set: &SiblingSet, keeps_siblings: bool) -> bool {
@@ -62,13 +61,13 @@ impl PageScan {
         };
         let is_confirmed = entry.sequence <= watermark.sequence
             && is_dead(set, keeps_siblings, watermark.cutoff_ms);
-        (is_confirmed || self.planted.is(Bug::EraseUnequal))
+        (is_confirmed || is_planted(Bug::EraseUnequal))
             && entry.key.hash() <= *last_hash
             && exempt.binary_search(&entry.key.hash()).is_err()
     }
 
-    /// A record that is not old enough to be compared, or not dead at all.
-    fn note(&mut self, entry: &SweepEntry<'_>, set: &SiblingSet, keeps_siblings: bool) {
+    /// Accounts for a record that is live, or died too recently to be compared.
+    fn record_finding(&mut self, entry: &SweepEntry<'_>, set: &SiblingSet, keeps_siblings: bool) {
         let (findings, key) = (&mut self.findings, entry.key);
         if is_dead(set, keeps_siblings, self.now_ms) {
             findings.dead += 1;
@@ -76,7 +75,7 @@ impl PageScan {
             return;
         }
         findings.live_bytes += entry.bytes();
-        // The key is copied, because it shares the memory of its block.
+        // Both branches copy the key, so that it does not keep its SSTable block in memory.
         if set.has_open_proposal() {
             findings.open_proposals.push(TableKey::new(key.hash(), key.bucket(), key.key()));
         } else if let Some(rows) = spent_rows(set) {
@@ -94,7 +93,8 @@ impl Sweeper for PageScan {
         let list = self.request.list;
         let is_listed =
             entry.sequence <= list.sequence && is_dead(&record.set, keeps_siblings, list.cutoff_ms);
-        // One from before 0.8 is rewritten, the same on every owner, and the next round lists it.
+        // An expired record from before 0.8 lacks expiry times that the comparison needs. Add them,
+        // identically on every owner; the next round lists the record.
         let is_undated = is_listed && record.set.date_expired(list.cutoff_ms);
         let is_rewritten = is_undated && entry.replace(put(&record))?;
         if !is_undated
@@ -108,26 +108,27 @@ impl Sweeper for PageScan {
             self.findings.dead += 1;
             self.findings.dead_bytes += entry.bytes();
         } else {
-            self.note(entry, &record.set, keeps_siblings);
+            self.record_finding(entry, &record.set, keeps_siblings);
         }
         Ok(())
     }
 }
 
-/// The spent rows of a record's context, if there are enough.
+/// Returns the spent rows of a record's context, if there are at least [`ROWS_MIN`].
 fn spent_rows(set: &SiblingSet) -> Option<Vec<Dot>> {
     if set.context().vector().len() + set.context().runs().len() < ROWS_MIN {
         return None;
     }
-    let rows = Vec::from_iter(set.spent_rows());
+    let rows = Vec::from_iter(set.obsolete_rows());
     (rows.len() >= ROWS_MIN).then(|| rows.concat())
 }
 
-impl Findings {
-    /// Takes the spent rows, without those under the `tags` with which the owners write now.
+impl PageFindings {
+    /// Takes the spent rows, except those of actors with one of `tags`, which identify the owners'
+    /// current boots.
     pub fn take_rows(&mut self, tags: &[u64]) -> impl Iterator<Item = SpentRows> {
         std::mem::take(&mut self.spent_rows).into_iter().filter_map(|found| {
-            let rows = kvasir_core::version::prune::rows_in(&found.rows);
+            let rows = kvasir_core::version::prune::split_rows(&found.rows);
             let rows = rows.filter(|row| !tags.contains(&row[0].actor.tag)).take(ROWS_MAX);
             let rows = Vec::from_iter(rows);
             (rows.len() >= ROWS_MIN).then(|| rows.concat()).map(|rows| SpentRows { rows, ..found })

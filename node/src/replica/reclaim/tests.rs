@@ -1,50 +1,50 @@
-//! An owner erases only what it has confirmed and nobody has written since, and only spent rows of other starts go.
+//! An owner erases only records that it confirmed and that were not written since. It prunes a row
+//! (one actor's dots in a causal context) only if it has no sibling and is from another boot.
 
 use kvasir_core::id::{ClusterId, NodeId};
 use kvasir_core::reclaim::{Erasure, SpentRows, Watermark};
 use kvasir_core::ring::{
-    BucketSettings, Document, Member, MemberState, NewCluster, Sealed, TokenSecret,
+    BucketSettings, Document, Member, MemberState, NewCluster, SealedDocument, TokenSecret,
 };
-use kvasir_core::version::{Actor, Context, Dot, Minter, Sibling, SiblingSet, Stamp};
+use kvasir_core::version::{Actor, Context, Dot, DotAllocator, Sibling, SiblingSet, Timestamp};
 use kvasir_storage::{Manual, MemoryDisk, Store, StoreOptions};
 
 use super::*;
-use crate::planted::Planted;
-use crate::replica::Trees;
+use crate::replica::MerkleIndex;
 use crate::world::Clock;
 
-/// The tag of the start that the tests run in.
+/// The actor tag of the current boot.
 const TAG: u64 = 77;
-/// The only one.
+/// The only partition.
 const PARTITION: Partition = Partition { k: 0, index: 0 };
 
-struct Fixed;
+struct FrozenClock;
 
-impl Clock for Fixed {
+impl Clock for FrozenClock {
     fn wall_ms(&self) -> u64 {
         1_800_000_000_000
     }
 }
 
-struct Owner {
-    holder: Holder,
-    formed: Arc<Formed>,
+struct TestOwner {
+    reclaim: ReclaimOwner,
+    formed: Arc<FormedCluster>,
     work: Arc<Manual>,
 }
 
-impl Owner {
+impl TestOwner {
     fn start() -> Self {
-        let trees = Arc::new(Trees::new(true, 16, Some([7; 32]), Planted::default()));
+        let merkle = Arc::new(MerkleIndex::new(true, 16, Some([7; 32])));
         let work = Manual::new();
         let options = StoreOptions::new("db");
         let disk = Arc::new(MemoryDisk::new());
-        let store = Store::open(options, disk, work.clone(), trees.clone()).unwrap();
-        let minter = Arc::new(Minter::new(TAG));
-        let parts = (store, trees);
-        let replica = Replica::new(parts, minter, Arc::new(Fixed), Planted::default());
-        replica.generation().reached(1);
-        let formed = Arc::new(Formed::new(Sealed::new(document())));
-        Self { holder: Holder::new(Arc::new(replica), 1), formed, work }
+        let store = Store::open(options, disk, work.clone(), merkle.clone()).unwrap();
+        let dots = Arc::new(DotAllocator::new(TAG));
+        let parts = (store, merkle);
+        let replica = Replica::new(parts, dots, Arc::new(FrozenClock));
+        replica.generation().advance_to(1);
+        let formed = Arc::new(FormedCluster::new(SealedDocument::new(document())));
+        Self { reclaim: ReclaimOwner::new(Arc::new(replica), 1), formed, work }
     }
 
     fn run<T>(&self, work: impl Future<Output = T>) -> T {
@@ -56,11 +56,11 @@ impl Owner {
             }
             self.work.run_all();
         }
-        panic!("it never ends");
+        panic!("the future never completes");
     }
 
     fn replica(&self) -> &Replica {
-        &self.holder.replica
+        &self.reclaim.replica
     }
 
     fn merge(&self, number: u8, set: SiblingSet) {
@@ -76,19 +76,19 @@ impl Owner {
         self.run(self.replica().read(&self.key(number))).unwrap()
     }
 
-    /// The ring hashes that it lists.
+    /// Runs a sweep, and returns the ring hashes that it lists.
     fn sweep(&self, erase: Option<Erasure>, list: Watermark) -> Vec<u64> {
         let request = SweepRequest { range: (0, u64::MAX), erase, list };
-        let scan = self.run(self.holder.sweep(&self.formed, PARTITION, request)).unwrap();
+        let scan = self.run(self.reclaim.sweep(&self.formed, PARTITION, request)).unwrap();
         scan.page.dead.iter().map(|(hash, _)| *hash).collect()
     }
 
     fn confirms(&self, number: u8, rows: &[Dot]) -> bool {
-        self.run(self.holder.confirm_rows(&self.formed, PARTITION, spent(number, rows))) == [true]
+        self.run(self.reclaim.confirm_rows(&self.formed, PARTITION, spent(number, rows))) == [true]
     }
 
     fn prunes(&self, number: u8, rows: &[Dot]) -> bool {
-        self.run(self.holder.prune_rows(&self.formed, PARTITION, spent(number, rows))) > 0
+        self.run(self.reclaim.prune_rows(&self.formed, PARTITION, spent(number, rows))) > 0
     }
 }
 
@@ -118,25 +118,26 @@ fn spent(number: u8, rows: &[Dot]) -> Vec<SpentRows> {
     vec![SpentRows { bucket: "b".into(), key: vec![number].into(), rows: rows.to_vec() }]
 }
 
-/// A write over all of `seen`.
-fn over(seen: &Context, tag: u64, sibling: Sibling) -> SiblingSet {
+/// Returns a write that supersedes all of `seen`.
+fn delta_covering(seen: &Context, tag: u64, sibling: Sibling) -> SiblingSet {
     let actor = Actor { tag, serial: 0 };
     SiblingSet::delta(seen.clone(), actor.dot(seen.highest(&actor) + 1), sibling)
 }
 
 #[test]
-fn sweep_erases_what_was_listed_unless_it_was_written_since_or_is_exempt() {
-    let (owner, cutoff_ms) = (Owner::start(), 50);
-    let deleted = |ms| over(&Context::new(), ms, Sibling::tombstone(Stamp::from_millis(ms)));
+fn sweep_erases_listed_records_unless_rewritten_or_exempt() {
+    let (owner, cutoff_ms) = (TestOwner::start(), 50);
+    let deleted =
+        |ms| delta_covering(&Context::new(), ms, Sibling::tombstone(Timestamp::from_millis(ms)));
     (1..=3).for_each(|number| owner.merge(number, deleted(10)));
     owner.merge(4, deleted(cutoff_ms + 1));
-    owner.merge(5, over(&Context::new(), 1, Sibling::value(Stamp(1), "live")));
+    owner.merge(5, delta_covering(&Context::new(), 1, Sibling::value(Timestamp(1), "live")));
     let watermark = Watermark { sequence: owner.replica().store().sync().0, cutoff_ms };
     owner.merge(6, deleted(10));
     let mut listed = [1, 2, 3].map(|number| owner.key(number).hash());
     listed.sort_unstable();
     assert_eq!(owner.sweep(None, watermark), listed);
-    // An old delete arrives from a fallback replica: the record is as dead, but another.
+    // An old delete arrives from a fallback replica, so the record is still dead but has changed.
     owner.merge(2, deleted(20));
     let erase = |last_hash| Erasure { watermark, last_hash, exempt: vec![owner.key(3).hash()] };
     let left = || Vec::from_iter((1..=6).filter(|number| !owner.read(*number).is_empty()));
@@ -148,79 +149,83 @@ fn sweep_erases_what_was_listed_unless_it_was_written_since_or_is_exempt() {
 }
 
 #[test]
-fn step_of_another_term_or_document_is_not_taken() {
-    let owner = Owner::start();
-    let take = |round| owner.run(owner.holder.within(&owner.formed, round, async { Ok(()) }));
-    let (epoch, term) = (owner.formed.ring.epoch(), Term { boot: 1, lost: 0 });
-    assert_eq!(take((epoch, term)), Ok(()));
-    assert_eq!(take((epoch + 1, term)), Err(RejectReason::OtherDocument));
-    assert_eq!(take((epoch, Term { boot: 0, ..term })), Err(RejectReason::OtherTerm));
+fn reclaim_step_is_rejected_in_another_term_or_document() {
+    let owner = TestOwner::start();
+    let run_step =
+        |round| owner.run(owner.reclaim.run_step(&owner.formed, round, async { Ok(()) }));
+    let (epoch, term) = (owner.formed.ring.epoch(), OwnerTerm { boot: 1, lost_tables: 0 });
+    assert_eq!(run_step((epoch, term)), Ok(()));
+    assert_eq!(run_step((epoch + 1, term)), Err(RejectReason::OtherDocument));
+    assert_eq!(run_step((epoch, OwnerTerm { boot: 0, ..term })), Err(RejectReason::OtherTerm));
     owner.work.drop_all();
 }
 
 #[test]
-fn rows_go_if_they_are_spent_and_of_another_start() {
-    let owner = Owner::start();
-    let mut set = over(&Context::new(), 1, Sibling::value(Stamp(1), "1"));
+fn prune_removes_only_spent_rows_of_other_boots() {
+    let owner = TestOwner::start();
+    let mut set = delta_covering(&Context::new(), 1, Sibling::value(Timestamp(1), "1"));
     for tag in [2, TAG, 3] {
         if tag == TAG {
-            // A serial of this start has to be taken before its rows are believed.
+            // This boot must have allocated a serial before rows with its tag are accepted.
             owner
-                .holder
+                .reclaim
                 .replica
-                .minter()
-                .mint(None, &Context::new(), Sibling::value(Stamp(1), "elsewhere"))
+                .dot_allocator()
+                .write(None, &Context::new(), Sibling::value(Timestamp(1), "elsewhere"))
                 .unwrap();
         }
-        let value = Sibling::value(Stamp(tag), tag.to_string());
-        set = set.merge(&over(&set.context().clone(), tag, value));
+        let value = Sibling::value(Timestamp(tag), tag.to_string());
+        set = set.merge(&delta_covering(&set.context().clone(), tag, value));
     }
     owner.merge(1, set.clone());
     let row = |tag| Actor { tag, serial: 0 }.dot(1);
-    let spent: Vec<Dot> = set.spent_rows().flatten().collect();
+    let spent: Vec<Dot> = set.obsolete_rows().flatten().collect();
     assert_eq!(spent, [row(1), row(2), row(TAG)]);
-    let holds = |rows: Vec<Dot>| owner.confirms(1, &rows);
-    assert!(holds(vec![row(1), row(2)]));
-    assert!(!holds(vec![row(1), row(TAG)]), "its own");
-    assert!(!holds(vec![row(3)]), "its sibling lives");
-    assert!(!holds(vec![row(9)]), "it never heard of it");
+    let confirms = |rows: Vec<Dot>| owner.confirms(1, &rows);
+    assert!(confirms(vec![row(1), row(2)]));
+    assert!(!confirms(vec![row(1), row(TAG)]), "a row of the current boot");
+    assert!(!confirms(vec![row(3)]), "a row with a live sibling");
+    assert!(!confirms(vec![row(9)]), "an unknown row");
     let rows = vec![row(1), row(2)];
-    let fold = |rows: Vec<Dot>| owner.prunes(1, &rows);
-    // A write in between does not matter: the rows are spent all the same.
-    let value = Sibling::value(Stamp(9), "newer");
-    owner.merge(1, over(set.context(), 4, value.clone()));
-    assert!(fold(rows.clone()));
+    let prunes = |rows: Vec<Dot>| owner.prunes(1, &rows);
+    // An intervening write does not matter, because the rows stay spent.
+    let value = Sibling::value(Timestamp(9), "newer");
+    owner.merge(1, delta_covering(set.context(), 4, value.clone()));
+    assert!(prunes(rows.clone()));
     let left = owner.read(1);
     assert!(left.siblings().values().eq([&value]));
     let left: Vec<u64> = left.context().vector().map(|(actor, _)| actor.tag).collect();
     assert_eq!(left, [3, 4, TAG]);
-    assert!(!fold(rows), "they are gone");
+    assert!(!prunes(rows), "the rows are already pruned");
     owner.work.drop_all();
 }
 
-/// A row of which a write never came to any owner goes as what it is; an owner that hears of that write in time
-/// has another row, and keeps it.
+/// If a write never reached any owner, its actor's row has a gap, and the prune request names
+/// exactly the dots around the gap. An owner that receives the missing write before the prune no
+/// longer matches the request, and keeps the row.
 #[test]
-fn a_row_with_a_hole_goes_as_exactly_the_dots_that_it_has() {
-    let owner = Owner::start();
-    let ended = Actor { tag: 1, serial: 0 };
-    let second = SiblingSet::delta(Context::new(), ended.dot(2), Sibling::value(Stamp(1), "2"));
-    let set = over(second.context(), 2, Sibling::value(Stamp(2), "over it"));
+fn prune_matches_exact_dots_of_a_row_with_a_gap() {
+    let owner = TestOwner::start();
+    let old_actor = Actor { tag: 1, serial: 0 };
+    let second =
+        SiblingSet::delta(Context::new(), old_actor.dot(2), Sibling::value(Timestamp(1), "2"));
+    let set = delta_covering(second.context(), 2, Sibling::value(Timestamp(2), "over it"));
     owner.merge(1, set.clone());
     owner.merge(2, set.clone());
-    let rows: Vec<Dot> = set.spent_rows().flatten().collect();
-    assert_eq!(rows, [ended.dot(0), ended.dot(2)]);
-    let holds = |of: u8, rows: &[Dot]| owner.confirms(of, rows);
-    assert!(holds(1, &rows) && holds(2, &rows));
-    assert!(!holds(1, &rows[1..]), "all up to the second would be another row");
-    // The first write comes to light: nothing superseded it, and it stays.
-    let first = SiblingSet::delta(Context::new(), ended.dot(1), Sibling::value(Stamp(1), "1"));
+    let rows: Vec<Dot> = set.obsolete_rows().flatten().collect();
+    assert_eq!(rows, [old_actor.dot(0), old_actor.dot(2)]);
+    let confirms = |number: u8, rows: &[Dot]| owner.confirms(number, rows);
+    assert!(confirms(1, &rows) && confirms(2, &rows));
+    assert!(!confirms(1, &rows[1..]), "a row without the gap is a different row");
+    // The missing first write arrives. Nothing superseded it, so it stays.
+    let first =
+        SiblingSet::delta(Context::new(), old_actor.dot(1), Sibling::value(Timestamp(1), "1"));
     owner.merge(2, first);
-    let fold = |of| owner.prunes(of, &rows);
-    assert_eq!([fold(1), fold(2)], [true, false]);
-    let left = |of| owner.read(of);
+    let prunes = |number| owner.prunes(number, &rows);
+    assert_eq!([prunes(1), prunes(2)], [true, false]);
+    let left = |number| owner.read(number);
     assert_eq!((left(1).siblings().len(), left(2).siblings().len()), (1, 2));
-    assert!(left(1).context().rows().all(|(actor, _)| actor != ended));
-    assert_eq!(left(2).context().contiguous(&ended), 2);
+    assert!(left(1).context().rows().all(|(actor, _)| actor != old_actor));
+    assert_eq!(left(2).context().contiguous(&old_actor), 2);
     owner.work.drop_all();
 }

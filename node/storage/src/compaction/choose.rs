@@ -1,22 +1,26 @@
-//! Which tables to merge next: a pure function of what lies in each level.
+//! Picks the next compaction, as a pure function of the tables in each level.
 //!
-//! Levelled compaction. Level 0 holds flushed memtables, which overlap; every deeper level is sorted and
-//! disjoint and `ratio` times as large as the one above it. Sizes are fixed from below: the largest
-//! level sets the targets of the levels above it, so that these together hold about 1/(ratio - 1) of it
-//! and superseded versions can never take much more than that (the idea of dynamic level sizes, as in
-//! RocksDB). The first level under level 0 that has a target is the *base*; level 0 is merged into it. A level is put above
-//! the base as soon as that has twice the smallest size: a merge rewrites what it meets in the base, and there would be ever
-//! more of it for the few tables that level 0 brings.
+//! Compaction is leveled. Level 0 holds flushed memtables, which overlap. Every deeper level is
+//! sorted, disjoint and `ratio` times as large as the one above it. As with RocksDB's dynamic level
+//! sizes, the largest level sets the targets of the levels above it. Together they hold about
+//! 1/(ratio - 1) of its size, which also bounds the space taken by superseded versions.
 //!
-//! Level 0 waits until it brings as many bytes as its merge rewrites, within a least and a most number of tables.
+//! Level 0 is merged into the *base*, the first deeper level that has a target. The merge waits
+//! until level 0 has as many bytes as it overlaps in the base, within a minimum and a maximum
+//! number of tables. Once the base reaches twice the minimum level size, a new base is added above
+//! it. Otherwise each merge of a few level 0 tables would rewrite more and more overlapping data.
 //!
-//! Reads stay bounded: fewer than `level0_most` tables of level 0 once compaction kept up, and one table
-//! in each of the few levels in use.
+//! Read amplification is bounded: while compaction keeps up, a read checks fewer than `level0_most`
+//! tables in level 0, and one table in each of the few levels in use.
 //!
-//! Invariants of a choice: its inputs are all tables of level 0, or one table of a deeper level with
-//! others that come for free; together with every table of the output level that they overlap; none is
-//! busy; nothing lies between the input and the output level. So every older version of a key in the
-//! inputs lies in the inputs or in a level under the output.
+//! Invariants of a [`Choice`]:
+//!
+//! - Its inputs are all of level 0, or one table of a deeper level plus neighbors that add no
+//!   overlap, together with every table that they overlap in the output level.
+//! - No input is being compacted.
+//! - The levels between the input and the output level are empty.
+//!
+//! Every older version of an input key is therefore in the inputs or below the output level.
 
 use crate::options::StoreOptions;
 use crate::table::{TableId, TableMeta};
@@ -25,19 +29,21 @@ use std::collections::BTreeSet;
 pub use crate::options::LEVELS;
 
 const DEEPEST: usize = LEVELS - 1;
-/// How many times the smallest size the base may have.
-const BASE_GROWS: u64 = 2;
-/// Level 0 is merged once it erases one value in so many. That also bounds what the merge rewrites for each erase mark.
-const ERASED_ONE_IN: u64 = 4;
-/// A choice is enlarged for free up to this many times the size of a table.
+/// The base level may grow to this multiple of the minimum level size.
+const BASE_MAX_GROWTH: u64 = 2;
+/// Level 0 is merged once it has one erase marker per this many values in the store. This also
+/// bounds the data rewritten per erase marker.
+const VALUES_PER_ERASURE: u64 = 4;
+/// Neighbors are added to a compaction until its inputs reach this multiple of the table size.
 const ENLARGE_TABLES: u64 = 10;
 
-/// The figures that shape the levels.
+/// The settings that shape the levels.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Tables in level 0 from which on they are merged down, if they have as many bytes as they meet there.
+    /// Minimum number of level 0 tables to merge. They must also have as many bytes as they overlap
+    /// in the base level.
     pub level0_tables: usize,
-    /// Tables in level 0 at which they are merged down whatever they meet.
+    /// Number of level 0 tables that forces a merge, regardless of overlap.
     pub level0_most: usize,
     /// Smallest target of a level in bytes.
     pub base_bytes: u64,
@@ -51,7 +57,7 @@ impl From<&StoreOptions> for Limits {
     fn from(options: &StoreOptions) -> Self {
         Limits {
             level0_tables: options.level0_tables,
-            level0_most: options.level0_most(),
+            level0_most: options.level0_max_tables(),
             base_bytes: options.level1_bytes,
             ratio: options.level_ratio,
             table_bytes: options.table_bytes,
@@ -66,31 +72,31 @@ pub enum Reason {
     Level0Count,
     /// A level is larger than its target.
     LevelSize,
-    /// At least half of a table are erase marks, or much of the store is erased or superseded: the space should not wait for
-    /// more writes.
+    /// At least half of a table's entries are erase markers, or much of the store is erased or
+    /// superseded. The space is reclaimed without waiting for more writes.
     Erasures,
-    /// A table is rewritten in its level: a range drop hides part of it, or it lacks the bucket filter.
+    /// A table is rewritten within its level, because a range drop hides part of it or it lacks the
+    /// bucket filter.
     Dropped,
 }
 
-/// What to merge.
+/// A planned compaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Choice {
-    /// The level that is relieved.
+    /// The input level.
     pub level: usize,
-    /// The level that gets the result; always deeper.
+    /// The output level: deeper than `level`, except for [`Reason::Dropped`].
     pub output_level: usize,
-    /// Tables that leave: first those of `level`, then those of `output_level`.
+    /// The input tables of `level`, followed by those of `output_level`.
     pub inputs: Vec<TableId>,
-    /// The inputs overlap nothing: they change their level and need not be rewritten.
+    /// Whether this is a trivial move: the inputs overlap nothing, so they change level without
+    /// being rewritten.
     pub moves: bool,
-    /// Bytes of all inputs.
     pub bytes: u64,
-    /// Why.
     pub reason: Reason,
 }
 
-/// What each level should hold at most.
+/// The target size of each level.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Targets {
     /// The level into which level 0 is merged.
@@ -103,7 +109,7 @@ fn size(level: &[TableMeta]) -> u64 {
     level.iter().map(|table| table.bytes).sum()
 }
 
-/// The targets for the present sizes.
+/// Computes the targets from the current level sizes.
 pub fn targets(levels: &[Vec<TableMeta>], limits: &Limits) -> Targets {
     let sizes: Vec<u64> = levels.iter().map(|level| size(level)).collect();
     let largest = sizes.iter().skip(1).copied().max().unwrap_or(0);
@@ -111,33 +117,32 @@ pub fn targets(levels: &[Vec<TableMeta>], limits: &Limits) -> Targets {
     let mut bytes = [0; LEVELS];
     let mut base = DEEPEST;
     bytes[base] = largest.max(limits.base_bytes);
-    while base > 1 && bytes[base] > limits.base_bytes.saturating_mul(BASE_GROWS) {
+    while base > 1 && bytes[base] > limits.base_bytes.saturating_mul(BASE_MAX_GROWTH) {
         bytes[base - 1] = (bytes[base] / ratio).max(limits.base_bytes);
         base -= 1;
     }
-    // Nothing may be put under a level that holds older versions.
+    // The base may not lie below a nonempty level, or newer data would end up below older versions.
     let highest_used = sizes.iter().skip(1).position(|bytes| *bytes > 0).map_or(base, |at| at + 1);
     Targets { base: base.min(highest_used), bytes }
 }
 
-/// Whether level 0 is to be merged into the level `base`.
 fn level0_is_due(levels: &[Vec<TableMeta>], base: usize, limits: &Limits) -> bool {
     let upper = tables(levels, 0);
-    let met = || size(overlapped(tables(levels, base), &Vec::from_iter(upper)));
+    let overlap_bytes = || size(overlapped(tables(levels, base), &Vec::from_iter(upper)));
     upper.len() >= limits.level0_tables
-        && (upper.len() >= limits.level0_most || size(upper) >= met())
+        && (upper.len() >= limits.level0_most || size(upper) >= overlap_bytes())
 }
 
-/// Whether level 0 has erase marks for so much of the store that their merge should not wait for more writes.
-fn level0_erases_much(levels: &[Vec<TableMeta>]) -> bool {
+/// Whether level 0 has enough erase markers to be merged without waiting for more writes.
+fn level0_has_many_erasures(levels: &[Vec<TableMeta>]) -> bool {
     let erasures: u64 = tables(levels, 0).iter().map(|table| table.erasures).sum();
     let values: u64 =
         levels.iter().flatten().map(|table| table.entries.saturating_sub(table.erasures)).sum();
-    erasures > 0 && erasures.saturating_mul(ERASED_ONE_IN) >= values
+    erasures > 0 && erasures.saturating_mul(VALUES_PER_ERASURE) >= values
 }
 
-/// Bytes that would have to leave their levels for all to be within their targets: how far compaction
-/// is behind. Level 0 counts once its merge is due.
+/// Returns the compaction backlog: the total bytes by which levels exceed their targets. Level 0
+/// counts once its merge is due.
 pub fn debt(levels: &[Vec<TableMeta>], limits: &Limits) -> u64 {
     let targets = targets(levels, limits);
     let over = |(level, tables): (usize, &Vec<TableMeta>)| match level {
@@ -148,17 +153,18 @@ pub fn debt(levels: &[Vec<TableMeta>], limits: &Limits) -> u64 {
     levels.iter().take(DEEPEST).enumerate().map(over).sum()
 }
 
-/// What to merge next, `None` if every level is within its target or what is not is busy.
+/// Returns the next compaction, or `None` if every level is within its target or the tables to
+/// merge are busy.
 ///
-/// `levels[0]` in any order, deeper levels sorted by key; `busy` are the inputs of compactions that
-/// still run.
+/// `levels[0]` may be in any order; deeper levels are sorted by key. `busy` holds the inputs of
+/// running compactions.
 pub fn choose(
     levels: &[Vec<TableMeta>],
     limits: &Limits,
     busy: &BTreeSet<TableId>,
 ) -> Option<Choice> {
     let targets = targets(levels, limits);
-    let mut wanted: Vec<(u128, usize)> = Vec::new();
+    let mut candidates: Vec<(u128, usize)> = Vec::new();
     for (level, tables) in levels.iter().enumerate().take(DEEPEST) {
         let idle: u64 = tables.iter().filter(|t| !busy.contains(&t.id)).map(|t| t.bytes).sum();
         let (over, permille) = match (level, targets.bytes[level]) {
@@ -169,40 +175,42 @@ pub fn choose(
                     tables.len() as u128 * 1000 / limit as u128,
                 )
             }
-            // A level without a target is emptied, but level 0 comes first.
+            // A level without a target must be emptied. The lowest score lets level 0 go first.
             (_, 0) => (idle > 0, 1000),
             (_, target) => (idle > target, u128::from(idle) * 1000 / u128::from(target)),
         };
         if over {
-            wanted.push((permille, level));
+            candidates.push((permille, level));
         }
     }
-    wanted.sort_by_key(|(permille, level)| (std::cmp::Reverse(*permille), *level));
-    wanted
+    candidates.sort_by_key(|(permille, level)| (std::cmp::Reverse(*permille), *level));
+    candidates
         .iter()
         .find_map(|(_, level)| match level {
-            0 => level0(levels, targets.base, busy, Reason::Level0Count),
-            _ => deeper(levels, *level, limits, busy, Reason::LevelSize),
+            0 => choose_level0(levels, targets.base, busy, Reason::Level0Count),
+            _ => choose_deeper(levels, *level, limits, busy, Reason::LevelSize),
         })
         .or_else(|| {
-            (1..DEEPEST).find_map(|level| deeper(levels, level, limits, busy, Reason::Erasures))
+            (1..DEEPEST)
+                .find_map(|level| choose_deeper(levels, level, limits, busy, Reason::Erasures))
         })
         .or_else(|| {
-            level0_erases_much(levels)
-                .then(|| level0(levels, targets.base, busy, Reason::Erasures))?
+            level0_has_many_erasures(levels)
+                .then(|| choose_level0(levels, targets.base, busy, Reason::Erasures))?
         })
 }
 
-/// The next merge on the way to a store that has one level, and so no superseded versions.
+/// Returns the next step of a full compaction, which leaves one level and no superseded versions.
 pub(crate) fn push_down(
     levels: &[Vec<TableMeta>],
     limits: &Limits,
     busy: &BTreeSet<TableId>,
 ) -> Option<Choice> {
-    let deeper =
-        || (1..DEEPEST).find_map(|level| deeper(levels, level, limits, busy, Reason::LevelSize));
-    let choice =
-        level0(levels, targets(levels, limits).base, busy, Reason::Erasures).or_else(deeper)?;
+    let from_deeper_level = || {
+        (1..DEEPEST).find_map(|level| choose_deeper(levels, level, limits, busy, Reason::LevelSize))
+    };
+    let choice = choose_level0(levels, targets(levels, limits).base, busy, Reason::Erasures)
+        .or_else(from_deeper_level)?;
     Some(Choice { reason: Reason::Erasures, ..choice })
 }
 
@@ -210,7 +218,7 @@ fn tables(levels: &[Vec<TableMeta>], level: usize) -> &[TableMeta] {
     levels.get(level).map_or(&[], Vec::as_slice)
 }
 
-/// Tables of a sorted level that meet the hull of `upper`.
+/// Returns the tables of the sorted level `lower` that overlap the key range spanned by `upper`.
 fn overlapped<'a>(lower: &'a [TableMeta], upper: &[&TableMeta]) -> &'a [TableMeta] {
     let (Some(first), Some(last)) =
         (upper.iter().map(|t| &t.first).min(), upper.iter().map(|t| &t.last).max())
@@ -230,12 +238,12 @@ fn build(
 ) -> Choice {
     let all = upper.iter().copied().chain(lower);
     let (inputs, bytes) = (all.clone().map(|t| t.id).collect(), all.map(|t| t.bytes).sum());
-    // Tables of level 0 overlap one another; alone or from a sorted level they can just move.
+    // Level 0 tables overlap each other, so only a single one can be moved without a rewrite.
     let moves = lower.is_empty() && (level > 0 || upper.len() == 1);
     Choice { level, output_level, inputs, moves, bytes, reason }
 }
 
-fn level0(
+fn choose_level0(
     levels: &[Vec<TableMeta>],
     base: usize,
     busy: &BTreeSet<TableId>,
@@ -247,8 +255,8 @@ fn level0(
     (free && !upper.is_empty()).then(|| build((0, base), &upper, lower, reason))
 }
 
-/// The table of a level whose merge rewrites least for what it removes.
-fn deeper(
+/// Picks the table of `level` with the least overlap in the next level, relative to its own size.
+fn choose_deeper(
     levels: &[Vec<TableMeta>],
     level: usize,
     limits: &Limits,
@@ -272,8 +280,8 @@ fn deeper(
     Some(build((level, level + 1), &chosen, below, reason))
 }
 
-/// Neighbours of `seed` that lie wholly inside the hull of the choice: they are relieved without
-/// rewriting one more table below.
+/// Returns `seed` and its neighbors that lie entirely within the key range of `below`. Including
+/// them rewrites no extra table of the next level.
 fn enlarge<'a>(
     upper: &'a [TableMeta],
     seed: &'a TableMeta,
@@ -282,7 +290,7 @@ fn enlarge<'a>(
     busy: &BTreeSet<TableId>,
 ) -> Vec<&'a TableMeta> {
     let (Some(low), Some(high)) = (below.first(), below.last()) else { return vec![seed] };
-    let mut room =
+    let mut budget =
         limits.table_bytes.saturating_mul(ENLARGE_TABLES).saturating_sub(seed.bytes + size(below));
     upper
         .iter()
@@ -291,31 +299,31 @@ fn enlarge<'a>(
                 return true;
             }
             let inside = table.first >= low.first && table.last <= high.last;
-            let takes = inside && !busy.contains(&table.id) && table.bytes <= room;
-            if takes {
-                room -= table.bytes;
+            let include = inside && !busy.contains(&table.id) && table.bytes <= budget;
+            if include {
+                budget -= table.bytes;
             }
-            takes
+            include
         })
         .collect()
 }
 
-/// Key ranges under an output level that may hold older versions: what decides whether an erase mark
-/// may go. Built once for a choice.
+/// The key ranges below a compaction's output level, which may hold older versions. They decide
+/// whether an erase marker can be dropped. Built once per compaction.
 #[derive(Clone, Debug, Default)]
 pub struct Below {
     levels: Vec<Vec<(bytes::Bytes, bytes::Bytes)>>,
 }
 
 impl Below {
-    /// The levels under the output of `choice`.
+    /// Collects the key ranges below the output level of `choice`.
     pub fn new(levels: &[Vec<TableMeta>], choice: &Choice) -> Self {
         let range = |table: &TableMeta| (table.first.clone(), table.last.clone());
-        let deeper = levels.iter().skip(choice.output_level + 1);
-        Below { levels: deeper.map(|level| level.iter().map(range).collect()).collect() }
+        let deeper_levels = levels.iter().skip(choice.output_level + 1);
+        Below { levels: deeper_levels.map(|level| level.iter().map(range).collect()).collect() }
     }
 
-    /// Whether an older version of an encoded key may lie there.
+    /// Whether a deeper level may hold an older version of the encoded key.
     pub fn may_hold(&self, key: &[u8]) -> bool {
         self.levels.iter().any(|level| {
             let at = level.partition_point(|(_, last)| last.as_ref() < key);

@@ -1,7 +1,7 @@
 //! LSM compaction: merges SSTables to limit read amplification and drop superseded entries.
 //!
-//! [`choose`] decides what to merge next, as a pure function of the levels; carrying it out is `run`'s
-//! work, and [`pace`] says when it should let others go first.
+//! [`choose`] picks the next compaction as a pure function of the levels, `run` executes it, and
+//! [`pace`] decides when it pauses for foreground reads.
 
 pub mod choose;
 pub mod pace;

@@ -1,35 +1,39 @@
-//! How long flushes and compactions wait between two pieces of work: a pure function.
+//! Throttling of flushes and compactions, as a pure function of the store's load.
 //!
-//! Background work takes processor and disk from whoever waits for an answer. So after each piece of
-//! [`crate::disk::PIECE_BYTES`] it looks whether somebody waits, and if so holds back for a moment; and it syncs each piece,
-//! so that the device never has more of it to do. It does neither once it is itself what others will soon wait for:
-//! then finishing is the kindest it can do. So a piece is delayed by at most [`PAUSE_MS`] and a sync, and background work by
-//! a bounded factor.
+//! Background work competes with requests for CPU and disk. After each chunk of
+//! [`crate::disk::PIECE_BYTES`], the work pauses briefly if requests are waiting, and syncs the
+//! chunk so that the device never has more than one queued. It does neither if client writes are
+//! stalled or about to be, because finishing quickly then helps them most. Each chunk is delayed by
+//! at most [`PAUSE_MS`] plus one sync, which bounds the slowdown.
 
-/// The longest wait after a piece, in milliseconds: about what writing one takes.
+/// The longest pause after a chunk: about the time it takes to write one.
 pub const PAUSE_MS: u64 = 4;
 
-/// What is going on in the store.
+/// The store's current load.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Scene {
-    /// Lookups that wait for the disk.
+pub struct StoreLoad {
+    /// Lookups waiting for the disk.
     pub waiting_reads: u64,
     /// A write or sync of the log is under way.
     pub log_busy: bool,
-    /// Updates that wait for room.
+    /// Updates blocked by a write stall.
     pub stalled: u64,
-    /// Tables in level 0, and how many make updates wait.
+    /// Number of tables in level 0.
     pub level0: usize,
-    /// See above.
+    /// Number of level 0 tables at which updates stall.
     pub level0_stop: usize,
-    /// Memtables that wait for their flush, and how many make updates wait.
+    /// Number of memtables waiting to be flushed.
     pub frozen: usize,
-    /// See above.
+    /// Number of frozen memtables at which updates stall.
     pub frozen_max: usize,
 }
 
-impl Scene {
-    /// Whether updates wait for background work, or soon will.
+/// The name of [`StoreLoad`] before 0.8.
+#[deprecated(since = "0.8.0", note = "renamed to `StoreLoad`")]
+pub type Scene = StoreLoad;
+
+impl StoreLoad {
+    /// Whether updates are stalled on background work, or soon will be.
     pub fn is_urgent(&self) -> bool {
         self.stalled > 0
             || self.level0 * 2 > self.level0_stop
@@ -37,11 +41,11 @@ impl Scene {
     }
 }
 
-/// Milliseconds to wait before the next piece.
-pub fn pause_ms(scene: &Scene) -> u64 {
-    let disturbs = scene.waiting_reads > 0 || scene.log_busy;
-    match (scene.is_urgent(), disturbs) {
-        (false, true) if scene.waiting_reads > 1 => PAUSE_MS,
+/// Returns how long to pause before the next chunk.
+pub fn pause_ms(load: &StoreLoad) -> u64 {
+    let contended = load.waiting_reads > 0 || load.log_busy;
+    match (load.is_urgent(), contended) {
+        (false, true) if load.waiting_reads > 1 => PAUSE_MS,
         (false, true) => PAUSE_MS / 2,
         _ => 0,
     }
@@ -51,7 +55,7 @@ pub fn pause_ms(scene: &Scene) -> u64 {
 mod tests {
     use super::*;
 
-    const QUIET: Scene = Scene {
+    const IDLE: StoreLoad = StoreLoad {
         waiting_reads: 0,
         log_busy: false,
         stalled: 0,
@@ -62,24 +66,24 @@ mod tests {
     };
 
     #[test]
-    fn it_runs_on_while_nobody_waits() {
-        assert_eq!(pause_ms(&QUIET), 0);
+    fn compaction_does_not_pause_when_idle() {
+        assert_eq!(pause_ms(&IDLE), 0);
     }
 
     #[test]
-    fn it_holds_back_for_who_waits_and_more_for_many() {
-        let one = pause_ms(&Scene { waiting_reads: 1, ..QUIET });
-        let many = pause_ms(&Scene { waiting_reads: 9, ..QUIET });
+    fn compaction_pauses_longer_when_more_reads_wait() {
+        let one = pause_ms(&StoreLoad { waiting_reads: 1, ..IDLE });
+        let many = pause_ms(&StoreLoad { waiting_reads: 9, ..IDLE });
         assert!(0 < one && one < many && many <= PAUSE_MS);
-        assert_eq!(pause_ms(&Scene { log_busy: true, ..QUIET }), one);
+        assert_eq!(pause_ms(&StoreLoad { log_busy: true, ..IDLE }), one);
     }
 
     #[test]
-    fn it_runs_on_once_writes_will_wait_for_it() {
-        let busy = Scene { waiting_reads: 9, log_busy: true, ..QUIET };
-        assert_eq!(pause_ms(&Scene { stalled: 1, ..busy }), 0);
-        assert_eq!(pause_ms(&Scene { level0: 9, ..busy }), 0);
-        assert_eq!(pause_ms(&Scene { frozen: 2, ..busy }), 0);
-        assert!(pause_ms(&Scene { level0: 8, frozen: 1, ..busy }) > 0);
+    fn compaction_does_not_pause_near_a_write_stall() {
+        let busy = StoreLoad { waiting_reads: 9, log_busy: true, ..IDLE };
+        assert_eq!(pause_ms(&StoreLoad { stalled: 1, ..busy }), 0);
+        assert_eq!(pause_ms(&StoreLoad { level0: 9, ..busy }), 0);
+        assert_eq!(pause_ms(&StoreLoad { frozen: 2, ..busy }), 0);
+        assert!(pause_ms(&StoreLoad { level0: 8, frozen: 1, ..busy }) > 0);
     }
 }

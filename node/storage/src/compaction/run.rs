@@ -1,15 +1,17 @@
-//! Merging tables: carries out a choice of `choose`, and writes any sorted run as tables.
+//! Executes a compaction picked by `choose`, and writes any sorted run as tables.
 //!
-//! Of each key only the newest version goes on, and only if no range drop hides it. An erase mark goes
-//! on as long as an older version may lie below the output level; a table rewritten within its level
-//! keeps all of them, since older tables may lie beside it. A damaged input ends the run; its bytes are never copied.
-//! Whoever calls installs the outputs and deletes the inputs.
+//! Only the newest version of each key is kept, and only if no range drop hides it. An erase marker
+//! is kept while an older version may exist below the output level. A table that is rewritten
+//! within its level keeps all its erase markers, because older tables may be in the same level.
+//!
+//! A corrupt input aborts the compaction, so its bytes are never copied. The caller installs the
+//! outputs and deletes the inputs.
 
 use super::choose::{Below, Choice};
-use super::pace::Scene;
+use super::pace::StoreLoad;
 use crate::disk::{Disk, PIECE_BYTES};
 use crate::error::{IoFailure, ReadError};
-use crate::levels::{Levels, Tables};
+use crate::levels::{Levels, TableFactory};
 use crate::manifest;
 use crate::merge::{Item, Merge};
 use crate::spans::Spans;
@@ -18,32 +20,28 @@ use std::iter::Peekable;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Where tables are written to.
-pub(crate) struct Output<'a> {
+pub(crate) struct TableOutput<'a> {
     pub(crate) disk: &'a dyn Disk,
     pub(crate) dir: &'a Path,
-    pub(crate) tables: &'a Tables,
-    /// The next number of a table.
+    pub(crate) tables: &'a TableFactory,
     pub(crate) next_file: &'a AtomicU64,
-    /// The level that the tables are for.
     pub(crate) level: usize,
-    /// About how large a table may become.
+    /// Approximate maximum size of a table.
     pub(crate) table_bytes: u64,
-    /// Called after each piece of work (see `pace`); may hold the thread for a moment, and says what it saw.
-    pub(crate) breathe: &'a dyn Fn() -> Scene,
+    /// Called after each chunk (see `pace`). May pause the thread briefly. Returns the store's
+    /// load.
+    pub(crate) throttle: &'a dyn Fn() -> StoreLoad,
 }
 
-/// Why a merge ended early. The inputs are as they were.
+/// Why a merge failed. Its inputs are unchanged.
 pub(crate) enum MergeError {
-    /// An input could not be read.
     Read(ReadError),
-    /// An output could not be written.
     Write(TableError),
 }
 
-impl Output<'_> {
-    /// Writes a sorted run as tables, synced; their names are not yet. `written` gets every number
-    /// that was begun, also on error.
+impl TableOutput<'_> {
+    /// Writes a sorted run as tables and syncs them, but not their directory. The number of every
+    /// file that it starts is added to `written`, even on error.
     pub(crate) fn write(
         &self,
         items: &mut Peekable<impl Iterator<Item = Item>>,
@@ -58,15 +56,15 @@ impl Output<'_> {
             let file = created.map_err(|error| IoFailure::new(&path, "create", &error))?;
             let options = self.tables.writer_options(self.level);
             let mut writer = TableWriter::new(TableId(id), &path, file, options)?;
-            let mut piece = PIECE_BYTES;
+            let mut next_sync_at = PIECE_BYTES;
             while writer.entries() == 0 || writer.estimated_bytes() < self.table_bytes {
                 let Some((key, version)) = items.next() else { break };
                 writer.add(&key, version.sequence, version.value.as_deref())?;
-                if writer.estimated_bytes() >= piece {
-                    piece = writer.estimated_bytes() + PIECE_BYTES;
-                    if !(self.breathe)().is_urgent() {
+                if writer.estimated_bytes() >= next_sync_at {
+                    next_sync_at = writer.estimated_bytes() + PIECE_BYTES;
+                    if !(self.throttle)().is_urgent() {
                         writer.sync()?;
-                        self.tables.obsolete_tables.free_piece();
+                        self.tables.obsolete_tables.free_chunk();
                     }
                 }
             }
@@ -76,12 +74,12 @@ impl Output<'_> {
     }
 }
 
-/// Merges the tables of a choice into new ones. `written` as in [`Output::write`].
+/// Merges the inputs of `choice` into new tables. See [`TableOutput::write`] for `written`.
 pub(crate) fn merge(
     levels: &Levels,
     choice: &Choice,
     drops: &Spans,
-    output: &Output<'_>,
+    output: &TableOutput<'_>,
     written: &mut Vec<u64>,
 ) -> Result<Vec<TableMeta>, MergeError> {
     let inputs: Vec<u64> = choice.inputs.iter().map(|id| id.0).collect();
@@ -89,7 +87,7 @@ pub(crate) fn merge(
     let runs = levels.runs_of(&inputs).map_err(|error| MergeError::Read(error.into()))?;
     let mut failure = None;
     let metas = {
-        let sound = Merge::new(runs).newest(u64::MAX).map_while(|item| match item {
+        let readable = Merge::new(runs).newest(u64::MAX).map_while(|item| match item {
             Ok(item) => Some(item),
             Err(error) => {
                 failure = Some(error);
@@ -97,8 +95,8 @@ pub(crate) fn merge(
             }
         });
         let in_place = choice.level == choice.output_level;
-        let kept = sound.filter(|(key, version)| {
-            drops.at(key) <= version.sequence
+        let kept = readable.filter(|(key, version)| {
+            drops.sequence_at(key) <= version.sequence
                 && (version.value.is_some() || in_place || below.may_hold(key))
         });
         output.write(&mut kept.peekable(), written)

@@ -1,21 +1,28 @@
-//! A disk in memory that behaves as badly as a real one may: what was not synced can be lost,
-//! kept in part, or torn; names not synced can be lost or come back in another order; calls fail,
-//! files rot, space ends. Deterministic: the same calls and the same seed give the same bytes.
+//! An in-memory disk that misbehaves in every way a real one may. Unsynced data can be lost, partly
+//! kept or torn; unsynced directory changes can be lost or reordered; calls fail, bits flip and
+//! space runs out. It is deterministic: the same calls and seed give the same bytes.
 //!
-//! Model of durability. A file is bytes, the length that its last sync covered, and what stood in
-//! that length before it was written over (only zeros filled in ahead ever are). Where a planned fault has a
-//! sync fail, what it should have stored still reads well, and no later sync stores it. A directory is what
-//! names mean now, what they mean on the medium, and the operations in between. [`MemoryDisk::image`] builds the disk that a machine would find after a crash here, as
-//! a new disk; the old one goes on or, after [`MemoryDisk::crash`], fails every call.
+//! The durability model:
+//!
+//! - A file has its current bytes, the length covered by its last sync, and the previous content of
+//!   synced ranges that were overwritten since. Only the zeros of [`AppendFile::fill`] are ever
+//!   overwritten.
+//! - After an injected sync failure the unsynced data stays readable, but never becomes durable.
+//! - A directory has its current entries, its durable entries, and the operations between the two.
+//!
+//! [`MemoryDisk::image`] returns a new disk with the state after a crash at this point. The
+//! original keeps working, unless [`MemoryDisk::crash`] was used.
 
 mod crash;
 mod faults;
 mod tree;
 
 pub use crash::Crash;
+#[cfg(test)]
+pub(crate) use crash::Rng;
 pub use faults::{Fault, Op};
 
-use super::{AppendFile, DirLock, Disk, RandomRead, Space, Unlinked, before_last_piece};
+use super::{AppendFile, DirLock, Disk, RandomRead, Space, Unlinked, last_chunk_offset};
 use crate::maintenance::Lane;
 use faults::Faults;
 use std::collections::BTreeMap;
@@ -40,11 +47,11 @@ struct Inner {
 }
 
 impl Inner {
-    /// How many bytes can be written into a file from a place on before the disk is full.
-    fn room_behind(&self, id: u64, place: usize) -> usize {
-        let within = self.tree.file(id).bytes.len().saturating_sub(place);
-        self.faults.capacity.map_or(usize::MAX, |all| {
-            within.saturating_add(all.saturating_sub(self.tree.used()) as usize)
+    /// Returns how many bytes can be written to a file at `offset` before the disk is full.
+    fn space_from(&self, id: u64, offset: usize) -> usize {
+        let overwritable = self.tree.file(id).bytes.len().saturating_sub(offset);
+        self.faults.capacity.map_or(usize::MAX, |capacity| {
+            overwritable.saturating_add(capacity.saturating_sub(self.tree.used()) as usize)
         })
     }
 }
@@ -59,22 +66,22 @@ impl MemoryDisk {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The disk found after a crash at this point: a new disk without faults and locks. This one
-    /// is not changed.
+    /// Returns the disk as it would be after a crash at this point, without faults or locks. Does
+    /// not change this disk.
     pub fn image(&self, crash: Crash, seed: u64) -> MemoryDisk {
-        let tree = self.inner().tree.after(crash, seed);
+        let tree = self.inner().tree.after_crash(crash, seed);
         Self { inner: Arc::new(Mutex::new(Inner { tree, ..Inner::default() })) }
     }
 
-    /// As [`MemoryDisk::image`]; this disk fails every call from now on, so that work left over
-    /// from before the crash reaches nothing.
+    /// Like [`MemoryDisk::image`], but also makes every later call to this disk fail, so that work
+    /// left over from before the crash has no effect.
     pub fn crash(&self, crash: Crash, seed: u64) -> MemoryDisk {
         let image = self.image(crash, seed);
         self.inner().faults.dead = true;
         image
     }
 
-    /// Every call after the next `calls` fails as if the power were gone.
+    /// Simulates a power loss: every call after the next `calls` fails.
     pub fn stop_after(&self, calls: u64) {
         let mut inner = self.inner();
         inner.faults.stop_at = Some(inner.faults.total() + calls);
@@ -85,18 +92,18 @@ impl MemoryDisk {
         self.inner().faults.planned.push(fault);
     }
 
-    /// The sector of a file that holds a byte cannot be read any more; the rest can.
+    /// Makes the sector that contains `offset` unreadable. The rest of the file stays readable.
     pub fn spoil(&self, path: &Path, offset: u64) {
-        self.inner().faults.spoil(path, offset);
+        self.inner().faults.add_bad_sector(path, offset);
     }
 
-    /// Removes every planned fault; full and read-only end too.
+    /// Clears all injected faults and bad sectors, the capacity limit and read-only mode.
     pub fn heal(&self) {
         self.inner().faults.heal();
     }
 
-    /// Bounds the bytes of all files together; appends beyond it fail with `StorageFull`, writing
-    /// what still fits. `None`: unbounded.
+    /// Limits the total size of all files. An append beyond the limit writes as much as fits and
+    /// fails with `StorageFull`. `None` removes the limit.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.inner().faults.capacity = bytes;
     }
@@ -106,30 +113,30 @@ impl MemoryDisk {
         self.inner().faults.read_only = on;
     }
 
-    /// Planted bug: syncs of files and directories whose path ends with `end` do nothing and say
-    /// they succeeded. An empty `end` means all of them.
+    /// Injects a bug: syncs of files and directories whose path ends with `end` do nothing but
+    /// report success. An empty `end` matches every path.
     pub fn skip_sync(&self, end: Option<&str>) {
         self.inner().faults.skip_sync = end.map(str::to_string);
     }
 
-    /// How long, in virtual milliseconds, a job of a lane takes on this disk.
+    /// Sets how long a job of `lane` takes on this disk, in virtual milliseconds.
     pub fn set_latency_ms(&self, lane: Lane, ms: u64) {
         self.inner().latency_ms.insert(lane, ms);
     }
 
-    /// The figure set by [`MemoryDisk::set_latency_ms`], 0 if none: the simulation's maintenance
-    /// asks before it schedules a job, and runs it that much later.
+    /// Returns the latency set by [`MemoryDisk::set_latency_ms`], or 0. The simulation delays each
+    /// maintenance job by this amount.
     pub fn latency_ms(&self, lane: Lane) -> u64 {
         self.inner().latency_ms.get(&lane).copied().unwrap_or(0)
     }
 
-    /// Whether non-blocking reads succeed (everything is in the page cache). Off at first, so that
-    /// simulations exercise the readers.
+    /// Sets whether non-blocking reads succeed, as if everything were in the page cache. Off by
+    /// default, so that simulations exercise the reader threads.
     pub fn set_warm_page_cache(&self, on: bool) {
         self.inner().warm_page_cache = on;
     }
 
-    /// Flips one bit of a stored byte. `false`: the file does not exist or is shorter.
+    /// Flips one bit of a stored byte. Returns `false` if the file does not exist or is too short.
     pub fn flip_bit(&self, path: &Path, offset: u64, bit: u8) -> bool {
         self.inner().tree.flip_bit(path, offset, bit)
     }
@@ -144,14 +151,14 @@ impl MemoryDisk {
         self.inner().faults.total()
     }
 
-    /// A file's present content, durable or not.
+    /// Returns a file's current content, including unsynced data.
     pub fn content(&self, path: &Path) -> Option<Vec<u8>> {
         let inner = self.inner();
         let id = inner.tree.id(path).ok()?;
         Some(inner.tree.file(id).bytes.clone())
     }
 
-    /// Replaces a file's content by hand, durably: for tests that damage files.
+    /// Durably replaces a file's content, for tests that corrupt files.
     pub fn plant(&self, path: &Path, bytes: &[u8]) {
         self.inner().tree.plant(path, bytes);
     }
@@ -182,7 +189,7 @@ impl Disk for MemoryDisk {
         let mut inner = self.inner();
         inner.faults.check(Op::Truncate, path)?;
         let id = inner.tree.id(path)?;
-        let skip = inner.faults.skips(path);
+        let skip = inner.faults.skips_sync(path);
         inner.tree.cut(id, length, !skip);
         Ok(())
     }
@@ -202,7 +209,7 @@ impl Disk for MemoryDisk {
     fn unlink(&self, path: &Path) -> io::Result<Option<Box<dyn Unlinked>>> {
         let mut inner = self.inner();
         inner.faults.check(Op::Remove, path)?;
-        Ok(inner.tree.unlink(path)?.map(|bytes| Box::new(Nameless(bytes)) as _))
+        Ok(inner.tree.unlink(path)?.map(|bytes| Box::new(UnlinkedFile(bytes)) as _))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -220,7 +227,7 @@ impl Disk for MemoryDisk {
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let mut inner = self.inner();
         inner.faults.check(Op::SyncDir, dir)?;
-        if !inner.faults.skips(dir) {
+        if !inner.faults.skips_sync(dir) {
             inner.tree.sync_dir(dir)?;
         }
         Ok(())
@@ -239,7 +246,7 @@ impl Disk for MemoryDisk {
         if inner.locks.insert(path.into(), ()).is_some() {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        Ok(Box::new(Held { disk: self.clone(), path: path.into() }))
+        Ok(Box::new(LockGuard { disk: self.clone(), path: path.into() }))
     }
 
     fn space(&self, dir: &Path) -> io::Result<Space> {
@@ -251,27 +258,27 @@ impl Disk for MemoryDisk {
     }
 }
 
-/// Only a length: its room counts as free from the start.
-struct Nameless(u64);
+/// Tracks only the length of an unlinked file. Its space counts as free immediately.
+struct UnlinkedFile(u64);
 
-impl Unlinked for Nameless {
+impl Unlinked for UnlinkedFile {
     fn bytes(&self) -> u64 {
         self.0
     }
 
     fn free_piece(&mut self) -> bool {
-        before_last_piece(self.0).map(|left| self.0 = left).is_some()
+        last_chunk_offset(self.0).map(|left| self.0 = left).is_some()
     }
 }
 
-struct Held {
+struct LockGuard {
     disk: MemoryDisk,
     path: std::path::PathBuf,
 }
 
-impl DirLock for Held {}
+impl DirLock for LockGuard {}
 
-impl Drop for Held {
+impl Drop for LockGuard {
     fn drop(&mut self) {
         self.disk.inner().locks.remove(&self.path);
     }
@@ -283,7 +290,7 @@ struct Handle {
     id: u64,
     path: std::path::PathBuf,
     length: u64,
-    /// Where the next append goes.
+    /// The append position.
     end: usize,
 }
 
@@ -297,7 +304,7 @@ impl RandomRead for Handle {
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
         let mut inner = self.disk.inner();
         inner.faults.check(Op::Read, &self.path)?;
-        if inner.faults.spoils(&self.path, offset, buf.len()) {
+        if inner.faults.hits_bad_sector(&self.path, offset, buf.len()) {
             return Err(io::Error::other("a bad sector"));
         }
         inner.tree.file(self.id).read(offset, buf)
@@ -305,7 +312,7 @@ impl RandomRead for Handle {
 
     fn try_read_cached(&self, offset: u64, buf: &mut [u8]) -> io::Result<bool> {
         let mut inner = self.disk.inner();
-        if !inner.warm_page_cache || inner.faults.spoils(&self.path, offset, buf.len()) {
+        if !inner.warm_page_cache || inner.faults.hits_bad_sector(&self.path, offset, buf.len()) {
             return Ok(false);
         }
         inner.faults.check(Op::Read, &self.path)?;
@@ -321,9 +328,9 @@ impl AppendFile for Handle {
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         let mut inner = self.disk.inner();
         inner.faults.check(Op::Append, &self.path)?;
-        let fits = bytes.len().min(inner.room_behind(self.id, self.end));
-        inner.tree.write(self.id, self.end, &bytes[..fits]);
-        if fits < bytes.len() {
+        let writable = bytes.len().min(inner.space_from(self.id, self.end));
+        inner.tree.write(self.id, self.end, &bytes[..writable]);
+        if writable < bytes.len() {
             return Err(io::ErrorKind::StorageFull.into());
         }
         self.end += bytes.len();
@@ -338,7 +345,7 @@ impl AppendFile for Handle {
             }
             return Err(error);
         }
-        if !inner.faults.skips(&self.path) {
+        if !inner.faults.skips_sync(&self.path) {
             inner.tree.sync(self.id);
         }
         Ok(())
@@ -355,7 +362,7 @@ impl AppendFile for Handle {
     fn fill(&mut self, bytes: u64) -> io::Result<()> {
         let mut inner = self.disk.inner();
         inner.faults.check(Op::Fill, &self.path)?;
-        if inner.room_behind(self.id, self.end) < bytes as usize {
+        if inner.space_from(self.id, self.end) < bytes as usize {
             return Err(io::ErrorKind::StorageFull.into());
         }
         inner.tree.fill(self.id, self.end + bytes as usize);

@@ -1,11 +1,14 @@
-//! The blocking file system abstraction, so the engine runs both on a real directory and on a
-//! simulated disk that loses, tears and delays writes.
+//! The blocking file system abstraction, which lets the engine run both on a real directory and on
+//! a simulated disk that loses, tears and delays writes.
 //!
-//! What callers may rely on, and nothing more: appended bytes survive a crash only after
-//! [`AppendFile::sync`]; a created, renamed or removed name survives only after [`Disk::sync_dir`]
-//! of its directory; a rename is atomic. A failed sync says nothing about which bytes are stored, and
-//! no later sync of the same file makes up for it, in this process or the next: what still reads well has to be
-//! written to another file.
+//! Callers may rely only on these guarantees:
+//!
+//! - Appended bytes survive a crash only after [`AppendFile::sync`].
+//! - A created, renamed or removed name survives only after [`Disk::sync_dir`] of its directory.
+//! - A rename is atomic.
+//!
+//! After a failed sync it is unknown which bytes are stored, and no later sync of that file repairs
+//! this, even in a new process. Data that is still readable must be rewritten to another file.
 
 pub mod memory;
 pub mod real;
@@ -17,22 +20,21 @@ use std::sync::Arc;
 pub use memory::MemoryDisk;
 pub use real::RealDisk;
 
-/// Background work asks the device for so many bytes at once. A sync of the log waits behind whatever the device was
-/// asked for before it, and behind a whole table that takes a tenth of a second.
+/// The chunk size of background I/O. It is small because a log sync queues behind all earlier
+/// requests to the device, and would wait a tenth of a second behind an entire table.
 pub const PIECE_BYTES: u64 = 1 << 20;
 
-/// A file system as the engine needs it. Every call may block; none is made by a request's thread
-/// except [`RandomRead::try_read_cached`].
+/// The file system operations that the engine needs. Any call may block. Request threads call only
+/// [`RandomRead::try_read_cached`].
 pub trait Disk: Send + Sync + 'static {
     /// Opens a file for positioned reads. `NotFound` if it does not exist.
     fn open_read(&self, path: &Path) -> io::Result<Arc<dyn RandomRead>>;
 
-    /// Creates a file, empty; one that exists under this name is emptied. The name is durable only
-    /// after [`Disk::sync_dir`] of its directory.
+    /// Creates an empty file, truncating any existing one. The name is durable only after
+    /// [`Disk::sync_dir`] of its directory.
     fn create(&self, path: &Path) -> io::Result<Box<dyn AppendFile>>;
 
-    /// Makes a file exactly `length` bytes long if it is longer, and its remaining content durable.
-    /// Returns only when both hold.
+    /// Shortens a file to at most `length` bytes and makes the remaining content durable.
     fn truncate(&self, path: &Path, length: u64) -> io::Result<()>;
 
     /// Names of the files in a directory (not its subdirectories), sorted.
@@ -41,13 +43,14 @@ pub trait Disk: Send + Sync + 'static {
     /// Removes a file's name. Readers that are open keep reading.
     fn remove(&self, path: &Path) -> io::Result<()>;
 
-    /// As [`Disk::remove`]; where the file has no other name and no reader, the caller gets it, to give its room back piece by
-    /// piece. So the file may be shorter for whoever opens it at that moment, and if a crash undoes the removal.
+    /// Like [`Disk::remove`], but returns the file if it has no other link and no reader, so that
+    /// the caller can free it in chunks. Because freeing truncates it, the file may appear
+    /// shortened to a concurrent open, or after a crash that undoes the removal.
     fn unlink(&self, path: &Path) -> io::Result<Option<Box<dyn Unlinked>>> {
         self.remove(path).map(|()| None)
     }
 
-    /// [`Disk::unlink`], and one piece after the other without a pause.
+    /// Calls [`Disk::unlink`], then frees the file in chunks without pausing.
     fn remove_gradually(&self, path: &Path) -> io::Result<()> {
         if let Some(mut file) = self.unlink(path)? {
             while file.free_piece() {}
@@ -55,93 +58,95 @@ pub trait Disk: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Renames atomically within one directory, replacing what `to` named.
+    /// Renames atomically within one directory, replacing any file at `to`.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
-    /// Gives a file a second name, in any directory of the same file system. The name is durable after
-    /// [`Disk::sync_dir`] of its directory. `AlreadyExists` if something has that name.
+    /// Creates a hard link in any directory of the same file system. The link is durable after
+    /// [`Disk::sync_dir`] of its directory. Fails with `AlreadyExists` if `to` exists.
     fn link(&self, from: &Path, to: &Path) -> io::Result<()>;
 
     /// Makes creations, renames, links and removals in a directory durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 
-    /// Creates a directory and the missing ones above it; no error if it exists.
+    /// Creates a directory and its missing parents. Succeeds if it already exists.
     fn create_dir(&self, dir: &Path) -> io::Result<()>;
 
-    /// Takes the exclusive lock of a data directory, held until the value is dropped.
-    /// `WouldBlock` if another holder lives.
+    /// Takes the exclusive lock of a data directory until the returned value is dropped. Fails with
+    /// `WouldBlock` if the lock is held.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DirLock>>;
 
-    /// The room on the volume of a directory.
+    /// Returns the free and total space of the volume that holds `dir`.
     fn space(&self, dir: &Path) -> io::Result<Space>;
 }
 
-/// Bytes of a volume.
+/// The size of a volume, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Space {
-    /// Those that may still be written.
+    /// Bytes available for writing.
     pub free: u64,
-    /// All, written or not.
+    /// The volume's capacity.
     pub total: u64,
 }
 
-/// A file that is read at positions. Safe to share; stays readable after its name is removed.
+/// A file open for positioned reads. Safe to share, and stays readable after it is unlinked.
 pub trait RandomRead: Send + Sync {
     /// Fills `buf` from `offset`. `UnexpectedEof` if the file ends before that.
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()>;
 
-    /// Fills `buf` only if that needs no wait for the device; `false` means "would wait" and leaves
-    /// `buf` in any state.
+    /// Fills `buf` only if that does not block on the device. Returns `false` if it would block,
+    /// leaving the contents of `buf` unspecified.
     fn try_read_cached(&self, offset: u64, buf: &mut [u8]) -> io::Result<bool>;
 
     /// Length in bytes when it was opened.
     fn len(&self) -> u64;
 
-    /// Whether the file had no byte when it was opened.
+    /// Whether the file was empty when it was opened.
     fn is_empty(&self) -> bool {
         self.len() == 0
     }
 }
 
-/// A file that only grows, written by one owner.
+/// An append-only file with a single writer.
 pub trait AppendFile: Send {
-    /// Appends all bytes behind what was appended before, over zeros that were filled in there. After
-    /// an error it is undefined what stands behind the end: [`AppendFile::cut`] it back.
+    /// Appends `bytes`, overwriting any zeros that were filled in ahead. After an error the content
+    /// past the previous end is undefined; remove it with [`AppendFile::cut`].
     fn append(&mut self, bytes: &[u8]) -> io::Result<()>;
 
-    /// As [`AppendFile::append`], for bytes that are synced next. Zeros may be put behind them, as by [`AppendFile::fill`].
+    /// Like [`AppendFile::append`], for bytes that are about to be synced. May pad them with zeros,
+    /// as [`AppendFile::fill`] does.
     fn append_before_sync(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.append(bytes)
     }
 
-    /// Makes everything appended so far durable (fdatasync). Never repeat it after an error.
+    /// Makes everything appended so far durable (fdatasync). Never retry it after an error.
     fn sync(&mut self) -> io::Result<()>;
 
-    /// Cuts the file to `length` bytes, at or before the end: undoes an append that failed half way,
-    /// drops zeros and reserved space behind the end. Durable with the next sync.
+    /// Truncates the file to `length`, which must not be past the append position. Undoes a partial
+    /// append, and drops trailing zeros and reserved space. Durable with the next sync.
     fn cut(&mut self, length: u64) -> io::Result<()>;
 
-    /// Writes at least `bytes` zeros behind the end, so that syncs after the appends that overwrite them store
-    /// data and nothing else. The file is longer then; the place of the next append stays. Durable with
-    /// the next sync. After an error any part of it may have been done.
+    /// Writes at least `bytes` zeros past the append position, so that syncing later appends writes
+    /// only data and no metadata. The file grows, but the append position does not move. Durable
+    /// with the next sync. After an error, any part may have been written.
     fn fill(&mut self, bytes: u64) -> io::Result<()>;
 
-    /// Reserves space so that appends up to `bytes` cannot fail for lack of it, where the file
-    /// system can; does not change the length.
+    /// Preallocates space, if the file system supports it, so that appends up to `bytes` cannot run
+    /// out of it. Does not change the length.
     fn reserve(&mut self, bytes: u64) -> io::Result<()>;
 }
 
-/// A file without a name and without readers. Dropping it frees whatever room it still takes.
+/// An unlinked file without readers. Dropping it frees its remaining space.
 pub trait Unlinked: Send {
-    /// Its length.
+    /// Returns the current length.
     fn bytes(&self) -> u64;
 
-    /// Cuts off its last piece. `false`: only one is left, or the file system refuses; the rest goes when it is dropped.
+    /// Truncates the last chunk. Returns `false` if only one chunk is left or the file system
+    /// refuses; the rest is freed on drop.
     fn free_piece(&mut self) -> bool;
 }
 
-/// The bytes before the last piece of a file; none if it has only one.
-fn before_last_piece(bytes: u64) -> Option<u64> {
+/// Returns the offset of a file's last chunk, or `None` if it has only one.
+fn last_chunk_offset(bytes: u64) -> Option<u64> {
     (bytes > PIECE_BYTES).then(|| (bytes - 1) / PIECE_BYTES * PIECE_BYTES)
 }
 

@@ -1,14 +1,16 @@
-//! The operating system's files, with `flock` for the data directory and to tell that a file has readers.
+//! The real file system. Uses `flock` to lock the data directory and to detect whether a file has
+//! readers.
 //!
-//! Every sync goes through [`File::sync_data`] or [`File::sync_all`]. On Linux they are `fdatasync` and `fsync`. On macOS both
-//! are `F_FULLFSYNC`, which is needed there: a plain `fsync` leaves the data in the drive's cache.
+//! Every sync goes through [`File::sync_data`] or [`File::sync_all`]. On Linux they are `fdatasync`
+//! and `fsync`. On macOS both are `F_FULLFSYNC`, which is needed because a plain `fsync` leaves the
+//! data in the drive's cache.
 
 mod append;
 #[cfg_attr(all(target_os = "linux", not(feature = "portable")), path = "real/linux.rs")]
 #[cfg_attr(any(not(target_os = "linux"), feature = "portable"), path = "real/portable.rs")]
 mod os;
 
-use super::{AppendFile, DirLock, Disk, RandomRead, Space, Unlinked, before_last_piece};
+use super::{AppendFile, DirLock, Disk, RandomRead, Space, Unlinked, last_chunk_offset};
 use append::Appender;
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io;
@@ -16,12 +18,12 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
 
-/// Rights of what is made here, since it holds what clients stored and the secret of the cluster: the node's own user
-/// alone, whatever the umask says. What is there already stays as it is.
-const FILE: u32 = 0o600;
-const DIRECTORY: u32 = 0o700;
+/// New files and directories hold client data and the cluster secret, so only the node's user may
+/// access them, regardless of the umask. Existing ones keep their permissions.
+const FILE_MODE: u32 = 0o600;
+const DIRECTORY_MODE: u32 = 0o700;
 
-/// Files of the machine. Has no state of its own.
+/// The operating system's file system. Stateless.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RealDisk;
 
@@ -36,11 +38,11 @@ struct RealUnlinked {
 }
 
 impl RealUnlinked {
-    /// None if the file has a name or a reader.
+    /// Returns `None` if the file still has a link or a reader.
     fn claim(file: File) -> Option<Self> {
-        let about = file.metadata().ok().filter(|about| about.nlink() == 0)?;
+        let metadata = file.metadata().ok().filter(|metadata| metadata.nlink() == 0)?;
         file.try_lock().ok()?;
-        Some(Self { file, length: about.len() })
+        Some(Self { file, length: metadata.len() })
     }
 }
 
@@ -50,7 +52,7 @@ impl Unlinked for RealUnlinked {
     }
 
     fn free_piece(&mut self) -> bool {
-        let cut = before_last_piece(self.length).filter(|left| self.file.set_len(*left).is_ok());
+        let cut = last_chunk_offset(self.length).filter(|left| self.file.set_len(*left).is_ok());
         self.length = cut.unwrap_or(self.length);
         cut.is_some()
     }
@@ -65,7 +67,8 @@ impl DirLock for RealLock {}
 impl Disk for RealDisk {
     fn open_read(&self, path: &Path) -> io::Result<Arc<dyn RandomRead>> {
         let file = File::open(path)?;
-        // It keeps the file whole after `unlink`. Where the file system has no locks, nothing shrinks.
+        // The shared lock stops `unlink` from truncating the file. Failure is harmless: on a file
+        // system without locks, `unlink` cannot lock the file either, and so does not truncate it.
         let _ = file.try_lock_shared();
         let length = file.metadata()?.len();
         Ok(Arc::new(RealReader { file, length }))
@@ -73,7 +76,7 @@ impl Disk for RealDisk {
 
     fn create(&self, path: &Path) -> io::Result<Box<dyn AppendFile>> {
         let mut options = OpenOptions::new();
-        let file = options.write(true).create(true).truncate(true).mode(FILE).open(path)?;
+        let file = options.write(true).create(true).truncate(true).mode(FILE_MODE).open(path)?;
         Ok(Box::new(Appender::new(file)))
     }
 
@@ -105,8 +108,9 @@ impl Disk for RealDisk {
 
     fn unlink(&self, path: &Path) -> io::Result<Option<Box<dyn Unlinked>>> {
         let file = OpenOptions::new().write(true).open(path).ok();
-        // A file system that says 0 here does not count names, and cannot tell whether a checkpoint has the file too.
-        let file = file.filter(|file| file.metadata().is_ok_and(|about| about.nlink() == 1));
+        // Require exactly one link. If the file system does not count links and reports 0, a
+        // checkpoint might share the file, so it must not be truncated.
+        let file = file.filter(|file| file.metadata().is_ok_and(|metadata| metadata.nlink() == 1));
         fs::remove_file(path)?;
         Ok(file.and_then(RealUnlinked::claim).map(|file| Box::new(file) as _))
     }
@@ -120,17 +124,17 @@ impl Disk for RealDisk {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        // The parent of a bare name is the empty path.
+        // Prefix `.`, because `dir` is the empty path when it is the parent of a bare file name.
         File::open(Path::new(".").join(dir))?.sync_all()
     }
 
     fn create_dir(&self, dir: &Path) -> io::Result<()> {
-        DirBuilder::new().recursive(true).mode(DIRECTORY).create(dir)
+        DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(dir)
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DirLock>> {
         let mut options = OpenOptions::new();
-        let file = options.write(true).create(true).truncate(false).mode(FILE).open(path)?;
+        let file = options.write(true).create(true).truncate(false).mode(FILE_MODE).open(path)?;
         match file.try_lock() {
             Ok(()) => Ok(Box::new(RealLock { _file: file })),
             Err(TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
@@ -163,9 +167,9 @@ impl RandomRead for RealReader {
     }
 }
 
-/// Whether the file system of temporary files takes direct writes.
+/// Whether the file system of the temporary directory supports direct I/O.
 #[cfg(test)]
-pub(crate) fn takes_direct_writes() -> bool {
+pub(crate) fn supports_direct_io() -> bool {
     os::set_direct(&tempfile::tempfile().unwrap(), true).is_ok()
 }
 
@@ -175,9 +179,9 @@ mod tests {
     use crate::disk::PIECE_BYTES;
 
     #[test]
-    fn a_directory_of_the_machine_does_what_the_seam_says() {
-        let home = tempfile::tempdir().unwrap();
-        let (disk, dir) = (RealDisk, home.path().join("a/b"));
+    fn real_disk_follows_the_disk_contract() {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let (disk, dir) = (RealDisk, temp_dir.path().join("a/b"));
         disk.create_dir(&dir).unwrap();
         let path = dir.join("f");
         let mut file = disk.create(&path).unwrap();
@@ -202,7 +206,7 @@ mod tests {
         if reader.try_read_cached(0, &mut buf).unwrap() {
             assert_eq!(&buf, b"hello!");
         }
-        let other = home.path().join("c");
+        let other = temp_dir.path().join("c");
         disk.create_dir(&other).unwrap();
         disk.link(&dir.join("g"), &other.join("h")).unwrap();
         let again = disk.link(&dir.join("g"), &other.join("h")).unwrap_err();
@@ -219,56 +223,56 @@ mod tests {
     }
 
     #[test]
-    fn what_is_made_is_for_nobody_else_and_what_is_there_stays_as_it_is() {
+    fn permissions_are_private_for_new_files_only() {
         use std::os::unix::fs::PermissionsExt;
-        let home = tempfile::tempdir().unwrap();
-        let rights = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
-        let (outer, inner) = (home.path().join("a"), home.path().join("a/b"));
+        let temp_dir = tempfile::tempdir().unwrap();
+        let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
+        let (outer, inner) = (temp_dir.path().join("a"), temp_dir.path().join("a/b"));
         RealDisk.create_dir(&inner).unwrap();
-        assert_eq!((rights(&outer), rights(&inner)), (0o700, 0o700));
+        assert_eq!((mode(&outer), mode(&inner)), (0o700, 0o700));
         let (file, lock) = (inner.join("f"), inner.join("LOCK"));
         RealDisk.create(&file).unwrap();
         drop(RealDisk.lock(&lock).unwrap());
-        assert_eq!((rights(&file), rights(&lock)), (0o600, 0o600));
-        // As a volume whose group has access.
+        assert_eq!((mode(&file), mode(&lock)), (0o600, 0o600));
+        // Simulate a volume with group access.
         fs::set_permissions(&outer, fs::Permissions::from_mode(0o770)).unwrap();
         fs::set_permissions(&file, fs::Permissions::from_mode(0o660)).unwrap();
         RealDisk.create_dir(&outer).unwrap();
         RealDisk.create(&file).unwrap();
-        assert_eq!((rights(&outer), rights(&file)), (0o770, 0o660));
+        assert_eq!((mode(&outer), mode(&file)), (0o770, 0o660));
     }
 
-    /// A directory with a file of several pieces, and its content.
+    /// Creates a file of several chunks. Returns its directory, path and content.
     fn large_file() -> (tempfile::TempDir, std::path::PathBuf, Vec<u8>) {
-        let home = tempfile::tempdir().unwrap();
-        let (path, content) = (home.path().join("f"), vec![7; 3 * PIECE_BYTES as usize + 5]);
+        let temp_dir = tempfile::tempdir().unwrap();
+        let (path, content) = (temp_dir.path().join("f"), vec![7; 3 * PIECE_BYTES as usize + 5]);
         fs::write(&path, &content).unwrap();
-        (home, path, content)
+        (temp_dir, path, content)
     }
 
     #[test]
-    fn a_file_that_is_removed_gradually_shrinks_once_its_readers_are_gone() {
-        let (_home, path, _) = large_file();
+    fn gradual_removal_shrinks_file_without_readers() {
+        let (_temp_dir, path, _) = large_file();
         drop(RealDisk.open_read(&path).unwrap());
-        let witness = File::open(&path).unwrap();
+        let observer = File::open(&path).unwrap();
         RealDisk.remove_gradually(&path).unwrap();
-        assert_eq!((path.exists(), witness.metadata().unwrap().len()), (false, PIECE_BYTES));
+        assert_eq!((path.exists(), observer.metadata().unwrap().len()), (false, PIECE_BYTES));
         assert_eq!(RealDisk.remove_gradually(&path).unwrap_err().kind(), io::ErrorKind::NotFound);
     }
 
     #[test]
-    fn an_unlinked_file_keeps_what_was_not_freed() {
-        let (_home, path, content) = large_file();
-        let witness = File::open(&path).unwrap();
+    fn unlinked_file_is_freed_one_chunk_at_a_time() {
+        let (_temp_dir, path, content) = large_file();
+        let observer = File::open(&path).unwrap();
         let mut file = RealDisk.unlink(&path).unwrap().unwrap();
         assert_eq!((path.exists(), file.bytes()), (false, content.len() as u64));
         assert!(file.free_piece());
-        assert_eq!([file.bytes(), witness.metadata().unwrap().len()], [3 * PIECE_BYTES; 2]);
+        assert_eq!([file.bytes(), observer.metadata().unwrap().len()], [3 * PIECE_BYTES; 2]);
     }
 
     #[test]
-    fn a_file_that_is_removed_gradually_stays_whole_for_its_reader() {
-        let (_home, path, content) = large_file();
+    fn gradual_removal_leaves_open_file_intact() {
+        let (_temp_dir, path, content) = large_file();
         let (reader, mut read) = (RealDisk.open_read(&path).unwrap(), vec![0; content.len()]);
         RealDisk.remove_gradually(&path).unwrap();
         reader.read_at(0, &mut read).unwrap();
@@ -276,28 +280,28 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_removed_gradually_stays_whole_under_its_other_name() {
-        let (home, path, content) = large_file();
-        let other = home.path().join("checkpoint");
+    fn gradual_removal_leaves_hard_link_intact() {
+        let (temp_dir, path, content) = large_file();
+        let other = temp_dir.path().join("checkpoint");
         RealDisk.link(&path, &other).unwrap();
         RealDisk.remove_gradually(&path).unwrap();
         assert!(!path.exists() && fs::read(&other).unwrap() == content);
     }
 
     #[test]
-    fn a_lock_has_one_holder() {
-        let home = tempfile::tempdir().unwrap();
-        let path = home.path().join("LOCK");
-        let held = RealDisk.lock(&path).unwrap();
+    fn lock_is_exclusive() {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let path = temp_dir.path().join("LOCK");
+        let lock = RealDisk.lock(&path).unwrap();
         let second = RealDisk.lock(&path);
         assert!(matches!(second, Err(e) if e.kind() == io::ErrorKind::WouldBlock));
-        drop(held);
+        drop(lock);
         assert!(RealDisk.lock(&path).is_ok());
     }
 
     #[cfg(target_os = "linux")]
     #[test]
-    fn a_file_system_without_a_size_is_not_reported_as_full() {
+    fn space_is_unsupported_on_sizeless_file_system() {
         assert_eq!(
             RealDisk.space(Path::new("/proc")).unwrap_err().kind(),
             io::ErrorKind::Unsupported

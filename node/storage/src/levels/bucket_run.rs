@@ -1,17 +1,18 @@
-//! Reads only those parts of SSTables in which one bucket may have keys.
+//! Scans one bucket. Each SSTable's bucket filter gives the hash ranges in which the bucket may
+//! have keys, and the rest of the table is skipped.
 
 use super::{Levels, run};
 use crate::error::ReadError;
 use crate::key::{BucketHash, TableKey};
 use crate::merge::{Item, Run};
 use crate::options::READ_AHEAD_BYTES;
-use crate::table::{ReadMode, Table, head_of};
+use crate::table::{ReadMode, Table, key_prefix};
 use std::ops::Bound;
 use std::sync::Arc;
 
 impl Levels {
-    /// As [`Self::runs`], but complete only for one bucket. The keys of others that are read on the way are passed on, so that
-    /// the caller can bound its work.
+    /// Like [`Self::runs`], but may skip keys outside `bucket`. Other buckets' keys in the ranges
+    /// that are read are yielded too, so that the caller can count them and stop a long scan.
     pub(crate) fn bucket_runs(
         &self,
         bucket: BucketHash,
@@ -28,15 +29,15 @@ impl Levels {
                 files.take_while(|file| to.is_none_or(|to| file.meta().first < to.encoded()));
             let tables = Vec::from_iter(files.map(|file| file.table.clone()));
             let (from, to) = (from.clone(), to.cloned());
-            let each = move |table| BucketRun {
+            let bucket_run = move |table| BucketRun {
                 table,
                 bucket,
                 mode,
                 seek: Some(from.clone()),
                 to: to.clone(),
-                open: None,
+                current: None,
             };
-            Box::new(tables.into_iter().flat_map(each)) as Run
+            Box::new(tables.into_iter().flat_map(bucket_run)) as Run
         });
         runs.collect()
     }
@@ -46,11 +47,11 @@ struct BucketRun {
     table: Arc<Table>,
     bucket: BucketHash,
     mode: ReadMode,
-    /// Where to look for the bucket next, while nothing is open.
+    /// The key from which to look for the bucket's next hash range, while `current` is `None`.
     seek: Option<TableKey>,
     to: Option<TableKey>,
-    /// With the hash up to which the filter has admitted the bucket.
-    open: Option<(Run, u64)>,
+    /// The iterator being read, and the last hash of the range in which the bucket may have keys.
+    current: Option<(Run, u64)>,
 }
 
 impl BucketRun {
@@ -59,8 +60,8 @@ impl BucketRun {
         let find = |from: u64| self.table.find_bucket(self.bucket, from..=last, self.mode);
         loop {
             if let Some(from) = self.seek.take() {
-                let Some(cell) = find(from.hash())? else { return Ok(None) };
-                let from = from.max(TableKey::first_of(*cell.start()));
+                let Some(hash_range) = find(from.hash())? else { return Ok(None) };
+                let from = from.max(TableKey::first_of(*hash_range.start()));
                 let end =
                     self.to.as_ref().map_or(Bound::Unbounded, |to| Bound::Excluded(to.as_bytes()));
                 let cursor = self.table.scan_as(
@@ -69,17 +70,19 @@ impl BucketRun {
                     READ_AHEAD_BYTES,
                     self.mode,
                 )?;
-                self.open = Some((run(cursor), *cell.end()));
+                self.current = Some((run(cursor), *hash_range.end()));
             }
-            let Some((entries, admitted)) = &mut self.open else { return Ok(None) };
+            let Some((entries, matched_until)) = &mut self.current else { return Ok(None) };
             let Some(item) = entries.next().transpose()? else { return Ok(None) };
-            let hash = head_of(&item.0);
-            if hash > *admitted {
+            let hash = key_prefix(&item.0);
+            if hash > *matched_until {
                 match find(hash)? {
-                    Some(cell) if cell.contains(&hash) => *admitted = *cell.end(),
+                    Some(hash_range) if hash_range.contains(&hash) => {
+                        *matched_until = *hash_range.end()
+                    }
                     later => {
-                        (self.open, self.seek) =
-                            (None, later.map(|cell| TableKey::first_of(*cell.start())));
+                        (self.current, self.seek) =
+                            (None, later.map(|hash_range| TableKey::first_of(*hash_range.start())));
                         continue;
                     }
                 }

@@ -1,9 +1,9 @@
-//! Looking a key up in the tables of all levels, from the newest to the oldest.
+//! Point lookups across all levels, from the newest table to the oldest.
 //!
-//! Most tables are ruled out by a filter, and most of that time is waiting for its line to come from memory. So the lines
-//! that will be needed are touched first, and arrive together.
+//! Filters rule out most tables, and a filter check mostly waits on a CPU cache miss. A lookup
+//! therefore first touches all the cache lines that it will need, so that they load in parallel.
 
-use super::{Group, Levels, TableFile};
+use super::{FilterGroup, Levels, TableFile};
 use crate::error::ReadError;
 use crate::key::TableKey;
 use crate::memtable::Version;
@@ -13,19 +13,20 @@ use std::hint::black_box;
 use std::sync::Arc;
 
 impl Levels {
-    /// The newest version of a key in tables, `None` if finding it needs the disk. Version 0
-    /// without a value: no table has it.
+    /// Returns the newest version of `key` in the tables, or `None` if that needs a disk read. If
+    /// no table has the key, the version has sequence 0 and no value.
     pub(crate) fn get(&self, key: &TableKey, mode: ReadMode) -> Result<Option<Version>, ReadError> {
         let (probe, mut filtered) = (Probe::new(key.as_bytes()), 0);
         let found = self.find(key, &probe, mode, &mut filtered);
         if let Some(file) = self.all().next().filter(|_| filtered > 0) {
-            // One count for all of them: most lookups end at filters.
+            // Update the counter once for all tables, since most lookups end at the filters.
             file.table.count_filtered(filtered);
         }
         found
     }
 
-    /// As [`get`](Self::get). `filtered` gets how many tables were ruled out by filters in memory.
+    /// Implements [`get`](Self::get). Adds the number of tables ruled out by in-memory filters to
+    /// `filtered`.
     #[inline]
     fn find(
         &self,
@@ -34,16 +35,18 @@ impl Levels {
         mode: ReadMode,
         filtered: &mut u64,
     ) -> Result<Option<Version>, ReadError> {
-        let mut holders: [&[Arc<TableFile>]; LEVELS] = [&[]; LEVELS];
-        let holders = &mut holders[..self.sorted.len()];
-        for (slot, (depth, lasts)) in holders.iter_mut().zip(&self.sorted) {
-            *slot = holder(&self.levels[*depth], lasts, key);
+        let mut candidates: [&[Arc<TableFile>]; LEVELS] = [&[]; LEVELS];
+        let candidates = &mut candidates[..self.sorted.len()];
+        for (slot, (depth, last_prefixes)) in candidates.iter_mut().zip(&self.sorted) {
+            *slot = candidate_table(&self.levels[*depth], last_prefixes, key);
         }
-        // Nothing may come between the touches: the processor looks only so far ahead of a read that it waits for.
+        // Keep these loads back to back, so that they overlap: the CPU runs only a limited number
+        // of instructions ahead of a pending load.
         let touched = self.groups.iter().fold(0, |sum, group| sum ^ group.touch(probe));
-        black_box(holders.iter().fold(touched, |sum, files| sum ^ touch(files, probe)));
-        let level0 = self.groups.iter().map(|group| (group.shared.as_deref(), &group.files[..]));
-        for (shared, files) in level0.chain(holders.iter().map(|files| (None, *files))) {
+        black_box(candidates.iter().fold(touched, |sum, files| sum ^ touch(files, probe)));
+        let level0 =
+            self.groups.iter().map(|group| (group.shared_filter.as_deref(), &group.files[..]));
+        for (shared, files) in level0.chain(candidates.iter().map(|files| (None, *files))) {
             if let Some(shared) = shared {
                 if shared.excludes(probe) {
                     *filtered += files.len() as u64;
@@ -52,8 +55,8 @@ impl Levels {
                 black_box(touch(files, probe));
             }
             for file in files {
-                if let Some(why) = file.table.excludes(probe) {
-                    *filtered += u64::from(why == Absence::Filter);
+                if let Some(absence) = file.table.excludes(probe) {
+                    *filtered += u64::from(absence == Absence::Filter);
                     continue;
                 }
                 match file.table.find(probe, u64::MAX, mode)? {
@@ -69,25 +72,31 @@ impl Levels {
     }
 }
 
-impl Group {
+impl FilterGroup {
     #[inline]
     fn touch(&self, probe: &Probe<'_>) -> u8 {
-        self.shared.as_ref().map_or_else(|| touch(&self.files, probe), |shared| shared.touch(probe))
+        self.shared_filter
+            .as_ref()
+            .map_or_else(|| touch(&self.files, probe), |shared| shared.prefetch(probe))
     }
 }
 
 #[inline]
 fn touch(files: &[Arc<TableFile>], probe: &Probe<'_>) -> u8 {
-    files.iter().fold(0, |sum, file| sum ^ file.table.touch(probe))
+    files.iter().fold(0, |sum, file| sum ^ file.table.prefetch(probe))
 }
 
-/// The one table of a sorted level that may hold a key.
+/// Returns the one table of a sorted level that may hold `key`, if any.
 #[inline]
-fn holder<'a>(level: &'a [Arc<TableFile>], lasts: &[u64], key: &TableKey) -> &'a [Arc<TableFile>] {
-    let (head, key) = (key.hash(), key.as_bytes());
-    let mut at = lasts.partition_point(|last| *last < head);
-    // Where heads are equal the keys decide.
-    while lasts.get(at) == Some(&head) && level[at].meta().last.as_ref() < key {
+fn candidate_table<'a>(
+    level: &'a [Arc<TableFile>],
+    last_prefixes: &[u64],
+    key: &TableKey,
+) -> &'a [Arc<TableFile>] {
+    let (prefix, key) = (key.hash(), key.as_bytes());
+    let mut at = last_prefixes.partition_point(|last| *last < prefix);
+    // Compare full keys when the prefixes are equal.
+    while last_prefixes.get(at) == Some(&prefix) && level[at].meta().last.as_ref() < key {
         at += 1;
     }
     level.get(at..=at).unwrap_or_default()

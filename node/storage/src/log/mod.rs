@@ -1,16 +1,20 @@
 //! The commit log (write-ahead log): records every change, in order, before it reaches the
 //! memtable.
 //!
-//! [`Log::append`] frames a record once, under a short lock, straight into the bytes that will be
-//! written: the place of every record (segment and offset) is known before anything is on disk. One
-//! thread at a time writes what is there, syncs if somebody waits for that, and answers (`writing`);
-//! what arrives meanwhile shares the next sync: group commit without a timer. It is the thread that
-//! waits for an answer, if one does, or else a job on the sync lane; nobody asks for a sync that nobody
-//! waits for (`waiting`).
+//! [`Log::append`] encodes a record under a short lock, directly into the buffer that will be
+//! written, so its segment and offset are known before it reaches the disk. One thread at a time
+//! writes the buffer, syncs it if a caller is waiting for that, and completes the tickets (see
+//! `writing`). Records that arrive meanwhile share the next sync, which gives group commit without
+//! a timer. The writer is a thread blocked on a ticket if there is one, and otherwise a job on the
+//! sync lane. An append requests a sync only when its ticket is polled or waited on (see
+//! `waiting`).
 //!
-//! Invariants: sequence numbers are consecutive and in log order; a segment is synced before the
-//! next one exists; after a failed sync nothing is acknowledged or written again, for good;
-//! a full disk keeps the batch and tries it again, cut back to where it began.
+//! Invariants:
+//!
+//! - Sequence numbers are consecutive and in log order.
+//! - A segment is synced before the next one is created.
+//! - After a failed sync, nothing is ever acknowledged or written again.
+//! - On a full disk the batch is kept, and retried after truncating the file to where it began.
 
 pub(crate) mod patch;
 pub(crate) mod record;
@@ -28,113 +32,106 @@ use crate::health::Health;
 use crate::key::TableKey;
 use crate::locks::lock;
 use crate::meta;
-use crate::stats::Count;
+use crate::stats::Counter;
 use crate::ticket::Ticket;
 use bytes::Bytes;
-use record::Framing;
-use segment::START;
+use record::ChangeRef;
+use segment::FIRST_RECORD_OFFSET;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, OnceLock};
-use waiting::{Goal, Waiting};
+use waiting::{DurabilityGoal, Waiters};
 use writing::{Batch, Writer};
 
-/// Buffered bytes at which a write is scheduled even if nobody waits for it.
-const WRITE_AT_BYTES: usize = 256 << 10;
+/// Buffer size at which a write is scheduled even if no caller is waiting.
+const WRITE_THRESHOLD_BYTES: usize = 256 << 10;
 
-pub(crate) type Answer = Result<(), WriteError>;
+pub(crate) type LogResult = Result<(), WriteError>;
 
-/// The log of one store.
 pub(crate) struct Log {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     segment_bytes: u64,
     health: Arc<Health>,
-    owner: OnceLock<Box<dyn Owner>>,
-    buffer: Mutex<Buffer>,
-    /// Progress was made, or the thread that writes has stopped.
+    owner: OnceLock<Box<dyn LogJobRunner>>,
+    buffer: Mutex<LogBuffer>,
+    /// Signaled when the log makes progress or the writer stops.
     progress: Condvar,
-    /// Copies of what the buffer says, for those who only ask.
+    /// Copies of the buffer's state, readable without the lock.
     buffered: AtomicUsize,
     written: AtomicU64,
     synced: AtomicU64,
     writer: Mutex<Writer>,
     closed: Mutex<Vec<ClosedSegment>>,
-    /// Every record up to this one is in tables.
-    floor: AtomicU64,
+    /// Every record up to this sequence number is in tables.
+    flushed: AtomicU64,
     now_ms: AtomicU64,
-    /// When the write that is due or under way was asked for, `u64::MAX` if there is none.
+    /// When the pending or running write was requested, or `u64::MAX` if there is none.
     job_since_ms: AtomicU64,
-    pub(crate) figures: Metrics,
+    pub(crate) metrics: Metrics,
 }
 
-/// Who runs the log's jobs. Called without any lock of the log.
-pub(crate) trait Owner: Send + Sync {
-    /// Queue a call of [`Log::run`] on the sync lane.
+/// Runs the log's jobs. Called without holding any of the log's locks.
+pub(crate) trait LogJobRunner: Send + Sync {
+    /// Queues a call of [`Log::run`] on the sync lane.
     fn submit(&self);
 
-    /// A batch was written, or the log failed.
-    fn ran(&self);
+    /// Called after a batch was written or the log failed.
+    fn on_write_done(&self);
 }
 
-/// Counters of the log.
 #[derive(Default)]
 pub(crate) struct Metrics {
-    pub(crate) syncs: Count,
-    pub(crate) batches: Count,
-    pub(crate) bytes_written: Count,
-    pub(crate) bytes_on_disk: Count,
+    pub(crate) syncs: Counter,
+    pub(crate) batches: Counter,
+    pub(crate) bytes_written: Counter,
+    pub(crate) bytes_on_disk: Counter,
 }
 
-struct Buffer {
-    /// What is still to be written, in order; the last one may grow.
+struct LogBuffer {
+    /// Unwritten batches, in order. Only the last one grows.
     batches: Vec<Batch>,
-    /// An emptied batch, for its memory.
-    spare: Vec<u8>,
+    /// The allocation of a written batch, kept for reuse.
+    recycled: Vec<u8>,
     bytes: usize,
-    /// Where the next record goes.
+    /// The segment and offset (`end`) of the next record.
     segment: u64,
     end: u64,
-    /// How much of that segment is synced.
+    /// The synced length of that segment.
     segment_synced: u32,
     last: u64,
-    waiting: Waiting,
-    /// A job is queued.
+    waiting: Waiters,
     scheduled: bool,
-    /// A thread writes.
     writing: bool,
-    /// Threads that wait for it to be done.
+    /// Number of threads waiting for the writer to finish.
     sleepers: usize,
     sync_due: bool,
     new_segment_due: bool,
 }
 
-/// A segment that is complete, and the last record in it.
+/// A completed segment, with the sequence number of its last record.
 pub(crate) struct ClosedSegment {
     pub(crate) id: u64,
     pub(crate) last: u64,
     pub(crate) bytes: u64,
 }
 
-/// What became of an append.
 pub(crate) struct Appended {
-    /// The record's place in the order of all changes.
     pub(crate) sequence: u64,
-    /// Ready when the record is stored as asked.
-    pub(crate) durable: Ticket<Answer>,
-    /// So much is buffered that the caller must queue a call of [`Log::run`].
+    /// Completes when the record reaches the requested durability.
+    pub(crate) durable: Ticket<LogResult>,
+    /// Whether the buffer is so large that the caller must queue a call of [`Log::run`].
     pub(crate) schedule: bool,
 }
 
-/// The file of a segment.
 pub(crate) fn segment_path(dir: &Path, id: u64) -> PathBuf {
     dir.join(format!("{id:016x}.log"))
 }
 
 impl Log {
-    /// A log that goes on after `last`, in segments numbered from `next_id`. `closed`: segments
-    /// found at recovery, all durable.
+    /// Creates a log that continues after sequence number `last`, in segments numbered from
+    /// `next_id`. `closed` lists the segments found during recovery, which are all durable.
     pub(crate) fn new(
         disk: Arc<dyn Disk>,
         dir: PathBuf,
@@ -144,63 +141,63 @@ impl Log {
         next_id: u64,
         closed: Vec<ClosedSegment>,
     ) -> Arc<Self> {
-        let figures = Metrics::default();
-        figures.bytes_on_disk.add(closed.iter().map(|segment| segment.bytes).sum());
+        let metrics = Metrics::default();
+        metrics.bytes_on_disk.add(closed.iter().map(|segment| segment.bytes).sum());
         Arc::new(Self {
             disk,
             dir,
             segment_bytes,
             health,
             owner: OnceLock::new(),
-            buffer: Mutex::new(Buffer::starting_at(last, next_id)),
+            buffer: Mutex::new(LogBuffer::starting_at(last, next_id)),
             progress: Condvar::new(),
             buffered: AtomicUsize::new(0),
             written: AtomicU64::new(last),
             synced: AtomicU64::new(last),
             writer: Mutex::new(Writer::starting_at(last)),
             closed: Mutex::new(closed),
-            floor: AtomicU64::new(0),
+            flushed: AtomicU64::new(0),
             now_ms: AtomicU64::new(0),
             job_since_ms: AtomicU64::new(u64::MAX),
-            figures,
+            metrics,
         })
     }
 
-    /// Says who runs jobs; once.
-    pub(crate) fn belongs_to(&self, owner: Box<dyn Owner>) {
+    /// Sets the runner of the log's jobs. Only the first call has an effect.
+    pub(crate) fn set_owner(&self, owner: Box<dyn LogJobRunner>) {
         let _ = self.owner.set(owner);
     }
 
-    /// Appends a change to the buffer. The caller holds the gate of the store.
+    /// Appends a change to the buffer. The caller must hold the store's `gate` lock.
     pub(crate) fn append(
         self: &Arc<Self>,
         key: &TableKey,
         value: Option<&Bytes>,
         durability: Durability,
     ) -> Appended {
-        self.append_record(key, Framing::of(value), durability)
+        self.append_record(key, ChangeRef::from_value(value), durability)
     }
 
-    /// Appends the drop of a range. The caller holds the gate of the store exclusively.
+    /// Appends a range drop. The caller must hold the store's `gate` lock exclusively.
     pub(crate) fn append_drop(
         self: &Arc<Self>,
         from: &TableKey,
         to: Option<&TableKey>,
         durability: Durability,
     ) -> Appended {
-        self.append_record(from, Framing::Drop(to), durability)
+        self.append_record(from, ChangeRef::Drop(to), durability)
     }
 
     pub(crate) fn append_record(
         self: &Arc<Self>,
         key: &TableKey,
-        change: Framing<'_>,
+        change: ChangeRef<'_>,
         durability: Durability,
     ) -> Appended {
         let mut buffer = lock(&self.buffer);
         let sequence = buffer.append(key, change, self.segment_bytes);
         self.buffered.store(buffer.bytes, Ordering::Relaxed);
-        let schedule = buffer.bytes >= WRITE_AT_BYTES && buffer.schedule();
+        let schedule = buffer.bytes >= WRITE_THRESHOLD_BYTES && buffer.schedule();
         drop(buffer);
         Appended { sequence, durable: self.ticket(sequence, durability), schedule }
     }
@@ -210,20 +207,19 @@ impl Log {
         self: &Arc<Self>,
         sequence: u64,
         durability: Durability,
-    ) -> Ticket<Answer> {
+    ) -> Ticket<LogResult> {
         let goal = match durability {
             Durability::Memory => return Ticket::ready(Ok(())),
-            Durability::Periodic => Goal::Written,
-            Durability::Group => Goal::Synced,
-            Durability::Each => Goal::SyncedAtOnce,
+            Durability::Periodic => DurabilityGoal::Written,
+            Durability::Group => DurabilityGoal::Synced,
+            Durability::Each => DurabilityGoal::SyncedAtOnce,
         };
         match self.has_reached(sequence, goal) {
             true => Ticket::ready(Ok(())),
-            false => Ticket::at(self.clone(), goal.point(sequence)),
+            false => Ticket::at(self.clone(), goal.pack(sequence)),
         }
     }
 
-    /// The sequence number given last.
     pub(crate) fn last(&self) -> u64 {
         lock(&self.buffer).last
     }
@@ -233,13 +229,13 @@ impl Log {
         self.buffered.load(Ordering::Relaxed)
     }
 
-    /// The next record starts a new segment, so that the present one can be deleted after a flush.
-    pub(crate) fn new_segment_soon(&self) {
+    /// Makes the next record start a new segment, so that a flush can delete the current one.
+    pub(crate) fn request_new_segment(&self) {
         lock(&self.buffer).new_segment_due = true;
     }
 
-    /// Asks for a write of what is buffered and, if `sync`, a sync. Whether to submit a job.
-    pub(crate) fn nudge(&self, sync: bool) -> bool {
+    /// Requests a write, and a sync if `sync` is set. Returns whether the caller must submit a job.
+    pub(crate) fn request_write(&self, sync: bool) -> bool {
         let mut buffer = lock(&self.buffer);
         let unsynced = self.synced.load(Ordering::Acquire) < buffer.last;
         if buffer.batches.is_empty() && !(sync && unsynced) {
@@ -249,22 +245,21 @@ impl Log {
         buffer.schedule()
     }
 
-    /// Everything up to `sequence` is durable in tables: its tickets are answered.
-    pub(crate) fn stored_elsewhere(&self, sequence: u64) {
-        self.reached(&mut lock(&self.buffer), sequence, sequence).wake();
+    /// Completes the tickets up to `sequence`, because those records are durable in tables.
+    pub(crate) fn mark_flushed(&self, sequence: u64) {
+        self.record_progress(&mut lock(&self.buffer), sequence, sequence).wake();
     }
 
-    /// The time of the ticks.
-    pub(crate) fn tell_time(&self, now_ms: u64) {
+    /// Sets the log's clock. Called on each tick.
+    pub(crate) fn set_time(&self, now_ms: u64) {
         self.now_ms.store(now_ms, Ordering::Relaxed);
     }
 
-    /// A write is asked for at this time.
-    pub(crate) fn job_starts(&self) {
+    pub(crate) fn mark_job_started(&self) {
         self.job_since_ms.store(self.now_ms.load(Ordering::Relaxed), Ordering::Relaxed);
     }
 
-    /// How long the present write has been due or under way.
+    /// Returns how long the current write has been pending or running.
     pub(crate) fn job_ms(&self) -> u64 {
         match self.job_since_ms.load(Ordering::Relaxed) {
             u64::MAX => 0,
@@ -272,46 +267,47 @@ impl Log {
         }
     }
 
-    /// Whether a write or sync is under way.
     pub(crate) fn is_busy(&self) -> bool {
         self.job_since_ms.load(Ordering::Relaxed) != u64::MAX
     }
 
-    /// Deletes segments whose every record is at or below `floor`, which is durable in tables.
-    /// A file that cannot be deleted is left for the next start.
+    /// Deletes the segments whose records are all at or below `floor`, up to which everything is
+    /// durable in tables. A file that cannot be deleted is left for the next startup.
     pub(crate) fn release(&self, floor: u64) {
-        self.release_by(floor, |path| self.disk.remove(path));
+        self.release_with(floor, |path| self.disk.remove(path));
     }
 
-    /// As [`Log::release`], for a thread that has time: syncs of the log do not wait behind it.
+    /// Like [`Log::release`], but frees each file in chunks so that log syncs do not queue behind
+    /// it. For threads that can afford to wait.
     pub(crate) fn release_gradually(&self, floor: u64) {
-        self.release_by(floor, |path| {
-            // A start would take a segment that has shrunk for a damaged one. Under this name it only removes it.
-            let leftover = meta::temporary(path);
+        self.release_with(floor, |path| {
+            // Rename the segment first. If a crash interrupts the freeing, recovery would treat a
+            // truncated segment as corrupt, whereas it simply removes a temporary file.
+            let leftover = meta::temporary_path(path);
             if self.health.failed().is_some() || self.disk.rename(path, &leftover).is_err() {
                 return self.disk.remove(path);
             }
             self.disk.sync_dir(&self.dir).inspect_err(|error| {
-                // The next sync might say nothing of it, and a new segment would be without a name.
-                let failure = unknown_state(&self.dir, "sync the directory", error);
+                // Fail the store, because a later sync might succeed although a new segment's name
+                // was lost.
+                let failure = sync_failure(&self.dir, "sync the directory", error);
                 self.health.fail(format!("the commit log failed: {failure}"));
             })?;
             self.disk.remove_gradually(&leftover)
         });
     }
 
-    fn release_by(&self, floor: u64, remove: impl Fn(&Path) -> io::Result<()>) {
-        let floor = self.floor.fetch_max(floor, Ordering::AcqRel).max(floor);
-        let gone: Vec<ClosedSegment> =
+    fn release_with(&self, floor: u64, remove: impl Fn(&Path) -> io::Result<()>) {
+        let floor = self.flushed.fetch_max(floor, Ordering::AcqRel).max(floor);
+        let released: Vec<ClosedSegment> =
             lock(&self.closed).extract_if(.., |segment| segment.last <= floor).collect();
-        for segment in gone {
+        for segment in released {
             if remove(&segment_path(&self.dir, segment.id)).is_ok() {
-                self.figures.bytes_on_disk.sub(segment.bytes);
+                self.metrics.bytes_on_disk.sub(segment.bytes);
             }
         }
     }
 
-    /// Segments that are complete: their numbers and lengths.
     pub(crate) fn closed_segments(&self) -> Vec<(u64, u64)> {
         lock(&self.closed).iter().map(|segment| (segment.id, segment.bytes)).collect()
     }
@@ -321,8 +317,8 @@ impl Log {
         lock(&self.closed).iter().any(|segment| segment.id == id)
     }
 
-    /// Ends the log of a store whose every record up to `floor` is durable in tables. Who waits for more
-    /// is told that nobody writes it.
+    /// Closes the log once every record up to `floor` is durable in tables. Tickets for unwritten
+    /// records fail as abandoned.
     pub(crate) fn finish(&self, floor: u64) {
         if let Some(closed) = lock(&self.writer).finish() {
             lock(&self.closed).push(closed);
@@ -331,7 +327,7 @@ impl Log {
         self.release(floor);
     }
 
-    /// The store failed, or (`None`) is gone: nobody waits for it any longer.
+    /// Fails all pending tickets, because the store failed or (`None`) was dropped.
     pub(crate) fn abandon(&self, reason: Option<String>) {
         let woken = {
             let mut buffer = lock(&self.buffer);
@@ -347,17 +343,17 @@ impl Log {
     }
 }
 
-impl Buffer {
+impl LogBuffer {
     fn starting_at(last: u64, segment: u64) -> Self {
         Self {
             batches: Vec::new(),
-            spare: Vec::new(),
+            recycled: Vec::new(),
             bytes: 0,
             segment,
-            end: START as u64,
+            end: FIRST_RECORD_OFFSET as u64,
             segment_synced: 0,
             last,
-            waiting: Waiting::default(),
+            waiting: Waiters::default(),
             scheduled: false,
             writing: false,
             sleepers: 0,
@@ -366,22 +362,23 @@ impl Buffer {
         }
     }
 
-    /// Frames a record at its place; gives its sequence number.
-    fn append(&mut self, key: &TableKey, change: Framing<'_>, segment_bytes: u64) -> u64 {
+    /// Encodes a record at the end of the buffer and returns its sequence number.
+    fn append(&mut self, key: &TableKey, change: ChangeRef<'_>, segment_bytes: u64) -> u64 {
         self.last += 1;
         let due = std::mem::take(&mut self.new_segment_due);
-        if self.end > START as u64 && (due || self.end >= segment_bytes) {
-            (self.segment, self.end, self.segment_synced) = (self.segment + 1, START as u64, 0);
+        if self.end > FIRST_RECORD_OFFSET as u64 && (due || self.end >= segment_bytes) {
+            (self.segment, self.end, self.segment_synced) =
+                (self.segment + 1, FIRST_RECORD_OFFSET as u64, 0);
         }
         if self.batches.last().is_none_or(|batch| batch.segment != self.segment) {
-            let bytes = std::mem::take(&mut self.spare);
+            let bytes = std::mem::take(&mut self.recycled);
             let (segment, offset, first) = (self.segment, self.end, self.last);
             self.batches.push(Batch { segment, offset, first, last: first, bytes });
         }
         let length = record::framed_bytes(key, change);
         if let Some(batch) = self.batches.last_mut() {
-            let (place, synced) = ((self.segment, self.end), self.segment_synced);
-            record::encode(&mut batch.bytes, (self.last, key, change), place, synced);
+            let (position, synced) = ((self.segment, self.end), self.segment_synced);
+            record::encode(&mut batch.bytes, (self.last, key, change), position, synced);
             batch.last = self.last;
         }
         self.end += length as u64;
@@ -389,15 +386,15 @@ impl Buffer {
         self.last
     }
 
-    /// Sets the flag; `true` if it was not set.
+    /// Sets `scheduled`, and returns whether it was unset.
     fn schedule(&mut self) -> bool {
         !std::mem::replace(&mut self.scheduled, true)
     }
 }
 
-/// A sync that failed: never "full", since what is stored is unknown.
-fn unknown_state(path: &Path, what: &str, error: &io::Error) -> IoFailure {
-    IoFailure { kind: io::ErrorKind::Other, ..IoFailure::new(path, what, error) }
+/// Wraps a failed sync. It never counts as "disk full", because what was stored is unknown.
+fn sync_failure(path: &Path, operation: &str, error: &io::Error) -> IoFailure {
+    IoFailure { kind: io::ErrorKind::Other, ..IoFailure::new(path, operation, error) }
 }
 
 #[cfg(test)]

@@ -1,19 +1,20 @@
-//! Reading the log back at open.
+//! Replays the log when the store opens. Replay is idempotent.
 //!
-//! The last segment may end in a torn write: it is replaced by what is sound of it, durably, before any new
-//! segment exists, so that a later start never meets the rest in the middle. Everything else that does not
-//! read as written is damage and stops the open; zeros behind the last record are neither. Missing
-//! segments show as a jump in the sequence numbers. A segment that is followed by one which begins at or
-//! below the floor is not needed any more, and not read. Running it twice changes nothing.
+//! The last segment may end in a torn write. It is durably replaced by its valid prefix before any
+//! new segment is created, so that a later replay never finds the torn bytes in the middle of the
+//! log. Zeros after the last record are ignored. Any other invalid bytes are corruption and fail
+//! the open. Missing segments show up as a gap in the sequence numbers. Records up to the `floor`
+//! are already in tables, so a segment that holds only such records is skipped.
 //!
-//! Why replaced and not cut: what is read is served from now on, so it must be durable from now on, and a
-//! killed process may have left it in the page cache alone. A sync is no help where an earlier one failed:
-//! Linux then counts the bytes as written, reads them well and never writes them (Rebello et al., USENIX ATC
-//! 2020). Only the last segment can hold such bytes, since each is synced before the next one exists.
+//! The last segment is rewritten, not just truncated. Its replayed records are served from then on
+//! and must be durable, but a killed process may have left them only in the page cache. A sync does
+//! not help if an earlier one failed: Linux then marks the pages clean and keeps returning them,
+//! but never writes them (Rebello et al., USENIX ATC 2020). Only the last segment can hold such
+//! bytes, because each is synced before the next is created.
 
 use super::record::{self, Record};
-use super::resync::Search;
-use super::segment::{SEGMENT, START};
+use super::resync::RecordSearch;
+use super::segment::{FIRST_RECORD_OFFSET, SEGMENT};
 use super::{ClosedSegment, segment_path};
 use crate::disk::Disk;
 use crate::error::{Damage, IoFailure, OpenError};
@@ -21,23 +22,20 @@ use crate::{envelope, meta};
 use bytes::Bytes;
 use std::path::Path;
 
-/// What the log held.
 #[derive(Default)]
 pub(crate) struct Replayed {
     /// The last sequence number found or known to be in tables.
     pub(crate) last: u64,
-    /// The number of the next segment.
     pub(crate) next_id: u64,
-    /// The segments found.
     pub(crate) closed: Vec<ClosedSegment>,
-    /// Records handed to `apply`.
+    /// Number of records passed to `apply`.
     pub(crate) records: u64,
-    /// Bytes cut off the end of the last segment.
+    /// Bytes discarded from the end of the last segment.
     pub(crate) torn_bytes: u64,
 }
 
-/// The numbers of the segments of a directory, ascending.
-pub(crate) fn segments(disk: &dyn Disk, dir: &Path) -> Result<Vec<u64>, IoFailure> {
+/// Returns the ids of the segments in `dir`, in ascending order.
+pub(crate) fn list_segments(disk: &dyn Disk, dir: &Path) -> Result<Vec<u64>, IoFailure> {
     let names = disk.list(dir).map_err(|error| IoFailure::new(dir, "list", &error))?;
     let mut ids: Vec<u64> = names.iter().filter_map(|name| segment_id(name)).collect();
     ids.sort_unstable();
@@ -48,7 +46,7 @@ fn segment_id(name: &str) -> Option<u64> {
     meta::file_number(name.strip_suffix(".log")?)
 }
 
-/// Hands every record above `floor` to `apply`, in order.
+/// Passes every record above `floor` to `apply`, in order.
 pub(crate) fn replay(
     disk: &dyn Disk,
     dir: &Path,
@@ -56,68 +54,67 @@ pub(crate) fn replay(
     apply: &mut dyn FnMut(Record) -> Result<(), OpenError>,
 ) -> Result<Replayed, OpenError> {
     remove_leftovers(disk, dir)?;
-    let ids = segments(disk, dir)?;
-    let mut all = Replayed { last: floor, next_id: 1, ..Replayed::default() };
-    let mut seen = 0;
+    let ids = list_segments(disk, dir)?;
+    let mut replayed = Replayed { last: floor, next_id: 1, ..Replayed::default() };
+    let mut last_seen = 0;
     for (at, id) in ids.iter().enumerate() {
         let is_last = Some(id) == ids.last();
         if let Some(next) = ids.get(at + 1)
-            && first_of(disk, dir, *next).is_some_and(|first| first <= floor + 1)
+            && first_sequence(disk, dir, *next).is_some_and(|first| first <= floor + 1)
         {
-            // All of it is in tables: its removal was cut short, and its bytes do not matter.
-            all.closed.push(ClosedSegment { id: *id, last: floor, bytes: 0 });
+            // The segment is fully flushed, and only its removal was interrupted.
+            replayed.closed.push(ClosedSegment { id: *id, last: floor, bytes: 0 });
             continue;
         }
-        replay_segment(disk, dir, *id, is_last, floor, &mut seen, &mut all, apply)?;
+        replay_segment(disk, dir, *id, is_last, floor, &mut last_seen, &mut replayed, apply)?;
     }
-    // Names that a killed process left unsynced are relied on from now on.
+    // A killed process may have left directory entries unsynced, and the store will rely on them.
     disk.sync_dir(dir).map_err(|error| IoFailure::new(dir, "sync the directory", &error))?;
-    Ok(all)
+    Ok(replayed)
 }
 
-/// Removes what a crash left of replacing or removing a segment.
+/// Removes the temporary files left by a crash while a segment was being replaced or removed.
 fn remove_leftovers(disk: &dyn Disk, dir: &Path) -> Result<(), IoFailure> {
     let names = disk.list(dir).map_err(|error| IoFailure::new(dir, "list", &error))?;
     for name in names
         .iter()
         .filter(|name| name.strip_suffix(meta::TEMPORARY_SUFFIX).and_then(segment_id).is_some())
     {
-        // It only takes space.
+        // Failure is harmless: the file only wastes space.
         let _ = disk.remove(&dir.join(name));
     }
     Ok(())
 }
 
-/// Replaces a segment by what is sound of it.
-fn store_anew(disk: &dyn Disk, path: &Path, sound: &[u8]) -> Result<(), IoFailure> {
-    match meta::replace_file(disk, path, sound) {
-        // No room for both: a start on a full disk has to make do with a sync.
+fn rewrite_segment(disk: &dyn Disk, path: &Path, valid: &[u8]) -> Result<(), IoFailure> {
+    match meta::replace_file(disk, path, valid) {
+        // No space for a second copy, so fall back to truncating and syncing.
         Err(failure) if failure.is_full() => {
             let failed = |error| IoFailure::new(path, "truncate the torn tail", &error);
-            disk.truncate(path, sound.len() as u64).map_err(failed)
+            disk.truncate(path, valid.len() as u64).map_err(failed)
         }
         replaced => replaced,
     }
 }
 
-/// The first sequence number of a segment by its head; `None` if that cannot be read.
-fn first_of(disk: &dyn Disk, dir: &Path, id: u64) -> Option<u64> {
+/// Returns the first sequence number from a segment's header, or `None` if it is unreadable.
+fn first_sequence(disk: &dyn Disk, dir: &Path, id: u64) -> Option<u64> {
     let path = segment_path(dir, id);
-    let mut head = [0; START];
-    disk.open_read(&path).ok()?.read_at(0, &mut head).ok()?;
-    let body = envelope::open(&path, &SEGMENT, id, &head).ok()?;
+    let mut header = [0; FIRST_RECORD_OFFSET];
+    disk.open_read(&path).ok()?.read_at(0, &mut header).ok()?;
+    let body = envelope::open(&path, &SEGMENT, id, &header).ok()?;
     (body.len() == 8).then(|| envelope::u64_at(body, 0))
 }
 
-/// Reads a complete segment of `length` bytes and checks it. Errors: damaged, or the disk failed.
+/// Reads a completed segment of `length` bytes and verifies every record.
 pub(crate) fn verify(disk: &dyn Disk, dir: &Path, id: u64, length: u64) -> Result<(), OpenError> {
     let path = segment_path(dir, id);
-    let bytes = Bytes::from(meta::read_whole(disk, &path)?.unwrap_or_default());
+    let bytes = Bytes::from(meta::read_file(disk, &path)?.unwrap_or_default());
     let damaged = |offset: usize, detail: &str| -> OpenError {
         Damage { path: path.clone(), offset: offset as u64, detail: detail.into() }.into()
     };
     envelope::open(&path, &SEGMENT, id, &bytes)?;
-    let mut at = START;
+    let mut at = FIRST_RECORD_OFFSET;
     while (at as u64) < length {
         let found = record::decode(&bytes, id, at);
         at += found.ok_or_else(|| damaged(at, "invalid record"))?.length;
@@ -134,28 +131,30 @@ fn replay_segment(
     id: u64,
     is_last: bool,
     floor: u64,
-    seen: &mut u64,
-    all: &mut Replayed,
+    last_seen: &mut u64,
+    replayed: &mut Replayed,
     apply: &mut dyn FnMut(Record) -> Result<(), OpenError>,
 ) -> Result<(), OpenError> {
     let path = segment_path(dir, id);
-    let bytes = Bytes::from(meta::read_whole(disk, &path)?.unwrap_or_default());
+    let bytes = Bytes::from(meta::read_file(disk, &path)?.unwrap_or_default());
     let damaged = |offset: usize, detail: String| -> OpenError {
         Damage { path: path.clone(), offset: offset as u64, detail }.into()
     };
-    let gap = |sequence: u64, seen: u64| sequence > seen.max(floor) + 1;
+    let gap = |sequence: u64, last_seen: u64| sequence > last_seen.max(floor) + 1;
     let mut at = match envelope::open(&path, &SEGMENT, id, &bytes) {
         Ok(body) if body.len() == 8 => {
             let first = envelope::u64_at(body, 0);
-            if gap(first, *seen) {
-                let missing = (*seen).max(floor) + 1;
+            if gap(first, *last_seen) {
+                let missing = (*last_seen).max(floor) + 1;
                 return Err(damaged(0, format!("records {missing} to {} are missing", first - 1)));
             }
-            START
+            FIRST_RECORD_OFFSET
         }
         Ok(_) => return Err(damaged(0, "invalid segment header".into())),
-        Err(OpenError::Damaged(_)) if is_last && !Search::new(&bytes, id).proves_head() => {
-            all.torn_bytes += bytes.len() as u64;
+        Err(OpenError::Damaged(_))
+            if is_last && !RecordSearch::new(&bytes, id).proves_header_durable() =>
+        {
+            replayed.torn_bytes += bytes.len() as u64;
             let failed = |error| IoFailure::new(&path, "remove a torn segment", &error);
             return Ok(disk.remove(&path).map_err(failed)?);
         }
@@ -163,34 +162,34 @@ fn replay_segment(
     };
     while at < bytes.len() {
         let Some(found) = record::decode(&bytes, id, at) else {
-            // Zeros written ahead are the usual end.
+            // A segment normally ends in prefilled zeros.
             let torn = bytes[at..].iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
-            if is_last && (torn == 0 || !Search::new(&bytes, id).proves_damage(at)) {
-                all.torn_bytes += torn as u64;
+            if is_last && (torn == 0 || !RecordSearch::new(&bytes, id).proves_damage(at)) {
+                replayed.torn_bytes += torn as u64;
                 break;
             }
             return Err(damaged(at, "invalid record before the end of the commit log".into()));
         };
         let sequence = found.record.sequence;
-        if sequence <= *seen || gap(sequence, *seen) {
-            return Err(damaged(at, format!("record {sequence} follows record {seen}")));
+        if sequence <= *last_seen || gap(sequence, *last_seen) {
+            return Err(damaged(at, format!("record {sequence} follows record {last_seen}")));
         }
         if found.synced > at as u64 {
-            // No writer of ours: it would vouch for bytes that are not written yet.
+            // No valid writer produces this: the record claims that unwritten bytes were synced.
             return Err(damaged(at, "the record's synced length exceeds its own offset".into()));
         }
-        *seen = sequence;
+        *last_seen = sequence;
         if sequence > floor {
             apply(found.record)?;
-            all.records += 1;
+            replayed.records += 1;
         }
         at += found.length;
     }
     if is_last {
-        store_anew(disk, &path, &bytes[..at])?;
+        rewrite_segment(disk, &path, &bytes[..at])?;
     }
-    all.last = floor.max(*seen);
-    all.next_id = id + 1;
-    all.closed.push(ClosedSegment { id, last: *seen, bytes: at as u64 });
+    replayed.last = floor.max(*last_seen);
+    replayed.next_id = id + 1;
+    replayed.closed.push(ClosedSegment { id, last: *last_seen, bytes: at as u64 });
     Ok(())
 }

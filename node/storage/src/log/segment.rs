@@ -1,29 +1,31 @@
-//! One file of the log while it is written.
+//! The log segment that is being written.
 //!
-//! A segment begins with a sealed frame (its id, the first sequence number); the frame and the
-//! file's name are durable before the first record is written. Invariant: `length` is the end of
-//! the last complete batch; bytes behind it are zeros, or are cut before anything else is written.
+//! A segment begins with a checksummed header holding its id and first sequence number. The header
+//! and the file name are durable before the first record is written. Invariant: `length` is the end
+//! of the last complete batch; any bytes after it are zeros, or are truncated before the next
+//! write.
 //!
-//! Space for the whole segment is reserved when it is made, and before a sync zeros are written ahead of
-//! the records, so that the syncs that follow only write data: one that also has to store a new file
-//! size or a new place of the file on the disk waits for the file system's journal, and takes about
-//! twice as long. A segment that is complete ends with its last record. Segments are deleted and not
-//! used again: zeros ahead bring nearly all of what that would, and no record of an earlier use is
-//! ever in the way.
+//! A sync that must also persist a new file size or block allocation waits for the file system's
+//! journal, and takes about twice as long. To avoid that, space for the entire segment is reserved
+//! at creation, and zeros are written ahead of the records before a sync. A completed segment ends
+//! at its last record.
+//!
+//! Segments are deleted, not recycled. Zero filling gives nearly the same benefit, and leaves no
+//! stale records from an earlier use.
 
 use super::writing::Batch;
-use super::{ClosedSegment, segment_path, unknown_state};
+use super::{ClosedSegment, segment_path, sync_failure};
 use crate::disk::{AppendFile, Disk};
-use crate::envelope::{self, FRAME_BYTES, Kind};
+use crate::envelope::{self, FRAME_BYTES, FileKind};
 use crate::error::IoFailure;
 use std::path::{Path, PathBuf};
 
-pub(super) const SEGMENT: Kind = Kind { magic: *b"KVLOG\0\0\n", version: 2 };
+pub(super) const SEGMENT: FileKind = FileKind { magic: *b"KVLOG\0\0\n", version: 2 };
 
-/// Bytes before the first record.
-pub(crate) const START: usize = FRAME_BYTES + 8;
-/// Zeros are written this far ahead of what is to be synced.
-const AHEAD_BYTES: u64 = 256 << 10;
+/// The size of the segment header.
+pub(crate) const FIRST_RECORD_OFFSET: usize = FRAME_BYTES + 8;
+/// How many zeros to write ahead of the records being synced.
+const ZERO_FILL_BYTES: u64 = 256 << 10;
 
 pub(super) struct Segment {
     file: Box<dyn AppendFile>,
@@ -32,15 +34,15 @@ pub(super) struct Segment {
     bytes_max: u64,
     length: u64,
     synced: u64,
-    /// How far the file's length reaches; `u64::MAX` if there is no space for zeros.
+    /// The end of the zero-filled region, or `u64::MAX` if there was no space for zeros.
     filled: u64,
     last: u64,
     half_written: bool,
 }
 
 impl Segment {
-    /// Creates a segment. Error: there may be a file without a sound frame; the next attempt takes
-    /// the same id and replaces it.
+    /// Creates a segment. On error, a file with an invalid header may remain; the next attempt
+    /// reuses the id and replaces it.
     pub(super) fn create(
         disk: &dyn Disk,
         dir: &Path,
@@ -49,32 +51,32 @@ impl Segment {
         bytes_max: u64,
     ) -> Result<Self, IoFailure> {
         let path = segment_path(dir, id);
-        let failed = |what| {
+        let failed = |operation| {
             let path = path.clone();
-            move |error| IoFailure::new(&path, what, &error)
+            move |error| IoFailure::new(&path, operation, &error)
         };
         let mut file = disk.create(&path).map_err(failed("create"))?;
         match file.reserve(bytes_max).map_err(failed("reserve space")) {
-            // The records may still fit.
+            // Ignore a full disk, because the records may still fit.
             Err(failure) if failure.is_full() => {}
             reserved => reserved?,
         }
-        let head = envelope::seal(&SEGMENT, id, &first_sequence.to_le_bytes());
-        file.append(&head).map_err(failed("append"))?;
-        file.sync().map_err(|error| unknown_state(&path, "sync", &error))?;
-        disk.sync_dir(dir).map_err(|error| unknown_state(dir, "sync the directory", &error))?;
-        let length = head.len() as u64;
+        let header = envelope::seal(&SEGMENT, id, &first_sequence.to_le_bytes());
+        file.append(&header).map_err(failed("append"))?;
+        file.sync().map_err(|error| sync_failure(&path, "sync", &error))?;
+        disk.sync_dir(dir).map_err(|error| sync_failure(dir, "sync the directory", &error))?;
+        let length = header.len() as u64;
         let (synced, filled) = (length, length);
         Ok(Self { file, path, id, bytes_max, length, synced, filled, last: 0, half_written: false })
     }
 
-    /// Writes a batch. Error: part of it may lie behind `length`; it is cut off before the next
-    /// batch, and a crash before that finds an unsynced tail.
+    /// Writes a batch. On error, part of it may remain after `length`. That part is truncated
+    /// before the next batch, or found as an unsynced tail after a crash.
     pub(super) fn append(&mut self, batch: &Batch, sync_follows: bool) -> Result<(), IoFailure> {
         assert_eq!((batch.segment, batch.offset), (self.id, self.length));
-        let failed = |what| {
+        let failed = |operation| {
             let path = &self.path;
-            move |error| IoFailure::new(path, what, &error)
+            move |error| IoFailure::new(path, operation, &error)
         };
         if self.half_written {
             self.file.cut(self.length).map_err(failed("truncate a failed append"))?;
@@ -89,15 +91,16 @@ impl Segment {
         self.half_written = false;
         self.length += batch.bytes.len() as u64;
         self.last = batch.last;
-        let ahead = AHEAD_BYTES.min(self.bytes_max.saturating_sub(self.length));
-        // Zeros that the next few batches use up would double what is written, and spare hardly a sync its wait.
-        let is_small = batch.bytes.len() as u64 <= AHEAD_BYTES / 4;
-        if sync_follows && is_small && self.length > self.filled && ahead > 0 {
-            match self.file.fill(ahead).map_err(failed("preallocate with zeros")) {
+        let fill_bytes = ZERO_FILL_BYTES.min(self.bytes_max.saturating_sub(self.length));
+        // Fill only after a small batch. Large ones use up the zeros quickly, so filling would
+        // double the bytes written and speed up few syncs.
+        let is_small = batch.bytes.len() as u64 <= ZERO_FILL_BYTES / 4;
+        if sync_follows && is_small && self.length > self.filled && fill_bytes > 0 {
+            match self.file.fill(fill_bytes).map_err(failed("preallocate with zeros")) {
                 Err(failure) if failure.is_full() => self.filled = u64::MAX,
                 filled => {
                     filled?;
-                    self.filled = self.length + ahead;
+                    self.filled = self.length + fill_bytes;
                 }
             }
         }
@@ -105,13 +108,13 @@ impl Segment {
     }
 
     pub(super) fn sync(&mut self) -> Result<(), IoFailure> {
-        self.file.sync().map_err(|error| unknown_state(&self.path, "sync", &error))?;
+        self.file.sync().map_err(|error| sync_failure(&self.path, "sync", &error))?;
         self.synced = self.length;
         Ok(())
     }
 
-    /// Takes away what lies behind the last record, and syncs. Error: as of [`Segment::sync`], or
-    /// nothing was done.
+    /// Truncates the file after the last record and syncs it. On error, either nothing changed or
+    /// [`Segment::sync`] failed.
     pub(super) fn close(&mut self) -> Result<(), IoFailure> {
         let failed = |error| IoFailure::new(&self.path, "truncate the segment", &error);
         self.file.cut(self.length).map_err(failed)?;
@@ -131,7 +134,6 @@ impl Segment {
         self.length
     }
 
-    /// How much of it is durable.
     pub(super) fn synced(&self) -> u64 {
         self.synced
     }
@@ -143,16 +145,21 @@ mod tests {
     use crate::disk::RealDisk;
 
     #[test]
-    fn a_real_segment_is_written_in_whole_pages_before_a_sync_and_closed_at_its_last_record() {
-        let home = tempfile::tempdir().unwrap();
-        let mut segment = Segment::create(&RealDisk, home.path(), 1, 1, 1 << 20).unwrap();
-        let stored = || std::fs::read(segment_path(home.path(), 1)).unwrap();
-        let batch =
-            Batch { segment: 1, offset: START as u64, first: 1, last: 1, bytes: vec![7; 100] };
+    fn segment_is_page_aligned_until_closed() {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let mut segment = Segment::create(&RealDisk, temp_dir.path(), 1, 1, 1 << 20).unwrap();
+        let stored = || std::fs::read(segment_path(temp_dir.path(), 1)).unwrap();
+        let batch = Batch {
+            segment: 1,
+            offset: FIRST_RECORD_OFFSET as u64,
+            first: 1,
+            last: 1,
+            bytes: vec![7; 100],
+        };
         segment.append(&batch, true).unwrap();
         segment.sync().unwrap();
-        assert_eq!(stored().len().is_multiple_of(4_096), crate::disk::real::takes_direct_writes());
+        assert_eq!(stored().len().is_multiple_of(4_096), crate::disk::real::supports_direct_io());
         segment.close().unwrap();
-        assert_eq!(stored()[START..], batch.bytes);
+        assert_eq!(stored()[FIRST_RECORD_OFFSET..], batch.bytes);
     }
 }

@@ -1,4 +1,5 @@
-//! The log alone: modes, segments, crashes at every call, damage against torn tails.
+//! Tests of the log in isolation: durability levels, segments, crashes at every call, and
+//! corruption versus torn tails.
 
 use super::*;
 use crate::disk::MemoryDisk;
@@ -20,19 +21,19 @@ fn disk() -> MemoryDisk {
     disk
 }
 
-type Rig = (Arc<Log>, Arc<Health>);
+type Fixture = (Arc<Log>, Arc<Health>);
 
-fn log_after(disk: &MemoryDisk, segment_bytes: u64, last: u64, next_id: u64) -> Rig {
+fn log_after(disk: &MemoryDisk, segment_bytes: u64, last: u64, next_id: u64) -> Fixture {
     let health = Arc::new(Health::default());
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
     (Log::new(disk, DIR.into(), segment_bytes, health.clone(), last, next_id, vec![]), health)
 }
 
-fn log(disk: &MemoryDisk) -> Rig {
+fn log(disk: &MemoryDisk) -> Fixture {
     log_after(disk, 1 << 20, 0, 1)
 }
 
-/// Appends a record and asks about it, as whoever waits for it does.
+/// Appends a record and polls its ticket, as a waiting caller would.
 fn put(log: &Arc<Log>, durability: Durability) -> Appended {
     let number = log.last() + 1;
     let value = Bytes::from(vec![number as u8; 50]);
@@ -43,21 +44,21 @@ fn put(log: &Arc<Log>, durability: Durability) -> Appended {
 
 fn replayed(disk: &MemoryDisk, floor: u64) -> Result<(Vec<u64>, replay::Replayed), OpenError> {
     let mut sequences = Vec::new();
-    let all = replay::replay(disk, Path::new(DIR), floor, &mut |record| {
-        let value = record::Logged::Put(Bytes::from(vec![record.sequence as u8; 50]));
+    let summary = replay::replay(disk, Path::new(DIR), floor, &mut |record| {
+        let value = record::LoggedChange::Put(Bytes::from(vec![record.sequence as u8; 50]));
         assert_eq!((record.key, record.change), (key(record.sequence), value));
         sequences.push(record.sequence);
         Ok(())
     })?;
-    Ok((sequences, all))
+    Ok((sequences, summary))
 }
 
-fn to(last: u64) -> Vec<u64> {
+fn up_to(last: u64) -> Vec<u64> {
     (1..=last).collect()
 }
 
 #[test]
-fn one_sync_serves_a_batch_and_each_mode_waits_for_its_own() {
+fn group_commit_syncs_once_and_honors_each_durability() {
     let disk = disk();
     let (log, _) = log(&disk);
     let memory = put(&log, Durability::Memory);
@@ -66,42 +67,42 @@ fn one_sync_serves_a_batch_and_each_mode_waits_for_its_own() {
     assert!(!periodic.durable.is_ready());
     assert!(!log.run());
     assert_eq!(periodic.durable.wait(), Ok(()));
-    assert_eq!(log.figures.syncs.get(), 1, "only the segment's head");
+    assert_eq!(log.metrics.syncs.get(), 1, "only the segment header was synced");
     let grouped: Vec<Appended> = (0..10).map(|_| put(&log, Durability::Group)).collect();
     let keep = log.ticket(2, Durability::Group);
     assert!(!keep.is_ready(), "record 2 was written but never synced");
     assert!(!log.run());
     assert!(grouped.into_iter().all(|appended| appended.durable.wait() == Ok(())));
-    assert_eq!((keep.wait(), log.figures.syncs.get()), (Ok(()), 2));
+    assert_eq!((keep.wait(), log.metrics.syncs.get()), (Ok(()), 2));
     assert!(log.ticket(12, Durability::Each).is_ready());
     let image = disk.image(Crash::DropAll, 0);
-    assert_eq!(replayed(&image, 0).unwrap().0, to(12));
+    assert_eq!(replayed(&image, 0).unwrap().0, up_to(12));
     assert_eq!(replayed(&image, 10).unwrap().0, [11, 12]);
 }
 
 #[test]
-fn segments_end_by_size_or_on_demand_and_go_when_released() {
+fn segments_rotate_and_are_deleted_on_release() {
     let disk = disk();
     let (log, _) = log_after(&disk, 200, 0, 1);
     for _ in 0..20 {
         put(&log, Durability::Group);
         log.run();
     }
-    let count = |disk: &MemoryDisk| replay::segments(disk, Path::new(DIR)).unwrap().len();
+    let count = |disk: &MemoryDisk| replay::list_segments(disk, Path::new(DIR)).unwrap().len();
     let before = count(&disk);
     assert!(before > 4);
-    log.new_segment_soon();
+    log.request_new_segment();
     put(&log, Durability::Group);
     log.run();
     assert_eq!(count(&disk), before + 1);
     log.release(20);
     assert_eq!((count(&disk), replayed(&disk, 20).unwrap().0), (1, vec![21]));
     log.finish(21);
-    assert_eq!((count(&disk), log.figures.bytes_on_disk.get()), (0, 0));
+    assert_eq!((count(&disk), log.metrics.bytes_on_disk.get()), (0, 0));
 }
 
 #[test]
-fn a_failed_sync_ends_acknowledgements_for_good() {
+fn failed_sync_stops_acknowledgements_permanently() {
     let disk = disk();
     let (log, health) = log(&disk);
     disk.fail(Fault::once(Some(Op::Sync), "log", 2, io::ErrorKind::Other));
@@ -117,7 +118,7 @@ fn a_failed_sync_ends_acknowledgements_for_good() {
 }
 
 #[test]
-fn a_full_disk_keeps_the_batch_and_goes_on_when_there_is_space() {
+fn full_disk_keeps_batch_and_resumes_with_space() {
     let disk = disk();
     let (log, health) = log_after(&disk, 150, 0, 1);
     put(&log, Durability::Group);
@@ -130,15 +131,15 @@ fn a_full_disk_keeps_the_batch_and_goes_on_when_there_is_space() {
         assert!(matches!(ticket.wait(), Err(WriteError::Full(_))));
     }
     assert_eq!(replayed(&disk.image(Crash::DropAll, 0), 0).unwrap().0, [1]);
-    assert!(log.nudge(false) && !log.run(), "still full");
+    assert!(log.request_write(false) && !log.run(), "still full");
     disk.heal();
-    assert!(log.nudge(true) && !log.run());
+    assert!(log.request_write(true) && !log.run());
     assert!(health.refusing().is_none());
-    assert_eq!(replayed(&disk.image(Crash::DropAll, 0), 0).unwrap().0, to(6));
+    assert_eq!(replayed(&disk.image(Crash::DropAll, 0), 0).unwrap().0, up_to(6));
 }
 
 #[test]
-fn a_crash_at_any_call_keeps_a_prefix_with_everything_acknowledged() {
+fn crash_at_any_call_keeps_acknowledged_prefix() {
     let (mut images, mut torn) = (0, 0);
     for calls in 0.. {
         let disk = disk();
@@ -164,17 +165,13 @@ fn a_crash_at_any_call_keeps_a_prefix_with_everything_acknowledged() {
                 Crash::Torn(512),
             ] {
                 let image = disk.image(crash, seed);
-                let (found, all) = replayed(&image, 0).unwrap();
-                assert_eq!(found, to(found.len() as u64), "{calls} {crash:?} {seed}");
+                let (found, summary) = replayed(&image, 0).unwrap();
+                assert_eq!(found, up_to(found.len() as u64), "{calls} {crash:?} {seed}");
                 assert!(found.len() as u64 >= acknowledged, "{calls} {crash:?} {seed}");
-                torn += u64::from(all.torn_bytes > 0);
+                torn += u64::from(summary.torn_bytes > 0);
                 images += 1;
                 let again = replayed(&image.image(Crash::DropAll, 0), 0).unwrap();
-                assert_eq!(
-                    (again.0, again.1.torn_bytes),
-                    (found, 0),
-                    "a second start finds the same"
-                );
+                assert_eq!((again.0, again.1.torn_bytes), (found, 0), "replay is idempotent");
             }
         }
         if health.failed().is_none() {
@@ -186,34 +183,38 @@ fn a_crash_at_any_call_keeps_a_prefix_with_everything_acknowledged() {
 }
 
 #[test]
-fn damage_before_the_tail_is_named_and_never_cut() {
+fn corruption_before_tail_is_reported_not_truncated() {
     let disk = disk();
     let (log, _) = log_after(&disk, 600, 0, 1);
     for _ in 0..12 {
         put(&log, Durability::Group);
         log.run();
     }
-    let ids = replay::segments(&disk, Path::new(DIR)).unwrap();
+    let ids = replay::list_segments(&disk, Path::new(DIR)).unwrap();
     assert!(ids.len() >= 2);
     for id in &ids {
         let path = segment_path(Path::new(DIR), *id);
-        let whole = disk.content(&path).unwrap();
-        let end = whole.iter().rposition(|byte| *byte != 0).unwrap() + 1;
+        let original = disk.content(&path).unwrap();
+        let end = original.iter().rposition(|byte| *byte != 0).unwrap() + 1;
         let last_record = end - record::stored_bytes(&key(1), Some(&Bytes::from(vec![0; 50])));
-        for offset in 0..whole.len() {
+        for offset in 0..original.len() {
             let image = disk.image(Crash::KeepAll, 0);
             image.flip_bit(&path, offset as u64, (offset % 8) as u8);
             let in_tail = Some(id) == ids.last() && offset >= last_record;
             match replayed(&image, 0) {
-                Ok((found, all)) => {
+                Ok((found, summary)) => {
                     assert!(in_tail, "segment {id}, byte {offset}: damage was taken for a tail");
-                    // A bit in the zeros behind the last record takes nothing away.
+                    // A flipped bit in the trailing zeros loses no record.
                     let last = if offset < end { 11 } else { 12 };
-                    assert_eq!((found, all.torn_bytes > 0), (to(last), true));
+                    assert_eq!((found, summary.torn_bytes > 0), (up_to(last), true));
                 }
                 Err(OpenError::Damaged(damage)) => {
                     assert!(!in_tail && damage.path == path && damage.offset <= offset as u64);
-                    assert_eq!(image.content(&path).unwrap().len(), whole.len(), "nothing was cut");
+                    assert_eq!(
+                        image.content(&path).unwrap().len(),
+                        original.len(),
+                        "nothing was cut"
+                    );
                 }
                 Err(OpenError::NewerVersion { .. }) => panic!("a flipped version is damage"),
                 Err(other) => panic!("{other}"),
@@ -223,14 +224,14 @@ fn damage_before_the_tail_is_named_and_never_cut() {
 }
 
 #[test]
-fn a_missing_segment_is_noticed_and_a_released_one_is_not() {
+fn missing_segment_fails_replay_unless_flushed() {
     let disk = disk();
     let (log, _) = log_after(&disk, 200, 0, 1);
     for _ in 0..12 {
         put(&log, Durability::Group);
         log.run();
     }
-    let ids = replay::segments(&disk, Path::new(DIR)).unwrap();
+    let ids = replay::list_segments(&disk, Path::new(DIR)).unwrap();
     for id in &ids[..ids.len() - 1] {
         let image = disk.image(Crash::KeepAll, 0);
         image.remove(&segment_path(Path::new(DIR), *id)).unwrap();
@@ -240,51 +241,52 @@ fn a_missing_segment_is_noticed_and_a_released_one_is_not() {
 }
 
 #[test]
-fn a_damaged_segment_whose_every_record_is_in_tables_harms_nobody() {
+fn corrupt_segment_is_ignored_once_flushed() {
     let disk = disk();
     let (log, _) = log_after(&disk, 200, 0, 1);
     for _ in 0..12 {
         put(&log, Durability::Group);
         log.run();
     }
-    let ids = replay::segments(&disk, Path::new(DIR)).unwrap();
-    let of = |id: u64| {
+    let ids = replay::list_segments(&disk, Path::new(DIR)).unwrap();
+    let first_sequence = |id: u64| {
         let bytes = disk.content(&segment_path(Path::new(DIR), id)).unwrap();
         crate::envelope::u64_at(&bytes, crate::envelope::FRAME_BYTES)
     };
-    let (bad, next) = (ids[1], of(ids[2]));
+    let (bad, next) = (ids[1], first_sequence(ids[2]));
     for offset in 0..100 {
         let image = disk.image(Crash::KeepAll, 0);
         image.flip_bit(&segment_path(Path::new(DIR), bad), offset, 1);
         assert!(matches!(replayed(&image, next - 2), Err(OpenError::Damaged(_))), "{offset}");
-        let (found, all) = replayed(&image, next - 1).unwrap();
-        assert_eq!((found, all.last), ((next..=12).collect(), 12));
+        let (found, summary) = replayed(&image, next - 1).unwrap();
+        assert_eq!((found, summary.last), ((next..=12).collect(), 12));
     }
 }
 
 #[test]
-fn a_damaged_head_before_sound_records_is_no_torn_tail() {
+fn corrupt_header_before_valid_records_fails_replay() {
     let disk = disk();
     let (log, _) = log(&disk);
-    // One batch and one sync: none of the records says that anything was synced before it.
+    // Both records are in the first batch, so neither one's `synced` field proves that the header
+    // was durable.
     put(&log, Durability::Memory);
     assert_eq!(put(&log, Durability::Group).durable.wait(), Ok(()));
     let path = segment_path(Path::new(DIR), 1);
-    for offset in 0..segment::START as u64 {
+    for offset in 0..segment::FIRST_RECORD_OFFSET as u64 {
         let image = disk.image(Crash::DropAll, 0);
         image.flip_bit(&path, offset, 1);
         assert!(replayed(&image, 0).is_err(), "offset {offset}");
-        assert!(image.content(&path).is_some(), "a refusal takes nothing away");
+        assert!(image.content(&path).is_some(), "a failed replay removes nothing");
     }
-    assert_eq!(replayed(&disk.image(Crash::DropAll, 0), 0).unwrap().0, to(2));
+    assert_eq!(replayed(&disk.image(Crash::DropAll, 0), 0).unwrap().0, up_to(2));
 }
 
 #[test]
-fn a_newer_segment_is_refused_by_version() {
+fn replay_rejects_newer_segment_version() {
     let disk = disk();
-    let newer = crate::envelope::Kind { version: 3, ..segment::SEGMENT };
-    let head = crate::envelope::seal(&newer, 1, &1u64.to_le_bytes());
-    disk.plant(&segment_path(Path::new(DIR), 1), &head);
+    let newer = crate::envelope::FileKind { version: 3, ..segment::SEGMENT };
+    let header = crate::envelope::seal(&newer, 1, &1u64.to_le_bytes());
+    disk.plant(&segment_path(Path::new(DIR), 1), &header);
     assert!(matches!(replayed(&disk, 0), Err(OpenError::NewerVersion { found: 3, .. })));
 }
 
@@ -306,26 +308,26 @@ fn threads_append_while_batches_are_written() {
         }
     });
     assert_eq!(lock(&acknowledged).len(), 800);
-    assert!(log.figures.batches.get() <= 800);
+    assert!(log.metrics.batches.get() <= 800);
     assert_eq!(disk.image(Crash::DropAll, 0).paths().len(), disk.paths().len());
 }
 
 #[test]
-fn nothing_is_synced_that_nobody_asks_about() {
+fn sync_happens_only_on_request() {
     let disk = disk();
     let (log, _) = log(&disk);
     let value = Bytes::from_static(b"v");
-    let silent = log.append(&key(1), Some(&value), Durability::Group);
-    assert!(!silent.schedule && !log.run());
-    assert_eq!(log.figures.syncs.get(), 1, "only the segment's head");
-    assert!(log.nudge(true) && !log.run());
-    assert_eq!((log.figures.syncs.get(), silent.durable.is_ready()), (2, true));
+    let unpolled = log.append(&key(1), Some(&value), Durability::Group);
+    assert!(!unpolled.schedule && !log.run());
+    assert_eq!(log.metrics.syncs.get(), 1, "only the segment header was synced");
+    assert!(log.request_write(true) && !log.run());
+    assert_eq!((log.metrics.syncs.get(), unpolled.durable.is_ready()), (2, true));
     let waited = log.append(&key(2), Some(&value), Durability::Group);
-    assert_eq!((waited.durable.wait(), log.figures.syncs.get()), (Ok(()), 3), "by this thread");
+    assert_eq!((waited.durable.wait(), log.metrics.syncs.get()), (Ok(()), 3), "by this thread");
 }
 
 #[test]
-fn a_task_is_woken_by_whoever_writes() {
+fn writer_thread_wakes_waiting_tasks() {
     struct Flag(std::sync::atomic::AtomicBool);
     impl std::task::Wake for Flag {
         fn wake(self: Arc<Self>) {
@@ -345,9 +347,9 @@ fn a_task_is_woken_by_whoever_writes() {
 }
 
 #[test]
-fn a_sync_expects_the_tasks_that_the_last_one_woke() {
+fn group_commit_expects_tasks_of_previous_sync() {
     let (log, _) = log(&disk());
-    let ask = |count: usize, durability| {
+    let poll_tickets = |count: usize, durability| {
         let mut context = std::task::Context::from_waker(std::task::Waker::noop());
         for _ in 0..count {
             let mut durable = put(&log, durability).durable;
@@ -355,19 +357,19 @@ fn a_sync_expects_the_tasks_that_the_last_one_woke() {
         }
         log.expects_tasks()
     };
-    assert!(!ask(8, Durability::Group), "nothing is known yet");
+    assert!(!poll_tickets(8, Durability::Group), "nothing is known yet");
     log.run();
-    assert!(ask(7, Durability::Group), "one is missing");
-    assert!(!ask(1, Durability::Group), "all are there");
+    assert!(poll_tickets(7, Durability::Group), "one is missing");
+    assert!(!poll_tickets(1, Durability::Group), "all are there");
     log.run();
-    assert!(!ask(0, Durability::Group), "nobody waits for a sync");
-    assert!(!ask(1, Durability::Each), "it is not delayed for others");
+    assert!(!poll_tickets(0, Durability::Group), "no task waits for a sync");
+    assert!(!poll_tickets(1, Durability::Each), "it is not delayed for others");
     log.run();
-    assert!(!ask(0, Durability::Group), "one task is no group");
+    assert!(!poll_tickets(0, Durability::Group), "a single task is not a group");
 }
 
 #[test]
-fn after_its_end_a_log_answers_what_it_knows_and_nobody_waits_for_the_rest() {
+fn finish_abandons_only_unsynced_tickets() {
     let disk = disk();
     let (log, _) = log(&disk);
     put(&log, Durability::Group);
@@ -379,7 +381,7 @@ fn after_its_end_a_log_answers_what_it_knows_and_nobody_waits_for_the_rest() {
 }
 
 #[test]
-fn tickets_of_a_log_that_is_gone_say_so() {
+fn abandon_fails_pending_tickets() {
     let disk = disk();
     let (log, _) = log(&disk);
     let ticket = log.append(&key(1), None, Durability::Group).durable;
@@ -388,19 +390,19 @@ fn tickets_of_a_log_that_is_gone_say_so() {
 }
 
 #[test]
-fn a_segment_is_filled_ahead_and_ends_with_its_last_record() {
+fn segment_is_zero_filled_and_truncated_on_close() {
     let disk = disk();
     let (log, _) = log_after(&disk, 4_000, 0, 1);
     for _ in 0..60 {
         put(&log, Durability::Group);
         log.run();
     }
-    let ids = replay::segments(&disk, Path::new(DIR)).unwrap();
+    let ids = replay::list_segments(&disk, Path::new(DIR)).unwrap();
     let content = |id: &u64| disk.content(&segment_path(Path::new(DIR), *id)).unwrap();
     let (last, closed) = ids.split_last().unwrap();
     assert!(closed.len() == 1 && content(&closed[0]).last() != Some(&0));
     assert!(content(last).len() == 4_000 && content(last).last() == Some(&0));
     assert_eq!(disk.calls(Op::Fill), 2, "once for each segment");
-    let (found, all) = replayed(&disk.image(Crash::DropAll, 0), 0).unwrap();
-    assert_eq!((found, all.torn_bytes), (to(60), 0));
+    let (found, summary) = replayed(&disk.image(Crash::DropAll, 0), 0).unwrap();
+    assert_eq!((found, summary.torn_bytes), (up_to(60), 0));
 }

@@ -1,12 +1,12 @@
-//! Who waits for the log, and until where.
+//! Tracks the tasks and threads that wait for log records to be written or synced.
 //!
-//! A ticket of the log is a point in it, not an object of its own: "record 7, synced". Asking about
-//! a point (polling, waiting) is what makes the log write: a task leaves its waker and has a job queued
-//! on the sync lane; a thread that may wait writes and syncs itself unless another one does, and takes
-//! with it whatever has arrived. A record that nobody asks about is written when enough is buffered
-//! or at a tick, and synced at the ticks of `periodic`.
+//! A log ticket is just a position and a goal, such as "record 7, synced". Polling it or waiting on
+//! it drives the log. A task registers its waker and queues a job on the sync lane. A thread that
+//! may block writes and syncs the entire buffer itself, unless another thread is already writing. A
+//! record with no waiter is written when the buffer is large enough or on a tick, and synced by the
+//! periodic sync.
 
-use super::{Answer, Buffer, Log};
+use super::{Log, LogBuffer, LogResult};
 use crate::error::{IoFailure, WriteError};
 use crate::locks::lock;
 use crate::ticket::Source;
@@ -14,146 +14,144 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::task::Waker;
 
-/// After so many looks in a row that found nobody new a group is complete.
-const QUIET_YIELDS: u32 = 16;
-/// A group is complete after this many looks, whoever may still come.
-const GATHER_YIELDS: u32 = 64;
-/// Fewer tasks than this are no group that would be worth waiting for.
-const TASKS_MIN: usize = 4;
+/// A group commit stops waiting after this many consecutive yields without a new record.
+const MAX_IDLE_YIELDS: u32 = 16;
+/// A group commit stops waiting after this many yields in total.
+const MAX_GROUP_YIELDS: u32 = 64;
+/// Smaller groups of tasks are not worth waiting for.
+const MIN_GROUP_TASKS: usize = 4;
 
-/// What has to become of a record.
+/// The state that a waiter needs its record to reach.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Goal {
+pub(super) enum DurabilityGoal {
     Written,
     Synced,
-    /// Synced, and not delayed so that others can join.
+    /// Synced, without waiting for others to join the group.
     SyncedAtOnce,
 }
 
-impl Goal {
-    /// The goal and the record in one number.
-    pub(super) fn point(self, sequence: u64) -> u64 {
+impl DurabilityGoal {
+    /// Packs the goal and the sequence number into one integer.
+    pub(super) fn pack(self, sequence: u64) -> u64 {
         sequence << 2 | self as u64
     }
 
-    fn of(point: u64) -> (Self, u64) {
+    fn unpack(point: u64) -> (Self, u64) {
         let goal = match point & 3 {
-            0 => Goal::Written,
-            1 => Goal::Synced,
-            _ => Goal::SyncedAtOnce,
+            0 => DurabilityGoal::Written,
+            1 => DurabilityGoal::Synced,
+            _ => DurabilityGoal::SyncedAtOnce,
         };
         (goal, point >> 2)
     }
 }
 
-/// Tasks and threads that wait, and the answers that are not progress.
 #[derive(Default)]
-pub(super) struct Waiting {
-    asked_synced: u64,
-    /// The last record that was asked for without delay, until it is synced; then 0.
-    at_once: u64,
+pub(super) struct Waiters {
+    sync_requested: u64,
+    /// The last record that requested an immediate sync, or 0 once it is synced.
+    immediate_sync: u64,
     for_written: BTreeMap<u64, Vec<Waker>>,
     for_synced: BTreeMap<u64, Vec<Waker>>,
-    /// Threads that wait for a sync, and how many there were at the end of the last one.
+    /// Threads waiting for a sync now, and at the end of the previous sync.
     threads: usize,
-    last_group: usize,
-    /// Tasks that wait for a sync, and how many the last one woke.
+    last_threads: usize,
+    /// Tasks waiting for a sync now, and woken by the previous sync.
     tasks: usize,
     last_tasks: usize,
-    /// Nothing up to this record can be written: the disk is full.
+    /// Records up to this sequence number cannot be written because the disk is full.
     refused: Option<(u64, IoFailure)>,
     ended: Option<WriteError>,
 }
 
-/// Wakers to be called without a lock.
+/// Wakers to call after releasing the lock.
 #[must_use]
-pub(super) struct Woken(Vec<Waker>);
+pub(super) struct WakeList(Vec<Waker>);
 
-impl Woken {
+impl WakeList {
     pub(super) fn wake(self) {
         self.0.into_iter().for_each(Waker::wake);
     }
 }
 
-impl Waiting {
-    fn ask(&mut self, goal: Goal, sequence: u64) {
-        if goal == Goal::SyncedAtOnce {
-            self.at_once = self.at_once.max(sequence);
+impl Waiters {
+    fn request(&mut self, goal: DurabilityGoal, sequence: u64) {
+        if goal == DurabilityGoal::SyncedAtOnce {
+            self.immediate_sync = self.immediate_sync.max(sequence);
         }
-        if goal != Goal::Written {
-            self.asked_synced = self.asked_synced.max(sequence);
+        if goal != DurabilityGoal::Written {
+            self.sync_requested = self.sync_requested.max(sequence);
         }
     }
 
-    fn leave(&mut self, goal: Goal, sequence: u64, waker: &Waker) {
+    fn register_waker(&mut self, goal: DurabilityGoal, sequence: u64, waker: &Waker) {
         let waiting = match goal {
-            Goal::Written => &mut self.for_written,
+            DurabilityGoal::Written => &mut self.for_written,
             _ => &mut self.for_synced,
         };
-        let here = waiting.entry(sequence).or_default();
-        if !here.iter().any(|known| known.will_wake(waker)) {
-            here.push(waker.clone());
-            self.tasks += usize::from(goal != Goal::Written);
+        let wakers = waiting.entry(sequence).or_default();
+        if !wakers.iter().any(|known| known.will_wake(waker)) {
+            wakers.push(waker.clone());
+            self.tasks += usize::from(goal != DurabilityGoal::Written);
         }
     }
 
-    /// All up to here was synced: everybody who waits now is there again soon, or joins the next one.
-    pub(super) fn group_ends(&mut self, synced: u64) {
-        self.last_group = self.threads;
-        if self.at_once <= synced {
-            self.at_once = 0;
+    /// Ends a group commit at `synced`. The threads waiting now are expected in the next group.
+    pub(super) fn end_group(&mut self, synced: u64) {
+        self.last_threads = self.threads;
+        if self.immediate_sync <= synced {
+            self.immediate_sync = 0;
         }
     }
 
-    /// Whether somebody asked for a sync of more than `synced`.
     pub(super) fn wants_sync(&self, synced: u64) -> bool {
-        self.asked_synced > synced
+        self.sync_requested > synced
     }
 
-    /// Whether a task (not a thread, which helps itself) waits for more than this.
+    /// Whether any task is waiting. Threads need no job because they write the log themselves.
     pub(super) fn needs_job(&self) -> bool {
         !self.for_written.is_empty() || !self.for_synced.is_empty()
     }
 
-    /// Whether tasks that the last sync woke are likely to ask soon for the one that others wait for.
+    /// Whether more of the tasks woken by the previous sync are likely to join the next one soon.
     fn expects_tasks(&self) -> bool {
-        let group = self.last_tasks >= TASKS_MIN && (1..self.last_tasks).contains(&self.tasks);
-        group && self.at_once == 0
+        let group =
+            self.last_tasks >= MIN_GROUP_TASKS && (1..self.last_tasks).contains(&self.tasks);
+        group && self.immediate_sync == 0
     }
 
-    /// Takes those who wait for no more than this.
-    pub(super) fn due(&mut self, written: u64, synced: u64) -> Woken {
+    /// Removes and returns the wakers whose goal has been reached.
+    pub(super) fn take_due(&mut self, written: u64, synced: u64) -> WakeList {
         let mut due = Vec::new();
         take_up_to(&mut self.for_synced, synced, &mut due);
         if !due.is_empty() {
             (self.last_tasks, self.tasks) = (due.len(), self.tasks - due.len());
         }
         take_up_to(&mut self.for_written, written, &mut due);
-        Woken(due)
+        WakeList(due)
     }
 
-    /// Nothing up to `last` could be written. Takes everybody.
-    pub(super) fn refuse(&mut self, last: u64, failure: IoFailure) -> Woken {
+    /// Fails the records up to `last`, which could not be written. Returns all wakers.
+    pub(super) fn refuse(&mut self, last: u64, failure: IoFailure) -> WakeList {
         self.refused = Some((last, failure));
-        self.due(u64::MAX - 1, u64::MAX - 1)
+        self.take_due(u64::MAX - 1, u64::MAX - 1)
     }
 
-    /// Writing works (again).
-    pub(super) fn accepts(&mut self) {
+    pub(super) fn clear_refusal(&mut self) {
         self.refused = None;
     }
 
-    /// Nothing will be written any more. The first reason stays. Takes everybody.
-    pub(super) fn end(&mut self, reason: WriteError) -> Woken {
+    /// Fails the log permanently, keeping the first reason. Returns all wakers.
+    pub(super) fn end(&mut self, reason: WriteError) -> WakeList {
         self.ended.get_or_insert(reason);
-        self.due(u64::MAX - 1, u64::MAX - 1)
+        self.take_due(u64::MAX - 1, u64::MAX - 1)
     }
 
     pub(super) fn has_ended(&self) -> bool {
         self.ended.is_some()
     }
 
-    fn trouble(&self, sequence: u64) -> Option<Answer> {
+    fn failure_for(&self, sequence: u64) -> Option<LogResult> {
         if let Some(reason) = &self.ended {
             return Some(Err(reason.clone()));
         }
@@ -174,77 +172,78 @@ fn take_up_to(waiting: &mut BTreeMap<u64, Vec<Waker>>, reached: u64, due: &mut V
 }
 
 impl Log {
-    /// Whether a sync that begins a moment later would serve more tasks.
+    /// Whether briefly delaying the sync would let it serve more tasks.
     pub(crate) fn expects_tasks(&self) -> bool {
         lock(&self.buffer).waiting.expects_tasks()
     }
 
-    pub(super) fn has_reached(&self, sequence: u64, goal: Goal) -> bool {
+    pub(super) fn has_reached(&self, sequence: u64, goal: DurabilityGoal) -> bool {
         let reached = match goal {
-            Goal::Written => &self.written,
+            DurabilityGoal::Written => &self.written,
             _ => &self.synced,
         };
         sequence <= reached.load(Ordering::Acquire)
     }
 
-    /// How large the next group is so far. The threads that wait say nothing of it: those of the last group count among
-    /// them until they get a processor.
-    fn unsynced_records(&self, buffer: &Buffer) -> usize {
+    /// Returns the size of the next group so far. The count of waiting threads would be misleading,
+    /// because it includes those of the previous group until they are scheduled.
+    fn unsynced_records(&self, buffer: &LogBuffer) -> usize {
         buffer.last.saturating_sub(self.synced.load(Ordering::Acquire)) as usize
     }
 
-    /// Gives the other threads of the last group a moment to join this one. The caller writes next.
-    fn gather(&self, expected: usize) {
-        let (mut here, mut quiet) = (1, 0);
-        for _ in 0..GATHER_YIELDS {
+    /// Gives the other threads of the previous group commit a moment to join this one.
+    fn wait_for_group(&self, expected: usize) {
+        let (mut previous, mut idle_yields) = (1, 0);
+        for _ in 0..MAX_GROUP_YIELDS {
             std::thread::yield_now();
             let buffer = lock(&self.buffer);
-            let now = self.unsynced_records(&buffer);
-            if now >= expected || buffer.waiting.at_once > 0 {
+            let records = self.unsynced_records(&buffer);
+            if records >= expected || buffer.waiting.immediate_sync > 0 {
                 return;
             }
-            quiet = if now > here { 0 } else { quiet + 1 };
-            if quiet >= QUIET_YIELDS {
+            idle_yields = if records > previous { 0 } else { idle_yields + 1 };
+            if idle_yields >= MAX_IDLE_YIELDS {
                 return;
             }
-            here = now;
+            previous = records;
         }
     }
 
-    /// Waits as a thread: writes if nobody else does, else until whoever writes has come around.
-    fn wait_for(&self, goal: Goal, sequence: u64) -> Answer {
+    /// Blocks until the record reaches `goal`. Becomes the writer if there is none, and otherwise
+    /// waits for the current one.
+    fn wait_for(&self, goal: DurabilityGoal, sequence: u64) -> LogResult {
         let mut buffer = lock(&self.buffer);
         loop {
             if self.has_reached(sequence, goal) {
                 return Ok(());
             }
-            if let Some(answer) = buffer.waiting.trouble(sequence) {
-                return answer;
+            if let Some(result) = buffer.waiting.failure_for(sequence) {
+                return result;
             }
-            buffer.waiting.ask(goal, sequence);
+            buffer.waiting.request(goal, sequence);
             if buffer.writing {
-                buffer = self.sleep(buffer);
+                buffer = self.wait_for_writer(buffer);
                 continue;
             }
             buffer.writing = true;
             let expected = match goal {
-                Goal::Synced => buffer.waiting.last_group,
+                DurabilityGoal::Synced => buffer.waiting.last_threads,
                 _ => 0,
             };
             drop(buffer);
             if expected > 1 {
-                self.gather(expected);
+                self.wait_for_group(expected);
             }
-            self.job_starts();
-            self.write_and_settle();
+            self.mark_job_started();
+            self.write_inline();
             buffer = lock(&self.buffer);
         }
     }
 }
 
-impl Source<Answer> for Log {
-    fn poll(&self, point: u64, waker: Option<&Waker>) -> Option<Answer> {
-        let (goal, sequence) = Goal::of(point);
+impl Source<LogResult> for Log {
+    fn poll(&self, point: u64, waker: Option<&Waker>) -> Option<LogResult> {
+        let (goal, sequence) = DurabilityGoal::unpack(point);
         if self.has_reached(sequence, goal) {
             return Some(Ok(()));
         }
@@ -252,14 +251,14 @@ impl Source<Answer> for Log {
         if self.has_reached(sequence, goal) {
             return Some(Ok(()));
         }
-        if let Some(answer) = buffer.waiting.trouble(sequence) {
-            return Some(answer);
+        if let Some(result) = buffer.waiting.failure_for(sequence) {
+            return Some(result);
         }
-        buffer.waiting.ask(goal, sequence);
+        buffer.waiting.request(goal, sequence);
         if let Some(waker) = waker {
-            buffer.waiting.leave(goal, sequence, waker);
+            buffer.waiting.register_waker(goal, sequence, waker);
         }
-        // Whoever writes now looks again when it is done.
+        // An active writer checks for new waiters when it finishes.
         let schedule = !buffer.writing && buffer.schedule();
         drop(buffer);
         if schedule {
@@ -268,14 +267,14 @@ impl Source<Answer> for Log {
         None
     }
 
-    fn wait(&self, point: u64) -> Answer {
-        let (goal, sequence) = Goal::of(point);
-        let counted = goal == Goal::Synced;
+    fn wait(&self, point: u64) -> LogResult {
+        let (goal, sequence) = DurabilityGoal::unpack(point);
+        let counted = goal == DurabilityGoal::Synced;
         lock(&self.buffer).waiting.threads += usize::from(counted);
-        let answer = self.wait_for(goal, sequence);
+        let result = self.wait_for(goal, sequence);
         let mut buffer = lock(&self.buffer);
         buffer.waiting.threads -= usize::from(counted);
-        answer
+        result
     }
 }
 
@@ -284,14 +283,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_asks_at_once_during_a_sync_is_not_delayed_by_the_next() {
-        let mut waiting = Waiting { last_tasks: 8, ..Waiting::default() };
-        waiting.leave(Goal::Synced, 1, Waker::noop());
+    fn immediate_request_during_sync_skips_group_delay() {
+        let mut waiting = Waiters { last_tasks: 8, ..Waiters::default() };
+        waiting.register_waker(DurabilityGoal::Synced, 1, Waker::noop());
         assert!(waiting.expects_tasks());
-        waiting.ask(Goal::SyncedAtOnce, 2);
-        waiting.group_ends(1);
+        waiting.request(DurabilityGoal::SyncedAtOnce, 2);
+        waiting.end_group(1);
         assert!(!waiting.expects_tasks());
-        waiting.group_ends(2);
+        waiting.end_group(2);
         assert!(waiting.expects_tasks());
     }
 }

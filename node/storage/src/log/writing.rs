@@ -1,14 +1,14 @@
-//! Writing what is buffered: one thread at a time, in order.
+//! Writes the log buffer to segments, in order and on one thread at a time.
 
 use super::segment::Segment;
-use super::waiting::Woken;
-use super::{Buffer, ClosedSegment, Log, WRITE_AT_BYTES};
+use super::waiting::WakeList;
+use super::{ClosedSegment, Log, LogBuffer, WRITE_THRESHOLD_BYTES};
 use crate::error::IoFailure;
 use crate::locks::lock;
 use std::sync::atomic::Ordering;
 use std::sync::{MutexGuard, PoisonError};
 
-/// Framed records that lie one behind the other in a segment.
+/// Encoded records that are contiguous in one segment.
 pub(super) struct Batch {
     pub(super) segment: u64,
     pub(super) offset: u64,
@@ -17,13 +17,12 @@ pub(super) struct Batch {
     pub(super) bytes: Vec<u8>,
 }
 
-/// The segment that is written to, and how far.
 pub(super) struct Writer {
     segment: Option<Segment>,
-    /// The last record that is in a file, and the last that is in it for good.
+    /// The last record written to a file, and the last one synced.
     written: u64,
     synced: u64,
-    /// The store is closed and its directory may belong to another by now.
+    /// The store is closed, and another store may own the directory.
     finished: bool,
 }
 
@@ -32,7 +31,7 @@ impl Writer {
         Self { segment: None, written: last, synced: last, finished: false }
     }
 
-    /// Nothing is written from now on. Gives the segment that was written to.
+    /// Stops all further writes, and returns the active segment.
     pub(super) fn finish(&mut self) -> Option<ClosedSegment> {
         self.finished = true;
         self.segment.take().map(|segment| segment.closed())
@@ -40,13 +39,13 @@ impl Writer {
 }
 
 impl Log {
-    /// The job of the sync lane. `true`: submit it again, more is wanted.
+    /// The sync lane's job. Returns `true` if more work is pending and the job must be resubmitted.
     pub(crate) fn run(&self) -> bool {
         {
             let mut buffer = lock(&self.buffer);
             buffer.scheduled = false;
             if buffer.writing {
-                // That thread looks again when it is done.
+                // The active writer checks for new work when it finishes.
                 return false;
             }
             buffer.writing = true;
@@ -58,50 +57,54 @@ impl Log {
     pub(crate) fn write_out(&self) {
         let mut buffer = lock(&self.buffer);
         while buffer.writing && !buffer.waiting.has_ended() {
-            buffer = self.sleep(buffer);
+            buffer = self.wait_for_writer(buffer);
         }
         (buffer.writing, buffer.sync_due) = (true, true);
         drop(buffer);
         self.write_batches();
     }
 
-    /// Lets go of the buffer until the thread that writes is done.
-    pub(super) fn sleep<'a>(&self, mut buffer: MutexGuard<'a, Buffer>) -> MutexGuard<'a, Buffer> {
+    /// Releases the buffer lock until the active writer finishes.
+    pub(super) fn wait_for_writer<'a>(
+        &self,
+        mut buffer: MutexGuard<'a, LogBuffer>,
+    ) -> MutexGuard<'a, LogBuffer> {
         buffer.sleepers += 1;
         buffer = self.progress.wait(buffer).unwrap_or_else(PoisonError::into_inner);
         buffer.sleepers -= 1;
         buffer
     }
 
-    /// As [`Log::run`], on a thread that waits: what is left over is given to the sync lane.
-    pub(super) fn write_and_settle(&self) {
-        let again = self.write_batches();
-        if again {
+    /// Like [`Log::run`], on a thread that waits for a ticket. Remaining work goes to the sync
+    /// lane.
+    pub(super) fn write_inline(&self) {
+        let has_more_work = self.write_batches();
+        if has_more_work {
             self.submit();
         }
         if let Some(owner) = self.owner.get() {
-            owner.ran();
+            owner.on_write_done();
         }
     }
 
     pub(super) fn submit(&self) {
-        self.job_starts();
+        self.mark_job_started();
         if let Some(owner) = self.owner.get() {
             owner.submit();
         }
     }
 
-    /// Writes until what was asked for at the start is done. The caller has set `writing`; it is
-    /// unset at the end.
+    /// Performs the writes and the sync requested so far, and returns whether a job must be
+    /// submitted for more work. The caller must set `writing`, which this function clears.
     fn write_batches(&self) -> bool {
-        let mut panicked = PanicGuard { log: self, armed: true };
-        let again = self.write_once();
-        panicked.armed = false;
+        let mut guard = PanicGuard { log: self, armed: true };
+        let has_more_work = self.write_once();
+        guard.armed = false;
         if let Some(reason) = self.health.failed() {
             self.abandon(Some(reason));
             return false;
         }
-        again
+        has_more_work
     }
 
     fn write_once(&self) -> bool {
@@ -118,17 +121,19 @@ impl Log {
             let sync = std::mem::take(&mut buffer.sync_due);
             buffer.bytes = 0;
             self.buffered.store(0, Ordering::Relaxed);
-            let asked = buffer.waiting.wants_sync(self.synced.load(Ordering::Acquire));
-            (std::mem::take(&mut buffer.batches), sync || asked)
+            let requested = buffer.waiting.wants_sync(self.synced.load(Ordering::Acquire));
+            (std::mem::take(&mut buffer.batches), sync || requested)
         };
         let outcome = self.write(&mut writer, &mut batches, sync);
         let mut buffer = lock(&self.buffer);
         buffer.writing = false;
-        let (woken, again) = match outcome {
-            Ok(()) => self.settle(&mut buffer, &writer),
-            Err(failure) if failure.is_full() => (self.keep(&mut buffer, batches, failure), false),
+        let (woken, has_more_work) = match outcome {
+            Ok(()) => self.complete_write(&mut buffer, &writer),
+            Err(failure) if failure.is_full() => {
+                (self.requeue(&mut buffer, batches, failure), false)
+            }
             Err(failure) => {
-                // Whoever waits is told when the caller sees it.
+                // `write_batches` sees the failure and notifies the waiters.
                 self.health.fail(format!("the commit log failed: {failure}"));
                 return false;
             }
@@ -137,97 +142,108 @@ impl Log {
         drop(buffer);
         drop(writer);
         self.job_since_ms.store(u64::MAX, Ordering::Relaxed);
-        // It is a system call even where nobody waits.
+        // Notifying is a system call even without waiters.
         if sleepers > 0 {
             self.progress.notify_all();
         }
         woken.wake();
-        again
+        has_more_work
     }
 
-    /// Writes batches, taking away each that is complete, and syncs. Error: what is left in `batches`
-    /// is not, or not completely, in a file.
+    /// Writes the batches, removing each completed one, and syncs if `sync` is set. On error, those
+    /// left in `batches` are unwritten or partly written.
     fn write(
         &self,
         writer: &mut Writer,
         batches: &mut Vec<Batch>,
         sync: bool,
     ) -> Result<(), IoFailure> {
-        let mut spare = Vec::new();
+        let mut recycled = Vec::new();
         while let Some(batch) = batches.first() {
             if let Some(old) = writer.segment.as_mut().filter(|old| old.id() != batch.segment) {
                 old.close()?;
-                self.figures.syncs.add(1);
+                self.metrics.syncs.add(1);
                 writer.synced = writer.written;
                 let closed = writer.segment.take().map(|old| old.closed());
                 lock(&self.closed).extend(closed);
-                // It may have been flushed before it was complete.
+                // Apply the last released floor again: the segment's records may have been flushed
+                // while it was still open.
                 self.release(0);
             }
             if writer.segment.is_none() {
                 let (id, first) = (batch.segment, batch.first);
                 let created =
                     Segment::create(&*self.disk, &self.dir, id, first, self.segment_bytes)?;
-                self.figures.syncs.add(1);
-                self.figures.bytes_on_disk.add(created.length());
+                self.metrics.syncs.add(1);
+                self.metrics.bytes_on_disk.add(created.length());
                 writer.segment = Some(created);
             }
             if let Some(segment) = &mut writer.segment {
                 segment.append(batch, sync)?;
-                self.figures.batches.add(1);
-                self.figures.bytes_written.add(batch.bytes.len() as u64);
-                self.figures.bytes_on_disk.add(batch.bytes.len() as u64);
+                self.metrics.batches.add(1);
+                self.metrics.bytes_written.add(batch.bytes.len() as u64);
+                self.metrics.bytes_on_disk.add(batch.bytes.len() as u64);
                 writer.written = batch.last;
             }
-            spare = batches.remove(0).bytes;
+            recycled = batches.remove(0).bytes;
         }
         if let Some(segment) = writer.segment.as_mut().filter(|_| sync) {
             segment.sync()?;
-            self.figures.syncs.add(1);
+            self.metrics.syncs.add(1);
             writer.synced = writer.written;
         }
-        if spare.capacity() <= 4 * WRITE_AT_BYTES {
-            spare.clear();
-            lock(&self.buffer).spare = spare;
+        if recycled.capacity() <= 4 * WRITE_THRESHOLD_BYTES {
+            recycled.clear();
+            lock(&self.buffer).recycled = recycled;
         }
         Ok(())
     }
 
-    /// Notes progress and takes those who waited for it.
-    pub(super) fn reached(&self, buffer: &mut Buffer, written: u64, synced: u64) -> Woken {
+    /// Advances the written and synced positions, and returns the wakers that waited for them.
+    pub(super) fn record_progress(
+        &self,
+        buffer: &mut LogBuffer,
+        written: u64,
+        synced: u64,
+    ) -> WakeList {
         let written = self.written.fetch_max(written, Ordering::AcqRel).max(written);
         let synced = self.synced.fetch_max(synced, Ordering::AcqRel).max(synced);
-        buffer.waiting.due(written, synced)
+        buffer.waiting.take_due(written, synced)
     }
 
-    fn settle(&self, buffer: &mut Buffer, writer: &Writer) -> (Woken, bool) {
-        self.health.accepts_again();
-        buffer.waiting.accepts();
+    fn complete_write(&self, buffer: &mut LogBuffer, writer: &Writer) -> (WakeList, bool) {
+        self.health.resume_writes();
+        buffer.waiting.clear_refusal();
         if let Some(segment) = writer.segment.as_ref().filter(|s| s.id() == buffer.segment) {
             buffer.segment_synced = u32::try_from(segment.synced()).unwrap_or(u32::MAX);
         }
         if writer.synced > self.synced.load(Ordering::Acquire) {
-            buffer.waiting.group_ends(writer.synced);
+            buffer.waiting.end_group(writer.synced);
         }
-        let woken = self.reached(buffer, writer.written, writer.synced);
-        let wanted =
-            buffer.sync_due || buffer.waiting.needs_job() || buffer.bytes >= WRITE_AT_BYTES;
-        (woken, wanted && buffer.schedule())
+        let woken = self.record_progress(buffer, writer.written, writer.synced);
+        let has_more_work =
+            buffer.sync_due || buffer.waiting.needs_job() || buffer.bytes >= WRITE_THRESHOLD_BYTES;
+        (woken, has_more_work && buffer.schedule())
     }
 
-    /// A full disk: the batches go back to the front; their writers learn that they are not stored.
-    fn keep(&self, buffer: &mut Buffer, mut batches: Vec<Batch>, failure: IoFailure) -> Woken {
+    /// Handles a full disk: puts the batches back into the buffer and fails their tickets.
+    fn requeue(
+        &self,
+        buffer: &mut LogBuffer,
+        mut batches: Vec<Batch>,
+        failure: IoFailure,
+    ) -> WakeList {
         // Records that arrived meanwhile follow the last batch that was taken.
         batches.append(&mut buffer.batches);
         buffer.batches = batches;
         buffer.bytes = buffer.batches.iter().map(|batch| batch.bytes.len()).sum();
         self.buffered.store(buffer.bytes, Ordering::Relaxed);
-        self.health.refuse(failure.clone());
+        self.health.refuse_writes(failure.clone());
         buffer.waiting.refuse(buffer.last, failure)
     }
 }
 
-/// A panic inside a batch leaves an unknown state: the store must not go on.
+/// Fails the store if a write panics, because the log's state is then unknown.
 struct PanicGuard<'a> {
     log: &'a Log,
     armed: bool,

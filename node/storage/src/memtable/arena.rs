@@ -1,76 +1,78 @@
-//! Memory for keys and values: large pieces, given back at once.
+//! An arena for memtable keys and values.
 //!
-//! One allocation for each key and value would be freed one by one on the thread that flushes, in the
-//! way of the threads that allocate new ones. So small ones are copied side by side into pieces that live
-//! as long as anything in them is referred to. Large values keep the memory they came in.
+//! With one allocation per key and value, the flush thread would free them one by one, contending
+//! with the threads that allocate new ones. Small keys and values are therefore copied into large
+//! chunks, each of which is freed when nothing refers to it. Large values keep their original
+//! allocation.
 
 use super::Version;
 use crate::locks::lock;
 use bytes::{Bytes, BytesMut};
 use std::sync::Mutex;
 
-/// Threads that insert at the same time rarely meet in one of so many.
-const PARTS: usize = 8;
-/// The largest piece.
-const PIECE_MAX_BYTES: usize = 64 << 10;
-/// A piece is this part of the memtable at most, so that unused ends do not count.
-const PIECES_MIN: usize = 256;
+/// Enough shards that concurrent inserts rarely contend.
+const SHARDS: usize = 8;
+const CHUNK_MAX_BYTES: usize = 64 << 10;
+/// A memtable spans at least this many chunks, so that their unused tails are negligible.
+const MIN_CHUNKS: usize = 256;
 
-/// A key and a value as the arena keeps them.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Kept {
-    /// The key, and behind it the value if it is small and has any bytes.
+pub(super) struct ArenaEntry {
+    /// The key, followed by the value if it is small and not empty.
     pub(super) entry: Bytes,
     pub(super) key_bytes: u16,
-    /// A value that does not stand there.
-    pub(super) apart: Option<Bytes>,
+    /// The value, if it is not stored in `entry`.
+    pub(super) external: Option<Bytes>,
 }
 
-impl Kept {
+impl ArenaEntry {
     pub(super) fn key(&self) -> &[u8] {
         &self.entry[..usize::from(self.key_bytes)]
     }
 
-    /// The value as a version of a key that is known already.
+    /// Returns the value as a version, for appending to a key that is already stored.
     pub(super) fn version(self, sequence: u64) -> Version {
-        let behind = self.entry.len() > usize::from(self.key_bytes);
-        let here = behind.then(|| self.entry.slice(usize::from(self.key_bytes)..));
-        Version { sequence, value: self.apart.or(here) }
+        let has_inline_value = self.entry.len() > usize::from(self.key_bytes);
+        let inline = has_inline_value.then(|| self.entry.slice(usize::from(self.key_bytes)..));
+        Version { sequence, value: self.external.or(inline) }
     }
 }
 
-/// See the top of the file.
 pub(super) struct Arena {
-    parts: [Mutex<BytesMut>; PARTS],
-    piece_bytes: usize,
+    shards: [Mutex<BytesMut>; SHARDS],
+    chunk_bytes: usize,
 }
 
 impl Arena {
-    /// For a memtable of about so many bytes.
+    /// Creates an arena for a memtable of about `bytes_max` bytes.
     pub(super) fn new(bytes_max: usize) -> Self {
-        let piece_bytes = (bytes_max / PIECES_MIN).min(PIECE_MAX_BYTES);
-        Self { parts: Default::default(), piece_bytes }
+        let chunk_bytes = (bytes_max / MIN_CHUNKS).min(CHUNK_MAX_BYTES);
+        Self { shards: Default::default(), chunk_bytes }
     }
 
-    /// Copies of a key and a value, or the value itself if it is large. Calls with the same `spread` may
-    /// wait for each other for a moment.
-    pub(super) fn keep(&self, spread: usize, key: &[u8], value: Option<&Bytes>) -> Kept {
+    /// Copies a key and a value into the arena. A large value is shared instead. Calls with the
+    /// same `shard_hint` may briefly block each other.
+    pub(super) fn store(&self, shard_hint: usize, key: &[u8], value: Option<&Bytes>) -> ArenaEntry {
         let key_bytes = u16::try_from(key.len()).expect("the store takes no longer key");
-        // Nothing stands behind the key where there is no value: so an empty one stands apart.
-        let small = value.filter(|value| !value.is_empty() && value.len() * 8 <= self.piece_bytes);
+        // A key with nothing after it means "erased", so an empty value is stored externally.
+        let small = value.filter(|value| !value.is_empty() && value.len() * 8 <= self.chunk_bytes);
         let bytes = key.len() + small.map_or(0, |value| value.len());
-        if bytes * 4 > self.piece_bytes {
-            return Kept { entry: Bytes::copy_from_slice(key), key_bytes, apart: value.cloned() };
+        if bytes * 4 > self.chunk_bytes {
+            return ArenaEntry {
+                entry: Bytes::copy_from_slice(key),
+                key_bytes,
+                external: value.cloned(),
+            };
         }
-        let mut part = lock(&self.parts[spread % PARTS]);
-        if part.capacity() - part.len() < bytes {
-            *part = BytesMut::with_capacity(self.piece_bytes);
+        let mut shard = lock(&self.shards[shard_hint % SHARDS]);
+        if shard.capacity() - shard.len() < bytes {
+            *shard = BytesMut::with_capacity(self.chunk_bytes);
         }
-        part.extend_from_slice(key);
-        small.iter().for_each(|small| part.extend_from_slice(small));
-        let entry = part.split().freeze();
-        let apart = if small.is_some() { None } else { value.cloned() };
-        Kept { entry, key_bytes, apart }
+        shard.extend_from_slice(key);
+        small.iter().for_each(|small| shard.extend_from_slice(small));
+        let entry = shard.split().freeze();
+        let external = if small.is_some() { None } else { value.cloned() };
+        ArenaEntry { entry, key_bytes, external }
     }
 }
 
@@ -79,22 +81,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_kept_is_equal_and_small_values_leave_their_memory() {
+    fn arena_copies_small_values_and_shares_large_ones() {
         let arena = Arena::new(1 << 20);
         for length in [0, 1, 100, 300, 511, 512, 513, 4_000, 5_000, 100_000] {
             let value = Bytes::from(vec![length as u8; length]);
             for round in 0..40 {
                 let key = vec![round; 20];
-                let kept = arena.keep(usize::from(round), &key, Some(&value));
-                assert_eq!(kept.key(), key);
-                let version = kept.version(1);
+                let entry = arena.store(usize::from(round), &key, Some(&value));
+                assert_eq!(entry.key(), key);
+                let version = entry.version(1);
                 assert_eq!(version.value.as_ref(), Some(&value));
                 let same = version.value.unwrap().as_ptr() == value.as_ptr();
                 assert_eq!(same, length == 0 || length > 512, "{length}");
             }
         }
-        let erased = arena.keep(1, b"key", None);
+        let erased = arena.store(1, b"key", None);
         assert_eq!((erased.key(), erased.clone().version(2).value), (&b"key"[..], None));
-        assert_eq!(arena.keep(1, &[7; 60_000], None).key().len(), 60_000);
+        assert_eq!(arena.store(1, &[7; 60_000], None).key().len(), 60_000);
     }
 }

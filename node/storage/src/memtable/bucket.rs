@@ -1,14 +1,15 @@
-//! A handful of keys whose hashes lie close together, and all their versions.
+//! A memtable bucket: a few keys with nearby hashes, and all their versions.
 //!
-//! A short chain of chunks, each with the hashes of its keys side by side. A place in a chunk is claimed
-//! by counting up and never moves. Each has a lock of its own, held while one version is added or copied: nobody
-//! waits for the sake of another key. (A pointer of `arc_swap` needs no lock, but each store and each drop of one
-//! visits every thread of the process.) Chunks beyond the first few would make lookups
-//! linear: what does not fit into them goes into a sorted list. That happens only when hashes are not
-//! spread, as in a store that holds a small arc of the ring.
+//! A bucket is a short chain of chunks, each storing its keys' hashes contiguously. A slot in a
+//! chunk is claimed by incrementing a counter, and never moves. Each slot has its own lock, held
+//! only to add or copy one version, so different keys do not block each other. (`arc_swap` would
+//! need no lock, but each store and drop visits every thread of the process.)
+//!
+//! A long chain would make lookups linear, so keys beyond the first few chunks go into a skip list.
+//! That happens only with skewed hashes, as in a store that holds a small arc of the ring.
 
 use super::Version;
-use super::arena::Kept;
+use super::arena::ArenaEntry;
 use crate::locks::lock;
 use bytes::Bytes;
 use crossbeam_skiplist::SkipMap;
@@ -16,68 +17,65 @@ use std::iter::successors;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
-/// Keys in a chunk: their hashes fill a cache line.
+/// Keys per chunk. Their hashes fill one cache line.
 const CHUNK_KEYS: usize = 8;
-/// Chunks of a bucket.
-const CHUNKS_MAX: usize = 6;
+const MAX_CHUNKS: usize = 6;
 
-/// See the top of the file.
 #[derive(Default)]
 pub(super) struct Bucket {
     first: OnceLock<Box<Chunk>>,
-    /// A Bloom filter of the bucket names in its keys.
+    /// A Bloom filter over the names of the client buckets that the keys belong to.
     names: AtomicU64,
 }
 
-/// All that a lookup of a key needs which is not here stands at the beginning.
+/// Up to [`CHUNK_KEYS`] keys. `repr(C)` keeps the fields that a miss reads together at the front.
 #[derive(Default)]
 #[repr(C)]
 struct Chunk {
     hashes: [AtomicU64; CHUNK_KEYS],
-    next: OnceLock<Next>,
-    /// Places claimed; may count beyond the end.
+    next: OnceLock<Overflow>,
+    /// Number of slots claimed. May exceed [`CHUNK_KEYS`].
     claimed: AtomicUsize,
-    keys: [Mutex<Option<Key>>; CHUNK_KEYS],
+    keys: [Mutex<Option<VersionedKey>>; CHUNK_KEYS],
 }
 
-/// What stands behind a full chunk.
-enum Next {
+/// The continuation of a full chunk.
+enum Overflow {
     Chunk(Box<Chunk>),
-    Sorted(Box<SkipMap<Bytes, Mutex<Key>>>),
+    Sorted(Box<SkipMap<Bytes, Mutex<VersionedKey>>>),
 }
 
-/// A key and its versions: the first one in place, as most keys have no other. There are as many of these as there are keys
-/// in memory, so each byte here is one less for what people store.
+/// A key and its versions. The first version is inline, since most keys have only one. Keep this
+/// struct small, because the memtable has one per key.
 #[derive(Clone)]
-struct Key {
-    /// The key, and behind it the value of the first version.
+struct VersionedKey {
+    /// The key, followed by the value of the first version.
     entry: Bytes,
     key_bytes: u16,
-    first: First,
+    first: FirstValue,
     sequence: u64,
-    newest: Option<Arc<Newer>>,
+    newest: Option<Arc<VersionNode>>,
 }
 
-/// Where the value of the first version is.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum First {
-    /// Behind the key.
-    Here,
-    /// There is none: the key was erased.
+enum FirstValue {
+    /// After the key in `entry`.
+    Inline,
+    /// The first version is an erase marker.
     Erased,
-    /// In memory of its own: the version stands among the newer ones.
-    Apart,
+    /// In a separate allocation. The version is in the `newest` chain.
+    External,
 }
 
-/// A version behind the first, and the one before it unless that is the first.
-struct Newer {
+/// A node in the chain of versions after the inline one, newest first.
+struct VersionNode {
     version: Version,
-    older: Option<Arc<Newer>>,
+    older: Option<Arc<VersionNode>>,
 }
 
-impl Drop for Newer {
+impl Drop for VersionNode {
     fn drop(&mut self) {
-        // One behind the other, not one inside the other: the chain may be long.
+        // Drop iteratively, because the chain may be too long for recursion.
         let mut next = self.older.take();
         while let Some(mut newer) = next.and_then(Arc::into_inner) {
             next = newer.older.take();
@@ -85,16 +83,16 @@ impl Drop for Newer {
     }
 }
 
-impl Key {
-    fn new(Kept { entry, key_bytes, apart }: Kept, sequence: u64) -> Self {
-        let first = match (&apart, entry.len() > usize::from(key_bytes)) {
-            (Some(_), _) => First::Apart,
-            (None, true) => First::Here,
-            (None, false) => First::Erased,
+impl VersionedKey {
+    fn new(ArenaEntry { entry, key_bytes, external }: ArenaEntry, sequence: u64) -> Self {
+        let first = match (&external, entry.len() > usize::from(key_bytes)) {
+            (Some(_), _) => FirstValue::External,
+            (None, true) => FirstValue::Inline,
+            (None, false) => FirstValue::Erased,
         };
         let mut key = Self { entry, key_bytes, first, sequence, newest: None };
-        if apart.is_some() {
-            key.push(Version { sequence, value: apart });
+        if external.is_some() {
+            key.push(Version { sequence, value: external });
         }
         key
     }
@@ -104,12 +102,12 @@ impl Key {
     }
 
     fn push(&mut self, version: Version) {
-        self.newest = Some(Arc::new(Newer { version, older: self.newest.take() }));
+        self.newest = Some(Arc::new(VersionNode { version, older: self.newest.take() }));
     }
 
     fn first(&self) -> Version {
-        let here = self.first == First::Here;
-        let value = here.then(|| self.entry.slice(usize::from(self.key_bytes)..));
+        let is_inline = self.first == FirstValue::Inline;
+        let value = is_inline.then(|| self.entry.slice(usize::from(self.key_bytes)..));
         Version { sequence: self.sequence, value }
     }
 
@@ -120,8 +118,8 @@ impl Key {
         }
     }
 
-    /// The key with its newest version up to a sequence number, if it had one by then. Asked of a copy: many
-    /// versions may have come since, and are passed without the lock.
+    /// Returns the key with its newest version up to `sequence`, if any. Called on a clone, so that
+    /// a long chain of newer versions is traversed without the lock.
     fn into_version(mut self, sequence: u64) -> Option<(Bytes, Version)> {
         let mut newer = successors(self.newest.as_deref(), |newer| newer.older.as_deref());
         let version = match newer.find(|newer| newer.version.sequence <= sequence) {
@@ -145,29 +143,29 @@ impl Bucket {
         self.names.load(Ordering::Acquire) & bits == bits
     }
 
-    /// Adds a version of a key. No two threads insert the same key at the same time.
-    pub(super) fn insert(&self, hash: u64, kept: Kept, sequence: u64) {
+    /// Adds a version of a key. Two threads must not insert the same key concurrently.
+    pub(super) fn insert(&self, hash: u64, entry: ArenaEntry, sequence: u64) {
         let mut chunk = self.first.get_or_init(Box::default);
         for depth in 1.. {
-            if let Some(Some(known)) = chunk.find(hash, kept.key()).as_deref_mut() {
-                return known.push(kept.version(sequence));
+            if let Some(Some(existing)) = chunk.find(hash, entry.key()).as_deref_mut() {
+                return existing.push(entry.version(sequence));
             }
             if chunk.claimed.load(Ordering::Relaxed) < CHUNK_KEYS {
-                let place = chunk.claimed.fetch_add(1, Ordering::AcqRel);
-                if place < CHUNK_KEYS {
-                    chunk.hashes[place].store(hash, Ordering::Release);
-                    *lock(&chunk.keys[place]) = Some(Key::new(kept, sequence));
+                let slot = chunk.claimed.fetch_add(1, Ordering::AcqRel);
+                if slot < CHUNK_KEYS {
+                    chunk.hashes[slot].store(hash, Ordering::Release);
+                    *lock(&chunk.keys[slot]) = Some(VersionedKey::new(entry, sequence));
                     return;
                 }
             }
-            match chunk.next.get_or_init(|| Next::behind(depth)) {
-                Next::Chunk(next) => chunk = next,
-                Next::Sorted(list) => {
-                    match list.get(kept.key()) {
-                        Some(known) => lock(known.value()).push(kept.version(sequence)),
+            match chunk.next.get_or_init(|| Overflow::at_depth(depth)) {
+                Overflow::Chunk(next) => chunk = next,
+                Overflow::Sorted(list) => {
+                    match list.get(entry.key()) {
+                        Some(existing) => lock(existing.value()).push(entry.version(sequence)),
                         None => {
-                            let key = Bytes::copy_from_slice(kept.key());
-                            _ = list.insert(key, Mutex::new(Key::new(kept, sequence)));
+                            let key = Bytes::copy_from_slice(entry.key());
+                            _ = list.insert(key, Mutex::new(VersionedKey::new(entry, sequence)));
                         }
                     }
                     return;
@@ -176,10 +174,10 @@ impl Bucket {
         }
     }
 
-    /// Reads the hashes that a lookup begins with, and decides nothing by them.
+    /// Prefetches the hashes that a lookup reads first. The result has no meaning.
     pub(super) fn touch(&self) -> u64 {
         self.first.get().map_or(0, |chunk| {
-            let ends = [0, CHUNK_KEYS - 1].map(|place| chunk.hashes[place].load(Ordering::Relaxed));
+            let ends = [0, CHUNK_KEYS - 1].map(|slot| chunk.hashes[slot].load(Ordering::Relaxed));
             ends[0] ^ ends[1] ^ chunk.claimed.load(Ordering::Relaxed) as u64
         })
     }
@@ -187,13 +185,13 @@ impl Bucket {
     pub(super) fn newest(&self, hash: u64, key: &[u8]) -> Option<Version> {
         let mut chunk = self.first.get()?;
         loop {
-            if let Some(known) = chunk.find(hash, key) {
-                return known.as_ref().map(Key::newest);
+            if let Some(existing) = chunk.find(hash, key) {
+                return existing.as_ref().map(VersionedKey::newest);
             }
             match chunk.next.get()? {
-                Next::Chunk(next) => chunk = next,
-                Next::Sorted(list) => {
-                    return list.get(key).map(|known| lock(known.value()).newest());
+                Overflow::Chunk(next) => chunk = next,
+                Overflow::Sorted(list) => {
+                    return list.get(key).map(|existing| lock(existing.value()).newest());
                 }
             }
         }
@@ -210,8 +208,8 @@ impl Bucket {
                 }
             }
             match chunk.next.get() {
-                Some(Next::Chunk(behind)) => next = Some(behind),
-                Some(Next::Sorted(list)) => {
+                Some(Overflow::Chunk(following)) => next = Some(following),
+                Some(Overflow::Sorted(list)) => {
                     list.range(Bytes::copy_from_slice(from)..)
                         .map(|key| lock(key.value()).clone())
                         .for_each(|key| out.extend(key.into_version(sequence)));
@@ -225,21 +223,20 @@ impl Bucket {
 }
 
 impl Chunk {
-    /// The place that holds a key.
-    fn find(&self, hash: u64, key: &[u8]) -> Option<MutexGuard<'_, Option<Key>>> {
-        let places = self.hashes.iter().zip(&self.keys);
-        places
-            .filter(|(known, _)| known.load(Ordering::Acquire) == hash)
-            .map(|(_, place)| lock(place))
-            .find(|place| place.as_ref().is_some_and(|known| known.key() == key))
+    fn find(&self, hash: u64, key: &[u8]) -> Option<MutexGuard<'_, Option<VersionedKey>>> {
+        let slots = self.hashes.iter().zip(&self.keys);
+        slots
+            .filter(|(existing, _)| existing.load(Ordering::Acquire) == hash)
+            .map(|(_, slot)| lock(slot))
+            .find(|slot| slot.as_ref().is_some_and(|existing| existing.key() == key))
     }
 }
 
-impl Next {
-    fn behind(depth: usize) -> Self {
-        match depth < CHUNKS_MAX {
-            true => Next::Chunk(Box::default()),
-            false => Next::Sorted(Box::new(SkipMap::new())),
+impl Overflow {
+    fn at_depth(depth: usize) -> Self {
+        match depth < MAX_CHUNKS {
+            true => Overflow::Chunk(Box::default()),
+            false => Overflow::Sorted(Box::new(SkipMap::new())),
         }
     }
 }

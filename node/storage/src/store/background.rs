@@ -1,7 +1,7 @@
-//! What happens by itself: freezing, flushing, compacting, ticking, closing.
+//! Schedules background work: freezing memtables, flushes, compactions, ticks and closing.
 
 use super::engine::Engine;
-use super::flush::Waiter;
+use super::flush::FlushWaiter;
 use crate::error::{ReadError, WriteError};
 use crate::locks::{exclusive, lock};
 use crate::maintenance::Lane;
@@ -9,13 +9,12 @@ use crate::ticket::Ticket;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// After a compaction that failed, the next one waits this long.
-const COMPACTION_PAUSE_MS: u64 = 10_000;
+const COMPACTION_BACKOFF_MS: u64 = 10_000;
 
 impl Engine {
-    /// Freezes the memtable if it is due, and submits whatever background work there is.
+    /// Freezes the memtable if it is due, and submits any pending background work.
     pub(crate) fn work_if_due(self: &Arc<Self>) {
-        if self.health.failed().is_some() || self.owned().is_none() {
+        if self.health.failed().is_some() || self.hold_dir_lock().is_none() {
             return;
         }
         self.freeze_if_due();
@@ -26,15 +25,15 @@ impl Engine {
     pub(crate) fn tick(self: &Arc<Self>, now_ms: u64) {
         self.now_ms.fetch_max(now_ms, Ordering::Relaxed);
         self.start_ms.fetch_min(now_ms, Ordering::Relaxed);
-        self.log.tell_time(self.now_ms.load(Ordering::Relaxed));
-        self.settle_failure();
+        self.log.set_time(self.now_ms.load(Ordering::Relaxed));
+        self.propagate_failure();
         if self.health.failed().is_none() {
             let since = now_ms.saturating_sub(self.synced_ms.load(Ordering::Relaxed));
             let sync = since >= self.options.periodic_sync_ms;
             if sync {
                 self.synced_ms.store(now_ms, Ordering::Relaxed);
             }
-            let schedule = self.log.nudge(sync);
+            let schedule = self.log.request_write(sync);
             self.schedule_log(schedule);
             self.work_if_due();
             self.retry_quarantines(now_ms);
@@ -48,42 +47,43 @@ impl Engine {
         self.admit_stalled();
     }
 
-    /// The last compaction failed, and the next one is not due yet.
-    fn merges_pause(&self) -> bool {
+    fn is_compaction_backing_off(&self) -> bool {
         self.now_ms.load(Ordering::Relaxed) < self.compact_after_ms.load(Ordering::Relaxed)
     }
 
     fn schedule_compaction(self: &Arc<Self>) {
         if self.health.is_closed()
-            || self.merges_pause()
+            || self.is_compaction_backing_off()
             || self.compacting.load(Ordering::Acquire)
-            || !self.merge_check_due.swap(false, Ordering::AcqRel)
+            || !self.compaction_check_due.swap(false, Ordering::AcqRel)
             || !self.needs_compaction()
         {
             return;
         }
         if self.compacting.swap(true, Ordering::AcqRel) {
-            // Another thread was faster; when its job ends it looks again.
+            // Another thread got there first, and will check again when its job ends.
             return;
         }
-        self.submit_vital(Lane::Compact, |engine| {
+        self.submit_critical(Lane::Compact, |engine| {
             let outcome = engine.compact();
             engine.compacting.store(false, Ordering::Release);
-            engine.merge_check_due.store(true, Ordering::Release);
-            engine.piece_done();
+            engine.compaction_check_due.store(true, Ordering::Release);
+            engine.on_chunk_done();
             match outcome {
-                Ok(()) => engine.merges_fail.store(None),
-                // Nothing was lost, the inputs are still there: leave the damaged one alone.
-                Err(error @ ReadError::Damaged(_)) if engine.suspect(&error) => {
-                    engine.figures.background_errors.add(1);
+                Ok(()) => engine.compaction_error.store(None),
+                // The inputs stay in place, and later compactions skip the corrupt table.
+                Err(error @ ReadError::Damaged(_)) if engine.report_suspect_table(&error) => {
+                    engine.metrics.background_errors.add(1);
                 }
                 Err(error) => {
-                    // An input may lie where the disk gives nothing any more.
-                    engine.suspect(&error);
-                    engine.figures.background_errors.add(1);
+                    // An input may have an unreadable region.
+                    engine.report_suspect_table(&error);
+                    engine.metrics.background_errors.add(1);
                     let now_ms = engine.now_ms.load(Ordering::Relaxed);
-                    engine.compact_after_ms.store(now_ms + COMPACTION_PAUSE_MS, Ordering::Relaxed);
-                    engine.merges_fail.store(Some(Arc::new(error)));
+                    engine
+                        .compact_after_ms
+                        .store(now_ms + COMPACTION_BACKOFF_MS, Ordering::Relaxed);
+                    engine.compaction_error.store(Some(Arc::new(error)));
                 }
             }
             engine.work_if_due();
@@ -92,50 +92,49 @@ impl Engine {
     }
 
     pub(crate) fn flush(self: &Arc<Self>) -> Ticket<Result<(), WriteError>> {
-        let (ticket, owed) = Ticket::pair();
+        let (ticket, completer) = Ticket::pair();
         if let Some(reason) = self.health.failed() {
-            owed.complete(Err(WriteError::Failed(reason)));
+            completer.complete(Err(WriteError::Failed(reason)));
             return ticket;
         }
-        self.flush_then(Box::new(move |_, outcome| owed.complete(outcome)));
+        self.flush_then(Box::new(move |_, outcome| completer.complete(outcome)));
         ticket
     }
 
-    /// Flushes everything applied so far, then calls `then`.
-    pub(super) fn flush_then(self: &Arc<Self>, then: Waiter) {
+    pub(super) fn flush_then(self: &Arc<Self>, callback: FlushWaiter) {
         let target = {
             let _gate = exclusive(&self.gate);
             self.state.load().last_in_memory(self.log.last())
         };
-        let now = {
+        let ready = {
             let mut flushing = lock(&self.flushing);
-            flushing.retry();
-            flushing.wait_for(target, then)
+            flushing.clear_backoff();
+            flushing.wait_for(target, callback)
         };
-        if let Some(then) = now {
-            return then(self, Ok(()));
+        if let Some(callback) = ready {
+            return callback(self, Ok(()));
         }
         self.work_if_due();
-        self.settle_failure();
+        self.propagate_failure();
     }
 
     pub(crate) fn close(self: &Arc<Self>) -> Ticket<Result<(), WriteError>> {
-        let (ticket, owed) = Ticket::pair();
-        let first = {
-            // No apply is under way once the gate is held, and none starts afterwards.
+        let (ticket, completer) = Ticket::pair();
+        let was_open = {
+            // Taking the gate waits for updates being applied; later ones see the closed flag.
             let _gate = exclusive(&self.gate);
             self.health.close()
         };
         self.admit_stalled();
-        if !first {
-            owed.complete(Err(WriteError::Closed));
+        if !was_open {
+            completer.complete(Err(WriteError::Closed));
             return ticket;
         }
-        let finish: Waiter = Box::new(move |engine, outcome| {
-            // Behind every compaction and removal that was submitted before.
+        let finish: FlushWaiter = Box::new(move |engine, outcome| {
+            // Queue behind every compaction and removal submitted so far.
             engine.submit(Lane::Compact, move |engine| {
-                engine.end(outcome.is_ok());
-                owed.complete(outcome);
+                engine.finish_close(outcome.is_ok());
+                completer.complete(outcome);
             });
         });
         match self.health.failed() {
@@ -145,12 +144,12 @@ impl Engine {
         ticket
     }
 
-    fn end(&self, flushed: bool) {
+    fn finish_close(&self, flushed: bool) {
         if !flushed {
-            // The log still has what the tables lack; write out what is only buffered.
+            // Unflushed changes exist only in the log, so write out its buffer.
             self.log.write_out();
         }
-        self.log.finish(lock(&self.edit).floor);
+        self.log.finish(lock(&self.manifest).floor);
         self.tables.obsolete_tables.free_all();
         let released = lock(&self.dir_lock).take();
         drop(released);

@@ -1,12 +1,13 @@
-//! A copy of the store at one moment, made of hard links: for backups.
+//! Checkpoints for backups: a point-in-time copy of the store, made of hard links.
 //!
-//! Everything applied before the call is flushed first, so the copy needs no log. Tables never change,
-//! so a second name of each is a copy of it. Order: the directory, tables and observer state by link,
-//! their names synced, then the manifest; a copy that a crash cut short has no manifest and does not
-//! open. The manifest in use is held fast over the links: none of its files goes meanwhile.
+//! Everything applied before the call is flushed first, so the copy needs no log. Tables are
+//! immutable, so a hard link is as good as a copy. The steps are to create the directories, link
+//! the tables and the observer's state, sync the directories, and write the manifest. A checkpoint
+//! interrupted by a crash has no manifest and does not open. The live manifest is locked while
+//! linking, so that none of its files is removed meanwhile.
 
 use super::engine::Engine;
-use super::flush::Waiter;
+use super::flush::FlushWaiter;
 use crate::error::{IoFailure, WriteError};
 use crate::locks::lock;
 use crate::maintenance::Lane;
@@ -16,13 +17,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// What a checkpoint holds.
+/// A summary of a checkpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Checkpoint {
-    /// Every change up to this one, and none after it.
+    /// The checkpoint holds exactly the changes up to this sequence number.
     pub sequence: u64,
     pub tables: u64,
-    /// Bytes of these tables; they are shared with the store until it merges them away.
+    /// Total size of the tables. The store shares them until it compacts them away.
     pub bytes: u64,
 }
 
@@ -31,41 +32,41 @@ impl Engine {
         self: &Arc<Self>,
         dir: &Path,
     ) -> Ticket<Result<Checkpoint, WriteError>> {
-        let (ticket, owed) = Ticket::pair();
+        let (ticket, completer) = Ticket::pair();
         if let Err(error) = self.health.check() {
-            owed.complete(Err(error));
+            completer.complete(Err(error));
             return ticket;
         }
         let dir: PathBuf = dir.into();
-        let then: Waiter = Box::new(move |engine, flushed| match flushed {
-            Err(error) => owed.complete(Err(error)),
+        let on_flushed: FlushWaiter = Box::new(move |engine, flushed| match flushed {
+            Err(error) => completer.complete(Err(error)),
             Ok(()) => engine.submit(Lane::Idle, move |engine| {
-                owed.complete(engine.link_into(&dir).map_err(WriteError::Checkpoint));
+                completer.complete(engine.link_into(&dir).map_err(WriteError::Checkpoint));
             }),
         });
-        self.flush_then(then);
+        self.flush_then(on_flushed);
         ticket
     }
 
     fn link_into(&self, dir: &Path) -> Result<Checkpoint, IoFailure> {
         let disk = &*self.disk;
-        let failed = |path: &Path, what: &'static str| {
+        let failed = |path: &Path, operation: &'static str| {
             let path = path.to_path_buf();
-            move |error: io::Error| IoFailure::new(&path, what, &error)
+            move |error: io::Error| IoFailure::new(&path, operation, &error)
         };
         let (tables_dir, log_dir) = (dir.join("tables"), dir.join("log"));
-        for made in [dir, &tables_dir, &log_dir] {
-            disk.create_dir(made).map_err(failed(made, "create the directory"))?;
+        for directory in [dir, &tables_dir, &log_dir] {
+            disk.create_dir(directory).map_err(failed(directory, "create the directory"))?;
         }
-        for made in [dir, &tables_dir, &log_dir] {
-            let there = disk.list(made).map_err(failed(made, "list"))?;
-            if !there.is_empty() {
+        for directory in [dir, &tables_dir, &log_dir] {
+            let existing = disk.list(directory).map_err(failed(directory, "list"))?;
+            if !existing.is_empty() {
                 let error =
                     io::Error::new(io::ErrorKind::AlreadyExists, "the directory is not empty");
-                return Err(IoFailure::new(made, "make a checkpoint", &error));
+                return Err(IoFailure::new(directory, "make a checkpoint", &error));
             }
         }
-        let manifest = lock(&self.edit);
+        let manifest = lock(&self.manifest);
         let named = || manifest.levels.iter().flatten();
         let link = |from: PathBuf, to: PathBuf| disk.link(&from, &to).map_err(failed(&to, "link"));
         for id in named().map(|named| named.id) {
@@ -76,12 +77,13 @@ impl Engine {
         }
         let copy = Manifest::clone(&manifest);
         drop(manifest);
-        for made in [&tables_dir, &log_dir, dir] {
-            disk.sync_dir(made).map_err(failed(made, "sync the directory"))?;
+        for directory in [&tables_dir, &log_dir, dir] {
+            disk.sync_dir(directory).map_err(failed(directory, "sync the directory"))?;
         }
-        for above in dir.ancestors().skip(1).filter(|above| !above.as_os_str().is_empty()) {
-            // Ours only if they were made just now, and then they can be synced.
-            let _ = disk.sync_dir(above);
+        for ancestor in dir.ancestors().skip(1).filter(|ancestor| !ancestor.as_os_str().is_empty())
+        {
+            // Ignore errors: only the ancestors just created need a sync, and those permit it.
+            let _ = disk.sync_dir(ancestor);
         }
         copy.store(disk, dir)?;
         let named = || copy.levels.iter().flatten();

@@ -1,11 +1,12 @@
-//! Compaction within a store: choose, merge, install. Inputs are deleted after the manifest names
-//! the outputs, when no reader holds them. Tables that overlap nothing and hold no erase
-//! mark only change their level.
+//! Runs the store's compactions: picks the inputs, merges them and installs the outputs.
+//!
+//! Inputs are deleted once the manifest lists the outputs and no reader holds them. Tables that
+//! overlap nothing and have no erase markers are moved to the next level without being rewritten.
 
 use super::engine::Engine;
 use crate::compaction::choose::{Choice, Limits, Reason, choose, push_down};
-use crate::compaction::pace::{Scene, pause_ms};
-use crate::compaction::run::{MergeError, Output, merge};
+use crate::compaction::pace::{StoreLoad, pause_ms};
+use crate::compaction::run::{MergeError, TableOutput, merge};
 use crate::error::{IoFailure, ReadError};
 use crate::levels::{Levels, TableFile};
 use crate::locks::lock;
@@ -16,7 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-fn rewrite((level, id): (usize, TableId)) -> Choice {
+fn rewrite_in_place((level, id): (usize, TableId)) -> Choice {
     Choice {
         level,
         output_level: level,
@@ -28,32 +29,31 @@ fn rewrite((level, id): (usize, TableId)) -> Choice {
 }
 
 impl Engine {
-    /// Whether there is anything to merge.
     pub(super) fn needs_compaction(&self) -> bool {
         let state = self.state.load();
-        let drops = state.ranges.settled();
-        self.choice(&state.levels).is_some()
+        let drops = state.ranges.persisted();
+        self.pick_compaction(&state.levels).is_some()
             || !state.levels.hidden_by(drops).is_empty()
-            || state.levels.cut_by(drops, &lock(&self.damaged)).is_some()
+            || state.levels.find_partly_dropped(drops, &lock(&self.damaged)).is_some()
     }
 
-    /// The next rewrite of a table that a range drop cuts.
-    fn sweep(&self, levels: &Levels, drops: &Spans) -> Option<Choice> {
-        levels.cut_by(drops, &lock(&self.damaged)).map(rewrite)
+    fn pick_drop_rewrite(&self, levels: &Levels, drops: &Spans) -> Option<Choice> {
+        levels.find_partly_dropped(drops, &lock(&self.damaged)).map(rewrite_in_place)
     }
 
-    fn choice(&self, levels: &Levels) -> Option<Choice> {
-        // One compaction at a time: only what is damaged is not to be touched.
+    fn pick_compaction(&self, levels: &Levels) -> Option<Choice> {
+        // Only one compaction runs at a time, so only corrupt tables count as busy.
         let (metas, limits, damaged) =
             (levels.metas(), Limits::from(&self.options), lock(&self.damaged).clone());
         choose(&metas, &limits, &damaged)
             .or_else(|| {
                 push_down(&metas, &limits, &damaged).filter(|_| self.is_mostly_garbage(levels))
             })
-            .or_else(|| levels.outdated(&damaged).map(rewrite))
+            .or_else(|| levels.find_without_bucket_filter(&damaged).map(rewrite_in_place))
     }
 
-    /// While writes come, the usual merges soon remove as much garbage as level 0 can hold.
+    /// Whether the tables hold more garbage than live data. While writes are arriving, up to a
+    /// level 0's worth of garbage is tolerated, because regular compactions soon remove it.
     fn is_mostly_garbage(&self, levels: &Levels) -> bool {
         let tolerated = match self.state.load().active.is_empty() {
             true => 0,
@@ -64,64 +64,71 @@ impl Engine {
             .is_some_and(|live| levels.raw_bytes().saturating_sub(live) > live.max(tolerated))
     }
 
-    /// Where tables of a level are written: level 0 gets one for each memtable.
-    pub(super) fn output<'a>(&'a self, level: usize, breathe: &'a dyn Fn() -> Scene) -> Output<'a> {
-        Output {
+    /// Returns the destination for new tables of `level`. Level 0 gets one table per memtable.
+    pub(super) fn table_output<'a>(
+        &'a self,
+        level: usize,
+        throttle: &'a dyn Fn() -> StoreLoad,
+    ) -> TableOutput<'a> {
+        TableOutput {
             disk: &*self.disk,
             dir: &self.tables_dir,
             tables: &self.tables,
             next_file: &self.next_file,
             level,
             table_bytes: if level == 0 { u64::MAX } else { self.options.table_bytes },
-            breathe,
+            throttle,
         }
     }
 
-    /// Lets foreground work go first for a moment, if any waits and nothing speaks against it.
-    pub(super) fn breathe(self: &Arc<Self>, lane: Lane) -> Scene {
-        self.piece_done();
+    /// Pauses briefly if foreground work is waiting and background work is not urgent.
+    pub(super) fn throttle(self: &Arc<Self>, lane: Lane) -> StoreLoad {
+        self.on_chunk_done();
         let state = self.state.load();
-        let scene = Scene {
-            waiting_reads: self.figures.waiting_reads.get(),
+        let load = StoreLoad {
+            waiting_reads: self.metrics.waiting_reads.get(),
             log_busy: self.log.is_busy(),
             stalled: lock(&self.stalled).len() as u64,
-            level0: state.levels.level0(),
+            level0: state.levels.level0_count(),
             level0_stop: self.options.level0_stop,
             frozen: state.frozen.len(),
             frozen_max: self.options.immutable_memtables_max,
         };
-        let pause = pause_ms(&scene);
+        let pause = pause_ms(&load);
         if pause > 0 {
-            self.figures.background_pauses.add(1);
+            self.metrics.background_pauses.add(1);
             self.maintenance.hold_back(lane, Duration::from_millis(pause));
         }
-        scene
+        load
     }
 
-    /// Merges once, if there is anything to merge. Error: the inputs are still in use.
+    /// Runs one compaction, if any is due. On error, the inputs remain in use.
     pub(super) fn compact(self: &Arc<Self>) -> Result<(), ReadError> {
         let (levels, ranges) = {
             let state = self.state.load();
             (state.levels.clone(), state.ranges.clone())
         };
-        let hidden = levels.hidden_by(ranges.settled());
+        let hidden = levels.hidden_by(ranges.persisted());
         if !hidden.is_empty() {
-            // Whole tables go without being read.
-            let gone = self.install(&hidden, Vec::new(), 0, |_| ());
-            return gone.map_err(|failure| self.give_up(&[], MergeError::Write(failure.into())));
+            // Entirely dropped tables are removed without being read.
+            let removed = self.install(&hidden, Vec::new(), 0, |_| ());
+            return removed
+                .map_err(|failure| self.abort_compaction(&[], MergeError::Write(failure.into())));
         }
-        let choice = self.sweep(&levels, ranges.settled()).or_else(|| self.choice(&levels));
+        let choice = self
+            .pick_drop_rewrite(&levels, ranges.persisted())
+            .or_else(|| self.pick_compaction(&levels));
         let Some(choice) = choice else { return Ok(()) };
         let mut written = Vec::new();
         self.compaction_input.store(choice.bytes, Ordering::Relaxed);
-        let done = self.carry_out(&levels, &choice, ranges.settled(), &mut written);
+        let done = self.execute_compaction(&levels, &choice, ranges.persisted(), &mut written);
         self.compaction_input.store(0, Ordering::Relaxed);
-        done.map_err(|error| self.give_up(&written, error))?;
-        self.figures.compactions.add(1);
+        done.map_err(|error| self.abort_compaction(&written, error))?;
+        self.metrics.compactions.add(1);
         Ok(())
     }
 
-    fn carry_out(
+    fn execute_compaction(
         self: &Arc<Self>,
         levels: &Levels,
         choice: &Choice,
@@ -133,17 +140,17 @@ impl Engine {
         let install_failed = |failure: IoFailure| MergeError::Write(failure.into());
         let files = levels.files(&inputs);
         if choice.moves && files.iter().all(|file| file.meta().erasures == 0) {
-            self.figures.table_moves.add(1);
+            self.metrics.table_moves.add(1);
             return self.install(&inputs, files, level, |_| ()).map_err(install_failed);
         }
-        let breathe = || self.breathe(Lane::Compact);
-        let metas = merge(levels, choice, drops, &self.output(level, &breathe), written)?;
-        self.figures.compaction_bytes.add(metas.iter().map(|meta| meta.bytes).sum());
+        let throttle = || self.throttle(Lane::Compact);
+        let metas = merge(levels, choice, drops, &self.table_output(level, &throttle), written)?;
+        self.metrics.compaction_bytes.add(metas.iter().map(|meta| meta.bytes).sum());
         let outputs = self.open_written(&metas, drops.highest())?;
         self.install(&inputs, outputs, level, |_| ()).map_err(install_failed)
     }
 
-    /// Opens what a merge has written. If it cannot be read nothing depends on it yet.
+    /// Opens a compaction's outputs. A failure loses nothing, because they are not installed yet.
     pub(super) fn open_written(
         &self,
         metas: &[TableMeta],
@@ -152,18 +159,18 @@ impl Engine {
         self.tables.open_all(metas, swept).map_err(|error| MergeError::Read(error.into()))
     }
 
-    /// Ends a merge that failed: what it wrote goes where surely no manifest names it. A write or sync that the
-    /// disk refused for another reason than space ends the store; a read that failed can be tried again.
-    pub(super) fn give_up(&self, written: &[u64], error: MergeError) -> ReadError {
+    /// Cleans up after a failed compaction, removing its outputs if no manifest can list them. A
+    /// write or sync error other than a full disk fails the store; a read error can be retried.
+    pub(super) fn abort_compaction(&self, written: &[u64], error: MergeError) -> ReadError {
         match error {
             MergeError::Write(TableError::Io(failure)) => {
-                self.discard(written, &failure);
+                self.discard_outputs(written, &failure);
                 if !failure.is_full() {
                     self.health.fail(format!("a compaction failed: {failure}"));
                 }
                 failure.into()
             }
-            // Nothing came as far as the manifest.
+            // These errors precede the manifest update, so no manifest lists the outputs.
             MergeError::Write(error) => {
                 self.remove_tables(written);
                 error.into()

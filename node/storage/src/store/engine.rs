@@ -1,32 +1,38 @@
-//! What all parts of an open store share.
+//! The state shared by all parts of an open store.
 //!
-//! Locks, outermost first: `edit` (manifest on disk; only background lanes take it, it is held over
-//! disk calls) > a stripe of `turns` (held over an update that is answered from memory) > `gate` >
-//! `swap` > the short locks inside `log`, `stalled` and `flushing`.
-//! The gate is held shared by every apply (log append, memtable insert, observer) and exclusively
-//! to freeze or to take a snapshot: so log position, memtable and observer agree at every cut.
+//! `gate` is a read-write lock. Applying a change (log append, memtable insert, observer call)
+//! holds it shared. Freezing a memtable and taking a snapshot hold it exclusively, so they see the
+//! log, the memtable and the observer at the same position.
+//!
+//! Lock order, outermost first:
+//!
+//! 1. `manifest`: held across disk calls, so only background lanes take it.
+//! 2. A stripe of `key_locks`: held during an update that is served from memory.
+//! 3. `gate`.
+//! 4. `state_lock`.
+//! 5. The short locks inside `log`, `stalled` and `flushing`.
 
-use super::flush::Flushing;
-use super::key_locks::Turns;
-use super::quarantine::Retries;
+use super::flush::FlushState;
+use super::key_locks::KeyLocks;
+use super::quarantine::QuarantineRetries;
 use super::ranges::Ranges;
 use super::recovery::Recovery;
-use super::scrub::Scrubbing;
-use super::update::Work;
+use super::scrub::ScrubState;
+use super::update::PendingUpdate;
 use crate::compaction::choose::{Limits, debt};
 use crate::disk::{DirLock, Disk};
 use crate::error::{ReadError, WriteError};
 use crate::health::Health;
 use crate::key::TableKey;
-use crate::levels::{Levels, Tables};
+use crate::levels::{Levels, TableFactory};
 use crate::locks::lock;
 use crate::log::Log;
 use crate::maintenance::{Lane, Maintenance};
 use crate::manifest::Manifest;
-use crate::memtable::{Frozen, Memtable};
+use crate::memtable::{FrozenMemtable, Memtable};
 use crate::observer::Observer;
 use crate::options::StoreOptions;
-use crate::stats::{Count, StoreStats};
+use crate::stats::{Counter, StoreStats};
 use crate::table::TableId;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use std::collections::{BTreeSet, VecDeque};
@@ -34,17 +40,16 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex, RwLock};
 
-/// Everything a read looks at: one consistent set.
+/// A consistent view of everything that a read consults.
 #[derive(Clone)]
-pub(crate) struct State {
+pub(crate) struct ReadState {
     pub(crate) active: Arc<Memtable>,
     /// Oldest first.
-    pub(crate) frozen: Vec<Arc<Frozen>>,
+    pub(crate) frozen: Vec<Arc<FrozenMemtable>>,
     pub(crate) levels: Arc<Levels>,
     pub(crate) ranges: Arc<Ranges>,
 }
 
-/// The inside of a store.
 pub(crate) struct Engine {
     pub(crate) options: StoreOptions,
     pub(crate) tables_dir: PathBuf,
@@ -52,82 +57,81 @@ pub(crate) struct Engine {
     pub(crate) maintenance: Arc<dyn Maintenance>,
     pub(crate) observer: Arc<dyn Observer>,
     pub(crate) health: Arc<Health>,
-    pub(crate) tables: Tables,
+    pub(crate) tables: TableFactory,
     pub(crate) log: Arc<Log>,
-    pub(crate) turns: Arc<Turns<Work>>,
-    pub(crate) stalled: Mutex<VecDeque<(TableKey, Work)>>,
-    /// Length of `stalled`, for those who only ask whether there is any.
-    pub(crate) stalled_now: AtomicUsize,
-    /// Updates are let in by the work of the background (see `slow_down`).
-    pub(crate) slowed: AtomicBool,
-    /// Bytes that may still be let in then.
+    pub(crate) key_locks: Arc<KeyLocks<PendingUpdate>>,
+    pub(crate) stalled: Mutex<VecDeque<(TableKey, PendingUpdate)>>,
+    /// The length of `stalled`, readable without its lock.
+    pub(crate) stalled_count: AtomicUsize,
+    /// Whether updates are throttled to the pace of background work (see `write_throttle`).
+    pub(crate) throttled: AtomicBool,
+    /// Bytes that may still be admitted while throttled.
     pub(crate) credit: AtomicI64,
     pub(crate) gate: RwLock<()>,
-    pub(crate) state: ArcSwap<State>,
-    pub(crate) swap: Mutex<()>,
-    pub(crate) edit: Mutex<Manifest>,
+    pub(crate) state: ArcSwap<ReadState>,
+    pub(crate) state_lock: Mutex<()>,
+    pub(crate) manifest: Mutex<Manifest>,
     pub(crate) next_file: AtomicU64,
-    pub(crate) flushing: Mutex<Flushing>,
+    pub(crate) flushing: Mutex<FlushState>,
     pub(crate) compacting: AtomicBool,
     /// Input bytes of the running compaction, for the write throttle.
     pub(crate) compaction_input: AtomicU64,
-    /// The levels changed since it was last asked whether anything is to be merged.
-    pub(crate) merge_check_due: AtomicBool,
-    /// Tables in which damage was met, or a place that cannot be read: they are left alone until they
-    /// are in quarantine or were read well.
+    /// Whether the levels changed since the last check for a compaction.
+    pub(crate) compaction_check_due: AtomicBool,
+    /// Tables with corrupt or unreadable regions. Compactions skip them until they are quarantined
+    /// or verified as intact.
     pub(crate) damaged: Mutex<BTreeSet<TableId>>,
-    pub(crate) quarantines: Mutex<Retries>,
-    pub(crate) scrubbing: Mutex<Scrubbing>,
-    /// Not before this time, after a compaction that failed.
+    pub(crate) quarantines: Mutex<QuarantineRetries>,
+    pub(crate) scrubbing: Mutex<ScrubState>,
+    /// The earliest time to retry after a failed compaction.
     pub(crate) compact_after_ms: AtomicU64,
-    /// Why the last merge that was tried could not read or write; none has ended well since.
-    pub(crate) merges_fail: ArcSwapOption<ReadError>,
+    /// The error of the last failed compaction, until one succeeds.
+    pub(crate) compaction_error: ArcSwapOption<ReadError>,
     pub(crate) now_ms: AtomicU64,
     /// Time of the first tick, `u64::MAX` before it.
     pub(crate) start_ms: AtomicU64,
     pub(crate) synced_ms: AtomicU64,
     pub(crate) dir_lock: Mutex<Option<Arc<dyn DirLock>>>,
     pub(crate) recovery: Recovery,
-    pub(crate) figures: Metrics,
+    pub(crate) metrics: Metrics,
 }
 
-/// Counters of the parts that have none of their own.
+/// Counters for the components that have none of their own.
 #[derive(Default)]
 pub(crate) struct Metrics {
-    pub(crate) memtable_hits: Count,
-    pub(crate) pool_reads: Count,
-    pub(crate) waiting_reads: Count,
-    pub(crate) flushes: Count,
-    pub(crate) compactions: Count,
-    pub(crate) table_moves: Count,
-    pub(crate) background_pauses: Count,
-    pub(crate) flush_bytes: Count,
-    pub(crate) compaction_bytes: Count,
-    pub(crate) stalls: Count,
-    pub(crate) refused: Count,
-    pub(crate) background_errors: Count,
-    pub(crate) quarantined: Count,
-    pub(crate) scrub_rounds: Count,
-    pub(crate) scrub_bytes: Count,
-    pub(crate) scrub_damages: Count,
+    pub(crate) memtable_hits: Counter,
+    pub(crate) pool_reads: Counter,
+    pub(crate) waiting_reads: Counter,
+    pub(crate) flushes: Counter,
+    pub(crate) compactions: Counter,
+    pub(crate) table_moves: Counter,
+    pub(crate) background_pauses: Counter,
+    pub(crate) flush_bytes: Counter,
+    pub(crate) compaction_bytes: Counter,
+    pub(crate) stalls: Counter,
+    pub(crate) refused: Counter,
+    pub(crate) background_errors: Counter,
+    pub(crate) quarantined: Counter,
+    pub(crate) scrub_rounds: Counter,
+    pub(crate) scrub_bytes: Counter,
+    pub(crate) scrub_damages: Counter,
 }
 
 impl Engine {
-    /// Changes the set that reads look at.
-    pub(crate) fn change_state(&self, change: impl FnOnce(&mut State)) {
-        let _swap = lock(&self.swap);
-        let mut next = State::clone(&self.state.load());
+    /// Publishes a modified copy of the read state.
+    pub(crate) fn change_state(&self, change: impl FnOnce(&mut ReadState)) {
+        let _guard = lock(&self.state_lock);
+        let mut next = ReadState::clone(&self.state.load());
         change(&mut next);
         self.state.store(Arc::new(next));
     }
 
-    /// The directory, for as long as the value lives; `None` once the store was closed: then it may belong
-    /// to another, and nothing may be written into it.
-    pub(super) fn owned(&self) -> Option<Arc<dyn DirLock>> {
+    /// Keeps the directory locked while the returned value lives. Returns `None` once the store is
+    /// closed; another store may then own the directory, so nothing may be written to it.
+    pub(super) fn hold_dir_lock(&self) -> Option<Arc<dyn DirLock>> {
         lock(&self.dir_lock).clone()
     }
 
-    /// Queues a job that needs the engine.
     pub(crate) fn submit(
         self: &Arc<Self>,
         lane: Lane,
@@ -137,22 +141,22 @@ impl Engine {
         self.maintenance.submit(lane, Box::new(move || job(&engine)));
     }
 
-    /// Queues a job without which the store cannot go on: if it panics, the store has failed.
-    pub(crate) fn submit_vital(
+    /// Queues a job that the store depends on. If the job panics, the store fails.
+    pub(crate) fn submit_critical(
         self: &Arc<Self>,
         lane: Lane,
         job: impl FnOnce(&Arc<Self>) + Send + 'static,
     ) {
         self.submit(lane, move |engine| {
-            let watch = PanicWatch { health: &engine.health, what: "a background job" };
+            let guard = FailOnPanic { health: &engine.health, operation: "a background job" };
             job(engine);
-            drop(watch);
-            engine.settle_failure();
+            drop(guard);
+            engine.propagate_failure();
         });
     }
 
-    /// After a failure for good: nobody waits for what will not happen.
-    pub(crate) fn settle_failure(self: &Arc<Self>) {
+    /// If the store has failed permanently, fails everything that is waiting on it.
+    pub(crate) fn propagate_failure(self: &Arc<Self>) {
         let Some(reason) = self.health.failed() else { return };
         self.log.abandon(Some(reason.clone()));
         let waiters = lock(&self.flushing).take_waiters();
@@ -164,10 +168,10 @@ impl Engine {
 
     pub(crate) fn stats(&self) -> StoreStats {
         let state = self.state.load();
-        let memory = |frozen: &Arc<Frozen>| frozen.memtable.bytes();
+        let memory = |frozen: &Arc<FrozenMemtable>| frozen.memtable.bytes();
         let (cache, tables) =
             (self.tables.context().cache.stats(), self.tables.context().counters.stats());
-        let waiting = self.turns.waiting() + lock(&self.stalled).len() as u64;
+        let waiting = self.key_locks.waiting() + lock(&self.stalled).len() as u64;
         StoreStats {
             memtable_bytes: (state.active.bytes() + state.frozen.iter().map(memory).sum::<usize>())
                 as u64,
@@ -178,10 +182,10 @@ impl Engine {
             compaction_debt_bytes: debt(&state.levels.metas(), &Limits::from(&self.options)),
             obsolete_bytes: self.tables.obsolete_tables.bytes(),
             cache_bytes: cache.bytes,
-            log_bytes: self.log.figures.bytes_on_disk.get(),
+            log_bytes: self.log.metrics.bytes_on_disk.get(),
             waiting_updates: waiting,
-            waiting_reads: self.figures.waiting_reads.get(),
-            memtable_hits: self.figures.memtable_hits.get(),
+            waiting_reads: self.metrics.waiting_reads.get(),
+            memtable_hits: self.metrics.memtable_hits.get(),
             table_reads: tables.found + tables.filter_false_positives,
             filter_negatives: tables.filter_negatives,
             filter_false_positives: tables.filter_false_positives,
@@ -190,26 +194,26 @@ impl Engine {
             resident_bytes: self.tables.context().resident.used(),
             cache_hits: cache.hits,
             cache_misses: cache.misses,
-            pool_reads: self.figures.pool_reads.get(),
-            log_syncs: self.log.figures.syncs.get(),
-            log_batches: self.log.figures.batches.get(),
-            log_bytes_written: self.log.figures.bytes_written.get(),
-            flushes: self.figures.flushes.get(),
-            compactions: self.figures.compactions.get(),
-            table_moves: self.figures.table_moves.get(),
-            background_pauses: self.figures.background_pauses.get(),
-            flush_bytes_written: self.figures.flush_bytes.get(),
-            compaction_bytes_written: self.figures.compaction_bytes.get(),
-            stalls: self.figures.stalls.get(),
-            refused: self.figures.refused.get(),
-            background_errors: self.figures.background_errors.get(),
+            pool_reads: self.metrics.pool_reads.get(),
+            log_syncs: self.log.metrics.syncs.get(),
+            log_batches: self.log.metrics.batches.get(),
+            log_bytes_written: self.log.metrics.bytes_written.get(),
+            flushes: self.metrics.flushes.get(),
+            compactions: self.metrics.compactions.get(),
+            table_moves: self.metrics.table_moves.get(),
+            background_pauses: self.metrics.background_pauses.get(),
+            flush_bytes_written: self.metrics.flush_bytes.get(),
+            compaction_bytes_written: self.metrics.compaction_bytes.get(),
+            stalls: self.metrics.stalls.get(),
+            refused: self.metrics.refused.get(),
+            background_errors: self.metrics.background_errors.get(),
             damaged_tables: lock(&self.damaged).len() as u64,
-            quarantined_tables: self.figures.quarantined.get(),
+            quarantined_tables: self.metrics.quarantined.get(),
             lost_ranges: state.ranges.lost().len() as u64,
-            scrub_rounds: self.figures.scrub_rounds.get(),
-            scrub_bytes: self.figures.scrub_bytes.get(),
-            scrub_damages: self.figures.scrub_damages.get(),
-            scrub_tables_left: self.scrub_left(),
+            scrub_rounds: self.metrics.scrub_rounds.get(),
+            scrub_bytes: self.metrics.scrub_bytes.get(),
+            scrub_damages: self.metrics.scrub_damages.get(),
+            scrub_tables_left: self.scrub_tables_left(),
             log_job_ms: self.log.job_ms(),
             replayed_records: self.recovery.replayed_records,
             torn_bytes_dropped: self.recovery.torn_bytes,
@@ -219,21 +223,21 @@ impl Engine {
 
 impl Drop for Engine {
     fn drop(&mut self) {
-        // Nobody is left to write; tickets of the log may be.
+        // Log tickets may outlive the engine, and nothing will write their records.
         self.log.abandon(None);
     }
 }
 
-/// Dropped by a panic it ends the store: what it watches over was left half done.
-pub(crate) struct PanicWatch<'a> {
+/// Fails the store if dropped during a panic, because the guarded operation is half done.
+pub(crate) struct FailOnPanic<'a> {
     pub(crate) health: &'a Health,
-    pub(crate) what: &'static str,
+    pub(crate) operation: &'static str,
 }
 
-impl Drop for PanicWatch<'_> {
+impl Drop for FailOnPanic<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            self.health.fail(format!("{} panicked", self.what));
+            self.health.fail(format!("{} panicked", self.operation));
         }
     }
 }

@@ -1,9 +1,12 @@
 //! The engine's public API: open, get, update, scan, flush, close.
 //!
-//! A change takes this way: its key's turn (`turns`), the old value from memory or through a reader
-//! (`read`), the caller's closure, the log buffer, the memtable, the observer (`update`); later the
-//! sync (`log`), the flush (`flush`) and compaction (`compaction`). Nothing here waits for the disk
-//! on the caller's thread, except a thread that blocks on a ticket of the log: it writes the log itself.
+//! An update takes its key's lock (`key_locks`), gets the old value from memory or a reader thread
+//! (`read`), and runs the caller's closure. The change then goes to the log buffer, the memtable
+//! and the observer (`update`). The sync (`log`), flush (`flush`) and compaction (`compact`) follow
+//! later.
+//!
+//! The caller's thread never blocks on the disk, unless it blocks on a log ticket: it then writes
+//! the log itself.
 
 mod background;
 mod checkpoint;
@@ -52,8 +55,8 @@ pub struct Store {
 }
 
 impl Store {
-    /// Opens or creates the store of a directory: takes its lock, removes what an unfinished run
-    /// left behind, loads the manifest and replays the log. Blocks on the disk; safe to repeat.
+    /// Opens or creates the store in a directory: takes its lock, removes the leftovers of
+    /// unfinished work, loads the manifest and replays the log. Blocks on disk I/O. Safe to repeat.
     pub fn open(
         options: StoreOptions,
         disk: Arc<dyn Disk>,
@@ -65,39 +68,43 @@ impl Store {
         Ok(Arc::new(Store { engine }))
     }
 
-    /// What the open found and did.
+    /// Returns a report of the recovery performed at open.
     pub fn recovery(&self) -> &Recovery {
         &self.engine.recovery
     }
 
-    /// The value of a key. Ready at once when memory, the cache or the page cache knows; otherwise
-    /// a reader answers.
+    /// Returns a key's value. The ticket is ready immediately if the memtables, block cache or page
+    /// cache suffice; otherwise a reader thread completes it.
     pub fn get(&self, key: &TableKey) -> Ticket<Result<Option<Bytes>, ReadError>> {
         self.engine.get(key)
     }
 
-    /// The same where it is ready at once; else none, and no reader is asked.
+    /// Like [`Self::get`], but returns `None` instead of using a reader thread.
     pub fn get_cached(&self, key: &TableKey) -> Option<Result<Option<Bytes>, ReadError>> {
         self.engine.get_cached(key)
     }
 
-    /// Whether the observer was told of every change of a key that was visible when this was called, and none may be lost.
-    /// `false` also while an update of the key waits, and while the store takes no writes.
+    /// Whether the observer is up to date for `key`: it has seen every change that was visible
+    /// before this call, and the key is not in a lost range. Also `false` while an update of the
+    /// key is waiting, or while the store rejects writes.
     pub fn is_observed(&self, key: &TableKey) -> bool {
         self.engine.is_observed(key)
     }
 
-    /// Says that these keys are about to be read or updated. Memory then brings what their lookups begin with for
-    /// many at once, where each would wait for its own. The disk is not asked.
+    /// Hints that these keys are about to be read or updated, so that the CPU cache misses of their
+    /// lookups overlap. Does no disk I/O.
     pub fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a TableKey>) {
         self.engine.prefetch(keys);
     }
 
-    /// Reads the key, calls `f` with what is stored, and applies the change it returns. Updates of
-    /// one key run one after the other, each seeing the result of the one before; `f` runs on the
-    /// calling thread or on one of the store's, must not block and must not call the store. The
-    /// bytes of a small [`Change::Put`] are copied; those of a large one are held until they are flushed:
-    /// give them memory of their own, not a slice of a larger buffer.
+    /// Reads the key, calls `f` with the stored value, and applies the change that it returns.
+    /// Updates of one key run serially, each seeing the result of the previous one.
+    ///
+    /// `f` runs on the calling thread or on one of the store's. It must not block or call the
+    /// store.
+    ///
+    /// The bytes of a small [`Change::Put`] are copied. Those of a large one are retained until the
+    /// flush, so they should not be a slice of a larger buffer.
     pub fn update<T, F>(
         &self,
         key: &TableKey,
@@ -111,9 +118,10 @@ impl Store {
         self.engine.update(key, durability, f)
     }
 
-    /// Stores a value whatever was there. Unless the observer looks at old values nothing is looked up,
-    /// which is most of what changing a stored key costs; so a key in a lost range can be given a value
-    /// again. In the order of the key's updates, and durable, like any of them.
+    /// Stores a value unconditionally, with the same ordering and durability as any update.
+    ///
+    /// Unless the observer needs old values, this skips the lookup, which is most of the cost of
+    /// updating a stored key. It can therefore also write a key in a lost range.
     pub fn put(
         &self,
         key: &TableKey,
@@ -123,10 +131,12 @@ impl Store {
         self.engine.put(key, value, durability)
     }
 
-    /// Erases the key if exactly `expected` is stored, judged in the key's turn; [`Applied::out`] says
-    /// whether it did. The erasure is logged as any other: it survives a crash once its ticket says
-    /// so, and its mark goes when no older version can lie below. Erases nothing if something else
-    /// or nothing is stored; the ticket then waits for what was found.
+    /// Erases the key if its value equals `expected`, checked under the key's lock.
+    /// [`Applied::out`] reports whether it did.
+    ///
+    /// The erasure is logged like any update, so it survives a crash once its ticket completes. Its
+    /// erase marker is dropped when no older version can exist below it. If nothing is erased, the
+    /// ticket waits for the durability of the state that was found.
     pub fn erase_if_equal(
         &self,
         key: &TableKey,
@@ -139,10 +149,11 @@ impl Store {
         })
     }
 
-    /// Drops every key from `from` up to and not including `to` (`None`: to the end): all changes so
-    /// far, none that comes later. One logged record, whatever the range holds; the observer is told of
-    /// it in the order of all changes, and tables give their space back by and by. Applied when this
-    /// returns; the ticket is ready when the drop is stored at the durability asked for.
+    /// Drops all keys in `[from, to)`; a `to` of `None` is unbounded. Later changes are unaffected.
+    ///
+    /// This logs a single record, regardless of the size of the range. The observer is notified in
+    /// order with all other changes, and table space is reclaimed gradually. The drop is applied
+    /// when this returns, and the ticket completes when it reaches `durability`.
     pub fn drop_range(
         &self,
         from: &TableKey,
@@ -152,33 +163,35 @@ impl Store {
         self.engine.drop_range(from, to, durability)
     }
 
-    /// Tells the time (milliseconds of any steady clock): flushes by age, syncs what is periodic,
-    /// tries again what failed. Call it a few times a second.
+    /// Advances the store's clock to `now_ms`, from any monotonic clock. Triggers age-based
+    /// flushes, periodic syncs and retries. Call it a few times per second.
     pub fn tick(&self, now_ms: u64) {
         self.engine.tick(now_ms);
     }
 
-    /// Flushes everything that is in memory now. Ready when it is in tables, or when an attempt
-    /// failed (it is tried again at later ticks).
+    /// Flushes everything that is currently in memory. The ticket completes when the data is in
+    /// tables, or when an attempt fails; later ticks then retry it.
     pub fn flush(&self) -> Ticket<Result<(), WriteError>> {
         self.engine.flush()
     }
 
-    /// A consistent view of now: exactly the changes applied so far.
+    /// Returns a consistent view of exactly the changes applied so far.
     pub fn snapshot(&self) -> Snapshot {
         self.engine.snapshot_with(|| ()).0
     }
 
-    /// A view as of [`Self::snapshot`], and what `at_cut` gives at the very instant: the observer was told of
-    /// exactly the changes in the view. Writers wait for `at_cut`, which must not call the store.
+    /// Like [`Self::snapshot`], but also runs `at_cut` at the same instant, when the observer has
+    /// seen exactly the changes in the view. `at_cut` blocks writers and must not call the store.
     pub fn snapshot_with<T>(&self, at_cut: impl FnOnce() -> T) -> (Snapshot, T) {
         self.engine.snapshot_with(at_cut)
     }
 
-    /// A piece of a scan of `[from, to)` in a snapshot: at most `max_entries` entries and about
-    /// `max_bytes` bytes, erased keys counted, so that a piece may be empty and have a next. `to`
-    /// `None`: to the end. Go on at [`Chunk::next`]. A short piece that lies in memory or the page cache
-    /// is ready at once; others are answered by a reader.
+    /// Returns one chunk of a scan of `[from, to)` in a snapshot; a `to` of `None` is unbounded.
+    /// Continue from [`Chunk::next`].
+    ///
+    /// A chunk covers at most `max_entries` entries and about `max_bytes` bytes. Erased keys count,
+    /// so an empty chunk need not be the last. A short chunk that is in memory or the page cache is
+    /// ready immediately; others are read by a reader thread.
     pub fn scan(
         &self,
         snapshot: &Snapshot,
@@ -190,9 +203,10 @@ impl Store {
         self.engine.scan(snapshot, from, to, max_entries, max_bytes)
     }
 
-    /// A piece of a scan that may change what it finds, without a lookup for each key. The sweeper
-    /// runs on a reader. The piece ends after about so many entries and bytes, but never within the
-    /// keys of its first hash; it also ends while the store has no room for writes.
+    /// Runs one chunk of a scan that may modify the entries that it visits, without a lookup per
+    /// key. The sweeper runs on a reader thread. The chunk ends after about `max_entries` or
+    /// `max_bytes`, but always includes all keys with its first hash. It also ends early if writes
+    /// are stalled.
     pub fn sweep<S: Sweeper>(
         &self,
         snapshot: Snapshot,
@@ -200,53 +214,55 @@ impl Store {
         (max_entries, max_bytes): (usize, usize),
         sweeper: S,
     ) -> Ticket<Result<Swept<S>, WriteError>> {
-        self.engine.sweep_piece(snapshot, range, (max_entries, max_bytes), sweeper)
+        self.engine.sweep_chunk(snapshot, range, (max_entries, max_bytes), sweeper)
     }
 
-    /// The sequence number of the last change so far, and a ticket that is ready when all changes
-    /// up to it are synced. Later changes have higher numbers until the store is opened again.
+    /// Returns the sequence number of the latest change, and a ticket that completes when all
+    /// changes up to it are synced. Later changes have higher numbers until the store is reopened.
     pub fn sync(&self) -> (u64, Ticket<Result<(), WriteError>>) {
         self.engine.sync()
     }
 
-    /// Makes a copy of the store in a directory of the same file system, by hard links: everything applied
-    /// before the call, flushed first. The directory must be missing or empty; opened, it is a store.
+    /// Flushes everything applied so far and hard-links the store into `dir`, which can then be
+    /// opened as a store. `dir` must be missing or empty, and on the same file system.
     pub fn checkpoint(&self, dir: &Path) -> Ticket<Result<Checkpoint, WriteError>> {
         self.engine.checkpoint(dir)
     }
 
-    /// Key ranges of which data was lost with damaged files. Not empty: this replica needs repair. Kept
-    /// over restarts until the ranges are dropped, which is how a rebuild begins.
+    /// Returns the key ranges whose data was lost with corrupt files. If there are any, this
+    /// replica needs repair. They persist until they are dropped, which is the first step of a
+    /// rebuild.
     pub fn lost_ranges(&self) -> Vec<LostRange> {
         self.engine.lost_ranges()
     }
 
-    /// What was found in each table that was set aside, by its number: every damaged place, and the key
-    /// ranges that it may have held. Blocks on the disk.
+    /// Returns the report of each quarantined table, by table number. A report lists every corrupt
+    /// region and the key ranges that it may have held. Blocks on disk I/O.
     pub fn quarantine_reports(&self) -> Vec<(u64, Result<String, OpenError>)> {
         quarantine::reports(&*self.engine.disk, &self.engine.options.dir)
     }
 
-    /// Every counter and gauge.
     pub fn stats(&self) -> StoreStats {
         self.engine.stats()
     }
 
-    /// Why the store takes no more writes and acknowledges nothing, if so: a sync failed. For good.
+    /// Returns the reason if the store has failed permanently, as after a failed sync. It then
+    /// accepts and acknowledges no writes.
     pub fn failed(&self) -> Option<String> {
         self.engine.health.failed()
     }
 
-    /// Why writes are refused for the moment (disk full or read-only), if so. Ends by itself.
+    /// Returns the reason if writes are temporarily rejected (disk full or read-only). The store
+    /// resumes automatically.
     pub fn refusing(&self) -> Option<IoFailure> {
-        self.engine.health.refusing().or_else(|| match self.engine.choked() {
+        self.engine.health.refusing().or_else(|| match self.engine.stuck_level0_error() {
             Some(WriteError::Full(failure)) => Some(failure),
             _ => None,
         })
     }
 
-    /// Refuses new work, flushes everything, and releases the directory. Ready when done. Error: the
-    /// directory is released too; what was acknowledged as durable is still in the log.
+    /// Rejects new work, flushes everything, and releases the directory. The directory is released
+    /// even on error, and writes acknowledged as durable are then still in the log.
     pub fn close(&self) -> Ticket<Result<(), WriteError>> {
         self.engine.close()
     }

@@ -1,24 +1,27 @@
-//! What happens to a damaged table: it is set aside, and what it held is known to be missing.
+//! Quarantines a corrupt table, and records which key ranges were lost with it.
 //!
-//! Whoever meets damage (a lookup, a merge, the scrub, the replay) reports it with [`Engine::suspect`].
-//! A job then reads the whole table. Its sound blocks are written out again in its place; the file
-//! keeps a name in `quarantine/`, beside a report of every damaged place and of the key ranges that
-//! these may have held; and the manifest names these ranges as lost, in the same edit that takes the
-//! table out. From then on a lookup there answers an error unless it finds something newer than all that
-//! the table held: never "absent", never an older value. The mark lasts until the range is dropped,
-//! which is how a replica is rebuilt.
+//! A lookup, compaction, scrub or replay that finds corruption calls
+//! [`Engine::report_suspect_table`]. A job then reads the entire table and rewrites its intact
+//! blocks as a replacement. The original is hard-linked into `quarantine/`, next to a report of
+//! every corrupt region and the key ranges that it may have held. A single manifest edit removes
+//! the table and marks those ranges as lost.
 //!
-//! A place that the disk does not give is no damage: it is read again, and a disk that gives nothing for a
-//! while costs nothing. Only where the same place of a table stays unreadable for five minutes while the disk
-//! gives others does it count as damaged: else merges that need it would fail for ever.
+//! A lookup in a lost range fails unless it finds a version newer than everything in the table. It
+//! never returns "absent" or an older value. The mark lasts until the range is dropped to rebuild
+//! the replica.
 //!
-//! Bytes that fail their checksum are never copied. If anything here fails, the table stays in
-//! use as it is, out of merges, and a later tick tries again; a failed write ends the store, as any does.
+//! A read error is not corruption. It is retried, so a temporary disk outage loses nothing. A
+//! region counts as corrupt only after it has been unreadable for five minutes while other tables
+//! can be read. Otherwise the compactions that need it would fail forever.
+//!
+//! Bytes that fail their checksum are never copied. If quarantining fails, the table stays in use
+//! but is excluded from compactions, and a later tick retries. A failed write fails the store, as
+//! it does anywhere else.
 
 use super::engine::Engine;
 use crate::compaction::run::MergeError;
 use crate::disk::Disk;
-use crate::envelope::{self, Kind};
+use crate::envelope::{self, FileKind};
 use crate::error::{IoFailure, OpenError, ReadError};
 use crate::key::TableKey;
 use crate::levels::{Levels, TableFile};
@@ -34,51 +37,48 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// Where damaged files are kept, in the data directory.
-pub(crate) const QUARANTINE: &str = "quarantine";
+pub(crate) const QUARANTINE_DIR: &str = "quarantine";
 
-const REPORT: Kind = Kind { magic: *b"KVQUAR\0\n", version: 1 };
+const REPORT: FileKind = FileKind { magic: *b"KVQUAR\0\n", version: 1 };
 
-/// A quarantine that did not succeed is tried again after this time.
+/// The interval between quarantine attempts.
 const RETRY_MS: u64 = 10_000;
-/// A place that cannot be read for so long, while the disk gives others, counts as damaged.
-const GIVEN_UP_AFTER_MS: u64 = 300_000;
+/// A region that is unreadable for this long, while other tables can be read, counts as corrupt.
+const UNREADABLE_TIMEOUT_MS: u64 = 300_000;
 
-/// Quarantines that did not succeed yet.
 #[derive(Default)]
-pub(crate) struct Retries {
-    /// When they are tried again.
+pub(crate) struct QuarantineRetries {
     due_ms: u64,
-    /// Tables whose turn on the lane comes: a disk that is slow to fail must not have them pile up.
+    /// Tables that have a job queued, so that jobs do not pile up on a disk that is slow to fail.
     queued: BTreeSet<u64>,
-    /// Tables that cannot be read to their end: where not, and since when.
-    unread: BTreeMap<u64, (IoFailure, u64)>,
+    /// Tables with an unreadable region: the error, and when it first occurred.
+    unreadable: BTreeMap<u64, (IoFailure, u64)>,
 }
 
-/// A range of keys of which changes were lost. It lasts until the range is dropped.
+/// A key range in which changes were lost. It persists until the range is dropped.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LostRange {
     /// The first key.
     pub from: TableKey,
-    /// The first key behind the range; `None`: to the end.
+    /// The exclusive upper bound, or `None` if unbounded.
     pub to: Option<TableKey>,
     /// Changes up to this sequence number may be missing.
     pub up_to: u64,
 }
 
 impl Engine {
-    /// Whether damage, or a place that cannot be read, lies in a table in use; then the table will be looked at.
-    pub(crate) fn suspect(self: &Arc<Self>, error: &ReadError) -> bool {
+    /// If `error` concerns a live table, schedules that table for verification and returns `true`.
+    pub(crate) fn report_suspect_table(self: &Arc<Self>, error: &ReadError) -> bool {
         let Some(path) = error.path() else { return false };
         let name = path.file_name().and_then(|name| name.to_str());
-        let Some(id) = name.and_then(manifest::number_of) else { return false };
+        let Some(id) = name.and_then(manifest::file_number_of) else { return false };
         if path != table_path(&self.tables_dir, id)
-            || self.state.load().levels.place_of(id).is_none()
+            || self.state.load().levels.find_table(id).is_none()
         {
             return false;
         }
         if lock(&self.damaged).insert(TableId(id)) {
-            self.quarantine_soon(id);
+            self.schedule_quarantine(id);
         }
         true
     }
@@ -92,104 +92,107 @@ impl Engine {
             retries.due_ms = now_ms + RETRY_MS;
         }
         let ids: Vec<TableId> = lock(&self.damaged).iter().copied().collect();
-        ids.iter().for_each(|id| self.quarantine_soon(id.0));
+        ids.iter().for_each(|id| self.schedule_quarantine(id.0));
     }
 
-    /// On the compaction lane: no merge has the table as its input then.
-    fn quarantine_soon(self: &Arc<Self>, id: u64) {
+    /// Queues the job on the compaction lane, so that no compaction uses the table meanwhile.
+    fn schedule_quarantine(self: &Arc<Self>, id: u64) {
         if !lock(&self.quarantines).queued.insert(id) {
             return;
         }
-        self.submit_vital(Lane::Compact, move |engine| {
+        self.submit_critical(Lane::Compact, move |engine| {
             lock(&engine.quarantines).queued.remove(&id);
             if engine.health.check().is_err() {
                 return;
             }
             match engine.quarantine(id) {
                 Ok(()) => {
-                    lock(&engine.quarantines).unread.remove(&id);
+                    lock(&engine.quarantines).unreadable.remove(&id);
                     lock(&engine.damaged).remove(&TableId(id));
                 }
-                Err(_) => engine.figures.background_errors.add(1),
+                Err(_) => engine.metrics.background_errors.add(1),
             }
-            engine.merge_check_due.store(true, Ordering::Release);
+            engine.compaction_check_due.store(true, Ordering::Release);
             engine.work_if_due();
             engine.admit_stalled();
         });
     }
 
-    /// Error: the table is still in use.
+    /// Verifies a table and quarantines it if it is corrupt. On error, the table stays in use.
     fn quarantine(self: &Arc<Self>, id: u64) -> Result<(), ReadError> {
         let levels = self.state.load().levels.clone();
-        let Some((level, mut file)) = levels.place_of(id) else { return Ok(()) };
+        let Some((level, mut file)) = levels.find_table(id) else { return Ok(()) };
         let mut verified = file.table().verify(&mut |_| true);
         if let Err(TableError::Io(failure)) = &verified
-            && self.is_given_up(id, failure, &levels)
+            && self.is_permanently_unreadable(id, failure, &levels)
         {
-            let unread = ReadError::from(failure.clone());
+            let read_error = ReadError::from(failure.clone());
             file = file.with_gaps();
             verified = file.table().verify(&mut |_| true);
-            // A disk that comes back meanwhile gives more the second time: then nothing is given up.
+            // Verify again. If the result differs, the disk is recovering, so keep the table.
             if file.table().verify(&mut |_| true) != verified {
-                return Err(unread);
+                return Err(read_error);
             }
         }
         let report = verified?;
         if report.is_sound() {
-            // Read wrongly, not stored wrongly.
+            // The read error was transient; the stored data is intact.
             return Ok(());
         }
         let mut written = Vec::new();
-        self.set_aside(id, level, &file, &report)
-            .and_then(|()| self.replace_by_sound_part(id, level, &file, &report, &mut written))
-            .map_err(|error| self.give_up(&written, error))?;
-        self.figures.quarantined.add(1);
+        self.link_into_quarantine(id, level, &file, &report)
+            .and_then(|()| {
+                self.replace_with_intact_entries(id, level, &file, &report, &mut written)
+            })
+            .map_err(|error| self.abort_compaction(&written, error))?;
+        self.metrics.quarantined.add(1);
         Ok(())
     }
 
-    /// Whether a table that cannot be read to its end counts as damaged from now on.
-    fn is_given_up(&self, id: u64, failure: &IoFailure, levels: &Levels) -> bool {
+    fn is_permanently_unreadable(&self, id: u64, failure: &IoFailure, levels: &Levels) -> bool {
         let now_ms = self.now_ms.load(Ordering::Relaxed);
         let start_ms = self.start_ms.load(Ordering::Relaxed);
-        let unread_ms = {
+        let unreadable_ms = {
             let mut retries = lock(&self.quarantines);
-            let place = retries.unread.entry(id).or_insert_with(|| (failure.clone(), now_ms));
-            if place.0 != *failure {
-                *place = (failure.clone(), now_ms);
+            let first_failure =
+                retries.unreadable.entry(id).or_insert_with(|| (failure.clone(), now_ms));
+            if first_failure.0 != *failure {
+                *first_failure = (failure.clone(), now_ms);
             }
-            now_ms.saturating_sub(place.1.max(start_ms))
+            now_ms.saturating_sub(first_failure.1.max(start_ms))
         };
-        if unread_ms < GIVEN_UP_AFTER_MS {
+        if unreadable_ms < UNREADABLE_TIMEOUT_MS {
             return false;
         }
-        let given = levels.are_given(Some(id));
-        if !given {
-            // Then it says nothing of this table.
-            lock(&self.quarantines).unread.remove(&id);
+        let disk_works = levels.other_tables_readable(Some(id));
+        if !disk_works {
+            // The entire disk is failing, so the error is no evidence against this table.
+            lock(&self.quarantines).unreadable.remove(&id);
         }
-        given
+        disk_works
     }
 
-    /// Gives the file a name in the quarantine, and writes the report; both durable when this returns.
-    fn set_aside(
+    /// Durably hard-links the file into the quarantine directory and writes the report.
+    fn link_into_quarantine(
         &self,
         id: u64,
         level: usize,
         file: &TableFile,
         report: &ScrubReport,
     ) -> Result<(), MergeError> {
-        let (disk, dir) = (&*self.disk, self.options.dir.join(QUARANTINE));
-        let io = |path: &PathBuf, what: &str, error| IoFailure::new(path, what, &error);
-        // A name that was not given leaves nothing behind.
-        let unnamed = |failure: IoFailure| MergeError::Read(failure.into());
-        disk.create_dir(&dir).map_err(|error| unnamed(io(&dir, "create the directory", error)))?;
-        let aside = table_path(&dir, id);
-        match disk.link(&table_path(&self.tables_dir, id), &aside) {
-            // From an attempt that failed later on.
+        let (disk, dir) = (&*self.disk, self.options.dir.join(QUARANTINE_DIR));
+        let io = |path: &PathBuf, operation: &str, error| IoFailure::new(path, operation, &error);
+        // A failed link leaves nothing behind, so it is retried like a read error.
+        let link_failed = |failure: IoFailure| MergeError::Read(failure.into());
+        disk.create_dir(&dir)
+            .map_err(|error| link_failed(io(&dir, "create the directory", error)))?;
+        let quarantined_path = table_path(&dir, id);
+        match disk.link(&table_path(&self.tables_dir, id), &quarantined_path) {
+            // Left by an earlier attempt that failed at a later step.
             Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {}
-            done => done.map_err(|error| unnamed(io(&aside, "link", error)))?,
+            done => done.map_err(|error| link_failed(io(&quarantined_path, "link", error)))?,
         }
-        let sealed = envelope::seal(&REPORT, id, told(level, file, report).as_bytes());
+        let sealed = envelope::seal(&REPORT, id, format_report(level, file, report).as_bytes());
         meta::replace_file(disk, &report_path(&self.options.dir, id), &sealed)
             .and_then(|()| {
                 let synced = disk.sync_dir(&self.options.dir);
@@ -198,7 +201,7 @@ impl Engine {
             .map_err(|failure| MergeError::Write(failure.into()))
     }
 
-    fn replace_by_sound_part(
+    fn replace_with_intact_entries(
         self: &Arc<Self>,
         id: u64,
         level: usize,
@@ -207,26 +210,27 @@ impl Engine {
         written: &mut Vec<u64>,
     ) -> Result<(), MergeError> {
         let mut failure = None;
-        let breathe = || self.breathe(Lane::Compact);
+        let throttle = || self.throttle(Lane::Compact);
         let metas = {
-            let sound = sound_part(file, report).map_while(|item| match item {
+            let intact = intact_entries(file, report).map_while(|item| match item {
                 Ok(item) => Some(item),
                 Err(error) => {
                     failure = Some(error);
                     None
                 }
             });
-            self.output(level, &breathe).write(&mut sound.peekable(), written)
+            self.table_output(level, &throttle).write(&mut intact.peekable(), written)
         };
         if let Some(error) = failure {
-            // It was read well a moment ago: nothing is given up for that.
+            // This region was just verified, so retry instead of declaring it lost.
             return Err(MergeError::Read(error));
         }
         let outputs = self.open_written(&metas.map_err(MergeError::Write)?, file.swept())?;
         let max_seq = file.meta().max_seq;
         self.install(&[id], outputs, level, |manifest| {
             for (first, last) in &report.lost {
-                let (from, to) = (TableKey::first_from(first), TableKey::first_from(&behind(last)));
+                let (from, to) =
+                    (TableKey::first_from(first), TableKey::first_from(&key_after(last)));
                 let lost = manifest.lost.raised(from.encoded(), Some(to.encoded()), max_seq);
                 manifest.lost = lost;
             }
@@ -245,46 +249,47 @@ impl Engine {
     }
 }
 
-/// The reports in the quarantine of a data directory, by number of the table. Error of one: it is damaged
-/// or cannot be read.
+/// Returns the quarantine reports of a data directory, or their read errors, by table number.
 pub(crate) fn reports(
     disk: &dyn Disk,
     dir: &std::path::Path,
 ) -> Vec<(u64, Result<String, OpenError>)> {
-    let names = disk.list(&dir.join(QUARANTINE)).unwrap_or_default();
+    let names = disk.list(&dir.join(QUARANTINE_DIR)).unwrap_or_default();
     let id = |name: &String| u64::from_str_radix(name.strip_suffix(".report")?, 16).ok();
     let read = |id: u64| -> Result<String, OpenError> {
         let path = report_path(dir, id);
-        let bytes = meta::read_whole(disk, &path)?.unwrap_or_default();
+        let bytes = meta::read_file(disk, &path)?.unwrap_or_default();
         let text = envelope::open(&path, &REPORT, id, &bytes)?;
         Ok(String::from_utf8_lossy(text).into_owned())
     };
     names.iter().filter_map(id).map(|id| (id, read(id))).collect()
 }
 
-/// The report that stands beside a table in quarantine.
 pub(crate) fn report_path(dir: &std::path::Path, id: u64) -> PathBuf {
-    dir.join(QUARANTINE).join(format!("{id:016x}.report"))
+    dir.join(QUARANTINE_DIR).join(format!("{id:016x}.report"))
 }
 
-/// The first key behind another.
-pub(super) fn behind(key: &[u8]) -> Bytes {
-    let mut behind = key.to_vec();
-    behind.push(0);
-    behind.into()
+/// Returns the smallest byte string greater than `key`.
+pub(super) fn key_after(key: &[u8]) -> Bytes {
+    let mut next = key.to_vec();
+    next.push(0);
+    next.into()
 }
 
-/// Every entry outside the ranges that may be lost. Error: anything but the damage of the report.
-fn sound_part<'a>(
+/// Iterates over the entries outside the possibly lost ranges. Yields any error except the
+/// corruption listed in `report`.
+fn intact_entries<'a>(
     file: &'a TableFile,
     report: &'a ScrubReport,
 ) -> impl Iterator<Item = Result<Item, ReadError>> + 'a {
-    // The cursor looks one block ahead and may find a damaged one: that is the end of a piece.
+    // The cursor reads one block ahead and may hit a corrupt one, which ends the intact range.
     let known = |error: &ReadError| match error {
-        ReadError::Damaged(met) => report.damages.iter().any(|known| known.offset == met.offset),
+        ReadError::Damaged(found) => {
+            report.damages.iter().any(|known| known.offset == found.offset)
+        }
         _ => false,
     };
-    let starts = report.lost.iter().map(|(_, last)| behind(last));
+    let starts = report.lost.iter().map(|(_, last)| key_after(last));
     let starts = std::iter::once(file.meta().first.clone()).chain(starts);
     let ends = report.lost.iter().map(|(first, _)| Some(first.clone())).chain([None]);
     starts.zip(ends).flat_map(move |(start, end)| {
@@ -302,8 +307,7 @@ fn sound_part<'a>(
     })
 }
 
-/// The report as text, one fact a line.
-fn told(level: usize, file: &TableFile, report: &ScrubReport) -> String {
+fn format_report(level: usize, file: &TableFile, report: &ScrubReport) -> String {
     use std::fmt::Write;
     let meta = file.meta();
     let key = |key: &Bytes| match TableKey::from_encoded(key.clone()) {

@@ -1,16 +1,15 @@
-//! What of the key space no longer holds: ranges that were dropped, ranges of which data was lost.
+//! Tracks the key ranges that were dropped, and those in which data was lost.
 //!
-//! A drop is one record of the log with a sequence number: it hides every change of its range with a
-//! lower number, in memory and in tables. It is taken with the gate held exclusively, so it has one
-//! place in the order of all changes, and the observer is told there. A flush carries it from the log
-//! into the manifest; tables are rid of what it hides by being removed whole where it covers them and
-//! rewritten where it cuts them; when none is left that needs it, it is forgotten.
+//! A range drop is one log record. It hides every change in its range with a lower sequence number,
+//! in memory and in tables. It is applied, and the observer notified, while the engine's `gate`
+//! lock is held exclusively, so it is totally ordered with all other changes. A flush moves the
+//! drop from the log to the manifest. Tables that it covers entirely are removed, and those that it
+//! overlaps are rewritten. It is forgotten once no table has entries that it hides.
 //!
-//! Invariant: a table is written without what a drop hides only if that drop is durable once the table
-//! is installed, that is, if it lies at or below the floor of the same manifest. Else a crash could lose
-//! the drop and keep what it did.
+//! A table may omit entries hidden by a drop only if the manifest that installs the table already
+//! includes the drop. Otherwise a crash could lose the drop but keep its effect.
 
-use super::engine::{Engine, PanicWatch, State};
+use super::engine::{Engine, FailOnPanic, ReadState};
 use crate::durability::Durability;
 use crate::error::{ReadError, WriteError};
 use crate::key::TableKey;
@@ -21,13 +20,12 @@ use crate::ticket::Ticket;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// Ranges that a store keeps at most, and drops that wait for their flush; merging and flushing get rid
-/// of them.
-const RANGES_MAX: usize = 4_096;
-/// A drop is brought to the tables after this time, so that the space comes back soon.
+/// Limits both the dropped ranges and the unflushed drops. Compactions and flushes clear them.
+const MAX_RANGES: usize = 4_096;
+/// A drop triggers a flush after this time, so that its space is reclaimed soon.
 pub(super) const FLUSH_DROP_AFTER_MS: u64 = 1_000;
 
-/// One drop that no manifest names yet.
+/// A range drop that is not in the manifest yet.
 #[derive(Debug, Clone)]
 pub(crate) struct RangeDrop {
     pub(crate) sequence: u64,
@@ -36,92 +34,89 @@ pub(crate) struct RangeDrop {
     pub(crate) at_ms: u64,
 }
 
-/// One consistent set; replaced as a whole.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Ranges {
-    /// Drops that the manifest names.
-    settled: Spans,
-    /// Newer ones, oldest first.
+    /// Drops listed in the manifest.
+    persisted: Spans,
+    /// Drops not yet in the manifest, oldest first.
     recent: Vec<RangeDrop>,
-    /// All of them together.
+    /// The union of `persisted` and `recent`.
     dropped: Spans,
-    /// What the manifest calls lost, without what was dropped since.
+    /// The manifest's lost ranges, minus those dropped since.
     lost: Spans,
 }
 
 impl Ranges {
-    pub(crate) fn new(settled: Spans, lost: &Spans, recent: Vec<RangeDrop>) -> Self {
-        let dropped = recent.iter().fold(settled.clone(), with);
+    pub(crate) fn new(persisted: Spans, lost: &Spans, recent: Vec<RangeDrop>) -> Self {
+        let dropped = recent.iter().fold(persisted.clone(), add_drop);
         let lost = lost.without_older_than(&dropped);
-        Self { settled, recent, dropped, lost }
+        Self { persisted, recent, dropped, lost }
     }
 
-    /// With one more drop, the newest.
-    pub(crate) fn and(&self, drop: RangeDrop) -> Self {
-        let dropped = with(self.dropped.clone(), &drop);
+    pub(crate) fn with_drop(&self, drop: RangeDrop) -> Self {
+        let dropped = add_drop(self.dropped.clone(), &drop);
         let lost = self.lost.without_older_than(&dropped);
         let recent = self.recent.iter().cloned().chain([drop]).collect();
-        Self { settled: self.settled.clone(), recent, dropped, lost }
+        Self { persisted: self.persisted.clone(), recent, dropped, lost }
     }
 
-    /// Drops that the manifest names: tables may be written without what they hide.
-    pub(crate) fn settled(&self) -> &Spans {
-        &self.settled
+    /// Returns the drops listed in the manifest. New tables may omit the entries that they hide.
+    pub(crate) fn persisted(&self) -> &Spans {
+        &self.persisted
     }
 
-    /// Drops above the floor, oldest first.
     pub(crate) fn recent(&self) -> &[RangeDrop] {
         &self.recent
     }
 
-    /// `settled` with the recent drops up to a sequence number.
-    pub(crate) fn settled_up_to(&self, settled: &Spans, last: u64) -> Spans {
-        self.recent.iter().filter(|drop| drop.sequence <= last).fold(settled.clone(), with)
+    /// Returns `persisted` plus the recent drops up to sequence number `last`.
+    pub(crate) fn persisted_up_to(&self, persisted: &Spans, last: u64) -> Spans {
+        self.recent.iter().filter(|drop| drop.sequence <= last).fold(persisted.clone(), add_drop)
     }
 
     pub(crate) fn lost(&self) -> &Spans {
         &self.lost
     }
 
-    /// What the newest version found under a key comes to. Error: a newer one may have been lost.
-    pub(crate) fn judge(&self, key: &[u8], found: Version) -> Result<Version, ReadError> {
+    /// Applies the drops to the newest version found for `key`. Fails if a newer version may have
+    /// been lost.
+    pub(crate) fn resolve(&self, key: &[u8], found: Version) -> Result<Version, ReadError> {
         let found = self.after_drops(key, found);
-        if !self.lost.is_empty() && self.lost.at(key) > found.sequence {
+        if !self.lost.is_empty() && self.lost.sequence_at(key) > found.sequence {
             return Err(ReadError::Lost);
         }
         Ok(found)
     }
 
-    /// The version that a key has after the drops: the one found, or nothing since its drop.
+    /// Returns `found`, or an erase marker if a later drop covers `key`.
     pub(crate) fn after_drops(&self, key: &[u8], found: Version) -> Version {
         if self.dropped.is_empty() {
             return found;
         }
-        match self.dropped.at(key) {
+        match self.dropped.sequence_at(key) {
             dropped if dropped > found.sequence => Version { sequence: dropped, value: None },
             _ => found,
         }
     }
 }
 
-fn with(spans: Spans, drop: &RangeDrop) -> Spans {
+fn add_drop(spans: Spans, drop: &RangeDrop) -> Spans {
     spans.raised(drop.from.encoded(), drop.to.as_ref().map(TableKey::encoded), drop.sequence)
 }
 
-impl State {
-    /// Whether a drop was applied that no frozen memtable stands behind.
+impl ReadState {
     pub(super) fn has_unfrozen_drop(&self) -> bool {
         self.unfrozen_drop().is_some()
     }
 
-    /// How long the oldest such drop has waited.
+    /// Returns the age of the oldest drop applied since the last memtable freeze.
     pub(super) fn unfrozen_drop_age_ms(&self, now_ms: u64) -> u64 {
         self.unfrozen_drop().map_or(0, |drop| now_ms.saturating_sub(drop.at_ms))
     }
 
     fn unfrozen_drop(&self) -> Option<&RangeDrop> {
-        let cut = self.frozen.last().map_or(0, |frozen| frozen.last);
-        self.ranges.recent().iter().find(|drop| drop.sequence > cut)
+        let last_frozen = self.frozen.last().map_or(0, |frozen| frozen.last);
+        self.ranges.recent().iter().find(|drop| drop.sequence > last_frozen)
     }
 }
 
@@ -132,13 +127,13 @@ impl Engine {
         to: Option<&TableKey>,
         durability: Durability,
     ) -> Ticket<Result<(), WriteError>> {
-        match self.take_drop(from, to, durability) {
+        match self.apply_drop(from, to, durability) {
             Ok(durable) => durable,
             Err(error) => Ticket::ready(Err(error)),
         }
     }
 
-    fn take_drop(
+    fn apply_drop(
         self: &Arc<Self>,
         from: &TableKey,
         to: Option<&TableKey>,
@@ -153,17 +148,17 @@ impl Engine {
             let _gate = exclusive(&self.gate);
             self.health.check()?;
             let ranges = self.state.load().ranges.clone();
-            if ranges.dropped.len().max(ranges.recent.len()) >= RANGES_MAX {
+            if ranges.dropped.len().max(ranges.recent.len()) >= MAX_RANGES {
                 return Err(WriteError::Overloaded);
             }
-            // Half of what follows would leave log, memory and observer at odds.
-            let _watch = PanicWatch { health: &self.health, what: "dropping a range" };
+            // A panic below would leave the log, memory and observer inconsistent.
+            let _guard = FailOnPanic { health: &self.health, operation: "dropping a range" };
             let appended = self.log.append_drop(from, to, durability);
             let at_ms = self.now_ms.load(Ordering::Relaxed);
             let (from, to) = (from.clone(), to.cloned());
             self.observer.dropped(&from, to.as_ref());
             let drop = RangeDrop { sequence: appended.sequence, from, to, at_ms };
-            self.change_state(|state| state.ranges = Arc::new(state.ranges.and(drop)));
+            self.change_state(|state| state.ranges = Arc::new(state.ranges.with_drop(drop)));
             appended
         };
         self.schedule_log(appended.schedule);

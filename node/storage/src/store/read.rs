@@ -1,6 +1,6 @@
-//! The read path: memory first, then tables as far as nothing has to wait, then a reader.
+//! The read path: memtables first, then tables if that does not block, or else a reader thread.
 
-use super::engine::{Engine, State};
+use super::engine::{Engine, ReadState};
 use crate::error::ReadError;
 use crate::key::{BucketHash, TableKey};
 use crate::locks::exclusive;
@@ -12,36 +12,35 @@ use crate::ticket::Ticket;
 use bytes::Bytes;
 use std::sync::Arc;
 
-/// Pieces of a scan of at most so many entries are tried on the caller's thread, and end after so many
-/// bytes there.
+/// A scan chunk of at most this many entries is first tried on the caller's thread.
 const SHORT_SCAN_ENTRIES: usize = 128;
-/// See [`SHORT_SCAN_ENTRIES`].
+/// The size limit of a chunk read on the caller's thread.
 const SHORT_SCAN_BYTES: usize = 64 << 10;
 
-type Versioned = Result<(TableKey, Version), ReadError>;
+type VersionResult = Result<(TableKey, Version), ReadError>;
 
-/// A piece of a scan.
+/// One chunk of a scan.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Chunk {
     /// Keys and values, ascending.
     pub entries: Vec<(TableKey, Bytes)>,
-    /// Where to go on; `None` at the end of the range.
+    /// Where to continue, or `None` at the end of the range.
     pub next: Option<TableKey>,
 }
 
-/// A frozen view of the whole store. Keeps memory and files alive: drop it soon.
+/// A point-in-time view of the store. It pins memtables and files, so drop it promptly.
 #[derive(Clone)]
 pub struct Snapshot {
-    /// There until it is dropped.
-    state: Option<Arc<State>>,
+    /// `None` only during drop.
+    state: Option<Arc<ReadState>>,
     sequence: u64,
-    /// The only bucket that it shows.
+    /// If set, scans return only this bucket.
     bucket: Option<Bytes>,
     maintenance: Arc<dyn Maintenance>,
 }
 
 impl Drop for Snapshot {
-    /// The last who looks at a memtable gives its memory back, which takes milliseconds: not on a thread that serves.
+    /// Frees the state on a reader thread, because dropping a memtable takes milliseconds.
     fn drop(&mut self) {
         if let Some(state) = self.state.take().and_then(Arc::into_inner) {
             self.maintenance.submit(Lane::Read, Box::new(move || drop(state)));
@@ -57,13 +56,13 @@ impl Engine {
         if let Some(found) = self.get_cached(key) {
             return Ticket::ready(found);
         }
-        let (ticket, owed) = Ticket::pair();
-        let refused = self.submit_read((key.clone(), owed), |engine, (key, owed)| {
-            let found = engine.note_damage(engine.look(&key));
-            owed.complete(found.map(|version| version.value));
+        let (ticket, completer) = Ticket::pair();
+        let refused = self.submit_read((key.clone(), completer), |engine, (key, completer)| {
+            let found = engine.inspect_read_result(engine.lookup_blocking(&key));
+            completer.complete(found.map(|version| version.value));
         });
-        if let Err((_, owed)) = refused {
-            owed.complete(Err(ReadError::Overloaded));
+        if let Err((_, completer)) = refused {
+            completer.complete(Err(ReadError::Overloaded));
         }
         ticket
     }
@@ -75,18 +74,19 @@ impl Engine {
         if self.health.is_closed() {
             return Some(Err(ReadError::Closed));
         }
-        let found = self.note_damage(self.look_now(key)).transpose()?;
+        let found = self.inspect_read_result(self.lookup_cached(key)).transpose()?;
         Some(found.map(|version| version.value))
     }
 
     pub(crate) fn is_observed(&self, key: &TableKey) -> bool {
-        // The turn first: a change that broke off halfway has failed the store by the time that its key is idle.
-        if self.turns.pass(key).is_none() || self.health.check().is_err() {
+        // Check the key lock before the health: an update that panicked halfway has failed the
+        // store by the time the key is idle.
+        if self.key_locks.try_lock_idle(key).is_none() || self.health.check().is_err() {
             return false;
         }
         let state = self.state.load();
         let lost = state.ranges.lost();
-        lost.is_empty() || lost.at(key.as_bytes()) == 0
+        lost.is_empty() || lost.sequence_at(key.as_bytes()) == 0
     }
 
     pub(crate) fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a TableKey>) {
@@ -94,47 +94,47 @@ impl Engine {
         keys.for_each(|key| state.active.touch(key.hash()));
     }
 
-    /// The newest version of a key, `None` if finding it needs the disk. A key that was never
-    /// stored has version 0 without a value.
-    pub(super) fn look_now(&self, key: &TableKey) -> Result<Option<Version>, ReadError> {
+    /// Returns the newest version of a key, or `None` if that needs a disk read. A key that was
+    /// never stored has sequence 0 and no value.
+    pub(super) fn lookup_cached(&self, key: &TableKey) -> Result<Option<Version>, ReadError> {
         let state = self.state.load();
-        match in_memory(&state, key) {
+        match lookup_in_memtables(&state, key) {
             Some(version) => {
-                self.figures.memtable_hits.add(1);
-                state.ranges.judge(key.as_bytes(), version).map(Some)
+                self.metrics.memtable_hits.add(1);
+                state.ranges.resolve(key.as_bytes(), version).map(Some)
             }
             None => {
                 let found = state.levels.get(key, ReadMode::CachedOnly)?;
-                found.map(|version| state.ranges.judge(key.as_bytes(), version)).transpose()
+                found.map(|version| state.ranges.resolve(key.as_bytes(), version)).transpose()
             }
         }
     }
 
-    /// The newest version of a key, waiting for the disk.
-    pub(crate) fn look(&self, key: &TableKey) -> Result<Version, ReadError> {
+    /// Returns the newest version of a key, blocking on the disk if necessary.
+    pub(crate) fn lookup_blocking(&self, key: &TableKey) -> Result<Version, ReadError> {
         let state = self.state.load_full();
-        let found = match in_memory(&state, key) {
+        let found = match lookup_in_memtables(&state, key) {
             Some(version) => version,
             None => state.levels.get(key, ReadMode::Blocking)?.ok_or(ReadError::Abandoned)?,
         };
-        state.ranges.judge(key.as_bytes(), found)
+        state.ranges.resolve(key.as_bytes(), found)
     }
 
-    /// Queues work for a reader; given back if too much waits.
+    /// Queues work for a reader thread. Returns the work if too many reads are waiting.
     pub(super) fn submit_read<W: Send + 'static>(
         self: &Arc<Self>,
         work: W,
         run: impl FnOnce(&Arc<Self>, W) + Send + 'static,
     ) -> Result<(), W> {
-        let waiting = &self.figures.waiting_reads;
+        let waiting = &self.metrics.waiting_reads;
         if waiting.get() >= self.options.waiting_reads_max as u64 {
             return Err(work);
         }
         waiting.add(1);
-        self.figures.pool_reads.add(1);
-        let place = Place(self.clone());
+        self.metrics.pool_reads.add(1);
+        let guard = WaitingReadGuard(self.clone());
         self.submit(Lane::Read, move |engine| {
-            drop(place);
+            drop(guard);
             run(engine, work);
         });
         Ok(())
@@ -158,8 +158,8 @@ impl Engine {
             return Ticket::ready(Err(ReadError::Closed));
         }
         let max_entries = max_entries.max(1);
-        // A short piece that lies in memory is answered here: handing it over costs more than it. Any
-        // error is left to the reader, who meets it again and reports it.
+        // Serve a short cached chunk inline, which is cheaper than handing it to a reader. On any
+        // error, the reader repeats the scan and reports it.
         if max_entries <= SHORT_SCAN_ENTRIES
             && let Ok(chunk) = snapshot.chunk(
                 (from, to),
@@ -170,36 +170,36 @@ impl Engine {
         {
             return Ticket::ready(Ok(chunk));
         }
-        let (ticket, owed) = Ticket::pair();
-        let work = (snapshot.clone(), from.clone(), to.cloned(), owed);
-        let refused = self.submit_read(work, move |engine, (snapshot, from, to, owed)| {
+        let (ticket, completer) = Ticket::pair();
+        let work = (snapshot.clone(), from.clone(), to.cloned(), completer);
+        let refused = self.submit_read(work, move |engine, (snapshot, from, to, completer)| {
             let range = (&from, to.as_ref());
             let chunk = snapshot.chunk(range, max_entries, max_bytes, ReadMode::Blocking);
-            owed.complete(engine.note_damage(chunk));
+            completer.complete(engine.inspect_read_result(chunk));
         });
-        if let Err((.., owed)) = refused {
-            owed.complete(Err(ReadError::Overloaded));
+        if let Err((.., completer)) = refused {
+            completer.complete(Err(ReadError::Overloaded));
         }
         ticket
     }
 }
 
-/// A place among the waiting reads; given back even if the job is thrown away.
-struct Place(Arc<Engine>);
+/// Counts a waiting read until dropped, even if its job is discarded.
+struct WaitingReadGuard(Arc<Engine>);
 
-impl Drop for Place {
+impl Drop for WaitingReadGuard {
     fn drop(&mut self) {
-        self.0.figures.waiting_reads.sub(1);
+        self.0.metrics.waiting_reads.sub(1);
     }
 }
 
-/// A key with memory of its own: one from a table shares the block that it was read from.
-pub(super) fn copied(key: &TableKey) -> Result<TableKey, ReadError> {
+/// Copies a key into its own allocation. A key read from a table would keep its block alive.
+pub(super) fn copy_key(key: &TableKey) -> Result<TableKey, ReadError> {
     TableKey::from_encoded(Bytes::copy_from_slice(key.as_bytes())).map_err(|_| ReadError::Abandoned)
 }
 
-pub(super) fn in_memory(state: &State, key: &TableKey) -> Option<Version> {
-    // In a store that is only read the memtable is empty, and its buckets would cost a cache miss each time.
+pub(super) fn lookup_in_memtables(state: &ReadState, key: &TableKey) -> Option<Version> {
+    // Skip an empty memtable, or a read-only workload would pay a cache miss per lookup.
     if !state.active.is_empty()
         && let Some(version) = state.active.get(key)
     {
@@ -209,39 +209,38 @@ pub(super) fn in_memory(state: &State, key: &TableKey) -> Option<Version> {
 }
 
 impl Snapshot {
-    /// The same view of one bucket alone. Its scans skip nearly all data of the others.
+    /// Restricts the view to one bucket. Its scans skip nearly all data of other buckets.
     #[must_use]
     pub fn of_bucket(mut self, bucket: Bytes) -> Self {
         self.bucket = Some(bucket);
         self
     }
 
-    /// The memtable that took the writes at the time.
+    /// Returns the memtable that was active when the snapshot was taken.
     pub(super) fn active(&self) -> Option<&Arc<Memtable>> {
         self.state.as_ref().map(|state| &state.active)
     }
 
-    /// Whether it shows this key's bucket.
-    pub(super) fn shows(&self, key: &TableKey) -> bool {
+    pub(super) fn includes(&self, key: &TableKey) -> bool {
         self.bucket.as_ref().is_none_or(|bucket| bucket == key.bucket())
     }
 
-    /// The newest version of each key in a range, erased ones included. They end early at a lost
-    /// range, whose beginning is returned too.
+    /// Iterates over the newest version of each key in a range, including erase markers. Stops at
+    /// the first lost range, whose start is also returned.
     pub(super) fn versions<'a>(
         &'a self,
         (from, to): (&TableKey, Option<&'a TableKey>),
         mode: ReadMode,
-    ) -> Result<(impl Iterator<Item = Versioned> + use<'a>, Option<TableKey>), ReadError> {
+    ) -> Result<(impl Iterator<Item = VersionResult> + use<'a>, Option<TableKey>), ReadError> {
         let state = self.state.as_ref().ok_or(ReadError::Abandoned)?;
         let frozen = state.frozen.iter().map(|frozen| &frozen.memtable);
         let memtables = std::iter::once(&state.active).chain(frozen);
         let (bucket, last) =
-            (self.bucket.as_deref().map(BucketHash::of), to.map_or(u64::MAX, TableKey::hash));
+            (self.bucket.as_deref().map(BucketHash::new), to.map_or(u64::MAX, TableKey::hash));
         let mut runs: Vec<Run> = memtables
             .filter(|memtable| !memtable.is_empty())
             .map(|memtable| memtable.as_of(self.sequence, from.encoded().clone()))
-            .map(|walk| Box::new(walk.narrowed(last, bucket).map(Ok)) as Run)
+            .map(|iter| Box::new(iter.narrowed(last, bucket).map(Ok)) as Run)
             .collect();
         runs.extend(match bucket {
             Some(bucket) => state.levels.bucket_runs(bucket, (from, to), mode),
@@ -264,7 +263,8 @@ impl Snapshot {
             Ok((key, version))
         });
         let is_past = move |key: &TableKey| end.as_ref().is_some_and(|end| key >= end);
-        let is_inside = move |item: &Versioned| !item.as_ref().is_ok_and(|(key, _)| is_past(key));
+        let is_inside =
+            move |item: &VersionResult| !item.as_ref().is_ok_and(|(key, _)| is_past(key));
         Ok((versions.take_while(is_inside), lost))
     }
 
@@ -280,18 +280,18 @@ impl Snapshot {
         for item in versions {
             let (key, version) = item?;
             if chunk.entries.len() >= max_entries || (bytes >= max_bytes && bytes > 0) {
-                chunk.next = Some(copied(&key)?);
+                chunk.next = Some(copy_key(&key)?);
                 return Ok(chunk);
             }
             bytes += key.as_bytes().len();
             if let Some(value) = version.value {
                 bytes += value.len();
-                if self.shows(&key) {
+                if self.includes(&key) {
                     chunk.entries.push((key, value));
                 }
             }
         }
-        // The next piece begins in the lost range and says so.
+        // The next chunk starts in the lost range and reports the error.
         chunk.next = lost;
         Ok(chunk)
     }
@@ -305,29 +305,29 @@ mod tests {
     use std::sync::Weak;
     use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-    /// A thread that is done with a job before whoever submitted it goes on.
-    struct Quick {
+    /// Runs each job on another thread, and finishes it before `submit` returns.
+    struct EagerMaintenance {
         memtable: Weak<Memtable>,
-        freed_it: AtomicBool,
+        freed_by_job: AtomicBool,
     }
 
-    impl Maintenance for Quick {
+    impl Maintenance for EagerMaintenance {
         fn submit(&self, _: Lane, job: Job) {
             std::thread::spawn(job).join().unwrap();
-            self.freed_it.store(self.memtable.strong_count() == 0, Relaxed);
+            self.freed_by_job.store(self.memtable.strong_count() == 0, Relaxed);
         }
     }
 
     #[test]
-    fn who_drops_the_last_snapshot_of_a_memtable_does_not_free_it() {
+    fn snapshot_drop_frees_memtable_in_background() {
         let (options, disk) = (StoreOptions::new("/store"), Arc::new(MemoryDisk::default()));
         let store = Store::open(options, disk, Manual::new(), Arc::new(NoObserver)).unwrap();
         let memtable = Arc::downgrade(&store.engine.state.load().active);
-        let quick = Arc::new(Quick { memtable, freed_it: AtomicBool::new(false) });
+        let eager = Arc::new(EagerMaintenance { memtable, freed_by_job: AtomicBool::new(false) });
         let mut snapshot = store.snapshot();
-        snapshot.maintenance = quick.clone();
+        snapshot.maintenance = eager.clone();
         store.engine.change_state(|state| state.active = Memtable::new(1));
         drop(snapshot);
-        assert!(quick.freed_it.load(Relaxed));
+        assert!(eager.freed_by_job.load(Relaxed));
     }
 }

@@ -1,14 +1,17 @@
-//! Reading everything again, slowly, to find rot before the last replica rots.
+//! The scrub: slowly rereads all data, to find corruption while other replicas are still intact.
 //!
-//! A round reads every table once, by number, then every closed log segment, the manifest and the
-//! observer's state. The ticks drive it: each grants bytes at the configured rate, a job on the idle lane
-//! takes one file and may overdraw, and the next waits until that is paid back. Where a round stands is
-//! kept in the file `SCRUB`, so a node that restarts often still comes round; time while the node is
-//! down does not count.
+//! A *round* reads every table in id order, then every closed log segment, the manifest and the
+//! observer's state. Each tick adds bytes to a budget at the configured rate. A job on the idle
+//! lane reads one file and may overdraw the budget; the next job waits until the budget is repaid.
+//! Progress is saved in the file `SCRUB`, so a node that restarts often still completes its rounds.
+//! Downtime does not count toward the interval between rounds.
 //!
-//! What is found: a damaged table goes into quarantine; a damaged log segment is made superfluous by a
-//! flush, while memory still has what it held; a damaged manifest is written again from memory; a
-//! damaged observer state is replaced by the next flush. All of it is counted.
+//! All corruption is counted, and handled by file type:
+//!
+//! - A table is quarantined.
+//! - A log segment is made obsolete by a flush, while its records are still in memory.
+//! - The manifest is rewritten from memory.
+//! - The observer's state is replaced by the next flush.
 
 use super::engine::Engine;
 use crate::envelope::u64_at;
@@ -22,60 +25,61 @@ use crate::table::TableError;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Progress is noted at least this often, in time by the ticks.
-const NOTE_EVERY_MS: u64 = 600_000;
+/// Progress is saved at least this often, as measured by ticks.
+const SAVE_INTERVAL_MS: u64 = 600_000;
 
-/// Where the rounds stand.
 #[derive(Debug, Default)]
-pub(crate) struct Scrubbing {
-    /// Time counted since the last round began.
+pub(crate) struct ScrubState {
+    /// Uptime since the last round began.
     elapsed_ms: u64,
-    /// The round under way has read every table below this number; `None`: no round.
-    next: Option<u64>,
+    /// The current round has read every table below this id. `None` between rounds.
+    next_table: Option<u64>,
     ticked_ms: Option<u64>,
-    noted_ms: u64,
-    /// Bytes that may be read; below 0 after a large file.
+    saved_ms: u64,
+    /// Bytes that may be read. Negative after a large file.
     budget: i64,
     scheduled: bool,
 }
 
-impl Scrubbing {
-    /// As noted by an earlier run. A file that cannot be read only costs a round from the beginning.
+impl ScrubState {
+    /// Loads the saved progress. If the file is unreadable, the scrub simply starts over.
     pub(crate) fn load(disk: &dyn crate::disk::Disk, dir: &Path) -> Self {
-        let noted = meta::load(disk, &path(dir)).ok().flatten();
-        match noted.filter(|noted| noted.len() == 16) {
-            Some(noted) => Self {
-                elapsed_ms: u64_at(&noted, 0),
-                next: Some(u64_at(&noted, 8)).filter(|next| *next > 0),
+        let saved = meta::load(disk, &path(dir)).ok().flatten();
+        match saved.filter(|saved| saved.len() == 16) {
+            Some(saved) => Self {
+                elapsed_ms: u64_at(&saved, 0),
+                next_table: Some(u64_at(&saved, 8)).filter(|next| *next > 0),
                 ..Self::default()
             },
             None => Self::default(),
         }
     }
 
-    fn noted(&self) -> Vec<u8> {
-        let (elapsed, next) = (self.elapsed_ms.to_le_bytes(), self.next.unwrap_or(0).to_le_bytes());
+    fn encode(&self) -> Vec<u8> {
+        let (elapsed, next) =
+            (self.elapsed_ms.to_le_bytes(), self.next_table.unwrap_or(0).to_le_bytes());
         [elapsed, next].concat()
     }
 
-    /// Counts time and grants bytes; whether a file is to be read now, and whether to note.
+    /// Advances the clock and the budget. Returns whether to read a file, and whether to save
+    /// progress.
     fn tick(&mut self, now_ms: u64, interval_ms: u64, rate: u64) -> (bool, bool) {
         let before = self.ticked_ms.replace(now_ms).unwrap_or(now_ms);
-        let passed = now_ms.saturating_sub(before);
-        self.elapsed_ms = self.elapsed_ms.saturating_add(passed);
-        if self.next.is_none() && self.elapsed_ms >= interval_ms {
-            (self.next, self.elapsed_ms, self.budget) = (Some(1), 0, 0);
+        let delta_ms = now_ms.saturating_sub(before);
+        self.elapsed_ms = self.elapsed_ms.saturating_add(delta_ms);
+        if self.next_table.is_none() && self.elapsed_ms >= interval_ms {
+            (self.next_table, self.elapsed_ms, self.budget) = (Some(1), 0, 0);
         }
-        let granted = i64::try_from(rate.saturating_mul(passed) / 1000).unwrap_or(i64::MAX);
-        let most = i64::try_from(rate).unwrap_or(i64::MAX);
-        self.budget = self.budget.saturating_add(granted).min(most);
-        let run = self.next.is_some() && self.budget >= 0 && !self.scheduled;
+        let granted = i64::try_from(rate.saturating_mul(delta_ms) / 1000).unwrap_or(i64::MAX);
+        let max_budget = i64::try_from(rate).unwrap_or(i64::MAX);
+        self.budget = self.budget.saturating_add(granted).min(max_budget);
+        let run = self.next_table.is_some() && self.budget >= 0 && !self.scheduled;
         self.scheduled |= run;
-        let note = now_ms.saturating_sub(self.noted_ms) >= NOTE_EVERY_MS;
-        if note {
-            self.noted_ms = now_ms;
+        let save = now_ms.saturating_sub(self.saved_ms) >= SAVE_INTERVAL_MS;
+        if save {
+            self.saved_ms = now_ms;
         }
-        (run, note)
+        (run, save)
     }
 }
 
@@ -89,67 +93,68 @@ impl Engine {
         if interval_ms == 0 || self.health.is_closed() {
             return;
         }
-        let (run, note) = lock(&self.scrubbing).tick(now_ms, interval_ms, rate);
+        let (run, save) = lock(&self.scrubbing).tick(now_ms, interval_ms, rate);
         if run {
             self.submit(Lane::Idle, |engine| {
                 engine.scrub_next();
                 lock(&engine.scrubbing).scheduled = false;
             });
-        } else if note {
-            self.submit(Lane::Idle, |engine| engine.note_scrub());
+        } else if save {
+            self.submit(Lane::Idle, |engine| engine.save_scrub_progress());
         }
     }
 
-    fn note_scrub(&self) {
-        let Some(_owned) = self.owned().filter(|_| self.health.check().is_ok()) else { return };
-        let noted = lock(&self.scrubbing).noted();
-        // Not noted costs a part of a round again.
-        let _ = meta::replace(&*self.disk, &path(&self.options.dir), &noted);
+    fn save_scrub_progress(&self) {
+        let Some(_dir_lock) = self.hold_dir_lock().filter(|_| self.health.check().is_ok()) else {
+            return;
+        };
+        let saved = lock(&self.scrubbing).encode();
+        // A failure only means that part of a round is repeated.
+        let _ = meta::replace(&*self.disk, &path(&self.options.dir), &saved);
     }
 
-    /// Reads the next file of the round.
     fn scrub_next(self: &Arc<Self>) {
-        let Some(next) = lock(&self.scrubbing).next else { return };
+        let Some(next) = lock(&self.scrubbing).next_table else { return };
         let levels = self.state.load().levels.clone();
         let Some(file) = levels.first_from(next) else {
-            let bytes = self.scrub_rest();
-            self.figures.scrub_bytes.add(bytes);
-            self.figures.scrub_rounds.add(1);
-            lock(&self.scrubbing).next = None;
-            return self.note_scrub();
+            let bytes = self.scrub_log_and_metadata();
+            self.metrics.scrub_bytes.add(bytes);
+            self.metrics.scrub_rounds.add(1);
+            lock(&self.scrubbing).next_table = None;
+            return self.save_scrub_progress();
         };
         let verified = file.table().verify(&mut |_| {
-            self.breathe(Lane::Idle);
-            // A closing store does not wait for it.
+            self.throttle(Lane::Idle);
+            // Stop early so that closing the store does not wait for the scrub.
             !self.health.is_closed()
         });
         let read = match verified {
             Ok(report) => {
-                self.figures.scrub_damages.add(report.damages.len() as u64);
+                self.metrics.scrub_damages.add(report.damages.len() as u64);
                 if let Some(damage) = report.damages.first() {
-                    self.note(&damage.clone().into());
+                    self.report_read_error(&damage.clone().into());
                 }
                 report.bytes
             }
             Err(TableError::Stopped) => return,
             Err(error) => {
-                // The disk failed, which says nothing of the bytes yet.
-                self.note(&error.into());
-                self.figures.background_errors.add(1);
+                // An I/O error does not show that the data is corrupt.
+                self.report_read_error(&error.into());
+                self.metrics.background_errors.add(1);
                 file.meta().bytes
             }
         };
-        self.figures.scrub_bytes.add(read);
+        self.metrics.scrub_bytes.add(read);
         {
             let mut scrubbing = lock(&self.scrubbing);
-            scrubbing.next = Some(file.meta().id.0 + 1);
+            scrubbing.next_table = Some(file.meta().id.0 + 1);
             scrubbing.budget -= i64::try_from(read).unwrap_or(i64::MAX);
         }
-        self.note_scrub();
+        self.save_scrub_progress();
     }
 
-    /// Log segments, manifest and observer state; gives the bytes read.
-    fn scrub_rest(self: &Arc<Self>) -> u64 {
+    /// Verifies the log segments, the manifest and the observer's state. Returns the bytes read.
+    fn scrub_log_and_metadata(self: &Arc<Self>) -> u64 {
         let mut bytes = 0;
         let mut bad_log = false;
         for (id, length) in self.log.closed_segments() {
@@ -161,31 +166,31 @@ impl Engine {
             }
         }
         if bad_log {
-            self.figures.scrub_damages.add(1);
+            self.metrics.scrub_damages.add(1);
             drop(self.flush());
         }
-        // Of a directory that has another owner by now the manifest is another, and a good one.
-        let Some(_owned) = self.owned() else { return bytes };
-        let manifest = lock(&self.edit);
+        // After close, another store may own the directory and have a different, valid manifest.
+        let Some(_dir_lock) = self.hold_dir_lock() else { return bytes };
+        let manifest = lock(&self.manifest);
         match Manifest::load(&*self.disk, &self.options.dir) {
             Ok(Some(stored)) if stored == *manifest => {}
-            Err(OpenError::Io(_)) => self.figures.background_errors.add(1),
+            Err(OpenError::Io(_)) => self.metrics.background_errors.add(1),
             _ => {
-                self.figures.scrub_damages.add(1);
+                self.metrics.scrub_damages.add(1);
                 let written = manifest.store(&*self.disk, &self.options.dir);
-                self.judge_manifest(written);
+                self.check_manifest_rewrite(written);
             }
         }
         if let Some(id) = manifest.sidecar
             && let Err(OpenError::Damaged(_)) =
                 manifest::read_sidecar(&*self.disk, &self.tables_dir, id)
         {
-            self.figures.scrub_damages.add(1);
+            self.metrics.scrub_damages.add(1);
         }
         bytes
     }
 
-    fn judge_manifest(&self, written: Result<(), IoFailure>) {
+    fn check_manifest_rewrite(&self, written: Result<(), IoFailure>) {
         if let Err(failure) = written
             && !failure.is_full()
         {
@@ -194,27 +199,26 @@ impl Engine {
         }
     }
 
-    /// Tables that the round under way has not read yet.
-    pub(crate) fn scrub_left(&self) -> u64 {
-        let next = lock(&self.scrubbing).next;
+    pub(crate) fn scrub_tables_left(&self) -> u64 {
+        let next = lock(&self.scrubbing).next_table;
         next.map_or(0, |next| self.state.load().levels.count_from(next))
     }
 
-    /// Has the table looked at in which a reader met an error. Where nothing is damaged but cannot be read, it is
-    /// one table at a time: a disk that gives nothing for a moment must not have all of them read.
-    fn note(self: &Arc<Self>, error: &ReadError) {
+    /// Schedules verification of the table in which a read failed. After an I/O error, as opposed
+    /// to corruption, only one table is verified at a time, so that a brief disk outage does not
+    /// cause every table to be read.
+    fn report_read_error(self: &Arc<Self>, error: &ReadError) {
         if matches!(error, ReadError::Damaged(_)) || lock(&self.damaged).is_empty() {
-            self.suspect(error);
+            self.report_suspect_table(error);
         }
     }
 
-    /// What a lookup met: see [`Engine::note`].
-    pub(crate) fn note_damage<T>(
+    pub(crate) fn inspect_read_result<T>(
         self: &Arc<Self>,
         outcome: Result<T, ReadError>,
     ) -> Result<T, ReadError> {
         if let Err(error) = &outcome {
-            self.note(error);
+            self.report_read_error(error);
         }
         outcome
     }
@@ -225,8 +229,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rounds_begin_after_the_interval_and_a_large_file_is_paid_back() {
-        let mut scrubbing = Scrubbing::default();
+    fn scrub_starts_after_interval_and_repays_its_budget() {
+        let mut scrubbing = ScrubState::default();
         assert_eq!(scrubbing.tick(0, 1_000, 100), (false, false));
         assert_eq!(scrubbing.tick(999, 1_000, 100), (false, false));
         assert_eq!(scrubbing.tick(1_000, 1_000, 100), (true, false));
@@ -236,7 +240,7 @@ mod tests {
             assert_eq!(scrubbing.tick(now, 1_000, 100).0, due, "{now}");
         }
         scrubbing.scheduled = false;
-        scrubbing.next = None;
+        scrubbing.next_table = None;
         assert_eq!(scrubbing.tick(5_700, 10_000, 100), (false, false), "the round is over");
         assert!(scrubbing.budget <= 100, "no more than a second is saved up");
     }

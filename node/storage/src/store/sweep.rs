@@ -1,11 +1,11 @@
-//! Scans that change what they find, as garbage collection does.
+//! Scans that modify the entries that they visit, as garbage collection does.
 //!
-//! An update begins with a lookup, which for an old key costs more than the write. A scan has the
-//! value already, and only needs to know that the key was not written since its snapshot. The
-//! memtables tell that for as long as the snapshot's own has not been flushed.
+//! An update begins with a lookup, which for an old key costs more than the write. A scan already
+//! has the value, and only needs to check that the key was not written since its snapshot. Any such
+//! write is still in a memtable as long as the snapshot's active memtable has not been flushed.
 
 use super::engine::Engine;
-use super::read::{Snapshot, copied, in_memory};
+use super::read::{Snapshot, copy_key, lookup_in_memtables};
 use super::update::Change;
 use super::write_throttle::Admission;
 use crate::durability::Durability;
@@ -18,9 +18,9 @@ use crate::ticket::Ticket;
 use bytes::Bytes;
 use std::sync::Arc;
 
-/// Visits the entries of [`crate::Store::sweep`]. It must not block, nor call the store.
+/// Visits the entries of [`crate::Store::sweep`]. Must not block or call the store.
 pub trait Sweeper: Send + 'static {
-    /// On an error the piece ends before this entry.
+    /// Visits one entry. On error, the chunk ends before this entry.
     fn visit(&mut self, entry: &SweepEntry<'_>) -> Result<(), Interrupted>;
 }
 
@@ -28,62 +28,63 @@ pub trait Sweeper: Send + 'static {
 pub struct SweepEntry<'a> {
     pub key: &'a TableKey,
     pub value: &'a Bytes,
-    /// Of the change that wrote the value.
+    /// The sequence number of the change that wrote the value.
     pub sequence: u64,
     engine: &'a Arc<Engine>,
     snapshot: &'a Snapshot,
 }
 
-/// The sweep cannot change entries now: the store failed, or it needs a new snapshot or room.
+/// The sweep cannot modify entries at the moment: the store failed, writes are stalled, or a new
+/// snapshot is needed.
 #[derive(Debug)]
 pub struct Interrupted(Option<WriteError>);
 
-/// A finished piece of a sweep.
+/// The result of one chunk of a sweep.
 #[derive(Debug)]
 pub struct Swept<S> {
     pub sweeper: S,
-    /// Where to go on; `None` at the end of the range.
+    /// Where to continue, or `None` at the end of the range.
     pub next: Option<TableKey>,
 }
 
 impl SweepEntry<'_> {
-    /// Of the key and the value.
+    /// Returns the size of the key and the value.
     pub fn bytes(&self) -> u64 {
         (self.key.as_bytes().len() + self.value.len()) as u64
     }
 
-    /// Applies a change unless the key was written since the snapshot, or is being written. Returns
-    /// whether it did. The change is synced like a periodic one.
+    /// Applies a change, unless the key was written since the snapshot or is being written. Returns
+    /// whether it was applied. The change has periodic durability.
     pub fn replace(&self, change: Change) -> Result<bool, Interrupted> {
         let Self { key, engine, snapshot, sequence, .. } = *self;
         let failed = |error| Interrupted(Some(error));
         engine.health.check().map_err(failed)?;
-        // It passes writes that are only slowed: garbage is what they wait for.
+        // Obey a full stall, but not throttling: throttled writes wait for garbage to be removed.
         if engine.log.buffered_bytes() >= engine.options.log_buffer_bytes
             || matches!(engine.admission(), Admission::Stop)
         {
-            return Err(Interrupted(engine.choked()));
+            return Err(Interrupted(engine.stuck_level0_error()));
         }
-        let Some(passing) = engine.turns.pass(key) else { return Ok(false) };
+        let Some(stripe_guard) = engine.key_locks.try_lock_idle(key) else { return Ok(false) };
         let state = engine.state.load();
-        let is_in_memory = |then| {
-            Arc::ptr_eq(&state.active, then)
-                || state.frozen.iter().any(|frozen| Arc::ptr_eq(&frozen.memtable, then))
+        let is_in_memory = |memtable| {
+            Arc::ptr_eq(&state.active, memtable)
+                || state.frozen.iter().any(|frozen| Arc::ptr_eq(&frozen.memtable, memtable))
         };
         if !snapshot.active().is_some_and(is_in_memory) {
             return Err(Interrupted(None));
         }
-        if in_memory(&state, key).is_some_and(|newest| newest.sequence != sequence) {
+        if lookup_in_memtables(&state, key).is_some_and(|newest| newest.sequence != sequence) {
             return Ok(false);
         }
         drop(state);
         let old = Version { sequence, value: Some(self.value.clone()) };
-        // A range drop may have taken the value.
+        // A range drop may have removed the value.
         let applied = engine.apply(key, old, Durability::Periodic, |old| match old {
             Some(_) => (change, true),
             None => (Change::Keep, false),
         });
-        drop(passing);
+        drop(stripe_guard);
         engine.freeze_if_full();
         Ok(applied.map_err(failed)?.out)
     }
@@ -98,7 +99,7 @@ impl Engine {
         (last, self.log.ticket(last, Durability::Group))
     }
 
-    pub(crate) fn sweep_piece<S: Sweeper>(
+    pub(crate) fn sweep_chunk<S: Sweeper>(
         self: &Arc<Self>,
         snapshot: Snapshot,
         (from, to): (TableKey, Option<TableKey>),
@@ -108,20 +109,21 @@ impl Engine {
         if self.health.is_closed() {
             return Ticket::ready(Err(WriteError::Closed));
         }
-        let (ticket, owed) = Ticket::pair();
-        let refused = self.submit_read(owed, move |engine, owed| {
-            let next = engine.visit(&snapshot, (&from, to.as_ref()), limits, &mut sweeper);
-            let next = engine.note_damage(next).map_err(WriteError::Read).and_then(|next| next);
-            owed.complete(next.map(|next| Swept { sweeper, next }));
+        let (ticket, completer) = Ticket::pair();
+        let refused = self.submit_read(completer, move |engine, completer| {
+            let next = engine.visit_chunk(&snapshot, (&from, to.as_ref()), limits, &mut sweeper);
+            let next =
+                engine.inspect_read_result(next).map_err(WriteError::Read).and_then(|next| next);
+            completer.complete(next.map(|next| Swept { sweeper, next }));
         });
-        if let Err(owed) = refused {
-            owed.complete(Err(WriteError::Overloaded));
+        if let Err(completer) = refused {
+            completer.complete(Err(WriteError::Overloaded));
         }
         ticket
     }
 
     /// Returns the first key that was not visited, or why a change failed.
-    fn visit(
+    fn visit_chunk(
         self: &Arc<Self>,
         snapshot: &Snapshot,
         range: (&TableKey, Option<&TableKey>),
@@ -134,15 +136,15 @@ impl Engine {
             let (key, Version { sequence, value }) = item?;
             let is_full = entries >= max_entries || bytes >= max_bytes;
             if *first_hash.get_or_insert(key.hash()) != key.hash() && is_full {
-                return copied(&key).map(|key| Ok(Some(key)));
+                return copy_key(&key).map(|key| Ok(Some(key)));
             }
             bytes += key.as_bytes().len() + value.as_ref().map_or(0, Bytes::len);
-            let Some(value) = value.as_ref().filter(|_| snapshot.shows(&key)) else { continue };
+            let Some(value) = value.as_ref().filter(|_| snapshot.includes(&key)) else { continue };
             entries += 1;
             let entry = SweepEntry { key: &key, value, sequence, engine: self, snapshot };
             match sweeper.visit(&entry) {
                 Ok(()) => {}
-                Err(Interrupted(None)) => return copied(&key).map(|key| Ok(Some(key))),
+                Err(Interrupted(None)) => return copy_key(&key).map(|key| Ok(Some(key))),
                 Err(Interrupted(Some(error))) => return Ok(Err(error)),
             }
         }

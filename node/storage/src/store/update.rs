@@ -1,13 +1,14 @@
-//! The write path: a key's turn, the old value, the closure, the log, memory, the observer.
+//! The write path: lock the key, read the old value, run the closure, append to the log, update the
+//! memtable and notify the observer.
 
-use super::engine::{Engine, PanicWatch};
-use super::key_locks::{Entered, Turn};
-use super::write_throttle::{Admission, Load, admission};
+use super::engine::{Engine, FailOnPanic};
+use super::key_locks::{EnterResult, KeyGuard};
+use super::write_throttle::{Admission, Backlog, admission};
 use crate::durability::Durability;
 use crate::error::{ReadError, WriteError};
 use crate::key::TableKey;
 use crate::locks::{lock, shared};
-use crate::log::{Owner, patch, record};
+use crate::log::{LogJobRunner, patch, record};
 use crate::maintenance::Lane;
 use crate::memtable::Version;
 use crate::ticket::Ticket;
@@ -16,29 +17,26 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, RwLockReadGuard, Weak};
 use std::time::Duration;
 
-/// The most that one log record may have.
 const RECORD_MAX_BYTES: usize = 256 << 20;
 
-/// A sync waits so often, and so long each time, for the tasks that the last one woke. That is far below what a
-/// sync costs on most disks; where it costs less, one for many still saves more than they wait.
-const GATHER_LOOKS: u32 = 3;
-const GATHER: Duration = Duration::from_micros(100);
+/// Before a sync, wait up to this many times for the tasks that the previous sync woke to join it.
+/// The total wait is far less than a sync costs on most disks. On faster disks, sharing a sync
+/// still saves more than the wait costs.
+const GROUP_COMMIT_WAITS: u32 = 3;
+const GROUP_COMMIT_WAIT: Duration = Duration::from_micros(100);
 
-/// Most pieces of background work for which one large write holds up the next.
-const DEBT_PIECES: i64 = 16;
+/// A large throttled write delays later ones by at most this many chunks of background work.
+const MAX_DEBT_CHUNKS: i64 = 16;
 
-/// While merges fail for another reason than space, level 0 may have so many times the tables at which
-/// updates otherwise wait.
-const LEVEL0_STOPS: usize = 8;
+/// While compactions fail for a reason other than a full disk, level 0 may grow to this multiple of
+/// `level0_stop`.
+const LEVEL0_STUCK_FACTOR: usize = 8;
 
-/// What an update does to its key.
+/// The effect of an update on its key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
-    /// Nothing.
     Keep,
-    /// Stores these bytes.
     Put(Bytes),
-    /// Removes what is stored.
     Erase,
 }
 
@@ -46,23 +44,26 @@ pub enum Change {
 pub struct Applied<T> {
     /// What the closure returned besides the change.
     pub out: T,
-    /// Ready when the state that the closure saw and made is stored at the durability asked for;
-    /// for [`Change::Keep`] too, which waits for the earlier write that it relies on.
+    /// Ready once the state that the closure read and wrote is stored at the requested durability.
+    /// For [`Change::Keep`], this waits for the earlier write that the closure read.
     pub durable: Ticket<Result<(), WriteError>>,
 }
 
-/// An update that waits for its turn; called with the key's newest version or why there is none.
-pub(crate) type Work = Box<dyn FnOnce(&Arc<Engine>, &TableKey, Result<Version, WriteError>) + Send>;
+/// A queued update. Called with the key's newest version, or the error that prevents the update.
+pub(crate) type PendingUpdate =
+    Box<dyn FnOnce(&Arc<Engine>, &TableKey, Result<Version, WriteError>) + Send>;
 
-/// An update as work that may wait, and the ticket that it answers.
-fn boxed<T, F>(durability: Durability, f: F) -> (Ticket<Result<Applied<T>, WriteError>>, Work)
+fn box_update<T, F>(
+    durability: Durability,
+    f: F,
+) -> (Ticket<Result<Applied<T>, WriteError>>, PendingUpdate)
 where
     T: Send + 'static,
     F: FnOnce(Option<&[u8]>) -> (Change, T) + Send + 'static,
 {
-    let (ticket, owed) = Ticket::pair();
-    let work: Work = Box::new(move |engine, key, found| {
-        owed.complete(found.and_then(|old| engine.apply(key, old, durability, f)));
+    let (ticket, completer) = Ticket::pair();
+    let work: PendingUpdate = Box::new(move |engine, key, found| {
+        completer.complete(found.and_then(|old| engine.apply(key, old, durability, f)));
         engine.freeze_if_full();
     });
     (ticket, work)
@@ -82,124 +83,127 @@ impl Engine {
         if let Err(error) = self.health.check() {
             return Ticket::ready(Err(error));
         }
-        if self.has_to_wait() {
-            let (ticket, work) = boxed(durability, f);
+        if self.must_stall() {
+            let (ticket, work) = box_update(durability, f);
             self.admit(key, work);
             return ticket;
         }
-        let Some(passing) = self.turns.pass(key) else {
-            let (ticket, work) = boxed(durability, f);
-            self.enter(key, work);
+        let Some(guard) = self.key_locks.try_lock_idle(key) else {
+            let (ticket, work) = box_update(durability, f);
+            self.enqueue(key, work);
             return ticket;
         };
-        let outcome = match self.look_now(key) {
+        let outcome = match self.lookup_cached(key) {
             Ok(Some(old)) => self.apply(key, old, durability, f),
             Ok(None) => {
-                let turn = passing.hold(key);
-                let (ticket, work) = boxed(durability, f);
-                self.take_turn_on_reader(turn, work);
+                let key_guard = guard.into_key_guard(key);
+                let (ticket, work) = box_update(durability, f);
+                self.run_key_queue_on_reader(key_guard, work);
                 return ticket;
             }
-            Err(error) => self.note_damage(Err(error)).map_err(WriteError::Read),
+            Err(error) => self.inspect_read_result(Err(error)).map_err(WriteError::Read),
         };
-        drop(passing);
+        drop(guard);
         self.freeze_if_full();
         Ticket::ready(outcome)
     }
 
-    fn has_to_wait(&self) -> bool {
-        self.stalled_now.load(Ordering::Acquire) > 0 || self.is_full()
+    fn must_stall(&self) -> bool {
+        self.stalled_count.load(Ordering::Acquire) > 0 || self.is_full()
     }
 
-    /// Runs the work, queues it while memory, log buffer or level 0 are full or nearly, or refuses it.
-    fn admit(self: &Arc<Self>, key: &TableKey, work: Work) {
-        if self.has_to_wait() {
-            let choked = self.choked();
+    /// Runs, stalls or rejects an update. It stalls while the memtables, the log buffer or level 0
+    /// are full or nearly full.
+    fn admit(self: &Arc<Self>, key: &TableKey, work: PendingUpdate) {
+        if self.must_stall() {
+            let stuck_error = self.stuck_level0_error();
             let mut stalled = lock(&self.stalled);
-            if choked.is_none() && stalled.len() < self.options.waiting_updates_max {
-                self.figures.stalls.add(1);
+            if stuck_error.is_none() && stalled.len() < self.options.waiting_updates_max {
+                self.metrics.stalls.add(1);
                 stalled.push_back((key.clone(), work));
-                self.stalled_now.store(stalled.len(), Ordering::Release);
+                self.stalled_count.store(stalled.len(), Ordering::Release);
                 drop(stalled);
-                // What it waits for may have ended just before it was queued.
+                // The stall may have ended just before the update was queued.
                 self.work_if_due();
                 return self.admit_stalled();
             }
             drop(stalled);
-            self.figures.refused.add(1);
-            return work(self, key, Err(choked.unwrap_or(WriteError::Overloaded)));
+            self.metrics.refused.add(1);
+            return work(self, key, Err(stuck_error.unwrap_or(WriteError::Overloaded)));
         }
-        self.enter(key, work);
+        self.enqueue(key, work);
     }
 
-    /// Lets in work that waited, as far as there is room, or answers it if writes are refused.
+    /// Admits stalled updates while there is capacity, or fails them if the store rejects writes.
     pub(crate) fn admit_stalled(self: &Arc<Self>) {
         loop {
-            let verdict = self.health.check().and_then(|()| self.choked().map_or(Ok(()), Err));
+            let verdict =
+                self.health.check().and_then(|()| self.stuck_level0_error().map_or(Ok(()), Err));
             let (key, work) = {
                 let mut stalled = lock(&self.stalled);
                 if verdict.is_ok() && self.is_full() {
                     return;
                 }
                 let Some(next) = stalled.pop_front() else { return };
-                self.stalled_now.store(stalled.len(), Ordering::Release);
+                self.stalled_count.store(stalled.len(), Ordering::Release);
                 next
             };
             match verdict {
-                Ok(()) => self.enter(&key, work),
+                Ok(()) => self.enqueue(&key, work),
                 Err(error) => work(self, &key, Err(error)),
             }
         }
     }
 
-    /// Whether updates have to wait for background work.
     fn is_full(&self) -> bool {
         if self.log.buffered_bytes() >= self.options.log_buffer_bytes {
             return true;
         }
         let admission = self.admission();
-        let slowed = matches!(admission, Admission::PerPiece(_));
-        if slowed != self.slowed.load(Ordering::Relaxed) {
-            self.slowed.store(slowed, Ordering::Relaxed);
+        let slowed = matches!(admission, Admission::PerChunk(_));
+        if slowed != self.throttled.load(Ordering::Relaxed) {
+            self.throttled.store(slowed, Ordering::Relaxed);
         }
         match admission {
             Admission::Free => false,
-            Admission::PerPiece(_) => {
+            Admission::PerChunk(_) => {
                 self.credit.load(Ordering::Relaxed) <= 0 && self.has_background_work()
             }
             Admission::Stop => true,
         }
     }
 
-    /// Level 0 cannot be merged, for damage or because the disk fails. A merge that runs says otherwise.
-    fn is_stuck(&self, level0: usize) -> bool {
+    /// Whether a failing disk or a corrupt table prevents the compaction of level 0. A corrupt
+    /// table does not count while a compaction runs.
+    fn is_level0_stuck(&self, level0: usize) -> bool {
         level0 > self.options.level0_tables
-            && (self.merges_fail.load().is_some()
+            && (self.compaction_error.load().is_some()
                 || (!self.compacting.load(Ordering::Acquire) && !lock(&self.damaged).is_empty()))
     }
 
-    /// Why updates are refused while level 0 is stuck, if they are: nobody knows for how long they would wait.
-    pub(super) fn choked(&self) -> Option<WriteError> {
-        let (level0, stop) = (self.state.load().levels.level0(), self.options.level0_stop);
-        if level0 < stop || !self.is_stuck(level0) {
+    /// Returns the error for updates if level 0 cannot be compacted and is over its limit. They are
+    /// rejected because a stall could last indefinitely.
+    pub(super) fn stuck_level0_error(&self) -> Option<WriteError> {
+        let (level0, stop) = (self.state.load().levels.level0_count(), self.options.level0_stop);
+        if level0 < stop || !self.is_level0_stuck(level0) {
             return None;
         }
-        match self.merges_fail.load().as_deref() {
-            // What space there is has to be left to merges: nothing else gives any back.
+        match self.compaction_error.load().as_deref() {
+            // Leave the remaining space to compactions, since nothing else frees any.
             Some(ReadError::Io(failure)) if failure.is_full() => {
                 Some(WriteError::Full(failure.clone()))
             }
-            _ => (level0 >= LEVEL0_STOPS * stop).then_some(WriteError::Overloaded),
+            _ => (level0 >= LEVEL0_STUCK_FACTOR * stop).then_some(WriteError::Overloaded),
         }
     }
 
     pub(super) fn admission(&self) -> Admission {
         let state = self.state.load();
-        let level0 = state.levels.level0();
-        // It must not hold the store up for ever: who is let in writes the log, and so learns what the disk
-        // still does.
-        let stuck = self.is_stuck(level0) && self.choked().is_none();
-        admission(&Load {
+        let level0 = state.levels.level0_count();
+        // Ignore level 0 while it cannot be compacted, or the store would stall forever. Admitted
+        // updates write to the log, which reveals whether the disk still works.
+        let stuck = self.is_level0_stuck(level0) && self.stuck_level0_error().is_none();
+        admission(&Backlog {
             frozen: state.frozen.len(),
             frozen_max: self.options.immutable_memtables_max,
             active: state.active.bytes(),
@@ -215,64 +219,78 @@ impl Engine {
         self.compacting.load(Ordering::Acquire) || lock(&self.flushing).is_scheduled()
     }
 
-    /// A piece of background work is done: so many more updates may enter.
-    pub(super) fn piece_done(self: &Arc<Self>) {
-        if let Admission::PerPiece(bytes) = self.admission() {
+    /// Lets throttled updates write more bytes, because a chunk of background work has completed.
+    pub(super) fn on_chunk_done(self: &Arc<Self>) {
+        if let Admission::PerChunk(bytes) = self.admission() {
             let bytes = bytes as i64;
             let left = self.credit.load(Ordering::Relaxed);
-            // A value larger than the allowance is paid off over several pieces.
-            self.credit
-                .store((left + bytes).clamp(-DEBT_PIECES * bytes, 2 * bytes), Ordering::Relaxed);
+            // A value larger than the allowance is paid off over several chunks.
+            self.credit.store(
+                (left + bytes).clamp(-MAX_DEBT_CHUNKS * bytes, 2 * bytes),
+                Ordering::Relaxed,
+            );
         }
-        if self.stalled_now.load(Ordering::Acquire) > 0 {
+        if self.stalled_count.load(Ordering::Acquire) > 0 {
             self.admit_stalled();
         }
     }
 
-    fn enter(self: &Arc<Self>, key: &TableKey, work: Work) {
-        match self.turns.enter(key, work) {
-            Entered::Run(turn, work) => self.take_turn(turn, work),
-            Entered::Queued => {}
-            Entered::Refused(work) => {
-                self.figures.refused.add(1);
+    fn enqueue(self: &Arc<Self>, key: &TableKey, work: PendingUpdate) {
+        match self.key_locks.enter(key, work) {
+            EnterResult::Run(key_guard, work) => self.run_key_queue(key_guard, work),
+            EnterResult::Queued => {}
+            EnterResult::Refused(work) => {
+                self.metrics.refused.add(1);
                 work(self, key, Err(WriteError::Overloaded));
             }
         }
     }
 
-    /// Runs the work of a key until its queue is empty or the disk is needed; then a reader goes on.
-    fn take_turn(self: &Arc<Self>, mut turn: Turn<Work>, mut work: Work) {
+    /// Runs a key's queued updates. Continues on a reader thread if one needs a disk read.
+    fn run_key_queue(
+        self: &Arc<Self>,
+        mut key_guard: KeyGuard<PendingUpdate>,
+        mut work: PendingUpdate,
+    ) {
         loop {
             let found = match self.health.check() {
-                Ok(()) => self.note_damage(self.look_now(turn.key())).map_err(WriteError::Read),
+                Ok(()) => self
+                    .inspect_read_result(self.lookup_cached(key_guard.key()))
+                    .map_err(WriteError::Read),
                 Err(error) => Err(error),
             };
             match found {
-                Ok(Some(version)) => work(self, turn.key(), Ok(version)),
-                Ok(None) => return self.take_turn_on_reader(turn, work),
-                Err(error) => work(self, turn.key(), Err(error)),
+                Ok(Some(version)) => work(self, key_guard.key(), Ok(version)),
+                Ok(None) => return self.run_key_queue_on_reader(key_guard, work),
+                Err(error) => work(self, key_guard.key(), Err(error)),
             }
-            match turn.next() {
+            match key_guard.next() {
                 Some(next) => work = next,
                 None => return,
             }
         }
     }
 
-    fn take_turn_on_reader(self: &Arc<Self>, turn: Turn<Work>, work: Work) {
-        let refused = self.submit_read((turn, work), |engine, (mut turn, work)| {
-            let found = engine.note_damage(engine.look(turn.key())).map_err(WriteError::Read);
-            work(engine, turn.key(), found);
-            if let Some(next) = turn.next() {
-                engine.take_turn(turn, next);
+    fn run_key_queue_on_reader(
+        self: &Arc<Self>,
+        key_guard: KeyGuard<PendingUpdate>,
+        work: PendingUpdate,
+    ) {
+        let refused = self.submit_read((key_guard, work), |engine, (mut key_guard, work)| {
+            let found = engine
+                .inspect_read_result(engine.lookup_blocking(key_guard.key()))
+                .map_err(WriteError::Read);
+            work(engine, key_guard.key(), found);
+            if let Some(next) = key_guard.next() {
+                engine.run_key_queue(key_guard, next);
             }
         });
-        if let Err((mut turn, mut work)) = refused {
-            // Everything that waits for this key would need the same read.
+        if let Err((mut key_guard, mut work)) = refused {
+            // Every update queued for this key would need the same read.
             loop {
-                self.figures.refused.add(1);
-                work(self, turn.key(), Err(WriteError::Overloaded));
-                match turn.next() {
+                self.metrics.refused.add(1);
+                work(self, key_guard.key(), Err(WriteError::Overloaded));
+                match key_guard.next() {
                     Some(next) => work = next,
                     None => return,
                 }
@@ -280,31 +298,34 @@ impl Engine {
         }
     }
 
-    /// Puts a value without looking at what is stored. Where the key is busy, memory is full or the
-    /// observer wants the old value, it is an update like any other.
+    /// Writes a value without reading the old one. Falls back to a normal update if the key is
+    /// locked, writes are stalled or the observer needs the old value.
     pub(crate) fn put(
         self: &Arc<Self>,
         key: &TableKey,
         value: Bytes,
         durability: Durability,
     ) -> Ticket<Result<Applied<()>, WriteError>> {
-        let at_once = !self.observer.looks() && self.health.check().is_ok() && !self.has_to_wait();
-        if at_once && let Some(passing) = self.turns.pass(key) {
+        let fast_path = !self.observer.looks() && self.health.check().is_ok() && !self.must_stall();
+        if fast_path && let Some(guard) = self.key_locks.try_lock_idle(key) {
             let gate = shared(&self.gate);
             let applied = self
                 .health
                 .check()
                 .and_then(|()| self.apply_value(gate, key, None, Some(value), durability));
-            drop(passing);
+            drop(guard);
             self.freeze_if_full();
             return Ticket::ready(applied.map(|durable| Applied { out: (), durable }));
         }
         self.update(key, durability, |_| (Change::Put(value), ()))
     }
 
-    /// Runs the closure of an update and applies its change to a key whose turn the caller holds and
-    /// whose newest version was `old` when it was looked up. The gate is held over both: a range drop
-    /// that came in between has taken the old value away, and none comes before the change is applied.
+    /// Runs an update's closure and applies its change. The caller holds the key's lock, and `old`
+    /// was the newest version at lookup time.
+    ///
+    /// A range drop takes `gate` exclusively, and this function holds it shared across both steps.
+    /// So a drop since the lookup hides the old value, and none can come between the closure and
+    /// the change.
     pub(super) fn apply<T>(
         self: &Arc<Self>,
         key: &TableKey,
@@ -313,8 +334,9 @@ impl Engine {
         f: impl FnOnce(Option<&[u8]>) -> (Change, T),
     ) -> Result<Applied<T>, WriteError> {
         let gate = shared(&self.gate);
-        // Who counts in its closure must not have counted what is then refused. A store that closes is no
-        // more asked what it counted, and what changes nothing may still end.
+        // Check health first, so that a closure that updates counters does not count a rejected
+        // write. A closing store is exempt: its counters are not read again, and updates that
+        // change nothing may still succeed.
         self.health.check().or_else(|error| match error {
             WriteError::Closed => Ok(()),
             error => Err(error),
@@ -333,8 +355,8 @@ impl Engine {
         Ok(Applied { out, durable })
     }
 
-    /// Log, memory, observer: under the gate, for a key whose turn the caller holds, and after a look at
-    /// the health of the store under the same gate.
+    /// Applies a value to the log, the memtable and the observer. The caller holds the key's lock,
+    /// and has checked the store's health under `gate`.
     fn apply_value(
         self: &Arc<Self>,
         gate: RwLockReadGuard<'_, ()>,
@@ -351,11 +373,11 @@ impl Engine {
             return Err(WriteError::Closed);
         }
         let appended = {
-            // Half of what follows would leave log, memory and observer at odds.
-            let _watch = PanicWatch { health: &self.health, what: "applying a change" };
+            // A panic in this block would leave the log, memtable and observer inconsistent.
+            let _panic_guard = FailOnPanic { health: &self.health, operation: "applying a change" };
             let appended = match old.and(value.as_ref()).and_then(|new| self.patch(key, new)) {
                 Some(patch) => {
-                    self.log.append_record(key, record::Framing::Patch(&patch), durability)
+                    self.log.append_record(key, record::ChangeRef::Patch(&patch), durability)
                 }
                 None => self.log.append(key, value.as_ref(), durability),
             };
@@ -366,18 +388,19 @@ impl Engine {
             appended
         };
         drop(gate);
-        if self.slowed.load(Ordering::Relaxed) {
+        if self.throttled.load(Ordering::Relaxed) {
             self.credit.fetch_sub(bytes as i64, Ordering::Relaxed);
         }
         self.schedule_log(appended.schedule);
         Ok(appended.durable)
     }
 
-    /// Only against a version in the active memtable, which is in the log too: a replay should not depend on a table.
+    /// Encodes `new` as a patch against the version in the active memtable, if any. That version is
+    /// also in the log, so replay does not depend on a table.
     fn patch(&self, key: &TableKey, new: &[u8]) -> Option<Vec<u8>> {
         let base =
             (new.len() >= patch::VALUE_MIN_BYTES).then(|| self.state.load().active.get(key))??;
-        patch::between((base.sequence, &base.value?), new)
+        patch::diff((base.sequence, &base.value?), new)
     }
 
     pub(super) fn freeze_if_full(self: &Arc<Self>) {
@@ -386,14 +409,13 @@ impl Engine {
         }
     }
 
-    /// Submits the job that writes the log.
     pub(crate) fn schedule_log(self: &Arc<Self>, schedule: bool) {
         if schedule {
-            self.log.job_starts();
-            self.submit_vital(Lane::Sync, |engine| {
-                for _ in 0..GATHER_LOOKS {
+            self.log.mark_job_started();
+            self.submit_critical(Lane::Sync, |engine| {
+                for _ in 0..GROUP_COMMIT_WAITS {
                     if engine.log.expects_tasks() {
-                        engine.maintenance.hold_back(Lane::Sync, GATHER);
+                        engine.maintenance.hold_back(Lane::Sync, GROUP_COMMIT_WAIT);
                     }
                 }
                 let again = engine.log.run();
@@ -404,20 +426,20 @@ impl Engine {
     }
 }
 
-/// What the log tells its store, as long as there is one.
+/// Forwards the log's callbacks to the engine, unless the engine was dropped.
 pub(crate) struct LogOwner(pub(crate) Weak<Engine>);
 
-impl Owner for LogOwner {
+impl LogJobRunner for LogOwner {
     fn submit(&self) {
         if let Some(engine) = self.0.upgrade() {
             engine.schedule_log(true);
         }
     }
 
-    fn ran(&self) {
+    fn on_write_done(&self) {
         let Some(engine) = self.0.upgrade() else { return };
-        engine.settle_failure();
-        if engine.stalled_now.load(Ordering::Acquire) > 0 {
+        engine.propagate_failure();
+        if engine.stalled_count.load(Ordering::Acquire) > 0 {
             engine.admit_stalled();
         }
     }

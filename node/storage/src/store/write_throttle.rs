@@ -1,29 +1,29 @@
 //! Write throttling while flushes or compactions fall behind, as a pure function.
 //!
 //! Without it, writers run at full speed until memory or level 0 is full, then stall for a whole
-//! flush or compaction. Instead, each unit of background work (see `compaction::pace`) admits a
-//! number of bytes, fewer as the limit nears. No clock is needed: in simulation the delay is the
-//! virtual time of the background work. Without background work there is no delay.
+//! flush or compaction. Instead, each chunk that background work writes (see `compaction::pace`)
+//! admits a number of bytes, fewer as the limit nears. Writers thus wait for progress, not for a
+//! clock, which also works in simulation. Without background work there is no delay.
 
 use crate::disk::PIECE_BYTES;
 
-/// Let in at the beginning, for each byte of background work.
-const MOST: u64 = 4;
-/// Let in at the end, as a part of each byte of background work.
-const LEAST_PART: u64 = 4;
-/// The same beside a compaction that is much larger than the room left in level 0.
-const TRICKLE_PART: u64 = 256;
+/// Bytes admitted per byte of background work when throttling begins.
+const MAX_RATIO: u64 = 4;
+/// Near the limit, one byte is admitted per this many bytes of background work.
+const MIN_DIVISOR: u64 = 4;
+/// Replaces `MIN_DIVISOR` during a compaction that is much larger than the headroom in level 0.
+const TRICKLE_DIVISOR: u64 = 256;
 
-/// How far behind the background is.
+/// How far flushes and compactions are behind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Load {
-    /// Memtables that wait for their flush, and how many there may be.
+pub(crate) struct Backlog {
+    /// Memtables waiting to be flushed; `frozen_max` is the limit.
     pub(crate) frozen: usize,
     pub(crate) frozen_max: usize,
-    /// Bytes in the active memtable, and its size.
+    /// Bytes in the active memtable; `active_max` is its capacity.
     pub(crate) active: usize,
     pub(crate) active_max: usize,
-    /// Tables in level 0, at how many they are merged, and at how many updates stop.
+    /// Tables in level 0. Compaction starts at `level0_tables`, and updates stop at `level0_stop`.
     pub(crate) level0: usize,
     pub(crate) level0_tables: usize,
     pub(crate) level0_stop: usize,
@@ -31,20 +31,16 @@ pub(crate) struct Load {
     pub(crate) compaction_bytes: u64,
 }
 
-/// What may enter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Admission {
-    /// Everything.
     Free,
-    /// So many bytes for each piece of background work.
-    PerPiece(u64),
-    /// Nothing.
+    /// This many bytes per chunk of background work.
+    PerChunk(u64),
     Stop,
 }
 
-/// Judges a load.
-pub(crate) fn admission(load: &Load) -> Admission {
-    // Memory: the last memtable there may be is filling; from its half on.
+pub(crate) fn admission(load: &Backlog) -> Admission {
+    // Memory throttling begins when the last permitted memtable is half full.
     let memory = match load.frozen >= load.frozen_max {
         true => percent(load.active, load.active_max / 2, load.active_max),
         false => 0,
@@ -55,35 +51,36 @@ pub(crate) fn admission(load: &Load) -> Admission {
         0 => Admission::Free,
         100.. => Admission::Stop,
         behind => {
-            let most = PIECE_BYTES * MOST * (100 - behind) / 100;
-            let bytes = most.max(PIECE_BYTES / LEAST_PART);
-            Admission::PerPiece(if level0 > 0 { bytes.min(sustainable(load)) } else { bytes })
+            let allowance = PIECE_BYTES * MAX_RATIO * (100 - behind) / 100;
+            let bytes = allowance.max(PIECE_BYTES / MIN_DIVISOR);
+            Admission::PerChunk(if level0 > 0 { bytes.min(sustainable_bytes(load)) } else { bytes })
         }
     }
 }
 
-/// Level 0 gains no room until the running compaction ends, so what is left is spread over all of that. The rate falls
-/// with the room, which leaves about a third of it for the next compaction.
-fn sustainable(load: &Load) -> u64 {
+/// Returns the bytes per chunk that spread level 0's headroom over the whole running compaction,
+/// since no headroom is freed until that ends. The rate falls with the headroom, so about a third
+/// of it is left for the next compaction.
+fn sustainable_bytes(load: &Backlog) -> u64 {
     let tables = load.level0_stop.saturating_sub(load.level0 + load.frozen);
-    let room = tables.saturating_mul(load.active_max).saturating_sub(load.active) as u64;
-    let pieces = load.compaction_bytes.div_ceil(PIECE_BYTES);
-    room.checked_div(pieces).unwrap_or(u64::MAX).max(PIECE_BYTES / TRICKLE_PART)
+    let headroom = tables.saturating_mul(load.active_max).saturating_sub(load.active) as u64;
+    let chunks = load.compaction_bytes.div_ceil(PIECE_BYTES);
+    headroom.checked_div(chunks).unwrap_or(u64::MAX).max(PIECE_BYTES / TRICKLE_DIVISOR)
 }
 
-/// How much of the way from `start` (exclusive) to `end` is gone.
-fn percent(now: usize, start: usize, end: usize) -> u64 {
-    if now >= end {
+/// Returns the position of `value` between `start` (exclusive) and `end`, in percent.
+fn percent(value: usize, start: usize, end: usize) -> u64 {
+    if value >= end {
         return 100;
     }
-    (now.saturating_sub(start) as u64 * 100).div_ceil((end - start).max(1) as u64).min(99)
+    (value.saturating_sub(start) as u64 * 100).div_ceil((end - start).max(1) as u64).min(99)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const CALM: Load = Load {
+    const IDLE: Backlog = Backlog {
         frozen: 1,
         frozen_max: 2,
         active: 99,
@@ -94,20 +91,20 @@ mod tests {
         compaction_bytes: 0,
     };
 
-    fn all(loads: impl Iterator<Item = Load>) -> Vec<u64> {
+    fn allowances(loads: impl Iterator<Item = Backlog>) -> Vec<u64> {
         loads
             .map(|load| match admission(&load) {
                 Admission::Free => u64::MAX,
-                Admission::PerPiece(bytes) => bytes,
+                Admission::PerChunk(bytes) => bytes,
                 Admission::Stop => 0,
             })
             .collect()
     }
 
     #[test]
-    fn it_slows_down_step_by_step_and_stops_at_the_end() {
-        let memory = all((0..=100).map(|active| Load { frozen: 2, active, ..CALM }));
-        let level0 = all((0..=16).map(|level0| Load { level0, ..CALM }));
+    fn throttle_slows_gradually_then_stops() {
+        let memory = allowances((0..=100).map(|active| Backlog { frozen: 2, active, ..IDLE }));
+        let level0 = allowances((0..=16).map(|level0| Backlog { level0, ..IDLE }));
         for (steps, free, longest) in [(memory, 51, 100), (level0, 11, 16)] {
             assert!(steps.is_sorted_by(|a, b| a >= b), "{steps:?}");
             assert!(steps[..free].iter().all(|step| *step == u64::MAX), "{steps:?}");
@@ -120,33 +117,34 @@ mod tests {
     fn writes_continue_throughout_a_large_compaction() {
         for (active_max, compaction_bytes) in [(4 << 20, 800 << 20), (32 << 20, 4 << 30)] {
             let mut load =
-                Load { frozen: 0, active: 0, active_max, level0: 11, compaction_bytes, ..CALM };
-            for piece in 0..compaction_bytes / PIECE_BYTES {
-                let Admission::PerPiece(bytes) = admission(&load) else {
-                    panic!("stopped at piece {piece}")
+                Backlog { frozen: 0, active: 0, active_max, level0: 11, compaction_bytes, ..IDLE };
+            for chunk in 0..compaction_bytes / PIECE_BYTES {
+                let Admission::PerChunk(bytes) = admission(&load) else {
+                    panic!("stopped at chunk {chunk}")
                 };
                 load.active += bytes as usize;
                 load.level0 += load.active / active_max;
                 load.active %= active_max;
             }
-            assert_eq!(load.level0, 14, "most of the room is used");
+            assert_eq!(load.level0, 14, "most of the headroom is used");
         }
     }
 
     #[test]
-    fn the_worst_of_both_counts() {
-        let load = Load { frozen: 2, active: 60, level0: 15, ..CALM };
-        assert_eq!(admission(&load), admission(&Load { level0: 15, ..CALM }));
-        assert_eq!(admission(&Load { level0: 16, ..load }), Admission::Stop);
-        assert_eq!(admission(&Load { active: 100, ..load }), Admission::Stop);
-        assert_eq!(admission(&CALM), Admission::Free);
+    fn throttle_applies_stricter_of_both_limits() {
+        let load = Backlog { frozen: 2, active: 60, level0: 15, ..IDLE };
+        assert_eq!(admission(&load), admission(&Backlog { level0: 15, ..IDLE }));
+        assert_eq!(admission(&Backlog { level0: 16, ..load }), Admission::Stop);
+        assert_eq!(admission(&Backlog { active: 100, ..load }), Admission::Stop);
+        assert_eq!(admission(&IDLE), Admission::Free);
     }
 
     #[test]
-    fn bounds_as_small_as_they_may_be_are_no_trouble() {
-        let tight = Load { frozen_max: 1, active_max: 1, level0_tables: 1, level0_stop: 2, ..CALM };
-        assert_eq!(admission(&Load { level0: 2, frozen: 0, ..tight }), Admission::Stop);
-        assert_eq!(admission(&Load { level0: 1, active: 1, ..tight }), Admission::Stop);
-        assert_eq!(admission(&Load { level0: 1, active: 0, ..tight }), Admission::Free);
+    fn throttle_works_with_minimal_limits() {
+        let tight =
+            Backlog { frozen_max: 1, active_max: 1, level0_tables: 1, level0_stop: 2, ..IDLE };
+        assert_eq!(admission(&Backlog { level0: 2, frozen: 0, ..tight }), Admission::Stop);
+        assert_eq!(admission(&Backlog { level0: 1, active: 1, ..tight }), Admission::Stop);
+        assert_eq!(admission(&Backlog { level0: 1, active: 0, ..tight }), Admission::Free);
     }
 }

@@ -1,36 +1,34 @@
-//! Walking a table in order, for scans, streams of a partition and compaction.
+//! Ordered iteration over a table, for scans, partition streams and compaction.
 //!
-//! A cursor reads the file in windows that grow from 8 KiB to the read-ahead that it was given and
-//! never reach behind the end of its range; it holds one window at a time. It goes past the block cache
-//! in both directions, so a scan can neither push out hot blocks nor skew the cache's counters.
+//! A cursor buffers one window of the file at a time. Windows grow from 8 KiB to the given
+//! read-ahead, and never extend past the end of the range. The cursor neither reads nor fills the
+//! block cache, so a scan cannot evict hot blocks or skew the cache's counters.
 
 use super::block::{BadBlock, Block, BlockCursor};
-use super::frame::{Handle, Kind};
-use super::index_cursor::Places;
+use super::frame::{BlockHandle, BlockKind};
+use super::index_cursor::IndexCursor;
 use super::lookup::ReadMode;
 use super::{Table, TableError};
 use bytes::Bytes;
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// First window of a cursor in bytes.
 const FIRST_WINDOW_BYTES: usize = 8 << 10;
 
-/// A walk over entries in table order: key ascending, newest version first.
+/// An iterator over entries in table order: key ascending, newest version first.
 ///
-/// After an error the cursor is spent; what it stood on before was right.
+/// After an error the cursor is unusable, but the entries that it yielded before are correct.
 pub trait Cursor {
-    /// Whether the cursor stands on an entry.
+    /// Whether the cursor points at an entry.
     fn valid(&self) -> bool;
     /// Encoded key of the entry. Meaningful only while [`valid`](Cursor::valid).
     fn key(&self) -> &[u8];
-    /// The key, sharing a larger piece of memory.
+    /// Returns the key, sharing a larger buffer.
     fn shared_key(&self) -> Bytes;
-    /// Sequence number of the entry.
     fn seq(&self) -> u64;
-    /// Value of the entry, `None` for an erase mark. May share a larger piece of memory.
+    /// Returns the value, or `None` for an erase marker. May share a larger buffer.
     fn value(&self) -> Option<Bytes>;
-    /// Goes to the next entry.
+    /// Moves to the next entry.
     fn advance(&mut self) -> Result<(), TableError>;
 }
 
@@ -60,30 +58,30 @@ impl<C: Cursor + ?Sized> Cursor for Box<C> {
     }
 }
 
-struct Window {
+struct ReadWindow {
     offset: u64,
     bytes: Bytes,
 }
 
-/// A [`Cursor`] over a range of one table. Waits for the disk unless it was told not to; then it ends with
-/// [`TableError::NeedsDisk`] where it would have to.
+/// A [`Cursor`] over a range of one table. In [`ReadMode::CachedOnly`], it fails with
+/// [`TableError::NeedsDisk`] instead of blocking on the disk.
 pub struct TableCursor {
     table: Arc<Table>,
     mode: ReadMode,
     end: Bound<Bytes>,
     read_ahead: usize,
     next_window: usize,
-    /// No window reaches behind this offset.
+    /// No window extends past this offset.
     limit: u64,
-    window: Window,
-    places: Places,
+    window: ReadWindow,
+    index_cursor: IndexCursor,
     entries: Option<BlockCursor>,
-    data_at: Handle,
+    data_handle: BlockHandle,
 }
 
 impl Table {
-    /// A cursor on the first entry of a range of encoded keys. Windows hold at most
-    /// `read_ahead_bytes`, or one block if it is larger.
+    /// Returns a cursor at the first entry of a range of encoded keys. Windows hold at most
+    /// `read_ahead_bytes`, or one block if that is larger.
     pub fn scan(
         self: &Arc<Self>,
         start: Bound<&[u8]>,
@@ -93,7 +91,7 @@ impl Table {
         self.scan_as(start, end, read_ahead_bytes, ReadMode::Blocking)
     }
 
-    /// As [`scan`](Self::scan), in a mode.
+    /// Like [`scan`](Self::scan), with an explicit read mode.
     pub fn scan_as(
         self: &Arc<Self>,
         start: Bound<&[u8]>,
@@ -103,16 +101,18 @@ impl Table {
     ) -> Result<TableCursor, TableError> {
         let mut limit = self.properties.data_end;
         if let Bound::Included(key) | Bound::Excluded(key) = end {
-            // Versions of the last key may span blocks: stop behind the first greater key's block.
+            // Versions of the last key may span blocks, so stop at the block of the next possible
+            // key.
             let mut beyond = key.to_vec();
             beyond.push(0);
-            limit = self.place_of(&beyond, mode)?.and_then(Handle::end).unwrap_or(limit);
+            limit =
+                self.block_handle_for(&beyond, mode)?.and_then(BlockHandle::end).unwrap_or(limit);
         }
         let from: &[u8] = match start {
             Bound::Included(key) | Bound::Excluded(key) => key,
             Bound::Unbounded => &[],
         };
-        let places = Places::seek(self, from, mode)?;
+        let index_cursor = IndexCursor::seek(self, from, mode)?;
         let mut cursor = TableCursor {
             table: self.clone(),
             mode,
@@ -120,30 +120,30 @@ impl Table {
             read_ahead: read_ahead_bytes,
             next_window: FIRST_WINDOW_BYTES.min(read_ahead_bytes),
             limit,
-            window: Window { offset: 0, bytes: Bytes::new() },
-            places,
+            window: ReadWindow { offset: 0, bytes: Bytes::new() },
+            index_cursor,
             entries: None,
-            data_at: self.properties.top,
+            data_handle: self.properties.top,
         };
-        cursor.settle(Some(from))?;
+        cursor.load_block(Some(from))?;
         while matches!(start, Bound::Excluded(key) if cursor.valid() && cursor.key() == key) {
             cursor.advance()?;
         }
-        cursor.stop_behind_end();
+        cursor.invalidate_past_end();
         Ok(cursor)
     }
 }
 
 impl TableCursor {
-    fn malformed(&self, at: Handle) -> TableError {
+    fn malformed(&self, at: BlockHandle) -> TableError {
         self.table.malformed(at)
     }
 
-    /// Opens the data block that the index stands on, and the next ones until there is an entry.
-    fn settle(&mut self, from: Option<&[u8]>) -> Result<(), TableError> {
+    /// Loads data blocks from the current index position until one yields an entry.
+    fn load_block(&mut self, from: Option<&[u8]>) -> Result<(), TableError> {
         self.entries = None;
-        while let Some(at) = self.places.current()? {
-            self.data_at = at;
+        while let Some(at) = self.index_cursor.current()? {
+            self.data_handle = at;
             let block = self.data_block(at)?;
             let entries = match from {
                 Some(key) => BlockCursor::seek(block, key, u64::MAX),
@@ -154,14 +154,14 @@ impl TableCursor {
                 self.entries = Some(entries);
                 return Ok(());
             }
-            self.places.advance()?;
+            self.index_cursor.advance()?;
         }
         Ok(())
     }
 
-    fn data_block(&mut self, at: Handle) -> Result<Block, TableError> {
-        self.table.check_place(at)?;
-        let inside = |window: &Window| {
+    fn data_block(&mut self, at: BlockHandle) -> Result<Block, TableError> {
+        self.table.check_bounds(at)?;
+        let inside = |window: &ReadWindow| {
             let start = usize::try_from(at.offset.checked_sub(window.offset)?).ok()?;
             let end = start.checked_add(at.len as usize)?;
             (end <= window.bytes.len()).then(|| window.bytes.slice(start..end))
@@ -169,28 +169,28 @@ impl TableCursor {
         let stored = match inside(&self.window) {
             Some(stored) => stored,
             None => {
-                let room = self.limit.saturating_sub(at.offset);
-                let bytes = self.next_window.min(usize::try_from(room).unwrap_or(usize::MAX));
+                let remaining = self.limit.saturating_sub(at.offset);
+                let bytes = self.next_window.min(usize::try_from(remaining).unwrap_or(usize::MAX));
                 self.next_window = (self.next_window.saturating_mul(2)).min(self.read_ahead);
                 let mut buffer = vec![0; bytes.max(at.len as usize)];
                 match self.mode {
                     ReadMode::Blocking => self.table.read(at.offset, &mut buffer)?,
                     ReadMode::CachedOnly => {
-                        let there = self.table.file.try_read_cached(at.offset, &mut buffer);
-                        if !there.unwrap_or(false) {
+                        let is_cached = self.table.file.try_read_cached(at.offset, &mut buffer);
+                        if !is_cached.unwrap_or(false) {
                             return Err(TableError::NeedsDisk);
                         }
                     }
                 }
-                self.window = Window { offset: at.offset, bytes: buffer.into() };
+                self.window = ReadWindow { offset: at.offset, bytes: buffer.into() };
                 self.window.bytes.slice(..at.len as usize)
             }
         };
-        let content = self.table.open_block(&stored, at, Kind::Data)?;
+        let content = self.table.open_block(&stored, at, BlockKind::Data)?;
         Block::parse(content).map_err(|BadBlock| self.malformed(at))
     }
 
-    fn stop_behind_end(&mut self) {
+    fn invalidate_past_end(&mut self) {
         let inside = match (&self.end, &self.entries) {
             (_, None) | (Bound::Unbounded, _) => true,
             (Bound::Included(end), Some(entries)) => entries.key() <= end.as_ref(),
@@ -203,10 +203,10 @@ impl TableCursor {
 
     fn step(&mut self) -> Result<(), TableError> {
         let Some(entries) = &mut self.entries else { return Ok(()) };
-        entries.advance().map_err(|BadBlock| self.table.malformed(self.data_at))?;
+        entries.advance().map_err(|BadBlock| self.table.malformed(self.data_handle))?;
         if !entries.valid() {
-            self.places.advance()?;
-            self.settle(None)?;
+            self.index_cursor.advance()?;
+            self.load_block(None)?;
         }
         Ok(())
     }
@@ -234,11 +234,11 @@ impl Cursor for TableCursor {
     }
 
     fn advance(&mut self) -> Result<(), TableError> {
-        let done = self.step();
-        if done.is_err() {
+        let result = self.step();
+        if result.is_err() {
             self.entries = None;
         }
-        self.stop_behind_end();
-        done
+        self.invalidate_past_end();
+        result
     }
 }

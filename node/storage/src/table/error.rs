@@ -1,17 +1,17 @@
-//! What can go wrong with a table.
+//! SSTable errors.
 
 use crate::error::{Damage, IoFailure, OpenError, ReadError};
 use std::path::PathBuf;
 
-/// Why a table could not be written, opened or read. It never means "absent".
+/// A failure to write, open or read a table. Never means that a key is absent.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TableError {
-    /// The disk failed. Reading: nothing changed, a retry may help. Writing: the unfinished file is
-    /// worthless; remove it and write another under a new id.
+    /// The disk failed. A read changed nothing and may be retried. After a write, remove the
+    /// unfinished file and write another under a new id.
     #[error("{0}")]
     Io(#[from] IoFailure),
-    /// The stored bytes are not what was written; they were not returned. No retry helps: the table
-    /// has to be quarantined and its ranges repaired from replicas.
+    /// The stored bytes are corrupt, and were not returned. Retrying does not help: the table must
+    /// be quarantined and its ranges repaired from replicas.
     #[error("{0}")]
     Damaged(#[from] Damage),
     /// Written by a newer version. Nothing was changed; start that version.
@@ -21,30 +21,29 @@ pub enum TableError {
         path = .path.display()
     )]
     NewerVersion {
-        /// The table file.
         path: PathBuf,
-        /// Its version.
+        /// The file's format version.
         found: u32,
-        /// The newest version that this program reads.
+        /// The newest version that this binary reads.
         known: u32,
     },
-    /// Entries were added out of order, or none was added: a defect of the caller. The file is
-    /// worthless.
+    /// The caller added entries out of order, or added none. The file is unusable.
     #[error("internal error: an SSTable needs at least one entry, in strictly ascending order")]
     Unsorted,
-    /// One entry is larger than a block can be. The file is worthless; no retry helps.
+    /// An entry exceeds the maximum block size. The file is unusable, and retrying does not help.
     #[error("an entry of {bytes} bytes exceeds the block size limit of {limit}")]
     TooLarge {
-        /// Bytes of the entry.
+        /// Size of the entry.
         bytes: u64,
-        /// The most that one block can have.
+        /// Maximum block size.
         limit: u64,
     },
-    /// Only the device has what is needed, and the caller may not wait for it. Nothing changed; ask again
-    /// where waiting is allowed.
+    /// The data must be read from disk, but the caller may not block. Nothing changed; retry on a
+    /// thread that may block.
     #[error("the lookup needs a disk read, but the caller cannot block")]
     NeedsDisk,
-    /// The caller's pace hook ended a long run (scrub or compaction). Nothing was lost; start it again.
+    /// The callback passed to [`Table::verify`](super::Table::verify) returned false, which ends
+    /// the scrub early. Nothing was changed.
     #[error("interrupted before completion")]
     Stopped,
 }

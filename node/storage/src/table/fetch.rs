@@ -1,128 +1,122 @@
-//! Getting one block of a table: from memory, the cache, the page cache or the device.
+//! Fetches one block of a table from memory, the block cache, the page cache or the disk.
 //!
-//! Everything that leaves this file was verified against its checksum and place.
+//! Every returned block was verified against its checksum and location.
 
 use super::block::{BadBlock, Block};
 use super::bloom_filter::{self, PAGE_BLOCKS, PAGE_BYTES};
-use super::frame::{Handle, Kind, SEAL_BYTES, Unsealed, content_bytes, unseal};
+use super::frame::{BlockHandle, BlockKind, SEAL_BYTES, UnsealError, content_bytes, unseal};
 use super::lookup::ReadMode;
 use super::{Table, TableError};
 use crate::error::{Damage, IoFailure};
 use bytes::Bytes;
 use std::sync::PoisonError;
 
-/// Blocks larger than this are left to the reader pool: checking them takes too long for a worker.
+/// Larger blocks go to a reader thread, because verifying them would hold up the caller too long.
 pub(super) const CACHED_READ_MAX_BYTES: u32 = 256 << 10;
 
-/// What the filter says of a hash.
-pub(super) enum Filtered {
-    /// Surely absent.
+pub(super) enum FilterResult {
     No,
-    /// Ask the index.
     Maybe,
     /// The page is not in memory.
     NeedsDisk,
 }
 
 impl Table {
-    /// Asks the filter page of a hash. A page that cannot be had, now or ever, never says "no".
-    pub(super) fn filter_says(&self, hash: u64, mode: ReadMode) -> Filtered {
+    /// Checks a hash against the filter. A page that is unavailable or damaged never yields `No`.
+    pub(super) fn check_filter(&self, hash: u64, mode: ReadMode) -> FilterResult {
         if let Some(resident) = &self.filter {
-            return if resident.may_hold(hash) { Filtered::Maybe } else { Filtered::No };
+            return if resident.may_contain(hash) { FilterResult::Maybe } else { FilterResult::No };
         }
-        let block = bloom_filter::block_of(hash, self.properties.filter_blocks);
+        let block = bloom_filter::block_index(hash, self.properties.filter_blocks);
         let (page, within) = (block / PAGE_BLOCKS, (block % PAGE_BLOCKS) as usize);
-        let judge = |content: &Bytes| {
+        let check_page = |content: &Bytes| {
             let start = (within * bloom_filter::BLOCK_BYTES).min(content.len());
-            if bloom_filter::may_hold(&content[start..], hash) {
-                Filtered::Maybe
+            if bloom_filter::may_contain(&content[start..], hash) {
+                FilterResult::Maybe
             } else {
-                Filtered::No
+                FilterResult::No
             }
         };
         let handle = self.page_handle(page);
         if let Some(content) = self.context.cache.get(self.id().0, handle.offset) {
-            return judge(&content);
+            return check_page(&content);
         }
-        let known_bad = || {
+        let is_known_bad = || {
             self.faults.lock().unwrap_or_else(PoisonError::into_inner).contains_key(&handle.offset)
         };
-        if known_bad() {
-            return Filtered::Maybe;
+        if is_known_bad() {
+            return FilterResult::Maybe;
         }
-        match self.fetch(handle, Kind::Filter, mode) {
+        match self.fetch(handle, BlockKind::Filter, mode) {
             Ok(Some(content)) => {
-                self.context.cache.keep(self.id().0, handle.offset, content.clone());
-                judge(&content)
+                self.context.cache.insert(self.id().0, handle.offset, content.clone());
+                check_page(&content)
             }
-            Ok(None) => Filtered::NeedsDisk,
+            Ok(None) => FilterResult::NeedsDisk,
             Err(error) => {
                 self.record_fault(handle.offset, error.to_string());
-                Filtered::Maybe
+                FilterResult::Maybe
             }
         }
     }
 
-    /// Pages of the filter.
     pub(super) fn page_count(&self) -> u64 {
         self.properties.filter_blocks.div_ceil(PAGE_BLOCKS)
     }
 
-    /// Place of a filter page: pages are full but the last.
-    pub(super) fn page_handle(&self, page: u64) -> Handle {
+    /// Returns the location of a filter page. All pages but the last are full.
+    pub(super) fn page_handle(&self, page: u64) -> BlockHandle {
         let blocks = self.properties.filter_blocks.saturating_sub(page.saturating_mul(PAGE_BLOCKS));
         let content = blocks.min(PAGE_BLOCKS) as usize * bloom_filter::BLOCK_BYTES;
         let stride = (PAGE_BYTES + SEAL_BYTES) as u64;
         let offset = self.properties.filter_offset.saturating_add(page.saturating_mul(stride));
-        Handle { offset, len: (content + SEAL_BYTES) as u32 }
+        BlockHandle { offset, len: (content + SEAL_BYTES) as u32 }
     }
 
-    pub(super) fn record_fault(&self, offset: u64, why: String) {
+    pub(super) fn record_fault(&self, offset: u64, reason: String) {
         self.context.counters.count_filter_fault();
-        self.faults.lock().unwrap_or_else(PoisonError::into_inner).insert(offset, why);
+        self.faults.lock().unwrap_or_else(PoisonError::into_inner).insert(offset, reason);
     }
 
-    /// A data block or index partition: cached, or read and offered to the cache. `None` when only the
-    /// device has it and the mode forbids waiting.
+    /// Returns a data block or index partition from the cache, or reads it and offers it to the
+    /// cache. Returns `None` if that needs a disk read and `mode` forbids blocking.
     pub(super) fn block(
         &self,
-        handle: Handle,
-        kind: Kind,
+        handle: BlockHandle,
+        kind: BlockKind,
         mode: ReadMode,
     ) -> Result<Option<Block>, TableError> {
         match self.cached(handle)? {
             Some(block) => Ok(Some(block)),
-            None => self.read_and_keep(handle, kind, mode),
+            None => self.read_and_cache(handle, kind, mode),
         }
     }
 
-    /// A block that the cache holds.
-    pub(super) fn cached(&self, handle: Handle) -> Result<Option<Block>, TableError> {
+    pub(super) fn cached(&self, handle: BlockHandle) -> Result<Option<Block>, TableError> {
         let content = self.context.cache.get(self.id().0, handle.offset);
         content.map(Block::parse).transpose().map_err(|BadBlock| self.malformed(handle))
     }
 
-    /// As [`Table::block`], for one that the cache does not hold.
-    pub(super) fn read_and_keep(
+    /// The cache-miss path of [`Table::block`].
+    pub(super) fn read_and_cache(
         &self,
-        handle: Handle,
-        kind: Kind,
+        handle: BlockHandle,
+        kind: BlockKind,
         mode: ReadMode,
     ) -> Result<Option<Block>, TableError> {
         let Some(content) = self.fetch(handle, kind, mode)? else { return Ok(None) };
         let block = Block::parse(content.clone()).map_err(|BadBlock| self.malformed(handle))?;
-        self.context.cache.keep(self.id().0, handle.offset, content);
+        self.context.cache.insert(self.id().0, handle.offset, content);
         Ok(Some(block))
     }
 
-    /// Reads and verifies a block from the file.
     pub(super) fn fetch(
         &self,
-        handle: Handle,
-        kind: Kind,
+        handle: BlockHandle,
+        kind: BlockKind,
         mode: ReadMode,
     ) -> Result<Option<Bytes>, TableError> {
-        self.check_place(handle)?;
+        self.check_bounds(handle)?;
         if mode == ReadMode::CachedOnly && handle.len > CACHED_READ_MAX_BYTES {
             return Ok(None);
         }
@@ -146,21 +140,26 @@ impl Table {
     pub(super) fn open_block(
         &self,
         stored: &Bytes,
-        handle: Handle,
-        kind: Kind,
+        handle: BlockHandle,
+        kind: BlockKind,
     ) -> Result<Bytes, TableError> {
         unseal(stored, kind, self.id(), handle.offset)
-            .map_err(|why| self.refused(handle, kind, why))
+            .map_err(|error| self.corruption_error(handle, kind, error))
     }
 
-    pub(super) fn refused(&self, at: Handle, kind: Kind, why: Unsealed) -> TableError {
+    pub(super) fn corruption_error(
+        &self,
+        at: BlockHandle,
+        kind: BlockKind,
+        error: UnsealError,
+    ) -> TableError {
         self.context.counters.count_damage();
-        self.damage(at.offset, format!("{}: {}", kind.name(), why.reason())).into()
+        self.damage(at.offset, format!("{}: {}", kind.name(), error.reason())).into()
     }
 
-    /// Refuses places outside the file before memory is allocated for them.
-    pub(super) fn check_place(&self, handle: Handle) -> Result<(), TableError> {
-        if handle.end().is_some_and(|end| end <= self.properties_at.offset) {
+    /// Rejects a handle that points outside the file, before memory is allocated for it.
+    pub(super) fn check_bounds(&self, handle: BlockHandle) -> Result<(), TableError> {
+        if handle.end().is_some_and(|end| end <= self.properties_handle.offset) {
             return Ok(());
         }
         Err(self.damage(handle.offset, "the index points outside the file".into()).into())
@@ -172,7 +171,7 @@ impl Table {
         })
     }
 
-    pub(super) fn malformed(&self, at: Handle) -> TableError {
+    pub(super) fn malformed(&self, at: BlockHandle) -> TableError {
         self.context.counters.count_damage();
         self.damage(at.offset, "malformed block".into()).into()
     }

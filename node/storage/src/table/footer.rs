@@ -1,30 +1,30 @@
-//! The fixed ends of a table file and the properties that describe it.
+//! The header, trailer and properties of a table file.
 //!
-//! The header says "table, version, id" so that a foreign file is refused at once; the trailer, at the
-//! very end, leads to the properties block, which leads to everything else. Versions are judged before
-//! checksums, from places that no later version may move: a newer file is named as newer, not as
-//! damaged. Properties are tagged; a reader must refuse an unknown tag below 128 and may skip one from
-//! 128 on, so later versions can add facts. Layout: `docs/internals/storage-format.md`, "SSTable".
+//! The header holds the magic number, version and table id, so that a foreign file is rejected
+//! immediately. The trailer points to the properties block, which points to everything else. No
+//! later format may move the version fields, so that a newer file is reported as newer rather than
+//! damaged.
+//!
+//! Properties are tagged so that later versions can add more. A reader must reject an unknown tag
+//! below 128, and may skip unknown tags from 128 on. Layout: `docs/internals/storage-format.md`,
+//! "SSTable".
 
-use super::frame::{Handle, placed_crc};
+use super::frame::{BlockHandle, crc_with_location};
 use super::{TableId, TableMeta, varint};
 use bytes::Bytes;
 
 /// First and last bytes of a table file.
 pub(crate) const MAGIC: [u8; 8] = *b"KVSRtbl\n";
-/// The version that this program writes and the newest it reads.
+/// The format version that this binary writes, and the newest that it reads.
 pub(crate) const VERSION: u32 = 1;
 /// Length of the header: magic, version, id, checksum.
 pub(crate) const HEADER_BYTES: usize = 24;
 /// Length of the trailer: offset and length of the properties, checksum, version, magic.
 pub(crate) const TRAILER_BYTES: usize = 28;
 
-/// Why an end of the file was refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum BadEnd {
-    /// Not what a table has here.
+pub(crate) enum HeaderTrailerError {
     Damaged(&'static str),
-    /// A version that this program does not know.
     Newer(u32),
 }
 
@@ -36,91 +36,92 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from(u32_at(bytes, at)) | u64::from(u32_at(bytes, at + 4)) << 32
 }
 
-/// The header of table `id`.
 pub(crate) fn header(id: TableId) -> [u8; HEADER_BYTES] {
     let mut out = [0; HEADER_BYTES];
     out[..8].copy_from_slice(&MAGIC);
     out[8..12].copy_from_slice(&VERSION.to_le_bytes());
     out[12..20].copy_from_slice(&id.0.to_le_bytes());
-    let crc = placed_crc(&[&out[..20]], id, 0);
+    let crc = crc_with_location(&[&out[..20]], id, 0);
     out[20..].copy_from_slice(&crc.to_le_bytes());
     out
 }
 
 /// Checks a header against the id that the file should have.
-pub(crate) fn check_header(bytes: &[u8; HEADER_BYTES], id: TableId) -> Result<(), BadEnd> {
+pub(crate) fn check_header(
+    bytes: &[u8; HEADER_BYTES],
+    id: TableId,
+) -> Result<(), HeaderTrailerError> {
     if bytes[..8] != MAGIC {
-        return Err(BadEnd::Damaged("not an SSTable: wrong magic number"));
+        return Err(HeaderTrailerError::Damaged("not an SSTable: wrong magic number"));
     }
-    let sound = placed_crc(&[&bytes[..20]], TableId(u64_at(bytes, 12)), 0) == u32_at(bytes, 20);
-    if u32_at(bytes, 8) > VERSION && sound {
-        return Err(BadEnd::Newer(u32_at(bytes, 8)));
+    let checksum_ok =
+        crc_with_location(&[&bytes[..20]], TableId(u64_at(bytes, 12)), 0) == u32_at(bytes, 20);
+    if u32_at(bytes, 8) > VERSION && checksum_ok {
+        return Err(HeaderTrailerError::Newer(u32_at(bytes, 8)));
     }
-    if !sound || u32_at(bytes, 8) == 0 || u32_at(bytes, 8) > VERSION {
-        return Err(BadEnd::Damaged("header checksum does not match"));
+    if !checksum_ok || u32_at(bytes, 8) == 0 || u32_at(bytes, 8) > VERSION {
+        return Err(HeaderTrailerError::Damaged("header checksum does not match"));
     }
     if u64_at(bytes, 12) != id.0 {
-        return Err(BadEnd::Damaged("the SSTable number does not match the file name"));
+        return Err(HeaderTrailerError::Damaged("the SSTable number does not match the file name"));
     }
     Ok(())
 }
 
-/// The trailer that lies at `offset`.
-pub(crate) fn trailer(id: TableId, properties: Handle, offset: u64) -> [u8; TRAILER_BYTES] {
+/// Encodes the trailer that will be written at `offset`.
+pub(crate) fn trailer(id: TableId, properties: BlockHandle, offset: u64) -> [u8; TRAILER_BYTES] {
     let mut out = [0; TRAILER_BYTES];
     out[..8].copy_from_slice(&properties.offset.to_le_bytes());
     out[8..12].copy_from_slice(&properties.len.to_le_bytes());
     out[16..20].copy_from_slice(&VERSION.to_le_bytes());
     out[20..].copy_from_slice(&MAGIC);
-    let crc = placed_crc(&[&out[..12], &out[16..]], id, offset);
+    let crc = crc_with_location(&[&out[..12], &out[16..]], id, offset);
     out[12..16].copy_from_slice(&crc.to_le_bytes());
     out
 }
 
-/// Checks a trailer read at `offset`; gives the place of the properties.
+/// Checks a trailer read at `offset`, and returns the location of the properties block.
 pub(crate) fn check_trailer(
     bytes: &[u8; TRAILER_BYTES],
     id: TableId,
     offset: u64,
-) -> Result<Handle, BadEnd> {
+) -> Result<BlockHandle, HeaderTrailerError> {
     if bytes[20..] != MAGIC {
-        return Err(BadEnd::Damaged("the SSTable trailer is missing; the file was truncated"));
+        return Err(HeaderTrailerError::Damaged(
+            "the SSTable trailer is missing; the file was truncated",
+        ));
     }
-    if placed_crc(&[&bytes[..12], &bytes[16..]], id, offset) != u32_at(bytes, 12) {
-        return Err(BadEnd::Damaged("trailer checksum does not match"));
+    if crc_with_location(&[&bytes[..12], &bytes[16..]], id, offset) != u32_at(bytes, 12) {
+        return Err(HeaderTrailerError::Damaged("trailer checksum does not match"));
     }
-    let handle = Handle { offset: u64_at(bytes, 0), len: u32_at(bytes, 8) };
-    // The properties are the last block: nothing may lie between them and the trailer.
+    let handle = BlockHandle { offset: u64_at(bytes, 0), len: u32_at(bytes, 8) };
+    // The properties block must immediately precede the trailer.
     if handle.offset < HEADER_BYTES as u64 || handle.end() != Some(offset) {
-        return Err(BadEnd::Damaged("the trailer points outside the file"));
+        return Err(HeaderTrailerError::Damaged("the trailer points outside the file"));
     }
     Ok(handle)
 }
 
-/// Everything that a table says about itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Properties {
     /// Identity, counts and ranges. `bytes` is not stored: it is the length of the file.
     pub meta: TableMeta,
     /// Bytes of keys and values before blocks were built.
     pub raw_bytes: u64,
-    /// Data blocks.
     pub blocks: u64,
-    /// First byte behind the last data block.
+    /// End offset of the last data block, exclusive.
     pub data_end: u64,
     /// Offset of the first filter page.
     pub filter_offset: u64,
-    /// Filter blocks over all pages.
     pub filter_blocks: u64,
-    /// Offset of the first index partition; partitions follow one another.
+    /// Offset of the first index partition. The partitions are contiguous.
     pub index_offset: u64,
-    /// Sealed bytes of all index partitions.
+    /// Stored size of all index partitions, including their framing.
     pub index_bytes: u64,
-    /// The top index.
-    pub top: Handle,
+    pub top: BlockHandle,
     /// CRC-32C of the file from its first byte to the properties block.
     pub file_crc: u32,
-    /// The finest cells of the bucket filter have 2^this hashes.
+    /// The bucket filter's finest cells span 2^`cell_shift` hashes. `None` without that filter.
     pub cell_shift: Option<u32>,
 }
 
@@ -143,14 +144,13 @@ mod tag {
     pub const CELL_SHIFT: u8 = 128;
 }
 
-fn numbers(values: &[u64]) -> Vec<u8> {
+fn encode_varints(values: &[u64]) -> Vec<u8> {
     let mut out = Vec::new();
     values.iter().for_each(|value| varint::put(&mut out, *value));
     out
 }
 
 impl Properties {
-    /// The content of the properties block.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let meta = &self.meta;
         let filter = [
@@ -159,18 +159,18 @@ impl Properties {
             self.filter_blocks,
         ];
         let fields: [(u8, Vec<u8>); 13] = [
-            (tag::ENTRIES, numbers(&[meta.entries])),
-            (tag::ERASURES, numbers(&[meta.erasures])),
+            (tag::ENTRIES, encode_varints(&[meta.entries])),
+            (tag::ERASURES, encode_varints(&[meta.erasures])),
             (tag::FIRST, meta.first.to_vec()),
             (tag::LAST, meta.last.to_vec()),
-            (tag::MIN_SEQ, numbers(&[meta.min_seq])),
-            (tag::MAX_SEQ, numbers(&[meta.max_seq])),
-            (tag::RAW_BYTES, numbers(&[self.raw_bytes])),
-            (tag::BLOCKS, numbers(&[self.blocks])),
-            (tag::DATA_END, numbers(&[self.data_end])),
-            (tag::FILTER, numbers(&filter)),
-            (tag::INDEX, numbers(&[self.index_offset, self.index_bytes])),
-            (tag::TOP, numbers(&[self.top.offset, u64::from(self.top.len)])),
+            (tag::MIN_SEQ, encode_varints(&[meta.min_seq])),
+            (tag::MAX_SEQ, encode_varints(&[meta.max_seq])),
+            (tag::RAW_BYTES, encode_varints(&[self.raw_bytes])),
+            (tag::BLOCKS, encode_varints(&[self.blocks])),
+            (tag::DATA_END, encode_varints(&[self.data_end])),
+            (tag::FILTER, encode_varints(&filter)),
+            (tag::INDEX, encode_varints(&[self.index_offset, self.index_bytes])),
+            (tag::TOP, encode_varints(&[self.top.offset, u64::from(self.top.len)])),
             (tag::FILE_CRC, self.file_crc.to_le_bytes().to_vec()),
         ];
         let mut out = Vec::new();
@@ -183,7 +183,7 @@ impl Properties {
         out
     }
 
-    /// Reads the content of a properties block. Error: the reason, in words.
+    /// Decodes a properties block. The error is a human-readable reason.
     pub(crate) fn decode(content: &[u8], id: TableId, bytes: u64) -> Result<Properties, String> {
         let mut fields = [None; tag::OPTIONAL as usize];
         let (mut at, mut cell_shift) = (0, None);
@@ -205,41 +205,41 @@ impl Properties {
             }
         }
         let field = |tag: u8| fields[usize::from(tag)].ok_or(format!("property {tag} is missing"));
-        let all = |tag: u8, count: usize| -> Result<[u64; 3], String> {
+        let varints = |tag: u8, count: usize| -> Result<[u64; 3], String> {
             let (body, mut at, mut out) = (field(tag)?, 0, [0; 3]);
             for slot in out.iter_mut().take(count) {
                 *slot = varint::get(body, &mut at).ok_or(format!("property {tag} is truncated"))?;
             }
             if at == body.len() { Ok(out) } else { Err(format!("property {tag} is too long")) }
         };
-        let one = |tag: u8| all(tag, 1).map(|values| values[0]);
+        let number = |tag: u8| varints(tag, 1).map(|values| values[0]);
         let ([kind, filter_offset, filter_blocks], index) =
-            (all(tag::FILTER, 3)?, all(tag::INDEX, 2)?);
+            (varints(tag::FILTER, 3)?, varints(tag::INDEX, 2)?);
         if kind != u64::from(super::bloom_filter::KIND_SPLIT_BLOCK) || filter_blocks == 0 {
             return Err(format!("Bloom filter kind {kind} is unknown"));
         }
-        let top = all(tag::TOP, 2)?;
+        let top = varints(tag::TOP, 2)?;
         let crc =
             <[u8; 4]>::try_from(field(tag::FILE_CRC)?).map_err(|_| "bad file checksum field")?;
         Ok(Properties {
             meta: TableMeta {
                 id,
                 bytes,
-                entries: one(tag::ENTRIES)?,
-                erasures: one(tag::ERASURES)?,
+                entries: number(tag::ENTRIES)?,
+                erasures: number(tag::ERASURES)?,
                 first: Bytes::copy_from_slice(field(tag::FIRST)?),
                 last: Bytes::copy_from_slice(field(tag::LAST)?),
-                min_seq: one(tag::MIN_SEQ)?,
-                max_seq: one(tag::MAX_SEQ)?,
+                min_seq: number(tag::MIN_SEQ)?,
+                max_seq: number(tag::MAX_SEQ)?,
             },
-            raw_bytes: one(tag::RAW_BYTES)?,
-            blocks: one(tag::BLOCKS)?,
-            data_end: one(tag::DATA_END)?,
+            raw_bytes: number(tag::RAW_BYTES)?,
+            blocks: number(tag::BLOCKS)?,
+            data_end: number(tag::DATA_END)?,
             filter_offset,
             filter_blocks,
             index_offset: index[0],
             index_bytes: index[1],
-            top: Handle {
+            top: BlockHandle {
                 offset: top[0],
                 len: u32::try_from(top[1]).map_err(|_| "top index too long")?,
             },
@@ -254,14 +254,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_newer_version_is_named_as_newer() {
+    fn header_of_newer_version_is_reported_as_newer() {
         let mut bytes = header(TableId(3));
         assert_eq!(check_header(&bytes, TableId(3)), Ok(()));
-        assert!(matches!(check_header(&bytes, TableId(4)), Err(BadEnd::Damaged(_))));
+        assert!(matches!(check_header(&bytes, TableId(4)), Err(HeaderTrailerError::Damaged(_))));
         bytes[8..12].copy_from_slice(&2u32.to_le_bytes());
-        assert!(matches!(check_header(&bytes, TableId(3)), Err(BadEnd::Damaged(_))));
-        let crc = placed_crc(&[&bytes[..20]], TableId(3), 0);
+        assert!(matches!(check_header(&bytes, TableId(3)), Err(HeaderTrailerError::Damaged(_))));
+        let crc = crc_with_location(&[&bytes[..20]], TableId(3), 0);
         bytes[20..].copy_from_slice(&crc.to_le_bytes());
-        assert_eq!(check_header(&bytes, TableId(3)), Err(BadEnd::Newer(2)));
+        assert_eq!(check_header(&bytes, TableId(3)), Err(HeaderTrailerError::Newer(2)));
     }
 }

@@ -1,176 +1,170 @@
-//! How a block lies in a table file: content, kind, codec, checksum.
+//! The framing of a block in a table file: its content, then a *seal* of kind, codec and checksum.
 //!
-//! Every byte of a table belongs to a sealed block or to the fixed header and trailer. The checksum
-//! (CRC-32C) covers the content, kind and codec and also the table's id and the block's offset, so that
-//! a valid block at the wrong place or of another file is refused. Invariant: nothing behind
-//! this file ever sees content whose checksum was not verified. Layout: `docs/internals/storage-format.md`, "Blocks".
+//! Every byte of a table belongs to a sealed block, the header or the trailer. The checksum
+//! (CRC-32C) covers the content, kind and codec, and also the table id and the block's offset, so a
+//! valid block from another offset or file is rejected. Callers never see content whose checksum
+//! was not verified. Layout: `docs/internals/storage-format.md`, "Blocks".
 
 use super::{TableId, codec, varint};
 use crate::envelope;
 use bytes::Bytes;
 
-/// Bytes that sealing adds to a content: kind, codec, checksum.
 pub(crate) const SEAL_BYTES: usize = 6;
 
-/// How a content is stored. The number is stored.
+/// A block's compression. The discriminants are part of the format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Codec {
     Plain = 0,
-    /// Length, then an LZ4 block; only data blocks.
+    /// The uncompressed length, then an LZ4 block. Only for data blocks.
     Lz4 = 1,
 }
 
-/// What a block holds. The number is stored.
+/// The type of a block. The discriminants are part of the format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub(crate) enum Kind {
-    /// Entries of the table.
+pub(crate) enum BlockKind {
     Data = 1,
     /// A page of the Bloom filter.
     Filter = 2,
-    /// An index partition: separators to data blocks.
+    /// A part of the index, which maps separator keys to data blocks.
     Index = 3,
-    /// The top index: separators to index partitions.
+    /// The top index, which maps separator keys to the parts of the index.
     Top = 4,
-    /// The properties of the table.
     Properties = 5,
 }
 
-impl Kind {
-    /// Name for messages.
+impl BlockKind {
     pub(crate) fn name(self) -> &'static str {
         match self {
-            Kind::Data => "data block",
-            Kind::Filter => "Bloom filter page",
-            Kind::Index => "index partition",
-            Kind::Top => "top index",
-            Kind::Properties => "properties block",
+            BlockKind::Data => "data block",
+            BlockKind::Filter => "Bloom filter page",
+            BlockKind::Index => "index partition",
+            BlockKind::Top => "top index",
+            BlockKind::Properties => "properties block",
         }
     }
 }
 
-/// Where a sealed block lies: offset in the file and stored length, seal included.
+/// The location of a sealed block: its file offset and its stored length, including the seal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Handle {
-    /// First byte of the block.
+pub(crate) struct BlockHandle {
     pub offset: u64,
-    /// Stored bytes, [`SEAL_BYTES`] included.
     pub len: u32,
 }
 
-impl Handle {
-    /// Appends the stored form.
+impl BlockHandle {
     pub(crate) fn encode(self, out: &mut Vec<u8>) {
         varint::put(out, self.offset);
         varint::put(out, u64::from(self.len));
     }
 
-    /// Reads the stored form; it must fill `data`.
-    pub(crate) fn decode(data: &[u8]) -> Option<Handle> {
+    /// Decodes a handle, which must occupy all of `data`.
+    pub(crate) fn decode(data: &[u8]) -> Option<BlockHandle> {
         let mut at = 0;
         let offset = varint::get(data, &mut at)?;
         let len = u32::try_from(varint::get(data, &mut at)?).ok()?;
-        (at == data.len()).then_some(Handle { offset, len })
+        (at == data.len()).then_some(BlockHandle { offset, len })
     }
 
-    /// First byte behind the block; `None` on overflow.
+    /// Returns the exclusive end offset, or `None` on overflow.
     pub(crate) fn end(self) -> Option<u64> {
         self.offset.checked_add(u64::from(self.len))
     }
 }
 
-/// Why a stored block was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Unsealed {
-    /// Shorter than a seal.
-    Short,
-    /// The checksum does not match content and place.
+pub(crate) enum UnsealError {
+    TooShort,
     Checksum,
-    /// A block of another kind lies here.
-    Kind,
-    /// A codec that this version does not know.
+    WrongKind,
+    /// An unknown codec, or one that this kind of block may not use.
     Codec(u8),
     /// The checksum matches but the content cannot be decompressed.
-    Packed,
+    Decompression,
 }
 
-impl Unsealed {
-    /// The reason in words.
+impl UnsealError {
     pub(crate) fn reason(self) -> String {
         match self {
-            Unsealed::Short => "too short".into(),
-            Unsealed::Checksum => "checksum does not match".into(),
-            Unsealed::Kind => "unexpected block kind".into(),
-            Unsealed::Codec(codec) => format!("unknown codec {codec}"),
-            Unsealed::Packed => "cannot be decompressed".into(),
+            UnsealError::TooShort => "too short".into(),
+            UnsealError::Checksum => "checksum does not match".into(),
+            UnsealError::WrongKind => "unexpected block kind".into(),
+            UnsealError::Codec(codec) => format!("unknown codec {codec}"),
+            UnsealError::Decompression => "cannot be decompressed".into(),
         }
     }
 }
 
 /// CRC-32C over `parts`, the table's id and the offset of the first part.
-pub(crate) fn placed_crc(parts: &[&[u8]], table: TableId, offset: u64) -> u32 {
-    envelope::placed_crc(parts, table.0, offset)
+pub(crate) fn crc_with_location(parts: &[&[u8]], table: TableId, offset: u64) -> u32 {
+    envelope::positional_crc(parts, table.0, offset)
 }
 
-/// Turns a content, in the form that `codec` says, into a stored block that will lie at `offset`.
-pub(crate) fn seal(content: &mut Vec<u8>, kind: Kind, codec: Codec, table: TableId, offset: u64) {
+/// Appends the seal to `content`, which is encoded with `codec` and will be written at `offset`.
+pub(crate) fn seal(
+    content: &mut Vec<u8>,
+    kind: BlockKind,
+    codec: Codec,
+    table: TableId,
+    offset: u64,
+) {
     content.extend_from_slice(&[kind as u8, codec as u8]);
-    let crc = placed_crc(&[content], table, offset);
+    let crc = crc_with_location(&[content], table, offset);
     content.extend_from_slice(&crc.to_le_bytes());
 }
 
-/// Bytes that the content of a stored block will take, not verified: to judge what opening it costs.
+/// Returns a block's uncompressed size without verifying it, to estimate the cost of opening it.
 pub(crate) fn content_bytes(stored: &[u8]) -> usize {
     let Some(body) = stored.len().checked_sub(SEAL_BYTES) else { return 0 };
     if stored[body + 1] == Codec::Lz4 as u8 {
-        return codec::length_of(&stored[..body]).unwrap_or(0);
+        return codec::decompressed_len(&stored[..body]).unwrap_or(0);
     }
     body
 }
 
 /// The content of a stored block whose seal was verified.
-pub(crate) enum Content<'a> {
+pub(crate) enum BlockContent<'a> {
     Plain(&'a [u8]),
-    Packed(&'a [u8]),
+    Compressed(&'a [u8]),
 }
 
-/// Verifies a stored block and gives its content back.
+/// Verifies a stored block and returns its uncompressed content.
 pub(crate) fn unseal(
     stored: &Bytes,
-    kind: Kind,
+    kind: BlockKind,
     table: TableId,
     offset: u64,
-) -> Result<Bytes, Unsealed> {
+) -> Result<Bytes, UnsealError> {
     match verify(stored, kind, table, offset)? {
-        Content::Plain(content) => Ok(stored.slice(..content.len())),
-        Content::Packed(packed) => {
-            codec::decompress(packed).map(Bytes::from).ok_or(Unsealed::Packed)
+        BlockContent::Plain(content) => Ok(stored.slice(..content.len())),
+        BlockContent::Compressed(compressed) => {
+            codec::decompress(compressed).map(Bytes::from).ok_or(UnsealError::Decompression)
         }
     }
 }
 
-/// Verifies a stored block and says in which form its content is.
+/// Verifies a stored block without decompressing it.
 pub(crate) fn verify(
     stored: &[u8],
-    kind: Kind,
+    kind: BlockKind,
     table: TableId,
     offset: u64,
-) -> Result<Content<'_>, Unsealed> {
-    let body = stored.len().checked_sub(SEAL_BYTES).ok_or(Unsealed::Short)?;
+) -> Result<BlockContent<'_>, UnsealError> {
+    let body = stored.len().checked_sub(SEAL_BYTES).ok_or(UnsealError::TooShort)?;
     let (covered, sum) = stored.split_at(body + 2);
-    if placed_crc(&[covered], table, offset).to_le_bytes() != *sum {
-        return Err(Unsealed::Checksum);
+    if crc_with_location(&[covered], table, offset).to_le_bytes() != *sum {
+        return Err(UnsealError::Checksum);
     }
     if covered[body] != kind as u8 {
-        return Err(Unsealed::Kind);
+        return Err(UnsealError::WrongKind);
     }
     match covered[body + 1] {
-        plain if plain == Codec::Plain as u8 => Ok(Content::Plain(&stored[..body])),
-        packed if packed == Codec::Lz4 as u8 && kind == Kind::Data => {
-            Ok(Content::Packed(&stored[..body]))
+        plain if plain == Codec::Plain as u8 => Ok(BlockContent::Plain(&stored[..body])),
+        compressed if compressed == Codec::Lz4 as u8 && kind == BlockKind::Data => {
+            Ok(BlockContent::Compressed(&stored[..body]))
         }
-        other => Err(Unsealed::Codec(other)),
+        other => Err(UnsealError::Codec(other)),
     }
 }
 
@@ -179,57 +173,65 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_block_is_bound_to_its_file_place_and_kind() {
+    fn seal_binds_block_to_table_offset_and_kind() {
         let mut block = b"content".to_vec();
-        seal(&mut block, Kind::Data, Codec::Plain, TableId(7), 4096);
+        seal(&mut block, BlockKind::Data, Codec::Plain, TableId(7), 4096);
         let stored = Bytes::from(block);
         let open = |kind, table, offset| unseal(&stored, kind, TableId(table), offset);
-        assert_eq!(open(Kind::Data, 7, 4096).unwrap(), "content");
-        assert_eq!(open(Kind::Data, 8, 4096), Err(Unsealed::Checksum));
-        assert_eq!(open(Kind::Data, 7, 4097), Err(Unsealed::Checksum));
-        assert_eq!(open(Kind::Index, 7, 4096), Err(Unsealed::Kind));
+        assert_eq!(open(BlockKind::Data, 7, 4096).unwrap(), "content");
+        assert_eq!(open(BlockKind::Data, 8, 4096), Err(UnsealError::Checksum));
+        assert_eq!(open(BlockKind::Data, 7, 4097), Err(UnsealError::Checksum));
+        assert_eq!(open(BlockKind::Index, 7, 4096), Err(UnsealError::WrongKind));
     }
 
     #[test]
-    fn every_flipped_bit_and_every_cut_is_seen() {
+    fn seal_detects_every_bit_flip_and_truncation() {
         let mut block = (0..100u8).collect();
-        seal(&mut block, Kind::Index, Codec::Plain, TableId(1), 0);
+        seal(&mut block, BlockKind::Index, Codec::Plain, TableId(1), 0);
         for bit in 0..block.len() * 8 {
             let mut bad = block.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
-            assert!(unseal(&bad.into(), Kind::Index, TableId(1), 0).is_err());
+            assert!(unseal(&bad.into(), BlockKind::Index, TableId(1), 0).is_err());
         }
         for cut in 0..block.len() {
-            assert!(unseal(&block[..cut].to_vec().into(), Kind::Index, TableId(1), 0).is_err());
+            assert!(
+                unseal(&block[..cut].to_vec().into(), BlockKind::Index, TableId(1), 0).is_err()
+            );
         }
     }
 
     #[test]
-    fn a_codec_that_does_not_belong_is_refused() {
+    fn unseal_rejects_invalid_codec() {
         let sealed = |kind, codec| {
             let mut block = codec::Compressor::new(codec::Compression::Lz4).compress(&[5; 900]);
             seal(block.as_mut().unwrap(), kind, codec, TableId(1), 0);
             Bytes::from(block.unwrap())
         };
         let open = |kind, codec| unseal(&sealed(kind, codec), kind, TableId(1), 0);
-        assert_eq!(open(Kind::Data, Codec::Lz4).unwrap(), vec![5; 900]);
-        assert_eq!(content_bytes(&sealed(Kind::Data, Codec::Lz4)), 900);
-        assert_eq!(open(Kind::Index, Codec::Lz4), Err(Unsealed::Codec(1)));
-        let mut other = sealed(Kind::Data, Codec::Plain)[..].to_vec();
+        assert_eq!(open(BlockKind::Data, Codec::Lz4).unwrap(), vec![5; 900]);
+        assert_eq!(content_bytes(&sealed(BlockKind::Data, Codec::Lz4)), 900);
+        assert_eq!(open(BlockKind::Index, Codec::Lz4), Err(UnsealError::Codec(1)));
+        let mut other = sealed(BlockKind::Data, Codec::Plain)[..].to_vec();
         let body = other.len() - SEAL_BYTES;
         other.truncate(body);
-        other.extend_from_slice(&[Kind::Data as u8, 2]);
-        let crc = placed_crc(&[&other], TableId(1), 0);
+        other.extend_from_slice(&[BlockKind::Data as u8, 2]);
+        let crc = crc_with_location(&[&other], TableId(1), 0);
         other.extend_from_slice(&crc.to_le_bytes());
-        assert_eq!(unseal(&other.into(), Kind::Data, TableId(1), 0), Err(Unsealed::Codec(2)));
+        assert_eq!(
+            unseal(&other.into(), BlockKind::Data, TableId(1), 0),
+            Err(UnsealError::Codec(2))
+        );
         let mut torn = codec::Compressor::new(codec::Compression::Lz4).compress(&[5; 900]).unwrap();
         torn.pop();
-        seal(&mut torn, Kind::Data, Codec::Lz4, TableId(1), 0);
-        assert_eq!(unseal(&torn.into(), Kind::Data, TableId(1), 0), Err(Unsealed::Packed));
+        seal(&mut torn, BlockKind::Data, Codec::Lz4, TableId(1), 0);
+        assert_eq!(
+            unseal(&torn.into(), BlockKind::Data, TableId(1), 0),
+            Err(UnsealError::Decompression)
+        );
     }
 
     #[test]
-    fn the_checksum_is_crc32c() {
+    fn block_checksum_is_crc32c() {
         // The well-known check value of CRC-32C, so that another implementation can read our files.
         assert_eq!(
             crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32Iscsi, b"123456789"),

@@ -1,23 +1,22 @@
-//! A table of which the disk does not give every place, however often it is asked.
+//! Reads a table that has permanently unreadable sectors.
 //!
-//! What cannot be read reads as zeros, and no checksum passes there. So a sector that is gone is what rot
-//! is, damage of the blocks that lie in it, and the quarantine keeps the others. The properties and the top
-//! index are those that were read when the table was opened.
+//! Unreadable ranges are returned as zeros, which fail their checksums. A lost sector is thus
+//! handled like bit rot: its blocks count as damaged, and quarantine keeps the others. The
+//! properties and top index are reused from when the table was opened.
 
 use super::Table;
 use crate::disk::RandomRead;
 use std::io;
 use std::sync::{Arc, Mutex};
 
-/// What is read alone where a larger read fails.
+/// A failed read is retried in chunks of this size.
 const PIECE_BYTES: u64 = 4 << 10;
-/// One place in so many bytes is tried, to see whether the disk gives a table.
-const TRY_EVERY_BYTES: usize = 64 << 10;
+/// Distance between the offsets at which [`Table::probe_readable`] looks for uncached data.
+const PROBE_STRIDE_BYTES: usize = 64 << 10;
 
-/// A file with zeros where it cannot be read.
-struct Gaps(Arc<dyn RandomRead>);
+struct ZeroFillingReader(Arc<dyn RandomRead>);
 
-impl RandomRead for Gaps {
+impl RandomRead for ZeroFillingReader {
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
         if self.0.read_at(offset, buf).is_ok() {
             return Ok(());
@@ -25,11 +24,11 @@ impl RandomRead for Gaps {
         let (mut at, mut rest) = (offset, buf);
         while !rest.is_empty() {
             let length = rest.len().min((PIECE_BYTES - at % PIECE_BYTES) as usize);
-            let (piece, behind) = rest.split_at_mut(length);
-            if self.0.read_at(at, piece).is_err() {
-                piece.fill(0);
+            let (chunk, tail) = rest.split_at_mut(length);
+            if self.0.read_at(at, chunk).is_err() {
+                chunk.fill(0);
             }
-            (at, rest) = (at + length as u64, behind);
+            (at, rest) = (at + length as u64, tail);
         }
         Ok(())
     }
@@ -44,15 +43,15 @@ impl RandomRead for Gaps {
 }
 
 impl Table {
-    /// The same table as far as the disk gives it; the rest counts as damaged.
+    /// Returns a view of this table in which unreadable blocks count as damaged.
     pub(crate) fn with_gaps(&self) -> Table {
         Table {
             path: self.path.clone(),
-            file: Arc::new(Gaps(self.file.clone())),
+            file: Arc::new(ZeroFillingReader(self.file.clone())),
             context: self.context.clone(),
-            heads: self.heads,
+            prefix_range: self.prefix_range,
             properties: self.properties.clone(),
-            properties_at: self.properties_at,
+            properties_handle: self.properties_handle,
             top: self.top.clone(),
             index: None,
             filter: None,
@@ -60,12 +59,12 @@ impl Table {
         }
     }
 
-    /// Whether the disk gives a place of it that is not in memory; `None` if none was found.
-    pub(crate) fn is_given(&self) -> Option<bool> {
+    /// Whether the disk can read an uncached part of the table. `None` if no such part was found.
+    pub(crate) fn probe_readable(&self) -> Option<bool> {
         let mut byte = [0];
-        let mut places = (0..self.file.len()).step_by(TRY_EVERY_BYTES);
+        let mut offsets = (0..self.file.len()).step_by(PROBE_STRIDE_BYTES);
         let at =
-            places.find(|at| !matches!(self.file.try_read_cached(*at, &mut byte), Ok(true)))?;
+            offsets.find(|at| !matches!(self.file.try_read_cached(*at, &mut byte), Ok(true)))?;
         Some(self.file.read_at(at, &mut byte).is_ok())
     }
 }

@@ -1,119 +1,122 @@
-//! A cursor over an SSTable's index: yields the locations of its data blocks in order.
-//!
-//! From the resident index where there is one, else from the stored partitions, one at a time.
+//! A cursor over an SSTable's index, which yields the locations of the data blocks in order. It
+//! uses the in-memory index if there is one, and otherwise reads the stored index partitions one by
+//! one.
 
-use super::block::{BadBlock, BlockCursor, head_of};
-use super::frame::{Handle, Kind};
-use super::index::Spot;
+use super::block::{BadBlock, BlockCursor, key_prefix};
+use super::frame::{BlockHandle, BlockKind};
+use super::index::IndexPosition;
 use super::lookup::ReadMode;
 use super::{Table, TableError};
 use std::sync::Arc;
 
-/// Stands on the place of a data block, or behind the last.
-pub(super) struct Places {
+pub(super) struct IndexCursor {
     table: Arc<Table>,
     mode: ReadMode,
-    way: Way,
+    source: IndexSource,
 }
 
-enum Way {
+enum IndexSource {
     /// The number of a block in the resident index.
     Resident(usize),
-    Stored(Box<Stored>),
+    OnDisk(Box<StoredIndexCursor>),
 }
 
-/// A walk over the stored index; `lower` stands on an entry, or there is none left.
-struct Stored {
-    upper: BlockCursor,
-    partition_at: Handle,
-    lower: Option<BlockCursor>,
+/// A cursor over the two levels of the stored index. `partition` is `None` at the end.
+struct StoredIndexCursor {
+    top: BlockCursor,
+    partition_handle: BlockHandle,
+    partition: Option<BlockCursor>,
 }
 
-impl Places {
-    /// On the first block that may hold `from` or a greater key.
+impl IndexCursor {
+    /// Returns a cursor at the first block that may contain `from` or a greater key.
     pub(super) fn seek(
         table: &Arc<Table>,
         from: &[u8],
         mode: ReadMode,
-    ) -> Result<Places, TableError> {
-        let resident = table.index.as_ref().map(|index| index.find(from, head_of(from)));
-        let way = match resident {
-            Some(Spot::Block(at)) => Way::Resident(at),
-            Some(Spot::Behind) => Way::Resident(usize::MAX),
-            Some(Spot::Unsure) | None => Way::Stored(Box::new(Stored::seek(table, from, mode)?)),
+    ) -> Result<IndexCursor, TableError> {
+        let resident = table.index.as_ref().map(|index| index.find(from, key_prefix(from)));
+        let source = match resident {
+            Some(IndexPosition::Block(at)) => IndexSource::Resident(at),
+            Some(IndexPosition::PastEnd) => IndexSource::Resident(usize::MAX),
+            Some(IndexPosition::Ambiguous) | None => {
+                IndexSource::OnDisk(Box::new(StoredIndexCursor::seek(table, from, mode)?))
+            }
         };
-        Ok(Places { table: table.clone(), mode, way })
+        Ok(IndexCursor { table: table.clone(), mode, source })
     }
 
-    /// The place it stands on; `None` behind the last.
-    pub(super) fn current(&self) -> Result<Option<Handle>, TableError> {
-        match &self.way {
-            Way::Resident(at) => Ok(self.table.index.as_ref().and_then(|index| index.handle(*at))),
-            Way::Stored(walk) => match &walk.lower {
-                Some(lower) => {
-                    self.table.handle_in(lower.value_slice(), walk.partition_at).map(Some)
-                }
+    /// Returns the current block's location, or `None` at the end.
+    pub(super) fn current(&self) -> Result<Option<BlockHandle>, TableError> {
+        match &self.source {
+            IndexSource::Resident(at) => {
+                Ok(self.table.index.as_ref().and_then(|index| index.handle(*at)))
+            }
+            IndexSource::OnDisk(cursor) => match &cursor.partition {
+                Some(partition) => self
+                    .table
+                    .decode_handle(partition.value_slice(), cursor.partition_handle)
+                    .map(Some),
                 None => Ok(None),
             },
         }
     }
 
-    /// Goes to the next block.
     pub(super) fn advance(&mut self) -> Result<(), TableError> {
-        match &mut self.way {
-            Way::Resident(at) => {
+        match &mut self.source {
+            IndexSource::Resident(at) => {
                 *at = at.saturating_add(1);
                 Ok(())
             }
-            Way::Stored(walk) => walk.advance(&self.table, self.mode),
+            IndexSource::OnDisk(cursor) => cursor.advance(&self.table, self.mode),
         }
     }
 }
 
-impl Stored {
-    fn seek(table: &Table, from: &[u8], mode: ReadMode) -> Result<Stored, TableError> {
-        let top_at = table.properties.top;
-        let upper = BlockCursor::seek(table.top.clone(), from, u64::MAX)
-            .map_err(|BadBlock| table.malformed(top_at))?;
-        let mut walk = Stored { upper, partition_at: top_at, lower: None };
-        walk.open_partition(table, Some(from), mode)?;
-        Ok(walk)
+impl StoredIndexCursor {
+    fn seek(table: &Table, from: &[u8], mode: ReadMode) -> Result<StoredIndexCursor, TableError> {
+        let top_handle = table.properties.top;
+        let top = BlockCursor::seek(table.top.clone(), from, u64::MAX)
+            .map_err(|BadBlock| table.malformed(top_handle))?;
+        let mut cursor = StoredIndexCursor { top, partition_handle: top_handle, partition: None };
+        cursor.open_partition(table, Some(from), mode)?;
+        Ok(cursor)
     }
 
     fn advance(&mut self, table: &Table, mode: ReadMode) -> Result<(), TableError> {
-        let Some(lower) = &mut self.lower else { return Ok(()) };
-        lower.advance().map_err(|BadBlock| table.malformed(self.partition_at))?;
-        if lower.valid() {
+        let Some(partition) = &mut self.partition else { return Ok(()) };
+        partition.advance().map_err(|BadBlock| table.malformed(self.partition_handle))?;
+        if partition.valid() {
             return Ok(());
         }
-        self.lower = None;
-        self.upper.advance().map_err(|BadBlock| table.malformed(table.properties.top))?;
+        self.partition = None;
+        self.top.advance().map_err(|BadBlock| table.malformed(table.properties.top))?;
         self.open_partition(table, None, mode)
     }
 
-    /// Opens the partition that `upper` stands on, or the next ones until one has an entry.
+    /// Opens index partitions from the position of `top` until one yields an entry.
     fn open_partition(
         &mut self,
         table: &Table,
         from: Option<&[u8]>,
         mode: ReadMode,
     ) -> Result<(), TableError> {
-        let top_at = table.properties.top;
-        while self.upper.valid() {
-            let at = table.handle_in(self.upper.value_slice(), top_at)?;
-            let Some(block) = table.block(at, Kind::Index, mode)? else {
+        let top_handle = table.properties.top;
+        while self.top.valid() {
+            let at = table.decode_handle(self.top.value_slice(), top_handle)?;
+            let Some(block) = table.block(at, BlockKind::Index, mode)? else {
                 return Err(TableError::NeedsDisk);
             };
-            let lower = match from {
+            let partition = match from {
                 Some(key) => BlockCursor::seek(block, key, u64::MAX),
                 None => BlockCursor::first(block),
             };
-            let lower = lower.map_err(|BadBlock| table.malformed(at))?;
-            if lower.valid() {
-                (self.lower, self.partition_at) = (Some(lower), at);
+            let partition = partition.map_err(|BadBlock| table.malformed(at))?;
+            if partition.valid() {
+                (self.partition, self.partition_handle) = (Some(partition), at);
                 return Ok(());
             }
-            self.upper.advance().map_err(|BadBlock| table.malformed(top_at))?;
+            self.top.advance().map_err(|BadBlock| table.malformed(top_handle))?;
         }
         Ok(())
     }

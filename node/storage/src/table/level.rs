@@ -1,7 +1,7 @@
-//! Walking a whole sorted level as if it were one table.
+//! Iterates over a sorted level as if it were one table.
 //!
-//! The tables of a level under level 0 are disjoint and sorted, so only one of them has to be open at a
-//! time: a scan or merge costs one window of memory for each level, not for each table.
+//! The tables of level 1 and deeper are disjoint and sorted, so only one needs to be open at a
+//! time. A scan or compaction thus buffers one window per level, not per table.
 
 use super::cursor::{Cursor, TableCursor};
 use super::lookup::ReadMode;
@@ -11,10 +11,11 @@ use std::collections::VecDeque;
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// A [`Cursor`] over a range of several disjoint tables, sorted by key. Waits for the disk as a [`TableCursor`] does.
+/// A [`Cursor`] over a range of several disjoint tables, sorted by key. Blocks on the disk like a
+/// [`TableCursor`].
 pub struct LevelCursor {
-    /// Tables behind the current one.
-    ahead: VecDeque<Arc<Table>>,
+    /// The tables after the current one.
+    remaining: VecDeque<Arc<Table>>,
     current: Option<TableCursor>,
     end: Bound<Bytes>,
     read_ahead: usize,
@@ -22,8 +23,8 @@ pub struct LevelCursor {
 }
 
 impl LevelCursor {
-    /// A cursor on the first entry of a range of encoded keys; `read_ahead_bytes` as in
-    /// [`Table::scan`]. Tables that lie wholly before the range are not opened.
+    /// Returns a cursor at the first entry of a range of encoded keys. See [`Table::scan`] for
+    /// `read_ahead_bytes`. Tables entirely before the range are not opened.
     pub fn new(
         tables: impl IntoIterator<Item = Arc<Table>>,
         start: Bound<&[u8]>,
@@ -33,7 +34,7 @@ impl LevelCursor {
         Self::new_as(tables, start, end, read_ahead_bytes, ReadMode::Blocking)
     }
 
-    /// As [`new`](Self::new), in a mode: see [`Table::scan_as`].
+    /// Like [`new`](Self::new), with an explicit read mode. See [`Table::scan_as`].
     pub fn new_as(
         tables: impl IntoIterator<Item = Arc<Table>>,
         start: Bound<&[u8]>,
@@ -46,19 +47,19 @@ impl LevelCursor {
             Bound::Excluded(key) => table.meta().last.as_ref() <= key,
             Bound::Unbounded => false,
         };
-        let ahead: VecDeque<_> = tables.into_iter().skip_while(before).collect();
-        // Looks at every table, so only where few are.
+        let remaining: VecDeque<_> = tables.into_iter().skip_while(before).collect();
+        // Linear in the number of tables, so checked only in tests.
         assert!(
             !cfg!(test)
-                || ahead
+                || remaining
                     .iter()
-                    .zip(ahead.iter().skip(1))
+                    .zip(remaining.iter().skip(1))
                     .all(|(a, b)| a.meta().last < b.meta().first),
             "the tables of a level are disjoint and sorted"
         );
         let end = end.map(Bytes::copy_from_slice);
         let mut cursor =
-            LevelCursor { ahead, current: None, end, read_ahead: read_ahead_bytes, mode };
+            LevelCursor { remaining, current: None, end, read_ahead: read_ahead_bytes, mode };
         cursor.open_next(start)?;
         Ok(cursor)
     }
@@ -66,14 +67,14 @@ impl LevelCursor {
     /// Opens tables until one has an entry in the range.
     fn open_next(&mut self, start: Bound<&[u8]>) -> Result<(), TableError> {
         self.current = None;
-        while let Some(table) = self.ahead.pop_front() {
-            let behind = match &self.end {
+        while let Some(table) = self.remaining.pop_front() {
+            let past_end = match &self.end {
                 Bound::Included(end) => table.meta().first > *end,
                 Bound::Excluded(end) => table.meta().first >= *end,
                 Bound::Unbounded => false,
             };
-            if behind {
-                self.ahead.clear();
+            if past_end {
+                self.remaining.clear();
                 return Ok(());
             }
             let cursor = table.scan_as(
@@ -114,14 +115,14 @@ impl Cursor for LevelCursor {
 
     fn advance(&mut self) -> Result<(), TableError> {
         let Some(current) = &mut self.current else { return Ok(()) };
-        let mut done = current.advance();
-        if done.is_ok() && !current.valid() {
-            done = self.open_next(Bound::Unbounded);
+        let mut result = current.advance();
+        if result.is_ok() && !current.valid() {
+            result = self.open_next(Bound::Unbounded);
         }
-        if done.is_err() {
+        if result.is_err() {
             self.current = None;
-            self.ahead.clear();
+            self.remaining.clear();
         }
-        done
+        result
     }
 }

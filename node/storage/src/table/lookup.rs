@@ -1,6 +1,6 @@
-//! What a lookup asks and answers, and what all tables of a store share.
+//! Lookup arguments and results, and the state that all tables of a store share.
 
-use super::block::head_of;
+use super::block::key_prefix;
 use super::bloom_filter;
 use super::index::ResidentBudget;
 use crate::cache::BlockCache;
@@ -12,64 +12,62 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 /// Whether a lookup may wait for the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadMode {
-    /// Answer from memory or the page cache, or say that the disk is needed.
+    /// Use only memory and the page cache, and report if a disk read is needed.
     CachedOnly,
-    /// Read what is needed.
+    /// Read from disk if necessary.
     Blocking,
 }
 
-/// Which part of the table said that a key is absent.
+/// The stage of a lookup that found the key absent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Absence {
     /// The key lies outside the table's key range.
     Range,
     /// The Bloom filter excludes it.
     Filter,
-    /// The index names no block that could hold it.
+    /// The index has no block that could contain the key.
     Index,
-    /// The block that would hold it does not: a false positive of the filter.
+    /// The candidate block does not contain the key, so the filter gave a false positive.
     Block,
 }
 
-/// Answer of a lookup in one table.
+/// The result of a lookup in one table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Lookup {
     /// The table holds no entry under this key.
     Absent(Absence),
     /// The newest entry under this key.
     Found {
-        /// Its sequence number.
         seq: u64,
-        /// Its value; `None` is an erase mark. Shares memory with the block that it lies in.
+        /// The value, sharing its block's memory, or `None` for an erase marker.
         value: Option<Bytes>,
     },
-    /// Only the disk knows; ask again with [`ReadMode::Blocking`] where waiting is allowed.
+    /// A disk read is needed. Retry with [`ReadMode::Blocking`] on a thread that may block.
     NeedsDisk,
 }
 
-/// A key prepared for lookups in several tables: its filter hash is computed once.
+/// An encoded key with its filter hash, which is computed once for lookups in several tables.
 #[derive(Clone, Copy, Debug)]
 pub struct Probe<'a> {
     pub(super) key: &'a [u8],
     pub(super) hash: u64,
-    pub(super) head: u64,
+    pub(super) prefix: u64,
 }
 
 impl<'a> Probe<'a> {
-    /// Prepares an encoded key.
     pub fn new(key: &'a [u8]) -> Self {
-        Probe { key, hash: bloom_filter::filter_hash(key), head: head_of(key) }
+        Probe { key, hash: bloom_filter::filter_hash(key), prefix: key_prefix(key) }
     }
 }
 
-/// Counters of all tables of a store. Striped: lookups of several threads do not share a cache line.
+/// Counters for all tables of a store. Striped, so that threads do not share a cache line.
 #[derive(Debug, Default)]
 pub struct TableCounters {
-    stripes: Striped<Counts>,
+    stripes: Striped<StripeCounters>,
 }
 
 #[derive(Debug, Default)]
-struct Counts {
+struct StripeCounters {
     found: AtomicU64,
     filter_negatives: AtomicU64,
     filter_false_positives: AtomicU64,
@@ -80,18 +78,18 @@ struct Counts {
     damaged_blocks: AtomicU64,
 }
 
-/// A copy of [`TableCounters`].
+/// A snapshot of [`TableCounters`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TableStats {
-    /// Lookups in a table whose key range holds the key, those that needed the disk not counted.
+    /// Lookups within a table's key range, excluding those counted in `needs_disk`.
     pub lookups: u64,
     /// Lookups that found an entry.
     pub found: u64,
-    /// Lookups that the Bloom filter ended.
+    /// Lookups that the Bloom filter ruled out.
     pub filter_negatives: u64,
     /// Lookups that passed the filter and found nothing.
     pub filter_false_positives: u64,
-    /// Lookups that were not allowed to read what they needed.
+    /// Lookups that needed a disk read but could not block.
     pub needs_disk: u64,
     /// Blocks of any kind read from a file by lookups and at open (page cache or device).
     pub blocks_read: u64,
@@ -99,14 +97,13 @@ pub struct TableStats {
     pub bytes_read: u64,
     /// Filter pages that could not be used.
     pub filter_faults: u64,
-    /// Data or index blocks that were refused.
+    /// Data or index blocks that failed verification.
     pub damaged_blocks: u64,
 }
 
 impl TableCounters {
-    /// The numbers now.
     pub fn stats(&self) -> TableStats {
-        let sum = |pick: fn(&Counts) -> &AtomicU64| self.stripes.sum(pick);
+        let sum = |pick: fn(&StripeCounters) -> &AtomicU64| self.stripes.sum(pick);
         let found = sum(|counts| &counts.found);
         let filter_negatives = sum(|counts| &counts.filter_negatives);
         let filter_false_positives = sum(|counts| &counts.filter_false_positives);
@@ -124,28 +121,26 @@ impl TableCounters {
     }
 
     pub(super) fn count_read(&self, bytes: usize) {
-        let counts = self.stripes.mine();
+        let counts = self.stripes.local();
         counts.blocks_read.fetch_add(1, Relaxed);
         counts.bytes_read.fetch_add(bytes as u64, Relaxed);
     }
 
     pub(super) fn count_filter_fault(&self) {
-        self.stripes.mine().filter_faults.fetch_add(1, Relaxed);
+        self.stripes.local().filter_faults.fetch_add(1, Relaxed);
     }
 
     pub(super) fn count_damage(&self) {
-        self.stripes.mine().damaged_blocks.fetch_add(1, Relaxed);
+        self.stripes.local().damaged_blocks.fetch_add(1, Relaxed);
     }
 
-    /// Counts lookups that the filters ended.
     pub(crate) fn count_filtered(&self, lookups: u64) {
-        self.stripes.mine().filter_negatives.fetch_add(lookups, Relaxed);
+        self.stripes.local().filter_negatives.fetch_add(lookups, Relaxed);
     }
 
-    /// Counts an answer.
-    pub(super) fn judge(&self, answer: &Lookup) {
-        let counts = self.stripes.mine();
-        let counter = match answer {
+    pub(super) fn count_lookup(&self, result: &Lookup) {
+        let counts = self.stripes.local();
+        let counter = match result {
             Lookup::Absent(Absence::Range) => return,
             Lookup::Absent(Absence::Filter) => &counts.filter_negatives,
             Lookup::Absent(_) => &counts.filter_false_positives,
@@ -156,10 +151,9 @@ impl TableCounters {
     }
 }
 
-/// What all tables of a store share.
+/// State shared by all tables of a store.
 #[derive(Clone)]
 pub struct TableContext {
-    /// Blocks in memory.
     pub cache: Arc<BlockCache>,
     /// Memory for resident indexes and filters.
     pub resident: Arc<ResidentBudget>,
@@ -167,7 +161,7 @@ pub struct TableContext {
 }
 
 impl TableContext {
-    /// A cache of `cache_bytes` and `resident_bytes` for indexes and filters.
+    /// Creates a block cache of `cache_bytes`, and a budget for in-memory indexes and filters.
     pub fn new(cache_bytes: u64, resident_bytes: u64) -> Self {
         TableContext {
             cache: BlockCache::new(cache_bytes),

@@ -1,13 +1,15 @@
 //! SSTables: the immutable sorted files of the LSM tree.
 //!
-//! An entry is (encoded [`TableKey`](crate::TableKey), sequence number, value or erase mark); a table
-//! holds them by key ascending and, under one key, newest first. Because keys begin with the ring hash,
-//! a partition is one contiguous byte range of a table. A table is written once by [`TableWriter`],
-//! opened as [`Table`], asked by [`Table::get`] or walked by [`TableCursor`].
+//! An entry is (encoded [`TableKey`](crate::TableKey), sequence number, value or erase marker).
+//! Entries are sorted by key, then newest first. Because keys begin with the ring hash, a partition
+//! is one contiguous byte range of a table. A table is written once by [`TableWriter`], opened as
+//! [`Table`], and read with [`Table::get`] or [`TableCursor`].
 //!
-//! Invariants: nothing is returned whose checksum was not verified against content, table id and
-//! offset; a table that is open never changes; a table id is never used twice in a store. Format:
-//! `docs/internals/storage-format.md`; why blocks, filter and index look so: the files of this folder.
+//! Invariants: data is returned only after its checksum, which covers content, table id and offset,
+//! was verified; an open table never changes; a store never reuses a table id.
+//!
+//! See `docs/internals/storage-format.md` for the format, and the submodules for the design of
+//! blocks, filter and index.
 
 mod block;
 mod bloom_filter;
@@ -33,7 +35,7 @@ mod uncached_lookup;
 mod varint;
 mod writer;
 
-pub(crate) use block::head_of;
+pub(crate) use block::key_prefix;
 pub use bloom_filter::DEFAULT_BITS_PER_KEY;
 pub(crate) use bloom_filter::filter_hash;
 pub use codec::Compression;
@@ -50,7 +52,7 @@ pub use writer::{TableOptions, TableWriter};
 use bytes::Bytes;
 use std::fmt;
 
-/// Number of a table file; unique in a store for ever, part of every checksum of the file.
+/// The number of a table file. Never reused in a store, and part of every checksum in the file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TableId(pub u64);
 
@@ -60,16 +62,15 @@ impl fmt::Display for TableId {
     }
 }
 
-/// What is known of a table without opening it: what the manifest keeps and what compaction chooses by.
+/// Table metadata, which the manifest stores and compaction uses to pick tables.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TableMeta {
-    /// Number of the file.
     pub id: TableId,
     /// Length of the file in bytes.
     pub bytes: u64,
-    /// Entries, all versions and erase marks included.
+    /// Number of entries, including all versions and erase markers.
     pub entries: u64,
-    /// Erase marks among them.
+    /// Number of erase markers.
     pub erasures: u64,
     /// Smallest key.
     pub first: Bytes,
@@ -82,7 +83,7 @@ pub struct TableMeta {
 }
 
 impl TableMeta {
-    /// Whether the table's key range (both ends included) meets `first..=last`.
+    /// Whether the table's inclusive key range overlaps `first..=last`.
     pub fn overlaps(&self, first: &[u8], last: &[u8]) -> bool {
         self.first.as_ref() <= last && first <= self.last.as_ref()
     }

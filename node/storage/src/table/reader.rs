@@ -1,19 +1,19 @@
-//! An open table: point lookups.
+//! Point lookups in an open table.
 //!
-//! A lookup goes key range -> Bloom filter -> index -> one data block, and stops at the first that says
-//! "absent". In [`ReadMode::CachedOnly`] it never waits for the device: it answers from resident parts,
-//! the block cache or the page cache, or says [`Lookup::NeedsDisk`]. A damaged index partition or data
-//! block fails only the lookups that need it; a damaged filter page is recorded as a fault and treated
-//! as "maybe".
+//! A lookup checks the key range, the Bloom filter, the index and one data block, and stops as soon
+//! as one rules the key out. In [`ReadMode::CachedOnly`] it never blocks on the disk: it uses
+//! resident data, the block cache or the page cache, or returns [`Lookup::NeedsDisk`]. A damaged
+//! index partition or data block fails only the lookups that need it. A damaged filter page is
+//! recorded as a fault and matches every key.
 
-use super::block::{BadBlock, Block, BlockCursor, Hit, head_of};
+use super::block::{BadBlock, Block, BlockCursor, Hit, key_prefix};
 use super::bloom_filter::ResidentFilter;
-use super::fetch::Filtered;
+use super::fetch::FilterResult;
 use super::footer::Properties;
-use super::frame::{Handle, Kind};
-use super::index::{ResidentIndex, Spot};
+use super::frame::{BlockHandle, BlockKind};
+use super::index::{IndexPosition, ResidentIndex};
 use super::lookup::{Absence, Lookup, Probe, ReadMode, TableContext};
-use super::uncached_lookup::{Within, is_small};
+use super::uncached_lookup::{BlockLookup, is_small};
 use super::{TableError, TableId, TableMeta};
 use crate::disk::RandomRead;
 use crate::error::Damage;
@@ -21,43 +21,43 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// An open table. Shared by readers; the file stays readable after its name was removed.
+/// An open table, shared by readers. The file stays readable after it is unlinked.
 pub struct Table {
     pub(super) path: PathBuf,
     pub(super) file: Arc<dyn RandomRead>,
     pub(super) context: TableContext,
-    /// Heads of the smallest and the largest key.
-    pub(super) heads: (u64, u64),
+    /// Prefixes of the smallest and the largest key.
+    pub(super) prefix_range: (u64, u64),
     pub(super) properties: Properties,
-    pub(super) properties_at: Handle,
+    pub(super) properties_handle: BlockHandle,
     pub(super) top: Block,
     pub(super) index: Option<ResidentIndex>,
     pub(super) filter: Option<ResidentFilter>,
     pub(super) faults: Mutex<BTreeMap<u64, String>>,
 }
 
-/// Where the index says that a key would lie.
-enum Located {
-    /// Above every separator.
+enum BlockLocation {
+    /// The key is greater than every separator (a block's upper bound in the index).
     Absent,
-    /// Only the disk knows.
     NeedsDisk,
-    /// Here or nowhere; `exact`: the separator is the key itself, so its versions may go on behind.
-    Block { at: Handle, exact: bool },
+    /// The first block that may contain the key. If `exact`, the separator equals the key, so older
+    /// versions may continue in the next block.
+    Block {
+        at: BlockHandle,
+        exact: bool,
+    },
 }
 
 impl Table {
-    /// Number of the table.
     pub fn id(&self) -> TableId {
         self.properties.meta.id
     }
 
-    /// Where the file lies, as given at open.
+    /// The path given to `open`.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// What the table holds.
     pub fn meta(&self) -> &TableMeta {
         &self.properties.meta
     }
@@ -67,56 +67,60 @@ impl Table {
         self.properties.raw_bytes
     }
 
-    /// Parts of the filter that could not be used so far. They cost reads, never answers.
+    /// Returns the filter pages found unusable so far. They cause extra reads, but never wrong
+    /// results.
     pub fn faults(&self) -> Vec<Damage> {
         let faults = self.faults.lock().unwrap_or_else(PoisonError::into_inner);
-        faults.iter().map(|(offset, why)| self.damage(*offset, why.clone())).collect()
+        faults.iter().map(|(offset, reason)| self.damage(*offset, reason.clone())).collect()
     }
 
-    /// The newest entry under an encoded key.
+    /// Returns the newest entry for an encoded key.
     pub fn get(&self, key: &[u8], mode: ReadMode) -> Result<Lookup, TableError> {
         self.find(&Probe::new(key), u64::MAX, mode)
     }
 
-    /// The newest entry under a key with a sequence number of at most `seq_limit`.
+    /// Returns the newest entry for a key with a sequence number of at most `seq_limit`.
     pub fn find(
         &self,
         probe: &Probe<'_>,
         seq_limit: u64,
         mode: ReadMode,
     ) -> Result<Lookup, TableError> {
-        let answer = self.search(probe, seq_limit, mode)?;
-        self.context.counters.judge(&answer);
-        Ok(answer)
+        let result = self.search(probe, seq_limit, mode)?;
+        self.context.counters.count_lookup(&result);
+        Ok(result)
     }
 
-    /// Reads a byte of the filter line that a lookup will need. Several tables touched one after the
-    /// other are fetched from memory at the same time, where looking them up one by one would wait for
-    /// each.
+    /// Prefetches the filter cache line that a lookup will need. Doing this for several tables
+    /// first overlaps their cache misses.
     #[inline]
-    pub(crate) fn touch(&self, probe: &Probe<'_>) -> u8 {
-        let (first, last) = self.heads;
+    pub(crate) fn prefetch(&self, probe: &Probe<'_>) -> u8 {
+        let (first, last) = self.prefix_range;
         match &self.filter {
-            Some(filter) if first <= probe.head && probe.head <= last => filter.touch(probe.hash),
+            Some(filter) if first <= probe.prefix && probe.prefix <= last => {
+                filter.prefetch(probe.hash)
+            }
             _ => 0,
         }
     }
 
-    /// What memory alone says without a doubt: why the key is absent, or `None` if more must be asked. The
-    /// answer is not counted; whoever asks counts what [`Absence::Filter`] it got.
+    /// Rules a key out using only memory, or returns `None` if a full lookup is needed. Updates no
+    /// counters: the caller counts [`Absence::Filter`] results.
     #[inline]
     pub(crate) fn excludes(&self, probe: &Probe<'_>) -> Option<Absence> {
-        let (first, last) = self.heads;
-        if probe.head < first || last < probe.head {
+        let (first, last) = self.prefix_range;
+        if probe.prefix < first || last < probe.prefix {
             return Some(Absence::Range);
         }
-        let excluded = self.filter.as_ref().is_some_and(|filter| !filter.may_hold(probe.hash));
-        // At an end of the range the whole key decides, and with it what the absence counts as.
-        let inside = first < probe.head && probe.head < last;
+        let excluded = self.filter.as_ref().is_some_and(|filter| !filter.may_contain(probe.hash));
+        // If the prefix equals that of the first or last key, only the full key shows whether the
+        // range or the filter excludes it. Leave that case to the full lookup, so that it is
+        // counted correctly.
+        let inside = first < probe.prefix && probe.prefix < last;
         (excluded && inside).then_some(Absence::Filter)
     }
 
-    /// Counts lookups that filters in memory ended; those of other tables of the store too.
+    /// Counts lookups that resident filters ruled out, in any table of the store.
     pub(crate) fn count_filtered(&self, lookups: u64) {
         self.context.counters.count_filtered(lookups);
     }
@@ -125,109 +129,123 @@ impl Table {
         if !self.covers(probe) {
             return Ok(Lookup::Absent(Absence::Range));
         }
-        match self.filter_says(probe.hash, mode) {
-            Filtered::No => return Ok(Lookup::Absent(Absence::Filter)),
-            Filtered::NeedsDisk => return Ok(Lookup::NeedsDisk),
-            Filtered::Maybe => {}
+        match self.check_filter(probe.hash, mode) {
+            FilterResult::No => return Ok(Lookup::Absent(Absence::Filter)),
+            FilterResult::NeedsDisk => return Ok(Lookup::NeedsDisk),
+            FilterResult::Maybe => {}
         }
-        // The usual case: the first block that may hold the key decides.
-        let (data_at, exact) = match self.locate(probe.key, probe.head, mode)? {
-            Located::Absent => return Ok(Lookup::Absent(Absence::Index)),
-            Located::NeedsDisk => return Ok(Lookup::NeedsDisk),
-            Located::Block { at, exact } => (at, exact),
+        // Usually only the first candidate block needs to be searched.
+        let (data_at, exact) = match self.locate(probe.key, probe.prefix, mode)? {
+            BlockLocation::Absent => return Ok(Lookup::Absent(Absence::Index)),
+            BlockLocation::NeedsDisk => return Ok(Lookup::NeedsDisk),
+            BlockLocation::Block { at, exact } => (at, exact),
         };
-        match self.within(data_at, probe.key, limit, mode)? {
+        match self.search_block(data_at, probe.key, limit, mode)? {
             None => Ok(Lookup::NeedsDisk),
-            Some(Within::Found { seq, value }) => Ok(Lookup::Found { seq, value }),
-            Some(Within::Behind) if exact => self.search_on(probe.key, limit, mode),
+            Some(BlockLookup::Found { seq, value }) => Ok(Lookup::Found { seq, value }),
+            Some(BlockLookup::PastEnd) if exact => {
+                self.search_across_blocks(probe.key, limit, mode)
+            }
             Some(_) => Ok(Lookup::Absent(Absence::Block)),
         }
     }
 
-    /// Searches a data block. `None` when only the device has it and the mode forbids waiting.
-    fn within(
+    /// Searches a data block. Returns `None` if that needs a disk read and `mode` forbids blocking.
+    fn search_block(
         &self,
-        at: Handle,
+        at: BlockHandle,
         key: &[u8],
         limit: u64,
         mode: ReadMode,
-    ) -> Result<Option<Within>, TableError> {
+    ) -> Result<Option<BlockLookup>, TableError> {
         let mut data = self.cached(at)?;
         if data.is_none() {
-            // What had to wait for the device is dear enough to be kept in any case.
+            // A block read with blocking I/O is always cached, since rereading it is expensive. A
+            // small one from the page cache is cached only if the cache admits it.
             if mode == ReadMode::CachedOnly
                 && is_small(at)
-                && !self.context.cache.wants(self.id().0, at.offset)
+                && !self.context.cache.should_admit(self.id().0, at.offset)
             {
-                return self.glance(at, key, limit);
+                return self.lookup_uncached(at, key, limit);
             }
-            data = self.read_and_keep(at, Kind::Data, mode)?;
+            data = self.read_and_cache(at, BlockKind::Data, mode)?;
         }
         let Some(data) = data else { return Ok(None) };
-        Ok(Some(match self.bound(&data, at, key, limit)? {
-            Some(hit) if hit.exact => Within::Found { seq: hit.seq, value: data.into_value(&hit) },
-            Some(_) => Within::Absent,
-            None => Within::Behind,
+        Ok(Some(match self.lower_bound_in(&data, at, key, limit)? {
+            Some(hit) if hit.exact => {
+                BlockLookup::Found { seq: hit.seq, value: data.into_value(&hit) }
+            }
+            Some(_) => BlockLookup::Absent,
+            None => BlockLookup::PastEnd,
         }))
     }
 
-    /// Whether a key lies in the table's range. Its head decides unless it is that of an end.
+    /// Whether a key is in the table's range. Compares full keys only if the prefix equals that of
+    /// the first or last key.
     #[inline]
     fn covers(&self, probe: &Probe<'_>) -> bool {
-        let (first, last) = self.heads;
-        (first < probe.head && probe.head < last)
-            || (first <= probe.head
-                && probe.head <= last
+        let (first, last) = self.prefix_range;
+        (first < probe.prefix && probe.prefix < last)
+            || (first <= probe.prefix
+                && probe.prefix <= last
                 && self.properties.meta.overlaps(probe.key, probe.key))
     }
 
-    /// The first data block that may hold a key.
-    fn locate(&self, key: &[u8], head: u64, mode: ReadMode) -> Result<Located, TableError> {
+    fn locate(&self, key: &[u8], prefix: u64, mode: ReadMode) -> Result<BlockLocation, TableError> {
         if let Some(index) = &self.index {
-            match index.find(key, head) {
-                Spot::Behind => return Ok(Located::Absent),
-                Spot::Block(block) => {
+            match index.find(key, prefix) {
+                IndexPosition::PastEnd => return Ok(BlockLocation::Absent),
+                IndexPosition::Block(block) => {
                     if let Some(at) = index.handle(block) {
-                        return Ok(Located::Block { at, exact: index.names(block, key, head) });
+                        return Ok(BlockLocation::Block {
+                            at,
+                            exact: index.separator_equals(block, key, prefix),
+                        });
                     }
                 }
-                Spot::Unsure => {}
+                IndexPosition::Ambiguous => {}
             }
         }
         let top_at = self.properties.top;
-        let Some(upper) = self.bound(&self.top, top_at, key, u64::MAX)? else {
-            return Ok(Located::Absent);
+        let Some(upper) = self.lower_bound_in(&self.top, top_at, key, u64::MAX)? else {
+            return Ok(BlockLocation::Absent);
         };
-        let partition_at = self.handle_in(self.top.value_of(&upper), top_at)?;
-        let Some(partition) = self.block(partition_at, Kind::Index, mode)? else {
-            return Ok(Located::NeedsDisk);
+        let partition_at = self.decode_handle(self.top.value_of(&upper), top_at)?;
+        let Some(partition) = self.block(partition_at, BlockKind::Index, mode)? else {
+            return Ok(BlockLocation::NeedsDisk);
         };
-        let Some(lower) = self.bound(&partition, partition_at, key, u64::MAX)? else {
-            return Ok(Located::Absent);
+        let Some(lower) = self.lower_bound_in(&partition, partition_at, key, u64::MAX)? else {
+            return Ok(BlockLocation::Absent);
         };
-        let at = self.handle_in(partition.value_of(&lower), partition_at)?;
-        Ok(Located::Block { at, exact: lower.exact })
+        let at = self.decode_handle(partition.value_of(&lower), partition_at)?;
+        Ok(BlockLocation::Block { at, exact: lower.exact })
     }
 
-    /// The rare case: the versions of a key span blocks, and those in the first are too new.
-    fn search_on(&self, key: &[u8], limit: u64, mode: ReadMode) -> Result<Lookup, TableError> {
-        let malformed = |at: Handle| move |BadBlock| self.malformed(at);
+    /// Handles the rare case in which a key's versions span blocks, and all those in the first
+    /// block have a sequence number above `limit`.
+    fn search_across_blocks(
+        &self,
+        key: &[u8],
+        limit: u64,
+        mode: ReadMode,
+    ) -> Result<Lookup, TableError> {
+        let malformed = |at: BlockHandle| move |BadBlock| self.malformed(at);
         let top_at = self.properties.top;
         let mut upper =
             BlockCursor::seek(self.top.clone(), key, u64::MAX).map_err(malformed(top_at))?;
         while upper.valid() {
-            let partition_at = self.handle_in(upper.value_slice(), top_at)?;
-            let Some(partition) = self.block(partition_at, Kind::Index, mode)? else {
+            let partition_at = self.decode_handle(upper.value_slice(), top_at)?;
+            let Some(partition) = self.block(partition_at, BlockKind::Index, mode)? else {
                 return Ok(Lookup::NeedsDisk);
             };
             let mut lower =
                 BlockCursor::seek(partition, key, u64::MAX).map_err(malformed(partition_at))?;
             while lower.valid() {
-                let data_at = self.handle_in(lower.value_slice(), partition_at)?;
-                let Some(data) = self.block(data_at, Kind::Data, mode)? else {
+                let data_at = self.decode_handle(lower.value_slice(), partition_at)?;
+                let Some(data) = self.block(data_at, BlockKind::Data, mode)? else {
                     return Ok(Lookup::NeedsDisk);
                 };
-                match self.bound(&data, data_at, key, limit)? {
+                match self.lower_bound_in(&data, data_at, key, limit)? {
                     Some(hit) if hit.exact => {
                         return Ok(Lookup::Found { seq: hit.seq, value: data.into_value(&hit) });
                     }
@@ -241,31 +259,35 @@ impl Table {
         Ok(Lookup::Absent(Absence::Block))
     }
 
-    fn bound(
+    fn lower_bound_in(
         &self,
         block: &Block,
-        at: Handle,
+        at: BlockHandle,
         key: &[u8],
         limit: u64,
     ) -> Result<Option<Hit>, TableError> {
         block.lower_bound(key, limit).map_err(|BadBlock| self.malformed(at))
     }
 
-    /// The place that an index entry of the block at `at` names.
-    pub(super) fn handle_in(&self, value: Option<&[u8]>, at: Handle) -> Result<Handle, TableError> {
-        value.and_then(Handle::decode).ok_or_else(|| self.malformed(at))
+    /// Decodes the block handle in an entry of the index block at `at`.
+    pub(super) fn decode_handle(
+        &self,
+        value: Option<&[u8]>,
+        at: BlockHandle,
+    ) -> Result<BlockHandle, TableError> {
+        value.and_then(BlockHandle::decode).ok_or_else(|| self.malformed(at))
     }
 
-    /// The data block that holds the first entry at or behind a key; `None` behind the last.
-    pub(super) fn place_of(
+    /// Returns the data block with the first entry at or after `key`, or `None` past the end.
+    pub(super) fn block_handle_for(
         &self,
         key: &[u8],
         mode: ReadMode,
-    ) -> Result<Option<Handle>, TableError> {
-        match self.locate(key, head_of(key), mode)? {
-            Located::Block { at, .. } => Ok(Some(at)),
-            Located::Absent => Ok(None),
-            Located::NeedsDisk => Err(TableError::NeedsDisk),
+    ) -> Result<Option<BlockHandle>, TableError> {
+        match self.locate(key, key_prefix(key), mode)? {
+            BlockLocation::Block { at, .. } => Ok(Some(at)),
+            BlockLocation::Absent => Ok(None),
+            BlockLocation::NeedsDisk => Err(TableError::NeedsDisk),
         }
     }
 }

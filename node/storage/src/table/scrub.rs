@@ -1,111 +1,113 @@
-//! Reading a whole table again to find bit rot before the last replica rots.
+//! Scrubbing: rereads a whole table to find bit rot while other replicas are still intact.
 //!
-//! One pass over every byte: each block's checksum and form, the order of all entries, that blocks lie
-//! one behind the other, that counts and ranges are those of the properties, that the filter passes
-//! every key, and the checksum of the whole file; and the ends of the file, which nobody reads while it is
-//! open and without which no start opens it. Damage does not end the pass; the report names every damaged
-//! place and the key ranges that it may have held.
+//! A scrub reads the file sequentially and checks:
+//!
+//! - each block's checksum and structure, and that blocks are contiguous;
+//! - the order of entries, and that the filter contains every key;
+//! - that counts, ranges and the whole-file checksum match the properties;
+//! - the header and trailer, which an open table never reads but a restart needs.
+//!
+//! It continues after damage, and reports each damaged location and the keys that may be lost.
 
 use super::block::{BadBlock, Block, BlockCursor};
 use super::bloom_filter::{self, PAGE_BLOCKS};
 use super::footer::{self, HEADER_BYTES, TRAILER_BYTES};
-use super::frame::{Handle, Kind};
+use super::frame::{BlockHandle, BlockKind};
 use super::lookup::ReadMode;
 use super::{Table, TableError};
 use crate::error::Damage;
 use bytes::Bytes;
 use crc_fast::{CrcAlgorithm, Digest};
 
-/// What a scrub found.
+/// The result of a scrub.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ScrubReport {
     /// Bytes read.
     pub bytes: u64,
-    /// Data blocks that are sound.
+    /// Number of intact data blocks.
     pub blocks: u64,
-    /// Entries in them.
+    /// Number of entries read from them.
     pub entries: u64,
-    /// Every damaged place. Empty: the table is sound.
+    /// All damage found. Empty if the table is intact.
     pub damages: Vec<Damage>,
-    /// Encoded key ranges, both ends included, whose entries may be lost.
+    /// Inclusive ranges of encoded keys whose entries may be lost.
     pub lost: Vec<(Bytes, Bytes)>,
 }
 
 impl ScrubReport {
-    /// Whether nothing is wrong.
+    /// Whether no damage was found.
     pub fn is_sound(&self) -> bool {
         self.damages.is_empty()
     }
 }
 
-/// A block whose hints and places are right too.
-fn sound(content: Bytes) -> Result<Block, BadBlock> {
-    Block::parse(content).and_then(|block| if block.is_sound() { Ok(block) } else { Err(BadBlock) })
+fn parse_validated(content: Bytes) -> Result<Block, BadBlock> {
+    Block::parse(content).and_then(|block| if block.is_valid() { Ok(block) } else { Err(BadBlock) })
 }
 
-/// A scrub under way.
-struct Scrub<'a> {
+struct Scrubber<'a> {
     table: &'a Table,
     pace: &'a mut dyn FnMut(u64) -> bool,
     report: ScrubReport,
     digest: Digest,
-    at: u64,
+    offset: u64,
     pages: Vec<Option<Bytes>>,
     last: Option<(Vec<u8>, u64)>,
     erasures: u64,
-    /// Separator before the block in hand.
-    before: Bytes,
+    /// The index key of the previous block, which is a lower bound on the current block's keys.
+    previous_separator: Bytes,
 }
 
 impl Table {
-    /// Reads and checks everything. `pace` is told the bytes of each block read and may sleep or, by
-    /// `false`, end the scrub with [`TableError::Stopped`]. Other errors: the disk.
+    /// Reads and checks the whole table. `pace` is called with the size of each block read. It may
+    /// sleep, or return false to end the scrub with [`TableError::Stopped`]. Any other error is a
+    /// disk failure.
     pub fn verify(&self, pace: &mut dyn FnMut(u64) -> bool) -> Result<ScrubReport, TableError> {
-        let mut scrub = Scrub {
+        let mut scrub = Scrubber {
             table: self,
             pace,
             report: ScrubReport::default(),
             digest: Digest::new(CrcAlgorithm::Crc32Iscsi),
-            at: 0,
+            offset: 0,
             pages: Vec::new(),
             last: None,
             erasures: 0,
-            before: self.properties.meta.first.clone(),
+            previous_separator: self.properties.meta.first.clone(),
         };
         for page in 0..self.page_count() {
-            // Faults are reported when the pass comes to the page.
-            let content = self.fetch(self.page_handle(page), Kind::Filter, ReadMode::Blocking);
+            // Damaged pages are reported later, when the sequential pass reaches them.
+            let content = self.fetch(self.page_handle(page), BlockKind::Filter, ReadMode::Blocking);
             scrub.pages.push(content.ok().flatten());
         }
-        scrub.raw(Handle { offset: 0, len: HEADER_BYTES as u32 })?;
-        let partitions = scrub.data()?;
+        scrub.read_raw(BlockHandle { offset: 0, len: HEADER_BYTES as u32 })?;
+        let partitions = scrub.check_data()?;
         for page in 0..self.page_count() {
-            scrub.sealed(self.page_handle(page), Kind::Filter)?;
+            scrub.read_block(self.page_handle(page), BlockKind::Filter)?;
         }
         for partition in partitions {
-            scrub.sealed(partition, Kind::Index)?;
+            scrub.read_block(partition, BlockKind::Index)?;
         }
-        scrub.sealed(self.properties.top, Kind::Top)?;
-        scrub.totals();
-        scrub.end()?;
+        scrub.read_block(self.properties.top, BlockKind::Top)?;
+        scrub.check_totals();
+        scrub.check_footer()?;
         Ok(scrub.report)
     }
 }
 
-impl Scrub<'_> {
-    fn note(&mut self, offset: u64, detail: &str) {
+impl Scrubber<'_> {
+    fn report_damage(&mut self, offset: u64, detail: &str) {
         self.report.damages.push(self.table.damage(offset, detail.into()));
     }
 
-    /// Reads the next piece of the file; notes a gap or overlap.
-    fn raw(&mut self, handle: Handle) -> Result<Bytes, TableError> {
-        if handle.offset != self.at {
-            self.note(handle.offset, "block is not contiguous with the previous one");
+    /// Reads the next range of the file, and reports a gap or overlap.
+    fn read_raw(&mut self, handle: BlockHandle) -> Result<Bytes, TableError> {
+        if handle.offset != self.offset {
+            self.report_damage(handle.offset, "block is not contiguous with the previous one");
         }
         let mut stored = vec![0; handle.len as usize];
         self.table.read(handle.offset, &mut stored)?;
         self.digest.update(&stored);
-        self.at = handle.offset + u64::from(handle.len);
+        self.offset = handle.offset + u64::from(handle.len);
         self.report.bytes += u64::from(handle.len);
         if !(self.pace)(u64::from(handle.len)) {
             return Err(TableError::Stopped);
@@ -113,11 +115,15 @@ impl Scrub<'_> {
         Ok(stored.into())
     }
 
-    /// Reads the next block and verifies it; damage is noted and gives `None`.
-    fn sealed(&mut self, handle: Handle, kind: Kind) -> Result<Option<Bytes>, TableError> {
-        let opened = match self.table.check_place(handle) {
+    /// Reads and verifies the next block. Reports damage and returns `None` if it is corrupt.
+    fn read_block(
+        &mut self,
+        handle: BlockHandle,
+        kind: BlockKind,
+    ) -> Result<Option<Bytes>, TableError> {
+        let opened = match self.table.check_bounds(handle) {
             Ok(()) => {
-                let stored = self.raw(handle)?;
+                let stored = self.read_raw(handle)?;
                 self.table.open_block(&stored, handle, kind)
             }
             Err(error) => Err(error),
@@ -132,105 +138,108 @@ impl Scrub<'_> {
         }
     }
 
-    /// Walks top index, partitions and data blocks; gives the places of the partitions.
-    fn data(&mut self) -> Result<Vec<Handle>, TableError> {
+    /// Checks the top index, index partitions and data blocks. Returns the partitions' handles.
+    fn check_data(&mut self) -> Result<Vec<BlockHandle>, TableError> {
         let table = self.table;
         let top_at = table.properties.top;
         let mut partitions = Vec::new();
-        if !table.top.is_sound() {
-            self.note(top_at.offset, "malformed block");
+        if !table.top.is_valid() {
+            self.report_damage(top_at.offset, "malformed block");
         }
         let Ok(mut upper) = BlockCursor::first(table.top.clone()) else {
-            self.lose(top_at, table.properties.meta.last.clone());
+            self.report_malformed(top_at, table.properties.meta.last.clone());
             return Ok(partitions);
         };
         while upper.valid() {
             let end = Bytes::copy_from_slice(upper.key());
-            match table.handle_in(upper.value_slice(), top_at) {
+            match table.decode_handle(upper.value_slice(), top_at) {
                 Ok(at) => {
                     partitions.push(at);
-                    self.partition(at, end)?;
+                    self.check_partition(at, end)?;
                 }
-                Err(_) => self.lose(top_at, end),
+                Err(_) => self.report_malformed(top_at, end),
             }
             if upper.advance().is_err() {
-                self.lose(top_at, table.properties.meta.last.clone());
+                self.report_malformed(top_at, table.properties.meta.last.clone());
                 break;
             }
         }
         Ok(partitions)
     }
 
-    fn partition(&mut self, at: Handle, end: Bytes) -> Result<(), TableError> {
-        // Its own bytes are checked, and damage noted, when the pass comes to it.
-        let content = match self.table.fetch(at, Kind::Index, ReadMode::Blocking) {
+    fn check_partition(&mut self, at: BlockHandle, end: Bytes) -> Result<(), TableError> {
+        // Damage to the partition itself is reported when the sequential pass reaches it.
+        let content = match self.table.fetch(at, BlockKind::Index, ReadMode::Blocking) {
             Ok(Some(content)) => content,
             Err(error @ TableError::Io(_)) => return Err(error),
             Ok(None) | Err(_) => {
-                self.lost_to(end);
+                self.mark_lost_up_to(end);
                 return Ok(());
             }
         };
-        let Ok(mut lower) = sound(content).and_then(BlockCursor::first) else {
-            self.lose(at, end);
+        let Ok(mut lower) = parse_validated(content).and_then(BlockCursor::first) else {
+            self.report_malformed(at, end);
             return Ok(());
         };
         while lower.valid() {
             let separator = Bytes::copy_from_slice(lower.key());
-            match self.table.handle_in(lower.value_slice(), at) {
-                Ok(handle) => self.block(handle, separator)?,
-                Err(_) => self.lose(at, separator),
+            match self.table.decode_handle(lower.value_slice(), at) {
+                Ok(handle) => self.check_block(handle, separator)?,
+                Err(_) => self.report_malformed(at, separator),
             }
             if lower.advance().is_err() {
-                self.lose(at, end);
+                self.report_malformed(at, end);
                 return Ok(());
             }
         }
         Ok(())
     }
 
-    fn block(&mut self, at: Handle, separator: Bytes) -> Result<(), TableError> {
-        let Some(content) = self.sealed(at, Kind::Data)? else {
-            self.lost_to(separator);
+    fn check_block(&mut self, at: BlockHandle, separator: Bytes) -> Result<(), TableError> {
+        let Some(content) = self.read_block(at, BlockKind::Data)? else {
+            self.mark_lost_up_to(separator);
             return Ok(());
         };
-        let cursor = sound(content).and_then(BlockCursor::first);
+        let cursor = parse_validated(content).and_then(BlockCursor::first);
         let Ok(mut cursor) = cursor else {
-            self.lose(at, separator);
+            self.report_malformed(at, separator);
             return Ok(());
         };
         while cursor.valid() {
-            self.entry(&cursor, at, &separator);
+            self.check_entry(&cursor, at, &separator);
             if cursor.advance().is_err() {
-                self.lose(at, separator);
+                self.report_malformed(at, separator);
                 return Ok(());
             }
         }
         self.report.blocks += 1;
-        self.before = separator;
+        self.previous_separator = separator;
         Ok(())
     }
 
-    fn entry(&mut self, cursor: &BlockCursor, at: Handle, separator: &[u8]) {
+    fn check_entry(&mut self, cursor: &BlockCursor, at: BlockHandle, separator: &[u8]) {
         let key = cursor.key();
         if let Some((last, seq)) = &self.last
             && (key < last.as_slice() || (key == last.as_slice() && cursor.seq() >= *seq))
         {
-            self.note(at.offset, "entries are out of order");
+            self.report_damage(at.offset, "entries are out of order");
         }
         let meta = &self.table.properties.meta;
         if key > separator || !meta.overlaps(key, key) {
-            self.note(at.offset, "an entry lies outside the range of its block");
+            self.report_damage(at.offset, "an entry lies outside the range of its block");
         }
         if !(meta.min_seq..=meta.max_seq).contains(&cursor.seq()) {
-            self.note(at.offset, "a sequence number lies outside the range of the SSTable");
+            self.report_damage(
+                at.offset,
+                "a sequence number lies outside the range of the SSTable",
+            );
         }
         let hash = bloom_filter::filter_hash(key);
-        let block = bloom_filter::block_of(hash, self.table.properties.filter_blocks);
+        let block = bloom_filter::block_index(hash, self.table.properties.filter_blocks);
         if let Some(Some(page)) = self.pages.get((block / PAGE_BLOCKS) as usize) {
             let start = (block % PAGE_BLOCKS) as usize * bloom_filter::BLOCK_BYTES;
-            if !page.get(start..).is_some_and(|rest| bloom_filter::may_hold(rest, hash)) {
-                self.note(at.offset, "the Bloom filter excludes a stored key");
+            if !page.get(start..).is_some_and(|rest| bloom_filter::may_contain(rest, hash)) {
+                self.report_damage(at.offset, "the Bloom filter excludes a stored key");
             }
         }
         self.report.entries += 1;
@@ -238,22 +247,22 @@ impl Scrub<'_> {
         self.last = Some((key.to_vec(), cursor.seq()));
     }
 
-    fn lose(&mut self, at: Handle, end: Bytes) {
-        self.note(at.offset, "malformed block");
-        self.lost_to(end);
+    fn report_malformed(&mut self, at: BlockHandle, end: Bytes) {
+        self.report_damage(at.offset, "malformed block");
+        self.mark_lost_up_to(end);
     }
 
-    fn lost_to(&mut self, end: Bytes) {
-        self.report.lost.push((std::mem::replace(&mut self.before, end.clone()), end));
+    fn mark_lost_up_to(&mut self, end: Bytes) {
+        self.report.lost.push((std::mem::replace(&mut self.previous_separator, end.clone()), end));
     }
 
-    /// Properties and trailer.
-    fn end(&mut self) -> Result<(), TableError> {
-        let (table, at) = (self.table, self.table.properties_at);
+    /// Checks the properties block and the trailer.
+    fn check_footer(&mut self) -> Result<(), TableError> {
+        let (table, at) = (self.table, self.table.properties_handle);
         let mut properties = vec![0; at.len as usize];
         table.read(at.offset, &mut properties)?;
         if let Err(TableError::Damaged(damage)) =
-            table.open_block(&properties.into(), at, Kind::Properties)
+            table.open_block(&properties.into(), at, BlockKind::Properties)
         {
             self.report.damages.push(damage);
         }
@@ -261,25 +270,25 @@ impl Scrub<'_> {
         let mut trailer = [0; TRAILER_BYTES];
         table.read(trailer_at, &mut trailer)?;
         if footer::check_trailer(&trailer, table.id(), trailer_at) != Ok(at) {
-            self.note(trailer_at, "the trailer changed after the file was opened");
+            self.report_damage(trailer_at, "the trailer changed after the file was opened");
         }
         self.report.bytes += u64::from(at.len) + TRAILER_BYTES as u64;
         Ok(())
     }
 
-    /// Compares the sums with the properties; meaningful only if nothing else is wrong.
-    fn totals(&mut self) {
+    /// Compares counts and the file checksum with the properties, unless other damage was found.
+    fn check_totals(&mut self) {
         if !self.report.is_sound() {
             return;
         }
         let properties = &self.table.properties;
         let counted = (self.report.entries, self.erasures, self.report.blocks);
-        let end = self.table.properties_at.offset;
+        let end = self.table.properties_handle.offset;
         if counted != (properties.meta.entries, properties.meta.erasures, properties.blocks) {
-            self.note(end, "counts differ from the properties");
+            self.report_damage(end, "counts differ from the properties");
         }
-        if self.at != end || self.digest.finalize() as u32 != properties.file_crc {
-            self.note(0, "checksum of the whole file does not match");
+        if self.offset != end || self.digest.finalize() as u32 != properties.file_crc {
+            self.report_damage(0, "checksum of the whole file does not match");
         }
     }
 }

@@ -1,75 +1,76 @@
 //! An in-memory Bloom filter shared by several level 0 SSTables.
 //!
-//! The tables of level 0 overlap, so a lookup asks the filter of each, and waits for the slowest of as many cache lines.
-//! Tables that are flushed one after the other therefore also put their keys into a filter that they share: one line
-//! rules all of them out. Its blocks are those of [`filter`](super::bloom_filter).
+//! Level 0 tables overlap, so a lookup checks each table's filter and waits for the slowest of
+//! those cache misses. Consecutively flushed tables therefore also add their keys to a shared
+//! filter, in which one cache line can rule them all out. The block layout is that of
+//! [`filter`](super::bloom_filter).
 //!
-//! Invariant: bits are only ever set, and a table's are set before any reader gets to see the table. So what a failed
-//! flush or a table that is gone left in it costs a look at the tables' own filters, and never hides a key.
+//! Invariant: bits are never cleared, and a table's bits are set before readers can see the table.
+//! Bits left by a failed flush or a deleted table cause a check of the tables' own filters, but
+//! never hide a key.
 
-use super::bloom_filter::{BLOCK_BYTES, bits_of, block_of};
+use super::bloom_filter::{BLOCK_BYTES, bit_masks, block_index};
 use super::index::{Reservation, ResidentBudget};
 use super::lookup::Probe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering::Relaxed};
 
-/// Once it is full 0.6 % of absent keys pass, which the tables' own filters then meet.
+/// Gives 0.6 % false positives at capacity, which the tables' own filters then check.
 const BITS_PER_KEY: usize = 12;
 
-/// A block, so placed that it lies in one cache line.
+/// A filter block, aligned so that it lies in one cache line.
 #[derive(Default)]
 #[repr(align(32))]
-struct Line([AtomicU32; 8]);
+struct AlignedBlock([AtomicU32; 8]);
 
-/// A filter that one thread adds to while others ask it.
+/// A filter with a single writer and concurrent readers.
 pub(crate) struct SharedFilter {
-    row: Box<[Line]>,
-    /// How many more keys it takes.
-    room: AtomicUsize,
-    _held: Reservation,
+    lines: Box<[AlignedBlock]>,
+    remaining_keys: AtomicUsize,
+    _reservation: Reservation,
 }
 
 impl SharedFilter {
-    /// An empty one for so many keys; `None` if the budget has no room for it.
+    /// Creates an empty filter for `keys` keys, or returns `None` if it does not fit in the budget.
     pub(crate) fn new(keys: usize, budget: &Arc<ResidentBudget>) -> Option<Self> {
         let blocks = keys.checked_mul(BITS_PER_KEY)?.div_ceil(8 * BLOCK_BYTES).max(1);
-        // The upper half of a hash must be able to name every block.
-        let held = budget.reserve(u64::from(u32::try_from(blocks).ok()?) * BLOCK_BYTES as u64)?;
-        let row = (0..blocks).map(|_| Line::default()).collect();
-        Some(Self { row, room: AtomicUsize::new(keys), _held: held })
+        // The upper half of a hash must be able to address every block.
+        let reservation =
+            budget.reserve(u64::from(u32::try_from(blocks).ok()?) * BLOCK_BYTES as u64)?;
+        let lines = (0..blocks).map(|_| AlignedBlock::default()).collect();
+        Some(Self { lines, remaining_keys: AtomicUsize::new(keys), _reservation: reservation })
     }
 
-    /// Adds keys by their [`filter_hash`](super::filter_hash); none, and `false`, if not all have room.
+    /// Adds keys by their [`filter_hash`](super::filter_hash), or returns false if not all fit.
     pub(crate) fn add(&self, hashes: &[u64]) -> bool {
-        let less = |room: usize| room.checked_sub(hashes.len());
-        if self.room.fetch_update(Relaxed, Relaxed, less).is_err() {
+        let subtract = |remaining_keys: usize| remaining_keys.checked_sub(hashes.len());
+        if self.remaining_keys.fetch_update(Relaxed, Relaxed, subtract).is_err() {
             return false;
         }
         for hash in hashes {
-            for (word, bit) in self.line(*hash).0.iter().zip(bits_of(*hash)) {
-                // A store runs one flush at a time: no other bit can come between, and no locked instruction is needed.
+            for (word, bit) in self.line(*hash).0.iter().zip(bit_masks(*hash)) {
+                // A plain load and store suffice, because a store runs one flush at a time.
                 word.store(word.load(Relaxed) | bit, Relaxed);
             }
         }
         true
     }
 
-    /// As [`Table::touch`](super::Table::touch).
+    /// Like [`Table::prefetch`](super::Table::prefetch).
     #[inline]
-    pub(crate) fn touch(&self, probe: &Probe<'_>) -> u8 {
+    pub(crate) fn prefetch(&self, probe: &Probe<'_>) -> u8 {
         self.line(probe.hash).0[0].load(Relaxed) as u8
     }
 
-    /// Whether the key was surely never added.
     #[inline]
     pub(crate) fn excludes(&self, probe: &Probe<'_>) -> bool {
-        let words = self.line(probe.hash).0.iter().zip(bits_of(probe.hash));
+        let words = self.line(probe.hash).0.iter().zip(bit_masks(probe.hash));
         words.fold(0, |missing, (word, bit)| missing | (!word.load(Relaxed) & bit)) != 0
     }
 
     #[inline]
-    fn line(&self, hash: u64) -> &Line {
-        &self.row[block_of(hash, self.row.len() as u64) as usize]
+    fn line(&self, hash: u64) -> &AlignedBlock {
+        &self.lines[block_index(hash, self.lines.len() as u64) as usize]
     }
 }
 
@@ -83,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn no_key_is_missed_and_few_strangers_pass_when_it_is_full() {
+    fn shared_filter_at_capacity_has_few_false_positives() {
         let filter = SharedFilter::new(50_000, &ResidentBudget::new(1 << 20)).unwrap();
         assert!(filter.add(&hashes(0..30_000)));
         assert!(!filter.add(&hashes(50_000..70_001)));
@@ -94,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn its_memory_comes_out_of_the_budget() {
+    fn shared_filter_is_charged_to_resident_budget() {
         let budget = ResidentBudget::new(2_000);
         let filter = SharedFilter::new(1_024, &budget).unwrap();
         assert_eq!(budget.used(), 1_536);

@@ -1,17 +1,17 @@
 //! Point lookups that bypass the block cache.
 //!
-//! Most blocks that a lookup misses in a full cache are not asked for again before they would be evicted. Keeping one
-//! means writing it to memory that the processor has not seen for long, and evicting another: that costs about as much
-//! as reading it. So such a block passes through buffers of the thread, and the value alone is copied out.
+//! Most blocks that miss in a full cache would be evicted before their next use. Caching one writes
+//! to cold memory and evicts another block, which costs about as much as the read. Such a block is
+//! therefore read into thread-local buffers, and only the value is copied out.
 
 use super::block::{BadBlock, Block};
 use super::fetch::CACHED_READ_MAX_BYTES;
-use super::frame::{Content, Handle, Kind, Unsealed, content_bytes, verify};
+use super::frame::{BlockContent, BlockHandle, BlockKind, UnsealError, content_bytes, verify};
 use super::{Table, TableError, codec};
 use bytes::Bytes;
 use std::cell::RefCell;
 
-/// Of each buffer. A larger block is mostly one value, which is better shared than copied.
+/// A block larger than this is mostly a single value, which is cheaper to share than to copy.
 const BUFFER_BYTES: usize = 16 << 10;
 
 struct Buffers {
@@ -24,60 +24,63 @@ thread_local! {
         RefCell::new(Buffers { stored: vec![0; BUFFER_BYTES], content: vec![0; BUFFER_BYTES] });
 }
 
-/// What a data block says of a key.
-pub(super) enum Within {
-    /// Its newest entry up to the limit; no value is an erase mark.
+pub(super) enum BlockLookup {
+    /// The key's newest entry up to the sequence limit. `value` is `None` for an erase marker.
     Found { seq: u64, value: Option<Bytes> },
-    /// An entry behind it, and none of its own.
+    /// The key is absent, and the block has a greater entry.
     Absent,
-    /// All entries lie before it.
-    Behind,
+    /// All entries sort before the key.
+    PastEnd,
 }
 
-/// Whether a block may be given to [`Table::glance`].
-pub(super) fn is_small(at: Handle) -> bool {
-    at.len as usize <= BUFFER_BYTES
+pub(super) fn is_small(handle: BlockHandle) -> bool {
+    handle.len as usize <= BUFFER_BYTES
 }
 
 impl Table {
-    /// Searches a small data block without waiting. `None`: only the device has it.
-    pub(super) fn glance(
+    /// Searches a small data block without blocking. Returns `None` if a blocking read is needed.
+    pub(super) fn lookup_uncached(
         &self,
-        at: Handle,
+        handle: BlockHandle,
         key: &[u8],
         limit: u64,
-    ) -> Result<Option<Within>, TableError> {
-        self.check_place(at)?;
+    ) -> Result<Option<BlockLookup>, TableError> {
+        self.check_bounds(handle)?;
         BUFFERS.with_borrow_mut(|Buffers { stored, content }| {
-            let stored = &mut stored[..at.len as usize];
+            let stored = &mut stored[..handle.len as usize];
             // An error here is left to the blocking read, which reports it.
-            if !self.file.try_read_cached(at.offset, stored).unwrap_or(false) {
+            if !self.file.try_read_cached(handle.offset, stored).unwrap_or(false) {
                 return Ok(None);
             }
             self.context.counters.count_read(stored.len());
-            let (bytes, mut spacious) = (content_bytes(stored), Vec::new());
+            let (bytes, mut large_buffer) = (content_bytes(stored), Vec::new());
             if bytes > CACHED_READ_MAX_BYTES as usize {
                 return Ok(None);
             }
-            let room = content.get_mut(..bytes).unwrap_or_else(|| {
-                spacious.resize(bytes, 0);
-                &mut spacious
+            let buffer = content.get_mut(..bytes).unwrap_or_else(|| {
+                large_buffer.resize(bytes, 0);
+                &mut large_buffer
             });
-            let refused = |why| self.refused(at, Kind::Data, why);
-            let content = match verify(stored, Kind::Data, self.id(), at.offset).map_err(refused)? {
-                Content::Plain(content) => content,
-                Content::Packed(packed) if codec::decompress_to(packed, room) => room,
-                Content::Packed(_) => return Err(refused(Unsealed::Packed)),
-            };
-            let malformed = |BadBlock| self.malformed(at);
+            let corrupt = |error| self.corruption_error(handle, BlockKind::Data, error);
+            let content =
+                match verify(stored, BlockKind::Data, self.id(), handle.offset).map_err(corrupt)? {
+                    BlockContent::Plain(content) => content,
+                    BlockContent::Compressed(compressed)
+                        if codec::decompress_to(compressed, buffer) =>
+                    {
+                        buffer
+                    }
+                    BlockContent::Compressed(_) => return Err(corrupt(UnsealError::Decompression)),
+                };
+            let malformed = |BadBlock| self.malformed(handle);
             let block = Block::parse(content).map_err(malformed)?;
             Ok(Some(match block.lower_bound(key, limit).map_err(malformed)? {
                 Some(hit) if hit.exact => {
                     let value = block.value_of(&hit).map(Bytes::copy_from_slice);
-                    Within::Found { seq: hit.seq, value }
+                    BlockLookup::Found { seq: hit.seq, value }
                 }
-                Some(_) => Within::Absent,
-                None => Within::Behind,
+                Some(_) => BlockLookup::Absent,
+                None => BlockLookup::PastEnd,
             }))
         })
     }

@@ -1,10 +1,9 @@
 //! Variable-length integers of the table format.
 //!
-//! Unsigned LEB128: seven bits a byte, lowest first, the high bit says that another byte follows; at
-//! most ten bytes. Invariant: decoding never panics and never reads past the slice; a number that does
-//! not fit 64 bits is refused. Layout: `docs/internals/storage-format.md`, "Numbers".
+//! Unsigned LEB128: seven bits per byte, least significant first, with the high bit set if another
+//! byte follows. At most ten bytes. Decoding never panics or reads past the slice, and rejects
+//! numbers over 64 bits. Layout: `docs/internals/storage-format.md`, "Numbers".
 
-/// Appends `value` to `out`.
 pub(crate) fn put(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         out.push((value as u8) | 0x80);
@@ -13,8 +12,8 @@ pub(crate) fn put(out: &mut Vec<u8>, mut value: u64) {
     out.push(value as u8);
 }
 
-/// Reads a number at `*at` and moves `*at` behind it. `None` when the slice ends first or the number
-/// needs more than 64 bits.
+/// Reads a number at `*at` and advances `*at` past it. Returns `None` if the number is truncated or
+/// exceeds 64 bits.
 #[inline]
 pub(crate) fn get(data: &[u8], at: &mut usize) -> Option<u64> {
     let first = *data.get(*at)?;
@@ -41,7 +40,7 @@ pub(crate) fn get(data: &[u8], at: &mut usize) -> Option<u64> {
     }
 }
 
-/// Reads a length or position that must fit the address space.
+/// Reads a length or offset, which must fit in `usize`.
 #[inline]
 pub(crate) fn get_len(data: &[u8], at: &mut usize) -> Option<usize> {
     usize::try_from(get(data, at)?).ok()
@@ -54,7 +53,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_number_comes_back(value: u64) {
+        fn varint_round_trips(value: u64) {
             let mut out = Vec::new();
             put(&mut out, value);
             let mut at = 0;
@@ -67,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn too_many_bits_are_refused() {
+    fn varint_rejects_more_than_64_bits() {
         assert_eq!(get(&[0xff; 10], &mut 0), None);
         assert_eq!(get(&[0x80; 11], &mut 0), None);
         let mut top = [0xff; 10];

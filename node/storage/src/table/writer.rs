@@ -1,21 +1,20 @@
-//! Writes one table file, front to back, from entries that arrive in order.
+//! Writes one table file sequentially from sorted entries.
 //!
-//! Order in the file: header, data blocks, filter pages, index partitions, top index, properties,
-//! trailer. The index is written behind the data, so memory holds only one block, the separators of the
-//! blocks written so far and 24 bytes for each key (for the filter, whose size is known at the end).
-//! A value that does not fit beside others gets a block of its own. The versions of one key may span
-//! blocks but their order is kept, so a search that starts at the first block that may hold a key meets
-//! the newest version first.
+//! File layout: header, data blocks, filter pages, index partitions, top index, properties,
+//! trailer. The index follows the data, so the writer keeps only one block in memory, plus the
+//! separators so far and 24 bytes per key for the filter, whose size is known only at the end. A
+//! large value gets a block of its own. The versions of a key may span blocks but stay in order, so
+//! a search from the first candidate block finds the newest version first.
 //!
-//! Invariant: [`TableWriter::finish`] returns only after the file was synced; the caller syncs
-//! the directory before anything refers to the table.
+//! Invariant: [`TableWriter::finish`] syncs the file before it returns. The caller must sync the
+//! directory before anything refers to the table.
 
 use super::block::BlockBuilder;
 use super::bloom_filter::{DEFAULT_BITS_PER_KEY, FilterBuilder, PAGE_BYTES};
-use super::bucket_filter::CellsBuilder;
+use super::bucket_filter::BucketFilterBuilder;
 use super::codec::{Compression, Compressor};
 use super::footer::{self, Properties};
-use super::frame::{Codec, Handle, Kind, SEAL_BYTES, seal};
+use super::frame::{BlockHandle, BlockKind, Codec, SEAL_BYTES, seal};
 use super::{TableError, TableId, TableMeta};
 use crate::disk::AppendFile;
 use crate::error::IoFailure;
@@ -23,24 +22,22 @@ use bytes::Bytes;
 use crc_fast::{CrcAlgorithm, Digest};
 use std::path::{Path, PathBuf};
 
-/// Hard bound on the content of a block: a single entry may be this large.
+/// Hard limit on a block's content, and thus on a single entry.
 pub(crate) const BLOCK_MAX_BYTES: u64 = 1 << 30;
-/// Bytes of an entry besides key and value, at most.
-const ENTRY_HEAD_BYTES: u64 = 40;
-/// Appends are gathered up to this size.
+/// Upper bound on the size of an entry, excluding its key and value.
+const ENTRY_OVERHEAD_BYTES: u64 = 40;
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// How tables are built. None of it has to be known to read them.
+/// Options for writing tables. Readers do not need them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TableOptions {
-    /// Target content of a data block in bytes, before sealing.
+    /// Target size of a data block in bytes, before compression and the checksum.
     pub block_bytes: usize,
-    /// Target content of an index partition in bytes.
+    /// Target size of an index partition in bytes.
     pub index_bytes: usize,
-    /// Bloom filter bits for each key; false positives are about 0.6 % at 12, 0.13 % at 16, 0.05 % at
-    /// 20, 0.02 % at 24.
+    /// Bloom filter bits for each key; false positives are about 0.6 % at 12, 0.13 % at 16, 0.05 %
+    /// at 20, 0.02 % at 24.
     pub filter_bits_per_key: u32,
-    /// How data blocks are stored.
     pub compression: Compression,
 }
 
@@ -55,7 +52,8 @@ impl Default for TableOptions {
     }
 }
 
-/// A table being written. Dropped before [`finish`](Self::finish) it leaves a file that nobody refers to.
+/// Writes one table. Dropping the writer before [`finish`](Self::finish) leaves an unreferenced
+/// file.
 pub struct TableWriter {
     id: TableId,
     path: PathBuf,
@@ -69,10 +67,10 @@ pub struct TableWriter {
     top: BlockBuilder,
     partitions: Vec<Vec<u8>>,
     partition_ends: Vec<Vec<u8>>,
-    /// The last data block, waiting for the key behind it to choose a separator.
-    pending: Option<(Handle, Vec<u8>)>,
+    /// The last data block and its last key. Its separator is chosen once the next key is known.
+    pending: Option<(BlockHandle, Vec<u8>)>,
     filter: FilterBuilder,
-    cells: CellsBuilder,
+    bucket_filter: BucketFilterBuilder,
     compressor: Compressor,
     first: Vec<u8>,
     last: Vec<u8>,
@@ -108,7 +106,7 @@ impl TableWriter {
             partition_ends: Vec::new(),
             pending: None,
             filter: FilterBuilder::new(options.filter_bits_per_key),
-            cells: CellsBuilder::default(),
+            bucket_filter: BucketFilterBuilder::default(),
             compressor: Compressor::new(options.compression),
             first: Vec::new(),
             last: Vec::new(),
@@ -124,13 +122,14 @@ impl TableWriter {
         Ok(writer)
     }
 
-    /// Appends an entry; `None` is an erase mark. Errors: out of order, too large, or the disk.
+    /// Appends an entry, where `None` is an erase marker. Fails if the entry is out of order or too
+    /// large, or on a disk error.
     pub fn add(&mut self, key: &[u8], seq: u64, value: Option<&[u8]>) -> Result<(), TableError> {
-        let fresh = self.entries == 0 || key > self.last.as_slice();
-        if !fresh && (key < self.last.as_slice() || seq >= self.last_seq) {
+        let is_new_key = self.entries == 0 || key > self.last.as_slice();
+        if !is_new_key && (key < self.last.as_slice() || seq >= self.last_seq) {
             return Err(TableError::Unsorted);
         }
-        let bytes = key.len() as u64 + value.map_or(0, |v| v.len() as u64) + ENTRY_HEAD_BYTES;
+        let bytes = key.len() as u64 + value.map_or(0, |v| v.len() as u64) + ENTRY_OVERHEAD_BYTES;
         if bytes > BLOCK_MAX_BYTES {
             return Err(TableError::TooLarge { bytes, limit: BLOCK_MAX_BYTES });
         }
@@ -141,9 +140,9 @@ impl TableWriter {
         if let Some((handle, last)) = self.pending.take() {
             self.index_block(handle, separator(&last, key))?;
         }
-        if fresh {
+        if is_new_key {
             self.filter.add(key);
-            self.cells.add(key);
+            self.bucket_filter.add(key);
             if self.entries == 0 {
                 self.first = key.to_vec();
             }
@@ -160,7 +159,7 @@ impl TableWriter {
         Ok(())
     }
 
-    /// Bytes that the file would have if it were finished now, nearly.
+    /// The approximate size of the file if it were finished now.
     pub fn estimated_bytes(&self) -> u64 {
         self.offset + self.data.len() as u64
     }
@@ -175,13 +174,14 @@ impl TableWriter {
         &self.last
     }
 
-    /// Brings the blocks that are complete to the disk, so that less is left for the end. After an error the table is lost.
+    /// Syncs the completed blocks, to shorten the final sync. After an error the table is unusable.
     pub fn sync(&mut self) -> Result<(), TableError> {
-        self.spill()?;
+        self.flush_buffer()?;
         self.file.sync().map_err(|error| IoFailure::new(&self.path, "sync", &error).into())
     }
 
-    /// Writes the rest, syncs the file and says what it holds. Error `Unsorted` if there is no entry.
+    /// Completes and syncs the file, and returns its metadata. Fails with `Unsorted` if no entry
+    /// was added.
     pub fn finish(mut self) -> Result<TableMeta, TableError> {
         if self.entries == 0 {
             return Err(TableError::Unsorted);
@@ -192,19 +192,20 @@ impl TableWriter {
         }
         self.finish_partition();
         let data_end = self.offset;
-        let cell_shift = Some(self.cells.finish(self.blocks, |hash| self.filter.add_hash(hash)));
+        let cell_shift =
+            Some(self.bucket_filter.finish(self.blocks, |hash| self.filter.add_hash(hash)));
         let (filter_offset, filter_blocks) = self.write_filter()?;
         let index_offset = self.offset;
         for (mut content, end) in std::mem::take(&mut self.partitions)
             .into_iter()
             .zip(std::mem::take(&mut self.partition_ends))
         {
-            let handle = self.append_block(&mut content, Kind::Index)?;
-            self.top.add(&end, 0, Some(&encoded(handle)));
+            let handle = self.append_block(&mut content, BlockKind::Index)?;
+            self.top.add(&end, 0, Some(&encode_handle(handle)));
         }
         let index_bytes = self.offset - index_offset;
         let mut content = self.top.finish();
-        let top = self.append_block(&mut content, Kind::Top)?;
+        let top = self.append_block(&mut content, BlockKind::Top)?;
         let file_crc = self.digest.finalize() as u32;
         let mut properties = Properties {
             meta: TableMeta {
@@ -228,7 +229,7 @@ impl TableWriter {
             file_crc,
             cell_shift,
         };
-        let handle = self.append_block(&mut properties.encode(), Kind::Properties)?;
+        let handle = self.append_block(&mut properties.encode(), BlockKind::Properties)?;
         self.append(&footer::trailer(self.id, handle, self.offset))?;
         self.sync()?;
         properties.meta.bytes = self.offset;
@@ -236,12 +237,12 @@ impl TableWriter {
     }
 
     fn write_filter(&mut self) -> Result<(u64, u64), TableError> {
-        let row = self.filter.finish();
+        let filter = self.filter.finish();
         let offset = self.offset;
-        for page in row.chunks(PAGE_BYTES) {
-            self.append_block(&mut page.to_vec(), Kind::Filter)?;
+        for page in filter.chunks(PAGE_BYTES) {
+            self.append_block(&mut page.to_vec(), BlockKind::Filter)?;
         }
-        Ok((offset, (row.len() / super::bloom_filter::BLOCK_BYTES) as u64))
+        Ok((offset, (filter.len() / super::bloom_filter::BLOCK_BYTES) as u64))
     }
 
     fn finish_block(&mut self) -> Result<(), TableError> {
@@ -250,14 +251,14 @@ impl TableWriter {
         }
         let last = self.data.last_key().to_vec();
         let mut content = self.data.finish();
-        let handle = self.append_block(&mut content, Kind::Data)?;
+        let handle = self.append_block(&mut content, BlockKind::Data)?;
         self.blocks += 1;
         self.pending = Some((handle, last));
         Ok(())
     }
 
-    fn index_block(&mut self, handle: Handle, separator: Vec<u8>) -> Result<(), TableError> {
-        self.index.add(&separator, 0, Some(&encoded(handle)));
+    fn index_block(&mut self, handle: BlockHandle, separator: Vec<u8>) -> Result<(), TableError> {
+        self.index.add(&separator, 0, Some(&encode_handle(handle)));
         if self.index.len() >= self.options.index_bytes {
             self.finish_partition();
         }
@@ -271,19 +272,23 @@ impl TableWriter {
         }
     }
 
-    fn append_block(&mut self, content: &mut Vec<u8>, kind: Kind) -> Result<Handle, TableError> {
-        let packed = match kind {
-            Kind::Data => self.compressor.compress(content),
+    fn append_block(
+        &mut self,
+        content: &mut Vec<u8>,
+        kind: BlockKind,
+    ) -> Result<BlockHandle, TableError> {
+        let compressed = match kind {
+            BlockKind::Data => self.compressor.compress(content),
             _ => None,
         };
-        let codec = if packed.is_some() { Codec::Lz4 } else { Codec::Plain };
-        if let Some(packed) = packed {
-            *content = packed;
+        let codec = if compressed.is_some() { Codec::Lz4 } else { Codec::Plain };
+        if let Some(compressed) = compressed {
+            *content = compressed;
         }
         let bytes = content.len() as u64;
         let len = u32::try_from(content.len() + SEAL_BYTES)
             .map_err(|_| TableError::TooLarge { bytes, limit: BLOCK_MAX_BYTES })?;
-        let handle = Handle { offset: self.offset, len };
+        let handle = BlockHandle { offset: self.offset, len };
         seal(content, kind, codec, self.id, self.offset);
         self.append(content)?;
         Ok(handle)
@@ -293,7 +298,7 @@ impl TableWriter {
         self.digest.update(bytes);
         self.offset += bytes.len() as u64;
         if self.buffer.len() + bytes.len() > BUFFER_BYTES {
-            self.spill()?;
+            self.flush_buffer()?;
         }
         if bytes.len() >= BUFFER_BYTES {
             return self.write(bytes);
@@ -302,38 +307,38 @@ impl TableWriter {
         Ok(())
     }
 
-    fn spill(&mut self) -> Result<(), TableError> {
+    fn flush_buffer(&mut self) -> Result<(), TableError> {
         let mut buffer = std::mem::take(&mut self.buffer);
-        let done = self.write(&buffer);
+        let result = self.write(&buffer);
         buffer.clear();
         self.buffer = buffer;
-        done
+        result
     }
 
     fn write(&mut self, bytes: &[u8]) -> Result<(), TableError> {
         if bytes.is_empty() {
             return Ok(());
         }
-        let done = self.file.append(bytes);
-        done.map_err(|error| IoFailure::new(&self.path, "append", &error).into())
+        let result = self.file.append(bytes);
+        result.map_err(|error| IoFailure::new(&self.path, "append", &error).into())
     }
 }
 
-fn encoded(handle: Handle) -> Vec<u8> {
+fn encode_handle(handle: BlockHandle) -> Vec<u8> {
     let mut out = Vec::new();
     handle.encode(&mut out);
     out
 }
 
-/// Length of the common prefix.
-fn shared_len(a: &[u8], b: &[u8]) -> usize {
+fn common_prefix_len(a: &[u8], b: &[u8]) -> usize {
     a.iter().zip(b).take_while(|(x, y)| x == y).count()
 }
 
-/// A short key that is at least `last` and below `next`, or `last` itself if both are the same key.
+/// Returns a short key that is at least `last` and below `next`, or `last` if the two are equal.
 fn separator(last: &[u8], next: &[u8]) -> Vec<u8> {
-    let shared = shared_len(last, next);
-    // `next` cut one byte behind the first difference is above `last`; it must stay below `next`.
+    let shared = common_prefix_len(last, next);
+    // `next`, cut after the first differing byte, sorts above `last`. It sorts below `next` only if
+    // the cut removes something.
     if shared + 1 < next.len() && shared + 1 < last.len() {
         return next[..=shared].to_vec();
     }
@@ -347,7 +352,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_separator_lies_between(
+        fn separator_sorts_between_adjacent_keys(
             a in prop::collection::vec(0u8..3, 0..6), b in prop::collection::vec(0u8..3, 0..6),
         ) {
             let (last, next) = if a <= b { (a, b) } else { (b, a) };

@@ -1,4 +1,5 @@
-//! The longest interval of a cron schedule, from which a backup counts as overdue. Kubernetes starts the runs.
+//! Computes the longest interval of a cron schedule, which determines when a backup is overdue.
+//! Kubernetes starts the runs.
 
 use croner::parser::{CronParser, Seconds};
 use croner::{CronPattern, Weekday};
@@ -6,27 +7,28 @@ use k8s_openapi::jiff::civil::{Date, date};
 
 /// The calendar repeats after 28 years.
 const CYCLE_DAYS: u32 = 28 * 365 + 7;
-const MINUTES_A_DAY: u32 = 24 * 60;
+const MINUTES_PER_DAY: u32 = 24 * 60;
 
-/// The longest time between two runs, in minutes; `None` if the schedule is invalid or never runs.
-///
-/// Days and times of day are matched separately: `* * * * *` has 15 million runs in a cycle.
-pub fn longest_pause(schedule: &str) -> Option<u32> {
+/// Returns the longest time between two runs in minutes, or `None` if the schedule is invalid or
+/// never runs. Days and times of day are matched separately, because enumerating all runs of
+/// `* * * * *` over a calendar cycle would take 15 million steps.
+pub fn longest_interval(schedule: &str) -> Option<u32> {
     let pattern = parse(schedule)?;
     let runs_at = |minute: &u32| {
         pattern.hour_match(minute / 60).unwrap_or(false)
             && pattern.minute_match(minute % 60).unwrap_or(false)
     };
-    let minutes: Vec<u32> = (0..MINUTES_A_DAY).filter(runs_at).collect();
+    let minutes: Vec<u32> = (0..MINUTES_PER_DAY).filter(runs_at).collect();
     let calendar = std::iter::successors(Some(date(2000, 1, 1)), |day| day.tomorrow().ok());
     let days = (0..CYCLE_DAYS).zip(calendar).filter(|(_, day)| runs_on(&pattern, *day));
     let mut days: Vec<u32> = days.map(|(number, _)| number).collect();
     days.push(days.first()? + CYCLE_DAYS);
-    let overnight = longest_gap(&days) * MINUTES_A_DAY + minutes.first()? - minutes.last()?;
+    let overnight = longest_gap(&days) * MINUTES_PER_DAY + minutes.first()? - minutes.last()?;
     Some(overnight.max(longest_gap(&minutes)))
 }
 
-/// Parses as Kubernetes does: it allows `5/15` and `?` in any field, and one wildcard makes a whole list a wildcard.
+/// Parses as Kubernetes does: `5/15` and `?` are allowed in any field, and a list that contains a
+/// wildcard is a wildcard.
 fn parse(schedule: &str) -> Option<CronPattern> {
     let schedule = schedule.replace('?', "*");
     let is_wildcard = |field: &str| field.split(',').any(|part| matches!(part, "*" | "*/1"));
@@ -54,11 +56,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_longest_pause_is_found() {
-        let hours = |schedule: &str| longest_pause(schedule).map(|minutes| minutes.div_ceil(60));
-        assert_eq!(longest_pause("*/15 * * * *"), Some(15));
-        assert_eq!(longest_pause("0,10 * * * *"), Some(50));
-        for (schedule, pause) in [
+    fn longest_interval_matches_kubernetes_schedules() {
+        let hours = |schedule: &str| longest_interval(schedule).map(|minutes| minutes.div_ceil(60));
+        assert_eq!(longest_interval("*/15 * * * *"), Some(15));
+        assert_eq!(longest_interval("0,10 * * * *"), Some(50));
+        for (schedule, interval) in [
             ("@hourly", 1),
             ("30 4 * * *", 24),
             ("0 8-18/2 * * *", 14),
@@ -71,13 +73,13 @@ mod tests {
             ("0 0 29 feb *", 1461 * 24),
             ("0 0 * * sun-tue", 5 * 24),
             ("0 0 */1 * 1", 168),
-            // A step restricts the field, so Kubernetes runs on odd days and also on Mondays.
+            // `*/2` is not a wildcard, so either day field may match: odd days and also Mondays.
             ("0 0 */2 * 1", 48),
         ] {
-            assert_eq!(hours(schedule), Some(pause), "{schedule}");
+            assert_eq!(hours(schedule), Some(interval), "{schedule}");
         }
-        for none in ["", "every day", "61 * * * *", "0 0 30 2 *", "*/0 * * * *", "@every 1h"] {
-            assert_eq!(longest_pause(none), None, "{none}");
+        for invalid in ["", "every day", "61 * * * *", "0 0 30 2 *", "*/0 * * * *", "@every 1h"] {
+            assert_eq!(longest_interval(invalid), None, "{invalid}");
         }
     }
 }

@@ -1,7 +1,8 @@
 //! The planner for `KVBackup` and `KVBackupSchedule`: computes a status and a Job or CronJob.
 //!
-//! The work is done by `kvasir backup` in Jobs, which Kubernetes starts and tries again. The operator makes the Jobs and
-//! says what became of them. Nothing is in memory: a Job is known by its name, and what it reported stands in the status.
+//! `kvasir backup` does the work, in Jobs that Kubernetes starts and retries. The operator creates
+//! the Jobs and reports their results. It keeps no state in memory: a Job is found by its name, and
+//! its report is stored in the status.
 
 mod cron;
 pub mod once;

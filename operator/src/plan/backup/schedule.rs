@@ -1,4 +1,4 @@
-//! `KVBackupSchedule`: from what was seen to its status and the CronJob.
+//! Plans a `KVBackupSchedule`: computes its status and its CronJob.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
@@ -8,105 +8,105 @@ use super::cron;
 use crate::crd::{
     BackupFailure, BackupMade, KVBackupSchedule, KVBackupScheduleStatus, KVCluster, condition,
 };
-use crate::plan::conditions::{NotReady, Verdict, conditions, readiness};
+use crate::plan::conditions::{NotReady, PlannedCondition, conditions, readiness};
 use crate::render::{compare, jobs};
-use crate::snapshot::{JobSeen, JobState};
+use crate::snapshot::{JobState, ObservedJob};
 
-/// The time between two runs where the schedule cannot be read, in minutes.
-const A_DAY: u32 = 24 * 60;
+/// The interval that is assumed if the schedule cannot be parsed.
+const DEFAULT_INTERVAL_MINUTES: u32 = 24 * 60;
 
-/// Everything that is known of one schedule.
-pub struct Seen {
+pub struct ScheduleSnapshot {
     pub now: Timestamp,
     pub schedule: KVBackupSchedule,
-    /// The cluster that it is of; none where there is none of that name.
+    /// The cluster to back up, if it exists.
     pub cluster: Option<KVCluster>,
-    /// The CronJob as it is.
-    pub cron: Option<Value>,
-    /// The Jobs that it began and that are still there, the oldest first.
-    pub jobs: Vec<JobSeen>,
-    /// Why the API server did not take the CronJob last time.
-    pub refused: Option<String>,
+    pub cron_job: Option<Value>,
+    /// The schedule's Jobs that still exist, oldest first.
+    pub jobs: Vec<ObservedJob>,
+    /// Why the API server rejected the CronJob in the last pass.
+    pub rejection: Option<String>,
 }
 
-/// The status as it should stand, and the CronJob where it is not as it should be.
-pub fn plan(seen: &Seen) -> (KVBackupScheduleStatus, Option<Value>) {
-    let cron = seen.cluster.as_ref().map(|cluster| jobs::schedule(cluster, &seen.schedule));
-    let uid = seen.schedule.metadata.uid.as_deref();
-    let taken = seen.cron.as_ref().is_some_and(|live| compare::controller(live) != uid);
-    let valid = valid(seen, taken);
+/// Returns the new status, and the CronJob if it must be applied.
+pub fn plan(snapshot: &ScheduleSnapshot) -> (KVBackupScheduleStatus, Option<Value>) {
+    let cron = snapshot.cluster.as_ref().map(|cluster| jobs::schedule(cluster, &snapshot.schedule));
+    let uid = snapshot.schedule.metadata.uid.as_deref();
+    let name_taken =
+        snapshot.cron_job.as_ref().is_some_and(|live| compare::controller_uid(live) != uid);
+    let valid = validate(snapshot, name_taken);
     let changed = cron.filter(|cron| {
-        !taken && seen.cron.as_ref().is_none_or(|live| compare::differs(live, cron))
+        !name_taken && snapshot.cron_job.as_ref().is_none_or(|live| compare::differs(live, cron))
     });
-    let mut status = results(seen);
-    let before = seen.schedule.status.as_ref().map_or(&[][..], |status| &status.conditions);
-    let generation = seen.schedule.metadata.generation;
-    let overdue = overdue(seen, &status);
-    let stuck = stuck(seen);
+    let mut status = merge_job_results(snapshot);
+    let before = snapshot.schedule.status.as_ref().map_or(&[][..], |status| &status.conditions);
+    let generation = snapshot.schedule.metadata.generation;
+    let overdue = overdue_condition(snapshot, &status);
+    let stuck = stuck_job_error(snapshot);
     let outcome = match (valid.clone().err().or(stuck.clone()), &changed) {
-        (Some(why), _) => Err(why),
+        (Some(message), _) => Err(message),
         (None, Some(_)) => Err(("Updating", "applying the CronJob".to_owned())),
         (None, None) => Ok("backups are scheduled".to_owned()),
     };
     let valid = match valid {
-        Ok(()) => {
-            Verdict::new(condition::VALID, "True", "Accepted").saying("backups are scheduled")
+        Ok(()) => PlannedCondition::new(condition::VALID, "True", "Accepted")
+            .with_message("backups are scheduled"),
+        Err((reason, message)) => {
+            PlannedCondition::new(condition::VALID, "False", reason).with_message(&message)
         }
-        Err((reason, message)) => Verdict::new(condition::VALID, "False", reason).saying(&message),
     };
     let degraded = match stuck {
-        Some((reason, why)) => Verdict::new(condition::DEGRADED, "True", reason).saying(&why),
-        None => {
-            Verdict::new(condition::DEGRADED, "False", "AsExpected").saying("no problems detected")
+        Some((reason, message)) => {
+            PlannedCondition::new(condition::DEGRADED, "True", reason).with_message(&message)
         }
+        None => PlannedCondition::new(condition::DEGRADED, "False", "AsExpected")
+            .with_message("no problems detected"),
     };
-    let verdicts = [valid, overdue, degraded].into_iter().chain(readiness(&outcome, None));
-    status.conditions = conditions(verdicts, before, generation, seen.now);
+    let planned = [valid, overdue, degraded].into_iter().chain(readiness(&outcome, None));
+    status.conditions = conditions(planned, before, generation, snapshot.now);
     status.observed_generation = generation;
     (status, changed)
 }
 
-/// A stuck Job from before the spec was corrected. The CronJob starts no other until it is deleted.
-pub fn superseded(seen: &Seen) -> Option<&JobSeen> {
-    let cron = seen
-        .cron
-        .as_ref()
-        .filter(|live| compare::controller(live) == seen.schedule.metadata.uid.as_deref())?;
-    let mut own = seen.jobs.iter().filter(|job| cron["metadata"]["uid"] == job.controller);
+/// Returns a stuck Job that was created from an earlier spec. It blocks the CronJob until deleted.
+pub fn superseded_job(snapshot: &ScheduleSnapshot) -> Option<&ObservedJob> {
+    let cron = snapshot.cron_job.as_ref().filter(|live| {
+        compare::controller_uid(live) == snapshot.schedule.metadata.uid.as_deref()
+    })?;
+    let mut own = snapshot.jobs.iter().filter(|job| cron["metadata"]["uid"] == job.controller);
     own.find(|job| jobs::is_superseded(job, &cron["spec"]["jobTemplate"]))
 }
 
-fn stuck(seen: &Seen) -> Option<NotReady> {
-    let job = seen.jobs.iter().find(|job| job.is_stuck())?;
+fn stuck_job_error(snapshot: &ScheduleSnapshot) -> Option<NotReady> {
+    let job = snapshot.jobs.iter().find(|job| job.is_stuck())?;
     let message = format!(
         "Job {} cannot start: {}; it is deleted when the schedule or the cluster's spec.jobs is corrected",
-        job.name, job.trouble
+        job.name, job.failure_reason
     );
     Some(("JobStuck", message))
 }
 
-fn valid(seen: &Seen, taken: bool) -> Result<(), NotReady> {
-    let name = &seen.schedule.spec.cluster;
-    match &seen.refused {
-        _ if seen.cluster.is_none() => {
+fn validate(snapshot: &ScheduleSnapshot, name_taken: bool) -> Result<(), NotReady> {
+    let name = &snapshot.schedule.spec.cluster;
+    match &snapshot.rejection {
+        _ if snapshot.cluster.is_none() => {
             Err(("ClusterMissing", format!("there is no KVCluster {name} in this namespace")))
         }
-        _ if taken => {
+        _ if name_taken => {
             let name = crate::render::names::backup(
-                seen.schedule.metadata.name.as_deref().unwrap_or_default(),
+                snapshot.schedule.metadata.name.as_deref().unwrap_or_default(),
             );
             let help = "remove it, or give this KVBackupSchedule another name";
             Err(("NameTaken", format!("CronJob {name} belongs to another owner: {help}")))
         }
-        Some(why) => Err(("ObjectRefused", why.clone())),
+        Some(message) => Err(("ObjectRefused", message.clone())),
         None => Ok(()),
     }
 }
 
-/// What became of the backups so far: what is known, and what newer Jobs say.
-fn results(seen: &Seen) -> KVBackupScheduleStatus {
-    let mut status = seen.schedule.status.clone().unwrap_or_default();
-    for job in &seen.jobs {
+/// Returns the previous status, updated with the results of newer Jobs.
+fn merge_job_results(snapshot: &ScheduleSnapshot) -> KVBackupScheduleStatus {
+    let mut status = snapshot.schedule.status.clone().unwrap_or_default();
+    for job in &snapshot.jobs {
         let report = job.report.clone().unwrap_or_default();
         match &job.state {
             JobState::Active => {}
@@ -127,7 +127,7 @@ fn results(seen: &Seen) -> KVBackupScheduleStatus {
                 if status.last_failure.as_ref().is_some_and(|known| known.time.0 >= *at) {
                     continue;
                 }
-                let message = job.complaint().chars().take(1_000).collect();
+                let message = job.error_message().chars().take(1_000).collect();
                 status.last_failure =
                     Some(BackupFailure { time: Time(*at), job: job.name.clone(), message });
             }
@@ -136,46 +136,55 @@ fn results(seen: &Seen) -> KVBackupScheduleStatus {
     status
 }
 
-/// Was there a success within the time that the schedule leads one to expect?
-fn overdue(seen: &Seen, status: &KVBackupScheduleStatus) -> Verdict {
-    let say = |held, reason, message: &str| {
-        Verdict::new(condition::BACKUP_OVERDUE, held, reason).saying(message)
+/// Computes `BackupOverdue`: whether the last successful backup is older than the schedule allows.
+fn overdue_condition(
+    snapshot: &ScheduleSnapshot,
+    status: &KVBackupScheduleStatus,
+) -> PlannedCondition {
+    let new_condition = |value, reason, message: &str| {
+        PlannedCondition::new(condition::BACKUP_OVERDUE, value, reason).with_message(message)
     };
-    let spec = &seen.schedule.spec;
+    let spec = &snapshot.schedule.spec;
     if spec.suspend {
-        return say("False", "Suspended", "spec.suspend is true: no backups start");
+        return new_condition("False", "Suspended", "spec.suspend is true: no backups start");
     }
-    if seen.cluster.as_ref().is_some_and(|cluster| cluster.spec.hibernated) {
-        return say("False", condition::HIBERNATED, "the cluster is hibernated: no backups start");
+    if snapshot.cluster.as_ref().is_some_and(|cluster| cluster.spec.hibernated) {
+        return new_condition(
+            "False",
+            condition::HIBERNATED,
+            "the cluster is hibernated: no backups start",
+        );
     }
     let success = status.last_successful_time.as_ref().map(|at| at.0);
-    let created = seen.schedule.metadata.creation_timestamp.as_ref().map(|at| at.0);
-    let since = success.or(created).unwrap_or(seen.now);
-    let mut what = match success {
+    let created = snapshot.schedule.metadata.creation_timestamp.as_ref().map(|at| at.0);
+    let since = success.or(created).unwrap_or(snapshot.now);
+    let mut message = match success {
         Some(at) => format!("the last backup completed at {at}"),
         None => "there is no complete backup yet".to_owned(),
     };
-    let newest = seen.jobs.iter().rfind(|job| matches!(job.state, JobState::Succeeded(_)));
+    let newest = snapshot.jobs.iter().rfind(|job| matches!(job.state, JobState::Succeeded(_)));
     for warning in newest.iter().flat_map(|job| &job.report).flat_map(|report| &report.warnings) {
-        what = format!("{what}; {warning}");
+        message = format!("{message}; {warning}");
     }
-    if seen.cluster.as_ref().is_some_and(KVCluster::awaits_restore) {
-        what +=
+    if snapshot.cluster.as_ref().is_some_and(KVCluster::awaits_restore) {
+        message +=
             "; no backup starts until spec.restoreFrom of the cluster has succeeded or is removed";
     }
-    if seen.now.duration_since(since) <= limit(spec.overdue_after_seconds, &spec.schedule) {
-        return say("False", "InTime", &what);
+    if snapshot.now.duration_since(since)
+        <= overdue_after(spec.overdue_after_seconds, &spec.schedule)
+    {
+        return new_condition("False", "InTime", &message);
     }
     if let Some(failure) = status.last_failure.as_ref().filter(|failure| failure.time.0 >= since) {
-        what = format!("{what}; Job {} failed: {}", failure.job, failure.message);
+        message = format!("{message}; Job {} failed: {}", failure.job, failure.message);
     }
-    if let Some(job) = seen.jobs.iter().find(|job| job.is_stuck()) {
-        what = format!("{what}; Job {} cannot start: {}", job.name, job.trouble);
+    if let Some(job) = snapshot.jobs.iter().find(|job| job.is_stuck()) {
+        message = format!("{message}; Job {} cannot start: {}", job.name, job.failure_reason);
     }
-    say("True", "Overdue", &what)
+    new_condition("True", "Overdue", &message)
 }
 
-fn limit(given: Option<i64>, schedule: &str) -> SignedDuration {
-    let pause = i64::from(cron::longest_pause(schedule).unwrap_or(A_DAY));
-    SignedDuration::from_secs(given.unwrap_or(pause * 60 * 3 / 2))
+fn overdue_after(configured: Option<i64>, schedule: &str) -> SignedDuration {
+    let interval = i64::from(cron::longest_interval(schedule).unwrap_or(DEFAULT_INTERVAL_MINUTES));
+    SignedDuration::from_secs(configured.unwrap_or(interval * 60 * 3 / 2))
 }

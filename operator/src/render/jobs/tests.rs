@@ -1,4 +1,4 @@
-//! What the containers are told, and that Kubernetes knows every field.
+//! Tests the arguments of backup Jobs, and that Kubernetes accepts every field.
 
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use serde::Serialize;
@@ -6,19 +6,19 @@ use serde::de::DeserializeOwned;
 
 use super::*;
 
-fn cluster(more: Value) -> KVCluster {
+fn cluster(overrides: Value) -> KVCluster {
     let mut spec = json!({
         "nodes": 3, "clusterName": "demo", "image": "kvasir:1", "storage": {"size": "20Gi"},
     });
-    super::super::overlay::overlay(&mut spec, &more);
+    super::super::overlay::overlay(&mut spec, &overrides);
     read(json!({"apiVersion": "kvasir.dev/v1alpha1", "kind": "KVCluster",
         "metadata": {"name": "demo", "namespace": "prod", "uid": "u-1"}, "spec": spec}))
 }
 
-fn asked(place: Value) -> KVBackup {
+fn backup_resource(destination: Value) -> KVBackup {
     read(json!({"apiVersion": "kvasir.dev/v1alpha1", "kind": "KVBackup",
         "metadata": {"name": "one", "namespace": "prod", "uid": "u-2"},
-        "spec": {"cluster": "demo", "place": place, "buckets": ["cart", "$(HOME)"]}}))
+        "spec": {"cluster": "demo", "place": destination, "buckets": ["cart", "$(HOME)"]}}))
 }
 
 fn read<T: DeserializeOwned>(value: Value) -> T {
@@ -35,55 +35,55 @@ fn container(job: &Value) -> &Value {
 }
 
 fn arguments(job: &Value) -> Vec<&str> {
-    let words = container(job)["args"].as_array().expect("arguments");
-    words.iter().map(|word| word.as_str().expect("a word")).collect()
+    let args = container(job)["args"].as_array().expect("arguments");
+    args.iter().map(|arg| arg.as_str().expect("a string")).collect()
 }
 
-/// Fields that Kubernetes does not know would be dropped without a word.
-fn known<K: DeserializeOwned + Serialize>(object: &Value) {
+/// Asserts that Kubernetes defines every field of `object`. It would silently drop others.
+fn assert_fields_known<K: DeserializeOwned + Serialize>(object: &Value) {
     let read: K = read(object.clone());
     let kept = serde_json::to_value(read).expect("JSON");
     let mut fields = Vec::new();
-    lost("", object, &kept, &mut fields);
+    collect_dropped_fields("", object, &kept, &mut fields);
     assert_eq!(fields, Vec::<String>::new());
 }
 
-fn lost(path: &str, given: &Value, kept: &Value, found: &mut Vec<String>) {
-    match given {
-        Value::Object(given) => given.iter().for_each(|(name, value)| {
-            lost(&format!("{path}.{name}"), value, &kept[name], found);
+fn collect_dropped_fields(path: &str, original: &Value, kept: &Value, found: &mut Vec<String>) {
+    match original {
+        Value::Object(original) => original.iter().for_each(|(name, value)| {
+            collect_dropped_fields(&format!("{path}.{name}"), value, &kept[name], found);
         }),
-        Value::Array(given) => given.iter().enumerate().for_each(|(at, value)| {
-            lost(&format!("{path}[{at}]"), value, &kept[at], found);
+        Value::Array(original) => original.iter().enumerate().for_each(|(at, value)| {
+            collect_dropped_fields(&format!("{path}[{at}]"), value, &kept[at], found);
         }),
-        given => found.extend((given != kept).then(|| path.to_owned())),
+        original => found.extend((original != kept).then(|| path.to_owned())),
     }
 }
 
 #[test]
-fn kubernetes_knows_every_field() {
+fn jobs_use_only_known_kubernetes_fields() {
     let secured = json!({"tls": {}, "access": {"secretName": "users"}});
     let volume = json!({"volume": {"claim": "disk", "path": "demo"}});
     for cluster in [cluster(json!({})), cluster(secured)] {
-        for place in [s3(), volume.clone()] {
-            known::<Job>(&backup(&cluster, &asked(place.clone())));
-            known::<Job>(&restore(&cluster, &read(json!({"place": place}))));
+        for destination in [s3(), volume.clone()] {
+            assert_fields_known::<Job>(&backup(&cluster, &backup_resource(destination.clone())));
+            assert_fields_known::<Job>(&restore(&cluster, &read(json!({"place": destination}))));
             let spec = json!({"cluster": "demo", "schedule": "@daily", "timeZone": "Asia/Tokyo",
-                "keep": 7, "place": place});
-            let asked =
+                "keep": 7, "place": destination});
+            let resource =
                 read(json!({"apiVersion": "kvasir.dev/v1alpha1", "kind": "KVBackupSchedule",
                 "metadata": {"name": "nightly", "namespace": "prod", "uid": "u-3"}, "spec": spec}));
-            let cron = schedule(&cluster, &asked);
-            known::<CronJob>(&cron);
-            let words = arguments(&cron["spec"]["jobTemplate"]);
-            assert!(words.contains(&"--keep=7"), "{words:?}");
+            let cron = schedule(&cluster, &resource);
+            assert_fields_known::<CronJob>(&cron);
+            let args = arguments(&cron["spec"]["jobTemplate"]);
+            assert!(args.contains(&"--keep=7"), "{args:?}");
         }
     }
 }
 
 #[test]
-fn a_plain_cluster_is_read_without_a_token() {
-    let job = backup(&cluster(json!({})), &asked(s3()));
+fn backup_of_open_cluster_uses_no_token() {
+    let job = backup(&cluster(json!({})), &backup_resource(s3()));
     assert_eq!(
         arguments(&job),
         [
@@ -98,7 +98,8 @@ fn a_plain_cluster_is_read_without_a_token() {
         ]
     );
     let variables = container(&job)["env"].as_array().expect("variables");
-    let names: Vec<&str> = variables.iter().filter_map(|it| it["name"].as_str()).collect();
+    let names: Vec<&str> =
+        variables.iter().filter_map(|variable| variable["name"].as_str()).collect();
     let expected = [
         "AWS_ENDPOINT_URL",
         "AWS_REGION",
@@ -109,49 +110,53 @@ fn a_plain_cluster_is_read_without_a_token() {
         "JOB_NAME",
     ];
     assert_eq!(names, expected);
-    let identified = backup(&cluster(json!({})), &asked(json!({"s3": {"bucket": "backups"}})));
+    let identified =
+        backup(&cluster(json!({})), &backup_resource(json!({"s3": {"bucket": "backups"}})));
     let label = "metadata.labels['batch.kubernetes.io/job-name']";
     let own_name = json!({"name": "JOB_NAME", "valueFrom": {"fieldRef": {"fieldPath": label}}});
     assert_eq!(container(&identified)["env"], json!([own_name]));
 }
 
 #[test]
-fn certificates_and_tokens_go_where_they_are_needed() {
-    let told = |cluster: &KVCluster| {
-        let words = backup(cluster, &asked(s3()));
-        let words = arguments(&words).join(" ");
+fn jobs_get_ca_and_token_only_when_needed() {
+    let uses_tls_ca_token = |cluster: &KVCluster| {
+        let args = backup(cluster, &backup_resource(s3()));
+        let args = arguments(&args).join(" ");
         ["https://demo.prod.svc:8098", "--ca=/etc/kvasir/ca/ca.crt", "--token-file="]
-            .map(|word| words.contains(word))
+            .map(|arg| args.contains(arg))
     };
-    assert_eq!(told(&cluster(json!({"tls": {}}))), [true, true, false]);
-    assert_eq!(told(&cluster(json!({"tls": {"clients": "Off"}}))), [false, false, false]);
+    assert_eq!(uses_tls_ca_token(&cluster(json!({"tls": {}}))), [true, true, false]);
+    assert_eq!(
+        uses_tls_ca_token(&cluster(json!({"tls": {"clients": "Off"}}))),
+        [false, false, false]
+    );
     let users = json!({"secretName": "users"});
-    assert_eq!(told(&cluster(json!({"access": users}))), [false, false, true]);
-    // On the way from plain to encrypted, what is in force now counts.
+    assert_eq!(uses_tls_ca_token(&cluster(json!({"access": users}))), [false, false, true]);
+    // While TLS is being enabled, the level currently in effect applies.
     let mut changing = cluster(json!({"tls": {"clients": "Require"}}));
     changing.status = Some(read(json!({"tls": {"peers": "Off", "clients": "Off",
         "expiresAt": "2026-01-01T00:00:00Z", "authorityExpiresAt": "2026-01-01T00:00:00Z"}})));
-    assert_eq!(told(&changing), [false, false, false]);
+    assert_eq!(uses_tls_ca_token(&changing), [false, false, false]);
     let own = cluster(json!({"tls": {"secretName": "mine"}}));
-    let job = backup(&own, &asked(s3()));
+    let job = backup(&own, &backup_resource(s3()));
     let volumes = job["spec"]["template"]["spec"]["volumes"].to_string();
     assert!(volumes.contains("mine") && !volumes.contains("tls.key"), "{volumes}");
     let restore = restore(&cluster(json!({})), &read(json!({"place": s3(), "backup": "b"})));
-    let words = arguments(&restore);
-    assert_eq!(words[..4], ["backup", "restore", "s3://backups/prod/demo", "b"]);
-    assert!(words.contains(&"--token-file=/etc/kvasir/admin/token"), "{words:?}");
+    let args = arguments(&restore);
+    assert_eq!(args[..4], ["backup", "restore", "s3://backups/prod/demo", "b"]);
+    assert!(args.contains(&"--token-file=/etc/kvasir/admin/token"), "{args:?}");
 }
 
 #[test]
-fn pods_of_jobs_are_clients_and_no_nodes() {
+fn job_pods_are_labelled_as_clients() {
     let clients = json!([{"podSelector": {"matchLabels": {"app": "shop"}}}]);
     let cluster = cluster(json!({"networkPolicy": {"clients": clients}}));
-    let job = backup(&cluster, &asked(s3()));
+    let job = backup(&cluster, &backup_resource(s3()));
     let labels = &job["spec"]["template"]["metadata"]["labels"];
-    assert_eq!(labels.get(names::CLUSTER), None, "Services, budgets and the operator go by it");
+    assert_eq!(labels.get(names::CLUSTER), None, "Services, budgets and the operator select by it");
     assert_eq!(labels[names::JOB_OF], "demo");
-    let surroundings = crate::snapshot::Surroundings::default();
-    let policy = super::super::network::policy(&cluster, &surroundings).expect("a policy");
+    let env = crate::snapshot::OperatorEnv::default();
+    let policy = super::super::network::policy(&cluster, &env).expect("a policy");
     let from = policy["spec"]["ingress"][0]["from"].as_array().expect("clients");
     assert_eq!(from[1]["podSelector"]["matchLabels"], json!({names::JOB_OF: "demo"}));
     let pod = &job["spec"]["template"]["spec"];
@@ -160,14 +165,16 @@ fn pods_of_jobs_are_clients_and_no_nodes() {
 }
 
 #[test]
-fn jobs_inherit_the_placement_of_the_nodes_unless_it_is_overridden() {
+fn jobs_inherit_node_placement_unless_overridden() {
     let nodes = json!({
         "metadata": {"annotations": {"team": "shop"}, "labels": {"role": "node"}},
         "spec": {"tolerations": [{"key": "db"}], "nodeSelector": {"disk": "ssd"}, "containers": [{"name": "sidecar"}]},
     });
     let jobs = json!({"resources": {"limits": {"cpu": "1"}}, "podTemplate": {"spec": {"nodeSelector": {"pool": "batch"}}}});
     let cluster = cluster(json!({"podTemplate": nodes, "jobs": jobs}));
-    for job in [backup(&cluster, &asked(s3())), restore(&cluster, &read(json!({"place": s3()})))] {
+    for job in
+        [backup(&cluster, &backup_resource(s3())), restore(&cluster, &read(json!({"place": s3()})))]
+    {
         let pod = &job["spec"]["template"];
         assert_eq!(pod["metadata"]["annotations"], nodes["metadata"]["annotations"]);
         assert_eq!(pod["spec"]["tolerations"], nodes["spec"]["tolerations"]);

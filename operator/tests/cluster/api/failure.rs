@@ -1,38 +1,30 @@
-//! What the API server answers when it refuses: a `Status` object.
+//! Error responses of the API server, sent as `Status` objects.
 
 use serde_json::{Value, json};
 
-/// A refusal: HTTP code, reason and message.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Failure {
-    /// HTTP status.
+pub struct ApiError {
     pub code: u16,
-    /// What programs match on.
     pub reason: &'static str,
-    /// What people read.
     pub message: String,
 }
 
-/// A request's result.
-pub type Answer<T> = Result<T, Failure>;
+pub type ApiResult<T> = Result<T, ApiError>;
 
-impl Failure {
-    /// A refusal.
+impl ApiError {
     pub fn new(code: u16, reason: &'static str, message: impl Into<String>) -> Self {
         Self { code, reason, message: message.into() }
     }
 
-    /// 404.
     pub fn not_found(plural: &str, name: &str) -> Self {
         Self::new(404, "NotFound", format!("{plural} \"{name}\" not found"))
     }
 
-    /// 409 for a version or identity that is not the live one.
+    /// A 409 for a resourceVersion or UID that does not match the live object.
     pub fn conflict(message: impl Into<String>) -> Self {
         Self::new(409, "Conflict", message)
     }
 
-    /// 422.
     pub fn invalid(message: impl Into<String>) -> Self {
         Self::new(422, "Invalid", message)
     }

@@ -1,19 +1,19 @@
-//! Who owns which field: server-side apply, as far as an operator can tell the difference.
+//! Server-side apply and field ownership, to the extent that an operator can observe them.
 //!
-//! A field is named by its path in the notation of `managedFields` (`f:spec`, `k:{"name":"x"}`,
-//! `.` for an item as such). Lists whose items have a key are merged item by item; every other
-//! list is one value. What a manager applied before and leaves out now is removed unless another
-//! manager owns it; what another manager owns with another value is a conflict unless forced.
+//! A field is identified by its path in the notation of `managedFields` (`f:spec`,
+//! `k:{"name":"x"}`, and `.` for a list item itself). Lists whose items have a key are merged item
+//! by item; all other lists are atomic. A field that a manager applied before and now omits is
+//! removed, unless another manager owns it. Changing a field that another manager owns is a
+//! conflict, unless the apply is forced.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value, json};
 
-/// A field's name, segment by segment.
-pub type Path = Vec<String>;
+pub type FieldPath = Vec<String>;
 
 /// Lists that are merged by key, and the keys.
-const KEYED: &[(&str, &[&str])] = &[
+const MERGE_KEYS: &[(&str, &[&str])] = &[
     ("containers", &["name"]),
     ("initContainers", &["name"]),
     ("env", &["name"]),
@@ -28,28 +28,27 @@ const KEYED: &[(&str, &[&str])] = &[
     ("racks", &["name"]),
 ];
 
-/// The key of an item of the list called `list`; none where the list is one value.
+/// Returns the key of an item of the list called `list`, or `None` if the list is atomic.
 fn key_of(list: &str, item: &Value) -> Option<String> {
-    let (_, keys) = KEYED.iter().find(|(name, _)| *name == list)?;
+    let (_, keys) = MERGE_KEYS.iter().find(|(name, _)| *name == list)?;
     let item = item.as_object()?;
     let key: Map<String, Value> =
         keys.iter().filter_map(|key| Some(((*key).to_owned(), item.get(*key)?.clone()))).collect();
     (!key.is_empty()).then(|| format!("k:{}", Value::Object(key)))
 }
 
-/// Is this list merged item by item?
-fn keyed(list: &str, items: &[Value]) -> bool {
+fn is_keyed(list: &str, items: &[Value]) -> bool {
     !items.is_empty() && items.iter().all(|item| key_of(list, item).is_some())
 }
 
 /// Every leaf below `value`, with its value. An item of a keyed list is a leaf too.
-pub fn leaves(value: &Value) -> BTreeMap<Path, Value> {
+pub fn leaves(value: &Value) -> BTreeMap<FieldPath, Value> {
     let mut out = BTreeMap::new();
     collect(value, "", &mut Vec::new(), &mut out);
     out
 }
 
-fn collect(value: &Value, name: &str, path: &mut Path, out: &mut BTreeMap<Path, Value>) {
+fn collect(value: &Value, name: &str, path: &mut FieldPath, out: &mut BTreeMap<FieldPath, Value>) {
     match value {
         Value::Object(fields) if !fields.is_empty() => {
             for (field, value) in fields {
@@ -58,9 +57,9 @@ fn collect(value: &Value, name: &str, path: &mut Path, out: &mut BTreeMap<Path, 
                 path.pop();
             }
         }
-        Value::Array(items) if keyed(name, items) => {
+        Value::Array(items) if is_keyed(name, items) => {
             for item in items {
-                path.push(key_of(name, item).expect("looked at above"));
+                path.push(key_of(name, item).expect("checked above"));
                 path.push(".".to_owned());
                 out.insert(path.clone(), Value::Null);
                 path.pop();
@@ -74,7 +73,7 @@ fn collect(value: &Value, name: &str, path: &mut Path, out: &mut BTreeMap<Path, 
     }
 }
 
-/// Leaves out every null, as the API server does with what a client applies.
+/// Drops every null, as the API server does with applied objects.
 pub fn without_nulls(value: &Value) -> Value {
     match value {
         Value::Object(fields) => {
@@ -86,7 +85,6 @@ pub fn without_nulls(value: &Value) -> Value {
     }
 }
 
-/// Puts `applied` over `live`.
 pub fn merge(live: &Value, applied: &Value) -> Value {
     merge_named(live, applied, "")
 }
@@ -105,7 +103,7 @@ fn merge_named(live: &Value, applied: &Value, name: &str) -> Value {
             Value::Object(out)
         }
         (Value::Array(live), Value::Array(applied))
-            if keyed(name, live) && keyed(name, applied) =>
+            if is_keyed(name, live) && is_keyed(name, applied) =>
         {
             let mut out = live.clone();
             for item in applied {
@@ -121,7 +119,7 @@ fn merge_named(live: &Value, applied: &Value, name: &str) -> Value {
     }
 }
 
-/// Takes the field at `path` out, and what becomes empty by it.
+/// Removes the field at `path`, and any parents that become empty.
 pub fn remove(value: &mut Value, path: &[String]) {
     remove_named(value, path, "");
 }
@@ -157,8 +155,8 @@ fn is_empty(value: &Value) -> bool {
     value.as_object().is_some_and(Map::is_empty) || value.as_array().is_some_and(Vec::is_empty)
 }
 
-/// The paths as a `fieldsV1` tree.
-pub fn tree(paths: &BTreeSet<Path>) -> Value {
+/// Converts paths into a `fieldsV1` tree.
+pub fn tree(paths: &BTreeSet<FieldPath>) -> Value {
     let mut root = json!({});
     for path in paths {
         let mut at = &mut root;
@@ -173,14 +171,14 @@ pub fn tree(paths: &BTreeSet<Path>) -> Value {
     root
 }
 
-/// The paths of a `fieldsV1` tree.
-pub fn paths(tree: &Value) -> BTreeSet<Path> {
-    fn walk(tree: &Value, path: &mut Path, out: &mut BTreeSet<Path>) {
+/// Converts a `fieldsV1` tree into paths.
+pub fn paths(tree: &Value) -> BTreeSet<FieldPath> {
+    fn walk(tree: &Value, path: &mut FieldPath, out: &mut BTreeSet<FieldPath>) {
         match tree.as_object() {
             Some(fields) if !fields.is_empty() => {
-                for (segment, below) in fields {
+                for (segment, children) in fields {
                     path.push(segment.clone());
-                    walk(below, path, out);
+                    walk(children, path, out);
                     path.pop();
                 }
             }
@@ -196,25 +194,23 @@ pub fn paths(tree: &Value) -> BTreeSet<Path> {
     out
 }
 
-/// One manager's fields.
+/// One entry of `managedFields`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Owned {
+pub struct ManagedFields {
     pub manager: String,
     /// `Apply` or `Update`.
     pub operation: String,
-    /// Through which subresource.
     pub subresource: String,
-    pub fields: BTreeSet<Path>,
+    pub fields: BTreeSet<FieldPath>,
 }
 
-/// Reads `metadata.managedFields`.
-pub fn owners(object: &Value) -> Vec<Owned> {
+pub fn owners(object: &Value) -> Vec<ManagedFields> {
     let entries = object.pointer("/metadata/managedFields").and_then(Value::as_array);
     let text = |entry: &Value, field: &str| entry[field].as_str().unwrap_or_default().to_owned();
     entries
         .into_iter()
         .flatten()
-        .map(|entry| Owned {
+        .map(|entry| ManagedFields {
             manager: text(entry, "manager"),
             operation: text(entry, "operation"),
             subresource: text(entry, "subresource"),
@@ -223,20 +219,19 @@ pub fn owners(object: &Value) -> Vec<Owned> {
         .collect()
 }
 
-/// Writes `metadata.managedFields`.
-pub fn set_owners(object: &mut Value, owners: &[Owned]) {
+pub fn set_owners(object: &mut Value, owners: &[ManagedFields]) {
     let api_version = object["apiVersion"].clone();
     let entries: Vec<Value> = owners
         .iter()
-        .filter(|owned| !owned.fields.is_empty())
-        .map(|owned| {
+        .filter(|managed| !managed.fields.is_empty())
+        .map(|managed| {
             let mut entry = json!({
-                "manager": owned.manager, "operation": owned.operation,
+                "manager": managed.manager, "operation": managed.operation,
                 "apiVersion": api_version, "fieldsType": "FieldsV1",
-                "fieldsV1": tree(&owned.fields),
+                "fieldsV1": tree(&managed.fields),
             });
-            if !owned.subresource.is_empty() {
-                entry["subresource"] = json!(owned.subresource);
+            if !managed.subresource.is_empty() {
+                entry["subresource"] = json!(managed.subresource);
             }
             entry
         })
@@ -247,7 +242,7 @@ pub fn set_owners(object: &mut Value, owners: &[Owned]) {
 /// Fields of other managers that an apply would change: manager and path.
 pub type Conflicts = Vec<(String, String)>;
 
-/// Applies `wanted` (identity and null fields taken out) as `manager`.
+/// Applies `wanted` as `manager`. The caller must have removed its nulls and identifying fields.
 pub fn apply(
     live: &Value,
     wanted: &Value,
@@ -257,13 +252,16 @@ pub fn apply(
     let mut owners = owners(live);
     let wanted_leaves = leaves(wanted);
     let live_leaves = leaves(live);
-    let mine = |owned: &Owned| {
-        owned.manager == manager && owned.operation == "Apply" && owned.subresource == subresource
+    let is_own_entry = |managed: &ManagedFields| {
+        managed.manager == manager
+            && managed.operation == "Apply"
+            && managed.subresource == subresource
     };
-    let before = owners.iter().find(|owned| mine(owned)).map(|owned| owned.fields.clone());
+    let before =
+        owners.iter().find(|managed| is_own_entry(managed)).map(|managed| managed.fields.clone());
     let mut conflicts = Conflicts::new();
-    for owned in owners.iter_mut().filter(|owned| !mine(owned)) {
-        let taken: Vec<Path> = owned
+    for managed in owners.iter_mut().filter(|managed| !is_own_entry(managed)) {
+        let conflicting: Vec<FieldPath> = managed
             .fields
             .iter()
             .filter(|path| {
@@ -272,32 +270,32 @@ pub fn apply(
             })
             .cloned()
             .collect();
-        for path in taken {
+        for path in conflicting {
             if !force {
-                conflicts.push((owned.manager.clone(), path.join(".")));
+                conflicts.push((managed.manager.clone(), path.join(".")));
             }
-            owned.fields.remove(&path);
+            managed.fields.remove(&path);
         }
     }
     if !conflicts.is_empty() {
         return Err(conflicts);
     }
     let mut out = live.clone();
-    // An item of a keyed list goes before the fields below it: without its key it is not found.
-    let mut before: Vec<Path> = before.into_iter().flatten().collect();
+    // Remove keyed list items before their fields, because an item cannot be found without its key.
+    let mut before: Vec<FieldPath> = before.into_iter().flatten().collect();
     before.sort_by_key(|path| path.last().is_none_or(|last| last != "."));
     for path in before {
-        let others = owners.iter().filter(|owned| !mine(owned));
-        let kept = others.flat_map(|owned| &owned.fields).any(|other| *other == path);
+        let others = owners.iter().filter(|managed| !is_own_entry(managed));
+        let kept = others.flat_map(|managed| &managed.fields).any(|other| *other == path);
         if !wanted_leaves.contains_key(&path) && !kept {
             remove(&mut out, &path);
         }
     }
     let mut out = merge(&out, wanted);
-    let fields: BTreeSet<Path> = wanted_leaves.into_keys().collect();
-    match owners.iter_mut().find(|owned| mine(owned)) {
-        Some(owned) => owned.fields = fields,
-        None => owners.push(Owned {
+    let fields: BTreeSet<FieldPath> = wanted_leaves.into_keys().collect();
+    match owners.iter_mut().find(|managed| is_own_entry(managed)) {
+        Some(managed) => managed.fields = fields,
+        None => owners.push(ManagedFields {
             manager: manager.to_owned(),
             operation: "Apply".to_owned(),
             subresource: subresource.to_owned(),
@@ -308,37 +306,39 @@ pub fn apply(
     Ok(out)
 }
 
-/// Notes that `manager` wrote `after` over `before` by a plain write: it owns what changed. What was applied
-/// and is not stored, such as a zero, stays with whoever applied it.
-pub fn note_update(before: &Value, after: &mut Value, manager: &str, subresource: &str) {
+/// Records a plain update by `manager`, which takes ownership of the changed fields. A field that
+/// was applied but then omitted by normalization, such as a zero, keeps its manager.
+pub fn record_update(before: &Value, after: &mut Value, manager: &str, subresource: &str) {
     let mut owners = owners(before);
     let old = leaves(before);
-    let is_body = |path: &Path| {
+    let is_body = |path: &FieldPath| {
         let top = path.first().map(String::as_str);
         let second = path.get(1).map(String::as_str);
-        let marks = ["f:labels", "f:annotations", "f:ownerReferences", "f:finalizers"];
+        let tracked = ["f:labels", "f:annotations", "f:ownerReferences", "f:finalizers"];
         match top {
             Some("f:apiVersion" | "f:kind") => false,
-            Some("f:metadata") => second.is_some_and(|second| marks.contains(&second)),
+            Some("f:metadata") => second.is_some_and(|second| tracked.contains(&second)),
             _ => true,
         }
     };
-    let now = leaves(after);
-    let changed: BTreeSet<Path> = now
+    let new = leaves(after);
+    let changed: BTreeSet<FieldPath> = new
         .iter()
         .filter(|(path, value)| is_body(path) && old.get(*path) != Some(value))
         .map(|(path, _)| path.clone())
         .collect();
-    for owned in &mut owners {
-        let removed = |path: &Path| old.contains_key(path) && !now.contains_key(path);
-        owned.fields.retain(|path| !changed.contains(path) && !removed(path));
+    for managed in &mut owners {
+        let removed = |path: &FieldPath| old.contains_key(path) && !new.contains_key(path);
+        managed.fields.retain(|path| !changed.contains(path) && !removed(path));
     }
-    let mine = |owned: &&mut Owned| {
-        owned.manager == manager && owned.operation == "Update" && owned.subresource == subresource
+    let is_own_entry = |managed: &&mut ManagedFields| {
+        managed.manager == manager
+            && managed.operation == "Update"
+            && managed.subresource == subresource
     };
-    match owners.iter_mut().find(mine) {
-        Some(owned) => owned.fields.extend(changed),
-        None => owners.push(Owned {
+    match owners.iter_mut().find(is_own_entry) {
+        Some(managed) => managed.fields.extend(changed),
+        None => owners.push(ManagedFields {
             manager: manager.to_owned(),
             operation: "Update".to_owned(),
             subresource: subresource.to_owned(),

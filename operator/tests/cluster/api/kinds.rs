@@ -1,19 +1,16 @@
-//! The kinds that the fake API server serves, and how the path of a request names one.
+//! The kinds that the fake API server serves, and the parsing of request paths.
 
-/// One served kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Kind {
     /// API group; empty for the core group.
     pub group: &'static str,
-    /// Version of the group.
     pub version: &'static str,
     /// Last segment of a collection's path.
     pub plural: &'static str,
     /// `kind` of an object.
     pub name: &'static str,
-    /// Whether the collection stands in a namespace.
     pub namespaced: bool,
-    /// Whether `status` is written through its own path only.
+    /// Whether `status` can be written only through its subresource.
     pub has_status: bool,
 }
 
@@ -27,7 +24,6 @@ const fn kind(
     Kind { group, version, plural, name, namespaced: true, has_status }
 }
 
-/// Everything that is served.
 pub const KINDS: &[Kind] = &[
     kind("", "v1", "pods", "Pod", true),
     kind("", "v1", "services", "Service", true),
@@ -52,14 +48,12 @@ pub const KINDS: &[Kind] = &[
     Kind { namespaced: false, ..kind("", "v1", "persistentvolumes", "PersistentVolume", true) },
 ];
 
-/// The kind with this plural name.
 pub fn by_plural(plural: &str) -> Kind {
     let found = KINDS.iter().find(|kind| kind.plural == plural);
     *found.unwrap_or_else(|| panic!("the fake API server does not serve {plural}"))
 }
 
 impl Kind {
-    /// `apiVersion` of an object.
     pub fn api_version(&self) -> String {
         if self.group.is_empty() {
             self.version.to_owned()
@@ -69,20 +63,20 @@ impl Kind {
     }
 }
 
-/// What a path names.
+/// The resource that a request path refers to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Target {
     pub kind: Kind,
-    /// The namespace; empty for all of them, and for kinds that have none.
+    /// Empty for all namespaces, and for cluster-scoped kinds.
     pub namespace: String,
-    /// The object; none for the collection.
+    /// The object's name; `None` for the collection.
     pub name: Option<String>,
-    /// What stands behind the name: `status`, `scale`, `eviction`; empty for the object itself.
+    /// `status`, `scale` or `eviction`; empty for the object itself.
     pub subresource: String,
 }
 
-/// Reads `/api/v1/...` and `/apis/GROUP/VERSION/...`; none for a path that is not served.
-pub fn target(path: &str) -> Option<Target> {
+/// Parses `/api/v1/...` and `/apis/GROUP/VERSION/...`. Returns `None` for other paths.
+pub fn parse_target(path: &str) -> Option<Target> {
     let segments: Vec<&str> = path.split('/').filter(|segment| !segment.is_empty()).collect();
     let (group, version, rest) = match segments.as_slice() {
         ["api", version, rest @ ..] => ("", *version, rest),

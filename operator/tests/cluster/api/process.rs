@@ -1,41 +1,38 @@
-//! One life of an operator: counts what it writes and kills it before or after the n-th write, or
-//! while that write is still on its way.
+//! One operator process. Counts its writes, and crashes it before, after or during the n-th write.
 //!
-//! Death is a future that never completes: whoever runs the operator races it against
-//! [`Process::died`] and drops it, as a kill would. From then on nothing that this life sends
-//! arrives. Writes to Kubernetes and to nodes count alike; events and leases do not, as nothing is
-//! decided by them.
+//! In a crash, the request's future never completes. The caller races the operator against
+//! [`Process::died`] and then drops it. Writes to Kubernetes and to nodes both count. Events and
+//! leases do not, because no decision depends on them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use tokio::sync::Notify;
 
-/// On which side of a write the process dies.
+/// When the process crashes relative to a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Side {
+pub enum CrashTiming {
     /// The write is not sent.
     Before,
-    /// The write is done, its answer is not seen.
+    /// The write is applied, but its response is lost.
     After,
-    /// The write is on its way until the test lets it arrive; its answer is not seen. What a
-    /// leader sent that lost its lease meanwhile.
-    Late,
+    /// The write stays in flight until the test delivers it, and its response is lost. This models
+    /// a write from a leader that has since lost its lease.
+    InFlight,
 }
 
-/// When a process dies: at its n-th write, from 1.
+/// The write at which a process crashes, counted from 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Death {
+pub struct CrashPoint {
     pub write: usize,
-    pub side: Side,
+    pub timing: CrashTiming,
 }
 
-/// One life.
 #[derive(Debug)]
 pub struct Process {
-    /// What the audit calls it.
+    /// The name in the audit log.
     pub name: String,
-    death: Option<Death>,
+    crash_point: Option<CrashPoint>,
     writes: AtomicUsize,
     dead: AtomicBool,
     died: Notify,
@@ -44,11 +41,11 @@ pub struct Process {
 }
 
 impl Process {
-    /// A life that ends at `death`, or when it is dropped.
-    pub fn new(name: impl Into<String>, death: Option<Death>) -> Arc<Self> {
+    /// Creates a process that runs until `crash_point`, or until it is dropped.
+    pub fn new(name: impl Into<String>, crash_point: Option<CrashPoint>) -> Arc<Self> {
         Arc::new(Self {
             name: name.into(),
-            death,
+            crash_point,
             writes: AtomicUsize::new(0),
             dead: AtomicBool::new(false),
             died: Notify::new(),
@@ -57,65 +54,62 @@ impl Process {
         })
     }
 
-    /// Writes sent so far.
     pub fn writes(&self) -> usize {
         self.writes.load(Ordering::SeqCst)
     }
 
-    /// It sent so many before, in the world that this one is a copy of.
-    pub fn sent_before(&self, writes: usize) {
+    /// Sets the write count, for a process in a forked simulation.
+    pub fn set_writes(&self, writes: usize) {
         self.writes.store(writes, Ordering::SeqCst);
     }
 
-    /// Is it over?
     pub fn is_dead(&self) -> bool {
         self.dead.load(Ordering::SeqCst)
     }
 
-    /// Ends now.
     pub fn kill(&self) {
         self.dead.store(true, Ordering::SeqCst);
         self.died.notify_waiters();
         self.died.notify_one();
     }
 
-    /// Waits for its end.
     pub async fn died(&self) {
         while !self.is_dead() {
             self.died.notified().await;
         }
     }
 
-    /// Waits until its late write is on its way.
-    pub async fn on_its_way(&self) {
+    /// Waits until the delayed write is in flight.
+    pub async fn wait_in_flight(&self) {
         self.sent.notified().await;
     }
 
-    /// Lets the late write arrive.
-    pub fn arrive(&self) {
+    /// Delivers the delayed write.
+    pub fn deliver(&self) {
         self.arrival.notify_one();
     }
 
-    /// Sends one request; `counts` for a write that something is decided by.
-    pub async fn send<R>(&self, counts: bool, request: impl FnOnce() -> R) -> R {
+    /// Sends one request. `is_write` marks a write that counts toward the crash point.
+    pub async fn send<R>(&self, is_write: bool, request: impl FnOnce() -> R) -> R {
         if self.is_dead() {
             return std::future::pending().await;
         }
-        let number = if counts { self.writes.fetch_add(1, Ordering::SeqCst) + 1 } else { 0 };
-        let dies = |side| counts && self.death == Some(Death { write: number, side });
-        if dies(Side::Before) {
+        let number = if is_write { self.writes.fetch_add(1, Ordering::SeqCst) + 1 } else { 0 };
+        let crashes =
+            |timing| is_write && self.crash_point == Some(CrashPoint { write: number, timing });
+        if crashes(CrashTiming::Before) {
             self.kill();
             return std::future::pending().await;
         }
-        if dies(Side::Late) {
+        if crashes(CrashTiming::InFlight) {
             self.sent.notify_one();
             self.arrival.notified().await;
         }
-        let answer = request();
-        if dies(Side::After) || dies(Side::Late) {
+        let response = request();
+        if crashes(CrashTiming::After) || crashes(CrashTiming::InFlight) {
             self.kill();
             return std::future::pending().await;
         }
-        answer
+        response
     }
 }

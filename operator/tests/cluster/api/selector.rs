@@ -2,14 +2,14 @@
 
 use serde_json::Value;
 
-/// Does an object match `labelSelector` (`a=b,c!=d,e`) and `fieldSelector` (`metadata.name=x`)?
+/// Whether an object matches a label selector (`a=b,c!=d,e`) and a field selector.
 pub fn matches(object: &Value, labels: &str, fields: &str) -> bool {
     let label = |name: &str| object["metadata"]["labels"].get(name).and_then(Value::as_str);
     let field = |name: &str| object.pointer(&format!("/{}", name.replace('.', "/")));
-    all(labels, label) && all(fields, |name| field(name).and_then(Value::as_str))
+    matches_all(labels, label) && matches_all(fields, |name| field(name).and_then(Value::as_str))
 }
 
-fn all<'a>(selector: &str, value: impl Fn(&str) -> Option<&'a str>) -> bool {
+fn matches_all<'a>(selector: &str, value: impl Fn(&str) -> Option<&'a str>) -> bool {
     selector.split(',').filter(|term| !term.is_empty()).all(|term| {
         if let Some((name, wanted)) = term.split_once("!=") {
             value(name) != Some(wanted)
@@ -23,8 +23,8 @@ fn all<'a>(selector: &str, value: impl Fn(&str) -> Option<&'a str>) -> bool {
     })
 }
 
-/// Does an object match the `matchLabels` of a selector object? One without any matches nothing
-/// here, so that a budget written wrongly protects nobody instead of everybody.
+/// Whether an object matches a selector's `matchLabels`. Unlike in Kubernetes, an empty selector
+/// matches nothing, so that a malformed disruption budget does not protect all pods by accident.
 pub fn matches_object(object: &Value, selector: &Value) -> bool {
     let Some(wanted) = selector.get("matchLabels").and_then(Value::as_object) else { return false };
     let labels = &object["metadata"]["labels"];

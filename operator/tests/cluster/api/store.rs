@@ -1,106 +1,100 @@
-//! The objects: one revision counter, every version kept, so that a reader can be shown the past.
+//! The fake API server's object store. It keeps every version, so that it can serve stale reads.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-use super::failure::{Answer, Failure};
+use super::failure::{ApiError, ApiResult};
 use super::kinds::Kind;
 
-/// What names one object.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Key {
     pub kind: Kind,
-    /// Its namespace; empty where the kind has none.
+    /// Empty for cluster-scoped kinds.
     pub namespace: String,
     pub name: String,
 }
 
 #[derive(Debug, Clone)]
 pub struct Change {
-    /// The revision that it made.
+    /// The revision that the change created.
     pub revision: u64,
-    /// What changed.
     pub key: Key,
-    /// The object before; none when it was created.
+    /// `None` if the object was created.
     pub before: Option<Arc<Value>>,
-    /// The object after; none when it was removed.
+    /// `None` if the object was removed.
     pub after: Option<Arc<Value>>,
 }
 
-/// Every object and its past. A version never changes, so copies of a store share them.
+/// All objects and their history. Versions are immutable, so clones of a store share them.
 #[derive(Debug, Clone, Default)]
 pub struct Store {
     objects: BTreeMap<Key, Arc<Value>>,
     history: Vec<Change>,
     revision: u64,
     uids: u64,
-    /// Watches from before this revision answer 410.
+    /// Watches that start before this revision get a 410.
     compacted: u64,
     /// How many of the newest changes watchers and cached readers do not see yet.
     lag: usize,
 }
 
 impl Store {
-    /// The newest revision.
     pub fn revision(&self) -> u64 {
         self.revision
     }
 
     /// The newest revision that watchers and cached readers see.
-    pub fn visible(&self) -> u64 {
-        let seen = self.history.len().saturating_sub(self.lag);
-        seen.checked_sub(1).map_or(0, |last| self.history[last].revision)
+    pub fn visible_revision(&self) -> u64 {
+        let visible_count = self.history.len().saturating_sub(self.lag);
+        visible_count.checked_sub(1).map_or(0, |last| self.history[last].revision)
     }
 
-    /// Holds the newest `changes` changes back from watchers and cached readers.
+    /// Hides the newest `changes` changes from watchers and cached readers.
     pub fn set_lag(&mut self, changes: usize) {
         self.lag = changes;
     }
 
-    /// Forgets the past: watches from before now answer 410.
+    /// Simulates compaction: watches that start before the current revision get a 410.
     pub fn compact(&mut self) {
         self.compacted = self.revision;
     }
 
-    /// The oldest revision that a watch may start from.
     pub fn compacted(&self) -> u64 {
         self.compacted
     }
 
-    /// Changes from `revision` (exclusive) that are visible.
+    /// Returns the visible changes after `revision`.
     pub fn changes(&self, revision: u64) -> impl Iterator<Item = &Change> {
-        let visible = self.visible();
+        let visible_revision = self.visible_revision();
         self.history
             .iter()
-            .filter(move |change| change.revision > revision && change.revision <= visible)
+            .filter(move |change| change.revision > revision && change.revision <= visible_revision)
     }
 
-    /// Becomes what it was at an earlier time. No uid is given out a second time.
-    pub fn put_back(&mut self, older: Self) {
+    /// Rolls back to an older state. UIDs are never reused.
+    pub fn roll_back(&mut self, older: Self) {
         *self = Self { uids: self.uids, ..older };
     }
 
-    /// One object.
     pub fn get(&self, key: &Key) -> Option<&Value> {
         self.objects.get(key).map(|object| &**object)
     }
 
-    /// One object, or 404.
-    pub fn find(&self, key: &Key) -> Answer<&Value> {
-        self.get(key).ok_or_else(|| Failure::not_found(key.kind.plural, &key.name))
+    pub fn find(&self, key: &Key) -> ApiResult<&Value> {
+        self.get(key).ok_or_else(|| ApiError::not_found(key.kind.plural, &key.name))
     }
 
-    /// All objects of a kind, in all namespaces where `namespace` is empty.
+    /// Lists the objects of a kind, in all namespaces if `namespace` is empty.
     pub fn list(&self, kind: Kind, namespace: &str) -> Vec<(Key, Arc<Value>)> {
-        let here = self.objects.iter().filter(|(key, _)| {
+        let matching = self.objects.iter().filter(|(key, _)| {
             key.kind == kind && (namespace.is_empty() || key.namespace == namespace)
         });
-        here.map(|(key, object)| (key.clone(), object.clone())).collect()
+        matching.map(|(key, object)| (key.clone(), object.clone())).collect()
     }
 
-    /// The same as it was at a revision.
+    /// Like `list`, but as of `revision`.
     pub fn list_at(&self, kind: Kind, namespace: &str, revision: u64) -> Vec<(Key, Arc<Value>)> {
         let mut objects = BTreeMap::new();
         for change in self.history.iter().take_while(|change| change.revision <= revision) {
@@ -115,24 +109,26 @@ impl Store {
         objects.into_iter().collect()
     }
 
-    /// Does it hold the same objects, but for their versions, and would it name new ones alike?
-    pub fn is_like(&self, other: &Self) -> bool {
+    /// Whether both stores hold the same objects, ignoring resourceVersions, and would assign the
+    /// same UIDs.
+    pub fn is_equivalent(&self, other: &Self) -> bool {
         let mut pairs = self.objects.values().zip(other.objects.values());
         (self.uids, self.compacted, self.lag) == (other.uids, other.compacted, other.lag)
             && self.objects.keys().eq(other.objects.keys())
-            && pairs.all(|(one, two)| Arc::ptr_eq(one, two) || unversioned(one) == unversioned(two))
+            && pairs.all(|(left, right)| {
+                Arc::ptr_eq(left, right) || unversioned(left) == unversioned(right)
+            })
     }
 
-    /// Everything there is.
     pub fn all(&self) -> impl Iterator<Item = (&Key, &Value)> {
         self.objects.iter().map(|(key, object)| (key, &**object))
     }
 
-    /// Stores a new object: uid, time, revision and generation are set here.
-    pub fn create(&mut self, key: Key, mut object: Value) -> Answer<Value> {
+    /// Stores a new object, and sets its UID, creation time, revision and generation.
+    pub fn create(&mut self, key: Key, mut object: Value) -> ApiResult<Value> {
         if self.objects.contains_key(&key) {
             let message = format!("{} \"{}\" already exists", key.kind.plural, key.name);
-            return Err(Failure::new(409, "AlreadyExists", message));
+            return Err(ApiError::new(409, "AlreadyExists", message));
         }
         self.uids += 1;
         object["apiVersion"] = json!(key.kind.api_version());
@@ -148,14 +144,14 @@ impl Store {
         Ok(self.put(key, object))
     }
 
-    /// Stores another version of an object. Nothing happens when nothing differs.
-    pub fn replace(&mut self, key: &Key, mut object: Value) -> Answer<Value> {
+    /// Stores a new version of an object, unless it is unchanged.
+    pub fn replace(&mut self, key: &Key, mut object: Value) -> ApiResult<Value> {
         let live = self.find(key)?.clone();
         for field in ["uid", "creationTimestamp", "resourceVersion", "generation", "name"] {
             object["metadata"][field] = live["metadata"][field].clone();
         }
-        if let Some(stamp) = live["metadata"].get("deletionTimestamp") {
-            object["metadata"]["deletionTimestamp"] = stamp.clone();
+        if let Some(timestamp) = live["metadata"].get("deletionTimestamp") {
+            object["metadata"]["deletionTimestamp"] = timestamp.clone();
         }
         if object == live {
             return Ok(live);
@@ -179,10 +175,10 @@ impl Store {
         Ok(object)
     }
 
-    /// Marks an object as being deleted; it goes when nothing holds it.
-    pub fn mark_deleted(&mut self, key: &Key, held: bool) -> Answer<Value> {
+    /// Deletes an object, or marks it as terminating if it has finalizers or `wait_for_kubelet`.
+    pub fn mark_deleted(&mut self, key: &Key, wait_for_kubelet: bool) -> ApiResult<Value> {
         let mut object = self.find(key)?.clone();
-        if !held && finalizers(&object).is_empty() {
+        if !wait_for_kubelet && finalizers(&object).is_empty() {
             self.remove(key);
         } else if object["metadata"].get("deletionTimestamp").is_none() {
             object["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
@@ -191,7 +187,6 @@ impl Store {
         Ok(object)
     }
 
-    /// Takes an object away.
     pub fn remove(&mut self, key: &Key) {
         if let Some(before) = self.objects.remove(key) {
             let mut before = Value::clone(&before);
@@ -229,7 +224,7 @@ pub fn finalizers(object: &Value) -> &[Value] {
     list.map_or(&[], Vec::as_slice)
 }
 
-/// Only finalizers held it, and they are gone. A pod goes when its kubelet says so.
+/// Whether a terminating object has no finalizers left. Pods are removed by their kubelet instead.
 fn deletion_is_due(object: &Value) -> bool {
     object["metadata"].get("deletionTimestamp").is_some()
         && finalizers(object).is_empty()

@@ -1,4 +1,4 @@
-//! What a request does to the store: the verbs of the Kubernetes API.
+//! Implements the verbs of the Kubernetes API on the store.
 
 use std::collections::BTreeMap;
 
@@ -6,40 +6,34 @@ use k8s_openapi::ByteString;
 use serde_json::{Value, json};
 
 use super::admission;
-use super::failure::{Answer, Failure};
+use super::failure::{ApiError, ApiResult};
 use super::fields;
 use super::kinds::{Kind, Target, by_plural};
+use super::normalize::normalize;
 use super::selector;
 use super::store::{Key, Store};
-use super::stored::stored;
 
-/// One request, read.
 #[derive(Debug, Clone)]
 pub struct Request {
-    /// GET, POST, PUT, PATCH or DELETE.
     pub method: String,
-    /// What it is about.
     pub target: Target,
-    /// Its parameters.
     pub query: BTreeMap<String, String>,
-    /// Of the body.
     pub content_type: String,
     /// The body; null when there is none.
     pub body: Value,
 }
 
 impl Request {
-    /// A parameter; empty when it is not given.
+    /// Returns a query parameter; empty if it is absent.
     pub fn param(&self, name: &str) -> &str {
         self.query.get(name).map_or("", String::as_str)
     }
 
-    /// Does it start a watch?
     pub fn is_watch(&self) -> bool {
         self.method == "GET" && matches!(self.param("watch"), "true" | "1")
     }
 
-    /// The verb as a Role names it.
+    /// Returns the RBAC verb.
     pub fn verb(&self) -> &'static str {
         match (self.method.as_str(), &self.target.name) {
             ("GET", _) if self.is_watch() => "watch",
@@ -53,15 +47,14 @@ impl Request {
         }
     }
 
-    /// The object that it names.
-    pub fn key(&self) -> Answer<Key> {
+    pub fn key(&self) -> ApiResult<Key> {
         let name = self.target.name.clone();
         let name = name.or_else(|| self.body["metadata"]["name"].as_str().map(str::to_owned));
         let name = name.or_else(|| {
             let prefix = self.body["metadata"]["generateName"].as_str()?;
-            Some(format!("{prefix}{:x}", stable(&self.body.to_string())))
+            Some(format!("{prefix}{:x}", stable_hash(&self.body.to_string())))
         });
-        let name = name.ok_or_else(|| Failure::new(400, "BadRequest", "no name"))?;
+        let name = name.ok_or_else(|| ApiError::new(400, "BadRequest", "no name"))?;
         let Target { kind, namespace, .. } = self.target.clone();
         Ok(Key { kind, namespace, name })
     }
@@ -74,15 +67,15 @@ impl Request {
     }
 }
 
-/// FNV-1a: a number that is the same in every run.
-pub fn stable(text: &str) -> u64 {
+/// FNV-1a, which gives the same hash in every run.
+pub fn stable_hash(text: &str) -> u64 {
     text.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
     })
 }
 
-/// Does what a request asks for. Watches are served elsewhere.
-pub fn perform(store: &mut Store, request: &Request) -> Answer<Value> {
+/// Executes any request except a watch.
+pub fn perform(store: &mut Store, request: &Request) -> ApiResult<Value> {
     match (request.verb(), request.target.subresource.as_str()) {
         ("get", "scale") => scale_of(store.find(&request.key()?)?),
         ("get", _) => get(store, request),
@@ -93,16 +86,16 @@ pub fn perform(store: &mut Store, request: &Request) -> Answer<Value> {
         ("update", "" | "status") => update(store, request, request.body.clone()),
         ("patch", "" | "status") => patch(store, request),
         ("delete", "") => delete(store, &request.key()?, &request.body),
-        _ => Err(Failure::new(405, "MethodNotAllowed", "the fake API server does not do that")),
+        _ => Err(ApiError::new(405, "MethodNotAllowed", "the fake API server does not do that")),
     }
 }
 
-fn get(store: &Store, request: &Request) -> Answer<Value> {
+fn get(store: &Store, request: &Request) -> ApiResult<Value> {
     let key = request.key()?;
     if request.param("resourceVersion") == "0" {
-        let cached = store.list_at(key.kind, &key.namespace, store.visible());
+        let cached = store.list_at(key.kind, &key.namespace, store.visible_revision());
         let found = cached.into_iter().find(|(other, _)| *other == key);
-        let missing = || Failure::not_found(key.kind.plural, &key.name);
+        let missing = || ApiError::not_found(key.kind.plural, &key.name);
         return found.map(|(_, object)| Value::clone(&object)).ok_or_else(missing);
     }
     store.find(&key).cloned()
@@ -111,16 +104,16 @@ fn get(store: &Store, request: &Request) -> Answer<Value> {
 fn list(store: &Store, request: &Request) -> Value {
     let Target { kind, namespace, .. } = &request.target;
     let cached = request.param("resourceVersion") == "0";
-    let revision = if cached { store.visible() } else { store.revision() };
+    let revision = if cached { store.visible_revision() } else { store.revision() };
     let all = if cached {
         store.list_at(*kind, namespace, revision)
     } else {
         store.list(*kind, namespace)
     };
-    let (labels, names) = (request.param("labelSelector"), request.param("fieldSelector"));
+    let (labels, field_selector) = (request.param("labelSelector"), request.param("fieldSelector"));
     let items: Vec<Value> = all
         .into_iter()
-        .filter(|(_, object)| selector::matches(object, labels, names))
+        .filter(|(_, object)| selector::matches(object, labels, field_selector))
         .map(|(_, object)| Value::clone(&object))
         .collect();
     json!({
@@ -129,7 +122,7 @@ fn list(store: &Store, request: &Request) -> Value {
     })
 }
 
-fn create(store: &mut Store, request: &Request) -> Answer<Value> {
+fn create(store: &mut Store, request: &Request) -> ApiResult<Value> {
     let key = request.key()?;
     let mut object = fields::without_nulls(&request.body);
     if key.kind.has_status
@@ -137,16 +130,16 @@ fn create(store: &mut Store, request: &Request) -> Answer<Value> {
     {
         fields.remove("status");
     }
-    keep_as_data(&mut object);
-    object = stored(key.kind, object);
+    encode_string_data(&mut object);
+    object = normalize(key.kind, object);
     admission::admit(key.kind, None, &object)?;
     let before = json!({"apiVersion": key.kind.api_version()});
-    fields::note_update(&before, &mut object, request.manager(), "");
+    fields::record_update(&before, &mut object, request.manager(), "");
     store.create(key, object)
 }
 
-/// `stringData` of a Secret is kept as `data`.
-fn keep_as_data(object: &mut Value) {
+/// Converts a Secret's `stringData` into `data`.
+fn encode_string_data(object: &mut Value) {
     let Some(fields) = object.as_object_mut() else { return };
     let Some(Value::Object(texts)) = fields.remove("stringData") else { return };
     for (name, text) in texts {
@@ -155,13 +148,13 @@ fn keep_as_data(object: &mut Value) {
     }
 }
 
-/// Refuses a write that was made on another version or another object of the same name.
-fn check_identity(live: &Value, metadata: &Value) -> Answer<()> {
+/// Rejects a write whose resourceVersion or UID does not match the live object.
+fn check_identity(live: &Value, metadata: &Value) -> ApiResult<()> {
     for field in ["resourceVersion", "uid"] {
-        let asked = metadata[field].as_str().unwrap_or_default();
-        if !asked.is_empty() && live["metadata"][field] != asked {
-            return Err(Failure::conflict(format!(
-                "Operation cannot be fulfilled on {}: {field} is {}, not {asked}",
+        let expected = metadata[field].as_str().unwrap_or_default();
+        if !expected.is_empty() && live["metadata"][field] != expected {
+            return Err(ApiError::conflict(format!(
+                "Operation cannot be fulfilled on {}: {field} is {}, not {expected}",
                 live["metadata"]["name"], live["metadata"][field]
             )));
         }
@@ -169,8 +162,8 @@ fn check_identity(live: &Value, metadata: &Value) -> Answer<()> {
     Ok(())
 }
 
-/// A whole object put in place of the live one: its body, or its status.
-fn update(store: &mut Store, request: &Request, object: Value) -> Answer<Value> {
+/// Replaces the live object, or its status.
+fn update(store: &mut Store, request: &Request, object: Value) -> ApiResult<Value> {
     let key = request.key()?;
     let live = store.find(&key)?.clone();
     check_identity(&live, &object["metadata"])?;
@@ -183,10 +176,10 @@ fn update(store: &mut Store, request: &Request, object: Value) -> Answer<Value> 
     } else {
         let mut after = object;
         keep_status(key.kind, &live, &mut after);
-        stored(key.kind, after)
+        normalize(key.kind, after)
     };
     admission::admit(key.kind, Some(&live), &after)?;
-    fields::note_update(&live, &mut after, request.manager(), subresource);
+    fields::record_update(&live, &mut after, request.manager(), subresource);
     store.replace(&key, after)
 }
 
@@ -201,7 +194,7 @@ fn keep_status(kind: Kind, live: &Value, after: &mut Value) {
     };
 }
 
-fn patch(store: &mut Store, request: &Request) -> Answer<Value> {
+fn patch(store: &mut Store, request: &Request) -> ApiResult<Value> {
     match request.content_type.as_str() {
         "application/apply-patch+yaml" => apply(store, request),
         "application/merge-patch+json" => {
@@ -211,11 +204,11 @@ fn patch(store: &mut Store, request: &Request) -> Answer<Value> {
             merge_patch(&mut after, &request.body);
             update(store, request, after)
         }
-        other => Err(Failure::new(415, "UnsupportedMediaType", other)),
+        other => Err(ApiError::new(415, "UnsupportedMediaType", other)),
     }
 }
 
-/// RFC 7386.
+/// Applies a JSON merge patch (RFC 7386).
 fn merge_patch(target: &mut Value, patch: &Value) {
     let Value::Object(fields) = patch else {
         *target = patch.clone();
@@ -233,20 +226,20 @@ fn merge_patch(target: &mut Value, patch: &Value) {
     }
 }
 
-fn apply(store: &mut Store, request: &Request) -> Answer<Value> {
+fn apply(store: &mut Store, request: &Request) -> ApiResult<Value> {
     let key = request.key()?;
     let subresource = request.target.subresource.as_str();
     if request.param("fieldManager").is_empty() {
-        return Err(Failure::new(400, "BadRequest", "an apply names its fieldManager"));
+        return Err(ApiError::new(400, "BadRequest", "an apply names its fieldManager"));
     }
-    admission::typed(key.kind, &request.body)?;
-    let asked = &request.body["metadata"];
+    admission::check_schema(key.kind, &request.body)?;
+    let metadata = &request.body["metadata"];
     let live = store.get(&key).cloned();
     match &live {
-        Some(live) => check_identity(live, asked)?,
+        Some(live) => check_identity(live, metadata)?,
         None if subresource == "status" => store.find(&key).map(|_| ())?,
-        None if asked.get("uid").is_some_and(|uid| uid != "") => {
-            return Err(Failure::conflict("uid mismatch: the object does not exist"));
+        None if metadata.get("uid").is_some_and(|uid| uid != "") => {
+            return Err(ApiError::conflict("uid mismatch: the object does not exist"));
         }
         None => {}
     }
@@ -257,10 +250,10 @@ fn apply(store: &mut Store, request: &Request) -> Answer<Value> {
     let after = fields::apply(&start, &wanted, (request.manager(), subresource), force);
     let after = after.map_err(|conflicts| {
         let all: Vec<String> =
-            conflicts.iter().map(|(who, what)| format!("{who}: {what}")).collect();
-        Failure::conflict(format!("Apply failed with conflicts: {}", all.join(", ")))
+            conflicts.iter().map(|(manager, field)| format!("{manager}: {field}")).collect();
+        ApiError::conflict(format!("Apply failed with conflicts: {}", all.join(", ")))
     })?;
-    let after = stored(key.kind, after);
+    let after = normalize(key.kind, after);
     admission::admit(key.kind, live.as_ref(), &after)?;
     match live {
         Some(_) => store.replace(&key, after),
@@ -268,7 +261,7 @@ fn apply(store: &mut Store, request: &Request) -> Answer<Value> {
     }
 }
 
-/// Leaves only what an apply may set through this path.
+/// Keeps only the fields that an apply may set through this subresource.
 fn strip_identity(wanted: &mut Value, kind: Kind, subresource: &str) {
     let Some(fields) = wanted.as_object_mut() else { return };
     fields.remove("apiVersion");
@@ -290,16 +283,15 @@ fn strip_identity(wanted: &mut Value, kind: Kind, subresource: &str) {
     }
 }
 
-/// Deletes one object under the preconditions of `options`. A pod that runs stays until its
-/// kubelet has stopped it.
-pub fn delete(store: &mut Store, key: &Key, options: &Value) -> Answer<Value> {
+/// Deletes an object if the preconditions hold. A scheduled pod stays until its kubelet stops it.
+pub fn delete(store: &mut Store, key: &Key, options: &Value) -> ApiResult<Value> {
     let live = store.find(key)?.clone();
     check_identity(&live, &options["preconditions"])?;
     if options["propagationPolicy"] == "Orphan" {
         orphan(store, &live["metadata"]["uid"])?;
     }
-    let runs = key.kind == by_plural("pods") && live["spec"].get("nodeName").is_some();
-    store.mark_deleted(key, runs && options["gracePeriodSeconds"] != 0)?;
+    let is_scheduled_pod = key.kind == by_plural("pods") && live["spec"].get("nodeName").is_some();
+    store.mark_deleted(key, is_scheduled_pod && options["gracePeriodSeconds"] != 0)?;
     Ok(success(&live))
 }
 
@@ -310,8 +302,8 @@ fn success(object: &Value) -> Value {
     })
 }
 
-/// Takes the owner out of all that it owns.
-fn orphan(store: &mut Store, owner: &Value) -> Answer<()> {
+/// Removes `owner` from the owner references of all objects.
+fn orphan(store: &mut Store, owner: &Value) -> ApiResult<()> {
     let owned: Vec<(Key, Value)> =
         store.all().map(|(key, object)| (key.clone(), object.clone())).collect();
     for (key, mut object) in owned {
@@ -327,11 +319,11 @@ fn orphan(store: &mut Store, owner: &Value) -> Answer<()> {
 }
 
 /// Evicts a pod unless a disruption budget forbids it.
-fn evict(store: &mut Store, request: &Request) -> Answer<Value> {
+fn evict(store: &mut Store, request: &Request) -> ApiResult<Value> {
     let key = request.key()?;
     let pod = store.find(&key)?.clone();
     let budgets = store.list(by_plural("poddisruptionbudgets"), &key.namespace);
-    let ready = |pod: &Value| condition(pod, "Ready");
+    let ready = |pod: &Value| is_condition_true(pod, "Ready");
     for (budget, object) in budgets {
         if !selector::matches_object(&pod, &object["spec"]["selector"]) || !ready(&pod) {
             continue;
@@ -346,31 +338,30 @@ fn evict(store: &mut Store, request: &Request) -> Answer<Value> {
         let expected = guarded.len() as u64;
         let spec = &object["spec"];
         let needed = match (spec["minAvailable"].as_u64(), spec["maxUnavailable"].as_u64()) {
-            (Some(least), _) => least,
-            (None, Some(most)) => expected.saturating_sub(most),
+            (Some(min_available), _) => min_available,
+            (None, Some(max_unavailable)) => expected.saturating_sub(max_unavailable),
             (None, None) => expected,
         };
         if healthy <= needed {
             let message = format!("Cannot evict pod: it would violate the budget {}", budget.name);
-            return Err(Failure::new(429, "TooManyRequests", message));
+            return Err(ApiError::new(429, "TooManyRequests", message));
         }
     }
     delete(store, &key, &request.body["deleteOptions"])
 }
 
-/// Is a condition of an object true?
-pub fn condition(object: &Value, kind: &str) -> bool {
+pub fn is_condition_true(object: &Value, kind: &str) -> bool {
     let conditions = object.pointer("/status/conditions").and_then(Value::as_array);
     let mut found = conditions.into_iter().flatten().filter(|entry| entry["type"] == kind);
     found.any(|entry| entry["status"] == "True")
 }
 
-/// Where the scale subresource of a kind looks.
+/// Returns the field that the kind's scale subresource maps to.
 fn scale_path(object: &Value) -> &'static str {
     if object["kind"] == "KVCluster" { "nodes" } else { "replicas" }
 }
 
-fn scale_of(object: &Value) -> Answer<Value> {
+fn scale_of(object: &Value) -> ApiResult<Value> {
     let path = scale_path(object);
     Ok(json!({
         "kind": "Scale", "apiVersion": "autoscaling/v1",
@@ -384,13 +375,13 @@ fn scale_of(object: &Value) -> Answer<Value> {
     }))
 }
 
-fn set_scale(store: &mut Store, request: &Request) -> Answer<Value> {
+fn set_scale(store: &mut Store, request: &Request) -> ApiResult<Value> {
     let key = request.key()?;
     let live = store.find(&key)?.clone();
     check_identity(&live, &request.body["metadata"])?;
     let mut after = live.clone();
     after["spec"][scale_path(&live)] = request.body["spec"]["replicas"].clone();
     admission::admit(key.kind, Some(&live), &after)?;
-    fields::note_update(&live, &mut after, request.manager(), "scale");
+    fields::record_update(&live, &mut after, request.manager(), "scale");
     scale_of(&store.replace(&key, after)?)
 }

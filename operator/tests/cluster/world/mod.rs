@@ -1,12 +1,12 @@
-//! The rest of Kubernetes and the nodes: what happens between two acts of the operator.
+//! Simulates the rest of Kubernetes and the Kvasir nodes between the operator's actions.
 //!
-//! One turn lets every controller do all that it can do now: StatefulSets make and remove pods, the
-//! scheduler places them, kubelets start and stop them, the garbage collector takes what lost its
-//! owner, nodes hear of new documents. [`World::settle`] takes turns until nothing changes any more.
-//! A test holds things up by name: an image that does not exist, a pod that does not become ready,
-//! a worker that is dead.
+//! In one turn, every controller does all the work that it can: StatefulSets create and remove
+//! pods, the scheduler places them, kubelets start and stop them, the garbage collector deletes
+//! objects whose owners are gone, and nodes gossip new cluster documents. [`World::settle`] runs
+//! turns until nothing changes. A test injects faults by name: a missing image, a pod that does not
+//! become ready, a dead Kubernetes node.
 
-pub mod certified;
+pub mod certificates;
 pub mod garbage;
 pub mod jobs;
 pub mod kubelet;
@@ -14,7 +14,7 @@ pub mod nodes;
 pub mod statefulset;
 
 #[cfg(test)]
-mod laws;
+mod conformance;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -23,109 +23,106 @@ use serde_json::{Value, json};
 
 use crate::api::store::Store;
 use crate::api::{Api, key};
-use nodes::Nodes;
+use nodes::FakeNodes;
 
-/// What a test holds up.
 #[derive(Debug, Default)]
-pub struct Holds {
-    /// Images that no registry has.
+pub struct InjectedFaults {
     pub missing_images: BTreeSet<String>,
-    /// Pods that end again and again, with the image that does it.
+    /// The pod name and image of each container that is in a crash loop.
     pub crashing: BTreeSet<(String, String)>,
     /// Pods that run but do not become ready.
     pub unready: BTreeSet<String>,
-    /// Pods that do not see yet that a Secret changed.
-    pub blind: BTreeSet<String>,
-    /// Jobs that do not succeed at once.
-    pub jobs: BTreeMap<String, jobs::Outcome>,
-    /// Workers whose kubelet does nothing any more.
-    pub dead_workers: BTreeSet<String>,
+    /// Pods whose mounted Secrets are not updated yet.
+    pub stale_secrets: BTreeSet<String>,
+    /// The outcomes of Jobs, by name. Jobs that are not listed succeed at once.
+    pub jobs: BTreeMap<String, jobs::JobOutcome>,
+    /// Kubernetes nodes whose kubelet has stopped.
+    pub dead_kube_nodes: BTreeSet<String>,
 }
 
-/// Kubernetes and the nodes.
+/// A simulated Kubernetes cluster and the Kvasir nodes in it.
 pub struct World {
-    /// The API server.
     pub api: Arc<Api>,
-    nodes: Mutex<Nodes>,
-    holds: Mutex<Holds>,
+    nodes: Mutex<FakeNodes>,
+    faults: Mutex<InjectedFaults>,
 }
 
 impl World {
-    /// A cluster with this many workers, named `w0`, `w1` and so on.
-    pub fn new(workers: usize) -> Arc<Self> {
+    /// Creates a cluster with `kube_nodes` Kubernetes nodes, named `w0`, `w1` and so on.
+    pub fn new(kube_nodes: usize) -> Arc<Self> {
         let api = Api::new();
         api.with_store(|store| {
-            (0..workers).for_each(|number| add_worker(store, &format!("w{number}")));
+            (0..kube_nodes).for_each(|number| add_kube_node(store, &format!("w{number}")));
         });
-        Arc::new(Self { api, nodes: Mutex::default(), holds: Mutex::default() })
+        Arc::new(Self { api, nodes: Mutex::default(), faults: Mutex::default() })
     }
 
-    /// Another world that begins as this one is now, with nothing held up.
+    /// Returns an independent copy of this world, without injected faults.
     pub fn fork(&self) -> Arc<Self> {
         let api = Api::new();
         let store = self.api.state().store.clone();
         api.with_store(|other| *other = store);
         let nodes = Mutex::new(self.nodes().clone());
-        Arc::new(Self { api, nodes, holds: Mutex::default() })
+        Arc::new(Self { api, nodes, faults: Mutex::default() })
     }
 
-    /// Does everything go on here as it does there, if nothing is held up? Versions of objects may differ.
-    pub fn is_like(&self, other: &Self) -> bool {
-        *self.nodes() == *other.nodes() && self.api.state().store.is_like(&other.api.state().store)
+    /// Whether both worlds would behave identically without injected faults. Resource versions may
+    /// differ.
+    pub fn is_equivalent(&self, other: &Self) -> bool {
+        *self.nodes() == *other.nodes()
+            && self.api.state().store.is_equivalent(&other.api.state().store)
     }
 
-    /// The nodes, locked.
-    pub fn nodes(&self) -> MutexGuard<'_, Nodes> {
+    pub fn nodes(&self) -> MutexGuard<'_, FakeNodes> {
         self.nodes.lock().expect("no request panics")
     }
 
-    /// What is held up, locked.
-    pub fn holds(&self) -> MutexGuard<'_, Holds> {
-        self.holds.lock().expect("no request panics")
+    pub fn faults(&self) -> MutexGuard<'_, InjectedFaults> {
+        self.faults.lock().expect("no request panics")
     }
 
-    /// One turn of every controller; says whether anything changed.
+    /// Runs every controller once. Returns whether anything changed.
     pub fn turn(&self) -> bool {
-        let holds = self.holds();
+        let faults = self.faults();
         let mut nodes = self.nodes();
         let before = self.api.state().store.revision();
-        let heard = self.api.with_store(|store| {
+        let gossiped = self.api.with_store(|store| {
             statefulset::turn(store);
-            jobs::turn(store, &mut nodes, &holds.jobs);
-            kubelet::turn(store, &mut nodes, &holds);
+            jobs::turn(store, &mut nodes, &faults.jobs);
+            kubelet::turn(store, &mut nodes, &faults);
             garbage::turn(store);
             let pods = store.list(crate::api::kinds::by_plural("pods"), "");
             let uids = pods.iter().map(|(_, pod)| text(pod, "/metadata/uid").to_owned());
             nodes.keep_only(&uids.collect());
-            let heard = nodes.gossip();
-            let went_on = nodes.drive();
-            nodes.gossip() || heard || went_on
+            let gossiped = nodes.gossip();
+            let progressed = nodes.drive_moves();
+            nodes.gossip() || gossiped || progressed
         });
-        heard || self.api.state().store.revision() != before
+        gossiped || self.api.state().store.revision() != before
     }
 
-    /// Takes turns until nothing changes.
+    /// Runs turns until nothing changes.
     pub fn settle(&self) {
         for _ in 0..100 {
             if !self.turn() {
                 return;
             }
         }
-        panic!("the world does not come to rest: two controllers undo each other's work");
+        panic!("the world does not settle: two controllers undo each other's work");
     }
 
-    /// The API server is put back to what it held then; processes of pods that it does not know end.
+    /// Rolls the API server back to `older`, and stops the nodes whose pods did not exist then.
     pub fn restore(&self, older: Store) {
-        self.api.with_store(|store| store.put_back(older));
+        self.api.with_store(|store| store.roll_back(older));
         self.settle();
     }
 
-    /// A worker stops answering: its pods are not ready any more and are not removed.
-    pub fn kill_worker(&self, name: &str) {
-        self.holds().dead_workers.insert(name.to_owned());
+    /// Makes a Kubernetes node unresponsive. Its pods become unready and are not removed.
+    pub fn kill_kube_node(&self, name: &str) {
+        self.faults().dead_kube_nodes.insert(name.to_owned());
     }
 
-    /// Every volume that is in use is a disk of its worker from now on.
+    /// Turns every volume in use into a local disk of its pod's Kubernetes node.
     pub fn bind_volumes(&self) {
         self.api.with_store(|store| {
             for (pod, object) in store.list(crate::api::kinds::by_plural("pods"), "") {
@@ -133,20 +130,20 @@ impl World {
                     key("persistentvolumeclaims", &pod.namespace, &format!("data-{}", pod.name));
                 let Some(mut bound) = store.get(&claim).cloned() else { continue };
                 let disk = format!("disk-of-{}", pod.name);
-                let here = json!({"key": "kubernetes.io/hostname", "operator": "In",
+                let on_this_node = json!({"key": "kubernetes.io/hostname", "operator": "In",
                     "values": [object["spec"]["nodeName"]]});
-                let terms = json!([{"matchExpressions": [here]}]);
+                let terms = json!([{"matchExpressions": [on_this_node]}]);
                 let volume =
                     json!({"spec": {"nodeAffinity": {"required": {"nodeSelectorTerms": terms}}}});
                 store.create(key("persistentvolumes", "", &disk), volume).expect("a new name");
                 bound["spec"]["volumeName"] = json!(disk);
-                store.replace(&claim, bound).expect("it was there a line ago");
+                store.replace(&claim, bound).expect("the object was just read");
             }
         });
     }
 
-    /// A worker is taken out of the cluster, and what ran there goes with it.
-    pub fn remove_worker(&self, name: &str) {
+    /// Removes a Kubernetes node and its pods.
+    pub fn remove_kube_node(&self, name: &str) {
         self.api.with_store(|store| {
             store.remove(&key("nodes", "", name));
             for (pod, object) in store.list(crate::api::kinds::by_plural("pods"), "") {
@@ -158,59 +155,55 @@ impl World {
         self.settle();
     }
 
-    /// A worker joins the cluster.
-    pub fn add_worker(&self, name: &str) {
-        self.api.with_store(|store| add_worker(store, name));
+    pub fn add_kube_node(&self, name: &str) {
+        self.api.with_store(|store| add_kube_node(store, name));
         self.settle();
     }
 
-    /// Names of the pods that are ready.
     pub fn ready_pods(&self, namespace: &str) -> Vec<String> {
         let state = self.api.state();
         let pods = state.store.list(crate::api::kinds::by_plural("pods"), namespace);
         pods.into_iter()
-            .filter(|(_, pod)| crate::api::verbs::condition(pod, "Ready"))
+            .filter(|(_, pod)| crate::api::verbs::is_condition_true(pod, "Ready"))
             .map(|(key, _)| key.name)
             .collect()
     }
 }
 
-fn add_worker(store: &mut Store, name: &str) {
+fn add_kube_node(store: &mut Store, name: &str) {
     let labels = json!({"kubernetes.io/hostname": name});
-    let worker = json!({"metadata": {"labels": labels}, "spec": {}});
-    store.create(key("nodes", "", name), worker).expect("a new name");
+    let kube_node = json!({"metadata": {"labels": labels}, "spec": {}});
+    store.create(key("nodes", "", name), kube_node).expect("a new name");
 }
 
-/// The worker whose disk a claim is; none while any worker can use its volume.
-pub fn home<'a>(store: &'a Store, claim: &Value) -> Option<&'a str> {
+/// Returns the Kubernetes node that a claim's volume is local to, or `None` if any node can use it.
+pub fn pinned_kube_node<'a>(store: &'a Store, claim: &Value) -> Option<&'a str> {
     let volume = store.get(&key("persistentvolumes", "", text(claim, "/spec/volumeName")))?;
     let terms = "/spec/nodeAffinity/required/nodeSelectorTerms";
     volume.pointer(&format!("{terms}/0/matchExpressions/0/values/0"))?.as_str()
 }
 
-/// Text at a pointer; empty when there is none.
+/// Returns the string at a JSON pointer, or an empty string.
 pub fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
     object.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
 }
 
-/// The text under a key of a Secret.
 pub fn secret_text(secret: &Value, key: &str) -> Option<String> {
     let bytes: k8s_openapi::ByteString =
         serde_json::from_value(secret["data"][key].clone()).ok()?;
     String::from_utf8(bytes.0).ok()
 }
 
-/// Is it being deleted?
-pub fn terminating(object: &Value) -> bool {
+pub fn is_terminating(object: &Value) -> bool {
     object.pointer("/metadata/deletionTimestamp").is_some()
 }
 
-/// Writes the status of an object if it differs.
+/// Writes an object's status, unless it is unchanged.
 pub fn set_status(store: &mut Store, key: &crate::api::store::Key, status: Value) {
     let Some(live) = store.get(key) else { return };
     if live.get("status") != Some(&status) {
         let mut object = live.clone();
         object["status"] = status;
-        store.replace(key, object).expect("it was there a line ago");
+        store.replace(key, object).expect("the object was just read");
     }
 }

@@ -1,77 +1,76 @@
-//! The StatefulSet controller: pods and claims by ordinal, all at once, replaced only when they are
-//! gone (`OnDelete`), so that whoever deletes a pod gets one of the newest template.
+//! The StatefulSet controller. It creates pods and claims by ordinal, all in parallel. It replaces
+//! a pod only after the pod is deleted (`OnDelete`), and then uses the newest template.
 
 use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-use super::{set_status, terminating, text};
+use super::{is_terminating, set_status, text};
 use crate::api::kinds::by_plural;
 use crate::api::store::{Key, Store};
-use crate::api::verbs::{condition, stable};
+use crate::api::verbs::{is_condition_true, stable_hash};
 
-/// One turn over all sets.
 pub fn turn(store: &mut Store) {
     for (key, set) in store.list(by_plural("statefulsets"), "") {
-        if !terminating(&set) {
-            set_up(store, &key, &set);
+        if !is_terminating(&set) {
+            reconcile(store, &key, &set);
         }
     }
 }
 
-/// The name of the revision of a template.
+/// Returns the revision name of the StatefulSet's pod template.
 pub fn revision(set: &Value) -> String {
     let name = text(set, "/metadata/name");
-    format!("{name}-{:010x}", stable(&set["spec"]["template"].to_string()) & 0xff_ffff_ffff)
+    format!("{name}-{:010x}", stable_hash(&set["spec"]["template"].to_string()) & 0xff_ffff_ffff)
 }
 
-fn set_up(store: &mut Store, key: &Key, set: &Value) {
+fn reconcile(store: &mut Store, key: &Key, set: &Value) {
     let strategy = text(set, "/spec/updateStrategy/type");
     assert_eq!(strategy, "OnDelete", "the operator decides which pod is replaced when");
-    let wanted = set["spec"]["replicas"].as_u64().unwrap_or(1);
-    for ordinal in 0..wanted {
-        let pod = Key { kind: by_plural("pods"), ..of(key, &format!("{}-{ordinal}", key.name)) };
-        claims(store, key, set, ordinal);
+    let desired = set["spec"]["replicas"].as_u64().unwrap_or(1);
+    for ordinal in 0..desired {
+        let pod =
+            Key { kind: by_plural("pods"), ..sibling_key(key, &format!("{}-{ordinal}", key.name)) };
+        create_claims(store, key, set, ordinal);
         if store.get(&pod).is_none() {
-            let object = made(key, set, ordinal);
-            store.create(pod, object).expect("looked a line ago");
+            let object = new_pod(key, set, ordinal);
+            store.create(pod, object).expect("the object does not exist");
         }
     }
     let uid = &set["metadata"]["uid"];
-    let mine: Vec<(Key, Arc<Value>)> = store
+    let owned_pods: Vec<(Key, Arc<Value>)> = store
         .list(by_plural("pods"), &key.namespace)
         .into_iter()
         .filter(|(_, pod)| pod["metadata"]["ownerReferences"][0]["uid"] == *uid)
         .collect();
-    for (pod, object) in &mine {
-        if ordinal(&pod.name) >= wanted && !terminating(object) {
-            let runs = object["spec"].get("nodeName").is_some();
-            store.mark_deleted(pod, runs).expect("listed above");
+    for (pod, object) in &owned_pods {
+        if ordinal(&pod.name) >= desired && !is_terminating(object) {
+            let is_running = object["spec"].get("nodeName").is_some();
+            store.mark_deleted(pod, is_running).expect("listed above");
         }
     }
     let newest = revision(set);
     let is_newest = |pod: &&(Key, Arc<Value>)| {
         text(&pod.1, "/metadata/labels/controller-revision-hash") == newest
     };
-    let ready = mine.iter().filter(|(_, pod)| condition(pod, "Ready")).count();
-    let updated = mine.iter().filter(is_newest).count();
+    let ready = owned_pods.iter().filter(|(_, pod)| is_condition_true(pod, "Ready")).count();
+    let updated = owned_pods.iter().filter(is_newest).count();
     let old = text(set, "/status/currentRevision");
-    let current = if old.is_empty() || updated == mine.len() { newest.as_str() } else { old };
+    let current = if old.is_empty() || updated == owned_pods.len() { newest.as_str() } else { old };
     let status = json!({
-        "observedGeneration": set["metadata"]["generation"], "replicas": mine.len(),
+        "observedGeneration": set["metadata"]["generation"], "replicas": owned_pods.len(),
         "readyReplicas": ready, "availableReplicas": ready, "updatedReplicas": updated,
         "currentRevision": current, "updateRevision": newest, "collisionCount": 0,
     });
     set_status(store, key, status);
 }
 
-/// The number at the end of a pod's name.
 pub fn ordinal(pod: &str) -> u64 {
     let digits = pod.rsplit('-').next().unwrap_or_default();
     digits.parse().expect("pods of a StatefulSet end in their ordinal")
 }
 
-fn of(set: &Key, name: &str) -> Key {
+fn sibling_key(set: &Key, name: &str) -> Key {
     Key { kind: set.kind, namespace: set.namespace.clone(), name: name.to_owned() }
 }
 
@@ -83,10 +82,10 @@ fn claim_name(set: &Key, template: &Value, ordinal: u64) -> String {
     format!("{}-{}-{ordinal}", text(template, "/metadata/name"), set.name)
 }
 
-fn claims(store: &mut Store, set: &Key, object: &Value, ordinal: u64) {
+fn create_claims(store: &mut Store, set: &Key, object: &Value, ordinal: u64) {
     for template in templates(object) {
         let name = claim_name(set, &template, ordinal);
-        let claim = Key { kind: by_plural("persistentvolumeclaims"), ..of(set, &name) };
+        let claim = Key { kind: by_plural("persistentvolumeclaims"), ..sibling_key(set, &name) };
         if store.get(&claim).is_none() {
             let mut labels = object["spec"]["selector"]["matchLabels"].clone();
             if let Some(more) = template["metadata"]["labels"].as_object() {
@@ -99,13 +98,12 @@ fn claims(store: &mut Store, set: &Key, object: &Value, ordinal: u64) {
             if let Some(annotations) = template["metadata"].get("annotations") {
                 body["metadata"]["annotations"] = annotations.clone();
             }
-            store.create(claim, body).expect("looked a line ago");
+            store.create(claim, body).expect("the object does not exist");
         }
     }
 }
 
-/// A pod of the set's newest template.
-fn made(set: &Key, object: &Value, ordinal: u64) -> Value {
+fn new_pod(set: &Key, object: &Value, ordinal: u64) -> Value {
     let template = &object["spec"]["template"];
     let mut metadata = template["metadata"].clone();
     let name = format!("{}-{ordinal}", set.name);

@@ -1,20 +1,22 @@
-//! Several clusters that all run, and are asked in turns of a fraction of a second.
+//! Runs several clusters at once, and sends load to each in turn for a fraction of a second.
 //!
-//! The speed of a shared machine changes by a quarter from one minute to the next. Here it changes for all alike, so that
-//! a few per cent of processor time can be told. That time is counted over the whole row: what a cluster does while
-//! another is asked is its own. Rates and latencies are flattered by such pauses.
+//! The speed of a shared machine varies by a quarter from one minute to the next. Interleaving
+//! affects all clusters equally, so that differences of a few per cent in CPU time become
+//! measurable. CPU time is counted over a whole workload (one row of the result table), including a
+//! cluster's background work during the other clusters' turns. The pauses make rates and latencies
+//! look better than they are.
 
-use super::client::{Client, Measured, Mix, Pace};
-use super::rows::{Course, FILL, Outcome, SETTLE};
+use super::client::{Client, Measurement, Mix, Pace};
+use super::rows::{ClusterBenchmark, FILL, Outcome, SETTLE_TIMEOUT};
 use super::servers::Servers;
 use super::usage::{self, Usage};
 use std::time::Duration;
 
 const TURN: Duration = Duration::from_millis(200);
 
-type Cluster<'a> = (Course<'a>, Servers);
+type Cluster<'a> = (ClusterBenchmark<'a>, Servers);
 
-/// Fills the clusters and goes through the rows: of each row what each cluster did.
+/// Fills the clusters and runs the rows. Returns one outcome per cluster for each row.
 pub fn rows(clusters: &[Cluster<'_>]) -> Result<Vec<Vec<Outcome>>, String> {
     let Some((first, _)) = clusters.first() else { return Ok(Vec::new()) };
     let mut rows = vec![fill(clusters, first)?];
@@ -24,44 +26,48 @@ pub fn rows(clusters: &[Cluster<'_>]) -> Result<Vec<Vec<Outcome>>, String> {
     Ok(rows)
 }
 
-fn fill(clusters: &[Cluster<'_>], course: &Course<'_>) -> Result<Vec<Outcome>, String> {
-    let (mut clients, before) = (clients(clusters, FILL)?, used(clusters));
+fn fill(
+    clusters: &[Cluster<'_>],
+    benchmark: &ClusterBenchmark<'_>,
+) -> Result<Vec<Outcome>, String> {
+    let (mut clients, before) = (clients(clusters, FILL)?, resource_usage(clusters));
     let measured = in_turns(
         &mut clients,
         |client| client.run(Mix::Fill, Pace::Closed, TURN, &mut |_| ()),
-        |so_far| so_far.failed > 0 || so_far.done >= course.scale.keys,
+        |so_far| so_far.failed > 0 || so_far.done >= benchmark.scale.keys,
     );
-    measured.iter().try_for_each(|measured| course.check_filled(measured))?;
-    // Else the cluster that was full first would be the only one whose last merges count.
+    measured.iter().try_for_each(|measured| benchmark.check_filled(measured))?;
+    // Wait until all clusters are idle. Otherwise only the cluster that finished filling first
+    // would be charged for its final compactions.
     for (_, servers) in clusters {
-        usage::settle(&servers.pids(), SETTLE);
+        usage::wait_until_idle(&servers.pids(), SETTLE_TIMEOUT);
     }
     Ok(outcomes(clusters, FILL, &before, &measured))
 }
 
 fn row(
     clusters: &[Cluster<'_>],
-    course: &Course<'_>,
+    benchmark: &ClusterBenchmark<'_>,
     name: &str,
     (mix, pace): (Mix, Pace),
 ) -> Result<Vec<Outcome>, String> {
     let mut clients = clients(clusters, name)?;
-    let mut ask = |seconds| {
+    let mut run_for = |seconds| {
         let turn = |client: &mut Client| client.run(mix, pace, TURN, &mut |_| ());
-        in_turns(&mut clients, turn, |so_far| so_far.took >= Duration::from_secs(seconds))
+        in_turns(&mut clients, turn, |so_far| so_far.elapsed >= Duration::from_secs(seconds))
     };
-    ask(course.scale.warm_up);
-    let before = used(clusters);
-    Ok(outcomes(clusters, name, &before, &ask(course.scale.seconds)))
+    run_for(benchmark.scale.warm_up);
+    let before = resource_usage(clusters);
+    Ok(outcomes(clusters, name, &before, &run_for(benchmark.scale.seconds)))
 }
 
-/// Gives one client after the other a turn, until each has had enough.
+/// Runs the clients round-robin until `is_enough` holds for each.
 fn in_turns<C>(
     clients: &mut [C],
-    mut turn: impl FnMut(&mut C) -> Measured,
-    is_enough: impl Fn(&Measured) -> bool,
-) -> Vec<Measured> {
-    let mut measured: Vec<Measured> = clients.iter().map(|_| Measured::default()).collect();
+    mut turn: impl FnMut(&mut C) -> Measurement,
+    is_enough: impl Fn(&Measurement) -> bool,
+) -> Vec<Measurement> {
+    let mut measured: Vec<Measurement> = clients.iter().map(|_| Measurement::default()).collect();
     while !measured.iter().all(&is_enough) {
         for (client, so_far) in clients.iter_mut().zip(&mut measured) {
             if !is_enough(so_far) {
@@ -73,22 +79,22 @@ fn in_turns<C>(
 }
 
 fn clients(clusters: &[Cluster<'_>], row: &str) -> Result<Vec<Client>, String> {
-    clusters.iter().map(|(course, servers)| course.client(servers, row)).collect()
+    clusters.iter().map(|(benchmark, servers)| benchmark.client(servers, row)).collect()
 }
 
-fn used(clusters: &[Cluster<'_>]) -> Vec<Usage> {
-    clusters.iter().map(|(_, servers)| usage::of(&servers.pids())).collect()
+fn resource_usage(clusters: &[Cluster<'_>]) -> Vec<Usage> {
+    clusters.iter().map(|(_, servers)| usage::measure(&servers.pids())).collect()
 }
 
 fn outcomes(
     clusters: &[Cluster<'_>],
     row: &str,
     before: &[Usage],
-    measured: &[Measured],
+    measured: &[Measurement],
 ) -> Vec<Outcome> {
     let each = clusters.iter().zip(before).zip(measured);
-    each.map(|(((course, servers), before), measured)| {
-        course.outcome(row, servers, before, measured)
+    each.map(|(((benchmark, servers), before), measured)| {
+        benchmark.outcome(row, servers, before, measured)
     })
     .collect()
 }
@@ -98,15 +104,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_alternate_and_the_slower_one_ends_alone() {
+    fn clients_alternate_until_each_has_finished() {
         let mut order = String::new();
         let turn = |&mut (name, done): &mut (char, u64)| {
             order.push(name);
-            Measured { done, took: TURN, ..Measured::default() }
+            Measurement { done, elapsed: TURN, ..Measurement::default() }
         };
         let measured = in_turns(&mut [('a', 6), ('b', 3)], turn, |so_far| so_far.done >= 12);
         assert_eq!(order, "ababbb");
-        let sums: Vec<_> = measured.iter().map(|one| (one.done, one.took)).collect();
+        let sums: Vec<_> =
+            measured.iter().map(|measurement| (measurement.done, measurement.elapsed)).collect();
         assert_eq!(sums, [(12, 2 * TURN), (12, 4 * TURN)]);
     }
 }

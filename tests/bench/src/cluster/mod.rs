@@ -1,8 +1,7 @@
-//! Three nodes of Kvasir beside three of etcd on one machine, one cluster at a time, the order rotated from run to
-//! run: puts, gets, and the loss of a node. Both sync before they acknowledge, and both answer reads that see
-//! every write acknowledged before.
+//! Benchmarks three Kvasir nodes against three etcd nodes on one machine: puts, gets and the loss
+//! of a node. One cluster runs at a time, and the order rotates between runs. Both systems sync
+//! before they acknowledge a write, and their reads see every write acknowledged earlier.
 
-mod ask;
 mod calls;
 mod client;
 mod grpc;
@@ -11,18 +10,18 @@ mod interleave;
 mod protocol;
 mod rows;
 mod servers;
+mod simple_http;
 mod stream;
 mod table;
 mod usage;
 
-use crate::journal::{Journal, Line};
+use crate::journal::{Journal, JournalLine};
 use crate::report::Entry;
-use crate::{machine, said};
-use rows::{BEFORE, Course, Outcome, Rates, SYSTEMS, Scale, System};
+use crate::{io_error, machine};
+use rows::{BEFORE, ClusterBenchmark, Outcome, Rates, SYSTEMS, Scale, System};
 use servers::{Programs, Servers};
 use std::path::{Path, PathBuf};
 
-/// What `--help` says.
 pub const HELP: &str = "\
 kvasir-bench cluster: three nodes of Kvasir and three of etcd
   --quick          one run over few keys
@@ -54,7 +53,7 @@ const QUICK: Scale = Scale {
     loss_seconds: 12,
 };
 
-const WHOLE: Scale = Scale {
+const FULL: Scale = Scale {
     name: "1 M x 200 B",
     keys: 1_000_000,
     value_bytes: 200,
@@ -63,19 +62,18 @@ const WHOLE: Scale = Scale {
     loss_seconds: 40,
 };
 
-/// Well within what the slower system does on two cores.
+/// Default open-loop request rates, well below the slower system's capacity on two cores.
 const RATES: Rates = Rates { puts: 1_000, gets: 2_000, both: 1_500 };
 
-/// What the command line says.
-struct Wish {
+struct Options {
     scale: Scale,
     runs: u32,
     interleave: bool,
     systems: Vec<System>,
-    rows: String,
+    row_filter: String,
     rates: Rates,
     programs: Programs,
-    /// The program of the system [`BEFORE`].
+    /// A second Kvasir binary to compare against, listed as the system [`BEFORE`].
     before: Option<PathBuf>,
     dir: PathBuf,
     out: Option<PathBuf>,
@@ -83,15 +81,15 @@ struct Wish {
     title: String,
 }
 
-impl Wish {
+impl Options {
     fn parse(args: &[String]) -> Result<Self, String> {
-        let quick = args.iter().any(|word| word == "--quick");
-        let mut wish = Wish {
-            scale: if quick { QUICK } else { WHOLE },
+        let quick = args.iter().any(|arg| arg == "--quick");
+        let mut options = Options {
+            scale: if quick { QUICK } else { FULL },
             runs: if quick { 1 } else { 3 },
-            interleave: args.iter().any(|word| word == "--interleave"),
+            interleave: args.iter().any(|arg| arg == "--interleave"),
             systems: Vec::new(),
-            rows: String::new(),
+            row_filter: String::new(),
             rates: RATES,
             programs: Programs { kvasir: "target/dist/kvasir".into(), etcd: "etcd".into() },
             before: None,
@@ -100,42 +98,41 @@ impl Wish {
             journal: None,
             title: String::new(),
         };
-        let mut named = None;
-        let mut args = args.iter().filter(|word| *word != "--quick" && *word != "--interleave");
-        while let Some(word) = args.next() {
-            let value =
-                args.next().ok_or_else(|| format!("{word} needs a value, or is unknown"))?;
+        let mut named_systems = None;
+        let mut args = args.iter().filter(|arg| *arg != "--quick" && *arg != "--interleave");
+        while let Some(arg) = args.next() {
+            let value = args.next().ok_or_else(|| format!("{arg} needs a value, or is unknown"))?;
             let number =
-                || value.parse::<u64>().ok().filter(|n| *n > 0).ok_or(format!("{word} {value}"));
-            match word.as_str() {
-                "--runs" => wish.runs = u32::try_from(number()?).map_err(|e| e.to_string())?,
-                "--systems" => named = Some(systems(value)?),
-                "--rows" => wish.rows = value.into(),
-                "--rates" => wish.rates = rates(value)?,
-                "--keys" => wish.scale.keys = number()?,
-                "--seconds" => wish.scale.seconds = number()?,
-                "--kvasir" => wish.programs.kvasir = value.into(),
-                "--before" => wish.before = Some(value.into()),
-                "--etcd" => wish.programs.etcd = value.into(),
-                "--dir" => wish.dir = value.into(),
-                "--out" => wish.out = Some(value.into()),
-                "--journal" => wish.journal = Some(value.into()),
-                "--title" => wish.title = value.into(),
+                || value.parse::<u64>().ok().filter(|n| *n > 0).ok_or(format!("{arg} {value}"));
+            match arg.as_str() {
+                "--runs" => options.runs = u32::try_from(number()?).map_err(|e| e.to_string())?,
+                "--systems" => named_systems = Some(systems(value)?),
+                "--rows" => options.row_filter = value.into(),
+                "--rates" => options.rates = rates(value)?,
+                "--keys" => options.scale.keys = number()?,
+                "--seconds" => options.scale.seconds = number()?,
+                "--kvasir" => options.programs.kvasir = value.into(),
+                "--before" => options.before = Some(value.into()),
+                "--etcd" => options.programs.etcd = value.into(),
+                "--dir" => options.dir = value.into(),
+                "--out" => options.out = Some(value.into()),
+                "--journal" => options.journal = Some(value.into()),
+                "--title" => options.title = value.into(),
                 other => return Err(format!("{other} is unknown")),
             }
         }
-        let usual = if wish.before.is_some() { &SYSTEMS[..1] } else { &SYSTEMS[..3] };
-        wish.systems = named.unwrap_or_else(|| usual.to_vec());
-        wish.systems.extend(wish.before.is_some().then_some(BEFORE));
-        if wish.interleave && wish.journal.is_some() {
+        let defaults = if options.before.is_some() { &SYSTEMS[..1] } else { &SYSTEMS[..3] };
+        options.systems = named_systems.unwrap_or_else(|| defaults.to_vec());
+        options.systems.extend(options.before.is_some().then_some(BEFORE));
+        if options.interleave && options.journal.is_some() {
             return Err("interleaved runs keep no journal. try: leave --journal out".into());
         }
-        Ok(wish)
+        Ok(options)
     }
 
-    fn course(&self, system: System, run: u32) -> Course<'_> {
+    fn benchmark(&self, system: System, run: u32) -> ClusterBenchmark<'_> {
         let (scale, rates, seed) = (self.scale, self.rates, u64::from(run) + 1);
-        Course { system, scale, rates, wanted: &self.rows, seed }
+        ClusterBenchmark { system, scale, rates, row_filter: &self.row_filter, seed }
     }
 
     fn programs(&self, system: System) -> Programs {
@@ -166,16 +163,16 @@ fn rates(list: &str) -> Result<Rates, String> {
     }
 }
 
-/// Reads the command line and makes the table. `Err` with `true`: the command line was wrong.
+/// Parses the command line and prints the table. The flag in the error is true for a usage error.
 pub fn main(args: &[String]) -> Result<(), (bool, String)> {
-    let wish = Wish::parse(args).map_err(|wrong| (true, wrong))?;
-    side_by_side(&wish).map_err(|wrong| (false, wrong))
+    let options = Options::parse(args).map_err(|error| (true, error))?;
+    compare_systems(&options).map_err(|error| (false, error))
 }
 
-/// The directory of all clusters of this call.
-struct Ground(PathBuf);
+/// The parent directory of all clusters, removed on drop.
+struct TempDir(PathBuf);
 
-impl Drop for Ground {
+impl Drop for TempDir {
     fn drop(&mut self) {
         if let Err(error) = std::fs::remove_dir_all(&self.0) {
             eprintln!("{}: {error}", self.0.display());
@@ -183,31 +180,31 @@ impl Drop for Ground {
     }
 }
 
-fn side_by_side(wish: &Wish) -> Result<(), String> {
-    // A directory of its own: it is removed at the end, and DIR may hold other things.
-    let ground = Ground(wish.dir.join(format!("kvasir-bench-{}", std::process::id())));
-    std::fs::create_dir_all(&ground.0).map_err(|e| said("the directory of the run", e))?;
-    let (machine, before) = (machine::describe(&ground.0), machine::load());
-    let journal = wish.journal.as_deref().map(Journal::<Outcome>::open).transpose()?;
+fn compare_systems(options: &Options) -> Result<(), String> {
+    // Work in a subdirectory that is safe to remove, because `--dir` may hold other files.
+    let root_dir = TempDir(options.dir.join(format!("kvasir-bench-{}", std::process::id())));
+    std::fs::create_dir_all(&root_dir.0).map_err(|e| io_error("the directory of the run", e))?;
+    let (machine, before) = (machine::describe(&root_dir.0), machine::load());
+    let journal = options.journal.as_deref().map(Journal::<Outcome>::open).transpose()?;
     let (mut entries, mut resumed) = (Vec::new(), 0);
-    for run in 0..wish.runs {
-        let mut systems = wish.systems.clone();
-        systems.rotate_left(run as usize % wish.systems.len());
-        if wish.interleave {
-            entries.extend(interleaved(wish, &systems, run, &ground.0)?);
+    for run in 0..options.runs {
+        let mut systems = options.systems.clone();
+        systems.rotate_left(run as usize % options.systems.len());
+        if options.interleave {
+            entries.extend(measure_interleaved(options, &systems, run, &root_dir.0)?);
             continue;
         }
         for system in systems {
             let earlier =
-                journal.as_ref().and_then(|j| j.measured(run, system.name, wish.scale.name));
+                journal.as_ref().and_then(|j| j.measured(run, system.name, options.scale.name));
             if let Some(earlier) = earlier {
                 resumed += 1;
                 entries.extend(earlier);
                 continue;
             }
-            let outcomes = measured(wish, system, run, &ground.0)?;
+            let outcomes = measure_system(options, system, run, &root_dir.0)?;
             if let Some(journal) = &journal {
-                journal.add(run, system.name, wish.scale.name, &outcomes)?;
+                journal.add(run, system.name, options.scale.name, &outcomes)?;
             }
             let engine = system.name.to_string();
             entries.extend(outcomes.into_iter().map(|outcome| Entry {
@@ -217,62 +214,68 @@ fn side_by_side(wish: &Wish) -> Result<(), String> {
             }));
         }
     }
-    let mut runs = if wish.runs == 1 { "1 run".into() } else { format!("{} runs", wish.runs) };
-    if wish.interleave {
+    let mut runs =
+        if options.runs == 1 { "1 run".into() } else { format!("{} runs", options.runs) };
+    if options.interleave {
         runs += ", interleaved";
     }
     if resumed > 0 {
         runs += &format!(", {resumed} of their parts measured earlier");
     }
-    let names: Vec<&str> = wish.systems.iter().map(|system| system.name).collect();
+    let names: Vec<&str> = options.systems.iter().map(|system| system.name).collect();
     let text = format!(
         "{}\n\n{machine}. {runs}. Load average before {before}, after {}.\n\n{}",
-        wish.title,
+        options.title,
         machine::load(),
         table::markdown(&entries, &names)
     );
     println!("{text}");
-    match &wish.out {
-        Some(file) => std::fs::write(file, text).map_err(|e| said("the table", e)),
+    match &options.out {
+        Some(file) => std::fs::write(file, text).map_err(|e| io_error("the table", e)),
         None => Ok(()),
     }
 }
 
-fn measured(wish: &Wish, system: System, run: u32, ground: &Path) -> Result<Vec<Outcome>, String> {
-    let outcomes = wish
-        .course(system, run)
-        .run(&wish.programs(system), &ground.join(system.name))
-        .map_err(|wrong| format!("{}: {wrong}", system.name))?;
+fn measure_system(
+    options: &Options,
+    system: System,
+    run: u32,
+    root_dir: &Path,
+) -> Result<Vec<Outcome>, String> {
+    let outcomes = options
+        .benchmark(system, run)
+        .run(&options.programs(system), &root_dir.join(system.name))
+        .map_err(|error| format!("{}: {error}", system.name))?;
     for outcome in &outcomes {
-        progress(run, system, outcome);
+        print_progress(run, system, outcome);
     }
     Ok(outcomes)
 }
 
-fn interleaved(
-    wish: &Wish,
+fn measure_interleaved(
+    options: &Options,
     systems: &[System],
     run: u32,
-    ground: &Path,
+    root_dir: &Path,
 ) -> Result<Vec<Entry<Outcome>>, String> {
     let mut clusters = Vec::new();
     for &system in systems {
         let servers =
-            Servers::start(system.store, &wish.programs(system), &ground.join(system.name));
-        let servers = servers.map_err(|wrong| format!("{}: {wrong}", system.name))?;
-        clusters.push((wish.course(system, run), servers));
+            Servers::start(system.store, &options.programs(system), &root_dir.join(system.name));
+        let servers = servers.map_err(|error| format!("{}: {error}", system.name))?;
+        clusters.push((options.benchmark(system, run), servers));
     }
     let mut entries = Vec::new();
     for row in interleave::rows(&clusters)? {
         for (&system, outcome) in systems.iter().zip(row) {
-            progress(run, system, &outcome);
+            print_progress(run, system, &outcome);
             entries.push(Entry { run, engine: system.name.to_string(), outcome });
         }
     }
     Ok(entries)
 }
 
-fn progress(run: u32, system: System, outcome: &Outcome) {
+fn print_progress(run: u32, system: System, outcome: &Outcome) {
     eprintln!("run {run} {:12} {}", system.name, outcome.line().replace('\t', "  "));
 }
 
@@ -280,25 +283,26 @@ fn progress(run: u32, system: System, outcome: &Outcome) {
 mod tests {
     use super::*;
 
-    fn parse(words: &[&str]) -> Result<Wish, String> {
-        Wish::parse(&words.iter().map(|word| word.to_string()).collect::<Vec<_>>())
+    fn parse(args: &[&str]) -> Result<Options, String> {
+        Options::parse(&args.iter().map(|arg| arg.to_string()).collect::<Vec<_>>())
     }
 
     #[test]
-    fn the_command_line_is_read() {
-        let wish = parse(&["--quick", "--systems", "kvasir,etcd-streams", "--keys", "9"]).unwrap();
-        assert_eq!((wish.runs, wish.scale.keys, wish.systems.len()), (1, 9, 2));
-        assert_eq!(wish.systems[1].name, "etcd-streams");
-        let wish = parse(&["--rates", "1,2,3"]).unwrap();
-        assert_eq!((wish.runs, wish.scale.keys, wish.systems.len()), (3, 1_000_000, 3));
-        assert_eq!(wish.rates, Rates { puts: 1, gets: 2, both: 3 });
-        let wish = parse(&["--kvasir", "new", "--before", "old"]).unwrap();
-        let names: Vec<&str> = wish.systems.iter().map(|system| system.name).collect();
-        assert_eq!((names, wish.before), (vec!["kvasir", "before"], Some("old".into())));
-        let wish = parse(&["--before", "old", "--systems", "kvasir,etcd"]).unwrap();
-        assert_eq!(wish.systems, [SYSTEMS[0], SYSTEMS[1], BEFORE]);
+    fn command_line_is_parsed() {
+        let options =
+            parse(&["--quick", "--systems", "kvasir,etcd-streams", "--keys", "9"]).unwrap();
+        assert_eq!((options.runs, options.scale.keys, options.systems.len()), (1, 9, 2));
+        assert_eq!(options.systems[1].name, "etcd-streams");
+        let options = parse(&["--rates", "1,2,3"]).unwrap();
+        assert_eq!((options.runs, options.scale.keys, options.systems.len()), (3, 1_000_000, 3));
+        assert_eq!(options.rates, Rates { puts: 1, gets: 2, both: 3 });
+        let options = parse(&["--kvasir", "new", "--before", "old"]).unwrap();
+        let names: Vec<&str> = options.systems.iter().map(|system| system.name).collect();
+        assert_eq!((names, options.before), (vec!["kvasir", "before"], Some("old".into())));
+        let options = parse(&["--before", "old", "--systems", "kvasir,etcd"]).unwrap();
+        assert_eq!(options.systems, [SYSTEMS[0], SYSTEMS[1], BEFORE]);
         assert!(parse(&["--interleave", "--runs", "2"]).unwrap().interleave);
-        for wrong in [
+        for invalid in [
             &["--systems", "redis"][..],
             &["--rates", "1,2"],
             &["--rates", "1,0,2"],
@@ -307,7 +311,7 @@ mod tests {
             &["--interleave", "--journal", "kept"],
             &["--what", "1"],
         ] {
-            assert!(parse(wrong).is_err(), "{wrong:?}");
+            assert!(parse(invalid).is_err(), "{invalid:?}");
         }
     }
 }

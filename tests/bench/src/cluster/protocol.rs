@@ -1,37 +1,35 @@
-//! What a connection of the load generator must know of a protocol. Two speak it: HTTP/1.1 for Kvasir and
-//! gRPC for etcd, both written for this one load, so that neither server is measured through a heavier client.
+//! The interface between the load generator and a wire protocol: HTTP/1.1 for Kvasir, gRPC for
+//! etcd. Both implementations are written for this workload, so that neither server is measured
+//! through a heavier client.
 
-/// One operation on one key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Request {
-    /// A put; else a get.
+    /// Whether this is a put rather than a get.
     pub put: bool,
     /// The put is a compare-and-set, on the condition that the key exists.
     pub conditional: bool,
-    /// Number of the key.
     pub key: u64,
 }
 
-/// How it ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reply {
-    /// A put was acknowledged, or a get brought the value of its key.
+    /// A put was acknowledged, or a get returned the value of its key.
     Done,
-    /// Anything else that the server said.
     Failed,
 }
 
-/// One connection's side of a protocol: bytes in, bytes out.
+/// The client side of a protocol on one connection, without I/O.
 pub trait Protocol {
-    /// What is sent before the first request.
+    /// Writes the connection preface.
     fn open(&mut self, out: &mut Vec<u8>);
 
-    /// Adds a request and gives the tag under which its reply will come.
-    fn ask(&mut self, request: Request, value: &[u8], out: &mut Vec<u8>) -> u32;
+    /// Appends a request to `out`, and returns the tag that its reply will carry.
+    fn encode_request(&mut self, request: Request, value: &[u8], out: &mut Vec<u8>) -> u32;
 
-    /// Takes whole messages off the front of `input`: how many bytes, and which replies were among them. What
-    /// the protocol itself must say goes to `out`. An error ends the connection.
-    fn take(
+    /// Decodes the complete messages at the front of `input` into `replies`, and returns the number
+    /// of bytes consumed. Protocol messages to the server, such as acknowledgements, go to `out`.
+    /// An error ends the connection.
+    fn decode_replies(
         &mut self,
         input: &[u8],
         out: &mut Vec<u8>,
@@ -41,7 +39,7 @@ pub trait Protocol {
 
 pub const KEY_BYTES: usize = 16;
 
-/// The key of a number: `k` and fifteen digits.
+/// Formats a key: `k` and fifteen digits.
 pub fn key(number: u64) -> [u8; KEY_BYTES] {
     let (mut key, mut rest) = ([b'0'; KEY_BYTES], number);
     key[0] = b'k';
@@ -52,7 +50,7 @@ pub fn key(number: u64) -> [u8; KEY_BYTES] {
     key
 }
 
-/// Whether bytes are a value of this key: it begins with the number, and has the length of all values.
+/// Whether `found` has the expected length and starts with the key's number, as its values do.
 pub fn is_value_of(number: u64, length: usize, found: &[u8]) -> bool {
     found.len() == length && found.starts_with(&number.to_be_bytes())
 }
@@ -62,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_have_one_length_and_values_are_known_again() {
+    fn keys_have_fixed_length_and_values_are_recognized() {
         assert_eq!(&key(0), b"k000000000000000");
         assert_eq!(&key(1_234_567), b"k000000001234567");
         let value = [&77u64.to_be_bytes()[..], &[9; 4]].concat();

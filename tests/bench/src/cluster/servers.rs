@@ -1,9 +1,9 @@
-//! Three nodes of a store as processes on loopback: started in a directory of their own, killed, started again,
-//! and gone with everything that they wrote when the value is dropped.
+//! Three nodes of a store as processes on loopback. They run in a temporary directory and can be
+//! killed and restarted. Dropping the cluster stops them and deletes their data.
 
-use super::ask::{ask, field};
 use super::protocol::Protocol;
-use super::stream::trusting;
+use super::simple_http::{http_request, json_field};
+use super::stream::tls_client_config;
 use super::{grpc::Grpc, http1::Http1};
 use rustls::ClientConfig;
 use std::fs::File;
@@ -13,27 +13,24 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Nodes of a cluster.
 pub const NODES: usize = 3;
-/// Longest wait for a cluster to form, and for a node to be back.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// The longest wait for a cluster to form or a node to return.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Store {
-    /// Three copies, quorums of two, synced before the acknowledgement: what a cluster has that nobody told
-    /// otherwise, in buckets where the last write wins, since etcd keeps one value as well.
+    /// Kvasir's defaults: three replicas, quorums of two, and a sync before each acknowledgement.
+    /// Buckets are last-write-wins, because etcd also keeps one value per key.
     Kvasir,
-    /// The same with certificates on all connections.
-    Encrypted,
-    /// As it is installed, with room for the whole load; its history is not compacted, which costs it nothing.
+    KvasirTls,
+    /// etcd's defaults, with a quota large enough for the load. History compaction is off, so
+    /// etcd's results do not include its cost.
     Etcd,
 }
 
 #[derive(Debug, Clone)]
 pub struct Programs {
-    /// `kvasir`.
     pub kvasir: PathBuf,
-    /// `etcd`.
     pub etcd: PathBuf,
 }
 
@@ -44,7 +41,6 @@ struct Node {
     child: Option<Child>,
 }
 
-/// A cluster that runs.
 pub struct Servers {
     store: Store,
     programs: Programs,
@@ -52,7 +48,7 @@ pub struct Servers {
     nodes: Vec<Node>,
 }
 
-/// Ports of loopback that nobody listens on, below those that outgoing connections take.
+/// Finds free loopback ports below the ephemeral range.
 fn ports(count: usize) -> Result<Vec<u16>, String> {
     let first = 20_000 + (std::process::id() % 100) as u16 * 100;
     let free = |port: &u16| TcpListener::bind(("127.0.0.1", *port)).is_ok();
@@ -61,21 +57,22 @@ fn ports(count: usize) -> Result<Vec<u16>, String> {
 }
 
 impl Servers {
-    /// Starts the nodes and waits until they are one cluster that serves. `dir` is made and removed again.
+    /// Starts the nodes and waits until they form a cluster that serves. Creates `dir`, which is
+    /// removed on drop.
     pub fn start(store: Store, programs: &Programs, dir: &Path) -> Result<Self, String> {
         let ports = ports(3 * NODES)?;
         let local = |port: u16| SocketAddr::from(([127, 0, 0, 1], port));
-        let node = |three: &[u16]| Node {
-            client: local(three[0]),
-            peer: local(three[1]),
-            admin: local(three[2]),
+        let node = |node_ports: &[u16]| Node {
+            client: local(node_ports[0]),
+            peer: local(node_ports[1]),
+            admin: local(node_ports[2]),
             child: None,
         };
         let nodes = ports.chunks(3).map(node).collect();
         std::fs::create_dir_all(dir).map_err(|e| format!("{}: {e}", dir.display()))?;
         let mut servers = Self { store, programs: programs.clone(), dir: dir.into(), nodes };
-        if store == Store::Encrypted {
-            servers.certify()?;
+        if store == Store::KvasirTls {
+            servers.create_certificates()?;
         }
         for node in 0..NODES {
             servers.spawn(node)?;
@@ -83,19 +80,19 @@ impl Servers {
         if store != Store::Etcd {
             servers.form()?;
         }
-        servers.until_well()?;
+        servers.wait_until_healthy()?;
         Ok(servers)
     }
 
     fn spawn(&mut self, node: usize) -> Result<(), String> {
         let mut command = match self.store {
-            Store::Kvasir | Store::Encrypted => self.kvasir(node),
+            Store::Kvasir | Store::KvasirTls => self.kvasir(node),
             Store::Etcd => self.etcd(node),
         };
         let log = self.dir.join(format!("log-{node}"));
-        let said = |e: std::io::Error| format!("{}: {e}", log.display());
-        let out = File::options().create(true).append(true).open(&log).map_err(said)?;
-        let err = out.try_clone().map_err(said)?;
+        let describe = |e: std::io::Error| format!("{}: {e}", log.display());
+        let out = File::options().create(true).append(true).open(&log).map_err(describe)?;
+        let err = out.try_clone().map_err(describe)?;
         let child = command.stdin(Stdio::null()).stdout(out).stderr(err).spawn();
         let child =
             child.map_err(|e| format!("{:?} cannot be started: {e}", command.get_program()))?;
@@ -108,7 +105,7 @@ impl Servers {
         let seeds: Vec<String> = self.nodes.iter().map(|n| format!("\"{}\"", n.peer)).collect();
         let mut command = Command::new(&self.programs.kvasir);
         command.arg("serve");
-        for set in [
+        for setting in [
             format!("node.data_dir={}", self.dir.join(format!("data-{node}")).display()),
             format!("node.seeds=[{}]", seeds.join(",")),
             format!("node.machine=machine-{node}"),
@@ -117,39 +114,39 @@ impl Servers {
             format!("peer.listen={peer}"),
             format!("admin.listen={admin}"),
         ] {
-            command.arg("--set").arg(set);
+            command.arg("--set").arg(setting);
         }
-        if self.store == Store::Encrypted {
-            // The admin port takes both, for the questions of this program.
+        if self.store == Store::KvasirTls {
+            // The admin port also accepts plaintext, for this program's own requests.
             let dir = format!("tls.dir={}", self.dir.join("tls").display());
-            for set in [&dir, "tls.peers=require", "tls.http=require"] {
-                command.arg("--set").arg(set);
+            for setting in [&dir, "tls.peers=require", "tls.http=require"] {
+                command.arg("--set").arg(setting);
             }
         }
         command
     }
 
-    /// A CA and a certificate for all nodes, as anybody makes them.
-    fn certify(&self) -> Result<(), String> {
+    /// Creates a CA and one certificate for all nodes, with `kvasir cert`.
+    fn create_certificates(&self) -> Result<(), String> {
         let (ca, node) = (self.dir.join("ca"), self.dir.join("tls"));
         let (ca, node) = (ca.to_string_lossy(), node.to_string_lossy());
-        for words in [
+        for args in [
             &["ca", "--out", &ca][..],
             &["node", "--ca-dir", &ca, "--out", &node, "--name", "127.0.0.1"],
         ] {
-            let made = Command::new(&self.programs.kvasir).arg("cert").args(words).output();
-            let made = made.map_err(|error| format!("kvasir cert: {error}"))?;
-            if !made.status.success() {
-                return Err(format!("kvasir cert: {}", String::from_utf8_lossy(&made.stderr)));
+            let output = Command::new(&self.programs.kvasir).arg("cert").args(args).output();
+            let output = output.map_err(|error| format!("kvasir cert: {error}"))?;
+            if !output.status.success() {
+                return Err(format!("kvasir cert: {}", String::from_utf8_lossy(&output.stderr)));
             }
         }
         Ok(())
     }
 
-    /// Whom clients believe; nobody where connections are plain.
-    pub fn trust(&self) -> Result<Option<Arc<ClientConfig>>, String> {
-        let encrypted = self.store == Store::Encrypted;
-        encrypted.then(|| trusting(&self.dir.join("tls/ca.crt"))).transpose()
+    /// Returns the clients' TLS configuration, or `None` for plaintext.
+    pub fn tls_config(&self) -> Result<Option<Arc<ClientConfig>>, String> {
+        let encrypted = self.store == Store::KvasirTls;
+        encrypted.then(|| tls_client_config(&self.dir.join("tls/ca.crt"))).transpose()
     }
 
     fn etcd(&self, node: usize) -> Command {
@@ -177,42 +174,45 @@ impl Servers {
             peers.join(",")
         );
         let admin = self.nodes[0].admin;
-        self.until("the cluster does not form", &|| {
-            let (status, said) = ask(&admin, "POST", "/v1/cluster/init", &body)?;
-            if status < 300 { Ok(()) } else { Err(format!("{status} {said}")) }
+        self.wait_until("the cluster does not form", &|| {
+            let (status, response) = http_request(&admin, "POST", "/v1/cluster/init", &body)?;
+            if status < 300 { Ok(()) } else { Err(format!("{status} {response}")) }
         })
     }
 
-    /// Waits until every node serves and knows of all others.
-    pub fn until_well(&self) -> Result<(), String> {
+    /// Waits until every node serves and sees all others.
+    pub fn wait_until_healthy(&self) -> Result<(), String> {
         for node in &self.nodes {
-            self.until("a node does not serve", &|| match self.store {
-                Store::Kvasir | Store::Encrypted => {
-                    let (ready, _) = ask(&node.admin, "GET", "/readyz", "")?;
-                    let (_, status) = ask(&node.admin, "GET", "/v1/status", "")?;
-                    let up = field(&status, "membersUp").unwrap_or_default();
-                    let well = ready == 200 && up == NODES.to_string();
-                    if well { Ok(()) } else { Err(format!("{ready}, {up} members are up")) }
+            self.wait_until("a node does not serve", &|| match self.store {
+                Store::Kvasir | Store::KvasirTls => {
+                    let (ready, _) = http_request(&node.admin, "GET", "/readyz", "")?;
+                    let (_, status) = http_request(&node.admin, "GET", "/v1/status", "")?;
+                    let up = json_field(&status, "membersUp").unwrap_or_default();
+                    let healthy = ready == 200 && up == NODES.to_string();
+                    if healthy { Ok(()) } else { Err(format!("{ready}, {up} members are up")) }
                 }
-                Store::Etcd => self.leader_by(node).map(|_| ()),
+                Store::Etcd => self.etcd_status(node).map(|_| ()),
             })?;
         }
         Ok(())
     }
 
-    fn until(&self, what: &str, well: &dyn Fn() -> Result<(), String>) -> Result<(), String> {
-        let end = Instant::now() + PATIENCE;
-        while let Err(wrong) = well() {
+    fn wait_until(
+        &self,
+        context: &str,
+        check: &dyn Fn() -> Result<(), String>,
+    ) -> Result<(), String> {
+        let end = Instant::now() + TIMEOUT;
+        while let Err(error) = check() {
             if Instant::now() > end {
-                return Err(format!("{what}: {wrong}; {}", self.last_words()));
+                return Err(format!("{context}: {error}; {}", self.log_tails()));
             }
             std::thread::sleep(Duration::from_millis(100));
         }
         Ok(())
     }
 
-    /// The last lines of each node's log.
-    fn last_words(&self) -> String {
+    fn log_tails(&self) -> String {
         let last = |node| {
             let text =
                 std::fs::read_to_string(self.dir.join(format!("log-{node}"))).unwrap_or_default();
@@ -222,39 +222,39 @@ impl Servers {
         (0..NODES).map(|node| format!("\nnode {node}: {}", last(node))).collect()
     }
 
-    /// What a node of etcd says of the leader, and of itself: member ids.
-    fn leader_by(&self, node: &Node) -> Result<(String, String), String> {
-        let (status, said) = ask(&node.client, "POST", "/v3/maintenance/status", "{}")?;
-        let (leader, own) = (field(&said, "leader"), field(&said, "member_id"));
+    /// Returns the member IDs of the leader and of this etcd node.
+    fn etcd_status(&self, node: &Node) -> Result<(String, String), String> {
+        let (status, response) =
+            http_request(&node.client, "POST", "/v3/maintenance/status", "{}")?;
+        let (leader, own) = (json_field(&response, "leader"), json_field(&response, "member_id"));
         match (status, leader, own) {
             (200, Some(leader), Some(own)) if leader != "0" => Ok((leader, own)),
-            _ => Err(format!("{status} {said}")),
+            _ => Err(format!("{status} {response}")),
         }
     }
 
-    /// The node that leads; of Kvasir, where none does, the first.
+    /// Returns the index of the etcd leader, or 0 for Kvasir, which has no leader.
     pub fn leader(&self) -> usize {
         if self.store != Store::Etcd {
             return 0;
         }
-        let leads = |node: &Node| self.leader_by(node).is_ok_and(|(leader, own)| leader == own);
-        self.nodes.iter().position(leads).unwrap_or(0)
+        let is_leader =
+            |node: &Node| self.etcd_status(node).is_ok_and(|(leader, own)| leader == own);
+        self.nodes.iter().position(is_leader).unwrap_or(0)
     }
 
-    /// Where clients connect, the `first`-th node in front.
-    pub fn clients(&self, first: usize) -> Vec<SocketAddr> {
+    /// Returns the client addresses, starting with node `first`.
+    pub fn client_addresses(&self, first: usize) -> Vec<SocketAddr> {
         (0..NODES).map(|i| self.nodes[(first + i) % NODES].client).collect()
     }
 
-    /// What a client speaks.
-    pub fn speak(&self) -> fn(usize) -> Box<dyn Protocol> {
+    pub fn protocol_factory(&self) -> fn(usize) -> Box<dyn Protocol> {
         match self.store {
-            Store::Kvasir | Store::Encrypted => |value_bytes| Box::new(Http1::new(value_bytes)),
+            Store::Kvasir | Store::KvasirTls => |value_bytes| Box::new(Http1::new(value_bytes)),
             Store::Etcd => |value_bytes| Box::new(Grpc::new(value_bytes)),
         }
     }
 
-    /// Ids of the processes that run.
     pub fn pids(&self) -> Vec<u32> {
         self.nodes.iter().filter_map(|node| node.child.as_ref()).map(Child::id).collect()
     }
@@ -262,16 +262,16 @@ impl Servers {
     /// Kills a node as `kill -9` does.
     pub fn kill(&mut self, node: usize) {
         if let Some(mut child) = self.nodes[node].child.take() {
-            // An error means that it is dead already.
+            // An error means that the process has already exited.
             let _ = child.kill();
             let _ = child.wait();
         }
     }
 
-    /// Starts a node that was killed, and waits until all are well.
+    /// Restarts a killed node, and waits until all nodes are healthy.
     pub fn restart(&mut self, node: usize) -> Result<(), String> {
         self.spawn(node)?;
-        self.until_well()
+        self.wait_until_healthy()
     }
 }
 

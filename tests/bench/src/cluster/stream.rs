@@ -1,4 +1,4 @@
-//! A connection to a server, plain or encrypted. Reading takes what is there and waits for nothing more: one thread
+//! A plaintext or TLS connection to a server. Reads never wait for more data, because one thread
 //! serves all connections.
 
 use rustls::pki_types::pem::PemObject;
@@ -15,37 +15,38 @@ pub struct Stream {
     tls: Option<Box<ClientConnection>>,
 }
 
-/// Trusts the authorities in a file.
-pub fn trusting(file: &Path) -> Result<Arc<ClientConfig>, String> {
-    let said = |error: &dyn std::fmt::Display| format!("{}: {error}", file.display());
+/// Builds a client configuration that trusts the CAs in `file`.
+pub fn tls_client_config(file: &Path) -> Result<Arc<ClientConfig>, String> {
+    let describe = |error: &dyn std::fmt::Display| format!("{}: {error}", file.display());
     let mut roots = RootCertStore::empty();
-    for one in CertificateDer::pem_file_iter(file).map_err(|e| said(&e))? {
-        roots.add(one.map_err(|e| said(&e))?).map_err(|e| said(&e))?;
+    for certificate in CertificateDer::pem_file_iter(file).map_err(|e| describe(&e))? {
+        roots.add(certificate.map_err(|e| describe(&e))?).map_err(|e| describe(&e))?;
     }
     let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()
-        .map_err(|e| said(&e))?;
+        .map_err(|e| describe(&e))?;
     Ok(Arc::new(config.with_root_certificates(roots).with_no_client_auth()))
 }
 
 impl Stream {
-    /// Encrypted where somebody is trusted; the handshake is over when this returns.
+    /// Wraps the socket, and completes a TLS handshake if `config` is given.
     pub fn new(
         mut socket: TcpStream,
         address: SocketAddr,
-        trust: Option<&Arc<ClientConfig>>,
+        config: Option<&Arc<ClientConfig>>,
     ) -> io::Result<Self> {
-        let Some(trust) = trust else { return Ok(Self { socket, tls: None }) };
+        let Some(config) = config else { return Ok(Self { socket, tls: None }) };
         let name = ServerName::from(address.ip());
-        let mut tls = ClientConnection::new(trust.clone(), name).map_err(io::Error::other)?;
+        let mut tls = ClientConnection::new(config.clone(), name).map_err(io::Error::other)?;
         while tls.is_handshaking() {
             tls.complete_io(&mut socket)?;
         }
         Ok(Self { socket, tls: Some(Box::new(tls)) })
     }
 
-    /// Reads what has come, after the socket said that something has; 0 if that was nothing for us. An error at the end.
-    pub fn take(&mut self, into: &mut Vec<u8>, scratch: &mut [u8]) -> io::Result<usize> {
+    /// Reads the available data once the socket is readable. Returns 0 if there was no application
+    /// data, and an error at end of stream.
+    pub fn read_available(&mut self, into: &mut Vec<u8>, scratch: &mut [u8]) -> io::Result<usize> {
         let Some(tls) = &mut self.tls else {
             return match self.socket.read(scratch)? {
                 0 => Err(ErrorKind::UnexpectedEof.into()),
@@ -59,21 +60,20 @@ impl Stream {
             return Err(ErrorKind::UnexpectedEof.into());
         }
         tls.process_new_packets().map_err(io::Error::other)?;
-        let mut all = 0;
+        let mut total = 0;
         loop {
             match tls.reader().read(scratch) {
                 Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
                 Ok(length) => {
                     into.extend_from_slice(&scratch[..length]);
-                    all += length;
+                    total += length;
                 }
-                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(all),
+                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(total),
                 Err(error) => return Err(error),
             }
         }
     }
 
-    /// Sends all of it.
     pub fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
         let Some(tls) = &mut self.tls else { return self.socket.write_all(bytes) };
         tls.writer().write_all(bytes)?;

@@ -1,17 +1,18 @@
-//! The figures of all runs as one text: ratios to the better peer first, then what each system needed.
+//! Formats the results of all runs: first the ratios to the best competing system (the peer), then
+//! each system's costs.
 //!
-//! Ratios are taken within each run, and the median, the least and the greatest of them are given.
+//! Ratios are computed within each run. The table shows their median, minimum and maximum.
 
 use super::rows::{BEFORE, Outcome};
-use crate::report::{Entry, grouped, median};
+use crate::report::{Entry, format_number, median};
 use std::fmt::Write;
 
-/// The system that the others are held against.
+/// The system that the others are compared with.
 const OURS: &str = "kvasir";
-/// The same with all connections encrypted: no peer, but a price.
+/// Kvasir with TLS. It is compared with plain Kvasir, and never counts as a peer.
 const ENCRYPTED: &str = "kvasir-tls";
 
-/// Rows in the order in which they first came.
+/// Returns the row names in order of first appearance.
 fn rows(entries: &[Entry<Outcome>]) -> Vec<&str> {
     let mut rows: Vec<&str> = Vec::new();
     for entry in entries {
@@ -22,67 +23,68 @@ fn rows(entries: &[Entry<Outcome>]) -> Vec<&str> {
     rows
 }
 
-/// Which of two figures is better.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Better {
     Higher,
     Lower,
 }
 
-/// How many times better Kvasir was than the best of some others, once for each run that has both.
+/// Returns for each run how many times better Kvasir was than the best system that `is_peer`
+/// accepts. Runs that lack either are skipped.
 fn ratios(
     entries: &[Entry<Outcome>],
-    (row, among): (&str, fn(&str) -> bool),
+    (row, is_peer): (&str, fn(&str) -> bool),
     better: Better,
-    of: fn(&Outcome) -> f64,
+    metric: fn(&Outcome) -> f64,
 ) -> Vec<f64> {
-    let runs = entries.iter().map(|e| e.run).max().unwrap_or(0);
-    let of_run = |run: u32| {
-        let here = || entries.iter().filter(move |e| e.run == run && e.outcome.row == row);
-        let ours = here().find(|e| e.engine == OURS).map(|e| of(&e.outcome))?;
-        let peers = here().filter(|e| e.engine != OURS && among(&e.engine)).map(|e| of(&e.outcome));
+    let last_run = entries.iter().map(|e| e.run).max().unwrap_or(0);
+    let ratio_in_run = |run: u32| {
+        let run_entries = || entries.iter().filter(move |e| e.run == run && e.outcome.row == row);
+        let ours = run_entries().find(|e| e.engine == OURS).map(|e| metric(&e.outcome))?;
+        let peers = run_entries()
+            .filter(|e| e.engine != OURS && is_peer(&e.engine))
+            .map(|e| metric(&e.outcome));
         let (high, low) = match better {
             Better::Higher => (ours, peers.max_by(f64::total_cmp)?),
             Better::Lower => (peers.min_by(f64::total_cmp)?, ours),
         };
         (high > 0.0 && low > 0.0).then_some(high / low)
     };
-    (0..=runs).filter_map(of_run).collect()
+    (0..=last_run).filter_map(ratio_in_run).collect()
 }
 
-/// `median (least to greatest)`.
-fn spread(ratios: Vec<f64>) -> String {
-    let least = ratios.iter().copied().min_by(f64::total_cmp);
-    let most = ratios.iter().copied().max_by(f64::total_cmp);
-    match (median(ratios), least, most) {
-        (Some(middle), Some(least), Some(most)) => {
-            format!("{middle:.2} ({least:.2} to {most:.2})")
+/// Formats the ratios as `median (min to max)`.
+fn format_range(ratios: Vec<f64>) -> String {
+    let min = ratios.iter().copied().min_by(f64::total_cmp);
+    let max = ratios.iter().copied().max_by(f64::total_cmp);
+    match (median(ratios), min, max) {
+        (Some(middle), Some(min), Some(max)) => {
+            format!("{middle:.2} ({min:.2} to {max:.2})")
         }
         _ => "-".into(),
     }
 }
 
-/// The tables in Markdown.
 pub fn markdown(entries: &[Entry<Outcome>], systems: &[&str]) -> String {
     let is_other: fn(&str) -> bool = |name| ![OURS, ENCRYPTED, BEFORE.name].contains(&name);
     let is_before: fn(&str) -> bool = |name| name == BEFORE.name;
-    // Where no other store was measured, the program before is the peer.
+    // If no other store was measured, the `--before` binary is the peer.
     let has_others = systems.iter().copied().any(is_other);
     let is_peer = if has_others { is_other } else { is_before };
     let mut out = String::new();
-    let heads: Vec<String> = systems.iter().map(|name| format!("{name}, op/s")).collect();
+    let headers: Vec<String> = systems.iter().map(|name| format!("{name}, op/s")).collect();
     let _ = writeln!(
         out,
         "| row | {} | op/s: times the better peer | p99: times lower | CPU: times less |",
-        heads.join(" | ")
+        headers.join(" | ")
     );
     let _ = writeln!(out, "|---|{}---|---|---|", "---:|".repeat(systems.len()));
     for row in rows(entries) {
         let rate = |name: &&str| {
-            median(figures(entries, row, name, |o| o.rate)).map_or("-".into(), grouped)
+            median(samples(entries, row, name, |o| o.rate)).map_or("-".into(), format_number)
         };
         let rates: Vec<String> = systems.iter().map(rate).collect();
-        let of = |better, of| spread(ratios(entries, (row, is_peer), better, of));
+        let of = |better, of| format_range(ratios(entries, (row, is_peer), better, of));
         let _ = writeln!(
             out,
             "| {row} | {} | {} | {} | {} |",
@@ -92,39 +94,49 @@ pub fn markdown(entries: &[Entry<Outcome>], systems: &[&str]) -> String {
             of(Better::Lower, |o| o.cpu),
         );
     }
-    costs(entries, systems, &mut out);
+    write_costs(entries, systems, &mut out);
     if has_others && systems.contains(&BEFORE.name) {
-        prices(entries, "CPU before: times that of now", is_before, &mut out);
+        write_cpu_ratios(entries, "CPU before: times that of now", is_before, &mut out);
     }
     if systems.contains(&ENCRYPTED) {
-        prices(entries, "CPU with TLS: times that without", |name| name == ENCRYPTED, &mut out);
+        write_cpu_ratios(
+            entries,
+            "CPU with TLS: times that without",
+            |name| name == ENCRYPTED,
+            &mut out,
+        );
     }
     out
 }
 
-/// The processor time of another Kvasir, times ours.
-fn prices(entries: &[Entry<Outcome>], head: &str, other: fn(&str) -> bool, out: &mut String) {
-    let _ = writeln!(out, "\n| row | {head} |\n|---|---|");
+/// Writes the CPU time of another Kvasir variant as a multiple of `kvasir`'s.
+fn write_cpu_ratios(
+    entries: &[Entry<Outcome>],
+    title: &str,
+    other: fn(&str) -> bool,
+    out: &mut String,
+) {
+    let _ = writeln!(out, "\n| row | {title} |\n|---|---|");
     for row in rows(entries) {
-        let price = ratios(entries, (row, other), Better::Lower, |o| o.cpu);
-        let _ = writeln!(out, "| {row} | {} |", spread(price));
+        let cpu_ratios = ratios(entries, (row, other), Better::Lower, |o| o.cpu);
+        let _ = writeln!(out, "| {row} | {} |", format_range(cpu_ratios));
     }
 }
 
-fn figures(
+fn samples(
     entries: &[Entry<Outcome>],
     row: &str,
     system: &str,
-    of: fn(&Outcome) -> f64,
+    metric: fn(&Outcome) -> f64,
 ) -> Vec<f64> {
-    let mine = |e: &&Entry<Outcome>| e.outcome.row == row && e.engine == system;
-    entries.iter().filter(mine).map(|e| of(&e.outcome)).collect()
+    let is_match = |e: &&Entry<Outcome>| e.outcome.row == row && e.engine == system;
+    entries.iter().filter(is_match).map(|e| metric(&e.outcome)).collect()
 }
 
-/// A figure, and how many decimals it is shown with.
+/// A metric, and the number of decimals to show.
 type Column = (fn(&Outcome) -> f64, usize);
 
-fn costs(entries: &[Entry<Outcome>], systems: &[&str], out: &mut String) {
+fn write_costs(entries: &[Entry<Outcome>], systems: &[&str], out: &mut String) {
     let _ = writeln!(
         out,
         "\n| row | system | p50 ms | p99 ms | p99.9 ms | CPU s/100,000 | RSS MB | written B/op | waits/op | \
@@ -138,22 +150,22 @@ fn costs(entries: &[Entry<Outcome>], systems: &[&str], out: &mut String) {
         (|o| o.cpu, 2),
         (|o| o.resident / 1e6, 0),
         (|o| o.written, 0),
-        (|o| o.waits, 1),
-        (|o| o.calls, 1),
+        (|o| o.context_switches, 1),
+        (|o| o.syscalls, 1),
         (|o| o.syncs, 2),
         (|o| o.allocations, 0),
         (|o| o.failed, 0),
         (|o| o.unsent, 0),
         (|o| o.failed_seconds, 1),
         (|o| o.slow_seconds, 1),
-        (|o| o.stolen, 1),
+        (|o| o.steal_percent, 1),
     ];
     for row in rows(entries) {
         for system in systems {
-            let cell = |(of, digits): &Column| {
-                median(figures(entries, row, system, *of)).map(|figure| match figure.is_nan() {
+            let cell = |(metric, digits): &Column| {
+                median(samples(entries, row, system, *metric)).map(|value| match value.is_nan() {
                     true => "-".to_owned(),
-                    false => format!("{figure:.digits$}"),
+                    false => format!("{value:.digits$}"),
                 })
             };
             let Some(cells) = columns.iter().map(cell).collect::<Option<Vec<_>>>() else {
@@ -167,7 +179,7 @@ fn costs(entries: &[Entry<Outcome>], systems: &[&str], out: &mut String) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::journal::Line;
+    use crate::journal::JournalLine;
 
     fn entry(run: u32, engine: &str, rate: f64, p99: f64) -> Entry<Outcome> {
         let line = format!(
@@ -192,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn another_kvasir_has_a_price_and_is_no_peer_beside_etcd() {
+    fn kvasir_variants_get_cpu_ratio_and_are_not_peers() {
         for other in ["kvasir-tls", "before"] {
             let mut entries = [("kvasir", 400.0), (other, 350.0), ("etcd", 100.0)]
                 .map(|(name, rate)| entry(0, name, rate, 1.0));
@@ -204,14 +216,14 @@ mod tests {
     }
 
     #[test]
-    fn alone_the_program_before_is_the_peer() {
+    fn older_binary_is_peer_when_no_other_store_runs() {
         let entries = [entry(0, "kvasir", 400.0, 1.0), entry(0, "before", 200.0, 1.0)];
         let text = markdown(&entries, &["kvasir", "before"]);
         assert!(text.contains("| s: puts | 400 | 200 | 2.00 "), "{text}");
     }
 
     #[test]
-    fn without_a_peer_there_is_no_ratio() {
+    fn ratio_is_omitted_without_a_peer() {
         let text = markdown(&[entry(0, "kvasir", 1_234.0, 1.0)], &["kvasir", "etcd"]);
         assert!(text.contains("| s: puts | 1,234 | - | - | - | - |"), "{text}");
     }

@@ -1,4 +1,4 @@
-//! fjall with the shared settings; everything else as it comes, indexes and filters held in memory.
+//! fjall with the common settings, pinned indexes and filters, and otherwise its defaults.
 
 use super::{Ack, BLOCK_BYTES, Engine, FILTER_BITS, LEVEL1_BYTES, Settings, TABLE_BYTES};
 use crate::data::Key;
@@ -11,14 +11,12 @@ use fjall::{CompressionType, Database, Keyspace, KeyspaceCreateOptions, PersistM
 use std::path::Path;
 use std::sync::Arc;
 
-/// An open database with its one keyspace.
 pub struct Fjall {
     db: Database,
     keys: Keyspace,
 }
 
 impl Fjall {
-    /// Opens or creates.
     pub fn open(dir: &Path, settings: Settings) -> Self {
         let none = CompressionType::None;
         let db = Database::builder(dir)
@@ -43,7 +41,7 @@ impl Fjall {
                 .index_block_partitioning_policy(PartitioningPolicy::all(false))
                 .filter_block_partitioning_policy(PartitioningPolicy::all(false))
                 .compaction_strategy(Arc::new(
-                    // Level 1 is as large as its tables that start a merge of level 0.
+                    // The size of level 1 is the table size times the level 0 compaction threshold.
                     Leveled::default()
                         .with_table_target_size(TABLE_BYTES)
                         .with_l0_threshold((LEVEL1_BYTES / TABLE_BYTES) as u8),

@@ -1,4 +1,5 @@
-//! Kvasir's engine as a caller of `Store` sees it: threads of its own, tickets waited for.
+//! Kvasir's engine through the asynchronous `Store` API. Every call blocks until its result is
+//! ready.
 
 use super::{Ack, BLOCK_BYTES, Engine, FILTER_BITS, LEVEL1_BYTES, Settings, TABLE_BYTES};
 use crate::data::{Key, number_of};
@@ -12,18 +13,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Threads that read what is not in memory.
+/// The number of threads for disk reads.
 const READERS: usize = 8;
 
-/// A store, and the thread that tells it the time as the node does.
+/// A store, and a thread that ticks its clock as a node does.
 pub struct Kvasir {
     store: Arc<Store>,
-    ended: Arc<AtomicBool>,
+    stopped: Arc<AtomicBool>,
     clock: Option<JoinHandle<()>>,
 }
 
 impl Kvasir {
-    /// Opens or creates.
     pub fn open(dir: &Path, settings: Settings) -> Self {
         let options = StoreOptions {
             cache_bytes: settings.cache_bytes,
@@ -34,24 +34,24 @@ impl Kvasir {
             compression: if settings.lz4 { Compression::Lz4 } else { Compression::None },
             table_bytes: TABLE_BYTES,
             level1_bytes: LEVEL1_BYTES,
-            // Nobody syncs unless asked: the peers have no timer either.
+            // Effectively disable the periodic sync, because the other engines have none.
             periodic_sync_ms: 3_600_000,
             ..StoreOptions::new(dir)
         };
         let threads = Arc::new(Threads::start(READERS).expect("threads start"));
         let store = Store::open(options, Arc::new(RealDisk), threads, Arc::new(NoObserver))
             .expect("the store opens");
-        let (begun, ended) = (Instant::now(), Arc::new(AtomicBool::new(false)));
+        let (started, stopped) = (Instant::now(), Arc::new(AtomicBool::new(false)));
         let clock = {
-            let (store, ended) = (store.clone(), ended.clone());
+            let (store, stopped) = (store.clone(), stopped.clone());
             std::thread::spawn(move || {
-                while !ended.load(Ordering::Relaxed) {
-                    store.tick(begun.elapsed().as_millis() as u64);
+                while !stopped.load(Ordering::Relaxed) {
+                    store.tick(started.elapsed().as_millis() as u64);
                     std::thread::sleep(Duration::from_millis(100));
                 }
             })
         };
-        Self { store, ended, clock: Some(clock) }
+        Self { store, stopped, clock: Some(clock) }
     }
 }
 
@@ -82,10 +82,10 @@ impl Engine for Kvasir {
         applied.out
     }
 
-    fn get(&self, key: &Key, look: &mut dyn FnMut(&[u8])) -> bool {
+    fn get(&self, key: &Key, visit: &mut dyn FnMut(&[u8])) -> bool {
         match self.store.get(&table_key(key)).wait().expect("a get is answered") {
             Some(value) => {
-                look(&value);
+                visit(&value);
                 true
             }
             None => false,
@@ -96,8 +96,8 @@ impl Engine for Kvasir {
         let snapshot = self.store.snapshot();
         let (mut seen, mut next) = (0, Some(table_key(from)));
         while let Some(start) = next.filter(|_| seen < count) {
-            let most = (count - seen).min(10_000);
-            let chunk = self.store.scan(&snapshot, &start, None, most, 1 << 20).wait();
+            let limit = (count - seen).min(10_000);
+            let chunk = self.store.scan(&snapshot, &start, None, limit, 1 << 20).wait();
             let chunk = chunk.expect("a scan is answered");
             for (_, value) in &chunk.entries {
                 std::hint::black_box(value[0]);
@@ -119,7 +119,7 @@ impl Engine for Kvasir {
 
 impl Drop for Kvasir {
     fn drop(&mut self) {
-        self.ended.store(true, Ordering::Relaxed);
+        self.stopped.store(true, Ordering::Relaxed);
         if let Some(clock) = self.clock.take() {
             let _ = clock.join();
         }

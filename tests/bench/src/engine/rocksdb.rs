@@ -1,11 +1,10 @@
-//! RocksDB with the shared settings; everything else as it comes.
+//! RocksDB with the common settings. Everything else is at its default.
 
 use super::{Ack, BLOCK_BYTES, Engine, FILTER_BITS, LEVEL1_BYTES, Settings, TABLE_BYTES};
 use crate::data::Key;
 use rocksdb::{BlockBasedOptions, Cache, DB, DBCompressionType, Options, WriteOptions};
 use std::path::Path;
 
-/// An open database.
 pub struct Rocks {
     db: DB,
     unsynced: WriteOptions,
@@ -13,7 +12,8 @@ pub struct Rocks {
 }
 
 impl Rocks {
-    /// Opens or creates. Indexes and filters stay in memory beside the cache, as they do by default.
+    /// Opens or creates a database. By default, indexes and filters stay in memory outside the
+    /// cache.
     pub fn open(dir: &Path, settings: Settings) -> Self {
         let mut table = BlockBasedOptions::default();
         table.set_block_cache(&Cache::new_lru_cache(settings.cache_bytes));

@@ -1,18 +1,18 @@
-//! The load that runs throughout an upgrade: HTTP and Redis histories, and contended Redis counters.
+//! The load throughout an upgrade: recorded HTTP and Redis sessions, and contended Redis counters.
 
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use kvasir_tests::check::{Demand, Outcome};
-use kvasir_tests::load::run::Aim;
+use kvasir_tests::check::{MinimumActivity, Outcome};
+use kvasir_tests::load::run::LoadTarget;
 use kvasir_tests::load::tally::Tally;
 use kvasir_tests::load::{Plan, RedisClient, TcpDial};
 use kvasir_tests::process::{Cluster, Load};
 use tokio::task::JoinHandle;
 
 const KEYS: u32 = 32;
-/// Operations per node and protocol in each state of the cluster, on average.
+/// The average number of operations per node and protocol in each call of `assert_served`.
 const OPERATIONS: usize = 40;
 const OK_PERCENT: usize = 95;
 
@@ -38,20 +38,22 @@ impl Clients {
             token_percent: 80,
             padding: 100,
         };
-        let aim = |servers| Aim {
+        let target = |servers| LoadTarget {
             servers,
             level: "quorum".to_string(),
             query: format!("timeout=10s&sloppy={sloppy}"),
             think_ms: 150,
         };
-        let http = Load::start(plan.clone(), aim(cluster.servers())).await;
-        let redis = Load::start_redis(plan, aim(cluster.redis_servers())).await;
+        let http = Load::start(plan.clone(), target(cluster.servers())).await;
+        let redis = Load::start_redis(plan, target(cluster.redis_servers())).await;
         let counting = Rc::new(Cell::new(true));
-        let (go_on, servers) = (counting.clone(), cluster.redis_servers());
+        let (keep_counting, servers) = (counting.clone(), cluster.redis_servers());
         let tally = tokio::task::spawn_local(async move {
             let tally = Tally::default();
             let count = async |seed| {
-                tally.drive((seed, false), &servers, &redis_client(), &|| go_on.get()).await;
+                tally
+                    .drive((seed, false), &servers, &redis_client(), &|| keep_counting.get())
+                    .await;
             };
             tokio::join!(count(1), count(2), count(3));
             tally
@@ -59,26 +61,26 @@ impl Clients {
         Self { loads: [http, redis], counting, tally }
     }
 
-    async fn stop(&mut self) {
+    pub async fn stop(&mut self) {
         let [http, redis] = &mut self.loads;
         tokio::join!(http.stop(), redis.stop());
     }
 
-    /// Every running node must serve both protocols from now on.
+    /// Asserts that every running node serves both protocols.
     pub async fn assert_served(&mut self, cluster: &Cluster) {
-        // Clients leave a node that fails them. Restarting them spreads them over all nodes again.
+        // Clients fail over from a stopped node. Restarting them spreads them over all nodes again.
         self.stop().await;
         self.loads.iter_mut().for_each(Load::resume);
         let check = async |load: &Load| {
             let from = load.recorder.ended();
-            load.goes_on(OPERATIONS * cluster.nodes.len()).await;
+            load.wait_for_operations(OPERATIONS * cluster.nodes.len()).await;
             let history = load.recorder.history();
             for node in cluster.running() {
                 let sent = history.operations[from..]
                     .iter()
-                    .filter(|op| op.server == load.aim.servers[node]);
+                    .filter(|op| op.server == load.target.servers[node]);
                 let (ok, failed): (Vec<_>, Vec<_>) = sent.partition(|op| op.outcome == Outcome::Ok);
-                let failed: Vec<String> = failed.iter().map(|op| op.failure()).collect();
+                let failed: Vec<String> = failed.iter().map(|op| op.describe_failure()).collect();
                 let (ok, all) = (ok.len(), ok.len() + failed.len());
                 assert!(
                     ok > 0 && ok * 100 >= all * OK_PERCENT,
@@ -92,9 +94,9 @@ impl Clients {
     /// Checks the histories now, before later writes can hide a loss.
     pub async fn assert_nothing_lost(&mut self, cluster: &Cluster) {
         self.stop().await;
-        cluster.until_handed_back().await;
+        cluster.wait_for_hinted_handoff().await;
         for load in &self.loads {
-            load.judged_so_far().await.assert_good();
+            load.check_so_far().await.assert_no_violations();
         }
         self.loads.iter_mut().for_each(Load::resume);
     }
@@ -103,12 +105,15 @@ impl Clients {
         self.counting.set(false);
         self.stop().await;
         let tally = self.tally.await.expect("the counting clients end");
-        cluster.until_handed_back().await;
+        cluster.wait_for_hinted_handoff().await;
         assert_eq!(tally.check(&cluster.redis_servers(), &redis_client()).await, vec![]);
-        let demand =
-            Demand { operations: 1_000, ok_percent: OK_PERCENT, settled_keys: KEYS as usize };
+        let demand = MinimumActivity {
+            operations: 1_000,
+            ok_percent: OK_PERCENT,
+            settled_keys: KEYS as usize,
+        };
         for load in &self.loads {
-            load.judged(cluster, demand).await.assert_good();
+            load.finish_and_check(cluster, demand).await.assert_no_violations();
         }
     }
 }

@@ -1,5 +1,6 @@
-//! Rolling upgrades from 0.6 or 0.7 to this build, under HTTP and Redis load on old and new nodes alike.
-//! Nothing acknowledged may be lost, and every node must serve in every mixed state.
+//! Rolling upgrades from 0.7 to this build, under HTTP and Redis load on old and new nodes alike.
+//! Nothing acknowledged may be lost, and every node must serve in every mixed state. Version 0.6
+//! cannot run alongside this build, so such a cluster is stopped and upgraded as a whole.
 
 mod atomic;
 mod clients;
@@ -13,8 +14,8 @@ use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use hyper::Method;
-use kvasir_tests::load::http::Ask;
-use kvasir_tests::process::{Cluster, PATIENCE, run};
+use kvasir_tests::load::http::HttpRequest;
+use kvasir_tests::process::{Cluster, TIMEOUT, run};
 use serde_json::{Value, json};
 
 use clients::Clients;
@@ -59,9 +60,9 @@ impl Rollout {
             [(Level::Quorum, sloppy), (Level::All, false), (Level::Three, sloppy)]
         {
             let mut settings = json!({ "r": level.name(), "w": level.name(), "sloppy": sloppy });
-            declare(&cluster, level.name(), &settings).await;
+            declare_bucket(&cluster, level.name(), &settings).await;
             settings["mode"] = "redis".into();
-            declare(&cluster, &format!("redis-{}", level.database()), &settings).await;
+            declare_bucket(&cluster, &format!("redis-{}", level.database()), &settings).await;
         }
         FLUSHED_HALFWAY.fill(&cluster).await;
         FLUSHED_LAST.fill(&cluster).await;
@@ -71,50 +72,79 @@ impl Rollout {
         Self { cluster, clients, probes: Probes::default(), started: Instant::now() }
     }
 
-    /// Upgrades every node. Halfway, the counters in `traffic` must show that both versions sent it.
-    async fn run(mut self, traffic: &[&str]) {
-        let nodes = self.cluster.nodes.len();
+    async fn run(mut self, counters: &[&str]) {
         self.probes.write_and_read(&self.cluster, Level::All).await;
-        for node in 0..nodes {
-            if node == nodes / 2 {
-                self.restart(0, Restart::Crash).await;
-                // Upgrades alone never hand anything off to an old node.
-                self.restart(nodes - 1, Restart::Crash).await;
-                for counter in traffic {
-                    self.assert_counted(counter, 0..node).await;
-                    self.assert_counted(counter, node..nodes).await;
-                }
-                FLUSHED_HALFWAY.count_and_flush(&self.cluster).await;
-                ttls::extend_beside_old_nodes(&self.cluster).await;
-                if predates_atomic() {
-                    atomic::assert_refused(&self.cluster).await;
-                }
-            }
-            self.restart(node, Restart::Upgrade).await;
+        match is_from_0_6() {
+            true => self.upgrade_at_once().await,
+            false => self.roll(counters).await,
         }
         FLUSHED_LAST.count_and_flush(&self.cluster).await;
         ttls::check(&self.cluster).await;
-        if predates_atomic() {
-            atomic::turn_on(&self.cluster).await;
-        }
         atomic::assert_works(&self.cluster).await;
         self.probes.read_all(&self.cluster).await;
         self.clients.finish(&self.cluster).await;
     }
 
-    async fn restart(&mut self, node: usize, how: Restart) {
+    async fn upgrade_at_once(&mut self) {
+        let Self { cluster, clients, .. } = self;
+        clients.assert_served(cluster).await;
+        clients.stop().await;
+        for node in cluster.running() {
+            terminate(cluster, node).await;
+            cluster.nodes[node].program = None;
+            if node == 0 {
+                cluster.spawn(0);
+                let is_refused = |log: String| log.contains("upgrade to 0.7 first");
+                eventually(async || is_refused(cluster.log(0)).then_some(()).ok_or(cluster.log(0)))
+                    .await;
+                cluster.kill(0);
+            }
+        }
+        cluster.start_all().await;
+        wait_until_safe(cluster).await;
+        clients.assert_nothing_lost(cluster).await;
+        // Five rounds in all give the final check the 1,000 operations that it demands.
+        for _ in 0..4 {
+            clients.assert_served(cluster).await;
+        }
+        ttls::extend_in_mixed_cluster(cluster).await;
+        atomic::turn_on(cluster).await;
+    }
+
+    /// Upgrades one node after the other. Halfway, each metric in `counters` must be above zero on
+    /// both old and new nodes.
+    async fn roll(&mut self, counters: &[&str]) {
+        let nodes = self.cluster.nodes.len();
+        for node in 0..nodes {
+            if node == nodes / 2 {
+                self.restart(0, Restart::Crash).await;
+                // Crash an old node too. Upgraded nodes return as new ones, so otherwise no old
+                // node would ever receive a hinted handoff.
+                self.restart(nodes - 1, Restart::Crash).await;
+                for counter in counters {
+                    self.assert_counted(counter, 0..node).await;
+                    self.assert_counted(counter, node..nodes).await;
+                }
+                FLUSHED_HALFWAY.count_and_flush(&self.cluster).await;
+                ttls::extend_in_mixed_cluster(&self.cluster).await;
+            }
+            self.restart(node, Restart::Upgrade).await;
+        }
+    }
+
+    async fn restart(&mut self, node: usize, kind: Restart) {
         let Self { cluster, clients, probes, started } = self;
-        println!("{:.0?}: {how:?} of node {node}", started.elapsed());
+        println!("{:.0?}: {kind:?} of node {node}", started.elapsed());
         assert_version(cluster, node).await;
         let id = cluster.id(node).await;
-        match how {
+        match kind {
             Restart::Upgrade => {
                 terminate(cluster, node).await;
                 cluster.nodes[node].program = None;
             }
             Restart::Crash => cluster.kill(node),
         }
-        cluster.until_all_say(node, &id, &["down"]).await;
+        cluster.wait_for_liveness(node, &id, &["down"]).await;
         clients.assert_served(cluster).await;
         probes.write_and_read(cluster, Level::Quorum).await;
         let mut missed = probes.write(cluster, Level::Quorum).await;
@@ -123,12 +153,12 @@ impl Rollout {
         cluster.restart(node).await;
         println!("{:.0?}: node {node} is back", started.elapsed());
         assert_version(cluster, node).await;
-        until_safe(cluster).await;
+        wait_until_safe(cluster).await;
         clients.assert_served(cluster).await;
         probes.write_and_read(cluster, Level::All).await;
         clients.assert_nothing_lost(cluster).await;
         for probe in missed {
-            probe.until_replicated(cluster).await;
+            probe.wait_until_replicated(cluster).await;
         }
     }
 
@@ -141,45 +171,47 @@ impl Rollout {
     }
 }
 
-fn predates_atomic() -> bool {
+fn is_from_0_6() -> bool {
     OLD_VERSION.starts_with("0.6.")
 }
 
 /// Polls until `check` passes, and panics with its last error if it never does.
 async fn eventually<T>(mut check: impl AsyncFnMut() -> Result<T, String>) -> T {
-    let until = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         match check().await {
             Ok(value) => return value,
-            Err(why) => assert!(Instant::now() < until, "{why}"),
+            Err(error) => assert!(Instant::now() < deadline, "{error}"),
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
-/// Declares a bucket through every node, so that all know its settings afterwards.
-async fn declare(cluster: &Cluster, bucket: &str, settings: &Value) {
+/// Declares a bucket through every node, so that all of them have its settings afterwards.
+async fn declare_bucket(cluster: &Cluster, bucket: &str, settings: &Value) {
     for node in cluster.running() {
         eventually(async || {
-            let mut ask = Ask::new(Method::PUT, format!("/v1/buckets/{bucket}"));
-            ask.body = settings.to_string().into();
-            let answer = cluster.ask(node, ask).await.expect("a response");
-            (answer.status == 200).then_some(()).ok_or_else(|| answer.text().to_string())
+            let mut request = HttpRequest::new(Method::PUT, format!("/v1/buckets/{bucket}"));
+            request.body = settings.to_string().into();
+            let response = cluster.request(node, request).await.expect("a response");
+            (response.status == 200).then_some(()).ok_or_else(|| response.text().to_string())
         })
         .await;
     }
 }
 
-/// Unlike `Cluster::wait`, this lets the clients on this thread run while the node drains.
+/// Stops a node with SIGTERM. Unlike `Cluster::wait`, this lets the clients on this thread run
+/// while the node drains.
 async fn terminate(cluster: &mut Cluster, node: usize) {
     cluster.signal(node, "TERM");
     let status =
-        eventually(async || cluster.ended(node).ok_or(format!("node {node} does not stop"))).await;
+        eventually(async || cluster.try_wait(node).ok_or(format!("node {node} does not stop")))
+            .await;
     assert!(status.success(), "node {node}: {status}\n{}", cluster.log(node));
 }
 
-/// What the upgrade guide tells operators to wait for.
-async fn until_safe(cluster: &Cluster) {
+/// Waits until every node reports the verdict `safe`, as the upgrade guide requires between steps.
+async fn wait_until_safe(cluster: &Cluster) {
     for node in cluster.running() {
         eventually(async || {
             let (_, status) = cluster.json(node, Method::GET, "/v1/status", None).await;
@@ -202,7 +234,7 @@ async fn assert_version(cluster: &Cluster, node: usize) {
 
 #[test]
 #[ignore = "builds an old version: tests/run upgrade"]
-fn five_nodes_with_sloppy_quorums() {
+fn upgrade_five_nodes_with_sloppy_quorums() {
     run(async {
         let cluster = Cluster::on_loopback(&["dc1"; 5], &["workers.count=1"]);
         let rollout = Rollout::start(cluster, json!({ "dc1": 3 }), true).await;
@@ -214,7 +246,7 @@ fn five_nodes_with_sloppy_quorums() {
 
 #[test]
 #[ignore = "builds an old version: tests/run upgrade"]
-fn two_data_centers_with_strict_quorums() {
+fn upgrade_two_data_centers_with_strict_quorums() {
     run(async {
         // Alternating, so that writes are relayed by and to both versions in each data center.
         let centers = ["dc1", "dc2"].repeat(3);

@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 use hyper::Method;
-use kvasir_tests::check::replicas::{Held, converged};
-use kvasir_tests::load::http::Ask;
+use kvasir_tests::check::replicas::{KeyRecord, diverged_keys};
+use kvasir_tests::load::http::HttpRequest;
 use kvasir_tests::load::resp::Reply;
 use kvasir_tests::process::Cluster;
 
@@ -14,13 +14,14 @@ use super::eventually;
 /// Keys of each type in a probe.
 const KEYS: usize = 6;
 
-/// A consistency level. Each has a bucket of its name and a Redis database.
+/// A consistency level. Each level has its own bucket, named after it, and its own Redis database.
 #[derive(Clone, Copy, Debug)]
 pub enum Level {
     Quorum,
-    /// A quorum would hide one replica that rejects the frames of another version.
+    /// Detects a single replica that rejects another version's frames, which a quorum would hide.
     All,
-    /// With N = 3 and an owner down, this needs a fallback replica. A quorum leaves only a hint.
+    /// With N = 3 and an owner down, this level forces a write to a fallback replica. A quorum
+    /// write would only leave a hint.
     Three,
 }
 
@@ -46,7 +47,6 @@ pub struct Probe {
     writer: usize,
 }
 
-/// All probes so far.
 #[derive(Default)]
 pub struct Probes(Vec<Probe>);
 
@@ -61,7 +61,7 @@ impl Probes {
         self.0[first..].to_vec()
     }
 
-    /// Each node reads what the one before it wrote.
+    /// Writes a probe through each node and reads it through the next node.
     pub async fn write_and_read(&mut self, cluster: &Cluster, level: Level) {
         let readers = cluster.running().into_iter().cycle().skip(1);
         for (probe, reader) in self.write(cluster, level).await.into_iter().zip(readers) {
@@ -77,13 +77,13 @@ impl Probes {
 }
 
 impl Probe {
-    /// Each number is part of a key and its value.
+    /// Returns the numbers that this probe uses in its keys and as their values.
     fn numbers(self) -> std::ops::Range<usize> {
         self.id * KEYS + 1..(self.id + 1) * KEYS + 1
     }
 
-    fn request(self, method: Method, n: usize) -> Ask {
-        Ask::new(method, format!("/v1/kv/{}/string-{n}", self.level.name()))
+    fn request(self, method: Method, n: usize) -> HttpRequest {
+        HttpRequest::new(method, format!("/v1/kv/{}/string-{n}", self.level.name()))
     }
 
     async fn write(self, cluster: &Cluster) {
@@ -91,10 +91,10 @@ impl Probe {
         for n in self.numbers() {
             let mut put = self.request(Method::PUT, n);
             put.body = n.to_string().into();
-            let answer = cluster.ask(self.writer, put).await.expect("a response");
-            assert_eq!(answer.status, 204, "{self:?}: {}", answer.text());
+            let response = cluster.request(self.writer, put).await.expect("a response");
+            assert_eq!(response.status, 204, "{self:?}: {}", response.text());
             commands.extend([
-                (format!("SET string-{n} {n}"), Reply::Word("OK".into())),
+                (format!("SET string-{n} {n}"), Reply::Simple("OK".into())),
                 (format!("INCRBY counter-{n} {n}"), Reply::Number(n as i64)),
                 (format!("HSET hash-{n} field {n}"), Reply::Number(1)),
             ]);
@@ -105,8 +105,9 @@ impl Probe {
     async fn read(self, cluster: &Cluster, node: usize) {
         let mut commands = Vec::new();
         for n in self.numbers() {
-            let answer = cluster.ask(node, self.request(Method::GET, n)).await.expect("a response");
-            assert_eq!(answer.text(), n.to_string(), "{self:?} at node {node}");
+            let response =
+                cluster.request(node, self.request(Method::GET, n)).await.expect("a response");
+            assert_eq!(response.text(), n.to_string(), "{self:?} at node {node}");
             let reads = [
                 format!("GET string-{n}"),
                 format!("GET counter-{n}"),
@@ -119,29 +120,30 @@ impl Probe {
 
     /// Sends commands in one pipeline and compares their replies.
     async fn pipeline(self, cluster: &Cluster, node: usize, mut commands: Vec<(String, Reply)>) {
-        commands.insert(0, (format!("SELECT {}", self.level.database()), Reply::Word("OK".into())));
+        commands
+            .insert(0, (format!("SELECT {}", self.level.database()), Reply::Simple("OK".into())));
         let words =
             |line: &str| line.split(' ').map(|word| Bytes::from(word.to_string())).collect();
         let sent: Vec<Vec<Bytes>> = commands.iter().map(|(line, _)| words(line)).collect();
-        let replies = redis_client().ask(&cluster.redis_servers()[node], &sent).await;
+        let replies = redis_client().send(&cluster.redis_servers()[node], &sent).await;
         for ((line, expected), reply) in commands.iter().zip(replies.expect("replies")) {
             assert_eq!(&reply, expected, "{self:?}: {line} at node {node}");
         }
     }
 
     /// Waits until all owners store the same strings. Reading replicas directly avoids read repair.
-    pub async fn until_replicated(self, cluster: &Cluster) {
+    pub async fn wait_until_replicated(self, cluster: &Cluster) {
         for bucket in [self.level.name(), &format!("redis-{}", self.level.database())] {
             eventually(async || {
-                let mut held = Vec::new();
+                let mut records = Vec::new();
                 for key in self.numbers().map(|n| format!("string-{n}")) {
                     for node in cluster.running() {
                         let read = cluster.replica(node, bucket, key.as_bytes()).await;
                         let read = serde_json::from_value(read).expect("a replica read");
-                        held.push(Held { key: key.clone(), read });
+                        records.push(KeyRecord { key: key.clone(), read });
                     }
                 }
-                let differing = converged(&held);
+                let differing = diverged_keys(&records);
                 differing
                     .is_empty()
                     .then_some(())

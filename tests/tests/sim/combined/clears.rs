@@ -1,27 +1,29 @@
-//! `FLUSHDB` of database 1, once in each phase: nothing comes back, and later writes are kept.
+//! Runs `FLUSHDB` on database 1 once in each phase. No key is resurrected, and later writes are
+//! kept.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
-use super::client::{Batch, Client, Outcome};
+use super::client::{BatchMode, Client, Outcome};
 use super::faults::Fault;
 use super::world::{Phase, World};
-use crate::database::MANY;
+use crate::database::MANY_KEYS;
 
-/// How a history marks the requests for database 1.
+/// The substring that identifies requests for database 1 in the history.
 const SUBJECT: &str = "/1 ";
 
 #[derive(Default)]
 pub struct Clears {
     /// The keys that the next audit must find.
     required: RefCell<BTreeSet<String>>,
-    /// Those that it may find, the required ones included.
+    /// The keys that the next audit may find, including the required ones.
     allowed: RefCell<BTreeSet<String>>,
-    /// Those whose write or delete failed, which may take effect late.
-    doubtful: RefCell<BTreeSet<String>>,
+    /// The keys with a failed write or delete, which may still take effect.
+    uncertain: RefCell<BTreeSet<String>>,
 }
 
-/// Rises with each clear through the cluster document.
+/// Returns database 1's highest incarnation on any node. A large database is cleared by raising its
+/// incarnation in the cluster document, and a small one by deleting each key.
 async fn incarnation(world: &World) -> Option<u64> {
     let cluster = world.cluster.lock().await;
     let documents = (0..world.hosts).filter_map(|host| cluster.document(host));
@@ -29,70 +31,75 @@ async fn incarnation(world: &World) -> Option<u64> {
 }
 
 impl Clears {
-    /// Begins with a large database.
+    /// Fills the database with enough keys that the first clear goes through the cluster document.
     pub async fn new(world: &World) -> Self {
         let clears = Self::default();
-        clears.write(world, &Client::of_database(world, 1).await, MANY, true).await;
+        clears.write(world, &Client::for_database(world, 1).await, MANY_KEYS, true).await;
         clears
     }
 
     pub async fn run(&self, phase: &Phase<'_>) {
-        let client = Client::of_database(phase, 1).await;
-        phase.pause(0..phase.length.as_millis() as u64 * 2 / 3).await;
+        let client = Client::for_database(phase, 1).await;
+        phase.random_sleep(0..phase.length.as_millis() as u64 * 2 / 3).await;
         let before = incarnation(phase).await;
-        let outcome = client.ask(phase.host(), "FLUSHDB").await;
-        let how = match incarnation(phase).await > before {
+        let outcome = client.send_one(phase.random_host(), "FLUSHDB").await;
+        let counter_name = match incarnation(phase).await > before {
             true => "clears through the cluster document",
             false => "clears key by key",
         };
         if outcome != Outcome::Refused {
             self.required.take();
             let old = self.allowed.take();
-            // With more unreachable nodes it deletes key by key, and misses what only those hold.
+            // Under faults other than a single crash, the clear may fall back to deleting key by
+            // key, and miss keys that only unreachable nodes hold.
             if outcome.is("OK") && matches!(phase.fault, None | Some(Fault::Crash)) {
-                phase.history.count(how, !old.is_empty());
+                phase.history.count(counter_name, !old.is_empty());
             } else {
-                self.doubtful.borrow_mut().extend(old);
+                self.uncertain.borrow_mut().extend(old);
             }
         }
-        // At times so many that the clear under the next fault is of a large database.
-        let last = if phase.is_healthy() && phase.random(0..4) == 0 { MANY } else { 2 };
+        // Sometimes write enough keys that the next clear, under a fault, is of a large database.
+        let last = if phase.is_healthy() && phase.random(0..4) == 0 { MANY_KEYS } else { 2 };
         for count in [2, 2, last] {
-            // A clear that failed may still take effect.
+            // A clear with an unknown outcome may still take effect and remove these keys.
             self.write(phase, &client, count, outcome != Outcome::Unknown).await;
         }
     }
 
     async fn write(&self, world: &World, client: &Client<'_>, count: usize, is_kept: bool) {
-        let prefix = world.subject("key");
+        let prefix = world.new_subject("key");
         let keys = Vec::from_iter((0..count).map(|number| format!("{prefix}{number}")));
         let commands = Vec::from_iter(keys.iter().map(|key| format!("SET {key} 1")));
-        let outcomes = client.send(world.host(), Batch::Pipeline, &commands).await;
+        let outcomes = client.send(world.random_host(), BatchMode::Pipeline, &commands).await;
         for (key, outcome) in keys.into_iter().zip(outcomes) {
             match outcome {
-                Outcome::Answered(_) => {
+                Outcome::Replied(_) => {
                     self.required.borrow_mut().extend(is_kept.then(|| key.clone()));
                     self.allowed.borrow_mut().insert(key);
                 }
-                Outcome::Unknown => _ = self.doubtful.borrow_mut().insert(key),
+                Outcome::Unknown => _ = self.uncertain.borrow_mut().insert(key),
                 Outcome::Refused => {}
             }
         }
     }
 
-    /// Lists the database, while the cluster is healthy and quiet.
+    /// Checks the database's keys. The cluster must be healthy and idle.
     pub async fn audit(&self, world: &World) {
-        let client = Client::of_database(world, 1).await;
-        let listed = client.ask(world.host(), "KEYS *").await;
-        let listed = listed.answer().unwrap_or_default().split_whitespace().map(str::to_string);
+        let client = Client::for_database(world, 1).await;
+        let listed = client.send_one(world.random_host(), "KEYS *").await;
+        let listed = listed.reply().unwrap_or_default().split_whitespace().map(str::to_string);
         let found = BTreeSet::from_iter(listed);
         if let Some(key) = self.required.borrow().difference(&found).next() {
-            let promise = "a write after a clear is kept, and a refused clear deletes nothing";
-            world.history.broken(promise, SUBJECT, format!("lacks {key}"));
+            let guarantee = "a write after a clear is kept, and a refused clear deletes nothing";
+            world.history.record_violation(guarantee, SUBJECT, format!("lacks {key}"));
         }
-        let (allowed, doubtful) = (self.allowed.borrow(), self.doubtful.borrow());
-        if let Some(key) = found.difference(&allowed).find(|key| !doubtful.contains(*key)) {
-            world.history.broken("nothing comes back after a clear", SUBJECT, format!("has {key}"));
+        let (allowed, uncertain) = (self.allowed.borrow(), self.uncertain.borrow());
+        if let Some(key) = found.difference(&allowed).find(|key| !uncertain.contains(*key)) {
+            world.history.record_violation(
+                "nothing comes back after a clear",
+                SUBJECT,
+                format!("has {key}"),
+            );
         }
     }
 }

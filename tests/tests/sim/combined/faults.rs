@@ -1,37 +1,43 @@
-//! The faults of a round, and the way back to a healthy cluster.
+//! Injects the fault of a round, and restores the cluster to health afterwards.
 
 use std::time::Duration;
 
 use hyper::Method;
 use kvasir_storage::disk::memory::Crash;
-use kvasir_tests::sim::Conditions;
+use kvasir_tests::sim::NetworkConditions;
 use serde_json::json;
 use tokio::time::{Instant, sleep_until};
 
 use super::reuse;
 use super::world::{Phase, World};
-use crate::database::{Database, wait};
+use crate::database::{Database, sleep_secs};
 
 /// Long enough for gossip to declare a silent node down, so that fallback replicas are used.
 pub const DURATION: Duration = Duration::from_secs(15);
-/// Well below half of `reclaim.min_age`, which the manual asks of the skew.
+/// Well below half of `reclaim.min_age`, which is the manual's limit for clock skew.
 pub const SKEW_MS: u64 = 400;
-const JITTER: Conditions =
-    Conditions { loss_permille: 0, twice_permille: 0, delay_ms: 3, late_permille: 0, late_ms: 0 };
+const JITTER: NetworkConditions = NetworkConditions {
+    loss_permille: 0,
+    duplicate_permille: 0,
+    delay_ms: 3,
+    late_permille: 0,
+    late_ms: 0,
+};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// Two nodes are cut off from the others, among them all owners of a watched key.
+    /// Two nodes are cut off from the rest. Neither of the two owns the watched key.
     Partition,
-    /// One node is killed, and loses what it has not synced.
+    /// One node is killed and loses its unsynced writes.
     Crash,
-    /// All nodes are, at the same moment.
+    /// All nodes are killed at the same moment.
     PowerLoss,
     /// Nodes freeze for a second or two, each in the middle of a rename.
     Freezes,
-    /// Frames are lost, repeated and late, one link works in one direction, and clocks differ.
+    /// Frames are lost, duplicated and delayed, one link works in only one direction, and clocks
+    /// are skewed.
     BadNetwork,
-    /// A node joins, so partitions move, and clocks differ.
+    /// A node joins, so partitions move, while clocks are skewed.
     Moves,
 }
 
@@ -48,38 +54,38 @@ impl Fault {
 
 /// Gives each link its own delay. None comes near a timeout, so the cluster stays healthy.
 pub async fn vary_delays(world: &World) {
-    let weather = world.cluster.lock().await.weather.clone();
-    weather.set(JITTER);
-    let distant = world.host();
+    let network_faults = world.cluster.lock().await.network_faults.clone();
+    network_faults.set(JITTER);
+    let distant = world.random_host();
     for (from, to) in (0..world.hosts).flat_map(|from| (0..world.hosts).map(move |to| (from, to))) {
         let lag = world.random(if from == distant || to == distant { 4..10 } else { 0..3 });
-        weather.set_lag(from, to, Duration::from_millis(lag));
+        network_faults.set_lag(from, to, Duration::from_millis(lag));
     }
 }
 
-/// Causes a fault soon after the start of a phase, and repairs it at the end.
+/// Causes a fault soon after the start of a phase, and heals it at the end.
 pub async fn inject(phase: &Phase<'_>, fault: Fault, watched: &str) {
     let end = Instant::now() + DURATION;
-    phase.pause(200..1_500).await;
+    phase.random_sleep(200..1_500).await;
     match fault {
         Fault::Partition => partition(phase, watched).await,
-        Fault::Crash => kill(phase, &[phase.host()]).await,
+        Fault::Crash => kill(phase, &[phase.random_host()]).await,
         Fault::PowerLoss => {
-            phase.pause(2_000..6_000).await;
+            phase.random_sleep(2_000..6_000).await;
             kill(phase, &Vec::from_iter(0..phase.hosts)).await;
-            phase.pause(100..2_000).await;
-            repair(phase).await;
+            phase.random_sleep(100..2_000).await;
+            heal(phase).await;
         }
-        // The workload of renames calls `freeze`, since only it knows the moment.
+        // The rename workload calls `freeze` itself, to freeze a node during a rename.
         Fault::Freezes => return,
         Fault::BadNetwork => degrade_network(phase).await,
         Fault::Moves => join(phase).await,
     }
     phase.history.count(&format!("{fault:?}"), true);
     sleep_until(end).await;
-    let copies = total(phase, "kvasir_handoff_copies").await;
-    phase.history.count("writes on fallback replicas", copies);
-    repair(phase).await;
+    let fallback_replicas = sum_metric(phase, "kvasir_handoff_copies").await;
+    phase.history.count("writes on fallback replicas", fallback_replicas);
+    heal(phase).await;
 }
 
 async fn partition(phase: &Phase<'_>, watched: &str) {
@@ -107,9 +113,9 @@ async fn degrade_network(world: &World) {
     let (cluster, ends) = (world.cluster.lock().await, world.shuffled(0..world.hosts));
     world.history.note(format!("-- the network is bad, and cut from {} to {}", ends[0], ends[1]));
     cluster.cut_only([(ends[0], ends[1])].into());
-    cluster.weather.set(Conditions {
+    cluster.network_faults.set(NetworkConditions {
         loss_permille: 30,
-        twice_permille: 50,
+        duplicate_permille: 50,
         delay_ms: 30,
         late_permille: 10,
         late_ms: 8_000,
@@ -119,71 +125,71 @@ async fn degrade_network(world: &World) {
 
 fn skew_clocks(world: &World, cluster: &Database) {
     for host in 0..world.hosts {
-        cluster.clock_wrong_by(host, world.random(0..2 * SKEW_MS) as i64 - SKEW_MS as i64);
+        cluster.set_clock_skew(host, world.random(0..2 * SKEW_MS) as i64 - SKEW_MS as i64);
     }
 }
 
-/// Returns when the last partition has moved.
+/// Adds the extra host to the cluster, and waits until the last partition has moved.
 async fn join(world: &World) {
     world.history.note(format!("-- node {} joins", world.hosts));
     skew_clocks(world, &*world.cluster.lock().await);
     let node = &world.node_ids[world.hosts];
-    let (join, began) = (json!({ "id": "join", "kind": "join", "node": node }), Instant::now());
+    let (join, started) = (json!({ "id": "join", "kind": "join", "node": node }), Instant::now());
     loop {
         let cluster = world.cluster.lock().await;
-        let answer = cluster.admin(0, Method::POST, "/v1/operations", Some(join.clone())).await;
-        let text = answer.expect("a response").text();
+        let response = cluster.admin(0, Method::POST, "/v1/operations", Some(join.clone())).await;
+        let text = response.expect("a response").text();
         if text.contains(r#""state":"done""#) {
             return;
         }
-        assert!(began.elapsed().as_secs() < 120, "the join does not end: {text}");
+        assert!(started.elapsed().as_secs() < 120, "the join does not end: {text}");
         drop(cluster);
-        wait(1).await;
+        sleep_secs(1).await;
     }
 }
 
-/// Freezes a node for as long as `meanwhile` takes.
-pub async fn freeze<T>(world: &World, host: usize, meanwhile: impl Future<Output = T>) -> T {
+/// Freezes a node until `task` completes.
+pub async fn freeze<T>(world: &World, host: usize, task: impl Future<Output = T>) -> T {
     world.history.count(&format!("{:?}", Fault::Freezes), true);
     world.history.note(format!("-- node {host} freezes"));
     world.cluster.lock().await.pause(host, true);
-    let output = meanwhile.await;
+    let output = task.await;
     world.cluster.lock().await.pause(host, false);
     world.history.note(format!("-- node {host} goes on"));
     output
 }
 
-pub async fn repair(world: &World) {
+pub async fn heal(world: &World) {
     world.history.note("-- faults are repaired".to_string());
     let mut cluster = world.cluster.lock().await;
     cluster.heal();
-    cluster.weather.set(JITTER);
+    cluster.network_faults.set(JITTER);
     for host in 0..world.hosts {
-        cluster.clock_wrong_by(host, 0);
-        if !cluster.runs(host) {
+        cluster.set_clock_skew(host, 0);
+        if !cluster.is_running(host) {
             cluster.start(host);
         }
     }
 }
 
-/// The sum of a metric over the running nodes.
-async fn total(world: &World, metric: &str) -> u64 {
-    let (cluster, mut total) = (world.cluster.lock().await, 0);
-    for host in (0..=world.hosts).filter(|host| cluster.runs(*host)) {
-        total += cluster.metric(host, metric).await as u64;
+async fn sum_metric(world: &World, metric: &str) -> u64 {
+    let (cluster, mut sum) = (world.cluster.lock().await, 0);
+    for host in (0..=world.hosts).filter(|host| cluster.is_running(*host)) {
+        sum += cluster.metric(host, metric).await as u64;
     }
-    total
+    sum
 }
 
 /// Waits until late frames have arrived and hinted handoff is done.
-pub async fn settle(world: &World) {
-    let (before, began) = (world.cluster.lock().await.erased(), Instant::now());
-    wait(12).await;
-    while total(world, "kvasir_handoff_copies").await + total(world, "kvasir_handoff_hints").await
+pub async fn wait_until_healthy(world: &World) {
+    let (before, started) = (world.cluster.lock().await.erased(), Instant::now());
+    sleep_secs(12).await;
+    while sum_metric(world, "kvasir_handoff_copies").await
+        + sum_metric(world, "kvasir_handoff_hints").await
         > 0
     {
-        assert!(began.elapsed().as_secs() < 300, "handoff does not end");
-        wait(3).await;
+        assert!(started.elapsed().as_secs() < 300, "handoff does not end");
+        sleep_secs(3).await;
     }
     let erased = world.cluster.lock().await.erased() - before;
     world.history.count("erased records", erased);

@@ -1,35 +1,36 @@
-//! The record of a run: requests, faults, broken promises, and how often each feature was used.
+//! The record of a run: requests, faults, violated guarantees, and how often each feature was used.
+//!
+//! A *subject* is the key prefix shared by the keys of one test case.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
 use tokio::time::Instant;
 
-/// A report shows the last so many events of a subject.
-const SHOWN_MAX: usize = 120;
-/// How the note at the start of a phase begins.
-pub const PHASE: &str = "-- phase";
+/// Maximum number of a subject's most recent events in a report.
+const REPORT_EVENTS_MAX: usize = 120;
+/// Prefix of the note that starts a phase.
+pub const PHASE_PREFIX: &str = "-- phase";
 
 struct Event {
     start: Instant,
     end: Instant,
     text: String,
-    /// A phase or a fault, which concerns every subject.
+    /// Whether the event is a phase or a fault, and so concerns every subject.
     is_global: bool,
 }
 
 struct Violation {
-    /// The common prefix of the keys concerned.
     subject: String,
     detail: String,
     at: Instant,
 }
 
 pub struct History {
-    began: Instant,
+    started: Instant,
     ticks: Cell<u64>,
     events: RefCell<Vec<Event>>,
-    /// By promise.
+    /// Keyed by guarantee.
     violations: RefCell<BTreeMap<String, Vec<Violation>>>,
     counts: RefCell<BTreeMap<String, u64>>,
 }
@@ -37,7 +38,7 @@ pub struct History {
 impl History {
     pub fn new() -> Self {
         Self {
-            began: Instant::now(),
+            started: Instant::now(),
             ticks: Cell::new(0),
             events: RefCell::default(),
             violations: RefCell::default(),
@@ -45,14 +46,14 @@ impl History {
         }
     }
 
-    /// A logical time, which also orders what happens within one millisecond.
+    /// Advances and returns a logical clock, which also orders events within one millisecond.
     pub fn tick(&self) -> u64 {
         self.ticks.set(self.ticks.get() + 1);
         self.ticks.get()
     }
 
     /// Records a request that has just ended.
-    pub fn request(&self, start: Instant, text: String) {
+    pub fn record_request(&self, start: Instant, text: String) {
         self.events.borrow_mut().push(Event { start, end: Instant::now(), text, is_global: false });
     }
 
@@ -62,60 +63,64 @@ impl History {
         self.events.borrow_mut().push(Event { start: now, end: now, text, is_global: true });
     }
 
-    pub fn count(&self, what: &str, by: impl Into<u64>) {
-        *self.counts.borrow_mut().entry(what.to_string()).or_default() += by.into();
+    pub fn count(&self, name: &str, by: impl Into<u64>) {
+        *self.counts.borrow_mut().entry(name.to_string()).or_default() += by.into();
     }
 
     pub fn counts(&self) -> BTreeMap<String, u64> {
         self.counts.borrow().clone()
     }
 
-    /// Records a violation. The run goes on, so that one report names every broken promise.
-    pub fn broken(&self, promise: &str, subject: &str, detail: String) {
+    /// Records a violation. The run continues, so that one report lists every violated guarantee.
+    pub fn record_violation(&self, guarantee: &str, subject: &str, detail: String) {
         let violations = &mut *self.violations.borrow_mut();
-        let all = violations.entry(promise.to_string()).or_default();
+        let all = violations.entry(guarantee.to_string()).or_default();
         if all.iter().all(|earlier| earlier.subject != subject) {
             all.push(Violation { subject: subject.to_string(), detail, at: Instant::now() });
         }
     }
 
     fn line(&self, event: &Event) -> String {
-        let ms = |at: Instant| (at - self.began).as_millis();
+        let ms = |at: Instant| (at - self.started).as_millis();
         format!("  {:>6}..{:<6} {:.400}", ms(event.start), ms(event.end), event.text)
     }
 
-    /// All events, with their times in milliseconds.
+    /// Formats all events, with their times in milliseconds.
     pub fn lines(&self) -> Vec<String> {
         self.events.borrow().iter().map(|event| self.line(event)).collect()
     }
 
-    /// The requests that led to a violation, and the faults from the start of their first phase.
+    /// Formats the requests that led to a violation, and all faults since their first phase began.
     fn explain(&self, Violation { subject, at, .. }: &Violation) -> String {
         let events = self.events.borrow();
-        let is_own = |event: &&Event| event.start <= *at && event.text.contains(subject);
-        let first = events.iter().filter(is_own).map(|event| event.start).min().unwrap_or(*at);
-        let last = events.iter().rfind(is_own).map_or(*at, |event| event.end);
-        let phase = events.iter().rfind(|event| event.text.contains(PHASE) && event.start <= first);
-        let since = phase.map_or(self.began, |phase| phase.start);
+        let is_about_subject = |event: &&Event| event.start <= *at && event.text.contains(subject);
+        let first =
+            events.iter().filter(is_about_subject).map(|event| event.start).min().unwrap_or(*at);
+        let last = events.iter().rfind(is_about_subject).map_or(*at, |event| event.end);
+        let phase =
+            events.iter().rfind(|event| event.text.contains(PHASE_PREFIX) && event.start <= first);
+        let since = phase.map_or(self.started, |phase| phase.start);
         let is_fault = |event: &&Event| event.is_global && (since..=last).contains(&event.start);
-        let mut shown = Vec::from_iter(events.iter().filter(|one| is_own(one) || is_fault(one)));
-        shown.sort_by_key(|event| event.start);
-        let shown = shown[shown.len().saturating_sub(SHOWN_MAX)..].iter();
-        Vec::from_iter(shown.map(|event| self.line(event))).join("\n")
+        let mut relevant = Vec::from_iter(
+            events.iter().filter(|entry| is_about_subject(entry) || is_fault(entry)),
+        );
+        relevant.sort_by_key(|event| event.start);
+        let relevant = relevant[relevant.len().saturating_sub(REPORT_EVENTS_MAX)..].iter();
+        Vec::from_iter(relevant.map(|event| self.line(event))).join("\n")
     }
 
-    pub fn broken_promises(&self) -> Vec<String> {
+    pub fn violated_guarantees(&self) -> Vec<String> {
         self.violations.borrow().keys().cloned().collect()
     }
 
-    /// Each broken promise, with the history of its first violation. None if all were kept.
+    /// Lists each violated guarantee, if any, with the history of its first violation.
     pub fn report(&self) -> Option<String> {
         let violations = self.violations.borrow();
-        let sections = violations.iter().map(|(promise, all)| {
-            let subjects = Vec::from_iter(all.iter().map(|one| one.subject.as_str())).join(" ");
+        let sections = violations.iter().map(|(guarantee, all)| {
+            let subjects = Vec::from_iter(all.iter().map(|entry| entry.subject.as_str())).join(" ");
             let (first, history) = (&all[0], self.explain(&all[0]));
             format!(
-                "BROKEN: {promise}, for {subjects}\n  {} {}\n{history}\n",
+                "BROKEN: {guarantee}, for {subjects}\n  {} {}\n{history}\n",
                 first.subject, first.detail
             )
         });

@@ -1,7 +1,8 @@
-//! Counters, hashes and sets that live through all faults, and are written on every side of them.
+//! Counters, hashes and sets that persist through all faults and are written on both sides of a
+//! partition.
 //!
-//! Each increment counts once, added members stay and removed ones are gone. While the cluster is
-//! healthy, the answers are exact too.
+//! Each increment counts once, added members stay and removed members are gone. While the cluster
+//! is healthy, the replies are exact too.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,24 +10,24 @@ use std::ops::{Range, RangeInclusive};
 
 use futures_util::future::join_all;
 
-use super::client::{Batch, Outcome};
+use super::client::{BatchMode, Outcome};
 use super::snapshot::{Snapshot, fields};
 use super::world::{Phase, World};
 
 const EXACT: &str = "merging commands give exact answers while the cluster is healthy";
 const ONE_WRITE: &str = "a transaction on one key is one write";
 
-/// A write that was not refused, in logical time.
+/// The logical start and end time of a write that was not refused.
 #[derive(Clone, Copy)]
 struct Write {
     start: u64,
-    /// None if its outcome is unknown.
+    /// `None` if the outcome is unknown.
     end: Option<u64>,
 }
 
 impl Write {
-    fn ended(world: &World, start: u64, outcome: &Outcome) -> Option<Self> {
-        let end = outcome.answer().map(|_| world.history.tick());
+    fn from_outcome(world: &World, start: u64, outcome: &Outcome) -> Option<Self> {
+        let end = outcome.reply().map(|_| world.history.tick());
         (*outcome != Outcome::Refused).then_some(Self { start, end })
     }
 
@@ -48,7 +49,7 @@ struct Counter {
 }
 
 impl Counter {
-    /// The values that it can have had within a time.
+    /// Returns the range of values that the counter can have had within `during`.
     fn bounds(&self, during: &Range<u64>) -> RangeInclusive<u64> {
         let (increments, deletes) = (self.increments.borrow(), self.deletes.borrow());
         let count = |is_counted: &dyn Fn(Write) -> bool| {
@@ -69,21 +70,26 @@ impl Counter {
         let outcome = match self.is_hash {
             true => {
                 let both = ["left", "right"].map(|field| format!("HINCRBY {key} {field} 1"));
-                phase.client.send(phase.host(), Batch::Transaction, &both).await.remove(0)
+                phase
+                    .client
+                    .send(phase.random_host(), BatchMode::Transaction, &both)
+                    .await
+                    .remove(0)
             }
-            false => phase.client.ask(phase.host(), format!("INCR {key}")).await,
+            false => phase.client.send_one(phase.random_host(), format!("INCR {key}")).await,
         };
-        self.increments.borrow_mut().extend(Write::ended(phase, start, &outcome));
+        self.increments.borrow_mut().extend(Write::from_outcome(phase, start, &outcome));
         outcome
     }
 
     async fn compare_fields(&self, phase: &Phase<'_>) {
         if self.is_hash {
-            phase.pause(0..40).await;
-            let read = phase.client.ask(phase.host(), format!("HGETALL {}", self.key)).await;
-            let fields = fields("hash", read.answer().unwrap_or_default());
+            phase.random_sleep(0..40).await;
+            let read =
+                phase.client.send_one(phase.random_host(), format!("HGETALL {}", self.key)).await;
+            let fields = fields("hash", read.reply().unwrap_or_default());
             if fields.get("left") != fields.get("right") {
-                phase.history.broken(ONE_WRITE, &self.key, format!("{fields:?}"));
+                phase.history.record_violation(ONE_WRITE, &self.key, format!("{fields:?}"));
             }
         }
     }
@@ -93,40 +99,41 @@ impl Counter {
             let start = phase.history.tick();
             let increments = join_all((0..3).map(|_| self.increment(phase)));
             let (outcomes, ()) = tokio::join!(biased; increments, self.compare_fields(phase));
-            let answers = outcomes.iter().filter_map(|outcome| outcome.answer()?.parse().ok());
-            let answers = BTreeSet::<u64>::from_iter(answers);
+            let replies = outcomes.iter().filter_map(|outcome| outcome.reply()?.parse().ok());
+            let replies = BTreeSet::<u64>::from_iter(replies);
             if phase.is_healthy() {
-                let (least, most) = self.bounds(&(start..u64::MAX)).into_inner();
-                if answers.len() < 3 || answers.iter().any(|n| *n <= least || *n > most) {
-                    let detail = format!("{outcomes:?} are not distinct, above {least}, to {most}");
-                    phase.history.broken(EXACT, &self.key, detail);
+                let (min, max) = self.bounds(&(start..u64::MAX)).into_inner();
+                if replies.len() < 3 || replies.iter().any(|n| *n <= min || *n > max) {
+                    let detail = format!("{outcomes:?} are not distinct, above {min}, to {max}");
+                    phase.history.record_violation(EXACT, &self.key, detail);
                 }
             }
-            let what =
+            let counter_name =
                 if phase.is_healthy() { "exact increments" } else { "increments under faults" };
-            phase.history.count(what, answers.len() as u64);
-            phase.pause(300..1_500).await;
+            phase.history.count(counter_name, replies.len() as u64);
+            phase.random_sleep(300..1_500).await;
         }
     }
 
-    /// The next increments meet a tombstone, or its erasure, or nothing.
+    /// Deletes the counter. Depending on how far reclaim has got, the next increments find a
+    /// tombstone, a tombstone that only some owners have erased, or no record.
     async fn delete(&self, phase: &Phase<'_>) {
         let start = phase.history.tick();
-        let outcome = phase.client.ask(phase.host(), format!("DEL {}", self.key)).await;
-        self.deletes.borrow_mut().extend(Write::ended(phase, start, &outcome));
+        let outcome = phase.client.send_one(phase.random_host(), format!("DEL {}", self.key)).await;
+        self.deletes.borrow_mut().extend(Write::from_outcome(phase, start, &outcome));
         phase.history.count("deleted keys that were reused", outcome.is("1"));
     }
 
-    fn audit(&self, world: &World, found: &Snapshot, during: &Range<u64>) {
+    fn audit(&self, world: &World, snapshot: &Snapshot, during: &Range<u64>) {
         let (key, bounds) = (&self.key, self.bounds(during));
         let names = if self.is_hash { ["left", "right"] } else { ["", ""] };
-        let [left, right] = names.map(|name| found.number(key, name));
+        let [left, right] = names.map(|name| snapshot.number(key, name));
         if !bounds.contains(&left) {
-            let detail = format!("must be {bounds:?} {}", found.show(key));
-            world.history.broken("each increment counts exactly once", key, detail);
+            let detail = format!("must be {bounds:?} {}", snapshot.describe(key));
+            world.history.record_violation("each increment counts exactly once", key, detail);
         }
         if left != right {
-            world.history.broken(ONE_WRITE, key, found.show(key));
+            world.history.record_violation(ONE_WRITE, key, snapshot.describe(key));
         }
     }
 }
@@ -150,17 +157,19 @@ impl Collection {
             true => format!("HSET {key} m{start} 1"),
             false => format!("SADD {key} m{start}"),
         };
-        let outcome = phase.client.ask(phase.host(), command).await;
-        let member = Member { added: Write::ended(phase, start, &outcome), removed: None };
+        let outcome = phase.client.send_one(phase.random_host(), command).await;
+        let member = Member { added: Write::from_outcome(phase, start, &outcome), removed: None };
         self.members.borrow_mut().insert(format!("m{start}"), member);
         outcome
     }
 
     async fn remove(&self, phase: &Phase<'_>, name: String) -> Outcome {
         let (verb, start) = (if self.is_hash { "HDEL" } else { "SREM" }, phase.history.tick());
-        let outcome = phase.client.ask(phase.host(), format!("{verb} {} {name}", self.key)).await;
-        let mut removed = Write::ended(phase, start, &outcome);
-        // A remove that has not seen the add is concurrent with it, and loses.
+        let outcome =
+            phase.client.send_one(phase.random_host(), format!("{verb} {} {name}", self.key)).await;
+        let mut removed = Write::from_outcome(phase, start, &outcome);
+        // A remove that did not reply 1 has not seen the add, so the member may survive. Treat its
+        // outcome as unknown.
         removed.iter_mut().filter(|_| !outcome.is("1")).for_each(|write| write.end = None);
         self.members.borrow_mut().get_mut(&name).expect("a member").removed = removed;
         phase.history.count("removed members", outcome.is("1"));
@@ -173,37 +182,49 @@ impl Collection {
                 && !member.removed.is_some_and(|write| write.is_possible(during))
         };
         let members = self.members.borrow();
-        members.iter().filter(|(_, one)| is_present(one)).map(|(name, _)| name.clone()).collect()
+        members
+            .iter()
+            .filter(|(_, member)| is_present(member))
+            .map(|(name, _)| name.clone())
+            .collect()
     }
 
     async fn run(&self, phase: &Phase<'_>) {
         while !phase.is_over() {
-            let doomed = phase.shuffled(self.present(&(u64::MAX..u64::MAX))).pop();
+            let to_remove = phase.shuffled(self.present(&(u64::MAX..u64::MAX))).pop();
             let (mut outcomes, removed) = tokio::join!(
                 biased;
                 join_all((0..2).map(|_| self.add(phase))),
-                join_all(doomed.map(|name| self.remove(phase, name))),
+                join_all(to_remove.map(|name| self.remove(phase, name))),
             );
             outcomes.extend(removed);
             if phase.is_healthy() && !outcomes.iter().all(|outcome| outcome.is("1")) {
-                phase.history.broken(EXACT, &self.key, format!("{outcomes:?} are not all 1"));
+                phase.history.record_violation(
+                    EXACT,
+                    &self.key,
+                    format!("{outcomes:?} are not all 1"),
+                );
             }
-            phase.pause(300..1_500).await;
+            phase.random_sleep(300..1_500).await;
         }
     }
 
-    fn audit(&self, world: &World, found: &Snapshot, during: &Range<u64>) {
-        let (found, members) = (found.fields(&self.key), self.members.borrow());
-        for name in self.present(during).into_iter().filter(|name| !found.contains_key(name)) {
-            world.history.broken("an added member stays", &self.key, format!("lacks {name}"));
+    fn audit(&self, world: &World, snapshot: &Snapshot, during: &Range<u64>) {
+        let (snapshot, members) = (snapshot.fields(&self.key), self.members.borrow());
+        for name in self.present(during).into_iter().filter(|name| !snapshot.contains_key(name)) {
+            world.history.record_violation(
+                "an added member stays",
+                &self.key,
+                format!("lacks {name}"),
+            );
         }
         let may_exist = |member: &Member| {
             member.added.is_some_and(|write| write.is_possible(during))
                 && !member.removed.is_some_and(|write| write.is_certain(during))
         };
-        for name in found.keys().filter(|name| !members.get(*name).is_some_and(may_exist)) {
-            let promise = "a removed or refused member is absent";
-            world.history.broken(promise, &self.key, format!("has {name}"));
+        for name in snapshot.keys().filter(|name| !members.get(*name).is_some_and(may_exist)) {
+            let guarantee = "a removed or refused member is absent";
+            world.history.record_violation(guarantee, &self.key, format!("has {name}"));
         }
     }
 }
@@ -219,13 +240,13 @@ pub struct Merging {
 impl Merging {
     pub fn new(world: &World) -> Self {
         let counter = |is_hash| Counter {
-            key: world.subject("counter"),
+            key: world.new_subject("counter"),
             is_hash,
             increments: RefCell::default(),
             deletes: RefCell::default(),
         };
         let collection = |is_hash| Collection {
-            key: world.subject("members"),
+            key: world.new_subject("members"),
             is_hash,
             members: RefCell::default(),
         };
@@ -242,7 +263,7 @@ impl Merging {
                 counter.run(phase).await;
                 counter.delete(phase).await;
             } else if phase.random(0..2) == 0 {
-                // Otherwise the tombstone is left to reclaim.
+                // In the other half of the faulty phases, reclaim gets to erase the tombstone.
                 counter.run(phase).await;
             }
         };
@@ -254,13 +275,13 @@ impl Merging {
         );
     }
 
-    /// Checks what was read of these keys within a logical time.
-    pub fn audit(&self, world: &World, found: &Snapshot, during: &Range<u64>) {
+    /// Checks these keys in a snapshot that was taken within the logical time `during`.
+    pub fn audit(&self, world: &World, snapshot: &Snapshot, during: &Range<u64>) {
         for counter in self.counters.iter().chain(&self.reused) {
-            counter.audit(world, found, during);
+            counter.audit(world, snapshot, during);
         }
         for collection in &self.collections {
-            collection.audit(world, found, during);
+            collection.audit(world, snapshot, during);
         }
     }
 }

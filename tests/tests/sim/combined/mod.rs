@@ -1,10 +1,10 @@
 //! All features at once, with default bucket settings, on five or six nodes that erase tombstones
 //! within seconds.
 //!
-//! A run has one round for each kind of fault. A round is a healthy phase, whose uneven link delays
-//! make requests race, then a faulty phase, then an audit of the healed cluster. Every workload
-//! runs in both phases and checks what the manual promises for that phase. `KVASIR_SEEDS` sets the
-//! number of runs, and `KVASIR_FIRST_SEED` the first.
+//! A run has one round for each kind of fault. A round has a healthy phase, whose uneven link
+//! delays make requests race, then a faulty phase, then an audit that reads every key of the healed
+//! cluster. Every workload runs in both phases and checks the manual's guarantees for that phase.
+//! `KVASIR_SEEDS` sets the number of runs, and `KVASIR_FIRST_SEED` the first seed.
 
 mod atomic;
 mod backups;
@@ -40,10 +40,10 @@ use self::snapshot::Snapshot;
 use self::watches::Watches;
 use self::world::{Phase, World};
 
-const HEALTHY: Duration = Duration::from_secs(4);
+const HEALTHY_DURATION: Duration = Duration::from_secs(4);
 
-/// What the runs of a test must have done, besides every fault.
-const EXERCISED: &[&str] = &[
+/// The cases that a test's runs must exercise, in addition to every fault.
+const REQUIRED_COVERAGE: &[&str] = &[
     "additions under a lock",
     "contended locks",
     "ordered pairs that a reader saw",
@@ -67,8 +67,8 @@ const EXERCISED: &[&str] = &[
     "renames that were overtaken",
     "clears through the cluster document",
     "clears key by key",
-    "changes told to watchers",
-    "deletes told to watchers",
+    "changes seen by watchers",
+    "deletes seen by watchers",
     "reads that reached no owner",
     "restored keys",
     "refused requests",
@@ -85,7 +85,7 @@ struct Workloads {
 }
 
 impl Workloads {
-    async fn phase(&self, phase: &Phase<'_>, watches: &Watches) {
+    async fn run_phase(&self, phase: &Phase<'_>, watches: &Watches) {
         let workloads = [
             ordering::run(phase).boxed_local(),
             atomic::run(phase).boxed_local(),
@@ -98,17 +98,17 @@ impl Workloads {
         join_all(workloads).await;
     }
 
-    async fn round(&self, world: &World, fault: Fault) {
+    async fn run_round(&self, world: &World, fault: Fault) {
         let watches = Watches::create(world).await;
         let phases = async {
             faults::vary_delays(world).await;
-            self.phase(&Phase::begin(world, None, HEALTHY).await, &watches).await;
+            self.run_phase(&Phase::begin(world, None, HEALTHY_DURATION).await, &watches).await;
             self.clears.audit(world).await;
             let phase = Phase::begin(world, Some(fault), faults::DURATION).await;
             let faulty = async {
                 let injected = faults::inject(&phase, fault, &watches.constant);
-                tokio::join!(biased; self.phase(&phase, &watches), injected);
-                faults::settle(world).await;
+                tokio::join!(biased; self.run_phase(&phase, &watches), injected);
+                faults::wait_until_healthy(world).await;
             };
             tokio::join!(biased; faulty, self.backups.run(world));
         };
@@ -122,8 +122,8 @@ impl Workloads {
         }
     }
 
-    /// Checks a database that must hold what database 0 held at some time within `during`, key by
-    /// key. Returns the number of its keys.
+    /// Checks that each key in `database` has a state that it had in database 0 at some logical
+    /// time within `during`. Returns the number of keys.
     async fn audit(&self, world: &World, database: u8, during: Range<u64>) -> usize {
         let snapshot = Snapshot::read(world, database).await;
         world.check_claims(&snapshot, during.start);
@@ -139,14 +139,14 @@ async fn simulate(seed: u64, planted: Planted) -> History {
         clears: Clears::new(&world).await,
         backups: Backups::new().await,
     };
-    let began = Instant::now();
+    let started = Instant::now();
     for crashes in [false, true] {
         reuse::during_erasure(&world, crashes).await;
     }
     for fault in world.shuffled(Fault::ALL) {
-        workloads.round(&world, fault).await;
+        workloads.run_round(&world, fault).await;
     }
-    println!("seed {seed}: {} nodes, {} s", world.hosts, began.elapsed().as_secs());
+    println!("seed {seed}: {} nodes, {} s", world.hosts, started.elapsed().as_secs());
     world.history
 }
 
@@ -160,14 +160,14 @@ fn check(seeds: Range<u64>) {
                  cargo test --test sim combined::all_features"
             );
         }
-        for (what, count) in history.counts() {
-            *totals.entry(what).or_default() += count;
+        for (name, count) in history.counts() {
+            *totals.entry(name).or_default() += count;
         }
     }
     println!("{totals:#?}");
-    let wanted = EXERCISED.iter().map(ToString::to_string);
-    let wanted = wanted.chain(Fault::ALL.map(|fault| format!("{fault:?}")));
-    let missing = Vec::from_iter(wanted.filter(|what| totals.get(what).is_none_or(|n| *n == 0)));
+    let required = REQUIRED_COVERAGE.iter().map(ToString::to_string);
+    let required = required.chain(Fault::ALL.map(|fault| format!("{fault:?}")));
+    let missing = Vec::from_iter(required.filter(|name| totals.get(name).is_none_or(|n| *n == 0)));
     assert!(missing.is_empty(), "never exercised: {missing:?}");
 }
 
@@ -178,28 +178,31 @@ fn seeds(first: u64, count: u64) -> Range<u64> {
 }
 
 #[test]
-fn all_features_keep_their_promises() {
+fn all_features_keep_their_guarantees() {
     check(seeds(0, 1));
 }
 
 #[test]
 #[ignore = "long simulation: tests/run slow"]
-fn more_seeds_keep_them_too() {
+fn guarantees_hold_for_more_seeds() {
     check(seeds(1, 8));
 }
 
 #[test]
 #[ignore = "long simulation: tests/run slow"]
-fn each_fault_of_expiry_is_found_without_the_timeline() {
-    let broken = run(simulate(0, Planted::bug(Bug::NoTimeline))).broken_promises();
-    for promise in [reuse::ERASING, reuse::ERASED, reuse::INCREMENTS, reuse::ENDED] {
-        assert!(broken.iter().any(|one| one == promise), "`{promise}` is not among {broken:?}");
+fn expiry_violations_are_detected_without_timeline() {
+    let broken = run(simulate(0, Planted::bug(Bug::NoTimeline))).violated_guarantees();
+    for guarantee in [reuse::ERASING, reuse::ERASED, reuse::INCREMENTS, reuse::ENDED] {
+        assert!(
+            broken.iter().any(|name| name == guarantee),
+            "`{guarantee}` is not among {broken:?}"
+        );
     }
 }
 
 #[test]
 #[ignore = "long simulation: tests/run slow"]
-fn a_seed_replays_the_same_history() {
+fn same_seed_replays_same_history() {
     let [first, second] = [0, 0].map(|seed| run(simulate(seed, Planted::default())).lines());
     assert_eq!(first.iter().zip(&second).find(|(first, second)| first != second), None);
     assert_eq!(first.len(), second.len());

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::client::{Batch, Client, Outcome};
+use super::client::{BatchMode, Client, Outcome};
 use super::world::World;
 
 /// The fields of a hash, or the members of a set with empty values. A string is the field "".
@@ -22,14 +22,15 @@ pub struct Snapshot {
 
 impl Snapshot {
     pub async fn read(world: &World, database: u8) -> Self {
-        let client = Client::of_database(world, database).await.unrecorded();
-        let answer = |outcome: &Outcome| outcome.answer().unwrap_or_default().to_string();
-        let keys = answer(&client.ask(world.host(), "KEYS *").await);
+        let client = Client::for_database(world, database).await.unrecorded();
+        let reply_text = |outcome: &Outcome| outcome.reply().unwrap_or_default().to_string();
+        let keys = reply_text(&client.send_one(world.random_host(), "KEYS *").await);
         let (keys, mut entries) = (Vec::from_iter(keys.split_whitespace()), BTreeMap::new());
         for keys in keys.chunks(50) {
             let read = async |commands: Vec<String>| {
-                let outcomes = client.send(world.host(), Batch::Pipeline, &commands).await;
-                Vec::from_iter(outcomes.iter().map(answer))
+                let outcomes =
+                    client.send(world.random_host(), BatchMode::Pipeline, &commands).await;
+                Vec::from_iter(outcomes.iter().map(reply_text))
             };
             let kinds = read(keys.iter().map(|key| format!("TYPE {key}")).collect()).await;
             let commands = keys.iter().zip(&kinds).flat_map(|(key, kind)| {
@@ -63,7 +64,7 @@ impl Snapshot {
         self.entries.get(key).map(|entry| entry.fields.clone()).unwrap_or_default()
     }
 
-    /// A counter, or one in a hash; 0 if it does not exist.
+    /// Returns a string counter, or a counter in a hash field. Returns 0 if it does not exist.
     pub fn number(&self, key: &str, field: &str) -> u64 {
         self.fields(key).get(field).map_or(0, |value| value.parse().expect("a counter"))
     }
@@ -72,8 +73,8 @@ impl Snapshot {
         self.entries.get(key)?.expires
     }
 
-    /// The keys with a prefix, for a report.
-    pub fn show(&self, prefix: &str) -> String {
+    /// Formats the keys with this prefix for a report.
+    pub fn describe(&self, prefix: &str) -> String {
         let entries = self.entries.iter().filter(|(key, _)| key.starts_with(prefix));
         format!("in database {}: {:?}", self.database, BTreeMap::from_iter(entries))
     }

@@ -1,74 +1,78 @@
-//! Watchers on every node follow keys through a round. They reach the newest state, and are never
-//! told of a value that was not written or a delete that did not happen.
+//! Watchers on every node follow keys through a healthy and a faulty phase. They reach the newest
+//! state, and never see a value that was not written or a delete that did not happen.
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use hyper::Method;
-use kvasir_tests::load::http::{Answer, Ask};
+use kvasir_tests::load::http::{HttpRequest, HttpResponse};
 use tokio::time::{Instant, sleep};
 
 use super::client::Client;
 use super::world::{Phase, World};
-use crate::database::wait;
+use crate::database::sleep_secs;
 
 const CONTEXT: &str = "x-kvasir-context";
-/// The `wait` of each request. A change whose notifications are lost is found at its end.
+/// The `wait` of each request. A change whose notifications are lost is found when the wait ends.
 const WAIT: Duration = Duration::from_secs(10);
 
-/// How a key comes to its end.
+/// How a key is removed.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Ending {
+enum Removal {
     Delete,
     Expiry,
     Rename,
-    /// Of a bucket of its own, which keeps siblings.
+    /// The key has its own bucket in `siblings` mode, which is cleared.
     Clear,
 }
 
-struct Watched {
+struct WatchedKey {
     key: String,
     path: String,
-    /// Its values are the numbers up to this one.
+    /// The newest value. All written values are numbers up to this one.
     version: Cell<u64>,
-    may_be_gone: Cell<bool>,
-    /// What each node's watcher was last told; None for 404.
-    told: RefCell<Vec<Option<u64>>>,
+    may_be_removed: Cell<bool>,
+    /// The last value that each node's watcher received, or `None` for a 404.
+    last_seen: RefCell<Vec<Option<u64>>>,
 }
 
 pub struct Watches {
     /// The key that never changes.
     pub constant: String,
-    /// That key, one that is overwritten, and one that ends.
-    watched: [Watched; 3],
-    ending: Ending,
+    /// The constant key, a key that is overwritten, and a key that is removed.
+    watched: [WatchedKey; 3],
+    removal: Removal,
 }
 
 impl Watches {
     pub async fn create(world: &World) -> Self {
-        let ending = world.pick(&[Ending::Delete, Ending::Expiry, Ending::Rename, Ending::Clear]);
-        let watched = [false, false, ending == Ending::Clear].map(|has_own_bucket| {
-            let key = world.subject("watched");
+        let removal =
+            world.pick(&[Removal::Delete, Removal::Expiry, Removal::Rename, Removal::Clear]);
+        let watched = [false, false, removal == Removal::Clear].map(|has_own_bucket| {
+            let key = world.new_subject("watched");
             let bucket = if has_own_bucket { key.trim_end_matches(':') } else { "redis-0" };
-            Watched {
+            WatchedKey {
                 path: format!("/v1/kv/{bucket}/{key}"),
                 key,
                 version: Cell::new(0),
-                may_be_gone: Cell::new(false),
-                told: RefCell::new(vec![Some(0); world.hosts]),
+                may_be_removed: Cell::new(false),
+                last_seen: RefCell::new(vec![Some(0); world.hosts]),
             }
         });
         let client = Client::new(world).await;
-        for Watched { path, .. } in &watched {
-            let put = Ask { body: "0".into(), ..Ask::new(Method::PUT, path) };
-            assert_eq!(client.http(world.host(), put).await.map(|put| put.status), Some(204));
+        for WatchedKey { path, .. } in &watched {
+            let put = HttpRequest { body: "0".into(), ..HttpRequest::new(Method::PUT, path) };
+            assert_eq!(
+                client.http(world.random_host(), put).await.map(|put| put.status),
+                Some(204)
+            );
         }
-        Self { constant: watched[0].key.clone(), watched, ending }
+        Self { constant: watched[0].key.clone(), watched, removal }
     }
 
     pub async fn change(&self, phase: &Phase<'_>) {
-        let endings = usize::from(!phase.is_healthy());
+        let removals = usize::from(!phase.is_healthy());
         let reads = async {
             sleep(phase.length * 3 / 4).await;
             join_all((0..phase.hosts).map(|host| self.read_constant(phase, host))).await;
@@ -76,45 +80,51 @@ impl Watches {
         tokio::join!(
             biased;
             phase.scatter(4, async || self.overwrite(phase, &phase.client).await),
-            phase.scatter(endings, async || self.end(phase, &phase.client).await),
+            phase.scatter(removals, async || self.remove(phase, &phase.client).await),
             reads,
         );
     }
 
-    /// A plain read may miss the key, but then says that too few owners took part.
+    /// Reads the constant key. A read may miss it only if the response shows that a minority of the
+    /// owners took part.
     async fn read_constant(&self, phase: &Phase<'_>, host: usize) {
-        let Watched { key, path, .. } = &self.watched[0];
-        let read = phase.client.http(host, Ask::new(Method::GET, path)).await;
+        let WatchedKey { key, path, .. } = &self.watched[0];
+        let read = phase.client.http(host, HttpRequest::new(Method::GET, path)).await;
         let Some(read) = read.filter(|read| read.status == 404) else { return };
         let owners = read.header("x-kvasir-owners");
         phase.history.count("reads that reached no owner", owners == Some("0/3"));
         if !matches!(owners, Some("0/3" | "1/3")) {
-            let promise = "a read by a majority of the owners sees every acknowledged write";
-            phase.history.broken(promise, key, format!("404 on node {host}, owners: {owners:?}"));
+            let guarantee = "a read by a majority of the owners sees every acknowledged write";
+            phase.history.record_violation(
+                guarantee,
+                key,
+                format!("404 on node {host}, owners: {owners:?}"),
+            );
         }
     }
 
     async fn overwrite(&self, world: &World, client: &Client<'_>) {
-        let Watched { key, version, .. } = &self.watched[1];
+        let WatchedKey { key, version, .. } = &self.watched[1];
         version.set(version.get() + 1);
-        client.ask(world.host(), format!("SET {key} {}", version.get())).await;
+        client.send_one(world.random_host(), format!("SET {key} {}", version.get())).await;
     }
 
-    async fn end(&self, world: &World, client: &Client<'_>) {
-        let (Watched { key, may_be_gone, .. }, host) = (&self.watched[2], world.host());
-        may_be_gone.set(true);
-        match self.ending {
-            Ending::Delete => _ = client.ask(host, format!("DEL {key}")).await,
-            Ending::Expiry => _ = client.ask(host, format!("PEXPIRE {key} 300")).await,
-            Ending::Rename => _ = client.ask(host, format!("RENAME {key} {key}new")).await,
-            Ending::Clear => {
+    async fn remove(&self, world: &World, client: &Client<'_>) {
+        let (WatchedKey { key, may_be_removed, .. }, host) =
+            (&self.watched[2], world.random_host());
+        may_be_removed.set(true);
+        match self.removal {
+            Removal::Delete => _ = client.send_one(host, format!("DEL {key}")).await,
+            Removal::Expiry => _ = client.send_one(host, format!("PEXPIRE {key} 300")).await,
+            Removal::Rename => _ = client.send_one(host, format!("RENAME {key} {key}new")).await,
+            Removal::Clear => {
                 let path = format!("/v1/buckets/{}/clear", key.trim_end_matches(':'));
-                client.http(host, Ask::new(Method::POST, path)).await;
+                client.http(host, HttpRequest::new(Method::POST, path)).await;
             }
         }
     }
 
-    /// Watches from every node while `phases` run. These leave the cluster healthy.
+    /// Watches from every node while `phases` runs. `phases` must leave the cluster healthy.
     pub async fn follow_during(&self, world: &World, phases: impl Future<Output = ()>) {
         let watchers = self
             .watched
@@ -127,22 +137,28 @@ impl Watches {
         }
     }
 
-    /// Gives each key a state that is certain, and waits until every watcher has reached it.
+    /// Puts each key into a known state, and waits until every watcher has reached it.
     async fn finish(&self, world: &World) {
         let client = Client::new(world).await;
         self.overwrite(world, &client).await;
-        let read = client.http(world.host(), Ask::new(Method::GET, &self.watched[2].path)).await;
+        let read = client
+            .http(world.random_host(), HttpRequest::new(Method::GET, &self.watched[2].path))
+            .await;
         if read.is_none_or(|read| read.status != 404) {
-            self.end(world, &client).await;
+            self.remove(world, &client).await;
         }
-        let until = Instant::now() + WAIT + Duration::from_secs(2);
-        for Watched { key, version, may_be_gone, told, .. } in &self.watched {
-            let newest = (!may_be_gone.get()).then(|| version.get());
-            while told.borrow().iter().any(|told| *told != newest) {
-                if Instant::now() > until {
+        let deadline = Instant::now() + WAIT + Duration::from_secs(2);
+        for WatchedKey { key, version, may_be_removed, last_seen, .. } in &self.watched {
+            let newest = (!may_be_removed.get()).then(|| version.get());
+            while last_seen.borrow().iter().any(|last_seen| *last_seen != newest) {
+                if Instant::now() > deadline {
                     let detail =
-                        format!("is {newest:?}, but the watchers have {:?}", told.borrow());
-                    world.history.broken("a watcher reaches the newest state", key, detail);
+                        format!("is {newest:?}, but the watchers have {:?}", last_seen.borrow());
+                    world.history.record_violation(
+                        "a watcher reaches the newest state",
+                        key,
+                        detail,
+                    );
                     break;
                 }
                 sleep(Duration::from_millis(200)).await;
@@ -151,49 +167,54 @@ impl Watches {
     }
 }
 
-impl Watched {
-    /// Repeats the request as the manual says: with the context and `ETag` of the last state.
+impl WatchedKey {
+    /// Watches forever, sending the last response's context and `ETag` as the manual describes.
     async fn follow(&self, world: &World, host: usize) {
-        let (client, mut last) = (Client::new(world).await, None::<Answer>);
+        let (client, mut last) = (Client::new(world).await, None::<HttpResponse>);
         loop {
-            let mut ask = Ask::new(Method::GET, &self.path);
+            let mut request = HttpRequest::new(Method::GET, &self.path);
             if let Some(last) = &last {
-                ask.path += &format!("?wait={}s", WAIT.as_secs());
+                request.path += &format!("?wait={}s", WAIT.as_secs());
                 for (from, to) in [(CONTEXT, CONTEXT), ("etag", "if-none-match")] {
-                    ask.headers.extend(last.header(from).map(|value| (to, value.to_string())));
+                    request.headers.extend(last.header(from).map(|value| (to, value.to_string())));
                 }
             }
-            match client.http(host, ask).await {
-                Some(answer) if answer.status == 304 => {}
-                Some(answer) if matches!(answer.status, 200 | 404) => {
-                    self.judge(world, host, &answer);
-                    last = Some(answer);
+            match client.http(host, request).await {
+                Some(response) if response.status == 304 => {}
+                Some(response) if matches!(response.status, 200 | 404) => {
+                    self.check_response(world, host, &response);
+                    last = Some(response);
                 }
-                Some(answer) if !matches!(answer.status, 503 | 504) => {
-                    let promise = "a watch fails only with 503 or 504";
-                    world.history.broken(promise, &self.key, answer.text());
-                    wait(1).await;
+                Some(response) if !matches!(response.status, 503 | 504) => {
+                    let guarantee = "a watch fails only with 503 or 504";
+                    world.history.record_violation(guarantee, &self.key, response.text());
+                    sleep_secs(1).await;
                 }
-                _ => wait(1).await,
+                _ => sleep_secs(1).await,
             }
         }
     }
 
-    fn judge(&self, world: &World, host: usize, answer: &Answer) {
+    fn check_response(&self, world: &World, host: usize, response: &HttpResponse) {
         let history = &world.history;
-        let told = (answer.status == 200).then(|| answer.text().parse().unwrap_or(u64::MAX));
-        let before = std::mem::replace(&mut self.told.borrow_mut()[host], told);
-        match told {
-            None if self.may_be_gone.get() => history.count("deletes told to watchers", true),
+        let observed =
+            (response.status == 200).then(|| response.text().parse().unwrap_or(u64::MAX));
+        let before = std::mem::replace(&mut self.last_seen.borrow_mut()[host], observed);
+        match observed {
+            None if self.may_be_removed.get() => history.count("deletes seen by watchers", true),
             None => {
-                let promise = "a watcher is never told of a delete that did not happen";
-                history.broken(promise, &self.key, format!("404 on node {host}"));
+                let guarantee = "a watcher never sees a delete that did not happen";
+                history.record_violation(guarantee, &self.key, format!("404 on node {host}"));
             }
             Some(version) if version > self.version.get() => {
-                let promise = "a watcher is told only of values that were written";
-                history.broken(promise, &self.key, format!("{} on node {host}", answer.text()));
+                let guarantee = "a watcher sees only values that were written";
+                history.record_violation(
+                    guarantee,
+                    &self.key,
+                    format!("{} on node {host}", response.text()),
+                );
             }
-            Some(_) => history.count("changes told to watchers", told != before),
+            Some(_) => history.count("changes seen by watchers", observed != before),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What the workloads share: the cluster, the seeded choices, the phase, and claims about keys.
+//! State that the workloads share: the cluster, the seeded RNG, the phase, and claims about keys.
 
 use std::cell::{Cell, RefCell};
 use std::ops::{Deref, Range};
@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use super::client::Client;
 use super::faults::Fault;
-use super::history::{History, PHASE};
+use super::history::{History, PHASE_PREFIX};
 use super::snapshot::Snapshot;
 use crate::database::Database;
 
@@ -26,22 +26,23 @@ const SETTINGS: &[&str] = &[
     "storage.memtable_bytes=64KiB",
 ];
 
-/// What must be true of some keys that nobody writes any more, in every later audit and backup.
+/// A condition on keys that receive no more writes. It must hold in every later audit and backup.
 struct Claim {
     since: u64,
-    promise: &'static str,
+    guarantee: &'static str,
     subject: String,
-    holds: Box<dyn Fn(&Snapshot) -> bool>,
+    predicate: Box<dyn Fn(&Snapshot) -> bool>,
 }
 
 pub struct World {
     pub cluster: Mutex<Database>,
-    /// Those that clients use and that faults hit. One more joins the cluster during the run.
+    /// The number of hosts that clients use and that faults affect. One more host joins the cluster
+    /// during the run.
     pub hosts: usize,
-    /// By host.
+    /// Indexed by host.
     pub node_ids: Vec<String>,
     pub history: History,
-    /// False from the start of a faulty phase until the cluster has settled.
+    /// False from the start of a faulty phase until the cluster has recovered.
     pub is_healthy: Cell<bool>,
     rng: RefCell<SmallRng>,
     claims: RefCell<Vec<Claim>>,
@@ -80,46 +81,55 @@ impl World {
         all
     }
 
-    pub fn host(&self) -> usize {
+    pub fn random_host(&self) -> usize {
         self.random(0..self.hosts as u64) as usize
     }
 
-    pub async fn pause(&self, ms: Range<u64>) {
+    pub async fn random_sleep(&self, ms: Range<u64>) {
         sleep(Duration::from_millis(self.random(ms))).await;
     }
 
-    /// A prefix for keys that have never been used.
-    pub fn subject(&self, workload: &str) -> String {
+    /// Returns a new subject: an unused prefix for the keys of one test case.
+    pub fn new_subject(&self, workload: &str) -> String {
         format!("{workload}{}:", self.history.tick())
     }
 
     pub fn claim(
         &self,
-        promise: &'static str,
+        guarantee: &'static str,
         subject: &str,
-        holds: impl Fn(&Snapshot) -> bool + 'static,
+        predicate: impl Fn(&Snapshot) -> bool + 'static,
     ) {
         let (since, subject) = (self.history.tick(), subject.to_string());
-        self.claims.borrow_mut().push(Claim { since, promise, subject, holds: Box::new(holds) });
+        self.claims.borrow_mut().push(Claim {
+            since,
+            guarantee,
+            subject,
+            predicate: Box::new(predicate),
+        });
     }
 
     /// Checks the claims that were made before a logical time.
     pub fn check_claims(&self, snapshot: &Snapshot, before: u64) {
         for claim in self.claims.borrow().iter().filter(|claim| claim.since < before) {
-            if !(claim.holds)(snapshot) {
-                self.history.broken(claim.promise, &claim.subject, snapshot.show(&claim.subject));
+            if !(claim.predicate)(snapshot) {
+                self.history.record_violation(
+                    claim.guarantee,
+                    &claim.subject,
+                    snapshot.describe(&claim.subject),
+                );
             }
         }
     }
 }
 
-/// A stretch of time in which workloads begin requests. It ends when all are answered.
+/// A period in which workloads start requests. It ends when all of them have completed.
 pub struct Phase<'a> {
     world: &'a World,
     pub client: Client<'a>,
     pub fault: Option<Fault>,
     pub length: Duration,
-    began: Instant,
+    started: Instant,
 }
 
 impl Deref for Phase<'_> {
@@ -134,10 +144,10 @@ impl<'a> Phase<'a> {
     pub async fn begin(world: &'a World, fault: Option<Fault>, length: Duration) -> Self {
         world.is_healthy.set(fault.is_none());
         world.history.note(match fault {
-            Some(fault) => format!("{PHASE} with a fault: {fault:?}"),
-            None => format!("{PHASE} without faults"),
+            Some(fault) => format!("{PHASE_PREFIX} with a fault: {fault:?}"),
+            None => format!("{PHASE_PREFIX} without faults"),
         });
-        Self { world, client: Client::new(world).await, fault, length, began: Instant::now() }
+        Self { world, client: Client::new(world).await, fault, length, started: Instant::now() }
     }
 
     pub fn is_healthy(&self) -> bool {
@@ -145,14 +155,14 @@ impl<'a> Phase<'a> {
     }
 
     pub fn is_over(&self) -> bool {
-        self.began.elapsed() >= self.length
+        self.started.elapsed() >= self.length
     }
 
-    /// Starts an episode so many times, at random moments of the phase. Episodes overlap, so one
-    /// that waits for a timeout holds up no other.
+    /// Starts `episode` at `count` random moments of the phase. Episodes run concurrently, so one
+    /// that waits for a timeout does not delay the others.
     pub async fn scatter(&self, count: usize, episode: impl AsyncFn()) {
         join_all((0..count).map(async |_| {
-            self.pause(0..self.length.as_millis() as u64).await;
+            self.random_sleep(0..self.length.as_millis() as u64).await;
             episode().await;
         }))
         .await;

@@ -1,21 +1,25 @@
-//! Nodes join and leave one of two data centers under load, and every epoch on the way keeps the copies apart.
+//! A node joins and leaves one of two data centers under load. In every epoch, a partition's
+//! replicas are on distinct machines.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use hyper::Method;
 use kvasir_core::id::NodeId;
-use kvasir_tests::check::{Demand, Evidence, judge};
-use kvasir_tests::load::{Clock, Recorder, settle};
+use kvasir_tests::check::{Evidence, MinimumActivity, evaluate};
+use kvasir_tests::load::{Clock, Recorder, read_final_state};
 use kvasir_tests::sim::{Sim, run};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::{PATIENCE, aim, all, document, filled, load, plan, two_centers, until_equal};
+use super::{
+    TIMEOUT, document, fill_keys, join_sessions, load_target, plan, start_load, two_centers,
+    wait_until_converged,
+};
 
-/// Whether each partition has three copies in each data center, all that are named for them there on
-/// machines of their own.
-fn assert_apart(document: &Value) {
+/// Asserts that each partition has three replica slots in each data center, and that their nodes,
+/// including the targets of moves, are in that data center and on distinct machines.
+fn assert_distinct_machines(document: &Value) {
     for (index, entry) in document["table"].as_array().expect("a table").iter().enumerate() {
         for center in ["dc1", "dc2"] {
             let slots = entry["slots"][center].as_array().expect("slots");
@@ -39,17 +43,19 @@ fn assert_apart(document: &Value) {
     }
 }
 
-/// Posts an operation and waits for its end; every document on the way is looked at.
-async fn operate(sim: &Sim, body: Value, seen: &mut BTreeMap<u64, bool>) {
+/// Posts an operation and waits until it finishes. Checks each cluster document on the way, and
+/// records for its epoch whether replicas were moving.
+async fn run_operation(sim: &Sim, body: Value, moving_by_epoch: &mut BTreeMap<u64, bool>) {
     let id = body["id"].as_str().expect("an id").to_owned();
-    let posted = sim.admin(0, Method::POST, "/v1/operations", Some(body)).await.expect("an answer");
+    let posted =
+        sim.admin(0, Method::POST, "/v1/operations", Some(body)).await.expect("a response");
     assert_eq!(posted.status, 200, "{}", posted.text());
-    let until = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let document = document(sim, 0).await;
         let epoch = document["epoch"].as_u64().expect("an epoch");
-        seen.entry(epoch).or_insert_with(|| {
-            assert_apart(&document);
+        moving_by_epoch.entry(epoch).or_insert_with(|| {
+            assert_distinct_machines(&document);
             let entries = document["table"].as_array().expect("a table").iter();
             let slots = entries.flat_map(|entry| entry["slots"].as_object().expect("slots"));
             let moving = slots.flat_map(|(_, slots)| slots.as_array().expect("slots"));
@@ -59,25 +65,31 @@ async fn operate(sim: &Sim, body: Value, seen: &mut BTreeMap<u64, bool>) {
         if state["finished"].is_object() {
             return;
         }
-        assert!(state["running"].is_object() && Instant::now() < until, "{id}: {state}");
+        assert!(state["running"].is_object() && Instant::now() < deadline, "{id}: {state}");
         sleep(Duration::from_millis(20)).await;
     }
 }
 
 #[test]
 #[ignore = "long simulation: tests/run slow"]
-fn a_node_joins_and_leaves_one_data_center_and_copies_stay_apart_in_every_epoch() {
+fn join_and_leave_keep_replicas_on_distinct_machines() {
     run(async {
         let mut sim = two_centers(7, 7, &[]);
         sim.form_first(6, 3).await;
         sleep(Duration::from_secs(5)).await;
         let (plan, recorder) = (plan(7, 150), Recorder::new(Clock::start()));
-        let aim = aim(&sim, &[0, 1, 2, 3, 4, 5], "each_quorum", "timeout=4s&sloppy=false");
-        filled(&sim, &plan, &aim, &recorder).await;
-        let sessions = load(&sim, &plan, &aim, &recorder);
+        let target =
+            load_target(&sim, &[0, 1, 2, 3, 4, 5], "each_quorum", "timeout=4s&sloppy=false");
+        fill_keys(&sim, &plan, &target, &recorder).await;
+        let sessions = start_load(&sim, &plan, &target, &recorder);
         let node = sim.node_id(6).await;
-        let mut seen = BTreeMap::new();
-        operate(&sim, json!({ "id": "j", "kind": "join", "node": node }), &mut seen).await;
+        let mut moving_by_epoch = BTreeMap::new();
+        run_operation(
+            &sim,
+            json!({ "id": "j", "kind": "join", "node": node }),
+            &mut moving_by_epoch,
+        )
+        .await;
         let after = document(&sim, 0).await;
         let owned = |center: &str| {
             let entries = after["table"].as_array().expect("a table").iter();
@@ -86,26 +98,38 @@ fn a_node_joins_and_leaves_one_data_center_and_copies_stay_apart_in_every_epoch(
         };
         let share = after["table"].as_array().expect("a table").len() * 3 / 4;
         assert!((share..=share + 1).contains(&owned("dc1")) && owned("dc2") == 0);
-        operate(&sim, json!({ "id": "l", "kind": "leave", "node": node }), &mut seen).await;
-        all(sessions).await;
-        let (first, last) = (*seen.keys().next().expect("one"), *seen.keys().last().expect("one"));
-        let moving = seen.values().filter(|moving| **moving).count();
+        run_operation(
+            &sim,
+            json!({ "id": "l", "kind": "leave", "node": node }),
+            &mut moving_by_epoch,
+        )
+        .await;
+        join_sessions(sessions).await;
+        let (first, last) = (
+            *moving_by_epoch.keys().next().expect("one"),
+            *moving_by_epoch.keys().last().expect("one"),
+        );
+        let moving = moving_by_epoch.values().filter(|moving| **moving).count();
         println!(
             "{} of epochs {first} to {last} were looked at, {moving} while something moved",
-            seen.len()
+            moving_by_epoch.len()
         );
         assert!(
-            seen.len() as u64 == last - first + 1 && moving > 3,
-            "epochs were missed: {seen:?}"
+            moving_by_epoch.len() as u64 == last - first + 1 && moving > 3,
+            "epochs were missed: {moving_by_epoch:?}"
         );
-        let held = until_equal(&sim, 6, plan.keys, 6).await;
-        settle(&plan, &aim, &sim.client(Duration::from_secs(6)), &recorder).await;
+        let records = wait_until_converged(&sim, 6, plan.keys, 6).await;
+        read_final_state(&plan, &target, &sim.client(Duration::from_secs(6)), &recorder).await;
         let history = recorder.history();
-        let demand = Demand { operations: 500, ok_percent: 99, settled_keys: 40 };
-        let evidence =
-            Evidence { strict: true, acks: 4, last: &held, ..Evidence::of(&history, demand) };
-        let report = judge(&evidence);
+        let min_activity = MinimumActivity { operations: 500, ok_percent: 99, settled_keys: 40 };
+        let evidence = Evidence {
+            strict: true,
+            min_acks: 4,
+            final_records: &records,
+            ..Evidence::new(&history, min_activity)
+        };
+        let report = evaluate(&evidence);
         println!("join and leave: ok/fail/unknown {:?}", report.outcomes);
-        report.assert_good();
+        report.assert_no_violations();
     });
 }

@@ -1,8 +1,9 @@
-//! Two data centers in simulation: what each level promises while one of them is dead or cut off, how often
-//! a write crosses over, who stands in, and that both hold the same again when all is repaired.
+//! Two data centers: the guarantees of each consistency level while one is down or cut off, how
+//! often a write crosses between them, which nodes hold fallback replicas, and convergence after
+//! the fault.
 //!
-//! `crossing` counts what goes from one to the other, `failures` kills and cuts, `membership` lets nodes join
-//! and leave, `refusals` asks for what makes no sense.
+//! `crossing` counts the traffic between the data centers, `failures` kills nodes and cuts links,
+//! `membership` joins and removes nodes, and `refusals` sends invalid requests.
 
 mod crossing;
 mod failures;
@@ -14,73 +15,79 @@ use std::time::Duration;
 
 use hyper::Method;
 use kvasir_core::id::NodeId;
-use kvasir_tests::check::replicas::{Held, converged};
-use kvasir_tests::load::http::{Answer, Ask};
-use kvasir_tests::load::run::Aim;
+use kvasir_tests::check::replicas::{KeyRecord, diverged_keys};
+use kvasir_tests::load::http::{HttpRequest, HttpResponse};
+use kvasir_tests::load::run::LoadTarget;
 use kvasir_tests::load::{HttpClient, Plan, Recorder, drive, fill};
 use kvasir_tests::sim::Sim;
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-/// Longest virtual wait for what must happen by itself.
-const PATIENCE: Duration = Duration::from_secs(120);
+/// Maximum virtual time to wait for background work.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Hosts of which the even ones are in `dc1` and the odd ones in `dc2`; nothing runs yet.
-fn two_centers(seed: u64, hosts: usize, sets: &[&str]) -> Sim {
-    let mut sim = Sim::new(seed, hosts, sets);
+/// Creates stopped hosts: the even ones in `dc1` and the odd ones in `dc2`.
+fn two_centers(seed: u64, hosts: usize, settings: &[&str]) -> Sim {
+    let mut sim = Sim::new(seed, hosts, settings);
     for host in (1..hosts).step_by(2) {
         sim.set_datacenter(host, "dc2");
     }
     sim
 }
 
-/// Three nodes in each of two data centers, three copies in each.
-async fn three_and_three(seed: u64, sets: &[&str]) -> Sim {
-    let mut sim = two_centers(seed, 6, sets);
+/// Forms two data centers with three nodes and three replicas each.
+async fn three_nodes_per_center(seed: u64, settings: &[&str]) -> Sim {
+    let mut sim = two_centers(seed, 6, settings);
     sim.form(3).await;
-    // Until everybody has heard of everybody.
+    // Let gossip reach every node.
     sleep(Duration::from_secs(5)).await;
     sim
 }
 
-/// The hosts of `dc1` or `dc2`.
+/// Returns those of the first `count` hosts that are in `dc1` (if `center` is 1) or in `dc2`.
 fn hosts(center: usize, count: usize) -> Vec<usize> {
     (0..count).filter(|host| host % 2 == center - 1).collect()
 }
 
-async fn ask(http: &HttpClient, server: &str, method: Method, path: &str, body: &str) -> Answer {
-    let mut ask = Ask::new(method, path);
-    ask.body = body.as_bytes().to_vec().into();
-    http.ask(server, ask).await.expect("an answer")
+async fn send(
+    http: &HttpClient,
+    server: &str,
+    method: Method,
+    path: &str,
+    body: &str,
+) -> HttpResponse {
+    let mut request = HttpRequest::new(method, path);
+    request.body = body.as_bytes().to_vec().into();
+    http.send(server, request).await.expect("a response")
 }
 
-fn json_of(answer: &Answer) -> Value {
-    serde_json::from_slice(&answer.body).unwrap_or_else(|e| panic!("{e}: {}", answer.text()))
+fn parse_json(response: &HttpResponse) -> Value {
+    serde_json::from_slice(&response.body).unwrap_or_else(|e| panic!("{e}: {}", response.text()))
 }
 
-/// A put that must be acknowledged; the owners and stand-ins that it names.
+/// Sends a PUT that must succeed. Returns the owners and the fallback nodes that acknowledged it.
 async fn put(sim: &Sim, host: usize, path: &str) -> (Vec<NodeId>, Vec<NodeId>) {
     let http = sim.client(Duration::from_secs(20));
-    let answer = ask(&http, &sim.servers()[host], Method::PUT, path, "v").await;
-    assert_eq!(answer.status, 204, "{path} through host {host}: {}", answer.text());
-    let header = answer.header("x-kvasir-acks").expect("acks");
+    let response = send(&http, &sim.servers()[host], Method::PUT, path, "v").await;
+    assert_eq!(response.status, 204, "{path} through host {host}: {}", response.text());
+    let header = response.header("x-kvasir-acks").expect("acks");
     let list = |name: &str| {
         let part = header.split("; ").find_map(|part| part.strip_prefix(name)).expect("a list");
         part.split(',').filter(|id| !id.is_empty()).map(|id| id.parse().expect("an id")).collect()
     };
-    let (owners, standins): (Vec<NodeId>, Vec<NodeId>) = (list("owners="), list("standins="));
-    let distinct: BTreeSet<_> = owners.iter().chain(&standins).collect();
-    assert_eq!(distinct.len(), owners.len() + standins.len(), "a node twice: {header}");
-    (owners, standins)
+    let (owners, fallbacks): (Vec<NodeId>, Vec<NodeId>) = (list("owners="), list("standins="));
+    let distinct: BTreeSet<_> = owners.iter().chain(&fallbacks).collect();
+    assert_eq!(distinct.len(), owners.len() + fallbacks.len(), "a node twice: {header}");
+    (owners, fallbacks)
 }
 
-/// A request that must fail for want of acknowledgements, and the data centers that it names.
-async fn refused(sim: &Sim, host: usize, method: Method, path: &str) -> Vec<String> {
+/// Asserts a `quorum_not_reached` error, and returns the data centers that it names.
+async fn assert_no_quorum(sim: &Sim, host: usize, method: Method, path: &str) -> Vec<String> {
     let http = sim.client(Duration::from_secs(20));
-    let answer = ask(&http, &sim.servers()[host], method, path, "v").await;
-    let body = json_of(&answer);
-    assert_eq!((answer.status, &body["code"]), (503, &json!("quorum_not_reached")), "{body}");
+    let response = send(&http, &sim.servers()[host], method, path, "v").await;
+    let body = parse_json(&response);
+    assert_eq!((response.status, &body["code"]), (503, &json!("quorum_not_reached")), "{body}");
     let names = body["data_centers"].as_array().cloned().unwrap_or_default();
     let names: Vec<String> = names.iter().map(|n| n.as_str().expect("text").to_owned()).collect();
     let detail = body["detail"].as_str().expect("text");
@@ -88,8 +95,7 @@ async fn refused(sim: &Sim, host: usize, method: Method, path: &str) -> Vec<Stri
     names
 }
 
-/// The same, over hosts.
-async fn sum(sim: &Sim, hosts: &[usize], name: &str) -> f64 {
+async fn sum_metric(sim: &Sim, hosts: &[usize], name: &str) -> f64 {
     let mut sum = 0.0;
     for host in hosts {
         sum += sim.metric(*host, name).await;
@@ -97,47 +103,52 @@ async fn sum(sim: &Sim, hosts: &[usize], name: &str) -> f64 {
     sum
 }
 
-const CROSSINGS: &str = "kvasir_coordinator_cross_center_writes_total";
-const GIVEN_UP: &str = "kvasir_coordinator_relays_given_up_total";
+const CROSS_CENTER_WRITES: &str = "kvasir_coordinator_cross_center_writes_total";
+const RELAYS_GIVEN_UP: &str = "kvasir_coordinator_relays_given_up_total";
 
-async fn until_down(sim: &Sim, host: usize, count: usize) {
-    let until = Instant::now() + PATIENCE;
+async fn wait_until_down(sim: &Sim, host: usize, count: usize) {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        let status = json_of(&sim.admin(host, Method::GET, "/v1/status", None).await.expect("one"));
+        let status =
+            parse_json(&sim.admin(host, Method::GET, "/v1/status", None).await.expect("one"));
         let nodes = status["nodes"].as_array().expect("nodes");
         let down = nodes.iter().filter(|node| node["liveness"] == "down").count();
         if down == count {
             return;
         }
-        assert!(Instant::now() < until, "host {host} holds {down} nodes for down, not {count}");
+        assert!(
+            Instant::now() < deadline,
+            "host {host} holds {down} nodes to be down, not {count}"
+        );
         sleep(Duration::from_millis(200)).await;
     }
 }
 
-/// What all hosts hold alone under the keys of the load.
-async fn held(sim: &Sim, hosts: usize, keys: u32) -> Vec<Held> {
-    let mut held = Vec::new();
+/// Reads the keys of the load from each host's local replica.
+async fn read_replicas(sim: &Sim, hosts: usize, keys: u32) -> Vec<KeyRecord> {
+    let mut records = Vec::new();
     for key in (0..keys).map(|number| format!("key-{number}")) {
         for host in 0..hosts {
             if let Some(read) = sim.replica(host, "check", &key).await {
-                held.push(Held { key: key.clone(), read });
+                records.push(KeyRecord { key: key.clone(), read });
             }
         }
     }
-    held
+    records
 }
 
-/// Waits until all owners of each key hold the same, `owners` of each.
-async fn until_equal(sim: &Sim, hosts: usize, keys: u32, owners: usize) -> Vec<Held> {
-    let until = Instant::now() + PATIENCE;
+/// Waits until each key is stored on `owners` owners and their replicas are equal.
+async fn wait_until_converged(sim: &Sim, hosts: usize, keys: u32, owners: usize) -> Vec<KeyRecord> {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        let held = held(sim, hosts, keys).await;
-        let own = held.iter().filter(|one| one.read.owner && one.read.found).count();
-        let differing = converged(&held);
-        if differing.is_empty() && own == keys as usize * owners {
-            return held;
+        let records = read_replicas(sim, hosts, keys).await;
+        let on_owners =
+            records.iter().filter(|record| record.read.owner && record.read.found).count();
+        let differing = diverged_keys(&records);
+        if differing.is_empty() && on_owners == keys as usize * owners {
+            return records;
         }
-        assert!(Instant::now() < until, "{own} copies, differing: {differing:?}");
+        assert!(Instant::now() < deadline, "{on_owners} replicas, differing: {differing:?}");
         sleep(Duration::from_secs(1)).await;
     }
 }
@@ -155,8 +166,8 @@ fn plan(seed: u64, operations: u32) -> Plan {
     }
 }
 
-fn aim(sim: &Sim, hosts: &[usize], level: &str, query: &str) -> Aim {
-    Aim {
+fn load_target(sim: &Sim, hosts: &[usize], level: &str, query: &str) -> LoadTarget {
+    LoadTarget {
         servers: hosts.iter().map(|host| sim.servers()[*host].clone()).collect(),
         level: level.to_string(),
         query: query.to_string(),
@@ -164,31 +175,36 @@ fn aim(sim: &Sim, hosts: &[usize], level: &str, query: &str) -> Aim {
     }
 }
 
-fn load(sim: &Sim, plan: &Plan, aim: &Aim, to: &Recorder) -> Vec<JoinHandle<()>> {
+fn start_load(
+    sim: &Sim,
+    plan: &Plan,
+    target: &LoadTarget,
+    recorder: &Recorder,
+) -> Vec<JoinHandle<()>> {
     let session = |client| {
-        let (plan, aim, to, http) =
-            (plan.clone(), aim.clone(), to.clone(), sim.client(Duration::from_secs(6)));
-        tokio::task::spawn_local(async move { drive(&plan, client, &aim, &http, &to).await })
+        let (plan, target, recorder, http) =
+            (plan.clone(), target.clone(), recorder.clone(), sim.client(Duration::from_secs(6)));
+        tokio::task::spawn_local(
+            async move { drive(&plan, client, &target, &http, &recorder).await },
+        )
     };
     (0..plan.clients).map(session).collect()
 }
 
-/// Waits for the end of all sessions.
-async fn all(sessions: Vec<JoinHandle<()>>) {
+async fn join_sessions(sessions: Vec<JoinHandle<()>>) {
     for session in sessions {
         session.await.expect("a session ends");
     }
 }
 
 /// Writes every key once.
-async fn filled(sim: &Sim, plan: &Plan, aim: &Aim, to: &Recorder) {
+async fn fill_keys(sim: &Sim, plan: &Plan, target: &LoadTarget, recorder: &Recorder) {
     for client in 0..plan.clients {
-        fill(plan, client, aim, &sim.client(Duration::from_secs(6)), to).await;
+        fill(plan, client, target, &sim.client(Duration::from_secs(6)), recorder).await;
     }
 }
 
-/// The newest document that a host knows.
 async fn document(sim: &Sim, host: usize) -> Value {
-    let answer = sim.admin(host, Method::GET, "/v1/cluster/document", None).await;
-    json_of(&answer.expect("an answer"))["document"].clone()
+    let response = sim.admin(host, Method::GET, "/v1/cluster/document", None).await;
+    parse_json(&response.expect("a response"))["document"].clone()
 }

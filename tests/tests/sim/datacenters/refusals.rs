@@ -1,4 +1,4 @@
-//! Requests that make no sense where there are data centers: each is refused with a code and a reason.
+//! Invalid requests that involve data centers are refused with an error code and a reason.
 
 use std::time::Duration;
 
@@ -7,10 +7,10 @@ use kvasir_tests::sim::{Sim, run};
 use serde_json::json;
 use tokio::time::sleep;
 
-use super::{ask, document, json_of, put, two_centers};
+use super::{document, parse_json, put, send, two_centers};
 
 #[test]
-fn what_makes_no_sense_is_refused_with_a_reason() {
+fn invalid_replication_and_levels_are_refused_with_reason() {
     run(async {
         let mut sim = two_centers(8, 3, &[]);
         for host in 0..3 {
@@ -18,7 +18,7 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         }
         sleep(Duration::from_secs(5)).await;
         let nodes = ["n0:8099", "n1:8099", "n2:8099"];
-        for (replication, says) in [
+        for (replication, expected_detail) in [
             (json!({ "dc1": 2, "dc2": 1, "dc3": 1 }), "data center dc3 has 0 machines"),
             (json!({ "dc1": 2 }), "is in data center dc2"),
             (json!({ "dc1": 3, "dc2": 1 }), "data center dc1 has 2 machines"),
@@ -27,16 +27,16 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
             (json!({}), "names 0 data centers"),
         ] {
             let body = json!({ "clusterName": "sim", "replication": replication, "nodes": nodes });
-            let answer = sim.admin(0, Method::POST, "/v1/cluster/init", Some(body)).await;
-            let answer = answer.expect("an answer");
-            let problem = json_of(&answer);
+            let response = sim.admin(0, Method::POST, "/v1/cluster/init", Some(body)).await;
+            let response = response.expect("a response");
+            let problem = parse_json(&response);
             assert_eq!(
-                (answer.status, &problem["code"]),
+                (response.status, &problem["code"]),
                 (400, &json!("bad_request")),
                 "{problem}"
             );
             let detail = problem["detail"].as_str().expect("text");
-            assert!(detail.contains(says), "{detail}");
+            assert!(detail.contains(expected_detail), "{detail}");
         }
         let defaults = json!({ "r": "local_quorum", "w": "each_quorum" });
         let body = json!({
@@ -44,10 +44,10 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
             "defaults": defaults,
         });
         let formed = sim.admin(0, Method::POST, "/v1/cluster/init", Some(body)).await;
-        let formed = formed.expect("an answer");
+        let formed = formed.expect("a response");
         assert_eq!(formed.status, 200, "{}", formed.text());
         for host in 0..3 {
-            sim.until_ready(host).await;
+            sim.wait_until_ready(host).await;
         }
         sleep(Duration::from_secs(5)).await;
         let defaults = &document(&sim, 1).await["defaults"];
@@ -62,14 +62,18 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
             ("/v1/kv/b/k?w=local_all", "bad_query_value"),
             ("/v1/kv/b/k?w=0", "bad_query_value"),
         ] {
-            let answer = ask(&http, &sim.servers()[0], Method::PUT, path, "v").await;
-            assert_eq!((answer.status, &json_of(&answer)["code"]), (400, &json!(code)), "{path}");
+            let response = send(&http, &sim.servers()[0], Method::PUT, path, "v").await;
+            assert_eq!(
+                (response.status, &parse_json(&response)["code"]),
+                (400, &json!(code)),
+                "{path}"
+            );
         }
     });
 }
 
 #[test]
-fn a_node_outside_of_all_data_centers_with_copies_serves_no_local_level() {
+fn local_levels_are_refused_in_center_without_replicas() {
     run(async {
         let mut sim = Sim::new(9, 4, &[]);
         sim.set_datacenter(3, "far");
@@ -78,26 +82,30 @@ fn a_node_outside_of_all_data_centers_with_copies_serves_no_local_level() {
         let node = sim.node_id(3).await;
         let body = json!({ "id": "j", "kind": "join", "node": node });
         let refused = sim.admin(0, Method::POST, "/v1/operations", Some(body)).await;
-        let refused = refused.expect("an answer");
+        let refused = refused.expect("a response");
         assert_eq!(refused.status, 400, "{}", refused.text());
         assert!(refused.text().contains("far has no replication factor"), "{}", refused.text());
         let body = json!({ "id": "k", "kind": "join", "node": node, "rebalance": false });
-        let taken = sim.admin(0, Method::POST, "/v1/operations", Some(body)).await;
-        let taken = taken.expect("an answer");
-        assert_eq!(taken.status, 200, "{}", taken.text());
-        sim.until_ready(3).await;
+        let accepted = sim.admin(0, Method::POST, "/v1/operations", Some(body)).await;
+        let accepted = accepted.expect("a response");
+        assert_eq!(accepted.status, 200, "{}", accepted.text());
+        sim.wait_until_ready(3).await;
         let http = sim.client(Duration::from_secs(6));
         for level in ["local_one", "local_quorum"] {
-            // With one data center a local level is what it would be without.
+            // In the only data center with replicas, `local_*` equals the level without the prefix.
             let path = format!("/v1/kv/b/k?w={level}");
             assert!(!put(&sim, 0, &path).await.0.is_empty());
-            let answer = ask(&http, &sim.servers()[3], Method::PUT, &path, "v").await;
-            let problem = json_of(&answer);
-            assert_eq!((answer.status, &problem["code"]), (400, &json!("bad_level")), "{problem}");
+            let response = send(&http, &sim.servers()[3], Method::PUT, &path, "v").await;
+            let problem = parse_json(&response);
+            assert_eq!(
+                (response.status, &problem["code"]),
+                (400, &json!("bad_level")),
+                "{problem}"
+            );
             let detail = problem["detail"].as_str().expect("text");
             assert!(detail.contains("data center `far`"), "{detail}");
         }
-        // Any other level is forwarded.
+        // The node in `far` forwards requests at any other level.
         assert!(put(&sim, 3, "/v1/kv/b/k?w=quorum").await.0.len() >= 2);
         assert!(put(&sim, 3, "/v1/kv/b/k?w=each_quorum").await.0.len() >= 2);
     });

@@ -1,4 +1,4 @@
-//! A storage that speaks as much S3 as backups need, and fails as told.
+//! A fake S3 server with fault injection. It implements only the operations that backups use.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -17,33 +17,32 @@ use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-/// What becomes of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fate {
-    Answered,
-    /// With this status, before anything is done.
-    Refused(u16),
-    /// Done, and the connection is cut before the answer.
-    Unheard,
-    /// Done late.
+pub enum RequestFault {
+    Healthy,
+    /// Responds with this status without executing the request.
+    ErrorStatus(u16),
+    /// Executes the request, then closes the connection without responding.
+    ResponseLost,
+    /// Executes the request after a delay.
     Slow,
-    /// Not done, and nothing is ever said.
-    Silent,
+    /// Neither executes the request nor responds.
+    Hang,
 }
 
-/// The storage, with one bucket `b`.
+/// A fake S3 server with a single bucket, `b`.
 #[derive(Clone, Default)]
-pub struct Fake {
+pub struct FakeS3 {
     pub files: Arc<Mutex<BTreeMap<String, Bytes>>>,
-    /// What becomes of the next requests, from the last one on; the others are answered.
-    pub fates: Arc<Mutex<Vec<Fate>>>,
+    /// Faults for the next requests, popped from the end. Requests succeed once it is empty.
+    pub faults: Arc<Mutex<Vec<RequestFault>>>,
     pub requests: Arc<Mutex<usize>>,
-    /// After so many requests this becomes of all others.
-    pub breaks: Arc<Mutex<Option<(usize, Fate)>>>,
+    /// `(n, fault)` injects `fault` into every request after the first `n`.
+    pub permanent_fault: Arc<Mutex<Option<(usize, RequestFault)>>>,
 }
 
-impl Fake {
-    /// Starts it; says where.
+impl FakeS3 {
+    /// Starts the server and returns its URL.
     pub async fn start(&self) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -52,16 +51,17 @@ impl Fake {
             while let Ok((stream, _)) = listener.accept().await {
                 let fake = fake.clone();
                 tokio::spawn(async move {
-                    let answer = |request| fake.clone().answer(request);
-                    let served = hyper::server::conn::http1::Builder::new();
-                    served.serve_connection(TokioIo::new(stream), service_fn(answer)).await.ok();
+                    let handle = |request| fake.clone().handle(request);
+                    let builder = hyper::server::conn::http1::Builder::new();
+                    builder.serve_connection(TokioIo::new(stream), service_fn(handle)).await.ok();
                 });
             }
         });
         format!("http://{address}")
     }
 
-    /// Starts a proxy for the user `u:p` whose tunnel to `localhost:1` leads to the storage, with the certificate in `tls`.
+    /// Starts the server behind a proxy that requires the login `u:p`. A tunnel to `localhost:1`
+    /// reaches the server, using the certificate in the directory `tls`.
     pub async fn start_behind_proxy(&self, tls: &std::path::Path) -> std::net::SocketAddr {
         let chain = vec![CertificateDer::from_pem_file(tls.join("tls.crt")).unwrap()];
         let key = PrivateKeyDer::from_pem_file(tls.join("tls.key")).unwrap();
@@ -83,45 +83,45 @@ impl Fake {
                         407
                     };
                 stream.write_all(format!("HTTP/1.1 {status} X\r\n\r\n").as_bytes()).await.unwrap();
-                let Ok(mut outer) = acceptor.accept(stream).await else { continue };
-                let mut inner =
+                let Ok(mut client) = acceptor.accept(stream).await else { continue };
+                let mut server =
                     TcpStream::connect(storage.trim_start_matches("http://")).await.unwrap();
-                tokio::spawn(
-                    async move { tokio::io::copy_bidirectional(&mut outer, &mut inner).await },
-                );
+                tokio::spawn(async move {
+                    tokio::io::copy_bidirectional(&mut client, &mut server).await
+                });
             }
         });
         address
     }
 
-    async fn answer(self, request: Request<Incoming>) -> Result<Response<Full<Bytes>>, String> {
+    async fn handle(self, request: Request<Incoming>) -> Result<Response<Full<Bytes>>, String> {
         let number = {
             let mut requests = self.requests.lock().unwrap();
             *requests += 1;
             *requests
         };
-        let broken = self.breaks.lock().unwrap().filter(|(after, _)| number > *after);
-        let next = || self.fates.lock().unwrap().pop().unwrap_or(Fate::Answered);
-        let fate = broken.map_or_else(next, |(_, fate)| fate);
-        if fate == Fate::Silent {
+        let permanent = self.permanent_fault.lock().unwrap().filter(|(after, _)| number > *after);
+        let next = || self.faults.lock().unwrap().pop().unwrap_or(RequestFault::Healthy);
+        let fault = permanent.map_or_else(next, |(_, fault)| fault);
+        if fault == RequestFault::Hang {
             std::future::pending::<()>().await;
         }
-        if let Fate::Refused(status) = fate {
-            let mut answer = Response::new(Full::from("<Error><Code>Told</Code></Error>"));
-            *answer.status_mut() = StatusCode::from_u16(status).unwrap();
-            return Ok(answer);
+        if let RequestFault::ErrorStatus(status) = fault {
+            let mut response = Response::new(Full::from("<Error><Code>Told</Code></Error>"));
+            *response.status_mut() = StatusCode::from_u16(status).unwrap();
+            return Ok(response);
         }
-        if fate == Fate::Slow {
+        if fault == RequestFault::Slow {
             tokio::time::sleep(Duration::from_millis(300)).await;
         }
         let (head, body) = request.into_parts();
-        assert!(head.headers.contains_key("authorization"), "it is signed");
+        assert!(head.headers.contains_key("authorization"), "the request must be signed");
         let body = body.collect().await.map_err(|error| error.to_string())?.to_bytes();
-        let answer = self.done(&head.method, head.uri.path(), head.uri.query(), body);
-        if fate == Fate::Unheard { Err("cut".into()) } else { Ok(answer) }
+        let response = self.execute(&head.method, head.uri.path(), head.uri.query(), body);
+        if fault == RequestFault::ResponseLost { Err("cut".into()) } else { Ok(response) }
     }
 
-    fn done(
+    fn execute(
         &self,
         method: &Method,
         path: &str,
@@ -129,50 +129,50 @@ impl Fake {
         body: Bytes,
     ) -> Response<Full<Bytes>> {
         let mut files = self.files.lock().unwrap();
-        let answer = |status: u16, body: Bytes| {
-            let mut answer = Response::builder().status(status);
+        let respond = |status: u16, body: Bytes| {
+            let mut respond = Response::builder().status(status);
             for (name, value) in
                 [("etag", "\"e\""), ("last-modified", "Tue, 23 Dec 2025 04:30:00 GMT")]
             {
-                answer = answer.header(name, value);
+                respond = respond.header(name, value);
             }
-            answer.body(Full::new(body)).unwrap()
+            respond.body(Full::new(body)).unwrap()
         };
         let Some(name) = path.strip_prefix("/b") else {
-            return answer(404, "<Error><Code>NoSuchBucket</Code></Error>".into());
+            return respond(404, "<Error><Code>NoSuchBucket</Code></Error>".into());
         };
         let name = name.trim_start_matches('/');
         let name = percent_encoding::percent_decode_str(name).decode_utf8_lossy().into_owned();
         match *method {
             Method::PUT => {
                 files.insert(name, body);
-                answer(200, Bytes::new())
+                respond(200, Bytes::new())
             }
             Method::DELETE => {
                 files.remove(&name);
-                answer(204, Bytes::new())
+                respond(204, Bytes::new())
             }
             Method::GET if name.is_empty() => {
-                answer(200, list(&files, query.unwrap_or_default()).into())
+                respond(200, list(&files, query.unwrap_or_default()).into())
             }
             Method::GET => match files.get(&name) {
-                Some(bytes) => answer(200, bytes.clone()),
-                None => answer(404, "<Error><Code>NoSuchKey</Code></Error>".into()),
+                Some(bytes) => respond(200, bytes.clone()),
+                None => respond(404, "<Error><Code>NoSuchKey</Code></Error>".into()),
             },
-            _ => answer(405, Bytes::new()),
+            _ => respond(405, Bytes::new()),
         }
     }
 }
 
-/// Two files a page.
+/// Renders a listing with two files per page.
 fn list(files: &BTreeMap<String, Bytes>, query: &str) -> String {
-    let given = |name: &str| {
+    let param = |name: &str| {
         let pair = query.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='));
         percent_encoding::percent_decode_str(pair.unwrap_or_default())
             .decode_utf8_lossy()
             .into_owned()
     };
-    let (prefix, after) = (given("prefix"), given("continuation-token"));
+    let (prefix, after) = (param("prefix"), param("continuation-token"));
     let mut found = files.iter().filter(|(name, _)| name.starts_with(&prefix) && **name > after);
     let page: Vec<_> = found.by_ref().take(2).collect();
     let contents: String = page.iter().map(|(name, bytes)| {

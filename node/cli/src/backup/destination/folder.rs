@@ -1,6 +1,7 @@
-//! Backups in a folder.
+//! A backup destination in a local directory.
 //!
-//! A file is written under another name, synced, and only then given its own, so that none is ever there by half.
+//! Each file is written under a temporary name, synced and then renamed, so a partial file is never
+//! visible under its final name.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Write};
@@ -9,24 +10,20 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use super::{Entry, PARTIAL};
+use super::{FileEntry, PARTIAL_SUFFIX};
 use crate::backup::manifest::REMOVED;
 use crate::failure::Failure;
-use crate::state_file::beside;
+use crate::state_file::with_suffix;
 
-/// A folder that is there.
 #[derive(Debug, Clone)]
 pub struct Folder(PathBuf);
 
 impl Folder {
-    /// Opens a folder, or makes it.
-    ///
-    /// # Errors
-    /// There is none.
-    pub fn open(path: &Path, make: bool) -> Result<Self, Failure> {
-        if make {
-            // With the folder for removed backups, for which a full disk would have no room.
-            folders(&path.join(REMOVED)).map_err(|error| failed(path, "created", &error))?;
+    pub fn open(path: &Path, create: bool) -> Result<Self, Failure> {
+        if create {
+            // Create `removed/` now, so that backups can be removed even when the disk is full.
+            create_dirs(&path.join(REMOVED))
+                .map_err(|error| io_failure(path, "created", &error))?;
         }
         match fs::metadata(path) {
             Ok(found) if found.is_dir() => Ok(Self(path.to_owned())),
@@ -34,18 +31,18 @@ impl Folder {
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 Err(missing(path, "does not exist"))
             }
-            Err(error) => Err(failed(path, "read", &error)),
+            Err(error) => Err(io_failure(path, "read", &error)),
         }
     }
 
     pub async fn put(&self, name: &str, bytes: Bytes) -> Result<(), Failure> {
         let path = self.0.join(name);
-        self.run(name, "written", move || write(&path, &bytes)).await
+        self.run_blocking(name, "written", move || write_atomically(&path, &bytes)).await
     }
 
     pub async fn get(&self, name: &str) -> Result<Option<Bytes>, Failure> {
         let path = self.0.join(name);
-        self.run(name, "read", move || match fs::read(&path) {
+        self.run_blocking(name, "read", move || match fs::read(&path) {
             Ok(bytes) => Ok(Some(Bytes::from(bytes))),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
@@ -53,23 +50,22 @@ impl Folder {
         .await
     }
 
-    pub async fn list(&self, under: &str) -> Result<Vec<Entry>, Failure> {
-        let (root, under) = (self.0.clone(), under.to_owned());
-        let named = under.clone();
-        self.run(&named, "read", move || {
-            let entries = match fs::read_dir(root.join(&under)) {
+    pub async fn list(&self, dir: &str) -> Result<Vec<FileEntry>, Failure> {
+        let (root, dir) = (self.0.clone(), dir.to_owned());
+        let dir_name = dir.clone();
+        self.run_blocking(&dir_name, "read", move || {
+            let entries = match fs::read_dir(root.join(&dir)) {
                 Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
                 entries => entries?,
             };
             let mut found = Vec::new();
             for entry in entries {
                 let entry = entry?;
-                // Names of ours are plain text; whatever else lies there is not ours.
+                // Backup file names are UTF-8, so any other name belongs to an unrelated file.
                 let Ok(name) = entry.file_name().into_string() else { continue };
                 match entry.metadata() {
-                    Ok(is) if is.is_file() => {
-                        found.push(Entry { name: format!("{under}/{name}"), bytes: is.len() })
-                    }
+                    Ok(metadata) if metadata.is_file() => found
+                        .push(FileEntry { name: format!("{dir}/{name}"), bytes: metadata.len() }),
                     Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
                     // Not a file, or another command has just renamed or removed it.
                     _ => {}
@@ -82,12 +78,12 @@ impl Folder {
 
     pub async fn rename(&self, from: &str, to: &str) -> Result<(), Failure> {
         let (old, new) = (self.0.join(from), self.0.join(to));
-        self.run(from, "moved", move || {
-            new.parent().map_or(Ok(()), folders)?;
+        self.run_blocking(from, "moved", move || {
+            new.parent().map_or(Ok(()), create_dirs)?;
             match fs::rename(&old, new) {
                 Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
                 Err(error) => Err(error),
-                // The old name must not come back after a power loss, when what it named is gone.
+                // Sync, or a power loss could restore a removed manifest whose files are gone.
                 Ok(()) => old.parent().map_or(Ok(()), |folder| File::open(folder)?.sync_all()),
             }
         })
@@ -96,12 +92,13 @@ impl Folder {
 
     pub async fn delete(&self, name: &str) -> Result<(), Failure> {
         let (root, path) = (self.0.clone(), self.0.join(name));
-        self.run(name, "removed", move || {
+        self.run_blocking(name, "removed", move || {
             match fs::remove_file(&path) {
                 Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
                 _ => {}
             }
-            // The folder of one backup goes with its last file. Those above it may have been there before.
+            // Remove `data/NAME` once it is empty. Keep the root and its direct children, which may
+            // have existed before the backups.
             let folder =
                 path.parent().filter(|folder| *folder != root && folder.parent() != Some(&root));
             folder.map_or(Ok(()), |folder| fs::remove_dir(folder).or(Ok(())))
@@ -109,34 +106,34 @@ impl Folder {
         .await
     }
 
-    /// Off the thread that talks to the cluster: disks take their time.
-    async fn run<T: Send + 'static>(
+    /// Runs file I/O on a blocking thread, so that a slow disk does not stall network requests.
+    async fn run_blocking<T: Send + 'static>(
         &self,
         name: &str,
-        what: &str,
+        action: &str,
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> Result<T, Failure> {
-        let done = tokio::task::spawn_blocking(work).await;
-        let done = done.unwrap_or_else(|panicked| Err(io::Error::other(panicked)));
-        done.map_err(|error| failed(&self.0.join(name), what, &error))
+        let result = tokio::task::spawn_blocking(work).await;
+        let result = result.unwrap_or_else(|panicked| Err(io::Error::other(panicked)));
+        result.map_err(|error| io_failure(&self.0.join(name), action, &error))
     }
 }
 
-fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
+fn write_atomically(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let folder =
         path.parent().ok_or_else(|| io::Error::other("the path has no parent directory"))?;
-    folders(folder)?;
-    // Two commands may write the same file at once.
-    let prefix = beside(path.file_name().unwrap_or_default().as_ref(), PARTIAL);
+    create_dirs(folder)?;
+    // Use a random temporary name, because two commands may write the same file at once.
+    let prefix = with_suffix(path.file_name().unwrap_or_default().as_ref(), PARTIAL_SUFFIX);
     let mut file = tempfile::NamedTempFile::with_prefix_in(prefix, folder)?;
     file.write_all(bytes)?;
     file.as_file().sync_all()?;
     file.persist(path)?;
-    // The name is in the folder, which has to last as well.
+    // Sync the directory to make the new name durable.
     File::open(folder)?.sync_all()
 }
 
-fn folders(path: &Path) -> io::Result<()> {
+fn create_dirs(path: &Path) -> io::Result<()> {
     let path = std::path::absolute(path)?;
     let missing = path.ancestors().take_while(|folder| !folder.exists()).count();
     DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
@@ -144,21 +141,21 @@ fn folders(path: &Path) -> io::Result<()> {
     path.ancestors().skip(1).take(missing).try_for_each(|parent| File::open(parent)?.sync_all())
 }
 
-fn missing(path: &Path, why: &str) -> Failure {
+fn missing(path: &Path, reason: &str) -> Failure {
     Failure::usage(
-        format!("{} {why}", path.display()),
+        format!("{} {reason}", path.display()),
         "specify the directory that `kvasir backup create` wrote to, or s3://BUCKET/PREFIX",
     )
 }
 
-fn failed(path: &Path, what: &str, error: &io::Error) -> Failure {
-    let next = match error.kind() {
+fn io_failure(path: &Path, action: &str, error: &io::Error) -> Failure {
+    let hint = match error.kind() {
         ErrorKind::StorageFull => {
             "free disk space at the destination, then run the same command to resume"
         }
         _ => "check the directory and its permissions, then run the same command to resume",
     };
-    Failure::error(format!("{} cannot be {what}: {error}", path.display()), next)
+    Failure::error(format!("{} cannot be {action}: {error}", path.display()), hint)
 }
 
 #[cfg(test)]
@@ -166,7 +163,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn files_come_and_go_whole() {
+    async fn folder_stores_lists_and_deletes_files() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a/b");
         assert!(Folder::open(&path, false).unwrap_err().message.contains("does not exist"));
@@ -175,7 +172,8 @@ mod tests {
         folder.put("data/x/1", "two".into()).await.unwrap();
         folder.put("data/2", "".into()).await.unwrap();
         fs::write(path.join("data/x/3.new"), "half").unwrap();
-        let names = |files: Vec<Entry>| files.into_iter().map(|file| file.name).collect::<Vec<_>>();
+        let names =
+            |files: Vec<FileEntry>| files.into_iter().map(|file| file.name).collect::<Vec<_>>();
         let mut found = names(folder.list("data/x").await.unwrap());
         found.sort();
         assert_eq!(found, ["data/x/1", "data/x/3.new"]);
@@ -193,7 +191,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn several_commands_may_write_and_move_the_same_file_at_once() {
+    async fn folder_allows_concurrent_writes_and_renames() {
         let dir = tempfile::tempdir().unwrap();
         let folder = Folder::open(dir.path(), true).unwrap();
         let commands = (0..16).map(async |_| {

@@ -10,7 +10,7 @@ mod profile;
 mod proxy;
 pub mod s3;
 mod settings;
-mod wire;
+mod transport;
 
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -20,32 +20,32 @@ use bytes::Bytes;
 
 use crate::failure::Failure;
 
-/// Follows the name of a file in a folder while it is being written, before some random characters.
-pub const PARTIAL: &str = ".kvasir-partial-";
+/// A temporary file's name is the final name, this suffix, and then random characters.
+pub const PARTIAL_SUFFIX: &str = ".kvasir-partial-";
 
-/// A place, by what the user calls it.
+/// A destination as given on the command line.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum PlaceName {
-    /// A folder of this machine.
+pub enum DestinationSpec {
     Folder(PathBuf),
     /// `s3://BUCKET/PREFIX`
-    S3 { bucket: String, prefix: String },
+    S3 {
+        bucket: String,
+        prefix: String,
+    },
 }
 
-/// A file of a place.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Entry {
+pub struct FileEntry {
     pub name: String,
     pub bytes: u64,
 }
 
-/// An opened place.
-pub enum Place {
+pub enum Destination {
     Folder(folder::Folder),
-    S3(s3::Storage),
+    S3(s3::S3Storage),
 }
 
-impl FromStr for PlaceName {
+impl FromStr for DestinationSpec {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -70,26 +70,21 @@ impl FromStr for PlaceName {
     }
 }
 
-impl PlaceName {
-    /// Opens the place, and makes the folder where `make` says so. One request to S3 is tried for `timeout`.
-    ///
-    /// # Errors
-    /// There is none, or nothing says how to reach it.
-    pub async fn open(&self, make: bool, timeout: Duration) -> Result<Place, Failure> {
+impl DestinationSpec {
+    /// Opens the destination. With `create`, a missing directory is created. Each S3 request is
+    /// retried until `timeout`.
+    pub async fn open(&self, create: bool, timeout: Duration) -> Result<Destination, Failure> {
         match self {
-            Self::Folder(path) => folder::Folder::open(path, make).map(Place::Folder),
+            Self::Folder(path) => folder::Folder::open(path, create).map(Destination::Folder),
             Self::S3 { bucket, prefix } => {
-                s3::Storage::open(bucket, prefix, timeout).await.map(Place::S3)
+                s3::S3Storage::open(bucket, prefix, timeout).await.map(Destination::S3)
             }
         }
     }
 }
 
-impl Place {
-    /// Stores a file.
-    ///
-    /// # Errors
-    /// The place does not take it. It may be there all the same.
+impl Destination {
+    /// Stores a file. After an error, the file may still have been stored.
     pub async fn put(&self, name: &str, bytes: Bytes) -> Result<(), Failure> {
         match self {
             Self::Folder(folder) => folder.put(name, bytes).await,
@@ -97,10 +92,6 @@ impl Place {
         }
     }
 
-    /// A file; none where there is none of this name.
-    ///
-    /// # Errors
-    /// It cannot be read now.
     pub async fn get(&self, name: &str) -> Result<Option<Bytes>, Failure> {
         match self {
             Self::Folder(folder) => folder.get(name).await,
@@ -108,23 +99,18 @@ impl Place {
         }
     }
 
-    /// The files directly in the folder `under`, in the order of their names.
-    ///
-    /// # Errors
-    /// The place cannot be read now.
-    pub async fn list(&self, under: &str) -> Result<Vec<Entry>, Failure> {
+    /// Lists the files directly in `dir`, sorted by name.
+    pub async fn list(&self, dir: &str) -> Result<Vec<FileEntry>, Failure> {
         let mut files = match self {
-            Self::Folder(folder) => folder.list(under).await?,
-            Self::S3(storage) => storage.list(under).await?,
+            Self::Folder(folder) => folder.list(dir).await?,
+            Self::S3(storage) => storage.list(dir).await?,
         };
         files.sort();
         Ok(files)
     }
 
-    /// Gives a file another name. One that is not there is no error.
-    ///
-    /// # Errors
-    /// It has one of the names, or both.
+    /// Renames a file. A missing file is not an error. After an error, the file may exist under
+    /// either name or both.
     pub async fn rename(&self, from: &str, to: &str) -> Result<(), Failure> {
         match self {
             Self::Folder(folder) => folder.rename(from, to).await,
@@ -136,10 +122,7 @@ impl Place {
         }
     }
 
-    /// Removes a file. One that is not there is no error.
-    ///
-    /// # Errors
-    /// It may still be there.
+    /// Deletes a file. A missing file is not an error. After an error, the file may still exist.
     pub async fn delete(&self, name: &str) -> Result<(), Failure> {
         match self {
             Self::Folder(folder) => folder.delete(name).await,
@@ -153,18 +136,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_place_is_a_folder_or_a_bucket() {
-        let read = |text: &str| text.parse::<PlaceName>();
+    fn destination_parses_as_directory_or_s3_url() {
+        let parse = |text: &str| text.parse::<DestinationSpec>();
         let s3 = |bucket: &str, prefix: &str| {
-            Ok(PlaceName::S3 { bucket: bucket.into(), prefix: prefix.into() })
+            Ok(DestinationSpec::S3 { bucket: bucket.into(), prefix: prefix.into() })
         };
-        assert_eq!(read("/var/backups"), Ok(PlaceName::Folder("/var/backups".into())));
-        assert_eq!(read("s3"), Ok(PlaceName::Folder("s3".into())));
-        assert_eq!(read("s3://b"), s3("b", ""));
-        assert_eq!(read("s3://b/"), s3("b", ""));
-        assert_eq!(read("s3://b/a/c/"), s3("b", "a/c"));
-        assert!(read("s3:///a").unwrap_err().contains("bucket is missing"));
-        assert!(read("gs://b/a").unwrap_err().contains("unsupported scheme gs"));
-        assert!(read("").unwrap_err().contains("empty"));
+        assert_eq!(parse("/var/backups"), Ok(DestinationSpec::Folder("/var/backups".into())));
+        assert_eq!(parse("s3"), Ok(DestinationSpec::Folder("s3".into())));
+        assert_eq!(parse("s3://b"), s3("b", ""));
+        assert_eq!(parse("s3://b/"), s3("b", ""));
+        assert_eq!(parse("s3://b/a/c/"), s3("b", "a/c"));
+        assert!(parse("s3:///a").unwrap_err().contains("bucket is missing"));
+        assert!(parse("gs://b/a").unwrap_err().contains("unsupported scheme gs"));
+        assert!(parse("").unwrap_err().contains("empty"));
     }
 }

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-/// Settings by name. One that is indented under another is `parent.name`.
+/// Settings by name. A nested setting is named `parent.name`.
 pub type Profile = BTreeMap<String, String>;
 
-/// The profile of this name with its `services` section; none if neither file has it. The credentials file wins.
+/// Returns the named profile, merged with its `services` section, or `None` if neither file has it.
+/// The credentials file takes precedence.
 pub fn find(name: &str, config: &str, credentials: &str) -> Option<Profile> {
     let found = [config, credentials].into_iter().filter_map(|text| section(text, "profile", name));
     let mut profile = found.reduce(|first, second| first.into_iter().chain(second).collect())?;
@@ -14,21 +15,24 @@ pub fn find(name: &str, config: &str, credentials: &str) -> Option<Profile> {
     Some(profile)
 }
 
-/// The settings under `[kind name]`. A header without a kind is that of a profile.
+/// Returns the settings under `[kind name]`. A header without a kind denotes a profile.
 fn section(text: &str, kind: &str, name: &str) -> Option<Profile> {
-    let (mut inside, mut found, mut parent) = (false, None, None::<(String, usize)>);
+    let (mut in_section, mut found, mut parent) = (false, None, None::<(String, usize)>);
     for raw in text.trim_start_matches('\u{feff}').lines() {
         let (line, indent) = (raw.trim(), raw.len() - raw.trim_start().len());
         if let Some(head) = line.strip_prefix('[') {
             let head = head.split(']').next().unwrap_or_default().trim();
-            let named = head.strip_prefix(kind).filter(|rest| rest.starts_with([' ', '\t']));
-            let named = named.or((kind == "profile").then_some(head));
-            (inside, parent) =
-                (named.is_some_and(|named| named.trim().trim_matches('"') == name), None);
-            if inside {
+            let section_name = head.strip_prefix(kind).filter(|rest| rest.starts_with([' ', '\t']));
+            let section_name = section_name.or((kind == "profile").then_some(head));
+            (in_section, parent) = (
+                section_name
+                    .is_some_and(|section_name| section_name.trim().trim_matches('"') == name),
+                None,
+            );
+            if in_section {
                 found.get_or_insert_with(Profile::new);
             }
-        } else if inside
+        } else if in_section
             && !line.starts_with(['#', ';'])
             && let Some((key, value)) = line.split_once('=')
         {

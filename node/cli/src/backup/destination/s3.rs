@@ -1,4 +1,4 @@
-//! Backups in a bucket of an S3-compatible storage, by the crate `object_store`.
+//! A backup destination in an S3-compatible bucket, built on the `object_store` crate.
 
 use std::time::Duration;
 
@@ -8,29 +8,25 @@ use object_store::path::Path;
 use object_store::{BackoffConfig, Error, ObjectStore, ObjectStoreExt, RetryConfig};
 
 use super::settings::{self, Environment, Settings};
-use super::wire::Connector;
-use super::{Entry, proxy};
+use super::transport::Connector;
+use super::{FileEntry, proxy};
 use crate::backup::manifest::BACKUPS;
 use crate::failure::{Exit, Failure};
 
-/// A bucket, from a prefix on.
 #[derive(Clone)]
-pub struct Storage {
+pub struct S3Storage {
     store: AmazonS3,
     bucket: String,
     prefix: Path,
 }
 
-impl Storage {
-    /// Opens it as the environment says. One request is retried for `timeout`.
-    ///
-    /// # Errors
-    /// There are no credentials, or a setting cannot be used.
+impl S3Storage {
+    /// Opens the bucket with settings from the environment. Requests are retried until `timeout`.
     pub async fn open(bucket: &str, prefix: &str, timeout: Duration) -> Result<Self, Failure> {
-        Self::open_in(&Environment::of_process(), bucket, prefix, timeout).await
+        Self::open_with_env(&Environment::from_process(), bucket, prefix, timeout).await
     }
 
-    async fn open_in(
+    async fn open_with_env(
         environment: &Environment,
         bucket: &str,
         prefix: &str,
@@ -41,33 +37,37 @@ impl Storage {
         let backoff =
             BackoffConfig { max_backoff: Duration::from_secs(2), ..BackoffConfig::default() };
         let retry = RetryConfig { backoff, max_retries: usize::MAX, retry_timeout: timeout };
-        let escaped =
-            Self::over(builder.with_http_connector(connector).with_retry(retry), bucket, prefix)?;
+        let escaped = Self::from_builder(
+            builder.with_http_connector(connector).with_retry(retry),
+            bucket,
+            prefix,
+        )?;
         let parts: Vec<_> = prefix.split('/').filter(|part| !part.is_empty()).collect();
-        // What no key can begin with, such as `..`, stays escaped.
-        let typed = Path::parse(parts.join("/")).ok().filter(|typed| *typed != escaped.prefix);
-        let Some(typed) = typed.map(|prefix| Self { prefix, ..escaped.clone() }) else {
+        // A prefix that is not a valid object path, such as `..`, stays escaped.
+        let verbatim =
+            Path::parse(parts.join("/")).ok().filter(|verbatim| *verbatim != escaped.prefix);
+        let Some(verbatim) = verbatim.map(|prefix| Self { prefix, ..escaped.clone() }) else {
             return Ok(escaped);
         };
-        // Versions before 0.7 percent-encoded the prefix. Where they left backups, the place stays there.
-        for storage in [&typed, &escaped] {
+        // Versions before 0.7 percent-encoded the prefix. Use that form if only it has backups.
+        for storage in [&verbatim, &escaped] {
             match storage.list(BACKUPS).await {
                 Ok(files) if !files.is_empty() => return Ok(storage.clone()),
                 Err(failure) if failure.exit == Exit::Unavailable => return Err(failure),
-                // A policy may allow only one of the two.
+                // Ignore other errors, because the bucket's policy may deny one of the prefixes.
                 _ => {}
             }
         }
-        Ok(typed)
+        Ok(verbatim)
     }
 
-    fn over(builder: AmazonS3Builder, bucket: &str, prefix: &str) -> Result<Self, Failure> {
-        // Ceph names the bucket of another tenant `tenant:bucket`.
-        if !bucket.split(':').all(settings::is_name) {
-            let next = "a bucket name has letters, digits, `-` and `.`: s3://BUCKET/PREFIX";
-            return Err(Failure::usage(format!("`{bucket}` is not a valid S3 bucket name"), next));
+    fn from_builder(builder: AmazonS3Builder, bucket: &str, prefix: &str) -> Result<Self, Failure> {
+        // Allow `:`, because Ceph addresses another tenant's bucket as `tenant:bucket`.
+        if !bucket.split(':').all(settings::is_valid_name) {
+            let hint = "a bucket name has letters, digits, `-` and `.`: s3://BUCKET/PREFIX";
+            return Err(Failure::usage(format!("`{bucket}` is not a valid S3 bucket name"), hint));
         }
-        // Not every storage knows how to remove several at once.
+        // Some S3 implementations do not support bulk deletes.
         let builder = builder.with_bucket_name(bucket).with_disable_bulk_delete(true);
         let store = builder.build().map_err(|error| {
             Failure::usage(format!("s3://{bucket} cannot be used: {error}"), settings::ADVICE)
@@ -81,31 +81,31 @@ impl Storage {
 
     pub async fn put(&self, name: &str, bytes: Bytes) -> Result<(), Failure> {
         let put = self.store.put(&self.path(name), bytes.into()).await;
-        put.map(drop).map_err(|error| self.failed(name, "written", &error))
+        put.map(drop).map_err(|error| self.to_failure(name, "written", &error))
     }
 
     pub async fn get(&self, name: &str) -> Result<Option<Bytes>, Failure> {
         let read = async { self.store.get(&self.path(name)).await?.bytes().await };
         match read.await {
             Ok(bytes) => Ok(Some(bytes)),
-            // A bucket that is not there is no file that is not there.
+            // A missing bucket is an error, unlike a missing file.
             Err(Error::NotFound { source, .. }) if !source.to_string().contains("NoSuchBucket") => {
                 Ok(None)
             }
-            Err(error) => Err(self.failed(name, "read", &error)),
+            Err(error) => Err(self.to_failure(name, "read", &error)),
         }
     }
 
-    pub async fn list(&self, under: &str) -> Result<Vec<Entry>, Failure> {
-        let folder = self.path(under);
+    pub async fn list(&self, dir: &str) -> Result<Vec<FileEntry>, Failure> {
+        let folder = self.path(dir);
         let found = self.store.list_with_delimiter(Some(&folder)).await;
-        let found = found.map_err(|error| self.failed(under, "listed", &error))?;
+        let found = found.map_err(|error| self.to_failure(dir, "listed", &error))?;
         let name = |path: &Path| {
             let parts = path.prefix_match(&self.prefix)?;
             Some(parts.map(|part| part.as_ref().to_owned()).collect::<Vec<_>>().join("/"))
         };
         let entry = |file: object_store::ObjectMeta| {
-            Some(Entry { name: name(&file.location)?, bytes: file.size })
+            Some(FileEntry { name: name(&file.location)?, bytes: file.size })
         };
         Ok(found.objects.into_iter().filter_map(entry).collect())
     }
@@ -113,37 +113,38 @@ impl Storage {
     pub async fn delete(&self, name: &str) -> Result<(), Failure> {
         match self.store.delete(&self.path(name)).await {
             Ok(()) | Err(Error::NotFound { .. }) => Ok(()),
-            Err(error) => Err(self.failed(name, "removed", &error)),
+            Err(error) => Err(self.to_failure(name, "removed", &error)),
         }
     }
 
-    fn failed(&self, name: &str, what: &str, error: &Error) -> Failure {
-        // The outer errors repeat the URL and count retries.
+    fn to_failure(&self, name: &str, action: &str, error: &Error) -> Failure {
+        // Report only the root cause, because its wrappers just add the URL and the retry count.
         let causes =
             std::iter::successors(Some(error as &dyn std::error::Error), |error| error.source());
         let cause = causes.last().unwrap_or(error);
         let is_untrusted =
-            matches!(cause.downcast_ref(), Some(kvasir_client::Broken::Untrusted(_)));
+            matches!(cause.downcast_ref(), Some(kvasir_client::SendError::Untrusted(_)));
         let cause = cause.to_string();
-        let (exit, next) = advice(&cause, is_untrusted);
-        let place = format!("s3://{}/{}", self.bucket, self.path(name));
+        let (exit, hint) = advice(&cause, is_untrusted);
+        let url = format!("s3://{}/{}", self.bucket, self.path(name));
         let element =
             |name: &str| Some(cause.split_once(&format!("<{name}>"))?.1.split_once('<')?.0);
-        let told = element("Code")
+        let s3_error = element("Code")
             .zip(element("Message"))
             .map(|(code, message)| format!("{code}: {message}"));
         Failure::new(
             exit,
-            format!("{place} cannot be {what}: {}", told.as_ref().unwrap_or(&cause)),
-            next,
+            format!("{url} cannot be {action}: {}", s3_error.as_ref().unwrap_or(&cause)),
+            hint,
         )
     }
 }
 
-/// What to do about an error. `object_store` shows the status of a failed listing only as text.
+/// Returns the exit code and advice for an error. Matches on text, because `object_store` exposes
+/// the status of a failed listing in no other way.
 fn advice(cause: &str, is_untrusted: bool) -> (Exit, &'static str) {
     let has = |words: &[&str]| words.iter().any(|word| cause.contains(word));
-    let next = if has(&["the proxy ", "status code: 407"]) {
+    let hint = if has(&["the proxy ", "status code: 407"]) {
         "check HTTPS_PROXY, HTTP_PROXY and NO_PROXY"
     } else if is_untrusted {
         "check the scheme and host of AWS_ENDPOINT_URL; for a private CA, set AWS_CA_BUNDLE"
@@ -162,14 +163,14 @@ fn advice(cause: &str, is_untrusted: bool) -> (Exit, &'static str) {
             "check AWS_ENDPOINT_URL and that the storage is up, then run the command again",
         );
     };
-    let passes = has(&["the proxy "]) && !is_untrusted;
-    (if passes { Exit::Unavailable } else { Exit::Error }, next)
+    let is_transient = has(&["the proxy "]) && !is_untrusted;
+    (if is_transient { Exit::Unavailable } else { Exit::Error }, hint)
 }
 
-/// The bucket of a [`super::fake::Fake`], which is asked again for so long.
+/// Opens the bucket of a [`super::fake::FakeS3`], retrying requests for `timeout`.
 #[cfg(test)]
-pub fn faked(endpoint: &str, patience: Duration, attempt: Duration) -> Storage {
-    let retry = RetryConfig { retry_timeout: patience, ..RetryConfig::default() };
+pub fn open_fake(endpoint: &str, timeout: Duration, attempt: Duration) -> S3Storage {
+    let retry = RetryConfig { retry_timeout: timeout, ..RetryConfig::default() };
     let builder = AmazonS3Builder::new()
         .with_access_key_id("id")
         .with_secret_access_key("secret")
@@ -178,32 +179,35 @@ pub fn faked(endpoint: &str, patience: Duration, attempt: Duration) -> Storage {
         .with_http_connector(
             Connector::new(None, proxy::matcher(&Environment::new::<&str>([])), attempt)
                 .unwrap()
-                .within(attempt),
+                .with_timeout(attempt),
         )
         .with_retry(retry);
-    Storage::over(builder, "b", "a/c").unwrap()
+    S3Storage::from_builder(builder, "b", "a/c").unwrap()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    use super::super::fake::{Fake, Fate};
+    use super::super::fake::{FakeS3, RequestFault};
 
-    const PATIENCE: Duration = Duration::from_secs(120);
+    const TIMEOUT: Duration = Duration::from_secs(120);
 
-    fn storage(endpoint: &str, patience: Duration) -> Storage {
-        faked(endpoint, patience, PATIENCE)
+    fn storage(endpoint: &str, timeout: Duration) -> S3Storage {
+        open_fake(endpoint, timeout, TIMEOUT)
     }
 
     #[tokio::test]
-    async fn files_come_and_go_over_s3_also_while_the_storage_fails() {
-        let fake = Fake::default();
-        let storage = storage(&fake.start().await, PATIENCE);
-        let troubles =
-            [vec![], vec![Fate::Refused(503), Fate::Refused(500)], vec![Fate::Unheard, Fate::Slow]];
-        for fates in troubles {
-            let fail = || fake.fates.lock().unwrap().extend(fates.clone());
+    async fn s3_operations_survive_transient_failures() {
+        let fake = FakeS3::default();
+        let storage = storage(&fake.start().await, TIMEOUT);
+        let fault_lists = [
+            vec![],
+            vec![RequestFault::ErrorStatus(503), RequestFault::ErrorStatus(500)],
+            vec![RequestFault::ResponseLost, RequestFault::Slow],
+        ];
+        for faults in fault_lists {
+            let fail = || fake.faults.lock().unwrap().extend(faults.clone());
             for name in ["data/x/1", "data/x/2", "data/y z", "backups/n"] {
                 fail();
                 storage.put(name, name.to_owned().into()).await.unwrap();
@@ -230,34 +234,34 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_storage_that_goes_on_failing_is_given_up_and_one_that_refuses_is_not_asked_again() {
-        let fake = Fake::default();
+    async fn s3_retries_server_errors_until_timeout_but_not_403() {
+        let fake = FakeS3::default();
         let endpoint = fake.start().await;
-        fake.fates.lock().unwrap().extend([Fate::Refused(503); 1_000]);
-        let given_up =
+        fake.faults.lock().unwrap().extend([RequestFault::ErrorStatus(503); 1_000]);
+        let timed_out =
             storage(&endpoint, Duration::from_millis(200)).put("f", "x".into()).await.unwrap_err();
-        assert_eq!(given_up.exit, Exit::Unavailable);
-        assert!(given_up.message.contains("s3://b/a/c/f cannot be written"), "{given_up}");
-        *fake.fates.lock().unwrap() = vec![Fate::Refused(403)];
+        assert_eq!(timed_out.exit, Exit::Unavailable);
+        assert!(timed_out.message.contains("s3://b/a/c/f cannot be written"), "{timed_out}");
+        *fake.faults.lock().unwrap() = vec![RequestFault::ErrorStatus(403)];
         let before = *fake.requests.lock().unwrap();
-        let refused = storage(&endpoint, PATIENCE).get("f").await.unwrap_err();
+        let refused = storage(&endpoint, TIMEOUT).get("f").await.unwrap_err();
         assert_eq!((refused.exit, *fake.requests.lock().unwrap()), (Exit::Error, before + 1));
-        assert!(refused.next.contains("check the credentials"), "{refused}");
+        assert!(refused.hint.contains("check the credentials"), "{refused}");
         assert!(fake.files.lock().unwrap().is_empty());
     }
 
     async fn open(
         endpoint: &str,
         (bucket, prefix): (&str, &str),
-        more: &[(&str, &str)],
-    ) -> Result<Storage, Failure> {
+        extra_env: &[(&str, &str)],
+    ) -> Result<S3Storage, Failure> {
         let keys = [
             ("AWS_ACCESS_KEY_ID", "id\n"),
             ("AWS_SECRET_ACCESS_KEY", "s"),
             ("AWS_ENDPOINT_URL", endpoint),
         ];
-        Storage::open_in(
-            &Environment::new([&keys, more].concat()),
+        S3Storage::open_with_env(
+            &Environment::new([&keys, extra_env].concat()),
             bucket,
             prefix,
             Duration::from_secs(2),
@@ -266,20 +270,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_advice_fits_the_cause_and_silence_ends_at_the_timeout() {
-        let fake = Fake::default();
+    async fn s3_advice_matches_cause_and_hangs_time_out() {
+        let fake = FakeS3::default();
         let endpoint = fake.start().await;
         let storage = open(&endpoint, ("b", ""), &[]).await.unwrap();
-        for (fate, exit, advice) in [
-            (Fate::Refused(403), Exit::Error, "check the credentials"),
-            (Fate::Refused(404), Exit::Error, "create the bucket"),
-            (Fate::Refused(301), Exit::Error, "AWS_REGION"),
-            (Fate::Silent, Exit::Unavailable, "is up"),
+        for (fault, exit, advice) in [
+            (RequestFault::ErrorStatus(403), Exit::Error, "check the credentials"),
+            (RequestFault::ErrorStatus(404), Exit::Error, "create the bucket"),
+            (RequestFault::ErrorStatus(301), Exit::Error, "AWS_REGION"),
+            (RequestFault::Hang, Exit::Unavailable, "is up"),
         ] {
-            *fake.breaks.lock().unwrap() = Some((0, fate));
+            *fake.permanent_fault.lock().unwrap() = Some((0, fault));
             let failure =
-                tokio::time::timeout(PATIENCE / 4, storage.list("x")).await.unwrap().unwrap_err();
-            assert!(failure.exit == exit && failure.next.contains(advice), "{fate:?}: {failure}");
+                tokio::time::timeout(TIMEOUT / 4, storage.list("x")).await.unwrap().unwrap_err();
+            assert!(failure.exit == exit && failure.hint.contains(advice), "{fault:?}: {failure}");
         }
         assert!(
             open(&endpoint, ("b b", ""), &[])
@@ -289,12 +293,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_prefix_is_taken_as_typed_unless_older_backups_lie_under_the_escaped_one() {
-        for (there, expected) in
+    async fn s3_prefix_is_verbatim_unless_escaped_one_has_backups() {
+        for (existing, expected) in
             [("other", "büro/f"), ("b%C3%BCro/backups/old.json", "b%C3%BCro/f")]
         {
-            let fake = Fake::default();
-            fake.files.lock().unwrap().insert(there.into(), Bytes::new());
+            let fake = FakeS3::default();
+            fake.files.lock().unwrap().insert(existing.into(), Bytes::new());
             let storage = open(&fake.start().await, ("b", "büro"), &[]).await.unwrap();
             storage.put("f", Bytes::new()).await.unwrap();
             assert!(fake.files.lock().unwrap().contains_key(expected), "{:?}", fake.files);
@@ -303,7 +307,7 @@ mod tests {
 
     #[tokio::test]
     async fn plain_requests_go_to_the_proxy_unless_exempt() {
-        let (direct, proxy) = (Fake::default(), Fake::default());
+        let (direct, proxy) = (FakeS3::default(), FakeS3::default());
         let (endpoint, proxy_url) = (direct.start().await, proxy.start().await);
         for (exempt, reached) in [("", &proxy), ("other,127.0.0.0/8", &direct)] {
             let storage =
@@ -316,21 +320,22 @@ mod tests {
 
     #[tokio::test]
     async fn tls_goes_through_a_tunnel_and_is_verified_there() {
-        let (fake, dir) = (Fake::default(), tempfile::tempdir().unwrap());
-        let tls = crate::cert::for_this_machine(dir.path()).unwrap();
+        let (fake, dir) = (FakeS3::default(), tempfile::tempdir().unwrap());
+        let tls = crate::cert::issue_for_localhost(dir.path()).unwrap();
         let (proxy, ca) = (fake.start_behind_proxy(&tls).await, tls.join("ca.crt"));
         for (login, ca, advice) in [
             ("u:p@", ca.to_str().unwrap(), None),
             ("u:p@", "", Some("AWS_CA_BUNDLE")),
             ("", "", Some("HTTPS_PROXY")),
         ] {
-            let more = [("HTTPS_PROXY", &*format!("http://{login}{proxy}")), ("AWS_CA_BUNDLE", ca)];
+            let extra_env =
+                [("HTTPS_PROXY", &*format!("http://{login}{proxy}")), ("AWS_CA_BUNDLE", ca)];
             let listed =
-                open("https://localhost:1", ("b", ""), &more).await.unwrap().list("x").await;
+                open("https://localhost:1", ("b", ""), &extra_env).await.unwrap().list("x").await;
             match (listed, advice) {
                 (Ok(_), None) => {}
                 (Err(failure), Some(advice))
-                    if failure.exit == Exit::Error && failure.next.contains(advice) => {}
+                    if failure.exit == Exit::Error && failure.hint.contains(advice) => {}
                 other => panic!("{other:?}"),
             }
         }

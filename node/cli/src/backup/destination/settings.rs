@@ -1,6 +1,8 @@
-//! How to reach S3: the environment over the AWS profile, never the command line, where other users could read it.
+//! S3 settings. They come from the environment, then the AWS profile, but never from the command
+//! line, where other users could read them.
 //!
-//! Everything is checked here, because `object_store` panics on a value that fits no URL or header.
+//! All values are validated here, because `object_store` panics on a value that is invalid in a URL
+//! or header.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -11,11 +13,11 @@ use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
 use super::profile::{self, Profile};
 use crate::failure::Failure;
 
-/// What to do where something about the storage is missing.
 pub const ADVICE: &str = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or select a profile in ~/.aws with \
      AWS_PROFILE; AWS_REGION and AWS_ENDPOINT_URL select the endpoint";
 
-/// Environment variables, trimmed: a Secret made from a file often ends in a newline. Empty ones count as unset.
+/// Environment variables. Values are trimmed, because a Kubernetes Secret created from a file often
+/// ends in a newline. Empty values count as unset.
 pub struct Environment(BTreeMap<String, String>);
 
 impl Environment {
@@ -26,14 +28,14 @@ impl Environment {
         Self(trimmed.filter(|(_, value)| !value.is_empty()).collect())
     }
 
-    pub fn of_process() -> Self {
+    pub fn from_process() -> Self {
         Self::new(
             std::env::vars_os()
                 .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok())),
         )
     }
 
-    /// The value of the first of these that is set.
+    /// Returns the value of the first variable in `names` that is set.
     pub fn first(&self, names: &[&str]) -> Option<&str> {
         names.iter().find_map(|name| self.0.get(*name)).map(String::as_str)
     }
@@ -42,8 +44,8 @@ impl Environment {
         names.iter().all(|name| self.0.contains_key(*name))
     }
 
-    /// Whether it names keys or an identity that the platform gives. The metadata service of a cloud machine is never
-    /// asked: on any other network its address is somebody else's.
+    /// Returns whether the environment provides access keys or a platform identity. The cloud
+    /// metadata service is never queried, because outside a cloud any host could have its address.
     fn has_identity(&self) -> bool {
         self.has(&["AWS_ACCESS_KEY_ID"])
             || self.has(&["AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN"])
@@ -54,14 +56,15 @@ impl Environment {
             ])
     }
 
-    /// The text of one of the AWS files; empty if there is none.
-    fn file(&self, variable: &str, name: &str) -> Result<String, Failure> {
-        let usual = || self.first(&["HOME"]).map(|home| format!("{home}/.aws/{name}"));
-        let path = self.first(&[variable]).map(str::to_owned).or_else(usual).unwrap_or_default();
+    /// Reads an AWS configuration file. Returns an empty string if it does not exist.
+    fn read_file(&self, variable: &str, name: &str) -> Result<String, Failure> {
+        let default_path = || self.first(&["HOME"]).map(|home| format!("{home}/.aws/{name}"));
+        let path =
+            self.first(&[variable]).map(str::to_owned).or_else(default_path).unwrap_or_default();
         match std::fs::read(&path) {
             Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(String::new()),
-            // As under sudo, with the home directory of another user.
+            // The credentials are known, so go on. Under sudo, HOME may belong to another user.
             Err(error) if self.has_identity() => {
                 eprintln!("warning: {path} is ignored: {error}");
                 Ok(String::new())
@@ -71,7 +74,6 @@ impl Environment {
     }
 }
 
-/// The checked settings.
 pub struct Settings {
     pub builder: AmazonS3Builder,
     /// File with the CAs to trust.
@@ -79,18 +81,17 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// # Errors
-    /// There are no credentials, or a setting cannot be used. The message names the setting, never its value.
+    /// Loads and validates the settings. Errors name the invalid setting, but never its value.
     pub fn load(environment: &Environment) -> Result<Self, Failure> {
-        let named = environment.first(&["AWS_PROFILE", "AWS_DEFAULT_PROFILE"]);
-        let name = named.unwrap_or("default");
-        let config = environment.file("AWS_CONFIG_FILE", "config")?;
-        let credentials = environment.file("AWS_SHARED_CREDENTIALS_FILE", "credentials")?;
+        let profile_name = environment.first(&["AWS_PROFILE", "AWS_DEFAULT_PROFILE"]);
+        let name = profile_name.unwrap_or("default");
+        let config = environment.read_file("AWS_CONFIG_FILE", "config")?;
+        let credentials = environment.read_file("AWS_SHARED_CREDENTIALS_FILE", "credentials")?;
         let has_endpoint = environment
             .first(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"])
             .is_some();
         let profile = match profile::find(name, &config, &credentials) {
-            // Requests that are meant for its endpoint would go to Amazon.
+            // Fail, because requests meant for this profile's endpoint would otherwise go to AWS.
             None if name != "default" && !has_endpoint => {
                 return Err(Failure::usage(
                     format!("AWS_PROFILE: there is no profile `{name}`"),
@@ -102,24 +103,28 @@ impl Settings {
         let mut builder = AmazonS3Builder::new();
         for (variable, value) in environment.0.iter().filter(|(name, _)| name.starts_with("AWS_")) {
             if let Ok(key) = variable.to_ascii_lowercase().parse() {
-                builder = set(builder, key, variable, value)?;
+                builder = set_checked(builder, key, variable, value)?;
             }
         }
-        let mut inherited = vec![("region", Key::DefaultRegion)];
+        let mut from_profile = vec![("region", Key::DefaultRegion)];
         if !has_endpoint {
-            inherited
+            from_profile
                 .extend([("endpoint_url", Key::Endpoint), ("s3.endpoint_url", Key::S3Endpoint)]);
         }
         if !environment.has_identity() {
             check_keys(name, &profile)?;
-            inherited.push(("aws_access_key_id", Key::AccessKeyId));
-            inherited.push(("aws_secret_access_key", Key::SecretAccessKey));
-            inherited.push(("aws_session_token", Key::Token));
+            from_profile.push(("aws_access_key_id", Key::AccessKeyId));
+            from_profile.push(("aws_secret_access_key", Key::SecretAccessKey));
+            from_profile.push(("aws_session_token", Key::Token));
         }
-        for (setting, key) in inherited {
+        for (setting, key) in from_profile {
             if let Some(value) = profile.get(setting) {
-                builder =
-                    set(builder, key, &format!("{setting} of the AWS profile `{name}`"), value)?;
+                builder = set_checked(
+                    builder,
+                    key,
+                    &format!("{setting} of the AWS profile `{name}`"),
+                    value,
+                )?;
             }
         }
         let ca_bundle =
@@ -149,36 +154,37 @@ fn check_keys(name: &str, profile: &Profile) -> Result<(), Failure> {
     })
 }
 
-fn set(
+fn set_checked(
     builder: AmazonS3Builder,
     key: Key,
     setting: &str,
     value: &str,
 ) -> Result<AmazonS3Builder, Failure> {
-    let (fits, form) = match key {
+    let (is_valid, expected) = match key {
         Key::Endpoint | Key::S3Endpoint | Key::StsEndpoint | Key::ContainerCredentialsFullUri => {
             (is_url(value), "a URL such as https://s3.example.org or http://127.0.0.1:9000")
         }
-        Key::Region | Key::DefaultRegion => (is_name(value), "a region such as eu-central-1"),
+        Key::Region | Key::DefaultRegion => (is_valid_name(value), "a region such as eu-central-1"),
         Key::AccessKeyId | Key::Token => {
             (value.bytes().all(|byte| matches!(byte, b' '..=b'~')), "one line of ASCII")
         }
         _ => (!value.contains(char::is_control), "one line of text"),
     };
-    match fits {
+    match is_valid {
         true => Ok(builder.with_config(key, value)),
-        false => {
-            Err(Failure::usage(format!("{setting} must be {form}"), format!("correct {setting}")))
-        }
+        false => Err(Failure::usage(
+            format!("{setting} must be {expected}"),
+            format!("correct {setting}"),
+        )),
     }
 }
 
-/// Whether a text can be the name of a bucket or a region.
-pub fn is_name(text: &str) -> bool {
+/// Returns whether `text` has only characters that are valid in a bucket or region name.
+pub fn is_valid_name(text: &str) -> bool {
     text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
 }
 
-/// `object_store` parses every URL with both libraries.
+/// Checks a URL with both `hyper` and `url`, because `object_store` parses it with both.
 fn is_url(text: &str) -> bool {
     let is_http =
         text.parse::<Uri>().is_ok_and(|uri| matches!(uri.scheme_str(), Some("http" | "https")));
@@ -215,18 +221,18 @@ mod tests {
     }
 
     #[test]
-    fn the_environment_wins_over_the_profile() {
+    fn environment_overrides_the_profile() {
         let night = ("AWS_PROFILE", "night");
         assert_eq!(load(&[]).unwrap(), "a b http://own:9000 ca.pem");
         assert_eq!(load(&[("AWS_ACCESS_KEY_ID", "x\n")]).unwrap(), "x http://own:9000 ca.pem");
         assert_eq!(load(&[night, ("AWS_REGION", "")]).unwrap(), "c d= t north https://night");
-        let over =
+        let overrides =
             [night, ("AWS_DEFAULT_REGION", "south"), ("AWS_ENDPOINT_URL", "http://[::1]:1/")];
-        assert_eq!(load(&over).unwrap(), "c d= t south http://[::1]:1/");
+        assert_eq!(load(&overrides).unwrap(), "c d= t south http://[::1]:1/");
     }
 
     #[test]
-    fn a_setting_that_cannot_be_used_is_named() {
+    fn invalid_setting_is_named_in_the_error() {
         let urls = [
             "host:9000",
             "host",
@@ -242,8 +248,8 @@ mod tests {
             ("AWS_SESSION_TOKEN", "é"),
             ("AWS_PROFILE", "nigth"),
         ];
-        for wrong in urls.map(|url| ("AWS_ENDPOINT_URL", url)).into_iter().chain(others) {
-            assert!(load(&[wrong]).unwrap_err().starts_with(wrong.0), "{wrong:?}");
+        for invalid in urls.map(|url| ("AWS_ENDPOINT_URL", url)).into_iter().chain(others) {
+            assert!(load(&[invalid]).unwrap_err().starts_with(invalid.0), "{invalid:?}");
         }
         assert!(
             load(&[("AWS_PROFILE", "empty")])
@@ -251,6 +257,6 @@ mod tests {
                 .contains("the profile `empty` has no keys")
         );
         assert!(load(&[("AWS_PROFILE", "sso")]).unwrap_err().contains("sso_session"));
-        assert!(load(&[("HOME", "/none")]).is_err(), "and nobody else is asked");
+        assert!(load(&[("HOME", "/none")]).is_err(), "no other credential source may be tried");
     }
 }

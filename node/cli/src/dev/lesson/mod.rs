@@ -13,57 +13,58 @@ use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use hyper::Method;
 
-use super::child::Life;
-use super::cluster::Cluster;
+use super::child::ProcessState;
+use super::cluster::DevCluster;
 use super::console::Lesson;
-use super::{heal, tell};
-use crate::client::{Ask, Bounds, Client, Repeat, Reply};
+use super::{heal, print_line};
+use crate::client::{ApiRequest, Client, Reply, RequestLimits, RetryPolicy};
 use crate::failure::{Exit, Failure};
 use crate::{servers, siblings as listed};
 
-/// Longest that one request may take.
-const PATIENCE: Duration = Duration::from_secs(5);
-/// Header of the token.
-const CONTEXT: &str = "x-kvasir-context";
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+const CONTEXT_HEADER: &str = "x-kvasir-context";
 
-/// Plays a lesson on a whole network, and leaves a whole one.
-pub(super) async fn play(cluster: &mut Cluster, lesson: Lesson) -> Result<(), Failure> {
-    if !cluster.links().are_whole() {
+/// Runs a lesson. The network must be fault-free at the start, and is healed at the end.
+pub(super) async fn play(cluster: &mut DevCluster, lesson: Lesson) -> Result<(), Failure> {
+    if !cluster.links().is_healthy() {
         return Err(Failure::usage("a network partition or delay is active", "type `heal` first"));
     }
-    all_run(cluster, &format!("lesson {}", lesson.word()))?;
-    let told = match lesson {
-        Lesson::Siblings => siblings::tell_of(cluster).await,
-        Lesson::Counters => counters::tell_of(cluster).await,
-        Lesson::Lock => lock::tell_of(cluster).await,
+    require_all_running(cluster, &format!("lesson {}", lesson.name()))?;
+    let result = match lesson {
+        Lesson::Siblings => siblings::run(cluster).await,
+        Lesson::Counters => counters::run(cluster).await,
+        Lesson::Lock => lock::run(cluster).await,
     };
-    if !cluster.links().are_whole() {
+    if !cluster.links().is_healthy() {
         heal(cluster).await?;
     }
-    told
+    result
 }
 
-/// Refuses what needs every node while one does not run.
-pub(super) fn all_run(cluster: &Cluster, then: &str) -> Result<(), Failure> {
-    let stands = |number: &usize| cluster.nodes[*number].life() != Life::Running;
-    match cluster.numbers().into_iter().find(stands) {
+/// Fails unless every node is running. The error suggests running `retry_command` afterwards.
+pub(super) fn require_all_running(
+    cluster: &DevCluster,
+    retry_command: &str,
+) -> Result<(), Failure> {
+    let is_not_running = |number: &usize| cluster.nodes[*number].state() != ProcessState::Running;
+    match cluster.numbers().into_iter().find(is_not_running) {
         None => Ok(()),
         Some(number) => Err(Failure::usage(
             format!("node {number} is not running"),
-            format!("`start {number}` or `resume {number}`, then `{then}`"),
+            format!("`start {number}` or `resume {number}`, then `{retry_command}`"),
         )),
     }
 }
 
-/// The node with the lowest number: node 0 may have been removed.
-fn first(cluster: &Cluster) -> usize {
+/// Returns the lowest node number. Node 0 may have been removed.
+fn first_node(cluster: &DevCluster) -> usize {
     cluster.numbers().into_iter().next().expect("a cluster has a node")
 }
 
-/// Two nodes that hold copies of what was written.
-fn two_owners(cluster: &Cluster, written: &Reply) -> Result<(usize, usize), Failure> {
-    match owners(cluster, written).as_slice() {
-        &[one, other, ..] => Ok((one, other)),
+/// Returns two owners that acknowledged the write.
+fn two_owners(cluster: &DevCluster, write_reply: &Reply) -> Result<(usize, usize), Failure> {
+    match owners(cluster, write_reply).as_slice() {
+        &[first, second, ..] => Ok((first, second)),
         _ => Err(Failure::usage(
             "this lesson needs a replication factor of at least 2",
             "kvasir dev --nodes 3",
@@ -71,35 +72,37 @@ fn two_owners(cluster: &Cluster, written: &Reply) -> Result<(usize, usize), Fail
     }
 }
 
-/// Sends a request to one node, shows it as a command and its answer as a few words.
-async fn ask(
-    cluster: &Cluster,
+/// Sends a request to one node. Prints the equivalent curl command and a summary of the response.
+async fn http_request(
+    cluster: &DevCluster,
     number: usize,
     method: Method,
     target: String,
-    token: Option<&str>,
+    context: Option<&str>,
     body: &'static str,
 ) -> Result<Reply, Failure> {
     let url = cluster.nodes[number].plan.http_url();
-    let with = token.map_or("", |_| " -H \"X-Kvasir-Context: $CONTEXT\"");
-    tell(&match method {
-        Method::PUT => format!("   $ curl -X PUT '{url}{target}'{with} -d '{body}'"),
+    let context_flag = context.map_or("", |_| " -H \"X-Kvasir-Context: $CONTEXT\"");
+    print_line(&match method {
+        Method::PUT => format!("   $ curl -X PUT '{url}{target}'{context_flag} -d '{body}'"),
         _ => format!("   $ curl '{url}{target}'"),
     });
-    let bounds = Bounds { total: PATIENCE, attempt: PATIENCE, tries: 1 };
-    let client = cluster.authorized(Client::new(
+    let limits = RequestLimits { total: REQUEST_TIMEOUT, attempt: REQUEST_TIMEOUT, tries: 1 };
+    let client = cluster.with_credentials(Client::new(
         "--server",
         servers::parse("--server", &url, 0)?,
-        bounds,
+        limits,
     ))?;
-    let headers = token.map(|token| (CONTEXT, token.to_owned())).into_iter().collect();
+    let headers = context.map(|context| (CONTEXT_HEADER, context.to_owned())).into_iter().collect();
     let body = Bytes::from_static(body.as_bytes());
-    let reply = client.ask(&Ask { method, target, headers, body, repeat: Repeat::Always }).await?;
-    tell(&format!("   {}", in_words(cluster, &reply)));
+    let reply = client
+        .send(&ApiRequest { method, target, headers, body, retry: RetryPolicy::Always })
+        .await?;
+    print_line(&format!("   {}", describe_reply(cluster, &reply)));
     Ok(reply)
 }
 
-fn in_words(cluster: &Cluster, reply: &Reply) -> String {
+fn describe_reply(cluster: &DevCluster, reply: &Reply) -> String {
     match reply.status {
         200 => format!("200: {}", String::from_utf8_lossy(&reply.body)),
         204 => {
@@ -122,20 +125,20 @@ fn in_words(cluster: &Cluster, reply: &Reply) -> String {
 }
 
 /// The numbers of the owners that acknowledged a write.
-fn owners(cluster: &Cluster, reply: &Reply) -> Vec<usize> {
+fn owners(cluster: &DevCluster, reply: &Reply) -> Vec<usize> {
     let acks = reply.header("x-kvasir-acks").unwrap_or_default();
     let owners = acks.split(';').find_map(|part| part.trim().strip_prefix("owners="));
     let known = owners.unwrap_or_default().split(',').filter_map(|id| cluster.number_of(id));
     known.collect::<BTreeSet<_>>().into_iter().collect()
 }
 
-fn expect(reply: Reply, status: u16) -> Result<Reply, Failure> {
+fn expect_status(reply: Reply, status: u16) -> Result<Reply, Failure> {
     if reply.status == status {
         return Ok(reply);
     }
-    Err(went_otherwise(&format!("expected {status}: {}", reply.failure().message)))
+    Err(unexpected_result(&format!("expected {status}: {}", Failure::from(&reply).message)))
 }
 
-fn went_otherwise(what: &str) -> Failure {
-    Failure::new(Exit::Error, what, "check `status`, then run the lesson again")
+fn unexpected_result(message: &str) -> Failure {
+    Failure::new(Exit::Error, message, "check `status`, then run the lesson again")
 }

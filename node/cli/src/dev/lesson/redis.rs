@@ -1,4 +1,4 @@
-//! The Redis commands of lessons: sent, and shown as the user could type them.
+//! Sends the Redis commands of lessons, and prints them as the user could type them.
 
 use std::io;
 use std::time::Duration;
@@ -7,79 +7,91 @@ use kvasir_client::{Dial, Wire};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::super::cluster::Cluster;
-use super::super::tell;
-use super::went_otherwise;
+use super::super::cluster::DevCluster;
+use super::super::print_line;
+use super::unexpected_result;
 use crate::failure::Failure;
 
-/// The last database, where a lesson disturbs nobody.
+/// Lessons use the last database, to stay clear of the user's data.
 pub(super) const DATABASE: u8 = 15;
 /// How a null reply is shown.
 pub(super) const NIL: &str = "(nil)";
-/// Longest that a side of a partition may take to notice who is gone, and hinted handoff after it.
-const PATIENCE: Duration = Duration::from_secs(30);
-/// Pause between two attempts.
-const PAUSE: Duration = Duration::from_millis(200);
+/// Long enough for failure detection during a partition, and for hinted handoff after it.
+const TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// Sends a command to one node until it answers as it should, and shows both. That is safe for a write: its error says
-/// whether anything was stored.
-pub(super) async fn show(
-    cluster: &Cluster,
+/// Sends a command to one node until the reply satisfies `is_expected`, and prints both. Retries
+/// after `TRYAGAIN`, which means that nothing was stored, and after an unexpected number, which may
+/// be a counter that has not converged yet.
+pub(super) async fn run_and_print(
+    cluster: &DevCluster,
     number: usize,
     command: &str,
-    is_good: impl Fn(&str) -> bool,
+    is_expected: impl Fn(&str) -> bool,
 ) -> Result<(), Failure> {
-    announce(cluster, number, command)?;
-    let until = Instant::now() + PATIENCE;
+    print_command(cluster, number, command)?;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        let answer = send(cluster, number, command).await?;
-        if is_good(&answer) {
-            tell(&format!("   {}", answer.strip_prefix('-').unwrap_or(&answer)));
+        let reply = send(cluster, number, command).await?;
+        if is_expected(&reply) {
+            print_line(&format!("   {}", reply.strip_prefix('-').unwrap_or(&reply)));
             return Ok(());
         }
-        let again = answer.starts_with("-TRYAGAIN") || answer.parse::<i64>().is_ok();
-        if !again || Instant::now() >= until {
-            return Err(went_otherwise(&format!("node {number} replied `{answer}`")));
+        let retryable = reply.starts_with("-TRYAGAIN") || reply.parse::<i64>().is_ok();
+        if !retryable || Instant::now() >= deadline {
+            return Err(unexpected_result(&format!("node {number} replied `{reply}`")));
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_DELAY).await;
     }
 }
 
-/// Shows a command as a line of redis-cli.
-pub(super) fn announce(cluster: &Cluster, number: usize, command: &str) -> Result<(), Failure> {
+/// Prints the equivalent `redis-cli` command.
+pub(super) fn print_command(
+    cluster: &DevCluster,
+    number: usize,
+    command: &str,
+) -> Result<(), Failure> {
     let (port, ca) = (port(cluster, number)?, cluster.nodes[number].plan.credentials().ca);
     let ca = ca.map(|ca| format!(" --tls --cacert '{}'", ca.display()));
-    tell(&format!("   $ redis-cli{} -p {port} -n {DATABASE} {command}", ca.unwrap_or_default()));
+    print_line(&format!(
+        "   $ redis-cli{} -p {port} -n {DATABASE} {command}",
+        ca.unwrap_or_default()
+    ));
     Ok(())
 }
 
-/// Sends a command once. A broken connection is returned as the answer.
+/// Sends a command once. A connection error is returned as the reply text.
 pub(super) async fn send(
-    cluster: &Cluster,
+    cluster: &DevCluster,
     number: usize,
     command: &str,
 ) -> Result<String, Failure> {
     let wire = Wire(cluster.nodes[number].plan.credentials().tls()?);
-    let answer =
-        timeout(PATIENCE, say(&wire, port(cluster, number)?, cluster.token()?, command)).await;
-    let answer = answer.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-    Ok(answer.unwrap_or_else(|error| error.to_string()))
+    let reply =
+        timeout(TIMEOUT, exchange(&wire, port(cluster, number)?, cluster.token()?, command)).await;
+    let reply = reply.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+    Ok(reply.unwrap_or_else(|error| error.to_string()))
 }
 
-fn port(cluster: &Cluster, number: usize) -> Result<u16, Failure> {
+fn port(cluster: &DevCluster, number: usize) -> Result<u16, Failure> {
     cluster.nodes[number].plan.redis.ok_or_else(|| {
-        let what = format!("node {number} has no port for Redis clients");
-        Failure::usage(what, "start the cluster with a lower --base-port")
+        let message = format!("node {number} has no port for Redis clients");
+        Failure::usage(message, "start the cluster with a lower --base-port")
     })
 }
 
-/// What a node answers to a command: a number, a text of one line, or an error. That needs no client library.
-async fn say(wire: &Wire, port: u16, token: Option<String>, command: &str) -> io::Result<String> {
+/// Sends an inline command and reads an integer, one-line string or error reply.
+async fn exchange(
+    wire: &Wire,
+    port: u16,
+    token: Option<String>,
+    command: &str,
+) -> io::Result<String> {
     let mut stream = BufReader::new(wire.dial(&format!("127.0.0.1:{port}")).await?);
     if let Some(token) = token {
         stream.write_all(format!("AUTH {token}\r\n").as_bytes()).await?;
         stream.flush().await?;
-        // If it is refused, so is the command.
+        // Ignore the reply. If AUTH fails, the command fails too.
         stream.read_line(&mut String::new()).await?;
     }
     stream.write_all(format!("SELECT {DATABASE}\r\n{command}\r\n").as_bytes()).await?;
@@ -87,11 +99,11 @@ async fn say(wire: &Wire, port: u16, token: Option<String>, command: &str) -> io
     let mut lines = stream.lines();
     let mut line = async || lines.next_line().await?.ok_or(io::ErrorKind::UnexpectedEof.into());
     let selected: String = line().await?;
-    let answer: String = if selected.starts_with('+') { line().await? } else { selected };
-    match answer.as_bytes().first() {
-        Some(b'$') if answer == "$-1" => Ok(NIL.to_owned()),
+    let reply: String = if selected.starts_with('+') { line().await? } else { selected };
+    match reply.as_bytes().first() {
+        Some(b'$') if reply == "$-1" => Ok(NIL.to_owned()),
         Some(b'$') => line().await,
-        Some(b':' | b'+') => Ok(answer[1..].to_owned()),
-        _ => Ok(answer),
+        Some(b':' | b'+') => Ok(reply[1..].to_owned()),
+        _ => Ok(reply),
     }
 }

@@ -1,4 +1,4 @@
-//! The URL of a Redis source. No message repeats any part of it before it is understood: it may hold a password.
+//! Parses the URL of a Redis source. Errors never quote the URL, which may contain a password.
 
 use std::fmt;
 use std::net::Ipv6Addr;
@@ -7,13 +7,13 @@ use percent_encoding::percent_decode_str;
 
 use crate::failure::Failure;
 
-const PORT: u16 = 6379;
-/// Holds the password where the URL has none.
-pub const PASSWORD: &str = "KVASIR_SOURCE_PASSWORD";
+const DEFAULT_PORT: u16 = 6379;
+/// The environment variable for the password, used if the URL has none.
+pub const PASSWORD_ENV: &str = "KVASIR_SOURCE_PASSWORD";
 
-/// A database of a server, and how to log in. It is displayed without user and password.
+/// A server, database and login. `Display` omits the user and password.
 #[derive(Clone)]
-pub struct Address {
+pub struct RedisAddress {
     pub tls: bool,
     /// An IPv6 address is in brackets.
     host: String,
@@ -23,15 +23,15 @@ pub struct Address {
     pub password: Option<Vec<u8>>,
 }
 
-fn invalid(why: &str) -> Failure {
+fn invalid(reason: &str) -> Failure {
     Failure::usage(
-        format!("the source URL is invalid: {why}"),
+        format!("the source URL is invalid: {reason}"),
         "write redis://[USER[:PASSWORD]@]HOST[:PORT][/DB], or rediss:// for TLS",
     )
 }
 
-impl Address {
-    /// `password` is that of the environment.
+impl RedisAddress {
+    /// Parses a URL. `password` is the fallback from the environment.
     pub fn parse(url: &str, password: Option<Vec<u8>>) -> Result<Self, Failure> {
         let (scheme, rest) = url.trim().split_once("://").unwrap_or_default();
         let tls = match scheme.to_ascii_lowercase().as_str() {
@@ -42,7 +42,7 @@ impl Address {
         if rest.contains("?password=") || rest.contains("&password=") {
             return Err(invalid("the password belongs before the host"));
         }
-        // Generated passwords are often pasted with their `/`, `@` or `#` unescaped.
+        // Split at the last `@` first, because pasted passwords often have an unescaped `/` or `@`.
         let (login, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
@@ -58,9 +58,9 @@ impl Address {
         };
         let decoded = |text: &str| (!text.is_empty()).then(|| percent_decode_str(text).collect());
         let (user, password) = match login.split_once(':') {
-            Some((user, own)) => (decoded(user), decoded(own).or(password)),
+            Some((user, url_password)) => (decoded(user), decoded(url_password).or(password)),
             None if password.is_some() => (decoded(login), password),
-            // As redis-cli reads it.
+            // A login without a colon is a password, as in redis-cli.
             None => (None, decoded(login)),
         };
         Ok(Self { tls, host, port, database, user, password })
@@ -71,14 +71,14 @@ impl Address {
         format!("{}:{}", self.host, self.port)
     }
 
-    /// The start of the names of this import's files.
+    /// Returns the prefix of this import's file names.
     pub fn file_stem(&self) -> String {
         let host = self.host.trim_matches(['[', ']']).replace(':', "_");
         format!("redis-{host}-{}-{}", self.port, self.database)
     }
 }
 
-impl fmt::Display for Address {
+impl fmt::Display for RedisAddress {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let scheme = if self.tls { "rediss" } else { "redis" };
         write!(out, "{scheme}://{}/{}", self.authority(), self.database)
@@ -97,7 +97,8 @@ fn host_and_port(authority: &str) -> Result<(String, u16), Failure> {
     if host.is_empty() || !is_valid {
         return Err(invalid("it has no valid host; an IPv6 address goes in brackets"));
     }
-    let port = if port.is_empty() { Some(PORT) } else { port.parse().ok().filter(|p| *p > 0) };
+    let port =
+        if port.is_empty() { Some(DEFAULT_PORT) } else { port.parse().ok().filter(|p| *p > 0) };
     let port = port.ok_or_else(|| invalid("the port is not a number from 1 to 65535"))?;
     Ok((host.to_ascii_lowercase(), port))
 }
@@ -107,8 +108,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_usual_forms_are_understood() {
-        for (url, environment, shown, user, password) in [
+    fn redis_url_parses_common_forms() {
+        for (url, environment, displayed, user, password) in [
             ("redis://cache", None, "redis://cache:6379/0", "", ""),
             ("REDISS://Cache:1/3/", None, "rediss://cache:1/3", "", ""),
             ("valkey://[::1]?db=2", None, "redis://[::1]:6379/2", "", ""),
@@ -119,16 +120,16 @@ mod tests {
             ("redis://me@h", Some("p%41"), "redis://h:6379/0", "me", "p%41"),
             ("redis://me:@h", None, "redis://h:6379/0", "me", ""),
         ] {
-            let address = Address::parse(url, environment.map(Vec::from)).unwrap();
-            assert_eq!(address.to_string(), shown);
+            let address = RedisAddress::parse(url, environment.map(Vec::from)).unwrap();
+            assert_eq!(address.to_string(), displayed);
             assert_eq!(address.user.unwrap_or_default(), user.as_bytes(), "{url}");
             assert_eq!(address.password.unwrap_or_default(), password.as_bytes(), "{url}");
         }
     }
 
     #[test]
-    fn a_refusal_does_not_repeat_the_url() {
-        for (url, why) in [
+    fn redis_url_errors_never_include_the_url() {
+        for (url, reason) in [
             ("redis+sentinel://:secret@h", "scheme"),
             ("redis:/:secret@h", "scheme"),
             ("redis://:secret@", "host"),
@@ -139,8 +140,8 @@ mod tests {
             ("redis://h/1?db=2", "parameters"),
             ("redis://h?password=a@secret", "before the host"),
         ] {
-            let failure = Address::parse(url, None).err().unwrap().to_string();
-            assert!(failure.contains(why) && !failure.contains("secret"), "{url}: {failure}");
+            let failure = RedisAddress::parse(url, None).err().unwrap().to_string();
+            assert!(failure.contains(reason) && !failure.contains("secret"), "{url}: {failure}");
         }
     }
 }

@@ -1,42 +1,43 @@
-//! The loop of an import from Redis: read ahead, send, and move the saved cursor past the pages that are dealt with.
+//! A Redis import: reads ahead, sends keys, and moves the saved cursor past completed pages.
 //!
-//! Keys are acknowledged in any order, and count only once their page and all before it are done. A resumed import sends
-//! the other pages again, which is harmless: each write replaces its whole key.
+//! Keys are acknowledged in any order, and count only once their page and all earlier pages are
+//! complete. A resumed import sends the other pages again, which is harmless because each write
+//! replaces its whole key.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use futures_util::stream::{self, FuturesUnordered, StreamExt};
-use kvasir_core::admin_api::Problem;
-use kvasir_core::ring::buckets::TTL_MAX_SECONDS;
-use tokio::time::{Instant, MissedTickBehavior};
+use futures_util::future::LocalBoxFuture;
+use futures_util::stream::{self, LocalBoxStream, StreamExt};
+use kvasir_admin_api::Problem;
+use kvasir_core::ring::document::buckets::TTL_MAX_SECONDS;
+use tokio::time::Instant;
 
-use super::scan::{Chunk, Entry, Item, Kind, Scanner};
-use super::skipped::{Reason, Skipped, SkippedFile};
-use super::state::{START, State};
+use super::scan::{Chunk, Entry, KeyType, ScanItem, Scanner};
+use super::skipped::{SkipReason, SkippedFile, SkippedKey};
+use super::state::{RedisImportState, START};
 use crate::failure::{Exit, Failure};
+use crate::import::driver::{ImportJob, drive};
 use crate::import::line::EXPIRES_MAX_MS;
-use crate::import::line::One;
-use crate::import::report::Report;
-use crate::import::send::{SAVE_EVERY, Sender, TICK, WINDOW_BYTES};
-use crate::progress::Progress;
+use crate::import::line::ImportValue;
+use crate::import::report::ImportReport;
+use crate::import::send::{Sender, TICK, WINDOW_BYTES};
 use crate::{now_ms, state_file};
 
 /// Pages that may be read ahead of the first one that is not done.
 const WINDOW_PAGES: usize = 16;
 /// The source is read while fewer keys than this wait to be sent.
 const QUEUE_KEYS: usize = 1_000;
-/// Refusals that concern one key. Any other would hit the next key too, and ends the import.
-const OF_ONE_KEY: [&str; 4] =
+/// Error codes that concern only one key, which is then skipped. Other errors end the import.
+const PER_KEY_ERRORS: [&str; 4] =
     ["value_too_large", "key_too_long", "uri_too_long", "too_many_siblings"];
-/// How long a node may take to hear that the bucket was declared.
-const DECLARATION: Duration = Duration::from_secs(10);
+/// How long to retry `bad_value`, which a node returns until it learns of the bucket's mode.
+const DECLARATION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What became of a key.
-enum Outcome {
-    Copied(Kind, u64),
-    Skipped(Skipped),
+enum KeyOutcome {
+    Copied(KeyType, u64),
+    Skipped(SkippedKey),
     Gone,
 }
 
@@ -44,49 +45,53 @@ enum Outcome {
 struct Page {
     /// Keys that are queued or being sent.
     pending: usize,
-    copied: Vec<(Kind, u64)>,
-    skipped: Vec<Skipped>,
-    /// The cursor behind it, once all its keys are read.
+    copied: Vec<(KeyType, u64)>,
+    skipped: Vec<SkippedKey>,
+    /// The cursor after this page. Set once all its keys are read.
     cursor: Option<String>,
 }
 
 pub struct Copier {
-    pub state: State,
+    pub state: RedisImportState,
     /// None in a dry run.
     state_path: Option<PathBuf>,
-    pub list: Option<SkippedFile>,
-    pub report: Report,
-    /// Keys dealt with, including earlier runs and pages that are not done.
+    pub skipped_file: Option<SkippedFile>,
+    pub report: ImportReport,
+    /// Keys processed, including those of earlier runs and of incomplete pages.
     seen: u64,
     pages: VecDeque<Page>,
-    /// The number of the first of `pages`.
+    /// The page number of `pages[0]`.
     first_page: usize,
     queue: VecDeque<(usize, Entry)>,
-    /// Of values that are queued or being sent.
-    bytes: usize,
+    /// Size of the values that are queued or being sent.
+    pending_bytes: usize,
     reading: bool,
     failure: Option<Failure>,
 }
 
 impl Copier {
-    pub fn new(state: State, state_path: Option<PathBuf>, list: Option<SkippedFile>) -> Self {
+    pub fn new(
+        state: RedisImportState,
+        state_path: Option<PathBuf>,
+        skipped_file: Option<SkippedFile>,
+    ) -> Self {
         Self {
-            report: Report { resumed: state.totals.copied(), ..Report::default() },
+            report: ImportReport { resumed: state.totals.copied(), ..ImportReport::default() },
             seen: state.totals.copied() + state.totals.skipped(),
             state,
             state_path,
-            list,
+            skipped_file,
             pages: VecDeque::new(),
             first_page: 0,
             queue: VecDeque::new(),
-            bytes: 0,
+            pending_bytes: 0,
             reading: true,
             failure: None,
         }
     }
 
-    /// Runs until all of about `total` keys are dealt with, something fails, or the user interrupts. Without a sender,
-    /// keys are only counted.
+    /// Runs until all keys are processed, an error occurs, or the user interrupts. `total` is an
+    /// estimate of the key count. Without a sender (in a dry run), keys are only counted.
     pub async fn run(
         &mut self,
         scanner: Scanner,
@@ -95,53 +100,11 @@ impl Copier {
     ) -> Result<(), Failure> {
         let chunks =
             stream::unfold(scanner, |mut scanner| async { Some((scanner.next().await, scanner)) });
-        let interrupts =
-            stream::unfold((), |()| async { Some((tokio::signal::ctrl_c().await.ok()?, ())) });
-        let (mut chunks, mut interrupts) = (Box::pin(chunks), Box::pin(interrupts.fuse()));
-        let (started, mut progress) = (Instant::now(), Progress::new());
-        let (mut ticks, mut tick) = (tokio::time::interval(TICK), 0);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut sending, mut number) = (FuturesUnordered::new(), 0);
-        loop {
-            while sending.len() < concurrency
-                && let Some((page, entry)) = self.queue.pop_front()
-            {
-                number += 1;
-                sending.push(async move {
-                    (page, entry.value.bytes.len(), store(sender, number, entry, started).await)
-                });
-            }
-            if sending.is_empty() && !self.reading {
-                break;
-            }
-            tokio::select! {
-                biased;
-                Some(()) = interrupts.next() => {
-                    if self.failure.is_some() {
-                        break;
-                    }
-                    let next = if sender.is_some() { "run the same command again to resume" } else { "run it again" };
-                    self.stop(Failure::error("the import was interrupted", next));
-                }
-                _ = ticks.tick() => {
-                    tick += 1;
-                    let share = (self.seen as f64 / total.max(1) as f64).min(0.99);
-                    let elapsed = started.elapsed();
-                    progress.show(share, elapsed, || self.report.at(elapsed).so_far("keys"));
-                    if tick % SAVE_EVERY == 0 {
-                        self.save();
-                    }
-                }
-                Some(chunk) = chunks.next(), if self.has_room() => match chunk {
-                    Ok(chunk) => self.take(chunk),
-                    Err(failure) => self.stop(failure),
-                },
-                Some((page, bytes, outcome)) = sending.next() => self.finish(page, bytes, outcome),
-            }
-        }
-        progress.end();
+        let (chunks, started) = (chunks.boxed_local(), Instant::now());
+        let mut job = RedisJob { copier: self, chunks, sender, total, sent: 0, started };
+        let elapsed = drive(&mut job, concurrency).await;
         self.report.complete = self.failure.is_none();
-        self.report = self.report.at(started.elapsed());
+        self.report = self.report.with_elapsed(elapsed);
         match &self.state_path {
             Some(path) if self.report.complete => drop(std::fs::remove_file(path)),
             _ => self.save(),
@@ -149,70 +112,53 @@ impl Copier {
         self.failure.take().map_or(Ok(()), Err)
     }
 
-    fn has_room(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         self.reading
             && self.queue.len() < QUEUE_KEYS
-            && self.bytes < WINDOW_BYTES
+            && self.pending_bytes < WINDOW_BYTES
             && self.pages.len() <= WINDOW_PAGES
     }
 
-    /// Reads and sends no more. The first failure is the one that is told.
+    /// Stops reading and sending. Only the first failure is reported.
     fn stop(&mut self, failure: Failure) {
         self.reading = false;
         self.queue.clear();
         self.failure.get_or_insert(failure);
     }
 
-    fn take(&mut self, Chunk { items, cursor }: Chunk) {
+    fn enqueue(&mut self, Chunk { items, cursor }: Chunk) {
         if self.pages.back().is_none_or(|page| page.cursor.is_some()) {
             self.pages.push_back(Page::default());
         }
-        let at = self.pages.len() - 1;
+        let page_index = self.pages.len() - 1;
         for item in items {
             match item {
-                Item::Copy(entry) => {
-                    self.pages[at].pending += 1;
-                    self.bytes += entry.value.bytes.len();
-                    self.queue.push_back((self.first_page + at, entry));
+                ScanItem::Copy(entry) => {
+                    self.pages[page_index].pending += 1;
+                    self.pending_bytes += entry.value.bytes.len();
+                    self.queue.push_back((self.first_page + page_index, entry));
                 }
-                Item::Skip(skipped) => self.note(at, Outcome::Skipped(skipped)),
-                Item::Gone => self.note(at, Outcome::Gone),
+                ScanItem::Skip(skipped) => {
+                    self.record_outcome(page_index, KeyOutcome::Skipped(skipped))
+                }
+                ScanItem::Gone => self.record_outcome(page_index, KeyOutcome::Gone),
             }
         }
         self.reading = cursor.as_deref() != Some(START);
-        self.pages[at].cursor = cursor;
+        self.pages[page_index].cursor = cursor;
         self.advance();
     }
 
-    fn finish(&mut self, page: usize, bytes: usize, outcome: Result<(Outcome, u32), Failure>) {
-        self.bytes -= bytes;
-        match outcome {
-            Ok((outcome, retries)) => {
-                self.report.retries += u64::from(retries);
-                self.pages[page - self.first_page].pending -= 1;
-                self.note(page - self.first_page, outcome);
-                self.advance();
-            }
-            Err(mut failure) => {
-                self.report.failed += 1;
-                if failure.exit == Exit::Unavailable {
-                    failure.next += "; run the same import command to resume";
-                }
-                self.stop(failure);
-            }
-        }
-    }
-
-    fn note(&mut self, at: usize, outcome: Outcome) {
+    fn record_outcome(&mut self, page_index: usize, outcome: KeyOutcome) {
         self.seen += 1;
         match outcome {
-            Outcome::Copied(kind, bytes) => {
+            KeyOutcome::Copied(kind, bytes) => {
                 self.report.stored += 1;
                 self.report.value_bytes += bytes;
-                self.pages[at].copied.push((kind, bytes));
+                self.pages[page_index].copied.push((kind, bytes));
             }
-            Outcome::Skipped(skipped) => self.pages[at].skipped.push(skipped),
-            Outcome::Gone => self.report.expired += 1,
+            KeyOutcome::Skipped(skipped) => self.pages[page_index].skipped.push(skipped),
+            KeyOutcome::Gone => self.report.expired += 1,
         }
     }
 
@@ -221,15 +167,16 @@ impl Copier {
         while let Some(Page { pending: 0, cursor: Some(cursor), copied, skipped }) =
             self.pages.front()
         {
-            // The last page has the cursor of the first: saved, it would count every key twice.
+            // After a failure, do not save the final cursor. It equals the initial one, so a
+            // resumed import would start over and count every key twice.
             if *cursor == START && self.failure.is_some() {
                 return;
             }
-            if let Some(list) = &mut self.list {
-                if let Err(failure) = list.add(skipped) {
+            if let Some(skipped_file) = &mut self.skipped_file {
+                if let Err(failure) = skipped_file.add(skipped) {
                     return self.stop(failure);
                 }
-                self.state.skipped_file_bytes = list.length;
+                self.state.skipped_file_bytes = skipped_file.length;
             }
             let totals = &mut self.state.totals;
             copied.iter().for_each(|(kind, bytes)| totals.count(kind.name(), None, *bytes));
@@ -248,40 +195,121 @@ impl Copier {
     }
 }
 
-/// Writes one key; says how often it was tried again.
+/// A [`Copier`] with its source and destination.
+struct RedisJob<'a, 'c> {
+    copier: &'c mut Copier,
+    chunks: LocalBoxStream<'static, Result<Chunk, Failure>>,
+    sender: Option<&'a Sender>,
+    total: u64,
+    sent: u64,
+    started: Instant,
+}
+
+impl<'a> ImportJob<'a> for RedisJob<'a, '_> {
+    const UNIT: &'static str = "keys";
+    /// The key's page, the size of its value, and the result of [`store`].
+    type WriteResult = (usize, usize, Result<(KeyOutcome, u32), Failure>);
+
+    fn next_write(&mut self) -> Option<LocalBoxFuture<'a, Self::WriteResult>> {
+        let (page, entry) = self.copier.queue.pop_front()?;
+        self.sent += 1;
+        let bytes = entry.value.bytes.len();
+        let write = store(self.sender, self.sent, entry, self.started);
+        Some(Box::pin(async move { (page, bytes, write.await) }))
+    }
+
+    fn record(&mut self, (page, bytes, outcome): Self::WriteResult) {
+        let copier = &mut *self.copier;
+        copier.pending_bytes -= bytes;
+        match outcome {
+            Ok((outcome, retries)) => {
+                copier.report.retries += u64::from(retries);
+                copier.pages[page - copier.first_page].pending -= 1;
+                copier.record_outcome(page - copier.first_page, outcome);
+                copier.advance();
+            }
+            Err(mut failure) => {
+                copier.report.failed += 1;
+                if failure.exit == Exit::Unavailable {
+                    failure.then_try("run the same import command to resume");
+                }
+                copier.stop(failure);
+            }
+        }
+    }
+
+    async fn receive(&mut self) {
+        if !self.copier.has_capacity() {
+            return std::future::pending().await;
+        }
+        match self.chunks.next().await.expect("the stream of chunks is endless") {
+            Ok(chunk) => self.copier.enqueue(chunk),
+            Err(failure) => self.copier.stop(failure),
+        }
+    }
+
+    fn is_reading(&self) -> bool {
+        self.copier.reading
+    }
+
+    fn stop(&mut self, mut failure: Failure) {
+        if self.sender.is_none() {
+            failure.hint = "run it again".to_owned();
+        }
+        self.copier.stop(failure);
+    }
+
+    fn progress(&self) -> (f64, &ImportReport) {
+        ((self.copier.seen as f64 / self.total.max(1) as f64).min(0.99), &self.copier.report)
+    }
+
+    fn save(&mut self) {
+        self.copier.save();
+    }
+}
+
+/// Writes one key. Also returns the number of retries.
 async fn store(
     sender: Option<&Sender>,
     number: u64,
     Entry { key, kind, bytes, value, ttl }: Entry,
     started: Instant,
-) -> Result<(Outcome, u32), Failure> {
-    let Some(sender) = sender else { return Ok((Outcome::Copied(kind, bytes), 0)) };
+) -> Result<(KeyOutcome, u32), Failure> {
+    let Some(sender) = sender else { return Ok((KeyOutcome::Copied(kind, bytes), 0)) };
     loop {
-        let left = ttl.map(|(ms, at)| ms.saturating_sub(at.elapsed().as_millis() as u64));
-        let (ttl_ms, expires_ms) = match left {
+        let remaining_ms =
+            ttl.map(|(ms, read_at)| ms.saturating_sub(read_at.elapsed().as_millis() as u64));
+        let (ttl_ms, expires_ms) = match remaining_ms {
             Some(ms) if ms > TTL_MAX_SECONDS * 1_000 => {
                 (None, Some(now_ms().saturating_add(ms).min(EXPIRES_MAX_MS)))
             }
-            left => (left, None),
+            remaining_ms => (remaining_ms, None),
         };
-        let value = One { expires_ms, ..value.clone() };
+        let value = ImportValue { expires_ms, ..value.clone() };
         let Some(reply) = sender.replace(number, &key, value, ttl_ms).await? else {
-            return Ok((Outcome::Gone, 0));
+            return Ok((KeyOutcome::Gone, 0));
         };
         if matches!(reply.status, 200 | 204) {
-            return Ok((Outcome::Copied(kind, bytes), reply.retries));
+            return Ok((KeyOutcome::Copied(kind, bytes), reply.retries));
         }
         match serde_json::from_slice::<Problem>(&reply.body) {
-            Ok(Problem { code, detail, hint, .. }) if OF_ONE_KEY.contains(&code.as_str()) => {
+            Ok(Problem { code, detail, hint, .. }) if PER_KEY_ERRORS.contains(&code.as_str()) => {
                 let detail = format!("{detail} ({code}). {}", hint.unwrap_or_default());
-                let skipped =
-                    Skipped::new(&key, kind.name(), Some(bytes), Reason::Refused, detail.trim());
-                return Ok((Outcome::Skipped(skipped), reply.retries));
+                let skipped = SkippedKey::new(
+                    &key,
+                    kind.name(),
+                    Some(bytes),
+                    SkipReason::Refused,
+                    detail.trim(),
+                );
+                return Ok((KeyOutcome::Skipped(skipped), reply.retries));
             }
-            Ok(problem) if problem.code == "bad_value" && started.elapsed() < DECLARATION => {
+            Ok(problem)
+                if problem.code == "bad_value" && started.elapsed() < DECLARATION_TIMEOUT =>
+            {
                 tokio::time::sleep(TICK).await;
             }
-            _ => return Err(reply.failure()),
+            _ => return Err(Failure::from(&reply)),
         }
     }
 }

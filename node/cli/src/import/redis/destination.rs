@@ -1,16 +1,17 @@
-//! The bucket that a Redis database is copied into: it must be in `redis` mode, and empty unless the user says otherwise.
+//! Checks the destination bucket of a Redis import: it must be in `redis` mode, and empty unless
+//! the user allows overwriting.
 
 use hyper::Method;
-use kvasir_core::admin_api::{BucketAnswer, BucketList, routes};
+use kvasir_admin_api::{BucketList, BucketResponse, routes};
 use kvasir_core::ring::{DATABASES, Mode};
 use serde::de::DeserializeOwned;
 
-use super::connection::START_OVER;
-use crate::client::{Ask, Client, Reply};
+use super::connection::RESTART_ADVICE;
+use crate::client::{ApiRequest, Client, Reply};
 use crate::failure::Failure;
-use crate::pages::{Wanted, page};
+use crate::pages::{ListQuery, page};
 
-/// The bucket that Redis clients get with this database number.
+/// Returns the bucket that backs this Redis database number.
 pub fn default_bucket(database: u32) -> Result<&'static str, Failure> {
     DATABASES.get(database as usize).copied().ok_or_else(|| {
         Failure::usage(
@@ -23,25 +24,30 @@ pub fn default_bucket(database: u32) -> Result<&'static str, Failure> {
     })
 }
 
-/// What the bucket must hold for an import to go ahead.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Expected {
+pub enum ExpectedContents {
     Empty,
-    /// An earlier run has stored some.
+    /// Not empty, because an earlier run stored keys.
     Keys,
     Anything,
 }
 
-/// The id of the cluster, by which a resumed import knows that it writes to the same one.
+/// Returns the cluster ID, with which a resumed import verifies that it writes to the same cluster.
 pub async fn cluster_id(client: &Client) -> Result<Option<String>, Failure> {
-    let list: BucketList = read(client, &client.ask(&Ask::get("/v1/buckets")).await?)?;
+    let list: BucketList =
+        parse_reply(client, &client.send(&ApiRequest::get("/v1/buckets")).await?)?;
     Ok(list.cluster.map(|cluster| cluster.id.to_string()))
 }
 
-/// Checks the bucket, and declares it if it is a database that nobody has used yet.
-pub async fn prepare(client: &Client, bucket: &str, expected: Expected) -> Result<(), Failure> {
+/// Checks the bucket, and declares it if it is an unused Redis database.
+pub async fn prepare(
+    client: &Client,
+    bucket: &str,
+    expected: ExpectedContents,
+) -> Result<(), Failure> {
     let target = routes::fill("/v1/buckets/{bucket}", &[bucket.as_bytes()]);
-    let found: BucketAnswer = read(client, &client.ask(&Ask::get(&target)).await?)?;
+    let found: BucketResponse =
+        parse_reply(client, &client.send(&ApiRequest::get(&target)).await?)?;
     let is_ready = found.declared && found.settings.mode == Mode::Redis;
     if !is_ready && (found.declared || !found.bucket.is_database()) {
         return Err(Failure::usage(
@@ -50,11 +56,11 @@ pub async fn prepare(client: &Client, bucket: &str, expected: Expected) -> Resul
              NAME --mode redis`",
         ));
     }
-    if expected == Expected::Keys && !has_keys(client, bucket).await? {
+    if expected == ExpectedContents::Keys && !has_keys(client, bucket).await? {
         let message = format!("the import cannot be resumed: bucket `{bucket}` has been emptied");
-        return Err(Failure::error(message, START_OVER));
+        return Err(Failure::error(message, RESTART_ADVICE));
     }
-    if expected == Expected::Empty && has_keys(client, bucket).await? {
+    if expected == ExpectedContents::Empty && has_keys(client, bucket).await? {
         return Err(Failure::error(
             format!("bucket `{bucket}` already has keys; nothing was imported"),
             format!(
@@ -65,14 +71,16 @@ pub async fn prepare(client: &Client, bucket: &str, expected: Expected) -> Resul
     }
     if !is_ready {
         let body = r#"{"mode":"redis"}"#.into();
-        let reply = client.ask(&Ask { method: Method::PUT, body, ..Ask::get(target) }).await?;
+        let reply = client
+            .send(&ApiRequest { method: Method::PUT, body, ..ApiRequest::get(target) })
+            .await?;
         if matches!(reply.status, 401 | 403) {
             return Err(Failure::error(
-                format!("bucket `{bucket}` cannot be declared: {}", reply.failure().message),
+                format!("bucket `{bucket}` cannot be declared: {}", Failure::from(&reply).message),
                 format!("have an administrator run `kvasir bucket set {bucket} --mode redis`"),
             ));
         }
-        read::<BucketAnswer>(client, &reply)?;
+        parse_reply::<BucketResponse>(client, &reply)?;
     }
     if let Some(seconds) = found.settings.ttl {
         eprintln!("warning: keys without a TTL get that of bucket `{bucket}`, {seconds} s");
@@ -80,17 +88,18 @@ pub async fn prepare(client: &Client, bucket: &str, expected: Expected) -> Resul
     Ok(())
 }
 
-fn read<T: DeserializeOwned>(client: &Client, reply: &Reply) -> Result<T, Failure> {
-    let found = (reply.status == 200).then(|| client.read(reply).ok());
-    found.flatten().ok_or_else(|| reply.failure())
+fn parse_reply<T: DeserializeOwned>(client: &Client, reply: &Reply) -> Result<T, Failure> {
+    let found = (reply.status == 200).then(|| client.parse_json(reply).ok());
+    found.flatten().ok_or_else(|| Failure::from(reply))
 }
 
 async fn has_keys(client: &Client, bucket: &str) -> Result<bool, Failure> {
     let bucket = Some(bucket.to_owned());
-    let wanted = Wanted { bucket, part: None, prefix: None, r: None, sloppy: None, values: false };
+    let query =
+        ListQuery { bucket, part: None, prefix: None, r: None, sloppy: None, values: false };
     let mut cursor = None;
     loop {
-        let page = page(client, &wanted, cursor.as_deref(), 100).await?;
+        let page = page(client, &query, cursor.as_deref(), 100).await?;
         if !page.keys.is_empty() || page.next.is_none() {
             return Ok(!page.keys.is_empty());
         }

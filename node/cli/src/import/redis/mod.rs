@@ -1,7 +1,8 @@
-//! `kvasir import redis://HOST/DB`: copies the strings, hashes and sets of a running Redis or Valkey.
+//! `kvasir import redis://HOST/DB`: copies a running Redis's or Valkey's strings, hashes and sets.
 //!
-//! The source is scanned and only read (`scan.rs`). Keys are written as those of a file are, and the saved position is a
-//! `SCAN` cursor (`copy.rs`). A key that Kvasir cannot hold as it is, is skipped whole and named (`skipped.rs`).
+//! The source is scanned and never written to (`scan.rs`). Keys are sent the same way as for a
+//! file, and the checkpoint is a `SCAN` cursor (`copy.rs`). A key that Kvasir cannot store
+//! unchanged is skipped entirely and reported (`skipped.rs`).
 
 mod address;
 mod connection;
@@ -17,21 +18,21 @@ use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use kvasir_client::{Tls, Unusable, Wire};
+use kvasir_client::{Tls, TlsConfigError, Wire};
 
 use super::Import;
 use super::send::Sender;
-use crate::credentials::pem;
+use crate::credentials::read_pem_option;
 use crate::failure::{Exit, Failure};
 use crate::output::{self, Format};
 use crate::state_file;
-use address::{Address, PASSWORD};
+use address::{PASSWORD_ENV, RedisAddress};
 use connection::Connection;
 use copy::Copier;
-use destination::Expected;
+use destination::ExpectedContents;
 use scan::Scanner;
 use skipped::SkippedFile;
-use state::State;
+use state::RedisImportState;
 use summary::Summary;
 
 /// Options for a Redis source.
@@ -60,50 +61,52 @@ pub struct RedisOptions {
 }
 
 impl RedisOptions {
-    /// Above all, `--dry-run` must not be ignored.
-    pub(super) fn refuse_for_file(&self) -> Result<(), Failure> {
+    /// Rejects these options for a file source. Silently ignoring `--dry-run` would be dangerous.
+    pub(super) fn reject_for_file(&self) -> Result<(), Failure> {
         let given = [
             ("--dry-run", self.dry_run),
             ("--skipped", self.skipped.is_some()),
             ("--shard", self.shard),
             ("--source-ca", self.source_ca.is_some()),
         ];
-        refuse(&given, "a redis:// or rediss:// URL")
+        reject_options(&given, "a redis:// or rediss:// URL")
     }
 
-    fn wire(&self, address: &Address) -> Result<Wire, Failure> {
+    fn wire(&self, address: &RedisAddress) -> Result<Wire, Failure> {
         if !address.tls {
-            refuse(&[("--source-ca", self.source_ca.is_some())], "a rediss:// URL")?;
+            reject_options(&[("--source-ca", self.source_ca.is_some())], "a rediss:// URL")?;
             return Ok(Wire(None));
         }
         let tls = match (&self.source_ca, &self.source_cert) {
             (None, _) => Tls::of_the_web(),
-            (Some(ca), None) => Tls::new(&pem("--source-ca", ca)?, None),
+            (Some(ca), None) => Tls::new(&read_pem_option("--source-ca", ca)?, None),
             (Some(ca), Some(cert)) => {
-                let chain = pem("--source-cert", cert)?;
-                let key = pem("--source-key", self.source_key.as_ref().unwrap_or(cert))?;
-                Tls::new(&pem("--source-ca", ca)?, Some((&chain, &key)))
+                let chain = read_pem_option("--source-cert", cert)?;
+                let key =
+                    read_pem_option("--source-key", self.source_key.as_ref().unwrap_or(cert))?;
+                Tls::new(&read_pem_option("--source-ca", ca)?, Some((&chain, &key)))
             }
         };
-        tls.map(|tls| Wire(Some(tls))).map_err(|why| {
-            let option = match why {
-                Unusable::Authorities => "--source-ca",
-                Unusable::Key | Unusable::Mismatch => "--source-key",
+        tls.map(|tls| Wire(Some(tls))).map_err(|reason| {
+            let option = match reason {
+                TlsConfigError::Authorities => "--source-ca",
+                TlsConfigError::Key | TlsConfigError::Mismatch => "--source-key",
                 _ => "--source-cert",
             };
-            let next = format!("specify a PEM file: {option} FILE");
-            Failure::usage(format!("{option} cannot be used: {why}"), next)
+            let hint = format!("specify a PEM file: {option} FILE");
+            Failure::usage(format!("{option} cannot be used: {reason}"), hint)
         })
     }
 }
 
-fn refuse(options: &[(&str, bool)], needed: &str) -> Result<(), Failure> {
+fn reject_options(options: &[(&str, bool)], needed: &str) -> Result<(), Failure> {
     let Some((option, _)) = options.iter().find(|(_, is_given)| *is_given) else { return Ok(()) };
     let message = format!("{option} requires {needed} as the source; nothing was imported");
     Err(Failure::usage(message, format!("omit {option}")))
 }
 
-/// Whether the source is meant as a URL. A mistyped one counts, since the error about a missing file would show its password.
+/// Returns whether the source is meant as a URL. A mistyped URL counts too, because treating it as
+/// a missing file would print its password in the error.
 pub fn is_url(source: &Path) -> bool {
     let text = source.to_string_lossy().to_ascii_lowercase();
     let has_scheme =
@@ -113,17 +116,19 @@ pub fn is_url(source: &Path) -> bool {
 
 pub async fn import(arguments: &Import) -> Result<Exit, Failure> {
     let Import { redis: options, format, separator, columns, encoding, acks, .. } = arguments;
-    let of_files = [
+    let file_options = [
         ("--format", format.is_some()),
         ("--separator", separator.is_some()),
         ("--columns", columns.is_some()),
         ("--encoding", encoding.is_some()),
         ("--acks", acks.is_some()),
     ];
-    refuse(&of_files, "a file")?;
-    let password = std::env::var_os(PASSWORD).filter(|text| !text.is_empty());
-    let address =
-        Address::parse(&arguments.file.to_string_lossy(), password.map(OsStringExt::into_vec))?;
+    reject_options(&file_options, "a file")?;
+    let password = std::env::var_os(PASSWORD_ENV).filter(|text| !text.is_empty());
+    let address = RedisAddress::parse(
+        &arguments.file.to_string_lossy(),
+        password.map(OsStringExt::into_vec),
+    )?;
     let bucket = match &arguments.bucket {
         Some(bucket) => bucket,
         None => destination::default_bucket(address.database)?,
@@ -131,18 +136,19 @@ pub async fn import(arguments: &Import) -> Result<Exit, Failure> {
     let sender = (!options.dry_run).then(|| Sender::new(arguments, bucket)).transpose()?;
     let wire = options.wire(&address)?;
     let source = Connection::open(address, wire, arguments.timeout).await?;
-    let total = introduce(&source, options.shard)?;
-    let state = State::at_start(&source, bucket);
+    let total = inspect_source(&source, options.shard)?;
+    let state = RedisImportState::at_start(&source, bucket);
     let mut copier = match &sender {
         Some(sender) => prepare(arguments, sender, state, &source.address.file_stem()).await?,
         None => {
-            let list = options.skipped.clone().map(|path| SkippedFile::open(path, 0));
-            Copier::new(state, None, list.transpose()?)
+            let skipped_file = options.skipped.clone().map(|path| SkippedFile::open(path, 0));
+            Copier::new(state, None, skipped_file.transpose()?)
         }
     };
     let scanner = Scanner::new(source, copier.state.cursor.clone(), options.dry_run);
-    let ended = copier.run(scanner, total, (sender.as_ref(), arguments.concurrency as usize)).await;
-    let list = copier.list.as_ref().filter(|list| list.length > 0);
+    let outcome =
+        copier.run(scanner, total, (sender.as_ref(), arguments.concurrency as usize)).await;
+    let skipped_file = copier.skipped_file.as_ref().filter(|skipped_file| skipped_file.length > 0);
     let summary = Summary {
         source: &copier.state.source,
         bucket,
@@ -150,23 +156,24 @@ pub async fn import(arguments: &Import) -> Result<Exit, Failure> {
         report: &copier.report,
         skipped: copier.state.totals.skipped(),
         totals: &copier.state.totals,
-        skipped_file: list.map(|list| list.path.display().to_string()),
+        skipped_file: skipped_file.map(|skipped_file| skipped_file.path.display().to_string()),
     };
     match arguments.target.output {
-        Format::Table => output::say(&summary.text())?,
-        Format::Json => output::say_json(&summary)?,
+        Format::Table => output::print_line(&summary.text())?,
+        Format::Json => output::print_json(&summary)?,
     }
-    ended.and_then(|()| summary.exit())
+    outcome.and_then(|()| summary.exit())
 }
 
-/// Refuses a source that holds only a part of the data, and says what it is. Returns its number of keys.
-fn introduce(source: &Connection, shard: bool) -> Result<u64, Failure> {
+/// Rejects a Sentinel, or a cluster node without `--shard`. Prints a summary of the source and
+/// returns its number of keys.
+fn inspect_source(source: &Connection, shard: bool) -> Result<u64, Failure> {
     let Connection { address, info, .. } = source;
-    if info.is("sentinel") {
-        let next = "import from the server that `SENTINEL GET-MASTER-ADDR-BY-NAME` returns";
-        return Err(source.failure("is a Sentinel, which holds no data", next));
+    if info.has_mode("sentinel") {
+        let hint = "import from the server that `SENTINEL GET-MASTER-ADDR-BY-NAME` returns";
+        return Err(source.failure("is a Sentinel, which holds no data", hint));
     }
-    if info.is("cluster") && !shard {
+    if info.has_mode("cluster") && !shard {
         return Err(source.failure(
             "is a node of a Redis Cluster and holds only its own shard; nothing was imported",
             "import each primary in turn with --shard, from the second on with --overwrite",
@@ -188,26 +195,26 @@ fn introduce(source: &Connection, shard: bool) -> Result<u64, Failure> {
     Ok(total)
 }
 
-/// Finds where to begin, and checks the bucket and the files before anything is stored.
+/// Determines where to start, and checks the bucket and the files before anything is stored.
 async fn prepare(
     arguments: &Import,
     sender: &Sender,
-    mut start: State,
+    mut start: RedisImportState,
     stem: &str,
 ) -> Result<Copier, Failure> {
     let path = arguments.state.clone().unwrap_or_else(|| format!("{stem}.kvasir-import").into());
     start.cluster = destination::cluster_id(&sender.client).await?;
     let earlier = match arguments.restart {
-        true => state_file::check_discardable::<State>(&path).map(|()| None)?,
-        false => start.earlier(&path)?,
+        true => state_file::check_discardable::<RedisImportState>(&path).map(|()| None)?,
+        false => start.load_previous(&path)?,
     };
     let expected = match &earlier {
-        None if !arguments.overwrite => Expected::Empty,
-        Some(state) if state.totals.copied() > 0 => Expected::Keys,
-        _ => Expected::Anything,
+        None if !arguments.overwrite => ExpectedContents::Empty,
+        Some(state) if state.totals.copied() > 0 => ExpectedContents::Keys,
+        _ => ExpectedContents::Anything,
     };
     destination::prepare(&sender.client, &start.bucket, expected).await?;
-    if let Some(State { totals, .. }) = &earlier {
+    if let Some(RedisImportState { totals, .. }) = &earlier {
         let keys = output::grouped(totals.copied() + totals.skipped());
         eprintln!("resuming the previous import after {keys} keys");
     }
@@ -215,7 +222,8 @@ async fn prepare(
     let list = arguments.redis.skipped.clone();
     let list = list.unwrap_or_else(|| format!("{stem}.skipped.ndjson").into());
     let list = SkippedFile::open(list, state.skipped_file_bytes)?;
-    // From here on the bucket may have keys of this import, which must not keep it from resuming.
+    // Save the state before the first write. Otherwise a rerun would start afresh, and reject the
+    // bucket for holding this import's own keys.
     state_file::save(&path, &state)?;
     Ok(Copier::new(state, Some(path), Some(list)))
 }

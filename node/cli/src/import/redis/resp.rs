@@ -1,4 +1,4 @@
-//! RESP2 for a client that must not hold whatever a server sends: what exceeds a limit is measured and dropped.
+//! A RESP2 client codec with bounded memory: oversized replies are measured and discarded.
 
 use std::io::{Error, ErrorKind, Result};
 
@@ -7,9 +7,9 @@ use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt};
 
 /// Longest line that is not a bulk string.
 const LINE_MAX_BYTES: u64 = 64 * 1024;
-/// What is kept of a string that is too long.
+/// Bytes kept from the start of an oversized string.
 const HEAD_BYTES: u64 = 128;
-/// The reply to `SCAN` is the deepest.
+/// Maximum array nesting. The reply to `SCAN` is the deepest.
 const DEPTH_MAX: usize = 2;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,7 +20,7 @@ pub enum Reply {
     Text(Bytes),
     Nil,
     Array(Vec<Reply>),
-    /// A string or an array beyond the limits, with its bytes; of a string also its beginning.
+    /// A reply that exceeds the limits. `bytes` is its size, and `head` is the start of a string.
     TooLarge {
         head: Bytes,
         bytes: u64,
@@ -29,15 +29,15 @@ pub enum Reply {
 
 /// How much of a reply is kept.
 #[derive(Debug, Clone, Copy)]
-pub struct Limits {
+pub struct ReplyLimits {
     /// Bytes of one string.
     pub string: u64,
     /// Bytes of all strings that are kept, where each element counts as at least one.
     pub total: u64,
 }
 
-impl Limits {
-    pub const fn of(bytes: usize) -> Self {
+impl ReplyLimits {
+    pub const fn uniform(bytes: usize) -> Self {
         Self { string: bytes as u64, total: bytes as u64 }
     }
 }
@@ -46,16 +46,16 @@ impl Limits {
 #[derive(Debug, Default)]
 pub struct Pipeline {
     pub bytes: Vec<u8>,
-    /// One for each command.
-    pub limits: Vec<Limits>,
+    /// The limits for each command's reply.
+    pub limits: Vec<ReplyLimits>,
 }
 
 impl Pipeline {
-    pub fn push(&mut self, words: &[&[u8]], limits: Limits) {
-        self.bytes.extend_from_slice(format!("*{}\r\n", words.len()).as_bytes());
-        for word in words {
-            self.bytes.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
-            self.bytes.extend_from_slice(word);
+    pub fn push(&mut self, args: &[&[u8]], limits: ReplyLimits) {
+        self.bytes.extend_from_slice(format!("*{}\r\n", args.len()).as_bytes());
+        for arg in args {
+            self.bytes.extend_from_slice(format!("${}\r\n", arg.len()).as_bytes());
+            self.bytes.extend_from_slice(arg);
             self.bytes.extend_from_slice(b"\r\n");
         }
         self.limits.push(limits);
@@ -71,16 +71,16 @@ fn closed() -> Error {
 }
 
 /// Reads one reply to its end.
-pub async fn read(stream: &mut (impl AsyncBufRead + Unpin), limits: Limits) -> Result<Reply> {
-    // Arrays that are being filled, with the number of elements that each still lacks.
-    let mut open: Vec<(Vec<Reply>, u64)> = Vec::new();
+pub async fn read(stream: &mut (impl AsyncBufRead + Unpin), limits: ReplyLimits) -> Result<Reply> {
+    // Incomplete arrays, each with the number of elements still missing.
+    let mut open_arrays: Vec<(Vec<Reply>, u64)> = Vec::new();
     let (mut kept, mut seen, mut line) = (0_u64, 0_u64, Vec::new());
     loop {
         line.clear();
         stream.take(LINE_MAX_BYTES).read_until(b'\n', &mut line).await?;
         let Some([kind, rest @ ..]) = line.strip_suffix(b"\r\n") else {
-            let is_cut = !line.ends_with(b"\n") && (line.len() as u64) < LINE_MAX_BYTES;
-            return Err(if is_cut { closed() } else { malformed() });
+            let is_truncated = !line.ends_with(b"\n") && (line.len() as u64) < LINE_MAX_BYTES;
+            return Err(if is_truncated { closed() } else { malformed() });
         };
         let number = std::str::from_utf8(rest).ok().and_then(|text| text.parse::<i64>().ok());
         let mut size = 0;
@@ -101,15 +101,15 @@ pub async fn read(stream: &mut (impl AsyncBufRead + Unpin), limits: Limits) -> R
                 string(stream, length, size).await?
             }
             (b'*', Some(0)) => Reply::Array(Vec::new()),
-            (b'*', Some(count @ 1..)) if open.len() < DEPTH_MAX => {
-                open.push((Vec::new(), count as u64));
+            (b'*', Some(count @ 1..)) if open_arrays.len() < DEPTH_MAX => {
+                open_arrays.push((Vec::new(), count as u64));
                 continue;
             }
             _ => return Err(malformed()),
         };
         kept = kept.saturating_add(size.max(1));
         loop {
-            let Some((elements, missing)) = open.last_mut() else { return Ok(reply) };
+            let Some((elements, missing)) = open_arrays.last_mut() else { return Ok(reply) };
             if kept <= limits.total {
                 elements.push(reply);
             }
@@ -117,7 +117,7 @@ pub async fn read(stream: &mut (impl AsyncBufRead + Unpin), limits: Limits) -> R
             if *missing > 0 {
                 break;
             }
-            reply = match open.pop() {
+            reply = match open_arrays.pop() {
                 Some((elements, _)) if kept <= limits.total => Reply::Array(elements),
                 _ => Reply::TooLarge { head: Bytes::new(), bytes: seen },
             };
@@ -128,13 +128,13 @@ pub async fn read(stream: &mut (impl AsyncBufRead + Unpin), limits: Limits) -> R
 /// Reads a bulk string of `length` bytes, and keeps the first `keep`.
 async fn string(stream: &mut (impl AsyncBufRead + Unpin), length: u64, keep: u64) -> Result<Reply> {
     let (mut head, mut end) = (vec![0; keep as usize], [0; 2]);
-    let ended =
+    let map_eof =
         |error: Error| if error.kind() == ErrorKind::UnexpectedEof { closed() } else { error };
-    stream.read_exact(&mut head).await.map_err(ended)?;
+    stream.read_exact(&mut head).await.map_err(map_eof)?;
     if keep < length {
         tokio::io::copy_buf(&mut stream.take(length - keep), &mut tokio::io::sink()).await?;
     }
-    stream.read_exact(&mut end).await.map_err(ended)?;
+    stream.read_exact(&mut end).await.map_err(map_eof)?;
     match &end {
         b"\r\n" if keep == length => Ok(Reply::Text(head.into())),
         b"\r\n" => Ok(Reply::TooLarge { head: head.into(), bytes: length }),
@@ -148,7 +148,7 @@ mod tests {
     use futures_util::FutureExt;
     use proptest::prelude::*;
 
-    fn all(mut bytes: &[u8], limits: Limits) -> Result<Vec<Reply>> {
+    fn read_all(mut bytes: &[u8], limits: ReplyLimits) -> Result<Vec<Reply>> {
         let mut replies = Vec::new();
         while !bytes.is_empty() {
             replies.push(read(&mut bytes, limits).now_or_never().unwrap()?);
@@ -157,17 +157,17 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_of_reply_is_read() {
+    fn resp_parses_every_reply_type() {
         let bytes = b"-NO way\r\n:-2\r\n$-1\r\n*2\r\n+0\r\n*2\r\n$2\r\n\r\n\r\n$0\r\n\r\n*0\r\n";
         let text = |text: &'static str| Reply::Text(text.into());
         let page = Reply::Array(vec![text("0"), Reply::Array(vec![text("\r\n"), text("")])]);
         let error = Reply::Error("NO way".into());
         let expected = [error, Reply::Integer(-2), Reply::Nil, page, Reply::Array(Vec::new())];
-        assert_eq!(all(bytes, Limits::of(9)).unwrap(), expected);
+        assert_eq!(read_all(bytes, ReplyLimits::uniform(9)).unwrap(), expected);
     }
 
     #[test]
-    fn what_exceeds_a_limit_is_measured_and_the_next_reply_is_intact() {
+    fn oversized_reply_is_measured_and_next_reply_is_intact() {
         let long = format!("$1000\r\n{}\r\n", "x".repeat(1000));
         let bytes = format!("{long}*101\r\n{}:7\r\n", "$5\r\nabcde\r\n".repeat(101));
         let expected = [
@@ -175,12 +175,12 @@ mod tests {
             Reply::TooLarge { head: Bytes::new(), bytes: 505 },
             Reply::Integer(7),
         ];
-        assert_eq!(all(bytes.as_bytes(), Limits::of(500)).unwrap(), expected);
+        assert_eq!(read_all(bytes.as_bytes(), ReplyLimits::uniform(500)).unwrap(), expected);
     }
 
     #[test]
-    fn a_cut_reply_is_told_from_another_protocol() {
-        let kind = |bytes: &[u8]| all(bytes, Limits::of(9)).unwrap_err().kind();
+    fn truncated_reply_is_distinguished_from_another_protocol() {
+        let kind = |bytes: &[u8]| read_all(bytes, ReplyLimits::uniform(9)).unwrap_err().kind();
         for cut in [&b"+O"[..], b"$5\r\nab", b"*2\r\n:1\r\n", b"$9999999999999\r\nab"] {
             assert_eq!(kind(cut), ErrorKind::UnexpectedEof);
         }
@@ -191,8 +191,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_read_or_refused(text in "([*$:+-]-?[0-9]{0,19}\r\n|[a-z]{0,3}){0,12}") {
-            let _ = all(text.as_bytes(), Limits::of(9));
+        fn resp_never_panics_on_arbitrary_input(text in "([*$:+-]-?[0-9]{0,19}\r\n|[a-z]{0,3}){0,12}") {
+            let _ = read_all(text.as_bytes(), ReplyLimits::uniform(9));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Keys that cannot be carried over: why, their totals, and the file that names all of them.
+//! Keys that cannot be imported: the reasons, the totals, and the file that lists them all.
 
 use std::fs::{File, OpenOptions};
 use std::io::Write;
@@ -8,18 +8,18 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use crate::failure::Failure;
-use crate::import::acks::named;
+use crate::import::acks::text_or_base64;
 use crate::overwrite;
-use crate::state_file::PRIVATE;
+use crate::state_file::PRIVATE_MODE;
 
-/// Keys that the report names.
-const NAMED_MAX: usize = 20;
+/// The maximum number of skipped keys listed in the report.
+const LISTED_KEYS_MAX: usize = 20;
 /// How each line of the file begins.
 const LINE_START: &[u8] = br#"{"reason":"#;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Reason {
+pub enum SkipReason {
     UnsupportedType,
     TooLarge,
     FieldTtl,
@@ -28,7 +28,7 @@ pub enum Reason {
     Refused,
 }
 
-impl Reason {
+impl SkipReason {
     pub fn text(self) -> &'static str {
         match self {
             Self::UnsupportedType => "unsupported type",
@@ -41,25 +41,30 @@ impl Reason {
     }
 }
 
-/// One key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Skipped {
-    pub reason: Reason,
+pub struct SkippedKey {
+    pub reason: SkipReason,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key_b64: Option<String>,
-    /// As `TYPE` names it.
+    /// The type name, as returned by `TYPE`.
     #[serde(rename = "type")]
     pub kind: String,
-    /// Its size, where the source tells it.
+    /// The size, if the source reports it.
     pub bytes: Option<u64>,
     pub detail: String,
 }
 
-impl Skipped {
-    pub fn new(key: &[u8], kind: &str, bytes: Option<u64>, reason: Reason, detail: &str) -> Self {
-        let (text, key_b64) = named(key);
+impl SkippedKey {
+    pub fn new(
+        key: &[u8],
+        kind: &str,
+        bytes: Option<u64>,
+        reason: SkipReason,
+        detail: &str,
+    ) -> Self {
+        let (text, key_b64) = text_or_base64(key);
         let (key, kind) = (text.map(str::to_owned), kind.to_owned());
         Self { reason, key, key_b64, kind, bytes, detail: detail.chars().take(300).collect() }
     }
@@ -67,42 +72,42 @@ impl Skipped {
 
 /// Keys of one type that are copied, or skipped for one reason.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Group {
+pub struct KeyGroup {
     #[serde(rename = "type")]
     pub kind: String,
-    /// Why they are skipped; none if they are copied.
-    pub reason: Option<Reason>,
+    /// `None` for copied keys.
+    pub reason: Option<SkipReason>,
     pub keys: u64,
     pub bytes: u64,
     pub largest_bytes: u64,
 }
 
-/// What became of the keys so far. Its size does not depend on their number.
+/// Running totals of copied and skipped keys, in bounded memory.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Totals {
-    /// Those that are copied come first.
-    pub groups: Vec<Group>,
+    /// Groups of copied keys come first.
+    pub groups: Vec<KeyGroup>,
     /// The first keys that were skipped.
-    pub skipped_keys: Vec<Skipped>,
+    pub skipped_keys: Vec<SkippedKey>,
 }
 
 impl Totals {
-    pub fn count(&mut self, kind: &str, reason: Option<Reason>, bytes: u64) {
+    pub fn count(&mut self, kind: &str, reason: Option<SkipReason>, bytes: u64) {
         let found = self.groups.binary_search_by(|g| (g.reason, &*g.kind).cmp(&(reason, kind)));
-        let at = found.unwrap_or_else(|at| {
-            let group = Group { kind: kind.into(), reason, keys: 0, bytes: 0, largest_bytes: 0 };
-            self.groups.insert(at, group);
-            at
+        let index = found.unwrap_or_else(|index| {
+            let group = KeyGroup { kind: kind.into(), reason, keys: 0, bytes: 0, largest_bytes: 0 };
+            self.groups.insert(index, group);
+            index
         });
-        let group = &mut self.groups[at];
+        let group = &mut self.groups[index];
         group.keys += 1;
         group.bytes = group.bytes.saturating_add(bytes);
         group.largest_bytes = group.largest_bytes.max(bytes);
     }
 
-    pub fn skip(&mut self, skipped: &Skipped) {
+    pub fn skip(&mut self, skipped: &SkippedKey) {
         self.count(&skipped.kind, Some(skipped.reason), skipped.bytes.unwrap_or(0));
-        if self.skipped_keys.len() < NAMED_MAX {
+        if self.skipped_keys.len() < LISTED_KEYS_MAX {
             self.skipped_keys.push(skipped.clone());
         }
     }
@@ -116,16 +121,16 @@ impl Totals {
     }
 }
 
-/// The list of all skipped keys, as NDJSON. It is created with the first.
+/// The list of all skipped keys, as NDJSON. The file is created when the first key is skipped.
 pub struct SkippedFile {
     pub path: PathBuf,
     file: Option<File>,
-    /// Bytes of the lines of this import.
+    /// Bytes written by this import.
     pub length: u64,
 }
 
 impl SkippedFile {
-    /// Keeps the first `length` bytes, which an earlier run wrote before it saved its state.
+    /// Truncates an existing file to `length`, its size at the checkpoint that the import resumes.
     pub fn open(path: PathBuf, length: u64) -> Result<Self, Failure> {
         overwrite::check("--skipped", &path, |head| head.starts_with(LINE_START))?;
         let mut list = Self { path, file: None, length };
@@ -133,24 +138,28 @@ impl SkippedFile {
         if let Some(found) = list.path.metadata().ok().filter(|m| m.is_file() && !is_stream) {
             list.length = length.min(found.len());
             let length = list.length;
-            list.with(|file| file.set_len(length))?;
+            list.with_file(|file| file.set_len(length))?;
         }
         Ok(list)
     }
 
-    pub fn add(&mut self, keys: &[Skipped]) -> Result<(), Failure> {
+    pub fn add(&mut self, keys: &[SkippedKey]) -> Result<(), Failure> {
         if keys.is_empty() {
             return Ok(());
         }
         let line = |key| serde_json::to_string(key).unwrap_or_default() + "\n";
         let lines: String = keys.iter().map(line).collect();
-        self.with(|file| file.write_all(lines.as_bytes()))?;
+        self.with_file(|file| file.write_all(lines.as_bytes()))?;
         self.length += lines.len() as u64;
         Ok(())
     }
 
-    fn with(&mut self, work: impl FnOnce(&mut File) -> std::io::Result<()>) -> Result<(), Failure> {
-        let open = || OpenOptions::new().create(true).append(true).mode(PRIVATE).open(&self.path);
+    fn with_file(
+        &mut self,
+        work: impl FnOnce(&mut File) -> std::io::Result<()>,
+    ) -> Result<(), Failure> {
+        let open =
+            || OpenOptions::new().create(true).append(true).mode(PRIVATE_MODE).open(&self.path);
         let file = self.file.take().map_or_else(open, Ok);
         let done = file.and_then(|file| work(self.file.insert(file)));
         done.map_err(|error| unwritable(&self.path, &error))
@@ -169,10 +178,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_resumed_list_drops_what_was_written_after_the_last_save() {
+    fn resume_truncates_skipped_file_to_saved_length() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("skipped");
-        let key = |key: &[u8]| [Skipped::new(key, "list", None, Reason::UnsupportedType, "d")];
+        let key =
+            |key: &[u8]| [SkippedKey::new(key, "list", None, SkipReason::UnsupportedType, "d")];
         let mut list = SkippedFile::open(path.clone(), 0).unwrap();
         assert!(!path.exists());
         list.add(&key(b"a")).unwrap();
@@ -189,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn another_file_is_not_overwritten() {
+    fn skipped_file_does_not_overwrite_unrelated_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("notes");
         std::fs::write(&path, "precious").unwrap();

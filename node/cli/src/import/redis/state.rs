@@ -1,10 +1,10 @@
-//! The state file of an import from Redis: the cursor before which every key is dealt with. It holds no credentials.
+//! The state file of a Redis import. It holds the `SCAN` cursor to resume at, but no credentials.
 
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::connection::{Connection, START_OVER};
+use super::connection::{Connection, RESTART_ADVICE};
 use super::skipped::Totals;
 use crate::failure::Failure;
 use crate::state_file::{self, FORMAT, unusable};
@@ -14,7 +14,7 @@ pub const START: &str = "0";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct State {
+pub struct RedisImportState {
     format: u32,
     pub source: String,
     run_id: Option<String>,
@@ -22,11 +22,11 @@ pub struct State {
     pub bucket: String,
     pub cursor: String,
     pub totals: Totals,
-    /// The length of the list of skipped keys at the cursor.
+    /// The length of the skipped-keys file when `cursor` was saved.
     pub skipped_file_bytes: u64,
 }
 
-impl State {
+impl RedisImportState {
     pub fn at_start(source: &Connection, bucket: &str) -> Self {
         Self {
             format: FORMAT,
@@ -40,27 +40,27 @@ impl State {
         }
     }
 
-    /// The state of an earlier run of the same import; none if there is no file.
-    pub fn earlier(&self, path: &Path) -> Result<Option<Self>, Failure> {
-        let Some(earlier) = state_file::load(path, "--state", |state: &Self| state.format)? else {
+    /// Loads the state of an earlier run of the same import. Returns `None` if there is no file.
+    pub fn load_previous(&self, path: &Path) -> Result<Option<Self>, Failure> {
+        let Some(previous) = state_file::load(path, "--state", |state: &Self| state.format)? else {
             return Ok(None);
         };
-        let Self { source, bucket, run_id, .. } = &earlier;
+        let Self { source, bucket, run_id, .. } = &previous;
         if (source, bucket) != (&self.source, &self.bucket) {
-            let why = format!("it belongs to an import of {source} into bucket `{bucket}`");
-            return Err(unusable(path, &why, "--state"));
+            let reason = format!("it belongs to an import of {source} into bucket `{bucket}`");
+            return Err(unusable(path, &reason, "--state"));
         }
-        if earlier.cluster != self.cluster {
+        if previous.cluster != self.cluster {
             return Err(unusable(path, "it belongs to an import into another cluster", "--state"));
         }
         if run_id.is_none() || *run_id != self.run_id {
-            let what = match run_id {
+            let reason = match run_id {
                 Some(_) => "was restarted or replaced since the previous run",
                 None => "has no run_id to show that it was not restarted",
             };
-            let message = format!("the import cannot be resumed: {source} {what}");
-            return Err(Failure::error(message, START_OVER));
+            let message = format!("the import cannot be resumed: {source} {reason}");
+            return Err(Failure::error(message, RESTART_ADVICE));
         }
-        Ok(Some(earlier))
+        Ok(Some(previous))
     }
 }

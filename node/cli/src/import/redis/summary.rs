@@ -1,4 +1,4 @@
-//! What an import from Redis prints at its end.
+//! The summary printed at the end of a Redis import.
 
 use std::path::Path;
 
@@ -6,12 +6,11 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde::Serialize;
 
-use super::skipped::{Group, Reason, Skipped, Totals};
+use super::skipped::{KeyGroup, SkipReason, SkippedKey, Totals};
 use crate::failure::{Exit, Failure};
-use crate::import::report::Report;
+use crate::import::report::ImportReport;
 use crate::output;
 
-/// Characters of a key in the table.
 const KEY_WIDTH: usize = 48;
 
 #[derive(Serialize)]
@@ -19,14 +18,14 @@ pub struct Summary<'a> {
     pub source: &'a str,
     pub bucket: &'a str,
     pub dry_run: bool,
-    /// Of this run. In a dry run, `stored` is what would be stored.
+    /// Excludes work done before a resume. In a dry run, `stored` counts the importable keys.
     #[serde(flatten)]
-    pub report: &'a Report,
-    /// Of all runs, like the totals.
+    pub report: &'a ImportReport,
+    /// Like `totals`, this includes work done before a resume.
     pub skipped: u64,
     #[serde(flatten)]
     pub totals: &'a Totals,
-    /// The file that names all skipped keys.
+    /// The file that lists all skipped keys.
     pub skipped_file: Option<String>,
 }
 
@@ -57,13 +56,13 @@ impl Summary<'_> {
                 output::grouped(self.totals.copied() + self.skipped),
                 output::bytes(self.report.value_bytes)
             ),
-            false => format!("{}, {skipped} skipped", self.report.sentence("keys")),
+            false => format!("{}, {skipped} skipped", self.report.summary_line("keys")),
         });
         parts.join("\n\n")
     }
 
-    fn group_row(&self, group: &Group) -> Vec<String> {
-        let result = match (group.reason.map(Reason::text), self.dry_run) {
+    fn group_row(&self, group: &KeyGroup) -> Vec<String> {
+        let result = match (group.reason.map(SkipReason::text), self.dry_run) {
             (None, false) => "imported".to_owned(),
             (None, true) => "can be imported".to_owned(),
             (Some(reason), _) => format!("skipped: {reason}"),
@@ -73,19 +72,19 @@ impl Summary<'_> {
         vec![group.kind.clone(), keys, size(group.bytes), size(group.largest_bytes), result]
     }
 
-    /// How a complete import ends.
+    /// Returns the exit status of a completed import.
     pub fn exit(&self) -> Result<Exit, Failure> {
         if self.skipped == 0 {
             return Ok(Exit::Ok);
         }
-        let all = output::grouped(self.skipped + self.totals.copied());
-        let what = if self.dry_run { "cannot be imported" } else { "could not be imported" };
-        let next = match self.skipped_file.as_deref().map(Path::new) {
+        let total = output::grouped(self.skipped + self.totals.copied());
+        let verb_phrase = if self.dry_run { "cannot be imported" } else { "could not be imported" };
+        let hint = match self.skipped_file.as_deref().map(Path::new) {
             Some(path) => format!("see {} for each key and the reason", path.display()),
             None => "add --skipped FILE to list all of them".to_owned(),
         };
-        let message = format!("{} of {all} keys {what}", output::grouped(self.skipped));
-        Err(Failure::new(Exit::Skipped, message, next))
+        let message = format!("{} of {total} keys {verb_phrase}", output::grouped(self.skipped));
+        Err(Failure::new(Exit::Skipped, message, hint))
     }
 }
 
@@ -93,7 +92,7 @@ fn size(bytes: Option<u64>) -> String {
     bytes.map_or("-".to_owned(), output::bytes)
 }
 
-fn key_row(skipped: &Skipped) -> Vec<String> {
+fn key_row(skipped: &SkippedKey) -> Vec<String> {
     let binary = skipped.key_b64.as_ref().and_then(|text| BASE64_STANDARD.decode(text).ok());
     let key = match binary.as_deref().or(skipped.key.as_deref().map(str::as_bytes)) {
         None | Some([]) => "\"\"".to_owned(),

@@ -1,4 +1,4 @@
-//! The scanner against a scripted server, for what a real one cannot be made to do at the right moment.
+//! Tests the scanner against a scripted server, for races that a real one cannot reproduce.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -8,12 +8,12 @@ use std::time::Duration;
 use tokio::io::{AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
 
-use super::resp::{self, Limits, Reply};
-use super::scan::Item;
+use super::resp::{self, Reply, ReplyLimits};
+use super::scan::ScanItem;
 use super::*;
 
 const INFO: (&str, &str) = ("INFO", "+run_id:1");
-/// In place of a reply.
+/// Script actions that take the place of a reply.
 const HANG_UP: &str = "hang up";
 const SILENCE: &str = "silence";
 
@@ -35,7 +35,9 @@ async fn scan(login: &str, script: &[(&str, &str)]) -> Result<Vec<String>, Failu
     let server = async {
         loop {
             let mut stream = BufReader::new(listener.accept().await.unwrap().0);
-            while let Ok(Reply::Array(words)) = resp::read(&mut stream, Limits::of(999)).await {
+            while let Ok(Reply::Array(words)) =
+                resp::read(&mut stream, ReplyLimits::uniform(999)).await
+            {
                 let text = |word: &Reply| match word {
                     Reply::Text(word) => String::from_utf8_lossy(word).into_owned(),
                     other => panic!("{other:?}"),
@@ -51,18 +53,18 @@ async fn scan(login: &str, script: &[(&str, &str)]) -> Result<Vec<String>, Failu
         }
     };
     let client = async {
-        let address = Address::parse(&url, None)?;
+        let address = RedisAddress::parse(&url, None)?;
         let source = Connection::open(address, Wire(None), Duration::from_secs(2)).await?;
         let (mut scanner, mut lines) = (Scanner::new(source, "0".into(), false), Vec::new());
         loop {
             let chunk = scanner.next().await?;
             lines.extend(chunk.items.into_iter().map(|item| match item {
-                Item::Copy(entry) => {
+                ScanItem::Copy(entry) => {
                     let value = String::from_utf8_lossy(&entry.value.bytes);
                     format!("{value} {:?}", entry.ttl.map(|(ms, _)| ms))
                 }
-                Item::Skip(skipped) => format!("{:?} {:?}", skipped.reason, skipped.bytes),
-                Item::Gone => "gone".to_owned(),
+                ScanItem::Skip(skipped) => format!("{:?} {:?}", skipped.reason, skipped.bytes),
+                ScanItem::Gone => "gone".to_owned(),
             }));
             if chunk.cursor.as_deref() == Some("0") {
                 return Ok(lines);
@@ -75,7 +77,7 @@ async fn scan(login: &str, script: &[(&str, &str)]) -> Result<Vec<String>, Failu
 }
 
 #[tokio::test]
-async fn keys_that_vanish_change_type_or_come_twice() {
+async fn scan_handles_vanished_retyped_and_repeated_keys() {
     let script = [
         INFO,
         ("SCAN 0 COUNT 1000", &page(5, "early late changed changed")),
@@ -100,7 +102,7 @@ async fn keys_that_vanish_change_type_or_come_twice() {
 }
 
 #[tokio::test]
-async fn what_cannot_fit_is_not_read() {
+async fn scan_skips_oversized_keys_without_reading_them() {
     let script = [
         INFO,
         ("SCAN 0 COUNT 1000", &page(0, "long many heavy")),
@@ -118,7 +120,7 @@ async fn what_cannot_fit_is_not_read() {
 }
 
 #[tokio::test]
-async fn a_hash_is_copied_only_if_no_field_is_known_to_expire() {
+async fn scan_skips_hashes_with_field_ttls() {
     let copied = r#"{"type":"hash","value":{"a":"1","b":"2"}} None"#;
     for (reply, expected) in [
         ("*2\r\n:-1\r\n:-1", copied),
@@ -141,7 +143,7 @@ async fn a_hash_is_copied_only_if_no_field_is_known_to_expire() {
 }
 
 #[tokio::test]
-async fn a_scan_continues_only_with_the_same_process() {
+async fn scan_reconnects_only_to_the_same_server_process() {
     let (first, empty) = ("SCAN 0 COUNT 1000", "*2\r\n+0\r\n*0");
     let script = [INFO, (first, HANG_UP), INFO, (first, "-BUSY script"), INFO, (first, empty)];
     assert_eq!(scan("", &script).await, Ok(Vec::new()));
@@ -153,14 +155,14 @@ async fn a_scan_continues_only_with_the_same_process() {
 }
 
 #[tokio::test]
-async fn a_server_that_quotes_the_password_is_not_quoted() {
+async fn auth_error_does_not_echo_the_password() {
     let script = [("AUTH secret", "-ERR unknown command 'AUTH', with args: 'secret'")];
     let failure = scan(":secret@", &script).await.unwrap_err().to_string();
     assert!(failure.contains("rejected") && !failure.contains("secret"), "{failure}");
 }
 
 #[test]
-fn a_mistyped_url_is_no_file() {
+fn mistyped_url_is_not_taken_for_a_file() {
     for url in ["redis://h", "redis:/:pw@h", "https://h/x", "me:pw@h:6379"] {
         assert!(is_url(Path::new(url)), "{url}");
     }

@@ -1,5 +1,5 @@
-//! A network of gossiping nodes in virtual time: one second a step, messages lost, delayed and
-//! cut by a rule, everything drawn from one seed.
+//! A simulated gossip network in virtual time. A step is one second. Message loss and delay are
+//! derived from one seed, and a filter cuts links.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,14 +14,13 @@ pub const CLUSTER: ClusterId = ClusterId::from_bytes([7; 16]);
 pub fn node(number: u32) -> NodeId {
     let mut bytes = [1; 16];
     bytes[..4].copy_from_slice(&number.to_be_bytes());
-    // Spread over the order of ids, as drawn ids are.
+    // Scatter the bytes, as in random IDs.
     bytes[4..8].copy_from_slice(&number.wrapping_mul(0x9e37_79b9).to_be_bytes());
     NodeId::from_bytes(bytes)
 }
 
-/// What the node of a number says of itself at a boot.
-pub fn me(number: u32, boot: u64, nonce: u64) -> Me {
-    Me {
+pub fn local_node(number: u32, boot: u64, nonce: u64) -> LocalNode {
+    LocalNode {
         id: node(number),
         boot,
         nonce,
@@ -45,7 +44,7 @@ pub fn me(number: u32, boot: u64, nonce: u64) -> Me {
     }
 }
 
-type Rule = Box<dyn Fn(u32, u32) -> bool>;
+type LinkFilter = Box<dyn Fn(u32, u32) -> bool>;
 
 pub struct Network {
     pub now_ms: u64,
@@ -53,16 +52,16 @@ pub struct Network {
     pub delay_max_ms: u64,
     pub cluster: ClusterId,
     pub boots: BTreeMap<u32, u64>,
-    /// Every event with the place where it was told.
-    pub events: Vec<(u32, Event)>,
+    /// Every event, with the host that emitted it.
+    pub events: Vec<(u32, GossipEvent)>,
     config: GossipConfig,
-    places: BTreeMap<u32, Gossip>,
+    hosts: BTreeMap<u32, Gossip>,
     paused: BTreeSet<u32>,
-    passes: Rule,
+    link_up: LinkFilter,
     by_address: BTreeMap<String, u32>,
-    /// (when, order, from, to, message)
-    flying: BTreeMap<(u64, u64), (u32, u32, Message)>,
-    order: u64,
+    /// Maps (arrival time, sequence number) to (from, to, message).
+    in_flight: BTreeMap<(u64, u64), (u32, u32, GossipMessage)>,
+    sequence: u64,
     rng: Xoshiro256PlusPlus,
 }
 
@@ -76,31 +75,32 @@ impl Network {
             boots: BTreeMap::new(),
             events: Vec::new(),
             config,
-            places: BTreeMap::new(),
+            hosts: BTreeMap::new(),
             paused: BTreeSet::new(),
-            passes: Box::new(|_, _| true),
+            link_up: Box::new(|_, _| true),
             by_address: BTreeMap::new(),
-            flying: BTreeMap::new(),
-            order: 0,
+            in_flight: BTreeMap::new(),
+            sequence: 0,
             rng: Xoshiro256PlusPlus::seed_from_u64(seed),
         }
     }
 
-    /// A network in which everyone has just heard of everyone.
+    /// Creates a network in which all nodes have just discovered each other.
     pub fn formed(seed: u64, size: u32, config: GossipConfig) -> Self {
         let mut net = Self::new(seed, config);
         (0..size).for_each(|number| net.start(number, &[]));
-        for (number, gossip) in &mut net.places {
-            // As after a day or so: counters and marks have their usual length.
-            gossip.pulse.counter = 50_000 + u64::from(*number) * 131 % 70_000;
-            gossip.set_mark(gossip.pulse.counter + u64::from(*number) % 50);
+        for (number, gossip) in &mut net.hosts {
+            // Simulate about a day of uptime, which gives counters and marks a typical encoded
+            // length.
+            gossip.heartbeat.counter = 50_000 + u64::from(*number) * 131 % 70_000;
+            gossip.set_mark(gossip.heartbeat.counter + u64::from(*number) % 50);
             gossip.beat();
         }
-        let entries: Vec<Entry> = net.places.values().map(Gossip::my_entry).collect();
-        for gossip in net.places.values_mut() {
+        let entries: Vec<MemberEntry> = net.hosts.values().map(Gossip::my_entry).collect();
+        for gossip in net.hosts.values_mut() {
             let other = entries.iter().find(|entry| entry.profile.id != gossip.me.id).unwrap();
-            let body = Body::Profiles { entries: entries.clone() };
-            let message = Message { sender: other.clone(), body };
+            let body = MessageBody::Profiles { entries: entries.clone() };
+            let message = GossipMessage { sender: other.clone(), body };
             gossip.receive(net.now_ms, other.profile.id, message);
             gossip.take_events();
         }
@@ -114,49 +114,50 @@ impl Network {
         self.start_at(number, number, boot, seeds);
     }
 
-    /// A copy of the volume of `of`, at its boot, running at another place.
-    pub fn start_copy(&mut self, place: u32, of: u32, boot: u64) {
-        self.start_at(place, of, boot, &[0, 1]);
+    /// Starts a clone of the volume of node `subject` on another host, with boot number `boot`.
+    pub fn start_clone(&mut self, host: u32, subject: u32, boot: u64) {
+        self.start_at(host, subject, boot, &[0, 1]);
     }
 
-    fn start_at(&mut self, place: u32, number: u32, boot: u64, seeds: &[u32]) {
-        let mut me = Me { cluster: self.cluster, ..me(number, boot, self.rng.random()) };
-        me.addresses.peer = format!("n{place}.kvasir.example:8099");
-        self.by_address.insert(me.addresses.peer.clone(), place);
+    fn start_at(&mut self, host: u32, number: u32, boot: u64, seeds: &[u32]) {
+        let mut local =
+            LocalNode { cluster: self.cluster, ..local_node(number, boot, self.rng.random()) };
+        local.addresses.peer = format!("n{host}.kvasir.example:8099");
+        self.by_address.insert(local.addresses.peer.clone(), host);
         let seeds = seeds.iter().map(|seed| format!("n{seed}.kvasir.example:8099")).collect();
-        self.places.insert(place, Gossip::new(me, seeds, self.config.clone()).unwrap());
+        self.hosts.insert(host, Gossip::new(local, seeds, self.config.clone()).unwrap());
     }
 
-    pub fn kill(&mut self, place: u32) {
-        self.places.remove(&place);
+    pub fn kill(&mut self, host: u32) {
+        self.hosts.remove(&host);
     }
 
-    pub fn leave(&mut self, place: u32) {
-        let mut gossip = self.places.remove(&place).unwrap();
+    pub fn leave(&mut self, host: u32) {
+        let mut gossip = self.hosts.remove(&host).unwrap();
         let sends = gossip.leave(self.now_ms, &mut self.rng);
-        self.places.insert(place, gossip);
-        self.post(place, sends);
-        self.places.remove(&place);
+        self.hosts.insert(host, gossip);
+        self.send_all(host, sends);
+        self.hosts.remove(&host);
     }
 
-    pub fn pause(&mut self, place: u32, paused: bool) {
+    pub fn pause(&mut self, host: u32, paused: bool) {
         if paused {
-            self.paused.insert(place)
+            self.paused.insert(host)
         } else {
-            self.paused.remove(&place)
+            self.paused.remove(&host)
         };
     }
 
-    pub fn partition(&mut self, passes: impl Fn(u32, u32) -> bool + 'static) {
-        self.passes = Box::new(passes);
+    pub fn partition(&mut self, link_up: impl Fn(u32, u32) -> bool + 'static) {
+        self.link_up = Box::new(link_up);
     }
 
     pub fn heal(&mut self) {
         self.partition(|_, _| true);
     }
 
-    pub fn gossip(&mut self, place: u32) -> &mut Gossip {
-        self.places.get_mut(&place).unwrap()
+    pub fn gossip(&mut self, host: u32) -> &mut Gossip {
+        self.hosts.get_mut(&host).unwrap()
     }
 
     pub fn run(&mut self, seconds: u64) {
@@ -176,116 +177,121 @@ impl Network {
         limit
     }
 
-    /// One interval: every node ticks at its own moment of it, messages arrive in between.
+    /// Runs one interval. Each node ticks at its own offset, and messages arrive in between.
     fn step(&mut self) {
         let end = self.now_ms + self.config.interval_ms;
-        let mut moments: Vec<(u64, u32)> = Vec::with_capacity(self.places.len());
-        for &place in self.places.keys() {
-            let offset = u64::from(place.wrapping_mul(0x9e37_79b9)) % self.config.interval_ms;
-            moments.push((self.now_ms + offset, place));
+        let mut ticks: Vec<(u64, u32)> = Vec::with_capacity(self.hosts.len());
+        for &host in self.hosts.keys() {
+            let offset = u64::from(host.wrapping_mul(0x9e37_79b9)) % self.config.interval_ms;
+            ticks.push((self.now_ms + offset, host));
         }
-        moments.sort_unstable();
-        for (moment, place) in moments {
-            self.deliver_until(moment);
-            if self.paused.contains(&place) {
+        ticks.sort_unstable();
+        for (time_ms, host) in ticks {
+            self.deliver_until(time_ms);
+            if self.paused.contains(&host) {
                 continue;
             }
-            if let Some(gossip) = self.places.get_mut(&place) {
-                let sends = gossip.tick(moment, &mut self.rng);
-                self.collect(place);
-                self.post(place, sends);
+            if let Some(gossip) = self.hosts.get_mut(&host) {
+                let sends = gossip.tick(time_ms, &mut self.rng);
+                self.collect_events(host);
+                self.send_all(host, sends);
             }
         }
         self.deliver_until(end);
         self.now_ms = end;
     }
 
-    fn deliver_until(&mut self, moment: u64) {
-        while let Some(entry) = self.flying.first_entry()
-            && entry.key().0 <= moment
+    fn deliver_until(&mut self, time_ms: u64) {
+        while let Some(entry) = self.in_flight.first_entry()
+            && entry.key().0 <= time_ms
         {
-            let ((at, _), (from, to, message)) = entry.remove_entry();
+            let ((arrival_ms, _), (from, to, message)) = entry.remove_entry();
             if self.paused.contains(&to) {
-                // It waits in the socket until the process goes on.
-                self.order += 1;
-                self.flying.insert((moment + 100, self.order), (from, to, message));
+                // The message waits in the socket until the process resumes.
+                self.sequence += 1;
+                self.in_flight.insert((time_ms + 100, self.sequence), (from, to, message));
                 continue;
             }
-            let Some(gossip) = self.places.get_mut(&to) else { continue };
-            let answers = gossip.receive(at, message.sender.profile.id, message);
-            self.collect(to);
-            self.post_at(at, to, answers);
+            let Some(gossip) = self.hosts.get_mut(&to) else { continue };
+            let replies = gossip.receive(arrival_ms, message.sender.profile.id, message);
+            self.collect_events(to);
+            self.send_all_at(arrival_ms, to, replies);
         }
     }
 
-    fn collect(&mut self, place: u32) {
-        if let Some(gossip) = self.places.get_mut(&place) {
-            self.events.extend(gossip.take_events().into_iter().map(|event| (place, event)));
+    fn collect_events(&mut self, host: u32) {
+        if let Some(gossip) = self.hosts.get_mut(&host) {
+            self.events.extend(gossip.take_events().into_iter().map(|event| (host, event)));
         }
     }
 
-    fn post(&mut self, from: u32, sends: Vec<Send>) {
-        self.post_at(self.now_ms, from, sends);
+    fn send_all(&mut self, from: u32, sends: Vec<OutgoingMessage>) {
+        self.send_all_at(self.now_ms, from, sends);
     }
 
-    fn post_at(&mut self, now_ms: u64, from: u32, sends: Vec<Send>) {
+    fn send_all_at(&mut self, now_ms: u64, from: u32, sends: Vec<OutgoingMessage>) {
         for send in sends {
             let address = match &send.to {
-                Target::Address(address) => address.clone(),
-                Target::Node(id) => match self.places[&from].peer_address(*id) {
+                Recipient::Address(address) => address.clone(),
+                Recipient::Node(id) => match self.hosts[&from].peer_address(*id) {
                     Some(address) => address.to_owned(),
                     None => continue,
                 },
             };
             let Some(&to) = self.by_address.get(&address) else { continue };
-            if !(self.passes)(from, to) || self.rng.random_bool(self.loss) {
+            if !(self.link_up)(from, to) || self.rng.random_bool(self.loss) {
                 continue;
             }
-            let at = now_ms + 1 + self.rng.random_range(0..self.delay_max_ms);
-            self.order += 1;
-            self.flying.insert((at, self.order), (from, to, send.message));
+            let arrival_ms = now_ms + 1 + self.rng.random_range(0..self.delay_max_ms);
+            self.sequence += 1;
+            self.in_flight.insert((arrival_ms, self.sequence), (from, to, send.message));
         }
     }
 
-    pub fn status(&self, at: u32, of: u32) -> Option<Status> {
-        self.places[&at].status_of(node(of))
+    pub fn status(&self, observer: u32, subject: u32) -> Option<MemberStatus> {
+        self.hosts[&observer].status_of(node(subject))
     }
 
-    pub fn peer_address(&self, at: u32, of: u32) -> Option<String> {
-        self.places[&at].peer_address(node(of)).map(str::to_owned)
+    pub fn peer_address(&self, observer: u32, subject: u32) -> Option<String> {
+        self.hosts[&observer].peer_address(node(subject)).map(str::to_owned)
     }
 
-    pub fn views(&self, at: u32) -> Vec<MemberView> {
-        self.places[&at].members(self.now_ms)
+    pub fn views(&self, observer: u32) -> Vec<MemberView> {
+        self.hosts[&observer].members(self.now_ms)
     }
 
     pub fn everyone_knows(&self, size: usize) -> bool {
-        self.places.values().all(|gossip| gossip.members.len() + 1 == size)
+        self.hosts.values().all(|gossip| gossip.members.len() + 1 == size)
     }
 
-    /// Whether every running node holds every running node for this.
-    pub fn everyone_sees(&self, status: Status) -> bool {
-        self.places.keys().all(|&at| {
-            self.places.keys().all(|&of| at == of || self.status(at, of) == Some(status))
+    /// Returns whether every running node sees every other with this status.
+    pub fn everyone_sees(&self, status: MemberStatus) -> bool {
+        self.hosts.keys().all(|&observer| {
+            self.hosts.keys().all(|&subject| {
+                observer == subject || self.status(observer, subject) == Some(status)
+            })
         })
     }
 
-    /// Whether all running nodes other than `of` know it, with a status for which `wanted` holds.
-    pub fn all_others_see(&self, of: u32, wanted: impl Fn(Status) -> bool) -> bool {
-        self.places.keys().all(|&at| at == of || self.status(at, of).is_some_and(&wanted))
-    }
-
-    /// Whether `wanted` holds for the view of `of` at all running nodes other than it.
-    pub fn all_views(&self, of: u32, wanted: impl Fn(&MemberView) -> bool) -> bool {
-        let others = self.places.keys().filter(|at| **at != of);
-        others.into_iter().all(|&at| {
-            self.views(at).iter().any(|view| view.id == node(of) && !view.me && wanted(view))
+    /// Whether all other running nodes list `subject` with a status that matches `predicate`.
+    pub fn all_others_see(&self, subject: u32, predicate: impl Fn(MemberStatus) -> bool) -> bool {
+        self.hosts.keys().all(|&observer| {
+            observer == subject || self.status(observer, subject).is_some_and(&predicate)
         })
     }
 
-    /// How often any node changed its mind about any other to this.
-    pub fn changes_to(&self, status: Status) -> usize {
-        let to = |e: &Event| matches!(e, Event::Changed { to, .. } if *to == status);
+    pub fn all_views(&self, subject: u32, predicate: impl Fn(&MemberView) -> bool) -> bool {
+        let others = self.hosts.keys().filter(|observer| **observer != subject);
+        others.into_iter().all(|&observer| {
+            self.views(observer)
+                .iter()
+                .any(|view| view.id == node(subject) && !view.is_local && predicate(view))
+        })
+    }
+
+    /// Counts the transitions to `status` across all nodes.
+    pub fn changes_to(&self, status: MemberStatus) -> usize {
+        let to = |e: &GossipEvent| matches!(e, GossipEvent::Changed { to, .. } if *to == status);
         self.events.iter().filter(|(_, event)| to(event)).count()
     }
 }

@@ -1,4 +1,4 @@
-//! The tree against a model, and two stores that meet.
+//! Tests of the tree against a model, and of exchanges between two replicas.
 
-mod meeting;
+mod convergence;
 mod sums;

@@ -1,9 +1,18 @@
-//! Online partition moves: transfers a slot to another node while reads and writes continue.
+//! Online partition moves: transfers a replica to another node while reads and writes continue.
+//! `docs/internals/moves.md` is the full specification.
 //!
-//! A slot stands in one of five places ([`Place`]); seven arrows lead from one to the next
-//! ([`Arrow`]), each by a child document, so that each has a version of its own. One slot of a
-//! partition moves at a time. C is the holder before, D the one after; D's tenure (`since`) is the
-//! epoch in which its step 1 began.
+//! - A partition has N *slots*, one per replica. Its *entry* in the cluster document lists them,
+//!   and the *entry version* is the epoch that last changed it. Requests carry that version.
+//! - A *holder* is a node in one *tenure*, named by the epoch in which the node gained the slot.
+//! - A node is *fenced at v* once it has persisted entry version v or later, rejects older
+//!   requests, and has none still running.
+//! - A *barrier* is ⌈N/2⌉ holders of the other slots, which intersects every majority
+//!   ([`proof::barrier`]). It must hold over all slots, and also within the moving slot's data
+//!   center unless that has only one replica.
+//!
+//! A slot is in one of five stages ([`SlotStage`]), connected by six transitions ([`Transition`]).
+//! Each transition takes a new cluster document. Only one slot of a partition moves at a time.
+//! Below, C is the old holder and D the new one, whose tenure begins with step 1. Finish is step 3.
 //!
 //! ```text
 //! move              Stable C -Begin->   Copying C,D -Switch-> Switched C,D -Finish-> Stable D
@@ -11,43 +20,45 @@
 //! cancel            Copying C,D or Fencing D (from C) -Cancel-> Stable C
 //! ```
 //!
-//! | place | a write counts here when stored by | a read asks | a fallback replica needs |
+//! | stage | a write counts when stored by | reads go to | hinted handoff must reach |
 //! |---|---|---|---|
 //! | `Stable` | the holder | the holder | the holder |
 //! | `Copying` (step 1) | C and D, as one | C | C and D |
 //! | `Switched` (step 2) | C and D, as one | D | C and D |
-//! | `Fencing` (step 1) | nobody | nobody | later |
-//! | `Merging` (step 2) | D | nobody | D |
+//! | `Fencing` (step 1) | never counts | no node | postponed |
+//! | `Merging` (step 2) | D | no node | D |
 //!
-//! | arrow | proof that it needs |
+//! | transition | required proof |
 //! |---|---|
 //! | Begin, Cancel, Replace | none |
-//! | Switch | D holds, fsynced, a snapshot of C taken after C was fenced at D's tenure |
-//! | Finish of a move | C is fenced at step 2; or, C being dead, the barrier of others is |
-//! | Admit | the barrier of others is fenced at D's tenure |
-//! | Finish of a replace | the barrier is fenced at step 2, and D merged from a barrier of nodes, each fenced at D's tenure when it gave its copy |
+//! | Switch | D has synced a copy of C, read after C was fenced at step 1 |
+//! | Finish of a move | C, or a barrier, is fenced at step 2 |
+//! | Admit | a barrier is fenced at step 1 |
+//! | Finish of a replace | a barrier is fenced at step 2, and D has synced the data of a barrier, read after each was fenced at step 1 |
 //!
-//! *Fenced at v*: the node persisted a version of the entry not below v and refuses older requests.
-//! *Barrier*: ⌈N/2⌉ of the other slots' holders, for N the replicas of each tally that a level
-//! offers: the slots of the moving slot's data center, and all slots ([`proof::barrier`]).
+//! Invariant: every later majority read sees a write that a majority of slots acknowledged,
+//! whichever entry version each coordinator and node has. The `model_moves` tests check this by
+//! calling the functions of this module in every interleaving, and show that each of them is
+//! necessary. Smaller quorums are only eventually consistent while a slot moves.
 //!
-//! Invariant: a write acknowledged by a majority of slots is met by every read of a majority that
-//! begins later, each coordinator and each node at whatever version it happens to know. It is shown
-//! by `node/core/tests/model_moves`, which calls the functions of this module over every
-//! interleaving and finds each of them necessary. Smaller quorums are eventual while a slot moves.
-//!
-//! Everything here is a function of small plain values, generic in what names a node, so that the
-//! model and the node run one rule. Source: the search described in the model; write-both with a
-//! fence of the old holder alone is ours, compare Garage's layout transitions (quorums in the old
-//! and the new set) and Cassandra's pending ranges.
+//! The functions take small plain values and are generic over the node ID, so that the model and
+//! the node run the same code. Writing to both holders while fencing only the old one is our own
+//! design, found by the search that the model describes; compare Garage's layout transitions
+//! (quorums in the old and the new set) and Cassandra's pending ranges.
 
-pub mod copy;
+pub mod chunk;
 pub mod proof;
+pub mod replica;
 pub mod stage;
 
 #[cfg(test)]
 mod tests;
 
-pub use copy::{Admission, Condition, Fate, LocalCopy, admit, fate};
-pub use proof::{Missing, Proof, Scope, Slots, cancels_on_suspicion, judge, missing};
-pub use stage::{Arrow, Holder, Place};
+pub use proof::{
+    PartitionSlots, Proof, Scope, TransitionError, cancels_on_suspicion, check_forward,
+    check_transition,
+};
+pub use replica::{
+    Admission, LocalReplica, ReplicaAction, ReplicaCondition, admit, replica_action,
+};
+pub use stage::{Holder, SlotStage, Transition};

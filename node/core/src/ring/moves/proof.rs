@@ -1,131 +1,92 @@
-//! What must be shown before an arrow: fences and copies, each naming node, version and tenure.
+//! The proofs that a replica slot needs to advance in a move: reports that a node is *fenced*
+//! (rejects requests under older versions of the partition's entry), or has copied data. The parent
+//! module defines *holder*, *tenure* and *barrier*, and lists the proofs for each step.
 //!
-//! A proof is a statement of the node that it is about, made only once what it says is fsynced. The
-//! acceptors of a document judge that the child names enough of them ([`judge`]); whether they are
-//! true only their makers know.
+//! A node issues proofs only about itself, and only after the state they describe is fsynced.
+//! Acceptors check that a proposed cluster document contains enough proofs ([`check_transition`]),
+//! but cannot verify that they are true.
 
 use serde::{Deserialize, Serialize};
 
-use super::stage::{Arrow, Holder, Place};
-use crate::quorum::Level;
+use super::stage::{Holder, SlotStage, Transition};
+use crate::quorum::ConsistencyLevel;
 
-/// A statement that an arrow rests on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub enum Proof<N> {
     /// `node` persisted this version of the entry and refuses requests under older ones.
-    Fenced {
-        /// Who says so.
-        node: N,
-        /// The version of the entry that it persisted.
-        version: u64,
-    },
-    /// `to` holds a snapshot of all that `source` held when `source` was fenced at `fenced`, and
-    /// all of the partition at `to` is flushed and fsynced.
-    Streamed {
-        /// Who says so, in which tenure.
-        to: Holder<N>,
-        /// Whose snapshot it was.
-        source: Holder<N>,
-        /// The version at which the source was fenced before the snapshot.
-        fenced: u64,
-    },
-    /// `to` merged all that `source` held after `source` was fenced at `fenced`, and all of the
-    /// partition at `to` is flushed and fsynced.
-    Merged {
-        /// Who says so, in which tenure.
-        to: Holder<N>,
-        /// From whom it merged.
-        source: Holder<N>,
-        /// The version at which the source was fenced before it was read.
-        fenced: u64,
-    },
+    Fenced { node: N, version: u64 },
+    /// `to` has flushed and fsynced a complete copy of `source`, read after `source` was fenced at
+    /// version `fenced`.
+    Streamed { to: Holder<N>, source: Holder<N>, fenced: u64 },
+    /// Like `Streamed`, but in a replace, where `source` holds another slot of the partition.
+    Merged { to: Holder<N>, source: Holder<N>, fenced: u64 },
 }
 
-/// The replicas that one tally counts over.
+/// The set of replicas over which a quorum is counted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Scope<D> {
     /// The slots of the moving slot's data center.
     Datacenter(D),
-    /// All slots.
     All,
 }
 
-/// Why an arrow may not be taken. Nothing was changed; it may be tried again with more proofs,
-/// except after `NoArrow`.
+/// Why a transition is rejected. Except after `NoTransition`, a retry with more proofs may work.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Missing<N: std::fmt::Debug, D: std::fmt::Debug> {
-    /// No arrow leads from the place before to the place after.
+pub enum TransitionError<N: std::fmt::Debug, D: std::fmt::Debug> {
     #[error("no such state transition")]
-    NoArrow,
-    /// Another slot of the partition moves: one at a time.
+    NoTransition,
     #[error("another slot of the partition is moving")]
     OtherSlotMoves,
-    /// The new holder is named by another slot already.
     #[error("the new owner {0:?} already holds another slot of the partition")]
-    HoldsAnother(N),
-    /// The new holder has not shown that it holds the snapshot.
+    HoldsAnotherSlot(N),
+    /// The new holder has not proven that it has a complete copy of the old one.
     #[error("{to:?} has not installed a snapshot of {from:?} fenced at {at}")]
     Stream {
-        /// C.
         from: Holder<N>,
         to: Holder<N>,
-        /// The least version of the fence.
+        /// The minimum fence version.
         at: u64,
     },
-    /// Neither the old holder nor enough others are fenced.
+    /// Neither the old holder, `node`, nor a barrier is fenced.
     #[error("neither {node:?} nor enough others are fenced at {at}")]
     Fence {
-        /// C.
         node: N,
-        /// The least version of the fence.
+        /// The minimum fence version.
         at: u64,
     },
-    /// Too few of the others are fenced.
+    /// Too few holders of other slots are fenced.
     #[error("{have} of {need} others are fenced at {at} ({scope:?})")]
     Fences {
-        /// The tally that is short.
         scope: Scope<D>,
-        /// The least version of the fence.
+        /// The minimum fence version.
         at: u64,
-        /// How many are.
         have: u32,
-        /// How many must be.
         need: u32,
     },
-    /// The new holder merged from too few of the others.
+    /// The new holder has merged from too few holders of other slots.
     #[error("{to:?} merged from {have} of {need} others fenced at its tenure ({scope:?})")]
-    Merges {
-        to: Holder<N>,
-        /// The tally that is short.
-        scope: Scope<D>,
-        /// From how many it did.
-        have: u32,
-        /// From how many it must.
-        need: u32,
-    },
+    Merges { to: Holder<N>, scope: Scope<D>, have: u32, need: u32 },
 }
 
-/// The other replicas that must be fenced, or merged from, so that a majority of `replicas` cannot
-/// be reached past them: ⌈N/2⌉, which with a majority makes N + 1.
+/// Returns how many other replicas must be fenced, or merged from, to intersect every majority of
+/// `replicas`. This is ⌈N/2⌉, so a barrier and a majority add up to N + 1.
 pub const fn barrier(replicas: u32) -> u32 {
-    replicas + 1 - Level::majority(replicas)
+    replicas + 1 - ConsistencyLevel::majority(replicas)
 }
 
-/// The slots of one partition in one version of its entry, one of which moves or is to move.
+/// The slots of a partition at one entry version, one of which is moving or about to move.
 #[derive(Clone, Copy, Debug)]
-pub struct Slots<'a, N, D> {
+pub struct PartitionSlots<'a, N, D> {
     /// Version of the entry: the epoch that last changed it.
     pub version: u64,
     /// Each slot with its data center.
-    pub slots: &'a [(D, Place<N>)],
-    /// Index of the slot in question.
+    pub slots: &'a [(D, SlotStage<N>)],
     pub moving: usize,
 }
 
-impl<N: Copy + Eq, D: Eq> Slots<'_, N, D> {
-    /// The slot in question.
-    pub fn place(&self) -> &Place<N> {
+impl<N: Copy + Eq, D: Eq> PartitionSlots<'_, N, D> {
+    pub fn stage(&self) -> &SlotStage<N> {
         &self.slots[self.moving].1
     }
 
@@ -133,146 +94,157 @@ impl<N: Copy + Eq, D: Eq> Slots<'_, N, D> {
         &self.slots[self.moving].0
     }
 
-    /// The holders of the other slots with their data centers: the survivors of a replace.
+    /// Returns the holders of the other slots with their data centers.
     pub fn others(&self) -> impl Iterator<Item = (&D, Holder<N>)> {
-        let other = self.slots.iter().enumerate().filter(|(at, _)| *at != self.moving);
-        other.filter_map(|(_, (dc, place))| place.reader().map(|holder| (dc, holder)))
+        let other = self.slots.iter().enumerate().filter(|(index, _)| *index != self.moving);
+        other.filter_map(|(_, (dc, stage))| stage.reader().map(|holder| (dc, holder)))
     }
 
-    /// The first tally in which fewer of the others are `counted` than its barrier, with how many
-    /// there are and must be.
+    /// Returns the first scope in which too few other holders satisfy `counted` to form a barrier,
+    /// with the actual and the required number.
     ///
-    /// A data center with one replica has no others: what only that replica acknowledged is gone
-    /// with it whatever is done, so that its own tally bars nothing. A partition with one replica
-    /// in all has nobody to be filled from and is never replaced or rebuilt.
-    pub fn short(&self, counted: impl Fn(Holder<N>) -> bool) -> Option<(Scope<D>, u32, u32)>
+    /// A data center with a single replica needs no barrier of its own, since writes that only this
+    /// replica acknowledged are lost with it in any case. A partition with a single replica in
+    /// total has no source to copy from, and is never replaced or rebuilt.
+    pub fn barrier_shortfall(
+        &self,
+        counted: impl Fn(Holder<N>) -> bool,
+    ) -> Option<(Scope<D>, u32, u32)>
     where
         D: Clone,
     {
-        let here = self.datacenter();
-        let near = self.slots.iter().filter(|(dc, _)| dc == here).count() as u32;
-        let (mut have, mut have_near) = (0, 0);
+        let datacenter = self.datacenter();
+        let local_slots = self.slots.iter().filter(|(dc, _)| dc == datacenter).count() as u32;
+        let (mut have, mut have_local) = (0, 0);
         for (dc, _) in self.others().filter(|(_, holder)| counted(*holder)) {
             have += 1;
-            have_near += u32::from(dc == here);
+            have_local += u32::from(dc == datacenter);
         }
         let need = barrier(self.slots.len() as u32);
-        let need_near = if near > 1 { barrier(near) } else { 0 };
-        if have_near < need_near {
-            return Some((Scope::Datacenter(here.clone()), have_near, need_near));
+        let need_local = if local_slots > 1 { barrier(local_slots) } else { 0 };
+        if have_local < need_local {
+            return Some((Scope::Datacenter(datacenter.clone()), have_local, need_local));
         }
         (have < need).then_some((Scope::All, have, need))
     }
 }
 
-/// What still has to be shown before the arrow that leads forward from where the slot stands;
-/// `Ok` with that arrow when nothing is missing.
-pub fn missing<N, D>(slots: &Slots<'_, N, D>, proofs: &[Proof<N>]) -> Result<Arrow, Missing<N, D>>
+/// Returns the slot's next forward transition if `proofs` justify it, or else what is missing.
+pub fn check_forward<N, D>(
+    slots: &PartitionSlots<'_, N, D>,
+    proofs: &[Proof<N>],
+) -> Result<Transition, TransitionError<N, D>>
 where
     N: Copy + Eq + std::fmt::Debug,
     D: Clone + Eq + std::fmt::Debug,
 {
-    let (arrow, _) = slots.place().forward().ok_or(Missing::NoArrow)?;
-    match *slots.place() {
-        Place::Stable(_) => return Err(Missing::NoArrow),
-        Place::Copying { from, to } => streamed(proofs, from, to)?,
-        Place::Switched { from, .. } => {
-            let at = slots.version;
-            if !fenced(proofs, from.node, at)
-                && slots.short(|holder| fenced(proofs, holder.node, at)).is_some()
+    let (transition, _) = slots.stage().forward().ok_or(TransitionError::NoTransition)?;
+    match *slots.stage() {
+        SlotStage::Stable(_) => return Err(TransitionError::NoTransition),
+        SlotStage::Copying { from, to } => check_streamed(proofs, from, to)?,
+        SlotStage::Switched { from, .. } => {
+            let version = slots.version;
+            if !fenced(proofs, from.node, version)
+                && slots.barrier_shortfall(|holder| fenced(proofs, holder.node, version)).is_some()
             {
-                return Err(Missing::Fence { node: from.node, at });
+                return Err(TransitionError::Fence { node: from.node, at: version });
             }
         }
-        Place::Fencing { to, .. } => all_fenced(slots, proofs, to.since)?,
-        Place::Merging { to } => {
-            all_fenced(slots, proofs, slots.version)?;
-            if let Some((scope, have, need)) = slots.short(|holder| merged(proofs, holder, to)) {
-                return Err(Missing::Merges { to, scope, have, need });
+        SlotStage::Fencing { to, .. } => check_barrier_fenced(slots, proofs, to.since)?,
+        SlotStage::Merging { to } => {
+            check_barrier_fenced(slots, proofs, slots.version)?;
+            if let Some((scope, have, need)) =
+                slots.barrier_shortfall(|holder| has_merged(proofs, holder, to))
+            {
+                return Err(TransitionError::Merges { to, scope, have, need });
             }
         }
     }
-    Ok(arrow)
+    Ok(transition)
 }
 
-fn fenced<N: Copy + Eq>(proofs: &[Proof<N>], who: N, at: u64) -> bool {
+fn fenced<N: Copy + Eq>(proofs: &[Proof<N>], expected_node: N, min_version: u64) -> bool {
     proofs.iter().any(
-        |proof| matches!(*proof, Proof::Fenced { node, version } if node == who && version >= at),
+        |proof| matches!(*proof, Proof::Fenced { node, version } if node == expected_node && version >= min_version),
     )
 }
 
-fn merged<N: Copy + Eq>(proofs: &[Proof<N>], from: Holder<N>, into: Holder<N>) -> bool {
+fn has_merged<N: Copy + Eq>(proofs: &[Proof<N>], from: Holder<N>, into: Holder<N>) -> bool {
     proofs.iter().any(|proof| {
         matches!(*proof, Proof::Merged { to, source, fenced }
             if to == into && source == from && fenced >= into.since)
     })
 }
 
-fn streamed<N, D>(
+fn check_streamed<N, D>(
     proofs: &[Proof<N>],
     from: Holder<N>,
     into: Holder<N>,
-) -> Result<(), Missing<N, D>>
+) -> Result<(), TransitionError<N, D>>
 where
     N: Copy + Eq + std::fmt::Debug,
     D: std::fmt::Debug,
 {
-    let shown = proofs.iter().any(|proof| {
+    let proven = proofs.iter().any(|proof| {
         matches!(*proof, Proof::Streamed { to, source, fenced }
             if to == into && source == from && fenced >= into.since)
     });
-    if shown { Ok(()) } else { Err(Missing::Stream { from, to: into, at: into.since }) }
+    if proven { Ok(()) } else { Err(TransitionError::Stream { from, to: into, at: into.since }) }
 }
 
-fn all_fenced<N, D>(
-    slots: &Slots<'_, N, D>,
+fn check_barrier_fenced<N, D>(
+    slots: &PartitionSlots<'_, N, D>,
     proofs: &[Proof<N>],
-    at: u64,
-) -> Result<(), Missing<N, D>>
+    min_version: u64,
+) -> Result<(), TransitionError<N, D>>
 where
     N: Copy + Eq + std::fmt::Debug,
     D: Clone + Eq + std::fmt::Debug,
 {
-    match slots.short(|holder| fenced(proofs, holder.node, at)) {
-        Some((scope, have, need)) => Err(Missing::Fences { scope, at, have, need }),
+    match slots.barrier_shortfall(|holder| fenced(proofs, holder.node, min_version)) {
+        Some((scope, have, need)) => {
+            Err(TransitionError::Fences { scope, at: min_version, have, need })
+        }
         None => Ok(()),
     }
 }
 
-/// May the slot in question stand at `after` in the document of `epoch`? The answer names the
-/// arrow. `slots` is the entry before.
-pub fn judge<N, D>(
-    slots: &Slots<'_, N, D>,
-    after: &Place<N>,
+/// Checks that the moving slot may change to `after` in the document of `epoch`, and returns the
+/// transition. `slots` is the entry before the change.
+pub fn check_transition<N, D>(
+    slots: &PartitionSlots<'_, N, D>,
+    after: &SlotStage<N>,
     epoch: u64,
     proofs: &[Proof<N>],
-) -> Result<Arrow, Missing<N, D>>
+) -> Result<Transition, TransitionError<N, D>>
 where
     N: Copy + Eq + std::fmt::Debug,
     D: Clone + Eq + std::fmt::Debug,
 {
-    let arrow = slots.place().arrow_to(after, epoch).ok_or(Missing::NoArrow)?;
-    let mut others = slots.slots.iter().enumerate().filter(|(at, _)| *at != slots.moving);
-    if others.any(|(_, (_, place))| place.is_moving()) {
-        return Err(Missing::OtherSlotMoves);
+    let transition =
+        slots.stage().transition_to(after, epoch).ok_or(TransitionError::NoTransition)?;
+    let mut others = slots.slots.iter().enumerate().filter(|(index, _)| *index != slots.moving);
+    if others.any(|(_, (_, stage))| stage.is_moving()) {
+        return Err(TransitionError::OtherSlotMoves);
     }
-    let comes = after.coming().filter(|_| matches!(arrow, Arrow::Begin | Arrow::Replace));
-    if let Some(to) = comes.filter(|to| slots.others().any(|(_, other)| other.node == to.node)) {
-        return Err(Missing::HoldsAnother(to.node));
+    let incoming =
+        after.incoming().filter(|_| matches!(transition, Transition::Begin | Transition::Replace));
+    if let Some(to) = incoming.filter(|to| slots.others().any(|(_, other)| other.node == to.node)) {
+        return Err(TransitionError::HoldsAnotherSlot(to.node));
     }
-    match arrow {
-        Arrow::Begin | Arrow::Cancel | Arrow::Replace => Ok(arrow),
-        Arrow::Switch | Arrow::Finish | Arrow::Admit => missing(slots, proofs),
+    match transition {
+        Transition::Begin | Transition::Cancel | Transition::Replace => Ok(transition),
+        Transition::Switch | Transition::Finish | Transition::Admit => check_forward(slots, proofs),
     }
 }
 
-/// Whether a move is given up because the holder of another slot is suspected: in step 1 the slot
-/// needs both C and D, so that with another slot gone a write would wait for D. The driver asks
-/// this; a replace goes on, since its slot has nobody to fall back on.
+/// Whether the driver should cancel a move because the holder of another slot is suspected. In step
+/// 1 the moving slot needs both its old and its new holder, so with another slot down, writes would
+/// wait for the new holder. A replace continues, since its slot has no holder to fall back on.
 pub fn cancels_on_suspicion<N: Copy + Eq, D: Eq>(
-    slots: &Slots<'_, N, D>,
+    slots: &PartitionSlots<'_, N, D>,
     suspected: impl Fn(N) -> bool,
 ) -> bool {
-    matches!(slots.place(), Place::Copying { .. })
+    matches!(slots.stage(), SlotStage::Copying { .. })
         && slots.others().any(|(_, holder)| suspected(holder.node))
 }

@@ -1,75 +1,66 @@
-//! The state machine of a moving slot: its stages, which node counts in each, and the transitions
-//! (arrows).
+//! The state machine of a replica slot that moves to another node: its stages, the nodes that serve
+//! it in each, and the transitions. The parent module has the diagram and defines *fenced*.
 
 use serde::{Deserialize, Serialize};
 
-/// A node in one tenure of a partition. Two tenures of one node are two holders: what one of them
-/// stored or said is worth nothing for the other.
+/// A node in one *tenure*, a continuous period of holding a replica. Two tenures of the same node
+/// are different holders, and data and acknowledgements from one do not count for the other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Holder<N> {
-    /// The member.
     pub node: N,
-    /// Its tenure: the epoch in which it gained the partition.
+    /// The tenure: the epoch in which the node gained the partition.
     pub since: u64,
 }
 
-/// Where a slot stands between two holders.
+/// The stage of a slot. During a move, `from` is the old holder and `to` the new one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub enum Place<N> {
-    /// One holder, nothing moves.
+pub enum SlotStage<N> {
     Stable(Holder<N>),
-    /// Step 1 of a move: both store writes, the old one is read, its snapshot goes to the new one.
+    /// Step 1 of a move. Both holders store writes. The old one serves reads and is copied.
     Copying {
-        /// C, the holder before.
         from: Holder<N>,
-        /// D, the holder after.
         to: Holder<N>,
     },
-    /// Step 2 of a move: both store writes, the new one is read.
+    /// Step 2 of a move. Both holders store writes, and the new one serves reads.
     Switched {
-        /// C, the holder before.
         from: Holder<N>,
-        /// D, the holder after.
         to: Holder<N>,
     },
-    /// Step 1 of a replace or rebuild: the slot counts for nothing while the others are fenced.
-    /// The new holder already merges from those that are.
+    /// Step 1 of a replace or rebuild. The slot counts toward no quorum while the other holders are
+    /// being fenced. The new holder already merges from the fenced ones.
     Fencing {
-        /// To whom a cancel returns; none when there is no way back: a rebuild, or a step 2 before.
+        /// The holder that a cancel restores. `None` in a rebuild, or after step 2 has begun.
         back: Option<Holder<N>>,
-        /// D, the holder after. In a rebuild the same node in a new tenure.
+        /// The new holder. In a rebuild, this is the same node in a new tenure.
         to: Holder<N>,
     },
-    /// Step 2 of a replace or rebuild: the new holder stores writes and merges, and is not read.
+    /// Step 2 of a replace or rebuild. The new holder stores writes and merges, but is not read.
     Merging {
-        /// D, the holder after.
         to: Holder<N>,
     },
 }
 
-/// One step of a slot to its next place.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub enum Arrow {
+pub enum Transition {
     /// A stable slot begins to move.
     Begin,
     /// From step 1 to step 2 of a move.
     Switch,
     /// From step 2 of a move or a replace to the new holder alone.
     Finish,
-    /// From step 1 back to the holder before.
+    /// From step 1 back to the old holder.
     Cancel,
-    /// A holder is given up (dead, or its copy is no good) and another tenure takes its place.
+    /// A new tenure replaces a holder that is dead or whose replica is unusable.
     Replace,
     /// From step 1 to step 2 of a replace.
     Admit,
 }
 
-impl<N: Copy + Eq> Place<N> {
-    /// Who must store a write so that the slot counts as one acknowledgement: all of these, and
-    /// nobody means that the slot cannot count.
+impl<N: Copy + Eq> SlotStage<N> {
+    /// Returns the holders that must all store a write for the slot to count. If none, it cannot.
     pub fn writers(&self) -> impl Iterator<Item = Holder<N>> + use<N> {
         let both = match *self {
             Self::Stable(holder) => [Some(holder), None],
@@ -80,7 +71,6 @@ impl<N: Copy + Eq> Place<N> {
         both.into_iter().flatten()
     }
 
-    /// Who answers a read for the slot, if anybody does.
     pub fn reader(&self) -> Option<Holder<N>> {
         match *self {
             Self::Stable(holder) => Some(holder),
@@ -92,41 +82,39 @@ impl<N: Copy + Eq> Place<N> {
 
     /// Whether the slot counts as one acknowledgement, given which holders stored the write.
     ///
-    /// An acknowledgement is kept as the [`Holder`] that gave it. It goes on counting under a newer
-    /// version of the entry exactly where that version names the same node in the same tenure.
-    pub fn acknowledged(&self, stored: impl Fn(Holder<N>) -> bool) -> bool {
-        let mut asked = self.writers().peekable();
-        asked.peek().is_some() && asked.all(stored)
+    /// An acknowledgement is recorded as the [`Holder`] that sent it. It remains valid under a
+    /// newer entry version if and only if that version names the same node in the same tenure.
+    pub fn is_acknowledged(&self, stored: impl Fn(Holder<N>) -> bool) -> bool {
+        let mut writers = self.writers().peekable();
+        writers.peek().is_some() && writers.all(stored)
     }
 
-    /// Whether the slot has taken a fallback replica over, so that (all slots of one version having
-    /// done so) the copy may be deleted. In `Fencing` nobody can take it over: the copy waits.
-    pub fn handed_back(&self, stored: impl Fn(Holder<N>) -> bool) -> bool {
-        self.acknowledged(stored)
+    /// Whether the slot has received a fallback replica, which may be deleted once this holds for
+    /// all slots of one entry version. In `Fencing` no holder can receive it, so handoff waits.
+    pub fn is_handoff_complete(&self, stored: impl Fn(Holder<N>) -> bool) -> bool {
+        self.is_acknowledged(stored)
     }
 
-    /// The tenure in which this slot names the node, if it does: data of another tenure is set
-    /// aside. A holder to whom a cancel may return is still named, and keeps what it has.
+    /// Returns the tenure in which this slot names `node`, if any. A holder that a cancel could
+    /// restore is still named, so that it keeps its data.
     pub fn tenure(&self, node: N) -> Option<u64> {
         self.holders().find(|holder| holder.node == node).map(|holder| holder.since)
     }
 
-    /// Every holder that the slot names: none of these nodes may leave the members.
+    /// Returns every holder that the slot names. None of these nodes may leave the cluster.
     pub fn holders(&self) -> impl Iterator<Item = Holder<N>> + use<N> {
-        let (back, coming) = match *self {
+        let (back, incoming) = match *self {
             Self::Fencing { back, to } => (back, Some(to)),
             _ => (None, None),
         };
-        self.writers().chain(back).chain(coming)
+        self.writers().chain(back).chain(incoming)
     }
 
-    /// Whether the slot is between two holders.
     pub fn is_moving(&self) -> bool {
         !matches!(self, Self::Stable(_))
     }
 
-    /// The holder that comes in, while the slot moves.
-    pub fn coming(&self) -> Option<Holder<N>> {
+    pub fn incoming(&self) -> Option<Holder<N>> {
         match *self {
             Self::Stable(_) => None,
             Self::Copying { to, .. }
@@ -136,8 +124,8 @@ impl<N: Copy + Eq> Place<N> {
         }
     }
 
-    /// Begin: the place after, if the slot is stable and `to` is another node. `epoch` is that of
-    /// the document that says so, and becomes the tenure of `to`.
+    /// Returns the stage after `Begin` in the cluster document of `epoch`, if the slot is stable
+    /// and `to` is another node.
     pub fn begin(&self, to: N, epoch: u64) -> Option<Self> {
         match *self {
             Self::Stable(from) if from.node != to => {
@@ -147,19 +135,18 @@ impl<N: Copy + Eq> Place<N> {
         }
     }
 
-    /// The arrow that leads forward from here, and the place after it.
-    pub fn forward(&self) -> Option<(Arrow, Self)> {
+    pub fn forward(&self) -> Option<(Transition, Self)> {
         match *self {
             Self::Stable(_) => None,
-            Self::Copying { from, to } => Some((Arrow::Switch, Self::Switched { from, to })),
-            Self::Fencing { to, .. } => Some((Arrow::Admit, Self::Merging { to })),
+            Self::Copying { from, to } => Some((Transition::Switch, Self::Switched { from, to })),
+            Self::Fencing { to, .. } => Some((Transition::Admit, Self::Merging { to })),
             Self::Switched { to, .. } | Self::Merging { to } => {
-                Some((Arrow::Finish, Self::Stable(to)))
+                Some((Transition::Finish, Self::Stable(to)))
             }
         }
     }
 
-    /// Cancel: the place after, if step 2 has not begun and there is a holder to return to.
+    /// Returns the stage after `Cancel`, if step 2 has not begun and there is a holder to restore.
     pub fn cancel(&self) -> Option<Self> {
         match *self {
             Self::Copying { from, .. } | Self::Fencing { back: Some(from), .. } => {
@@ -169,11 +156,12 @@ impl<N: Copy + Eq> Place<N> {
         }
     }
 
-    /// Replace: the slot is given to `to` in the tenure `epoch`, whoever held it and whatever step
-    /// it was in. With `to` the node that holds it now this is a rebuild.
+    /// Returns the stage after `Replace`, which assigns the slot to `to` with tenure `epoch` from
+    /// any stage. If `to` is the current holder, this is a rebuild.
     ///
-    /// There is a way back only to a holder that counted until now and that is not the one rebuilt.
-    /// After a step 2 there is none: returning to D would jump over the fence of C.
+    /// A cancel can restore only a holder that has counted toward quorums so far and is not being
+    /// rebuilt. After step 2 there is no such holder, because restoring the move's new holder would
+    /// skip the fence of the old one.
     pub fn replace(&self, to: N, epoch: u64) -> Self {
         let back = match *self {
             Self::Stable(from) | Self::Copying { from, .. } => Some(from),
@@ -186,20 +174,20 @@ impl<N: Copy + Eq> Place<N> {
         }
     }
 
-    /// Which arrow leads from here to `after` in the document of `epoch`; none if no arrow does.
-    pub fn arrow_to(&self, after: &Self, epoch: u64) -> Option<Arrow> {
-        if let Some((arrow, _)) = self.forward().filter(|(_, place)| place == after) {
-            return Some(arrow);
+    /// Returns the transition that leads to `after` in the document of `epoch`, if there is one.
+    pub fn transition_to(&self, after: &Self, epoch: u64) -> Option<Transition> {
+        if let Some((transition, _)) = self.forward().filter(|(_, stage)| stage == after) {
+            return Some(transition);
         }
-        if self.cancel().is_some_and(|place| place == *after) {
-            return Some(Arrow::Cancel);
+        if self.cancel().is_some_and(|stage| stage == *after) {
+            return Some(Transition::Cancel);
         }
         match *after {
             Self::Copying { to, .. } if self.begin(to.node, epoch) == Some(*after) => {
-                Some(Arrow::Begin)
+                Some(Transition::Begin)
             }
             Self::Fencing { to, .. } if self.replace(to.node, epoch) == *after => {
-                Some(Arrow::Replace)
+                Some(Transition::Replace)
             }
             _ => None,
         }

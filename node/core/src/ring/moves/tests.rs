@@ -1,4 +1,4 @@
-//! The table of the module's header, row by row, and every pair of places against the arrows.
+//! Checks the tables in the module header, and the transition between every pair of stages.
 
 use super::*;
 
@@ -8,16 +8,19 @@ const fn holder(node: u8, since: u64) -> Holder<u8> {
 
 const C: Holder<u8> = holder(2, 1);
 const D: Holder<u8> = holder(3, 7);
-const COPYING: Place<u8> = Place::Copying { from: C, to: D };
-const SWITCHED: Place<u8> = Place::Switched { from: C, to: D };
-const FENCING: Place<u8> = Place::Fencing { back: Some(C), to: D };
-const MERGING: Place<u8> = Place::Merging { to: D };
+const COPYING: SlotStage<u8> = SlotStage::Copying { from: C, to: D };
+const SWITCHED: SlotStage<u8> = SlotStage::Switched { from: C, to: D };
+const FENCING: SlotStage<u8> = SlotStage::Fencing { back: Some(C), to: D };
+const MERGING: SlotStage<u8> = SlotStage::Merging { to: D };
 
-/// N = 3 in one data center, or 3 + 2, with the slot of C at index 2 standing at `place`.
-fn slots(place: Place<u8>, far: usize) -> Vec<(&'static str, Place<u8>)> {
-    let stable = |node| Place::Stable(holder(node, 1));
-    let near = [stable(0), stable(1), place].map(|place| ("near", place));
-    near.into_iter().chain([4, 5].map(|node| ("far", stable(node))).into_iter().take(far)).collect()
+/// Builds three slots in one data center, of which index 2 is in `stage`, and `remote_slots` in
+/// another.
+fn slots(stage: SlotStage<u8>, remote_slots: usize) -> Vec<(&'static str, SlotStage<u8>)> {
+    let stable = |node| SlotStage::Stable(holder(node, 1));
+    let near = [stable(0), stable(1), stage].map(|stage| ("near", stage));
+    near.into_iter()
+        .chain([4, 5].map(|node| ("far", stable(node))).into_iter().take(remote_slots))
+        .collect()
 }
 
 fn fences(nodes: &[u8], version: u64) -> Vec<Proof<u8>> {
@@ -25,235 +28,266 @@ fn fences(nodes: &[u8], version: u64) -> Vec<Proof<u8>> {
 }
 
 #[test]
-fn each_place_counts_what_its_row_says() {
-    type Row = (Place<u8>, &'static [Holder<u8>], Option<Holder<u8>>);
+fn slot_stages_have_documented_writers_and_readers() {
+    type Row = (SlotStage<u8>, &'static [Holder<u8>], Option<Holder<u8>>);
     let rows: [Row; 5] = [
-        (Place::Stable(C), &[C], Some(C)),
+        (SlotStage::Stable(C), &[C], Some(C)),
         (COPYING, &[C, D], Some(C)),
         (SWITCHED, &[C, D], Some(D)),
         (FENCING, &[], None),
         (MERGING, &[D], None),
     ];
-    for (place, writers, reader) in rows {
-        assert_eq!(place.writers().collect::<Vec<_>>(), writers);
-        assert_eq!(place.reader(), reader);
-        assert_eq!(place.acknowledged(|_| true), !writers.is_empty(), "{place:?}");
+    for (stage, writers, reader) in rows {
+        assert_eq!(stage.writers().collect::<Vec<_>>(), writers);
+        assert_eq!(stage.reader(), reader);
+        assert_eq!(stage.is_acknowledged(|_| true), !writers.is_empty(), "{stage:?}");
         for without in writers {
-            assert!(!place.acknowledged(|holder| holder != *without), "{place:?}");
+            assert!(!stage.is_acknowledged(|holder| holder != *without), "{stage:?}");
         }
     }
     let older = |stored: Holder<u8>| stored.node == D.node && stored.since == D.since - 1;
-    assert!(!MERGING.acknowledged(older), "an earlier tenure stored it");
+    assert!(!MERGING.is_acknowledged(older), "an earlier tenure's acknowledgement does not count");
 }
 
 #[test]
-fn a_slot_that_counts_for_nobody_takes_no_copy_back() {
-    assert!(!FENCING.handed_back(|_| true));
-    assert!(COPYING.handed_back(|_| true) && !COPYING.handed_back(|holder| holder == D));
+fn handoff_needs_all_writers_and_waits_during_fencing() {
+    assert!(!FENCING.is_handoff_complete(|_| true));
+    assert!(
+        COPYING.is_handoff_complete(|_| true) && !COPYING.is_handoff_complete(|holder| holder == D)
+    );
 }
 
 #[test]
-fn arrows_lead_where_the_header_says_and_nowhere_else() {
+fn transitions_are_exactly_the_documented_ones() {
     let at = D.since;
-    let places = [
-        Place::Stable(C),
-        Place::Stable(D),
+    let stages = [
+        SlotStage::Stable(C),
+        SlotStage::Stable(D),
         COPYING,
         SWITCHED,
         FENCING,
-        Place::Fencing { back: None, to: D },
-        Place::Fencing { back: None, to: holder(C.node, at) },
+        SlotStage::Fencing { back: None, to: D },
+        SlotStage::Fencing { back: None, to: holder(C.node, at) },
         MERGING,
-        Place::Merging { to: holder(C.node, at) },
+        SlotStage::Merging { to: holder(C.node, at) },
     ];
     let mut found = Vec::new();
-    for before in places {
-        for after in places {
-            if let Some(arrow) = before.arrow_to(&after, at) {
-                found.push((before, arrow, after));
+    for before in stages {
+        for after in stages {
+            if let Some(transition) = before.transition_to(&after, at) {
+                found.push((before, transition, after));
             }
         }
     }
-    let [stable_c, stable_d, _, _, _, forced, rebuilding, _, rebuilt] = places;
+    let [stable_c, stable_d, _, _, _, forced, rebuilding, _, rebuilt] = stages;
     let mut expected = vec![
-        (stable_c, Arrow::Begin, COPYING),
-        (COPYING, Arrow::Switch, SWITCHED),
-        (SWITCHED, Arrow::Finish, stable_d),
-        (COPYING, Arrow::Cancel, stable_c),
-        (FENCING, Arrow::Cancel, stable_c),
-        (FENCING, Arrow::Admit, MERGING),
-        (forced, Arrow::Admit, MERGING),
-        (MERGING, Arrow::Finish, stable_d),
-        (rebuilding, Arrow::Admit, rebuilt),
-        (stable_c, Arrow::Replace, FENCING),
-        (COPYING, Arrow::Replace, FENCING),
-        (FENCING, Arrow::Replace, FENCING),
-        (stable_d, Arrow::Replace, forced),
-        (SWITCHED, Arrow::Replace, forced),
-        (MERGING, Arrow::Replace, forced),
-        (forced, Arrow::Replace, forced),
-        (rebuilding, Arrow::Replace, forced),
-        (rebuilt, Arrow::Replace, forced),
+        (stable_c, Transition::Begin, COPYING),
+        (COPYING, Transition::Switch, SWITCHED),
+        (SWITCHED, Transition::Finish, stable_d),
+        (COPYING, Transition::Cancel, stable_c),
+        (FENCING, Transition::Cancel, stable_c),
+        (FENCING, Transition::Admit, MERGING),
+        (forced, Transition::Admit, MERGING),
+        (MERGING, Transition::Finish, stable_d),
+        (rebuilding, Transition::Admit, rebuilt),
+        (stable_c, Transition::Replace, FENCING),
+        (COPYING, Transition::Replace, FENCING),
+        (FENCING, Transition::Replace, FENCING),
+        (stable_d, Transition::Replace, forced),
+        (SWITCHED, Transition::Replace, forced),
+        (MERGING, Transition::Replace, forced),
+        (forced, Transition::Replace, forced),
+        (rebuilding, Transition::Replace, forced),
+        (rebuilt, Transition::Replace, forced),
     ];
-    for before in places {
-        // A node is rebuilt from anywhere, and then there is no way back to it.
-        expected.push((before, Arrow::Replace, rebuilding));
+    for before in stages {
+        // A rebuild can start from any stage, and cannot be cancelled.
+        expected.push((before, Transition::Replace, rebuilding));
     }
-    // A slot of D, which is stable, given to C: the way back is to D.
+    // Exception: if D's stable slot is given to C, a cancel can restore D.
     expected.retain(|(before, _, after)| (*before, *after) != (stable_d, rebuilding));
     found.sort();
     expected.sort();
     assert_eq!(found, expected);
-    assert_eq!(COPYING.arrow_to(&stable_d, at), None, "step 2 is not jumped over");
-    assert_eq!(stable_c.arrow_to(&COPYING, at + 1), None, "a tenure begins in its own epoch");
+    assert_eq!(COPYING.transition_to(&stable_d, at), None, "step 2 cannot be skipped");
+    assert_eq!(stable_c.transition_to(&COPYING, at + 1), None, "a tenure begins in its own epoch");
 }
 
 #[test]
-fn a_stream_counts_only_for_its_tenure_source_and_fence() {
+fn stream_proof_must_match_tenure_source_and_fence() {
     let table = slots(COPYING, 0);
-    let entry = Slots { version: D.since, slots: &table, moving: 2 };
-    let told = |to, source, fenced| missing(&entry, &[Proof::Streamed { to, source, fenced }]);
-    assert_eq!(told(D, C, D.since), Ok(Arrow::Switch));
+    let entry = PartitionSlots { version: D.since, slots: &table, moving: 2 };
+    let check =
+        |to, source, fenced| check_forward(&entry, &[Proof::Streamed { to, source, fenced }]);
+    assert_eq!(check(D, C, D.since), Ok(Transition::Switch));
     for (to, source, fenced) in [
         (holder(D.node, D.since - 1), C, D.since),
         (D, holder(0, 1), D.since),
         (D, holder(C.node, 0), D.since),
         (D, C, D.since - 1),
     ] {
-        let refused = Missing::Stream { from: C, to: D, at: D.since };
-        assert_eq!(told(to, source, fenced), Err(refused));
+        let refused = TransitionError::Stream { from: C, to: D, at: D.since };
+        assert_eq!(check(to, source, fenced), Err(refused));
     }
 }
 
 #[test]
-fn a_move_is_finished_by_the_old_holders_fence_or_by_the_barrier() {
+fn move_finishes_with_old_holder_or_barrier_fenced() {
     let table = slots(SWITCHED, 0);
-    let entry = Slots { version: 8, slots: &table, moving: 2 };
-    assert_eq!(missing(&entry, &fences(&[C.node], 8)), Ok(Arrow::Finish));
-    assert_eq!(missing(&entry, &fences(&[0, 1], 9)), Ok(Arrow::Finish));
-    let short = Err(Missing::Fence { node: C.node, at: 8 });
-    assert_eq!(missing(&entry, &fences(&[C.node, 0, 1], 7)), short);
-    assert_eq!(missing(&entry, &fences(&[0, D.node], 8)), short);
+    let entry = PartitionSlots { version: 8, slots: &table, moving: 2 };
+    assert_eq!(check_forward(&entry, &fences(&[C.node], 8)), Ok(Transition::Finish));
+    assert_eq!(check_forward(&entry, &fences(&[0, 1], 9)), Ok(Transition::Finish));
+    let short = Err(TransitionError::Fence { node: C.node, at: 8 });
+    assert_eq!(check_forward(&entry, &fences(&[C.node, 0, 1], 7)), short);
+    assert_eq!(check_forward(&entry, &fences(&[0, D.node], 8)), short);
 }
 
 #[test]
-fn the_barrier_is_counted_in_the_data_center_and_over_all() {
+fn barrier_is_required_per_data_center_and_globally() {
     assert_eq!([1, 2, 3, 4, 5].map(proof::barrier), [1, 1, 2, 2, 3]);
     let table = slots(FENCING, 2);
-    let entry = Slots { version: D.since, slots: &table, moving: 2 };
-    let admits = |nodes: &[u8]| missing(&entry, &fences(nodes, D.since));
-    assert_eq!(admits(&[0, 1, 4]), Ok(Arrow::Admit));
-    let short = |scope, have, need| Err(Missing::Fences { scope, at: D.since, have, need });
+    let entry = PartitionSlots { version: D.since, slots: &table, moving: 2 };
+    let admits = |nodes: &[u8]| check_forward(&entry, &fences(nodes, D.since));
+    assert_eq!(admits(&[0, 1, 4]), Ok(Transition::Admit));
+    let short = |scope, have, need| Err(TransitionError::Fences { scope, at: D.since, have, need });
     assert_eq!(admits(&[0, 1]), short(Scope::All, 2, 3));
     assert_eq!(admits(&[0, 4, 5]), short(Scope::Datacenter("near"), 1, 2));
 }
 
 #[test]
-fn a_sole_replica_of_a_data_center_is_filled_from_the_others() {
-    let stable = |node| Place::Stable(holder(node, 1));
+fn replace_fills_sole_replica_from_other_data_centers() {
+    let stable = |node| SlotStage::Stable(holder(node, 1));
     let table = [("far", FENCING), ("near", stable(0)), ("near", stable(1))];
-    let entry = Slots { version: D.since, slots: &table, moving: 0 };
-    assert_eq!(missing(&entry, &fences(&[0, 1], D.since)), Ok(Arrow::Admit));
+    let entry = PartitionSlots { version: D.since, slots: &table, moving: 0 };
+    assert_eq!(check_forward(&entry, &fences(&[0, 1], D.since)), Ok(Transition::Admit));
     let alone = [("near", FENCING)];
-    let entry = Slots { version: D.since, slots: &alone, moving: 0 };
-    let short = Missing::Fences { scope: Scope::All, at: D.since, have: 0, need: 1 };
-    assert_eq!(missing(&entry, &fences(&[C.node, D.node], 9)), Err(short));
+    let entry = PartitionSlots { version: D.since, slots: &alone, moving: 0 };
+    let short = TransitionError::Fences { scope: Scope::All, at: D.since, have: 0, need: 1 };
+    assert_eq!(check_forward(&entry, &fences(&[C.node, D.node], 9)), Err(short));
 }
 
 #[test]
-fn a_replace_is_finished_by_fences_at_step_two_and_merges_of_fenced_nodes() {
+fn replace_finishes_with_step_two_fences_and_merges() {
     let table = slots(MERGING, 0);
-    let entry = Slots { version: 8, slots: &table, moving: 2 };
+    let entry = PartitionSlots { version: 8, slots: &table, moving: 2 };
     let merge = |node, fenced| Proof::Merged { to: D, source: holder(node, 1), fenced };
     let mut proofs = fences(&[0, 1], 8);
     proofs.extend([merge(0, 7), merge(1, 7)]);
-    assert_eq!(missing(&entry, &proofs), Ok(Arrow::Finish));
+    assert_eq!(check_forward(&entry, &proofs), Ok(Transition::Finish));
     let late = |at| [&proofs[..3], &[merge(1, at)]].concat();
-    let short = Missing::Merges { to: D, scope: Scope::Datacenter("near"), have: 1, need: 2 };
-    assert_eq!(missing(&entry, &late(6)), Err(short));
+    let short =
+        TransitionError::Merges { to: D, scope: Scope::Datacenter("near"), have: 1, need: 2 };
+    assert_eq!(check_forward(&entry, &late(6)), Err(short));
     let fenced_before = [fences(&[0, 1], 7), proofs[2..].to_vec()].concat();
-    assert!(matches!(missing(&entry, &fenced_before), Err(Missing::Fences { at: 8, .. })));
+    assert!(matches!(
+        check_forward(&entry, &fenced_before),
+        Err(TransitionError::Fences { at: 8, .. })
+    ));
 }
 
 #[test]
-fn a_second_slot_waits_and_no_node_holds_two() {
+fn move_rejects_second_moving_slot_and_duplicate_holder() {
     let mut table = slots(COPYING, 0);
-    let begin = Place::Stable(holder(0, 1)).begin(9, 8).unwrap();
-    let entry = Slots { version: 7, slots: &table, moving: 0 };
-    assert_eq!(judge(&entry, &begin, 8, &[]), Err(Missing::OtherSlotMoves));
-    table[2].1 = Place::Stable(C);
-    let entry = Slots { version: 7, slots: &table, moving: 0 };
-    assert_eq!(judge(&entry, &begin, 8, &[]), Ok(Arrow::Begin));
-    let twice = Place::Stable(holder(0, 1)).begin(1, 8).unwrap();
-    assert_eq!(judge(&entry, &twice, 8, &[]), Err(Missing::HoldsAnother(1)));
-    assert_eq!(judge(&entry, &begin, 9, &[]), Err(Missing::NoArrow));
+    let begin = SlotStage::Stable(holder(0, 1)).begin(9, 8).unwrap();
+    let entry = PartitionSlots { version: 7, slots: &table, moving: 0 };
+    assert_eq!(check_transition(&entry, &begin, 8, &[]), Err(TransitionError::OtherSlotMoves));
+    table[2].1 = SlotStage::Stable(C);
+    let entry = PartitionSlots { version: 7, slots: &table, moving: 0 };
+    assert_eq!(check_transition(&entry, &begin, 8, &[]), Ok(Transition::Begin));
+    let twice = SlotStage::Stable(holder(0, 1)).begin(1, 8).unwrap();
+    assert_eq!(check_transition(&entry, &twice, 8, &[]), Err(TransitionError::HoldsAnotherSlot(1)));
+    assert_eq!(check_transition(&entry, &begin, 9, &[]), Err(TransitionError::NoTransition));
 }
 
-const fn copy(holder: Holder<u8>, condition: Condition) -> LocalCopy<u8> {
-    LocalCopy { holder, condition }
+const fn replica(holder: Holder<u8>, condition: ReplicaCondition) -> LocalReplica<u8> {
+    LocalReplica { holder, condition }
 }
 
 #[test]
-fn a_copy_is_used_only_in_its_tenure_and_as_far_as_it_is_whole() {
-    let (old, new) = (copy(C, Condition::Whole), copy(D, Condition::Whole));
-    assert!(old.answers_reads(&COPYING) && !old.answers_reads(&SWITCHED));
-    assert!(new.answers_reads(&SWITCHED) && !new.answers_reads(&COPYING));
-    assert!(new.vouches(&COPYING) && new.vouches(&MERGING) && !old.vouches(&COPYING));
-    let earlier = copy(holder(D.node, D.since - 1), Condition::Whole);
-    assert!(!earlier.answers_reads(&SWITCHED) && !earlier.vouches(&SWITCHED));
-    assert_eq!(earlier.acknowledges(&COPYING), None);
+fn replica_use_depends_on_tenure_and_condition() {
+    let (old, new) = (replica(C, ReplicaCondition::Intact), replica(D, ReplicaCondition::Intact));
+    assert!(old.serves_reads(&COPYING) && !old.serves_reads(&SWITCHED));
+    assert!(new.serves_reads(&SWITCHED) && !new.serves_reads(&COPYING));
+    assert!(
+        new.can_issue_proof(&COPYING)
+            && new.can_issue_proof(&MERGING)
+            && !old.can_issue_proof(&COPYING)
+    );
+    let earlier = replica(holder(D.node, D.since - 1), ReplicaCondition::Intact);
+    assert!(!earlier.serves_reads(&SWITCHED) && !earlier.can_issue_proof(&SWITCHED));
+    assert_eq!(earlier.acknowledges_as(&COPYING), None);
 
     assert!(old.may_be_streamed(&COPYING, D.since) && !old.may_be_streamed(&SWITCHED, D.since));
     assert!(!old.may_be_streamed(&COPYING, D.since - 1));
-    let other = copy(holder(0, 1), Condition::Whole);
+    let other = replica(holder(0, 1), ReplicaCondition::Intact);
     assert!(other.may_be_merged(&FENCING, 7) && other.may_be_merged(&MERGING, 8));
     assert!(!other.may_be_merged(&FENCING, 6) && !other.may_be_merged(&COPYING, 7));
 
-    for (condition, takes_writes) in [(Condition::Incomplete, true), (Condition::Forgotten, false)]
+    for (condition, takes_writes) in
+        [(ReplicaCondition::Incomplete, true), (ReplicaCondition::RolledBack, false)]
     {
-        let copy = |holder| copy(holder, condition);
-        assert_eq!(copy(C).acknowledges(&COPYING), Some(C).filter(|_| takes_writes));
-        assert!(!copy(C).answers_reads(&COPYING) && !copy(C).may_be_streamed(&COPYING, 7));
-        assert!(!copy(other.holder).may_be_merged(&FENCING, 7) && !copy(D).vouches(&FENCING));
+        let replica = |holder| replica(holder, condition);
+        assert_eq!(replica(C).acknowledges_as(&COPYING), Some(C).filter(|_| takes_writes));
+        assert!(!replica(C).serves_reads(&COPYING) && !replica(C).may_be_streamed(&COPYING, 7));
+        assert!(
+            !replica(other.holder).may_be_merged(&FENCING, 7)
+                && !replica(D).can_issue_proof(&FENCING)
+        );
     }
 }
 
 #[test]
-fn a_tenure_begins_once() {
-    let at = |place, node, version, floor| fate(None::<LocalCopy<u8>>, node, place, version, floor);
-    for place in [&COPYING, &FENCING, &MERGING] {
-        assert_eq!(at(place, D.node, 7, 0), Fate::Begin(D));
-        assert_eq!(at(place, D.node, 9, 6), Fate::Begin(D), "a node that was slow");
-        assert_eq!(at(place, D.node, 7, 7), Fate::Lost(D), "it may have had this tenure before");
+fn tenure_begins_only_once() {
+    let at = |stage, node, version, floor| {
+        replica_action(None::<LocalReplica<u8>>, node, stage, version, floor)
+    };
+    for stage in [&COPYING, &FENCING, &MERGING] {
+        assert_eq!(at(stage, D.node, 7, 0), ReplicaAction::Begin(D));
+        assert_eq!(at(stage, D.node, 9, 6), ReplicaAction::Begin(D), "a node that was slow");
+        assert_eq!(
+            at(stage, D.node, 7, 7),
+            ReplicaAction::Lost(D),
+            "it may have had this tenure before"
+        );
     }
-    assert_eq!(at(&SWITCHED, D.node, 8, 0), Fate::Lost(D), "it vouched for a snapshot once");
-    assert_eq!(at(&Place::Stable(D), D.node, 9, 0), Fate::Lost(D));
-    assert_eq!(at(&Place::Stable(C), C.node, 1, 0), Fate::Begin(C), "the first document");
-    assert_eq!(at(&COPYING, 9, 7, 0), Fate::Retired);
-
-    let kept = |holder, place| fate(Some(copy(holder, Condition::Whole)), holder.node, place, 8, 0);
-    assert_eq!(kept(D, &SWITCHED), Fate::Keep);
-    assert_eq!(kept(C, &COPYING), Fate::Keep);
-    assert_eq!(kept(C, &FENCING), Fate::Keep, "a cancel may return to it");
-    assert_eq!(kept(C, &MERGING), Fate::Retired);
-    assert_eq!(kept(holder(D.node, 3), &FENCING), Fate::Begin(D));
-    assert_eq!(kept(holder(D.node, 3), &SWITCHED), Fate::Lost(D));
-}
-
-#[test]
-fn requests_are_judged_by_their_version() {
     assert_eq!(
-        [6, 7, 8].map(|asked| admit(7, asked)),
+        at(&SWITCHED, D.node, 8, 0),
+        ReplicaAction::Lost(D),
+        "the node has already reported a complete copy"
+    );
+    assert_eq!(at(&SlotStage::Stable(D), D.node, 9, 0), ReplicaAction::Lost(D));
+    assert_eq!(
+        at(&SlotStage::Stable(C), C.node, 1, 0),
+        ReplicaAction::Begin(C),
+        "the first document"
+    );
+    assert_eq!(at(&COPYING, 9, 7, 0), ReplicaAction::Retired);
+
+    let kept = |holder, stage| {
+        replica_action(Some(replica(holder, ReplicaCondition::Intact)), holder.node, stage, 8, 0)
+    };
+    assert_eq!(kept(D, &SWITCHED), ReplicaAction::Keep);
+    assert_eq!(kept(C, &COPYING), ReplicaAction::Keep);
+    assert_eq!(kept(C, &FENCING), ReplicaAction::Keep, "a cancel may return to it");
+    assert_eq!(kept(C, &MERGING), ReplicaAction::Retired);
+    assert_eq!(kept(holder(D.node, 3), &FENCING), ReplicaAction::Begin(D));
+    assert_eq!(kept(holder(D.node, 3), &SWITCHED), ReplicaAction::Lost(D));
+}
+
+#[test]
+fn admission_compares_entry_versions() {
+    assert_eq!(
+        [6, 7, 8].map(|version| admit(7, version)),
         [Admission::Refuse, Admission::Serve, Admission::AdoptFirst]
     );
 }
 
 #[test]
-fn only_step_one_of_a_move_is_given_up_for_a_suspicion() {
-    for (place, gives_up) in [(COPYING, true), (SWITCHED, false), (FENCING, false)] {
-        let table = slots(place, 0);
-        let entry = Slots { version: 8, slots: &table, moving: 2 };
-        assert_eq!(cancels_on_suspicion(&entry, |node| node == 1), gives_up);
+fn suspicion_cancels_only_step_one_of_a_move() {
+    for (stage, cancels) in [(COPYING, true), (SWITCHED, false), (FENCING, false)] {
+        let table = slots(stage, 0);
+        let entry = PartitionSlots { version: 8, slots: &table, moving: 2 };
+        assert_eq!(cancels_on_suspicion(&entry, |node| node == 1), cancels);
         assert!(!cancels_on_suspicion(&entry, |node| node == C.node || node == D.node));
     }
 }

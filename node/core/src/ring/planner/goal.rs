@@ -1,99 +1,76 @@
-//! What a plan is for, and why there may be none.
+//! Planner goals, and the reasons for rejecting one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Cluster;
 use crate::id::NodeId;
-use crate::ring::member::Member;
+use crate::ring::document::member::Member;
 
-/// What a plan is for.
+/// The cluster change to plan for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Goal {
-    /// These nodes take their share. A node that is a member already must stand in the same place.
+    /// These nodes take their share. A node that is already a member must have the same location.
     Join(BTreeMap<NodeId, Member>),
-    /// These members give all that they own to the others and go.
+    /// These members give up all their replicas and leave the cluster.
     Leave(BTreeSet<NodeId>),
-    /// These members give all that they own to the others and stay, with weight 0.
+    /// These members give up all their replicas and stay, with weight 0.
     Drain(BTreeSet<NodeId>),
-    /// `by` takes the place of `dead`, which goes.
+    /// `by` replaces `dead`, which leaves the cluster.
     Replace {
-        /// The member whose copies are rebuilt.
         dead: NodeId,
-        /// The node that comes instead; a member already, or not.
+        /// The replacement, which may already be a member.
         by: NodeId,
-        /// Where it stands.
         member: Member,
     },
-    /// Everybody gets the share of the weight that it has.
+    /// Every member gets the share that matches its current weight.
     Rebalance,
-    /// These members get new weights, and everybody the share that follows.
+    /// These members get new weights, and all shares are adjusted to match.
     Weigh(BTreeMap<NodeId, u32>),
 }
 
-/// Why there is no plan. Nothing was changed; the same goal is refused again until the cluster is
-/// another.
+/// Why a goal cannot be planned. A retry fails the same way until the cluster changes.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PlanRefused {
-    /// Copies of one partition must lie on distinct machines.
     #[error(
         "data center {datacenter} would have {machines} machines with non-zero weight, but \
-         {copies} replicas need {copies} distinct machines (it has {before} now)"
+         {replicas} replicas need {replicas} distinct machines (it has {before} now)"
     )]
     TooFewMachines {
-        /// Where.
         datacenter: String,
-        /// Machines that could own something afterwards.
+        /// Machines that could own replicas after the change.
         machines: usize,
-        /// Machines that may own something today.
+        /// Machines that can own replicas before the change.
         before: usize,
-        /// Copies of each partition (N).
-        copies: u32,
+        /// The replication factor.
+        replicas: u32,
     },
-    /// A node that is no member can neither leave nor be drained, replaced or weighed.
     #[error("node {0} is not a member")]
     NotAMember(NodeId),
-    /// A joining node is a member already, in another place or with another weight.
     #[error("node {0} is already a member, with a different location or weight")]
     MemberExists(NodeId),
-    /// No copies are kept in the data center of a joining node.
     #[error(
         "data center {datacenter} has no replication factor, so node {node} would own no \
          partitions"
     )]
-    NoReplication {
-        node: NodeId,
-        /// Where it stands.
-        datacenter: String,
-    },
-    /// A node would take the place of one in another data center, or of itself.
+    NoReplication { node: NodeId, datacenter: String },
     #[error(
         "node {by} cannot replace node {dead}: the replacement must be a different node in the \
          same data center"
     )]
-    NoSubstitute {
-        /// Whose place.
-        dead: NodeId,
-        /// Who would take it.
-        by: NodeId,
-    },
-    /// The table lacks a slot, or names an owner that is no member of the slot's data center, or
-    /// one owner twice.
+    NoSubstitute { dead: NodeId, by: NodeId },
+    /// A partition lacks a replica, or has an owner that is repeated or not in its data center.
     #[error("partition {partition} has an invalid entry in the current partition table")]
     BrokenTable {
         /// The first such partition.
         partition: u32,
     },
-    /// The rules leave no table. A defect of the planner: shares are chosen so that some table has
-    /// them.
+    /// No table meets the rules. This is a planner bug, since shares are chosen so that one exists.
     #[error("no layout of data center {datacenter} satisfies the placement rules")]
-    NoTable {
-        /// Where.
-        datacenter: String,
-    },
+    NoTable { datacenter: String },
 }
 
 impl PlanRefused {
-    /// Stable word for machines.
+    /// Returns a stable, machine-readable error code.
     pub fn code(&self) -> &'static str {
         match self {
             Self::TooFewMachines { .. } => "too_few_machines",
@@ -107,54 +84,59 @@ impl PlanRefused {
     }
 }
 
-/// The members that a goal is planned with.
-pub(super) struct Aim {
-    /// All of today and of afterwards, with the weights of afterwards.
+/// The membership that a goal leads to.
+pub(super) struct TargetMembership {
+    /// All current and joining members, with their new weights.
     pub members: BTreeMap<NodeId, Member>,
-    /// Those that own nothing afterwards.
+    /// The members that will own nothing.
     pub leaving: BTreeSet<NodeId>,
-    /// Who would best take over slot for slot from whom.
+    /// A replaced member, and the node that should preferably take all of its replicas.
     pub substitute: Option<(NodeId, NodeId)>,
-    /// Whether those that own nothing stay members.
-    stay: bool,
+    /// Whether the `leaving` nodes remain members.
+    keep_as_members: bool,
 }
 
-impl Aim {
-    /// The members afterwards.
+impl TargetMembership {
     pub fn remaining(&self) -> BTreeMap<NodeId, Member> {
         let mut members = self.members.clone();
         for node in &self.leaving {
             match members.get_mut(node) {
-                Some(member) if self.stay => member.weight = 0,
+                Some(member) if self.keep_as_members => member.weight = 0,
                 _ => drop(members.remove(node)),
             }
         }
         members
     }
 
-    /// The refusal where a data center has only this many machines left.
-    pub fn too_few(
+    pub fn too_few_machines(
         &self,
         cluster: &Cluster,
         datacenter: &str,
-        copies: u32,
+        replicas: u32,
         machines: usize,
     ) -> PlanRefused {
-        let weighing =
+        let weighted =
             cluster.members.values().filter(|m| m.datacenter == datacenter && m.weight > 0);
-        let before = weighing.map(|member| &member.machine).collect::<BTreeSet<_>>().len();
-        PlanRefused::TooFewMachines { datacenter: datacenter.to_owned(), machines, before, copies }
+        let before = weighted.map(|member| &member.machine).collect::<BTreeSet<_>>().len();
+        PlanRefused::TooFewMachines {
+            datacenter: datacenter.to_owned(),
+            machines,
+            before,
+            replicas,
+        }
     }
 }
 
 impl Goal {
-    /// The members that the goal is planned with.
-    pub(super) fn aim(&self, cluster: &Cluster) -> Result<Aim, PlanRefused> {
+    pub(super) fn target_membership(
+        &self,
+        cluster: &Cluster,
+    ) -> Result<TargetMembership, PlanRefused> {
         let mut members = cluster.members.clone();
-        let (mut leaving, mut stay, mut substitute) = (BTreeSet::new(), false, None);
-        let known = |node: &NodeId| cluster.members.contains_key(node);
-        let stranger =
-            |nodes: &mut dyn Iterator<Item = &NodeId>| nodes.copied().find(|n| !known(n));
+        let (mut leaving, mut keep_as_members, mut substitute) = (BTreeSet::new(), false, None);
+        let is_member = |node: &NodeId| cluster.members.contains_key(node);
+        let find_non_member =
+            |nodes: &mut dyn Iterator<Item = &NodeId>| nodes.copied().find(|n| !is_member(n));
         match self {
             Self::Join(joining) => {
                 for (node, member) in joining {
@@ -162,17 +144,17 @@ impl Goal {
                 }
             }
             Self::Leave(nodes) | Self::Drain(nodes) => {
-                if let Some(node) = stranger(&mut nodes.iter()) {
+                if let Some(node) = find_non_member(&mut nodes.iter()) {
                     return Err(PlanRefused::NotAMember(node));
                 }
                 leaving.clone_from(nodes);
-                stay = matches!(self, Self::Drain(_));
+                keep_as_members = matches!(self, Self::Drain(_));
             }
             Self::Replace { dead, by, member } => {
-                let Some(gone) = members.get(dead) else {
+                let Some(replaced) = members.get(dead) else {
                     return Err(PlanRefused::NotAMember(*dead));
                 };
-                if dead == by || gone.datacenter != member.datacenter {
+                if dead == by || replaced.datacenter != member.datacenter {
                     return Err(PlanRefused::NoSubstitute { dead: *dead, by: *by });
                 }
                 join(cluster, &mut members, *by, member)?;
@@ -187,7 +169,7 @@ impl Goal {
                 }
             }
         }
-        Ok(Aim { members, leaving, substitute, stay })
+        Ok(TargetMembership { members, leaving, substitute, keep_as_members })
     }
 }
 
@@ -202,7 +184,7 @@ fn join(
         return Err(PlanRefused::NoReplication { node, datacenter });
     }
     match members.insert(node, member.clone()) {
-        Some(present) if !member.takes_up(&present) => Err(PlanRefused::MemberExists(node)),
+        Some(existing) if !member.can_replace(&existing) => Err(PlanRefused::MemberExists(node)),
         _ => Ok(()),
     }
 }

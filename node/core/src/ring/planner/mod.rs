@@ -1,43 +1,48 @@
-//! The placement planner: from the present table and a goal to the target table and the moves.
+//! The placement planner: computes the target partition table and the moves from the current table
+//! and a goal.
 //!
-//! Pure and deterministic: same inputs, same bytes. What it keeps, per data center:
-//! - N copies of every partition on N distinct machines, always; in distinct racks and zones where
-//!   there are enough, else spread as evenly as can be, and a [`PlanWarning`] says so;
-//! - every node at the floor or the ceiling of its share by weight, unless a place is full
-//!   ([`PlanWarning::Full`]);
-//! - the least movement of all tables that keep this (`flow`);
-//! - no node with more than 16 partners (2(N - 1) where that is more), as far as that moves nothing
-//!   more (`scatter`); where it would, [`PlanWarning::Scattered`] says so. In no case can a node have
+//! A partition has N replica *slots* per data center. A node's *share* is the number of slots that
+//! its weight calls for, and its *partners* are the nodes with which it shares a partition. The
+//! planner is pure and deterministic. In each data center it ensures that:
+//! - Every partition has N replicas on N distinct machines. They are in distinct racks and zones if
+//!   there are enough; otherwise they are spread as evenly as possible, with a [`PlanWarning`].
+//! - Every node has the floor or the ceiling of its share, unless a failure domain is full
+//!   ([`PlanWarning::Full`]).
+//! - No table that meets these rules needs fewer moves (`flow`).
+//! - No node has more than 16 partners, or 2(N - 1) if that is larger (`scatter`). If this would
+//!   take extra moves, the plan reports [`PlanWarning::Scattered`] instead. A node can never have
 //!   more partners than N - 1 times its share.
 //!
-//! A move gives one slot of one partition from its owner C to another node D. The moves of a
-//! partition can be made in any order, one at a time, and every table between keeps the rules
-//! (`slots`); while a slot moves, C and D both hold it, so D stands on no machine of another owner
-//! and counts in its rack and zone instead of C. `batch` says which moves may start next.
+//! A move transfers one slot to another node. A new owner preferably takes the slot of an old owner
+//! in its own machine, rack or zone (`slots`), so a partition's moves can run one at a time in any
+//! order, and every intermediate table meets the rules. During a move, the new owner must share no
+//! machine with another owner, and counts towards rack and zone limits instead of the old owner.
+//! The driver decides which moves may start, within per-node limits.
 //!
-//! The input is plain, so that it does not depend on how a document writes down a move: members,
-//! copies per data center, and per partition the ordered owners with the node that a slot moves to.
-//! A slot that moves already is planned as if it had arrived, and while operations run so is what they
-//! have yet to move ([`Cluster::ahead`]).
+//! The input consists of the members, the replication factors, and each partition's ordered owners
+//! with their move targets. A moving slot is planned as if its move had finished, and so are the
+//! pending moves of running operations ([`Cluster::projected`]). An unreachable goal yields a
+//! [`PlanRefused`].
 //!
-//! Newcomers take slots in their own machine, rack or zone first (`slots.rs`), so the moves of a partition can be
-//! made one at a time in any order and every table between keeps the rules; while a slot moves, the node that gets
-//! it shares no machine with another owner. The driver says which moves may start, within limits per node. `risk`
-//! says how few machines cost a quorum before, during and after; `measure` counts exactly which part of all pairs
-//! and triples of machines does. What cannot be planned is refused with a reason (`PlanRefused`).
+//! `risk` finds the fewest failures that lose a quorum before, during and after the moves.
+//! `measure` computes the fraction of machine pairs and triples whose failure loses one.
 //!
-//! What is tested: random clusters (racks, weights, machines with several nodes, two data centers) through random
-//! sequences of joins, leaves, drains, replaces, new weights and relocates, every table on the way judged by every
-//! rule, and movement held against an explicit flow network that starts empty (at most 1.05 times; by the flow it is
-//! 1).
+//! The tests apply random operations to random clusters, check every rule on every intermediate
+//! table, and compare the number of moves with an explicit flow network solved from scratch. The
+//! allowed ratio is 1.05; the flow algorithm achieves 1.
 //!
-//! A single node that joins a large cluster can only take from those that have one partition more than the others,
-//! so it has more partners than 16; forty that join one by one bring the mean down to 12.8 all the same, since what
-//! they take is chosen to part others.
+//! A single node that joins a large cluster can take slots only from nodes that have one more than
+//! the rest, so it gets more than 16 partners. Forty nodes that join one by one still bring the
+//! mean down to 12.8, because they take the slots whose removal ends other nodes' partnerships.
 
+pub(super) mod failure_domains;
+pub mod first;
 mod flow;
 mod goal;
+pub mod layout;
 mod measure;
+pub(super) mod partners;
+pub(super) mod random;
 mod risk;
 mod scatter;
 mod slots;
@@ -45,141 +50,136 @@ mod slots;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::document::Document;
-use super::failure_domains::Places;
-use super::member::Member;
-use super::outgoing;
-use super::progress::{MoveRecord, MoveStage};
+use super::document::member::Member;
+use super::document::outgoing;
+use super::document::progress::{MoveRecord, MoveStage};
 use crate::id::NodeId;
+use failure_domains::FailureDomains;
 
-pub use super::failure_domains::{PlaceKind, PlanWarning};
+pub use failure_domains::{DomainKind, PlanWarning};
 pub use goal::{Goal, PlanRefused};
-pub use measure::{Count, Measures, measure};
-pub use risk::{Risk, Weakest, risk};
+pub use measure::{FailureCount, TableMetrics, measure};
+pub use risk::{Risk, WeakestPoint, risk};
 
-/// What the planner knows of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cluster {
-    /// The members of the document.
     pub members: BTreeMap<NodeId, Member>,
-    /// Copies of every partition per data center (N).
+    /// The replication factor of each data center.
     pub replication: BTreeMap<String, u32>,
     /// Per partition and data center, the owners in order of preference.
-    pub table: Vec<BTreeMap<String, Vec<Seat>>>,
+    pub table: Vec<BTreeMap<String, Vec<SlotAssignment>>>,
 }
 
-/// One slot of a partition: one copy.
+/// The owner of one slot, and the target of its move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Seat {
-    /// The member that holds the copy, or gives it away.
+pub struct SlotAssignment {
     pub owner: NodeId,
-    /// The member that the copy moves to, while it moves.
     pub moving_to: Option<NodeId>,
 }
 
-impl Seat {
-    /// Who holds the copy once its move is over.
-    pub fn heir(&self) -> NodeId {
+impl SlotAssignment {
+    pub fn final_owner(&self) -> NodeId {
         self.moving_to.unwrap_or(self.owner)
     }
 }
 
-/// One slot that changes hands.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Move {
-    /// Index of the partition.
     pub partition: u32,
-    /// The data center whose slot moves.
     pub datacenter: String,
-    /// Which of the data center's slots, from 0.
+    /// Index among the data center's slots.
     pub slot: usize,
-    /// Who gives.
     pub from: NodeId,
-    /// Who gets.
     pub to: NodeId,
 }
 
-/// Where a goal leads.
+/// The target table for a goal, and the moves that reach it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
-    /// The members once all moves are over: without those that leave, with those that join and with
-    /// the weights asked for. A drained member stays with weight 0.
+    /// The members after the change. A drained member stays with weight 0.
     pub members: BTreeMap<NodeId, Member>,
-    /// Owners of each partition once all moves are over, per data center in their order.
+    /// The ordered owners after all moves, per partition and data center.
     pub target: Vec<BTreeMap<String, Vec<NodeId>>>,
-    /// What differs, partition by partition.
+    /// The moves, sorted by partition.
     pub moves: Vec<Move>,
-    /// Moves that the shares alone force, whatever the table: no plan has fewer.
-    pub least: u64,
-    /// Wishes that cannot be had. The plan is usable all the same.
+    /// A lower bound on the number of moves, derived from the shares alone.
+    pub min_moves: u64,
+    /// Placement preferences that cannot be met. The plan is still usable.
     pub warnings: Vec<PlanWarning>,
 }
 
 impl Cluster {
-    /// What a document says.
-    pub fn of(document: &Document) -> Self {
-        let seat = |slot: &super::Slot| {
+    pub fn from_document(document: &Document) -> Self {
+        let assignment = |slot: &super::Slot| {
             let moving_to = slot.state.successor().map(|next| next.node);
-            Seat { owner: slot.owner, moving_to }
+            SlotAssignment { owner: slot.owner, moving_to }
         };
-        let seats = |entry: &super::PartitionEntry| {
-            let of = |(name, slots): (&String, &Vec<super::Slot>)| {
-                (name.clone(), slots.iter().map(seat).collect())
+        let assignments = |entry: &super::PartitionEntry| {
+            let convert = |(name, slots): (&String, &Vec<super::Slot>)| {
+                (name.clone(), slots.iter().map(assignment).collect())
             };
-            entry.slots.iter().map(of).collect()
+            entry.slots.iter().map(convert).collect()
         };
         Self {
             members: document.members.clone(),
             replication: document.replication.clone(),
-            table: document.table.iter().map(seats).collect(),
+            table: document.table.iter().map(assignments).collect(),
         }
     }
 
-    /// What a document will say once all that runs is over: every copy is where its operation leads it, and
-    /// members that are on their way out get nothing more.
-    pub fn ahead(document: &Document) -> Self {
-        let mut ahead = Self::of(document);
-        for node in outgoing::going(document) {
-            ahead.members.entry(node).and_modify(|member| member.weight = 0);
+    /// Returns the cluster as it will be once all running operations finish. Departing members get
+    /// weight 0, so that they receive no more slots.
+    pub fn projected(document: &Document) -> Self {
+        let mut projected = Self::from_document(document);
+        for node in outgoing::departing_members(document) {
+            projected.members.entry(node).and_modify(|member| member.weight = 0);
         }
-        for seat in ahead.table.iter_mut().flat_map(BTreeMap::values_mut).flatten() {
-            *seat = Seat { owner: seat.heir(), moving_to: None };
+        for assignment in projected.table.iter_mut().flat_map(BTreeMap::values_mut).flatten() {
+            *assignment = SlotAssignment { owner: assignment.final_owner(), moving_to: None };
         }
-        let mut due = due(document);
-        // A node comes to a partition once its other copy there has gone: in as many rounds as it takes.
+        let mut pending = pending_moves(document);
+        // A node can take a slot only after giving up its other slot of that partition, so repeat
+        // until no further move applies.
         loop {
-            let before = due.len();
-            due.retain(|(one, (from, to))| !ahead.arrives(one, *from, *to));
-            if due.len() == before {
-                return ahead;
+            let before = pending.len();
+            pending.retain(|(record, (from, to))| !projected.try_apply_move(record, *from, *to));
+            if pending.len() == before {
+                return projected;
             }
         }
     }
 
-    /// Lets a copy arrive. False if nobody holds it there, or its taker holds another one.
-    fn arrives(&mut self, one: &MoveRecord, from: NodeId, to: NodeId) -> bool {
-        let row = self.table.get_mut(one.partition.index as usize);
-        let Some(seats) = row.and_then(|row| row.get_mut(&one.datacenter)) else { return false };
-        if seats.iter().any(|seat| seat.owner == to) {
+    /// Applies a move, unless `from` has no slot of the partition or `to` already has one.
+    fn try_apply_move(&mut self, record: &MoveRecord, from: NodeId, to: NodeId) -> bool {
+        let row = self.table.get_mut(record.partition.index as usize);
+        let Some(assignments) = row.and_then(|row| row.get_mut(&record.datacenter)) else {
+            return false;
+        };
+        if assignments.iter().any(|assignment| assignment.owner == to) {
             return false;
         }
-        let seat = seats.iter_mut().find(|seat| seat.owner == from);
-        seat.map(|seat| seat.owner = to).is_some()
+        let assignment = assignments.iter_mut().find(|assignment| assignment.owner == from);
+        assignment.map(|assignment| assignment.owner = to).is_some()
     }
 
-    /// Is every slot there that the replication asks for, held by a member of its data center?
+    /// Checks that every partition's slots are all held by distinct members of their data center.
     fn check(&self) -> Result<(), PlanRefused> {
         for (index, row) in self.table.iter().enumerate() {
             let broken = || PlanRefused::BrokenTable { partition: index as u32 };
             if !row.keys().eq(self.replication.keys()) {
                 return Err(broken());
             }
-            for ((datacenter, seats), &copies) in row.iter().zip(self.replication.values()) {
-                let mut heirs = BTreeSet::new();
-                let here =
+            for ((datacenter, assignments), &replicas) in row.iter().zip(self.replication.values())
+            {
+                let mut final_owners = BTreeSet::new();
+                let in_datacenter =
                     |node| self.members.get(&node).is_some_and(|m| m.datacenter == *datacenter);
-                let sound =
-                    seats.iter().all(|s| here(s.owner) && here(s.heir()) && heirs.insert(s.heir()));
-                if seats.len() != copies as usize || !sound {
+                let valid = assignments.iter().all(|s| {
+                    in_datacenter(s.owner)
+                        && in_datacenter(s.final_owner())
+                        && final_owners.insert(s.final_owner())
+                });
+                if assignments.len() != replicas as usize || !valid {
                     return Err(broken());
                 }
             }
@@ -188,122 +188,136 @@ impl Cluster {
     }
 }
 
-/// What running operations have yet to do to slots that do not move, and what of those that do goes back.
-fn due(document: &Document) -> Vec<(&MoveRecord, (NodeId, NodeId))> {
-    let onward = outgoing::onward(document).flat_map(|(_, progress)| &progress.moves);
-    let waits = |one: &&MoveRecord| one.stage == MoveStage::Waiting && one.from != one.to;
-    let come = onward.filter(waits).map(|one| (one, (one.from, one.to)));
-    let back = outgoing::returning(document).filter(|one| one.from != one.to);
-    come.chain(back.map(|one| (one, (one.to, one.from)))).collect()
+/// Returns the waiting moves and, reversed, those being reverted, each with (source, target).
+fn pending_moves(document: &Document) -> Vec<(&MoveRecord, (NodeId, NodeId))> {
+    let active = outgoing::active_operations(document).flat_map(|(_, progress)| &progress.moves);
+    let is_waiting =
+        |record: &&MoveRecord| record.stage == MoveStage::Waiting && record.from != record.to;
+    let forward = active.filter(is_waiting).map(|record| (record, (record.from, record.to)));
+    let reverting = outgoing::reverting_moves(document).filter(|record| record.from != record.to);
+    forward.chain(reverting.map(|record| (record, (record.to, record.from)))).collect()
 }
 
-/// Plans the way to a goal.
-///
-/// # Errors
-/// See [`PlanRefused`]: the goal cannot be reached, or names what is not there.
 pub fn plan(cluster: &Cluster, goal: &Goal) -> Result<Plan, PlanRefused> {
     cluster.check()?;
-    let aim = goal.aim(cluster)?;
+    let membership = goal.target_membership(cluster)?;
     let mut plan = Plan {
-        members: aim.remaining(),
+        members: membership.remaining(),
         target: vec![BTreeMap::new(); cluster.table.len()],
         moves: Vec::new(),
-        least: 0,
+        min_moves: 0,
         warnings: Vec::new(),
     };
-    for (datacenter, &copies) in &cluster.replication {
+    for (datacenter, &replicas) in &cluster.replication {
         let partitions = cluster.table.len();
-        let places = Places::new(&aim.members, &aim.leaving, datacenter, copies, partitions)
-            .map_err(|few| aim.too_few(cluster, datacenter, copies, few.machines))?;
-        plan_center(cluster, &aim, &places, &mut plan)?;
+        let domains = FailureDomains::new(
+            &membership.members,
+            &membership.leaving,
+            datacenter,
+            replicas,
+            partitions,
+        )
+        .map_err(|error| {
+            membership.too_few_machines(cluster, datacenter, replicas, error.machines)
+        })?;
+        plan_datacenter(cluster, &membership, &domains, &mut plan)?;
     }
     plan.moves.sort_unstable();
     Ok(plan)
 }
 
-fn plan_center(
+fn plan_datacenter(
     cluster: &Cluster,
-    aim: &goal::Aim,
-    places: &Places,
+    membership: &goal::TargetMembership,
+    domains: &FailureDomains,
     plan: &mut Plan,
 ) -> Result<(), PlanRefused> {
     let numbers: BTreeMap<NodeId, usize> =
-        places.nodes.iter().enumerate().map(|(number, place)| (place.id, number)).collect();
-    let (shares, full) = places.shares();
-    plan.warnings.extend(places.warnings());
+        domains.nodes.iter().enumerate().map(|(number, node)| (node.id, number)).collect();
+    let (shares, full) = domains.shares();
+    plan.warnings.extend(domains.warnings());
     plan.warnings.extend(full);
     let bounds: Vec<_> = shares.into_iter().map(flow::bounds).collect();
-    let present: Vec<flow::Row> = cluster
+    let current: Vec<flow::Row> = cluster
         .table
         .iter()
-        .map(|row| row[places.datacenter].iter().map(|seat| numbers[&seat.heir()]).collect())
+        .map(|row| {
+            row[domains.datacenter]
+                .iter()
+                .map(|assignment| numbers[&assignment.final_owner()])
+                .collect()
+        })
         .collect();
-    plan.least += least(places, &present, &bounds);
+    plan.min_moves += min_moves(domains, &current, &bounds);
     let number = |node| numbers.get(&node).copied();
-    let exchange = aim.substitute.and_then(|(dead, by)| Some((number(dead)?, number(by)?)));
+    let exchange = membership.substitute.and_then(|(dead, by)| Some((number(dead)?, number(by)?)));
     let substituted =
-        exchange.and_then(|(dead, by)| substitute(places, &present, &bounds, dead, by));
+        exchange.and_then(|(dead, by)| substitute(domains, &current, &bounds, dead, by));
     let nearest = match substituted {
         Some(rows) => rows,
-        None => flow::Flow::new(places, &present, &bounds).solve().map_err(|flow::NoTable| {
-            PlanRefused::NoTable { datacenter: places.datacenter.to_owned() }
-        })?,
+        None => flow::MinCostFlow::new(domains, &current, &bounds).solve().map_err(
+            |flow::NoTable| PlanRefused::NoTable { datacenter: domains.datacenter.to_owned() },
+        )?,
     };
-    let (nearest, scattered) = scatter::Scatter::new(places, &present, &bounds, nearest).settle();
+    let (nearest, scattered) =
+        scatter::ScatterOptimizer::new(domains, &current, &bounds, nearest).optimize();
     plan.warnings.extend(scattered);
-    for (index, (before, after)) in present.iter().zip(nearest).enumerate() {
-        let ordered = slots::ordered(places, before, after);
+    for (index, (before, after)) in current.iter().zip(nearest).enumerate() {
+        let ordered = slots::assign_slots(domains, before, after);
         for (slot, (&from, &to)) in before.iter().zip(&ordered).enumerate() {
             if from != to {
                 plan.moves.push(Move {
                     partition: index as u32,
-                    datacenter: places.datacenter.to_owned(),
+                    datacenter: domains.datacenter.to_owned(),
                     slot,
-                    from: places.nodes[from].id,
-                    to: places.nodes[to].id,
+                    from: domains.nodes[from].id,
+                    to: domains.nodes[to].id,
                 });
             }
         }
-        let owners = ordered.into_iter().map(|node| places.nodes[node].id).collect();
-        plan.target[index].insert(places.datacenter.to_owned(), owners);
+        let owners = ordered.into_iter().map(|node| domains.nodes[node].id).collect();
+        plan.target[index].insert(domains.datacenter.to_owned(), owners);
     }
     Ok(())
 }
 
-/// How many replicas must come to the nodes that have less than the least of their share, or go
-/// from those that have more than the most.
-fn least(places: &Places, present: &[flow::Row], bounds: &[(usize, usize)]) -> u64 {
-    let mut held = vec![0usize; places.nodes.len()];
-    present.iter().flatten().for_each(|&node| held[node] += 1);
+/// Returns a lower bound on the number of moves: the total deficit of nodes below their share, or
+/// the total surplus of nodes above it, whichever is larger.
+fn min_moves(domains: &FailureDomains, current: &[flow::Row], bounds: &[(usize, usize)]) -> u64 {
+    let mut counts = vec![0usize; domains.nodes.len()];
+    current.iter().flatten().for_each(|&node| counts[node] += 1);
     let bound = |node: usize| bounds.get(node).copied().unwrap_or((0, 0));
-    let come = held.iter().enumerate().map(|(node, held)| bound(node).0.saturating_sub(*held));
-    let go = held.iter().enumerate().map(|(node, held)| held.saturating_sub(bound(node).1));
-    come.sum::<usize>().max(go.sum()) as u64
+    let deficit =
+        counts.iter().enumerate().map(|(node, counts)| bound(node).0.saturating_sub(*counts));
+    let surplus =
+        counts.iter().enumerate().map(|(node, counts)| counts.saturating_sub(bound(node).1));
+    deficit.sum::<usize>().max(surplus.sum()) as u64
 }
 
-/// The present table with one node in the place of another, if that keeps every rule and share:
-/// nothing can move less, and nobody else is touched.
+/// Returns the current table with `by` substituted for `dead`, if that meets every rule and share.
+/// This is optimal, and affects no other node.
 fn substitute(
-    places: &Places,
-    present: &[flow::Row],
+    domains: &FailureDomains,
+    current: &[flow::Row],
     bounds: &[(usize, usize)],
     dead: usize,
     by: usize,
 ) -> Option<Vec<flow::Row>> {
-    let mut held = vec![0; places.nodes.len()];
-    let mut rows = present.to_vec();
+    let mut counts = vec![0; domains.nodes.len()];
+    let mut rows = current.to_vec();
     for row in &mut rows {
         for at in 0..row.len() {
             row[at] = if row[at] == dead { by } else { row[at] };
-            held[row[at]] += 1;
-            if !places.fits(row[..at].iter().copied(), row[at]) {
+            counts[row[at]] += 1;
+            if !domains.can_place(row[..at].iter().copied(), row[at]) {
                 return None;
             }
         }
     }
-    let shares = bounds.iter().zip(&held);
-    let even = shares.into_iter().all(|(&(low, high), &held)| low <= held && held <= high);
-    (even && held[places.owners..].iter().all(|&held| held == 0)).then_some(rows)
+    let shares = bounds.iter().zip(&counts);
+    let balanced =
+        shares.into_iter().all(|(&(low, high), &counts)| low <= counts && counts <= high);
+    (balanced && counts[domains.owners..].iter().all(|&counts| counts == 0)).then_some(rows)
 }
 
 #[cfg(test)]

@@ -1,49 +1,51 @@
-//! How few failures cost a quorum of some partition: before, during and after the moves.
+//! Finds the fewest failures that lose the quorum of some partition before, during and after a
+//! plan's moves.
 //!
-//! A quorum is a majority, of the copies of each data center and of all copies together; the figure
-//! is the least over these tallies. While a slot moves from C to D it counts only while both are up,
-//! since its acknowledgement needs both: the careful view of every step of a move. Places are failed
-//! greedily, the one that takes most copies first, which is exact here: one copy falls with two
-//! places at most in each partition, the one that moves.
+//! Two kinds of quorum are checked: a majority of the replicas in each data center, and a majority
+//! of all replicas. The result is for whichever is lost first. A write to a moving replica needs
+//! both its old and its new owner, so throughout the move the replica counts as lost if either
+//! fails.
+//!
+//! The search is greedy: it repeatedly fails the failure domain (machine, rack or zone) that holds
+//! the most remaining replicas. This finds the true minimum, because in each partition at most one
+//! replica, the moving one, depends on two domains.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Cluster, Move, PlaceKind, Plan, Seat};
+use super::{Cluster, DomainKind, Move, Plan, SlotAssignment};
 use crate::id::NodeId;
-use crate::ring::member::Member;
+use crate::ring::document::member::Member;
 
-/// The fewest failures of places of one kind that cost a quorum of some partition, and one example.
+/// The fewest failure domains of one kind whose loss costs a partition its quorum, with an example.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Weakest {
-    /// How many places fail. 0 where the quorum is lost with what is down already.
+pub struct WeakestPoint {
+    /// How many domains must fail. 0 if the nodes that are already down have cost the quorum.
     pub failures: u32,
-    pub kind: PlaceKind,
+    pub kind: DomainKind,
     /// The first such partition.
     pub partition: u32,
-    /// The data center whose copies lose their majority; none where all copies together do.
+    /// The data center that loses its majority, or `None` if the majority of all replicas is lost.
     pub datacenter: Option<String>,
-    /// Names of the places that fail.
+    /// Names of the failed domains.
     pub names: Vec<String>,
 }
 
-/// What is at stake in the course of a plan. None of a kind where no failures cost a quorum, which
-/// is a table without partitions only.
+/// The weakest points of a plan. `before` and `after` are `None` only for an empty table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Risk {
-    pub before: Option<Weakest>,
-    /// The worst while slots move, in the order of each partition's moves; none where nothing moves.
-    pub during: Option<Weakest>,
-    /// Once all moves are over.
-    pub after: Option<Weakest>,
+    pub before: Option<WeakestPoint>,
+    /// The worst case while each partition's moves run in order. `None` if nothing moves.
+    pub during: Option<WeakestPoint>,
+    pub after: Option<WeakestPoint>,
 }
 
-type Row = BTreeMap<String, Vec<Seat>>;
+type Row = BTreeMap<String, Vec<SlotAssignment>>;
 
-/// The risk of a plan for failures of one kind of place; nodes in `down` have failed already.
-pub fn risk(cluster: &Cluster, plan: &Plan, down: &BTreeSet<NodeId>, kind: PlaceKind) -> Risk {
+/// Evaluates a plan's risk for one kind of failure domain. The nodes in `down` have already failed.
+pub fn risk(cluster: &Cluster, plan: &Plan, down: &BTreeSet<NodeId>, kind: DomainKind) -> Risk {
     let mut members = plan.members.clone();
     members.extend(cluster.members.clone());
-    let judge = Judge { members: &members, down, kind };
+    let evaluator = RiskEvaluator { members: &members, down, kind };
     let mut moves: BTreeMap<u32, Vec<&Move>> = BTreeMap::new();
     for planned in &plan.moves {
         moves.entry(planned.partition).or_default().push(planned);
@@ -51,25 +53,28 @@ pub fn risk(cluster: &Cluster, plan: &Plan, down: &BTreeSet<NodeId>, kind: Place
     let (mut before, mut during, mut after) = (None, None, None);
     for (index, row) in cluster.table.iter().enumerate() {
         let index = index as u32;
-        least(&mut before, judge.row(index, row));
-        let mut now = row.clone();
+        keep_weaker(&mut before, evaluator.weakest_point(index, row));
+        let mut current_row = row.clone();
         for planned in moves.get(&index).into_iter().flatten() {
-            let slot = now.get_mut(&planned.datacenter).and_then(|row| row.get_mut(planned.slot));
+            let slot =
+                current_row.get_mut(&planned.datacenter).and_then(|row| row.get_mut(planned.slot));
             let Some(slot) = slot else { continue };
-            *slot = Seat { owner: planned.from, moving_to: Some(planned.to) };
-            least(&mut during, judge.row(index, &now));
-            let slot = now.get_mut(&planned.datacenter).and_then(|row| row.get_mut(planned.slot));
-            slot.into_iter().for_each(|slot| *slot = Seat { owner: planned.to, moving_to: None });
+            *slot = SlotAssignment { owner: planned.from, moving_to: Some(planned.to) };
+            keep_weaker(&mut during, evaluator.weakest_point(index, &current_row));
+            let slot =
+                current_row.get_mut(&planned.datacenter).and_then(|row| row.get_mut(planned.slot));
+            slot.into_iter()
+                .for_each(|slot| *slot = SlotAssignment { owner: planned.to, moving_to: None });
         }
-        let arrived = |seat: &Seat| Seat { owner: seat.heir(), moving_to: None };
-        now.values_mut().flatten().for_each(|seat| *seat = arrived(seat));
-        least(&mut after, judge.row(index, &now));
+        let arrived =
+            |slot: &SlotAssignment| SlotAssignment { owner: slot.final_owner(), moving_to: None };
+        current_row.values_mut().flatten().for_each(|slot| *slot = arrived(slot));
+        keep_weaker(&mut after, evaluator.weakest_point(index, &current_row));
     }
     Risk { before, during, after }
 }
 
-/// Keeps the worse of two.
-fn least(so_far: &mut Option<Weakest>, next: Option<Weakest>) {
+fn keep_weaker(so_far: &mut Option<WeakestPoint>, next: Option<WeakestPoint>) {
     let worse = match (&*so_far, &next) {
         (Some(so_far), Some(next)) => next.failures < so_far.failures,
         (None, _) => true,
@@ -80,65 +85,68 @@ fn least(so_far: &mut Option<Weakest>, next: Option<Weakest>) {
     }
 }
 
-struct Judge<'a> {
+struct RiskEvaluator<'a> {
     members: &'a BTreeMap<NodeId, Member>,
     down: &'a BTreeSet<NodeId>,
-    kind: PlaceKind,
+    kind: DomainKind,
 }
 
-impl Judge<'_> {
-    fn row(&self, partition: u32, row: &Row) -> Option<Weakest> {
-        let all: Vec<&Seat> = row.values().flatten().collect();
+impl RiskEvaluator<'_> {
+    fn weakest_point(&self, partition: u32, row: &Row) -> Option<WeakestPoint> {
+        let all: Vec<&SlotAssignment> = row.values().flatten().collect();
         let mut weakest = None;
-        let mut tally = |datacenter: Option<&String>, seats: &[&Seat]| {
-            let (failures, names) = self.fewest(seats)?;
+        let mut evaluate_scope = |datacenter: Option<&String>, slots: &[&SlotAssignment]| {
+            let (failures, names) = self.min_failures(slots)?;
             let (kind, datacenter) = (self.kind, datacenter.cloned());
-            least(&mut weakest, Some(Weakest { failures, kind, partition, datacenter, names }));
+            keep_weaker(
+                &mut weakest,
+                Some(WeakestPoint { failures, kind, partition, datacenter, names }),
+            );
             Some(())
         };
-        tally(None, &all);
+        evaluate_scope(None, &all);
         if row.len() > 1 {
-            for (datacenter, seats) in row {
-                tally(Some(datacenter), &seats.iter().collect::<Vec<_>>());
+            for (datacenter, slots) in row {
+                evaluate_scope(Some(datacenter), &slots.iter().collect::<Vec<_>>());
             }
         }
         weakest
     }
 
-    /// The place of this kind in which a node stands, by a name that no other place has.
-    fn place(&self, node: NodeId) -> Option<Vec<&str>> {
+    /// Returns the unique path of the node's failure domain.
+    fn domain_of(&self, node: NodeId) -> Option<Vec<&str>> {
         let member = self.members.get(&node)?;
-        let (center, zone, rack) = (&*member.datacenter, &*member.zone, &*member.rack);
+        let (datacenter, zone, rack) = (&*member.datacenter, &*member.zone, &*member.rack);
         Some(match self.kind {
-            // Without a name, a node is a place of its own only by its machine.
-            PlaceKind::Node | PlaceKind::Machine => vec![&member.machine],
-            PlaceKind::Rack => vec![center, zone, rack],
-            PlaceKind::Zone => vec![center, zone],
+            // Nodes have no names, so their machines identify them.
+            DomainKind::Node | DomainKind::Machine => vec![&member.machine],
+            DomainKind::Rack => vec![datacenter, zone, rack],
+            DomainKind::Zone => vec![datacenter, zone],
         })
     }
 
-    /// How few places take so many copies that no majority is left, and their names.
-    fn fewest(&self, seats: &[&Seat]) -> Option<(u32, Vec<String>)> {
-        let enough = seats.len().div_ceil(2);
-        let (mut lost, mut places) = (BTreeSet::new(), BTreeMap::<_, BTreeSet<usize>>::new());
-        for (number, seat) in seats.iter().enumerate() {
-            for node in [Some(seat.owner), seat.moving_to].into_iter().flatten() {
+    /// Returns the number and names of the fewest domains whose failure leaves no majority.
+    fn min_failures(&self, slots: &[&SlotAssignment]) -> Option<(u32, Vec<String>)> {
+        let fatal_count = slots.len().div_ceil(2);
+        let (mut lost, mut domains) = (BTreeSet::new(), BTreeMap::<_, BTreeSet<usize>>::new());
+        for (number, slot) in slots.iter().enumerate() {
+            for node in [Some(slot.owner), slot.moving_to].into_iter().flatten() {
                 if self.down.contains(&node) {
                     lost.insert(number);
                 }
-                places.entry(self.place(node)?).or_default().insert(number);
+                domains.entry(self.domain_of(node)?).or_default().insert(number);
             }
         }
         let mut names = Vec::new();
-        while lost.len() < enough {
-            let takes = |copies: &BTreeSet<usize>| copies.difference(&lost).count();
-            // Of equals the first by name, so that the example is always the same.
-            let most = places.iter().rev().max_by_key(|(_, copies)| takes(copies))?;
-            let (name, copies) = (most.0.clone(), most.1.clone());
-            if copies.is_subset(&lost) {
+        while lost.len() < fatal_count {
+            let newly_lost = |replicas: &BTreeSet<usize>| replicas.difference(&lost).count();
+            // Break ties by name, so that the example is deterministic.
+            let most = domains.iter().rev().max_by_key(|(_, replicas)| newly_lost(replicas))?;
+            let (name, replicas) = (most.0.clone(), most.1.clone());
+            if replicas.is_subset(&lost) {
                 return None;
             }
-            lost.extend(copies);
+            lost.extend(replicas);
             names.push(name.last().copied().unwrap_or_default().to_owned());
         }
         Some((names.len() as u32, names))

@@ -1,212 +1,217 @@
-//! Fewer partners at no more movement.
+//! Reduces each node's number of *partners* (nodes that it shares a partition with) without adding
+//! moves.
 //!
-//! The flow finds one of many tables that are equally near, without regard to who comes to share
-//! partitions with whom. This climbs to a better one by steps that leave the movement, every rule
-//! and every share as they are:
-//! - a newcomer takes another partition instead, from the same node or from another that can spare
-//!   one, and the first is left where it was;
-//! - two newcomers change partitions;
-//! - another node that has room takes the slot instead of a newcomer.
+//! `flow` finds one of many partition tables with the fewest moves, regardless of which nodes end
+//! up sharing partitions. This module improves it by hill climbing, with steps that preserve the
+//! number of moves, the placement rules and each node's share:
+//! - A new owner takes a different partition, from the same node or from another that is above its
+//!   minimum share, and the first partition stays where it was.
+//! - Two new owners swap partitions.
+//! - Another node that is below its maximum share takes the replica instead of the new owner.
 //!
-//! A step is tried where a node of the row has more partners than aimed at, and kept if the partners
-//! beyond the aim become fewer, or stay as many while pairs of partners become fewer. Tries are
-//! drawn from a fixed seed and bounded, so the plan is the same everywhere and takes little time.
+//! A step is tried if an owner of the partition has more partners than the target. It is kept if it
+//! reduces the partners above the target or, failing that, leaves them equal and reduces the total.
+//! Attempts are bounded and use a fixed seed, so planning is fast and deterministic.
 
+use super::failure_domains::{FailureDomains, PlanWarning};
 use super::flow::Row;
-use crate::ring::failure_domains::{Places, PlanWarning};
-use crate::ring::partners::{self, Partners};
-use crate::ring::random::Draw;
+use super::partners::{self, Partners};
+use super::random::SplitMix64;
 
-/// Rounds over all newcomers.
+/// A round tries steps for every new owner.
 const ROUNDS: usize = 8;
-/// Tries for one newcomer in one round, at most.
+/// Maximum attempts per new owner and round.
 const TRIES: usize = 1_000;
-/// Tries in all, at most.
+/// Maximum attempts in total.
 const BUDGET: usize = 300_000;
 
-/// A table that may still be climbed from.
-pub(super) struct Scatter<'a> {
-    places: &'a Places<'a>,
-    present: &'a [Row],
+pub(super) struct ScatterOptimizer<'a> {
+    domains: &'a FailureDomains<'a>,
+    current: &'a [Row],
     bounds: &'a [(usize, usize)],
     rows: Vec<Row>,
     owned: Vec<Vec<usize>>,
     partners: Partners,
-    aim: usize,
-    draw: Draw,
+    target_partners: usize,
+    rng: SplitMix64,
 }
 
-/// One node taking the place of another in a partition.
 #[derive(Clone, Copy)]
-struct Turn {
+struct Reassignment {
     partition: usize,
     from: usize,
     to: usize,
 }
 
-impl<'a> Scatter<'a> {
-    /// Starts from `rows`, reached from `present`; `bounds` are the least and the most partitions
-    /// of each node that may own something.
+impl<'a> ScatterOptimizer<'a> {
+    /// Starts from `rows`, the table planned from `current`. `bounds` holds the minimum and maximum
+    /// number of partitions for each node that may own any.
     pub fn new(
-        places: &'a Places<'a>,
-        present: &'a [Row],
+        domains: &'a FailureDomains<'a>,
+        current: &'a [Row],
         bounds: &'a [(usize, usize)],
         rows: Vec<Row>,
     ) -> Self {
-        let mut owned = vec![Vec::new(); places.nodes.len()];
+        let mut owned = vec![Vec::new(); domains.nodes.len()];
         for (partition, row) in rows.iter().enumerate() {
             row.iter().for_each(|&node| owned[node].push(partition));
         }
-        let partners = Partners::of(places.nodes.len(), rows.iter().map(|row| &row[..]));
-        let (aim, draw) = (partners::aim(places.copies), Draw::new(rows.len() as u64));
-        Self { places, present, bounds, rows, owned, partners, aim, draw }
+        let partners = Partners::from_rows(domains.nodes.len(), rows.iter().map(|row| &row[..]));
+        let (target_partners, rng) =
+            (partners::target_count(domains.replicas), SplitMix64::new(rows.len() as u64));
+        Self { domains, current, bounds, rows, owned, partners, target_partners, rng }
     }
 
-    /// The best table found, and a warning where a node has more partners than aimed at.
-    pub fn settle(mut self) -> (Vec<Row>, Option<PlanWarning>) {
-        let newcomers: usize = (0..self.rows.len()).map(|row| self.gone(row).len()).sum();
-        let tries = (BUDGET / ROUNDS / newcomers.max(1)).clamp(1, TRIES);
+    /// Returns the best table found, with a warning if a node still has too many partners.
+    pub fn optimize(mut self) -> (Vec<Row>, Option<PlanWarning>) {
+        let new_owners: usize =
+            (0..self.rows.len()).map(|row| self.removed_owners(row).len()).sum();
+        let tries = (BUDGET / ROUNDS / new_owners.max(1)).clamp(1, TRIES);
         for _ in 0..ROUNDS {
             if !self.round(tries) {
                 break;
             }
         }
-        let most = (0..self.places.owners).max_by_key(|&node| self.partners.count(node));
-        let scattered = most.filter(|&node| self.partners.count(node) > self.aim);
+        let most = (0..self.domains.owners).max_by_key(|&node| self.partners.count(node));
+        let scattered = most.filter(|&node| self.partners.count(node) > self.target_partners);
         let warning = scattered.map(|node| PlanWarning::Scattered {
-            datacenter: self.places.datacenter.to_owned(),
-            node: self.places.nodes[node].id,
+            datacenter: self.domains.datacenter.to_owned(),
+            node: self.domains.nodes[node].id,
             partners: self.partners.count(node),
-            aim: self.aim,
+            target: self.target_partners,
         });
         (self.rows, warning)
     }
 
-    /// Tries steps for every newcomer; whether one was kept.
+    /// Tries steps for every new owner, and returns whether any was kept.
     fn round(&mut self, tries: usize) -> bool {
-        let mut better = false;
+        let mut improved = false;
         for partition in 0..self.rows.len() {
             for at in 0..self.rows[partition].len() {
                 for attempt in 0..tries {
                     let node = self.rows[partition][at];
-                    let crowded =
-                        self.rows[partition].iter().any(|&n| self.partners.count(n) > self.aim);
-                    if self.present[partition].contains(&node) || !crowded {
+                    let crowded = self.rows[partition]
+                        .iter()
+                        .any(|&n| self.partners.count(n) > self.target_partners);
+                    if self.current[partition].contains(&node) || !crowded {
                         break;
                     }
-                    better |= if attempt % 2 == 0 {
-                        self.try_elsewhere(partition, node)
+                    improved |= if attempt % 2 == 0 {
+                        self.try_other_partition(partition, node)
                     } else {
-                        self.try_another(partition, node)
+                        self.try_other_node(partition, node)
                     };
                 }
             }
         }
-        better
+        improved
     }
 
-    /// A random one of the nodes that share partitions with `node`.
-    fn partner(&mut self, node: usize) -> Option<usize> {
+    fn random_partner(&mut self, node: usize) -> Option<usize> {
         let count = self.partners.count(node).max(1);
-        let at = self.draw.below(count);
-        self.partners.with(node).nth(at)
+        let at = self.rng.below(count);
+        self.partners.partners_of(node).nth(at)
     }
 
-    /// Lets the newcomer `node` take a partition of one of its partners instead of `first`.
-    fn try_elsewhere(&mut self, first: usize, node: usize) -> bool {
-        let Some(partner) = self.partner(node) else { return false };
-        let at = self.draw.below(self.owned[partner].len());
+    /// Tries giving the new owner `node` a partition of one of its partners instead of `first`.
+    fn try_other_partition(&mut self, first: usize, node: usize) -> bool {
+        let Some(partner) = self.random_partner(node) else { return false };
+        let at = self.rng.below(self.owned[partner].len());
         let second = self.owned[partner][at];
-        let at = self.draw.below(self.rows[second].len());
-        let giver = self.rows[second][at];
-        let there = |row: &[usize]| row.contains(&node);
-        if giver == partner || there(&self.rows[second]) || there(&self.present[second]) {
+        let at = self.rng.below(self.rows[second].len());
+        let donor = self.rows[second][at];
+        let has_node = |row: &[usize]| row.contains(&node);
+        if donor == partner || has_node(&self.rows[second]) || has_node(&self.current[second]) {
             return false;
         }
-        let back = if self.present[second].contains(&giver) {
-            let gone: Vec<usize> = self.gone(first);
-            if gone.is_empty() {
+        let restored = if self.current[second].contains(&donor) {
+            let removed: Vec<usize> = self.removed_owners(first);
+            if removed.is_empty() {
                 return false;
             }
-            let back = gone[self.draw.below(gone.len())];
-            if back != giver && !(self.has_room(back) && self.can_spare(giver)) {
+            let restored = removed[self.rng.below(removed.len())];
+            if restored != donor && !(self.has_room(restored) && self.can_give_up(donor)) {
                 return false;
             }
-            back
+            restored
         } else {
-            giver
+            donor
         };
-        if self.rows[first].contains(&back) {
+        if self.rows[first].contains(&restored) {
             return false;
         }
-        let turns = [
-            Turn { partition: first, from: node, to: back },
-            Turn { partition: second, from: giver, to: node },
+        let changes = [
+            Reassignment { partition: first, from: node, to: restored },
+            Reassignment { partition: second, from: donor, to: node },
         ];
-        self.try_turns(&turns)
+        self.try_reassignments(&changes)
     }
 
-    /// Lets a partner of another owner take the newcomer's slot.
-    fn try_another(&mut self, partition: usize, node: usize) -> bool {
-        let at = self.draw.below(self.rows[partition].len());
-        let beside = self.rows[partition][at];
-        let Some(other) = self.partner(beside) else { return false };
+    /// Tries giving the replica of the new owner `node` to a partner of another owner.
+    fn try_other_node(&mut self, partition: usize, node: usize) -> bool {
+        let at = self.rng.below(self.rows[partition].len());
+        let co_owner = self.rows[partition][at];
+        let Some(other) = self.random_partner(co_owner) else { return false };
         let stays =
-            self.rows[partition].contains(&other) || self.present[partition].contains(&other);
-        if beside == node || stays || !self.has_room(other) || !self.can_spare(node) {
+            self.rows[partition].contains(&other) || self.current[partition].contains(&other);
+        if co_owner == node || stays || !self.has_room(other) || !self.can_give_up(node) {
             return false;
         }
-        self.try_turns(&[Turn { partition, from: node, to: other }])
+        self.try_reassignments(&[Reassignment { partition, from: node, to: other }])
     }
 
-    /// Owners of today that the partition loses.
-    fn gone(&self, partition: usize) -> Vec<usize> {
+    /// Returns the current owners that the plan removes from the partition.
+    fn removed_owners(&self, partition: usize) -> Vec<usize> {
         let row = &self.rows[partition];
-        self.present[partition].iter().copied().filter(|owner| !row.contains(owner)).collect()
+        self.current[partition].iter().copied().filter(|owner| !row.contains(owner)).collect()
     }
 
     fn has_room(&self, node: usize) -> bool {
         self.bounds.get(node).is_some_and(|&(_, high)| self.owned[node].len() < high)
     }
 
-    fn can_spare(&self, node: usize) -> bool {
+    fn can_give_up(&self, node: usize) -> bool {
         self.bounds.get(node).is_none_or(|&(low, _)| self.owned[node].len() > low)
     }
 
-    /// Partners beyond the aim, and partners, of all nodes of these rows and of those that come.
+    /// Sums, over `nodes`, the partners above the target and all partners.
     fn cost(&self, nodes: &[usize]) -> (usize, usize) {
         let counts = nodes.iter().map(|&node| self.partners.count(node));
         counts.fold((0, 0), |(beyond, all), count| {
-            (beyond + count.saturating_sub(self.aim), all + count)
+            (beyond + count.saturating_sub(self.target_partners), all + count)
         })
     }
 
-    /// Makes all turns if every rule holds; keeps them if that costs less.
-    fn try_turns(&mut self, turns: &[Turn]) -> bool {
-        for turn in turns {
-            let others = self.rows[turn.partition].iter().copied().filter(|&n| n != turn.from);
-            if !self.places.fits(others, turn.to) {
+    /// Applies the changes if they meet every rule, and keeps them if they lower the cost.
+    fn try_reassignments(&mut self, changes: &[Reassignment]) -> bool {
+        for change in changes {
+            let others = self.rows[change.partition].iter().copied().filter(|&n| n != change.from);
+            if !self.domains.can_place(others, change.to) {
                 return false;
             }
         }
-        let mut touched: Vec<usize> = turns
+        let mut touched: Vec<usize> = changes
             .iter()
-            .flat_map(|turn| self.rows[turn.partition].iter().copied().chain([turn.to]))
+            .flat_map(|change| self.rows[change.partition].iter().copied().chain([change.to]))
             .collect();
         touched.sort_unstable();
         touched.dedup();
         let before = self.cost(&touched);
-        turns.iter().for_each(|turn| self.turn(*turn));
+        changes.iter().for_each(|change| self.reassign(*change));
         if self.cost(&touched) < before {
             return true;
         }
-        for turn in turns.iter().rev() {
-            self.turn(Turn { partition: turn.partition, from: turn.to, to: turn.from });
+        for change in changes.iter().rev() {
+            self.reassign(Reassignment {
+                partition: change.partition,
+                from: change.to,
+                to: change.from,
+            });
         }
         false
     }
 
-    fn turn(&mut self, Turn { partition, from, to }: Turn) {
+    fn reassign(&mut self, Reassignment { partition, from, to }: Reassignment) {
         let row = &mut self.rows[partition];
         if let Some(at) = row.iter().position(|&owner| owner == from) {
             self.partners.replace(row, at, to);

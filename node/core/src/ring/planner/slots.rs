@@ -1,30 +1,30 @@
-//! Which new owner of a partition takes the slot of which old one.
+//! Decides which old owner each new owner of a partition replaces, that is, whose *slot* (position
+//! in the owner list) it takes.
 //!
-//! Who stays keeps its slot. Newcomers take slots on their own machine first, then in their rack,
-//! then in their zone, then anywhere. So across the border of a machine, rack or zone either only
-//! newcomers pass or only leavers, never both: as the moves of the partition are made, in whatever
-//! order, the copies that a place holds only rise or only fall from the number before to the number
-//! after. Where both keep the rules, every table between does.
+//! Remaining owners keep their slots. A new owner prefers a slot on its own machine, then in its
+//! rack, then in its zone. As a result, replicas either only enter or only leave any one failure
+//! domain, so its replica count changes monotonically in whichever order the moves run. If the
+//! tables before and after meet the placement rules, so does every table in between.
 
+use super::failure_domains::{FailureDomains, NodeLocation};
 use super::flow::Row;
-use crate::ring::failure_domains::{Place, Places};
 
-/// The places in which a newcomer looks for a slot, nearest first.
-const NEARNESS: [fn(&Place, &Place) -> bool; 4] =
+/// The failure domains in which a new owner looks for a slot, nearest first.
+const PROXIMITY_LEVELS: [fn(&NodeLocation, &NodeLocation) -> bool; 4] =
     [|a, b| a.machine == b.machine, |a, b| a.rack == b.rack, |a, b| a.zone == b.zone, |_, _| true];
 
-/// The owners in `after`, each at its slot beside those of `before`.
-pub(super) fn ordered(places: &Places, before: &[usize], after: Row) -> Row {
+/// Orders the owners in `after` by the slots of `before` that they take.
+pub(super) fn assign_slots(domains: &FailureDomains, before: &[usize], after: Row) -> Row {
     let mut ordered = before.to_vec();
     let mut vacant: Vec<usize> =
         (0..before.len()).filter(|&slot| !after.contains(&before[slot])).collect();
-    let mut newcomers: Vec<usize> =
+    let mut new_owners: Vec<usize> =
         after.into_iter().filter(|node| !before.contains(node)).collect();
-    newcomers.sort_unstable();
-    for near in NEARNESS {
-        newcomers.retain(|&node| {
-            let here = |&slot: &usize| near(&places.nodes[before[slot]], &places.nodes[node]);
-            let Some(at) = vacant.iter().position(here) else { return true };
+    new_owners.sort_unstable();
+    for near in PROXIMITY_LEVELS {
+        new_owners.retain(|&node| {
+            let is_near = |&slot: &usize| near(&domains.nodes[before[slot]], &domains.nodes[node]);
+            let Some(at) = vacant.iter().position(is_near) else { return true };
             ordered[vacant.remove(at)] = node;
             false
         });

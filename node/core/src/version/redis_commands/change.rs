@@ -1,168 +1,213 @@
-//! What commands on a key leave to be written, and which of the entries that they read it replaces.
+//! Turns the effects of commands on a key into a write: new entries and the dots they supersede.
 
-use super::{Key, Whole, Wrote};
-use crate::version::{Context, Counter, Kind, Payload, Sibling, SiblingSet, Stamp, Timing};
+use super::{Overwrite, RedisKey, WriteSet};
+use crate::version::{
+    Context, Counter, Payload, RedisType, Sibling, SiblingSet, Timestamp, WriteTiming,
+};
 
-/// What steps leave to be written.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Change {
-    /// What it takes the place of.
+pub struct KeyChange {
+    /// The dots that the write supersedes.
     pub covers: Context,
-    /// What was written.
-    pub leaves: Vec<Leaf>,
-    /// How many increments of each counter.
-    pub counts: Vec<(Counter, u64)>,
-    /// The highest stamp that was read: this write comes after it.
-    pub above: Stamp,
-    pub timing: Timing,
+    pub entries: Vec<PendingEntry>,
+    /// The number of increments for each counter.
+    pub increments: Vec<(Counter, u64)>,
+    /// The highest timestamp that was read. The write's timestamp must be above it.
+    pub timestamp_floor: Timestamp,
+    pub timing: WriteTiming,
 }
 
-/// One thing that is written.
+/// A sibling to be written, before it has a dot and a timestamp.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Leaf {
+pub struct PendingEntry {
     pub payload: Payload,
-    /// When it ends, in Unix milliseconds.
-    pub ends_ms: Option<u64>,
-    /// The stamp that it is to have, where it is not that of the write.
-    pub stamp: Option<Stamp>,
+    pub expires_ms: Option<u64>,
+    /// An upper bound for the entry's timestamp, which otherwise equals the write's.
+    pub timestamp: Option<Timestamp>,
 }
 
-impl Leaf {
-    fn of(payload: Payload) -> Self {
-        Self { payload, ends_ms: None, stamp: None }
+impl PendingEntry {
+    fn new(payload: Payload) -> Self {
+        Self { payload, expires_ms: None, timestamp: None }
     }
 
-    /// As the write with this stamp leaves it.
-    pub fn sibling(self, stamp: Stamp) -> Sibling {
-        let Self { payload, ends_ms: expires_ms, .. } = self;
-        Sibling { stamp: self.stamp.unwrap_or(stamp), expires_ms, payload }
+    pub fn into_sibling(self, timestamp: Timestamp) -> Sibling {
+        let Self { payload, expires_ms, .. } = self;
+        Sibling {
+            timestamp: self.timestamp.map_or(timestamp, |bound| bound.min(timestamp)),
+            expires_ms,
+            payload,
+        }
     }
 }
 
-impl Key {
-    /// What is to be written after the steps that were taken on `read`; none where they changed nothing.
-    pub fn change(self, read: &SiblingSet) -> Option<Change> {
-        let Wrote { whole, life, beside, names } = &self.wrote;
-        let above = read.top().map_or(Stamp::default(), |(_, sibling)| sibling.stamp);
-        let (covers, leaves) = match whole {
-            Whole::Nothing if !life && !beside && names.is_empty() => return None,
-            Whole::Nothing => self.in_parts(read),
-            _ => (self.all_of(read), self.as_a_whole(read, above)),
+impl RedisKey {
+    /// Returns the write for the commands that ran on `read`, or `None` if they changed nothing.
+    pub fn into_change(self, read: &SiblingSet) -> Option<KeyChange> {
+        let WriteSet { overwrite, ttl_changed, incremental, names } = &self.writes;
+        let timestamp_floor =
+            read.top().map_or(Timestamp::default(), |(_, sibling)| sibling.timestamp);
+        let (covers, entries) = match overwrite {
+            Overwrite::Nothing if !ttl_changed && !incremental && names.is_empty() => return None,
+            Overwrite::Nothing => self.partial_update(read),
+            _ => (self.overwrite_context(read), self.overwrite_entries(read, timestamp_floor)),
         };
-        let parts = self.parts.iter().map(|(name, cell)| (Some(name), cell));
-        let counts = [(None, &self.text)].into_iter().chain(parts).flat_map(|(field, cell)| {
-            let counter = move |down| Counter { field: field.cloned(), down };
-            cell.increments().map(move |(down, amount)| (counter(down), amount))
-        });
-        let timing = match leaves.iter().find(|leaf| leaf.payload == Payload::Life) {
-            Some(ttl) => Timing::of_ttl_change(read, self.now_ms, ttl.ends_ms.is_some()),
-            None => Timing::of(read, self.now_ms),
+        let elements = self.elements.iter().map(|(name, cell)| (Some(name), cell));
+        let increments =
+            [(None, &self.text)].into_iter().chain(elements).flat_map(|(field, cell)| {
+                let counter = move |down| Counter { field: field.cloned(), down };
+                cell.increments().map(move |(down, amount)| (counter(down), amount))
+            });
+        let timing = match entries.iter().find(|entry| entry.payload == Payload::Ttl) {
+            Some(ttl) => WriteTiming::for_ttl_change(read, self.now_ms, ttl.expires_ms.is_some()),
+            None => WriteTiming::from_read(read, self.now_ms),
         };
-        let timing = if *whole == Whole::Emptied { timing.emptying(self.now_ms) } else { timing };
-        let above = above.max(timing.floor());
-        Some(Change { covers, counts: counts.collect(), leaves, above, timing })
+        let timing =
+            if *overwrite == Overwrite::Emptied { timing.emptied_at(self.now_ms) } else { timing };
+        let timestamp_floor = timestamp_floor.max(timing.floor());
+        Some(KeyChange {
+            covers,
+            increments: increments.collect(),
+            entries,
+            timestamp_floor,
+            timing,
+        })
     }
 
-    /// Whether the increments that were read stay beside a new text ([`Self::add_to_text`]).
-    fn keeps(&self, of: &Counter) -> bool {
-        let cell = of.field.as_ref().map_or(Some(&self.text), |name| self.parts.get(name));
+    /// Whether a counter's increments survive the rewrite of its number ([`Self::add_to_text`]).
+    fn keeps_increments(&self, counter: &Counter) -> bool {
+        let cell = counter.field.as_ref().map_or(Some(&self.text), |name| self.elements.get(name));
         self.atomic && cell.is_some_and(|cell| cell.sum.is_some())
     }
 
-    /// What a write of the whole key replaces.
-    fn all_of(&self, read: &SiblingSet) -> Context {
-        if !read.counts().runs().any(|run| self.keeps(run.of)) {
+    /// Returns the dots that an overwrite of the whole key supersedes.
+    fn overwrite_context(&self, read: &SiblingSet) -> Context {
+        if !read.increments().runs().any(|run| self.keeps_increments(run.counter)) {
             return read.context().clone();
         }
         let mut covers: Context = read.siblings().keys().copied().collect();
-        let replaced = read.counts().runs().filter(|run| !self.keeps(run.of));
+        let replaced = read.increments().runs().filter(|run| !self.keeps_increments(run.counter));
         replaced.for_each(|run| covers.insert_run(run.first, run.last));
         covers
     }
 
-    /// What is written over all that was read.
-    fn as_a_whole(&self, read: &SiblingSet, above: Stamp) -> Vec<Leaf> {
-        let life = Leaf { ends_ms: self.ends_ms, ..Leaf::of(Payload::Life) };
+    fn overwrite_entries(
+        &self,
+        read: &SiblingSet,
+        timestamp_floor: Timestamp,
+    ) -> Vec<PendingEntry> {
+        let ttl_entry =
+            PendingEntry { expires_ms: self.expires_ms, ..PendingEntry::new(Payload::Ttl) };
         if let Some(text) = &self.text.text {
             let bytes = text.clone();
-            // Where the key was not there, an old life would end it.
-            let was_there = || read.sight(self.now_ms).kind.is_some();
-            if self.wrote.whole == Whole::Value && !self.wrote.life && was_there() {
-                let kept = Leaf::of(Payload::Kept(bytes));
-                return [kept].into_iter().chain(read.life()).collect();
+            // A new key must not keep an old TTL, which would expire it.
+            let existed = || read.resolve(self.now_ms).kind.is_some();
+            if self.writes.overwrite == Overwrite::Value && !self.writes.ttl_changed && existed() {
+                // Date the value before its deadline, or it could outrank a later SET and expire.
+                let timestamp = self
+                    .expires_ms
+                    .map(|at_ms| Timestamp::before_millis(at_ms).max(timestamp_floor));
+                let kept = PendingEntry { timestamp, ..PendingEntry::new(Payload::KeepTtl(bytes)) };
+                return read.repeated_ttl(self.now_ms).into_iter().chain([kept]).collect();
             }
             let payload = Payload::Value { bytes, content_type: None };
-            return vec![Leaf { payload, ..life }];
+            return vec![PendingEntry { payload, ..ttl_entry }];
         }
-        // Of a hash that was emptied no more is gone than what was read: a value that somebody gave the key meanwhile is
-        // newer than this.
-        let stamp = (self.wrote.whole == Whole::Emptied).then_some(above);
-        let gone = Leaf { stamp, ..Leaf::of(Payload::Tombstone) };
-        let lives = self.ends_ms.is_some().then_some(life);
-        [gone].into_iter().chain(lives).chain(self.written_parts()).collect()
+        // Emptying a hash removes only the entries that were read. The tombstone reuses their
+        // highest timestamp, so that a concurrently written value ranks above it.
+        let timestamp = (self.writes.overwrite == Overwrite::Emptied).then_some(timestamp_floor);
+        let tombstone = PendingEntry { timestamp, ..PendingEntry::new(Payload::Tombstone) };
+        let ttl_change = self.expires_ms.is_some().then_some(ttl_entry);
+        [tombstone].into_iter().chain(ttl_change).chain(self.written_elements()).collect()
     }
 
-    /// The parts that were given a value.
-    fn written_parts(&self) -> impl Iterator<Item = Leaf> + '_ {
-        let written = self.parts.iter().filter(|(name, _)| self.wrote.names.contains(*name));
+    fn written_elements(&self) -> impl Iterator<Item = PendingEntry> + '_ {
+        let written = self.elements.iter().filter(|(name, _)| self.writes.names.contains(*name));
         written.filter_map(|(name, cell)| {
             let (name, value) = (name.clone(), cell.text.clone()?);
-            Some(Leaf::of(match self.kind {
-                Some(Kind::Set) => Payload::Member(name),
+            Some(PendingEntry::new(match self.kind {
+                Some(RedisType::Set) => Payload::Member(name),
                 _ => Payload::Field { name, value },
             }))
         })
     }
 
-    /// What is written beside what stays, and what it takes the place of: what was there under the same names, and what
-    /// is over or of another type.
-    fn in_parts(&self, read: &SiblingSet) -> (Context, Vec<Leaf>) {
-        let (sight, names) = (read.sight(self.now_ms), &self.wrote.names);
-        // Whoever makes a key takes over no old life.
-        let lives = self.wrote.life || sight.kind.is_none();
-        let (mut covers, mut newest) = (Context::new(), None::<(Stamp, bool)>);
+    /// Returns the superseded dots and the new entries of an update that leaves the rest of the key
+    /// in place. It supersedes entries that have the same names, have expired or have another type.
+    fn partial_update(&self, read: &SiblingSet) -> (Context, Vec<PendingEntry>) {
+        let (resolved, names) = (read.resolve(self.now_ms), &self.writes.names);
+        // A newly created key does not inherit an old TTL.
+        let replaces_ttl = self.writes.ttl_changed || resolved.kind.is_none();
+        let (mut covers, mut newest_ttl_write, mut newest_keep_ttl) = (Context::new(), None, None);
         for (dot, sibling) in read.siblings() {
             let replaced = match &sibling.payload {
-                Payload::Life => lives,
-                payload => payload.part().is_some_and(|name| names.contains(name)),
+                Payload::Ttl => replaces_ttl,
+                payload => payload.element_name().is_some_and(|name| names.contains(name)),
             };
-            if !replaced && !sight.is_gone(*dot, sibling) {
+            if !replaced && !resolved.is_hidden(*dot, sibling) {
                 continue;
             }
             covers.insert(*dot);
             let is_expired_ttl =
-                sibling.payload == Payload::Life && sight.expiries.removes(*dot, sibling);
-            if sibling.payload.is_text() || is_expired_ttl {
-                let keeps_life =
-                    !sibling.payload.tells_life() && sight.expiries.newest_past().is_none();
-                newest = newest.max(Some((sibling.stamp, keeps_life)));
+                sibling.payload == Payload::Ttl && resolved.expiries.removes(*dot, sibling);
+            if sibling.payload.is_string_entry() || is_expired_ttl {
+                let newest = if sibling.payload.is_ttl_setting() {
+                    &mut newest_ttl_write
+                } else {
+                    &mut newest_keep_ttl
+                };
+                *newest = Some(sibling.timestamp).max(*newest);
             }
         }
-        for run in read.counts().runs() {
-            let replaced = run.of.field.as_ref().is_some_and(|name| names.contains(name));
-            let stays = sight.counted(run).filter(|_| !replaced || self.keeps(run.of));
-            let last = stays.map_or(run.last, |stays| stays.first.count - 1);
+        for run in read.increments().runs() {
+            let replaced = run.counter.field.as_ref().is_some_and(|name| names.contains(name));
+            let surviving = resolved
+                .visible_run(run)
+                .filter(|_| !replaced || self.keeps_increments(run.counter));
+            let last = surviving.map_or(run.last, |surviving| surviving.first.count - 1);
             if last >= run.first.count {
                 covers.insert_run(run.first, last);
             }
         }
-        // An older text that nobody had read must not come back.
-        let gone = newest.map(|(stamp, keeps_life)| {
-            let payload = if keeps_life { Payload::Void } else { Payload::Tombstone };
-            Leaf { stamp: Some(stamp), ..Leaf::of(payload) }
-        });
-        let life =
-            self.wrote.life.then(|| Leaf { ends_ms: self.ends_ms, ..Leaf::of(Payload::Life) });
-        (covers, self.written_parts().chain(life).chain(gone).collect())
+        // Leave tombstones for the removed strings and TTLs, to hide older strings that were not
+        // read. A `KeepTtl` string did not change the TTL, so its tombstone must not either.
+        let tombstones = [
+            (Payload::Tombstone, newest_ttl_write),
+            (
+                Payload::KeepTtlTombstone,
+                newest_keep_ttl.filter(|_| newest_keep_ttl > newest_ttl_write),
+            ),
+        ];
+        let tombstones = tombstones.into_iter().filter(|(_, timestamp)| timestamp.is_some());
+        let tombstones = tombstones
+            .map(|(payload, timestamp)| PendingEntry { timestamp, ..PendingEntry::new(payload) });
+        let ttl_entry =
+            PendingEntry { expires_ms: self.expires_ms, ..PendingEntry::new(Payload::Ttl) };
+        // A TTL can outlive its key's last field. Cancel it with a TTL entry that has the very next
+        // timestamp, which works even on a replica where the deadline has passed.
+        let orphan_ttl =
+            resolved.expiries.current().filter(|ttl| replaces_ttl && ttl.deadline_ms.is_some());
+        let ttl_entry = match self.writes.ttl_changed {
+            true => Some(ttl_entry),
+            false => orphan_ttl
+                .map(|ttl| PendingEntry { timestamp: Some(ttl.timestamp.next()), ..ttl_entry }),
+        };
+        (covers, self.written_elements().chain(ttl_entry).chain(tombstones).collect())
     }
 }
 
 impl SiblingSet {
-    /// The newest word on how long the key lives, as one that says nothing else.
-    fn life(&self) -> Option<Leaf> {
-        let told = self.siblings().iter().filter(|(_, one)| one.payload.tells_life());
-        let (_, newest) = told.max_by_key(|(dot, sibling)| (sibling.stamp, **dot))?;
-        let (ends_ms, stamp) = (newest.expires_ms, Some(newest.stamp));
-        Some(Leaf { payload: Payload::Life, ends_ms, stamp })
+    /// Returns an entry that repeats the newest TTL write, with its timestamp but without its
+    /// value. If later writes have kept the key alive past that deadline, the entry is a tombstone,
+    /// because an expired TTL would remove the write that repeats it.
+    fn repeated_ttl(&self, now_ms: u64) -> Option<PendingEntry> {
+        let settings =
+            self.siblings().iter().filter(|(_, sibling)| sibling.payload.is_ttl_setting());
+        let (_, newest) = settings.max_by_key(|(dot, sibling)| (sibling.timestamp, **dot))?;
+        let (expires_ms, timestamp) = (newest.expires_ms, Some(newest.timestamp));
+        Some(match expires_ms.is_some_and(|at_ms| at_ms <= now_ms) {
+            true => PendingEntry { timestamp, ..PendingEntry::new(Payload::Tombstone) },
+            false => PendingEntry { payload: Payload::Ttl, expires_ms, timestamp },
+        })
     }
 }

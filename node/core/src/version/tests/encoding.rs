@@ -1,5 +1,4 @@
-//! Canonical bytes: what is written is read back, whatever is read would be written just so, and
-//! nothing else is taken.
+//! Tests that encodings round-trip, and that decoders accept only canonical bytes.
 
 use std::sync::LazyLock;
 
@@ -21,30 +20,36 @@ fn any_wide_set() -> impl Strategy<Value = SiblingSet> {
             .prop_map(|(bytes, content_type)| Payload::Value { bytes: bytes.into(), content_type }),
     ];
     let sibling = (any::<u64>(), prop::option::of(any::<u64>()), payload).prop_map(
-        |(stamp, expires_ms, payload)| Sibling { stamp: Stamp(stamp), expires_ms, payload },
+        |(timestamp, expires_ms, payload)| Sibling {
+            timestamp: Timestamp(timestamp),
+            expires_ms,
+            payload,
+        },
     );
     prop::collection::vec((dot, prop::option::of(sibling)), 0..6).prop_map(|dots| {
         let context = dots.iter().map(|(dot, _)| *dot).collect();
-        let held = dots.into_iter().filter_map(|(dot, sibling)| Some((dot, sibling?)));
-        SiblingSet::from_parts(context, held.collect()).unwrap()
+        let siblings = dots.into_iter().filter_map(|(dot, sibling)| Some((dot, sibling?)));
+        SiblingSet::from_parts(context, siblings.collect()).unwrap()
     })
 }
 
 fn any_record() -> impl Strategy<Value = Record> {
     (
-        prop_oneof![any_set(), any_wide_set(), any_parts()],
+        prop_oneof![any_set(), any_wide_set(), any_redis_set()],
         any::<prop::sample::Index>(),
         any::<bool>(),
     )
-        .prop_map(|(set, which, counts)| {
-            let own: Vec<Actor> = set.context().vector().map(|(actor, _)| actor.base()).collect();
-            let counting = (counts && !own.is_empty()).then(|| own[which.index(own.len())]);
-            Record { set, counting }
+        .prop_map(|(set, index, has_actor)| {
+            let actors: Vec<Actor> =
+                set.context().vector().map(|(actor, _)| actor.base()).collect();
+            let current_actor =
+                (has_actor && !actors.is_empty()).then(|| actors[index.index(actors.len())]);
+            Record { set, current_actor }
         })
 }
 
-/// Either the bytes are refused, or they are exactly what would be written for what was read.
-pub(super) fn refused_or_canonical(bytes: &[u8]) {
+/// Asserts that the bytes either fail to decode, or re-encode to exactly the same bytes.
+pub(super) fn assert_rejected_or_canonical(bytes: &[u8]) {
     if let Ok(record) = Record::decode(bytes) {
         assert_eq!(record.encode(), bytes);
     }
@@ -55,26 +60,26 @@ pub(super) fn refused_or_canonical(bytes: &[u8]) {
 
 proptest! {
     #[test]
-    fn records_come_back(record in any_record()) {
+    fn records_round_trip(record in any_record()) {
         let bytes = record.encode();
         prop_assert_eq!(&Record::decode(&bytes).unwrap(), &record);
         prop_assert_eq!(&Record::decode_shared(&bytes.into()).unwrap(), &record);
         let digest = (!record.set.is_empty()).then(|| record.set.digest());
         let stored = record.encode();
         let stored = Record::set_bytes(&stored).filter(|set| !Record::is_empty_set(set));
-        prop_assert_eq!(stored.map(crate::version::Digest::of), digest);
+        prop_assert_eq!(stored.map(crate::version::Digest::from_encoded), digest);
         let bytes = record.set.encode();
         prop_assert_eq!(&SiblingSet::decode(&bytes).unwrap(), &record.set);
         prop_assert_eq!(&SiblingSet::decode_shared(&bytes.into()).unwrap(), &record.set);
     }
 
     #[test]
-    fn digests_tell_sets_apart(a in any_set(), b in any_set()) {
+    fn digests_distinguish_sets(a in any_set(), b in any_set()) {
         prop_assert_eq!(a == b, a.digest() == b.digest());
     }
 
     #[test]
-    fn every_truncation_is_refused(record in any_record()) {
+    fn truncated_records_are_rejected(record in any_record()) {
         let bytes = record.encode();
         for length in 0..bytes.len() {
             prop_assert!(Record::decode(&bytes[..length]).is_err());
@@ -82,53 +87,53 @@ proptest! {
     }
 
     #[test]
-    fn mutations_never_panic_and_never_make_a_second_form(
+    fn mutated_records_are_rejected_or_canonical(
         record in any_record(),
         edits in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>(), 0..4u8), 1..6),
     ) {
         let mut bytes = record.encode();
-        for (place, byte, kind) in edits {
-            let place = place.index(bytes.len());
+        for (offset, byte, kind) in edits {
+            let offset = offset.index(bytes.len());
             match kind {
-                0 => bytes[place] = byte,
-                1 => bytes[place] ^= 1 << (byte % 8),
-                2 => bytes.insert(place, byte),
-                _ if bytes.len() > 1 => { bytes.remove(place); }
+                0 => bytes[offset] = byte,
+                1 => bytes[offset] ^= 1 << (byte % 8),
+                2 => bytes.insert(offset, byte),
+                _ if bytes.len() > 1 => { bytes.remove(offset); }
                 _ => {}
             }
-            refused_or_canonical(&bytes);
+            assert_rejected_or_canonical(&bytes);
         }
     }
 
     #[test]
     fn garbage_never_panics(mut bytes in prop::collection::vec(any::<u8>(), 0..200)) {
-        refused_or_canonical(&bytes);
+        assert_rejected_or_canonical(&bytes);
         for start in [&[RECORD_VERSION, 0, SET_VERSION][..], &[RECORD_VERSION, 1], &[SET_VERSION], &[TABLE_VERSION]] {
             bytes.splice(..0, start.iter().copied());
-            refused_or_canonical(&bytes);
+            assert_rejected_or_canonical(&bytes);
         }
     }
 }
 
 #[test]
-fn the_layout_of_version_1_stays_as_it_is() {
+fn layout_version_1_is_frozen() {
     let dot = Actor { tag: 0x0102_0304_0506_0708, serial: 300 }.dot(2);
-    let lonely = Actor { tag: 9, serial: 0 }.dot(4);
+    let cloud_dot = Actor { tag: 9, serial: 0 }.dot(4);
     let sibling = Sibling {
-        stamp: Stamp(0x1122),
+        timestamp: Timestamp(0x1122),
         expires_ms: Some(128),
         payload: Payload::Value { bytes: "abc".into(), content_type: Some("t/p".into()) },
     };
-    let mut context = Context::from_iter([dot.actor.dot(1), dot, lonely]);
-    context.insert(lonely);
+    let mut context = Context::from_iter([dot.actor.dot(1), dot, cloud_dot]);
+    context.insert(cloud_dot);
     let set = SiblingSet::from_parts(context, vec![(dot, sibling)].into()).unwrap();
-    let record = Record { set, counting: Some(dot.actor) };
+    let record = Record { set, current_actor: Some(dot.actor) };
     let expected = [
-        &[1, 1, 1, 2, 3, 4, 5, 6, 7, 8, 0xac, 2][..], // record 1, counting on tag.300
-        &[1, 1, 1, 2, 3, 4, 5, 6, 7, 8, 0xac, 2, 2],  // set 1, one vector row: tag.300 up to 2
-        &[1, 0, 0, 0, 0, 0, 0, 0, 9, 0, 4],           // one cloud dot: 9.0:4
+        &[1, 1, 1, 2, 3, 4, 5, 6, 7, 8, 0xac, 2][..], // record 1, current actor tag.300
+        &[1, 1, 1, 2, 3, 4, 5, 6, 7, 8, 0xac, 2, 2],  // set version 1, vector: tag.300 up to 2
+        &[1, 0, 0, 0, 0, 0, 0, 0, 9, 0, 4],           // one dot after a gap: 9.0:4
         &[1, 1, 2, 3, 4, 5, 6, 7, 8, 0xac, 2, 2],     // one sibling: tag.300:2
-        &[0, 0, 0, 0, 0, 0, 0x11, 0x22, 7, 0x80, 1],  // stamp, all flags, expiry 128
+        &[0, 0, 0, 0, 0, 0, 0x11, 0x22, 7, 0x80, 1],  // timestamp, all flags, expiry 128
         &[3, b't', b'/', b'p', 3, b'a', b'b', b'c'],
     ]
     .concat();
@@ -136,64 +141,69 @@ fn the_layout_of_version_1_stays_as_it_is() {
 }
 
 #[test]
-fn the_layout_of_version_3_stays_as_it_is() {
-    let own = Actor { tag: 0x0102_0304_0506_0708, serial: 300 };
-    let (field, dot) = (Payload::Field { name: "f".into(), value: "abc".into() }, own.dot(2));
-    let sibling = Sibling { stamp: Stamp(0x1122), expires_ms: None, payload: field };
-    let mut context = Context::from_iter([own.dot(1), dot]);
-    context.insert_run(own.on_lane(1).dot(1), 5);
-    context.insert_run(own.on_lane(1).dot(8), 1_000);
-    let mut counts = Counts::new();
-    let of = Counter { field: Some("g".into()), down: true };
-    counts.add(counter::Run { first: own.on_lane(1).dot(9), last: 1_000, of: &of });
+fn layout_version_3_is_frozen() {
+    let actor = Actor { tag: 0x0102_0304_0506_0708, serial: 300 };
+    let (field, dot) = (Payload::Field { name: "f".into(), value: "abc".into() }, actor.dot(2));
+    let sibling = Sibling { timestamp: Timestamp(0x1122), expires_ms: None, payload: field };
+    let mut context = Context::from_iter([actor.dot(1), dot]);
+    context.insert_run(actor.on_lane(1).dot(1), 5);
+    context.insert_run(actor.on_lane(1).dot(8), 1_000);
+    let mut increments = Increments::new();
+    let counter = Counter { field: Some("g".into()), down: true };
+    increments.add(counter::IncrementRun {
+        first: actor.on_lane(1).dot(9),
+        last: 1_000,
+        counter: &counter,
+    });
     let set = SiblingSet::from_parts(context, vec![(dot, sibling)].into()).unwrap();
-    let set = set.with_counts(counts).unwrap();
+    let set = set.with_increments(increments).unwrap();
     let expected = [
-        &[3, 2][..],                                             // set 3, two rows
+        &[3, 2][..],                                 // set version 3, two actors
         &[1, 2, 3, 4, 5, 6, 7, 8, 0, 0xac, 2, 2, 0], // tag, lane 0, serial 300, up to 2, no runs
-        &[1, 2, 3, 4, 5, 6, 7, 8, 1, 0xac, 2, 5, 1, 2, 0xe0, 7], // lane 1, up to 5, a run: 8 to 1,000
-        &[1, 0, 2, 0, 0, 0, 0, 0, 0, 0x11, 0x22, 33], // one sibling: place 0, dot 2, stamp, field
+        // lane 1, up to 5, a run: 8 to 1,000
+        &[1, 2, 3, 4, 5, 6, 7, 8, 1, 0xac, 2, 5, 1, 2, 0xe0, 7],
+        &[1, 0, 2, 0, 0, 0, 0, 0, 0, 0x11, 0x22, 33], // one field: actor 0, count 2
         &[1, b'f', 3, b'a', b'b', b'c'],
-        &[1, 1, 9, 0xdf, 7, 3, 1, b'g'], // one run: place 1, 9 and 991 more, down, of g
+        &[1, 1, 9, 0xdf, 7, 3, 1, b'g'], // one run: actor 1, 9 + 991, down, field g
     ]
     .concat();
     assert_eq!(set.encode(), expected);
     assert_eq!(SiblingSet::decode(&expected), Ok(set));
 }
 
-/// Changes one byte of a record with one dot of an actor and one sibling.
-fn edited(place: usize, byte: u8) -> Result<Record, CodecError> {
+/// Changes one byte of a record with a single sibling, and decodes the result.
+fn decode_edited(offset: usize, byte: u8) -> Result<Record, CodecError> {
     let dot = actor(1).dot(1);
-    let set = SiblingSet::delta(Context::new(), dot, Sibling::value(Stamp(1), "abc"));
-    let mut bytes = Record { set, counting: None }.encode();
-    bytes[place] = byte;
+    let set = SiblingSet::delta(Context::new(), dot, Sibling::value(Timestamp(1), "abc"));
+    let mut bytes = Record { set, current_actor: None }.encode();
+    bytes[offset] = byte;
     Record::decode(&bytes)
 }
 
 #[test]
-fn refusals_say_what_is_wrong() {
-    assert!(edited(0, RECORD_VERSION).is_ok());
-    let unknown = edited(0, 7).unwrap_err();
+fn decode_errors_name_the_problem() {
+    assert!(decode_edited(0, RECORD_VERSION).is_ok());
+    let unknown = decode_edited(0, 7).unwrap_err();
     assert_eq!(
         unknown.to_string(),
         "stored record has version 7, but this node supports only version 1"
     );
-    let unknown = edited(2, 6).unwrap_err();
-    assert_eq!(unknown, CodecError::UnknownVersion { what: "set", found: 6, known: 5 });
+    let unknown = decode_edited(2, 6).unwrap_err();
+    assert_eq!(unknown, CodecError::UnknownVersion { item: "set", found: 6, known: 5 });
     let unneeded = "a record uses a newer format version than it needs";
-    assert_eq!(edited(2, 2), Err(CodecError::NotCanonical(unneeded)));
-    assert_eq!(edited(1, 2), Err(CodecError::NotCanonical("a record has unknown flags")));
-    assert_eq!(edited(3, 100), Err(CodecError::Truncated("the version vector")));
-    assert_eq!(edited(3, 0), Err(CodecError::NotCanonical("trailing bytes")));
+    assert_eq!(decode_edited(2, 2), Err(CodecError::NotCanonical(unneeded)));
+    assert_eq!(decode_edited(1, 2), Err(CodecError::NotCanonical("a record has unknown flags")));
+    assert_eq!(decode_edited(3, 100), Err(CodecError::Truncated("the version vector")));
+    assert_eq!(decode_edited(3, 0), Err(CodecError::NotCanonical("trailing bytes")));
     assert_eq!(
         Record::decode(&[]),
         Err(CodecError::Truncated("stored record")),
-        "nothing is not an empty record"
+        "empty input is not an empty record"
     );
 }
 
 #[test]
-fn a_second_form_of_the_same_set_is_refused() {
+fn non_canonical_encodings_are_rejected() {
     let row = |count: u8| [0, 0, 0, 0, 0, 0, 0, 1, 0, count];
     let bytes = |vector: &[[u8; 10]], cloud: &[[u8; 10]]| {
         let mut out = vec![SET_VERSION, vector.len() as u8];
@@ -234,67 +244,67 @@ fn token_of(context: &Context) -> String {
     Token::encode(&KEY, cluster(), 42, context).unwrap()
 }
 
-fn taken(token: &str) -> Result<Context, TokenError> {
+fn decode_token(token: &str) -> Result<Context, TokenError> {
     Token::decode(&KEY, cluster(), 42, token)
 }
 
-/// Clients keep tokens across upgrades. This one was put together from the layout, with the HMAC of Python.
+/// Clients keep tokens across upgrades. This one was built by hand, using Python's HMAC.
 #[test]
-fn a_token_is_what_its_layout_says() {
+fn token_layout_is_frozen() {
     let token = "AQMDAwMDAwMDAwMDAwMDAwMAAAAAAAAAKgEAAAAAAAAABQYBAEbGPFq_NCOZzqFNXPJ183w";
     let mut context = Context::new();
     context.insert(Actor { tag: 5, serial: 6 }.dot(1));
     assert_eq!(token_of(&context), token);
-    assert_eq!(taken(token), Ok(context));
+    assert_eq!(decode_token(token), Ok(context));
 }
 
 proptest! {
     #[test]
-    fn tokens_come_back(context in prop_oneof![
+    fn tokens_round_trip(context in prop_oneof![
         any_context(),
         any_wide_set().prop_map(|set| set.context().clone()),
-        any_parts().prop_map(|set| set.context().clone()),
+        any_redis_set().prop_map(|set| set.context().clone()),
     ]) {
-        prop_assert_eq!(taken(&token_of(&context)), Ok(context));
+        prop_assert_eq!(decode_token(&token_of(&context)), Ok(context));
     }
 
     #[test]
-    fn every_changed_token_is_refused(context in any_context()) {
+    fn altered_tokens_are_rejected(context in any_context()) {
         let token = token_of(&context);
-        for place in 0..token.len() {
-            prop_assert!(taken(&token[..place]).is_err(), "cut at {}", place);
+        for offset in 0..token.len() {
+            prop_assert!(decode_token(&token[..offset]).is_err(), "cut at {}", offset);
             for other in b"Aa0-_=Zz9 " {
                 let mut bytes = token.clone().into_bytes();
-                bytes[place] = *other;
+                bytes[offset] = *other;
                 let altered = String::from_utf8(bytes).unwrap();
-                prop_assert!(altered == token || taken(&altered).is_err(), "{}", altered);
+                prop_assert!(altered == token || decode_token(&altered).is_err(), "{}", altered);
             }
         }
         for more in ["A", "="] {
-            prop_assert!(taken(&(token.clone() + more)).is_err());
+            prop_assert!(decode_token(&(token.clone() + more)).is_err());
         }
     }
 }
 
 #[test]
-fn a_token_says_why_it_is_refused() {
+fn token_errors_name_the_problem() {
     let token = token_of(&Context::from_iter([actor(1).dot(1)]));
     let elsewhere = ClusterId::from_bytes([4; 16]);
     assert_eq!(Token::decode(&KEY, elsewhere, 42, &token), Err(TokenError::Foreign));
     assert_eq!(Token::decode(&KEY, cluster(), 43, &token), Err(TokenError::WrongKey));
     let other_secret = TokenKey::new([8; 32]);
     assert_eq!(Token::decode(&other_secret, cluster(), 42, &token), Err(TokenError::BadMac));
-    assert_eq!(taken("not a token"), Err(TokenError::Malformed));
-    assert_eq!(taken(""), Err(TokenError::Malformed));
-    assert_eq!(taken("AQ"), Err(TokenError::Malformed));
-    assert_eq!(taken("Aw"), Err(TokenError::UnknownVersion(3)));
+    assert_eq!(decode_token("not a token"), Err(TokenError::Malformed));
+    assert_eq!(decode_token(""), Err(TokenError::Malformed));
+    assert_eq!(decode_token("AQ"), Err(TokenError::Malformed));
+    assert_eq!(decode_token("Aw"), Err(TokenError::UnknownVersion(3)));
     let long = "A".repeat(TOKEN_HEADER_MAX_BYTES + 1);
-    assert_eq!(taken(&long), Err(TokenError::TooLarge(long.len())));
+    assert_eq!(decode_token(&long), Err(TokenError::TooLarge(long.len())));
     assert_eq!(format!("{:?}", *KEY), "TokenKey(..)");
 }
 
 #[test]
-fn a_token_too_large_for_its_header_is_not_issued() {
+fn token_too_large_for_its_header_is_not_issued() {
     let rows = |count: u64| (0..count).map(|tag| Actor { tag, serial: 1 }.dot(1)).collect();
     assert!(Token::encode(&KEY, cluster(), 1, &rows(4_900)).is_ok());
     let refused = Token::encode(&KEY, cluster(), 1, &rows(5_000));

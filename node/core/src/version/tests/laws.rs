@@ -1,4 +1,4 @@
-//! Laws of contexts and of the merge: exhaustively over small sets, by chance over larger ones.
+//! Tests the laws of contexts and merging: exhaustively for a few dots, and randomly for more.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +6,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// Four dots of two actors: enough for holes, and for every case of the merge.
+/// Four dots of two actors: enough for gaps, and for every case of the merge.
 fn four_dots() -> [Dot; 4] {
     [actor(0).dot(1), actor(0).dot(2), actor(0).dot(3), actor(1).dot(2)]
 }
@@ -16,12 +16,12 @@ fn context_of(bits: usize) -> Context {
     (0..4).filter(|i| bits >> i & 1 == 1).map(|i| dots[i]).collect()
 }
 
-/// Every set over four dots: each is unheard of, superseded or held, which makes 81.
+/// All 81 sibling sets over four dots, each of which is unknown, superseded or present.
 fn every_small_set() -> Vec<SiblingSet> {
     let mut sets = Vec::new();
     for context in 0..16usize {
-        for held in (0..16).filter(|held| held & !context == 0) {
-            let siblings = context_of(held);
+        for stored in (0..16).filter(|stored| stored & !context == 0) {
+            let siblings = context_of(stored);
             let dots = four_dots().into_iter().filter(|dot| siblings.covers(dot));
             let siblings = dots.map(|dot| (dot, sibling_of(dot))).collect();
             sets.push(SiblingSet::from_parts(context_of(context), siblings).unwrap());
@@ -48,10 +48,10 @@ fn merge_laws_hold_for_every_three_small_sets() {
     }
 }
 
-/// Writing in place removes what the client saw, adds the sibling and its dot. That equals merging
-/// the delta only if the client's context is joined into the stored one as well.
+/// Writing in place removes the siblings that the client saw, and adds the new sibling and its dot.
+/// That equals merging the delta only if the client's context is also joined into the stored one.
 #[test]
-fn writing_in_place_is_merging_the_delta_if_the_context_joins() {
+fn direct_write_equals_delta_merge_if_contexts_join() {
     let new = actor(3).dot(1);
     let (mut cases, mut differ_without_join) = (0, 0);
     for set in every_small_set() {
@@ -74,7 +74,7 @@ fn writing_in_place_is_merging_the_delta_if_the_context_joins() {
 
 proptest! {
     #[test]
-    fn a_context_is_the_set_of_its_dots(
+    fn context_behaves_like_a_set_of_dots(
         dots in prop::collection::vec(any_dot(), 0..20),
         others in prop::collection::vec(any_dot(), 0..20),
         shuffled in any::<prop::sample::Index>(),
@@ -86,7 +86,7 @@ proptest! {
             rotated.rotate_left(shuffled.index(dots.len()));
             rotated.reverse();
         }
-        prop_assert_eq!(&context, &rotated.into_iter().collect(), "any order, one form");
+        prop_assert_eq!(&context, &rotated.into_iter().collect(), "insertion order does not matter");
 
         let universe = || (0..4).flat_map(|a| (1..=7).map(move |count| actor(a).dot(count)));
         for dot in universe() {
@@ -122,7 +122,7 @@ proptest! {
     }
 
     #[test]
-    fn merge_in_tells_whether_it_changed_anything(a in any_set(), b in any_set()) {
+    fn merge_in_reports_whether_it_changed_anything(a in any_set(), b in any_set()) {
         let mut merged = a.clone();
         let changed = merged.merge_in(&b);
         prop_assert_eq!(changed, merged != a);
@@ -131,7 +131,7 @@ proptest! {
 }
 
 #[test]
-fn a_set_never_holds_a_sibling_outside_its_context() {
+fn set_rejects_a_sibling_outside_its_context() {
     let dot = actor(0).dot(2);
     let siblings = BTreeMap::from([(dot, sibling_of(dot))]);
     let context = Context::from_iter([actor(0).dot(1)]);

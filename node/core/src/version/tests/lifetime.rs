@@ -1,10 +1,10 @@
-//! Summaries, freed values and incarnations, on arbitrary sets.
+//! Property tests of record summaries, the freeing of expired values, and bucket incarnations.
 
 use super::*;
 
-/// Of any layout and incarnation, and possibly freed.
+/// Generates sibling sets of any layout and incarnation, some with freed values.
 fn any_stored() -> impl Strategy<Value = SiblingSet> {
-    (prop_oneof![any_set(), any_parts()], 0..3u64, 0..6_000u64).prop_map(
+    (prop_oneof![any_set(), any_redis_set()], 0..3u64, 0..6_000u64).prop_map(
         |(mut set, incarnation, cutoff_ms)| {
             set.free_expired(cutoff_ms);
             set.in_incarnation(incarnation * 100)
@@ -16,9 +16,9 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 3_000, rng_seed: prop::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
     #[test]
-    fn a_summary_agrees_with_reads(set in any_stored(), now_ms in (15..50u64).prop_map(|n| n * 100)) {
-        let summary = Summary::of(&Record::merged(set.clone()).encode());
-        let now = Visible::Until { expires_ms: now_ms, ttl_ms: u64::MAX };
+    fn summary_agrees_with_reads(set in any_stored(), now_ms in (15..50u64).prop_map(|n| n * 100)) {
+        let summary = RecordSummary::from_record(&Record::from_set(set.clone()).encode());
+        let now = Visibility::Until { expires_ms: now_ms, ttl_ms: u64::MAX };
         prop_assert_eq!(summary.incarnation, set.incarnation());
         prop_assert_eq!(summary.latest > now, set.latest(now_ms).is_some());
         prop_assert_eq!(summary.any > now, !set.view(now_ms).groups.is_empty());
@@ -29,14 +29,14 @@ proptest! {
         let mut freed = set.clone();
         prop_assert_eq!(freed.free_expired(cutoff_ms), freed.differs_by_freeing(&set));
         prop_assert_eq!(freed.latest(cutoff_ms), set.latest(cutoff_ms));
-        prop_assert_eq!(freed.has_parts(), set.has_parts());
+        prop_assert_eq!(freed.has_elements(), set.has_elements());
         prop_assert_eq!(&freed.merge(&set), &set);
-        prop_assert_eq!(set.shape().filled(&[freed, set.clone()]), Some(set));
+        prop_assert_eq!(set.shape().with_values(&[freed, set.clone()]), Some(set));
     }
 
     #[test]
-    fn merge_laws_and_encoding_hold(a in any_parts(), b in any_parts(), c in any_parts(), how in any::<[(bool, bool); 3]>()) {
-        let [a, b, c] = [(a, how[0]), (b, how[1]), (c, how[2])].map(|(mut set, (free, cleared))| {
+    fn merge_laws_and_encoding_hold(a in any_redis_set(), b in any_redis_set(), c in any_redis_set(), variants in any::<[(bool, bool); 3]>()) {
+        let [a, b, c] = [(a, variants[0]), (b, variants[1]), (c, variants[2])].map(|(mut set, (free, cleared))| {
             set.free_expired(if free { 5_000 } else { 0 });
             set.in_incarnation(if cleared { 300 } else { 0 })
         });
@@ -48,7 +48,7 @@ proptest! {
 }
 
 #[test]
-fn the_envelope_is_frozen_and_canonical() {
+fn envelope_is_frozen_and_canonical() {
     assert_eq!(SiblingSet::new().in_incarnation(300).encode(), [4, 1, 0xac, 2, 1, 0, 0, 0]);
     let (empty, unknown) = ([4, 0, 1, 0, 0, 0], [4, 5, 7, 1, 0, 0, 0]);
     for bad in [&[4, 1, 0, 1, 0, 0, 0][..], &empty, &unknown, &[4, 1, 7, 4, 1, 7, 1, 0, 0, 0]] {
@@ -57,13 +57,13 @@ fn the_envelope_is_frozen_and_canonical() {
 }
 
 #[test]
-fn no_dot_is_used_again_in_a_new_incarnation() {
-    let (minter, value) = (Minter::new(1), |text| Sibling::value(Stamp(1), text));
-    let old = minter.mint(None, &Context::new(), value("old")).unwrap();
+fn dots_are_not_reused_in_a_new_incarnation() {
+    let (allocator, value) = (DotAllocator::new(1), |text| Sibling::value(Timestamp(1), text));
+    let old = allocator.write(None, &Context::new(), value("old")).unwrap();
     let other =
         SiblingSet::delta(Context::new(), actor(0).dot(1), value("other")).in_incarnation(7);
-    let (record, _) = minter.accept(Some(old.record), &other).unwrap();
-    let new = minter.mint(Some(record), &Context::new(), value("new")).unwrap();
+    let (record, _) = allocator.accept(Some(old.record), &other).unwrap();
+    let new = allocator.write(Some(record), &Context::new(), value("new")).unwrap();
     assert_ne!(
         new.dot, old.dot,
         "a causal context from before the clear would cover the new value"

@@ -1,11 +1,12 @@
-//! Sets with a register: the laws of the merge, canonical bytes, and what reads those bytes in place.
+//! Tests sibling sets with a Paxos register: merge laws, canonical encoding, and the functions that
+//! read encoded records in place.
 
 use super::super::register::RECEIPTS_MAX;
-use super::encoding::refused_or_canonical;
+use super::encoding::assert_rejected_or_canonical;
 use super::excerpts::any_hash;
 use super::*;
 
-/// Of few values, so that ballots are often equal; some take many bytes.
+/// Generates ballots from few values, so that they are often equal. Some have long encodings.
 fn any_ballot() -> impl Strategy<Value = Ballot> {
     let number = || prop::sample::select(&[0, 1, u64::MAX][..]);
     (number(), number(), number()).prop_map(|(version, round, proposer)| Ballot {
@@ -17,7 +18,7 @@ fn any_ballot() -> impl Strategy<Value = Ballot> {
 
 fn any_register() -> impl Strategy<Value = Register> {
     let receipts = prop::collection::btree_set(any_ballot(), 0..=RECEIPTS_MAX);
-    (any_ballot(), 0..3u64, receipts, prop::option::of(any_parts())).prop_map(
+    (any_ballot(), 0..3u64, receipts, prop::option::of(any_redis_set())).prop_map(
         |(ballot, count, receipts, open)| Register {
             ballot,
             last: actor(7).dot(count),
@@ -27,7 +28,7 @@ fn any_register() -> impl Strategy<Value = Register> {
     )
 }
 
-/// Of any layout, mostly with a register, sometimes after a clear.
+/// Generates sibling sets of any layout, mostly with a register, some from a cleared bucket.
 fn any_registered() -> impl Strategy<Value = SiblingSet> {
     let set = prop_oneof![Just(SiblingSet::new()), any_set(), any_hash()];
     (set, prop::option::weighted(0.8, any_register()), prop::bool::weighted(0.2)).prop_map(
@@ -49,7 +50,7 @@ proptest! {
     }
 
     #[test]
-    fn a_merge_keeps_the_higher_ballot_and_then_the_commit(a in any_register(), b in any_register()) {
+    fn merge_prefers_the_higher_ballot_then_the_commit(a in any_register(), b in any_register()) {
         let holding = |register: &Register| SiblingSet::new().with_register(Some(register.clone()));
         let merged = holding(&a).merge(&holding(&b));
         let rank = |register: &Register| (register.ballot, register.open.is_none());
@@ -58,34 +59,34 @@ proptest! {
     }
 
     #[test]
-    fn records_come_back_and_no_prefix_does(set in any_registered()) {
-        let counting = set.context().vector().next().map(|(actor, _)| actor.base());
-        let record = Record { set, counting };
+    fn records_round_trip_and_truncations_are_rejected(set in any_registered()) {
+        let current_actor = set.context().vector().next().map(|(actor, _)| actor.base());
+        let record = Record { set, current_actor };
         let bytes = record.encode();
         prop_assert_eq!(&Record::decode(&bytes).unwrap(), &record);
         prop_assert_eq!(&Record::decode_shared(&bytes.clone().into()).unwrap(), &record);
         let set: Bytes = record.set.encode().into();
         prop_assert_eq!(Record::set_bytes(&bytes), Some(&set[..]));
-        prop_assert_eq!(&LazySet::of(&set).unwrap().whole().unwrap(), &record.set);
+        prop_assert_eq!(&LazySet::from_bytes(&set).unwrap().decode().unwrap(), &record.set);
         for length in 0..bytes.len() {
             prop_assert!(Record::decode(&bytes[..length]).is_err());
         }
     }
 
     #[test]
-    fn mutations_never_panic_and_never_make_a_second_form(
+    fn mutated_records_are_rejected_or_canonical(
         set in any_registered(),
         edits in prop::collection::vec((0..120usize, any::<u8>(), any::<bool>()), 1..6),
     ) {
-        let mut bytes = Record::merged(set).encode();
-        for (place, byte, flips) in edits {
-            let place = place % bytes.len();
+        let mut bytes = Record::from_set(set).encode();
+        for (offset, byte, flips) in edits {
+            let offset = offset % bytes.len();
             match flips {
-                true => bytes[place] ^= 1 << (byte % 8),
-                false => bytes.insert(place, byte),
+                true => bytes[offset] ^= 1 << (byte % 8),
+                false => bytes.insert(offset, byte),
             }
-            refused_or_canonical(&bytes);
-            let (accepted, _) = (Record::accepted(&bytes), Summary::of(&bytes));
+            assert_rejected_or_canonical(&bytes);
+            let (accepted, _) = (Record::accepted_ballot(&bytes), RecordSummary::from_record(&bytes));
             if let Ok(record) = Record::decode(&bytes) {
                 prop_assert_eq!(accepted, Ok(record.set.register().map(|register| register.ballot)));
             }
@@ -93,33 +94,33 @@ proptest! {
     }
 
     #[test]
-    fn readers_in_place_pass_over_the_register(set in any_registered()) {
-        let bytes = Record::merged(set.clone()).encode();
-        let bare = Record::merged(set.clone().with_register(None)).encode();
-        prop_assert_eq!(Record::accepted(&bytes), Ok(set.register().map(|register| register.ballot)));
-        prop_assert_eq!(Record::accepted(&bare), Ok(None));
+    fn header_readers_skip_the_register(set in any_registered()) {
+        let bytes = Record::from_set(set.clone()).encode();
+        let bare = Record::from_set(set.clone().with_register(None)).encode();
+        prop_assert_eq!(Record::accepted_ballot(&bytes), Ok(set.register().map(|register| register.ballot)));
+        prop_assert_eq!(Record::accepted_ballot(&bare), Ok(None));
         prop_assert_eq!(Record::incarnation(&bytes), Some(set.incarnation()));
-        prop_assert_eq!(Summary::of(&bytes), Summary::of(&bare));
+        prop_assert_eq!(RecordSummary::from_record(&bytes), RecordSummary::from_record(&bare));
         prop_assert!(set.register().is_none() || !Record::is_empty_set(&set.encode()));
     }
 
     #[test]
-    fn an_excerpt_merges_as_the_whole_does(set in any_registered(), delta in any_registered()) {
+    fn excerpt_merges_like_the_full_set(set in any_registered(), delta in any_registered()) {
         let delta = delta.in_incarnation(set.incarnation());
-        let (stored, merged) = (Record::merged(set.clone()).encode(), set.merge(&delta));
+        let (stored, merged) = (Record::from_set(set.clone()).encode(), set.merge(&delta));
         let (mut excerpt, omitted) = Record::excerpt(&stored, delta.context()).unwrap();
         prop_assert_eq!(excerpt.set.register(), set.register());
         prop_assert_eq!(excerpt.set.merge_in(&delta), merged != set);
-        prop_assert_eq!(excerpt.encode_with(&omitted), Record::merged(merged).encode());
+        prop_assert_eq!(excerpt.encode_with(&omitted), Record::from_set(merged).encode());
     }
 
     #[test]
-    fn folding_keeps_the_register_and_waits_for_an_open_proposal(register in any_register()) {
+    fn pruning_keeps_the_register_and_skips_open_proposals(register in any_register()) {
         let row = [actor(0).dot(1)];
         let set = SiblingSet::from_parts(row.into_iter().collect(), SortedMap::new()).unwrap();
-        let folded = Minter::new(1).fold(Record::merged(set.with_register(Some(register.clone()))), &row);
+        let pruned = DotAllocator::new(1).prune_rows(Record::from_set(set.with_register(Some(register.clone()))), &row);
         let expected = register.open.is_none().then(|| SiblingSet::new().with_register(Some(register)));
-        prop_assert_eq!(folded.map(|record| record.set), expected);
+        prop_assert_eq!(pruned.map(|record| record.set), expected);
     }
 }
 
@@ -130,20 +131,20 @@ fn register(rounds: impl IntoIterator<Item = u64>, open: Option<Bytes>) -> Sibli
 }
 
 #[test]
-fn the_layout_of_a_register_stays_as_it_is() {
+fn register_layout_is_frozen() {
     let expected: &[&[u8]] = &[
         &[4, 2],                                  // an envelope with a register
         &[1, 0xac, 2, 0, 0, 0, 0, 0, 0, 0, 0x0b], // its ballot
         &[0, 0, 0, 0, 0, 0, 0, 0xa1, 1, 2],       // the last dot
         &[1, 1, 7, 0, 0, 0, 0, 0, 0, 0, 0x0b],    // one receipt
-        &[1, 4, 1, 0, 0, 0],                      // an empty set is proposed
-        &[1, 0, 0, 0],                            // and held
+        &[1, 4, 1, 0, 0, 0],                      // the proposal: an empty sibling set
+        &[1, 0, 0, 0],                            // the key's sibling set, also empty
     ];
     assert_eq!(register([7], Some(SiblingSet::new().encode().into())).encode(), expected.concat());
 }
 
 #[test]
-fn receipts_must_rise_and_are_bounded() {
+fn receipts_must_be_sorted_and_bounded() {
     let decodes = |rounds: Vec<u64>| SiblingSet::decode(&register(rounds, None).encode()).is_ok();
     assert!(decodes((0..RECEIPTS_MAX as u64).collect()));
     assert!(!decodes((0..=RECEIPTS_MAX as u64).collect()));

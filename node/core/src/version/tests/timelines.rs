@@ -1,31 +1,31 @@
-//! Timelines: their layout, records from before they existed, and replicas that miss writes.
+//! Tests timelines: their layout, records written without one, and replicas that miss writes.
 
-use super::keyed::step;
+use super::commands::command;
 use super::*;
 use crate::version::timeline::{LaneTimes, PastExpiry, TtlDetails};
 
-/// Over the universe of [`any_parts`].
+/// Generates timelines over the universe of [`any_redis_set`].
 pub(super) fn any_timeline() -> impl Strategy<Value = Timeline> {
     let time = || (0..9u64).prop_map(|seconds| seconds * 1_000);
     let lane = || (0..2u64, 0..4u16).prop_map(|(number, lane)| actor(number).on_lane(lane));
     let lanes = prop::collection::vec((lane(), time(), 0..3u64), 0..4);
     let seen = prop::collection::vec((lane(), 1..9u64), 0..3);
     let ttls = prop::collection::vec((any_dot(), prop::option::of(time()), seen), 0..30);
-    (time(), time(), lanes, ttls).prop_map(|(at_ms, stamp_ms, lanes, ttls)| {
+    (time(), time(), lanes, ttls).prop_map(|(at_ms, timestamp_ms, lanes, ttls)| {
         let lane =
             |(lane, written_ms, expired_count)| (lane, LaneTimes { written_ms, expired_count });
         let ttl = |(dot, since_ms, seen): (_, _, Vec<_>)| {
             (dot, TtlDetails { since_ms, seen: seen.into() })
         };
         let is_ttl_change = |(dot, since_ms, _): &(Dot, Option<u64>, _)| {
-            let is_change = |one: Sibling| {
-                one.payload == Payload::Life && *since_ms <= Some(one.stamp.millis())
+            let is_change = |sibling: Sibling| {
+                sibling.payload == Payload::Ttl && *since_ms <= Some(sibling.timestamp.millis())
             };
-            dot.actor.serial < 2 && part_of(*dot).is_ok_and(is_change)
+            dot.actor.serial < 2 && redis_entry_of(*dot).is_ok_and(is_change)
         };
         Timeline {
             last_expiry: (at_ms > 0)
-                .then_some(PastExpiry { at_ms, stamp: Stamp::from_millis(stamp_ms) }),
+                .then_some(PastExpiry { at_ms, timestamp: Timestamp::from_millis(timestamp_ms) }),
             atomic_from_ms: 0,
             lanes: lanes.into_iter().map(lane).collect(),
             ttls: ttls.into_iter().filter(is_ttl_change).map(ttl).collect(),
@@ -33,39 +33,45 @@ pub(super) fn any_timeline() -> impl Strategy<Value = Timeline> {
     })
 }
 
-/// One node, whose writes have a timeline or not.
-struct Writer(Minter, Record, bool);
+/// A single node. The flag selects whether its writes have a timeline.
+struct Writer(DotAllocator, Record, bool);
 
 impl Writer {
     fn new(tag: u64, is_timed: bool) -> Self {
-        Self(Minter::new(tag), Record::default(), is_timed)
+        Self(DotAllocator::new(tag), Record::default(), is_timed)
     }
 
-    /// Returns what is sent to the other replicas.
-    fn write(&mut self, now_ms: u64, what: What) -> SiblingSet {
-        let mut key = Key::of(&self.1.set, now_ms);
-        assert!(key.take(&step(what, Only::Always)).done);
-        let Change { covers, leaves, counts, above, timing } = key.change(&self.1.set).unwrap();
-        let stamp = Stamp::from_millis(now_ms).max(above.next());
-        let siblings = leaves.into_iter().map(|leaf| leaf.sibling(stamp));
-        let minted = self.0.mint_exactly(Some(self.1.clone()), (&covers, &[]), siblings, &counts);
-        let minted = if self.2 { minted.unwrap().timed(timing, stamp) } else { minted.unwrap() };
-        self.1 = minted.record;
-        minted.delta
+    /// Runs `op`, and returns the delta for the other replicas.
+    fn write(&mut self, now_ms: u64, op: KeyOp) -> SiblingSet {
+        let mut key = RedisKey::from_set(&self.1.set, now_ms);
+        assert!(key.apply(&command(op, Condition::Always)).applied);
+        let KeyChange { covers, entries, increments, timestamp_floor, timing } =
+            key.into_change(&self.1.set).unwrap();
+        let timestamp = Timestamp::from_millis(now_ms).max(timestamp_floor.next());
+        let siblings = entries.into_iter().map(|entry| entry.into_sibling(timestamp));
+        let written =
+            self.0.write_exact(Some(self.1.clone()), (&covers, &[]), siblings, &increments);
+        let written = if self.2 {
+            written.unwrap().with_timeline(timing, timestamp)
+        } else {
+            written.unwrap()
+        };
+        self.1 = written.record;
+        written.delta
     }
 }
 
 fn value(set: &SiblingSet, now_ms: u64) -> Option<Bytes> {
-    Key::of(set, now_ms).value()
+    RedisKey::from_set(set, now_ms).value()
 }
 
 #[test]
 fn timeline_layout_is_frozen() {
     let mut writer = Writer::new(1, true);
-    writer.write(10, What::Add(None, 1));
-    writer.write(20, What::Live(Until::Time(30)));
-    writer.write(40, What::Add(None, 1));
-    writer.write(50, What::Live(Until::Time(60)));
+    writer.write(10, KeyOp::IncrBy(None, 1));
+    writer.write(20, KeyOp::SetExpiry(Expiry::At(30)));
+    writer.write(40, KeyOp::IncrBy(None, 1));
+    writer.write(50, KeyOp::SetExpiry(Expiry::At(60)));
     let hex = String::from_iter(writer.1.set.encode().iter().map(|byte| format!("{byte:02x}")));
     assert_eq!(
         hex,
@@ -83,12 +89,12 @@ fn timeline_layout_is_frozen() {
 #[test]
 fn timeline_hides_expired_increments_on_a_replica_that_missed_their_removal() {
     let mut writer = Writer::new(1, true);
-    writer.write(20, What::Add(None, 100));
-    writer.write(21, What::Live(Until::Time(30)));
-    writer.write(22, What::Add(None, 10));
+    writer.write(20, KeyOp::IncrBy(None, 100));
+    writer.write(21, KeyOp::SetExpiry(Expiry::At(30)));
+    writer.write(22, KeyOp::IncrBy(None, 10));
     let stale = writer.1.set.clone();
-    writer.write(40, What::Add(None, 1));
-    let second = writer.write(50, What::Add(None, 1));
+    writer.write(40, KeyOp::IncrBy(None, 1));
+    let second = writer.write(50, KeyOp::IncrBy(None, 1));
     assert_eq!(value(&stale.merge(&second), 50), Some("2".into()));
 }
 
@@ -96,31 +102,32 @@ fn timeline_hides_expired_increments_on_a_replica_that_missed_their_removal() {
 fn untimed_records_read_as_when_they_were_written() {
     // The TTL was extended twice, the second time after the value's own deadline.
     let mut writer = Writer::new(1, false);
-    writer.write(10, What::Set("5".into(), Until::Time(30)));
-    writer.write(20, What::Live(Until::Time(50)));
-    writer.write(40, What::Live(Until::Time(90)));
-    writer.write(45, What::Add(None, 1));
+    writer.write(10, KeyOp::Set("5".into(), Expiry::At(30)));
+    writer.write(20, KeyOp::SetExpiry(Expiry::At(50)));
+    writer.write(40, KeyOp::SetExpiry(Expiry::At(90)));
+    writer.write(45, KeyOp::IncrBy(None, 1));
     assert_eq!([89, 90].map(|now| value(&writer.1.set, now)), [Some("6".into()), None]);
     // An APPEND ran just before the deadline, and got its timestamp after it.
-    let mut key = Key::of(&writer.1.set, 89);
-    key.take(&step(What::Write(None, "x".into()), Only::Always));
-    let change = key.change(&writer.1.set).unwrap();
-    let siblings = change.leaves.into_iter().map(|leaf| leaf.sibling(Stamp::from_millis(91)));
-    let late = writer.0.mint_exactly(Some(writer.1), (&change.covers, &[]), siblings, &[]).unwrap();
+    let mut key = RedisKey::from_set(&writer.1.set, 89);
+    key.apply(&command(KeyOp::WriteRange(None, "x".into()), Condition::Always));
+    let change = key.into_change(&writer.1.set).unwrap();
+    let siblings =
+        change.entries.into_iter().map(|entry| entry.into_sibling(Timestamp::from_millis(91)));
+    let late = writer.0.write_exact(Some(writer.1), (&change.covers, &[]), siblings, &[]).unwrap();
     assert_eq!([89, 90].map(|now| value(&late.record.set, now)), [Some("6x".into()), None]);
 }
 
 #[test]
 fn untimed_increments_stay_expired_beside_a_new_ttl_once_they_are_dated() {
     let mut old = Writer::new(1, false);
-    old.write(10, What::Add(None, 100));
-    old.write(20, What::Live(Until::Time(30)));
+    old.write(10, KeyOp::IncrBy(None, 100));
+    old.write(20, KeyOp::SetExpiry(Expiry::At(30)));
     let mut dated = old.1.set.clone();
     assert!(!dated.date_expired(29) && dated.date_expired(30) && !dated.date_expired(30));
     // Another owner has erased the record.
     let mut new = Writer::new(2, true);
-    new.write(50, What::Add(None, 1));
-    new.write(60, What::Live(Until::Time(900)));
+    new.write(50, KeyOp::IncrBy(None, 1));
+    new.write(60, KeyOp::SetExpiry(Expiry::At(900)));
     let read = [&old.1.set, &dated].map(|lingering| value(&lingering.merge(&new.1.set), 70));
     assert_eq!(read, [Some("101".into()), Some("1".into())]);
 }

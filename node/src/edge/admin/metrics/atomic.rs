@@ -2,21 +2,18 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::{Labels, Page};
+use super::MetricsPage;
 use crate::coordinator::Metrics;
 
-impl Page {
-    pub(super) fn atomic(&mut self, metrics: &Metrics) {
-        let outcomes: [(Labels<'_>, u64); 3] = [
-            (&[("outcome", "answered")], metrics.atomic_answered.load(Relaxed)),
-            (&[("outcome", "refused")], metrics.atomic_refused.load(Relaxed)),
-            (&[("outcome", "unknown")], metrics.atomic_unknown.load(Relaxed)),
+impl MetricsPage {
+    pub fn atomic(&mut self, metrics: &Metrics) {
+        let outcomes = [
+            ("answered", metrics.atomic_decided.load(Relaxed)),
+            ("refused", metrics.atomic_rejected.load(Relaxed)),
+            ("unknown", metrics.atomic_unknown.load(Relaxed)),
         ];
-        self.counters(
-            "atomic_requests_total",
-            "Atomic requests that this node coordinated, by outcome.",
-            &outcomes,
-        );
+        let help = "Atomic requests that this node coordinated, by outcome.";
+        self.counters_by("outcome", "atomic_requests_total", help, outcomes);
         for (name, help, count) in [
             (
                 "atomic_rounds",

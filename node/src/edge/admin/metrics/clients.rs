@@ -1,11 +1,11 @@
-//! Families of the client port, and of what workers take on and refuse.
+//! The metrics of the client ports and of admission control.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use prometheus::proto::{Bucket, Histogram, Metric, MetricType};
 
-use super::{Labels, Page, pairs};
-use crate::backpressure::{Full, PressureStats, Work};
+use super::{Labels, MetricsPage, label_pairs};
+use crate::backpressure::{PressureStats, ShedReason, WorkKind};
 use crate::edge::bounds::Bounds;
 use crate::edge::http::problem::Code;
 use crate::edge::http::stats::HttpStats;
@@ -15,15 +15,16 @@ use crate::edge::stats::{LATENCY_BOUNDS_US, Operation, OperationStats, Protocol}
 /// The `api` and `op` labels of an operation, and its counts.
 type Series<'a> = ([(&'static str, &'static str); 2], &'a OperationStats);
 
-impl Page {
-    pub(super) fn clients(&mut self, stats: &HttpStats, redis: &RedisStats) {
-        let of_http = Operation::ALL.map(|op| ([("api", "http"), ("op", op.name())], stats.of(op)));
-        let of_redis = Operation::ALL.map(|op| {
-            ([("api", "redis"), ("op", op.name())], redis.requests.of(Protocol::Redis, op))
+impl MetricsPage {
+    pub fn clients(&mut self, stats: &HttpStats, redis: &RedisStats) {
+        let http_series =
+            Operation::ALL.map(|op| ([("api", "http"), ("op", op.name())], stats.operation(op)));
+        let redis_series = Operation::ALL.map(|op| {
+            ([("api", "redis"), ("op", op.name())], redis.requests.get(Protocol::Redis, op))
         });
-        let of_redis =
-            of_redis.into_iter().filter(|([_, (_, op)], _)| *op != Operation::Watch.name());
-        self.requests(&Vec::from_iter(of_http.into_iter().chain(of_redis)));
+        let redis_series =
+            redis_series.into_iter().filter(|([_, (_, op)], _)| *op != Operation::Watch.name());
+        self.requests(&Vec::from_iter(http_series.into_iter().chain(redis_series)));
         let labels: Vec<_> = Code::ALL
             .iter()
             .map(|code| ([("api", "http"), ("code", code.name())], stats.problems(*code)))
@@ -56,15 +57,15 @@ impl Page {
 
     fn connections(&mut self, stats: &HttpStats, redis: &RedisStats) {
         let http: Labels<'_> = &[("api", "http")];
-        let of_redis: Labels<'_> = &[("api", "redis")];
+        let redis_labels: Labels<'_> = &[("api", "redis")];
         let read = |count: &AtomicU64| count.load(Relaxed);
         let help = "Open client connections.";
-        let open = [(http, read(&stats.connections)), (of_redis, read(&redis.connections))];
+        let open = [(http, read(&stats.connections)), (redis_labels, read(&redis.connections))];
         self.gauges("connections", help, &open.map(|(api, count)| (api, count as f64)));
         let help = "Client connections migrated from the accepting worker to another.";
-        self.gauges("connections_packed", help, &[(http, read(&stats.guests) as f64)]);
+        self.gauges("connections_packed", help, &[(http, read(&stats.migrated) as f64)]);
         let help = "Requests in flight.";
-        let in_flight = [(http, &stats.in_flight), (of_redis, &redis.in_flight)];
+        let in_flight = [(http, &stats.in_flight), (redis_labels, &redis.in_flight)];
         self.gauges("inflight_requests", help, &in_flight.map(|(api, n)| (api, read(n) as f64)));
         let help = "Bytes of request bodies currently buffered.";
         self.gauges("body_bytes", help, &[(http, read(&stats.body_bytes) as f64)]);
@@ -78,18 +79,18 @@ impl Page {
                 (&[("api", "http"), ("reason", "timeout")], read(&stats.timeouts)),
                 (&[("api", "http"), ("reason", "malformed")], read(&stats.malformed)),
                 (&[("api", "http"), ("reason", "idle")], read(&stats.idle)),
-                (&[("api", "http"), ("reason", "made_room")], read(&stats.made_room)),
+                (&[("api", "http"), ("reason", "made_room")], read(&stats.evicted)),
                 (&[("api", "redis"), ("reason", "limit")], read(&redis.refused_connections)),
             ],
         );
         let help = "Reads that returned more than one sibling.";
-        self.counter("conflicts_shown_total", help, read(&stats.conflicts_shown));
+        self.counter("conflicts_shown_total", help, read(&stats.conflicts_returned));
         let help = "Redis commands completed.";
         self.counter("redis_commands_total", help, read(&redis.commands));
         let help = "Redis commands that returned an error.";
         self.counter("redis_errors_total", help, read(&redis.errors));
         let totals = redis.refusals.totals().into_iter();
-        let labels = totals.map(|((name, why), n)| ([("command", name), ("reason", why)], n));
+        let labels = totals.map(|((name, reason), n)| ([("command", name), ("reason", reason)], n));
         let labels = Vec::from_iter(labels);
         let rows: Vec<(Labels<'_>, u64)> = labels.iter().map(|(l, n)| (&l[..], *n)).collect();
         let help = "Redis commands refused as unsupported or beyond a limit.";
@@ -110,10 +111,10 @@ impl Page {
             let mut histogram = Histogram::default();
             histogram.set_bucket(buckets.collect());
             // The encoder writes the unbounded bucket itself, from the count of all samples.
-            let beyond = stats.latency[LATENCY_BOUNDS_US.len()].load(Relaxed);
-            histogram.set_sample_count(count + beyond);
+            let overflow = stats.latency[LATENCY_BOUNDS_US.len()].load(Relaxed);
+            histogram.set_sample_count(count + overflow);
             histogram.set_sample_sum(stats.latency_sum_us.load(Relaxed) as f64 / 1e6);
-            let mut metric = Metric::from_label(pairs(labels));
+            let mut metric = Metric::from_label(label_pairs(labels));
             metric.set_histogram(histogram);
             metric
         });
@@ -122,23 +123,24 @@ impl Page {
         self.family("request_duration_seconds", MetricType::HISTOGRAM, help, metrics);
     }
 
-    pub(super) fn pressure(&mut self, stats: &PressureStats, bounds: &Bounds) {
-        let kinds = Work::ALL.map(|work| ([("kind", work.name())], work));
-        let rows = |value: &dyn Fn(Work) -> u64| -> Vec<(Labels<'_>, f64)> {
-            kinds.iter().map(|(label, work)| (&label[..], value(*work) as f64)).collect()
-        };
+    pub fn pressure(&mut self, stats: &PressureStats, bounds: &Bounds) {
+        let rows = |value: &dyn Fn(WorkKind) -> u64| WorkKind::ALL.map(|w| (w.name(), value(w)));
         for (name, help, rows) in [
-            ("work", "Tasks in flight on workers.", rows(&|work| stats.held(work).0)),
+            ("work", "Tasks in flight on workers.", rows(&|work| stats.in_flight(work).0)),
             ("work_max", "Limit on tasks in flight.", rows(&|work| bounds.work[work as usize])),
-            ("work_bytes", "Message bytes of tasks in flight.", rows(&|work| stats.held(work).1)),
+            (
+                "work_bytes",
+                "Message bytes of tasks in flight.",
+                rows(&|work| stats.in_flight(work).1),
+            ),
         ] {
-            self.gauges(name, help, &rows);
+            self.gauges_by("kind", name, help, rows);
         }
-        let refused: Vec<_> = Work::ALL
+        let refused: Vec<_> = WorkKind::ALL
             .into_iter()
-            .flat_map(|work| Full::ALL.map(|full| (work, full)))
-            .map(|(work, full)| {
-                ([("kind", work.name()), ("reason", full.name())], stats.refused(work, full))
+            .flat_map(|work| ShedReason::ALL.map(|reason| (work, reason)))
+            .map(|(work, reason)| {
+                ([("kind", work.name()), ("reason", reason.name())], stats.refused(work, reason))
             })
             .collect();
         let rows: Vec<(Labels<'_>, u64)> = refused.iter().map(|(l, n)| (&l[..], *n)).collect();
@@ -146,7 +148,7 @@ impl Page {
         let help = "Peer requests dropped because their deadline passed while they were queued.";
         self.counter("work_too_late_total", help, stats.too_late.load(Relaxed));
         let help = "Scheduling delay of the most delayed worker.";
-        self.gauge("worker_late_seconds", help, stats.late_us() as f64 / 1e6);
+        self.gauge("worker_late_seconds", help, stats.lag_us() as f64 / 1e6);
         self.gauge(
             "workers_behind",
             "Workers that are overloaded.",
@@ -158,12 +160,10 @@ impl Page {
         let help = "Limit on bytes of buffered request bodies.";
         self.gauges("body_max_bytes", help, &[(http, bounds.body_bytes as f64)]);
         let help = "Bytes of responses that clients have not read yet.";
-        self.gauges("answer_bytes", help, &[(http, stats.unread_answers() as f64)]);
+        self.gauges("answer_bytes", help, &[(http, stats.unread_responses() as f64)]);
         let help = "Bytes of responses that peers have not read yet.";
         self.gauge("peer_reply_bytes", help, stats.unread_replies() as f64);
         let help = "Memory limit, by component.";
-        let parts = bounds.memory.map(|(part, bytes)| ([("part", part)], bytes as f64));
-        let rows: Vec<(Labels<'_>, f64)> = parts.iter().map(|(l, n)| (&l[..], *n)).collect();
-        self.gauges("memory_max_bytes", help, &rows);
+        self.gauges_by("part", "memory_max_bytes", help, bounds.memory);
     }
 }

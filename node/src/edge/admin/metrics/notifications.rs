@@ -2,14 +2,16 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use super::super::backend::Metrics;
-use super::Page;
+use super::MetricsPage;
+use crate::coordinator::Metrics;
+use crate::edge::http::stats::HttpStats;
+use crate::edge::redis::stats::RedisStats;
 
-impl Page {
-    pub(super) fn notifications(&mut self, metrics: &Metrics) {
-        let (pubsub, read) = (&metrics.redis.pubsub, |count: &AtomicU64| count.load(Relaxed));
+impl MetricsPage {
+    pub fn notifications(&mut self, http: &HttpStats, redis: &RedisStats, coordination: &Metrics) {
+        let (pubsub, read) = (&redis.pubsub, |count: &AtomicU64| count.load(Relaxed));
         for (name, help, value) in [
-            ("watchers", "HTTP requests that wait for a change.", &metrics.http.watchers),
+            ("watchers", "HTTP requests that wait for a change.", &http.watchers),
             ("pubsub_subscribers", "Redis connections with subscriptions.", &pubsub.subscribers),
             (
                 "pubsub_waiting_bytes",
@@ -20,7 +22,7 @@ impl Page {
             self.gauge(name, help, read(value) as f64);
         }
         for (name, help, count) in [
-            ("watch_reads_total", "Reads of watched keys.", &metrics.coordination.watch_reads),
+            ("watch_reads_total", "Reads of watched keys.", &coordination.watch_reads),
             (
                 "pubsub_published_total",
                 "Messages that this node's clients published.",

@@ -1,5 +1,5 @@
-//! What the admin port gathers from all members, because a browser may reach only one of them:
-//! both asking and answering.
+//! Gathers data from all members for the admin port, because a browser may reach only one of them.
+//! Contains both the requesting and the serving side.
 
 use std::rc::Rc;
 use std::sync::{Arc, PoisonError};
@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use kvasir_core::admin_api::activity::{ActivityReport, NodeActivity, RepairProgress};
-use kvasir_core::admin_api::{Activity, Answered, KeyOwner, KeyOwners, ReplicaSummary};
+use kvasir_admin_api::activity::{ActivityReport, NodeActivity, RepairProgress};
+use kvasir_admin_api::{Activity, ApiResult, KeyOwner, KeyOwners, ReplicaSummary};
 use kvasir_core::id::NodeId;
-use kvasir_core::usage::Selection;
+use kvasir_core::usage::UsageQuery;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout_at};
 
@@ -18,30 +18,28 @@ use super::report;
 use crate::cluster::{Control, changes};
 use crate::edge::stats::LATENCY_BOUNDS_US;
 use crate::peer::{Inspection, Refusal, Reply, Request};
-use crate::replica::View;
-use crate::shared::Shared;
+use crate::replica::ClusterView;
+use crate::shared::NodeContext;
 
-/// Activity comes from memory, and a member that hangs must not hold up the view of the others.
+/// Short, because activity is read from memory and a hung member must not delay the response.
 const ACTIVITY_TIMEOUT: Duration = Duration::from_millis(500);
-/// A replica may have to be read from disk.
+/// Longer, because a replica may have to be read from disk.
 const REPLICA_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Samples this node's requests and free space every second, for ever.
-pub async fn record(shared: Arc<Shared>, control: Rc<Control>) {
-    let mut seconds = tokio::time::interval(Duration::from_secs(1));
+/// Samples this node's request counters and free space every second. Never returns.
+pub async fn record_history(shared: Arc<NodeContext>, control: Rc<Control>) {
+    let mut ticker = tokio::time::interval(Duration::from_secs(1));
     loop {
-        seconds.tick().await;
+        ticker.tick().await;
         let mut history = shared.history.lock().unwrap_or_else(PoisonError::into_inner);
         history.sample(&shared.http_stats.requests);
         history.free_bytes = control.disk_free.get();
     }
 }
 
-/// This node's part, as JSON: later versions can add fields without a new peer protocol.
-///
-/// # Errors
-/// The replica cannot be read.
-pub async fn answer(shared: &Shared, inspection: Inspection) -> Result<Bytes, Refusal> {
+/// Serves an inspection of this node. The response is JSON, so that later versions can add fields
+/// without a new peer protocol.
+pub async fn serve(shared: &NodeContext, inspection: Inspection) -> Result<Bytes, Refusal> {
     let json = match inspection {
         Inspection::Activity { step_seconds } => serde_json::to_vec(&report(shared, step_seconds)),
         Inspection::Replica { bucket, key } => {
@@ -49,18 +47,18 @@ pub async fn answer(shared: &Shared, inspection: Inspection) -> Result<Bytes, Re
             let formed = formed.ok_or_else(|| Refusal::NotServing("no cluster yet".to_owned()))?;
             let (hash, _) = formed.ring.locate(&bucket, &key);
             let table_key = kvasir_storage::TableKey::new(hash, &bucket, &key);
-            let record = shared.replica.record(&table_key).await;
-            let record = record.map_err(|error| Refusal::ReadFailed(error.to_string()))?;
-            serde_json::to_vec(&ReplicaSummary::of(record.as_ref()))
+            let stored = shared.replica.record(&table_key).await;
+            let stored = stored.map_err(|error| Refusal::ReadFailed(error.to_string()))?;
+            serde_json::to_vec(&ReplicaSummary::from_record(stored.as_ref()))
         }
     };
     json.map(Bytes::from).map_err(|error| Refusal::Unknown(error.to_string()))
 }
 
-fn report(shared: &Shared, step_seconds: u32) -> ActivityReport {
+fn report(shared: &NodeContext, step_seconds: u32) -> ActivityReport {
     let view = shared.views.load();
-    let usage = shared.replica.usage_report(&view, &shared.standins, &Selection::Node).node;
-    let repairs = shared.repairs.figures();
+    let usage = shared.replica.usage_report(&view, &shared.hint_store, &UsageQuery::Node).node;
+    let repairs = shared.repairs.metrics();
     let round = repairs.round.unwrap_or_default();
     let history = shared.history.lock().unwrap_or_else(PoisonError::into_inner);
     let node = NodeActivity {
@@ -68,30 +66,30 @@ fn report(shared: &Shared, step_seconds: u32) -> ActivityReport {
         keys: usage.and_then(|usage| usage.keys),
         disk_bytes: usage.map_or(0, |usage| usage.disk_bytes),
         free_bytes: history.free_bytes,
-        volume_bytes: shared.replica.room().total(),
+        volume_bytes: shared.replica.disk_reserve().total(),
         handoff: report::handoff(shared),
         repair: RepairProgress {
             running: !round.finished && round.total > 0,
             paused: repairs.paused,
             comparisons_total: round.total,
             comparisons_done: round.done,
-            differing_partitions: repairs.known.differing,
-            last_complete_ago_ms: (repairs.known.never == 0).then_some(repairs.known.oldest_ms),
+            differing_partitions: repairs.schedule.differing,
+            last_complete_ago_ms: (repairs.schedule.never_compared == 0)
+                .then_some(repairs.schedule.oldest_ms),
         },
     };
     ActivityReport { node, intervals: history.intervals(step_seconds) }
 }
 
-/// A member's answer, or in words why there is none.
-async fn ask<T: DeserializeOwned>(
-    (shared, control, view): (&Shared, &Control, &View),
+async fn inspect_member<T: DeserializeOwned>(
+    (shared, control, view): (&NodeContext, &Control, &ClusterView),
     node: NodeId,
     inspection: Inspection,
     deadline: Instant,
 ) -> Result<T, String> {
     let json = async {
         if node == view.me {
-            return answer(shared, inspection).await.map_err(|why| why.to_string());
+            return serve(shared, inspection).await.map_err(|reason| reason.to_string());
         }
         let address = view.reachable(node).ok_or("the node is down")?;
         if view.members[&node].outdated {
@@ -100,7 +98,7 @@ async fn ask<T: DeserializeOwned>(
         match control.peers.call(node, address, None, Request::Inspect(inspection), deadline).await
         {
             Ok(Reply::Message(json)) => Ok(json),
-            Ok(Reply::Refused(why)) => Err(why.to_string()),
+            Ok(Reply::Refused(reason)) => Err(reason.to_string()),
             Ok(other) => Err(other.unexpected().to_string()),
             Err(error) => Err(error.to_string()),
         }
@@ -110,22 +108,31 @@ async fn ask<T: DeserializeOwned>(
     serde_json::from_slice(&json).map_err(|error| format!("invalid response: {error}"))
 }
 
-pub(super) async fn activity(shared: &Shared, control: &Control, step_seconds: u32) -> Activity {
+pub(super) async fn activity(
+    shared: &NodeContext,
+    control: &Control,
+    step_seconds: u32,
+) -> Activity {
     let (view, deadline) = (shared.views.load(), Instant::now() + ACTIVITY_TIMEOUT);
     let members = view.formed.iter().flat_map(|formed| formed.ring.document().members.keys());
-    let asked = members.filter(|node| **node != view.me).map(|node| {
-        ask((shared, control, &view), *node, Inspection::Activity { step_seconds }, deadline)
+    let requests = members.filter(|node| **node != view.me).map(|node| {
+        inspect_member(
+            (shared, control, &view),
+            *node,
+            Inspection::Activity { step_seconds },
+            deadline,
+        )
     });
     let mut reports = vec![report(shared, step_seconds)];
-    reports.extend(join_all(asked).await.into_iter().flatten());
-    Activity::of(step_seconds, reports, &LATENCY_BOUNDS_US)
+    reports.extend(join_all(requests).await.into_iter().flatten());
+    Activity::from_reports(step_seconds, reports, &LATENCY_BOUNDS_US)
 }
 
 pub(super) async fn owners(
-    (shared, control): (&Shared, &Control),
+    (shared, control): (&NodeContext, &Control),
     (bucket, key): (Bytes, Bytes),
     with_replicas: bool,
-) -> Answered<KeyOwners> {
+) -> ApiResult<KeyOwners> {
     let (view, deadline) = (shared.views.load(), Instant::now() + REPLICA_TIMEOUT);
     let ring = &view.formed.as_ref().ok_or_else(changes::not_formed)?.ring;
     let (hash, partition) = ring.locate(&bucket, &key);
@@ -134,11 +141,11 @@ pub(super) async fn owners(
         if !with_replicas {
             return KeyOwner { node, replica: None, failure: None };
         }
-        match ask((shared, control, &view), node, inspection.clone(), deadline).await {
+        match inspect_member((shared, control, &view), node, inspection.clone(), deadline).await {
             Ok(replica) => KeyOwner { node, replica: Some(replica), failure: None },
-            Err(why) => KeyOwner { node, replica: None, failure: Some(why) },
+            Err(reason) => KeyOwner { node, replica: None, failure: Some(reason) },
         }
     };
-    let owners = join_all(ring.owners(partition).iter().map(|one| owner(one.node))).await;
+    let owners = join_all(ring.owners(partition).iter().map(|slot| owner(slot.node))).await;
     Ok(KeyOwners { partition: partition.into(), key_hash: format!("{hash:016x}"), owners })
 }

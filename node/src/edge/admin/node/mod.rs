@@ -1,6 +1,7 @@
 //! The admin API's backend: reads the control thread's state and commits changes by consensus.
 
 pub mod inspect;
+mod metrics;
 mod modes;
 mod repairs;
 pub mod report;
@@ -12,103 +13,100 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
-use kvasir_core::admin_api::probes::{
+use kvasir_admin_api::probes::{
     CHECK_LOOPS, CHECK_NOT_DRAINING, CHECK_RECOVERY, CHECK_RING, CHECK_STORAGE,
 };
-use kvasir_core::admin_api::problem::code;
-use kvasir_core::admin_api::{
-    Activity, Answered, Check, DocumentAnswer, DocumentPut, InitRequest, KeyOwners, OperationPlan,
-    OperationRequest, OperationStatus, Probe, Problem, RepairRequest, RepairStatus, ReplicaRead,
-    Status,
+use kvasir_admin_api::problem::code;
+use kvasir_admin_api::{
+    Activity, ApiResult, DocumentPut, DocumentResponse, InitRequest, KeyOwners, OperationPlan,
+    OperationRequest, OperationStatus, Probe, ProbeCheck, Problem, RepairRequest, RepairStatus,
+    ReplicaRead, Status,
 };
-use kvasir_core::usage::Selection;
+use kvasir_core::usage::UsageQuery;
 use tokio::time::Instant;
 
-use super::backend::{AdminBackend, Metrics};
+use super::backend::AdminBackend;
+use super::metrics::MetricsPage;
 use crate::cluster::{Changes, Control, changes};
 use crate::config::TlsLevel;
 use crate::coordinator::survey;
 use crate::edge::http::gateway::Gateway;
-use crate::shared::Shared;
+use crate::shared::NodeContext;
 use crate::tls::Port;
 
-/// For how long a status waits for the counts of other members.
+/// How long a status request waits for the usage reports of other members.
 const USAGE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The admin side of one node; lives on the control thread.
-pub struct Backend {
-    /// What all threads share.
-    pub shared: Arc<Shared>,
-    /// The control thread's own.
+/// Implements the admin API for one node. Lives on the control thread.
+pub struct NodeBackend {
+    pub shared: Arc<NodeContext>,
     pub control: Rc<Control>,
-    /// What changes the cluster.
     pub changes: Changes,
 }
 
-impl Backend {
-    /// The admin side of a node.
-    pub fn new(shared: Arc<Shared>, control: Rc<Control>) -> Self {
+impl NodeBackend {
+    pub fn new(shared: Arc<NodeContext>, control: Rc<Control>) -> Self {
         Self { shared, changes: Changes(control.clone()), control }
     }
 }
 
-fn problem<T>(code: &str, detail: impl Into<String>) -> Answered<T> {
+fn problem<T>(code: &str, detail: impl Into<String>) -> ApiResult<T> {
     Err(Box::new(Problem::new(code, detail)))
 }
 
-impl AdminBackend for Backend {
+impl AdminBackend for NodeBackend {
     fn livez(&self) -> Probe {
-        // Answering at all is the check: this runs on the loop that it judges.
-        Probe::of(vec![Check::new(CHECK_LOOPS, true)])
+        // A response proves that the control thread's event loop is running.
+        Probe::from_checks(vec![ProbeCheck::new(CHECK_LOOPS, true)])
     }
 
     fn readyz(&self) -> Probe {
         let failed = self.shared.disk_failed().or_else(|| self.control.failed.borrow().clone());
         let failed = failed.or_else(|| {
-            let seconds = self.shared.disk_silent()?.as_secs();
+            let seconds = self.shared.disk_stall()?.as_secs();
             Some(format!(
                 "a disk write has been pending for {seconds} s. try: check the node's volume"
             ))
         });
-        let storage = Check::new(CHECK_STORAGE, failed.is_none());
+        let storage = ProbeCheck::new(CHECK_STORAGE, failed.is_none());
         let storage = match failed {
             Some(reason) => storage.detail(reason),
-            // Whatever is asked of this node is still done: others store what it has no room for.
+            // The node stays ready, because other nodes store the values for which it has no space.
             None if self.shared.replica.is_full() => {
                 storage.detail("the disk is full: new values are stored by other nodes")
             }
             None => storage,
         };
         let view = self.shared.views.load();
-        let ring = match (&view.formed, &view.retired) {
-            (None, _) => Check::new(CHECK_RING, false).detail(self.outside()),
-            (Some(_), Some(reason)) => Check::new(CHECK_RING, false).detail(reason.clone()),
-            (Some(_), None) => Check::new(CHECK_RING, true),
+        let ring = match (&view.formed, &view.not_serving_reason) {
+            (None, _) => ProbeCheck::new(CHECK_RING, false).detail(self.not_in_cluster_detail()),
+            (Some(_), Some(reason)) => ProbeCheck::new(CHECK_RING, false).detail(reason.clone()),
+            (Some(_), None) => ProbeCheck::new(CHECK_RING, true),
         };
-        let stops = self.shared.leaving.load(Relaxed) || *self.shared.drain.borrow();
-        Probe::of(vec![storage, ring, Check::new(CHECK_NOT_DRAINING, !stops)])
+        let is_stopping = self.shared.leaving.load(Relaxed) || *self.shared.drain.borrow();
+        Probe::from_checks(vec![storage, ring, ProbeCheck::new(CHECK_NOT_DRAINING, !is_stopping)])
     }
 
     fn startupz(&self) -> Probe {
-        // The port opens when the store has been recovered.
-        Probe::of(vec![Check::new(CHECK_RECOVERY, true)])
+        // The admin port opens only after recovery, so a request implies that it has finished.
+        Probe::from_checks(vec![ProbeCheck::new(CHECK_RECOVERY, true)])
     }
 
-    fn figures(&self) -> Metrics {
-        report::figures(&self.shared, &self.control)
+    fn metrics(&self, can_read: &dyn Fn(&[u8]) -> bool) -> MetricsPage {
+        metrics::collect(&self.shared, &self.control, can_read)
     }
 
-    fn status(&self, usage: bool) -> LocalBoxFuture<'_, Answered<Status>> {
+    fn status(&self, usage: bool) -> LocalBoxFuture<'_, ApiResult<Status>> {
         Box::pin(async move {
             let (Self { shared, control, .. }, mut status) =
                 (self, report::status(&self.shared, &self.control));
             if usage {
                 let (view, deadline) = (shared.views.load(), Instant::now() + USAGE_TIMEOUT);
                 let mut reports =
-                    survey((&control.peers, &view), Selection::Node, 0, deadline).await;
+                    survey((&control.peers, &view), UsageQuery::Node, 0, deadline).await;
                 reports.insert(
                     view.me,
-                    shared.replica.usage_report(&view, &shared.standins, &Selection::Node),
+                    shared.replica.usage_report(&view, &shared.hint_store, &UsageQuery::Node),
                 );
                 for node in &mut status.nodes {
                     node.usage = reports.get(&node.id).and_then(|report| report.node);
@@ -118,59 +116,63 @@ impl AdminBackend for Backend {
         })
     }
 
-    fn document(&self) -> Answered<DocumentAnswer> {
-        Ok(DocumentAnswer::of(&self.changes.newest()?, true))
+    fn document(&self) -> ApiResult<DocumentResponse> {
+        Ok(DocumentResponse::new(&self.changes.newest()?, true))
     }
 
-    fn put_document(&self, put: DocumentPut) -> LocalBoxFuture<'_, Answered<DocumentAnswer>> {
+    fn put_document(&self, put: DocumentPut) -> LocalBoxFuture<'_, ApiResult<DocumentResponse>> {
         Box::pin(async move {
             modes::check(&self.shared, &self.control, &put).await?;
             self.changes.put(put).await
         })
     }
 
-    fn init(&self, request: InitRequest) -> LocalBoxFuture<'_, Answered<DocumentAnswer>> {
+    fn init(&self, request: InitRequest) -> LocalBoxFuture<'_, ApiResult<DocumentResponse>> {
         Box::pin(self.changes.form(request))
     }
 
     fn post_operation(
         &self,
         request: OperationRequest,
-    ) -> LocalBoxFuture<'_, Answered<OperationStatus>> {
-        Box::pin(self.changes.operate(request))
+    ) -> LocalBoxFuture<'_, ApiResult<OperationStatus>> {
+        Box::pin(self.changes.submit_operation(request))
     }
 
     fn plan_operation(
         &self,
         request: OperationRequest,
-    ) -> LocalBoxFuture<'_, Answered<OperationPlan>> {
+    ) -> LocalBoxFuture<'_, ApiResult<OperationPlan>> {
         Box::pin(self.changes.dry_run(request))
     }
 
-    fn operation(&self, id: &str) -> Answered<OperationStatus> {
+    fn operation(&self, id: &str) -> ApiResult<OperationStatus> {
         let newest = self.changes.newest()?;
         match newest.operations.get(id) {
             Some(record) => {
                 let members = self.control.gossip.borrow().members(self.control.now_ms());
-                Ok(OperationStatus::of(id, record).told(&newest, &members))
+                Ok(OperationStatus::from_record(id, record).with_wait_reason(&newest, &members))
             }
             None => problem(code::UNKNOWN_OPERATION, format!("no operation has the id `{id}`")),
         }
     }
 
     fn repair_status(&self) -> RepairStatus {
-        Backend::repair_status(self)
+        NodeBackend::repair_status(self)
     }
 
-    fn post_repair(&self, request: RepairRequest) -> Answered<RepairStatus> {
+    fn post_repair(&self, request: RepairRequest) -> ApiResult<RepairStatus> {
         self.repair(request)
     }
 
-    fn cancel_operation(&self, id: String) -> LocalBoxFuture<'_, Answered<OperationStatus>> {
-        Box::pin(async move { self.changes.take_back(&id).await })
+    fn cancel_operation(&self, id: String) -> LocalBoxFuture<'_, ApiResult<OperationStatus>> {
+        Box::pin(async move { self.changes.cancel_operation(&id).await })
     }
 
-    fn replica_read(&self, bucket: Bytes, key: Bytes) -> LocalBoxFuture<'_, Answered<ReplicaRead>> {
+    fn replica_read(
+        &self,
+        bucket: Bytes,
+        key: Bytes,
+    ) -> LocalBoxFuture<'_, ApiResult<ReplicaRead>> {
         Box::pin(async move {
             let view = self.shared.views.load();
             let formed = view.formed.clone().ok_or_else(changes::not_formed)?;
@@ -179,7 +181,7 @@ impl AdminBackend for Backend {
             let owner = formed.ring.is_owner(partition, view.me);
             match self.shared.replica.record(&table_key).await {
                 Ok(record) => {
-                    Ok(ReplicaRead::of(view.me, (hash, partition), owner, record.as_ref()))
+                    Ok(ReplicaRead::new(view.me, (hash, partition), owner, record.as_ref()))
                 }
                 Err(error) => problem(code::STORAGE_FAILED, error.to_string()),
             }
@@ -194,7 +196,7 @@ impl AdminBackend for Backend {
         &self,
         bucket_and_key: (Bytes, Bytes),
         with_replicas: bool,
-    ) -> LocalBoxFuture<'_, Answered<KeyOwners>> {
+    ) -> LocalBoxFuture<'_, ApiResult<KeyOwners>> {
         Box::pin(inspect::owners((&self.shared, &self.control), bucket_and_key, with_replicas))
     }
 
@@ -207,9 +209,8 @@ impl AdminBackend for Backend {
     }
 }
 
-impl Backend {
-    /// What a node that belongs to no cluster waits for.
-    fn outside(&self) -> String {
+impl NodeBackend {
+    fn not_in_cluster_detail(&self) -> String {
         match self.shared.views.load().admission_advice() {
             None => "no cluster yet. try: kvasir init".to_string(),
             Some(advice) => format!("not a member. {advice}"),

@@ -1,30 +1,33 @@
-//! Keeps a hand-written cluster document from giving a bucket that has keys another mode.
+//! Keeps a hand-written cluster document from changing the mode of a bucket that has keys.
 //!
-//! The control thread lists no keys, so it refuses any such bucket. The client port can tell
-//! whether values would be hidden.
+//! Another mode may hide stored values. The control thread cannot list keys to check for that, as
+//! the client port does, so it rejects the change for any non-empty bucket.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kvasir_core::admin_api::problem::code;
-use kvasir_core::admin_api::{Answered, DocumentPut, Problem};
+use kvasir_admin_api::problem::code;
+use kvasir_admin_api::{ApiResult, DocumentPut, Problem};
 use kvasir_core::ring::{BucketName, BucketSettings, Mode};
-use kvasir_core::usage::{Selection, combine};
+use kvasir_core::usage::{UsageQuery, combine};
 use serde::Deserialize;
 use tokio::time::Instant;
 
 use crate::cluster::Control;
 use crate::coordinator::survey;
-use crate::shared::Shared;
+use crate::shared::NodeContext;
 
-/// How long the members' counts are waited for.
-const COUNT_TIME: Duration = Duration::from_secs(2);
+const COUNT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Refuses a document that declares a bucket with keys in another mode than the default.
-pub(super) async fn check(shared: &Shared, control: &Control, put: &DocumentPut) -> Answered<()> {
+/// Rejects a document that newly declares a non-empty bucket with a mode other than the default.
+pub(super) async fn check(
+    shared: &NodeContext,
+    control: &Control,
+    put: &DocumentPut,
+) -> ApiResult<()> {
     let view = shared.views.load();
     let buckets = BTreeMap::<BucketName, BucketSettings>::deserialize(&put.document["buckets"]);
-    // The proposal itself reports a missing cluster or a malformed document.
+    // A missing cluster or a malformed document is rejected later, when it is proposed.
     let (Some(formed), Ok(mut buckets)) = (&view.formed, buckets) else { return Ok(()) };
     let current = formed.ring.document();
     let keeps_siblings = current.defaults.mode == Mode::Siblings;
@@ -32,10 +35,10 @@ pub(super) async fn check(shared: &Shared, control: &Control, put: &DocumentPut)
         !current.buckets.contains_key(name) && (settings.mode == Mode::Siblings) != keeps_siblings
     });
     let Some(first) = buckets.keys().next() else { return Ok(()) };
-    let selection = Selection::Buckets(buckets.keys().cloned().collect());
-    let deadline = Instant::now() + COUNT_TIME;
+    let selection = UsageQuery::Buckets(buckets.keys().cloned().collect());
+    let deadline = Instant::now() + COUNT_TIMEOUT;
     let others = survey((&control.peers, &view), selection.clone(), 0, deadline).await;
-    let own = shared.replica.usage_report(&view, &shared.standins, &selection);
+    let own = shared.replica.usage_report(&view, &shared.hint_store, &selection);
     let usage = combine(current.partition_bits, others.values().chain([&own]));
     let used = usage.buckets.iter().find(|(_, counts)| counts.keys > 0);
     let detail = match used {

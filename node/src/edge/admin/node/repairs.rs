@@ -1,23 +1,24 @@
-//! Anti-entropy as the admin port sees it: how far it is, and starting or pausing it.
+//! The admin API for anti-entropy: its progress, and starting or pausing it.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use kvasir_core::admin_api::problem::code;
-use kvasir_core::admin_api::{
-    Answered, ComparedFirst, Comparison, ComparisonCause, Problem, RepairAction, RepairRequest,
+use kvasir_admin_api::problem::code;
+use kvasir_admin_api::{
+    ApiResult, Comparison, ComparisonCause, PriorityPeer, Problem, RepairAction, RepairRequest,
     RepairStatus,
 };
-use kvasir_core::merkle::{Cause, Past, Scope};
+use kvasir_core::merkle::{ExchangeCause, ExchangeSummary, RepairScope};
 
-use super::{Backend, problem};
+use super::{NodeBackend, problem};
 use crate::background::RepairMetrics;
 
-impl Backend {
-    /// How far anti-entropy is.
+impl NodeBackend {
     pub(super) fn repair_status(&self) -> RepairStatus {
-        let figures = self.shared.repairs.figures();
-        let RepairMetrics { on, paused, round, known, first, past, tree, .. } = figures;
+        let metrics = self.shared.repairs.metrics();
+        let RepairMetrics {
+            enabled, paused, round, schedule, priority_peers, history, tree, ..
+        } = metrics;
         let round = round.unwrap_or_default();
         RepairStatus {
             running: !round.finished && round.total > 0,
@@ -28,29 +29,28 @@ impl Backend {
             exchanged_bytes: round.bytes,
             bucket: round.scope.bucket.map(|b| String::from_utf8_lossy(&b).into_owned()),
             operation: round.scope.operation,
-            last_complete_ago_ms: (known.never == 0).then_some(known.oldest_ms),
+            last_complete_ago_ms: (schedule.never_compared == 0).then_some(schedule.oldest_ms),
             paused,
-            differing_partitions: known.differing,
-            never_compared: known.never,
-            oldest_comparison_ms: known.oldest_ms,
-            comparisons_ever: figures.through + figures.failed,
-            keys_repaired_ever: figures.repaired,
-            bytes_ever: figures.sent_bytes + figures.received_bytes,
-            compared_first: first
+            differing_partitions: schedule.differing,
+            never_compared: schedule.never_compared,
+            oldest_comparison_ms: schedule.oldest_ms,
+            comparisons_ever: metrics.completed + metrics.failed,
+            keys_repaired_ever: metrics.repaired,
+            bytes_ever: metrics.sent_bytes + metrics.received_bytes,
+            compared_first: priority_peers
                 .into_iter()
-                .map(|(node, partitions)| ComparedFirst { node, partitions })
+                .map(|(node, partitions)| PriorityPeer { node, partitions })
                 .collect(),
-            last_comparisons: past.into_iter().map(comparison).collect(),
-            tree: on.then_some(tree),
+            last_comparisons: history.into_iter().map(comparison).collect(),
+            tree: enabled.then_some(tree),
         }
     }
 
-    /// Starts, pauses or resumes it.
-    pub(super) fn repair(&self, request: RepairRequest) -> Answered<RepairStatus> {
+    pub(super) fn repair(&self, request: RepairRequest) -> ApiResult<RepairStatus> {
         let document = self.changes.newest()?;
         request.validate(document.partition_bits).map_err(Box::new)?;
         let repairs = &self.shared.repairs;
-        if !self.shared.replica.trees().is_on() {
+        if !self.shared.replica.merkle().is_enabled() {
             let hint = "set repair.enabled in the node's configuration and restart it";
             let problem = Problem::new(
                 code::UNAVAILABLE,
@@ -62,16 +62,13 @@ impl Backend {
             RepairAction::Pause => repairs.schedule().pause(),
             RepairAction::Resume => {
                 repairs.schedule().resume();
-                repairs.asked.notify_one();
+                repairs.requested.notify_one();
             }
             RepairAction::Start => {
                 let indexes = |names: Vec<_>| -> BTreeSet<u32> {
-                    names
-                        .into_iter()
-                        .map(|n: kvasir_core::admin_api::PartitionName| n.index)
-                        .collect()
+                    names.into_iter().map(|n: kvasir_admin_api::PartitionName| n.index).collect()
                 };
-                let scope = Scope {
+                let scope = RepairScope {
                     partitions: request.partitions.map(indexes),
                     bucket: request.bucket.map(Bytes::from),
                     operation: None,
@@ -88,16 +85,16 @@ impl Backend {
     }
 }
 
-fn comparison(past: Past) -> Comparison {
+fn comparison(exchange: ExchangeSummary) -> Comparison {
     Comparison {
-        node: past.peer,
-        cause: match past.cause {
-            Cause::Returned => ComparisonCause::Returned,
-            Cause::Asked => ComparisonCause::Asked,
-            Cause::Turn => ComparisonCause::Turn,
+        node: exchange.peer,
+        cause: match exchange.cause {
+            ExchangeCause::Returned => ComparisonCause::Returned,
+            ExchangeCause::Requested => ComparisonCause::Asked,
+            ExchangeCause::Periodic => ComparisonCause::Turn,
         },
-        partitions: past.partitions,
-        equal: past.equal,
-        keys_repaired: past.repaired,
+        partitions: exchange.partitions,
+        equal: exchange.equal,
+        keys_repaired: exchange.repaired,
     }
 }

@@ -1,4 +1,5 @@
-//! Byte-exact requests: one request is never taken for two, and bounds hold before memory is used.
+//! Byte-level framing tests: one request is never parsed as two, and limits apply before memory is
+//! allocated.
 
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
@@ -8,7 +9,7 @@ use super::*;
 #[test]
 fn smuggling_is_refused_and_the_connection_closed() {
     run(async {
-        let bench = Bench::new();
+        let harness = Harness::new();
         let inner = "PUT /v1/kv/b/smuggled HTTP/1.1\r\nContent-Length: 1\r\n\r\nx";
         for head in [
             "Content-Length: 4\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n",
@@ -25,24 +26,24 @@ fn smuggling_is_refused_and_the_connection_closed() {
             "X: a\r\n folded\r\n\r\n",
         ] {
             let bytes = format!("PUT /v1/kv/b/k HTTP/1.1\r\nHost: x\r\n{head}{inner}");
-            let replies = bench.exchange(&bytes).await;
+            let replies = harness.exchange(&bytes).await;
             assert_eq!(replies.len(), 1, "{head:?}: {replies:?}");
             assert_eq!((replies[0].status, replies[0].code().as_str()), (400, "malformed_request"));
             assert_eq!(replies[0].header("connection"), "close");
             assert_eq!(replies[0].json()["may_be_stored"], false);
         }
-        assert!(bench.memory.puts.borrow().is_empty(), "nothing changed");
-        assert_eq!(bench.stats.malformed.load(std::sync::atomic::Ordering::Relaxed), 12);
+        assert!(harness.memory.puts.borrow().is_empty(), "nothing changed");
+        assert_eq!(harness.stats.malformed.load(std::sync::atomic::Ordering::Relaxed), 12);
     });
 }
 
 #[test]
-fn a_fault_is_answered_after_what_came_before_it() {
+fn framing_error_is_reported_after_earlier_responses() {
     run(async {
-        let bench = Bench::new();
+        let harness = Harness::new();
         let bytes = "PUT /v1/kv/b/k HTTP/1.1\r\nContent-Length: 1\r\n\r\naGET /v1/kv/b/k HTTP/1.1\r\n\r\n\
                      GET /v1/kv/b/k HTTP/1.1\nHost: x\n\nGET /v1/kv/b/k HTTP/1.1\r\n\r\n";
-        let replies = bench.exchange(bytes).await;
+        let replies = harness.exchange(bytes).await;
         let statuses: Vec<u16> = replies.iter().map(|reply| reply.status).collect();
         assert_eq!(statuses, [204, 200, 400]);
     });
@@ -51,55 +52,55 @@ fn a_fault_is_answered_after_what_came_before_it() {
 #[test]
 fn pipelined_requests_are_answered_in_order() {
     run(async {
-        let bench = Bench::new();
+        let harness = Harness::new();
         let mut bytes = String::new();
         for n in 0..50 {
             bytes += &format!("PUT /v1/kv/b/{n} HTTP/1.1\r\nContent-Length: 2\r\n\r\n{n:02}");
             bytes += &format!("GET /v1/kv/b/{n} HTTP/1.1\r\n\r\n");
         }
         bytes += "GET /v1/kv/b/0 HTTP/1.1\r\nConnection: close\r\n\r\n";
-        let replies = bench.exchange(&bytes).await;
+        let replies = harness.exchange(&bytes).await;
         assert_eq!(replies.len(), 101);
         assert_eq!(replies[99].text(), "49");
     });
 }
 
 #[test]
-fn heads_have_a_bound_and_a_token_of_64_kib_passes() {
+fn head_limit_admits_a_64_kib_context() {
     run(async {
-        let bench = Bench::new();
+        let harness = Harness::new();
         let token = "a".repeat(64 * 1024);
-        let reply = bench.put("/v1/kv/b/k", &format!("X-Kvasir-Context: {token}\r\n"), "x").await;
+        let reply = harness.put("/v1/kv/b/k", &format!("X-Kvasir-Context: {token}\r\n"), "x").await;
         assert_eq!((reply.status, reply.code().as_str()), (400, "bad_context"));
-        assert_eq!(bench.memory.puts.borrow()[0].token.as_deref(), Some(token.as_str()));
-        let reply = bench.put("/v1/kv/b/k", &format!("X: {token}\r\nY: {token}\r\n"), "x").await;
+        assert_eq!(harness.memory.puts.borrow()[0].token.as_deref(), Some(token.as_str()));
+        let reply = harness.put("/v1/kv/b/k", &format!("X: {token}\r\nY: {token}\r\n"), "x").await;
         assert_eq!((reply.status, reply.code().as_str()), (431, "header_too_large"));
-        let reply = bench.put("/v1/kv/b/k", &"X: y\r\n".repeat(101), "x").await;
+        let reply = harness.put("/v1/kv/b/k", &"X: y\r\n".repeat(101), "x").await;
         assert_eq!((reply.status, reply.code().as_str()), (431, "header_too_large"));
-        let reply = bench.get(&format!("/v1/kv/b/{}", "k".repeat(61_000)), "").await;
+        let reply = harness.get(&format!("/v1/kv/b/{}", "k".repeat(61_000)), "").await;
         assert_eq!((reply.status, reply.code().as_str()), (414, "uri_too_long"));
     });
 }
 
 #[test]
-fn values_have_a_bound() {
+fn value_size_limit_is_enforced() {
     run(async {
-        let bench = Bench::new();
+        let harness = Harness::new();
         let at_limit = "v".repeat(1_000);
-        assert_eq!(bench.put("/v1/kv/b/k", "", &at_limit).await.status, 204);
-        let reply = bench.put("/v1/kv/b/k", "", &"v".repeat(1_001)).await;
+        assert_eq!(harness.put("/v1/kv/b/k", "", &at_limit).await.status, 204);
+        let reply = harness.put("/v1/kv/b/k", "", &"v".repeat(1_001)).await;
         assert_eq!((reply.status, reply.code().as_str()), (413, "value_too_large"));
         assert_eq!(reply.json()["limit_bytes"], 1_000);
-        // Claimed only: answered without one byte of the body.
+        // An oversized Content-Length is rejected before any of the body is sent.
         let claim = "PUT /v1/kv/b/k HTTP/1.1\r\nContent-Length: 1099511627776\r\n\
                      Expect: 100-continue\r\n\r\n";
-        let mut client = bench.open();
+        let mut client = harness.connect();
         client.write_all(claim.as_bytes()).await.unwrap();
         let mut all = Vec::new();
         client.read_to_end(&mut all).await.unwrap();
         assert!(!String::from_utf8_lossy(&all).contains("100 Continue"));
         assert_eq!(Reply::parse_all(&all)[0].code(), "value_too_large");
-        // Chunked without end: refused at the limit.
+        // An endless chunked body is rejected at the limit.
         let mut endless = b"PUT /v1/kv/b/k HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n".to_vec();
         endless.extend(
             b"64\r\n"
@@ -110,27 +111,27 @@ fn values_have_a_bound() {
                 .cycle()
                 .take(200_000),
         );
-        let replies = bench.exchange(&endless).await;
+        let replies = harness.exchange(&endless).await;
         assert_eq!(replies.len(), 1);
         assert_eq!((replies[0].status, replies[0].code().as_str()), (413, "value_too_large"));
-        assert_eq!(bench.memory.puts.borrow().len(), 1);
+        assert_eq!(harness.memory.puts.borrow().len(), 1);
     });
 }
 
 #[test]
-fn chunked_bodies_are_taken_whole_or_not_at_all() {
+fn chunked_bodies_apply_completely_or_not_at_all() {
     run(async {
-        let bench = Bench::new();
+        let harness = Harness::new();
         let put = "PUT /v1/kv/b/k HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n";
         let good = format!(
             "{put}3;x=y\r\nabc\r\n2\r\nde\r\n0\r\n\r\nGET /v1/kv/b/k HTTP/1.1\r\nConnection: close\r\n\r\n"
         );
-        let replies = bench.exchange(&good).await;
+        let replies = harness.exchange(&good).await;
         assert_eq!((replies[0].status, replies[1].text()), (204, "abcde"));
         for body in
             ["3\r\nabc\r\nffffffffffffffffff\r\n", "3\nabc\r\n", "3\r\nabcX", "3\r\nabc\r\nz"]
         {
-            let replies = bench.exchange(format!("{put}{body}")).await;
+            let replies = harness.exchange(format!("{put}{body}")).await;
             assert_eq!(replies.len(), 1, "{body:?}");
             assert_eq!(
                 (replies[0].status, replies[0].code().as_str()),
@@ -138,9 +139,9 @@ fn chunked_bodies_are_taken_whole_or_not_at_all() {
                 "{body:?}"
             );
         }
-        assert_eq!(bench.memory.puts.borrow().len(), 1);
-        // A body that the client cuts off.
-        let mut client = bench.open();
+        assert_eq!(harness.memory.puts.borrow().len(), 1);
+        // A body truncated by the client.
+        let mut client = harness.connect();
         client.write_all(format!("{put}5\r\nab").as_bytes()).await.unwrap();
         client.shutdown().await.unwrap();
         let mut all = Vec::new();
@@ -150,11 +151,11 @@ fn chunked_bodies_are_taken_whole_or_not_at_all() {
 }
 
 #[test]
-fn a_client_that_closes_its_sending_side_still_gets_its_answer() {
+fn half_closed_client_gets_its_response() {
     run(async {
-        let bench = Bench::new();
-        bench.memory.delay.set(Duration::from_millis(500));
-        let mut client = bench.open();
+        let harness = Harness::new();
+        harness.memory.delay.set(Duration::from_millis(500));
+        let mut client = harness.connect();
         let put = b"PUT /v1/kv/b/k HTTP/1.1\r\nContent-Length: 1\r\n\r\nx";
         client.write_all(put).await.unwrap();
         client.shutdown().await.unwrap();
@@ -165,10 +166,10 @@ fn a_client_that_closes_its_sending_side_still_gets_its_answer() {
 }
 
 #[test]
-fn expect_continue_is_answered_when_the_body_is_wanted() {
+fn expect_continue_gets_an_interim_response() {
     run(async {
-        let bench = Bench::new();
-        let mut client = bench.open();
+        let harness = Harness::new();
+        let mut client = harness.connect();
         let head = b"PUT /v1/kv/b/k HTTP/1.1\r\nContent-Length: 1\r\nExpect: 100-continue\r\n\
                      Connection: close\r\n\r\n";
         client.write_all(head).await.unwrap();
@@ -183,10 +184,10 @@ fn expect_continue_is_answered_when_the_body_is_wanted() {
 }
 
 #[test]
-fn a_body_that_nobody_reads_ends_the_connection_after_the_answer() {
+fn unread_body_closes_the_connection_after_the_response() {
     run(async {
-        let bench = Bench::new();
-        let mut client = bench.open();
+        let harness = Harness::new();
+        let mut client = harness.connect();
         let get = b"GET /v1/kv/b/k HTTP/1.1\r\nContent-Length: 500\r\n\r\nnot all of it";
         client.write_all(get).await.unwrap();
         let started = tokio::time::Instant::now();
@@ -197,13 +198,14 @@ fn a_body_that_nobody_reads_ends_the_connection_after_the_answer() {
     });
 }
 
-/// Over real sockets a close with unread bytes resets the connection; the answer must survive it.
+/// On a real socket, closing with unread input resets the connection. The response must still
+/// arrive.
 #[test]
-fn a_refused_upload_gets_its_answer_over_tcp() {
+fn rejected_upload_gets_its_response_over_tcp() {
     use std::io::{Read, Write};
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     LocalSet::new().block_on(&runtime, async {
-        let bench = Bench::new();
+        let harness = Harness::new();
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let client = std::thread::spawn(move || {
@@ -216,15 +218,15 @@ fn a_refused_upload_gets_its_answer_over_tcp() {
             all
         });
         let (stream, _) = listener.accept().await.unwrap();
-        bench.server.serve(stream, bench.drain.subscribe()).await;
+        harness.server.serve(stream, harness.drain.subscribe()).await;
         let all = tokio::task::spawn_blocking(|| client.join().unwrap()).await.unwrap();
         assert_eq!(Reply::parse_all(&all)[0].code(), "value_too_large");
     });
 }
 
-/// Bytes that look like requests here and there.
+/// Generates random mixtures of request fragments and arbitrary bytes.
 fn noise() -> impl Strategy<Value = Vec<u8>> {
-    let piece = prop_oneof![
+    let fragment = prop_oneof![
         Just(b"PUT /v1/kv/b/k?w=1 HTTP/1.1\r\n".to_vec()),
         Just(b"GET /v1/kv/b/%00 HTTP/1.1\r\n".to_vec()),
         Just(b"Content-Length: 3\r\n".to_vec()),
@@ -234,16 +236,16 @@ fn noise() -> impl Strategy<Value = Vec<u8>> {
         Just(b"3\r\nabc\r\n0\r\n\r\n".to_vec()),
         prop::collection::vec(any::<u8>(), 0..40),
     ];
-    prop::collection::vec(piece, 0..16).prop_map(|pieces| pieces.concat())
+    prop::collection::vec(fragment, 0..16).prop_map(|fragments| fragments.concat())
 }
 
 #[test]
-fn random_bytes_never_hurt() {
+fn random_input_never_hangs_or_leaks() {
     let config = Config { cases: 400, failure_persistence: None, ..Config::default() };
     let outcome = TestRunner::new(config).run(&noise(), |bytes| {
         run(async {
-            let bench = Bench::new();
-            let mut client = bench.open();
+            let harness = Harness::new();
+            let mut client = harness.connect();
             let _ = client.write_all(&bytes).await;
             let _ = client.shutdown().await;
             let mut all = Vec::new();
@@ -252,8 +254,8 @@ fn random_bytes_never_hurt() {
             for reply in Reply::parse_all(&all) {
                 assert!((200..=599).contains(&reply.status));
             }
-            assert_eq!(bench.stats.connections.load(std::sync::atomic::Ordering::Relaxed), 0);
-            assert_eq!(bench.stats.in_flight.load(std::sync::atomic::Ordering::Relaxed), 0);
+            assert_eq!(harness.stats.connections.load(std::sync::atomic::Ordering::Relaxed), 0);
+            assert_eq!(harness.stats.in_flight.load(std::sync::atomic::Ordering::Relaxed), 0);
         });
         Ok(())
     });

@@ -1,12 +1,12 @@
-//! The client API driven in process: raw bytes in, raw bytes out, over a coordinator in memory.
+//! In-process tests of the client API: raw bytes in and out, over an in-memory coordinator.
 
 mod access;
-mod answers;
 mod framing;
-mod lent;
-mod many;
+mod lists_and_batches;
+mod migration;
 mod origins;
-mod pressed;
+mod overload;
+mod responses;
 mod settings;
 mod slow;
 
@@ -21,9 +21,9 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use kvasir_core::id::{ClusterId, NodeId};
-use kvasir_core::merkle::Node;
+use kvasir_core::merkle::Subtree;
 use kvasir_core::version::{
-    Actor, Context, Life, Payload, Sibling, SiblingSet, Stamp, Token, TokenKey,
+    Actor, Context, Payload, Sibling, SiblingSet, Timestamp, Token, TokenKey, Ttl,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::sync::watch;
@@ -34,29 +34,33 @@ use super::api::Api;
 use super::limits::HttpLimits;
 use super::server::Server;
 use super::stats::HttpStats;
-use crate::backpressure::{Pressure, PressureStats, Share, Shares};
+use crate::backpressure::{Pressure, PressureStats, Quota, Quotas};
 use crate::coordinator::{
-    Acks, Coordinator, DeleteOutcome, DeleteRequest, Durability, GetOutcome, GetRequest,
-    KeysRequest, PartState, PutOutcome, PutRequest, RequestError, Responders, Showing, Tell,
+    Acks, ConflictMode, Coordinator, DeleteOutcome, DeleteRequest, Durability, GetOutcome,
+    GetRequest, KeysRequest, PutOutcome, PutRequest, RequestError, Responders, ResultCallback,
+    SubtreeState,
 };
 use crate::coordinator::{
     ListPage, ListRequest, ListedKey, TransferError, TransferOutcome, TransferRequest,
 };
+use crate::coordinator::{ScriptRequest, WatchOutcome, WatchRequest};
 use crate::edge::access::Access;
 use crate::edge::access::failures::Port;
-use crate::remote::Remote;
+use crate::remote::RemoteClient;
+use kvasir_core::usage::{ClusterUsage, UsageQuery};
+use kvasir_core::version::{KeyCommand, OpResult};
 
 const NOW_MS: u64 = 784_111_777_000;
 const CLUSTER: ClusterId = ClusterId::from_bytes([7; 16]);
 static SECRET: LazyLock<TokenKey> = LazyLock::new(|| TokenKey::new([9; 32]));
 
-/// One replica without a disk: sets in a map, every write minted by one actor.
-struct Memory {
+/// A single in-memory replica. One actor assigns the dots of all writes.
+struct MemoryCoordinator {
     sets: RefCell<BTreeMap<(Bytes, Bytes), SiblingSet>>,
-    count: Cell<u64>,
+    write_count: Cell<u64>,
     now_ms: Cell<u64>,
-    showing: Cell<Showing>,
-    /// What every request fails with, if anything.
+    conflict_mode: Cell<ConflictMode>,
+    /// If set, every request fails with this error.
     failure: RefCell<Option<RequestError>>,
     /// How long every request takes.
     delay: Cell<Duration>,
@@ -66,13 +70,13 @@ struct Memory {
     lists: RefCell<Vec<ListRequest>>,
 }
 
-impl Memory {
+impl MemoryCoordinator {
     fn new() -> Rc<Self> {
         Rc::new(Self {
             sets: RefCell::default(),
-            count: Cell::new(0),
+            write_count: Cell::new(0),
             now_ms: Cell::new(NOW_MS),
-            showing: Cell::new(Showing::Siblings),
+            conflict_mode: Cell::new(ConflictMode::Siblings),
             failure: RefCell::new(None),
             delay: Cell::new(Duration::ZERO),
             puts: RefCell::default(),
@@ -97,40 +101,40 @@ impl Memory {
         self.failure.borrow().clone().map_or(Ok(()), Err)
     }
 
-    fn look(&self, name: &(Bytes, Bytes)) -> GetOutcome {
+    fn read(&self, name: &(Bytes, Bytes)) -> GetOutcome {
         let set = self.sets.borrow().get(name).cloned().unwrap_or_default();
         let token = (!set.is_empty()).then(|| self.token(set.context()));
-        let (showing, now_ms) = (self.showing.get(), self.now_ms.get());
+        let (conflict_mode, now_ms) = (self.conflict_mode.get(), self.now_ms.get());
         let responders = Responders { owners: 2, fallbacks: 0 };
-        GetOutcome { set, showing, token, agreed: 2, responders, replicas: 3, now_ms }
+        GetOutcome { set, conflict_mode, token, agreed: 2, responders, replicas: 3, now_ms }
     }
 
-    /// Merges one write; returns its token.
+    /// Merges one write and returns its causal context.
     fn write(&self, name: (Bytes, Bytes), seen: Context, sibling: Sibling) -> String {
-        self.count.set(self.count.get() + 1);
-        let dot = Actor { tag: 1, serial: 0 }.dot(self.count.get());
+        self.write_count.set(self.write_count.get() + 1);
+        let dot = Actor { tag: 1, serial: 0 }.dot(self.write_count.get());
         let delta = SiblingSet::delta(seen, dot, sibling);
         let token = self.token(delta.context());
         self.sets.borrow_mut().entry(name).or_default().merge_in(&delta);
         token
     }
 
-    fn stamp(&self) -> Stamp {
-        Stamp::from_millis(self.now_ms.get() + self.count.get() * 1_000)
+    fn timestamp(&self) -> Timestamp {
+        Timestamp::from_millis(self.now_ms.get() + self.write_count.get() * 1_000)
     }
 }
 
 fn acks() -> Acks {
     let node = |byte| NodeId::from_bytes([byte; 16]);
-    Acks { owners: vec![node(1), node(2)], standins: vec![node(3)], durability: Durability::Group }
+    Acks { owners: vec![node(1), node(2)], fallbacks: vec![node(3)], durability: Durability::Group }
 }
 
-impl Coordinator for Memory {
+impl Coordinator for MemoryCoordinator {
     fn get(&self, request: GetRequest) -> LocalBoxFuture<'_, Result<GetOutcome, RequestError>> {
         self.gets.borrow_mut().push(request.clone());
         async move {
             self.begin().await?;
-            Ok(self.look(&(request.bucket, request.key)))
+            Ok(self.read(&(request.bucket, request.key)))
         }
         .boxed_local()
     }
@@ -140,16 +144,16 @@ impl Coordinator for Memory {
         async move {
             self.begin().await?;
             let seen = self.context(request.token.as_deref())?;
-            let expires_ms = request.life.map(|life| match life {
-                Life::Lasts(ms) => self.now_ms.get() + ms,
-                Life::Ends(at_ms) => at_ms,
+            let expires_ms = request.ttl.map(|ttl| match ttl {
+                Ttl::Relative(ms) => self.now_ms.get() + ms,
+                Ttl::Absolute(at_ms) => at_ms,
             });
             let payload =
                 Payload::Value { bytes: request.value, content_type: request.content_type };
-            let sibling = Sibling { stamp: self.stamp(), expires_ms, payload };
+            let sibling = Sibling { timestamp: self.timestamp(), expires_ms, payload };
             let name = (request.bucket, request.key);
             let token = self.write(name.clone(), seen, sibling);
-            let returned = request.return_set.then(|| self.look(&name));
+            let returned = request.return_set.then(|| self.read(&name));
             Ok(PutOutcome { token, acks: acks(), returned, etag: None })
         }
         .boxed_local()
@@ -165,20 +169,20 @@ impl Coordinator for Memory {
             let name = (request.bucket, request.key);
             let seen = match request.token {
                 Some(token) => self.context(Some(&token))?,
-                None => self.look(&name).set.context().clone(),
+                None => self.read(&name).set.context().clone(),
             };
-            let token = self.write(name, seen, Sibling::tombstone(self.stamp()));
+            let token = self.write(name, seen, Sibling::tombstone(self.timestamp()));
             Ok(DeleteOutcome { token, acks: acks() })
         }
         .boxed_local()
     }
 
-    /// HTTP has no such request.
-    fn keys<'a>(&'a self, _: KeysRequest, _: Tell<'a>) -> LocalBoxFuture<'a, ()> {
+    /// Not used by the HTTP API.
+    fn keys<'a>(&'a self, _: KeysRequest, _: ResultCallback<'a>) -> LocalBoxFuture<'a, ()> {
         async {}.boxed_local()
     }
 
-    /// In the order of the keys; the cursor is the number of keys before it.
+    /// Lists in key order. The cursor is the number of keys to skip.
     fn list(&self, request: ListRequest) -> LocalBoxFuture<'_, Result<ListPage, RequestError>> {
         self.lists.borrow_mut().push(request.clone());
         async move {
@@ -187,16 +191,16 @@ impl Coordinator for Memory {
             let from = number.map_err(|e| RequestError::BadCursor { reason: e.to_string() })?;
             let sets = self.sets.borrow();
             let all = sets.iter().filter(|((bucket, key), set)| {
-                let shown = !set.view(self.now_ms.get()).groups.is_empty();
+                let is_live = !set.view(self.now_ms.get()).groups.is_empty();
                 (request.bucket.is_empty() || *bucket == request.bucket)
                     && key.starts_with(&request.prefix)
-                    && shown
+                    && is_live
             });
             let (count, page) = (all.clone().count(), all.skip(from).take(request.limit));
             let keys = page.map(|((bucket, key), set)| ListedKey {
                 bucket: bucket.clone(),
                 key: key.clone(),
-                showing: self.showing.get(),
+                conflict_mode: self.conflict_mode.get(),
                 shape: set.shape(),
                 set: request.values.then(|| set.clone()),
             });
@@ -204,13 +208,13 @@ impl Coordinator for Memory {
             let (next, now_ms) = ((end < count).then(|| end.to_string()), self.now_ms.get());
             Ok(ListPage {
                 keys: keys.collect(),
-                names_buckets: request.bucket.is_empty(),
+                has_multiple_buckets: request.bucket.is_empty(),
                 next,
                 next_hash: None,
                 progress: 0.5,
                 agreed: 2,
                 replicas: 3,
-                standins: 0,
+                fallbacks: 0,
                 owners: 2,
                 now_ms,
             })
@@ -225,56 +229,101 @@ impl Coordinator for Memory {
         Box::pin(async { Ok(TransferOutcome::NoSource) })
     }
 
-    /// How many writes there were.
-    fn state(&self, part: Node, _: Instant) -> LocalBoxFuture<'_, Option<PartState>> {
-        let etag = format!("{}of{}", self.count.get(), part.index);
-        async move { Some(PartState { etag, owners: 3, replicas: 3 }) }.boxed_local()
+    /// The ETag is derived from the number of writes.
+    fn subtree_state(&self, part: Subtree, _: Instant) -> LocalBoxFuture<'_, Option<SubtreeState>> {
+        let etag = format!("{}of{}", self.write_count.get(), part.index);
+        async move { Some(SubtreeState { etag, owners: 3, replicas: 3 }) }.boxed_local()
+    }
+
+    fn watch(
+        &self,
+        request: WatchRequest,
+    ) -> LocalBoxFuture<'_, Result<WatchOutcome, RequestError>> {
+        Box::pin(async { self.get(request.get).await.map(WatchOutcome::Changed) })
+    }
+
+    fn read_cached(
+        &self,
+        _bucket: &Bytes,
+        _commands: &mut dyn Iterator<Item = &(Bytes, KeyCommand)>,
+        _on_result: &mut dyn FnMut(OpResult) -> bool,
+    ) {
+    }
+
+    fn usage(
+        &self,
+        _selection: UsageQuery,
+        _deadline: Instant,
+    ) -> LocalBoxFuture<'_, Result<ClusterUsage, RequestError>> {
+        Box::pin(async { Ok(ClusterUsage::default()) })
+    }
+
+    fn fence<'a>(
+        &'a self,
+        _bucket: &'a [u8],
+        _epoch: u64,
+        _deadline: Instant,
+    ) -> LocalBoxFuture<'a, Option<Vec<NodeId>>> {
+        Box::pin(async { None })
+    }
+
+    fn broadcast_script_request(
+        &self,
+        _request: ScriptRequest,
+        _deadline: Instant,
+    ) -> LocalBoxFuture<'_, Option<Bytes>> {
+        Box::pin(async { None })
     }
 }
 
-/// A server over a [`Memory`], to which connections are opened by hand.
-struct Bench {
-    memory: Rc<Memory>,
-    desk: Rc<settings::Desk>,
-    api: Rc<Api<Memory>>,
-    server: Rc<Server<Api<Memory>>>,
+/// A server backed by a [`MemoryCoordinator`], with in-memory connections.
+struct Harness {
+    memory: Rc<MemoryCoordinator>,
+    buckets: Rc<settings::MemoryBuckets>,
+    api: Rc<Api>,
+    server: Rc<Server<Api>>,
     stats: Arc<HttpStats>,
     pressure: Rc<Pressure>,
     drain: watch::Sender<bool>,
 }
 
-impl Bench {
-    fn with(limits: HttpLimits) -> Self {
-        Self::taking(limits, 1_024)
+impl Harness {
+    fn with_limits(limits: HttpLimits) -> Self {
+        Self::with_capacity(limits, 1_024)
     }
 
-    /// A worker that takes on so many requests at once.
-    fn taking(limits: HttpLimits, requests: usize) -> Self {
-        Self::of(Access::new(true, None, false).on(Port::Http, "127.0.0.1:8098"), limits, requests)
+    /// Creates a worker that admits `requests` concurrent requests.
+    fn with_capacity(limits: HttpLimits, requests: usize) -> Self {
+        Self::with_access(
+            Access::new(true, None, false).for_listener(Port::Http, "127.0.0.1:8098"),
+            limits,
+            requests,
+        )
     }
 
-    /// The same with the rule of its listener.
-    fn of(access: Access, limits: HttpLimits, requests: usize) -> Self {
-        let share = Share { count: requests, bytes: usize::MAX };
-        let memory = Memory::new();
+    fn with_access(access: Access, limits: HttpLimits, requests: usize) -> Self {
+        let quota = Quota { count: requests, bytes: usize::MAX };
+        let memory = MemoryCoordinator::new();
         let stats = Arc::new(HttpStats::default());
-        let desk = Rc::new(settings::Desk::new());
-        let counted = Arc::new(PressureStats::default());
+        let buckets = Rc::new(settings::MemoryBuckets::new());
+        let pressure_stats = Arc::new(PressureStats::default());
         let pressure =
-            Pressure::new(Shares::new(share, share), Duration::from_millis(300), counted);
-        let (bounds, counts, felt) = (limits.clone(), stats.clone(), pressure.clone());
-        let api = Api::new(memory.clone(), desk.clone(), access, bounds, counts, felt);
+            Pressure::new(Quotas::new(quota, quota), Duration::from_millis(300), pressure_stats);
+        let (api_limits, api_stats, api_pressure) =
+            (limits.clone(), stats.clone(), pressure.clone());
+        let api =
+            Api::new(memory.clone(), buckets.clone(), access, api_limits, api_stats, api_pressure);
         let api = Rc::new(api);
         let server = Server::new(api.clone(), limits, stats.clone(), Rc::new(|| NOW_MS));
         let drain = watch::channel(false).0;
-        Self { memory, desk, api, server: Rc::new(server), stats, pressure, drain }
+        Self { memory, buckets, api, server: Rc::new(server), stats, pressure, drain }
     }
 
     fn new() -> Self {
-        Self::with(HttpLimits { value_max_bytes: 1_000, ..HttpLimits::default() })
+        Self::with_limits(HttpLimits { value_max_bytes: 1_000, ..HttpLimits::default() })
     }
 
-    fn open(&self) -> DuplexStream {
+    fn connect(&self) -> DuplexStream {
         let (client, server) = duplex(64 * 1024);
         let (shared, drain) = (self.server.clone(), self.drain.subscribe());
         tokio::task::spawn_local(async move { shared.serve(server, drain).await });
@@ -283,7 +332,7 @@ impl Bench {
 
     /// Sends bytes and reads until the server closes.
     async fn exchange(&self, bytes: impl AsRef<[u8]>) -> Vec<Reply> {
-        let (mut reader, mut writer) = tokio::io::split(self.open());
+        let (mut reader, mut writer) = tokio::io::split(self.connect());
         let bytes = bytes.as_ref().to_vec();
         let sending = tokio::task::spawn_local(async move {
             // The server may close before it read everything.
@@ -296,8 +345,8 @@ impl Bench {
         Reply::parse_all(&all)
     }
 
-    /// One request on a connection of its own.
-    async fn ask(&self, method: &str, target: &str, headers: &str, body: &[u8]) -> Reply {
+    /// Sends one request on a new connection.
+    async fn request(&self, method: &str, target: &str, headers: &str, body: &[u8]) -> Reply {
         let mut bytes = format!("{method} {target} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n");
         bytes += headers;
         if !body.is_empty() || method == "PUT" {
@@ -310,11 +359,11 @@ impl Bench {
     }
 
     async fn get(&self, target: &str, headers: &str) -> Reply {
-        self.ask("GET", target, headers, b"").await
+        self.request("GET", target, headers, b"").await
     }
 
     async fn put(&self, target: &str, headers: &str, body: &str) -> Reply {
-        self.ask("PUT", target, headers, body.as_bytes()).await
+        self.request("PUT", target, headers, body.as_bytes()).await
     }
 }
 
@@ -326,8 +375,8 @@ struct Reply {
 }
 
 impl Reply {
-    /// Splits a stream of answers. Bodies are framed by Content-Length only; that of an answer to
-    /// HEAD must be taken off by `Connection: close`.
+    /// Parses a stream of responses. Bodies are framed by Content-Length only, so a response to
+    /// HEAD must be the last on its connection.
     fn parse_all(mut bytes: &[u8]) -> Vec<Self> {
         let mut replies = Vec::new();
         while !bytes.is_empty() {
@@ -371,7 +420,7 @@ impl Reply {
         self.headers.get(name).unwrap_or_else(|| panic!("no {name}: {self:?}"))
     }
 
-    /// The request line that sends this answer's token back.
+    /// Returns the header line that sends this response's causal context back.
     fn context(&self) -> String {
         format!("X-Kvasir-Context: {}\r\n", self.header("x-kvasir-context"))
     }

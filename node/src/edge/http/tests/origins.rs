@@ -1,31 +1,31 @@
-//! What browsers of named pages are told, and those of others.
+//! CORS and other browser protections, for listed and unlisted origins.
 
 use super::*;
 
 const KEY: &str = "/v1/kv/default/cart/42";
 
 const SHOP: &str = "Origin: https://shop.example\r\n";
-const ASKS: &str =
+const PREFLIGHT: &str =
     "Access-Control-Request-Method: PUT\r\nAccess-Control-Request-Headers: x-kvasir-context\r\n";
 
 #[test]
-fn pages_of_named_origins_may_read_and_write() {
+fn cors_allows_listed_origins() {
     run(async {
         let origins = vec!["https://shop.example".to_owned()];
-        let bench = Bench::with(HttpLimits { origins, ..HttpLimits::default() });
-        let asked = bench.ask("OPTIONS", KEY, &format!("{SHOP}{ASKS}"), b"").await;
-        assert_eq!(asked.status, 204);
-        assert!(asked.header("access-control-allow-methods").contains("PUT"));
-        assert_eq!(asked.header("access-control-allow-headers"), "x-kvasir-context");
-        let put = bench.put(KEY, SHOP, "milk").await;
+        let harness = Harness::with_limits(HttpLimits { origins, ..HttpLimits::default() });
+        let preflight = harness.request("OPTIONS", KEY, &format!("{SHOP}{PREFLIGHT}"), b"").await;
+        assert_eq!(preflight.status, 204);
+        assert!(preflight.header("access-control-allow-methods").contains("PUT"));
+        assert_eq!(preflight.header("access-control-allow-headers"), "x-kvasir-context");
+        let put = harness.put(KEY, SHOP, "milk").await;
         assert_eq!(
             (put.status, put.header("access-control-allow-origin")),
             (204, "https://shop.example")
         );
-        let read = bench.get(KEY, SHOP).await;
+        let read = harness.get(KEY, SHOP).await;
         assert!(read.header("access-control-expose-headers").contains("X-Kvasir-Context"));
-        // An error is shown as well: the page must know what went wrong.
-        let none = bench.get("/v1/kv/default/none", SHOP).await;
+        // Errors carry CORS headers too, so that the page can read them.
+        let none = harness.get("/v1/kv/default/none", SHOP).await;
         assert_eq!(
             (none.status, none.header("access-control-allow-origin")),
             (404, "https://shop.example")
@@ -34,27 +34,27 @@ fn pages_of_named_origins_may_read_and_write() {
 }
 
 #[test]
-fn a_page_of_another_site_posts_nothing_unless_it_is_named() {
+fn cross_site_post_requires_a_listed_origin() {
     run(async {
         let item = br#"[{"op":"delete","bucket":"b","key":"k"}]"#;
-        let page = format!("{SHOP}Sec-Fetch-Site: cross-site\r\n");
-        let bench = Bench::new();
-        let refused = bench.ask("POST", "/v1/batch", &page, item).await;
+        let browser_headers = format!("{SHOP}Sec-Fetch-Site: cross-site\r\n");
+        let harness = Harness::new();
+        let refused = harness.request("POST", "/v1/batch", &browser_headers, item).await;
         assert_eq!((refused.status, refused.code().as_str()), (403, "foreign_page"));
-        assert!(bench.memory.deletes.borrow().is_empty());
+        assert!(harness.memory.deletes.borrow().is_empty());
         let origins = vec!["https://shop.example".to_owned()];
-        let named = Bench::with(HttpLimits { origins, ..HttpLimits::default() });
-        assert_eq!(named.ask("POST", "/v1/batch", &page, item).await.status, 200);
-        assert_eq!(bench.ask("POST", "/v1/batch", "", item).await.status, 200, "no browser");
+        let listed = Harness::with_limits(HttpLimits { origins, ..HttpLimits::default() });
+        assert_eq!(listed.request("POST", "/v1/batch", &browser_headers, item).await.status, 200);
+        assert_eq!(harness.request("POST", "/v1/batch", "", item).await.status, 200, "no browser");
     });
 }
 
 #[test]
-fn a_stored_page_is_shown_as_nobodys() {
+fn stored_html_is_served_sandboxed() {
     run(async {
-        let bench = Bench::new();
-        bench.put(KEY, "Content-Type: text/html\r\n", "<script>alert(1)</script>").await;
-        let read = bench.get(KEY, "").await;
+        let harness = Harness::new();
+        harness.put(KEY, "Content-Type: text/html\r\n", "<script>alert(1)</script>").await;
+        let read = harness.get(KEY, "").await;
         assert_eq!(read.header("content-type"), "text/html");
         assert_eq!(read.header("content-security-policy"), "sandbox");
         assert_eq!(read.header("x-content-type-options"), "nosniff");
@@ -62,19 +62,20 @@ fn a_stored_page_is_shown_as_nobodys() {
 }
 
 #[test]
-fn others_are_told_nothing() {
+fn cors_headers_are_omitted_for_unlisted_origins() {
     run(async {
-        let named = HttpLimits {
+        let listed = HttpLimits {
             origins: vec!["https://other.example".to_owned()],
             ..HttpLimits::default()
         };
-        for limits in [named, HttpLimits::default()] {
-            let bench = Bench::with(limits);
-            let asked = bench.ask("OPTIONS", KEY, &format!("{SHOP}{ASKS}"), b"").await;
-            let read = bench.get(KEY, SHOP).await;
-            assert_eq!(asked.status, 405);
+        for limits in [listed, HttpLimits::default()] {
+            let harness = Harness::with_limits(limits);
+            let preflight =
+                harness.request("OPTIONS", KEY, &format!("{SHOP}{PREFLIGHT}"), b"").await;
+            let read = harness.get(KEY, SHOP).await;
+            assert_eq!(preflight.status, 405);
             assert!(
-                ![asked, read]
+                ![preflight, read]
                     .iter()
                     .any(|r| r.headers.contains_key("access-control-allow-origin"))
             );

@@ -1,31 +1,31 @@
-//! Bucket settings over HTTP: what is read, what is changed, what is refused.
+//! Reading and changing bucket settings over HTTP.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
-use kvasir_core::admin_api::{BucketAnswer, BucketList};
+use kvasir_admin_api::{BucketList, BucketResponse};
 use kvasir_core::id::{ClusterId, NodeId};
-use kvasir_core::ring::buckets::{Declared, declare};
-use kvasir_core::ring::first::NewCluster;
+use kvasir_core::ring::document::buckets::{DeclareOutcome, declare};
+use kvasir_core::ring::planner::first::NewCluster;
 use kvasir_core::ring::{
     BucketName, BucketSettings, Document, Member, MemberState, RestoreLock, SettingsChange,
     TokenSecret,
 };
 use serde_json::json;
 
-use super::{Access, Bench, HttpLimits, Port, run};
-use crate::edge::http::buckets::{Buckets, SettingsError};
+use super::{Access, Harness, HttpLimits, Port, run};
+use crate::edge::buckets::{Buckets, SettingsError};
 
-/// Settings in a document that needs no votes.
-pub(super) struct Desk {
+/// Bucket settings in a local cluster document, changed without consensus.
+pub(super) struct MemoryBuckets {
     document: RefCell<Document>,
-    /// What every change fails with, if anything.
+    /// If set, every change fails with this error.
     failure: RefCell<Option<SettingsError>>,
 }
 
-impl Desk {
+impl MemoryBuckets {
     pub(super) fn new() -> Self {
         let member = Member {
             machine: "m".into(),
@@ -51,14 +51,18 @@ impl Desk {
     }
 }
 
-impl Buckets for Desk {
+impl Buckets for MemoryBuckets {
     fn clear(&self, _: BucketName) -> LocalBoxFuture<'_, Result<u64, SettingsError>> {
         async { Err(SettingsError::NotFormed) }.boxed_local()
     }
 
-    fn admit(&self, bucket: &[u8], holder: Option<u64>) -> Result<(), SettingsError> {
+    fn check_restore_locks(
+        &self,
+        bucket: &[u8],
+        lock_id: Option<u64>,
+    ) -> Result<(), SettingsError> {
         let document = self.document.borrow();
-        Ok(document.restores.admit(document.epoch, bucket, holder)?)
+        Ok(document.restores.admit(document.epoch, bucket, lock_id)?)
     }
 
     fn lock(
@@ -68,32 +72,32 @@ impl Buckets for Desk {
     ) -> LocalBoxFuture<'_, Result<(), SettingsError>> {
         async move {
             let mut document = self.document.borrow_mut();
-            let restores = document.restores.with(document.epoch, id, lock.as_ref())?;
+            let restores = document.restores.with_lock(document.epoch, id, lock.as_ref())?;
             *document = Document { restores, ..document.child() };
             Ok(())
         }
         .boxed_local()
     }
 
-    fn settings(&self, bucket: BucketName) -> Result<BucketAnswer, SettingsError> {
-        Ok(BucketAnswer::of(&self.document.borrow(), bucket))
+    fn settings(&self, bucket: BucketName) -> Result<BucketResponse, SettingsError> {
+        Ok(BucketResponse::from_document(&self.document.borrow(), bucket))
     }
 
     fn list(&self) -> Result<BucketList, SettingsError> {
-        Ok(BucketList::of(&self.document.borrow()))
+        Ok(BucketList::from_document(&self.document.borrow()))
     }
 
     fn change(
         &self,
         bucket: BucketName,
         change: SettingsChange,
-    ) -> LocalBoxFuture<'_, Result<BucketAnswer, SettingsError>> {
+    ) -> LocalBoxFuture<'_, Result<BucketResponse, SettingsError>> {
         async move {
             if let Some(failure) = self.failure.borrow().clone() {
                 return Err(failure);
             }
             let declared = declare(&self.document.borrow(), &bucket, &change)?;
-            if let Declared::Child(child) = declared {
+            if let DeclareOutcome::Child(child) = declared {
                 *self.document.borrow_mut() = *child;
             }
             self.settings(bucket)
@@ -105,40 +109,40 @@ impl Buckets for Desk {
 const CARTS: &str = "/v1/buckets/carts";
 
 #[test]
-fn a_bucket_is_declared_changed_and_listed() {
+fn bucket_is_declared_changed_and_listed() {
     run(async {
-        let bench = Bench::new();
-        let before = bench.get(CARTS, "").await;
+        let harness = Harness::new();
+        let before = harness.get(CARTS, "").await;
         assert_eq!((before.status, before.header("content-type")), (200, "application/json"));
         let defaults = json!({"r": "quorum", "w": "quorum", "durability": "group", "sloppy": true,
             "ttl": null, "mode": "siblings"});
         let expected =
             json!({"bucket": "carts", "declared": false, "settings": defaults, "epoch": 1});
         assert_eq!(before.json(), expected);
-        let put = bench.put(CARTS, "", r#" {"ttl": 60, "r": "one"} "#).await;
+        let put = harness.put(CARTS, "", r#" {"ttl": 60, "r": "one"} "#).await;
         assert_eq!((put.status, put.json()["settings"]["ttl"].as_u64()), (200, Some(60)));
         assert_eq!((&put.json()["declared"], &put.json()["epoch"]), (&json!(true), &json!(2)));
-        let put = bench.put(CARTS, "", r#"{"ttl": null}"#).await;
-        assert_eq!(put.json()["settings"]["r"], "one", "what is not named stays");
+        let put = harness.put(CARTS, "", r#"{"ttl": null}"#).await;
+        assert_eq!(put.json()["settings"]["r"], "one", "omitted settings are kept");
         assert_eq!(put.json()["settings"]["ttl"], json!(null));
-        let again = bench.put(CARTS, "", r#"{"ttl": null}"#).await;
+        let again = harness.put(CARTS, "", r#"{"ttl": null}"#).await;
         assert_eq!((again.status, &again.json()["epoch"]), (200, &json!(3)), "nothing to change");
-        let empty = bench.put("/v1/buckets/a%2Fb", "", "").await;
+        let empty = harness.put("/v1/buckets/a%2Fb", "", "").await;
         assert_eq!((empty.status, &empty.json()["bucket"]), (200, &json!("a/b")));
-        let list = bench.get("/v1/buckets", "").await.json();
+        let list = harness.get("/v1/buckets", "").await.json();
         assert_eq!((&list["epoch"], &list["defaults"]), (&json!(4), &defaults));
         assert_eq!(list["buckets"]["a/b"], defaults);
         assert_eq!(list["buckets"]["carts"]["r"], "one");
         assert_eq!(list["buckets"].as_object().unwrap().len(), 2);
-        assert_eq!(bench.ask("HEAD", CARTS, "", b"").await.status, 200);
+        assert_eq!(harness.request("HEAD", CARTS, "", b"").await.status, 200);
     });
 }
 
 #[test]
-fn what_cannot_be_is_refused_and_changes_nothing() {
+fn invalid_settings_are_rejected_without_effect() {
     run(async {
-        let bench = Bench::new();
-        bench.put(CARTS, "", "{}").await;
+        let harness = Harness::new();
+        harness.put(CARTS, "", "{}").await;
         let long = format!("{{\"r\": \"{}\"}}", "x".repeat(5_000));
         for (target, body, status, code) in [
             (CARTS, r#"{"n": 3}"#, 400, "bad_settings"),
@@ -157,22 +161,22 @@ fn what_cannot_be_is_refused_and_changes_nothing() {
             ("/v1/buckets", "{}", 405, "method_not_allowed"),
             ("/v1/buckets/a/b", "{}", 404, "unknown_route"),
         ] {
-            let reply = bench.put(target, "", body).await;
+            let reply = harness.put(target, "", body).await;
             assert_eq!((reply.status, reply.code().as_str()), (status, code), "{target} {body}");
         }
-        let gone = bench.ask("DELETE", CARTS, "", b"").await;
+        let gone = harness.request("DELETE", CARTS, "", b"").await;
         assert_eq!((gone.status, gone.header("allow")), (405, "GET, HEAD, PUT"));
-        assert_eq!(bench.get("/v1/buckets?prefix=a", "").await.code(), "unknown_query");
-        assert_eq!(bench.desk.document.borrow().epoch, 2, "nothing changed");
-        let fixed = bench.put(CARTS, "", r#"{"mode": "lastWriteWins"}"#).await;
+        assert_eq!(harness.get("/v1/buckets?prefix=a", "").await.code(), "unknown_query");
+        assert_eq!(harness.buckets.document.borrow().epoch, 2, "nothing changed");
+        let fixed = harness.put(CARTS, "", r#"{"mode": "lastWriteWins"}"#).await;
         assert_eq!(fixed.json()["mode"], "siblings");
     });
 }
 
 #[test]
-fn failures_say_whether_the_change_may_still_come() {
+fn failures_report_whether_the_change_may_apply() {
     run(async {
-        let bench = Bench::new();
+        let harness = Harness::new();
         let no_majority = |may_be_chosen| SettingsError::NoMajority { may_be_chosen };
         for (failure, status, code, may_be_chosen) in [
             (no_majority(true), 503, "no_majority", json!(true)),
@@ -183,8 +187,8 @@ fn failures_say_whether_the_change_may_still_come() {
             (SettingsError::Stopping, 503, "not_serving", json!(null)),
             (SettingsError::Internal("forked".into()), 500, "internal", json!(null)),
         ] {
-            *bench.desk.failure.borrow_mut() = Some(failure);
-            let reply = bench.put(CARTS, "", "{}").await;
+            *harness.buckets.failure.borrow_mut() = Some(failure);
+            let reply = harness.put(CARTS, "", "{}").await;
             assert_eq!((reply.status, reply.code().as_str()), (status, code));
             assert_eq!(reply.json()["may_be_chosen"], may_be_chosen);
         }
@@ -192,18 +196,18 @@ fn failures_say_whether_the_change_may_still_come() {
 }
 
 #[test]
-fn reading_is_open_and_changing_wants_the_token() {
+fn settings_changes_require_the_admin_token() {
     run(async {
-        let access = Access::new(true, None, false).on(Port::Http, "0.0.0.0:8098");
-        access.proofs().replace_admin_token("right");
-        let bench = Bench::of(access, HttpLimits::default(), 8);
-        let without = bench.put(CARTS, "", "{}").await;
+        let access = Access::new(true, None, false).for_listener(Port::Http, "0.0.0.0:8098");
+        access.authenticator().replace_admin_token("right");
+        let harness = Harness::with_access(access, HttpLimits::default(), 8);
+        let without = harness.put(CARTS, "", "{}").await;
         assert_eq!((without.status, without.code().as_str()), (401, "token_required"));
         assert_eq!(without.header("www-authenticate"), "Bearer");
-        let wrong = bench.put(CARTS, "Authorization: Bearer wrong\r\n", "{}").await;
+        let wrong = harness.put(CARTS, "Authorization: Bearer wrong\r\n", "{}").await;
         assert_eq!((wrong.status, wrong.code().as_str()), (403, "token_refused"));
-        assert_eq!(bench.get(CARTS, "").await.json()["declared"], false);
-        let right = bench.put(CARTS, "Authorization: Bearer right\r\n", "{}").await;
+        assert_eq!(harness.get(CARTS, "").await.json()["declared"], false);
+        let right = harness.put(CARTS, "Authorization: Bearer right\r\n", "{}").await;
         assert_eq!(right.status, 200);
     });
 }

@@ -1,4 +1,7 @@
-//! One client: which database and version of the protocol it chose, its open transaction and the key that it watches.
+//! The state of one Redis client: its database, protocol version, transaction and watched key.
+//!
+//! A *session command* is any command that is not planned as operations on keys, such as `SELECT`,
+//! `SCAN` or `RENAME`.
 
 mod pubsub;
 mod setup;
@@ -11,47 +14,46 @@ use kvasir_core::access::Rights;
 use kvasir_core::ring::DATABASES;
 use smallvec::SmallVec;
 
-use super::auth::{Caller, rights};
-use super::codec::Answer;
-use super::command::{Planned, database, value_too_long};
-use super::order::Sent;
+use super::auth::{ClientAuth, required_rights};
+use super::codec::RedisReply;
+use super::command::{CommandPlan, database, value_too_long};
+use super::order::Submission;
 use super::rename::Transfer;
-use super::reply_buffer::Out;
-use super::run::Port;
+use super::reply_buffer::ReplyBuffer;
+use super::run::RedisPort;
 use super::script::QueuedScripts;
 use super::stats::{PipelineStats, key_operation, session_operation};
 use super::table::{Command, Run, find};
 use super::watch::{FailedWatches, Watch};
 use super::{info, reply_limits, unsupported};
-use crate::coordinator::Coordinator;
-use crate::edge::http::body::Taken;
+use crate::edge::budget::BudgetReservation;
 use crate::edge::stats::Operation;
-use crate::pubsub::{Receipt, Subscriber};
-use crate::remote::Remote;
+use crate::pubsub::{PublishReceipt, Subscriber};
+use crate::remote::RemoteClient;
 use crate::time_slice::pause;
 
-/// A command that waits for EXEC.
-enum Queued {
-    Keys(&'static str, Planned),
+/// A command that can be queued for `EXEC`.
+enum QueuedCommand {
+    Keys(&'static str, CommandPlan),
     Session(Vec<Bytes>),
-    /// Its arguments cannot be: the others of the transaction run.
-    Wrong(&'static str, Answer),
+    /// A command with invalid arguments. The rest of the transaction still runs.
+    Invalid(&'static str, RedisReply),
 }
 
-/// A script may have to be fetched first.
-enum Understood {
-    Ready(Queued),
+/// A parsed command. A script is planned later, because its source may have to be fetched.
+enum ParsedCommand {
+    Ready(QueuedCommand),
     Script(&'static str),
     /// A `PUBLISH` outside a transaction.
     Publish,
 }
 
-impl Queued {
+impl QueuedCommand {
     fn operation(&self) -> Operation {
         match self {
             Self::Keys(_, planned) => key_operation(planned),
             Self::Session(args) => session_operation(&args[0]),
-            Self::Wrong(..) => Operation::Other,
+            Self::Invalid(..) => Operation::Other,
         }
     }
 
@@ -62,267 +64,266 @@ impl Queued {
 
     fn name(&self) -> &'static str {
         match self {
-            Self::Keys(name, _) | Self::Wrong(name, _) => name,
+            Self::Keys(name, _) | Self::Invalid(name, _) => name,
             Self::Session(args) => find(&args[0]).map_or("", |command| command.name),
         }
     }
 }
 
-/// The state of one connection.
 pub struct Session {
     id: u64,
-    caller: Caller,
+    client_auth: ClientAuth,
     resp3: bool,
     database: u8,
     name: Bytes,
-    /// Commands of the open transaction, with the memory that they take.
-    queue: Option<Vec<(Queued, Taken)>>,
+    /// The commands queued since `MULTI`, with their memory reservations.
+    queue: Option<Vec<(QueuedCommand, BudgetReservation)>>,
     queued_bytes: usize,
-    /// A command of the transaction was refused.
-    void: bool,
+    /// Whether a command was rejected after `MULTI`, so that `EXEC` will fail.
+    transaction_aborted: bool,
     queued_scripts: QueuedScripts,
     watch: Option<Watch>,
     failed_watches: FailedWatches,
-    /// While it has subscriptions.
+    /// Present while the client has subscriptions.
     pub subscriber: Option<Subscriber>,
-    /// The connection is to be closed.
-    pub ends: bool,
+    pub should_close: bool,
 }
 
-fn error(text: impl Into<String>) -> Answer {
-    Answer::Error(text.into())
+fn error(text: impl Into<String>) -> RedisReply {
+    RedisReply::Error(text.into())
 }
 
 impl Session {
-    /// A client that has said nothing yet.
-    pub fn new(id: u64, remote: Rc<Remote>) -> Self {
-        Self::of(id, Caller::new(remote))
+    pub fn new(id: u64, remote: Rc<RemoteClient>) -> Self {
+        Self::with_auth(id, ClientAuth::new(remote))
     }
 
-    fn of(id: u64, caller: Caller) -> Self {
+    fn with_auth(id: u64, client_auth: ClientAuth) -> Self {
         let (name, queue) = (Bytes::new(), None);
         Self {
             id,
-            caller,
+            client_auth,
             resp3: false,
             database: 0,
             name,
             queue,
             queued_bytes: 0,
-            void: false,
+            transaction_aborted: false,
             queued_scripts: QueuedScripts::default(),
             watch: None,
             failed_watches: FailedWatches::default(),
             subscriber: None,
-            ends: false,
+            should_close: false,
         }
     }
 
-    /// Answers commands that came together, in their order.
-    pub async fn answer<C: Coordinator + 'static>(
+    /// Runs commands that arrived together and writes their replies in order.
+    pub async fn handle_pipeline(
         &mut self,
-        port: &Port<C>,
+        port: &RedisPort,
         commands: Vec<Vec<Bytes>>,
-        out: &mut Out,
+        out: &mut ReplyBuffer,
     ) {
         let stats = &mut PipelineStats::start(&port.stats, commands.len());
-        let mut together = (SmallVec::new(), Vec::with_capacity(commands.len()));
+        let mut pending = (SmallVec::new(), Vec::with_capacity(commands.len()));
         let mut published = Vec::new();
         for args in commands {
-            let understood = match self.understand(port, &args) {
-                Ok(Understood::Publish) => {
+            let parsed = match self.parse(port, &args) {
+                Ok(ParsedCommand::Publish) => {
                     stats.received(Operation::Other, &args);
-                    self.run(port, &mut together, out, stats).await;
+                    self.run_pending(port, &mut pending, out, stats).await;
                     published.push(self.publish(port, &args).await);
                     continue;
                 }
-                Ok(Understood::Script(command)) => Box::pin(self.eval(port, command, &args)).await,
-                Ok(Understood::Ready(queued)) => Ok(queued),
-                Err(answer) => Err(answer),
+                Ok(ParsedCommand::Script(command)) => {
+                    Box::pin(self.eval(port, command, &args)).await
+                }
+                Ok(ParsedCommand::Ready(queued)) => Ok(queued),
+                Err(reply) => Err(reply),
             };
-            self.confirm(&mut published, out, stats).await;
-            let operation = understood.as_ref().map_or(Operation::Other, Queued::operation);
+            self.flush_published(&mut published, out, stats).await;
+            let operation = parsed.as_ref().map_or(Operation::Other, QueuedCommand::operation);
             stats.received(operation, &args);
-            match understood {
-                Ok(Queued::Keys(name, planned)) if self.queue.is_none() => {
-                    together.0.push(name);
-                    together.1.push(match &self.watch {
-                        Some(watch) => watch.follow(self.database, planned),
+            match parsed {
+                Ok(QueuedCommand::Keys(name, planned)) if self.queue.is_none() => {
+                    pending.0.push(name);
+                    pending.1.push(match &self.watch {
+                        Some(watch) => watch.make_atomic(self.database, planned),
                         None => planned,
                     });
                     continue;
                 }
-                Ok(_) | Err(_) => self.run(port, &mut together, out, stats).await,
+                Ok(_) | Err(_) => self.run_pending(port, &mut pending, out, stats).await,
             }
-            let answer = match (understood, &mut self.queue) {
-                (Err(answer), queue) => {
-                    self.void |= queue.is_some();
-                    answer
+            let reply = match (parsed, &mut self.queue) {
+                (Err(reply), queue) => {
+                    self.transaction_aborted |= queue.is_some();
+                    reply
                 }
-                (Ok(Queued::Wrong(_, answer)), None) => answer,
-                (Ok(Queued::Session(args)), None) => {
-                    reply_limits::admit(self.session(port, &args, stats).await, None, &port.gate)
+                (Ok(QueuedCommand::Invalid(_, reply)), None) => reply,
+                (Ok(QueuedCommand::Session(args)), None) => {
+                    let reply = self.run_session_command(port, &args, stats).await;
+                    reply_limits::admit(reply, None, &port.gate)
                 }
-                (Ok(Queued::Session(args)), Some(_)) if ends_a_transaction(&args[0]) => {
-                    self.session(port, &args, stats).await
+                (Ok(QueuedCommand::Session(args)), Some(_)) if bypasses_queue(&args[0]) => {
+                    self.run_session_command(port, &args, stats).await
                 }
                 (Ok(queued), Some(_)) => match self.enqueue(port, queued, &args) {
                     Ok(()) => {
-                        self.say(operation, &Answer::Word("QUEUED"), out, stats);
+                        self.write_reply(operation, &RedisReply::Simple("QUEUED"), out, stats);
                         continue;
                     }
-                    Err(answer) => answer,
+                    Err(reply) => reply,
                 },
-                (Ok(Queued::Keys(..)), None) => unreachable!("taken along above"),
+                (Ok(QueuedCommand::Keys(..)), None) => {
+                    unreachable!("it is pending")
+                }
             };
-            stats.completed_as(args.first().map_or(b"", |name| name), operation, &answer);
-            self.say(operation, &answer, out, stats);
-            if self.ends {
+            stats.completed_as(args.first().map_or(b"", |name| name), operation, &reply);
+            self.write_reply(operation, &reply, out, stats);
+            if self.should_close {
                 return;
             }
         }
-        self.confirm(&mut published, out, stats).await;
-        self.run(port, &mut together, out, stats).await;
+        self.flush_published(&mut published, out, stats).await;
+        self.run_pending(port, &mut pending, out, stats).await;
     }
 
-    /// Answers a run of `PUBLISH` commands.
-    async fn confirm(
+    /// Awaits the pending `PUBLISH` commands and writes their replies.
+    async fn flush_published(
         &self,
-        published: &mut Vec<Result<Receipt, Answer>>,
-        out: &mut Out,
+        published: &mut Vec<Result<PublishReceipt, RedisReply>>,
+        out: &mut ReplyBuffer,
         stats: &mut PipelineStats<'_>,
     ) {
         for published in published.drain(..) {
-            let answer = Box::pin(pubsub::receivers(published)).await;
-            stats.completed_as(b"publish", Operation::Other, &answer);
-            self.say(Operation::Other, &answer, out, stats);
+            let reply = Box::pin(pubsub::publish_reply(published)).await;
+            stats.completed_as(b"publish", Operation::Other, &reply);
+            self.write_reply(Operation::Other, &reply, out, stats);
         }
     }
 
-    fn say(
+    fn write_reply(
         &self,
         operation: Operation,
-        answer: &Answer,
-        out: &mut Out,
+        reply: &RedisReply,
+        out: &mut ReplyBuffer,
         stats: &mut PipelineStats<'_>,
     ) {
         let before = out.unsent();
-        out.add(answer, self.resp3);
-        stats.replied(operation, answer, out.unsent() - before);
+        out.add(reply, self.resp3);
+        stats.replied(operation, reply, out.unsent() - before);
     }
 
-    async fn run<C: Coordinator + 'static>(
+    async fn run_pending(
         &self,
-        port: &Port<C>,
-        (names, together): &mut (SmallVec<[&'static str; 64]>, Vec<Planned>),
-        out: &mut Out,
+        port: &RedisPort,
+        (names, pending): &mut (SmallVec<[&'static str; 64]>, Vec<CommandPlan>),
+        out: &mut ReplyBuffer,
         stats: &mut PipelineStats<'_>,
     ) {
-        if !together.is_empty() {
-            let operations: SmallVec<[_; 64]> = together.iter().map(key_operation).collect();
-            let shown = port.shown();
-            let answers =
-                port.run(self.database, (std::mem::take(together), Sent::Pipeline), &shown).await;
-            for ((name, operation), answer) in names.drain(..).zip(operations).zip(&answers) {
-                stats.completed_as(name.as_bytes(), operation, answer);
-                self.say(operation, answer, out, stats);
+        if !pending.is_empty() {
+            let operations: SmallVec<[_; 64]> = pending.iter().map(key_operation).collect();
+            let reply_bytes = port.new_reply_counter();
+            let replies = port
+                .run(self.database, (std::mem::take(pending), Submission::Pipeline), &reply_bytes)
+                .await;
+            for ((name, operation), reply) in names.drain(..).zip(operations).zip(&replies) {
+                stats.completed_as(name.as_bytes(), operation, reply);
+                self.write_reply(operation, reply, out, stats);
             }
         }
     }
 
-    fn understand<C: Coordinator + 'static>(
-        &self,
-        port: &Port<C>,
-        args: &[Bytes],
-    ) -> Result<Understood, Answer> {
+    fn parse(&self, port: &RedisPort, args: &[Bytes]) -> Result<ParsedCommand, RedisReply> {
         let Some(name) = args.first() else {
             return Err(value_too_long(port.value_max_bytes));
         };
-        let command: &Command = find(name).ok_or_else(|| error(unsupported::why(&args[0])))?;
-        if !command.takes(args.len()) {
+        let command: &Command =
+            find(name).ok_or_else(|| error(unsupported::error_message(&args[0])))?;
+        if !command.accepts_arg_count(args.len()) {
             let name = command.name;
             return Err(error(format!("ERR wrong number of arguments for '{name}' command")));
         }
         self.check_context(command.name)?;
-        Ok(Understood::Ready(match command.run {
+        Ok(ParsedCommand::Ready(match command.run {
             Run::Keys(plan) => match plan(args, (port.wall_ms)()) {
                 Ok(planned) => {
-                    self.may(port, command.name, &planned)?;
-                    Queued::Keys(command.name, planned)
+                    self.authorize(port, command.name, &planned)?;
+                    QueuedCommand::Keys(command.name, planned)
                 }
-                Err(answer) => Queued::Wrong(command.name, answer),
+                Err(reply) => QueuedCommand::Invalid(command.name, reply),
             },
-            Run::Script => return Ok(Understood::Script(command.name)),
-            Run::Publish if self.queue.is_none() => return Ok(Understood::Publish),
-            Run::Session | Run::Publish => Queued::Session(args.to_vec()),
+            Run::Script => return Ok(ParsedCommand::Script(command.name)),
+            Run::Publish if self.queue.is_none() => return Ok(ParsedCommand::Publish),
+            Run::Session | Run::Publish => QueuedCommand::Session(args.to_vec()),
         }))
     }
 
-    /// A script needs the right to read, and writes only if its user may.
-    async fn eval<C: Coordinator + 'static>(
+    /// Plans a script. It needs the read right, and may write only with the write right.
+    async fn eval(
         &self,
-        port: &Port<C>,
+        port: &RedisPort,
         command: &'static str,
         args: &[Bytes],
-    ) -> Result<Queued, Answer> {
+    ) -> Result<QueuedCommand, RedisReply> {
         pause().await;
         let is_open = port.access.is_open();
         if !is_open {
-            self.caller.may(&port.access, command, (self.database, Rights::READ))?;
+            self.client_auth.authorize(&port.access, command, (self.database, Rights::READ))?;
         }
-        let may_write = is_open || self.caller.may_write(&port.access, self.database);
+        let may_write = is_open || self.client_auth.may_write(&port.access, self.database);
         Ok(match port.eval((command, args), may_write, &self.queued_scripts).await {
-            Ok(planned) => Queued::Keys(command, planned),
-            Err(answer) => Queued::Wrong(command, answer),
+            Ok(planned) => QueuedCommand::Keys(command, planned),
+            Err(reply) => QueuedCommand::Invalid(command, reply),
         })
     }
 
-    fn may<C: Coordinator + 'static>(
+    fn authorize(
         &self,
-        port: &Port<C>,
+        port: &RedisPort,
         command: &'static str,
-        planned: &Planned,
-    ) -> Result<(), Answer> {
+        planned: &CommandPlan,
+    ) -> Result<(), RedisReply> {
         if port.access.is_open() {
             return Ok(());
         }
-        self.caller.may(&port.access, command, (self.database, rights(planned)))
+        self.client_auth.authorize(&port.access, command, (self.database, required_rights(planned)))
     }
 
-    /// The same for a command that is not made of steps on keys.
-    fn may_ask<C: Coordinator + 'static>(&self, port: &Port<C>, name: &[u8]) -> Result<(), Answer> {
-        let may = |command, wanted| self.caller.may(&port.access, command, wanted);
+    fn authorize_session_command(&self, port: &RedisPort, name: &[u8]) -> Result<(), RedisReply> {
+        let authorize = |command, access| self.client_auth.authorize(&port.access, command, access);
         match name {
             _ if port.access.is_open() => Ok(()),
             b"AUTH" | b"HELLO" | b"QUIT" | b"RESET" | b"DISCARD" => Ok(()),
-            b"SCAN" => may("scan", (self.database, Rights::READ)),
-            b"KEYS" => may("keys", (self.database, Rights::READ)),
-            b"DBSIZE" => may("dbsize", (self.database, Rights::READ)),
-            b"FLUSHDB" => may("flushdb", (self.database, Rights::WRITE)),
+            b"SCAN" => authorize("scan", (self.database, Rights::READ)),
+            b"KEYS" => authorize("keys", (self.database, Rights::READ)),
+            b"DBSIZE" => authorize("dbsize", (self.database, Rights::READ)),
+            b"FLUSHDB" => authorize("flushdb", (self.database, Rights::WRITE)),
             b"FLUSHALL" => (0..DATABASES.len() as u8)
-                .filter(|database| port.is_made(*database))
-                .try_for_each(|database| may("flushall", (database, Rights::WRITE))),
-            _ => self.caller.is_known(&port.access),
+                .filter(|database| port.is_created(*database))
+                .try_for_each(|database| authorize("flushall", (database, Rights::WRITE))),
+            _ => self.client_auth.check_authenticated(&port.access),
         }
     }
 
-    /// A command that is not made of steps on keys.
-    async fn session<C: Coordinator + 'static>(
+    async fn run_session_command(
         &mut self,
-        port: &Port<C>,
+        port: &RedisPort,
         args: &[Bytes],
         stats: &mut PipelineStats<'_>,
-    ) -> Answer {
+    ) -> RedisReply {
         pause().await;
         let name = args[0].to_ascii_uppercase();
-        if let Err(refused) = self.may_ask(port, &name) {
-            return refused;
+        if let Err(denial) = self.authorize_session_command(port, &name) {
+            return denial;
         }
         match &name[..] {
             b"MULTI" if self.queue.is_some() => error("ERR MULTI calls can not be nested"),
             b"MULTI" => {
-                (self.queue, self.queued_bytes, self.void) = (Some(Vec::new()), 0, false);
-                Answer::OK
+                (self.queue, self.queued_bytes, self.transaction_aborted) =
+                    (Some(Vec::new()), 0, false);
+                RedisReply::OK
             }
             b"DISCARD" => match self.take_queue() {
                 Some(_) => self.unwatch(),
@@ -335,7 +336,7 @@ impl Session {
             b"COPY" | b"RENAME" | b"RENAMENX" => {
                 return Box::pin(self.transfer(port, args)).await.unwrap_or_else(|error| error);
             }
-            b"PUBLISH" => Box::pin(pubsub::receivers(self.publish(port, args).await)).await,
+            b"PUBLISH" => Box::pin(pubsub::publish_reply(self.publish(port, args).await)).await,
             b"SUBSCRIBE" | b"PSUBSCRIBE" | b"UNSUBSCRIBE" | b"PUNSUBSCRIBE" | b"PUBSUB" => {
                 Box::pin(self.pubsub(port, &name, args)).await.unwrap_or_else(|error| error)
             }
@@ -349,100 +350,99 @@ impl Session {
             }
             b"FLUSHALL" => {
                 let all = 0..DATABASES.len() as u8;
-                // A database that is being restored may not be declared yet.
-                if let Err(error) = all.clone().try_for_each(|database| port.unlocked(database)) {
+                // Check all databases, since one that is being restored may not be declared yet.
+                if let Err(error) =
+                    all.clone().try_for_each(|database| port.check_unlocked(database))
+                {
                     return error;
                 }
-                let made = Vec::from_iter(all.filter(|database| port.is_made(*database)));
-                port.flush(&made, &args[1..]).await.unwrap_or_else(|error| error)
+                let created = Vec::from_iter(all.filter(|database| port.is_created(*database)));
+                port.flush(&created, &args[1..]).await.unwrap_or_else(|error| error)
             }
             b"INFO" => {
-                let (stats, wanted) = (&port.stats, info::is_wanted("keyspace", &args[1..]));
-                let shown = |database: &u8| {
-                    wanted
-                        && port.is_made(*database)
-                        && self.caller.may_read(&port.access, *database)
+                let (stats, wants_keyspace) =
+                    (&port.stats, info::is_requested("keyspace", &args[1..]));
+                let is_visible = |database: &u8| {
+                    wants_keyspace
+                        && port.is_created(*database)
+                        && self.client_auth.may_read(&port.access, *database)
                 };
                 let keyspace =
-                    port.keyspace((0..DATABASES.len() as u8).filter(shown).collect()).await;
-                info::info(&port.about, stats, keyspace, &args[1..])
+                    port.keyspace((0..DATABASES.len() as u8).filter(is_visible).collect()).await;
+                info::info(&port.server_info, stats, keyspace, &args[1..])
             }
-            _ => self.simple(port, args),
+            _ => self.run_local_command(port, args),
         }
     }
 
-    async fn transfer<C: Coordinator + 'static>(
-        &self,
-        port: &Port<C>,
-        args: &[Bytes],
-    ) -> Result<Answer, Answer> {
+    async fn transfer(&self, port: &RedisPort, args: &[Bytes]) -> Result<RedisReply, RedisReply> {
         let transfer = Transfer::parse(self.database, args)?;
-        let both = Rights::READ | Rights::WRITE;
-        let (command, on_source) =
-            if transfer.deletes_source { ("rename", both) } else { ("copy", Rights::READ) };
+        let read_write = Rights::READ | Rights::WRITE;
+        let (command, source_rights) =
+            if transfer.deletes_source { ("rename", read_write) } else { ("copy", Rights::READ) };
         if !port.access.is_open() {
-            self.caller.may(&port.access, command, (transfer.from.0, on_source))?;
-            self.caller.may(&port.access, command, (transfer.to.0, both))?;
+            self.client_auth.authorize(&port.access, command, (transfer.from.0, source_rights))?;
+            self.client_auth.authorize(&port.access, command, (transfer.to.0, read_write))?;
         }
         port.transfer(&transfer).await
     }
 
-    /// One that needs nobody else.
-    fn simple<C: Coordinator + 'static>(&mut self, port: &Port<C>, args: &[Bytes]) -> Answer {
+    /// Runs a command that needs no I/O.
+    fn run_local_command(&mut self, port: &RedisPort, args: &[Bytes]) -> RedisReply {
         match (&args[0].to_ascii_uppercase()[..], args.len()) {
-            (b"PING", 1 | 2) if self.is_only_subscriber() => {
+            (b"PING", 1 | 2) if self.is_subscriber_only() => {
                 let text = args.get(1).cloned().unwrap_or_default();
-                Answer::List(vec![Answer::text("pong"), Answer::Bytes(text)])
+                RedisReply::List(vec![RedisReply::text("pong"), RedisReply::Bytes(text)])
             }
-            (b"PING", 1) => Answer::Word("PONG"),
-            (b"PING", 2) | (b"ECHO", _) => Answer::Bytes(args[1].clone()),
+            (b"PING", 1) => RedisReply::Simple("PONG"),
+            (b"PING", 2) | (b"ECHO", _) => RedisReply::Bytes(args[1].clone()),
             (b"PING", _) => error("ERR wrong number of arguments for 'ping' command"),
             (b"QUIT", _) => {
-                self.ends = true;
-                Answer::OK
+                self.should_close = true;
+                RedisReply::OK
             }
             (b"RESET", _) => {
                 self.end_subscriptions(port);
-                *self = Self::of(self.id, self.caller.anew());
-                Answer::Word("RESET")
+                *self = Self::with_auth(self.id, self.client_auth.logged_out());
+                RedisReply::Simple("RESET")
             }
             (b"SELECT", _) => match database(&args[1]) {
                 Ok(database) => {
                     self.database = database;
-                    Answer::OK
+                    RedisReply::OK
                 }
                 Err(error) => error,
             },
             (b"HELLO", _) => self.hello(&port.access, args),
             (b"AUTH", _) => self.auth(&port.access, &args[1..]),
             (b"ACL", 2) if args[1].eq_ignore_ascii_case(b"whoami") => {
-                self.caller.name(&port.access)
+                self.client_auth.whoami(&port.access)
             }
-            (b"ACL", _) => error(unsupported::why(&args[0])),
+            (b"ACL", _) => error(unsupported::error_message(&args[0])),
             (b"CLIENT", _) => self.client(args),
             (b"COMMAND", _) => info::command(args),
             (b"CONFIG", _) => info::config(args, port.value_max_bytes),
             (b"TIME", _) => info::time((port.wall_ms)()),
             (b"CLUSTER", _) => error("ERR This instance has cluster support disabled"),
             (b"MODULE" | b"SLOWLOG" | b"LATENCY", _) => match &args[1].to_ascii_uppercase()[..] {
-                b"LIST" | b"GET" | b"LATEST" => Answer::List(Vec::new()),
-                b"LEN" => Answer::Number(0),
+                b"LIST" | b"GET" | b"LATEST" => RedisReply::List(Vec::new()),
+                b"LEN" => RedisReply::Number(0),
                 _ => error("ERR unknown subcommand"),
             },
-            // There is none to forget.
+            // No functions exist, so `FLUSH` and `LIST` are trivial.
             (b"FUNCTION", _) => match &args[1].to_ascii_uppercase()[..] {
-                b"FLUSH" => Answer::OK,
-                b"LIST" => Answer::List(Vec::new()),
-                _ => error(unsupported::why(&args[0])),
+                b"FLUSH" => RedisReply::OK,
+                b"LIST" => RedisReply::List(Vec::new()),
+                _ => error(unsupported::error_message(&args[0])),
             },
-            // Every node takes reads and writes.
-            _ => Answer::OK,
+            // `READONLY` and `READWRITE`: every node serves both reads and writes.
+            _ => RedisReply::OK,
         }
     }
 }
 
-/// Whether a command is not kept for EXEC.
-fn ends_a_transaction(name: &[u8]) -> bool {
+/// Returns whether a command runs immediately inside `MULTI` instead of being queued.
+fn bypasses_queue(name: &[u8]) -> bool {
     let names: [&[u8]; 6] = [b"watch", b"exec", b"discard", b"multi", b"reset", b"quit"];
-    names.iter().any(|one| name.eq_ignore_ascii_case(one))
+    names.iter().any(|candidate| name.eq_ignore_ascii_case(candidate))
 }

@@ -4,68 +4,66 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
-use super::super::codec::Answer;
-use super::super::command::Planned;
-use super::super::order::Sent;
+use super::super::codec::RedisReply;
+use super::super::command::CommandPlan;
+use super::super::order::Submission;
 use super::super::reply_limits;
-use super::super::run::{Port, bucket};
+use super::super::run::{RedisPort, bucket};
 use super::super::script::QueuedScripts;
 use super::super::stats::PipelineStats;
 use super::super::watch::{self, FailedWatches, Watch};
-use super::{Queued, Session, error};
-use crate::backpressure::Unread;
-use crate::coordinator::Coordinator;
-use crate::edge::http::body::Taken;
+use super::{QueuedCommand, Session, error};
+use crate::backpressure::UnreadBytes;
+use crate::edge::budget::BudgetReservation;
 
-/// Most commands of a transaction.
 const QUEUED_MAX: usize = 1_000_000;
-/// What a word takes beside its bytes, about.
-const WORD_BYTES: usize = 64;
+/// Approximate memory per argument, beyond its bytes.
+const ARG_OVERHEAD_BYTES: usize = 64;
 const WATCH_FAILED: &str = "EXECABORT Transaction discarded because its WATCH failed; nothing was \
      written. try: WATCH again";
-/// What each further key of a command takes while it runs, about.
-const KEY_BYTES: usize = 384;
+/// Approximate memory for each additional key of a command while it runs.
+const KEY_OVERHEAD_BYTES: usize = 384;
 
 impl Session {
-    /// Keeps a command for `EXEC`. A refusal voids the transaction.
-    pub(super) fn enqueue<C: Coordinator + 'static>(
+    /// Queues a command for `EXEC`. A failure aborts the transaction.
+    pub(super) fn enqueue(
         &mut self,
-        port: &Port<C>,
-        queued: Queued,
+        port: &RedisPort,
+        queued: QueuedCommand,
         args: &[Bytes],
-    ) -> Result<(), Answer> {
-        let mut bytes = args.iter().map(|word| word.len() + WORD_BYTES).sum();
-        if let Queued::Keys(_, planned) = &queued {
-            bytes += planned.steps.len().saturating_sub(1) * KEY_BYTES;
+    ) -> Result<(), RedisReply> {
+        let mut bytes = args.iter().map(|word| word.len() + ARG_OVERHEAD_BYTES).sum();
+        if let QueuedCommand::Keys(_, planned) = &queued {
+            bytes += planned.steps.len().saturating_sub(1) * KEY_OVERHEAD_BYTES;
         }
         let queue = self.queue.get_or_insert_default();
         self.queued_bytes += bytes;
-        let refusal = match port.budget.take(bytes) {
+        let refusal = match port.budget.reserve(bytes) {
             _ if queue.len() >= QUEUED_MAX => {
                 format!("ERR a transaction is limited to {QUEUED_MAX} commands. try: a shorter one")
             }
-            Some(room) => {
-                queue.push((queued, room));
-                self.queued_scripts.note(args);
+            Some(reservation) => {
+                queue.push((queued, reservation));
+                self.queued_scripts.record(args);
                 return Ok(());
             }
             None => port.no_memory("transaction", self.queued_bytes),
         };
-        self.void = true;
+        self.transaction_aborted = true;
         Err(error(refusal))
     }
 
-    /// Closes the open transaction, and returns its commands.
-    pub(super) fn take_queue(&mut self) -> Option<Vec<(Queued, Taken)>> {
+    /// Ends the transaction and returns its queued commands.
+    pub(super) fn take_queue(&mut self) -> Option<Vec<(QueuedCommand, BudgetReservation)>> {
         self.queued_scripts = QueuedScripts::default();
         self.queue.take()
     }
 
-    pub(super) async fn watch<C: Coordinator + 'static>(
+    pub(super) async fn watch(
         &mut self,
-        port: &Port<C>,
+        port: &RedisPort,
         keys: &[Bytes],
-    ) -> Result<Answer, Answer> {
+    ) -> Result<RedisReply, RedisReply> {
         if self.queue.is_some() {
             return Err(error("ERR WATCH inside MULTI is not allowed"));
         }
@@ -77,149 +75,167 @@ impl Session {
         watched
     }
 
-    async fn start_watch<C: Coordinator + 'static>(
+    async fn start_watch(
         &mut self,
-        port: &Port<C>,
+        port: &RedisPort,
         keys: &[Bytes],
-    ) -> Result<Answer, Answer> {
-        let (database, key, read) = (self.database, &keys[0], watch::read(&keys[0])?);
-        self.may(port, "watch", &read)?;
+    ) -> Result<RedisReply, RedisReply> {
+        let (database, key, read) =
+            (self.database, &keys[0], watch::plan_fingerprint_read(&keys[0])?);
+        self.authorize(port, "watch", &read)?;
         if keys.iter().any(|other| other != key)
             || self.watch.as_ref().is_some_and(|watch| !watch.is_only_key_of(database, &read))
         {
-            return Err(watch::second_key());
+            return Err(watch::second_key_error());
         }
         if self.watch.is_none() {
-            match port.run_all(database, vec![read], &port.shown()).await.pop() {
-                Some(Answer::Bytes(fingerprint)) => {
+            match port.run_transaction(database, vec![read], &port.new_reply_counter()).await.pop()
+            {
+                Some(RedisReply::Bytes(fingerprint)) => {
                     self.watch =
                         Some(Watch { database, key: Bytes::copy_from_slice(key), fingerprint });
                 }
-                failed => return Err(failed.unwrap_or(Answer::Nothing)),
+                failed => return Err(failed.unwrap_or(RedisReply::Null)),
             }
         }
-        Ok(Answer::OK)
+        Ok(RedisReply::OK)
     }
 
-    /// Notes that all commands that have arrived are answered.
-    pub fn caught_up(&mut self) {
+    /// Records that the client has been sent every reply. A later transaction is then no longer in
+    /// the same pipeline as a failed `WATCH`.
+    pub fn mark_caught_up(&mut self) {
         self.failed_watches.is_recent &= self.queue.is_some();
     }
 
-    pub(super) fn unwatch(&mut self) -> Answer {
+    pub(super) fn unwatch(&mut self) -> RedisReply {
         (self.watch, self.failed_watches) = (None, FailedWatches::default());
-        Answer::OK
+        RedisReply::OK
     }
 
     /// Runs a transaction: one write for each key, in order, but not atomically across keys.
-    pub(super) async fn exec<C: Coordinator + 'static>(
+    pub(super) async fn exec(
         &mut self,
-        port: &Port<C>,
+        port: &RedisPort,
         stats: &mut PipelineStats<'_>,
-    ) -> Answer {
+    ) -> RedisReply {
         let Some(queue) = self.take_queue() else { return error("ERR EXEC without MULTI") };
         let (watch, failed_watches) = (self.watch.take(), std::mem::take(&mut self.failed_watches));
-        if self.void {
+        if self.transaction_aborted {
             return error("EXECABORT Transaction discarded because of previous errors.");
         }
-        let (queue, _rooms): (Vec<_>, Vec<_>) = queue.into_iter().unzip();
-        let stays = |watch: &Watch, queued: &Queued| match queued {
-            Queued::Keys(_, planned) => watch.is_only_key_of(self.database, planned),
-            Queued::Session(args) => !reaches_keys(&args[0]),
-            Queued::Wrong(..) => true,
+        let (queue, _reservations): (Vec<_>, Vec<_>) = queue.into_iter().unzip();
+        let stays_on_watched_key = |watch: &Watch, queued: &QueuedCommand| match queued {
+            QueuedCommand::Keys(_, planned) => watch.is_only_key_of(self.database, planned),
+            QueuedCommand::Session(args) => !touches_keys(&args[0]),
+            QueuedCommand::Invalid(..) => true,
         };
-        if watch.as_ref().is_some_and(|watch| !queue.iter().all(|queued| stays(watch, queued))) {
-            return watch::second_key();
-        } else if failed_watches.discard(queue.iter().flat_map(Queued::keys), watch.is_some()) {
+        if watch
+            .as_ref()
+            .is_some_and(|watch| !queue.iter().all(|queued| stays_on_watched_key(watch, queued)))
+        {
+            return watch::second_key_error();
+        } else if failed_watches
+            .must_discard(queue.iter().flat_map(QueuedCommand::keys), watch.is_some())
+        {
             return error(WATCH_FAILED);
         }
-        let labels = Vec::from_iter(queue.iter().map(|one| (one.name(), one.operation())));
-        let (mut answers, mut part, shown) = (Vec::new(), Vec::new(), port.shown());
+        let labels = Vec::from_iter(queue.iter().map(|queued| (queued.name(), queued.operation())));
+        let (mut replies, mut segment, reply_bytes) =
+            (Vec::new(), Vec::new(), port.new_reply_counter());
         let mut queue = queue.into_iter();
         loop {
             for queued in queue.by_ref() {
-                let ends = matches!(&queued, Queued::Session(args) if reaches_keys(&args[0]));
-                part.push(queued);
-                if ends {
+                let ends_segment =
+                    matches!(&queued, QueuedCommand::Session(args) if touches_keys(&args[0]));
+                segment.push(queued);
+                if ends_segment {
                     break;
                 }
             }
             match self
-                .exec_part(port, (std::mem::take(&mut part), watch.as_ref()), &shown, stats)
+                .exec_segment(
+                    port,
+                    (std::mem::take(&mut segment), watch.as_ref()),
+                    &reply_bytes,
+                    stats,
+                )
                 .await
             {
-                Ok(more) => answers.extend(more),
+                Ok(more) => replies.extend(more),
                 Err(aborted) => return aborted,
             }
             if queue.len() == 0 {
                 break;
             }
         }
-        for ((name, operation), answer) in labels.into_iter().zip(&answers) {
-            stats.completed_as(name.as_bytes(), operation, answer);
+        for ((name, operation), reply) in labels.into_iter().zip(&replies) {
+            stats.completed_as(name.as_bytes(), operation, reply);
         }
-        Answer::List(answers)
+        RedisReply::List(replies)
     }
 
-    /// Runs the commands on keys, then the others. Fails with the answer of `EXEC` if the watch does.
-    async fn exec_part<C: Coordinator + 'static>(
+    /// Runs part of a transaction: first its commands on keys, then its session commands. If the
+    /// watched key has changed, the `Err` is the reply to `EXEC`.
+    async fn exec_segment(
         &mut self,
-        port: &Port<C>,
-        (part, watch): (Vec<Queued>, Option<&Watch>),
-        shown: &Rc<Unread>,
+        port: &RedisPort,
+        (segment, watch): (Vec<QueuedCommand>, Option<&Watch>),
+        reply_bytes: &Rc<UnreadBytes>,
         stats: &mut PipelineStats<'_>,
-    ) -> Result<Vec<Answer>, Answer> {
-        let mut together = Vec::from_iter(watch.map(Watch::guard).transpose()?);
-        let others = Vec::from_iter(part.into_iter().map(|queued| {
+    ) -> Result<Vec<RedisReply>, RedisReply> {
+        let mut plans = Vec::from_iter(watch.map(Watch::guard).transpose()?);
+        let non_key_commands = Vec::from_iter(segment.into_iter().map(|queued| {
             match queued {
-                // The transaction may have changed its database, or the rules may have changed since.
-                Queued::Keys(command, planned) => self
-                    .may(port, command, &planned)
-                    .map(|()| together.push(planned))
+                // The database or the access rules may have changed since queueing.
+                QueuedCommand::Keys(command, planned) => self
+                    .authorize(port, command, &planned)
+                    .map(|()| plans.push(planned))
                     .err()
-                    .map(|refusal| Queued::Wrong(command, refusal)),
+                    .map(|refusal| QueuedCommand::Invalid(command, refusal)),
                 other => Some(other),
             }
         }));
         let database = watch.map_or(self.database, |watch| watch.database);
         if watch.is_some() {
-            port.needs_atomic(&bucket(database))?;
+            port.require_atomic(&bucket(database))?;
         }
-        let mut ran = port.run_all(database, together, shown).await.into_iter();
-        if let Some(aborted) = watch.and_then(|_| ran.next()).filter(|guard| *guard != Answer::OK) {
+        let mut key_replies = port.run_transaction(database, plans, reply_bytes).await.into_iter();
+        if let Some(aborted) =
+            watch.and_then(|_| key_replies.next()).filter(|guard| *guard != RedisReply::OK)
+        {
             return Err(aborted);
         }
-        let mut answers = Vec::with_capacity(others.len());
-        for other in others {
-            answers.extend(match other {
-                Some(Queued::Session(args)) => {
-                    let answer = Box::pin(self.session(port, &args, stats)).await;
-                    Some(reply_limits::admit(answer, Some(shown), &port.gate))
+        let mut replies = Vec::with_capacity(non_key_commands.len());
+        for other in non_key_commands {
+            replies.extend(match other {
+                Some(QueuedCommand::Session(args)) => {
+                    let reply = Box::pin(self.run_session_command(port, &args, stats)).await;
+                    Some(reply_limits::admit(reply, Some(reply_bytes), &port.gate))
                 }
-                Some(Queued::Wrong(_, answer)) => Some(answer),
-                _ => ran.next(),
+                Some(QueuedCommand::Invalid(_, reply)) => Some(reply),
+                _ => key_replies.next(),
             });
         }
-        Ok(answers)
+        Ok(replies)
     }
 }
 
-impl<C: Coordinator + 'static> Port<C> {
-    async fn run_all(
+impl RedisPort {
+    async fn run_transaction(
         &self,
         database: u8,
-        together: Vec<Planned>,
-        shown: &Rc<Unread>,
-    ) -> Vec<Answer> {
-        match together.is_empty() {
+        plans: Vec<CommandPlan>,
+        reply_bytes: &Rc<UnreadBytes>,
+    ) -> Vec<RedisReply> {
+        match plans.is_empty() {
             true => Vec::new(),
-            false => self.run(database, (together, Sent::Transaction), shown).await,
+            false => self.run(database, (plans, Submission::Transaction), reply_bytes).await,
         }
     }
 }
 
-/// Whether a command that is not made of steps reads or changes keys, or chooses their database.
-fn reaches_keys(name: &[u8]) -> bool {
+/// Returns whether a session command reads or changes keys, or selects their database.
+fn touches_keys(name: &[u8]) -> bool {
     let names = "select flushdb flushall scan keys dbsize info copy rename renamenx";
-    names.split(' ').any(|one| name.eq_ignore_ascii_case(one.as_bytes()))
+    names.split(' ').any(|candidate| name.eq_ignore_ascii_case(candidate.as_bytes()))
 }

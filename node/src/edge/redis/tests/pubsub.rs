@@ -7,31 +7,31 @@ use std::sync::atomic::Ordering::Relaxed;
 use kvasir_core::access::User;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::super::reply_buffer::Out;
+use super::super::reply_buffer::ReplyBuffer;
 use super::super::session::Session;
 use super::connection::connect;
-use super::{Talk, port, rules, run};
-use crate::pubsub::{Census, Message};
-use crate::remote::Remote;
+use super::{TestClient, port, rules, run};
+use crate::pubsub::{Message, TopicSelector};
+use crate::remote::RemoteClient;
 
-impl Talk {
-    /// Goes on as another client, and returns the present one.
-    fn switch(&mut self) -> Session {
-        std::mem::replace(&mut self.session, Session::new(2, Remote::at("127.0.0.1:8")))
+impl TestClient {
+    /// Switches to a new session and returns the previous one.
+    fn switch_session(&mut self) -> Session {
+        std::mem::replace(&mut self.session, Session::new(2, RemoteClient::new("127.0.0.1:8")))
     }
 
     fn messages_of(&self, session: &mut Session) -> String {
-        let mut out = Out::new(Arc::default());
+        let mut out = ReplyBuffer::new(Arc::default());
         session.push_messages(&self.port, &mut out, usize::MAX);
         String::from_utf8_lossy(out.bytes()).replace("\r\n", " ")
     }
 }
 
 #[test]
-fn a_subscriber_may_send_other_commands_only_in_resp3() {
+fn subscriber_may_send_other_commands_only_in_resp3() {
     run(async {
-        let mut talk = Talk::new(None);
-        talk.says(&[
+        let mut client = TestClient::new(None);
+        client.expect_replies(&[
             ("MULTI; SUBSCRIBE a; EXEC", "+OK\r\n-ERR Command not allowed inside a transaction\r\n-EXECABORT"),
             ("SUBSCRIBE a", "*3\r\n$9\r\nsubscribe\r\n$1\r\na\r\n:1"),
             ("GET a", "-ERR Can't execute 'get'"),
@@ -47,37 +47,43 @@ fn a_subscriber_may_send_other_commands_only_in_resp3() {
 }
 
 #[test]
-fn messages_and_channels_stay_within_the_databases_that_a_user_may_read() {
+fn pubsub_is_limited_to_readable_databases() {
     run(async {
-        let mut talk = Talk::new(Some(rules("s", User::default())));
-        talk.says(&[
-            ("SUBSCRIBE a", "-NOAUTH"),
-            ("PUBLISH a 1", "-NOAUTH"),
-            ("AUTH kv1.shop.s; SELECT 2; SUBSCRIBE a", "+OK\r\n+OK\r\n-NOPERM"),
-            ("SELECT 1; PUBLISH a 1", "+OK\r\n-NOPERM"),
-            ("SUBSCRIBE a", "*3"),
-        ])
-        .await;
-        let mut shop = talk.switch();
-        talk.says(&[("AUTH kv1.log.s; PUBSUB CHANNELS", "+OK\r\n-NOPERM"), ("PUBLISH a 1", ":1")])
+        let mut client = TestClient::new(Some(rules("s", User::default())));
+        client
+            .expect_replies(&[
+                ("SUBSCRIBE a", "-NOAUTH"),
+                ("PUBLISH a 1", "-NOAUTH"),
+                ("AUTH kv1.shop.s; SELECT 2; SUBSCRIBE a", "+OK\r\n+OK\r\n-NOPERM"),
+                ("SELECT 1; PUBLISH a 1", "+OK\r\n-NOPERM"),
+                ("SUBSCRIBE a", "*3"),
+            ])
             .await;
-        assert_eq!(talk.messages_of(&mut shop), "*3 $7 message $1 a $1 1 ");
+        let mut shop = client.switch_session();
+        client
+            .expect_replies(&[
+                ("AUTH kv1.log.s; PUBSUB CHANNELS", "+OK\r\n-NOPERM"),
+                ("PUBLISH a 1", ":1"),
+            ])
+            .await;
+        assert_eq!(client.messages_of(&mut shop), "*3 $7 message $1 a $1 1 ");
         let secret = Message { database: 2, channel: "a".into(), payload: "secret".into() };
-        assert_eq!(talk.port.pubsub.publish(&secret).await.unwrap().count().await, 0);
-        let census = |databases| talk.port.pubsub.count(Census::Matching("*".into()), databases);
-        assert_eq!((census(0b01).await.len(), census(0b10).await.len()), (0, 1));
-        talk.says(&[("PUBLISH a 2", ":1")]).await;
-        talk.port.access.proofs().replace_rules(rules("new", User::default()));
+        assert_eq!(client.port.pubsub.publish(&secret).await.unwrap().count().await, 0);
+        let channels =
+            |databases| client.port.pubsub.count(TopicSelector::Matching("*".into()), databases);
+        assert_eq!((channels(0b01).await.len(), channels(0b10).await.len()), (0, 1));
+        client.expect_replies(&[("PUBLISH a 2", ":1")]).await;
+        client.port.access.authenticator().replace_rules(rules("new", User::default()));
         assert!(
-            talk.messages_of(&mut shop).starts_with("-NOPERM")
-                && shop.ends
+            client.messages_of(&mut shop).starts_with("-NOPERM")
+                && shop.should_close
                 && shop.subscriber.is_none()
         );
     });
 }
 
 #[test]
-fn a_subscriber_that_does_not_read_is_disconnected() {
+fn stalled_subscriber_is_disconnected() {
     run(async {
         let port = Rc::new(port(None));
         let (mut client, served) = connect(port.clone());

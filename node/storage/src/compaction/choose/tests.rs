@@ -1,4 +1,4 @@
-//! Tests of the choices: each rule by example, and a simulation that runs whole loads through them.
+//! Tests of compaction picking: an example for each rule, and a simulation of complete workloads.
 
 use super::*;
 use bytes::Bytes;
@@ -23,7 +23,7 @@ fn table(id: u64, first: u8, last: u8, bytes: u64) -> TableMeta {
     }
 }
 
-fn deep(levels: [Vec<TableMeta>; 3]) -> Vec<Vec<TableMeta>> {
+fn levels_0_5_6(levels: [Vec<TableMeta>; 3]) -> Vec<Vec<TableMeta>> {
     let [zero, five, six] = levels;
     vec![zero, vec![], vec![], vec![], vec![], five, six]
 }
@@ -32,47 +32,54 @@ fn ids(choice: &Choice) -> Vec<u64> {
     choice.inputs.iter().map(|id| id.0).collect()
 }
 
-fn idle(levels: &[Vec<TableMeta>]) -> Option<Choice> {
+fn choose_when_idle(levels: &[Vec<TableMeta>]) -> Option<Choice> {
     choose(levels, &limits(), &BTreeSet::new())
 }
 
 #[test]
-fn nothing_to_do() {
-    assert_eq!(idle(&[]), None);
-    assert_eq!(idle(&[vec![table(1, 0, 9, 50), table(2, 0, 9, 50), table(3, 0, 9, 50)]]), None);
-    assert_eq!(idle(&deep([vec![], vec![], vec![table(1, 0, 9, 1000)]])), None);
+fn choose_returns_none_within_targets() {
+    assert_eq!(choose_when_idle(&[]), None);
+    assert_eq!(
+        choose_when_idle(&[vec![table(1, 0, 9, 50), table(2, 0, 9, 50), table(3, 0, 9, 50)]]),
+        None
+    );
+    assert_eq!(choose_when_idle(&levels_0_5_6([vec![], vec![], vec![table(1, 0, 9, 1000)]])), None);
 }
 
 #[test]
-fn level_0_goes_whole_into_the_deepest_level_while_the_store_is_small() {
+fn level_0_merges_into_deepest_level_of_small_store() {
     let zero = vec![table(4, 0, 9, 10), table(3, 1, 8, 10), table(2, 2, 9, 10), table(1, 3, 4, 10)];
-    let choice = idle(std::slice::from_ref(&zero)).unwrap();
+    let choice = choose_when_idle(std::slice::from_ref(&zero)).unwrap();
     assert_eq!((choice.level, choice.output_level, choice.moves), (0, 6, false));
     assert_eq!(ids(&choice), [4, 3, 2, 1]);
-    let levels =
-        deep([zero, vec![], vec![table(5, 0, 2, 60), table(6, 9, 9, 60), table(7, 10, 11, 60)]]);
-    let choice = idle(&levels).unwrap();
+    let levels = levels_0_5_6([
+        zero,
+        vec![],
+        vec![table(5, 0, 2, 60), table(6, 9, 9, 60), table(7, 10, 11, 60)],
+    ]);
+    let choice = choose_when_idle(&levels).unwrap();
     assert_eq!(ids(&choice), [4, 3, 2, 1, 5, 6]);
     assert_eq!((choice.output_level, choice.bytes), (6, 160));
 }
 
 #[test]
-fn level_0_waits_until_it_brings_as_much_as_it_meets() {
+fn level_0_waits_until_it_matches_its_overlap() {
     let limits = Limits { level0_most: 8, ..limits() };
-    for (met, due_at) in [(10, 4), (40, 4), (41, 5), (70, 7), (150, 8)] {
+    for (overlap, due_at) in [(10, 4), (40, 4), (41, 5), (70, 7), (150, 8)] {
         for count in 1..10 {
             let zero = (0..count).map(|id| table(id, 0, 9, 10)).collect();
-            let levels = deep([zero, vec![], vec![table(20, 0, 9, met), table(21, 10, 19, 50)]]);
+            let levels =
+                levels_0_5_6([zero, vec![], vec![table(20, 0, 9, overlap), table(21, 10, 19, 50)]]);
             let chosen = choose(&levels, &limits, &BTreeSet::new()).is_some();
-            assert_eq!(chosen, count >= due_at, "{count} tables over {met} bytes");
+            assert_eq!(chosen, count >= due_at, "{count} tables over {overlap} bytes");
             assert_eq!(debt(&levels, &limits) > 0, chosen);
         }
     }
 }
 
 #[test]
-fn a_base_level_opens_when_the_one_below_has_twice_its_size() {
-    let six = |bytes| deep([vec![], vec![], vec![table(1, 0, 9, bytes)]]);
+fn base_level_moves_up_at_twice_the_minimum_size() {
+    let six = |bytes| levels_0_5_6([vec![], vec![], vec![table(1, 0, 9, bytes)]]);
     assert_eq!(targets(&six(200), &limits()).base, 6);
     let small = targets(&six(201), &limits());
     assert_eq!((small.base, small.bytes[5], small.bytes[6]), (5, 100, 201));
@@ -83,38 +90,39 @@ fn a_base_level_opens_when_the_one_below_has_twice_its_size() {
 }
 
 #[test]
-fn level_0_never_passes_a_level_that_holds_something() {
-    let mut levels = deep([vec![], vec![], vec![table(1, 0, 9, 500)]]);
+fn level_0_never_skips_a_nonempty_level() {
+    let mut levels = levels_0_5_6([vec![], vec![], vec![table(1, 0, 9, 500)]]);
     levels[0] = (10..14).map(|id| table(id, 0, 9, 10)).collect();
     levels[2] = vec![table(2, 4, 5, 10)];
-    let choice = idle(&levels).unwrap();
+    let choice = choose_when_idle(&levels).unwrap();
     assert_eq!((choice.level, choice.output_level), (0, 2));
     assert_eq!(ids(&choice), [10, 11, 12, 13, 2]);
-    // The level without a target is emptied, by a move where nothing overlaps.
+    // Level 2 has no target, so it is emptied. Nothing overlaps below, so its table just moves.
     levels[0].clear();
-    let choice = idle(&levels).unwrap();
+    let choice = choose_when_idle(&levels).unwrap();
     assert_eq!((choice.level, choice.output_level, choice.moves), (2, 3, true));
 }
 
 #[test]
-fn the_table_that_costs_least_is_taken_and_its_neighbours_for_free() {
+fn choose_picks_least_overlap_and_adds_free_neighbors() {
     let five =
         vec![table(1, 0, 19, 60), table(2, 20, 22, 60), table(3, 23, 24, 60), table(4, 30, 49, 60)];
     let six: Vec<_> = (0..5).map(|i| table(10 + u64::from(i), i * 10, i * 10 + 9, 400)).collect();
-    let levels = deep([vec![], five, six]);
-    let choice = idle(&levels).unwrap();
+    let levels = levels_0_5_6([vec![], five, six]);
+    let choice = choose_when_idle(&levels).unwrap();
     assert_eq!((choice.level, choice.reason), (5, Reason::LevelSize));
-    // Tables 2 and 3 overlap one table below, 1 and 4 two. 3 lies inside but is over the size cap.
+    // Tables 2 and 3 overlap one table below; 1 and 4 overlap two. Adding 3 would exceed the size
+    // cap.
     assert_eq!(ids(&choice), [2, 12]);
-    let roomy = Limits { table_bytes: 100, ..limits() };
-    assert_eq!(ids(&choose(&levels, &roomy, &BTreeSet::new()).unwrap()), [2, 3, 12]);
+    let larger_cap = Limits { table_bytes: 100, ..limits() };
+    assert_eq!(ids(&choose(&levels, &larger_cap, &BTreeSet::new()).unwrap()), [2, 3, 12]);
 }
 
 #[test]
-fn busy_tables_are_left_alone() {
+fn choose_skips_busy_tables() {
     let zero: Vec<_> = (1..6).map(|id| table(id, 0, 9, 10)).collect();
-    let levels = deep([zero, vec![table(20, 11, 12, 160)], vec![table(21, 0, 40, 1500)]]);
-    assert_eq!(idle(&levels).unwrap().level, 0);
+    let levels = levels_0_5_6([zero, vec![table(20, 11, 12, 160)], vec![table(21, 0, 40, 1500)]]);
+    assert_eq!(choose_when_idle(&levels).unwrap().level, 0);
     let busy = BTreeSet::from([TableId(2)]);
     assert_eq!(ids(&choose(&levels, &limits(), &busy).unwrap()), [20, 21], "level 0 is busy");
     let busy = BTreeSet::from([TableId(2), TableId(21)]);
@@ -122,57 +130,58 @@ fn busy_tables_are_left_alone() {
 }
 
 #[test]
-fn a_table_of_erase_marks_does_not_wait_for_more_writes() {
-    let mut marks = table(1, 2, 5, 10);
-    marks.erasures = 5;
-    let levels = deep([vec![], vec![marks, table(2, 6, 9, 10)], vec![table(3, 0, 9, 1500)]]);
-    let choice = idle(&levels).unwrap();
+fn erase_markers_in_half_a_table_trigger_compaction() {
+    let mut markers = table(1, 2, 5, 10);
+    markers.erasures = 5;
+    let levels =
+        levels_0_5_6([vec![], vec![markers, table(2, 6, 9, 10)], vec![table(3, 0, 9, 1500)]]);
+    let choice = choose_when_idle(&levels).unwrap();
     assert_eq!((choice.reason, ids(&choice)), (Reason::Erasures, vec![1, 3]));
 }
 
 #[test]
-fn level_0_does_not_wait_for_more_writes_once_it_erases_a_quarter_of_the_store() {
+fn level_0_merges_once_it_erases_a_quarter() {
     let chosen = |erasures| {
-        let marks = TableMeta { entries: erasures, erasures, ..table(1, 0, 9, 10) };
+        let markers = TableMeta { entries: erasures, erasures, ..table(1, 0, 9, 10) };
         let values = TableMeta { entries: 100, ..table(2, 0, 9, 150) };
-        idle(&deep([vec![marks], vec![], vec![values]])).map(|choice| (choice.reason, ids(&choice)))
+        choose_when_idle(&levels_0_5_6([vec![markers], vec![], vec![values]]))
+            .map(|choice| (choice.reason, ids(&choice)))
     };
     assert_eq!([chosen(24), chosen(25)], [None, Some((Reason::Erasures, vec![1, 2]))]);
 }
 
 #[test]
-fn erase_marks_are_needed_where_something_lies_below() {
-    let mut levels = deep([(1..5).map(|id| table(id, 0, 9, 10)).collect(), vec![], vec![]]);
+fn erase_markers_are_kept_where_deeper_levels_overlap() {
+    let mut levels = levels_0_5_6([(1..5).map(|id| table(id, 0, 9, 10)).collect(), vec![], vec![]]);
     levels[3] = vec![table(7, 0, 9, 10)];
     levels[5] = vec![table(8, 2, 3, 10), table(9, 6, 7, 10)];
-    let choice = idle(&levels).unwrap();
+    let choice = choose_when_idle(&levels).unwrap();
     assert_eq!(choice.output_level, 3);
     let below = Below::new(&levels, &choice);
-    let held: Vec<u8> = (0..10).filter(|key| below.may_hold(&[*key])).collect();
-    assert_eq!(held, [2, 3, 6, 7]);
+    let covered: Vec<u8> = (0..10).filter(|key| below.may_hold(&[*key])).collect();
+    assert_eq!(covered, [2, 3, 6, 7]);
 }
 
-/// Bytes of one simulated entry.
-const ENTRY: u64 = 100;
+const ENTRY_BYTES: u64 = 100;
 
 #[derive(Clone)]
-struct Simulated {
+struct SimulatedTable {
     meta: TableMeta,
     /// Key to (sequence number, is a value).
     entries: BTreeMap<u32, (u64, bool)>,
 }
 
-/// A store of which only keys exist: what a load costs under the choices.
+/// A store of keys without values, for measuring a workload's write and space amplification.
 struct Simulation {
     limits: Limits,
     memtable_entries: usize,
-    levels: Vec<Vec<Simulated>>,
+    levels: Vec<Vec<SimulatedTable>>,
     memtable: BTreeMap<u32, (u64, bool)>,
     live: BTreeMap<u32, u64>,
     seq: u64,
     next_id: u64,
-    user: u64,
-    written: u64,
+    user_bytes: u64,
+    written_bytes: u64,
     worst_level0: usize,
     worst_space: f64,
 }
@@ -194,18 +203,18 @@ impl Simulation {
             live: BTreeMap::new(),
             seq: 0,
             next_id: 1,
-            user: 0,
-            written: 0,
+            user_bytes: 0,
+            written_bytes: 0,
             worst_level0: 0,
             worst_space: 1.0,
         }
     }
 
-    fn write(&mut self, key: u32, value: bool) {
+    fn write(&mut self, key: u32, is_value: bool) {
         self.seq += 1;
-        self.user += ENTRY;
-        self.memtable.insert(key, (self.seq, value));
-        if value {
+        self.user_bytes += ENTRY_BYTES;
+        self.memtable.insert(key, (self.seq, is_value));
+        if is_value {
             self.live.insert(key, self.seq);
         } else {
             self.live.remove(&key);
@@ -215,7 +224,7 @@ impl Simulation {
         }
     }
 
-    fn table(&mut self, entries: BTreeMap<u32, (u64, bool)>) -> Simulated {
+    fn table(&mut self, entries: BTreeMap<u32, (u64, bool)>) -> SimulatedTable {
         let id = TableId(self.next_id);
         self.next_id += 1;
         let edge =
@@ -223,8 +232,8 @@ impl Simulation {
         let erasures = entries.values().filter(|(_, value)| !value).count() as u64;
         let meta = TableMeta {
             id,
-            // An erase mark is a tenth of a value.
-            bytes: (entries.len() as u64 - erasures) * ENTRY + erasures * ENTRY / 10,
+            // An erase marker takes a tenth of the space of a value.
+            bytes: (entries.len() as u64 - erasures) * ENTRY_BYTES + erasures * ENTRY_BYTES / 10,
             entries: entries.len() as u64,
             erasures,
             first: edge(entries.keys().next()),
@@ -232,12 +241,12 @@ impl Simulation {
             min_seq: entries.values().map(|(seq, _)| *seq).min().unwrap_or(0),
             max_seq: entries.values().map(|(seq, _)| *seq).max().unwrap_or(0),
         };
-        self.written += meta.bytes;
-        Simulated { meta, entries }
+        self.written_bytes += meta.bytes;
+        SimulatedTable { meta, entries }
     }
 
     fn metas(&self) -> Vec<Vec<TableMeta>> {
-        let level = |tables: &Vec<Simulated>| tables.iter().map(|t| t.meta.clone()).collect();
+        let level = |tables: &Vec<SimulatedTable>| tables.iter().map(|t| t.meta.clone()).collect();
         self.levels.iter().map(level).collect()
     }
 
@@ -250,12 +259,13 @@ impl Simulation {
         while let Some(choice) = choose(&self.metas(), &self.limits, &BTreeSet::new()) {
             self.apply(&choice);
             steps += 1;
-            assert!(steps < 1000, "compaction never comes to rest: {choice:?}");
+            assert!(steps < 1000, "compaction does not terminate: {choice:?}");
         }
         assert_eq!(debt(&self.metas(), &self.limits), 0);
         let stored: u64 = self.metas().iter().map(|level| size(level)).sum();
-        let live = self.live.len() as u64 * ENTRY;
-        // A small store is dominated by level 0, which is bounded in tables, not in proportion.
+        let live = self.live.len() as u64 * ENTRY_BYTES;
+        // Skip small stores, where level 0 dominates: its limit is a table count, not a share of
+        // the data.
         if live > 10 * self.limits.base_bytes {
             self.worst_space = self.worst_space.max(stored as f64 / live as f64);
         }
@@ -277,10 +287,10 @@ impl Simulation {
                 *slot = (*slot).max(version);
             }
             merged.retain(|key, (_, value)| *value || below.may_hold(&key.to_be_bytes()));
-            let per_table = (self.limits.table_bytes / ENTRY) as usize;
+            let per_table = (self.limits.table_bytes / ENTRY_BYTES) as usize;
             let all: Vec<_> = merged.into_iter().collect();
-            for piece in all.chunks(per_table) {
-                let table = self.table(piece.iter().copied().collect());
+            for chunk in all.chunks(per_table) {
+                let table = self.table(chunk.iter().copied().collect());
                 self.levels[choice.output_level].push(table);
             }
         }
@@ -290,7 +300,7 @@ impl Simulation {
         }
     }
 
-    /// Every live key is found, going down, with its newest version; erased keys are not.
+    /// Checks that a top-down lookup finds the newest version of every live key, and no erased key.
     fn check(&mut self) {
         self.flush();
         let mut found: BTreeMap<u32, (u64, bool)> = BTreeMap::new();
@@ -312,7 +322,7 @@ impl Simulation {
     }
 
     fn report(&self, name: &str) -> (f64, f64) {
-        let amplification = self.written as f64 / self.user as f64;
+        let amplification = self.written_bytes as f64 / self.user_bytes as f64;
         let used: Vec<usize> = self.levels.iter().map(Vec::len).collect();
         println!(
             "{name:<16} write amplification {amplification:5.2}, space amplification {:4.2}, level 0 at \
@@ -324,9 +334,9 @@ impl Simulation {
 }
 
 /// A small deterministic generator; the storage engine itself draws no random numbers.
-struct Random(u64);
+struct Rng(u64);
 
-impl Random {
+impl Rng {
     fn below(&mut self, bound: u32) -> u32 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
@@ -341,8 +351,8 @@ fn spread(key: u32) -> u32 {
 }
 
 #[test]
-fn loads_stay_within_their_amplification() {
-    let mut random = Random(42);
+fn amplification_is_bounded_for_each_workload() {
+    let mut rng = Rng(42);
 
     let mut insert = Simulation::new();
     (0..150_000).for_each(|key| insert.write(spread(key), true));
@@ -351,7 +361,7 @@ fn loads_stay_within_their_amplification() {
     assert!(write < 14.0 && space < 1.05);
 
     let mut uniform = Simulation::new();
-    (0..200_000).for_each(|_| uniform.write(spread(random.below(60_000)), true));
+    (0..200_000).for_each(|_| uniform.write(spread(rng.below(60_000)), true));
     uniform.check();
     let (write, space) = uniform.report("overwrite");
     assert!(write < 16.0 && space < 1.35);
@@ -359,9 +369,9 @@ fn loads_stay_within_their_amplification() {
     let mut skewed = Simulation::new();
     (0..60_000).for_each(|key| skewed.write(spread(key), true));
     for _ in 0..140_000 {
-        let bound = 1 + random.below(60_000);
-        let bound = 1 + random.below(bound);
-        skewed.write(spread(random.below(bound)), true);
+        let bound = 1 + rng.below(60_000);
+        let bound = 1 + rng.below(bound);
+        skewed.write(spread(rng.below(bound)), true);
     }
     skewed.check();
     let (write, space) = skewed.report("skewed");
@@ -369,8 +379,8 @@ fn loads_stay_within_their_amplification() {
 
     let mut mixed = Simulation::new();
     for _ in 0..200_000 {
-        let key = random.below(60_000);
-        mixed.write(spread(key), random.below(3) > 0);
+        let key = rng.below(60_000);
+        mixed.write(spread(key), rng.below(3) > 0);
     }
     mixed.check();
     let (write, space) = mixed.report("with erasures");
@@ -382,20 +392,20 @@ fn loads_stay_within_their_amplification() {
     emptied.check();
     emptied.report("emptied");
     let left: u64 = emptied.metas().iter().map(|level| size(level)).sum();
-    assert!(left < 400 * KIB, "{left} bytes left of nothing");
+    assert!(left < 400 * KIB, "{left} bytes remain after erasing every key");
     assert!([&insert, &uniform, &skewed, &mixed, &emptied].iter().all(|s| s.worst_level0 <= 8));
 }
 
 #[test]
-fn no_size_of_a_store_makes_overwriting_dear() {
-    let (mut random, of_base) = (Random(7), (200 * KIB / ENTRY) as u32);
-    for (times, most) in [(1, 2.0), (3, 3.8), (9, 8.0), (30, 10.4), (90, 14.0)] {
-        let (mut store, keys) = (Simulation::new(), times * of_base);
+fn write_amplification_is_bounded_at_every_store_size() {
+    let (mut rng, base_keys) = (Rng(7), (200 * KIB / ENTRY_BYTES) as u32);
+    for (times, limit) in [(1, 2.0), (3, 3.8), (9, 8.0), (30, 10.4), (90, 14.0)] {
+        let (mut store, keys) = (Simulation::new(), times * base_keys);
         (0..keys).for_each(|key| store.write(spread(key), true));
-        (store.user, store.written) = (0, 0);
-        (0..keys.max(50_000)).for_each(|_| store.write(spread(random.below(keys)), true));
+        (store.user_bytes, store.written_bytes) = (0, 0);
+        (0..keys.max(50_000)).for_each(|_| store.write(spread(rng.below(keys)), true));
         let (write, _) = store.report(&format!("{times} times the base"));
-        assert!(write < most, "{write} with {times} times the base");
+        assert!(write < limit, "{write} with {times} times the base");
     }
 }
 

@@ -1,33 +1,33 @@
-//! What is left of unsynced data after a crash.
+//! Simulates the effect of a crash on unsynced data.
 
 use super::tree::{File, Tree};
 
 /// What a crash does to data and names that were not synced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Crash {
-    /// The process dies, the machine goes on: everything is still readable, and still unsynced.
+    /// Only the process dies. Unsynced data stays readable, and stays unsynced.
     Process,
-    /// All of it is lost.
+    /// All unsynced changes are lost.
     DropAll,
-    /// All of it is kept.
+    /// All unsynced changes are kept.
     KeepAll,
-    /// Each sector of this many bytes (512, 4096) and each name change is kept or lost on its own;
-    /// lost sectors within the file read as zeros or as garbage.
+    /// Each sector of the given size (512, 4096) and each directory change is kept or lost
+    /// independently. Lost sectors within a file read as zeros or garbage.
     Subset(usize),
-    /// Name changes are kept up to a random one; each file keeps its unsynced data up to a sector
-    /// boundary of this many bytes within its last append.
+    /// A random prefix of the directory changes is kept. Each file keeps its unsynced data up to a
+    /// sector boundary within its last append, for the given sector size.
     Torn(usize),
 }
 
-/// A small seeded generator (SplitMix64): a disk needs no better one, and no ambient one.
-pub(super) struct Dice(u64);
+/// A small seeded generator (SplitMix64), which keeps crashes reproducible.
+pub(crate) struct Rng(u64);
 
-impl Dice {
-    pub(super) fn new(seed: u64) -> Self {
+impl Rng {
+    pub(crate) fn new(seed: u64) -> Self {
         Self(seed)
     }
 
-    fn next(&mut self) -> u64 {
+    pub(crate) fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -36,7 +36,7 @@ impl Dice {
     }
 
     /// A number below `bound`; 0 if `bound` is 0.
-    fn below(&mut self, bound: usize) -> usize {
+    pub(crate) fn below(&mut self, bound: usize) -> usize {
         (self.next() % (bound.max(1) as u64)) as usize
     }
 
@@ -46,20 +46,20 @@ impl Dice {
 }
 
 impl Tree {
-    pub(super) fn after(&self, crash: Crash, seed: u64) -> Tree {
-        let (mut tree, mut dice) = (self.clone(), Dice::new(seed));
+    pub(super) fn after_crash(&self, crash: Crash, seed: u64) -> Tree {
+        let (mut tree, mut rng) = (self.clone(), Rng::new(seed));
         if crash == Crash::Process {
             tree.forget_handles();
             return tree;
         }
         for (_, changes) in std::mem::take(&mut tree.unsynced) {
-            let until = dice.below(changes.len() + 1);
+            let kept_changes = rng.below(changes.len() + 1);
             for (number, change) in changes.into_iter().enumerate() {
                 let kept = match crash {
                     Crash::KeepAll | Crash::Process => true,
                     Crash::DropAll => false,
-                    Crash::Subset(_) => dice.coin(),
-                    Crash::Torn(_) => number < until,
+                    Crash::Subset(_) => rng.coin(),
+                    Crash::Torn(_) => number < kept_changes,
                 };
                 if kept {
                     tree.make_durable(change);
@@ -70,41 +70,42 @@ impl Tree {
             match crash {
                 Crash::KeepAll | Crash::Process => {}
                 Crash::DropAll => {
-                    restore(file, 0);
+                    undo_overwrites(file, 0);
                     file.bytes.truncate(file.durable);
                 }
-                Crash::Subset(sector) => subset(file, sector, &mut dice),
-                Crash::Torn(sector) => torn(file, sector, &mut dice),
+                Crash::Subset(sector) => lose_sectors(file, sector, &mut rng),
+                Crash::Torn(sector) => tear(file, sector, &mut rng),
             }
-            for (at, old) in std::mem::take(&mut file.forgotten).into_iter().rev() {
+            for (at, old) in std::mem::take(&mut file.lost_by_failed_sync).into_iter().rev() {
                 let end = file.bytes.len().min(at + old.len());
                 let at = at.min(end);
                 file.bytes[at..end].copy_from_slice(&old[..end - at]);
             }
         }
-        tree.settled()
+        tree.into_durable()
     }
 }
 
-/// Takes back what was written over from a place on.
-fn restore(file: &mut File, from: usize) {
-    for (at, old) in std::mem::take(&mut file.before).into_iter().rev() {
+/// Undoes unsynced overwrites at or after offset `from`.
+fn undo_overwrites(file: &mut File, from: usize) {
+    for (at, old) in std::mem::take(&mut file.overwritten).into_iter().rev() {
         let skipped = from.saturating_sub(at).min(old.len());
         let at = at + skipped;
         file.bytes[at..at + old.len() - skipped].copy_from_slice(&old[skipped..]);
     }
 }
 
-/// Each sector that was written over is new, old, or neither; what stood beside stays.
-fn subset_before(file: &mut File, sector: usize, dice: &mut Dice) {
-    for (at, old) in std::mem::take(&mut file.before).into_iter().rev() {
+/// Leaves each overwritten sector with new data, old data or garbage. Bytes outside the overwritten
+/// range are unchanged.
+fn lose_overwritten_sectors(file: &mut File, sector: usize, rng: &mut Rng) {
+    for (at, old) in std::mem::take(&mut file.overwritten).into_iter().rev() {
         let mut start = at;
         while start < at + old.len() {
             let end = (start / sector * sector + sector).min(at + old.len());
-            if dice.coin() {
-                let garbage = dice.coin();
-                for place in start..end {
-                    file.bytes[place] = if garbage { dice.next() as u8 } else { old[place - at] };
+            if rng.coin() {
+                let garbage = rng.coin();
+                for offset in start..end {
+                    file.bytes[offset] = if garbage { rng.next() as u8 } else { old[offset - at] };
                 }
             }
             start = end;
@@ -112,36 +113,36 @@ fn subset_before(file: &mut File, sector: usize, dice: &mut Dice) {
     }
 }
 
-fn subset(file: &mut File, sector: usize, dice: &mut Dice) {
-    subset_before(file, sector, dice);
+fn lose_sectors(file: &mut File, sector: usize, rng: &mut Rng) {
+    lose_overwritten_sectors(file, sector, rng);
     if file.bytes.len() == file.durable {
         return;
     }
-    // The length may have reached the medium or not, apart from the data.
-    if dice.coin() {
-        let kept = file.durable + dice.below(file.bytes.len() - file.durable + 1);
+    // The file length may or may not have been persisted, independently of the data.
+    if rng.coin() {
+        let kept = file.durable + rng.below(file.bytes.len() - file.durable + 1);
         file.bytes.truncate(kept);
     }
     let mut start = file.durable;
     while start < file.bytes.len() {
         let end = (start / sector * sector + sector).min(file.bytes.len());
-        if dice.coin() {
-            let garbage = dice.coin();
+        if rng.coin() {
+            let garbage = rng.coin();
             for byte in &mut file.bytes[start..end] {
-                *byte = if garbage { dice.next() as u8 } else { 0 };
+                *byte = if garbage { rng.next() as u8 } else { 0 };
             }
         }
         start = end;
     }
 }
 
-fn torn(file: &mut File, sector: usize, dice: &mut Dice) {
-    let from = match file.before.is_empty() {
+fn tear(file: &mut File, sector: usize, rng: &mut Rng) {
+    let from = match file.overwritten.is_empty() {
         true => file.last_append.max(file.durable),
         false => file.last_append,
     };
     let sectors = (file.bytes.len() - from).div_ceil(sector) + 1;
-    let cut = (from / sector + dice.below(sectors)) * sector;
-    restore(file, cut);
+    let cut = (from / sector + rng.below(sectors)) * sector;
+    undo_overwrites(file, cut);
     file.bytes.truncate(cut.max(file.durable));
 }

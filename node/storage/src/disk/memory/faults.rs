@@ -1,13 +1,13 @@
-//! Which call fails, and how often calls were made.
+//! Fault injection and call counting for the simulated disk.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// What cannot be read any more, at least.
+/// The smallest unit that can become unreadable.
 const SECTOR_BYTES: u64 = 4096;
 
-/// The calls of a disk.
+/// The kinds of disk call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Op {
     /// Open for reading.
@@ -18,7 +18,7 @@ pub enum Op {
     Append,
     /// Sync a file.
     Sync,
-    /// Cut a file.
+    /// Truncate a file.
     Truncate,
     /// Reserve space.
     Reserve,
@@ -32,7 +32,7 @@ pub enum Op {
     Remove,
     /// Rename (the path is the target).
     Rename,
-    /// Give a file a second name (the path is the new one).
+    /// Create a hard link (the path is the new name).
     Link,
     /// Sync a directory.
     SyncDir,
@@ -40,37 +40,36 @@ pub enum Op {
     CreateDir,
     /// Take the lock.
     Lock,
-    /// Ask for free space.
+    /// Query free space.
     FreeBytes,
 }
 
 impl Op {
-    /// Whether the call changes the disk.
-    fn writes(self) -> bool {
+    fn is_write(self) -> bool {
         !matches!(self, Op::Open | Op::Read | Op::List | Op::Lock | Op::FreeBytes)
     }
 }
 
-/// A planned failure: calls of `op` (any if `None`) whose path contains `path` are counted, and
-/// those numbered `first` (from 1) up to and including `last` fail with `error`.
+/// An injected failure. Calls of `op` whose path contains `path` are counted from 1, and calls
+/// `first..=last` fail with `error`.
 #[derive(Debug, Clone)]
 pub struct Fault {
     /// The kind of call; any if `None`.
     pub op: Option<Op>,
-    /// Part of the path; empty means any.
+    /// A substring of the path. Empty matches any path.
     pub path: String,
     /// The first matching call that fails, from 1.
     pub first: u64,
-    /// The last matching call that fails; `u64::MAX` for ever.
+    /// The last matching call that fails; `u64::MAX` for a permanent failure.
     pub last: u64,
     pub error: io::ErrorKind,
-    seen: u64,
+    matched: u64,
 }
 
 impl Fault {
     /// The `nth` matching call fails, once.
     pub fn once(op: Option<Op>, path: &str, nth: u64, error: io::ErrorKind) -> Self {
-        Self { op, path: path.to_string(), first: nth, last: nth, error, seen: 0 }
+        Self { op, path: path.to_string(), first: nth, last: nth, error, matched: 0 }
     }
 
     /// The `nth` matching call and all after it fail.
@@ -82,7 +81,7 @@ impl Fault {
 #[derive(Default)]
 pub(super) struct Faults {
     pub(super) planned: Vec<Fault>,
-    /// Sectors that cannot be read: of which file, and which by number.
+    /// Unreadable sectors, as file and sector number.
     bad_sectors: Vec<(PathBuf, u64)>,
     pub(super) capacity: Option<u64>,
     pub(super) read_only: bool,
@@ -102,17 +101,15 @@ impl Faults {
         self.total
     }
 
-    pub(super) fn spoil(&mut self, path: &Path, offset: u64) {
+    pub(super) fn add_bad_sector(&mut self, path: &Path, offset: u64) {
         self.bad_sectors.push((path.into(), offset / SECTOR_BYTES));
     }
 
-    /// Whether a part of a file cannot be read.
-    pub(super) fn spoils(&self, path: &Path, offset: u64, length: usize) -> bool {
-        let part = offset / SECTOR_BYTES..(offset + length as u64).div_ceil(SECTOR_BYTES);
-        self.bad_sectors.iter().any(|(bad, sector)| bad == path && part.contains(sector))
+    pub(super) fn hits_bad_sector(&self, path: &Path, offset: u64, length: usize) -> bool {
+        let sectors = offset / SECTOR_BYTES..(offset + length as u64).div_ceil(SECTOR_BYTES);
+        self.bad_sectors.iter().any(|(bad, sector)| bad == path && sectors.contains(sector))
     }
 
-    /// Removes all that was planned.
     pub(super) fn heal(&mut self) {
         self.planned.clear();
         self.bad_sectors.clear();
@@ -120,8 +117,8 @@ impl Faults {
         self.read_only = false;
     }
 
-    pub(super) fn skips(&self, path: &Path) -> bool {
-        self.skip_sync.as_deref().is_some_and(|end| path.to_string_lossy().ends_with(end))
+    pub(super) fn skips_sync(&self, path: &Path) -> bool {
+        self.skip_sync.as_deref().is_some_and(|suffix| path.to_string_lossy().ends_with(suffix))
     }
 
     /// Counts a call and decides whether it fails. A call that fails changes nothing.
@@ -134,14 +131,14 @@ impl Faults {
         if self.dead {
             return Err(io::Error::other("the power is gone"));
         }
-        if self.read_only && op.writes() {
+        if self.read_only && op.is_write() {
             return Err(io::ErrorKind::ReadOnlyFilesystem.into());
         }
         let path = path.to_string_lossy();
         for fault in &mut self.planned {
             if fault.op.is_none_or(|kind| kind == op) && path.contains(&fault.path) {
-                fault.seen += 1;
-                if (fault.first..=fault.last).contains(&fault.seen) {
+                fault.matched += 1;
+                if (fault.first..=fault.last).contains(&fault.matched) {
                     return Err(fault.error.into());
                 }
             }

@@ -1,4 +1,4 @@
-//! What a crash, a fault and a planted bug do to the simulated disk.
+//! Tests of crashes, faults and injected bugs on the simulated disk.
 
 use super::*;
 use std::path::PathBuf;
@@ -43,7 +43,7 @@ fn unsynced_data_and_names_are_lost_and_synced_ones_stay() {
 }
 
 #[test]
-fn a_directory_not_synced_above_is_lost_with_its_files() {
+fn directory_is_lost_unless_its_parent_is_synced() {
     let disk = MemoryDisk::new();
     disk.create_dir(Path::new("/data")).unwrap();
     write(&disk, "a", b"one").sync().unwrap();
@@ -54,7 +54,7 @@ fn a_directory_not_synced_above_is_lost_with_its_files() {
 }
 
 #[test]
-fn renames_may_be_lost_or_overtake_each_other() {
+fn renames_may_be_lost_or_reordered() {
     let disk = disk();
     for name in ["old", "tmp", "x"] {
         write(&disk, name, name.as_bytes()).sync().unwrap();
@@ -75,7 +75,7 @@ fn renames_may_be_lost_or_overtake_each_other() {
 }
 
 #[test]
-fn subsets_and_torn_writes_keep_what_was_synced() {
+fn partial_and_torn_writes_keep_synced_data() {
     let disk = disk();
     let mut file = write(&disk, "a", &[1; 1000]);
     file.sync().unwrap();
@@ -97,7 +97,7 @@ fn subsets_and_torn_writes_keep_what_was_synced() {
 }
 
 #[test]
-fn faults_hit_the_call_they_name() {
+fn faults_fail_only_the_matching_call() {
     let disk = disk();
     disk.fail(Fault::once(Some(Op::Append), "a", 2, io::ErrorKind::Other));
     let mut file = write(&disk, "a", b"1");
@@ -119,7 +119,7 @@ fn faults_hit_the_call_they_name() {
 }
 
 #[test]
-fn skipped_syncs_say_they_worked() {
+fn skipped_syncs_report_success() {
     let disk = disk();
     disk.skip_sync(Some(""));
     write(&disk, "a1", b"x").sync().unwrap();
@@ -131,7 +131,7 @@ fn skipped_syncs_say_they_worked() {
 }
 
 #[test]
-fn what_a_failed_sync_left_behind_reads_well_and_no_later_sync_stores_it() {
+fn failed_sync_leaves_data_readable_but_never_durable() {
     let disk = disk();
     let mut file = write(&disk, "a", b"one");
     file.fill(4).unwrap();
@@ -168,7 +168,7 @@ fn removed_files_stay_readable_and_then_free_their_space() {
 }
 
 #[test]
-fn a_second_name_is_the_same_file_and_survives_once_its_directory_is_synced() {
+fn hard_link_is_durable_after_directory_sync() {
     let disk = disk();
     disk.create_dir(Path::new("/copy")).unwrap();
     disk.sync_dir(Path::new("/")).unwrap();
@@ -186,14 +186,14 @@ fn a_second_name_is_the_same_file_and_survives_once_its_directory_is_synced() {
 }
 
 #[test]
-fn crash_ends_the_old_disk_and_locks_are_exclusive() {
+fn crash_disables_old_disk_and_releases_its_lock() {
     let disk = disk();
-    let held = disk.lock(&path("LOCK")).unwrap();
+    let lock = disk.lock(&path("LOCK")).unwrap();
     assert!(disk.lock(&path("LOCK")).is_err());
     let next = disk.crash(Crash::KeepAll, 0);
     assert!(disk.list(&dir()).is_err());
     assert!(next.lock(&path("LOCK")).is_ok());
-    drop(held);
+    drop(lock);
     disk.set_latency_ms(Lane::Read, 1000);
     assert_eq!((disk.latency_ms(Lane::Read), disk.latency_ms(Lane::Sync)), (1000, 0));
 }

@@ -1,4 +1,4 @@
-//! Files and names, now and on the medium.
+//! The current and the durable state of the simulated files and directories.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -9,12 +9,13 @@ pub(super) struct File {
     pub(super) bytes: Vec<u8>,
     /// The first `durable` bytes survive a crash.
     pub(super) durable: usize,
-    /// Where the last append began: where a torn write may begin.
+    /// Offset of the last append, where a torn write may begin.
     pub(super) last_append: usize,
-    /// Durable bytes written over since the last sync: their place and what they were, in order.
-    pub(super) before: Vec<(usize, Vec<u8>)>,
-    /// What the medium has where a sync failed, in order: a crash shows it, whatever was synced since.
-    pub(super) forgotten: Vec<(usize, Vec<u8>)>,
+    /// Durable bytes overwritten since the last sync, as offset and previous content, oldest first.
+    pub(super) overwritten: Vec<(usize, Vec<u8>)>,
+    /// The on-disk content of ranges whose sync failed, oldest first. A crash reverts the ranges to
+    /// this content, even after later syncs.
+    pub(super) lost_by_failed_sync: Vec<(usize, Vec<u8>)>,
     handles: u32,
 }
 
@@ -28,7 +29,7 @@ impl File {
     }
 }
 
-/// A change of a directory that its sync has not covered yet.
+/// A directory change that has not been synced.
 #[derive(Clone, Debug)]
 pub(super) enum NameChange {
     Link(PathBuf, u64),
@@ -44,7 +45,7 @@ pub(super) struct Tree {
     pub(super) directories: BTreeSet<PathBuf>,
     pub(super) durable_names: BTreeMap<PathBuf, u64>,
     pub(super) durable_directories: BTreeSet<PathBuf>,
-    /// By directory, in the order made.
+    /// Unsynced changes by directory, oldest first.
     pub(super) unsynced: BTreeMap<PathBuf, Vec<NameChange>>,
     pub(super) next_id: u64,
 }
@@ -53,13 +54,13 @@ fn parent(path: &Path) -> PathBuf {
     path.parent().unwrap_or(Path::new("")).to_path_buf()
 }
 
-fn missing(path: &Path) -> io::Error {
+fn not_found(path: &Path) -> io::Error {
     io::Error::new(io::ErrorKind::NotFound, format!("{} does not exist", path.display()))
 }
 
 impl Tree {
     pub(super) fn id(&self, path: &Path) -> io::Result<u64> {
-        self.names.get(path).copied().ok_or_else(|| missing(path))
+        self.names.get(path).copied().ok_or_else(|| not_found(path))
     }
 
     pub(super) fn file(&self, id: u64) -> &File {
@@ -82,7 +83,7 @@ impl Tree {
         self.drop_unnamed(id);
     }
 
-    /// Frees a file that no name, no medium and no handle refers to.
+    /// Frees a file if no current, pending or durable name and no handle refers to it.
     fn drop_unnamed(&mut self, id: u64) {
         let named = |names: &BTreeMap<PathBuf, u64>| names.values().any(|named| *named == id);
         let pending = self.unsynced.values().flatten().any(|change| match change {
@@ -95,20 +96,20 @@ impl Tree {
         }
     }
 
-    fn note(&mut self, dir: PathBuf, change: NameChange) {
+    fn record_change(&mut self, dir: PathBuf, change: NameChange) {
         self.unsynced.entry(dir).or_default().push(change);
     }
 
     pub(super) fn create(&mut self, path: &Path) -> io::Result<u64> {
         let dir = parent(path);
         if !self.directories.contains(&dir) {
-            return Err(missing(&dir));
+            return Err(not_found(&dir));
         }
         let id = self.next_id;
         self.next_id += 1;
         self.file_mut(id).handles = 1;
         self.names.insert(path.into(), id);
-        self.note(dir, NameChange::Link(path.into(), id));
+        self.record_change(dir, NameChange::Link(path.into(), id));
         Ok(id)
     }
 
@@ -118,7 +119,7 @@ impl Tree {
         let end = at + bytes.len();
         if at < file.durable {
             let old = file.bytes[at..end.min(file.durable)].to_vec();
-            file.before.push((at, old));
+            file.overwritten.push((at, old));
         }
         if end > file.bytes.len() {
             file.bytes.resize(end, 0);
@@ -126,7 +127,6 @@ impl Tree {
         file.bytes[at..end].copy_from_slice(bytes);
     }
 
-    /// Zeros up to a length.
     pub(super) fn fill(&mut self, id: u64, length: usize) {
         let file = self.file_mut(id);
         file.bytes.resize(length.max(file.bytes.len()), 0);
@@ -135,15 +135,15 @@ impl Tree {
     pub(super) fn sync(&mut self, id: u64) {
         let file = self.file_mut(id);
         file.durable = file.bytes.len();
-        file.before.clear();
+        file.overwritten.clear();
     }
 
-    /// A sync failed: what is not on the medium counts as written, and never will be.
+    /// Models a failed sync: the unsynced data is marked clean, but never reaches the disk.
     pub(super) fn forget_unsynced(&mut self, id: u64) {
         let file = self.file_mut(id);
-        let missing = vec![0; file.bytes.len() - file.durable];
-        file.forgotten.push((file.durable, missing));
-        file.forgotten.append(&mut file.before);
+        let zeros = vec![0; file.bytes.len() - file.durable];
+        file.lost_by_failed_sync.push((file.durable, zeros));
+        file.lost_by_failed_sync.append(&mut file.overwritten);
         file.durable = file.bytes.len();
     }
 
@@ -153,37 +153,37 @@ impl Tree {
         file.durable = file.durable.min(file.bytes.len());
         file.last_append = file.last_append.min(file.bytes.len());
         let length = file.bytes.len();
-        for (at, old) in file.before.iter_mut().chain(&mut file.forgotten) {
+        for (at, old) in file.overwritten.iter_mut().chain(&mut file.lost_by_failed_sync) {
             old.truncate(length.saturating_sub(*at));
         }
         if durably {
             file.durable = file.bytes.len();
-            file.before.clear();
+            file.overwritten.clear();
         }
     }
 
     pub(super) fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         if !self.directories.contains(dir) {
-            return Err(missing(dir));
+            return Err(not_found(dir));
         }
         let within = self.names.keys().filter(|path| parent(path) == dir);
         Ok(within.filter_map(|p| p.file_name()?.to_str().map(str::to_string)).collect())
     }
 
     pub(super) fn remove(&mut self, path: &Path) -> io::Result<()> {
-        let id = self.names.remove(path).ok_or_else(|| missing(path))?;
-        self.note(parent(path), NameChange::Unlink(path.into()));
+        let id = self.names.remove(path).ok_or_else(|| not_found(path))?;
+        self.record_change(parent(path), NameChange::Unlink(path.into()));
         self.drop_unnamed(id);
         Ok(())
     }
 
-    /// The worst that the seam allows: the file is short on the medium before its name is gone there.
-    /// Gives the length of a file that nobody else has.
+    /// Unlinks a file in the worst way that the `Disk` trait allows: its truncation is durable
+    /// before its removal. Returns its length if it has no other link and no handle.
     pub(super) fn unlink(&mut self, path: &Path) -> io::Result<Option<u64>> {
         let id = self.id(path)?;
         let names = self.names.values().filter(|named| **named == id).count();
-        let alone = names == 1 && self.file(id).handles == 0;
-        let length = alone.then(|| self.file(id).bytes.len() as u64);
+        let is_last_reference = names == 1 && self.file(id).handles == 0;
+        let length = is_last_reference.then(|| self.file(id).bytes.len() as u64);
         if let Some(length) = length {
             self.cut(id, length / 2, true);
         }
@@ -194,31 +194,32 @@ impl Tree {
         if parent(from) != parent(to) {
             return Err(io::ErrorKind::CrossesDevices.into());
         }
-        let id = self.names.remove(from).ok_or_else(|| missing(from))?;
+        let id = self.names.remove(from).ok_or_else(|| not_found(from))?;
         self.names.insert(to.into(), id);
-        self.note(parent(to), NameChange::Rename(from.into(), to.into(), id));
+        self.record_change(parent(to), NameChange::Rename(from.into(), to.into(), id));
         Ok(())
     }
 
     pub(super) fn link(&mut self, from: &Path, to: &Path) -> io::Result<()> {
         let (id, dir) = (self.id(from)?, parent(to));
         if !self.directories.contains(&dir) {
-            return Err(missing(&dir));
+            return Err(not_found(&dir));
         }
         if self.names.contains_key(to) {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
         self.names.insert(to.into(), id);
-        self.note(dir, NameChange::Link(to.into(), id));
+        self.record_change(dir, NameChange::Link(to.into(), id));
         Ok(())
     }
 
     pub(super) fn create_dir(&mut self, dir: &Path) {
-        for above in dir.ancestors() {
-            if self.directories.insert(above.into()) {
-                match above.parent() {
-                    Some(up) => self.note(up.into(), NameChange::Directory(above.into())),
-                    None => _ = self.durable_directories.insert(above.into()),
+        for ancestor in dir.ancestors() {
+            if self.directories.insert(ancestor.into()) {
+                match ancestor.parent() {
+                    Some(parent_dir) => self
+                        .record_change(parent_dir.into(), NameChange::Directory(ancestor.into())),
+                    None => _ = self.durable_directories.insert(ancestor.into()),
                 }
             }
         }
@@ -226,7 +227,7 @@ impl Tree {
 
     pub(super) fn sync_dir(&mut self, dir: &Path) -> io::Result<()> {
         if !self.directories.contains(dir) {
-            return Err(missing(dir));
+            return Err(not_found(dir));
         }
         for change in self.unsynced.remove(dir).unwrap_or_default() {
             self.make_durable(change);
@@ -282,18 +283,19 @@ impl Tree {
         self.names.keys().cloned().collect()
     }
 
-    /// The process that held the files open is gone.
+    /// Closes all handles, as when the process dies.
     pub(super) fn forget_handles(&mut self) {
         self.files.values_mut().for_each(|file| file.handles = 0);
         let ids: Vec<u64> = self.files.keys().copied().collect();
         ids.into_iter().for_each(|id| self.drop_unnamed(id));
     }
 
-    /// The tree a fresh start sees: only what is on the medium, all of it durable.
-    pub(super) fn settled(mut self) -> Tree {
+    /// Returns the tree as seen after a reboot, with only the durable state.
+    pub(super) fn into_durable(mut self) -> Tree {
         self.unsynced.clear();
         let kept = &self.durable_directories;
-        let reachable = |path: &Path| path.ancestors().skip(1).all(|above| kept.contains(above));
+        let reachable =
+            |path: &Path| path.ancestors().skip(1).all(|ancestor| kept.contains(ancestor));
         self.durable_names.retain(|path, _| reachable(path));
         self.names = self.durable_names.clone();
         self.directories = kept.iter().filter(|dir| reachable(dir)).cloned().collect();
@@ -304,7 +306,7 @@ impl Tree {
             file.handles = 0;
             file.durable = file.bytes.len();
             file.last_append = file.durable;
-            file.before.clear();
+            file.overwritten.clear();
         }
         self
     }

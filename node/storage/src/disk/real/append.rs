@@ -1,12 +1,12 @@
-//! A file of the machine that grows.
+//! An append-only file on the real file system.
 //!
-//! What a sync follows at once goes past the page cache (`O_DIRECT`): copying it there and finding it again costs more
-//! than the write itself. The device gets what it would have got from the cache, whole pages, the last one filled up with
-//! zeros and written again by the next append. A direct write is not durable by itself; the sync is as needed as ever.
-//! Where the file system refuses direct writes, the cache is used.
+//! An append that is synced immediately bypasses the page cache (`O_DIRECT`), because copying it
+//! into the cache and finding it again costs more than the write itself. The device receives the
+//! same data either way: entire pages, the last one padded with zeros and rewritten by the next
+//! append. A direct write still needs the sync. If the file system rejects direct writes, the page
+//! cache is used.
 //!
-//! Using `RWF_DSYNC` instead of a separate sync, or 512 B sectors instead of pages, saved only 1 to 3% in
-//! isolation, so neither is done.
+//! `RWF_DSYNC` instead of a separate sync, or 512 B sectors instead of pages, saved only 1 to 3%.
 
 use super::os;
 use crate::disk::AppendFile;
@@ -15,56 +15,56 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 
-/// Place, length and address of a direct write are multiples of it. A device with smaller sectors often has to read
-/// before it can write one of them.
+/// Alignment of the offset, length and buffer address of a direct write. Writing a smaller sector
+/// often forces the device to read first.
 const PAGE_BYTES: usize = 4 << 10;
-/// More than this goes through the cache. It bounds the memory that is kept for direct writes.
+/// Larger appends go through the page cache. This bounds the buffer for direct writes.
 const DIRECT_BYTES_MAX: usize = 256 << 10;
 
-/// What is filled in ahead through the cache, a page at a time. Linux caches a larger write as one unit, and charges the
-/// process with all of that unit for each record that is later synced in it.
+/// Zeros are written to the page cache one page at a time. Linux caches a larger write as one unit,
+/// and then charges the process for the entire unit on each sync of a record within it.
 static ZEROS: [u8; PAGE_BYTES] = [0; PAGE_BYTES];
 
 pub(super) struct Appender {
     file: File,
-    /// Where the next append goes.
+    /// The append position.
     end: u64,
-    /// The file's length: beyond the end if zeros were filled in.
+    /// The file's length, which exceeds `end` if zeros were filled in.
     length: u64,
-    /// What stands before the end in its page.
+    /// The bytes of the last, partial page before `end`.
     tail: Vec<u8>,
-    /// Memory for [`pages`].
-    room: Vec<u8>,
-    /// The file has `O_DIRECT` now.
+    buffer: Vec<u8>,
     is_direct: bool,
-    /// No direct write was refused, and `tail` is right.
+    /// True while no direct write has been rejected and `tail` is accurate.
     may_be_direct: bool,
-    /// The cache holds appends that are not synced. A direct write would wait for them first, where a sync sends all at once.
+    /// Whether the page cache holds unsynced appends. Appends then stay buffered, because a direct
+    /// write would first wait for those pages, whereas a sync submits everything at once.
     is_dirty: bool,
 }
 
-/// `parts` one behind the other at the address of a page, then zeros: as many pages as hold `bytes`.
-fn pages<'a>(room: &'a mut Vec<u8>, parts: &[&[u8]], bytes: usize) -> &'a [u8] {
+/// Concatenates `parts` at a page-aligned address in `buffer`, and zero-pads the result to a length
+/// of `bytes`, rounded up to a page.
+fn aligned_pages<'a>(buffer: &'a mut Vec<u8>, parts: &[&[u8]], bytes: usize) -> &'a [u8] {
     let bytes = bytes.next_multiple_of(PAGE_BYTES);
-    room.clear();
-    room.reserve_exact(bytes + PAGE_BYTES);
-    let address = room.as_ptr().addr();
+    buffer.clear();
+    buffer.reserve_exact(bytes + PAGE_BYTES);
+    let address = buffer.as_ptr().addr();
     let start = address.next_multiple_of(PAGE_BYTES) - address;
-    room.resize(start, 0);
-    parts.iter().for_each(|part| room.extend_from_slice(part));
-    room.resize(start + bytes, 0);
-    &room[start..]
+    buffer.resize(start, 0);
+    parts.iter().for_each(|part| buffer.extend_from_slice(part));
+    buffer.resize(start + bytes, 0);
+    &buffer[start..]
 }
 
 impl Appender {
-    /// `file` is empty, and open for writing without other flags.
+    /// `file` must be empty and open for writing, with no other flags.
     pub(super) fn new(file: File) -> Self {
         Self {
             file,
             end: 0,
             length: 0,
             tail: Vec::new(),
-            room: Vec::new(),
+            buffer: Vec::new(),
             is_direct: false,
             may_be_direct: true,
             is_dirty: false,
@@ -79,16 +79,16 @@ impl Appender {
         Ok(())
     }
 
-    /// Writes `bytes` at the end as whole pages. The end stays where it is.
+    /// Writes `bytes` at the append position as entire pages, without advancing it.
     fn write_pages(&mut self, bytes: &[u8]) -> io::Result<()> {
         let at = self.end - self.tail.len() as u64;
-        let pages = pages(&mut self.room, &[&self.tail, bytes], self.tail.len() + bytes.len());
-        self.file.write_all_at(pages, at)?;
-        self.length = self.length.max(at + pages.len() as u64);
+        let padded =
+            aligned_pages(&mut self.buffer, &[&self.tail, bytes], self.tail.len() + bytes.len());
+        self.file.write_all_at(padded, at)?;
+        self.length = self.length.max(at + padded.len() as u64);
         Ok(())
     }
 
-    /// Moves the end behind `bytes`, which were written there.
     fn advance(&mut self, bytes: &[u8]) {
         self.end += bytes.len() as u64;
         self.length = self.length.max(self.end);
@@ -99,12 +99,16 @@ impl Appender {
         self.tail.extend_from_slice(&bytes[bytes.len().saturating_sub(in_page)..]);
     }
 
-    /// Writes zeros behind the page of the end, up to `to` or a little further.
-    fn fill_directly(&mut self, to: u64) -> io::Result<()> {
+    /// Writes zeros from the page after the append position up to `to`, rounded up to a page.
+    fn fill_direct(&mut self, to: u64) -> io::Result<()> {
         let page = PAGE_BYTES as u64;
         let mut at = (self.length / page * page).max(self.end.next_multiple_of(page));
         while at < to {
-            let zeros = pages(&mut self.room, &[], (to - at).min(DIRECT_BYTES_MAX as u64) as usize);
+            let zeros = aligned_pages(
+                &mut self.buffer,
+                &[],
+                (to - at).min(DIRECT_BYTES_MAX as u64) as usize,
+            );
             self.file.write_all_at(zeros, at)?;
             at += zeros.len() as u64;
         }
@@ -112,11 +116,11 @@ impl Appender {
         Ok(())
     }
 
-    /// Tries a direct write. `false`: it has to go through the cache, as all later ones.
-    fn directly(&mut self, write: impl FnOnce(&mut Self) -> io::Result<()>) -> io::Result<bool> {
+    /// Attempts a direct write. Returns `false` if it and all later writes must use the page cache.
+    fn try_direct(&mut self, write: impl FnOnce(&mut Self) -> io::Result<()>) -> io::Result<bool> {
         self.may_be_direct = self.set_direct(true).is_ok()
             && match write(self) {
-                // The file system wants another alignment.
+                // The file system requires a different alignment.
                 Err(error) if Errno::from_io_error(&error) == Some(Errno::INVAL) => false,
                 written => written.map(|()| true)?,
             };
@@ -132,7 +136,7 @@ impl AppendFile for Appender {
         self.is_dirty = true;
         if self.is_direct {
             self.set_direct(false)?;
-            // The cache lacks this page, and would read it from the device to change a part of it.
+            // Put the last page in the cache, or a partial write would read it from the device.
             self.write_pages(&[])?;
         }
         self.file.write_all_at(bytes, self.end)?;
@@ -141,8 +145,8 @@ impl AppendFile for Appender {
     }
 
     fn append_before_sync(&mut self, bytes: &[u8]) -> io::Result<()> {
-        let is_worth_it = !self.is_dirty && bytes.len() <= DIRECT_BYTES_MAX;
-        if is_worth_it && self.may_be_direct && self.directly(|this| this.write_pages(bytes))? {
+        let prefer_direct = !self.is_dirty && bytes.len() <= DIRECT_BYTES_MAX;
+        if prefer_direct && self.may_be_direct && self.try_direct(|this| this.write_pages(bytes))? {
             self.advance(bytes);
             return Ok(());
         }
@@ -164,14 +168,14 @@ impl AppendFile for Appender {
 
     fn fill(&mut self, bytes: u64) -> io::Result<()> {
         let to = self.end + bytes;
-        if self.is_direct && self.directly(|this| this.fill_directly(to))? {
+        if self.is_direct && self.try_direct(|this| this.fill_direct(to))? {
             return Ok(());
         }
         let mut at = self.length;
         while at < to {
-            let part = (PAGE_BYTES - at as usize % PAGE_BYTES).min((to - at) as usize);
-            self.file.write_all_at(&ZEROS[..part], at)?;
-            at += part as u64;
+            let chunk_len = (PAGE_BYTES - at as usize % PAGE_BYTES).min((to - at) as usize);
+            self.file.write_all_at(&ZEROS[..chunk_len], at)?;
+            at += chunk_len as u64;
         }
         self.length = at;
         Ok(())
@@ -185,7 +189,7 @@ impl AppendFile for Appender {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disk::real::takes_direct_writes;
+    use crate::disk::real::supports_direct_io;
     use proptest::prelude::*;
     use tempfile::NamedTempFile;
 
@@ -195,7 +199,7 @@ mod tests {
         (named, appender)
     }
 
-    fn has_flag(appender: &Appender) -> bool {
+    fn has_direct_flag(appender: &Appender) -> bool {
         #[cfg(target_os = "linux")]
         assert_eq!(
             rustix::fs::fcntl_getfl(&appender.file).unwrap().contains(rustix::fs::OFlags::DIRECT),
@@ -208,7 +212,7 @@ mod tests {
     enum Step {
         Append(usize),
         AppendAndSync(usize),
-        /// As the log does it.
+        /// The sequence that the log uses.
         AppendFillAndSync(usize, u64),
         Sync,
         CutBack(usize),
@@ -239,13 +243,13 @@ mod tests {
             ..ProptestConfig::default()
         })]
 
-        /// A look at the file brings its pages into the cache, so only some steps are followed by one.
+        /// Reading the file pulls its pages into the cache, so it is checked after only some steps.
         #[test]
-        fn the_file_holds_what_was_appended_and_then_zeros_whichever_way_it_went(
+        fn appended_bytes_are_followed_by_zeros_in_every_mode(
             steps in prop::collection::vec((step(), prop::bool::weighted(0.3)), 1..24),
         ) {
             let ((named, mut file), mut model) = (appender(), Vec::new());
-            for (number, (step, look)) in steps.iter().enumerate() {
+            for (number, (step, check_content)) in steps.iter().enumerate() {
                 let mut more = |bytes: usize| {
                     let new: Vec<u8> = (0..bytes).map(|at| 1 + ((at + number) % 251) as u8).collect();
                     model.extend_from_slice(&new);
@@ -271,46 +275,46 @@ mod tests {
                         prop_assert_eq!(named.as_file().metadata()?.len(), model.len() as u64);
                     }
                 }
-                if *look || number + 1 == steps.len() {
+                if *check_content || number + 1 == steps.len() {
                     let stored = std::fs::read(named.path())?;
                     prop_assert!(stored.starts_with(&model), "after step {}", number);
-                    let behind = &stored[model.len()..];
-                    prop_assert!(behind.len() >= zeros_min && behind.iter().all(|byte| *byte == 0));
+                    let trailing = &stored[model.len()..];
+                    prop_assert!(trailing.len() >= zeros_min && trailing.iter().all(|byte| *byte == 0));
                 }
             }
         }
     }
 
     #[test]
-    fn only_what_is_synced_at_once_and_by_itself_goes_past_the_cache() {
-        let ((_named, mut file), possible) = (appender(), takes_direct_writes());
+    fn direct_io_needs_small_synced_append_and_clean_cache() {
+        let ((_named, mut file), supported) = (appender(), supports_direct_io());
         file.append_before_sync(b"one").unwrap();
         file.fill(10_000).unwrap();
         file.sync().unwrap();
-        assert_eq!(has_flag(&file), possible);
+        assert_eq!(has_direct_flag(&file), supported);
         file.append(b"two").unwrap();
         file.append_before_sync(b"three").unwrap();
         file.sync().unwrap();
-        assert!(!has_flag(&file));
+        assert!(!has_direct_flag(&file));
         file.append_before_sync(b"four").unwrap();
         file.sync().unwrap();
-        assert_eq!(has_flag(&file), possible);
+        assert_eq!(has_direct_flag(&file), supported);
         file.append_before_sync(&vec![5; DIRECT_BYTES_MAX + 1]).unwrap();
-        assert!(!has_flag(&file));
+        assert!(!has_direct_flag(&file));
     }
 
     #[test]
-    fn a_direct_write_that_is_refused_goes_through_the_cache_and_one_that_fails_is_an_error() {
+    fn direct_write_falls_back_only_on_einval() {
         let (named, mut file) = appender();
         file.append_before_sync(b"one").unwrap();
         file.sync().unwrap();
-        if takes_direct_writes() {
-            let failed = file.directly(|_| Err(Errno::IO.into())).unwrap_err();
+        if supports_direct_io() {
+            let failed = file.try_direct(|_| Err(Errno::IO.into())).unwrap_err();
             assert_eq!(Errno::from_io_error(&failed), Some(Errno::IO));
         }
-        assert!(!file.directly(|_| Err(Errno::INVAL.into())).unwrap());
+        assert!(!file.try_direct(|_| Err(Errno::INVAL.into())).unwrap());
         file.append_before_sync(b"two").unwrap();
-        assert!(!has_flag(&file));
+        assert!(!has_direct_flag(&file));
         assert!(std::fs::read(named.path()).unwrap().starts_with(b"onetwo"));
     }
 }

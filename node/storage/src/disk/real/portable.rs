@@ -1,4 +1,4 @@
-//! What takes the place of `linux.rs` on other systems, and on Linux with the feature `portable`.
+//! Replaces `linux.rs` on other systems, and on Linux with the `portable` feature.
 
 use std::fs::File;
 use std::io;
@@ -13,7 +13,7 @@ pub(super) fn reserve(_: &File, _bytes: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Nothing tells whether a read would wait, so the reader pool does them all.
+/// There is no way to detect whether a read would block, so the reader pool does all reads.
 pub(super) fn read_cached(_: &File, _offset: u64, _: &mut [u8]) -> io::Result<bool> {
     Ok(false)
 }

@@ -1,4 +1,4 @@
-//! What a caller of the store may rely on, one promise a test.
+//! Tests of the store's basic guarantees, one per test.
 
 use super::*;
 use crate::disk::RealDisk;
@@ -7,8 +7,8 @@ use crate::maintenance::Threads;
 use crate::observer::NoObserver;
 
 #[test]
-fn what_was_written_is_read_from_memory_tables_and_after_reopen() {
-    let rig = Rig::new(tiny());
+fn writes_are_readable_from_memory_tables_and_after_reopen() {
+    let rig = Rig::new(tiny_options());
     for number in 0..200 {
         rig.put(number, &value(number)).unwrap();
     }
@@ -31,59 +31,63 @@ fn what_was_written_is_read_from_memory_tables_and_after_reopen() {
         "{stats:?}"
     );
     let image = rig.disk.crash(Crash::DropAll, 0);
-    check(&Rig::open(image, tiny()).unwrap());
+    check(&Rig::open(image, tiny_options()).unwrap());
 }
 
 #[test]
-fn a_clean_close_loses_nothing_and_leaves_an_empty_replay() {
-    let rig = Rig::new(tiny());
+fn clean_close_loses_nothing_and_needs_no_replay() {
+    let rig = Rig::new(tiny_options());
     for number in 0..50 {
         rig.change(number, Change::Put(value(number).into()), Durability::Memory).unwrap();
     }
     let pending = rig.store.update(&key(1), Durability::Group, |_| (Change::Keep, ()));
     let closed = rig.store.close();
-    rig.settle(closed).unwrap();
-    assert!(rig.settle(rig.settle(pending).unwrap().durable).is_ok(), "it is durable in a table");
+    rig.run_until_ready(closed).unwrap();
+    assert!(
+        rig.run_until_ready(rig.run_until_ready(pending).unwrap().durable).is_ok(),
+        "it is durable in a table"
+    );
     assert_eq!(rig.put(1, b"late"), Err(WriteError::Closed));
     assert_eq!(rig.get(1), Err(ReadError::Closed));
-    assert_eq!(rig.settle(rig.store.close()), Err(WriteError::Closed));
+    assert_eq!(rig.run_until_ready(rig.store.close()), Err(WriteError::Closed));
     assert!(rig.disk.list(&Path::new(DIR).join("log")).unwrap().is_empty());
-    let again = Rig::open(rig.disk.clone(), tiny()).unwrap();
-    let recovery = *again.store.recovery();
+    let reopened = Rig::open(rig.disk.clone(), tiny_options()).unwrap();
+    let recovery = *reopened.store.recovery();
     assert_eq!((recovery.replayed_records, recovery.torn_bytes, recovery.created), (0, 0, false));
-    assert_eq!((again.scan().len(), again.scan()), (50, again.mirrored()));
+    assert_eq!((reopened.scan().len(), reopened.scan()), (50, reopened.mirrored()));
 }
 
-/// Who keeps books in the closure would otherwise count what is not there.
+/// If an update could fail after its closure ran, a caller that does its accounting in the closure
+/// would count a write that never happened.
 #[test]
-fn a_change_whose_closure_ran_is_there() {
-    let rig = Rig::new(tiny());
+fn update_is_applied_once_its_closure_ran() {
+    let rig = Rig::new(tiny_options());
     let engine = rig.store.engine.clone();
     let update = rig.store.update(&key(1), Durability::Memory, move |_| {
         let full = std::io::Error::from(std::io::ErrorKind::StorageFull);
-        engine.health.refuse(crate::error::IoFailure::new(Path::new(DIR), "append", &full));
+        engine.health.refuse_writes(crate::error::IoFailure::new(Path::new(DIR), "append", &full));
         (Change::Put(b"counted".as_slice().into()), ())
     });
-    assert!(rig.settle(update).is_ok());
+    assert!(rig.run_until_ready(update).is_ok());
     assert_eq!(rig.get(1).unwrap().as_deref(), Some(b"counted".as_slice()));
     let refused = rig.store.update(&key(1), Durability::Memory, |_| -> (Change, ()) {
-        panic!("a closure ran though the store takes nothing")
+        panic!("a closure ran although the store rejects writes")
     });
-    assert!(matches!(rig.settle(refused), Err(WriteError::Full(_))));
+    assert!(matches!(rig.run_until_ready(refused), Err(WriteError::Full(_))));
 }
 
 #[test]
-fn a_directory_has_one_store() {
-    let rig = Rig::new(tiny());
-    let second = Rig::open(rig.disk.clone(), tiny());
+fn open_rejects_a_locked_directory() {
+    let rig = Rig::new(tiny_options());
+    let second = Rig::open(rig.disk.clone(), tiny_options());
     assert!(matches!(second, Err(OpenError::Locked(dir)) if dir == Path::new(DIR)));
-    rig.settle(rig.store.close()).unwrap();
-    Rig::open(rig.disk.clone(), tiny()).unwrap();
+    rig.run_until_ready(rig.store.close()).unwrap();
+    Rig::open(rig.disk.clone(), tiny_options()).unwrap();
 }
 
 #[test]
-fn a_lookup_that_needs_the_disk_is_a_ticket_and_queues_updates_of_its_key() {
-    let rig = Rig::new(StoreOptions { cache_bytes: 0, resident_bytes: 0, ..tiny() });
+fn disk_lookup_queues_later_updates_of_its_key() {
+    let rig = Rig::new(StoreOptions { cache_bytes: 0, resident_bytes: 0, ..tiny_options() });
     rig.put(1, b"old").unwrap();
     rig.flush();
     let (first, second) = (rig.store.get(&key(1)), rig.store.get(&key(1)));
@@ -98,18 +102,20 @@ fn a_lookup_that_needs_the_disk_is_a_ticket_and_queues_updates_of_its_key() {
     assert!(updates.iter().all(|update| !update.is_ready()));
     assert!(
         rig.store.update(&key(2), Durability::Memory, |_| (Change::Keep, ())).is_ready()
-            || rig.work.waiting(Lane::Read) > 0
+            || rig.jobs.waiting(Lane::Read) > 0
     );
-    let seen: Vec<_> =
-        updates.into_iter().map(|update| rig.settle(update).unwrap().out.unwrap()).collect();
+    let seen: Vec<_> = updates
+        .into_iter()
+        .map(|update| rig.run_until_ready(update).unwrap().out.unwrap())
+        .collect();
     assert_eq!(seen, [b"old".to_vec(), vec![0], vec![1], vec![2], vec![3]]);
     assert!(first.is_ready());
     assert_eq!(rig.store.stats().waiting_updates, 0);
 }
 
 #[test]
-fn a_missing_key_costs_no_table_read_and_a_second_get_no_block() {
-    let options = StoreOptions { cache_bytes: 1 << 20, resident_bytes: 1 << 20, ..tiny() };
+fn filters_and_cache_avoid_table_reads() {
+    let options = StoreOptions { cache_bytes: 1 << 20, resident_bytes: 1 << 20, ..tiny_options() };
     let rig = Rig::new(options);
     for number in 0..300 {
         rig.put(number, &value(number)).unwrap();
@@ -131,27 +137,28 @@ fn a_missing_key_costs_no_table_read_and_a_second_get_no_block() {
 }
 
 #[test]
-fn flushes_share_a_filter_that_hides_no_key() {
-    // The tables' own filters are poor, so that it shows whether they are asked.
+fn shared_filter_has_no_false_negatives() {
+    // Weak per-table filters make it visible whether they are consulted.
     let options =
         StoreOptions { filter_bits_per_key: 1, level0_tables: 15, ..StoreOptions::new(DIR) };
     let flush = |rig: &Rig, numbers: std::ops::Range<u64>| {
         numbers.for_each(|number| rig.put(number, &value(number)).unwrap());
         rig.flush();
     };
-    let reads_in_vain = |rig: &Rig| {
+    let false_positives = |rig: &Rig| {
         let before = rig.store.stats().table_reads;
         (10_000..12_000).for_each(|number| assert_eq!(rig.get(number).unwrap(), None));
         rig.store.stats().table_reads - before
     };
     let rig = Rig::new(options.clone());
-    (0..6).for_each(|turn| flush(&rig, turn * 100..(turn + 1) * 100));
-    assert!(reads_in_vain(&rig) < 10);
+    (0..6).for_each(|round| flush(&rig, round * 100..(round + 1) * 100));
+    assert!(false_positives(&rig) < 10);
 
-    // Tables from before a start share nothing; then comes a small filter, and one for what has no room in that.
-    rig.settle(rig.store.close()).unwrap();
+    // Tables from before a restart have no shared filter. The next flush, of two keys, creates a
+    // small one. The keys of the flush after it do not fit, so that flush creates another.
+    rig.run_until_ready(rig.store.close()).unwrap();
     let rig = Rig::open(rig.disk.clone(), options).unwrap();
-    assert!(reads_in_vain(&rig) > 100);
+    assert!(false_positives(&rig) > 100);
     flush(&rig, 600..602);
     flush(&rig, 602..700);
     rig.erase(0).unwrap();
@@ -164,52 +171,52 @@ fn flushes_share_a_filter_that_hides_no_key() {
 }
 
 #[test]
-fn a_memtable_is_flushed_when_it_is_old() {
-    let rig = Rig::new(StoreOptions { flush_age_ms: 1_000, ..tiny() });
+fn memtable_is_flushed_by_age() {
+    let rig = Rig::new(StoreOptions { flush_age_ms: 1_000, ..tiny_options() });
     rig.store.tick(50);
     rig.put(1, b"x").unwrap();
     for (now, flushes) in [(900, 0), (1_049, 0), (1_050, 1), (9_000, 1)] {
         rig.store.tick(now);
-        rig.work.run_all();
+        rig.jobs.run_all();
         assert_eq!(rig.store.stats().flushes, flushes, "at {now}");
     }
 }
 
 #[test]
-fn a_keep_waits_for_the_write_that_it_relies_on() {
-    let rig = Rig::new(tiny());
+fn keep_waits_for_durability_of_kept_value() {
+    let rig = Rig::new(tiny_options());
     let put = rig.store.update(&key(1), Durability::Memory, |_| (Change::Put("x".into()), ()));
     assert!(put.try_take().is_ok_and(|applied| applied.unwrap().durable.is_ready()));
     let keep = rig.store.update(&key(1), Durability::Group, |_| (Change::Keep, ()));
     let keep = keep.try_take().ok().unwrap().unwrap().durable;
     assert!(!keep.is_ready(), "the value that was kept is only in memory");
-    rig.settle(keep).unwrap();
+    rig.run_until_ready(keep).unwrap();
     let image = rig.disk.image(Crash::DropAll, 0);
-    assert_eq!(Rig::open(image, tiny()).unwrap().get(1).unwrap(), Some("x".into()));
+    assert_eq!(Rig::open(image, tiny_options()).unwrap().get(1).unwrap(), Some("x".into()));
     let absent = rig.store.update(&key(2), Durability::Group, |_| (Change::Erase, ()));
-    assert!(rig.settle(absent).unwrap().durable.is_ready());
+    assert!(rig.run_until_ready(absent).unwrap().durable.is_ready());
 }
 
 #[test]
 fn periodic_writes_are_synced_by_the_tick() {
-    let rig = Rig::new(StoreOptions { periodic_sync_ms: 100, ..tiny() });
+    let rig = Rig::new(StoreOptions { periodic_sync_ms: 100, ..tiny_options() });
     rig.change(1, Change::Put("x".into()), Durability::Periodic).unwrap();
     let kept = |rig: &Rig| {
         let image = rig.disk.image(Crash::DropAll, 0);
-        Rig::open(image, tiny()).unwrap().get(1).unwrap().is_some()
+        Rig::open(image, tiny_options()).unwrap().get(1).unwrap().is_some()
     };
     assert!(!kept(&rig));
     rig.store.tick(99);
-    rig.work.run_all();
+    rig.jobs.run_all();
     assert!(!kept(&rig));
     rig.store.tick(100);
-    rig.work.run_all();
+    rig.jobs.run_all();
     assert!(kept(&rig));
 }
 
 #[test]
-fn memory_is_bounded_and_what_waits_is_let_in_later_or_refused() {
-    let rig = Rig::new(StoreOptions { waiting_updates_max: 20, ..tiny() });
+fn write_stall_bounds_memory_and_rejects_excess() {
+    let rig = Rig::new(StoreOptions { waiting_updates_max: 20, ..tiny_options() });
     let put = |number| {
         rig.store.update(&key(number), Durability::Memory, move |_| {
             (Change::Put(value(number).into()), ())
@@ -219,7 +226,7 @@ fn memory_is_bounded_and_what_waits_is_let_in_later_or_refused() {
     let stats = rig.store.stats();
     assert!(stats.memtable_bytes < 4 * 1_500 && stats.waiting_updates == 20, "{stats:?}");
     let outcomes: Vec<_> =
-        tickets.into_iter().map(|ticket| rig.settle(ticket).map(|_| ())).collect();
+        tickets.into_iter().map(|ticket| rig.run_until_ready(ticket).map(|_| ())).collect();
     let refused = outcomes.iter().filter(|o| **o == Err(WriteError::Overloaded)).count() as u64;
     assert_eq!(refused, rig.store.stats().refused);
     assert_eq!(rig.scan().len() as u64, 200 - refused);
@@ -227,24 +234,27 @@ fn memory_is_bounded_and_what_waits_is_let_in_later_or_refused() {
 }
 
 #[test]
-fn updates_are_let_in_by_the_pace_of_the_flush_before_memory_is_full() {
-    let rig = Rig::new(StoreOptions { memtable_bytes: 20_000, level0_stop: 50, ..tiny() });
+fn write_throttle_starts_before_memory_is_full() {
+    let rig = Rig::new(StoreOptions { memtable_bytes: 20_000, level0_stop: 50, ..tiny_options() });
     let put = |number| {
         rig.store.update(&key(number), Durability::Memory, move |_| {
             (Change::Put(value(number).into()), ())
         })
     };
     let tickets: Vec<_> = (0..400).map(put).collect();
-    let held = rig.store.stats();
-    assert_eq!((held.immutable_memtables, held.flushes), (2, 0), "{held:?}");
-    let active = held.memtable_bytes - 2 * 20_000;
-    assert!((10_000..13_000).contains(&active), "it waits half way, not at the end: {held:?}");
-    assert!(held.stalls > 50 && held.refused == 0, "{held:?}");
-    // One flush lets more in, and nothing is left waiting when all work is done.
-    assert!(rig.work.run_one(Lane::Flush));
-    assert!(rig.store.stats().waiting_updates < held.waiting_updates);
+    let throttled = rig.store.stats();
+    assert_eq!((throttled.immutable_memtables, throttled.flushes), (2, 0), "{throttled:?}");
+    let active = throttled.memtable_bytes - 2 * 20_000;
+    assert!(
+        (10_000..13_000).contains(&active),
+        "throttling starts when the memtable is half full: {throttled:?}"
+    );
+    assert!(throttled.stalls > 50 && throttled.refused == 0, "{throttled:?}");
+    // One flush admits more updates, and none is left waiting once all work is done.
+    assert!(rig.jobs.run_one(Lane::Flush));
+    assert!(rig.store.stats().waiting_updates < throttled.waiting_updates);
     for ticket in tickets {
-        rig.settle(ticket).unwrap();
+        rig.run_until_ready(ticket).unwrap();
     }
     assert_eq!((rig.scan().len(), rig.store.stats().waiting_updates), (400, 0));
 }
@@ -252,22 +262,22 @@ fn updates_are_let_in_by_the_pace_of_the_flush_before_memory_is_full() {
 #[test]
 fn lookups_beyond_the_bound_are_refused() {
     let options =
-        StoreOptions { cache_bytes: 0, resident_bytes: 0, waiting_reads_max: 3, ..tiny() };
+        StoreOptions { cache_bytes: 0, resident_bytes: 0, waiting_reads_max: 3, ..tiny_options() };
     let rig = Rig::new(options);
     rig.put(1, b"x").unwrap();
     rig.flush();
     let tickets: Vec<_> = (0..5).map(|_| rig.store.get(&key(1))).collect();
     let update = rig.store.update(&key(1), Durability::Group, |_| (Change::Erase, ()));
-    assert!(matches!(rig.settle(update), Err(WriteError::Overloaded)));
-    let answers: Vec<_> = tickets.into_iter().map(|ticket| rig.settle(ticket)).collect();
-    assert_eq!(answers.iter().filter(|answer| **answer == Ok(Some("x".into()))).count(), 3);
-    assert_eq!(answers.iter().filter(|answer| **answer == Err(ReadError::Overloaded)).count(), 2);
+    assert!(matches!(rig.run_until_ready(update), Err(WriteError::Overloaded)));
+    let results: Vec<_> = tickets.into_iter().map(|ticket| rig.run_until_ready(ticket)).collect();
+    assert_eq!(results.iter().filter(|result| **result == Ok(Some("x".into()))).count(), 3);
+    assert_eq!(results.iter().filter(|result| **result == Err(ReadError::Overloaded)).count(), 2);
     assert_eq!(rig.get(1), Ok(Some("x".into())));
 }
 
 #[test]
-fn a_snapshot_does_not_move() {
-    let rig = Rig::new(tiny());
+fn snapshot_is_unaffected_by_later_writes() {
+    let rig = Rig::new(tiny_options());
     for number in 0..60 {
         rig.put(number, &value(number)).unwrap();
     }
@@ -282,17 +292,17 @@ fn a_snapshot_does_not_move() {
     assert_eq!(rig.scan_in(&snapshot).unwrap(), before);
     assert_eq!(rig.scan(), rig.mirrored());
     let files = |rig: &Rig| rig.disk.list(&Path::new(DIR).join("tables")).unwrap().len();
-    let held = files(&rig);
+    let pinned_files = files(&rig);
     drop(snapshot);
-    assert_eq!(rig.work.waiting(Lane::Read), 1, "what it held is given back elsewhere");
-    rig.work.run_all();
-    assert!(files(&rig) < held, "files wait for the last reader");
+    assert_eq!(rig.jobs.waiting(Lane::Read), 1, "the snapshot is freed on a background lane");
+    rig.jobs.run_all();
+    assert!(files(&rig) < pinned_files, "files wait for the last reader");
     assert_eq!(files(&rig) as u64, rig.store.stats().tables_by_level.iter().sum::<u64>() + 1);
 }
 
 #[test]
-fn a_dropped_job_answers_and_frees_its_key() {
-    let rig = Rig::new(StoreOptions { cache_bytes: 0, resident_bytes: 0, ..tiny() });
+fn dropped_job_abandons_tickets_and_unlocks_key() {
+    let rig = Rig::new(StoreOptions { cache_bytes: 0, resident_bytes: 0, ..tiny_options() });
     rig.put(1, b"x").unwrap();
     rig.flush();
     let (get, update) = (
@@ -300,7 +310,7 @@ fn a_dropped_job_answers_and_frees_its_key() {
         rig.store.update(&key(1), Durability::Group, |_| (Change::Erase, ())),
     );
     let queued = rig.store.update(&key(1), Durability::Group, |_| (Change::Erase, ()));
-    rig.work.drop_all();
+    rig.jobs.drop_all();
     assert_eq!(get.wait(), Err(ReadError::Abandoned));
     assert!(matches!(update.wait(), Err(WriteError::Abandoned)));
     assert!(matches!(queued.wait(), Err(WriteError::Abandoned)));
@@ -309,12 +319,12 @@ fn a_dropped_job_answers_and_frees_its_key() {
 }
 
 #[test]
-fn sixty_four_writers_of_one_key_see_each_other() {
-    let home = tempfile::tempdir().unwrap();
+fn concurrent_updates_of_one_key_are_serialized() {
+    let temp_dir = tempfile::tempdir().unwrap();
     let options = StoreOptions {
         memtable_bytes: 20_000,
         cache_bytes: 0,
-        ..StoreOptions::new(home.path().join("db"))
+        ..StoreOptions::new(temp_dir.path().join("db"))
     };
     let threads = Arc::new(Threads::start(2).unwrap());
     let open = || {
@@ -364,7 +374,7 @@ fn sixty_four_writers_of_one_key_see_each_other() {
     check(&open());
 }
 
-/// Loads more than memory holds, with real threads and files, while readers read.
+/// Loads more data than fits in memory, with real threads and files, and reads it back.
 fn load(megabytes: u64, options: StoreOptions) -> StoreStats {
     let threads = Arc::new(Threads::start(2).unwrap());
     let open = || {
@@ -377,16 +387,19 @@ fn load(megabytes: u64, options: StoreOptions) -> StoreStats {
         for writer in 0..2 {
             let store = &store;
             scope.spawn(move || {
-                let mut owed = std::collections::VecDeque::new();
+                let mut pending = std::collections::VecDeque::new();
                 for number in (writer..count).step_by(2) {
                     let change = Change::Put(content(number));
-                    owed.push_back(store.update(&key(number), Durability::Group, |_| (change, ())));
-                    if owed.len() == 32 {
-                        let oldest = owed.pop_front().unwrap().wait().unwrap();
+                    pending
+                        .push_back(store.update(&key(number), Durability::Group, |_| (change, ())));
+                    if pending.len() == 32 {
+                        let oldest = pending.pop_front().unwrap().wait().unwrap();
                         oldest.durable.wait().unwrap();
                     }
                 }
-                owed.into_iter().for_each(|ticket| ticket.wait().unwrap().durable.wait().unwrap());
+                pending
+                    .into_iter()
+                    .for_each(|ticket| ticket.wait().unwrap().durable.wait().unwrap());
             });
         }
     });
@@ -406,8 +419,8 @@ fn load(megabytes: u64, options: StoreOptions) -> StoreStats {
 }
 
 #[test]
-fn more_data_than_memory_is_loaded_and_read_back() {
-    let home = tempfile::tempdir().unwrap();
+fn load_larger_than_memory_reads_back() {
+    let temp_dir = tempfile::tempdir().unwrap();
     let megabytes = std::env::var("KVASIR_LOAD_MB").map_or(8, |mb| mb.parse().unwrap());
     let options = StoreOptions {
         memtable_bytes: 512 << 10,
@@ -415,7 +428,7 @@ fn more_data_than_memory_is_loaded_and_read_back() {
         resident_bytes: 256 << 10,
         table_bytes: 512 << 10,
         level1_bytes: 2 << 20,
-        ..StoreOptions::new(home.path().join("db"))
+        ..StoreOptions::new(temp_dir.path().join("db"))
     };
     let stats = load(megabytes, options);
     assert!(stats.flushes >= megabytes && stats.compactions > 0, "{stats:?}");
@@ -423,13 +436,13 @@ fn more_data_than_memory_is_loaded_and_read_back() {
 }
 
 #[test]
-fn erase_if_equal_erases_only_what_it_expects_and_its_erasure_survives_a_crash() {
-    let rig = Rig::new(tiny());
+fn erase_if_equal_is_conditional_and_durable() {
+    let rig = Rig::new(tiny_options());
     let erase = |rig: &Rig, number, expected: &'static [u8]| {
         let expected = Bytes::from_static(expected);
         let applied = rig.store.erase_if_equal(&key(number), expected, Durability::Group);
-        let applied = rig.settle(applied).unwrap();
-        rig.settle(applied.durable).unwrap();
+        let applied = rig.run_until_ready(applied).unwrap();
+        rig.run_until_ready(applied.durable).unwrap();
         applied.out
     };
     for (number, flushed) in [(1, false), (2, true)] {
@@ -443,45 +456,48 @@ fn erase_if_equal_erases_only_what_it_expects_and_its_erasure_survives_a_crash()
         assert!(erase(&rig, number, b"old"));
         assert_eq!(rig.get(number).unwrap(), None);
         assert!(!erase(&rig, number, b"old"), "it is gone");
-        assert!(!erase(&rig, number, b""), "nothing is not an empty value");
+        assert!(!erase(&rig, number, b""), "an absent key is not an empty value");
     }
-    assert!(rig.mirrored().is_empty(), "the observer was told");
-    // In key order behind a write of the same key that has not run yet: it judges what that leaves.
+    assert!(rig.mirrored().is_empty(), "the observer saw the erasures");
+    // Queued behind a pending write of the same key, the erase compares against that write's value.
     let write = rig.store.update(&key(3), Durability::Group, |_| (Change::Put("new".into()), ()));
     let late = rig.store.erase_if_equal(&key(3), Bytes::from_static(b"new"), Durability::Group);
-    rig.settle(write).unwrap();
-    let late = rig.settle(late).unwrap();
+    rig.run_until_ready(write).unwrap();
+    let late = rig.run_until_ready(late).unwrap();
     assert!(late.out);
-    rig.settle(late.durable).unwrap();
+    rig.run_until_ready(late.durable).unwrap();
     assert_eq!(rig.get(3).unwrap(), None);
-    let again = Rig::open(rig.disk.crash(Crash::DropAll, 0), tiny()).unwrap();
+    let reopened = Rig::open(rig.disk.crash(Crash::DropAll, 0), tiny_options()).unwrap();
     for number in 1..=3 {
-        assert_eq!(again.get(number).unwrap(), None, "{number} came back");
+        assert_eq!(reopened.get(number).unwrap(), None, "{number} came back");
     }
 }
 
 #[test]
-fn a_short_scan_that_need_not_wait_is_ready_at_once() {
-    let rig = Rig::new(StoreOptions { cache_bytes: 0, resident_bytes: 0, ..tiny() });
+fn short_cached_scan_completes_inline() {
+    let rig = Rig::new(StoreOptions { cache_bytes: 0, resident_bytes: 0, ..tiny_options() });
     for number in 0..100 {
         rig.put(number, &value(number)).unwrap();
     }
     rig.flush();
     let (snapshot, from) = (rig.store.snapshot(), TableKey::first_of(0));
     let cold = rig.store.scan(&snapshot, &from, None, 20, 9_000);
-    assert!(!cold.is_ready(), "the disk has it");
-    let wanted = rig.settle(cold).unwrap();
-    assert_eq!((wanted.entries.len(), wanted.next.is_some()), (20, true));
+    assert!(!cold.is_ready(), "the scan needs the disk");
+    let expected = rig.run_until_ready(cold).unwrap();
+    assert_eq!((expected.entries.len(), expected.next.is_some()), (20, true));
     rig.disk.set_warm_page_cache(true);
     let warm = rig.store.scan(&snapshot, &from, None, 20, 9_000);
     assert!(warm.is_ready());
-    assert_eq!(warm.wait().unwrap(), wanted);
-    assert!(!rig.store.scan(&snapshot, &from, None, 1_000, 9_000).is_ready(), "too long for here");
+    assert_eq!(warm.wait().unwrap(), expected);
+    assert!(
+        !rig.store.scan(&snapshot, &from, None, 1_000, 9_000).is_ready(),
+        "too long to run inline"
+    );
 }
 
 #[test]
-fn amplification_is_what_the_counters_say() {
-    let rig = Rig::new(tiny());
+fn amplification_matches_the_counters() {
+    let rig = Rig::new(tiny_options());
     assert_eq!(rig.store.stats().space_amplification(), None);
     for number in (0..300).chain(0..100) {
         rig.put(number, &value(number)).unwrap();
@@ -496,14 +512,14 @@ fn amplification_is_what_the_counters_say() {
     let tables = stats.flush_bytes_written + stats.compaction_bytes_written;
     let write = stats.write_amplification().unwrap();
     assert!(write > 1.5 && (write - 1.0) * stats.log_bytes_written as f64 > tables as f64 * 0.99);
-    assert_eq!(stats.compaction_debt_bytes, 0, "compaction came to rest");
+    assert_eq!(stats.compaction_debt_bytes, 0, "compaction has caught up");
 }
 
 #[test]
-fn a_put_looks_nothing_up_unless_the_observer_looks() {
-    for blind in [false, true] {
-        let mirror = Mirror { blind, ..Mirror::default() };
-        let rig = Rig::open_with(MemoryDisk::new(), tiny(), mirror).unwrap();
+fn put_skips_lookup_unless_observer_needs_old_value() {
+    for ignores_old_values in [false, true] {
+        let mirror = Mirror { ignores_old_values, ..Mirror::default() };
+        let rig = Rig::open_with(MemoryDisk::new(), tiny_options(), mirror).unwrap();
         for number in 0..50 {
             rig.put(number, b"old").unwrap();
         }
@@ -511,24 +527,28 @@ fn a_put_looks_nothing_up_unless_the_observer_looks() {
         let before = rig.store.stats().table_reads;
         for number in 0..50 {
             let put = rig.store.put(&key(number), Bytes::from_static(b"new"), Durability::Group);
-            rig.settle(rig.settle(put).unwrap().durable).unwrap();
+            rig.run_until_ready(rig.run_until_ready(put).unwrap().durable).unwrap();
         }
-        assert_eq!(rig.store.stats().table_reads - before, if blind { 0 } else { 50 });
+        assert_eq!(rig.store.stats().table_reads - before, if ignores_old_values { 0 } else { 50 });
         for number in 0..50 {
             assert_eq!(rig.get(number).unwrap().as_deref(), Some(&b"new"[..]));
         }
         assert_eq!(rig.scan(), rig.mirrored());
         let large = rig.store.put(&key(1), Bytes::from(vec![0; 257 << 20]), Durability::Memory);
-        assert!(matches!(rig.settle(large), Err(WriteError::TooLarge { .. })));
+        assert!(matches!(rig.run_until_ready(large), Err(WriteError::TooLarge { .. })));
         assert_eq!(rig.get(1).unwrap().as_deref(), Some(&b"new"[..]));
     }
 }
 
 #[test]
-fn a_put_waits_for_the_update_of_its_key_that_waits_for_the_disk() {
-    let mirror = Mirror { blind: true, ..Mirror::default() };
-    let rig = Rig::open_with(MemoryDisk::new(), StoreOptions { cache_bytes: 0, ..tiny() }, mirror)
-        .unwrap();
+fn put_queues_behind_pending_update_of_its_key() {
+    let mirror = Mirror { ignores_old_values: true, ..Mirror::default() };
+    let rig = Rig::open_with(
+        MemoryDisk::new(),
+        StoreOptions { cache_bytes: 0, ..tiny_options() },
+        mirror,
+    )
+    .unwrap();
     rig.put(1, b"first").unwrap();
     rig.flush();
     rig.disk.set_warm_page_cache(false);
@@ -537,7 +557,7 @@ fn a_put_waits_for_the_update_of_its_key_that_waits_for_the_disk() {
     });
     let put = rig.store.put(&key(1), Bytes::from_static(b"third"), Durability::Memory);
     assert!(!append.is_ready() && !put.is_ready());
-    rig.settle(append).unwrap();
-    rig.settle(put).unwrap();
+    rig.run_until_ready(append).unwrap();
+    rig.run_until_ready(put).unwrap();
     assert_eq!(rig.get(1).unwrap().as_deref(), Some(&b"third"[..]));
 }

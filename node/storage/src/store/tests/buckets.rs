@@ -1,19 +1,19 @@
-//! Scans of one bucket return exactly its keys, and read little of the others.
+//! Tests that a bucket scan returns exactly that bucket's keys, and reads little else.
 
 use super::*;
 use crate::key::bucket_of;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 fn change(rig: &Rig, key: &TableKey, change: Change) {
-    rig.settle(rig.store.update(key, Durability::Memory, |_| (change, ()))).unwrap();
+    rig.run_until_ready(rig.store.update(key, Durability::Memory, |_| (change, ()))).unwrap();
 }
 
-/// Also returns the number of chunks, each of which reads about 500 bytes.
+/// Scans a bucket. Also returns the number of chunks, each of which reads about 500 bytes.
 fn scan(rig: &Rig, bucket: &str, from: &TableKey, to: Option<&TableKey>) -> (Map, usize) {
     let snapshot = rig.store.snapshot().of_bucket(bucket.to_owned().into());
     let (mut map, mut from, mut chunks) = (Map::new(), Some(from.clone()), 0);
     while let Some(start) = from {
-        let chunk = rig.settle(rig.store.scan(&snapshot, &start, to, 7, 500)).unwrap();
+        let chunk = rig.run_until_ready(rig.store.scan(&snapshot, &start, to, 7, 500)).unwrap();
         map.extend(
             chunk.entries.iter().map(|(key, value)| (key.as_bytes().to_vec(), value.to_vec())),
         );
@@ -23,17 +23,21 @@ fn scan(rig: &Rig, bucket: &str, from: &TableKey, to: Option<&TableKey>) -> (Map
 }
 
 #[test]
-fn a_bucket_scan_equals_a_filtered_scan() {
-    // Hashes that are spread, crowded at either end of the ring, clustered, and equal.
-    let spreads: [fn(u64) -> u64; 5] =
+fn bucket_scan_equals_filtered_scan() {
+    // Hash distributions: uniform, crowded at either end of the ring, clustered, and colliding.
+    let distributions: [fn(u64) -> u64; 5] =
         [|h| h, |h| h >> 54, |h| !(h >> 54), |h| h & 0xc000_0000_ffff_0000, |h| h & 1 << 63];
-    for (seed, spread) in (0..15).zip(spreads.iter().cycle()) {
-        let rig = Rig::new(StoreOptions { memtable_bytes: 30_000, table_bytes: 60_000, ..tiny() });
-        let draw = |number: u64| xxh3_64_with_seed(&number.to_le_bytes(), seed);
+    for (seed, distribution) in (0..15).zip(distributions.iter().cycle()) {
+        let rig = Rig::new(StoreOptions {
+            memtable_bytes: 30_000,
+            table_bytes: 60_000,
+            ..tiny_options()
+        });
+        let random = |number: u64| xxh3_64_with_seed(&number.to_le_bytes(), seed);
         // Each bucket is half as large as the one before.
         let key = |number: u64| {
             TableKey::new(
-                spread(draw(number)),
+                distribution(random(number)),
                 format!("b{}", number.trailing_zeros()).as_bytes(),
                 &number.to_be_bytes(),
             )
@@ -42,7 +46,7 @@ fn a_bucket_scan_equals_a_filtered_scan() {
             let put = step % 5 != 0;
             change(
                 &rig,
-                &key(draw(!step) % 1_500),
+                &key(random(!step) % 1_500),
                 if put { Change::Put(value(step).into()) } else { Change::Erase },
             );
             if step % 500 != 0 {
@@ -70,7 +74,7 @@ fn a_bucket_scan_equals_a_filtered_scan() {
 }
 
 #[test]
-fn a_small_bucket_costs_the_same_beside_ten_times_the_data() {
+fn bucket_scan_cost_is_independent_of_other_buckets() {
     for others in [2_000, 20_000] {
         let rig = Rig::new(StoreOptions { block_bytes: 512, ..StoreOptions::new(DIR) });
         (0..others)
@@ -82,10 +86,10 @@ fn a_small_bucket_costs_the_same_beside_ten_times_the_data() {
                 Change::Put("v".into()),
             );
         }
-        for place in ["the memtable", "an SSTable"] {
+        for location in ["the memtable", "an SSTable"] {
             let (found, chunks) = scan(&rig, "small", &TableKey::first_of(0), None);
             assert_eq!(found.len(), 5);
-            assert!(chunks <= 25, "{chunks} chunks beside {others} keys in {place}");
+            assert!(chunks <= 25, "{chunks} chunks beside {others} keys in {location}");
             assert_eq!(scan(&rig, "absent", &TableKey::first_of(0), None), (Map::new(), 1));
             rig.flush();
         }

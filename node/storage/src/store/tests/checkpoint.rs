@@ -1,4 +1,4 @@
-//! Checkpoints: a second store made of links.
+//! Tests of checkpoints.
 
 use super::*;
 use crate::disk::RealDisk;
@@ -9,99 +9,102 @@ use std::io;
 
 const COPY: &str = "/volume/backup/monday";
 
-fn at(dir: &str) -> StoreOptions {
-    StoreOptions { dir: dir.into(), ..tiny() }
+fn options_at(dir: &str) -> StoreOptions {
+    StoreOptions { dir: dir.into(), ..tiny_options() }
 }
 
 #[test]
-fn a_checkpoint_is_a_store_of_its_own_with_everything_up_to_the_call() {
-    let rig = Rig::new(tiny());
+fn checkpoint_is_an_independent_complete_store() {
+    let rig = Rig::new(tiny_options());
     for number in 0..120 {
         rig.put(number, &value(number)).unwrap();
     }
     rig.drop_range(&TableKey::first_of(1 << 62), Some(&TableKey::first_of(3 << 61))).unwrap();
-    let taken = rig.mirrored();
-    let made = rig.store.checkpoint(Path::new(COPY));
-    let made = rig.settle(made).unwrap();
-    assert_eq!((made.sequence, made.tables > 0 && made.bytes > 0), (121, true));
+    let expected = rig.mirrored();
+    let checkpoint = rig.store.checkpoint(Path::new(COPY));
+    let checkpoint = rig.run_until_ready(checkpoint).unwrap();
+    assert_eq!((checkpoint.sequence, checkpoint.tables > 0 && checkpoint.bytes > 0), (121, true));
     for number in 0..200 {
         rig.put(number, b"later").unwrap();
     }
     rig.flush();
     let image = rig.disk.crash(Crash::DropAll, 0);
-    let copy = Rig::open(image.clone(), at(COPY)).unwrap();
-    assert_eq!((copy.scan(), copy.mirrored()), (taken.clone(), taken));
+    let copy = Rig::open(image.clone(), options_at(COPY)).unwrap();
+    assert_eq!((copy.scan(), copy.mirrored()), (expected.clone(), expected));
     assert_eq!(copy.store.recovery().replayed_records, 0);
     copy.put(1, b"its own").unwrap();
     copy.flush();
-    let original = Rig::open(image, tiny()).unwrap();
+    let original = Rig::open(image, tiny_options()).unwrap();
     assert_eq!(original.get(1).unwrap(), Some("later".into()));
     assert_eq!(original.scan().len(), 200);
 }
 
 #[test]
-fn a_checkpoint_cut_short_at_any_call_does_not_open_and_harms_nothing() {
-    let mut whole = 0;
+fn checkpoint_is_atomic_under_crashes() {
+    let mut complete = 0;
     for calls in 0..200 {
-        let rig = Rig::new(tiny());
+        let rig = Rig::new(tiny_options());
         for number in 0..40 {
             rig.put(number, &value(number)).unwrap();
         }
         rig.flush();
         rig.disk.stop_after(calls);
-        let made = rig.store.checkpoint(Path::new(COPY));
-        let made = rig.settle(made);
+        let checkpoint = rig.store.checkpoint(Path::new(COPY));
+        let checkpoint = rig.run_until_ready(checkpoint);
         for (crash, seed) in [(Crash::DropAll, 0), (Crash::Subset(512), calls), (Crash::KeepAll, 0)]
         {
             let image = rig.disk.image(crash, seed);
-            match Rig::open(image.clone(), at(COPY)) {
+            match Rig::open(image.clone(), options_at(COPY)) {
                 Ok(copy) => {
                     let found = copy.scan();
-                    // Nothing of it was durable yet, or all of it was.
+                    // Either none of the checkpoint was durable, or all of it was.
                     assert!(
-                        found == rig.mirrored() || (found.is_empty() && made.is_err()),
+                        found == rig.mirrored() || (found.is_empty() && checkpoint.is_err()),
                         "{calls}"
                     );
-                    whole += usize::from(!found.is_empty());
+                    complete += usize::from(!found.is_empty());
                 }
-                Err(error) => assert!(made.is_err(), "call {calls}, {crash:?}: {error}"),
+                Err(error) => assert!(checkpoint.is_err(), "call {calls}, {crash:?}: {error}"),
             }
-            assert_eq!(Rig::open(image, tiny()).unwrap().scan(), rig.mirrored(), "{calls}");
+            assert_eq!(Rig::open(image, tiny_options()).unwrap().scan(), rig.mirrored(), "{calls}");
         }
-        if made.is_ok() {
-            assert!(whole >= 3, "{whole}");
+        if checkpoint.is_ok() {
+            assert!(complete >= 3, "{complete}");
             return;
         }
     }
-    panic!("it never succeeded");
+    panic!("the checkpoint never succeeded");
 }
 
 #[test]
-fn a_directory_in_use_and_a_failing_disk_are_refused_and_a_second_try_works() {
-    let rig = Rig::new(tiny());
+fn checkpoint_failure_leaves_store_usable() {
+    let rig = Rig::new(tiny_options());
     for number in 0..40 {
         rig.put(number, &value(number)).unwrap();
     }
     let own = rig.store.checkpoint(Path::new(DIR));
-    assert!(matches!(rig.settle(own), Err(WriteError::Checkpoint(_))));
+    assert!(matches!(rig.run_until_ready(own), Err(WriteError::Checkpoint(_))));
     rig.disk.fail(Fault::once(Some(Op::Link), "", 2, io::ErrorKind::StorageFull));
     let failed = rig.store.checkpoint(Path::new(COPY));
-    assert!(matches!(rig.settle(failed), Err(WriteError::Checkpoint(_))));
+    assert!(matches!(rig.run_until_ready(failed), Err(WriteError::Checkpoint(_))));
     let again = rig.store.checkpoint(Path::new("/volume/backup/tuesday"));
-    rig.settle(again).unwrap();
+    rig.run_until_ready(again).unwrap();
     rig.put(77, b"it goes on").unwrap();
-    rig.settle(rig.store.close()).unwrap();
+    rig.run_until_ready(rig.store.close()).unwrap();
     let closed = rig.store.checkpoint(Path::new("/volume/backup/late"));
-    assert!(matches!(rig.settle(closed), Err(WriteError::Closed)));
+    assert!(matches!(rig.run_until_ready(closed), Err(WriteError::Closed)));
 }
 
 #[test]
-fn a_checkpoint_under_writers_on_real_files_is_a_prefix_of_each_writer() {
-    let home = tempfile::tempdir().unwrap();
+fn checkpoint_under_load_holds_prefix_of_each_writer() {
+    let temp_dir = tempfile::tempdir().unwrap();
     let threads = Arc::new(Threads::start(2).unwrap());
     let open = |name: &str| {
-        let options =
-            StoreOptions { memtable_bytes: 30_000, dir: home.path().join(name), ..tiny() };
+        let options = StoreOptions {
+            memtable_bytes: 30_000,
+            dir: temp_dir.path().join(name),
+            ..tiny_options()
+        };
         Store::open(options, Arc::new(RealDisk), threads.clone(), Arc::new(NoObserver)).unwrap()
     };
     let store = open("db");
@@ -127,7 +130,7 @@ fn a_checkpoint_under_writers_on_real_files_is_a_prefix_of_each_writer() {
         for round in 0..3 {
             let name = format!("copy{round}");
             let before = [counter(&store, 0), counter(&store, 1)];
-            store.checkpoint(&home.path().join(&name)).wait().unwrap();
+            store.checkpoint(&temp_dir.path().join(&name)).wait().unwrap();
             let copy = open(&name);
             for writer in 0..2u64 {
                 let count = counter(&copy, writer);

@@ -1,39 +1,41 @@
-//! A crash at every call of the disk: what was acknowledged at `group` is there afterwards, and
-//! what is there is a prefix of what was applied.
+//! Crashes at every disk call. The recovered state must be a prefix of the applied writes, and
+//! include every write acknowledged with group durability.
 
 use super::*;
 use crate::disk::memory::Crash;
 
 const STEPS: u64 = 160;
 
-/// What the script did: the content after each step, and the last step that was acknowledged.
-struct Run {
+/// The expected content after each step of the script, and the last acknowledged step.
+struct History {
     states: Vec<Map>,
     acknowledged: usize,
 }
 
-/// A range that holds about half of all keys; every other one runs to the end.
-fn arc(step: u64) -> (TableKey, Option<TableKey>) {
+/// Returns a range with about half of all keys. On odd steps it is unbounded.
+fn drop_bounds(step: u64) -> (TableKey, Option<TableKey>) {
     let from = TableKey::first_of(step << 56);
     (from, step.is_multiple_of(2).then(|| TableKey::first_of((step << 56) | 1 << 63)))
 }
 
-/// A fixed mix of writes, with background work run at odd moments. Stops when the disk is gone.
-fn script(rig: &Rig) -> Run {
-    let (mut run, mut map) = (Run { states: vec![Map::new()], acknowledged: 0 }, Map::new());
-    // The step that changed a key last.
+/// Runs a fixed mix of writes, interleaved irregularly with background work. Stops when the disk
+/// fails.
+fn run_script(rig: &Rig) -> History {
+    let (mut history, mut map) =
+        (History { states: vec![Map::new()], acknowledged: 0 }, Map::new());
+    // The last step that changed each key.
     let mut changed: BTreeMap<Vec<u8>, usize> = BTreeMap::new();
-    let mut owed: Vec<(usize, Ticket<Result<(), WriteError>>)> = Vec::new();
+    let mut pending: Vec<(usize, Ticket<Result<(), WriteError>>)> = Vec::new();
     for step in 0..STEPS {
         if step % 37 == 20 {
-            let (from, to) = arc(step);
+            let (from, to) = drop_bounds(step);
             let durable = rig.store.drop_range(&from, to.as_ref(), Durability::Group);
             if rig.store.failed().is_some() {
                 break;
             }
             map.retain(|key, _| !within(key, &from, to.as_ref()));
-            run.states.push(map.clone());
-            owed.push((run.states.len() - 1, durable));
+            history.states.push(map.clone());
+            pending.push((history.states.len() - 1, durable));
             continue;
         }
         let (number, erase) = (step * 7 % 23, step % 5 == 3);
@@ -45,46 +47,49 @@ fn script(rig: &Rig) -> Run {
             false => _ = map.insert(stored.clone(), value(step)),
         }
         let update = rig.store.update(&key(number), Durability::Group, |_| (change, ()));
-        let Ok(applied) = rig.settle(update) else { break };
-        run.states.push(map.clone());
-        // Whoever waits asks at once: that is what has the log written.
+        let Ok(applied) = rig.run_until_ready(update) else { break };
+        history.states.push(map.clone());
+        // Poll the ticket as a real caller would, which triggers the log write.
         applied.durable.is_ready();
-        // Erasing what is not there relies on the last change of this key, not on other keys.
+        // Erasing an absent key logs nothing, so its ticket covers only that key's last change.
         if changes {
-            changed.insert(stored.clone(), run.states.len() - 1);
+            changed.insert(stored.clone(), history.states.len() - 1);
         }
         let relies_on = changed.get(&stored).copied().unwrap_or(0);
-        owed.push((relies_on, applied.durable));
+        pending.push((relies_on, applied.durable));
         if step % 4 != 0 {
-            rig.work.run_one(Lane::Sync);
+            rig.jobs.run_one(Lane::Sync);
         }
         if step % 3 == 0 {
-            rig.work.run_all();
+            rig.jobs.run_all();
         }
         let mut waiting = Vec::new();
-        for (at, ticket) in owed {
+        for (at, ticket) in pending {
             match ticket.try_take() {
-                Ok(Ok(())) => run.acknowledged = run.acknowledged.max(at),
+                Ok(Ok(())) => history.acknowledged = history.acknowledged.max(at),
                 Ok(Err(_)) => {}
                 Err(ticket) => waiting.push((at, ticket)),
             }
         }
-        owed = waiting;
+        pending = waiting;
     }
-    run
+    history
 }
 
-/// Opens an image and says why it breaks the promise, if it does.
-fn judge(image: MemoryDisk, run: &Run) -> Result<usize, String> {
-    let rig = Rig::open(image, tiny()).map_err(|error| format!("does not open: {error}"))?;
+/// Opens a crash image and checks it against the history. Returns the step that it recovered to.
+fn check_image(image: MemoryDisk, history: &History) -> Result<usize, String> {
+    let rig =
+        Rig::open(image, tiny_options()).map_err(|error| format!("does not open: {error}"))?;
     let found = rig.scan();
     if found != rig.mirrored() {
-        return Err("the observer is told something else than what is stored".into());
+        return Err("the observer's state differs from the store".into());
     }
-    match run.states.iter().rposition(|state| *state == found) {
-        Some(at) if at >= run.acknowledged => Ok(at),
-        Some(at) => Err(format!("{at} steps are there, {} were acknowledged", run.acknowledged)),
-        None => Err("what is there is no prefix of what was written".into()),
+    match history.states.iter().rposition(|state| *state == found) {
+        Some(at) if at >= history.acknowledged => Ok(at),
+        Some(at) => {
+            Err(format!("{at} steps were recovered, {} were acknowledged", history.acknowledged))
+        }
+        None => Err("the recovered state is not a prefix of the writes".into()),
     }
 }
 
@@ -98,34 +103,37 @@ const CRASHES: [(Crash, u64); 7] = [
     (Crash::Torn(4096), 1),
 ];
 
-/// Crashes at every `stride`-th call, into every kind of image. Gives the number of images.
-fn sweep(skip: Option<&str>, stride: usize, recrash: bool) -> Result<usize, String> {
+/// Crashes at every `stride`-th call and checks every kind of crash image. Syncs of paths that end
+/// in `skip` are omitted. With `recrash`, recovery is interrupted too. Returns the number of
+/// images.
+fn crash_sweep(skip: Option<&str>, stride: usize, recrash: bool) -> Result<usize, String> {
     let mut images = 0;
     for calls in (0..).step_by(stride) {
-        let rig = Rig::new(tiny());
+        let rig = Rig::new(tiny_options());
         rig.disk.skip_sync(skip);
         rig.disk.stop_after(calls);
-        let run = script(&rig);
+        let history = run_script(&rig);
         for (crash, seeds) in CRASHES {
             for seed in 0..seeds {
                 let seed = calls * 100 + seed;
-                let context = |why| format!("crash at call {calls}, {crash:?}, seed {seed}: {why}");
+                let context =
+                    |error| format!("crash at call {calls}, {crash:?}, seed {seed}: {error}");
                 let image = rig.disk.image(crash, seed);
                 image.skip_sync(skip);
                 images += 1;
                 if recrash {
-                    // The second crash falls somewhere into the recovery from the first.
+                    // The second crash interrupts the recovery from the first.
                     image.stop_after(seed % 29);
-                    let _ = Rig::open(image.clone(), tiny()).map(|rig| rig.work.run_all());
+                    let _ = Rig::open(image.clone(), tiny_options()).map(|rig| rig.jobs.run_all());
                     let again =
                         image.image([Crash::DropAll, Crash::Subset(512)][seed as usize % 2], seed);
-                    judge(again, &run).map_err(context)?;
+                    check_image(again, &history).map_err(context)?;
                 } else {
-                    judge(image, &run).map_err(context)?;
+                    check_image(image, &history).map_err(context)?;
                 }
             }
         }
-        if rig.store.failed().is_none() && run.states.len() as u64 > STEPS {
+        if rig.store.failed().is_none() && history.states.len() as u64 > STEPS {
             return Ok(images);
         }
     }
@@ -133,55 +141,54 @@ fn sweep(skip: Option<&str>, stride: usize, recrash: bool) -> Result<usize, Stri
 }
 
 #[test]
-fn nothing_acknowledged_is_lost_at_any_call() {
-    let images = sweep(None, 2, false).unwrap();
+fn crash_at_any_call_loses_no_acknowledged_write() {
+    let images = crash_sweep(None, 2, false).unwrap();
 
     assert!(images >= 5_000, "{images}");
 }
 
 #[test]
-fn nothing_is_lost_when_recovery_crashes_too() {
-    let images = sweep(None, 5, true).unwrap();
+fn crash_during_recovery_loses_nothing() {
+    let images = crash_sweep(None, 5, true).unwrap();
     assert!(images >= 300, "{images}");
 }
 
 #[test]
-fn a_sync_left_out_is_found() {
-    for end in ["", ".log", "/log", ".table", "/tables", ".observer", "MANIFEST.new", "/db"] {
-        let found = sweep(Some(end), 1, false);
-        assert!(found.is_err(), "leaving out the sync of {end:?} was not noticed");
+fn crash_sweep_detects_each_skipped_sync() {
+    for suffix in ["", ".log", "/log", ".table", "/tables", ".observer", "MANIFEST.new", "/db"] {
+        let found = crash_sweep(Some(suffix), 1, false);
+        assert!(found.is_err(), "leaving out the sync of {suffix:?} was not noticed");
     }
-    // The segment that a start writes anew: it takes a second crash to miss it.
-    assert!(sweep(Some(".log.new"), 5, true).is_err());
+    // Recovery rewrites the last segment, so skipping that sync shows only after a second crash.
+    assert!(crash_sweep(Some(".log.new"), 5, true).is_err());
 }
 
 #[test]
-fn what_a_failed_sync_left_behind_is_durable_before_anybody_relies_on_it() {
+fn recovery_makes_data_from_failed_sync_durable() {
     use crate::disk::memory::{Fault, Op};
-    let rig = Rig::new(tiny());
+    let rig = Rig::new(tiny_options());
     rig.put(1, b"one").unwrap();
     rig.disk.fail(Fault::once(Some(Op::Sync), ".log", 1, std::io::ErrorKind::Other));
     assert!(matches!(rig.put(2, b"two"), Err(WriteError::Failed(_))));
-    // The process ends; what it wrote can still be read.
-    let rig = Rig::open(rig.disk.crash(Crash::Process, 0), tiny()).unwrap();
+    // Only the process dies, so the unsynced record is still readable.
+    let rig = Rig::open(rig.disk.crash(Crash::Process, 0), tiny_options()).unwrap();
     assert_eq!(rig.get(2).unwrap(), Some("two".into()));
-    // A second attempt finds it there, changes nothing and is acknowledged for it.
+    // A retry finds the value, changes nothing, and is acknowledged as durable.
     rig.change(2, Change::Keep, Durability::Group).unwrap();
-    let rig = Rig::open(rig.disk.crash(Crash::DropAll, 0), tiny()).unwrap();
+    let rig = Rig::open(rig.disk.crash(Crash::DropAll, 0), tiny_options()).unwrap();
     assert_eq!(rig.get(1).unwrap(), Some("one".into()));
     assert_eq!(rig.get(2).unwrap(), Some("two".into()));
 }
 
 #[test]
-fn a_store_goes_on_after_every_crash() {
-    let rig = Rig::new(tiny());
-    let run = script(&rig);
-    rig.work.run_all();
-    let (mut disk, mut last) =
-        (rig.disk.crash(Crash::Torn(512), 3), judge(rig.disk.image(Crash::KeepAll, 0), &run));
-    assert!(last.is_ok());
+fn repeated_crashes_leave_store_writable() {
+    let rig = Rig::new(tiny_options());
+    let history = run_script(&rig);
+    rig.jobs.run_all();
+    let mut disk = rig.disk.crash(Crash::Torn(512), 3);
+    assert!(check_image(rig.disk.image(Crash::KeepAll, 0), &history).is_ok());
     for round in 0..40u64 {
-        let rig = Rig::open(disk, tiny()).unwrap();
+        let rig = Rig::open(disk, tiny_options()).unwrap();
         for number in 0..6 {
             rig.put(number, &value(round * 10 + number)).unwrap();
         }
@@ -190,19 +197,17 @@ fn a_store_goes_on_after_every_crash() {
             [Crash::DropAll, Crash::Subset(512), Crash::Torn(512)][round as usize % 3],
             round,
         );
-        let again = Rig::open(disk.image(Crash::KeepAll, 0), tiny()).unwrap();
+        let again = Rig::open(disk.image(Crash::KeepAll, 0), tiny_options()).unwrap();
         assert_eq!(again.get(5).unwrap(), Some(value(round * 10 + 5).into()));
-        last = Ok(0);
     }
-    assert!(last.is_ok());
 }
 
 #[test]
-fn a_power_cut_under_four_writers_loses_nothing_acknowledged() {
+fn power_loss_with_concurrent_writers_loses_nothing_acknowledged() {
     use crate::maintenance::Threads;
     for round in 0..12u64 {
         let (disk, threads) = (MemoryDisk::new(), Arc::new(Threads::start(2).unwrap()));
-        let options = StoreOptions { memtable_bytes: 6_000, ..tiny() };
+        let options = StoreOptions { memtable_bytes: 6_000, ..tiny_options() };
         let store = Store::open(
             options.clone(),
             Arc::new(disk.clone()),
@@ -211,23 +216,23 @@ fn a_power_cut_under_four_writers_loses_nothing_acknowledged() {
         );
         let store = store.unwrap();
         disk.stop_after(300 + round * 97);
-        // Each writer counts its keys up; it knows the last count that was acknowledged.
+        // Each writer stores increasing counts, and records the last acknowledged one per key.
         let acknowledged: Vec<BTreeMap<u64, u64>> = std::thread::scope(|scope| {
             let write = |writer: u64| {
                 let store = &store;
                 scope.spawn(move || {
-                    let mut sure = BTreeMap::new();
+                    let mut acked = BTreeMap::new();
                     for count in 1..2_000u64 {
                         let number = writer * 100 + count % 10;
                         let change = Change::Put(count.to_be_bytes().to_vec().into());
                         let update =
                             store.update(&key(number), Durability::Group, |_| (change, ()));
                         match update.wait().and_then(|applied| applied.durable.wait()) {
-                            Ok(()) => _ = sure.insert(number, count),
+                            Ok(()) => _ = acked.insert(number, count),
                             Err(_) => break,
                         }
                     }
-                    sure
+                    acked
                 })
             };
             let writers: Vec<_> = (0..4).map(write).collect();

@@ -1,19 +1,23 @@
-//! Space returns without further writes when large values were replaced by small ones.
+//! Tests that replacing large values with small ones frees space without further writes.
 
 use super::*;
 use crate::Compression;
 
-/// Bytes of the tables before and after `shrunk` of 400 values are replaced.
-fn table_bytes(counts: bool, shrunk: u64) -> (u64, u64) {
+/// Returns the total table size before and after `shrunk` of 400 values are replaced by small ones.
+fn table_bytes(reports_live_bytes: bool, shrunk: u64) -> (u64, u64) {
     let options = StoreOptions {
         memtable_bytes: 64 << 10,
         table_bytes: 32 << 10,
         level0_stop: 16,
         compression: Compression::None,
-        ..tiny()
+        ..tiny_options()
     };
-    let rig =
-        Rig::open_with(MemoryDisk::new(), options, Mirror { counts, ..Mirror::default() }).unwrap();
+    let rig = Rig::open_with(
+        MemoryDisk::new(),
+        options,
+        Mirror { reports_live_bytes, ..Mirror::default() },
+    )
+    .unwrap();
     (0..400).for_each(|number| rig.put(number, &[7; 2_000]).unwrap());
     rig.flush();
     let before = rig.store.stats().table_bytes;
@@ -24,14 +28,14 @@ fn table_bytes(counts: bool, shrunk: u64) -> (u64, u64) {
 }
 
 #[test]
-fn tables_that_are_mostly_garbage_are_compacted() {
+fn garbage_majority_triggers_compaction() {
     let (before, after) = table_bytes(true, 400);
     assert!(after < before / 10, "{before} bytes became {after}");
     let (before, after) = table_bytes(false, 400);
-    assert!(after > before / 2, "the usual merges sufficed: {before} bytes became {after}");
+    assert!(after > before / 2, "regular compactions sufficed: {before} bytes became {after}");
 }
 
 #[test]
-fn a_little_garbage_is_left_to_the_usual_merges() {
+fn garbage_minority_triggers_no_extra_compaction() {
     assert_eq!(table_bytes(true, 100), table_bytes(false, 100));
 }

@@ -1,6 +1,7 @@
-//! Tests of the store over the simulated disk; the observer is the first oracle.
+//! Tests of the store on the simulated disk, with the observer as the main oracle.
 
-mod aftermath;
+mod after_failure;
+mod background_pacing;
 mod basics;
 mod buckets;
 mod checkpoint;
@@ -8,7 +9,6 @@ mod crash;
 mod fault_sweep;
 mod faults;
 mod garbage;
-mod giving_way;
 mod model;
 mod observed;
 mod obsolete;
@@ -16,9 +16,9 @@ mod patches;
 mod quarantine;
 mod random_crash;
 mod ranges;
-mod recurring;
 mod salvage;
 mod scrub;
+mod stale_blocks;
 mod stuck;
 mod sweep;
 mod unreadable;
@@ -36,16 +36,16 @@ const DIR: &str = "/volume/db";
 
 type Map = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// An observer that mirrors the store and refuses to be told anything that does not follow; a blind one
-/// says that it does not look at old values, and is told of none where nobody looked them up.
+/// An observer that mirrors the store, and asserts that each reported old value matches its copy.
+/// With `ignores_old_values` it also accepts `None`, since the engine may then skip the lookup.
 #[derive(Default)]
 struct Mirror {
     map: Mutex<Map>,
-    blind: bool,
-    /// It tells the engine how much is live.
-    counts: bool,
-    /// What it had kept was damaged.
-    astray: AtomicBool,
+    ignores_old_values: bool,
+    /// Whether it reports live bytes to the engine.
+    reports_live_bytes: bool,
+    /// Whether its checkpoint was corrupt, so that it cannot check old values.
+    state_lost: AtomicBool,
 }
 
 impl Observer for Mirror {
@@ -55,19 +55,20 @@ impl Observer for Mirror {
             Some(new) => map.insert(key.as_bytes().to_vec(), new.to_vec()),
             None => map.remove(key.as_bytes()),
         };
-        let untold = (self.blind && old.is_none()) || self.astray.load(Ordering::Relaxed);
+        let may_differ =
+            (self.ignores_old_values && old.is_none()) || self.state_lost.load(Ordering::Relaxed);
         assert!(
-            untold || before.as_deref() == old,
+            may_differ || before.as_deref() == old,
             "the old value of {key:?} is {before:?}, not {old:?}"
         );
     }
 
     fn looks(&self) -> bool {
-        !self.blind
+        !self.ignores_old_values
     }
 
     fn live_bytes(&self) -> Option<u64> {
-        self.counts.then(|| {
+        self.reports_live_bytes.then(|| {
             lock(&self.map).iter().map(|(key, value)| (key.len() + value.len()) as u64).sum()
         })
     }
@@ -80,24 +81,24 @@ impl Observer for Mirror {
         assert!(out.is_empty());
         out.push(1);
         for (key, value) in lock(&self.map).iter() {
-            for part in [key, value] {
-                out.extend_from_slice(&(part.len() as u32).to_le_bytes());
-                out.extend_from_slice(part);
+            for field in [key, value] {
+                out.extend_from_slice(&(field.len() as u32).to_le_bytes());
+                out.extend_from_slice(field);
             }
         }
     }
 
     fn restore(&self, checkpoint: Option<&[u8]>) {
-        self.astray.store(checkpoint.is_some_and(<[u8]>::is_empty), Ordering::Relaxed);
+        self.state_lost.store(checkpoint.is_some_and(<[u8]>::is_empty), Ordering::Relaxed);
         let mut rest = checkpoint.and_then(|state| state.get(1..)).unwrap_or_default();
-        let mut part = || {
+        let mut field = || {
             let (length, tail) = rest.split_at_checked(4)?;
-            let (part, tail) = tail.split_at(crate::envelope::u32_at(length, 0) as usize);
+            let (field, tail) = tail.split_at(crate::envelope::u32_at(length, 0) as usize);
             rest = tail;
-            Some(part.to_vec())
+            Some(field.to_vec())
         };
         let mut map = Map::new();
-        while let (Some(key), Some(value)) = (part(), part()) {
+        while let (Some(key), Some(value)) = (field(), field()) {
             map.insert(key, value);
         }
         *lock(&self.map) = map;
@@ -108,15 +109,15 @@ fn within(key: &[u8], from: &TableKey, to: Option<&TableKey>) -> bool {
     key >= from.as_bytes() && to.is_none_or(|to| key < to.as_bytes())
 }
 
-/// A store on a simulated disk whose background work is run by hand.
+/// A store on a simulated disk, with background jobs run explicitly.
 struct Rig {
     disk: MemoryDisk,
-    work: Arc<Manual>,
+    jobs: Arc<Manual>,
     mirror: Arc<Mirror>,
     store: Arc<Store>,
 }
 
-fn tiny() -> StoreOptions {
+fn tiny_options() -> StoreOptions {
     StoreOptions {
         memtable_bytes: 1_500,
         log_segment_bytes: 2_000,
@@ -143,27 +144,27 @@ impl Rig {
         options: StoreOptions,
         mirror: Mirror,
     ) -> Result<Rig, OpenError> {
-        let (work, mirror) = (Manual::new(), Arc::new(mirror));
-        let store = Store::open(options, Arc::new(disk.clone()), work.clone(), mirror.clone())?;
-        Ok(Rig { disk, work, mirror, store })
+        let (jobs, mirror) = (Manual::new(), Arc::new(mirror));
+        let store = Store::open(options, Arc::new(disk.clone()), jobs.clone(), mirror.clone())?;
+        Ok(Rig { disk, jobs, mirror, store })
     }
 
     fn new(options: StoreOptions) -> Rig {
         Rig::open(MemoryDisk::new(), options).unwrap()
     }
 
-    /// Runs background work until a ticket is there.
-    fn settle<T>(&self, mut ticket: Ticket<T>) -> T {
+    /// Runs background jobs until the ticket completes.
+    fn run_until_ready<T>(&self, mut ticket: Ticket<T>) -> T {
         for _ in 0..10_000 {
             match ticket.try_take() {
                 Ok(value) => return value,
                 Err(waiting) => ticket = waiting,
             }
-            if self.work.run_all() == 0 {
+            if self.jobs.run_all() == 0 {
                 self.store.tick(0);
             }
         }
-        panic!("a ticket was never answered");
+        panic!("a ticket never completed");
     }
 
     fn change(
@@ -172,8 +173,9 @@ impl Rig {
         change: Change,
         durability: Durability,
     ) -> Result<(), WriteError> {
-        let applied = self.settle(self.store.update(&key(number), durability, |_| (change, ())))?;
-        self.settle(applied.durable)
+        let applied =
+            self.run_until_ready(self.store.update(&key(number), durability, |_| (change, ())))?;
+        self.run_until_ready(applied.durable)
     }
 
     fn put(&self, number: u64, value: &[u8]) -> Result<(), WriteError> {
@@ -185,19 +187,19 @@ impl Rig {
     }
 
     fn drop_range(&self, from: &TableKey, to: Option<&TableKey>) -> Result<(), WriteError> {
-        self.settle(self.store.drop_range(from, to, Durability::Group))
+        self.run_until_ready(self.store.drop_range(from, to, Durability::Group))
     }
 
     fn get(&self, number: u64) -> Result<Option<Bytes>, ReadError> {
-        self.settle(self.store.get(&key(number)))
+        self.run_until_ready(self.store.get(&key(number)))
     }
 
     fn flush(&self) {
-        self.settle(self.store.flush()).unwrap();
-        self.work.run_all();
+        self.run_until_ready(self.store.flush()).unwrap();
+        self.jobs.run_all();
     }
 
-    /// Everything, by scanning in small chunks.
+    /// Returns all entries, by scanning in small chunks.
     fn scan(&self) -> Map {
         let snapshot = self.store.snapshot();
         self.scan_in(&snapshot).unwrap()
@@ -206,7 +208,7 @@ impl Rig {
     fn scan_in(&self, snapshot: &Snapshot) -> Result<Map, ReadError> {
         let (mut map, mut from) = (Map::new(), Some(TableKey::first_of(0)));
         while let Some(start) = from {
-            let chunk = self.settle(self.store.scan(snapshot, &start, None, 7, 500))?;
+            let chunk = self.run_until_ready(self.store.scan(snapshot, &start, None, 7, 500))?;
             assert!(chunk.entries.len() <= 7 && chunk.entries.is_sorted());
             map.extend(chunk.entries.into_iter().map(|(k, v)| (k.as_bytes().to_vec(), v.to_vec())));
             from = chunk.next;
@@ -223,7 +225,7 @@ fn key(number: u64) -> TableKey {
     TableKey::new(number.wrapping_mul(0x9e37_79b9_7f4a_7c15), b"bucket", &number.to_be_bytes())
 }
 
-/// A value of a length that depends on its number.
+/// Returns a value whose length depends on `number`.
 fn value(number: u64) -> Vec<u8> {
     let length = 10 + (number * 37 % 150) as usize;
     number.to_be_bytes().into_iter().cycle().take(length).collect()

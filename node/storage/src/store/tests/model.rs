@@ -1,4 +1,5 @@
-//! Random operations with random options against a sorted map, reopened and killed in between.
+//! Checks random operations with random options against a sorted map, with restarts and crashes in
+//! between.
 
 use super::*;
 use crate::disk::memory::Crash;
@@ -10,9 +11,9 @@ enum Step {
     Put(u64, u64),
     Erase(u64),
     Get(u64),
-    /// Applied but not waited for.
-    Fire(u64, u64),
-    Run(usize),
+    /// A put that is submitted but not awaited.
+    PutNoWait(u64, u64),
+    RunJob(usize),
     Flush,
     Tick(u64),
     Scan,
@@ -28,8 +29,8 @@ fn step() -> impl Strategy<Value = Step> {
         8 => (keys.clone(), any::<u64>()).prop_map(|(key, number)| Step::Put(key, number % 1_000)),
         3 => keys.clone().prop_map(Step::Erase),
         4 => keys.clone().prop_map(Step::Get),
-        6 => (keys, any::<u64>()).prop_map(|(key, number)| Step::Fire(key, number % 1_000)),
-        4 => (0..6usize).prop_map(Step::Run),
+        6 => (keys, any::<u64>()).prop_map(|(key, number)| Step::PutNoWait(key, number % 1_000)),
+        4 => (0..6usize).prop_map(Step::RunJob),
         1 => Just(Step::Flush),
         1 => (0..2_000u64).prop_map(Step::Tick),
         1 => Just(Step::Scan),
@@ -43,14 +44,14 @@ fn step() -> impl Strategy<Value = Step> {
 fn options() -> impl Strategy<Value = StoreOptions> {
     let sizes = (500..4_000usize, 200..4_000u64, 0..9_000usize, 100..600usize, 300..3_000u64);
     let shape = (1..4usize, 2..5usize, 1..4usize, any::<bool>());
-    (sizes, shape).prop_map(|(sizes, (level0, ratio, frozen, packed))| {
+    (sizes, shape).prop_map(|(sizes, (level0, ratio, frozen, compressed))| {
         let (memtable_bytes, log_segment_bytes, cache_bytes, block_bytes, table_bytes) = sizes;
         StoreOptions {
             memtable_bytes,
             log_segment_bytes,
             cache_bytes,
             block_bytes,
-            compression: if packed { Compression::Lz4 } else { Compression::None },
+            compression: if compressed { Compression::Lz4 } else { Compression::None },
             table_bytes,
             resident_bytes: cache_bytes / 4,
             level0_tables: level0,
@@ -64,16 +65,16 @@ fn options() -> impl Strategy<Value = StoreOptions> {
     })
 }
 
-/// The store, and what it must hold.
-struct Run {
+/// The store and its expected content.
+struct ModelRun {
     rig: Rig,
     model: Map,
     options: StoreOptions,
     snapshots: Vec<(Snapshot, Map)>,
-    fired: Vec<Ticket<Result<Applied<()>, WriteError>>>,
+    pending: Vec<Ticket<Result<Applied<()>, WriteError>>>,
 }
 
-impl Run {
+impl ModelRun {
     fn set(&mut self, number: u64, value: Option<Vec<u8>>) {
         let key = key(number).as_bytes().to_vec();
         match value {
@@ -82,10 +83,10 @@ impl Run {
         };
     }
 
-    /// Every fired update has been applied, in order.
+    /// Waits for all pending updates, in order.
     fn catch_up(&mut self) {
-        for ticket in std::mem::take(&mut self.fired) {
-            self.rig.settle(self.rig.settle(ticket).unwrap().durable).unwrap();
+        for ticket in std::mem::take(&mut self.pending) {
+            self.rig.run_until_ready(self.rig.run_until_ready(ticket).unwrap().durable).unwrap();
         }
     }
 
@@ -95,7 +96,7 @@ impl Run {
         assert_eq!(self.rig.mirrored(), self.model);
     }
 
-    fn take(&mut self, step: Step) {
+    fn apply(&mut self, step: Step) {
         match step {
             Step::Put(number, seed) => {
                 self.catch_up();
@@ -107,9 +108,9 @@ impl Run {
                 self.rig.erase(number).unwrap();
                 self.set(number, None);
             }
-            Step::Fire(number, seed) => {
+            Step::PutNoWait(number, seed) => {
                 let change = Change::Put(value(seed).into());
-                self.fired
+                self.pending
                     .push(self.rig.store.update(&key(number), Durability::Group, |_| (change, ())));
                 self.set(number, Some(value(seed)));
             }
@@ -118,7 +119,7 @@ impl Run {
                 let stored = self.model.get(key(number).as_bytes()).cloned().map(Bytes::from);
                 assert_eq!(self.rig.get(number).unwrap(), stored);
             }
-            Step::Run(lane) => _ = self.rig.work.run_one(Lane::ALL[lane]),
+            Step::RunJob(lane) => _ = self.rig.jobs.run_one(Lane::ALL[lane]),
             Step::Flush => _ = self.rig.store.flush(),
             Step::Tick(now) => self.rig.store.tick(now),
             Step::Scan => {
@@ -141,7 +142,7 @@ impl Run {
             }
             Step::Close => {
                 self.catch_up();
-                self.rig.settle(self.rig.store.close()).unwrap();
+                self.rig.run_until_ready(self.rig.store.close()).unwrap();
                 self.reopen(self.rig.disk.crash(Crash::DropAll, 0));
             }
             Step::Kill => {
@@ -156,13 +157,13 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 96, ..ProptestConfig::default() })]
 
     #[test]
-    fn it_is_a_sorted_map_that_survives(options in options(), steps in prop::collection::vec(step(), 1..250)) {
+    fn store_matches_sorted_map_across_restarts(options in options(), steps in prop::collection::vec(step(), 1..250)) {
         let rig = Rig::new(options.clone());
-        let mut run = Run { rig, model: Map::new(), options, snapshots: vec![], fired: vec![] };
+        let mut run = ModelRun { rig, model: Map::new(), options, snapshots: vec![], pending: vec![] };
         for step in steps {
-            run.take(step);
+            run.apply(step);
         }
-        run.take(Step::Scan);
+        run.apply(Step::Scan);
         prop_assert_eq!(run.rig.mirrored(), run.model);
     }
 }

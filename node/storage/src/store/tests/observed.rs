@@ -1,21 +1,21 @@
-//! Whether the observer knows all that a read of a key can show.
+//! Tests `Store::is_observed`: whether the observer has seen every change that a read can return.
 
 use super::*;
 use crate::maintenance::Threads;
 use std::sync::Barrier;
 use std::time::Duration;
 
-/// Takes its time over a change, and says when it begins.
-struct Slow {
-    begins: Barrier,
-    knows: AtomicBool,
+/// An observer that signals the start of each change and then sleeps.
+struct SlowObserver {
+    started: Barrier,
+    finished: AtomicBool,
 }
 
-impl Observer for Slow {
+impl Observer for SlowObserver {
     fn changed(&self, _: &TableKey, _: Option<&[u8]>, _: Option<&[u8]>) {
-        self.begins.wait();
+        self.started.wait();
         std::thread::sleep(Duration::from_millis(100));
-        self.knows.store(true, Ordering::Relaxed);
+        self.finished.store(true, Ordering::Relaxed);
     }
 
     fn dropped(&self, _: &TableKey, _: Option<&TableKey>) {}
@@ -26,16 +26,17 @@ impl Observer for Slow {
 }
 
 #[test]
-fn a_change_that_is_visible_is_not_called_observed_before_it_is() {
-    let slow = Arc::new(Slow { begins: Barrier::new(2), knows: AtomicBool::new(false) });
+fn is_observed_waits_for_observer_to_finish() {
+    let slow =
+        Arc::new(SlowObserver { started: Barrier::new(2), finished: AtomicBool::new(false) });
     let (disk, threads) = (Arc::new(MemoryDisk::new()), Arc::new(Threads::start(1).unwrap()));
     let store = Store::open(StoreOptions::new(DIR), disk, threads, slow.clone()).unwrap();
     let value = Bytes::from_static(b"v");
     std::thread::scope(|scope| {
         scope.spawn(|| store.put(&key(1), value.clone(), Durability::Memory).wait().unwrap());
-        slow.begins.wait();
+        slow.started.wait();
         assert_eq!(store.get(&key(1)).wait().unwrap(), Some(value.clone()));
-        assert!(!store.is_observed(&key(1)) || slow.knows.load(Ordering::Relaxed));
+        assert!(!store.is_observed(&key(1)) || slow.finished.load(Ordering::Relaxed));
     });
     assert!(store.is_observed(&key(1)));
 }

@@ -1,22 +1,24 @@
-//! Small changes of large values take little of the log, and survive what whole values survive.
+//! Tests that small changes to large values take little log space, and are as durable as full
+//! values.
 
 use super::*;
 use crate::disk::memory::Crash;
 use xxhash_rust::xxh3::xxh3_64;
 
 fn options(memtable_bytes: usize) -> StoreOptions {
-    StoreOptions { memtable_bytes, log_segment_bytes: 64 << 10, ..tiny() }
+    StoreOptions { memtable_bytes, log_segment_bytes: 64 << 10, ..tiny_options() }
 }
 
-/// Each version loses eight bytes at its start and gains eight at its end.
-fn large(version: u64) -> Vec<u8> {
+/// Returns a value that, with each version, loses eight bytes at its start and gains eight at its
+/// end.
+fn large_value(version: u64) -> Vec<u8> {
     (version..version + 1_000).flat_map(|word| xxh3_64(&word.to_le_bytes()).to_le_bytes()).collect()
 }
 
 #[test]
-fn the_log_grows_with_the_change_and_not_with_the_value() {
+fn patch_log_size_is_proportional_to_change() {
     let rig = Rig::new(options(1 << 20));
-    (0..100).for_each(|version| rig.put(1, &large(version)).unwrap());
+    (0..100).for_each(|version| rig.put(1, &large_value(version)).unwrap());
     assert!(rig.store.stats().log_bytes_written < 8_000 + 100 * 100);
 }
 
@@ -24,43 +26,44 @@ fn the_log_grows_with_the_change_and_not_with_the_value() {
 fn patches_survive_crashes_flushes_drops_and_other_memtable_sizes() {
     let mut rig = Rig::new(options(200_000));
     for step in 0..600_u64 {
-        let (draw, number) = (xxh3_64(&step.to_le_bytes()), step % 3);
-        match draw % 32 {
+        let (random, number) = (xxh3_64(&step.to_le_bytes()), step % 3);
+        match random % 32 {
             0 => rig.erase(number).unwrap(),
             1 => rig.drop_range(&key(number), None).unwrap(),
             2 => rig.flush(),
-            // Twice, so that the second replay finds bases that the first has flushed apart from their patches.
+            // Crash twice, so that the second replay finds patches whose bases the first one
+            // flushed.
             3..6 => {
                 let expected = rig.mirrored();
                 for memtable_bytes in [30_000, 200_000] {
-                    let mirror = Mirror { blind: step % 2 == 0, ..Mirror::default() };
+                    let mirror = Mirror { ignores_old_values: step % 2 == 0, ..Mirror::default() };
                     rig = Rig::open_with(
-                        rig.disk.image(Crash::DropAll, draw),
+                        rig.disk.image(Crash::DropAll, random),
                         options(memtable_bytes),
                         mirror,
                     )
                     .unwrap();
-                    rig.work.run_all();
+                    rig.jobs.run_all();
                     assert!(rig.scan() == expected && rig.mirrored() == expected, "step {step}");
                 }
             }
-            _ => rig.put(number, &large(step)).unwrap(),
+            _ => rig.put(number, &large_value(step)).unwrap(),
         }
     }
 }
 
 #[test]
-fn a_patch_is_never_applied_to_another_version() {
+fn patch_is_never_applied_to_wrong_base() {
     let rig = Rig::new(options(1 << 20));
-    rig.put(1, &large(0)).unwrap();
+    rig.put(1, &large_value(0)).unwrap();
     rig.flush();
-    (1..4).for_each(|version| rig.put(1, &large(version)).unwrap());
+    (1..4).for_each(|version| rig.put(1, &large_value(version)).unwrap());
     rig.put(2, b"later").unwrap();
     let disk = rig.disk.image(Crash::KeepAll, 0);
     let log = disk
         .paths()
         .into_iter()
-        .filter(|path| path.extension().is_some_and(|end| end == "log"))
+        .filter(|path| path.extension().is_some_and(|extension| extension == "log"))
         .max()
         .unwrap();
     disk.flip_bit(&log, 1_000, 1);

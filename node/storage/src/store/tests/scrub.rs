@@ -1,11 +1,11 @@
-//! The scrub: rounds, rate, what it finds, and where it goes on after a restart.
+//! Scrubbing: coverage, rate limit, detected damage, and resumption after a restart.
 
 use super::*;
 use crate::disk::memory::Crash;
 use crate::manifest::Manifest;
 
 fn options() -> StoreOptions {
-    StoreOptions { scrub_interval_ms: 1_000, scrub_bytes_per_s: 1_000, ..tiny() }
+    StoreOptions { scrub_interval_ms: 1_000, scrub_bytes_per_s: 1_000, ..tiny_options() }
 }
 
 fn filled(options: StoreOptions) -> Rig {
@@ -21,12 +21,12 @@ fn filled(options: StoreOptions) -> Rig {
 fn run(rig: &Rig, from_ms: u64, to_ms: u64) {
     for at_ms in (from_ms..=to_ms).step_by(100) {
         rig.store.tick(at_ms);
-        rig.work.run_all();
+        rig.jobs.run_all();
     }
 }
 
 #[test]
-fn a_round_reads_every_table_at_the_rate_and_ends() {
+fn scrub_reads_every_table_at_configured_rate() {
     let rig = filled(options());
     run(&rig, 0, 900);
     assert_eq!(rig.store.stats().scrub_bytes, 0, "not due");
@@ -43,10 +43,10 @@ fn a_round_reads_every_table_at_the_rate_and_ends() {
 }
 
 #[test]
-fn rot_in_a_table_that_nobody_reads_is_found_and_set_aside() {
+fn scrub_quarantines_bit_rot_in_unread_table() {
     let rig = filled(options());
     let tables = rig.disk.paths().into_iter().filter(|p| p.to_string_lossy().ends_with(".table"));
-    // The largest: its hundredth byte is data, not a filter that nobody misses.
+    // In the largest table, byte 100 is data rather than a dispensable filter.
     let bad = tables.max_by_key(|path| rig.disk.content(path).map_or(0, |bytes| bytes.len()));
     rig.disk.flip_bit(&bad.unwrap(), 100, 0);
     run(&rig, 0, 60_000);
@@ -56,25 +56,25 @@ fn rot_in_a_table_that_nobody_reads_is_found_and_set_aside() {
 }
 
 #[test]
-fn it_goes_on_where_an_earlier_run_stopped() {
+fn scrub_resumes_after_restart() {
     let rig = filled(options());
     run(&rig, 0, 8_000);
     let (left, read) = (rig.store.stats().scrub_tables_left, rig.store.stats().scrub_bytes);
     assert!(left > 2 && read > 3_000);
     let all = rig.store.stats().table_bytes;
-    let again = Rig::open(rig.disk.crash(Crash::DropAll, 0), options()).unwrap();
-    assert_eq!(again.store.stats().scrub_tables_left, left);
+    let reopened = Rig::open(rig.disk.crash(Crash::DropAll, 0), options()).unwrap();
+    assert_eq!(reopened.store.stats().scrub_tables_left, left);
     let mut now = 0;
-    while again.store.stats().scrub_rounds == 0 {
-        run(&again, now, now + 1_000);
+    while reopened.store.stats().scrub_rounds == 0 {
+        run(&reopened, now, now + 1_000);
         now += 1_100;
         assert!(now < 200_000);
     }
-    assert!(again.store.stats().scrub_bytes < all, "only what was left");
+    assert!(reopened.store.stats().scrub_bytes < all, "only what was left");
 }
 
 #[test]
-fn a_bad_log_segment_is_made_superfluous_before_it_is_needed() {
+fn scrub_makes_corrupt_log_segment_obsolete() {
     let rig = filled(StoreOptions { memtable_bytes: 50_000, log_segment_bytes: 800, ..options() });
     for number in 0..20 {
         rig.put(number, b"again").unwrap();
@@ -90,30 +90,30 @@ fn a_bad_log_segment_is_made_superfluous_before_it_is_needed() {
     rig.disk.flip_bit(&bad, 60, 0);
     run(&rig, 0, 60_000);
     assert!(rig.store.stats().scrub_damages > 0);
-    let again = Rig::open(rig.disk.crash(Crash::DropAll, 0), options()).unwrap();
-    assert_eq!(again.scan(), stored);
+    let reopened = Rig::open(rig.disk.crash(Crash::DropAll, 0), options()).unwrap();
+    assert_eq!(reopened.scan(), stored);
 }
 
 #[test]
-fn a_bad_manifest_is_written_again() {
+fn scrub_rewrites_corrupt_manifest() {
     let rig = filled(options());
     let path = Path::new(DIR).join("MANIFEST");
     rig.disk.flip_bit(&path, 40, 0);
     assert!(Manifest::load(&rig.disk, Path::new(DIR)).is_err());
     run(&rig, 0, 60_000);
     assert!(rig.store.stats().scrub_damages > 0);
-    let again = Rig::open(rig.disk.crash(Crash::DropAll, 0), options()).unwrap();
-    assert_eq!(again.scan(), rig.mirrored());
+    let reopened = Rig::open(rig.disk.crash(Crash::DropAll, 0), options()).unwrap();
+    assert_eq!(reopened.scan(), rig.mirrored());
 }
 
 #[test]
-fn a_damaged_note_of_progress_costs_a_round_and_no_more() {
+fn scrub_progress_corruption_costs_only_one_round() {
     let rig = filled(options());
     run(&rig, 0, 8_000);
     let path = Path::new(DIR).join("SCRUB");
     assert!(rig.disk.flip_bit(&path, 30, 1));
-    let again = Rig::open(rig.disk.crash(Crash::DropAll, 0), options()).unwrap();
-    assert_eq!(again.store.stats().scrub_tables_left, 0);
-    run(&again, 0, 60_000);
-    assert_eq!(again.scan(), rig.mirrored());
+    let reopened = Rig::open(rig.disk.crash(Crash::DropAll, 0), options()).unwrap();
+    assert_eq!(reopened.store.stats().scrub_tables_left, 0);
+    run(&reopened, 0, 60_000);
+    assert_eq!(reopened.scan(), rig.mirrored());
 }

@@ -1,5 +1,5 @@
-//! A disk call that does not come back: whoever can be answered from memory is answered at once, and the rest
-//! goes on when the call returns. With real threads, and a disk that holds calls until it is told to let go.
+//! Hung disk calls. Requests that can be served from memory complete immediately, and the others
+//! resume when the call returns. Uses real threads and a disk that blocks calls until released.
 
 use std::io;
 use std::sync::{Condvar, Mutex};
@@ -10,64 +10,63 @@ use crate::disk::{AppendFile, DirLock, Disk, RandomRead, Space};
 use crate::maintenance::Threads;
 use crate::observer::NoObserver;
 
-/// Longest real wait for a thread to come to where it is held.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Maximum wall-clock wait for a disk call to block at the [`Gate`].
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What is held.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Call {
+enum CallKind {
     Read,
     Sync,
 }
 
 #[derive(Default)]
-struct State {
-    held: Option<Call>,
-    inside: usize,
+struct GateState {
+    blocked_call: Option<CallKind>,
+    blocked_count: usize,
 }
 
-/// Holds calls of one kind while it is closed.
+/// Blocks calls of one kind while closed.
 #[derive(Default)]
-struct Gate(Mutex<State>, Condvar);
+struct Gate(Mutex<GateState>, Condvar);
 
 impl Gate {
-    fn close(&self, call: Call) {
-        lock(&self.0).held = Some(call);
+    fn close(&self, call: CallKind) {
+        lock(&self.0).blocked_call = Some(call);
     }
 
     fn open(&self) {
-        lock(&self.0).held = None;
+        lock(&self.0).blocked_call = None;
         self.1.notify_all();
     }
 
-    fn pass(&self, call: Call) {
+    fn pass(&self, call: CallKind) {
         let mut state = lock(&self.0);
-        if state.held != Some(call) {
+        if state.blocked_call != Some(call) {
             return;
         }
-        state.inside += 1;
+        state.blocked_count += 1;
         self.1.notify_all();
-        let state = self.1.wait_while(state, |state| state.held == Some(call)).unwrap();
+        let state = self.1.wait_while(state, |state| state.blocked_call == Some(call)).unwrap();
         drop(state);
     }
 
-    /// Waits until so many calls were held since the start.
-    fn until_inside(&self, count: usize) {
+    /// Waits until a total of `count` calls have blocked.
+    fn wait_for_blocked(&self, count: usize) {
         let state = lock(&self.0);
         let (state, waited) =
-            self.1.wait_timeout_while(state, PATIENCE, |state| state.inside < count).unwrap();
-        assert!(!waited.timed_out(), "{} calls are held, not {count}", state.inside);
+            self.1.wait_timeout_while(state, TIMEOUT, |state| state.blocked_count < count).unwrap();
+        assert!(!waited.timed_out(), "{} calls are held, not {count}", state.blocked_count);
     }
 }
 
-/// A simulated disk behind a gate; nothing of it is ever in a page cache.
-struct Gated(MemoryDisk, Arc<Gate>);
+/// A simulated disk behind a gate, without a page cache.
+struct GatedDisk(MemoryDisk, Arc<Gate>);
 
-struct Reading(Arc<dyn RandomRead>, Arc<Gate>);
+struct GatedReader(Arc<dyn RandomRead>, Arc<Gate>);
 
-impl RandomRead for Reading {
+impl RandomRead for GatedReader {
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
-        self.1.pass(Call::Read);
+        self.1.pass(CallKind::Read);
         self.0.read_at(offset, buf)
     }
 
@@ -80,15 +79,15 @@ impl RandomRead for Reading {
     }
 }
 
-struct Appending(Box<dyn AppendFile>, Arc<Gate>);
+struct GatedWriter(Box<dyn AppendFile>, Arc<Gate>);
 
-impl AppendFile for Appending {
+impl AppendFile for GatedWriter {
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.0.append(bytes)
     }
 
     fn sync(&mut self) -> io::Result<()> {
-        self.1.pass(Call::Sync);
+        self.1.pass(CallKind::Sync);
         self.0.sync()
     }
 
@@ -105,13 +104,13 @@ impl AppendFile for Appending {
     }
 }
 
-impl Disk for Gated {
+impl Disk for GatedDisk {
     fn open_read(&self, path: &Path) -> io::Result<Arc<dyn RandomRead>> {
-        Ok(Arc::new(Reading(self.0.open_read(path)?, self.1.clone())))
+        Ok(Arc::new(GatedReader(self.0.open_read(path)?, self.1.clone())))
     }
 
     fn create(&self, path: &Path) -> io::Result<Box<dyn AppendFile>> {
-        Ok(Box::new(Appending(self.0.create(path)?, self.1.clone())))
+        Ok(Box::new(GatedWriter(self.0.create(path)?, self.1.clone())))
     }
 
     fn truncate(&self, path: &Path, length: u64) -> io::Result<()> {
@@ -151,9 +150,9 @@ impl Disk for Gated {
     }
 }
 
-fn opened(disk: &MemoryDisk, gate: &Arc<Gate>) -> Arc<Store> {
+fn open_store(disk: &MemoryDisk, gate: &Arc<Gate>) -> Arc<Store> {
     let options = StoreOptions { memtable_bytes: 64 << 10, ..StoreOptions::new(DIR) };
-    let disk = Arc::new(Gated(disk.clone(), gate.clone()));
+    let disk = Arc::new(GatedDisk(disk.clone(), gate.clone()));
     let threads = Arc::new(Threads::start(1).unwrap());
     Store::open(options, disk, threads, Arc::new(NoObserver)).unwrap()
 }
@@ -165,27 +164,28 @@ fn put(store: &Store, number: u64) -> Ticket<Result<(), WriteError>> {
     applied.wait().unwrap().durable
 }
 
-/// What is stored under a number, which must be known at once.
-fn at_once(store: &Store, number: u64) -> Option<Bytes> {
+/// Reads a key, and asserts that the result is ready immediately.
+fn get_from_memory(store: &Store, number: u64) -> Option<Bytes> {
     let ticket = store.get(&key(number));
     assert!(ticket.is_ready(), "key {number} is in memory");
     ticket.wait().unwrap()
 }
 
 #[test]
-fn a_sync_that_hangs_holds_back_acknowledgements_and_no_read() {
+fn hung_sync_blocks_acknowledgements_but_not_reads() {
     let (disk, gate) = (MemoryDisk::new(), Arc::new(Gate::default()));
-    let store = opened(&disk, &gate);
+    let store = open_store(&disk, &gate);
     put(&store, 1).wait().unwrap();
-    gate.close(Call::Sync);
-    let owed: Vec<_> = (2..6).map(|number| put(&store, number)).collect();
+    gate.close(CallKind::Sync);
+    let pending: Vec<_> = (2..6).map(|number| put(&store, number)).collect();
     std::thread::scope(|scope| {
-        let waits: Vec<_> = owed.into_iter().map(|owed| scope.spawn(|| owed.wait())).collect();
-        gate.until_inside(1);
+        let waits: Vec<_> =
+            pending.into_iter().map(|pending| scope.spawn(|| pending.wait())).collect();
+        gate.wait_for_blocked(1);
         for number in 1..6 {
-            assert_eq!(at_once(&store, number), Some(vec![number as u8; 20].into()));
+            assert_eq!(get_from_memory(&store, number), Some(vec![number as u8; 20].into()));
         }
-        assert_eq!(at_once(&store, 9), None);
+        assert_eq!(get_from_memory(&store, 9), None);
         assert!(waits.iter().all(|wait| !wait.is_finished()), "nothing is durable yet");
         gate.open();
         waits.into_iter().for_each(|wait| wait.join().unwrap().unwrap());
@@ -193,17 +193,17 @@ fn a_sync_that_hangs_holds_back_acknowledgements_and_no_read() {
 }
 
 #[test]
-fn a_flush_that_hangs_holds_back_no_read_of_what_it_writes() {
+fn hung_flush_does_not_block_reads() {
     let (disk, gate) = (MemoryDisk::new(), Arc::new(Gate::default()));
-    let store = opened(&disk, &gate);
+    let store = open_store(&disk, &gate);
     for number in 0..8 {
         put(&store, number).wait().unwrap();
     }
-    gate.close(Call::Sync);
+    gate.close(CallKind::Sync);
     let flushed = store.flush();
-    gate.until_inside(1);
+    gate.wait_for_blocked(1);
     for number in 0..8 {
-        assert_eq!(at_once(&store, number), Some(vec![number as u8; 20].into()));
+        assert_eq!(get_from_memory(&store, number), Some(vec![number as u8; 20].into()));
     }
     assert!(!flushed.is_ready());
     gate.open();
@@ -211,25 +211,25 @@ fn a_flush_that_hangs_holds_back_no_read_of_what_it_writes() {
 }
 
 #[test]
-fn a_read_that_hangs_holds_back_no_read_from_memory() {
+fn hung_disk_read_does_not_block_memory_reads() {
     let (disk, gate) = (MemoryDisk::new(), Arc::new(Gate::default()));
-    let store = opened(&disk, &gate);
+    let store = open_store(&disk, &gate);
     for number in 0..8 {
         put(&store, number).wait().unwrap();
     }
     store.flush().wait().unwrap();
     store.close().wait().unwrap();
     drop(store);
-    let store = opened(&disk, &gate);
+    let store = open_store(&disk, &gate);
     put(&store, 20).wait().unwrap();
-    gate.close(Call::Read);
+    gate.close(CallKind::Read);
     let cold: Vec<_> = (0..8).map(|number| store.get(&key(number))).collect();
-    gate.until_inside(1);
+    gate.wait_for_blocked(1);
     assert!(cold.iter().all(|ticket| !ticket.is_ready()), "they wait for the disk");
-    assert_eq!(at_once(&store, 20), Some(vec![20; 20].into()));
-    assert_eq!(at_once(&store, 21), None, "the filter says so");
+    assert_eq!(get_from_memory(&store, 20), Some(vec![20; 20].into()));
+    assert_eq!(get_from_memory(&store, 21), None, "the filter excludes the key");
     put(&store, 22).wait().unwrap();
-    assert_eq!(at_once(&store, 22), Some(vec![22; 20].into()));
+    assert_eq!(get_from_memory(&store, 22), Some(vec![22; 20].into()));
     gate.open();
     for (number, ticket) in cold.into_iter().enumerate() {
         assert_eq!(ticket.wait().unwrap(), Some(vec![number as u8; 20].into()));

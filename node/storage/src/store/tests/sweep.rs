@@ -1,8 +1,8 @@
-//! A sweep changes only what nobody has written since its snapshot, and tells the observer.
+//! A sweep changes only keys that were not written since its snapshot, and notifies the observer.
 
 use super::*;
 
-/// Erases everything, and notes the sequence numbers of what it could.
+/// Tries to erase every entry, and records the sequence numbers of the erased ones.
 #[derive(Default)]
 struct Eraser(Vec<u64>);
 
@@ -15,7 +15,7 @@ impl Sweeper for Eraser {
 
 /// Keys 0 to 3, in an SSTable.
 fn rig() -> Rig {
-    let rig = Rig::new(tiny());
+    let rig = Rig::new(tiny_options());
     (0..4).for_each(|number| rig.put(number, b"old").unwrap());
     rig.flush();
     rig
@@ -23,8 +23,13 @@ fn rig() -> Rig {
 
 fn sweep(rig: &Rig, snapshot: Snapshot, max_entries: usize) -> Swept<Eraser> {
     let range = (TableKey::first_of(0), None);
-    rig.settle(rig.store.sweep(snapshot, range, (max_entries, usize::MAX), Eraser::default()))
-        .unwrap()
+    rig.run_until_ready(rig.store.sweep(
+        snapshot,
+        range,
+        (max_entries, usize::MAX),
+        Eraser::default(),
+    ))
+    .unwrap()
 }
 
 #[test]
@@ -58,7 +63,8 @@ fn sync_makes_the_changes_up_to_its_number_durable() {
     let rig = rig();
     rig.change(7, Change::Put("unsynced".into()), Durability::Memory).unwrap();
     let (last, synced) = rig.store.sync();
-    rig.settle(synced).unwrap();
-    let rig = Rig::open(rig.disk.crash(crate::disk::memory::Crash::DropAll, 0), tiny()).unwrap();
+    rig.run_until_ready(synced).unwrap();
+    let rig =
+        Rig::open(rig.disk.crash(crate::disk::memory::Crash::DropAll, 0), tiny_options()).unwrap();
     assert_eq!(sweep(&rig, rig.store.snapshot(), 9).sweeper.0.iter().max(), Some(&last));
 }

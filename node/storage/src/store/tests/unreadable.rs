@@ -1,19 +1,19 @@
-//! Places that the disk does not give: for a while, which costs nothing, or for good.
+//! Unreadable sectors. Transient read errors lose no data; permanent ones lose the affected keys.
 
-use super::quarantine::Onlooker;
+use super::quarantine::OldValueObserver;
 use super::*;
 use crate::disk::memory::{Crash, Fault, Op};
 use std::io::ErrorKind;
 
 const COUNT: u64 = 600;
 
-/// A table of many sectors, which is merged with the next one.
+/// Creates a table of many sectors, which will be compacted with the next flushed table.
 fn large_table() -> (Rig, std::path::PathBuf) {
     let rig = Rig::new(StoreOptions {
         memtable_bytes: 400_000,
         cache_bytes: 0,
         resident_bytes: 0,
-        ..tiny()
+        ..tiny_options()
     });
     for number in 0..COUNT {
         rig.put(number, &value(number)).unwrap();
@@ -28,12 +28,12 @@ fn large_table() -> (Rig, std::path::PathBuf) {
 fn run(rig: &Rig, from_s: u64, to_s: u64) {
     for at_s in (from_s..=to_s).step_by(10) {
         rig.store.tick(at_s * 1_000);
-        rig.work.run_all();
+        rig.jobs.run_all();
     }
 }
 
 #[test]
-fn a_sector_that_stays_unreadable_costs_its_keys_and_merges_go_on() {
+fn unreadable_sector_loses_its_keys_and_compaction_continues() {
     let (rig, table) = large_table();
     rig.disk.spoil(&table, 9_000);
     rig.put(COUNT, b"newer").unwrap();
@@ -59,13 +59,14 @@ fn a_sector_that_stays_unreadable_costs_its_keys_and_merges_go_on() {
 }
 
 #[test]
-fn a_disk_that_gives_nothing_for_long_costs_nothing() {
+fn long_disk_outage_loses_no_data() {
     let (rig, _) = large_table();
     rig.put(COUNT, b"newer").unwrap();
     rig.flush();
     rig.disk.fail(Fault::from(Some(Op::Read), ".table", 1, ErrorKind::Other));
     let change = Change::Put("newer".into());
-    let refused = rig.settle(rig.store.update(&key(1), Durability::Group, |_| (change, ())));
+    let refused =
+        rig.run_until_ready(rig.store.update(&key(1), Durability::Group, |_| (change, ())));
     assert!(matches!(refused, Err(WriteError::Read(ReadError::Io(_)))));
     run(&rig, 10, 1_000);
     assert!(rig.store.stats().damaged_tables > 0);
@@ -77,16 +78,16 @@ fn a_disk_that_gives_nothing_for_long_costs_nothing() {
 }
 
 #[test]
-fn a_start_whose_log_changes_what_cannot_be_read_opens() {
+fn recovery_replays_log_over_unreadable_table() {
     let (rig, table) = large_table();
     for number in 0..COUNT {
         rig.put(number, b"in the log").unwrap();
     }
     let disk = rig.disk.crash(Crash::DropAll, 0);
     disk.spoil(&table, 9_000);
-    // The mirror would insist on old values that cannot be read.
+    // Do not use `Mirror` as the observer: it checks old values, which are unreadable here.
     let (work, disk) = (Manual::new(), Arc::new(disk));
-    let store = Store::open(tiny(), disk, work, Arc::new(Onlooker)).unwrap();
+    let store = Store::open(tiny_options(), disk, work, Arc::new(OldValueObserver)).unwrap();
     assert_eq!(store.stats().damaged_tables, 1);
     for number in 0..COUNT {
         assert_eq!(store.get(&key(number)).wait().unwrap(), Some("in the log".into()));
@@ -94,7 +95,7 @@ fn a_start_whose_log_changes_what_cannot_be_read_opens() {
 }
 
 #[test]
-fn an_observer_whose_state_cannot_be_read_begins_anew() {
+fn observer_with_unreadable_state_starts_from_scratch() {
     let (rig, _) = large_table();
     let paths = rig.disk.paths().into_iter();
     let mut states = paths.filter(|path| path.extension().is_some_and(|end| end == "observer"));
@@ -102,5 +103,5 @@ fn an_observer_whose_state_cannot_be_read_begins_anew() {
     let disk = rig.disk.crash(Crash::DropAll, 0);
     disk.spoil(&state, 0);
     let (work, disk) = (Manual::new(), Arc::new(disk));
-    assert!(Store::open(tiny(), disk, work, Arc::new(Onlooker)).is_ok());
+    assert!(Store::open(tiny_options(), disk, work, Arc::new(OldValueObserver)).is_ok());
 }

@@ -1,22 +1,21 @@
-//! Writing the content of a block: entries as they come, then hints and places.
+//! Encodes a block: the entries in order, then hints and offsets.
 
-use super::{Scale, TAIL_BYTES, head_of};
+use super::{HintScale, TAIL_BYTES, key_prefix};
 use crate::table::varint;
 
-/// Collects entries in order and writes the content of one block.
 #[derive(Default)]
 pub(crate) struct BlockBuilder {
     content: Vec<u8>,
-    places: Vec<u32>,
-    heads: Vec<u64>,
+    offsets: Vec<u32>,
+    prefixes: Vec<u64>,
     last_key: Vec<u8>,
 }
 
 impl BlockBuilder {
-    /// Appends an entry. The caller keeps the order and the bound on the size of a block.
+    /// Appends an entry. The caller must add entries in order and limit the block's size.
     pub(crate) fn add(&mut self, key: &[u8], seq: u64, value: Option<&[u8]>) {
-        self.places.push(self.content.len() as u32);
-        self.heads.push(head_of(key));
+        self.offsets.push(self.content.len() as u32);
+        self.prefixes.push(key_prefix(key));
         varint::put(&mut self.content, key.len() as u64);
         varint::put(&mut self.content, seq);
         varint::put(&mut self.content, value.map_or(0, |v| v.len() as u64 + 1));
@@ -26,19 +25,18 @@ impl BlockBuilder {
         self.last_key.extend_from_slice(key);
     }
 
-    /// Bytes of a place: two where that is enough.
-    fn width(&self) -> usize {
-        if self.places.last().is_none_or(|place| *place <= u32::from(u16::MAX)) { 2 } else { 4 }
+    /// Bytes per offset: two if all offsets fit, otherwise four.
+    fn offset_width(&self) -> usize {
+        if self.offsets.last().is_none_or(|offset| *offset <= u32::from(u16::MAX)) { 2 } else { 4 }
     }
 
-    /// Bytes that the content will have.
+    /// The encoded size of the block so far.
     pub(crate) fn len(&self) -> usize {
-        self.content.len() + self.places.len() * (2 + self.width()) + TAIL_BYTES
+        self.content.len() + self.offsets.len() * (2 + self.offset_width()) + TAIL_BYTES
     }
 
-    /// Whether no entry was added since the last [`finish`](Self::finish).
     pub(crate) fn is_empty(&self) -> bool {
-        self.places.is_empty()
+        self.offsets.is_empty()
     }
 
     /// Key of the last entry; empty before the first.
@@ -46,22 +44,22 @@ impl BlockBuilder {
         &self.last_key
     }
 
-    /// The content; the builder is empty again afterwards.
+    /// Returns the encoded block and resets the builder.
     pub(crate) fn finish(&mut self) -> Vec<u8> {
-        let (width, bytes) = (self.width(), self.len());
+        let (width, bytes) = (self.offset_width(), self.len());
         let mut out = std::mem::take(&mut self.content);
         self.content.reserve(out.capacity());
         out.reserve_exact(bytes - out.len());
-        let scale = Scale::between(
-            self.heads.first().copied().unwrap_or_default(),
-            self.heads.last().copied().unwrap_or_default(),
+        let scale = HintScale::between(
+            self.prefixes.first().copied().unwrap_or_default(),
+            self.prefixes.last().copied().unwrap_or_default(),
         );
-        for head in self.heads.drain(..) {
-            out.extend_from_slice(&scale.hint(head).unwrap_or(u16::MAX).to_le_bytes());
+        for prefix in self.prefixes.drain(..) {
+            out.extend_from_slice(&scale.hint(prefix).unwrap_or(u16::MAX).to_le_bytes());
         }
-        let count = self.places.len() as u32;
-        for place in self.places.drain(..) {
-            out.extend_from_slice(&place.to_le_bytes()[..width]);
+        let count = self.offsets.len() as u32;
+        for offset in self.offsets.drain(..) {
+            out.extend_from_slice(&offset.to_le_bytes()[..width]);
         }
         out.extend_from_slice(&scale.base.to_le_bytes());
         out.extend_from_slice(&[scale.shift, width as u8]);

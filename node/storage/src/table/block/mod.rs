@@ -1,44 +1,43 @@
-//! SSTable blocks: sorted entries, searched without decoding the block. `build` writes one, `walk`
-//! iterates over one.
+//! SSTable blocks: sorted entries that can be searched without decoding the block. `build` writes a
+//! block, and `cursor` iterates over one.
 //!
-//! An entry is (key, sequence number, value or erase mark), ordered by key ascending and, under one
-//! key, by sequence number descending, so that the newest comes first. Keys are stored whole: they begin
-//! with a ring hash, so neighbours share next to nothing. Behind the entries stand for each of them a
-//! *hint* and its place. A hint is what matters of the key's first eight bytes, read as a number and
-//! scaled to 16 bits between the first and the last key of the block. Hints lie side by side, so that a
-//! search compares a cache line or two of them and then touches the one entry that it wants; reading
-//! entries along the way would cost a cache line for each.
+//! An entry is (key, sequence number, value or erase marker), sorted by key, then newest first.
+//! Keys are not prefix-compressed, because they begin with a ring hash and neighbours share almost
+//! nothing. The entries are followed by an array of *search hints* and an array of offsets. A hint
+//! is the key's first eight bytes, read as a number and scaled to 16 bits between the block's first
+//! and last key. Hints are ordered like their keys, so a search scans one or two cache lines of
+//! hints and compares keys only where the hint matches. Comparing entries would cost a cache line
+//! each.
 //!
-//! Invariants: a [`Block`] exists only if its lists lie inside its content; decoding a block with any
-//! content at all returns an error, never panics; keys in order have hints in order, so a hint that
-//! differs decides a comparison and an equal one leaves it to the keys. Layout: `docs/internals/storage-format.md`, "Entries".
+//! Both arrays of a [`Block`] lie inside its content. Decoding arbitrary bytes may fail but never
+//! panics. Layout: `docs/internals/storage-format.md`, "Entries".
 
 mod build;
+mod cursor;
 #[cfg(test)]
 mod tests;
-mod walk;
 
 pub(crate) use build::BlockBuilder;
-pub(crate) use walk::BlockCursor;
+pub(crate) use cursor::BlockCursor;
 
 use super::varint;
 use bytes::Bytes;
 use std::cmp::Ordering;
 use std::ops::{Deref, Range};
 
-/// Bytes behind the lists: base of the hints, shift, width of a place, number of entries.
+/// Size of the trailer after the arrays: hint base, shift, offset width and entry count.
 const TAIL_BYTES: usize = 14;
-/// Up to so many entries the hints are compared one by one, which the processor does many at a time.
-const FEW_ENTRIES: usize = 64;
+/// Up to this many entries, hints are scanned linearly, which vectorises well.
+const LINEAR_SCAN_MAX_ENTRIES: usize = 64;
 
-/// The content of a block does not follow the format although its checksum was right.
+/// A block is malformed although its checksum matched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct BadBlock;
 
-/// The first eight bytes of a key as a number, zeros behind a shorter key. Keys in order have heads in
-/// order; equal heads say nothing.
+/// Returns a key's first eight bytes as a number, zero-padded. Prefixes are ordered like their
+/// keys, but different keys can have equal prefixes.
 #[inline]
-pub(crate) fn head_of(key: &[u8]) -> u64 {
+pub(crate) fn key_prefix(key: &[u8]) -> u64 {
     let mut bytes = [0; 8];
     match key.first_chunk() {
         Some(first) => bytes = *first,
@@ -47,30 +46,29 @@ pub(crate) fn head_of(key: &[u8]) -> u64 {
     u64::from_be_bytes(bytes)
 }
 
-/// How the heads of a block become hints: hint = (head - base) >> shift.
+/// Maps key prefixes to hints: hint = (prefix - base) >> shift.
 #[derive(Clone, Copy, Debug)]
-struct Scale {
+struct HintScale {
     base: u64,
     shift: u8,
 }
 
-impl Scale {
-    /// The finest scale on which all heads from `first` to `last` fit 16 bits.
+impl HintScale {
+    /// Returns the finest scale on which all prefixes from `first` to `last` fit in 16 bits.
     fn between(first: u64, last: u64) -> Self {
         let bits = 64 - last.saturating_sub(first).leading_zeros();
-        Scale { base: first, shift: bits.saturating_sub(16) as u8 }
+        HintScale { base: first, shift: bits.saturating_sub(16) as u8 }
     }
 
-    /// The hint of a head at or above the base; `None` if it is too large for one.
+    /// Returns the hint for a prefix at or above the base, or `None` if it exceeds 16 bits.
     #[inline]
-    fn hint(self, head: u64) -> Option<u16> {
-        u16::try_from(head.wrapping_sub(self.base).checked_shr(u32::from(self.shift))?).ok()
+    fn hint(self, prefix: u64) -> Option<u16> {
+        u16::try_from(prefix.wrapping_sub(self.base).checked_shr(u32::from(self.shift))?).ok()
     }
 }
 
-/// One entry as it lies in the content: places, not copies.
 #[derive(Clone, Debug)]
-struct Raw {
+struct RawEntry {
     start: usize,
     key: Range<usize>,
     seq: u64,
@@ -78,14 +76,13 @@ struct Raw {
     end: usize,
 }
 
-/// What a search found: the first entry at or behind the key that was asked for.
+/// A search result: the first entry at or after the requested key.
 #[derive(Clone, Debug)]
 pub(crate) struct Hit {
-    /// Whether the entry's key is the key asked for.
+    /// Whether the entry has the requested key.
     pub exact: bool,
-    /// Sequence number of the entry.
     pub seq: u64,
-    /// Where its value lies, `None` for an erase mark.
+    /// The byte range of the value, or `None` for an erase marker.
     value: Option<Range<usize>>,
 }
 
@@ -93,12 +90,11 @@ pub(crate) struct Hit {
 #[derive(Clone, Debug)]
 pub(crate) struct Block<C = Bytes> {
     content: C,
-    /// Where the entries end and the hints begin.
-    hints: usize,
-    places: usize,
+    hints_start: usize,
+    offsets_start: usize,
     count: usize,
-    scale: Scale,
-    wide: bool,
+    scale: HintScale,
+    wide_offsets: bool,
 }
 
 impl Block {
@@ -106,7 +102,7 @@ impl Block {
     #[inline]
     pub(crate) fn into_value(mut self, hit: &Hit) -> Option<Bytes> {
         let Range { start, end } = hit.value.clone()?;
-        // Narrowed in place: one share of the memory less to count than slicing would cost.
+        // Narrowing in place saves the reference count update that slicing would cost.
         self.content.truncate(end);
         bytes::Buf::advance(&mut self.content, start);
         Some(self.content)
@@ -114,29 +110,30 @@ impl Block {
 }
 
 impl<C: Deref<Target = [u8]>> Block<C> {
-    /// Takes a verified content and checks that its lists lie inside it.
+    /// Parses checksummed content, and checks that the hint and offset arrays lie inside it.
     #[inline]
     pub(crate) fn parse(content: C) -> Result<Self, BadBlock> {
         let tail = content.len().checked_sub(TAIL_BYTES).ok_or(BadBlock)?;
         let (base, rest) = content[tail..].split_first_chunk().ok_or(BadBlock)?;
-        let (form, count) = rest.split_first_chunk::<2>().ok_or(BadBlock)?;
+        let (layout, count) = rest.split_first_chunk::<2>().ok_or(BadBlock)?;
         let count = u32::from_le_bytes(count.try_into().map_err(|_| BadBlock)?) as usize;
-        let scale = Scale { base: u64::from_le_bytes(*base), shift: form[0] };
-        let width = usize::from(form[1]);
+        let scale = HintScale { base: u64::from_le_bytes(*base), shift: layout[0] };
+        let width = usize::from(layout[1]);
         if count == 0 || scale.shift > 48 || !(width == 2 || width == 4) {
             return Err(BadBlock);
         }
-        let places = count.checked_mul(width).and_then(|bytes| tail.checked_sub(bytes));
-        let places = places.ok_or(BadBlock)?;
-        let hints = places.checked_sub(2 * count).filter(|end| *end > 0).ok_or(BadBlock)?;
-        Ok(Block { content, hints, places, count, scale, wide: width == 4 })
+        let offsets_start = count.checked_mul(width).and_then(|bytes| tail.checked_sub(bytes));
+        let offsets_start = offsets_start.ok_or(BadBlock)?;
+        let hints_start =
+            offsets_start.checked_sub(2 * count).filter(|end| *end > 0).ok_or(BadBlock)?;
+        Ok(Block { content, hints_start, offsets_start, count, scale, wide_offsets: width == 4 })
     }
 
-    /// Where entry number `i`, which must be below the count, begins.
+    /// Returns the offset of entry `i`, which must be below the entry count.
     #[inline]
-    fn place(&self, i: usize) -> Result<usize, BadBlock> {
-        let list = &self.content[self.places..];
-        if self.wide {
+    fn entry_offset(&self, i: usize) -> Result<usize, BadBlock> {
+        let list = &self.content[self.offsets_start..];
+        if self.wide_offsets {
             let at = list.get(4 * i..).and_then(|rest| rest.first_chunk()).ok_or(BadBlock)?;
             return Ok(u32::from_le_bytes(*at) as usize);
         }
@@ -145,17 +142,17 @@ impl<C: Deref<Target = [u8]>> Block<C> {
     }
 
     #[inline]
-    fn entry(&self, i: usize) -> Result<Raw, BadBlock> {
-        self.raw(self.place(i)?)
+    fn entry(&self, i: usize) -> Result<RawEntry, BadBlock> {
+        self.entry_at(self.entry_offset(i)?)
     }
 
     #[inline]
-    fn raw(&self, start: usize) -> Result<Raw, BadBlock> {
-        Self::decode(&self.content[..self.hints], start).ok_or(BadBlock)
+    fn entry_at(&self, start: usize) -> Result<RawEntry, BadBlock> {
+        Self::decode(&self.content[..self.hints_start], start).ok_or(BadBlock)
     }
 
     #[inline]
-    fn decode(data: &[u8], start: usize) -> Option<Raw> {
+    fn decode(data: &[u8], start: usize) -> Option<RawEntry> {
         let mut at = start;
         let key_len = varint::get_len(data, &mut at)?;
         let seq = varint::get(data, &mut at)?;
@@ -166,19 +163,20 @@ impl<C: Deref<Target = [u8]>> Block<C> {
             return None;
         }
         let value = (tag > 0).then_some(key_end..end);
-        Some(Raw { start, key: at..key_end, seq, value, end })
+        Some(RawEntry { start, key: at..key_end, seq, value, end })
     }
 
-    /// The entries whose hint is that of `head`: all before them are smaller, all behind greater.
+    /// Returns the indexes of the entries with the same hint as `prefix`. Earlier entries are
+    /// smaller, and later ones are greater.
     #[inline]
-    fn alike(&self, head: u64) -> Range<usize> {
-        if head < self.scale.base {
+    fn hint_range(&self, prefix: u64) -> Range<usize> {
+        if prefix < self.scale.base {
             return 0..0;
         }
-        let Some(wanted) = self.scale.hint(head) else { return self.count..self.count };
-        let (hints, _) = self.content[self.hints..self.places].as_chunks::<2>();
+        let Some(wanted) = self.scale.hint(prefix) else { return self.count..self.count };
+        let (hints, _) = self.content[self.hints_start..self.offsets_start].as_chunks::<2>();
         let hint = |bytes: &[u8; 2]| u16::from_le_bytes(*bytes);
-        if self.count <= FEW_ENTRIES {
+        if self.count <= LINEAR_SCAN_MAX_ENTRIES {
             let below = hints.iter().map(|bytes| u16::from(hint(bytes) < wanted)).sum::<u16>();
             let equal = hints.iter().map(|bytes| u16::from(hint(bytes) == wanted)).sum::<u16>();
             return usize::from(below)..usize::from(below + equal);
@@ -188,10 +186,10 @@ impl<C: Deref<Target = [u8]>> Block<C> {
         below..below + equal
     }
 
-    /// Number of the first entry at or behind (`key`, `seq_limit`), that is with a greater key, or with
-    /// this key and a sequence number of at most `seq_limit`; and that entry, if it was looked at.
-    fn search(&self, key: &[u8], seq_limit: u64) -> Result<(usize, Option<Raw>), BadBlock> {
-        let Range { start: mut low, end: mut high } = self.alike(head_of(key));
+    /// Finds the first entry with a greater key, or with `key` and a sequence number of at most
+    /// `seq_limit`. Returns its index, and the entry itself if the search decoded it.
+    fn search(&self, key: &[u8], seq_limit: u64) -> Result<(usize, Option<RawEntry>), BadBlock> {
+        let Range { start: mut low, end: mut high } = self.hint_range(key_prefix(key));
         let mut found = None;
         while low < high {
             let middle = low + (high - low) / 2;
@@ -207,7 +205,7 @@ impl<C: Deref<Target = [u8]>> Block<C> {
         Ok((low, found))
     }
 
-    /// The first entry at or behind (`key`, `seq_limit`). `None`: every entry lies before it.
+    /// Returns the first entry at or after (`key`, `seq_limit`), if any.
     #[inline]
     pub(crate) fn lower_bound(&self, key: &[u8], seq_limit: u64) -> Result<Option<Hit>, BadBlock> {
         let raw = match self.search(key, seq_limit)? {
@@ -219,24 +217,23 @@ impl<C: Deref<Target = [u8]>> Block<C> {
         Ok(Some(Hit { exact, seq: raw.seq, value: raw.value }))
     }
 
-    /// The value of a hit in this block.
     pub(crate) fn value_of(&self, hit: &Hit) -> Option<&[u8]> {
         hit.value.clone().map(|range| &self.content[range])
     }
 
-    /// Whether places and hints are what the entries make them: a search relies on them, a walk never
-    /// looks at them.
-    pub(crate) fn is_sound(&self) -> bool {
+    /// Whether the offsets and hints match the entries. Searches rely on them, but iteration never
+    /// reads them, so a scrub must check them explicitly.
+    pub(crate) fn is_valid(&self) -> bool {
         let mut at = 0;
         let all = (0..self.count).all(|i| {
-            let (Ok(raw), Ok(listed)) = (self.raw(at), self.entry(i)) else { return false };
-            let hint = &self.content[self.hints + 2 * i..][..2];
-            let head = head_of(&self.content[raw.key.clone()]);
+            let (Ok(raw), Ok(listed)) = (self.entry_at(at), self.entry(i)) else { return false };
+            let hint = &self.content[self.hints_start + 2 * i..][..2];
+            let prefix = key_prefix(&self.content[raw.key.clone()]);
             at = raw.end;
             listed.key == raw.key
-                && head >= self.scale.base
-                && self.scale.hint(head).is_some_and(|wanted| wanted.to_le_bytes() == *hint)
+                && prefix >= self.scale.base
+                && self.scale.hint(prefix).is_some_and(|wanted| wanted.to_le_bytes() == *hint)
         });
-        all && at == self.hints
+        all && at == self.hints_start
     }
 }

@@ -1,4 +1,4 @@
-//! Blocks against a sorted map, and damaged ones.
+//! Tests blocks against a sorted map, and with corrupt contents.
 
 use super::*;
 use proptest::prelude::*;
@@ -10,7 +10,7 @@ type Oracle = BTreeMap<(Vec<u8>, Reverse<u64>), Option<Vec<u8>>>;
 fn oracle() -> impl Strategy<Value = Oracle> {
     let key = prop_oneof![
         prop::collection::vec(0u8..3, 0..6),
-        // Longer than a head, alike in it or far apart.
+        // Keys of eight bytes or more, with equal or very different prefixes.
         (any::<bool>(), prop::collection::vec(0u8..3, 0..4)).prop_map(|(same, rest)| {
             let head = if same { [1; 8] } else { [rest.len() as u8 * 80; 8] };
             [&head[..], &rest].concat()
@@ -33,12 +33,12 @@ fn build(entries: &Oracle) -> Block {
 
 proptest! {
     #[test]
-    fn search_and_walk_agree_with_a_sorted_map(
+    fn block_search_and_iteration_match_sorted_map(
         entries in oracle(),
         probes in prop::collection::vec((prop::collection::vec(0u8..3, 0..12), 0u64..7), 1..30),
     ) {
         let block = build(&entries);
-        prop_assert!(block.is_sound());
+        prop_assert!(block.is_valid());
         let mut cursor = BlockCursor::first(block.clone()).unwrap();
         for ((key, seq), value) in &entries {
             prop_assert!(cursor.valid());
@@ -69,22 +69,22 @@ proptest! {
 
     #[test]
     fn any_bytes_are_read_without_panic(content in prop::collection::vec(any::<u8>(), 0..200)) {
-        walk(content);
+        read_block(content);
     }
 
     #[test]
-    fn a_damaged_block_is_read_without_panic(
+    fn corrupt_block_is_read_without_panic(
         entries in oracle(), at: prop::sample::Index, byte: u8,
     ) {
         let mut content = build(&entries).content.to_vec();
         let at = at.index(content.len());
         content[at] = byte;
-        walk(content);
+        read_block(content);
     }
 }
 
 #[test]
-fn many_entries_and_a_long_block_are_found_alike() {
+fn block_search_handles_many_entries_and_wide_offsets() {
     let value = vec![7; 700];
     for count in [64u64, 65, 5000] {
         let mut builder = BlockBuilder::default();
@@ -94,7 +94,7 @@ fn many_entries_and_a_long_block_are_found_alike() {
         }
         let wide = count > 65;
         let block = Block::parse(Bytes::from(builder.finish())).unwrap();
-        assert_eq!((block.wide, block.is_sound()), (wide, true));
+        assert_eq!((block.wide_offsets, block.is_valid()), (wide, true));
         for i in 0..count * 2 {
             let hit = block.lower_bound(&key(i), u64::MAX).unwrap();
             let found = hit.map(|hit| (hit.exact, hit.seq, block.value_of(&hit).is_some()));
@@ -105,7 +105,7 @@ fn many_entries_and_a_long_block_are_found_alike() {
 }
 
 #[test]
-fn a_wrong_hint_or_place_is_not_sound() {
+fn block_validation_detects_wrong_hint_or_offset() {
     let mut builder = BlockBuilder::default();
     (0..9u64).for_each(|i| builder.add(&(i << 40).to_be_bytes(), 1, Some(b"v")));
     let content = builder.finish();
@@ -114,13 +114,13 @@ fn a_wrong_hint_or_place_is_not_sound() {
         let mut wrong = content.clone();
         wrong[at] ^= 1;
         let block = Block::parse(Bytes::from(wrong));
-        assert!(!block.is_ok_and(|block| block.is_sound()), "byte {at}");
+        assert!(!block.is_ok_and(|block| block.is_valid()), "byte {at}");
     }
 }
 
-fn walk(content: Vec<u8>) {
+fn read_block(content: Vec<u8>) {
     let Ok(block) = Block::parse(Bytes::from(content)) else { return };
-    let _ = block.is_sound();
+    let _ = block.is_valid();
     let _ = block.lower_bound(&[1, 1], 3);
     let _ = BlockCursor::seek(block.clone(), &[1, 1], 3);
     if let Ok(mut cursor) = BlockCursor::first(block) {

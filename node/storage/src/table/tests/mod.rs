@@ -1,6 +1,6 @@
-//! Whole tables: written, read, damaged.
+//! Tests that write, read and corrupt whole tables.
 
-mod glancing;
+mod uncached_lookup_tests;
 
 use super::*;
 use crate::disk::memory::{Fault, Op};
@@ -17,12 +17,12 @@ type Oracle = BTreeMap<(Vec<u8>, Reverse<u64>), Option<Vec<u8>>>;
 const ID: TableId = TableId(7);
 const PATH: &str = "/d/t";
 
-/// Options that make many blocks and index partitions of little data.
+/// Options that produce many blocks and index partitions from little data.
 fn small() -> TableOptions {
     TableOptions { block_bytes: 128, index_bytes: 64, ..Default::default() }
 }
 
-fn empty() -> MemoryDisk {
+fn empty_disk() -> MemoryDisk {
     let disk = MemoryDisk::new();
     disk.create_dir(Path::new("/d")).unwrap();
     disk.sync_dir(Path::new("/")).unwrap();
@@ -52,21 +52,21 @@ fn open(disk: &MemoryDisk, context: &TableContext) -> Result<Arc<Table>, TableEr
     Table::open(ID, path, disk.open_read(path).unwrap(), context).map(Arc::new)
 }
 
-/// Everything resident, nothing resident, and no cache either.
+/// Three configurations: everything resident, block cache only, and neither.
 fn contexts() -> [TableContext; 3] {
     [TableContext::new(1 << 20, 1 << 20), TableContext::new(1 << 20, 0), TableContext::new(0, 0)]
 }
 
-fn hashed(i: u64) -> Vec<u8> {
+fn hashed_key(i: u64) -> Vec<u8> {
     let mut key = i.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes().to_vec();
     key.extend_from_slice(b"\x01bkey-");
     key.extend_from_slice(i.to_string().as_bytes());
     key
 }
 
-fn plain(count: u64, value_bytes: usize) -> Oracle {
+fn simple_entries(count: u64, value_bytes: usize) -> Oracle {
     let value = |i: u64| Some(vec![i as u8; value_bytes]);
-    (0..count).map(|i| ((hashed(i), Reverse(i + 1)), value(i))).collect()
+    (0..count).map(|i| ((hashed_key(i), Reverse(i + 1)), value(i))).collect()
 }
 
 fn collect(mut cursor: impl Cursor) -> Result<Oracle, TableError> {
@@ -89,7 +89,7 @@ fn found(lookup: Lookup) -> Option<(u64, Option<Vec<u8>>)> {
     match lookup {
         Lookup::Found { seq, value } => Some((seq, value.map(|value| value.to_vec()))),
         Lookup::Absent(_) => None,
-        Lookup::NeedsDisk => panic!("a blocking lookup says that it needs the disk"),
+        Lookup::NeedsDisk => panic!("a blocking lookup returned NeedsDisk"),
     }
 }
 
@@ -137,16 +137,16 @@ fn in_range(entries: &Oracle, start: &Bound<Vec<u8>>, end: &Bound<Vec<u8>>) -> O
 
 proptest! {
     #[test]
-    fn a_table_reads_back_like_a_sorted_map(
+    fn table_reads_match_sorted_map(
         entries in oracle(),
         block_bytes in 32usize..400,
-        packed: bool,
+        compressed: bool,
         probes in prop::collection::vec((prop::collection::vec(0u8..4, 0..9), 0u64..13), 30),
         ranges in prop::collection::vec((any_bound(), any_bound()), 8),
         read_ahead in 1usize..3000,
     ) {
-        let disk = empty();
-        let compression = if packed { Compression::Lz4 } else { Compression::None };
+        let disk = empty_disk();
+        let compression = if compressed { Compression::Lz4 } else { Compression::None };
         let options = TableOptions { block_bytes, index_bytes: 48, compression, ..small() };
         let meta = write(&disk, &entries, options);
         prop_assert_eq!(meta.entries, entries.len() as u64);
@@ -175,12 +175,12 @@ proptest! {
 
 proptest! {
     #[test]
-    fn a_level_reads_like_one_table(
+    fn level_cursor_reads_like_one_table(
         entries in oracle(),
         cuts in prop::collection::btree_set(prop::collection::vec(0u8..4, 0..4), 0..5),
         ranges in prop::collection::vec((any_bound(), any_bound()), 8),
     ) {
-        let (disk, context) = (empty(), TableContext::new(1 << 20, 0));
+        let (disk, context) = (empty_disk(), TableContext::new(1 << 20, 0));
         let mut parts: BTreeMap<usize, Oracle> = BTreeMap::new();
         for (slot, value) in &entries {
             let part = cuts.iter().filter(|cut| **cut <= slot.0).count();
@@ -200,8 +200,8 @@ proptest! {
 }
 
 #[test]
-fn disorder_and_nothing_are_refused() {
-    let disk = empty();
+fn writer_rejects_unsorted_or_empty_input() {
+    let disk = empty_disk();
     let begin = || {
         let path = Path::new(PATH);
         TableWriter::new(ID, path, disk.create(path).unwrap(), small()).unwrap()
@@ -215,81 +215,83 @@ fn disorder_and_nothing_are_refused() {
     writer.add(b"b", 4, None).unwrap();
 }
 
-/// What a damaged table may do: refuse, or answer exactly as before. Returns whether it was noticed.
-fn right_or_refused(disk: &MemoryDisk, context: &TableContext, entries: &Oracle) -> bool {
+/// Asserts that every read either reports damage or returns the correct data. Returns whether
+/// damage was detected.
+fn detects_damage(disk: &MemoryDisk, context: &TableContext, entries: &Oracle) -> bool {
     let table = match open(disk, context) {
         Ok(table) => table,
         Err(TableError::Damaged(_)) => return true,
         Err(other) => panic!("{other}"),
     };
-    let mut noticed = !table.faults().is_empty();
-    let strangers = (1_000_000..1_000_010).map(hashed);
-    for key in entries.keys().map(|(key, _)| key.clone()).chain(strangers) {
+    let mut detected = !table.faults().is_empty();
+    let absent_keys = (1_000_000..1_000_010).map(hashed_key);
+    for key in entries.keys().map(|(key, _)| key.clone()).chain(absent_keys) {
         match table.get(&key, ReadMode::Blocking) {
             Ok(lookup) => assert_eq!(found(lookup), newest(entries, &key, u64::MAX)),
-            Err(TableError::Damaged(_)) => noticed = true,
+            Err(TableError::Damaged(_)) => detected = true,
             Err(other) => panic!("{other}"),
         }
     }
     match table.scan(Bound::Unbounded, Bound::Unbounded, 500).and_then(collect) {
         Ok(all) => assert!(all == *entries),
-        Err(TableError::Damaged(_)) => noticed = true,
+        Err(TableError::Damaged(_)) => detected = true,
         Err(other) => panic!("{other}"),
     }
-    noticed |= !table.faults().is_empty();
+    detected |= !table.faults().is_empty();
     match table.verify(&mut |_| true) {
-        Ok(report) => noticed |= !report.is_sound(),
+        Ok(report) => detected |= !report.is_sound(),
         Err(other) => panic!("{other}"),
     }
-    noticed
+    detected
 }
 
 #[test]
-fn every_damaged_byte_is_noticed_and_never_becomes_data() {
-    damage_each_byte(&plain(30, 9), small());
+fn corruption_of_any_byte_is_detected() {
+    damage_each_byte(&simple_entries(30, 9), small());
 }
 
 #[test]
-fn every_damaged_byte_of_packed_blocks_is_noticed_too() {
+fn corruption_of_compressed_blocks_is_detected() {
     let options =
         TableOptions { block_bytes: 400, compression: Compression::Lz4, ..TableOptions::default() };
-    let (disk, entries) = (empty(), plain(12, 90));
-    let packed = write(&disk, &entries, options).bytes;
-    let bare = write(&disk, &entries, TableOptions { compression: Compression::None, ..options });
-    assert!(packed < bare.bytes - 500, "{packed} of {}", bare.bytes);
+    let (disk, entries) = (empty_disk(), simple_entries(12, 90));
+    let compressed = write(&disk, &entries, options).bytes;
+    let uncompressed =
+        write(&disk, &entries, TableOptions { compression: Compression::None, ..options });
+    assert!(compressed < uncompressed.bytes - 500, "{compressed} of {}", uncompressed.bytes);
     damage_each_byte(&entries, options);
 }
 
 fn damage_each_byte(entries: &Oracle, options: TableOptions) {
-    let disk = empty();
+    let disk = empty_disk();
     write(&disk, entries, options);
     let path = Path::new(PATH);
-    let sound = disk.content(path).unwrap();
+    let intact = disk.content(path).unwrap();
     let [resident, paged, _] = contexts();
-    assert!(!right_or_refused(&disk, &resident, entries));
-    for at in 0..sound.len() {
+    assert!(!detects_damage(&disk, &resident, entries));
+    for at in 0..intact.len() {
         for change in [0x01, 0x80, 0xff] {
-            let mut bytes = sound.clone();
+            let mut bytes = intact.clone();
             bytes[at] ^= change;
             disk.plant(path, &bytes);
-            // A fresh cache, or the sound blocks of the round before would answer.
+            // Use a fresh cache, or intact blocks from the previous round would hide the damage.
             let context = if at % 2 == 0 {
                 TableContext::new(1 << 20, 1 << 20)
             } else {
                 TableContext::new(1 << 20, 0)
             };
-            assert!(right_or_refused(&disk, &context, entries), "byte {at} ^ {change}");
+            assert!(detects_damage(&disk, &context, entries), "byte {at} ^ {change}");
         }
     }
-    disk.plant(path, &sound);
-    assert!(!right_or_refused(&disk, &paged, entries));
-    println!("{} bytes, each damaged three ways, all noticed", sound.len());
+    disk.plant(path, &intact);
+    assert!(!detects_damage(&disk, &paged, entries));
+    println!("{} bytes, each damaged three ways, all noticed", intact.len());
 }
 
 #[test]
-fn rot_in_any_byte_of_an_open_table_is_found_before_the_next_start() {
-    let (disk, path) = (empty(), Path::new(PATH));
-    write(&disk, &plain(30, 9), small());
+fn scrub_finds_bit_rot_in_any_byte() {
+    let (disk, path) = (empty_disk(), Path::new(PATH));
+    write(&disk, &simple_entries(30, 9), small());
     let table = open(&disk, &contexts()[0]).unwrap();
     let length = disk.content(path).unwrap().len() as u64;
     for at in 0..length {
@@ -302,39 +304,39 @@ fn rot_in_any_byte_of_an_open_table_is_found_before_the_next_start() {
 }
 
 #[test]
-fn every_truncation_is_refused_at_open() {
-    let (disk, entries) = (empty(), plain(30, 9));
+fn open_rejects_every_truncation() {
+    let (disk, entries) = (empty_disk(), simple_entries(30, 9));
     write(&disk, &entries, small());
     let path = Path::new(PATH);
-    let sound = disk.content(path).unwrap();
-    for cut in 0..sound.len() {
-        disk.plant(path, &sound[..cut]);
+    let intact = disk.content(path).unwrap();
+    for cut in 0..intact.len() {
+        disk.plant(path, &intact[..cut]);
         let refused = open(&disk, &contexts()[0]);
         assert!(matches!(refused, Err(TableError::Damaged(_))), "cut at {cut}");
         // Zeros up to the old length, as a file system may leave them.
-        let mut zeros = sound[..cut].to_vec();
-        zeros.resize(sound.len(), 0);
+        let mut zeros = intact[..cut].to_vec();
+        zeros.resize(intact.len(), 0);
         disk.plant(path, &zeros);
         assert!(matches!(open(&disk, &contexts()[1]), Err(TableError::Damaged(_))), "cut at {cut}");
     }
-    let mut longer = sound.clone();
+    let mut longer = intact.clone();
     longer.push(0);
     disk.plant(path, &longer);
     assert!(matches!(open(&disk, &contexts()[0]), Err(TableError::Damaged(_))));
 }
 
 #[test]
-fn another_table_under_this_name_is_refused() {
-    let (disk, path) = (empty(), Path::new(PATH));
-    write(&disk, &plain(10, 5), small());
+fn open_rejects_wrong_table_id() {
+    let (disk, path) = (empty_disk(), Path::new(PATH));
+    write(&disk, &simple_entries(10, 5), small());
     let opened = Table::open(TableId(8), path, disk.open_read(path).unwrap(), &contexts()[0]);
     let Err(TableError::Damaged(damage)) = opened else { panic!("opened") };
     assert!(damage.detail.contains("does not match the file name"), "{damage}");
 }
 
 #[test]
-fn no_wrong_filter_bit_hides_a_key() {
-    let (disk, entries) = (empty(), plain(40, 3));
+fn filter_corruption_never_hides_a_key() {
+    let (disk, entries) = (empty_disk(), simple_entries(40, 3));
     write(&disk, &entries, small());
     let path = Path::new(PATH);
     let table = open(&disk, &contexts()[0]).unwrap();
@@ -362,69 +364,73 @@ fn no_wrong_filter_bit_hides_a_key() {
 }
 
 #[test]
-fn a_filter_that_cannot_be_read_costs_no_answer() {
-    let (disk, entries) = (empty(), plain(40, 3));
+fn filter_read_error_does_not_fail_lookup() {
+    let (disk, entries) = (empty_disk(), simple_entries(40, 3));
     write(&disk, &entries, small());
     let table = open(&disk, &contexts()[1]).unwrap();
     disk.fail(Fault::once(Some(Op::Read), "", 1, std::io::ErrorKind::Other));
-    let lookup = table.get(&hashed(3), ReadMode::Blocking).unwrap();
-    assert_eq!(found(lookup), newest(&entries, &hashed(3), u64::MAX));
+    let lookup = table.get(&hashed_key(3), ReadMode::Blocking).unwrap();
+    assert_eq!(found(lookup), newest(&entries, &hashed_key(3), u64::MAX));
     assert_eq!(table.faults().len(), 1);
 }
 
 #[test]
-fn missing_keys_cost_no_block_and_few_pass_the_filter() {
-    let (disk, entries) = (empty(), plain(20_000, 40));
+fn filter_avoids_block_reads_for_absent_keys() {
+    let (disk, entries) = (empty_disk(), simple_entries(20_000, 40));
     write(&disk, &entries, TableOptions::default());
     let context = TableContext::new(8 << 20, 8 << 20);
     let table = open(&disk, &context).unwrap();
     let before = context.counters.stats();
     let lookups = 100_000;
-    let mut quiet = 0;
+    let mut without_read = 0;
     for i in 0..lookups {
         let reads = disk.calls(Op::Read);
-        let lookup = table.get(&hashed(1 << 40 | i), ReadMode::Blocking).unwrap();
+        let lookup = table.get(&hashed_key(1 << 40 | i), ReadMode::Blocking).unwrap();
         assert!(matches!(lookup, Lookup::Absent(_)));
-        quiet += u64::from(disk.calls(Op::Read) == reads);
+        without_read += u64::from(disk.calls(Op::Read) == reads);
     }
     let stats = context.counters.stats();
     let passed = (stats.filter_false_positives - before.filter_false_positives) as f64;
     let rate = passed / lookups as f64;
-    println!("false positives {:.3} %, no read in {:.3} %", rate * 100.0, quiet as f64 / 1000.0);
+    println!(
+        "false positives {:.3} %, no read in {:.3} %",
+        rate * 100.0,
+        without_read as f64 / 1000.0
+    );
     assert!(rate <= 0.012, "{rate}");
-    assert!(quiet * 100 >= lookups * 99);
+    assert!(without_read * 100 >= lookups * 99);
 }
 
 #[test]
-fn cached_only_never_waits_and_learns_from_blocking_reads() {
-    let (disk, entries) = (empty(), plain(500, 40));
+fn cached_only_lookup_succeeds_after_blocking_read() {
+    let (disk, entries) = (empty_disk(), simple_entries(500, 40));
     write(&disk, &entries, TableOptions::default());
-    for (resident, first) in [(1 << 20, true), (0, false)] {
+    for (resident, is_resident) in [(1 << 20, true), (0, false)] {
         let context = TableContext::new(1 << 20, resident);
         let table = open(&disk, &context).unwrap();
-        let key = hashed(123);
-        let wanted = newest(&entries, &key, u64::MAX);
+        let key = hashed_key(123);
+        let expected = newest(&entries, &key, u64::MAX);
         assert_eq!(table.get(&key, ReadMode::CachedOnly), Ok(Lookup::NeedsDisk));
-        let stranger = table.get(&hashed(1 << 40), ReadMode::CachedOnly).unwrap();
-        let by_filter = stranger == Lookup::Absent(Absence::Filter);
-        assert_eq!(by_filter, first, "only a resident filter answers from memory");
-        assert_eq!(found(table.get(&key, ReadMode::Blocking).unwrap()), wanted);
+        let absent = table.get(&hashed_key(1 << 40), ReadMode::CachedOnly).unwrap();
+        let by_filter = absent == Lookup::Absent(Absence::Filter);
+        assert_eq!(by_filter, is_resident, "only a resident filter answers from memory");
+        assert_eq!(found(table.get(&key, ReadMode::Blocking).unwrap()), expected);
         let reads = context.counters.stats().blocks_read;
-        assert_eq!(found(table.get(&key, ReadMode::CachedOnly).unwrap()), wanted);
+        assert_eq!(found(table.get(&key, ReadMode::CachedOnly).unwrap()), expected);
         assert_eq!(context.counters.stats().blocks_read, reads, "the second read reads no block");
     }
-    // What the page cache holds needs no reader either.
+    // A block in the page cache needs no reader thread either.
     disk.set_warm_page_cache(true);
     let table = open(&disk, &contexts()[1]).unwrap();
-    assert!(matches!(table.get(&hashed(9), ReadMode::CachedOnly), Ok(Lookup::Found { .. })));
+    assert!(matches!(table.get(&hashed_key(9), ReadMode::CachedOnly), Ok(Lookup::Found { .. })));
 }
 
 #[test]
-fn a_bad_block_fails_only_the_keys_in_it() {
-    let (disk, entries) = (empty(), plain(400, 40));
+fn corrupt_block_fails_only_its_keys() {
+    let (disk, entries) = (empty_disk(), simple_entries(400, 40));
     write(&disk, &entries, TableOptions::default());
     let table = open(&disk, &contexts()[0]).unwrap();
-    let at = table.place_of(&hashed(5), ReadMode::Blocking).unwrap().unwrap();
+    let at = table.block_handle_for(&hashed_key(5), ReadMode::Blocking).unwrap().unwrap();
     assert!(disk.flip_bit(Path::new(PATH), at.offset + 20, 3));
     let table = open(&disk, &contexts()[0]).unwrap();
     let mut lost = Vec::new();
@@ -438,7 +444,7 @@ fn a_bad_block_fails_only_the_keys_in_it() {
             Err(other) => panic!("{other}"),
         }
     }
-    assert!(lost.contains(&hashed(5)) && lost.len() < 100);
+    assert!(lost.contains(&hashed_key(5)) && lost.len() < 100);
     let report = table.verify(&mut |_| true).unwrap();
     assert_eq!(report.damages.len(), 1);
     let [(first, last)] = report.lost.as_slice() else { panic!("{:?}", report.lost) };
@@ -446,23 +452,26 @@ fn a_bad_block_fails_only_the_keys_in_it() {
         lost.iter().all(|key| first.as_ref() <= key.as_slice() && key.as_slice() <= last.as_ref())
     );
     let kept = entries.keys().filter(|(key, _)| !lost.contains(key));
-    let named =
+    let reported =
         kept.filter(|(key, _)| first.as_ref() < key.as_slice() && key.as_slice() < last.as_ref());
-    assert_eq!(named.count(), 0, "the report names no more than the block");
+    assert_eq!(reported.count(), 0, "the lost range covers only the block");
 }
 
 #[test]
 fn large_values_get_blocks_of_their_own() {
-    let (disk, mut entries) = (empty(), plain(50, 10));
+    let (disk, mut entries) = (empty_disk(), simple_entries(50, 10));
     let large = vec![9; (16 << 20) + 5000];
-    entries.insert((hashed(7), Reverse(999)), Some(large.clone()));
-    entries.insert((hashed(8), Reverse(999)), Some(vec![]));
+    entries.insert((hashed_key(7), Reverse(999)), Some(large.clone()));
+    entries.insert((hashed_key(8), Reverse(999)), Some(vec![]));
     let meta = write(&disk, &entries, TableOptions::default());
     let context = TableContext::new(1 << 20, 1 << 20);
     let table = open(&disk, &context).unwrap();
-    assert_eq!(found(table.get(&hashed(7), ReadMode::Blocking).unwrap()), Some((999, Some(large))));
     assert_eq!(
-        found(table.get(&hashed(8), ReadMode::Blocking).unwrap()),
+        found(table.get(&hashed_key(7), ReadMode::Blocking).unwrap()),
+        Some((999, Some(large)))
+    );
+    assert_eq!(
+        found(table.get(&hashed_key(8), ReadMode::Blocking).unwrap()),
         Some((999, Some(vec![])))
     );
     assert!(context.cache.stats().bytes <= 1 << 20, "not kept in a cache that is smaller");
@@ -470,18 +479,18 @@ fn large_values_get_blocks_of_their_own() {
     assert!(
         collect(table.scan(Bound::Unbounded, Bound::Unbounded, 4096).unwrap()).unwrap() == entries
     );
-    // Checking 16 MiB is not for a worker, even if the page cache has them.
+    // Verifying 16 MiB would block a worker for too long, even from the page cache.
     disk.set_warm_page_cache(true);
-    assert_eq!(table.get(&hashed(7), ReadMode::CachedOnly), Ok(Lookup::NeedsDisk));
+    assert_eq!(table.get(&hashed_key(7), ReadMode::CachedOnly), Ok(Lookup::NeedsDisk));
 }
 
-struct Counting {
+struct TrackingReader {
     inner: Arc<dyn RandomRead>,
     widest: std::sync::atomic::AtomicUsize,
     furthest: std::sync::atomic::AtomicU64,
 }
 
-impl RandomRead for Counting {
+impl RandomRead for TrackingReader {
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> std::io::Result<()> {
         self.widest.fetch_max(buf.len(), std::sync::atomic::Ordering::Relaxed);
         self.furthest.fetch_max(offset + buf.len() as u64, std::sync::atomic::Ordering::Relaxed);
@@ -500,47 +509,53 @@ impl RandomRead for Counting {
 #[test]
 fn scans_are_bounded_and_leave_the_cache_alone() {
     use std::sync::atomic::Ordering::Relaxed;
-    let (disk, entries) = (empty(), plain(20_000, 40));
+    let (disk, entries) = (empty_disk(), simple_entries(20_000, 40));
     write(&disk, &entries, TableOptions::default());
     let path = Path::new(PATH);
     let inner = disk.open_read(path).unwrap();
-    let file =
-        Arc::new(Counting { inner, widest: Default::default(), furthest: Default::default() });
+    let file = Arc::new(TrackingReader {
+        inner,
+        widest: Default::default(),
+        furthest: Default::default(),
+    });
     let context = TableContext::new(8 << 20, 8 << 20);
     let table = Arc::new(Table::open(ID, path, file.clone(), &context).unwrap());
     let (widest, furthest) = (&file.widest, &file.furthest);
     widest.store(0, Relaxed);
     furthest.store(0, Relaxed);
-    let held = context.cache.stats();
-    let end = hashed(77);
+    let stats_before = context.cache.stats();
+    let end = hashed_key(77);
     let cursor = table.scan(Bound::Unbounded, Bound::Included(&end), 64 << 10).unwrap();
     let range = in_range(&entries, &Bound::Unbounded, &Bound::Included(end.clone()));
     assert!(collect(cursor).unwrap() == range);
     assert!(widest.load(Relaxed) <= 64 << 10, "{}", widest.load(Relaxed));
-    let stop = table.place_of(&end, ReadMode::Blocking).unwrap().unwrap().end().unwrap();
-    assert!(furthest.load(Relaxed) <= stop, "reads nothing behind its range");
-    assert_eq!(context.cache.stats(), held);
+    let stop = table.block_handle_for(&end, ReadMode::Blocking).unwrap().unwrap().end().unwrap();
+    assert!(furthest.load(Relaxed) <= stop, "reads nothing past its range");
+    assert_eq!(context.cache.stats(), stats_before);
 }
 
 #[test]
-fn a_crash_before_finish_leaves_nothing_that_opens() {
-    let (disk, path) = (empty(), Path::new(PATH));
+fn unfinished_table_does_not_open() {
+    let (disk, path) = (empty_disk(), Path::new(PATH));
     let mut writer = TableWriter::new(ID, path, disk.create(path).unwrap(), small()).unwrap();
-    for ((key, Reverse(seq)), value) in &plain(40, 300) {
+    for ((key, Reverse(seq)), value) in &simple_entries(40, 300) {
         writer.add(key, *seq, value.as_deref()).unwrap();
     }
     drop(writer);
     assert!(matches!(open(&disk, &contexts()[0]), Err(TableError::Damaged(_))));
-    write(&disk, &plain(40, 300), small());
+    write(&disk, &simple_entries(40, 300), small());
     disk.sync_dir(Path::new("/d")).unwrap();
     let after = disk.image(crate::disk::memory::Crash::DropAll, 1);
-    assert!(!right_or_refused(&after, &contexts()[0], &plain(40, 300)), "finish has synced it");
+    assert!(
+        !detects_damage(&after, &contexts()[0], &simple_entries(40, 300)),
+        "finish has synced it"
+    );
 }
 
 #[test]
-fn a_scrub_can_be_stopped() {
-    let disk = empty();
-    write(&disk, &plain(400, 40), small());
+fn scrub_can_be_stopped() {
+    let disk = empty_disk();
+    write(&disk, &simple_entries(400, 40), small());
     let table = open(&disk, &contexts()[0]).unwrap();
     let mut left = 5;
     let stopped = table.verify(&mut |_| {
@@ -551,8 +566,8 @@ fn a_scrub_can_be_stopped() {
 }
 
 #[test]
-fn a_failing_disk_is_an_error_not_an_answer() {
-    let (disk, entries) = (empty(), plain(100, 40));
+fn disk_failure_yields_error_not_wrong_result() {
+    let (disk, entries) = (empty_disk(), simple_entries(100, 40));
     write(&disk, &entries, small());
     for call in 1..40 {
         disk.heal();

@@ -1,4 +1,5 @@
-//! redis-rs against the nodes of `kvasir dev`: see tests/redis/clients.py. Arguments: their ports.
+//! Tests redis-rs against the nodes of `kvasir dev`, whose ports are the arguments. See
+//! tests/redis/clients.py.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -39,7 +40,7 @@ fn try_all(client: &mut Connection, name: &str) -> RedisResult<()> {
     let answers: (String, i64, i64, String) = transaction.get(&together).query(client)?;
     assert_eq!(answers, ("OK".into(), 2, 1, "ab".into()));
 
-    let refusal = client.lpush::<_, _, i64>("list", "a").expect_err("LPUSH is not there");
+    let refusal = client.lpush::<_, _, i64>("list", "a").expect_err("LPUSH is unsupported");
     let text = refusal.to_string();
     assert!(text.contains("LPUSH") && text.contains("not supported"), "{text}");
     assert_eq!(client.ping::<String>()?, "PONG");

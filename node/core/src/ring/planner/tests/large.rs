@@ -1,54 +1,56 @@
-//! A thousand nodes: time, shares and movement.
+//! Planning time, shares and number of moves in clusters of up to a thousand nodes.
 
 use super::*;
 
-/// Whether to plan for a thousand nodes: as `tests/run soak --models` does, in a release build.
-fn thousand() -> bool {
+/// Whether to plan for a thousand nodes, as `tests/run soak --models` does in a release build.
+fn is_full_scale() -> bool {
     std::env::var_os("KVASIR_THOUSAND_NODES").is_some()
 }
 
-/// Prints how long a plan took; shares to the slot, movement no more than what has to come in.
-fn timed(cluster: &Cluster, goal: &Goal, what: &str) -> Cluster {
+/// Plans `goal` and prints the time taken. Checks that shares are even to within one replica, and
+/// that the moves are within 5% of the lower bound.
+fn plan_and_check(cluster: &Cluster, goal: &Goal, label: &str) -> Cluster {
     let started = std::time::Instant::now();
     let planned = plan(cluster, goal).unwrap();
-    let took = started.elapsed();
-    let after = held(&planned.target);
+    let elapsed = started.elapsed();
+    let after = slot_counts(&planned.target);
     let total = cluster.table.len() as u64 * 3;
     let (low, high) = (total / after.len() as u64, total.div_ceil(after.len() as u64));
-    assert!(after.values().all(|held| (low..=high).contains(held)), "{what}: uneven");
-    let (moved, least) = (planned.moves.len() as u64, planned.least);
-    let after = carried_out(cluster, &planned);
-    let shape = measure(&after, "dc1").unwrap();
+    assert!(after.values().all(|count| (low..=high).contains(count)), "{label}: uneven");
+    let (moved, min_moves) = (planned.moves.len() as u64, planned.min_moves);
+    let after = apply_plan(cluster, &planned);
+    let metrics = measure(&after, "dc1").unwrap();
     println!(
-        "{what}: {took:?}, {moved} replicas moved, at least {least} had to; partners {:.1} in the \
+        "{label}: {elapsed:?}, {moved} replicas moved, at least {min_moves} had to; partners {:.1} in the \
          mean, {} at most; {:.2} % of pairs cost a quorum",
-        shape.partners_mean,
-        shape.partners_most,
-        100.0 * shape.pairs.chance()
+        metrics.partners_mean,
+        metrics.partners_most,
+        100.0 * metrics.pairs.chance()
     );
-    assert!(moved * 100 <= least * 105, "{what}: {moved} moved, {least} had to");
-    if thousand() {
-        assert!(took.as_secs() < 5, "{what}: {took:?}");
+    assert!(moved * 100 <= min_moves * 105, "{label}: {moved} moved, {min_moves} had to");
+    if is_full_scale() {
+        assert!(elapsed.as_secs() < 5, "{label}: {elapsed:?}");
     }
     after
 }
 
 #[test]
-fn large_clusters_are_planned_quickly_and_move_little() {
-    let (nodes, k) = if thousand() { (999, 14) } else { (90, 11) };
-    let name = |what: &str| format!("{nodes} nodes, {} partitions, {what}", 1 << k);
+fn large_cluster_plans_are_fast_and_move_little() {
+    let (nodes, k) = if is_full_scale() { (999, 14) } else { (90, 11) };
+    let name = |label: &str| format!("{nodes} nodes, {} partitions, {label}", 1 << k);
     let joining = |numbers: std::ops::Range<usize>| {
-        Goal::Join(numbers.map(|number| (id(number), plain(number))).collect())
+        Goal::Join(numbers.map(|number| (id(number), plain_member(number))).collect())
     };
-    let cluster = even(nodes, k);
-    // One node more in a zone of 30 changes the shares of its zone by two slots, in one of 333 by none.
-    if thousand() {
-        timed(&cluster, &joining(nodes..nodes + 1), &name("one joins"));
+    let cluster = uniform_cluster(nodes, k);
+    // A single join makes one of the three zones larger. Only at full scale is the difference small
+    // enough for all shares to stay within one replica, as `plan_and_check` requires.
+    if is_full_scale() {
+        plan_and_check(&cluster, &joining(nodes..nodes + 1), &name("one joins"));
     }
-    let grown = timed(&cluster, &joining(nodes..nodes + 3), &name("three join"));
-    let back = Goal::Leave((0..3).map(id).collect());
-    timed(&grown, &back, &name("three others leave"));
-    let doubled = timed(&cluster, &joining(nodes..nodes * 2), &name("as many join"));
+    let grown = plan_and_check(&cluster, &joining(nodes..nodes + 3), &name("three join"));
+    let shrink = Goal::Leave((0..3).map(id).collect());
+    plan_and_check(&grown, &shrink, &name("three others leave"));
+    let doubled = plan_and_check(&cluster, &joining(nodes..nodes * 2), &name("as many join"));
     let half = Goal::Leave((0..nodes).map(id).collect());
-    timed(&doubled, &half, &name("those of before leave"));
+    plan_and_check(&doubled, &half, &name("the original nodes leave"));
 }

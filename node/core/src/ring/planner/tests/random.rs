@@ -1,10 +1,10 @@
-//! Random clusters through random changes.
+//! Applies random changes to random clusters.
 
-use super::optimum::{Rules, least};
+use super::optimum::{PlacementRules, optimal_moves};
 use super::*;
 use proptest::prelude::*;
 
-/// A change of the cluster; numbers pick nodes that are or are not there.
+/// A change to the cluster. Numbers select existing nodes or the machines of new ones.
 #[derive(Clone, Debug)]
 enum Change {
     Join(Vec<(usize, u32)>),
@@ -16,14 +16,14 @@ enum Change {
     Rebalance,
 }
 
-/// What a case is drawn from.
+/// A generated test case.
 #[derive(Clone, Debug)]
 struct Case {
-    /// Machine and weight of each first node.
+    /// Machine and weight of each initial node.
     first: Vec<(usize, u32)>,
     /// Racks per data center, zones per data center, data centers.
-    places: (usize, usize, usize),
-    copies: u32,
+    domain_counts: (usize, usize, usize),
+    replicas: u32,
     bits: u8,
     changes: Vec<Change>,
     limits: (u32, u32, u32),
@@ -32,17 +32,17 @@ struct Case {
 const MACHINES: usize = 12;
 
 impl Case {
-    /// The data center of a machine goes by its number, so do its rack and zone.
+    /// Builds a member whose data center, rack and zone follow from the machine number.
     fn member(&self, machine: usize, weight: u32) -> Member {
-        let (racks, zones, centers) = self.places;
-        let rack = machine / centers % racks;
-        let datacenter = format!("dc{}", machine % centers + 1);
+        let (racks, zones, datacenters) = self.domain_counts;
+        let rack = machine / datacenters % racks;
+        let datacenter = format!("dc{}", machine % datacenters + 1);
         Member { datacenter, ..member(machine, rack, rack % zones, weight) }
     }
 
     fn goal(&self, cluster: &mut Cluster, change: &Change, next: &mut usize) -> Goal {
-        let present: Vec<NodeId> = cluster.members.keys().copied().collect();
-        let pick = |number: &usize| present[number % present.len()];
+        let current: Vec<NodeId> = cluster.members.keys().copied().collect();
+        let pick = |number: &usize| current[number % current.len()];
         match change {
             Change::Join(nodes) => {
                 let nodes = nodes.iter().map(|&(machine, weight)| {
@@ -56,19 +56,20 @@ impl Case {
             Change::Weigh(node, weight) => Goal::Weigh([(pick(node), *weight)].into()),
             Change::Replace(node, shift) => {
                 let dead = pick(node);
-                let there = &cluster.members[&dead];
-                let machine = there.machine[1..].parse::<usize>().unwrap();
-                let machine = (machine + shift * self.places.2) % (MACHINES * self.places.2);
+                let dead_member = &cluster.members[&dead];
+                let machine = dead_member.machine[1..].parse::<usize>().unwrap();
+                let machine =
+                    (machine + shift * self.domain_counts.2) % (MACHINES * self.domain_counts.2);
                 *next += 1;
-                let member = self.member(machine, there.weight.max(1));
+                let member = self.member(machine, dead_member.weight.max(1));
                 Goal::Replace { dead, by: id(*next - 1), member }
             }
             Change::Relocate(node, other) => {
                 let (node, other) = (pick(node), pick(other));
-                let place = cluster.members[&other].clone();
+                let location = cluster.members[&other].clone();
                 let moved = cluster.members.get_mut(&node).unwrap();
-                if moved.datacenter == place.datacenter {
-                    *moved = Member { weight: moved.weight, ..place };
+                if moved.datacenter == location.datacenter {
+                    *moved = Member { weight: moved.weight, ..location };
                 }
                 Goal::Rebalance
             }
@@ -81,8 +82,8 @@ prop_compose! {
     fn cases()(
         racks in 1usize..6,
         zones in 1usize..4,
-        centers in 1usize..3,
-        copies in 1u32..5,
+        datacenters in 1usize..3,
+        replicas in 1u32..5,
         bits in 2u8..5,
         first in prop::collection::vec((0usize..MACHINES, 1u32..4), 1..12),
         changes in prop::collection::vec(prop_oneof![
@@ -96,45 +97,45 @@ prop_compose! {
         ], 1..7),
         limits in (1u32..4, 1u32..4, 1u32..20),
     ) -> Case {
-        Case { first, places: (racks, zones, centers), copies, bits, changes, limits }
+        Case { first, domain_counts: (racks, zones, datacenters), replicas, bits, changes, limits }
     }
 }
 
 fn machines<'a>(members: &'a BTreeMap<NodeId, Member>, datacenter: &str) -> BTreeSet<&'a str> {
-    let weighing = members.values().filter(|m| m.datacenter == datacenter && m.weight > 0);
-    weighing.map(|member| &*member.machine).collect()
+    let weighted = members.values().filter(|m| m.datacenter == datacenter && m.weight > 0);
+    weighted.map(|member| &*member.machine).collect()
 }
 
-/// How many owners of a row stand in one place, at most, in places that hold more than they did.
-fn crowded<'a>(
+/// Returns the most owners of `row` in any failure domain that has gained owners since `before`.
+fn max_grown_domain<'a>(
     members: &'a BTreeMap<NodeId, Member>,
     row: &[NodeId],
     before: &[NodeId],
-    place: impl Fn(&'a Member) -> (&'a str, &'a str),
+    domain: impl Fn(&'a Member) -> (&'a str, &'a str),
 ) -> usize {
     let count = |row: &[NodeId]| {
         let mut counts: BTreeMap<_, usize> = BTreeMap::new();
         for owner in row {
-            *counts.entry(place(&members[owner])).or_default() += 1;
+            *counts.entry(domain(&members[owner])).or_default() += 1;
         }
         counts
     };
     let before = count(before);
-    let rises =
+    let grown =
         count(row).into_iter().filter(|(at, count)| before.get(at).is_none_or(|b| count > b));
-    rises.map(|(_, count)| count).max().unwrap_or(0)
+    grown.map(|(_, count)| count).max().unwrap_or(0)
 }
 
-/// The caps that a plan promises for a data center.
+/// Returns the zone and rack caps that the plan promises for a data center.
 fn caps(plan: &Plan, datacenter: &str) -> (usize, usize) {
     let (mut zone, mut rack) = (1, 1);
     for warning in &plan.warnings {
         match warning {
-            PlanWarning::SharedZone { datacenter: dc, copies } if dc == datacenter => {
-                zone = *copies as usize;
+            PlanWarning::SharedZone { datacenter: dc, replicas } if dc == datacenter => {
+                zone = *replicas as usize;
             }
-            PlanWarning::SharedRack { datacenter: dc, copies } if dc == datacenter => {
-                rack = *copies as usize;
+            PlanWarning::SharedRack { datacenter: dc, replicas } if dc == datacenter => {
+                rack = *replicas as usize;
             }
             _ => {}
         }
@@ -142,123 +143,137 @@ fn caps(plan: &Plan, datacenter: &str) -> (usize, usize) {
     (zone, rack)
 }
 
-/// Every rule of a row on its way from `before`; `now` names who counts for each slot.
-fn keeps_rules(
+/// Checks the placement rules for a partition whose owners changed from `before` to `row`.
+fn check_rules(
     members: &BTreeMap<NodeId, Member>,
-    now: &[NodeId],
+    row: &[NodeId],
     before: &[NodeId],
     (zone_cap, rack_cap): (usize, usize),
 ) -> Result<(), TestCaseError> {
-    let machine = crowded(members, now, before, |member| (&member.machine, ""));
-    prop_assert!(machine <= 1, "{} copies on a machine: {:?} -> {:?}", machine, before, now);
-    let rack = crowded(members, now, before, |member| (&member.zone, &member.rack));
-    prop_assert!(rack <= rack_cap, "{} copies in a rack: {:?} -> {:?}", rack, before, now);
-    let zone = crowded(members, now, before, |member| (&member.zone, ""));
-    prop_assert!(zone <= zone_cap, "{} copies in a zone: {:?} -> {:?}", zone, before, now);
+    let machine = max_grown_domain(members, row, before, |member| (&member.machine, ""));
+    prop_assert!(machine <= 1, "{} copies on a machine: {:?} -> {:?}", machine, before, row);
+    let rack = max_grown_domain(members, row, before, |member| (&member.zone, &member.rack));
+    prop_assert!(rack <= rack_cap, "{} copies in a rack: {:?} -> {:?}", rack, before, row);
+    let zone = max_grown_domain(members, row, before, |member| (&member.zone, ""));
+    prop_assert!(zone <= zone_cap, "{} copies in a zone: {:?} -> {:?}", zone, before, row);
     Ok(())
 }
 
-/// The finished plan by itself: rules, shares, warnings that are true, and least movement.
-fn judge_plan(cluster: &Cluster, goal: &Goal, plan: &Plan) -> Result<(), TestCaseError> {
-    let held = held(&plan.target);
-    let mut forced = 0;
-    for (datacenter, &copies) in &cluster.replication {
+/// Checks the target table: rules, shares, correct warnings and the minimum number of moves.
+fn check_plan(cluster: &Cluster, goal: &Goal, plan: &Plan) -> Result<(), TestCaseError> {
+    let counts = slot_counts(&plan.target);
+    let mut optimal_total = 0;
+    for (datacenter, &replicas) in &cluster.replication {
         let caps = caps(plan, datacenter);
         for row in &plan.target {
-            prop_assert_eq!(row[datacenter].len(), copies as usize);
-            keeps_rules(&plan.members, &row[datacenter], &[], caps)?;
+            prop_assert_eq!(row[datacenter].len(), replicas as usize);
+            check_rules(&plan.members, &row[datacenter], &[], caps)?;
         }
-        let here = plan.members.iter().filter(|(_, m)| m.datacenter == *datacenter);
-        let owning: BTreeMap<_, _> = here.filter(|(_, member)| member.weight > 0).collect();
+        let local_members = plan.members.iter().filter(|(_, m)| m.datacenter == *datacenter);
+        let owning: BTreeMap<_, _> =
+            local_members.filter(|(_, member)| member.weight > 0).collect();
         let zones = owning.values().map(|member| &member.zone).collect::<BTreeSet<_>>().len();
         prop_assert!(
-            caps.0 == 1 || zones < copies as usize,
+            caps.0 == 1 || zones < replicas as usize,
             "zones shared, though there are enough"
         );
-        let slots = cluster.table.len() as u64 * u64::from(copies);
+        let slots = cluster.table.len() as u64 * u64::from(replicas);
         let weight: u64 = owning.values().map(|member| u64::from(member.weight)).sum();
         let full = plan
             .warnings
             .iter()
             .any(|w| matches!(w, PlanWarning::Full { datacenter: dc, .. } if dc == datacenter));
         let mut bounds = BTreeMap::new();
-        let aim = goal.aim(cluster).unwrap();
+        let membership = goal.target_membership(cluster).unwrap();
         let partitions = cluster.table.len();
-        let places = Places::new(&aim.members, &aim.leaving, datacenter, copies, partitions);
-        let Ok(places) = places else { panic!("planned, so there are places") };
-        for (place, share) in places.nodes.iter().zip(places.shares().0) {
+        let domains = FailureDomains::new(
+            &membership.members,
+            &membership.leaving,
+            datacenter,
+            replicas,
+            partitions,
+        );
+        let Ok(domains) = domains else { panic!("a plan exists, so there are enough machines") };
+        for (node, share) in domains.nodes.iter().zip(domains.shares().0) {
             let (low, high) = flow::bounds(share);
-            bounds.insert(place.id, (low as u64, high as u64));
+            bounds.insert(node.id, (low as u64, high as u64));
         }
         for (id, member) in &owning {
-            let has = held.get(id).copied().unwrap_or(0);
+            let count = counts.get(id).copied().unwrap_or(0);
             let share = slots * u64::from(member.weight);
-            let even = share / weight <= has && has <= share.div_ceil(weight);
-            prop_assert!(even || full, "{} of {}/{}", has, share, weight);
+            let even = share / weight <= count && count <= share.div_ceil(weight);
+            prop_assert!(even || full, "{} of {}/{}", count, share, weight);
             let (low, high) = bounds[id];
-            prop_assert!(low <= has && has <= high, "{} outside {} to {}", has, low, high);
+            prop_assert!(low <= count && count <= high, "{} outside {} to {}", count, low, high);
         }
-        let (zone_cap, rack_cap) = (places.zone_cap, places.rack_cap);
-        let rules = Rules { copies, zone_cap, rack_cap, bounds };
-        let heirs =
-            |row: &BTreeMap<String, Vec<Seat>>| row[datacenter].iter().map(Seat::heir).collect();
-        let present: Vec<Vec<NodeId>> = cluster.table.iter().map(heirs).collect();
+        let (zone_cap, rack_cap) = (domains.zone_cap, domains.rack_cap);
+        let rules = PlacementRules { replicas, zone_cap, rack_cap, bounds };
+        let final_owners = |row: &BTreeMap<String, Vec<SlotAssignment>>| {
+            row[datacenter].iter().map(SlotAssignment::final_owner).collect()
+        };
+        let current: Vec<Vec<NodeId>> = cluster.table.iter().map(final_owners).collect();
         let moved = plan.moves.iter().filter(|planned| planned.datacenter == *datacenter).count();
-        let optimum = least(&plan.members, &present, &rules);
-        forced += optimum.unwrap_or(0) as u64;
+        let optimum = optimal_moves(&plan.members, &current, &rules);
+        optimal_total += optimum.unwrap_or(0) as u64;
         let within = optimum.is_some_and(|optimum| moved as i64 * 100 <= optimum * 105);
         prop_assert!(within, "moved {}, optimum {:?}", moved, optimum);
     }
-    prop_assert!(plan.least <= forced, "{} is no lower bound of {}", plan.least, forced);
+    prop_assert!(
+        plan.min_moves <= optimal_total,
+        "{} is no lower bound of {}",
+        plan.min_moves,
+        optimal_total
+    );
     Ok(())
 }
 
-/// Carries the plan out in batches and judges every table on the way.
-fn carry_out(
+/// Executes the plan in batches, and checks every intermediate table.
+fn execute_plan(
     cluster: &Cluster,
     plan: &Plan,
     (incoming, outgoing, total): (u32, u32, u32),
 ) -> Result<Cluster, TestCaseError> {
     let limits = Limits { incoming, outgoing, total };
     let before = owners(cluster);
-    let mut now = cluster.clone();
-    now.members.extend(plan.members.clone());
+    let mut current = cluster.clone();
+    current.members.extend(plan.members.clone());
     let mut done = 0;
     for round in 0.. {
-        let batch = next_batch(&now, &plan.moves, &limits);
+        let batch = next_batch(&current, &plan.moves, &limits);
         for started in &batch {
-            let row = now.table[started.partition as usize].get_mut(&started.datacenter).unwrap();
+            let row =
+                current.table[started.partition as usize].get_mut(&started.datacenter).unwrap();
             prop_assert_eq!(row[started.slot].owner, started.from);
             row[started.slot].moving_to = Some(started.to);
         }
         let mut load: BTreeMap<(bool, NodeId), u32> = BTreeMap::new();
-        for (row, before) in now.table.iter().zip(&before) {
+        for (row, before) in current.table.iter().zip(&before) {
             let moving =
-                row.values().flatten().filter_map(|seat| Some((seat.owner, seat.moving_to?)));
+                row.values().flatten().filter_map(|slot| Some((slot.owner, slot.moving_to?)));
             let moving: Vec<_> = moving.collect();
             prop_assert!(moving.len() <= 1, "two slots of a partition move");
             for (from, to) in moving {
                 *load.entry((true, to)).or_default() += 1;
                 *load.entry((false, from)).or_default() += 1;
             }
-            for (datacenter, seats) in row {
-                let given: Vec<_> = seats.iter().map(|seat| seat.owner).collect();
-                let gotten: Vec<_> = seats.iter().map(Seat::heir).collect();
+            for (datacenter, slots) in row {
+                let sources: Vec<_> = slots.iter().map(|slot| slot.owner).collect();
+                let targets: Vec<_> = slots.iter().map(SlotAssignment::final_owner).collect();
                 let caps = caps(plan, datacenter);
-                keeps_rules(&now.members, &given, &before[datacenter], caps)?;
-                keeps_rules(&now.members, &gotten, &before[datacenter], caps)?;
+                check_rules(&current.members, &sources, &before[datacenter], caps)?;
+                check_rules(&current.members, &targets, &before[datacenter], caps)?;
             }
         }
-        for ((into, _), count) in load {
-            let most = if into { incoming } else { outgoing };
-            prop_assert!(count <= most);
+        for ((is_incoming, _), count) in load {
+            let limit = if is_incoming { incoming } else { outgoing };
+            prop_assert!(count <= limit);
         }
-        // Every second of what runs is over, at least one; which ones goes by the round.
+        // Finish about half of the running moves, at least one, alternating between iterations.
         let mut ended = 0;
-        for (index, row) in now.table.iter_mut().enumerate() {
-            for seat in row.values_mut().flatten().filter(|seat| seat.moving_to.is_some()) {
+        for (index, row) in current.table.iter_mut().enumerate() {
+            for slot in row.values_mut().flatten().filter(|slot| slot.moving_to.is_some()) {
                 if (index + round) % 2 == 0 || ended == 0 {
-                    *seat = Seat { owner: seat.heir(), moving_to: None };
+                    *slot = SlotAssignment { owner: slot.final_owner(), moving_to: None };
                     ended += 1;
                 }
             }
@@ -269,8 +284,8 @@ fn carry_out(
         }
     }
     prop_assert_eq!(done, plan.moves.len(), "the moves came to a standstill");
-    prop_assert_eq!(&owners(&now), &plan.target);
-    Ok(carried_out(cluster, plan))
+    prop_assert_eq!(&owners(&current), &plan.target);
+    Ok(apply_plan(cluster, plan))
 }
 
 fn run(case: &Case) -> Result<(), TestCaseError> {
@@ -280,26 +295,31 @@ fn run(case: &Case) -> Result<(), TestCaseError> {
         .enumerate()
         .map(|(number, &(machine, weight))| (id(number), case.member(machine, weight)))
         .collect();
-    let centers: BTreeSet<_> = members.values().map(|m| m.datacenter.clone()).collect();
-    let enough = |dc: &&String| machines(&members, dc).len() >= case.copies as usize;
+    let datacenters: BTreeSet<_> = members.values().map(|m| m.datacenter.clone()).collect();
+    let enough = |dc: &&String| machines(&members, dc).len() >= case.replicas as usize;
     let replication: Vec<_> =
-        centers.iter().filter(enough).map(|dc| (&**dc, case.copies)).collect();
+        datacenters.iter().filter(enough).map(|dc| (&**dc, case.replicas)).collect();
     if replication.is_empty() {
         return Ok(());
     }
-    let mut cluster = formed(members.clone(), &replication, case.bits);
+    let mut cluster = initial_cluster(members.clone(), &replication, case.bits);
     let mut next = case.first.len();
     for change in &case.changes {
         let goal = case.goal(&mut cluster, change, &mut next);
         match plan(&cluster, &goal) {
             Ok(plan) => {
-                judge_plan(&cluster, &goal, &plan)?;
-                cluster = carry_out(&cluster, &plan, case.limits)?;
+                check_plan(&cluster, &goal, &plan)?;
+                cluster = execute_plan(&cluster, &plan, case.limits)?;
             }
-            Err(PlanRefused::TooFewMachines { datacenter, machines: left, before, copies }) => {
-                prop_assert!(left < copies as usize);
+            Err(PlanRefused::TooFewMachines {
+                datacenter,
+                machines: remaining,
+                before,
+                replicas,
+            }) => {
+                prop_assert!(remaining < replicas as usize);
                 prop_assert_eq!(machines(&cluster.members, &datacenter).len(), before);
-                prop_assert!(!matches!(goal, Goal::Join(_)) || before < copies as usize);
+                prop_assert!(!matches!(goal, Goal::Join(_)) || before < replicas as usize);
             }
             Err(PlanRefused::NoReplication { datacenter, .. }) => {
                 prop_assert!(!cluster.replication.contains_key(&datacenter));
@@ -314,7 +334,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
     #[test]
-    fn every_table_on_the_way_keeps_every_rule(case in cases()) {
+    fn intermediate_tables_meet_every_rule(case in cases()) {
         run(&case)?;
     }
 }

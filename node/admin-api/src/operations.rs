@@ -1,0 +1,404 @@
+//! Topology operations: requests, plans and status.
+//!
+//! Operations are idempotent by ID. Posting the same request again returns its state, and posting a
+//! different one under the same ID fails with 409 `operation_conflict`. With `?dryRun=true`,
+//! nothing changes and the response is the [`OperationPlan`].
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use crate::problem::{Problem, code};
+use crate::{MachineRisk, SharedMachine};
+use kvasir_core::gossip::{Labels, MemberView};
+use kvasir_core::id::NodeId;
+use kvasir_core::ring::IllegalChange;
+use kvasir_core::ring::document::record::{Operation, OperationRecord};
+use kvasir_core::ring::operation::ending;
+use kvasir_core::ring::operation::waiting::{self, MemberAvailability};
+use kvasir_core::ring::operation::{self, OperationRefused};
+use kvasir_core::ring::planner::layout::PlanError;
+use kvasir_core::ring::{Document, Member, Partition};
+
+pub use kvasir_core::ring::operation::OperationKind;
+
+/// `POST /v1/operations`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct OperationRequest {
+    /// Chosen by the caller: 1 to 64 of `a-z`, `0-9`, `.`, `_`, `-`.
+    pub id: String,
+    pub kind: OperationKind,
+    /// The target node. Not allowed for `rebalance` and `double`. A `repair` without one covers all
+    /// nodes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<NodeId>,
+    /// `replace` only: the dead node that `node` replaces.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replaces: Option<NodeId>,
+    /// `relocate` only: the machine that the node runs on now.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub machine: Option<String>,
+    /// `join` and `leave` only: whether data moves; `true` when left out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rebalance: Option<bool>,
+    /// For a `leave` that moves data: other nodes that will leave next and must receive no data.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub also: BTreeSet<NodeId>,
+}
+
+impl OperationRequest {
+    pub fn moves_data(&self) -> bool {
+        let membership = matches!(self.kind, OperationKind::Join | OperationKind::Leave);
+        let never_moves = matches!(self.kind, OperationKind::Relocate | OperationKind::Repair);
+        !(never_moves || membership && self.rebalance == Some(false))
+    }
+
+    /// Checks that the fields match the kind. Fails with a 400 `bad_request` that names the field.
+    pub fn validate(&self) -> Result<(), Problem> {
+        let reject = |detail: String| Err(Problem::new(code::BAD_REQUEST, detail));
+        let is_valid_byte =
+            |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"._-".contains(&byte);
+        if !(1..=64).contains(&self.id.len()) || !self.id.bytes().all(is_valid_byte) {
+            return reject(
+                "`id` must be 1 to 64 characters from a-z, 0-9, `.`, `_` and `-`".to_owned(),
+            );
+        }
+        let kind = self.kind;
+        let is_cluster_wide = matches!(kind, OperationKind::Rebalance | OperationKind::Double);
+        for (field, given, allowed, required) in [
+            (
+                "node",
+                self.node.is_some(),
+                !is_cluster_wide,
+                !is_cluster_wide && kind != OperationKind::Repair,
+            ),
+            ("replaces", self.replaces.is_some(), kind == OperationKind::Replace, true),
+            ("machine", self.machine.is_some(), kind == OperationKind::Relocate, true),
+            (
+                "rebalance",
+                self.rebalance.is_some(),
+                matches!(kind, OperationKind::Join | OperationKind::Leave),
+                false,
+            ),
+            (
+                "also",
+                !self.also.is_empty(),
+                kind == OperationKind::Leave && self.moves_data(),
+                false,
+            ),
+        ] {
+            if given && !allowed {
+                return reject(format!("`{field}` is not valid for this kind of operation"));
+            }
+            if !given && allowed && required {
+                return reject(format!("`{field}` is missing"));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl OperationRequest {
+    /// Whether this request repeats one that was posted under the same ID. `also` may differ.
+    pub fn is_same(&self, posted: &Self) -> bool {
+        (posted.kind, posted.node, &posted.machine, posted.replaces)
+            == (self.kind, self.node, &self.machine, self.replaces)
+    }
+
+    /// Returns the member's entry after this relocate. The location that the node gossips is
+    /// authoritative. Fails with 409 `place_differs` if its machine is not the requested one, or if
+    /// its rack, zone or data center has changed. The weight is not compared.
+    pub fn relocated(&self, current: &Member, reported: &Labels) -> Result<Member, Problem> {
+        let machine = self.machine.clone().unwrap_or_default();
+        let location = (&reported.machine, &reported.rack, &reported.zone, &reported.datacenter);
+        if location == (&machine, &current.rack, &current.zone, &current.datacenter) {
+            return Ok(Member { machine, ..current.clone() });
+        }
+        let detail =
+            "the node reports a different location; a relocate can change only a member's machine";
+        let problem = Problem::new(code::PLACE_DIFFERS, detail)
+            .hint("if the node has just started there, retry in a few seconds; see GET /v1/status")
+            .fact(
+                "says",
+                json!({
+                    "machine": reported.machine, "rack": reported.rack, "zone": reported.zone,
+                    "datacenter": reported.datacenter
+                }),
+            );
+        Err(problem)
+    }
+
+    /// Converts the request to the form stored in the cluster document. `member` is the resulting
+    /// entry of a joining or relocated node.
+    pub fn operation(&self, member: Option<Member>) -> Operation {
+        let rebalance = self.moves_data();
+        Operation { kind: self.kind, node: self.node, member, rebalance, also: self.also.clone() }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum OperationState {
+    /// Recorded in the cluster document, but not started.
+    Planned,
+    Running,
+    /// Finished; final.
+    Done,
+    /// Ended without reaching its goal; final. `message` has the reason.
+    Failed,
+    /// Cancelled before data depended on it; final.
+    Cancelled,
+}
+
+/// Response of `POST /v1/operations` and `GET /v1/operations/{id}`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct OperationStatus {
+    pub request: OperationRequest,
+    pub state: OperationState,
+    /// Epoch of the document that added the operation.
+    pub posted_epoch: u64,
+    /// Epoch of the document that ended it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ended_epoch: Option<u64>,
+    /// The number of partition replicas that the operation moves.
+    pub moves_total: u32,
+    pub moves_done: u32,
+    /// Bytes moved so far.
+    pub moved_bytes: u64,
+    /// Whether the operation is being cancelled. Omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub cancelling: bool,
+    /// A human-readable reason why the operation is waiting or has failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub message: Option<String>,
+}
+
+impl OperationStatus {
+    pub fn from_record(id: &str, record: &OperationRecord) -> Self {
+        let operation = &record.operation;
+        let membership = matches!(operation.kind, OperationKind::Join | OperationKind::Leave);
+        let cancelling = matches!(
+            &record.state,
+            operation::OperationState::Running(progress) if progress.cancelling
+        );
+        let (state, summary) = match &record.state {
+            operation::OperationState::Done => (OperationState::Done, None),
+            operation::OperationState::Running(progress) => {
+                (OperationState::Running, Some(progress.summary()))
+            }
+            operation::OperationState::Finished(summary) => {
+                (OperationState::Done, Some(summary.clone()))
+            }
+            operation::OperationState::Cancelled(summary) => {
+                (OperationState::Cancelled, Some(summary.clone()))
+            }
+            operation::OperationState::Failed(summary) => {
+                (OperationState::Failed, Some(summary.clone()))
+            }
+        };
+        Self {
+            request: OperationRequest {
+                id: id.to_owned(),
+                kind: operation.kind,
+                node: operation.node,
+                replaces: summary.as_ref().and_then(|summary| summary.replaces),
+                machine: (operation.kind == OperationKind::Relocate)
+                    .then(|| operation.member.as_ref().map(|m| m.machine.clone()))
+                    .flatten(),
+                rebalance: membership.then_some(operation.rebalance),
+                also: operation.also.clone(),
+            },
+            state,
+            posted_epoch: record.started,
+            ended_epoch: (state != OperationState::Running).then_some(record.finished),
+            moves_total: summary.as_ref().map_or(0, |summary| summary.moves),
+            moves_done: summary.as_ref().map_or(0, |summary| summary.moved),
+            moved_bytes: summary.as_ref().map_or(0, |summary| summary.bytes),
+            cancelling,
+            message: ending::failure_reason(record),
+        }
+    }
+}
+
+impl OperationStatus {
+    /// Sets `message` to the reason why the operation is waiting, if it is.
+    #[must_use]
+    pub fn with_wait_reason(self, document: &Document, members: &[MemberView]) -> Self {
+        let node_state = |node: NodeId| match members.iter().find(|member| member.id == node) {
+            Some(member) if member.is_serving() => {
+                MemberAvailability::Up(member.document.map_or(0, |document| document.epoch))
+            }
+            Some(member) if member.status.is_up() => MemberAvailability::NotServing,
+            _ => MemberAvailability::Unreachable,
+        };
+        let record = document.operations.get(&self.request.id);
+        let wait_reason =
+            record.and_then(|record| waiting::blocked_reason(document, record, node_state));
+        Self { message: wait_reason.or(self.message), ..self }
+    }
+}
+
+pub const SUPPORTED_OPERATIONS_HINT: &str =
+    "this version plans `join`, `leave`, `replace`, `rebuild`, `rebalance`, `drain` and `double`";
+
+impl From<OperationRefused> for Problem {
+    fn from(refused: OperationRefused) -> Self {
+        let detail = refused.to_string();
+        match refused {
+            OperationRefused::Unsupported { .. } => {
+                Problem::new(code::UNSUPPORTED_OPERATION, detail).hint(SUPPORTED_OPERATIONS_HINT)
+            }
+            OperationRefused::IdReused(_) => {
+                Problem::new(code::OPERATION_CONFLICT, detail).hint("use a new operation id")
+            }
+            OperationRefused::Busy(_) => Problem::new(code::OPERATION_CONFLICT, detail)
+                .hint("wait for the running operation to finish, or cancel it"),
+            OperationRefused::NothingToRebuild(_) => Problem::new(code::NOTHING_TO_REBUILD, detail)
+                .hint("check `GET /v1/status` on that node for lost data"),
+            OperationRefused::NoSurvivor(_) => {
+                Problem::new(code::BAD_REQUEST, detail).fact("rule", "no_survivor")
+            }
+            OperationRefused::TooFewReplicas(_) => Problem::new(code::BAD_REQUEST, detail)
+                .fact("rule", "too_few_copies")
+                .hint("start one of the lost nodes if its disk is intact; otherwise run `kvasir backup \
+                       create DIRECTORY -r one`, and restore that into a new cluster"),
+            OperationRefused::NotRunning(_) => Problem::new(code::NOT_CANCELLABLE, detail),
+            OperationRefused::NoPlan(refused) => {
+                Problem::new(code::BAD_REQUEST, detail).fact("rule", refused.code())
+            }
+            OperationRefused::MemberExists(_) => Problem::new(code::OPERATION_CONFLICT, detail),
+            OperationRefused::NotAMember(_) => Problem::new(code::UNKNOWN_NODE, detail),
+            OperationRefused::LocationDiffers(_) => Problem::new(code::PLACE_DIFFERS, detail),
+            OperationRefused::Malformed(_) => Problem::new(code::BAD_REQUEST, detail),
+            OperationRefused::Illegal(change) => change.into(),
+        }
+    }
+}
+
+impl From<IllegalChange> for Problem {
+    fn from(change: IllegalChange) -> Self {
+        Problem::new(code::ILLEGAL_CHANGE, change.to_string()).fact("rule", change.code())
+    }
+}
+
+impl From<PlanError> for Problem {
+    fn from(error: PlanError) -> Self {
+        Problem::new(code::BAD_REQUEST, error.to_string())
+    }
+}
+
+/// Identifies a partition. The index alone is ambiguous, because doubling renumbers partitions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct PartitionName {
+    /// log2 of the number of partitions.
+    pub bits: u8,
+    pub index: u32,
+}
+
+impl From<Partition> for PartitionName {
+    fn from(partition: Partition) -> Self {
+        Self { bits: partition.k, index: partition.index }
+    }
+}
+
+/// Response of `POST /v1/operations?dryRun=true`: the moves that the operation would make.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct OperationPlan {
+    pub request: OperationRequest,
+    /// Epoch of the document on which the plan is based.
+    pub base_epoch: u64,
+    /// Every move, in the order of their partitions.
+    pub moves: Vec<PlannedMove>,
+    /// Total bytes that would be transferred.
+    pub total_bytes: u64,
+    /// Totals for each node that sends or receives data.
+    pub nodes: Vec<NodePlan>,
+    pub risk: Risk,
+}
+
+impl OperationPlan {
+    /// Builds the plan of an operation that moves no data. `child` is the resulting document, or
+    /// `None` if the operation has already finished.
+    pub fn without_moves(
+        request: OperationRequest,
+        base_epoch: u64,
+        child: Option<&Document>,
+    ) -> Self {
+        let (node, groups) = (request.node, child.map(SharedMachine::all).unwrap_or_default());
+        let affected = groups.iter().filter(|group| node.is_none_or(|n| group.nodes.contains(&n)));
+        let reasons: Vec<String> = affected
+            .map(|group| {
+                let (count, machine) = (group.partitions.len(), &group.machine);
+                format!("{count} partitions have two replicas on machine {machine}")
+            })
+            .collect();
+        let level = if reasons.is_empty() { RiskLevel::None } else { RiskLevel::Reduced };
+        Self {
+            request,
+            base_epoch,
+            moves: Vec::new(),
+            total_bytes: 0,
+            nodes: Vec::new(),
+            risk: Risk { level, reasons, machines: None },
+        }
+    }
+}
+
+/// The move of one partition replica.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct PlannedMove {
+    pub partition: PartitionName,
+    /// The data center in which the replica moves.
+    pub datacenter: String,
+    /// The old owner. `None` when a replica is added.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub from: Option<NodeId>,
+    pub to: NodeId,
+    /// Estimated size.
+    pub bytes: u64,
+}
+
+/// The effect of a plan on one node.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct NodePlan {
+    pub node: NodeId,
+    /// Partition replicas it owns now.
+    pub partitions_before: u32,
+    /// Partition replicas it owns afterwards.
+    pub partitions_after: u32,
+    pub in_bytes: u64,
+    pub out_bytes: u64,
+}
+
+/// The risk to the data while a plan runs.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Risk {
+    /// The worst case.
+    pub level: RiskLevel,
+    /// Human-readable reasons. Empty if there is no risk.
+    pub reasons: Vec<String>,
+    /// The fewest machine failures that would break a quorum. Set for operations that move data.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub machines: Option<MachineRisk>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum RiskLevel {
+    /// Nothing moves.
+    None,
+    /// The numbers of replicas and failure domains never drop.
+    Low,
+    /// Some partition has fewer replicas or failure domains than intended.
+    Reduced,
+    /// Some partition would lose its quorum if one more node failed.
+    High,
+}

@@ -1,0 +1,99 @@
+//! How a [`Client`](crate::Client) reaches the cluster.
+
+use std::path::PathBuf;
+use std::{env, fmt, fs};
+
+use crate::{Error, Result, ServerAddress, Tls};
+
+const CLIENT_PORT: u16 = 8098;
+
+#[derive(Clone, Default)]
+pub struct Config {
+    /// The URLs of one or more nodes, separated by commas.
+    pub urls: String,
+    /// Without it, `https` servers must have certificates from the CAs that browsers trust.
+    pub tls: Option<Tls>,
+    pub token: Option<Token>,
+}
+
+/// A bearer token.
+#[derive(Clone)]
+pub enum Token {
+    Fixed(String),
+    /// Read before each request, so that the token can rotate.
+    File(PathBuf),
+}
+
+impl Config {
+    pub fn new(urls: impl Into<String>) -> Self {
+        Self { urls: urls.into(), ..Self::default() }
+    }
+
+    /// Reads the variables of the operator's connection Secret: `KVASIR_URL`, `KVASIR_CA`,
+    /// `KVASIR_CERT`, `KVASIR_KEY`, and `KVASIR_TOKEN_FILE` or `KVASIR_TOKEN`.
+    pub fn from_env() -> Result<Self> {
+        let urls = variable("KVASIR_URL").ok_or_else(|| {
+            Error::other("KVASIR_URL is not set: set it to the nodes' URLs, separated by commas")
+        })?;
+        let (ca, cert, key) = (file("KVASIR_CA")?, file("KVASIR_CERT")?, file("KVASIR_KEY")?);
+        if cert.is_some() != key.is_some() || cert.is_some() && ca.is_none() {
+            let message = "a client certificate needs KVASIR_CERT, KVASIR_KEY and KVASIR_CA";
+            return Err(Error::other(message));
+        }
+        let tls = ca.map(|ca| Tls::new(&ca, cert.as_deref().zip(key.as_deref()))).transpose();
+        let tls = tls.map_err(|error| {
+            Error::other(format!("KVASIR_CA, KVASIR_CERT or KVASIR_KEY is invalid: {error}"))
+        })?;
+        let token_file = variable("KVASIR_TOKEN_FILE").map(|path| Token::File(path.into()));
+        let token = token_file.or_else(|| variable("KVASIR_TOKEN").map(Token::Fixed));
+        Ok(Self { urls, tls, token })
+    }
+
+    pub(crate) fn servers(&self) -> Result<Vec<ServerAddress>> {
+        let urls = self.urls.split(',').map(str::trim).filter(|url| !url.is_empty());
+        let parse = |url| ServerAddress::parse(url, CLIENT_PORT, self.tls.is_some());
+        // The URL is not quoted, since it may have a password.
+        let reason = match urls.map(parse).collect::<Result<Vec<_>, _>>() {
+            Ok(servers) if !servers.is_empty() => return Ok(servers),
+            Ok(_) => "there is none".to_owned(),
+            Err(reason) => reason,
+        };
+        Err(Error::other(format!("expected URLs such as https://node1:8098: {reason}")))
+    }
+}
+
+fn variable(name: &str) -> Option<String> {
+    env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+fn file(name: &str) -> Result<Option<Vec<u8>>> {
+    let unreadable = |error| Error::other(format!("the file in {name} cannot be read: {error}"));
+    variable(name).map(fs::read).transpose().map_err(unreadable)
+}
+
+impl Token {
+    /// Returns the `Authorization` header, unless the token is empty.
+    pub(crate) fn header(&self) -> Result<Option<String>> {
+        let text = match self {
+            Self::Fixed(token) => token.clone(),
+            // The file is tiny and cached, so a blocking read costs less than a thread switch.
+            Self::File(path) => fs::read_to_string(path).map_err(|error| {
+                Error::other(format!("the token file {} cannot be read: {error}", path.display()))
+            })?,
+        };
+        let token = text.trim_start_matches('\u{feff}').trim();
+        if !token.bytes().all(|byte| byte.is_ascii_graphic()) {
+            return Err(Error::other("the token must be one word of printable ASCII"));
+        }
+        Ok((!token.is_empty()).then(|| format!("Bearer {token}")))
+    }
+}
+
+impl fmt::Debug for Token {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Fixed(_) => out.write_str("Fixed(..)"),
+            Self::File(path) => out.debug_tuple("File").field(path).finish(),
+        }
+    }
+}

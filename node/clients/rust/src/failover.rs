@@ -1,0 +1,409 @@
+//! Retries and failover across equivalent servers.
+//!
+//! A request is tried on one server after another until one returns a final response, or the
+//! attempts or the deadline run out. Whether a retry is safe depends on the previous attempt:
+//!
+//! - If nothing was sent, or the response states that nothing was applied, the request is retried.
+//! - If the outcome is unknown, the request is retried only with [`RetryPolicy::Always`].
+//!
+//! A server that did not respond is skipped for a moment, so that a long import does not wait for a
+//! dead node on every request.
+
+use std::fmt;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::Full;
+use hyper::header::{HOST, HeaderMap, RETRY_AFTER};
+use hyper::{Method, Request, Response};
+use serde::Deserialize;
+use tokio::time::Instant;
+
+use crate::{Connections, Dial, SendError, ServerAddress, TlsHandshakeError};
+
+/// Marks a put as the retry of an attempt that may have been stored.
+const REPEATS_HEADER: &str = "x-kvasir-repeats";
+/// The number of owners that responded to a read, as in `2/3`. Nodes before 0.8 omit it.
+pub const OWNERS_HEADER: &str = "x-kvasir-owners";
+/// Enough for a key with a hundred values of the usual size, or twenty of the largest.
+pub const RESPONSE_MAX_BYTES: usize = 512 << 20;
+/// How long an unresponsive server is skipped while others are available.
+const SERVER_COOLDOWN: Duration = Duration::from_secs(1);
+/// Delay after all servers have been tried. It doubles each time, up to [`MAX_BACKOFF`].
+const INITIAL_BACKOFF: Duration = Duration::from_millis(50);
+pub(crate) const MAX_BACKOFF: Duration = Duration::from_secs(1);
+const REPORTED_ERRORS_MAX: usize = 8;
+
+/// Whether a request may be retried after an unknown outcome.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RetryPolicy {
+    /// The request is idempotent.
+    Always,
+    /// Retry only if the request was certainly not applied.
+    UnlessSent,
+}
+
+impl RetryPolicy {
+    /// Returns the policy for a write to a key. The retry of a plain put replaces its first
+    /// attempt. A condition would fail because of its own first attempt, and a delete could remove
+    /// what others have written since: in a last-write-wins bucket, even with a causal context.
+    pub fn for_write(method: &Method, is_conditional: bool) -> Self {
+        if method == Method::PUT && !is_conditional { Self::Always } else { Self::UnlessSent }
+    }
+}
+
+/// What to do with a read that reached no owner of its key. Another server may reach one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OwnerlessReads {
+    Accept,
+    /// Accept it once every server has been tried.
+    TryOtherServers,
+    /// Accept it only when the attempts or the deadline run out.
+    Retry,
+}
+
+#[derive(Debug, Clone)]
+pub struct ApiRequest {
+    pub method: Method,
+    /// The percent-encoded path and query.
+    pub target: String,
+    /// Header names must be in lower case.
+    pub headers: Vec<(&'static str, String)>,
+    pub body: Bytes,
+    pub retry: RetryPolicy,
+}
+
+impl ApiRequest {
+    pub fn get(target: impl Into<String>) -> Self {
+        let (target, headers, body) = (target.into(), Vec::new(), Bytes::new());
+        Self { method: Method::GET, target, headers, body, retry: RetryPolicy::Always }
+    }
+
+    fn is_write(&self) -> bool {
+        !matches!(self.method, Method::GET | Method::HEAD)
+    }
+
+    fn to_http(&self, server: &ServerAddress, is_retry: bool) -> Result<HttpRequest, SendError> {
+        let mut builder = Request::builder()
+            .method(self.method.clone())
+            .uri(&self.target)
+            .header(HOST, server.authority());
+        for (name, value) in &self.headers {
+            builder = builder.header(*name, value);
+        }
+        // Nodes reject a duplicate of this header, and the caller may have set it already.
+        let is_marked = self.headers.iter().any(|(name, _)| *name == REPEATS_HEADER);
+        if is_retry && !is_marked && matches!(self.method, Method::PUT | Method::POST) {
+            builder = builder.header(REPEATS_HEADER, "true");
+        }
+        builder.body(Full::new(self.body.clone())).map_err(|e| SendError::NotSent(e.to_string()))
+    }
+}
+
+/// The final response to a request. It may have an error status.
+#[derive(Debug, Clone)]
+pub struct Reply {
+    pub status: u16,
+    pub headers: HeaderMap,
+    pub body: Bytes,
+    pub server: String,
+    /// The number of earlier attempts.
+    pub retries: u32,
+    /// An attempt had an unknown outcome, so the write may be stored despite an error here.
+    pub may_be_stored: bool,
+}
+
+/// The fields of an error response that clients act on.
+#[derive(Debug, Default, Deserialize)]
+pub(crate) struct Problem {
+    pub code: String,
+    #[serde(default)]
+    pub detail: String,
+    pub hint: Option<String>,
+    #[serde(alias = "mayBeStored")]
+    pub may_be_stored: Option<bool>,
+}
+
+/// Returns whether another attempt may succeed after an error with this status.
+pub(crate) fn is_transient(status: u16) -> bool {
+    matches!(status, 429 | 500 | 502 | 503 | 504)
+}
+
+impl Reply {
+    pub fn header(&self, name: &str) -> Option<&str> {
+        self.headers.get(name)?.to_str().ok()
+    }
+
+    /// Returns whether this is a Kvasir error response with the given code.
+    pub fn is_problem(&self, code: &str) -> bool {
+        self.problem().is_some_and(|problem| problem.code == code)
+    }
+
+    /// Returns whether this is a read to which only fallback replicas responded.
+    pub fn lacks_owners(&self) -> bool {
+        self.header(OWNERS_HEADER).is_some_and(|count| count.starts_with("0/"))
+    }
+
+    pub(crate) fn problem(&self) -> Option<Problem> {
+        serde_json::from_slice(&self.body).ok()
+    }
+
+    /// Returns whether a write with this transient error may take effect. A proxy cannot know.
+    fn has_unknown_outcome(&self) -> bool {
+        match self.problem() {
+            Some(problem) => problem.may_be_stored.unwrap_or(!matches!(self.status, 429 | 503)),
+            None => self.status != 429,
+        }
+    }
+}
+
+/// No server responded to a request.
+#[derive(Debug, Clone, Default)]
+pub struct NoResponse {
+    /// The first few distinct errors, each with its server.
+    pub errors: Vec<String>,
+    /// Whether a server may have received the request.
+    pub was_sent: bool,
+    /// The server and cause, if the last attempt failed in the TLS handshake.
+    pub tls_error: Option<(String, TlsHandshakeError)>,
+}
+
+impl fmt::Display for NoResponse {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "no server responded: {}", self.errors.join("; "))
+    }
+}
+
+impl std::error::Error for NoResponse {}
+
+#[derive(Debug, Clone)]
+pub struct RequestLimits {
+    /// Timeout across all attempts.
+    pub total: Duration,
+    /// Timeout of one attempt, including connecting.
+    pub attempt: Duration,
+    /// Maximum number of attempts. 0 retries until `total` has passed.
+    pub tries: u32,
+}
+
+pub type HttpRequest = Request<Full<Bytes>>;
+
+/// The connections to one server.
+pub trait Transport {
+    /// Sends one request and reads the whole response before `deadline`.
+    fn send(
+        &self,
+        request: HttpRequest,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<Response<Bytes>, SendError>>;
+}
+
+impl<D: Dial> Transport for Connections<D> {
+    async fn send(&self, request: HttpRequest, end: Instant) -> Result<Response<Bytes>, SendError> {
+        self.exchange(request, end).await
+    }
+}
+
+/// Sends requests to several equivalent servers.
+pub struct Failover<T> {
+    servers: Vec<Server<T>>,
+    /// The server to try first. It changes only when that server fails.
+    preferred: AtomicUsize,
+    pub ownerless_reads: OwnerlessReads,
+}
+
+struct Server<T> {
+    address: ServerAddress,
+    transport: T,
+    cooldown_until: Mutex<Option<Instant>>,
+}
+
+impl<T> Server<T> {
+    fn cooldown_until(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.cooldown_until.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// What the attempts of one request have found so far.
+#[derive(Default)]
+struct Attempts {
+    count: u32,
+    may_be_stored: bool,
+    /// The response to return if no later attempt does better.
+    reply: Option<Reply>,
+    failures: NoResponse,
+    consecutive_tls_errors: usize,
+}
+
+impl<T: Transport> Failover<T> {
+    /// # Panics
+    /// If there are no servers.
+    pub fn new(servers: impl IntoIterator<Item = (ServerAddress, T)>) -> Self {
+        let server =
+            |(address, transport)| Server { address, transport, cooldown_until: Mutex::default() };
+        let servers = Vec::from_iter(servers.into_iter().map(server));
+        assert!(!servers.is_empty(), "failover needs a server");
+        Self { servers, preferred: AtomicUsize::new(0), ownerless_reads: OwnerlessReads::Retry }
+    }
+
+    pub fn server_count(&self) -> usize {
+        self.servers.len()
+    }
+
+    pub fn transports_mut(&mut self) -> impl Iterator<Item = (&ServerAddress, &mut T)> {
+        self.servers.iter_mut().map(|server| (&server.address, &mut server.transport))
+    }
+
+    /// Returns the server with which the next request starts.
+    pub fn preferred(&self) -> &ServerAddress {
+        &self.servers[self.preferred.load(Relaxed) % self.servers.len()].address
+    }
+
+    /// Makes the next request start with the next server.
+    pub fn prefer_next(&self) {
+        self.preferred.fetch_add(1, Relaxed);
+    }
+
+    /// Sends a request, starting with the server at index `first` (modulo their number), or else
+    /// with the preferred one. Returns an error response as `Ok`.
+    pub async fn send(
+        &self,
+        request: &ApiRequest,
+        limits: &RequestLimits,
+        first: Option<usize>,
+    ) -> Result<Reply, NoResponse> {
+        let deadline = Instant::now() + limits.total;
+        let mut attempts = Attempts::default();
+        let mut next = first.unwrap_or_else(|| self.preferred.load(Relaxed));
+        loop {
+            let index = self.pick(next);
+            let attempt_deadline = deadline.min(Instant::now() + limits.attempt);
+            let is_final =
+                self.attempt(&self.servers[index], request, attempt_deadline, &mut attempts).await;
+            next = if is_final { index } else { index + 1 };
+            if first.is_none() {
+                self.preferred.store(next, Relaxed);
+            }
+            if is_final || !self.may_retry(request, limits, &attempts) {
+                break;
+            }
+            let delay = self.backoff(&attempts);
+            if Instant::now() + delay >= deadline {
+                break;
+            }
+            if !delay.is_zero() {
+                tokio::time::sleep(delay).await;
+            }
+        }
+        let Attempts { count, may_be_stored, reply, failures, .. } = attempts;
+        reply.map(|reply| Reply { retries: count - 1, may_be_stored, ..reply }).ok_or(failures)
+    }
+
+    /// Returns the first server from `start` on that is not cooling down, or `start` if all are.
+    fn pick(&self, start: usize) -> usize {
+        let (now, count) = (Instant::now(), self.servers.len());
+        let is_available =
+            |index: &usize| self.servers[*index].cooldown_until().is_none_or(|until| until <= now);
+        (start..start + count)
+            .map(|index| index % count)
+            .find(is_available)
+            .unwrap_or(start % count)
+    }
+
+    /// Records one attempt in `attempts`. Returns whether it got a final response.
+    async fn attempt(
+        &self,
+        server: &Server<T>,
+        request: &ApiRequest,
+        deadline: Instant,
+        attempts: &mut Attempts,
+    ) -> bool {
+        attempts.count += 1;
+        let result = match request.to_http(&server.address, attempts.may_be_stored) {
+            Ok(request) => server.transport.send(request, deadline).await,
+            Err(error) => Err(error),
+        };
+        *server.cooldown_until() = result.is_err().then(|| Instant::now() + SERVER_COOLDOWN);
+        let (head, body) = match result {
+            Ok(response) => response.into_parts(),
+            Err(error) => {
+                attempts.record_error(&server.address, error, request.is_write());
+                return false;
+            }
+        };
+        let (status, server) = (head.status.as_u16(), server.address.to_string());
+        let reply =
+            Reply { status, headers: head.headers, body, server, retries: 0, may_be_stored: false };
+        // A list may name one port with both schemes, since its TLS level can change.
+        if status == 400 && reply.is_problem("tls_required") {
+            attempts.consecutive_tls_errors += 1;
+            attempts.reply.get_or_insert(reply);
+            return false;
+        }
+        attempts.consecutive_tls_errors = 0;
+        let is_final = if is_transient(status) {
+            attempts.may_be_stored |= request.is_write() && reply.has_unknown_outcome();
+            false
+        } else {
+            self.ownerless_reads == OwnerlessReads::Accept || !reply.lacks_owners()
+        };
+        // A response from fallback replicas says more than an error, and a member's error more than
+        // that of a node outside the cluster.
+        let rank = |reply: &Reply| {
+            (reply.lacks_owners(), is_transient(reply.status), !reply.is_problem("not_formed"))
+        };
+        if is_final
+            || reply.lacks_owners()
+            || attempts.reply.as_ref().is_none_or(|earlier| rank(&reply) >= rank(earlier))
+        {
+            attempts.reply = Some(reply);
+        }
+        is_final
+    }
+
+    fn may_retry(&self, request: &ApiRequest, limits: &RequestLimits, attempts: &Attempts) -> bool {
+        let is_unsafe = attempts.may_be_stored && request.retry == RetryPolicy::UnlessSent;
+        let is_exhausted = limits.tries > 0 && attempts.count >= limits.tries;
+        // Retrying does not fix a TLS handshake that failed on every server.
+        let is_untrusted = attempts.consecutive_tls_errors >= self.servers.len();
+        let has_no_owner = self.ownerless_reads == OwnerlessReads::TryOtherServers
+            && attempts.has_ownerless_reply()
+            && attempts.count as usize >= self.servers.len();
+        !(is_unsafe || is_exhausted || is_untrusted || has_no_owner)
+    }
+
+    /// Returns the pause before the next attempt. There is one each time all servers were tried.
+    fn backoff(&self, attempts: &Attempts) -> Duration {
+        let servers = self.servers.len() as u32;
+        if !attempts.count.is_multiple_of(servers) {
+            return Duration::ZERO;
+        }
+        let reply = attempts.reply.as_ref();
+        let retry_after = reply.and_then(|reply| reply.header(RETRY_AFTER.as_str())?.parse().ok());
+        let exponential = INITIAL_BACKOFF * (1 << (attempts.count / servers - 1).min(5));
+        exponential.max(Duration::from_secs(retry_after.unwrap_or(0))).min(MAX_BACKOFF)
+    }
+}
+
+impl Attempts {
+    fn has_ownerless_reply(&self) -> bool {
+        self.reply.as_ref().is_some_and(Reply::lacks_owners)
+    }
+
+    fn record_error(&mut self, server: &ServerAddress, error: SendError, is_write: bool) {
+        let (failures, line) = (&mut self.failures, format!("{server}: {error}"));
+        failures.was_sent |= matches!(error, SendError::Sent(_));
+        self.may_be_stored |= is_write && failures.was_sent;
+        (self.consecutive_tls_errors, failures.tls_error) = match error {
+            SendError::Untrusted(error) => {
+                (self.consecutive_tls_errors + 1, Some((server.authority(), error)))
+            }
+            _ => (0, None),
+        };
+        if !failures.errors.contains(&line) && failures.errors.len() < REPORTED_ERRORS_MAX {
+            failures.errors.push(line);
+        }
+    }
+}

@@ -1,0 +1,292 @@
+//! A lock: a key with a TTL, whose value names its holder and which only conditional puts change.
+//!
+//! The holder measures the TTL on its own clock, from before it sent the put. It therefore gives up
+//! before the cluster lets another client in.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::client::{TIMEOUT_MAX, random_bytes};
+use crate::failover::ApiRequest;
+use crate::options::escape;
+use crate::{Client, Entry, Error, ErrorKind, Level, Result};
+
+/// The rest allows for skew between the nodes' clocks.
+const USABLE_TTL: f64 = 0.9;
+/// The pause between attempts, and between a holder's checks for the loss of its lock.
+const PAUSE: Duration = Duration::from_millis(50);
+const WAIT_MAX: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Clone, Copy)]
+pub struct LockOptions {
+    /// How long the lock outlasts a holder that stops renewing it. The default is 10 seconds.
+    pub ttl: Duration,
+    /// How long to wait for the lock. The default is 30 seconds.
+    pub timeout: Duration,
+}
+
+impl Default for LockOptions {
+    fn default() -> Self {
+        Self { ttl: Duration::from_secs(10), timeout: Duration::from_secs(30) }
+    }
+}
+
+impl Client {
+    /// Acquires a lock, which a background task renews until it is released or dropped.
+    ///
+    /// If this future is dropped, the key may stay locked until its TTL ends.
+    pub async fn lock(
+        &self,
+        bucket: &str,
+        key: impl AsRef<[u8]>,
+        LockOptions { ttl, timeout }: LockOptions,
+    ) -> Result<Lock> {
+        if !(Duration::from_secs(1)..=TIMEOUT_MAX).contains(&ttl) {
+            return Err(Error::other("the TTL of a lock must be from 1 second to 100 years"));
+        }
+        // One frozen node must not use up the time for a renewal.
+        let client = self.with_attempt_timeout(self.attempt_timeout.min(ttl / 6));
+        let mut lease = Lease {
+            client: client.with_r(Level::Quorum).with_sloppy(false),
+            bucket: bucket.to_owned(),
+            key: key.as_ref().to_vec(),
+            ttl,
+            holder: format!("{:032x}", u128::from_le_bytes(random_bytes()?)).into(),
+            etag: None,
+            validity: Arc::default(),
+        };
+        lease.acquire(timeout.min(TIMEOUT_MAX)).await?;
+        let (validity, (stop, stopped)) = (lease.validity.clone(), oneshot::channel());
+        Ok(Lock { guard: Guard { validity, _stop: stop }, task: tokio::spawn(lease.run(stopped)) })
+    }
+}
+
+/// An acquired lock. Dropping it releases it in the background, if the runtime lasts that long.
+#[must_use = "the lock is released when this is dropped"]
+pub struct Lock {
+    guard: Guard,
+    task: JoinHandle<()>,
+}
+
+struct Guard {
+    validity: Arc<Validity>,
+    /// Dropping it ends the renewal.
+    _stop: oneshot::Sender<()>,
+}
+
+impl Lock {
+    /// Returns whether the lock is still held. Once false, it stays false.
+    pub fn is_held(&self) -> bool {
+        self.guard.validity.is_held()
+    }
+
+    /// Completes when the lock is lost, for use in `select!` beside the work.
+    pub async fn lost(&self) {
+        while self.is_held() {
+            sleep(PAUSE).await;
+        }
+    }
+
+    /// Releases the lock. Fails with [`ErrorKind::LockLost`] if it was lost before.
+    pub async fn release(self) -> Result<()> {
+        let was_held = self.is_held();
+        drop(self.guard);
+        // If the task fails, the key expires.
+        let _ = self.task.await;
+        let lost = || Error::new(ErrorKind::LockLost, "the lock was lost while it was in use");
+        was_held.then_some(()).ok_or_else(lost)
+    }
+}
+
+/// How long the lock is known to be held. It has both clocks, because the monotonic one stops while
+/// the machine is suspended.
+#[derive(Default)]
+struct Validity(Mutex<Option<(Instant, SystemTime)>>);
+
+impl Validity {
+    fn end(&self) -> MutexGuard<'_, Option<(Instant, SystemTime)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the end, after forgetting it if it has passed.
+    fn current(&self) -> MutexGuard<'_, Option<(Instant, SystemTime)>> {
+        let mut end = self.end();
+        *end = end.filter(|(end, wall)| Instant::now() < *end && SystemTime::now() < *wall);
+        end
+    }
+
+    fn is_held(&self) -> bool {
+        self.current().is_some()
+    }
+
+    fn deadline(&self) -> Option<Instant> {
+        self.current().map(|(end, _)| end)
+    }
+
+    /// Moves the end, unless the holder may already have seen it pass.
+    fn extend(&self, until: (Instant, SystemTime)) {
+        let mut end = self.current();
+        *end = end.map(|_| until);
+    }
+}
+
+struct Lease {
+    client: Client,
+    bucket: String,
+    key: Vec<u8>,
+    ttl: Duration,
+    holder: Bytes,
+    /// The ETag of this holder's last known write.
+    etag: Option<String>,
+    validity: Arc<Validity>,
+}
+
+/// Turns the errors after which a lock tries again into `None`.
+fn retryable<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(error) if error.is_transient() || error.kind() == ErrorKind::ConditionFailed => {
+            Ok(None)
+        }
+        result => result.map(Some),
+    }
+}
+
+impl Lease {
+    async fn acquire(&mut self, timeout: Duration) -> Result<()> {
+        let (deadline, mut is_atomic) = (Instant::now() + timeout, false);
+        loop {
+            is_atomic = is_atomic || retryable(self.check_bucket().await)?.is_some();
+            let mut entry = None;
+            if is_atomic {
+                entry = retryable(self.read(self.short_deadline()).await)?;
+            }
+            // A put with an unknown outcome may have succeeded, so the holder may be this client.
+            if let Some(free) = entry.take_if(|entry| entry.siblings.is_empty() || self.owns(entry))
+            {
+                self.etag = free.etag;
+                if let Some(end) = retryable(self.put(self.short_deadline()).await)? {
+                    *self.validity.end() = Some(end);
+                    return Ok(());
+                }
+            }
+            let left = deadline.saturating_duration_since(Instant::now());
+            if left.is_zero() {
+                let cause = match entry {
+                    Some(_) => "another client holds it",
+                    None => "too few nodes responded, or others were faster",
+                };
+                let message = format!("the lock was not acquired within {timeout:?}: {cause}");
+                return Err(Error::new(ErrorKind::Lock, message));
+            }
+            // A random pause, so that waiting clients do not collide again.
+            sleep(PAUSE * (u32::from(random_bytes::<1>()?[0]) + 25) / 280).await;
+            if let Some(entry) = entry {
+                let (client, wait) = (self.until(self.short_deadline()), left.min(WAIT_MAX));
+                retryable(client.wait_for_change(&self.bucket, &self.key, &entry, wait).await)?;
+            }
+        }
+    }
+
+    /// Fails unless the bucket's conditional writes are atomic.
+    async fn check_bucket(&self) -> Result<()> {
+        let request = ApiRequest::get(format!("/v1/buckets/{}", escape(self.bucket.as_bytes())));
+        let reply = self.until(self.short_deadline()).send(request).await?;
+        let bucket: serde_json::Value = serde_json::from_slice(&reply.body).unwrap_or_default();
+        let settings = bucket.get("settings").ok_or_else(|| Error::from_reply(&reply))?;
+        match settings["atomic"].as_str() {
+            None | Some("off") => Err(self.not_atomic()),
+            Some(_) => Ok(()),
+        }
+    }
+
+    fn not_atomic(&self) -> Error {
+        let fix = format!("kvasir bucket set {} --atomic conditional", self.bucket);
+        Error::new(ErrorKind::Lock, format!("a lock needs atomic writes: {fix}"))
+    }
+
+    /// Renews the lock until it is lost or `stopped` completes, and then releases it.
+    async fn run(mut self, mut stopped: oneshot::Receiver<()>) {
+        while timeout(self.ttl / 3, &mut stopped).await.is_err() && self.renew().await {}
+        *self.validity.end() = None;
+        self.release().await;
+    }
+
+    async fn renew(&mut self) -> bool {
+        while let Some(deadline) = self.validity.deadline() {
+            match self.put(deadline).await {
+                Ok(end) => {
+                    self.validity.extend(end);
+                    return self.validity.is_held();
+                }
+                Err(error) if error.kind() == ErrorKind::Lock => break,
+                // Even a refused token may be valid again before the TTL ends.
+                Err(_) if self.refresh(deadline).await == Some(false) => break,
+                Err(_) => sleep(PAUSE).await,
+            }
+        }
+        false
+    }
+
+    /// Deletes the key if it is still this holder's. If that fails, it expires.
+    async fn release(&mut self) {
+        let deadline = self.short_deadline();
+        while let Some(etag) = self.etag.clone().filter(|_| Instant::now() < deadline) {
+            let result = self.until(deadline).delete(&self.bucket, &self.key).if_match(etag).await;
+            if !matches!(retryable(result), Ok(None)) || self.refresh(deadline).await == Some(false)
+            {
+                return;
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    /// Writes the key if it is unchanged. Returns how long the lock is then valid.
+    async fn put(&mut self, deadline: Instant) -> Result<(Instant, SystemTime)> {
+        let usable = self.ttl.mul_f64(USABLE_TTL);
+        let end = (Instant::now() + usable, SystemTime::now() + usable);
+        let client = self.until(deadline);
+        let put = client.put(&self.bucket, &self.key, self.holder.clone()).ttl(self.ttl);
+        let result = match &self.etag {
+            Some(etag) => put.if_match(etag).await?,
+            None => put.if_absent().await?,
+        };
+        // Only an atomic put returns an ETag, and the setting may have changed since the check.
+        self.etag = Some(result.etag.ok_or_else(|| self.not_atomic())?);
+        if Instant::now() >= deadline {
+            return Err(Error::new(ErrorKind::Unavailable, "the lock's response came too late"));
+        }
+        Ok(end)
+    }
+
+    /// Reads the current ETag. Returns whether the key is this holder's, or `None` if unknown.
+    async fn refresh(&mut self, deadline: Instant) -> Option<bool> {
+        let entry = self.read(deadline).await.ok()?;
+        let is_mine = self.owns(&entry);
+        if is_mine {
+            self.etag = entry.etag;
+        }
+        Some(is_mine)
+    }
+
+    async fn read(&self, deadline: Instant) -> Result<Entry> {
+        self.until(deadline).get(&self.bucket, &self.key).await
+    }
+
+    fn owns(&self, entry: &Entry) -> bool {
+        matches!(&entry.siblings[..], [value] if value.data == self.holder)
+    }
+
+    /// Leaves time to get past a frozen node, and is at most half the TTL.
+    fn short_deadline(&self) -> Instant {
+        Instant::now() + 3 * self.client.attempt_timeout
+    }
+
+    fn until(&self, deadline: Instant) -> Client {
+        self.client.with_timeout(deadline.saturating_duration_since(Instant::now()))
+    }
+}

@@ -1,0 +1,495 @@
+//! Drives operations: computes the next cluster document by advancing every replica move that is
+//! ready by one step. `ring::moves` defines the steps. A *tenure* is one period in which a node
+//! holds a slot, identified by the epoch in which it began.
+//!
+//! The driving member collects a [`MoveReport`] from the nodes involved in moves, calls
+//! [`next_child`] and proposes the result, which acceptors validate like any other document. A
+//! report is trusted only for its sender's own actions, so a second driver or stale reports do no
+//! harm.
+//!
+//! - A move begins when the nodes that it needs are up, no owner of its partition is suspected, and
+//!   both of its nodes are within the [`MoveLimits`]. A replica of a node that is being replaced is
+//!   recreated despite suspicions, whichever operation planned the move. A rebuild waits.
+//! - A move that cannot succeed is dropped: its target is no longer a member or conflicts with a
+//!   replica that stays, or too few other replicas remain ([`super::ending`] has the consequences).
+//! - In step 1, a move is cancelled and retried later if the owner of another slot is suspected. It
+//!   is cancelled permanently if its operation is cancelled. From step 2 on it only goes forward.
+//! - If the new owner (*successor*) reports its replica of this tenure as lost, the move is
+//!   cancelled too. If it cannot be cancelled, step 1 restarts in a new tenure.
+//! - An operation whose moves are over ends in a separate epoch, which also removes a member that
+//!   left or was replaced.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::ending::final_state;
+use crate::id::NodeId;
+use crate::ring::document::outgoing;
+use crate::ring::document::progress::{MoveRecord, MoveStage};
+use crate::ring::document::record::{OperationKind, OperationState};
+use crate::ring::document::slot::Slot;
+use crate::ring::document::{Document, PartitionEntry, SealedDocument};
+use crate::ring::moves::{self, Holder, PartitionSlots, Proof, Transition, cancels_on_suspicion};
+use crate::ring::partition::Partition;
+
+/// A node's report of its own progress on moves.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct MoveReport {
+    /// The epoch of the node's persisted cluster document. The node rejects requests that were
+    /// routed by partition entries older than this document's, and has none still in flight.
+    pub fenced: u64,
+    /// Replicas that the node has completely merged and synced.
+    pub copied: Vec<CopiedReplica>,
+    /// The node's own replicas that are incomplete and must be rebuilt.
+    pub lost: Vec<LostReplica>,
+}
+
+/// A replica that must be rebuilt, because it lost data or its volume was rolled back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct LostReplica {
+    pub partition: Partition,
+    /// The epoch in which the reporting node gained its slot in the partition.
+    pub since: u64,
+}
+
+/// A source replica that a node has completely merged and synced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct CopiedReplica {
+    pub partition: Partition,
+    /// The epoch in which the receiving node gained its slot in the partition.
+    pub since: u64,
+    pub source: Holder<NodeId>,
+    /// The version at which the source was fenced before it was read.
+    pub fenced: u64,
+    /// Bytes of keys and records received.
+    pub bytes: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MoveLimits {
+    /// The most concurrent moves into one node.
+    pub incoming: u32,
+    /// The most concurrent moves out of one node.
+    pub outgoing: u32,
+    pub total: u32,
+}
+
+impl Default for MoveLimits {
+    fn default() -> Self {
+        Self { incoming: 8, outgoing: 8, total: 256 }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MemberHealth {
+    Up,
+    /// Suspected, down or unknown.
+    Unavailable,
+}
+
+/// Returns the nodes whose reports the document's active moves need.
+pub fn nodes_to_poll(document: &Document) -> BTreeSet<NodeId> {
+    let moving = document.table.iter().filter(|entry| entry.moving().is_some());
+    moving
+        .flat_map(|entry| entry.slots.values().flatten().flat_map(|slot| slot.named_nodes()))
+        .collect()
+}
+
+/// Returns the next document to propose, or `None` if nothing can advance.
+pub fn next_child(
+    document: &SealedDocument,
+    reports: &BTreeMap<NodeId, MoveReport>,
+    health: impl Fn(NodeId) -> MemberHealth,
+    limits: &MoveLimits,
+) -> Option<Document> {
+    let mut child = document.child();
+    let (running, superseded) = (ActiveMoves::from_document(document), Vec::new());
+    let (replaced_nodes, unfinished) =
+        (outgoing::replaced_members(document), unfinished_moves(document));
+    let mut round = DriverRound {
+        document,
+        reports,
+        health: &health,
+        limits,
+        replaced_nodes,
+        unfinished,
+        running,
+        superseded,
+    };
+    let mut changed = false;
+    // Partitions that already made a transition in this epoch.
+    let mut advanced = BTreeSet::new();
+    let ids: Vec<String> = document.operations.keys().cloned().collect();
+    for id in ids {
+        let Some(mut record) = child.operations.get(&id).cloned() else { continue };
+        let (kind, node) = (record.operation.kind, record.operation.node);
+        // Judge by the current document rather than `child`, so that an operation whose moves are
+        // superseded in this epoch ends in a later one.
+        let ending = final_state(document, &id);
+        let OperationState::Running(progress) = &mut record.state else { continue };
+        if let Some(ending) = ending {
+            let departing = match (kind, &ending) {
+                (OperationKind::Leave, OperationState::Finished(_)) => node,
+                (OperationKind::Replace, OperationState::Finished(_)) => progress.replaces,
+                _ => None,
+            };
+            (record.state, record.finished) = (ending, child.epoch);
+            if let Some(node) = departing.filter(|node| !document.owns_anything(*node)) {
+                child.members.remove(&node);
+            }
+            changed = true;
+        } else {
+            for move_record in &mut progress.moves {
+                let action = round.next_action(move_record, progress.cancelling);
+                changed |= round.apply(action, move_record, &mut child, &mut advanced);
+            }
+            let superseded = std::mem::take(&mut round.superseded);
+            for (_, other) in child.operations.iter_mut().filter(|(other, _)| **other != id) {
+                other
+                    .moves_mut()
+                    .iter_mut()
+                    .for_each(|move_record| drop_if_superseded(move_record, &superseded));
+            }
+        }
+        child.operations.insert(id, record);
+    }
+    changed.then_some(child)
+}
+
+/// Returns the source and target of each partition's waiting and active moves.
+fn unfinished_moves(document: &Document) -> UnfinishedMoves {
+    let mut unfinished = UnfinishedMoves::new();
+    let moves = outgoing::active_operations(document).flat_map(|(_, progress)| &progress.moves);
+    for move_record in moves.filter(|move_record| !move_record.is_over()) {
+        unfinished
+            .entry(move_record.partition)
+            .or_default()
+            .push((move_record.from, move_record.to));
+    }
+    unfinished
+}
+
+fn drop_if_superseded(move_record: &mut MoveRecord, superseded: &[(Partition, NodeId, NodeId)]) {
+    let key = (move_record.partition, move_record.from, move_record.to);
+    if move_record.stage == MoveStage::Moving && superseded.contains(&key) {
+        move_record.stage = MoveStage::Dropped;
+    }
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum MoveAction {
+    Nothing,
+    /// Abandon a move that has not begun.
+    Drop,
+    Begin,
+    Replace,
+    /// Advance the move one step. Holds the evidence that the required fencing and copying are
+    /// done, and the number of bytes copied.
+    Forward(Vec<Proof<NodeId>>, u64),
+    /// Return the slot to its owner, either permanently or to retry later.
+    Cancel {
+        permanent: bool,
+    },
+    /// Restart step 1 of a replace or rebuild, in a new tenure.
+    Restart,
+}
+
+type UnfinishedMoves = BTreeMap<Partition, Vec<(NodeId, NodeId)>>;
+
+struct DriverRound<'a, F> {
+    document: &'a SealedDocument,
+    reports: &'a BTreeMap<NodeId, MoveReport>,
+    health: &'a F,
+    limits: &'a MoveLimits,
+    /// Nodes whose replicas are being recreated from the other owners.
+    replaced_nodes: BTreeSet<NodeId>,
+    unfinished: UnfinishedMoves,
+    running: ActiveMoves,
+    /// Active moves that a replace has superseded, as (partition, from, to).
+    superseded: Vec<(Partition, NodeId, NodeId)>,
+}
+
+impl<F: Fn(NodeId) -> MemberHealth> DriverRound<'_, F> {
+    fn is_unavailable(&self, node: NodeId) -> bool {
+        (self.health)(node) == MemberHealth::Unavailable
+    }
+
+    fn next_action(&self, move_record: &MoveRecord, cancelling: bool) -> MoveAction {
+        let Some(entry) = self.document.entry(move_record.partition) else {
+            return MoveAction::Nothing;
+        };
+        match move_record.stage {
+            MoveStage::Moved | MoveStage::Dropped => MoveAction::Nothing,
+            MoveStage::Waiting if cancelling => MoveAction::Drop,
+            MoveStage::Waiting => self.begin(entry, move_record),
+            MoveStage::Moving => self.advance(entry, move_record, cancelling),
+        }
+    }
+
+    /// Whether two nodes share a machine, and so must not hold replicas of the same partition.
+    fn conflicts(&self, first: NodeId, other: NodeId) -> bool {
+        let machine = |node: NodeId| self.document.members.get(&node).map(|m| &m.machine);
+        first == other || machine(first) == machine(other)
+    }
+
+    /// Whether `node` is moving its replica to a node that does not conflict with `incoming`.
+    fn is_vacating(&self, partition: Partition, node: NodeId, incoming: NodeId) -> bool {
+        let mut unfinished = self.unfinished.get(&partition).into_iter().flatten();
+        unfinished.any(|(from, to)| *from == node && *to != node && !self.conflicts(*to, incoming))
+    }
+
+    fn begin(&self, entry: &PartitionEntry, move_record: &MoveRecord) -> MoveAction {
+        if !self.document.members.contains_key(&move_record.to) {
+            return MoveAction::Drop;
+        }
+        // A replace operation may also move replicas from healthy owners. Those are ordinary moves,
+        // whose source keeps counting toward quorums.
+        let (is_rebuild, source_is_replaced) =
+            (move_record.from == move_record.to, self.replaced_nodes.contains(&move_record.from));
+        let replaces = is_rebuild || source_is_replaced;
+        if is_rebuild && source_is_replaced {
+            return MoveAction::Drop;
+        }
+        let mut slots = entry.slots.get(&move_record.datacenter).into_iter().flatten();
+        let Some(slot) = slots.find(|slot| slot.last_holder().node == move_record.from) else {
+            // No slot belongs to the source. Wait if it is still in the entry, because it may get
+            // the slot back. Otherwise this move is obsolete.
+            return if entry.contains_node(move_record.from) {
+                MoveAction::Nothing
+            } else {
+                MoveAction::Drop
+            };
+        };
+        let others = entry.slots.values().flatten().filter(|other| *other != slot);
+        // A rebuilt replica stays on its node, so it cannot cause a conflict.
+        let conflicting = |other: &NodeId| !is_rebuild && self.conflicts(*other, move_record.to);
+        let mut conflicting = others.flat_map(Slot::named_nodes).filter(conflicting).peekable();
+        if conflicting.peek().is_some() {
+            // Since the move was planned, its target has gained another replica or come to share a
+            // machine with one.
+            let waits = conflicting
+                .all(|other| self.is_vacating(move_record.partition, other, move_record.to));
+            return if waits { MoveAction::Nothing } else { MoveAction::Drop };
+        }
+        let supersedes = replaces && slot.state.is_moving();
+        if (entry.moving().is_some() && !supersedes) || self.is_unavailable(move_record.to) {
+            return MoveAction::Nothing;
+        }
+        let suspected = entry.slots.values().flatten().any(|slot| self.is_unavailable(slot.owner));
+        if replaces
+            && !is_rebuild
+            && outgoing::has_too_few_survivors(entry, slot, &self.replaced_nodes)
+        {
+            return MoveAction::Drop;
+        }
+        if replaces {
+            // The replica to be rebuilt may still be acknowledging writes. Taking it out while
+            // another owner is unavailable could lose the quorum, so wait.
+            let waits = is_rebuild && suspected;
+            return if !waits && self.running.can_receive(move_record.to, self.limits) {
+                MoveAction::Replace
+            } else {
+                MoveAction::Nothing
+            };
+        }
+        let has_capacity = self.running.can_receive(move_record.to, self.limits)
+            && self.running.can_send(move_record.from, self.limits);
+        if suspected || !has_capacity { MoveAction::Nothing } else { MoveAction::Begin }
+    }
+
+    fn advance(
+        &self,
+        entry: &PartitionEntry,
+        move_record: &MoveRecord,
+        cancelling: bool,
+    ) -> MoveAction {
+        let slot_states = entry.slot_states();
+        let Some(moving) = entry.moving_index() else { return MoveAction::Nothing };
+        let slots = PartitionSlots { version: entry.version, slots: &slot_states, moving };
+        let can_cancel = slots.stage().cancel().is_some();
+        if can_cancel && cancelling {
+            return MoveAction::Cancel { permanent: true };
+        }
+        if self.lost_by_successor(&slots, move_record) {
+            return if can_cancel {
+                MoveAction::Cancel { permanent: false }
+            } else {
+                MoveAction::Restart
+            };
+        }
+        let (proofs, bytes) = self.proofs(&slots, move_record);
+        if moves::check_forward(&slots, &proofs).is_ok() {
+            return MoveAction::Forward(proofs, bytes);
+        }
+        // Too many other owners are lost as well, so this replica cannot be recreated.
+        let is_fencing = matches!(slots.stage(), moves::SlotStage::Fencing { .. });
+        if can_cancel
+            && is_fencing
+            && slots
+                .barrier_shortfall(|holder| !self.replaced_nodes.contains(&holder.node))
+                .is_some()
+        {
+            return MoveAction::Cancel { permanent: true };
+        }
+        match can_cancel && cancels_on_suspicion(&slots, |node| self.is_unavailable(node)) {
+            true => MoveAction::Cancel { permanent: false },
+            false => MoveAction::Nothing,
+        }
+    }
+
+    fn lost_by_successor(
+        &self,
+        slots: &PartitionSlots<'_, NodeId, &str>,
+        move_record: &MoveRecord,
+    ) -> bool {
+        let Some(to) = slots.stage().incoming() else { return false };
+        let lost = LostReplica { partition: move_record.partition, since: to.since };
+        // Once reads have switched to the new owner, the move completes even if that owner has lost
+        // its replica. The replica is rebuilt afterwards.
+        !matches!(slots.stage(), moves::SlotStage::Switched { .. })
+            && self.reports.get(&to.node).is_some_and(|report| report.lost.contains(&lost))
+    }
+
+    /// Returns the move's recorded proofs and byte count, extended by the reports.
+    fn proofs(
+        &self,
+        slots: &PartitionSlots<'_, NodeId, &str>,
+        move_record: &MoveRecord,
+    ) -> (Vec<Proof<NodeId>>, u64) {
+        let (mut proofs, mut bytes) = (move_record.proofs.clone(), move_record.bytes);
+        let mut add = |proof| {
+            if !proofs.contains(&proof) {
+                proofs.push(proof);
+            }
+        };
+        let Some(to) = slots.stage().incoming() else { return (proofs, bytes) };
+        let version = slots.version;
+        let named = slots.others().map(|(_, holder)| holder.node).chain([move_record.from]);
+        for node in named {
+            if self.reports.get(&node).is_some_and(|report| report.fenced >= version) {
+                add(Proof::Fenced { node, version });
+            }
+        }
+        let reported = self.reports.get(&to.node).into_iter().flat_map(|report| &report.copied);
+        let streams = matches!(slots.stage(), moves::SlotStage::Copying { .. });
+        for copied in
+            reported.filter(|c| c.partition == move_record.partition && c.since == to.since)
+        {
+            let (source, fenced) = (copied.source, copied.fenced);
+            add(match streams {
+                true => Proof::Streamed { to, source, fenced },
+                false => Proof::Merged { to, source, fenced },
+            });
+            bytes = bytes.max(copied.bytes);
+        }
+        (proofs, bytes)
+    }
+
+    /// Applies an action to the child document. Returns false if nothing changed.
+    fn apply(
+        &mut self,
+        action: MoveAction,
+        move_record: &mut MoveRecord,
+        child: &mut Document,
+        advanced: &mut BTreeSet<Partition>,
+    ) -> bool {
+        if action == MoveAction::Drop {
+            move_record.stage = MoveStage::Dropped;
+            return true;
+        }
+        if action == MoveAction::Nothing || !advanced.insert(move_record.partition) {
+            return false;
+        }
+        let epoch = child.epoch;
+        let Some(entry) = child.table.get_mut(move_record.partition.index as usize) else {
+            return false;
+        };
+        let mut slots = entry.slots.get_mut(&move_record.datacenter).into_iter().flatten();
+        let begins = matches!(action, MoveAction::Begin | MoveAction::Replace);
+        let current_owner = |slot: &Slot| if begins { slot.last_holder().node } else { slot.owner };
+        let Some(slot) = slots.find(|slot| current_owner(slot) == move_record.from) else {
+            return false;
+        };
+        let state = slot.stage();
+        if action == MoveAction::Replace
+            && let Some(next) = slot.state.successor()
+        {
+            self.superseded.push((move_record.partition, slot.owner, next.node));
+        }
+        let (after, stage) = match &action {
+            MoveAction::Begin => (state.begin(move_record.to, epoch), MoveStage::Moving),
+            MoveAction::Replace | MoveAction::Restart => {
+                (Some(state.replace(move_record.to, epoch)), MoveStage::Moving)
+            }
+            MoveAction::Forward(..) => match state.forward() {
+                Some((Transition::Finish, after)) => (Some(after), MoveStage::Moved),
+                forward => (forward.map(|(_, after)| after), MoveStage::Moving),
+            },
+            MoveAction::Cancel { permanent: true } => (state.cancel(), MoveStage::Dropped),
+            _ => (state.cancel(), MoveStage::Waiting),
+        };
+        // Do not restart if the previous attempt reached step 2 on another node. The slot then
+        // belongs to that successor, which has to rebuild it.
+        let Some(after) = after
+            .map(|after| slot.with_stage(after))
+            .filter(|after| action != MoveAction::Restart || after.owner == move_record.from)
+        else {
+            return false;
+        };
+        *slot = after;
+        entry.version = epoch;
+        match action {
+            MoveAction::Begin | MoveAction::Replace => {
+                self.running.start(move_record.from, move_record.to)
+            }
+            MoveAction::Forward(proofs, bytes) => {
+                (move_record.proofs, move_record.bytes) = (proofs, bytes)
+            }
+            MoveAction::Cancel { permanent: false } => *move_record = move_record.reset(),
+            _ => {}
+        }
+        move_record.stage = stage;
+        true
+    }
+}
+
+#[derive(Debug, Default)]
+struct ActiveMoves {
+    incoming: BTreeMap<NodeId, u32>,
+    outgoing: BTreeMap<NodeId, u32>,
+    total: u32,
+}
+
+impl ActiveMoves {
+    fn from_document(document: &Document) -> Self {
+        let mut running = Self::default();
+        for (_, slot) in document.table.iter().filter_map(PartitionEntry::moving) {
+            if let Some(next) = slot.state.successor() {
+                running.start(slot.owner, next.node);
+            }
+        }
+        running
+    }
+
+    fn start(&mut self, from: NodeId, to: NodeId) {
+        *self.outgoing.entry(from).or_default() += 1;
+        *self.incoming.entry(to).or_default() += 1;
+        self.total += 1;
+    }
+
+    fn can_receive(&self, node: NodeId, limits: &MoveLimits) -> bool {
+        let incoming = self.incoming.get(&node).copied().unwrap_or(0);
+        incoming < limits.incoming && self.total < limits.total
+    }
+
+    fn can_send(&self, node: NodeId, limits: &MoveLimits) -> bool {
+        self.outgoing.get(&node).copied().unwrap_or(0) < limits.outgoing
+    }
+}
+
+#[cfg(test)]
+mod tests;

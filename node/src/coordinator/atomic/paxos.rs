@@ -1,0 +1,273 @@
+//! Runs a batch of atomic requests on one key: prepare, run, accept, commit
+//! (`kvasir_core::atomic`). Retries after a preemption or a new cluster document.
+
+use std::pin::pin;
+use std::rc::Rc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use kvasir_core::atomic::{Draft, ReceiptStatus, RoundParams};
+use kvasir_core::quorum::ConsistencyLevel;
+use kvasir_core::version::{Ballot, SiblingSet};
+use tokio::time::{Instant, sleep};
+
+use super::vote::{self, EarlyPrepare, PhaseFailure, Votes};
+use super::{AbortReason, DraftRunner};
+use crate::coordinator::quorum::Stop;
+use crate::coordinator::request::error::RequestError;
+use crate::coordinator::request::{Acks, Durability, KeyOutcome};
+use crate::coordinator::worker::Worker;
+use crate::coordinator::worker::memory::Reservation;
+use crate::coordinator::worker::metrics::Metrics;
+use crate::coordinator::worker::plan::{Plan, QuorumOptions};
+use crate::coordinator::worker::queue::{Job, Outcome};
+use crate::coordinator::write;
+use crate::coordinator::write::commands::give_up_at;
+use crate::planted::{Bug, is_planted};
+use crate::time_slice::{in_turn, pause, timed};
+
+/// On a fast network, the longest pause after a preemption doubles between these limits.
+const BACKOFF_MIN: Duration = Duration::from_millis(2);
+const BACKOFF_MAX: Duration = Duration::from_millis(32);
+/// Work on a record of this size is done in time slices.
+const LARGE_RECORD_BYTES: usize = 32 << 10;
+
+/// Returns the outcome of each job, or the error that failed the whole batch.
+pub(crate) async fn run(
+    worker: &Worker,
+    plan: Rc<Plan>,
+    (jobs, early): (&[Job], Option<EarlyPrepare>),
+    deadline: Instant,
+) -> Result<Vec<Outcome>, RequestError> {
+    let options = commit_options(&plan, jobs[0].request.level(), deadline)?;
+    let memory = worker.serial.round_memory.reservation();
+    let (ballots, outcomes) = (Vec::new(), Vec::new());
+    let mut batch = PaxosBatch { worker, jobs, options, memory, ballots, outcomes };
+    let result = batch.run(plan, early).await;
+    let (metrics, may_be_stored) = (&worker.metrics, !batch.ballots.is_empty());
+    let counter = match &result {
+        Ok(_) => &metrics.atomic_decided,
+        Err(_) if may_be_stored => &metrics.atomic_unknown,
+        Err(_) => &metrics.atomic_rejected,
+    };
+    counter.fetch_add(jobs.len() as u64, Relaxed);
+    result.map_err(|error| error.into_atomic_error(may_be_stored))
+}
+
+/// A commit needs a synced majority of owners, or more if the request or the bucket requires it.
+fn commit_options(
+    plan: &Plan,
+    w: Option<ConsistencyLevel>,
+    deadline: Instant,
+) -> Result<QuorumOptions, RequestError> {
+    let options = plan.write_options(w, Some(false), None, deadline);
+    plan.write_tally(options.level)?;
+    let level = match options.level {
+        ConsistencyLevel::All | ConsistencyLevel::EachQuorum => options.level,
+        ConsistencyLevel::Exactly(count) if count > plan.replicas() / 2 => options.level,
+        _ => ConsistencyLevel::Quorum,
+    };
+    Ok(QuorumOptions { level, durability: options.durability.max(Durability::Group), ..options })
+}
+
+struct PaxosBatch<'a> {
+    worker: &'a Worker,
+    jobs: &'a [Job],
+    options: QuorumOptions,
+    memory: Reservation<'a>,
+    /// The attempts in which the requests were run and proposed. Any of them may be chosen.
+    ballots: Vec<Ballot>,
+    /// The outcomes of each attempt in `ballots`.
+    outcomes: Vec<Vec<Outcome>>,
+}
+
+/// The result of an attempt that was neither preempted nor stopped.
+enum AttemptOutcome {
+    Done(Vec<Outcome>),
+    /// The attempt proposed nothing, and must be repeated with this much memory.
+    NeedsMemory(usize),
+}
+
+impl PaxosBatch<'_> {
+    async fn run(
+        &mut self,
+        mut plan: Rc<Plan>,
+        mut early: Option<EarlyPrepare>,
+    ) -> Result<Vec<Outcome>, RequestError> {
+        let (worker, deadline, mut backoff) = (self.worker, self.options.deadline, Duration::ZERO);
+        loop {
+            let next_ballot = || worker.serial.acceptor.next_ballot(plan.route.version);
+            let ballot = early.as_ref().map_or_else(next_ballot, |early| early.ballot);
+            Metrics::increment(&worker.metrics.atomic_rounds);
+            match self.attempt(&plan, ballot, early.take()).await {
+                Ok(AttemptOutcome::Done(outcomes)) => return Ok(outcomes),
+                Ok(AttemptOutcome::NeedsMemory(bytes)) => {
+                    if !self.memory.wait_for(bytes, give_up_at(deadline)).await {
+                        return Err(plan.deadline_error(false));
+                    }
+                }
+                Err(PhaseFailure::Stopped(Stop::Failed(error))) => return Err(error),
+                Err(PhaseFailure::Stopped(Stop::Replan(epoch))) => {
+                    let new = worker.replan(&plan, epoch, deadline).await?;
+                    // Keep the old generation. A retry checks the key's record for an earlier
+                    // attempt of this batch, and in a later generation reclaim could have erased
+                    // that receipt.
+                    plan = Rc::new(Plan { generation: plan.generation, ..Plan::clone(&new) });
+                }
+                Err(PhaseFailure::Preempted) => {
+                    Metrics::increment(&worker.metrics.atomic_preempted);
+                    let delay = backoff.mul_f64(jitter(ballot));
+                    if Instant::now() + delay >= deadline {
+                        return Err(RequestError::deadline_exceeded(
+                            &plan.write_tally(ConsistencyLevel::Quorum)?,
+                            false,
+                        ));
+                    }
+                    // Retry at once the first time. After an owner's restart, the round number is
+                    // merely too low and there is no competitor.
+                    if !backoff.is_zero() {
+                        Box::pin(sleep(delay)).await;
+                    }
+                    backoff = next_backoff(worker, &plan, backoff);
+                }
+            }
+        }
+    }
+
+    async fn attempt(
+        &mut self,
+        plan: &Rc<Plan>,
+        ballot: Ballot,
+        early: Option<EarlyPrepare>,
+    ) -> Result<AttemptOutcome, PhaseFailure> {
+        let (worker, deadline) = (self.worker, self.options.deadline);
+        let params = RoundParams {
+            incarnation: plan.incarnation(),
+            keeps_siblings: !plan.last_write_wins(),
+            now_ms: early
+                .as_ref()
+                .map_or_else(|| plan.now_ms(&worker.replica), |early| early.now_ms),
+            window_ms: worker.serial.window_ms,
+            allows_timeline: plan.is_timed(),
+        };
+        let mut promised = match early {
+            Some(early) => early.finish(worker, plan, deadline).await?,
+            None => vote::prepare(worker, plan, ballot, deadline).await?,
+        };
+        let bytes = promised.sets.iter().map(|set| set.len()).max().unwrap_or(0);
+        if !self.memory.try_grow(bytes) {
+            return Ok(AttemptOutcome::NeedsMemory(bytes));
+        }
+        let is_large = bytes >= LARGE_RECORD_BYTES;
+        let decode = || Draft::new(ballot, &promised.sets, params);
+        let draft = if is_large { in_turn(deadline, decode).await } else { decode() };
+        let mut draft = draft.map_err(|error| Stop::Failed(error.into()))?;
+        if draft.set().incarnation() > params.incarnation {
+            return Err(Stop::Replan(draft.set().incarnation()).into());
+        }
+        let attempt = match draft.receipt(&self.ballots) {
+            ReceiptStatus::Included(attempt) if !is_planted(Bug::IgnoreReceipts) => Ok(attempt),
+            ReceiptStatus::Forgotten => {
+                return Err(Stop::Failed(RequestError::unexpected_reply(true)).into());
+            }
+            _ => match timed(pin!(self.run_requests(plan, &mut draft, is_large))).await {
+                Ok(outcomes) => Err(outcomes),
+                Err(AbortReason::NeedsMemory(bytes)) => {
+                    return Ok(AttemptOutcome::NeedsMemory(bytes));
+                }
+                Err(_) => return Err(Stop::Failed(plan.deadline_error(false)).into()),
+            },
+        };
+        if is_final_without_proposal(worker, plan, &draft, &mut promised).await {
+            Metrics::increment(&worker.metrics.atomic_shortcuts);
+            let owners = plan.owners.iter().map(|owner| owner.node).collect();
+            let outcomes =
+                attempt.map_or_else(|new| new, |attempt| self.outcomes.swap_remove(attempt));
+            let acks = Acks { owners, fallbacks: Vec::new(), durability: self.options.durability };
+            return Ok(AttemptOutcome::Done(with_acks(outcomes, &acks)));
+        }
+        let attempt = attempt.unwrap_or_else(|outcomes| {
+            self.ballots.push(ballot);
+            self.outcomes.push(outcomes);
+            self.outcomes.len() - 1
+        });
+        let proposal = draft.propose();
+        vote::accept(worker, plan, (proposal.open().encode().into(), &promised), deadline).await?;
+        let acks = self.commit(plan, &proposal.committed()).await.map_err(Stop::Failed)?;
+        Ok(AttemptOutcome::Done(with_acks(self.outcomes.swap_remove(attempt), &acks)))
+    }
+
+    /// Runs the jobs on the draft. Fails if memory is short, or if all their deadlines have passed.
+    async fn run_requests(
+        &mut self,
+        plan: &Plan,
+        draft: &mut Draft,
+        is_large: bool,
+    ) -> Result<Vec<Outcome>, AbortReason> {
+        let (worker, memory) = (self.worker, &mut self.memory);
+        let mut runner = DraftRunner { worker, plan, memory, is_large, result_bytes: 0 };
+        let (mut outcomes, mut timed_out) = (Vec::with_capacity(self.jobs.len()), 0);
+        draft.record_receipt();
+        for job in self.jobs {
+            pause().await;
+            outcomes.push(match runner.run(job, draft).await {
+                Ok(outcome) => Ok(outcome),
+                Err(AbortReason::Failed(error)) => Err(error),
+                Err(AbortReason::DeadlineExceeded) => {
+                    timed_out += 1;
+                    Err(plan.deadline_error(!self.ballots.is_empty()))
+                }
+                Err(reason @ AbortReason::NeedsMemory(_)) => return Err(reason),
+            });
+        }
+        if timed_out == outcomes.len() { Err(AbortReason::DeadlineExceeded) } else { Ok(outcomes) }
+    }
+
+    async fn commit(&self, plan: &Rc<Plan>, set: &SiblingSet) -> Result<Acks, RequestError> {
+        let tally = write::merge(self.worker, plan.clone(), set, &self.options).await?;
+        Ok(write::acks(&tally, self.options.durability))
+    }
+}
+
+/// Whether the round can end after its prepare phase: it changed nothing, and all owners agree.
+async fn is_final_without_proposal(
+    worker: &Worker,
+    plan: &Plan,
+    draft: &Draft,
+    promised: &mut Votes,
+) -> bool {
+    let is_stable = plan.owners.iter().all(|owner| !owner.moving && owner.health == 0);
+    if !(is_stable && draft.is_final_without_proposal(&promised.sets, promised.sets.len())) {
+        return false;
+    }
+    promised.wait_for_all(worker).await;
+    draft.is_final_without_proposal(&promised.sets, plan.replicas() as usize)
+}
+
+fn with_acks(mut outcomes: Vec<Outcome>, acks: &Acks) -> Vec<Outcome> {
+    for outcome in outcomes.iter_mut().flatten() {
+        match outcome {
+            KeyOutcome::Put(put) => {
+                put.acks.clone_from(acks);
+                put.returned.iter_mut().for_each(|returned| returned.agreed = acks.count());
+            }
+            KeyOutcome::Delete(delete) => delete.acks.clone_from(acks),
+            KeyOutcome::Get(_) | KeyOutcome::Update(_) => {}
+        }
+    }
+    outcomes
+}
+
+/// A competitor needs two round trips to prepare and accept. With shorter pauses, proposers that
+/// have no lease would preempt each other until their deadlines.
+fn next_backoff(worker: &Worker, plan: &Plan, backoff: Duration) -> Duration {
+    let round_trips = plan.owners.iter().map(|owner| worker.latencies.round_trip(owner.node));
+    let round_trip = round_trips.max().unwrap_or_default();
+    (backoff * 2).clamp(BACKOFF_MIN.max(3 * round_trip), BACKOFF_MAX.max(6 * round_trip))
+}
+
+/// Returns a value from 0 to 1 that is uncorrelated between competing proposers.
+fn jitter(ballot: Ballot) -> f64 {
+    let mixed = (ballot.proposer ^ ballot.round).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    (mixed >> 56) as f64 / 256.0
+}

@@ -1,0 +1,206 @@
+//! Serializes requests that depend on their key's current value. They queue at their coordinator,
+//! and run in batches under the key's lease.
+
+use std::rc::Rc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use kvasir_core::ring::AtomicMode;
+use kvasir_core::version::KeyCommand;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout_at};
+
+use super::early_read::{self, EarlyRead};
+use super::{lease, paxos};
+use crate::coordinator::read::quorum_read::KnownDigest;
+use crate::coordinator::request::error::RequestError;
+use crate::coordinator::request::{KeyOutcome, KeyRequest};
+use crate::coordinator::worker::Worker;
+use crate::coordinator::worker::metrics::Metrics;
+use crate::coordinator::worker::plan::Plan;
+use crate::coordinator::worker::queue::{
+    BatchKind, Job, Outcome, QueueAction, QueueId, Turn, Waiter,
+};
+use crate::coordinator::write::update;
+use crate::planted::{Bug, is_planted};
+
+/// How long past its deadline a request waits for its batch, which can report a more precise error.
+const GRACE: Duration = Duration::from_millis(10);
+
+/// Returns how a request is serialized, or `None` for a plain read or write.
+pub(crate) fn kind(plan: &Plan, request: &KeyRequest) -> Option<BatchKind> {
+    let atomic = |is_atomic: bool| {
+        (is_atomic || plan.settings.atomic == AtomicMode::All).then_some(BatchKind::Atomic)
+    };
+    let commands = match request {
+        KeyRequest::Get(_) => return None,
+        KeyRequest::Put(put) => return atomic(!put.conditions.is_empty()),
+        KeyRequest::Delete(delete) => return atomic(!delete.conditions.is_empty()),
+        KeyRequest::Update(update) => &update.commands,
+    };
+    match plan.settings.atomic {
+        AtomicMode::Off => atomic(commands.iter().any(|command| command.op.requires_atomic())),
+        _ => atomic(commands.iter().any(KeyCommand::is_conditional))
+            .or((!plan.as_fallback && !update::are_blind(commands)).then_some(BatchKind::Merging)),
+    }
+}
+
+/// Queues a request, and waits for its outcome.
+pub(crate) async fn run(
+    worker: &Worker,
+    plan: &Rc<Plan>,
+    request: &KeyRequest,
+    kind: BatchKind,
+) -> Outcome {
+    if plan.as_fallback {
+        Metrics::increment(&worker.metrics.atomic_rejected);
+        return Err(RequestError::NoMajority {
+            acks: 0,
+            required: plan.majority(),
+            may_be_stored: false,
+        });
+    }
+    let (job, outcome) = Job::new(request.clone());
+    let started = job.started.clone();
+    enqueue(worker, plan, kind, Waiter::Job(job))?;
+    match timeout_at(request.deadline() + GRACE, outcome).await {
+        Ok(Ok(outcome)) => outcome,
+        _ => Err(plan.deadline_error(started.load(Ordering::SeqCst))),
+    }
+}
+
+/// Waits for exclusive use of the key's atomic queue, which lasts until the [`Turn`] is dropped.
+pub(crate) async fn turn(
+    worker: &Worker,
+    plan: &Rc<Plan>,
+    deadline: Instant,
+) -> Result<Turn, RequestError> {
+    let (grant, turn) = oneshot::channel();
+    enqueue(worker, plan, BatchKind::Atomic, Waiter::Turn(grant))?;
+    timeout_at(deadline, turn)
+        .await
+        .ok()
+        .and_then(Result::ok)
+        .ok_or_else(|| plan.deadline_error(false))
+}
+
+fn enqueue(
+    worker: &Worker,
+    plan: &Rc<Plan>,
+    kind: BatchKind,
+    waiter: Waiter,
+) -> Result<(), RequestError> {
+    let id = (plan.key.clone(), kind);
+    if worker.serial.queues.push(id.clone(), waiter)? {
+        // Use a separate task, so that the queue keeps running if this client disconnects.
+        let drainer = QueueDrainer { worker: worker.clone(), id, ended: false };
+        tokio::task::spawn_local(drainer.run(plan.clone()));
+    }
+    Ok(())
+}
+
+/// The task that runs the batches of one queue until it is empty.
+struct QueueDrainer {
+    worker: Worker,
+    id: QueueId,
+    ended: bool,
+}
+
+impl Drop for QueueDrainer {
+    fn drop(&mut self) {
+        if !self.ended {
+            self.worker.serial.queues.abandon(&self.id);
+        }
+    }
+}
+
+impl QueueDrainer {
+    async fn run(mut self, first: Rc<Plan>) {
+        let (worker, id, mut first) = (&self.worker, &self.id, Some(first));
+        let queues = &worker.serial.queues;
+        while let Some(next) = queues.begin(id) {
+            let first_plan = first.take();
+            let batch = match next {
+                QueueAction::Batch(ticket, deadline) => (ticket, deadline),
+                QueueAction::Turn(end) => {
+                    // This wait is bounded, since every operation during a turn has a deadline.
+                    let _ = end.await;
+                    continue;
+                }
+            };
+            let is_first = first_plan.is_some();
+            let plan = match first_plan.map_or_else(|| self.plan(), Ok) {
+                Ok(plan) => plan,
+                Err(error) => {
+                    queues.take(id).into_iter().for_each(|job| job.finish(Err(error.clone())));
+                    continue;
+                }
+            };
+            // Later batches mean a busy key, where more requests would arrive and void the read.
+            let queued = if is_first { queues.waiting(id) } else { 0 };
+            let (lease, mut early) = match is_first {
+                true => Box::pin(early_read::acquire(worker, &plan, id.1, batch)).await,
+                false => (lease::acquire(worker, &plan, id.1, batch).await, EarlyRead::default()),
+            };
+            let mut jobs = queues.take(id);
+            if jobs.len() > queued && !is_planted(Bug::KeepEarlyRead) {
+                early = EarlyRead::default();
+            }
+            let outcomes = match (id.1, jobs.iter().map(|job| job.request.deadline()).max()) {
+                (_, None) => Ok(Vec::new()),
+                (BatchKind::Atomic, Some(deadline)) => {
+                    Box::pin(paxos::run(worker, plan.clone(), (&jobs, early.prepare), deadline))
+                        .await
+                }
+                (BatchKind::Merging, Some(deadline)) => {
+                    Box::pin(merge(worker, &plan, (&mut jobs, early.digest), deadline)).await
+                }
+            };
+            if let Some(lease) = lease {
+                lease.release(worker, &plan);
+            }
+            match outcomes {
+                Ok(outcomes) => {
+                    jobs.into_iter().zip(outcomes).for_each(|(job, outcome)| job.finish(outcome))
+                }
+                Err(error) => jobs.into_iter().for_each(|job| job.finish(Err(error.clone()))),
+            }
+        }
+        self.ended = true;
+    }
+
+    fn plan(&self) -> Result<Rc<Plan>, RequestError> {
+        let plan = self.worker.plan(self.id.0.bucket(), self.id.0.key())?;
+        match plan.owns() {
+            true => Ok(Rc::new(plan)),
+            false => Err(RequestError::Moved { epoch: plan.view.epoch() }),
+        }
+    }
+}
+
+/// Runs the commands of all jobs with one read and one write. Drops jobs that time out meanwhile.
+async fn merge(
+    worker: &Worker,
+    plan: &Rc<Plan>,
+    (jobs, known): (&mut Vec<Job>, Option<KnownDigest>),
+    deadline: Instant,
+) -> Result<Vec<Outcome>, RequestError> {
+    fn commands(job: &Job) -> &[KeyCommand] {
+        match &job.request {
+            KeyRequest::Update(update) => &update.commands,
+            _ => &[],
+        }
+    }
+    let options = &plan.write_options(None, None, None, deadline);
+    let before = update::read_before(worker, plan, options, known).await?;
+    jobs.retain(Job::start);
+    let all: Vec<KeyCommand> = jobs.iter().flat_map(commands).cloned().collect();
+    if all.is_empty() {
+        return Ok(Vec::new());
+    }
+    let mut results = update::apply(worker, plan, &all, Some(before), options).await?.into_iter();
+    Ok(jobs
+        .iter()
+        .map(|job| Ok(KeyOutcome::Update(results.by_ref().take(commands(job).len()).collect())))
+        .collect())
+}

@@ -1,0 +1,265 @@
+//! The prepare and accept phases of Paxos, as messages to the owners of a key. Each needs a
+//! majority of the key's N replicas, and fallback replicas do not count.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kvasir_core::id::NodeId;
+use kvasir_core::quorum::{ConsistencyLevel, QuorumTally};
+use kvasir_core::version::Ballot;
+use tokio::time::Instant;
+
+use crate::coordinator::messages::inbox::{Inbox, Responder, Response};
+use crate::coordinator::messages::outbox::{Envelope, Message};
+use crate::coordinator::quorum::{Event, Quorum, Stop};
+use crate::coordinator::request::Durability;
+use crate::coordinator::worker::Worker;
+use crate::coordinator::worker::placement::Nodes;
+use crate::coordinator::worker::plan::{Plan, QuorumOptions};
+use crate::peer::{Operation, Refusal, Reply};
+
+/// A vote that goes to a majority first goes to all owners after this delay.
+const HEDGE_DELAY: Duration = Duration::from_millis(20);
+
+#[derive(Clone)]
+enum Vote {
+    Prepare(Ballot),
+    /// Carries the encoded proposal.
+    Accept(Bytes),
+}
+
+/// Why a phase got no majority.
+pub(crate) enum PhaseFailure {
+    /// An owner has promised a higher ballot.
+    Preempted,
+    Stopped(Stop),
+}
+
+impl<E: Into<Stop>> From<E> for PhaseFailure {
+    fn from(stop: E) -> Self {
+        Self::Stopped(stop.into())
+    }
+}
+
+/// The owners that have voted in a phase.
+pub(crate) struct Votes {
+    /// After a prepare, the encoded sibling set of each owner that promised.
+    pub sets: Vec<Bytes>,
+    tally: QuorumTally,
+    inbox: Inbox<Bytes>,
+}
+
+/// Collects promises for the ballot from a majority. The prepare goes to all owners, because a
+/// round that changes nothing can skip the accept phase if all of them hold the same state.
+pub(crate) async fn prepare(
+    worker: &Worker,
+    plan: &Rc<Plan>,
+    ballot: Ballot,
+    deadline: Instant,
+) -> Result<Votes, PhaseFailure> {
+    let (tally, vote) = (plan.read_tally(ConsistencyLevel::Quorum)?, Vote::Prepare(ballot));
+    let quorum = Quorum::broadcast(&worker.views, plan, tally, &options(deadline), Instant::now());
+    let inbox = Inbox::new(deadline);
+    plan.readers().for_each(|owner| vote.send(worker, plan, owner.node, &inbox));
+    collect(worker, plan, (&vote, quorum), inbox).await
+}
+
+/// A prepare phase that began before the lease was granted (`early_read`).
+pub(crate) struct EarlyPrepare {
+    pub ballot: Ballot,
+    /// The time before any owner was read.
+    pub now_ms: u64,
+    grantor: NodeId,
+    /// The grantor's record, once it has promised.
+    promise: Option<Bytes>,
+    /// The promise of the owner that is neither the grantor nor this node. It may be from before
+    /// the grant, so it counts only for a round that changes nothing, which needs no lease.
+    third: Inbox<Bytes>,
+}
+
+impl EarlyPrepare {
+    pub fn start(worker: &Worker, plan: &Rc<Plan>, grantor: NodeId, deadline: Instant) -> Self {
+        let ballot = worker.serial.acceptor.next_ballot(plan.route.version);
+        let (now_ms, third) = (plan.now_ms(&worker.replica), Inbox::new(deadline));
+        for owner in plan.readers().filter(|owner| ![grantor, plan.view.me].contains(&owner.node)) {
+            Vote::Prepare(ballot).send(worker, plan, owner.node, &third);
+        }
+        Self { ballot, now_ms, grantor, promise: None, third }
+    }
+
+    pub fn with_promise(self, set: Bytes) -> Self {
+        Self { promise: Some(set), ..self }
+    }
+
+    /// Adds this node's promise. Asks the third owner again only if that fails or is slow.
+    pub async fn finish(
+        self,
+        worker: &Worker,
+        plan: &Rc<Plan>,
+        deadline: Instant,
+    ) -> Result<Votes, PhaseFailure> {
+        let mut owners = Nodes::from_iter(plan.readers().map(|owner| owner.node));
+        owners.sort_by_key(|node| (*node != self.grantor, *node != plan.view.me));
+        let (tally, inbox) = (plan.read_tally(ConsistencyLevel::Quorum)?, Inbox::new(deadline));
+        let candidates = (owners, Instant::now() + HEDGE_DELAY);
+        let mut quorum = Quorum::select(&worker.views, plan, tally, &options(deadline), candidates);
+        if let Some(set) = self.promise {
+            quorum.skip(1);
+            inbox.responder().respond(self.grantor, Ok(set));
+        }
+        let votes = collect(worker, plan, (&Vote::Prepare(self.ballot), quorum), inbox).await?;
+        Ok(Votes { inbox: self.third, ..votes })
+    }
+}
+
+/// Gets a majority to accept an encoded proposal, preferring the owners that promised. The
+/// remaining owners need only the commit, which saves them a write and a sync.
+pub(crate) async fn accept(
+    worker: &Worker,
+    plan: &Rc<Plan>,
+    (proposal, promised): (Bytes, &Votes),
+    deadline: Instant,
+) -> Result<(), PhaseFailure> {
+    let mut owners = Nodes::from_iter(plan.owners.iter().map(|owner| owner.node));
+    owners.sort_by_key(|node| !promised.tally.has_acked(*node));
+    let (tally, candidates) =
+        (plan.write_tally(ConsistencyLevel::Quorum)?, (owners, Instant::now() + HEDGE_DELAY));
+    let quorum = Quorum::select(&worker.views, plan, tally, &options(deadline), candidates);
+    let inbox = Inbox::new(deadline);
+    inbox.responder().alert();
+    collect(worker, plan, (&Vote::Accept(proposal), quorum), inbox).await.map(drop)
+}
+
+fn options(deadline: Instant) -> QuorumOptions {
+    QuorumOptions {
+        level: ConsistencyLevel::Quorum,
+        sloppy: false,
+        durability: Durability::Group,
+        deadline,
+        keeps_record: false,
+    }
+}
+
+async fn collect(
+    worker: &Worker,
+    plan: &Rc<Plan>,
+    (vote, mut quorum): (&Vote, Quorum<'_>),
+    inbox: Inbox<Bytes>,
+) -> Result<Votes, PhaseFailure> {
+    let mut sets = Vec::new();
+    while !quorum.is_reached() {
+        match quorum.next(&inbox).await? {
+            Event::Response(node, set) => {
+                quorum.tally.ack(node)?;
+                sets.push(set);
+            }
+            Event::Request(node) => vote.send(worker, plan, node, &inbox),
+            _ => {}
+        }
+        // Give up at the first preemption. The remaining owners could still form a majority, but
+        // waiting for an unresponsive one could take until the deadline.
+        if quorum
+            .failures
+            .nodes
+            .iter()
+            .any(|(_, reason)| matches!(reason, Refusal::Preempted { .. }))
+        {
+            return Err(PhaseFailure::Preempted);
+        }
+    }
+    Ok(Votes { sets, tally: quorum.tally, inbox })
+}
+
+impl Votes {
+    /// Waits for the promises of the other owners, for as long as a read would before it hedges.
+    pub async fn wait_for_all(&mut self, worker: &Worker) {
+        let outstanding = self.tally.outstanding();
+        let (latencies, now) = (&worker.latencies, Instant::now());
+        let due = |node| latencies.silent.since(node).unwrap_or(now) + latencies.hedge_delay(node);
+        let until = outstanding.iter().copied().map(due).max().unwrap_or(now);
+        self.inbox.responder().alert();
+        for _ in &outstanding {
+            match self.inbox.next(until).await {
+                Some((node, Response::Done(Ok(set)))) if outstanding.contains(&node) => {
+                    self.sets.push(set)
+                }
+                _ => return,
+            }
+        }
+    }
+}
+
+impl Vote {
+    fn send(&self, worker: &Worker, plan: &Rc<Plan>, node: NodeId, inbox: &Inbox<Bytes>) {
+        match node == plan.view.me {
+            true => self.clone().cast_locally(worker, plan, inbox.responder()),
+            false => worker.send(plan, node, self.clone(), inbox.responder()),
+        }
+    }
+
+    fn cast_locally(self, worker: &Worker, plan: &Rc<Plan>, responder: Responder<Bytes>) {
+        let (me, serial, plan) = (plan.view.me, worker.serial.clone(), plan.clone());
+        let guard = worker.views.peek(|view| view.check_can_vote());
+        let guard = match guard.and_then(|()| Ok(worker.enter_partition(&plan)?)) {
+            Ok(guard) => guard,
+            Err(reason) => return responder.respond(me, Err(reason)),
+        };
+        match self {
+            Self::Prepare(ballot) => responder.start(me, async move {
+                let _guard = guard;
+                serial.acceptor.prepare(&plan.key, ballot).await
+            }),
+            Self::Accept(proposal) => {
+                let logged = async move {
+                    let _guard = guard;
+                    Ok(serial.acceptor.accept(&plan.key, &proposal, plan.generation).await?.durable)
+                };
+                worker.log_and_ack(me, Durability::Group, logged, responder);
+            }
+        }
+    }
+}
+
+impl Message for Vote {
+    type Response = Bytes;
+
+    fn operation(&self, _: Duration) -> Operation {
+        match self {
+            Self::Prepare(ballot) => Operation::Prepare(*ballot),
+            Self::Accept(proposal) => Operation::Accept(proposal.clone()),
+        }
+    }
+
+    fn complete(
+        sent: Envelope<Self>,
+        worker: &Worker,
+        node: NodeId,
+        reply: Result<Reply, Refusal>,
+    ) {
+        if let Err(Refusal::Preempted { round }) = reply {
+            worker.serial.acceptor.observe(round);
+        }
+        let set = reply.and_then(|reply| match (reply, sent.message) {
+            (Reply::Set(set), Self::Prepare(_)) => Ok(set),
+            (Reply::Applied, Self::Accept(_)) => Ok(Bytes::new()),
+            (other, _) => Err(other.unexpected()),
+        });
+        sent.responder.respond(node, set);
+    }
+
+    fn bytes(&self) -> usize {
+        match self {
+            Self::Prepare(_) => 0,
+            Self::Accept(proposal) => proposal.len(),
+        }
+    }
+
+    /// Prepares and accepts use separate frames, so that no prepare waits for an accept's disk
+    /// sync.
+    fn can_batch_with(&self, other: &Self) -> bool {
+        std::mem::discriminant(self) == std::mem::discriminant(other)
+    }
+
+    fn record_latency(_: &Worker, _: NodeId, _: Duration) {}
+}

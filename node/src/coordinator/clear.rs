@@ -1,0 +1,108 @@
+//! Empties a bucket.
+//!
+//! A large bucket is cleared through the cluster document ([`kvasir_core::ring::document::clear`]).
+//! A small one is deleted key by key, which is just as fast and affects no other bucket. That is
+//! also the fallback if the document cannot record a clear, or if the unreachable members could
+//! acknowledge writes by themselves, which the clear would then erase.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::TryStreamExt;
+use kvasir_core::id::NodeId;
+use kvasir_core::ring::BucketName;
+use kvasir_core::usage::UsageQuery;
+use tokio::time::{Instant, sleep};
+
+use super::request::batch::run_concurrently;
+use super::request::conditions::Conditions;
+use super::request::error::RequestError;
+use super::request::{Coordinator, DeleteRequest, ListRequest};
+
+/// Keys per listed page. A bucket with at most this many records counts as small.
+pub const PAGE_KEYS: usize = 1_000;
+const CONFIRM_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// An error after which the bucket may not be empty.
+#[derive(Debug, thiserror::Error)]
+pub enum ClearError<E> {
+    /// Some keys may already be deleted.
+    #[error(transparent)]
+    Keys(#[from] RequestError),
+    #[error(transparent)]
+    Document(E),
+    #[error(
+        "the bucket was cleared, but too few members confirmed it: writes that only the others acknowledge will be cleared too"
+    )]
+    Unconfirmed,
+}
+
+/// The result of one [`step`].
+pub struct ClearProgress {
+    pub keys: u64,
+    /// The hash at which to resume.
+    pub next: Option<u64>,
+    pub unconfirmed: Vec<NodeId>,
+}
+
+/// Clears a bucket, or deletes one page of its keys. `from` is the previous step's
+/// [`ClearProgress::next`]. `record_clear` adds the clear to the cluster document by a deadline,
+/// and returns the epoch.
+pub async fn step<E>(
+    coordinator: &dyn Coordinator,
+    record_clear: impl AsyncFnOnce(Instant) -> Result<u64, E>,
+    bucket: &BucketName,
+    from: Option<u64>,
+    timeout: Duration,
+) -> Result<ClearProgress, ClearError<E>> {
+    let (name, short_deadline) = (bucket.as_bytes(), || Instant::now() + timeout / 4);
+    let deadline = Instant::now() + timeout;
+    if from.is_none() {
+        let counts =
+            coordinator.usage(UsageQuery::Buckets(vec![bucket.clone()]), short_deadline()).await?;
+        let usage = counts.buckets.get(bucket).copied().unwrap_or_default();
+        let is_small = counts.complete && usage.records <= PAGE_KEYS as u64;
+        if !is_small && coordinator.fence(name, 0, short_deadline()).await.is_some() {
+            let epoch = record_clear(deadline).await.map_err(ClearError::Document)?;
+            loop {
+                match coordinator.fence(name, epoch, deadline).await {
+                    Some(unconfirmed) => {
+                        return Ok(ClearProgress { keys: usage.keys, next: None, unconfirmed });
+                    }
+                    None if Instant::now() + CONFIRM_RETRY_INTERVAL < deadline => {
+                        sleep(CONFIRM_RETRY_INTERVAL).await
+                    }
+                    None => return Err(ClearError::Unconfirmed),
+                }
+            }
+        }
+    }
+    let bucket = Bytes::copy_from_slice(name);
+    let page = coordinator
+        .list(ListRequest::keys(bucket.clone(), from.unwrap_or(0), PAGE_KEYS, deadline))
+        .await?;
+    if page.lacks_owners() {
+        // Fail, or partitions without a reachable owner would silently keep their keys.
+        let error = RequestError::QuorumNotReached {
+            acks: 0,
+            required: 1,
+            shortages: Vec::new(),
+            may_be_stored: false,
+        };
+        return Err(error.into());
+    }
+    let deleted = run_concurrently(page.keys, |listed| {
+        coordinator.delete(DeleteRequest {
+            conditions: Conditions::default(),
+            bucket: bucket.clone(),
+            key: listed.key,
+            token: None,
+            w: None,
+            sloppy: None,
+            durability: None,
+            deadline: Instant::now() + timeout,
+        })
+    });
+    let keys = deleted.try_fold(0, async |keys, _| Ok::<_, RequestError>(keys + 1)).await?;
+    Ok(ClearProgress { keys, next: page.next_hash, unconfirmed: Vec::new() })
+}

@@ -1,0 +1,7 @@
+//! The messages that operations send to replicas, batched into one frame per peer.
+
+pub(super) mod fetch;
+pub(super) mod inbox;
+pub(super) mod outbox;
+pub(super) mod relay;
+pub(super) mod replicate;

@@ -1,0 +1,148 @@
+//! Reads a key from one replica, local or remote.
+
+use std::rc::Rc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kvasir_core::id::NodeId;
+use kvasir_storage::ReadError;
+
+use super::inbox::{Responder, Response};
+use super::outbox::{Envelope, Message};
+use crate::coordinator::worker::Worker;
+use crate::coordinator::worker::plan::Plan;
+use crate::peer::{DigestOffer, Operation, Refusal, Reply};
+
+/// One replica's state of a key.
+pub(crate) struct ReplicaVersion {
+    /// `None` if the replica does not have the key.
+    pub digest: Option<[u8; 16]>,
+    /// The encoded sibling set; none if only the digest was requested.
+    pub set: Option<Bytes>,
+    /// The key's Merkle tree leaf. Set only for the local replica, and only if the leaf did not
+    /// change during the lookup.
+    leaf: Option<u64>,
+}
+
+impl ReplicaVersion {
+    fn from_encoded(plan: &Plan, set: Bytes) -> Self {
+        Self { digest: plan.formed.digest(&set), set: Some(set), leaf: None }
+    }
+
+    pub fn from_digest(digest: Option<[u8; 16]>) -> Self {
+        Self { digest, set: None, leaf: None }
+    }
+
+    /// Returns the leaf and digest, which let a peer with the same leaf skip its lookup.
+    pub fn offer(&self) -> Option<DigestOffer> {
+        Some(DigestOffer { leaf: self.leaf?, digest: self.digest? })
+    }
+}
+
+pub(crate) enum Fetch {
+    Record,
+    Digest(Option<DigestOffer>),
+    Fallback,
+}
+
+impl Message for Fetch {
+    type Response = ReplicaVersion;
+
+    fn operation(&self, _: Duration) -> Operation {
+        match self {
+            Self::Record => Operation::Read,
+            Self::Digest(offer) => Operation::ReadDigest(*offer),
+            Self::Fallback => Operation::ReadFallback,
+        }
+    }
+
+    fn complete(sent: Envelope<Self>, _: &Worker, node: NodeId, reply: Result<Reply, Refusal>) {
+        let version = reply.and_then(|reply| match (reply, sent.message) {
+            (Reply::Set(set), _) => Ok(ReplicaVersion::from_encoded(&sent.plan, set)),
+            (Reply::Digest(digest), Self::Digest(_)) => Ok(ReplicaVersion::from_digest(digest)),
+            (other, _) => Err(other.unexpected()),
+        });
+        sent.responder.respond(node, version);
+    }
+
+    fn on_send(worker: &Worker, node: NodeId, _: Duration) -> Option<Duration> {
+        worker.latencies.hedges.borrow_mut().earn();
+        Some(worker.latencies.hedge_delay(node))
+    }
+
+    /// Spends the hedge budget per frame, since hedging only some keys of a pipeline gains nothing.
+    fn on_overdue<'a>(
+        waiting: impl Iterator<Item = &'a mut Envelope<Self>>,
+        worker: &Worker,
+        node: NodeId,
+    ) {
+        let mut waiting = waiting.filter(|sent| sent.responder.is_awaited()).peekable();
+        let allowed = waiting.peek().is_some() && worker.latencies.hedges.borrow_mut().try_spend();
+        let counter =
+            if allowed { &worker.metrics.hedged } else { &worker.metrics.hedges_withheld };
+        for sent in waiting {
+            counter.fetch_add(1, Relaxed);
+            if allowed {
+                sent.responder.send(node, Response::Hedge);
+            }
+        }
+    }
+
+    fn record_latency(worker: &Worker, node: NodeId, elapsed: Duration) {
+        worker.latencies.record_read(node, elapsed);
+    }
+}
+
+impl Worker {
+    /// Reads the local replica. If that needs the disk, the result goes to the responder instead.
+    pub(crate) fn fetch_local(
+        &self,
+        plan: &Rc<Plan>,
+        responder: impl FnOnce() -> Responder<ReplicaVersion>,
+    ) -> Option<Result<ReplicaVersion, Refusal>> {
+        let leaf = self.replica.tree_leaf(&plan.key);
+        let ticket = match self.replica.store().get(&plan.key).try_take() {
+            Ok(found) => return Some(self.local_version(plan, leaf, found)),
+            Err(ticket) => ticket,
+        };
+        let (worker, plan) = (self.clone(), plan.clone());
+        responder()
+            .spawn(plan.view.me, async move { worker.local_version(&plan, leaf, ticket.await) });
+        None
+    }
+
+    /// `leaf` is the key's Merkle tree leaf from before the lookup.
+    fn local_version(
+        &self,
+        plan: &Plan,
+        leaf: Option<u64>,
+        found: Result<Option<Bytes>, ReadError>,
+    ) -> Result<ReplicaVersion, Refusal> {
+        self.check_entry(plan)?;
+        let version =
+            ReplicaVersion::from_encoded(plan, self.replica.encoded_set(&plan.key, found)?);
+        let leaf =
+            leaf.filter(|_| version.digest.is_some() && self.replica.tree_leaf(&plan.key) == leaf);
+        Ok(ReplicaVersion { leaf, ..version })
+    }
+
+    /// Reads a fallback replica, which may be on this node.
+    pub(crate) fn fetch_fallback(
+        &self,
+        plan: &Rc<Plan>,
+        node: NodeId,
+        responder: Responder<ReplicaVersion>,
+    ) {
+        if node != plan.view.me {
+            return self.send(plan, node, Fetch::Fallback, responder);
+        }
+        let (hint_store, plan) = (self.hint_store.clone(), plan.clone());
+        responder.spawn(node, async move {
+            Ok(ReplicaVersion::from_encoded(
+                &plan,
+                hint_store.read(&plan.key).await?.encode().into(),
+            ))
+        });
+    }
+}

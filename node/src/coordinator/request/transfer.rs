@@ -1,0 +1,47 @@
+//! A request to rename or copy a key, and its results. `transfer` runs it.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use kvasir_core::version::CommandError;
+
+use super::error::RequestError;
+
+/// Rename or copy a key between buckets of the `redis` mode that have atomic operations.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TransferRequest {
+    /// A bucket and a key.
+    pub source: (Bytes, Bytes),
+    pub destination: (Bytes, Bytes),
+    /// Whether an existing destination is overwritten.
+    pub replaces: bool,
+    pub deletes_source: bool,
+    /// The longest string that may be written.
+    pub value_max_bytes: usize,
+    /// The timeout of each step. No further attempt starts after this long.
+    pub timeout: Duration,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TransferOutcome {
+    Done,
+    NoSource,
+    /// The destination exists and is not to be replaced, or is the source itself.
+    Exists,
+}
+
+/// Why a transfer failed. Nothing was stored, except with [`Self::Unfinished`] or a request error
+/// that reports `may_be_stored`.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum TransferError {
+    #[error(transparent)]
+    Request(#[from] RequestError),
+    #[error("the source is larger than a client may write")]
+    TooLarge(CommandError),
+    #[error("other clients keep changing one of the keys")]
+    Contended,
+    #[error("another client has deleted or renamed it")]
+    SourceDeleted,
+    #[error("the destination was written, but the source was not deleted: {0}")]
+    Unfinished(Box<TransferError>),
+}

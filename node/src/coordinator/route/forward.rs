@@ -1,0 +1,154 @@
+//! Forwards a request to an owner. This applies to a write if this node does not own the key or has
+//! a full disk, and to every request once this node has left the cluster.
+//!
+//! A write goes to the next owner only if the previous one certainly did not apply it. If no owner
+//! is reachable and the quorum is sloppy, fallback nodes are tried. A request at a local
+//! consistency level stays in this data center.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kvasir_core::id::NodeId;
+use kvasir_core::quorum::ConsistencyLevel;
+use tokio::time::{Instant, sleep};
+
+use super::wire::{ForwardedRequest, ForwardedResponse};
+use crate::coordinator::messages::inbox::{Inbox, Response};
+use crate::coordinator::messages::outbox::{Envelope, Message};
+use crate::coordinator::request::error::RequestError;
+use crate::coordinator::request::{KeyOutcome, KeyRequest, Responders};
+use crate::coordinator::worker::metrics::Metrics;
+use crate::coordinator::worker::plan::Plan;
+use crate::coordinator::worker::{RETRY_PAUSE, Worker};
+use crate::peer::{Operation, Refusal, Reply, encode};
+
+#[expect(clippy::large_enum_variant, reason = "the large variant is the usual one")]
+pub(crate) enum Forwarded {
+    Done(KeyOutcome),
+    /// This node is the next fallback node.
+    ToSelf,
+    /// Nothing was applied, and the cluster document of this epoch names other owners.
+    Replan(u64),
+}
+
+struct Forward {
+    request: Bytes,
+    as_fallback: bool,
+}
+
+impl Message for Forward {
+    type Response = Bytes;
+
+    fn operation(&self, early: Duration) -> Operation {
+        let early_ms = early.as_millis().try_into().unwrap_or(u32::MAX);
+        Operation::Coordinate {
+            request: self.request.clone(),
+            as_fallback: self.as_fallback,
+            early_ms,
+        }
+    }
+
+    fn complete(sent: Envelope<Self>, _: &Worker, node: NodeId, reply: Result<Reply, Refusal>) {
+        let response = reply.and_then(|reply| match reply {
+            Reply::Coordinated(response) => Ok(response),
+            other => Err(other.unexpected()),
+        });
+        sent.responder.respond(node, response);
+    }
+
+    fn bytes(&self) -> usize {
+        self.request.len()
+    }
+}
+
+/// Tries the candidate coordinators in turn.
+pub(crate) async fn forward(
+    worker: &Worker,
+    plan: &Rc<Plan>,
+    request: &KeyRequest,
+) -> Result<Forwarded, RequestError> {
+    let (is_write, deadline) = (request.is_write(), request.deadline());
+    let level = request.level().unwrap_or(if is_write { plan.settings.w } else { plan.settings.r });
+    let tally = if is_write { plan.write_tally(level)? } else { plan.read_tally(level)? };
+    let encoded = Bytes::from(encode(&ForwardedRequest::from(request)));
+    Metrics::increment(&worker.metrics.forwarded);
+    let (mut refusals, mut last_error, mut newer_epoch) = (Vec::new(), None, None);
+    // Cleared if an owner is full or overloaded, so that its load does not go to fallback nodes.
+    let mut may_fall_back = request.sloppy().unwrap_or(plan.settings.sloppy) && !plan.owns();
+    for (node, as_fallback) in coordinators(worker, plan, level) {
+        let now = Instant::now();
+        if as_fallback && !may_fall_back {
+            break;
+        } else if now >= deadline {
+            return Err(RequestError::deadline_exceeded(&tally, false));
+        } else if node == plan.view.me {
+            return Ok(Forwarded::ToSelf);
+        }
+        // A read gets half of the remaining time, which leaves time for another attempt.
+        let inbox = Inbox::new(if is_write { deadline } else { now + (deadline - now) / 2 });
+        let message = Forward { request: encoded.clone(), as_fallback };
+        worker.send(plan, node, message, inbox.responder());
+        match decode(inbox.next(deadline).await).map(ForwardedResponse::into_outcome) {
+            Ok(Err(error))
+                if error.is_retryable_elsewhere() || (!is_write && error.is_quorum_failure()) =>
+            {
+                may_fall_back &= as_fallback;
+                if let RequestError::Moved { epoch } = error {
+                    newer_epoch = newer_epoch.max(Some(epoch));
+                }
+                last_error = Some(error);
+            }
+            Ok(Ok(KeyOutcome::Get(mut read))) => {
+                // The response omits the responders, so report only the node that coordinated it.
+                read.responders =
+                    if as_fallback { Responders::FALLBACK } else { Responders::OWNER };
+                return Ok(Forwarded::Done(KeyOutcome::Get(read)));
+            }
+            Ok(outcome) => return outcome.map(Forwarded::Done),
+            Err(Refusal::Unknown(_)) if is_write && Instant::now() >= deadline => {
+                return Err(RequestError::deadline_exceeded(&tally, true));
+            }
+            Err(Refusal::Unknown(_)) if is_write => {
+                return Err(RequestError::quorum_not_reached(&tally, true));
+            }
+            Err(reason) => {
+                may_fall_back &= !matches!(reason, Refusal::DiskFull | Refusal::Overloaded { .. });
+                if let Refusal::NotOwner { epoch } = reason {
+                    newer_epoch = newer_epoch.max(Some(epoch));
+                }
+                refusals.push(reason);
+            }
+        }
+    }
+    let newer_epoch = newer_epoch.max(worker.check_entry(plan).err().map(|other| other.epoch));
+    let Some(epoch) = newer_epoch.filter(|_| Instant::now() + RETRY_PAUSE < deadline) else {
+        let error = last_error.or_else(|| RequestError::common_cause(&refusals, false));
+        return Err(error.unwrap_or_else(|| RequestError::quorum_not_reached(&tally, false)));
+    };
+    if epoch <= plan.view.epoch() {
+        // The owner, not this node, lacks the newest document. Give it time to catch up.
+        Box::pin(sleep(RETRY_PAUSE)).await;
+    }
+    Ok(Forwarded::Replan(epoch))
+}
+
+/// Returns the other owners, then the fallback nodes. The flag is true for a fallback node.
+fn coordinators<'a>(
+    worker: &Worker,
+    plan: &'a Plan,
+    level: ConsistencyLevel,
+) -> impl Iterator<Item = (NodeId, bool)> + 'a {
+    let owners = worker.latencies.coordinators(plan).into_iter().map(|node| (node, false));
+    let fallbacks = std::iter::once_with(|| plan.fallbacks().coordinators(&plan.view.datacenter));
+    let all = owners.chain(fallbacks.flatten().map(|node| (node, true)));
+    all.filter(move |(node, _)| !level.is_local() || !plan.is_remote(*node))
+}
+
+fn decode(response: Option<(NodeId, Response<Bytes>)>) -> Result<ForwardedResponse, Refusal> {
+    let Some((_, Response::Done(response))) = response else {
+        return Err(Refusal::Unknown("no response before the deadline".to_string()));
+    };
+    postcard::from_bytes(&response?)
+        .map_err(|error| Refusal::Unknown(format!("cannot decode the response: {error}")))
+}

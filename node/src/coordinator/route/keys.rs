@@ -1,0 +1,169 @@
+//! Redis commands on several keys of one bucket. The keys run concurrently, so their messages share
+//! frames, and each is reported as soon as it is done.
+
+use std::cell::RefCell;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::rc::Rc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::task::ready;
+
+use bytes::Bytes;
+use futures_util::future::{join, maybe_done};
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use kvasir_core::version::{KeyCommand, LazySet, OpResult, RedisKey};
+
+use crate::coordinator::read::quorum_read::{self, Unfinished};
+use crate::coordinator::request::error::RequestError;
+use crate::coordinator::request::{
+    GetRequest, InlineVec, KeyOutcome, KeyRequest, KeysRequest, ResultCallback, UpdateRequest,
+};
+use crate::coordinator::worker::Worker;
+use crate::coordinator::worker::plan::{Plan, QuorumOptions};
+use crate::coordinator::write::commands::{ReadOnlyExecutor, are_light, lazy_entries};
+use crate::coordinator::{read, route};
+use crate::peer::BATCH_KEYS_MAX;
+
+pub(crate) async fn run(worker: &Worker, mut request: KeysRequest, on_result: ResultCallback<'_>) {
+    let mut keys = std::mem::take(&mut request.keys);
+    let (request, mut first) = (&request, 0);
+    let KeysRequest { deadline, .. } = *request;
+    for keys in keys.chunks_mut(BATCH_KEYS_MAX) {
+        let on_result = &move |index, outcome| on_result(first + index, outcome);
+        let (mut reads, mut writes) = (ReadOnlyKeys::default(), Vec::new());
+        for (index, (key, commands)) in keys.iter().enumerate() {
+            match worker.plan(&request.bucket, key).map(Rc::new) {
+                Ok(plan) if commands.iter().all(|command| command.op.is_read_only()) => {
+                    reads.push(index, plan, keys.len())
+                }
+                Ok(plan) => writes.push((index, plan)),
+                Err(error) => on_result(index, Err(error)),
+            }
+        }
+        let plans = reads.plans.iter().chain(writes.iter().map(|(_, plan)| plan));
+        worker.replica.prefetch(plans.filter(|plan| plan.owns()).map(|plan| &plan.key));
+        let writes = FuturesUnordered::from_iter(writes.into_iter().map(|(index, plan)| {
+            let ((key, commands), bucket) =
+                (std::mem::take(&mut keys[index]), request.bucket.clone());
+            let update = KeyRequest::Update(UpdateRequest { bucket, key, commands, deadline });
+            async move {
+                match route::run(worker, plan, &update).await {
+                    Ok(KeyOutcome::Update(results)) => on_result(index, Ok(results)),
+                    other => on_result(index, other.and(Err(RequestError::unexpected_reply(true)))),
+                }
+            }
+        }));
+        join(reads.run(worker, request, keys, on_result), writes.count()).await;
+        first += keys.len();
+    }
+}
+
+/// The keys whose commands only read. Unlike HTTP reads they need no token, which is costly to
+/// sign.
+#[derive(Default)]
+struct ReadOnlyKeys {
+    plans: Vec<Rc<Plan>>,
+    /// The index of each plan's key among all keys.
+    indexes: Vec<usize>,
+}
+
+impl ReadOnlyKeys {
+    fn push(&mut self, index: usize, plan: Rc<Plan>, key_count: usize) {
+        self.plans.reserve(key_count - index);
+        self.plans.push(plan);
+        self.indexes.reserve(key_count - index);
+        self.indexes.push(index);
+    }
+
+    async fn run(
+        &self,
+        worker: &Worker,
+        request: &KeysRequest,
+        keys: &[(Bytes, InlineVec<KeyCommand>)],
+        on_result: ResultCallback<'_>,
+    ) {
+        let Some(first) = self.plans.first() else { return };
+        let options = &first.read_options(None, None, request.deadline);
+        let reader = &ReadOnlyExecutor::new(worker, options);
+        let commands = |position: usize| &keys[self.indexes[position]].1;
+        // A key that needs a repair, a retry or much work continues in its own concurrent future.
+        let unfinished = RefCell::new(FuturesUnordered::new());
+        let mut attempt = pin!(maybe_done(quorum_read::attempt(
+            worker,
+            &self.plans,
+            options,
+            quorum_read::Prior::default(),
+            |position, outcome| match outcome {
+                Ok(read) if are_light(commands(position), lazy_entries(&read.set)) => {
+                    on_result(
+                        self.indexes[position],
+                        reader.execute_inline(read.set, commands(position)),
+                    )
+                }
+                outcome => unfinished.borrow().push(async move {
+                    let set = match outcome {
+                        Ok(read) => Ok(read.set),
+                        Err(rest) => {
+                            finish_read(worker, &self.plans[position], request, options, rest).await
+                        }
+                    };
+                    on_result(
+                        self.indexes[position],
+                        reader.execute(&self.plans[position], set, commands(position)).await,
+                    );
+                }),
+            }
+        )));
+        poll_fn(|cx| {
+            let attempted = attempt.as_mut().poll(cx);
+            while ready!(unfinished.borrow_mut().poll_next_unpin(cx)).is_some() {}
+            attempted
+        })
+        .await;
+    }
+}
+
+/// Finishes a read here, or on an owner if this node has left the cluster.
+async fn finish_read(
+    worker: &Worker,
+    plan: &Rc<Plan>,
+    request: &KeysRequest,
+    options: &QuorumOptions,
+    unfinished: Unfinished,
+) -> Result<LazySet, RequestError> {
+    match read::finish(worker, plan.clone(), options, unfinished).await {
+        Err(RequestError::Moved { .. }) => {
+            let KeysRequest { deadline, .. } = *request;
+            let (bucket, key) = (request.bucket.clone(), Bytes::copy_from_slice(plan.key.key()));
+            let get = GetRequest { bucket, key, r: None, sloppy: None, deadline };
+            Ok(LazySet::Decoded(route::get(worker, get).await?.set))
+        }
+        read => Ok(read?.set),
+    }
+}
+
+/// See [`Coordinator::read_cached`](crate::coordinator::request::Coordinator::read_cached).
+pub(crate) fn read_cached(
+    worker: &Worker,
+    bucket: &[u8],
+    commands: &mut dyn Iterator<Item = &(Bytes, KeyCommand)>,
+    on_result: &mut dyn FnMut(OpResult) -> bool,
+) {
+    let local = |plan: &Plan| plan.reads_locally(plan.settings.r);
+    let planned: Vec<_> = commands
+        .map_while(|(key, command)| Some((worker.plan(bucket, key).ok().filter(local)?, command)))
+        .collect();
+    if planned.is_empty() {
+        return;
+    }
+    worker.replica.store().prefetch(planned.iter().map(|(plan, _)| &plan.key));
+    let now_ms = worker.replica.key_now_ms();
+    let results = planned.iter().map_while(|(plan, command)| {
+        let set = quorum_read::cached(worker, plan)
+            .filter(|set| are_light(std::slice::from_ref(command), lazy_entries(set)))?
+            .decode_for(std::slice::from_ref(command), now_ms)
+            .ok()?;
+        on_result(RedisKey::from_set(&set, now_ms).apply(command)).then_some(())
+    });
+    worker.metrics.inline_reads.fetch_add(results.count() as u64, Relaxed);
+}

@@ -1,0 +1,122 @@
+//! Exclusive use of a key for several atomic operations.
+//!
+//! A key's lease normally covers one batch, so other clients' commands could run between the steps
+//! of a rename. An [`Exclusive`] keeps them out. It first takes a turn in this node's atomic queue,
+//! because a node may propose only one batch per key at a time, and then takes the lease. It runs
+//! its Paxos rounds locally even if this node is not an owner, because an owner would wait for the
+//! lease that is held here.
+//!
+//! The lease can be lost, and plain writes ignore it, so callers still make writes conditional.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kvasir_core::version::{KeyCommand, OpResult, SiblingSet};
+use tokio::time::Instant;
+
+use crate::coordinator::atomic::lease::{self, Lease};
+use crate::coordinator::atomic::{paxos, serial};
+use crate::coordinator::read::read;
+use crate::coordinator::request::error::RequestError;
+use crate::coordinator::request::{InlineVec, KeyOutcome, KeyRequest, UpdateRequest};
+use crate::coordinator::route;
+use crate::coordinator::worker::Worker;
+use crate::coordinator::worker::plan::Plan;
+use crate::coordinator::worker::queue::{BatchKind, Job, Turn};
+
+/// A key that other coordinators leave alone until this is dropped.
+pub(crate) struct Exclusive<'a> {
+    worker: &'a Worker,
+    plan: Rc<Plan>,
+    /// The timeout of each operation.
+    timeout: Duration,
+    lease: Option<Lease>,
+    /// None on a node that has left the cluster, which can only forward.
+    turn: Option<Turn>,
+}
+
+impl<'a> Exclusive<'a> {
+    /// Waits for the key. To avoid deadlocks, callers acquire several keys in ascending order.
+    pub async fn acquire(
+        worker: &'a Worker,
+        (bucket, key): &(Bytes, Bytes),
+        timeout: Duration,
+    ) -> Result<Self, RequestError> {
+        let (plan, deadline) = (Rc::new(worker.plan(bucket, key)?), Instant::now() + timeout);
+        if plan.view.left {
+            return Ok(Self { worker, plan, timeout, lease: None, turn: None });
+        }
+        let turn = serial::turn(worker, &plan, deadline).await?;
+        // The owners' health may have changed during the wait.
+        let plan = Rc::new(worker.plan(bucket, key)?);
+        // An exact result depends on the lease, so use `Merging` for its longer timeout. At a local
+        // consistency level, that kind would ask a different owner for the lease.
+        let kind = if plan.settings.w.is_local() { BatchKind::Atomic } else { BatchKind::Merging };
+        let lease = lease::acquire(worker, &plan, kind, (turn.ticket, deadline)).await;
+        Ok(Self { worker, plan, timeout, lease, turn: Some(turn) })
+    }
+
+    /// Renews the lease until `work` is done.
+    pub async fn renew_during<T>(&self, work: impl Future<Output = T>) -> T {
+        let Some(lease) = &self.lease else { return work.await };
+        tokio::select! {
+            biased;
+            done = work => done,
+            never = lease.renew(self.worker, &self.plan) => match never {},
+        }
+    }
+
+    pub fn plan(&self) -> Result<Rc<Plan>, RequestError> {
+        self.worker.plan(self.plan.key.bucket(), self.plan.key.key()).map(Rc::new)
+    }
+
+    /// Runs the commands as one atomic operation. At least one of them must be conditional.
+    pub async fn run(
+        &self,
+        plan: Rc<Plan>,
+        commands: InlineVec<KeyCommand>,
+    ) -> Result<InlineVec<OpResult>, RequestError> {
+        let deadline = Instant::now() + self.timeout;
+        let [bucket, key] = [plan.key.bucket(), plan.key.key()].map(Bytes::copy_from_slice);
+        let update = UpdateRequest { bucket, key, commands, deadline };
+        let request = KeyRequest::Update(update);
+        let outcome = if self.turn.is_some() {
+            let jobs = [Job::new(request).0];
+            let mut outcomes =
+                Box::pin(paxos::run(self.worker, plan, (&jobs, None), deadline)).await?;
+            outcomes.pop().transpose()?
+        } else {
+            Some(Box::pin(route::run(self.worker, plan, &request)).await?)
+        };
+        match outcome {
+            Some(KeyOutcome::Update(results)) => Ok(results),
+            _ => Err(RequestError::unexpected_reply(true)),
+        }
+    }
+
+    /// Reads the record from a majority of owners.
+    pub async fn read_record(&self) -> Result<SiblingSet, RequestError> {
+        let plan = self.plan()?;
+        let options = plan.read_options(None, Some(false), Instant::now() + self.timeout).quorum();
+        Ok(Box::pin(read(self.worker, &plan, &options)).await?.set.decode()?)
+    }
+
+    /// Makes sure that an owner that is down gets a hint. Only owners store hints, so a non-owner
+    /// has one of them run an empty Paxos round, which commits the record again.
+    pub fn leave_hints(&self) {
+        let Ok(plan) = self.plan() else { return };
+        if !plan.owns() && plan.owners.iter().any(|owner| owner.health != 0) {
+            let (worker, deadline) = (self.worker.clone(), Instant::now() + self.timeout);
+            tokio::task::spawn_local(async move { worker.empty_round(&plan.key, deadline).await });
+        }
+    }
+}
+
+impl Drop for Exclusive<'_> {
+    fn drop(&mut self) {
+        if let Some(lease) = self.lease.take() {
+            lease.release(self.worker, &self.plan);
+        }
+    }
+}

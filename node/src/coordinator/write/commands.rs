@@ -1,0 +1,249 @@
+//! Executes a request's commands on one key within limits on time and memory. A transaction can
+//! have a million commands, and each can copy a whole hash or run a script.
+//!
+//! Light work, which is nearly all, runs inline. The rest runs in time slices, on a copy of the key
+//! that is discarded if the deadline comes first.
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use kvasir_core::version::{KeyCommand, KeyOp, LazySet, OpResult, RedisKey, SiblingSet};
+use tokio::time::Instant;
+
+use crate::coordinator::read::read;
+use crate::coordinator::request::InlineVec;
+use crate::coordinator::request::error::RequestError;
+use crate::coordinator::worker::Worker;
+use crate::coordinator::worker::memory::{Reservation, UNRESERVED_BYTES};
+use crate::coordinator::worker::plan::{Plan, QuorumOptions};
+use crate::peer::frame::BODY_MAX_BYTES;
+use crate::time_slice::{SLICE, in_turn};
+
+/// How many commands, names and entries may be processed without checking the clock.
+const LIGHT_ITEMS: usize = 1_024;
+/// Approximate minimum size of a stored field or member.
+const STORED_ENTRY_BYTES: usize = 16;
+/// Memory use of a decoded field or member.
+const DECODED_ENTRY_BYTES: usize = 256;
+/// Limit on the results of one atomic request. They must fit in a frame if it was forwarded.
+pub(crate) const RESULTS_MAX_BYTES: usize = 64 << 20;
+/// Limit on the element lists that non-atomic commands on one key return, excluding contents.
+const LISTS_MAX_BYTES: usize = 128 << 20;
+/// Limit on the records of a batch that have been read and are waiting for memory.
+const WAITING_MAX_BYTES: usize = 64 << 20;
+
+pub(crate) fn entries(set: &SiblingSet) -> usize {
+    set.siblings().len() + set.increments().runs().len()
+}
+
+/// Returns an upper estimate of the number of entries, without decoding the record.
+pub(crate) fn lazy_entries(set: &LazySet) -> usize {
+    match set {
+        LazySet::Decoded(set) => entries(set),
+        LazySet::Encoded(bytes) => bytes.len() / STORED_ENTRY_BYTES,
+    }
+}
+
+/// Whether these commands are certain to be quick and small on a key with `entries` entries.
+pub(crate) fn are_light(commands: &[KeyCommand], entries: usize) -> bool {
+    let items = |command: &KeyCommand| match &command.op {
+        KeyOp::Script(_) | KeyOp::WriteRange(..) => LIGHT_ITEMS,
+        KeyOp::GetElements(_, None) | KeyOp::Pop(..) => entries,
+        KeyOp::GetElements(_, Some(names))
+        | KeyOp::AddMembers(names)
+        | KeyOp::RemoveElements(_, names) => names.len(),
+        KeyOp::SetFields(fields) => fields.len(),
+        _ => 0,
+    };
+    commands.len() <= LIGHT_ITEMS
+        && entries + commands.len() + commands.iter().map(items).sum::<usize>() <= LIGHT_ITEMS
+}
+
+/// Returns when to abandon a request, so that its client learns in time that nothing was stored.
+pub(crate) fn give_up_at(deadline: Instant) -> Instant {
+    deadline - deadline.saturating_duration_since(Instant::now()) / 10
+}
+
+pub(crate) fn results_too_large() -> RequestError {
+    let reason = format!(
+        "the replies for one key exceed {} MiB; nothing was stored. try: fewer commands at a time",
+        RESULTS_MAX_BYTES >> 20
+    );
+    RequestError::BadValue { reason }
+}
+
+/// Whether results are too long to be sent to the node that forwarded their request.
+pub fn exceeds_frame_size(results: &[OpResult]) -> bool {
+    let contents = |result: &OpResult| {
+        result.bytes() - result.elements.len() * OpResult::ELEMENT_OVERHEAD_BYTES
+    };
+    results.iter().map(contents).sum::<usize>() > BODY_MAX_BYTES
+}
+
+/// Executes commands in time slices, on the state that `begin` creates. `None` if time ran out.
+pub(crate) async fn execute_sliced<S, E>(
+    (commands, deadline): (&[KeyCommand], Instant),
+    begin: impl FnOnce() -> Result<S, E>,
+    mut execute: impl FnMut(&mut S, &KeyCommand) -> Result<OpResult, E>,
+) -> Result<Option<(S, InlineVec<OpResult>)>, E> {
+    let (until, mut results) = (give_up_at(deadline), InlineVec::new());
+    // Runs one time slice, and returns whether all commands are done.
+    let mut slice = |state: &mut S| -> Result<bool, E> {
+        let end = Instant::now() + SLICE;
+        for command in &commands[results.len()..] {
+            results.push(execute(state, command)?);
+            if Instant::now() >= end {
+                break;
+            }
+        }
+        Ok(results.len() == commands.len())
+    };
+    let has_time = || Instant::now() < until;
+    // Decode within the first time slice, or all keys of a batch would be decoded at once.
+    let first = || begin().and_then(|mut state| Ok((slice(&mut state)?, state)));
+    let Some((mut done, mut state)) =
+        in_turn(deadline, || has_time().then(first)).await.transpose()?
+    else {
+        return Ok(None);
+    };
+    while !done {
+        match in_turn(deadline, || has_time().then(|| slice(&mut state))).await {
+            Some(finished) => done = finished?,
+            None => return Ok(None),
+        }
+    }
+    Ok(Some((state, results)))
+}
+
+/// Estimates the most memory that non-atomic commands allocate.
+pub(crate) fn estimate_memory(commands: &[KeyCommand], set: Option<&LazySet>) -> usize {
+    let entries = set.map_or(0, lazy_entries);
+    let (mut results, mut value) = (size_of::<OpResult>() * commands.len(), None);
+    for command in commands {
+        match &command.op {
+            KeyOp::GetElements(_, names) => {
+                results +=
+                    names.as_ref().map_or(entries, Vec::len) * OpResult::ELEMENT_OVERHEAD_BYTES;
+            }
+            KeyOp::WriteRange(offset, _) => {
+                value = value.max(Some(offset.unwrap_or(0).min(1 << 30) as usize))
+            }
+            _ => {}
+        }
+    }
+    if let (Some(end), Some(LazySet::Decoded(set))) = (&mut value, set) {
+        let old = set.top().and_then(|(_, newest)| newest.payload.value());
+        *end = (*end).max(old.map_or(0, |old| old.len()));
+    }
+    // A value is copied into the log, the memtable and the frames for other owners.
+    match results + 4 * value.unwrap_or(0) {
+        small @ ..=UNRESERVED_BYTES => small,
+        large => large + entries * DECODED_ENTRY_BYTES,
+    }
+}
+
+/// Waits for a memory reservation for non-atomic commands.
+pub(crate) async fn reserve_memory<'a>(
+    worker: &'a Worker,
+    plan: &Plan,
+    bytes: usize,
+    deadline: Instant,
+) -> Result<Reservation<'a>, RequestError> {
+    let mut memory = worker.serial.result_memory.reservation();
+    match memory.wait_for(bytes, give_up_at(deadline)).await {
+        true => Ok(memory),
+        false => Err(plan.deadline_error(false)),
+    }
+}
+
+/// Tracks the result size of non-atomic commands. These may come from several clients, so only the
+/// reads beyond the limit fail.
+#[derive(Default)]
+pub(crate) struct ResultBudget {
+    list_bytes: usize,
+    /// The size of the values returned after an APPEND or SETRANGE. Each of these is a copy, while
+    /// other values are shared.
+    copied_bytes: Option<usize>,
+}
+
+impl ResultBudget {
+    /// Runs the command through `execute` and returns its result, if that fits within the limits.
+    pub fn admit(
+        &mut self,
+        command: &KeyCommand,
+        execute: impl FnOnce() -> OpResult,
+    ) -> Result<OpResult, RequestError> {
+        match command.op {
+            KeyOp::GetElements(..) if self.list_bytes > LISTS_MAX_BYTES => {
+                return Ok(OpResult::withheld());
+            }
+            KeyOp::WriteRange(..) => self.copied_bytes = self.copied_bytes.or(Some(0)),
+            _ => {}
+        }
+        let result = execute();
+        self.list_bytes += result.elements.len() * OpResult::ELEMENT_OVERHEAD_BYTES;
+        self.copied_bytes = self.copied_bytes.map(|bytes| bytes + result.bytes());
+        match self.copied_bytes > Some(RESULTS_MAX_BYTES) {
+            true => Err(results_too_large()),
+            false => Ok(result),
+        }
+    }
+}
+
+/// Executes the commands of a batch's read-only keys.
+pub(crate) struct ReadOnlyExecutor<'a> {
+    worker: &'a Worker,
+    options: &'a QuorumOptions,
+    waiting_bytes: Cell<usize>,
+}
+
+impl<'a> ReadOnlyExecutor<'a> {
+    pub fn new(worker: &'a Worker, options: &'a QuorumOptions) -> Self {
+        Self { worker, options, waiting_bytes: Cell::new(0) }
+    }
+
+    /// Executes commands that [`are_light`].
+    pub fn execute_inline(
+        &self,
+        set: LazySet,
+        commands: &[KeyCommand],
+    ) -> Result<InlineVec<OpResult>, RequestError> {
+        let now_ms = self.worker.replica.key_now_ms();
+        let mut key = RedisKey::from_set(&set.decode_for(commands, now_ms)?, now_ms);
+        Ok(commands.iter().map(|command| key.apply(command)).collect())
+    }
+
+    /// Executes any commands, in time slices if necessary.
+    pub async fn execute(
+        &self,
+        plan: &Rc<Plan>,
+        set: Result<LazySet, RequestError>,
+        commands: &[KeyCommand],
+    ) -> Result<InlineVec<OpResult>, RequestError> {
+        let (Self { worker, options, waiting_bytes }, set) = (self, set?);
+        if are_light(commands, lazy_entries(&set)) {
+            return self.execute_inline(set, commands);
+        }
+        let (needed, bytes) =
+            (estimate_memory(commands, Some(&set)), lazy_entries(&set) * STORED_ENTRY_BYTES);
+        // If too many records are waiting for memory, drop this one and read it again later.
+        let keep_record = needed <= UNRESERVED_BYTES || waiting_bytes.get() < WAITING_MAX_BYTES;
+        let set = keep_record.then_some(set);
+        waiting_bytes.update(|waiting| waiting + bytes);
+        let memory = reserve_memory(worker, plan, needed, options.deadline).await;
+        waiting_bytes.update(|waiting| waiting - bytes);
+        let _memory = memory?;
+        let set = match set {
+            Some(set) => set,
+            None => Box::pin(read(worker, plan, options)).await?.set,
+        };
+        let (now_ms, mut budget) = (worker.replica.key_now_ms(), ResultBudget::default());
+        let begin = || Ok(RedisKey::from_set(&set.decode_for(commands, now_ms)?, now_ms));
+        let execute_one =
+            |key: &mut RedisKey, command: &KeyCommand| budget.admit(command, || key.apply(command));
+        let executed = execute_sliced((commands, options.deadline), begin, execute_one).await?;
+        executed
+            .map(|(_, command_results)| command_results)
+            .ok_or_else(|| plan.deadline_error(false))
+    }
+}

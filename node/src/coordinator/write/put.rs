@@ -1,0 +1,88 @@
+//! Turns a put request into a write, and builds its outcome.
+
+use std::rc::Rc;
+
+use kvasir_core::ring::Mode;
+use kvasir_core::version::{Payload, Timestamp, Ttl, WriteTiming, collection};
+
+use super::overwrite;
+use crate::coordinator::request::error::RequestError;
+use crate::coordinator::request::{GetOutcome, PutOutcome, PutRequest};
+use crate::coordinator::worker::Worker;
+use crate::coordinator::worker::plan::{Plan, QuorumOptions};
+use crate::planted::{Bug, is_planted};
+use crate::replica::local::decode_own_set;
+use crate::replica::{WriteContent, WriteIntent};
+
+/// Returns the content to write: a plain value, or the elements of a JSON-encoded hash or set.
+pub(crate) fn writes(
+    worker: &Worker,
+    plan: &Plan,
+    request: &PutRequest,
+) -> Result<WriteContent, RequestError> {
+    let ttl = request.ttl.or(plan.settings.ttl.map(|s| Ttl::Relative(s.saturating_mul(1_000))));
+    let ttl = ttl.filter(|ttl| *ttl != Ttl::UNLIMITED);
+    let (bytes, content_type) = (request.value.clone(), request.content_type.clone());
+    if content_type.as_deref() != Some(collection::MEDIA_TYPE) {
+        return Ok(WriteContent::Single(Payload::Value { bytes, content_type }, ttl));
+    }
+    let bad_value = |reason: String| RequestError::BadValue { reason };
+    if plan.settings.mode != Mode::Redis {
+        let bucket = String::from_utf8_lossy(&request.bucket);
+        return Err(bad_value(format!(
+            "a hash or a set requires a bucket in `redis` mode, and `{bucket}` has another mode. \
+             try: kvasir bucket set NEW_BUCKET --mode redis"
+        )));
+    }
+    let expires_ms =
+        ttl.map(|ttl| ttl.expires_ms(Timestamp::from_millis(worker.replica.key_now_ms())));
+    let entries =
+        collection::decode(&bytes, expires_ms).map_err(|error| bad_value(error.to_string()))?;
+    Ok(WriteContent::Change {
+        entries,
+        counts: Vec::new(),
+        above: Timestamp::default(),
+        timing: WriteTiming::default(),
+    })
+}
+
+/// Stores one value with this node as the coordinator, as an owner or a fallback node.
+pub(crate) async fn put(
+    worker: &Worker,
+    plan: &Rc<Plan>,
+    request: &PutRequest,
+) -> Result<PutOutcome, RequestError> {
+    let options = &QuorumOptions {
+        keeps_record: request.return_set || is_planted(Bug::CoordinatorToken),
+        ..plan.write_options(request.w, request.sloppy, request.durability, request.deadline)
+    };
+    let mut intent = WriteIntent {
+        context: plan.context(request.token.as_deref())?,
+        writes: writes(worker, plan, request)?,
+        overwrite_above: plan.last_write_wins().then_some(Timestamp::default()),
+        incarnation: plan.incarnation(),
+        timed: plan.is_timed(),
+    };
+
+    let mut context = intent.context.clone();
+    let written = overwrite::write(worker, plan, &mut intent, options).await?;
+    let (acks, local_write) = (written.acks(options.durability), written.local_write);
+    context.insert(local_write.dot);
+    local_write.duplicates.iter().for_each(|dot| context.insert(*dot));
+    if is_planted(Bug::CoordinatorToken) {
+        context.join(decode_own_set(&local_write.record).context());
+    }
+    let returned = request.return_set.then(|| {
+        let set = decode_own_set(&local_write.record);
+        GetOutcome {
+            token: plan.read_token(&set),
+            set,
+            conflict_mode: plan.conflict_mode(),
+            agreed: acks.count(),
+            responders: Default::default(),
+            replicas: plan.replicas(),
+            now_ms: worker.replica.now_ms(),
+        }
+    });
+    Ok(PutOutcome { token: plan.token(&context, [local_write.dot]), acks, returned, etag: None })
+}

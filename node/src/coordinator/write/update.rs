@@ -1,0 +1,223 @@
+//! Commands on one key: reads a quorum, runs the commands on the result, and writes their changes
+//! ([`kvasir_core::version::redis_commands`]).
+
+use std::rc::Rc;
+
+use kvasir_core::version::{
+    Condition, Context, Expiry, KeyChange, KeyCommand, KeyOp, LazySet, OpResult, RedisKey,
+    SiblingSet, Timestamp, Ttl,
+};
+use tokio::time::Instant;
+
+use super::commands::{
+    ResultBudget, are_light, estimate_memory, execute_sliced, lazy_entries, reserve_memory,
+};
+use super::overwrite;
+use crate::coordinator::read::quorum_read::KnownDigest;
+use crate::coordinator::read::read_with;
+use crate::coordinator::request::InlineVec;
+use crate::coordinator::request::error::RequestError;
+use crate::coordinator::worker::Worker;
+use crate::coordinator::worker::plan::{Plan, QuorumOptions};
+use crate::replica::{WriteContent, WriteIntent};
+
+pub(crate) async fn update(
+    worker: &Worker,
+    plan: &Rc<Plan>,
+    commands: &[KeyCommand],
+    deadline: Instant,
+) -> Result<InlineVec<OpResult>, RequestError> {
+    let options = &plan.write_options(None, None, None, deadline);
+    let before = match are_blind(commands) {
+        true => None,
+        false => Some(read_before(worker, plan, options, None).await?),
+    };
+    apply(worker, plan, commands, before, options).await
+}
+
+/// Reads the key from a quorum, ahead of a write with these options.
+pub(crate) async fn read_before(
+    worker: &Worker,
+    plan: &Rc<Plan>,
+    options: &QuorumOptions,
+    known: Option<KnownDigest>,
+) -> Result<LazySet, RequestError> {
+    plan.write_tally(options.level)?;
+    Ok(read_with(worker, plan, &options.quorum(), known).await?.set)
+}
+
+/// Runs the commands on the record `before`, and writes their changes.
+pub(crate) async fn apply(
+    worker: &Worker,
+    plan: &Rc<Plan>,
+    commands: &[KeyCommand],
+    before: Option<LazySet>,
+    options: &QuorumOptions,
+) -> Result<InlineVec<OpResult>, RequestError> {
+    if !are_light(commands, before.as_ref().map_or(0, lazy_entries)) {
+        return Box::pin(apply_sliced(worker, plan, commands, before, options)).await;
+    }
+    let (results, intent) = {
+        let now_ms = worker.replica.key_now_ms();
+        let before = before.map(|set| set.decode_for(commands, now_ms)).transpose()?;
+        run(commands, before.as_ref(), now_ms, plan.settings.ttl)
+    };
+    if let Some(intent) = intent {
+        overwrite::write(worker, plan, &mut with_plan(plan, intent), options).await?;
+    }
+    Ok(results)
+}
+
+/// Like [`apply`], for commands that may take long or need much memory, such as APPEND.
+async fn apply_sliced(
+    worker: &Worker,
+    plan: &Rc<Plan>,
+    commands: &[KeyCommand],
+    before: Option<LazySet>,
+    options: &QuorumOptions,
+) -> Result<InlineVec<OpResult>, RequestError> {
+    let _memory =
+        reserve_memory(worker, plan, estimate_memory(commands, before.as_ref()), options.deadline)
+            .await?;
+    let (now_ms, was_read) = (worker.replica.key_now_ms(), before.is_some());
+    let (expiry_ms, mut budget) =
+        (default_expiry_ms(plan.settings.ttl, now_ms), ResultBudget::default());
+    let begin = || {
+        let set = before.map(|set| set.decode_for(commands, now_ms)).transpose()?;
+        let set = set.unwrap_or_default();
+        Ok((RedisKey::from_set(&set, now_ms).with_value_limit(worker.value_max_bytes), set))
+    };
+    let execute = |(key, _): &mut (RedisKey, SiblingSet), command: &KeyCommand| {
+        budget.admit(command, || apply_command(key, command, expiry_ms))
+    };
+    let (results, change) =
+        match execute_sliced((commands, options.deadline), begin, execute).await? {
+            Some(((key, set), results)) => (results, key.into_change(&set)),
+            None => return Err(plan.deadline_error(false)),
+        };
+    if let Some(change) = change {
+        let mut intent = with_plan(plan, intent_from_change(change, was_read));
+        overwrite::write(worker, plan, &mut intent, options).await?;
+    }
+    Ok(results)
+}
+
+/// Whether the commands are independent of the key's current value: the first sets both value and
+/// expiry, and does not return the old value.
+pub(crate) fn are_blind(commands: &[KeyCommand]) -> bool {
+    matches!(
+        commands.first(),
+        Some(KeyCommand {
+            op: KeyOp::Set(_, Expiry::Never | Expiry::At(_)),
+            condition: Condition::Always,
+            return_value: false
+        })
+    )
+}
+
+/// Runs the commands on `read`, which is `None` if they are blind. Returns their results and the
+/// write to make, if any. `ttl` is the bucket's default TTL in seconds.
+pub(crate) fn run(
+    commands: &[KeyCommand],
+    read: Option<&SiblingSet>,
+    now_ms: u64,
+    ttl: Option<u64>,
+) -> (InlineVec<OpResult>, Option<WriteIntent>) {
+    let empty = SiblingSet::new();
+    let before = read.unwrap_or(&empty);
+    let mut key = RedisKey::from_set(before, now_ms);
+    let expiry_ms = default_expiry_ms(ttl, now_ms);
+    let results =
+        commands.iter().map(|command| apply_command(&mut key, command, expiry_ms)).collect();
+    (results, key.into_change(before).map(|change| intent_from_change(change, read.is_some())))
+}
+
+/// Returns when a key that is written now expires under the bucket's `ttl`, given in seconds.
+pub(crate) fn default_expiry_ms(ttl: Option<u64>, now_ms: u64) -> Option<u64> {
+    ttl.map(|seconds| now_ms + seconds.saturating_mul(1_000))
+}
+
+/// Applies a command. A key that it sets or creates without a TTL expires at `expiry_ms`.
+pub(crate) fn apply_command(
+    key: &mut RedisKey,
+    command: &KeyCommand,
+    expiry_ms: Option<u64>,
+) -> OpResult {
+    match (&command.op, expiry_ms) {
+        (KeyOp::Set(value, Expiry::Never), Some(at_ms)) => {
+            let op = KeyOp::Set(value.clone(), Expiry::At(at_ms));
+            key.apply(&KeyCommand { op, ..command.clone() })
+        }
+        (KeyOp::Set(_, Expiry::At(_)), _) | (_, None) => key.apply(command),
+        (_, Some(at_ms)) => {
+            let result = key.apply(command);
+            if !result.present && key.expires_ms().is_none() {
+                let (op, condition) = (KeyOp::SetExpiry(Expiry::At(at_ms)), Condition::Present);
+                key.apply(&KeyCommand { op, condition, return_value: false });
+            }
+            result
+        }
+    }
+}
+
+fn intent_from_change(change: KeyChange, was_read: bool) -> WriteIntent {
+    let KeyChange { covers, mut entries, increments, timestamp_floor, timing } = change;
+    if was_read {
+        return WriteIntent {
+            context: covers,
+            writes: WriteContent::Change {
+                entries,
+                counts: increments,
+                above: timestamp_floor,
+                timing,
+            },
+            overwrite_above: None,
+            incarnation: 0,
+            timed: false,
+        };
+    }
+    let writes = match entries.pop() {
+        Some(entry) if entries.is_empty() && increments.is_empty() => {
+            WriteContent::Single(entry.payload, entry.expires_ms.map(Ttl::Absolute))
+        }
+        last => {
+            entries.extend(last);
+            WriteContent::Change { entries, counts: increments, above: timestamp_floor, timing }
+        }
+    };
+    blind_intent(writes)
+}
+
+/// Returns a write that supersedes any existing value.
+fn blind_intent(writes: WriteContent) -> WriteIntent {
+    WriteIntent {
+        context: Context::new(),
+        writes,
+        overwrite_above: Some(Timestamp::default()),
+        incarnation: 0,
+        timed: false,
+    }
+}
+
+fn with_plan(plan: &Plan, intent: WriteIntent) -> WriteIntent {
+    WriteIntent { incarnation: plan.incarnation(), timed: plan.is_timed(), ..intent }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keepttl_on_a_missing_key_uses_the_bucket_ttl() {
+        let command = KeyCommand {
+            op: KeyOp::Set("v".into(), Expiry::Keep),
+            condition: Condition::Always,
+            return_value: false,
+        };
+        let mut key = RedisKey::from_set(&SiblingSet::new(), 100);
+        for expiry_ms in [700, 900] {
+            apply_command(&mut key, &command, Some(expiry_ms));
+            assert_eq!(key.expires_ms(), Some(700));
+        }
+    }
+}

@@ -1,0 +1,27 @@
+//! Advice for the administrator of a node that belongs to no cluster.
+
+use kvasir_admin_api::Replacement;
+
+use super::ClusterView;
+
+impl ClusterView {
+    /// Returns how to add this node to the cluster that gossip has found. `None` if there is no
+    /// such cluster, or this node already belongs to it.
+    pub fn admission_advice(&self) -> Option<String> {
+        let own_address = &self.members.get(&self.me)?.peer_address;
+        let members = || self.members.iter().filter(|(_, member)| member.report.document > 0);
+        members().next().filter(|_| self.formed.is_none())?;
+        Some(match members().find(|(_, member)| member.peer_address == *own_address) {
+            Some((&lost, _)) => format!(
+                "This node is empty and has the address of a member. If that member's volume is \
+                 lost, run `{}` against another member.",
+                Replacement { lost, by: self.me }.command()
+            ),
+            None => format!(
+                "This node is not a member of the cluster that it has found. To add it, run \
+                 `kvasir ring apply join {:.8}` against a member.",
+                self.me.to_string()
+            ),
+        })
+    }
+}

@@ -1,0 +1,17 @@
+//! The models of all protocols, in one test program. They run the code of `kvasir-core`.
+
+#![allow(clippy::unwrap_used)] // a failed call fails the test
+
+mod model_atomic;
+mod model_ballots;
+mod model_dots;
+mod model_expiry;
+mod model_hinted_handoff;
+mod model_lww;
+mod model_moves;
+mod model_reclaim;
+mod model_ttl;
+
+/// Searches spend much of their time allocating states.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
