@@ -5,9 +5,11 @@
 /** @import { BucketList, Bytes, ListedKey, Page, Settings, Usage, Whoami } from "./schema.js" */
 import { Refused, call, failure } from "./api.js";
 import { badge, card, facts, h, notice, redraw, submit, table } from "./dom.js";
-import { asText, count, duration, fromBase64, fromUrl, link, percent, plural, printable, size, toUrl, utf8 } from "./format.js";
+import { asText, count, duration, fromBase64, fromUrl, link, percent, plural, printable, shortened, size, toUrl, utf8 } from "./format.js";
 
 const PAGE_KEYS = 50;
+/** Keys per request in a search for conflicts, which the page filters itself. */
+const SCAN_KEYS = 1_000;
 /** A prefix saves the cluster no reading, so a search stops after this long unless the user continues it. */
 const SEARCH_MS = 5_000;
 
@@ -17,6 +19,7 @@ const MODES = { siblings: "Siblings", lastWriteWins: "Last write wins", redis: "
 /** The page before each page that was visited: cursors only lead forward. @type {Map<string, string>} */
 const previous = new Map();
 
+/** @typedef {{ prefix: Bytes, conflicts: boolean }} Filter */
 /** @typedef {{ name: Bytes, settings: Settings, isDeclared: boolean, usage?: Usage["buckets"][string] }} Bucket */
 
 async function readBuckets() {
@@ -97,8 +100,9 @@ class Listing {
   /** @type {unknown} */
   error;
 
-  /** @param {Bytes} bucket @param {Bytes} prefix @param {string} cursor */
-  constructor(bucket, prefix, cursor) {
+  /** @param {Bytes} bucket @param {Filter} filter @param {string} cursor */
+  constructor(bucket, { prefix, conflicts }, cursor) {
+    this.conflicts = conflicts;
     this.path = `data/kv/${toUrl(bucket)}?timeout=4s${prefix.length > 0 ? `&prefix=${toUrl(prefix)}` : ""}`;
     /** @type {string | null} */
     this.next = cursor;
@@ -111,8 +115,9 @@ class Listing {
       while (this.next !== null && this.keys.length < PAGE_KEYS && performance.now() < until && location.hash === address) {
         redraw();
         const cursor = this.next ? `&cursor=${encodeURIComponent(this.next)}` : "";
-        const page = /** @type {Page} */ (await call(`${this.path}&limit=${PAGE_KEYS - this.keys.length}${cursor}`));
-        Object.assign(this, { keys: [...this.keys, ...page.keys], next: page.next, progress: page.progress });
+        const page = /** @type {Page} */ (await call(`${this.path}&limit=${this.conflicts ? SCAN_KEYS : PAGE_KEYS - this.keys.length}${cursor}`));
+        const found = page.keys.filter((key) => !this.conflicts || key.siblings > 1);
+        Object.assign(this, { keys: [...this.keys, ...found], next: page.next, progress: page.progress });
         this.lacksOwners ||= page.owners === 0;
         this.hasFallbacks ||= page.standins > 0;
         if (page.rest_ms && this.keys.length < PAGE_KEYS) await new Promise((resume) => setTimeout(resume, page.rest_ms));
@@ -135,23 +140,28 @@ function gaps({ lacksOwners, hasFallbacks }) {
 function keyRow(bucket, { key, key_b64, siblings, bytes }) {
   const name = key === undefined ? fromBase64(key_b64 ?? "") : utf8(key);
   return [
-    h("a.data.mono", { href: link("key", { bucket, key: name }) }, printable(name)),
+    h("a.data.mono", { href: link("key", { bucket, key: name }) }, shortened(name)),
     siblings > 1 && badge("warn", `${siblings} siblings`),
     size(bytes),
   ];
 }
 
-/** @type {(bucket: Bytes, prefix: Bytes) => HTMLElement} */
-function searchForm(bucket, prefix) {
+/** @type {(bucket: Bytes, filter: Filter, cursor?: string) => string} */
+const listLink = (bucket, { prefix, conflicts }, cursor = "") => link("bucket", { bucket, prefix, conflicts: utf8(conflicts ? "on" : ""), cursor: utf8(cursor) });
+
+/** @type {(bucket: Bytes, filter: Filter) => HTMLElement} */
+function searchForm(bucket, { prefix, conflicts }) {
+  const onchange = (/** @type {{ target: HTMLInputElement }} */ event) => event.target.form?.requestSubmit();
   const onsubmit = submit((field, by) => {
     const text = utf8(field("prefix"));
-    location.hash = by === "open" && text.length > 0 ? link("key", { bucket, key: text }) : link("bucket", { bucket, prefix: text });
+    location.hash = by === "open" && text.length > 0 ? link("key", { bucket, key: text }) : listLink(bucket, { prefix: text, conflicts: field("conflicts") === "on" });
   });
   return h(
     "form.search",
     { role: "search", onsubmit },
     h("label", { for: "prefix" }, "Prefix or key"),
     h("input.mono", { id: "prefix", name: "prefix", value: asText(prefix) ?? "", autocomplete: "off", spellcheck: "false" }),
+    h("label.check", {}, h("input", { type: "checkbox", name: "conflicts", checked: conflicts, onchange }), "Only conflicts"),
     h("button.primary", {}, "Filter"),
     h("button", { id: "open" }, "Open key"),
   );
@@ -177,9 +187,9 @@ function pager(listing, pageAt, cursor) {
   );
 }
 
-/** @type {(bucket: Bytes, prefix: Bytes, cursor: string) => View} */
-export function bucket(bucket, prefix, cursor) {
-  const listing = new Listing(bucket, prefix, cursor);
+/** @type {(bucket: Bytes, filter: Filter, cursor: string) => View} */
+export function bucket(bucket, filter, cursor) {
+  const listing = new Listing(bucket, filter, cursor);
   /** @type {[string, Child][]} */
   let about = [];
   const describe = async () => {
@@ -209,8 +219,9 @@ export function bucket(bucket, prefix, cursor) {
       redraw();
     }
   };
-  const pageAt = (/** @type {string} */ at) => link("bucket", { bucket, prefix, cursor: utf8(at) });
-  const empty = cursor ? "No further keys." : prefix.length > 0 ? "No key has this prefix." : "This bucket is empty.";
+  const pageAt = (/** @type {string} */ at) => listLink(bucket, filter, at);
+  const unmatched = filter.conflicts ? "No conflicts were found." : filter.prefix.length > 0 ? "No key has this prefix." : "This bucket is empty.";
+  const empty = cursor ? "No further keys." : unmatched;
   const none = () => listing.next === null && !listing.error && h("p.empty", {}, listing.hasFallbacks ? "The replicas that responded hold no such keys." : empty);
   const draw = () => [
     h("div", {}, breadcrumbs(), h("h1.data", {}, printable(bucket))),
@@ -218,7 +229,7 @@ export function bucket(bucket, prefix, cursor) {
     card(
       "Keys",
       "In ring order, not sorted",
-      searchForm(bucket, prefix),
+      searchForm(bucket, filter),
       h("div", {}, listing.keys.length > 0 ? table("Keys", ["Key.fill", "Conflict", "Size.num"], listing.keys.map((key) => keyRow(bucket, key))) : none()),
       pager(listing, pageAt, cursor),
     ),

@@ -61,6 +61,7 @@ export function chart({ id, title, unit, stepMs }, values) {
     svg("path.grid", { d: [0, HEIGHT / 2, HEIGHT].map((y) => `M0 ${y}H${WIDTH}`).join("") }),
     svg("path.area", { d: pieces.map((run) => `M${run[0][0]} ${HEIGHT}L${run.join("L")}V${HEIGHT}Z`).join("") }),
     svg("path.line", { d: pieces.map((run) => `M${run.join("L")}h0`).join("") }),
+    svg("path.line.dots", { d: pieces.filter((run) => run.length === 1).map(([point]) => `M${point}h0`).join("") }),
     cursor !== null && svg("path.cursor", { d: `M${WIDTH - cursor} 0V${HEIGHT}` }),
   );
   const leave = () => look(null);

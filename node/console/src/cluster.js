@@ -5,7 +5,7 @@
 import { call } from "./api.js";
 
 /**
- * @typedef {NodeStatus & { name: string, index: number, isUp: boolean, activity?: NodeActivity }} Member
+ * @typedef {NodeStatus & { name: string, index: number, isUp: boolean, change?: string, activity?: NodeActivity }} Member
  * @typedef {{ owner: string, successor?: string, isUp: boolean, datacenter: string }} Replica
  * @typedef {{ replicas: Replica[], up: number, isMoving: boolean }} Partition
  * @typedef {object} Cluster
@@ -19,6 +19,8 @@ import { call } from "./api.js";
 
 /** After this long without a response, the node counts as not responding. */
 export const POLL = { timeoutMs: 5_000 };
+/** The state of the node that an operation is about. @type {Record<string, string | undefined>} */
+const CHANGES = { join: "Joining", replace: "Joining", leave: "Leaving", drain: "Draining" };
 const RECENT_OPERATIONS = 3;
 const BY_NAME = new Intl.Collator("en", { numeric: true });
 
@@ -62,7 +64,8 @@ function members(status, activity) {
     const isUnique = labels[index] && labels.indexOf(labels[index]) === labels.lastIndexOf(labels[index]);
     const name = isUnique ? labels[index] : `${labels[index]} ${node.id.slice(0, 8)}`.trim();
     const isUp = (node.liveness === "alive" || node.liveness === "suspect") && !node.notServing;
-    return { ...node, name, isUp, activity: activities.get(node.id) };
+    const operation = status.operations.find(({ request, state }) => request.node === node.id && ["planned", "running"].includes(state));
+    return { ...node, name, isUp, change: CHANGES[operation?.request.kind ?? ""], activity: activities.get(node.id) };
   });
   // Gossip remembers nodes that have left.
   const present = named.filter((node) => node.member || node.liveness !== "down");
@@ -95,7 +98,8 @@ export function nodeState(node) {
   if (!node.member) return ["idle", "Not a member"];
   if (node.notServing) return ["bad", node.notServing === "needsRebuild" ? "Needs rebuild" : "Not serving"];
   if (node.liveness === "suspect") return ["warn", "Suspect"];
-  return node.diskFull ? ["warn", "Disk full"] : ["good", "Up"];
+  if (node.diskFull) return ["warn", "Disk full"];
+  return node.change ? ["busy", node.change] : ["good", "Up"];
 }
 
 /** @type {(partition: Partition) => [Tone, string]} */
@@ -107,7 +111,7 @@ export function partitionState({ replicas, up, isMoving }) {
 
 /** Nodes that need attention come first. @param {Cluster} cluster */
 export function byUrgency(cluster) {
-  const rank = (/** @type {Member} */ node) => ["bad", "warn", "idle", "good"].indexOf(nodeState(node)[0]);
+  const rank = (/** @type {Member} */ node) => ["bad", "warn", "busy", "idle", "good"].indexOf(nodeState(node)[0]);
   return [...cluster.nodes.values()].sort((a, b) => rank(a) - rank(b));
 }
 

@@ -4,7 +4,7 @@
 /** @typedef {Leaf | (Leaf | Leaf[])[]} Child */
 /** @typedef {Record<string, string | number | boolean | undefined | ((event: any) => unknown)>} Attributes */
 
-const EVENTS = /** @type {const} */ (["onclick", "oninput", "onkeydown", "onsubmit", "onblur", "onpointermove", "onpointerleave"]);
+const EVENTS = /** @type {const} */ (["onclick", "onchange", "oninput", "onkeydown", "onsubmit", "onblur", "onpointermove", "onpointerleave"]);
 
 /**
  * @template {Element} E
@@ -39,8 +39,8 @@ export function svg(name, attributes = {}, ...children) {
 }
 
 /**
- * Makes the children of `live` like those of `wanted`, in place, so that focus, selection, scrolling and typed
- * text survive a refresh. An element is replaced only if its tag or `id` differs.
+ * Makes the children of `live` like those of `wanted`, in place, so that focus, selection, scrolling, open details and
+ * typed text survive a refresh. An element is replaced only if its tag or `id` differs.
  * @param {Element} live
  * @param {Element} wanted
  */
@@ -53,7 +53,7 @@ export function patch(live, wanted) {
     else if (now instanceof Text && next instanceof Text) {
       if (now.data !== next.data) now.data = next.data;
     } else if (now instanceof Element && next instanceof Element && now.tagName === next.tagName && now.id === next.id) {
-      for (const name of now.getAttributeNames()) if (!next.hasAttribute(name)) now.removeAttribute(name);
+      for (const name of now.getAttributeNames()) if (!next.hasAttribute(name) && name !== "open") now.removeAttribute(name);
       for (const { name, value } of next.attributes) if (now.getAttribute(name) !== value) now.setAttribute(name, value);
       for (const event of EVENTS) Reflect.set(now, event, Reflect.get(next, event));
       patch(now, next);
@@ -87,7 +87,7 @@ export function icon(name) {
   return svg("svg.icon", { viewBox: "0 0 16 16", "aria-hidden": "true" }, svg("path", { d: ICONS[name] }));
 }
 
-/** @type {(tone: Tone, text: string) => HTMLElement} */
+/** @type {(tone: Tone, text: string | Node) => HTMLElement} */
 export function badge(tone, text) {
   return h(`span.badge.${tone}`, {}, icon(tone), text);
 }

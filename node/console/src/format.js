@@ -5,8 +5,9 @@
 const WHOLE = new Intl.NumberFormat("en");
 const SHORT = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
 const UTF8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
-/** Characters that are invisible, or reorder the text around them. */
-const HIDDEN = /[\p{Cc}\p{Bidi_Control}\u200b\ufeff]/gu;
+/** Characters that are invisible, look like a space, or reorder the text around them. */
+const HIDDEN = /[\p{Cc}\p{Bidi_Control}\u00ad\u200b\u2060\ufeff]|[^\P{Z} ]|^ | $/gu;
+const NAME_CHARACTERS = 120;
 
 /** @param {number} number */
 export const count = (number) => WHOLE.format(number);
@@ -37,7 +38,7 @@ export function duration(ms) {
 }
 
 /** @param {number} ms since 1970 */
-export const moment = (ms) => `${new Date(ms).toISOString().slice(0, 19).replace("T", " ")} UTC`;
+export const moment = (ms, isExact = false) => `${new Date(ms).toISOString().slice(0, isExact ? 23 : 19).replace("T", " ")} UTC`;
 
 /** @param {string} text */
 export const utf8 = (text) => new TextEncoder().encode(text);
@@ -62,6 +63,12 @@ export function printable(bytes) {
     const code = hidden.charCodeAt(0);
     return code < 128 ? `\\x${hex(code)}` : `\\u${code.toString(16).padStart(4, "0")}`;
   });
+}
+
+/** A key for a list or heading. A long one loses its middle, since keys tend to differ at the end. @param {Bytes} bytes */
+export function shortened(bytes) {
+  const all = [...printable(bytes)];
+  return (all.length > NAME_CHARACTERS ? [...all.slice(0, NAME_CHARACTERS - 41), "…", ...all.slice(-40)] : all).join("");
 }
 
 /** @param {string} text */

@@ -8,7 +8,7 @@
 import { Refused, call, failure, lacksOwners, onKey } from "./api.js";
 import { breadcrumbs, defaultTtl } from "./buckets.js";
 import { badge, card, facts, h, notice, redraw, submit } from "./dom.js";
-import { duration, moment, printable, size, toBase64, toUrl } from "./format.js";
+import { duration, moment, printable, shortened, size, toBase64, toUrl } from "./format.js";
 import { position, replicas } from "./replicas.js";
 import { download, fromDraft, isEditedAsHex, readValue, toDraft } from "./value.js";
 
@@ -65,16 +65,17 @@ function lifetime(expires, bucketTtl) {
   return bucketTtl ? `expires after the bucket's TTL of ${duration(bucketTtl * 1000)}` : "never expires";
 }
 
-/** @type {(title: string, value: Value, actions: Child) => HTMLElement} */
-function valueCard(title, value, actions) {
+/** @type {(title: string, value: Value, others: Value[], actions: Child) => HTMLElement} */
+function valueCard(title, value, others, actions) {
   const { sibling, bytes, kind, omitted } = value;
   // Increments have no timestamp.
   const modified = Date.parse(sibling.modified);
+  const isNewest = others.length > 0 && others.every((other) => Date.parse(other.sibling.modified) < modified);
   return card(
-    title,
+    [title, " ", isNewest && badge("idle", "Newest")],
     [`${kind} · ${size(bytes.length)}`, h("button", { onclick: () => download(value) }, "Download")],
-    h("div.content", {}, value.draw(), omitted && h("p.body.muted", {}, `${omitted} not shown. Download the value to see all of it.`)),
-    h("div.body", {}, facts([["Written", modified > 0 ? moment(modified) : "Not recorded"], ["TTL", ttl(sibling.expires)], ["Content type", h("span.data", {}, sibling.content_type ?? "None")]])),
+    h("div.content", {}, value.draw(others), omitted && h("p.body.muted", {}, `${omitted} not shown. Download the value to see all of it.`)),
+    h("div.body", {}, facts([["Written", modified > 0 ? moment(modified, others.length > 0) : "Not recorded"], ["TTL", ttl(sibling.expires)], ["Content type", h("span.data", {}, sibling.content_type ?? "None")]])),
     actions && h("footer.actions", {}, actions),
   );
 }
@@ -160,7 +161,7 @@ export class KeyView {
     const oninput = (/** @type {{ target: HTMLTextAreaElement }} */ event) => void (resolution.draft = event.target.value);
     const editor = draft !== undefined && [
       h("label", { for: "draft" }, isEditedAsHex(value) ? "New value, in hexadecimal" : "New value"),
-      h("textarea.mono", { id: "draft", rows: 8, spellcheck: "false", oninput }, draft),
+      h("textarea.mono", { id: "draft", rows: Math.min(20, Math.max(8, draft.split("\n").length)), spellcheck: "false", oninput }, draft),
     ];
     const form = h(
       "form.body.stack",
@@ -182,17 +183,19 @@ export class KeyView {
     if (values.length === 0 && reading.lacksOwners) return [notice("bad", h("strong", {}, "No owner of this key responded. "), "It is unknown whether the key has a value.")];
     const stale = reading.lacksOwners && notice("warn", h("strong", {}, "No owner of this key responded. "), "This comes from fallback replicas and may be outdated.");
     if (values.length === 0) return [notice("idle", "This key has no value. It was never written, was deleted or has expired.")];
-    if (values.length === 1) return [stale, saved, valueCard("Value", values[0], null)];
+    if (values.length === 1) return [stale, saved, valueCard("Value", values[0], [], null)];
     const cards = values.map((value, index) => {
       const number = index + 1;
       const keep = h("button", { "aria-label": `Keep sibling ${number}`, onclick: () => this.choose({ value, number, expiry: number }) }, "Keep this value");
       const edit = h("button", { "aria-label": `Edit sibling ${number}`, onclick: () => this.choose({ value, number, expiry: number, draft: toDraft(value) }) }, "Edit…");
-      return valueCard(`Sibling ${number}`, value, mayWrite && [keep, edit]);
+      const element = valueCard(`Sibling ${number}`, value, values.filter((other) => other !== value), mayWrite && [keep, edit]);
+      element.ariaCurrent = this.resolution?.number === number ? "true" : null;
+      return element;
     });
     const way = mayWrite ? "Keep one of them, or edit one to merge them." : "You may not write to this bucket, so you cannot resolve this.";
     return [
       stale,
-      saved || notice("warn", h("strong", {}, `${values.length} concurrent writes. `), `None of the writers had seen the others' values, so all are kept. ${way}`),
+      saved || notice("warn", h("strong", {}, `${values.length} concurrent writes. `), `None of the writers had seen the others' values, so all are kept. Differences are marked. ${way}`),
       h("div.siblings", {}, cards),
       this.resolution && this.resolver(this.resolution, reading),
     ];
@@ -207,8 +210,10 @@ export class KeyView {
       this.load();
     };
     const refresh = reading && h("span.aside", {}, `Read ${duration(Date.now() - reading.at)} ago`, h("button", { disabled: !!this.resolution, onclick }, "Refresh"));
+    const [name, whole] = [shortened(this.key), printable(this.key)];
+    const rest = name !== whole && h("details", {}, h("summary.muted", {}, `Whole key (${size(this.key.length)})`), h("p.data.mono", {}, whole));
     return [
-      h("div", {}, breadcrumbs(this.bucket), h("div.heading", {}, h("h1.data.mono", {}, printable(this.key)), siblings > 1 && badge("warn", "Conflict"), refresh)),
+      h("div", {}, breadcrumbs(this.bucket), h("div.heading", {}, h("h1.data.mono", {}, name), siblings > 1 && badge("warn", "Conflict"), refresh), rest),
       h("div.stack", { id: "values" }, reading ? this.values(reading) : h("p.muted", {}, "Loading…")),
       reading?.owners && h("div.columns.sidebar", {}, replicas(cluster, reading.owners), position(cluster, reading.owners)),
     ];

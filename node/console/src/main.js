@@ -42,7 +42,7 @@ function route() {
   const bytes = (/** @type {string} */ name) => fromUrl(given.get(name) ?? "");
   if (path === "ring") return ring(given.get("node") ?? "");
   if (path === "buckets") return buckets();
-  if (path === "bucket") return bucket(bytes("bucket"), bytes("prefix"), asText(bytes("cursor")) ?? "");
+  if (path === "bucket") return bucket(bytes("bucket"), { prefix: bytes("prefix"), conflicts: bytes("conflicts").length > 0 }, asText(bytes("cursor")) ?? "");
   if (path === "key") return new KeyView(bytes("bucket"), bytes("key"));
   if (path === "sign-in") return { title: "Sign in", draw: () => [signInForm("Sign in", "Enter the admin token or a user's token.")] };
   return overview();
@@ -113,7 +113,8 @@ function header() {
   const { me, cluster, error } = now;
   const tabs = TABS.map(([path, title]) => h("a", { href: `#/${path}`, "aria-current": view.tab === path && "page" }, title));
   const verdict = cluster && VERDICTS[cluster.status.safety.verdict];
-  const live = verdict ? badge(verdict[0], `${verdict[2]}, says ${lastResponse?.node}`) : error !== undefined && badge("bad", "Disconnected");
+  const source = h("span.wide", {}, `, says ${lastResponse?.node}`);
+  const live = verdict ? badge(verdict[0], h("span", {}, verdict[2], source)) : error !== undefined && badge("bad", "Disconnected");
   const account = token.get() ? [h("span.user", {}, me?.user), h("button", { onclick: () => switchTo() }, "Sign out")]
     : cluster && me?.proof === "nothing" && h("a.button", { href: "#/sign-in" }, "Sign in");
   return h(

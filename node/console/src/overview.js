@@ -11,6 +11,8 @@ import { count, duration, percent, plural, size } from "./format.js";
 import { operations } from "./progress.js";
 
 const FIRST_NODES = 12;
+/** As early as `kvasir status` and the alert. */
+const CERTIFICATE_WARNING_MS = 14 * 86_400_000;
 
 /** Tone, headline and the word in every page's header. @type {Record<Cluster["status"]["safety"]["verdict"], [Tone, string, string]>} */
 export const VERDICTS = {
@@ -38,6 +40,12 @@ function admission(all, me) {
   return members.length > 0 ? ["Add this node with ", code(`kvasir ring apply join ${me.slice(0, 8)}`), "."] : ["Form a cluster with ", code("kvasir init"), "."];
 }
 
+/** @type {(what: string, expires?: number) => Child} */
+function renewal(what, expires = Infinity) {
+  const left = expires * 1000 - Date.now();
+  return left <= CERTIFICATE_WARNING_MS && `Renew this node's ${what}: it ${left > 0 ? `expires in ${duration(left)}` : "has expired"}.`;
+}
+
 /** What to do, most urgent first. @param {Cluster} cluster @returns {Child[]} */
 function advice({ status, nodes }) {
   const members = [...nodes.values()].filter((node) => node.member);
@@ -58,6 +66,10 @@ function advice({ status, nodes }) {
     status.cluster?.restores && ["A restore is unfinished, and its buckets refuse clients. See ", code("kvasir status"), "."],
     status.access?.reloadFailed && "Correct this node's access file. It is invalid, so the previous rules still apply.",
     status.tls?.reloadFailed && "Correct this node's certificate files. They cannot be loaded, so the previous ones are still in use.",
+    renewal("certificate", status.tls?.expires),
+    renewal("CA certificate", status.tls?.authorityExpires),
+    Object.values(status.cluster?.replication ?? {}).reduce((sum, replicas) => sum + replicas, 0) === 1 && "Keep backups: each key has only one replica.",
+    status.access?.anonymous && "Before others can reach the client ports, set up access control: clients need no credentials.",
   ].filter(Boolean);
 }
 

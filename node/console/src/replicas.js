@@ -32,11 +32,11 @@ function preview(base64) {
 }
 
 /** @param {StoredSibling} sibling */
-function stored({ tombstone, expiresMs, valueBytes, previewBase64, partBase64 }) {
+function stored({ tombstone, expiresMs, valueBytes, previewBase64, partBase64, incrementSum }) {
   const text = [...new Set([partBase64, previewBase64])].flatMap((base64) => (base64 ? [preview(base64)] : [])).join(" = ");
   const hasExpired = expiresMs !== undefined && expiresMs < Date.now();
   const note = tombstone ? "tombstone" : previewBase64 === undefined ? (partBase64 ? "" : "metadata") : size(valueBytes);
-  return h("li", {}, text && h("span.mono.clip", {}, text), h("span.muted", {}, note, hasExpired && ", expired"));
+  return h("li", {}, text && h("span.mono.clip", {}, text), incrementSum && `plus increments of ${incrementSum}`, h("span.muted", {}, note, hasExpired && ", expired"));
 }
 
 /** @type {(owner: Owner, all: Owner[]) => Child[]} */
@@ -47,7 +47,8 @@ function holds({ replica, failure }, all) {
   const state = alike === responded.length ? badge("good", responded.length > 1 ? "In sync" : "Responded")
     : alike * 2 > responded.length ? badge("good", "Majority") : badge("warn", "Differs");
   const more = replica.siblingsTotal - SIBLINGS_SHOWN;
-  const increments = replica.incrementSum && h("li", {}, `increments that add up to ${replica.incrementSum}`);
+  const isListed = replica.siblings.some((sibling) => sibling.incrementSum);
+  const increments = replica.incrementSum && !isListed && h("li", {}, `increments that add up to ${replica.incrementSum}`);
   const valuesFirst = replica.siblings.toSorted((a, b) => Number(a.tombstone) - Number(b.tombstone));
   const list = h("ul.stored", {}, valuesFirst.slice(0, SIBLINGS_SHOWN).map(stored), more > 0 && h("li.muted", {}, `and ${count(more)} more`), increments);
   return [state, replica.digest ? list : h("span.muted", {}, "Nothing"), replica.digest?.slice(0, 8) ?? "–"];

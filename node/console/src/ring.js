@@ -15,13 +15,18 @@ export function swatch(cluster, node) {
   return node !== undefined && cluster.nodes.size <= COLOURS && h(`span.swatch.owner${node.index}`, { "aria-hidden": "true" }, letter(node));
 }
 
-/** @param {Cluster} cluster */
-function legend({ status: { partitions } }) {
+/** @param {Cluster} cluster @param {string} [selected] the id of a node */
+function legend({ status: { partitions }, nodes }, selected = "") {
   /** @type {(tone: string, d: string, text: string) => HTMLElement} */
   const entry = (tone, d, text) => h("li", {}, svg("svg", { viewBox: "0 0 14 14", "aria-hidden": "true" }, svg(`path.mark.${tone}`, { d })), text);
+  /** @type {(look: string, text: string) => HTMLElement} */
+  const cell = (look, text) => h("li", {}, svg("svg", { viewBox: "0 0 14 14", "aria-hidden": "true" }, svg(`path.cell.${look}`, { d: "M1 1h12v12H1Z" })), text);
+  const node = nodes.get(selected);
+  const cells = nodes.size > COLOURS ? [node && cell("owner0", `on ${node.name}`), cell("grey2", "on other nodes"), cell("lost", "owner not up")] : partitions.underReplicated > 0 && cell("owner6.hollow", "owner not up");
   return h(
     "ul.legend",
     { id: "legend" },
+    cells,
     entry("warn", "M0 5h14v5H0Z", `${count(partitions.underReplicated)} under-replicated`),
     entry("bad", "M2 14L7 0l5 14Z", `${count(partitions.noQuorum)} without quorum`),
     entry("busy", "M7 7h0", `${count(partitions.moving)} moving`),
@@ -112,7 +117,7 @@ export function ring(node) {
     if (cluster.partitions.length === 0) return [title, h("p.muted", {}, "Loading…")];
     // A large ring is grey but for the selected node, so one is selected from the start.
     selection ??= { node: node || (cluster.nodes.size > COLOURS ? cluster.status.answeredBy : undefined) };
-    const left = card("Partitions", `Epoch ${about.epoch}`, drawing(cluster, selection), legend(cluster), details(cluster, selection));
+    const left = card("Partitions", `Epoch ${about.epoch}`, drawing(cluster, selection), legend(cluster, selection.node), details(cluster, selection));
     const isLarge = cluster.nodes.size > COLOURS;
     const work = [operations(cluster), maintenance(cluster)];
     return [

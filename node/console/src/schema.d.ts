@@ -36,8 +36,8 @@ export interface Status {
   partitions: { total: number; whole: number; underReplicated: number; noQuorum: number; moving: number; sharedMachine: number };
   nodes: NodeStatus[];
   operations: Operation[];
-  access?: { reloadFailed: boolean };
-  tls?: { reloadFailed: boolean };
+  access?: { anonymous: boolean; reloadFailed: boolean };
+  tls?: { expires: number; authorityExpires: number; reloadFailed: boolean };
 }
 
 export interface NodeStatus {
@@ -172,6 +172,7 @@ export interface StoredSibling {
   valueBytes: number;
   previewBase64?: string;
   partBase64?: string;
+  incrementSum?: string;
 }
 
 export interface Owner {

@@ -15,7 +15,8 @@ const JSON_TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|[{[]\s*[}\]]|[{}[\],:]|[^\s{}[\],:"
  * @property {Bytes} bytes
  * @property {string | null} text null if it is binary
  * @property {string} kind
- * @property {() => HTMLElement} draw
+ * @property {string} [shown] the text that `draw` shows, unless that is a table
+ * @property {(others: Value[]) => HTMLElement} draw with marks on what some other sibling lacks
  * @property {string} [omitted] what `draw` leaves out
  */
 
@@ -41,6 +42,14 @@ function hexDump(bytes) {
     lines.push(`${at.toString(16).padStart(4, "0")}  ${row.map(hex).join(" ").padEnd(23)}  ${ascii}`);
   }
   return lines.join("\n");
+}
+
+/** Text with marks on the lines that some other text lacks; on the words, if all have one line. @param {string} shown @param {string[]} others */
+function marked(shown, others) {
+  const unit = [shown, ...others].some((text) => text.includes("\n")) ? /[^\n]*[^\n,]|[\n,]/g : /[\p{L}\p{N}]+|[^]/gu;
+  const known = others.map((text) => new Set(text.match(unit)));
+  const differs = (/** @type {string} */ piece) => /[^\s,]/.test(piece) && known.some((pieces) => !pieces.has(piece));
+  return others.length === 0 ? shown : (shown.match(unit) ?? []).map((piece) => (differs(piece) ? h("mark", {}, piece) : piece));
 }
 
 /** @param {string} text */
@@ -70,29 +79,34 @@ export function readValue(sibling) {
   const bytes = fromBase64(sibling.value_b64);
   const decoded = asText(bytes);
   const text = decoded === null || /[^\P{Cc}\t\n\r]/u.test(decoded) ? null : decoded;
-  const block = (/** @type {string} */ shown) => () => h("pre.data", { tabindex: 0 }, shown);
+  /** @type {(shown: string) => Pick<Value, "shown" | "draw">} */
+  const block = (shown) => ({ shown, draw: (others) => h("pre.data", { tabindex: 0 }, marked(shown, others.map((other) => other.shown ?? ""))) });
   if (sibling.content_type === PARTS && decoded !== null) return { sibling, bytes, text, ...parts(JSON.parse(decoded)) };
   if (text === null) {
     const omitted = bytes.length > SHOWN.bytes ? `${size(bytes.length - SHOWN.bytes)} more` : undefined;
-    return { sibling, bytes, text, kind: "Binary", draw: block(hexDump(bytes)), omitted };
+    return { sibling, bytes, text, kind: "Binary", ...block(hexDump(bytes)), omitted };
   }
   const isJson = /^\s*[{[]/.test(text) && parse(text) !== undefined;
   const shown = isJson ? indent(text) : text;
   const omitted = shown.length > SHOWN.characters ? "The rest is" : undefined;
-  return { sibling, bytes, text, kind: isJson ? "JSON" : text ? "Text" : "Empty", draw: block(shown.slice(0, SHOWN.characters)), omitted };
+  return { sibling, bytes, text, kind: isJson ? "JSON" : text ? "Text" : "Empty", ...block(shown.slice(0, SHOWN.characters)), omitted };
 }
 
 /** A text area turns every line break into `\n`, so a value with `\r` is edited as bytes. @param {Value} value */
 export const isEditedAsHex = ({ text }) => text === null || text.includes("\r");
 
+/** JSON on one line is edited indented, and written on one line again. @param {Value} value */
+const isEditedIndented = ({ kind, text, omitted }) => kind === "JSON" && !omitted && !text?.trim().includes("\n");
+
 /** @param {Value} value */
-export const toDraft = (value) => (isEditedAsHex(value) ? Array.from(value.bytes, hex).join(" ") : (value.text ?? ""));
+export const toDraft = (value) => (isEditedAsHex(value) ? Array.from(value.bytes, hex).join(" ") : ((isEditedIndented(value) ? value.shown : value.text) ?? ""));
 
 /** The edited value, or why it is invalid. @type {(value: Value, draft: string) => Bytes | string} */
 export function fromDraft(value, draft) {
   if (!isEditedAsHex(value)) {
     const mustBeJson = /[/+]json\b/.test(value.sibling.content_type ?? "") && value.kind === "JSON";
-    return mustBeJson && parse(draft) === undefined ? "This is not valid JSON, which the value's content type promises." : utf8(draft);
+    if (parse(draft) === undefined) return mustBeJson ? "This is not valid JSON, which the value's content type promises." : utf8(draft);
+    return utf8(isEditedIndented(value) ? (draft.match(JSON_TOKEN) ?? []).join("") : draft);
   }
   const digits = draft.replace(/\s/g, "");
   if (digits.length % 2 || /[^0-9a-f]/i.test(digits)) return "Write each byte as two hexadecimal digits.";

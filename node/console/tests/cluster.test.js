@@ -50,6 +50,10 @@ onPage("a killed node appears as down, with advice, hints and marks on the ring"
   await shows(page, "tr", /dev-2.*Down/);
   await shows(page, "#verdict", /fewer replicas.*Bring back dev-2.*replace [0-9a-f]{8} --by/);
   await shows(page, "header", /Degraded, says dev-0/);
+  const viewport = page.viewportSize();
+  await page.setViewportSize({ width: 390, height: 800 });
+  assert.ok(await page.locator("header .live").isVisible(), "a phone shows the verdict too");
+  await page.setViewportSize(viewport);
   await shows(page, ".card", "Without 1 node that did not respond");
   await cluster.put([{ key: "missed", value: "v" }], { w: "quorum" });
   await page.show(keyView("default", "missed"));
@@ -74,6 +78,7 @@ onPage("a join shows progress and ends", async (page) => {
     cluster.type("add", /is done/),
     shows(page, "#operations", /Join dev-3Running[1-9]\d* of \d+ replicas moved/),
     page.locator("#dial .mark.busy").waitFor(),
+    shows(page, ".owner", /dev-3Joining/),
   ]);
   await shows(page, "#operations", /Join dev-3Done(\d+) of \1 replicas moved/);
   await shows(page, ".owner", /dev-3[1-9]\d\.\d%/);
@@ -84,12 +89,13 @@ onPage("with 100 nodes, those in trouble come first and each can be found on the
   await mockLargeCluster(page, true);
   await page.show("");
   await shows(page, "h1", "cannot be read or written");
-  assert.deepEqual(await page.locator("tbody tr:nth-child(-n+4) .badge").allTextContents(), ["Down", "Down", "Down", "Up"]);
+  assert.deepEqual(await page.locator("tbody tr:nth-child(-n+5) .badge").allTextContents(), ["Down", "Down", "Down", "Joining", "Up"]);
   await press(page, "Show all 100");
   assert.equal(await page.locator("tbody tr").count(), 100);
   await page.show("ring");
   await page.locator(".owner", { hasText: "shop-c-20" }).click();
   await shows(page, "#dial", "replicas on shop-c-20");
+  await shows(page, "#legend", /on shop-c-20on other nodesowner not up/);
   await shows(page, "#maintenance", /4,559 of 11,640 comparisons/);
   for (const tone of ["warn", "bad", "busy"]) await page.locator(`#dial .mark.${tone}`).waitFor();
 });

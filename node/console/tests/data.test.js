@@ -144,14 +144,51 @@ onPage("JSON, hashes, sets and counters are shown as what they are", async (page
     assert.deepEqual(await page.locator(".content td").allTextContents(), cells);
   }
   const redis = connect(cluster.redisPort, "127.0.0.1");
-  redis.write("INCRBY visits 5\r\n");
-  await once(redis, "data");
+  for (const command of ["INCRBY visits 5", "HSET user visits 1", "HINCRBY user visits 4"]) {
+    redis.write(`${command}\r\n`);
+    await once(redis, "data");
+  }
   redis.destroy();
   await page.show(keyView("redis-0", "visits"));
   await shows(page, ".card", /5WrittenNot recorded/);
   await shows(page, ".stored", "increments that add up to 5");
+  await page.show(keyView("redis-0", "user"));
+  await shows(page, ".stored", /visits = 1plus increments of 4/);
   await page.show(keyView("default", "absent"));
   await shows(page, ".notice", "This key has no value");
+});
+
+onPage("conflicts are found among thousands of keys, and their differences are marked", async (page) => {
+  const cart = (...items) => ({ bucket: "carts", key: "7", content_type: "application/json", value: JSON.stringify({ user: "ada", items }) });
+  for (const from of [1000, 2000]) await cluster.put(Array.from({ length: 1000 }, (_, number) => ({ bucket: "carts", key: `${from + number}`, value: "v" })));
+  for (const items of [["tea"], ["tea", "eggs"]]) await cluster.put([cart(...items)]);
+  await page.show("bucket?bucket=carts");
+  await page.getByLabel("Only conflicts").check();
+  await shows(page, "footer", /^1 key, end of the list/);
+  await page.getByRole("link", { name: "7", exact: true }).click();
+  await shows(page, ".siblings .card", /Newest.*eggs/s);
+  assert.deepEqual(await page.locator("mark").allTextContents(), ['    "eggs"']);
+  await ofSibling(page, "eggs", /Edit/).click();
+  await shows(page, ".card[aria-current]", "eggs");
+  const draft = await page.inputValue("#draft");
+  assert.match(draft, /\n {4}"eggs"/);
+  await page.fill("#draft", draft.replace("eggs", "two eggs"));
+  await press(page, "Resolve conflict");
+  await shows(page, ".notice", "The conflict is resolved");
+  assert.equal(await (await fetch(`${cluster.http(1)}/v1/kv/carts/7`)).text(), cart("tea", "two eggs").value);
+});
+
+onPage("keys that look alike are told apart, and long ones are shortened", async (page) => {
+  const long = `${"a".repeat(4093)}end`;
+  await cluster.put(["name", "name ", "name\u00a0", long].map((key) => ({ bucket: "alike", key, value: "v" })));
+  await page.show("bucket?bucket=alike");
+  await shows(page, "footer", "4 keys");
+  const names = [`${"a".repeat(79)}…${long.slice(-40)}`, "name", "name\\u00a0", "name\\x20"];
+  assert.deepEqual((await page.locator("td a").allTextContents()).sort(), names);
+  await page.getByRole("link", { name: names[0] }).click();
+  await page.click("summary");
+  await page.waitForResponse(/v1\/status/);
+  assert.deepEqual([await page.textContent("h1"), await page.innerText("details p")], [names[0], long]);
 });
 
 onPage("keys that a URL would mangle are opened from the list", async (page) => {
