@@ -1,0 +1,47 @@
+// The errors of the client.
+
+/** A failed request. If `mayBeStored` is true, the write may take effect all the same. */
+export class KvasirError extends Error {
+  constructor(message: string, readonly code?: string, readonly mayBeStored = false) {
+    super(message + (mayBeStored ? "; the write may be stored" : ""));
+    this.name = new.target.name;
+  }
+}
+
+/** No node served the request before the deadline, or repeating it would not be safe. */
+export class UnavailableError extends KvasirError {}
+
+/** A read or delete reached none of the key's owners, so it is unknown whether the key exists. */
+export class NoOwnerError extends UnavailableError {
+  constructor(mayBeStored = false) {
+    super("no owner responded, so keys may exist: try again when nodes are back", undefined, mayBeStored);
+  }
+}
+
+/** `ifMatch` or `ifAbsent` did not hold. Nothing was written. */
+export class ConditionFailedError extends KvasirError {}
+
+/** The key has several concurrent values, and no merge function was given. */
+export class ConflictError extends KvasirError {}
+
+/** The lock was not acquired. */
+export class LockError extends KvasirError {}
+
+/** The lock ended before its holder released it. */
+export class LockLostError extends LockError {}
+
+/** An error response of the HTTP API. */
+export interface Problem {
+  code?: string;
+  detail?: string;
+  hint?: string;
+  may_be_stored?: boolean;
+}
+
+export const isTransient = (status: number) => [429, 500, 502, 503, 504].includes(status);
+
+export function fromProblem(status: number, problem: Problem, earlierMayBeStored: boolean): KvasirError {
+  const Kind = status === 412 ? ConditionFailedError : isTransient(status) ? UnavailableError : KvasirError;
+  const message = `${problem.code ?? status}: ${[problem.detail, problem.hint].filter(Boolean).join(". ")}`;
+  return new Kind(message, problem.code, earlierMayBeStored || problem.may_be_stored);
+}

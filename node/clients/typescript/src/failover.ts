@@ -1,0 +1,189 @@
+// Sends a request to one node after another, until one serves it or the deadline passes.
+//
+// A request that certainly had no effect is always repeated. One with an unknown outcome is
+// repeated only if that is safe.
+
+import { type Data, toBytes } from "./entry.js";
+import { KvasirError, type Problem, UnavailableError, fromProblem, isTransient } from "./errors.js";
+
+export interface ClientOptions {
+  /** A function is called before each request, so that the token can rotate. */
+  token?: string | (() => string | Promise<string>);
+  /** The deadline of a request, across all nodes. Default: 10,000. */
+  timeoutMs?: number;
+  /** How long one node may take. Default: 3,000. */
+  attemptTimeoutMs?: number;
+  fetch?: typeof fetch;
+}
+
+/** Limits for one request, in place of the client's. */
+export interface CallOptions extends Pick<ClientOptions, "timeoutMs" | "attemptTimeoutMs"> {
+  /** An aborted write may still be stored. */
+  signal?: AbortSignal;
+}
+
+export interface Call {
+  method: string;
+  path: string;
+  query?: Record<string, Data | number | boolean | undefined>;
+  headers?: Record<string, string | undefined>;
+  body?: Uint8Array;
+  /** Absent for a read. */
+  write?: "repeatable" | "once";
+  /** How long the node may wait for a change, on top of the timeouts. */
+  waitMs?: number;
+}
+
+export interface Reply {
+  status: number;
+  headers: Headers;
+  body: Uint8Array;
+  wasRepeated: boolean;
+}
+
+export const MAX_BACKOFF_MS = 1000;
+const FIRST_BACKOFF_MS = 50;
+const TIMER_MAX_MS = 2 ** 31 - 1;
+/** Node.js has these codes if it could not connect. Browsers do not tell, so there any failure may have been sent. */
+const NOT_SENT = /^(ECONNREFUSED|EHOSTUNREACH|ENETUNREACH|ENOTFOUND|EAI_AGAIN|UND_ERR_CONNECT_TIMEOUT)$/;
+const UNTRUSTED = /CERT|UNABLE_TO_VERIFY/;
+
+export const duration = (ms: number) => `${Math.max(1, Math.round(ms))}ms`;
+export const lacksOwners = (reply: Reply) => reply.headers.get("x-kvasir-owners")?.startsWith("0/") ?? false;
+export const unexpected = (reply: Reply) => new KvasirError(`unexpected response ${reply.status}: check that the URL is that of Kvasir`);
+export const escape = (data: Data) => Array.from(toBytes(data), escapeByte).join("");
+
+export function json<T>(reply: Reply): T {
+  if (!/^application\/(problem\+)?json/.test(reply.headers.get("content-type") ?? "")) throw unexpected(reply);
+  return JSON.parse(new TextDecoder().decode(reply.body));
+}
+
+function escapeByte(byte: number): string {
+  const letter = String.fromCharCode(byte);
+  return /[\w.~-]/.test(letter) ? letter : `%${byte.toString(16).padStart(2, "0")}`;
+}
+
+/** Ends early, without an error, if `signal` aborts. */
+export function sleep(ms: number, signal?: AbortSignal): Promise<void> {
+  return new Promise((resolve) => {
+    const end = () => {
+      clearTimeout(timer);
+      signal?.removeEventListener("abort", end);
+      resolve();
+    };
+    const timer = setTimeout(end, signal?.aborted ? 0 : Math.min(Math.max(0, ms), TIMER_MAX_MS));
+    signal?.addEventListener("abort", end);
+  });
+}
+
+function problemOf(reply: Reply): Problem {
+  if (reply.headers.get("content-type")?.startsWith("application/problem+json")) return json(reply);
+  return { detail: `status ${reply.status} from a server that is not Kvasir, such as a proxy` };
+}
+
+async function readToken(source: NonNullable<ClientOptions["token"]>, timeoutMs: number, mayBeStored: boolean): Promise<string> {
+  const done = new AbortController();
+  try {
+    const token = typeof source === "string" ? source : await Promise.race([source(), sleep(Math.max(timeoutMs, 1000), done.signal)]);
+    if (typeof token !== "string") throw new Error("its function did not return one in time");
+    // fetch would quote the token in its error.
+    if (!/^[!-~]*$/.test(token.trim())) throw new Error("it must be one word of printable ASCII");
+    return token.trim();
+  } catch (error) {
+    throw new KvasirError(`the token cannot be used: ${error instanceof Error ? error.message : error}`, undefined, mayBeStored);
+  } finally {
+    done.abort();
+  }
+}
+
+export class Failover {
+  readonly #urls: string[];
+  readonly #options: ClientOptions;
+  /** The node to try first. It changes only when that node fails. */
+  #current: number;
+
+  constructor(urls: string | string[], options: ClientOptions) {
+    const names = (typeof urls === "string" ? urls.split(",") : urls).map((url) => url.trim().replace(/\/+$/, "")).filter(Boolean);
+    this.#urls = names.map((url) => (url.includes("://") ? url : `http://${url}`));
+    if (!names.length || !this.#urls.every((url) => /^https?:\/\/[^@]+$/.test(url))) {
+      throw new TypeError("expected URLs such as https://node1:8098, without a user or password");
+    }
+    this.#options = options;
+    this.#current = Math.floor(Math.random() * names.length);
+  }
+
+  /** Makes the node after this one the first to try. */
+  skip(index = this.#current): void {
+    this.#current = (index + 1) % this.#urls.length;
+  }
+
+  /** Returns a reply below 400 or a key's 404, and throws all others. */
+  async send(call: Call, limits: CallOptions): Promise<Reply> {
+    const deadline = performance.now() + (limits.timeoutMs ?? this.#options.timeoutMs ?? 10_000) + (call.waitMs ?? 0);
+    const [first, count] = [this.#current, this.#urls.length];
+    let [attempts, backoff, mayBeStored, untrusted] = [0, FIRST_BACKOFF_MS, false, 0];
+    let last: Problem = { detail: "no time was left" };
+    let ownerless: Reply | undefined;
+    while (performance.now() < deadline) {
+      const index = (first + attempts) % count;
+      const reply = await this.#attempt(call, this.#urls[index], deadline - performance.now(), mayBeStored, limits);
+      if (reply instanceof Error) {
+        const cause = (reply.cause ?? reply) as { code?: unknown; syscall?: string; message: string };
+        const isUntrusted = UNTRUSTED.test(String(cause.code));
+        untrusted += Number(isUntrusted);
+        last = { detail: `${this.#urls[index]}: ${cause.message || cause.code}` };
+        mayBeStored ||= !!call.write && !isUntrusted && (cause.syscall === "read" || cause.syscall === "write" || !NOT_SENT.test(String(cause.code)));
+      } else {
+        const problem = reply.status >= 400 ? problemOf(reply) : undefined;
+        if (!problem || problem.code === "not_found") {
+          if (call.write || !lacksOwners(reply)) return reply;
+          ownerless = reply;
+        } else if (isTransient(reply.status)) {
+          last = { code: problem.code, detail: `${this.#urls[index]}: ${problem.detail}` };
+          mayBeStored ||= !!call.write && (problem.may_be_stored ?? (reply.status !== 429 && [undefined, "internal", "deadline"].includes(problem.code)));
+        } else {
+          throw fromProblem(reply.status, problem, mayBeStored);
+        }
+      }
+      this.skip(index);
+      if (mayBeStored && call.write === "once") break;
+      if (++attempts % count === 0) {
+        if (ownerless) break;
+        if (untrusted === attempts) throw new KvasirError(`no node has a trusted certificate; check KVASIR_CA: ${last.detail}`);
+        await sleep(Math.min((backoff * (1 + Math.random())) / 2, deadline - performance.now()), limits.signal);
+        backoff = Math.min(2 * backoff, MAX_BACKOFF_MS);
+      }
+    }
+    if (ownerless) return ownerless;
+    throw new UnavailableError(`no node served the request: ${last.detail}`, last.code, mayBeStored);
+  }
+
+  /** Returns a network error or a timeout instead of throwing it. */
+  async #attempt(call: Call, url: string, leftMs: number, wasRepeated: boolean, limits: CallOptions): Promise<Reply | Error> {
+    const { token, fetch: send = fetch } = this.#options;
+    const attemptMs = Math.min(leftMs, limits.attemptTimeoutMs ?? this.#options.attemptTimeoutMs ?? 3000);
+    // The node gives up first, because its error says whether the write may be stored.
+    const timeout = call.path.startsWith("/v1/buckets") ? undefined : duration(0.8 * attemptMs);
+    const query = Object.entries({ ...call.query, timeout, wait: call.waitMs && duration(Math.min(call.waitMs, leftMs - attemptMs)) })
+      .flatMap(([name, value]) => (value === undefined ? [] : `${name}=${escape(typeof value === "object" ? value : String(value))}`));
+    const headers = new Headers(Object.entries(call.headers ?? {}).filter((pair): pair is [string, string] => pair[1] !== undefined));
+    if (wasRepeated && call.method !== "DELETE") headers.set("x-kvasir-repeats", "true");
+    if (token) headers.set("authorization", `Bearer ${await readToken(token, attemptMs, wasRepeated)}`);
+    limits.signal?.throwIfAborted();
+    const attempt = new AbortController();
+    const abort = () => attempt.abort(new Error("no response in time"));
+    const timer = setTimeout(abort, Math.min(leftMs, attemptMs + (call.waitMs ?? 0)));
+    limits.signal?.addEventListener("abort", abort);
+    try {
+      const body = call.body as BodyInit | undefined;
+      const response = await send(`${url}${call.path}?${query.join("&")}`, { method: call.method, headers, body, signal: attempt.signal, redirect: "manual" });
+      return { status: response.status, headers: response.headers, body: new Uint8Array(await response.arrayBuffer()), wasRepeated };
+    } catch (error) {
+      limits.signal?.throwIfAborted();
+      return error instanceof Error ? error : new Error(String(error));
+    } finally {
+      clearTimeout(timer);
+      limits.signal?.removeEventListener("abort", abort);
+    }
+  }
+}

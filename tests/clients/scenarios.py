@@ -1,0 +1,243 @@
+"""What every client library must do. Each scenario runs for all libraries at once, each in a bucket of its own."""
+
+import itertools
+import json
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+from cluster import BASE_PORT, until
+
+SCENARIOS = []
+
+
+def in_parallel(function, items):
+    with ThreadPoolExecutor(len(items)) as pool:
+        return list(pool.map(function, items))
+
+
+def scenario(function):
+    SCENARIOS.append(function)
+    return function
+
+
+def for_each_library(function):
+    def run(cluster, libraries):
+        in_parallel(lambda library: function(cluster, library), libraries)
+
+    run.__name__ = function.__name__
+    return scenario(run)
+
+
+@for_each_library
+def values_conditions_and_conflicts(cluster, library):
+    client = cluster.agent(library)
+    for key in ["a/../b c+%2F?#", "\xff\x00.", "k" * 4096]:
+        assert client("get", key)["values"] == []
+        client("put", key, value="\x00\xfe", w="all")
+        assert client("get", key, r=1, sloppy=False)["values"] == ["\x00\xfe"]
+        client("delete", key)
+        assert client("get", key)["values"] == []
+    client("put", "empty", value="")
+    assert client("get", "empty")["values"] == [""]
+    assert client.attempt("put", "k", value="v", w=9) == {"error": "KvasirError", "code": "bad_level", "may_be_stored": False}
+
+    client("put", "cart", value="milk")
+    client("put", "cart", value="tea")
+    assert client.attempt("append", "cart", word="eggs", merge=False)["error"] == "ConflictError"
+    assert client("get", "cart")["values"] == ["milk", "tea"]
+    client("append", "cart", word="eggs", merge=True)
+    assert client("get", "cart")["values"] == ["eggs milk tea"]
+
+    etag = client("put", "leader", value="ada", if_absent=True)["etag"]
+    assert client.attempt("put", "leader", value="bob", if_absent=True)["error"] == "ConditionFailedError"
+    client("put", "leader", value="bob", if_match=etag, ttl=1)
+    assert client.attempt("delete", "leader", if_match=etag)["error"] == "ConditionFailedError"
+    until(lambda: client("get", "leader")["values"] == [])
+    client("put", "leader", value="eve", if_absent=True)
+
+
+@for_each_library
+def batches_and_listing(cluster, library):
+    client, keys = cluster.agent(library), sorted(["p +\xff"] + [f"p +{number}" for number in range(1200)])
+
+    def batch(*items):
+        return client("batch", items=[{"bucket": library.name} | item for item in items])["results"]
+
+    for start in range(0, len(keys), 200):
+        results = batch(*({"op": "put", "key": key, "value": key, "ttl": 600} for key in keys[start : start + 200]))
+        assert not [result for result in results if "error" in result]
+    assert client("keys", prefix="p +")["keys"] == keys
+    found, missing, refused = batch({"op": "get", "key": "p +\xff"}, {"op": "get", "key": ".."}, {"op": "get", "key": ""})
+    assert (found["values"], missing["values"], refused["code"]) == (["p +\xff"], [], "empty_key")
+    batch({"op": "delete", "key": "p +\xff", "context": found["context"]})
+    assert client("get", "p +\xff")["values"] == []
+
+    create = {"op": "put", "key": "once", "value": "v", "if_absent": True}
+    created, refused = sorted(batch(create, create), key=lambda result: "error" in result)
+    assert refused == {"error": "ConditionFailedError", "code": "precondition_failed", "may_be_stored": False}
+    assert batch({"op": "get", "key": "once"})[0]["etag"] == created["etag"] == client("get", "once")["etag"]
+    assert "error" not in batch({"op": "put", "key": "once", "value": "w", "if_match": created["etag"]})[0]
+    assert batch({"op": "delete", "key": "once", "if_match": created["etag"]}) == [refused]
+    assert batch() == []
+
+
+@for_each_library
+def tokens_rotate_and_servers_are_verified(cluster, library):
+    token = cluster.folder / f"{library.name}.token"
+    token.write_text("kv1.app." + "A" * 43)
+    client = cluster.agent(library, KVASIR_TOKEN_FILE=str(token))
+    assert client.attempt("get", "k")["code"] in ("token_required", "token_refused")
+    token.write_text("two\nlines")
+    assert client.attempt("put", "k", value="v") == {"error": "KvasirError", "code": None, "may_be_stored": False}
+    token.write_text(cluster.token.read_text())
+    client("get", "k")
+    # A watch outlasts a moment without a valid token.
+    writer = cluster.agent(library)
+    client.send("watch", "rotating", until="second")
+    time.sleep(2)
+    token.write_text("two\nlines")
+    writer("put", "rotating", value="first")
+    time.sleep(1)
+    token.write_text(cluster.token.read_text())
+    writer("put", "rotating", value="second")
+    assert "seen" in client.receive()
+    untrusting = cluster.agent(library, KVASIR_CA="").attempt("put", "k", value="v", if_absent=True)
+    assert untrusting == {"error": "KvasirError", "code": None, "may_be_stored": False}
+
+
+@for_each_library
+def locks_are_renewed_and_need_atomic_writes(cluster, library):
+    holder, other = cluster.agent(library), cluster.agent(library)
+    holder.send("hold", "long", seconds=8, ttl=6)
+    until(lambda: other("get", "long")["values"])
+    assert other.attempt("hold", "long", seconds=0, timeout=0.3)["error"] == "LockError"
+    second, first = other("hold", "long", seconds=0), holder.receive()
+    assert "lost" not in first and first["start"] + 7 < first["end"] < second["start"], (first, second)
+    assert other("get", "long")["values"] == []
+    bucket = f"{library.name}-off"
+    holder.send("hold", "k", bucket=bucket, seconds=60, ttl=6)
+    until(lambda: other("get", "k", bucket=bucket)["values"])
+    cluster.run("bucket", "set", bucket, "--atomic", "off")
+    assert holder.receive()["lost"]
+    until(lambda: other.attempt("hold", "new", bucket=bucket, seconds=0).get("error") == "LockError")
+
+
+@scenario
+def only_safe_writes_are_repeated(cluster, libraries):
+    closed = f"https://127.0.0.1:{BASE_PORT + 99}"
+    writes = [("put", {"value": "v", "if_absent": True}), ("delete", {}), ("put", {"value": "v"})]
+    clients = [
+        (cluster.agent(library, KVASIR_URL=f"{closed},{cluster.urls[4]}"), write) for library in libraries for write in writes
+    ]
+    in_parallel(lambda pair: pair[0]("delete", "warm"), clients)
+    cluster.console("pause 4")
+    for number, (client, (op, fields)) in enumerate(clients):
+        client.send(op, f"frozen{number}", **fields)
+    unsafe = [client.receive() for client, (_, fields) in clients if fields != {"value": "v"}]
+    cluster.console("resume 4")
+    assert all(result["error"] == "UnavailableError" and result["may_be_stored"] for result in unsafe), unsafe
+    cluster.heal()
+    for number, (client, _) in list(enumerate(clients))[2::3]:
+        assert "error" not in client.receive()
+        assert client("get", f"frozen{number}")["values"] == ["v"]
+
+
+@scenario
+def an_isolated_client_loses_its_lock_and_knows_no_owner(cluster, libraries):
+    holders = [cluster.agent(library, KVASIR_URL=cluster.urls[0]) for library in libraries]
+    others = [cluster.agent(library, KVASIR_URL=",".join(cluster.urls[1:])) for library in libraries]
+    for holder, other in zip(holders, others, strict=True):
+        holder.send("hold", "cut", seconds=60, ttl=5)
+        until(lambda other=other: other("get", "cut")["values"])
+    cluster.console("partition 0")
+
+    def check(pair):
+        holder, other = pair
+        second, first = other("hold", "cut", seconds=0, timeout=60), holder.receive()
+        assert first["lost"] and first["end"] < second["start"], (first, second)
+        numbers = itertools.count()
+        until(lambda: holder.attempt("get", f"none{next(numbers)}", r=1).get("error") == "NoOwnerError")
+        assert holder.attempt("keys", r=1)["error"] == "NoOwnerError"
+
+    in_parallel(check, list(zip(holders, others, strict=True)))
+    cluster.heal()
+
+
+@scenario
+def a_delete_without_owners_is_an_error(cluster, libraries):
+    cluster.run("put", "default", "far", "old", "-w", "all")
+    owners = json.loads(cluster.run("where", "default", "far", "-o", "json").stdout)["owners"]
+    first, second = (node for node in range(5) if cluster.status(node)["answeredBy"] not in owners)
+    cluster.console(f"partition {first},{second}")
+
+    def check(library):
+        client, expected = cluster.agent(library, KVASIR_URL=cluster.urls[first]), {"error": "NoOwnerError", "code": None}
+        until(lambda: client.attempt("get", "far", bucket="default") == expected | {"may_be_stored": False})
+        until(lambda: client.attempt("delete", "far", bucket="default") == expected | {"may_be_stored": True})
+        items = [{"op": "delete", "bucket": "default", "key": "far"}]
+        until(lambda: client.attempt("batch", items=items) == {"results": [expected | {"may_be_stored": True}]})
+
+    in_parallel(check, libraries)
+    cluster.heal()
+
+
+@scenario
+def carts_locks_and_watches_survive_a_kill_and_a_partition(cluster, libraries):
+    stop = threading.Event()
+
+    def shop(client):
+        """Adds items and removes every other one. A removal is a word of its own, so that a union keeps it."""
+        words = []
+        while not stop.wait(0.05):
+            word = f"-{words[-1][1:]}" if len(words) % 3 == 2 else f"+{client.process.pid}.{len(words)}"
+            until(lambda word=word: "error" not in client.attempt("append", "shared", word=word, merge=True))
+            words.append(word)
+        return words
+
+    def contend(client):
+        results = [client.attempt("hold", "turns", seconds=0.1, ttl=3, timeout=2) for _ in iter(lambda: stop.wait(0.1), True)]
+        return [result for result in results if "start" in result]
+
+    def set_setting(client):
+        while not stop.wait(0.2):
+            client.attempt("put", "setting", value=str(time.time()), context=client.attempt("get", "setting").get("context"))
+
+    def load(library):
+        watcher = cluster.agent(library, KVASIR_URL=",".join(cluster.urls[:2]))
+        watcher.send("watch", "setting", until="last")
+        # Two shoppers stay on each side of the partition.
+        sides = [",".join(cluster.urls[:2]), ",".join(cluster.urls[2:])] * 2
+        jobs = [(shop, side) for side in sides] + [(contend, side) for side in sides[:3]] + [(set_setting, sides[1])]
+        results = in_parallel(lambda job: job[0](cluster.agent(library, KVASIR_URL=job[1])), jobs)
+        return watcher, sum(results[:4], []), sorted(sum(results[4:7], []), key=lambda span: span["start"])
+
+    with ThreadPoolExecutor(1) as pool:
+        running = pool.submit(in_parallel, load, libraries)
+        try:
+            for command, seconds in [("heal", 6), ("kill 1", 3), ("start 1", 2), ("partition 0,1", 12), ("heal", 3)]:
+                cluster.console(command)
+                time.sleep(seconds)
+        finally:
+            stop.set()
+    cluster.heal()
+    for library, (watcher, words, spans) in zip(libraries, running.result(), strict=True):
+        client = cluster.agent(library)
+        assert len(words) > 20 and set(" ".join(client("get", "shared", r="all")["values"]).split()) == set(words)
+        assert len(spans) > 3 and all(a["end"] < b["start"] for a, b in itertools.pairwise(spans)), spans
+        client("put", "setting", value="last", context=client("get", "setting", r="all")["context"])
+        assert len(watcher.receive()["seen"]) > 2
+        print(f"  {library.name}: {len(words)} cart changes, {len(spans)} lock turns")
+
+
+@scenario
+def a_watch_outlasts_its_cluster(cluster, libraries):
+    watchers = [cluster.agent(library) for library in libraries]
+    for watcher in watchers:
+        watcher("put", "restored", value="old")
+        watcher.send("watch", "restored", until="new")
+    time.sleep(1)
+    cluster.replace()
+    for library, watcher in zip(libraries, watchers, strict=True):
+        cluster.agent(library)("put", "restored", value="new")
+        assert watcher.receive()["seen"][0] == ["old"]
