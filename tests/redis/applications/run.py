@@ -27,7 +27,8 @@ WORKS, LOUD, HIDDEN, WRONG = "works", "fails loudly", "hides a refusal", "SILENT
 
 def uses(tools):
     """For each name: the package whose version the page states, and the command."""
-    web, queues, cli = ([tools / "python/bin/python", HERE / f"python/{name}.py"] for name in ("web", "queues", "tools"))
+    python = tools / "python/bin/python"
+    web, queues, ordered, cli = ([python, HERE / f"python/{name}.py"] for name in ("web", "queues", "ordered", "tools"))
     php, ruby = ["php", HERE / "php/scenarios.php"], ["ruby", HERE / "ruby/scenarios.rb"]
     stores, lock = ["node", tools / "node/stores.mjs"], [sys.executable, HERE / "lock.py"]
     java = ["java", "-ea", "-XX:TieredStopAtLevel=1", "-cp", tools / "java/*"]
@@ -39,7 +40,7 @@ def uses(tools):
         "keyv": ("node keyv", [*stores, "keyv"]),
         "symfony": ("debian php-symfony-cache", [*php, "symfony"]),
         "symfony-tags": ("debian php-symfony-cache", [*php, "symfony_tags"]),
-        "cashews": ("python cashews", [tools / "python/bin/python", HERE / "python/tags.py"]),
+        "cashews": ("python cashews", [python, HERE / "python/tags.py"]),
         "gateway": ("java spring-cloud-gateway-server-webflux", [*java, HERE / "java/Gateway.java"]),
         "redisson": ("java redisson", [*java, HERE / "java/RedissonLock.java"]),
         "flask-session": ("python flask_session", [*web, "flask_session"]),
@@ -49,15 +50,22 @@ def uses(tools):
         "php-locking": ("debian php-redis", [*php, "locking"]),
         "php-scan": ("debian php-redis", [*php, "scan"]),
         "spring-session": ("java spring-session-data-redis", [*java, HERE / "java/SpringSession.java"]),
+        "langchain": ("python langchain_community", [*ordered, "langchain"]),
         "django-ratelimit": ("python django_ratelimit", [*web, "django_ratelimit"]),
         "flask-limiter": ("clients/python flask_limiter", [counters / "flask-limiter"]),
+        "limits": ("python limits", [*ordered, "moving_window"]),
+        "pyrate-limiter": ("python pyrate_limiter", [*ordered, "pyrate_limiter"]),
         "rack-attack": ("debian ruby-rack-attack", [*ruby, "rack_attack"]),
         "rate-limit-redis": ("clients/node rate-limit-redis", [counters / "rate-limit-redis"]),
         "rate-limiter-flexible": ("clients/node rate-limiter-flexible", [counters / "rate-limiter-flexible"]),
         "redis-py-lock": ("clients/python redis", [*lock, locks / "redis-py"]),
         "redlock": ("clients/node redlock", [*lock, locks / "redlock"]),
+        "symfony-lock": ("debian php-symfony-lock", [*php, "symfony_lock"]),
+        "redis-semaphore": ("node redis-semaphore", ["node", tools / "node/semaphore.mjs"]),
+        "redislock": ("go github.com/bsm/redislock", [tools / "go/redislock"]),
         "python-redis-lock": ("python python_redis_lock", [*queues, "redis_lock"]),
         "socket-io": ("node @socket.io/redis-adapter", ["node", tools / "node/socket-io.mjs"]),
+        "apscheduler": ("python apscheduler", [*ordered, "apscheduler"]),
         "celery-results": ("python celery", [*queues, "celery_results"]),
         "celery-broker": ("python celery", [*queues, "celery_broker"]),
         "channels": ("python channels_redis", [*queues, "channels"]),
@@ -80,6 +88,8 @@ def version(tools, package):
     if folder.name == "python":
         installed = (path.stem.lower().split("-") for path in folder.glob("lib/*/site-packages/*.dist-info"))
         return dict(installed)[name]
+    if source == "go":
+        return re.search(rf"{re.escape(name)} v(\S+)", (HERE / "go/go.mod").read_text())[1]
     if source == "java":
         return next(folder.glob(f"{name}-*.jar")).stem.removeprefix(f"{name}-")
     query = ["dpkg-query", "--show", name] if source == "debian" else ["dpkg-deb", "--show", *folder.glob("*.deb")]

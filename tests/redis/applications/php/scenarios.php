@@ -1,11 +1,14 @@
 <?php
-// phpredis and Symfony's cache, with one client per node. Arguments: a function, the ports.
+// phpredis and Symfony's cache and lock, with one client per node. Arguments: a function, the ports.
 
 use Symfony\Component\Cache\Adapter\RedisAdapter;
 use Symfony\Component\Cache\Adapter\RedisTagAwareAdapter;
 use Symfony\Component\Cache\Adapter\TagAwareAdapter;
+use Symfony\Component\Lock\LockFactory;
+use Symfony\Component\Lock\Store\RedisStore;
 
 require 'Symfony/Component/Cache/autoload.php';
+require 'Symfony/Component/Lock/autoload.php';
 
 // Debian's configuration turns assert() off.
 function check(bool $right, string $otherwise): void
@@ -124,6 +127,45 @@ function symfony_tags(array $ports): void
         }
     });
     tags($first, $second);
+}
+
+function symfony_lock(array $ports): void
+{
+    $lock = fn ($port, $name, $ttl = 60) => (new LockFactory(new RedisStore(connect($port))))->createLock($name, $ttl, false);
+    // Six processes read and then write a counter, and the lock must keep every change.
+    foreach ([...$ports, ...$ports] as $port) {
+        if (pcntl_fork() === 0) {
+            [$client, $mine] = [connect($port), $lock($port, 'counter')];
+            for ($turn = 0; $turn < 20; $turn++) {
+                // A blocking acquire() sleeps for 100 ms, so processes would seldom collide.
+                while (!$mine->acquire()) {
+                    usleep(5000);
+                }
+                $client->set('count', (int) $client->get('count') + 1);
+                $mine->release();
+            }
+            exit;
+        }
+    }
+    while (pcntl_wait($status) > 0) {
+        $status === 0 or throw new RuntimeException('a process failed');
+    }
+    $count = connect($ports[0])->get('count');
+    check($count === '120', "120 turns were counted as $count");
+
+    [$first, $second, $writer] = array_map(fn ($port) => $lock($port, 'shared'), $ports);
+    check($first->acquireRead() && $second->acquireRead(), 'readers do not share the lock');
+    $first->release();
+    check(!$writer->acquire(), 'a writer joined a reader');
+    $second->release();
+    check($writer->acquire() && !$first->acquireRead(), 'a writer does not have the lock alone');
+
+    [$kept, $abandoned] = [$lock($ports[0], 'kept', 1), $lock($ports[0], 'abandoned', 1)];
+    check($kept->acquire() && $abandoned->acquire(), 'a free lock was refused');
+    $kept->refresh(60);
+    usleep(1_200_000);
+    check($kept->isAcquired() && !$lock($ports[1], 'kept')->acquire(), 'a refreshed lock was not kept');
+    check($lock($ports[2], 'abandoned')->acquire(), 'a lock outlived its TTL');
 }
 
 // Sessions cannot start once there was output.

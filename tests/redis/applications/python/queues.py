@@ -1,18 +1,29 @@
 """Libraries that pass work or messages from a client on one node to one on another. Arguments: a function, the ports."""
 
 import asyncio
+import multiprocessing.connection
 import sys
 import time
+from contextlib import contextmanager
 
 import redis
 
 
-def celery(brokers, backends):
+@contextmanager
+def accepted(step):
+    """The page says that this step succeeds, so its error must not pass for the one that the page quotes."""
+    try:
+        yield
+    except Exception as error:
+        raise AssertionError(f"{step} failed") from error
+
+
+def celery_results(urls):
     from celery import Celery
     from celery.contrib.testing.worker import start_worker
 
-    def application(broker, backend):
-        app = Celery(broker=broker, backend=backend)
+    def application(backend):
+        app = Celery(broker="memory://", backend=backend)
 
         @app.task(name="invert", shared=False)
         def invert(number, seconds):
@@ -21,7 +32,7 @@ def celery(brokers, backends):
 
         return app
 
-    client, worker = map(application, brokers, backends)
+    client, worker = map(application, urls[:2])
     # A slow task ends while the client waits, so its result must be published. Quick ones race with the subscription.
     slow = client.send_task("invert", (4, 0.5))
     with start_worker(worker, perform_ping_check=False, loglevel="CRITICAL"):
@@ -33,30 +44,58 @@ def celery(brokers, backends):
     assert worker.AsyncResult(slow.id).state == "PENDING", "a result survived forget()"
 
 
-def celery_results(urls):
-    celery(["memory://"] * 2, urls)
-
-
 def celery_broker(urls):
-    celery(urls[:2], ["cache+memory://"] * 2)
+    from celery import Celery
+
+    def work():
+        app = Celery(broker=urls[1])
+
+        @app.task(name="double")
+        def double(number):
+            sender.send(number * 2)
+
+        worker = app.Worker(pool="solo")
+        worker.start()
+        sys.exit(worker.exitcode)
+
+    with accepted("sending a task"):
+        Celery(broker=urls[0]).send_task("double", (21,))
+    results, sender = multiprocessing.Pipe()
+    worker = multiprocessing.get_context("fork").Process(target=work, daemon=True)
+    worker.start()
+    if results not in multiprocessing.connection.wait([results, worker.sentinel]):
+        worker.join()
+        assert worker.exitcode and redis.from_url(urls[2]).llen("celery") == 1, "the worker did not fail at its start"
+        sys.exit("the worker ended")
+    worker.kill()
+    assert results.recv() == 42
 
 
 def rq(urls):
     from rq import Queue, SimpleWorker
 
-    job = Queue(connection=redis.from_url(urls[0])).enqueue("math.sqrt", 49)
-    SimpleWorker(["default"], connection=redis.from_url(urls[1])).work(burst=True)
-    assert job.return_value() == 7
+    queue = Queue(connection=redis.from_url(urls[0]))
+    with accepted("enqueueing"):
+        job = queue.enqueue("math.sqrt", 49)
+    try:
+        # This worker needs no blocking pop and no move, so it is the one that could take a job and then fail.
+        SimpleWorker(["default", "other"], connection=redis.from_url(urls[1])).work(burst=True)
+    except Exception:
+        assert queue.job_ids == [job.id], "the worker failed after it took the job"
+        raise
+    assert job.get_status() == "finished" and job.return_value() == 7
 
 
 def channels(urls):
     from channels_redis.core import RedisChannelLayer
 
     async def chat(first, second):
-        channel = await first.new_channel()
-        await first.group_add("room", channel)
-        await second.group_send("room", {"type": "hello"})
-        assert await first.receive(channel) == {"type": "hello"}
+        with accepted("sending"):
+            channel = await first.new_channel()
+            await first.group_add("room", channel)
+            await second.send(channel, {"type": "one"})
+            await second.group_send("room", {"type": "all"})
+        assert [await first.receive(channel) for _ in range(2)] == [{"type": "one"}, {"type": "all"}]
 
     asyncio.run(chat(*(RedisChannelLayer(hosts=[url]) for url in urls[:2])))
 
@@ -65,8 +104,13 @@ def redis_lock(urls):
     from redis_lock import Lock
 
     first, second = (Lock(redis.from_url(url), "report") for url in urls[:2])
-    with first:
-        assert not second.acquire(blocking=False), "two holders"
+    with accepted("acquiring"):
+        assert first.acquire() and not second.acquire(blocking=False), "not exactly one holder"
+    try:
+        first.release()
+    except redis.ResponseError:
+        assert second.locked(), "a release that failed took effect"
+        raise
     assert second.acquire(blocking=False), "the lock was not released"
 
 

@@ -1,4 +1,4 @@
-"""cashews invalidates a tag with more entries than fit into one set. Arguments: the ports."""
+"""cashews invalidates a tag with more entries than fit into one set by default. Arguments: the ports."""
 
 import asyncio
 import sys

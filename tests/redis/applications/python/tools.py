@@ -59,9 +59,20 @@ def bigkeys():
     client.set("page", "x" * 5000)
     client.hset("user", mapping=dict.fromkeys(KEYS[:70], 1))
     client.sadd("tags", *KEYS[:30])
+    for name, size in {"recent": 40, "short": 4}.items():
+        client.rpush(name, *KEYS[:size])
+    for name, size in {"scores": 50, "few": 5}.items():
+        client.zadd(name, dict.fromkeys(KEYS[:size], 1))
     report = cli("--bigkeys").stdout
-    for line in ("Sampled 3003 keys", "page.* has 5000 bytes", "user.* has 70 fields", "tags.* has 30 members"):
-        assert re.search(line, report), f"`{line}` is missing in {report}"
+    assert "Sampled 3007 keys" in report, report
+    for line in (
+        "string .*page.* has 5000 bytes",
+        "hash .*user.* has 70 fields",
+        "set .*tags.* has 30 members",
+        "list .*recent.* has 40 items",
+        "zset .*scores.* has 50 members",
+    ):
+        assert re.search(f"Biggest +{line}", report), f"`{line}` is missing in {report}"
 
 
 def pipe():

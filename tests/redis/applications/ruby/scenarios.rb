@@ -60,8 +60,15 @@ def sidekiq(urls)
   Sidekiq.redis = { url: urls[0] }
   Sidekiq::Client.push("class" => "Double", "args" => [21])
   IO.popen({ "REDIS_URL" => urls[1] }, ["sidekiq", "--require", "#{__dir__}/job.rb"]) do |worker|
-    check worker.each_line.find { |line| line.start_with?("result") } == "result 42\n", "the job did not run"
-    Process.kill("KILL", worker.pid)
+    line = worker.each_line.find { |text| text.match?(/^result|ERROR/) }
+    if line&.include?("ERROR")
+      check Process.detach(worker.pid).join(2).nil?, "the worker ended, which the page does not say"
+      check Redis.new(url: urls[2]).llen("queue:default") == 1, "the worker failed after it took the job"
+      abort line
+    end
+    check line == "result 42\n", "the job did not run"
+  ensure
+    suppress(Errno::ESRCH) { Process.kill("KILL", worker.pid) }
   end
 end
 
