@@ -1,14 +1,17 @@
 """Differential test: Kvasir and Redis must return the same replies to random commands.
 
 Run by `tests/run` against a cluster of `kvasir dev`. Each command goes to any of its nodes, so what one node took, the
-next must know. Arguments: the socket of a Redis server, the ports of the nodes.
+next must know.
 """
 
+import argparse
 import random
+import socket
 import sys
 import time
 import urllib.request
 
+import ordered_types
 import redis
 
 KEYS = [b"a", b"b", b"key three", b"\x00\xff"]
@@ -141,35 +144,75 @@ def command(dice):
     )
 
 
-def told(answer):
-    """An answer as it is compared: of an error its text, but for the words that Redis adds of the arguments."""
-    if isinstance(answer, redis.ResponseError):
-        return f"error {str(answer).split(', with args')[0]}"
-    return answer
+class Connection:
+    """Keeps the differences between replies that client libraries hide, such as that between RESP2's two nulls."""
 
+    def __init__(self, family, address, protocol):
+        self.socket = socket.socket(family)
+        self.socket.settimeout(30)
+        self.socket.connect(address)
+        self.replies = self.socket.makefile("rb")
+        assert isinstance(self.ask([b"HELLO", b"%d" % protocol]), dict if protocol == 3 else list)
 
-def ask(connection, words):
-    connection.send_command(*words)
-    try:
-        return told(connection.read_response())
-    except redis.ResponseError as error:
-        return told(error)
+    def ask(self, words):
+        self.socket.sendall(b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in words))
+        return self.read()
+
+    def read(self):
+        """Returns a status, an error or a null as its line of text."""
+        line = self.replies.readline().removesuffix(b"\r\n")
+        kind, rest = line[:1], line[1:]
+        if kind in (b"+", b"-", b"_") or line in (b"$-1", b"*-1"):
+            # Redis lists the arguments of an unknown command.
+            return line.decode("latin-1").split(", with args")[0]
+        match kind:
+            case b":":
+                return int(rest)
+            case b",":
+                return float(rest)
+            case b"$":
+                return self.replies.read(int(rest) + 2)[:-2]
+            case b"*":
+                return [self.read() for _ in range(int(rest))]
+            case b"~":
+                return ("set", sorted(self.read() for _ in range(int(rest))))
+            case b"%":
+                pairs = [(self.read(), self.read()) for _ in range(int(rest))]
+                assert len(dict(pairs)) == len(pairs), pairs
+                return dict(pairs)
+        raise ConnectionError(f"not a reply: {line!r}")
 
 
 # Answers without an order.
-UNORDERED = b"KEYS HKEYS HVALS SMEMBERS SINTER SUNION SDIFF SRANDMEMBER SPOP HRANDFIELD".split()
+UNORDERED = b"KEYS HKEYS HVALS HGETALL SMEMBERS SINTER SUNION SDIFF SRANDMEMBER SPOP HRANDFIELD ZRANDMEMBER".split()
+
+
+def in_order(words, elements):
+    """Sorts a reply. In a flat list of names and values, each pair stays together."""
+    paired = words[0] in (b"HGETALL", b"HSCAN", b"ZSCAN") or words[-1] in (b"WITHVALUES", b"WITHSCORES")
+    if paired and all(isinstance(element, bytes) for element in elements):
+        return sorted(elements[start : start + 2] for start in range(0, len(elements), 2))
+    return sorted(elements)
+
+
+def equal(ours, theirs, has_scores):
+    if type(ours) is not type(theirs):
+        return False
+    if isinstance(ours, list):
+        return len(ours) == len(theirs) and all(equal(*pair, has_scores) for pair in zip(ours, theirs, strict=True))
+    return ours == theirs or (has_scores and isinstance(ours, bytes) and ordered_types.same_score(ours, theirs))
 
 
 def same(words, ours, theirs):
     name = words[0].upper()
     if isinstance(ours, list) and isinstance(theirs, list):
         if name in UNORDERED:
-            return sorted(ours) == sorted(theirs)
-        if name in (b"HSCAN", b"SSCAN"):
-            return ours[0] == theirs[0] and sorted(ours[1]) == sorted(theirs[1])
+            ours, theirs = in_order(words, ours), in_order(words, theirs)
+        if name in (b"HSCAN", b"SSCAN", b"ZSCAN"):
+            ours, theirs = ([cursor, in_order(words, page)] for cursor, page in (ours, theirs))
     if name in (b"TTL", b"PTTL", b"EXPIRETIME", b"PEXPIRETIME") and isinstance(theirs, int) and theirs > 0:
         return abs(ours - theirs) <= (LATE_MS if name.startswith(b"P") else LATE_MS / 1000)
-    return ours == theirs
+    return equal(ours, theirs, has_scores=name.startswith((b"Z", b"EVAL")))
 
 
 def calls(port):
@@ -195,31 +238,77 @@ def travels_together(port, commands=640):
         sys.exit(f"{made:.0f} calls to other nodes for a pipeline of {commands} commands")
 
 
-def main(peer, ports, rounds=4000, seed=1):
-    dice = random.Random(seed)
-    redis_ = redis.UnixDomainSocketConnection(path=peer)
-    nodes = [redis.Connection(port=port) for port in ports]
-    ask(redis_, [b"FLUSHALL"])
-    ask(nodes[0], [b"FLUSHALL"])
+def basic_batch(rng, _number):
+    """A command or a transaction on strings, hashes and sets."""
+    if rng.random() < 0.05:
+        return [[b"MULTI"], *(command(rng) for _ in range(rng.randrange(6))), [b"EXEC"]]
+    return [command(rng)]
+
+
+def ordered_batch(rng, number):
+    """The same on lists and sorted sets. Each period starts with new keys, or most would be empty or of a wrong type."""
+    period, step = divmod(number, 50)
+    kinds = ordered_types.PERIODS[period % len(ordered_types.PERIODS)]
+    if step == 0:
+        return [[b"DEL", *KEYS], *(rng.choice(kinds).fill(rng, key) for key in KEYS)]
+    kind, key = rng.choice(kinds), rng.choice(KEYS)
+
+    def mixed():
+        return command(rng) if rng.random() < 0.12 else kind.command(rng, rng.choice([key, *KEYS]), rng.choice(KEYS))
+
+    chance = rng.random()
+    if chance < 0.05:
+        return [[b"MULTI"], *(mixed() for _ in range(rng.randrange(6))), [b"EXEC"]]
+    if chance < 0.08:
+        # Only a write that changes the key: unlike Redis, Kvasir may also abort after one that changes nothing.
+        between = rng.choice([[], [kind.read_all(key)], [kind.add(key, b"new %d" % number)]])
+        queued = [kind.command(rng, key, key) for _ in range(rng.randrange(1, 4))]
+        return [[b"WATCH", key], *between, [b"MULTI"], *queued, [b"EXEC"]]
+    if chance < 0.18:
+        return [kind.script(rng, key), kind.read_all(key)]
+    if chance < 0.28:
+        return [kind.read_all(key)]
+    return [mixed()]
+
+
+def compare(peer, ports, protocol, make_batch, rounds, seed):
+    rng = random.Random(f"{seed} {protocol}")
+    redis_ = Connection(socket.AF_UNIX, peer, protocol)
+    nodes = [Connection(socket.AF_INET, ("127.0.0.1", port), protocol) for port in ports]
+    redis_.ask([b"FLUSHALL"])
+    nodes[0].ask([b"FLUSHALL"])
     for number in range(rounds):
-        batch = [command(dice)]
-        if dice.random() < 0.05:
-            commands = [command(dice) for _ in range(dice.randrange(6))]
-            batch = [[b"MULTI"], *commands, [b"EXEC"]]
-        node = dice.choice(nodes)
+        batch, node, queued = make_batch(rng, number), rng.choice(nodes), []
         for words in batch:
-            ours, theirs = ask(node, words), ask(redis_, words)
+            ours, theirs = node.ask(words), redis_.ask(words)
+            if theirs == "+QUEUED":
+                queued.append(words)
             if words == [b"EXEC"] and isinstance(ours, list) and isinstance(theirs, list):
-                queued = [c for c in batch[1:-1] if c != [b"EXEC"]]
-                pairs = zip(queued, map(told, ours), map(told, theirs), strict=False)
-                fits = len(ours) == len(theirs) and all(same(*pair) for pair in pairs)
+                fits = len(ours) == len(theirs) and all(same(*triple) for triple in zip(queued, ours, theirs, strict=True))
             else:
                 fits = same(words, ours, theirs)
             if not fits:
-                sys.exit(f"seed {seed}, round {number}, {words!r}:\n  Kvasir {ours!r}\n  Redis  {theirs!r}")
-    travels_together(ports[0])
-    print(f"{rounds} random commands returned the same replies as Redis")
+                where = f"--seed {seed}, RESP{protocol}, round {number}, {words!r}"
+                if len(batch) > 1:
+                    where += f" in {batch!r}"
+                sys.exit(f"{where}:\n  Kvasir {ours!r}\n  Redis  {theirs!r}")
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--seed", type=int, default=1)
+    parser.add_argument("peer", help="the socket of a Redis server")
+    parser.add_argument("ports", type=int, nargs="+", help="the Redis ports of the nodes")
+    arguments = parser.parse_args()
+    for types, make_batch, protocol, rounds in [
+        ("strings, hashes and sets", basic_batch, 3, 4000),
+        ("lists and sorted sets", ordered_batch, 2, 2500),
+        ("lists and sorted sets", ordered_batch, 3, 2500),
+    ]:
+        compare(arguments.peer, arguments.ports, protocol, make_batch, rounds, arguments.seed)
+        print(f"{rounds} random commands on {types} returned the same replies as Redis over RESP{protocol}")
+    travels_together(arguments.ports[0])
 
 
 if __name__ == "__main__":
-    main(sys.argv[1], [int(port) for port in sys.argv[2:]])
+    main()

@@ -7,10 +7,11 @@ import pytest
 # After each reason the names of its tests without `test_`, as regular expressions between blanks.
 LEFT_OUT = {
     "bitmaps and HyperLogLog are not supported": "bit.* get_set_bit pf.* pipeline_with_bitfield",
-    "lists, sorted sets, streams and geospatial indexes need a leader": """
-        binary_lists bl.* br.* bz.* callback_error_.* command_on_invalid_key_type exec_error_in_response floating_.* geo.*
-        li.* ll.* lm.* lp.* lr.* lset lt.* pipeline rp.* scan_type type unmapped_error_.* x.* z.*""",
-    "atomic multi-key operations are not supported": "lcs msetnx s(diff|inter|union)store smove sort.*",
+    "streams and geospatial indexes are not supported": "geo.* x.*",
+    "blocking pops and moves are not supported": "bl(move|mpop|pop) brpop.* bz.* callback_error_.*",
+    "atomic multi-key operations are not supported": """
+        lcs lists_with_(byte|memoryview)_keys lmove [lz]mpop msetnx rpoplpush [sz](diff|inter|union|range)store.* smove sort.*
+        zaggregate_mapping_weights.z(inter|union)store.*""",
     "WATCH is limited to one key, and MONITOR is not supported": "transaction_callable unwatch watch_.*",
     "users, passwords and settings are managed in the node's configuration": """
         acl_.* auth client_kill_filter_by_user config_.* exec_error_in_pipeline_redacts_.* slowlog_.*""",
@@ -30,7 +31,8 @@ LEFT_OUT = {
 
 def pytest_collection_modifyitems(items):
     for item in items:
-        name = item.originalname.removeprefix("test_")
+        # A test with parameters matches with and without them.
+        forms = [name.removeprefix("test_") for name in (item.originalname, item.name)]
         for reason, names in LEFT_OUT.items():
-            if any(re.fullmatch(pattern, name) for pattern in names.split()):
+            if any(re.fullmatch(pattern, form) for pattern in names.split() for form in forms):
                 item.add_marker(pytest.mark.skip(reason=reason))
