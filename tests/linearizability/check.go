@@ -55,6 +55,18 @@ func check(l *load, faults []fault, folder string) (verdicts []verdict) {
 			for _, r := range k.records {
 				v.outcomes[r.outcome]++
 			}
+			if w == mergingScores {
+				if violation := checkMembers(k.records); violation != nil {
+					v.illegal++
+					if v.example == "" {
+						v.example = filepath.Join(folder, k.name)
+						if err := os.WriteFile(v.example+".txt", fmt.Appendln(listing(k, faults), violation), 0o644); err != nil {
+							l.complain(k, "cannot be described", err)
+						}
+					}
+				}
+				continue
+			}
 			// One timeout fails the run; more would only make it long.
 			if v.undecided > 0 {
 				continue
@@ -103,17 +115,22 @@ func history(k *key, end time.Duration) (operations []porcupine.Operation) {
 
 // describe writes Porcupine's visualisation, and a list that also has the refused operations.
 func describe(path string, k *key, model porcupine.Model, info porcupine.LinearizationInfo, faults []fault) error {
-	var text []byte
 	for _, f := range faults {
 		info.AddAnnotations([]porcupine.Annotation{{Tag: "faults", Start: int64(f.from), End: int64(f.to), Description: f.description}})
+	}
+	if err := os.WriteFile(path+".txt", listing(k, faults), 0o644); err != nil {
+		return err
+	}
+	return porcupine.VisualizePath(model, info, path+".html")
+}
+
+func listing(k *key, faults []fault) (text []byte) {
+	for _, f := range faults {
 		text = fmt.Appendf(text, "%9.4f %9.4f  %s\n", f.from.Seconds(), f.to.Seconds(), f.description)
 	}
 	slices.SortFunc(k.records, func(a, b record) int { return cmp.Compare(a.called, b.called) })
 	for _, r := range k.records {
 		text = fmt.Appendf(text, "%9.4f %9.4f  client %2d, %v\n", r.called.Seconds(), r.returned.Seconds(), r.client, r)
 	}
-	if err := os.WriteFile(path+".txt", text, 0o644); err != nil {
-		return err
-	}
-	return porcupine.VisualizePath(model, info, path+".html")
+	return text
 }

@@ -153,7 +153,7 @@ func judgeFaults(faults []fault, records []record) error {
 func longestGap(records []record, without int, from, to time.Duration) (gap time.Duration) {
 	times := []time.Duration{from, to}
 	for _, r := range records {
-		if r.outcome == answered && !r.plainRead && r.node != without && r.returned > from && r.returned < to {
+		if r.outcome == answered && !r.plainRead && r.merged == "" && r.node != without && r.returned > from && r.returned < to {
 			times = append(times, r.returned)
 		}
 	}

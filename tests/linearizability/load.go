@@ -33,6 +33,8 @@ type operation struct {
 	model model
 	// It changes nothing, and is no atomic operation.
 	plainRead bool
+	// The member of a plain ZADD that merges. It is not atomic, and has no model.
+	merged string
 }
 
 type record struct {

@@ -116,7 +116,7 @@ func judge(verdicts []verdict) error {
 			problems = append(problems, fmt.Errorf("%s: the checker timed out on %d keys", v.name, v.undecided))
 		}
 		if v.example != "" {
-			problems = append(problems, fmt.Errorf("  see %s.html and .txt", v.example))
+			problems = append(problems, fmt.Errorf("  see %s.*", v.example))
 		}
 		if v.outcomes[answered] < fewestAnswers {
 			problems = append(problems, fmt.Errorf("%s: only %d operations succeeded", v.name, v.outcomes[answered]))
@@ -128,13 +128,13 @@ func judge(verdicts []verdict) error {
 	return errors.Join(problems...)
 }
 
-// judgePlanted wants a violation for each protocol, since their clients share no code.
+// judgePlanted wants a violation from Porcupine for each protocol, since their clients share no code.
 func judgePlanted(verdicts []verdict) error {
 	var redis, http int
 	for _, v := range verdicts {
 		if v.bucket == siblings {
 			http += v.illegal
-		} else {
+		} else if v.workload != mergingScores {
 			redis += v.illegal
 		}
 	}

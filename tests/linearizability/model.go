@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"slices"
 	"strconv"
 	"strings"
@@ -9,7 +10,7 @@ import (
 // A model returns all that an operation may do to a key in a sequential store.
 //
 // States are text, and empty for a key that does not exist. A set is its sorted members, separated by spaces, and a hash
-// is a set of `field=value`.
+// is a set of `field=value`. A sorted set is a hash of scores. A list is its elements in order, separated by spaces.
 type model func(state string) []result
 
 type result struct{ state, reply string }
@@ -101,6 +102,83 @@ func pop(state string) (results []result) {
 		results = append(results, result{without(state, member), member})
 	}
 	return results
+}
+
+func length(list string) []result { return just(list, strconv.Itoa(len(strings.Fields(list)))) }
+
+func pushLeft(element string) model {
+	return func(list string) []result { return length(strings.TrimSpace(element + " " + list)) }
+}
+
+func pushRight(element string) model {
+	return func(list string) []result { return length(strings.TrimSpace(list + " " + element)) }
+}
+
+func popLeft(list string) []result {
+	first, rest, _ := strings.Cut(list, " ")
+	return just(rest, first)
+}
+
+func popRight(list string) []result {
+	last := strings.LastIndex(list, " ") + 1
+	return just(strings.TrimSpace(list[:last]), list[last:])
+}
+
+func rotateRight(list string) []result {
+	popped := popRight(list)[0]
+	return just(strings.TrimSpace(popped.reply+" "+popped.state), popped.reply)
+}
+
+func keepFirst(limit int) model {
+	return func(list string) []result {
+		elements := strings.Fields(list)
+		return just(strings.Join(elements[:min(limit, len(elements))], " "), "OK")
+	}
+}
+
+// parseScore takes a score or `member=score`. A missing score is 0.
+func parseScore(text string) float64 {
+	score, _ := strconv.ParseFloat(text[strings.Index(text, "=")+1:], 64)
+	return score
+}
+
+func addScore(amount string) model {
+	return func(score string) []result {
+		return read(strconv.FormatFloat(parseScore(score)+parseScore(amount), 'f', -1, 64))
+	}
+}
+
+func raiseScore(score string) model {
+	return storeIf(func(old string) bool { return old == "" || parseScore(old) < parseScore(score) }, score, "1", "0")
+}
+
+func byScore(a, b string) int {
+	if order := cmp.Compare(parseScore(a), parseScore(b)); order != 0 {
+		return order
+	}
+	return cmp.Compare(a, b)
+}
+
+func popByScore(choose func(pairs []string, order func(a, b string) int) string) model {
+	return func(state string) []result {
+		if state == "" {
+			return read(state)
+		}
+		pair := choose(strings.Fields(state), byScore)
+		return just(without(state, pair), strings.Replace(pair, "=", " ", 1))
+	}
+}
+
+func removeFirstRank(state string) []result {
+	return just(popByScore(slices.MinFunc[[]string])(state)[0].state, count(state != ""))
+}
+
+func removeUpTo(limit string) model {
+	return func(state string) []result {
+		pairs := strings.Fields(state)
+		kept := slices.DeleteFunc(strings.Fields(state), func(pair string) bool { return parseScore(pair) <= parseScore(limit) })
+		return just(strings.Join(kept, " "), strconv.Itoa(len(pairs)-len(kept)))
+	}
 }
 
 // then is a transaction of two commands.

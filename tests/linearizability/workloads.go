@@ -3,6 +3,7 @@ package main
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -37,15 +38,20 @@ type command struct {
 	needsAtomic bool
 }
 
-// Plain writes appear only where `atomic` is `all`: elsewhere they may merge, or take effect twice.
+// Porcupine gets plain writes only where `atomic` is `all`: elsewhere they may merge, or take effect twice.
 var workloads = []*workload{
 	{"strings", defaults, []command{getex, setNX, setXX, setGet, keepTTL, getdel, appendTo, compareAndSet}},
 	{"strings-strict", strict, []command{get, setnx, getset, getdel, appendTo, compareAndSet, watch}},
 	{"hashes", defaults, []command{scriptedHash, hsetnx, hincrbyfloat, takeField}},
 	{"sets", defaults, []command{scriptedSet, spop, scriptedAdd, addAndPop}},
+	{"lists", defaults, []command{lrange, llen, lpush, rpush, rpush, lpop, rpop, rotate, lrem, cappedPush, scriptedPop}},
+	{"zsets", defaults, []command{scriptedScores, zaddNX, zaddGT, zincrbyFraction, zpopmin, zpopmax, removeLowest}},
+	mergingScores,
 	{"counters-all", allAtomic, []command{get, incr, incr, decrby, setNumber, del}},
 	{"hashes-all", allAtomic, []command{hgetall, hset, hsetnx, hincrby, hdel}},
 	{"sets-all", allAtomic, []command{smembers, sadd, sadd, srem, spop}},
+	{"lists-all", allAtomic, []command{lrange, lpush, rpush, rpush, lpop, del}},
+	{"zsets-all", allAtomic, []command{zrange, zadd, zadd, zincrby, zrem, zpopmin, zremrangebyscore}},
 	{"http", siblings, []command{httpGet, putIfAbsent, putIfMatch, putIfMatch, deleteIfMatch}},
 }
 
@@ -61,8 +67,8 @@ func redis(name string, choose func(c *client) (model, []string)) command {
 	}}
 }
 
-func fixed(name string, m model) command {
-	return redis(name, func(*client) (model, []string) { return m, nil })
+func fixed(name string, m model, arguments ...string) command {
+	return redis(name, func(*client) (model, []string) { return m, arguments })
 }
 
 // writes is a command that takes a new value, and then the options in its name.
@@ -74,17 +80,18 @@ func writes(name string, m func(value string) model) command {
 }
 
 // plainRead is a command that shows a key; canonical turns its reply into a state.
-func plainRead(name string, canonical func(string) string) command {
+func plainRead(name string, canonical func(string) string, arguments ...string) command {
 	return command{name: name, run: func(c *client, k *key) error {
-		_, err := c.readKey(k, operation{name, read, true}, canonical, name, k.name)
+		_, err := c.readKey(k, operation{text: name, model: read, plainRead: true}, canonical, append([]string{name, k.name}, arguments...)...)
 		return err
 	}}
 }
 
-func scriptedRead(name string, canonical func(string) string) command {
+func scriptedRead(name string, canonical func(string) string, arguments ...string) command {
 	return command{name: "EVAL " + name, needsAtomic: true, run: func(c *client, k *key) error {
-		source := "return redis.call('" + name + "', KEYS[1])"
-		_, err := c.readKey(k, operation{text: "EVAL " + name, model: read}, canonical, "EVAL", source, "1", k.name)
+		source := "return redis.call('" + name + "', KEYS[1], unpack(ARGV))"
+		words := append([]string{"EVAL", source, "1", k.name}, arguments...)
+		_, err := c.readKey(k, operation{text: "EVAL " + name, model: read}, canonical, words...)
 		return err
 	}}
 }
@@ -169,7 +176,7 @@ var (
 
 	// An EXEC that succeeds must find the value that was read after WATCH.
 	watch = command{name: "WATCH", needsAtomic: true, run: func(c *client, k *key) error {
-		old, err := c.perform(k, operation{"WATCH, GET", read, true}, func() (string, error) {
+		old, err := c.perform(k, operation{text: "WATCH, GET", model: read, plainRead: true}, func() (string, error) {
 			return c.send(k.bucket, []string{"WATCH", k.name}, []string{"GET", k.name})
 		})
 		if err != nil {
@@ -244,10 +251,88 @@ var (
 	}}
 )
 
+func atomicOnly(c command) command {
+	c.needsAtomic = true
+	return c
+}
+
+// Lists. No element is pushed twice, so no order explains one that is lost or popped twice.
+var (
+	lrange = plainRead("LRANGE", verbatim, "0", "-1")
+	lpush  = atomicOnly(writes("LPUSH", pushLeft))
+	rpush  = atomicOnly(writes("RPUSH", pushRight))
+	lpop   = atomicOnly(fixed("LPOP", popLeft))
+	rpop   = atomicOnly(fixed("RPOP", popRight))
+
+	llen = command{name: "LLEN", run: func(c *client, k *key) error {
+		_, err := c.perform(k, operation{text: "LLEN", model: length, plainRead: true}, func() (string, error) {
+			return c.send(k.bucket, []string{"LLEN", k.name})
+		})
+		return err
+	}}
+	rotate = command{name: "RPOPLPUSH", needsAtomic: true, run: func(c *client, k *key) error {
+		_, err := c.perform(k, operation{text: "RPOPLPUSH", model: rotateRight}, func() (string, error) {
+			return c.send(k.bucket, []string{"RPOPLPUSH", k.name, k.name})
+		})
+		return err
+	}}
+	// It aims at an element that was recently in the list.
+	lrem = command{name: "LREM", needsAtomic: true, run: func(c *client, k *key) error {
+		elements := append(strings.Fields(c.load.seen(k).value), "missing")
+		element := elements[c.random.Intn(len(elements))]
+		_, err := c.perform(k, operation{text: "LREM " + element, model: removeMember(element)}, func() (string, error) {
+			return c.send(k.bucket, []string{"LREM", k.name, "0", element})
+		})
+		return err
+	}}
+	cappedPush = command{name: "MULTI", needsAtomic: true, run: func(c *client, k *key) error {
+		value := c.value()
+		op := operation{text: "MULTI LPUSH " + value + ", LTRIM 0 7", model: then(pushLeft(value), keepFirst(8))}
+		_, err := c.perform(k, op, func() (string, error) {
+			push, trim := []string{"LPUSH", k.name, value}, []string{"LTRIM", k.name, "0", "7"}
+			return c.send(k.bucket, []string{"MULTI"}, push, trim, []string{"EXEC"})
+		})
+		return err
+	}}
+	scriptedPop = script("take-first",
+		"local first = redis.call('LINDEX', KEYS[1], 0) redis.call('LTRIM', KEYS[1], 1, -1) return first",
+		func(*client, *key) (model, []string) { return popLeft, nil })
+)
+
+// onScores is a command that takes the options in its name, a number with the given fraction, and a member.
+func onScores(name, fraction string, m func(score string) model) command {
+	return redis(name, func(c *client) (model, []string) {
+		member := c.member()
+		_, score := c.number()
+		score += fraction
+		return onField(member, m(score)), append(strings.Fields(name)[1:], score, member)
+	})
+}
+
+// Sorted sets. Scores are rarely the same, so they identify the write that a pop returns.
+var (
+	zrange          = plainRead("ZRANGE", hash, "0", "-1", "WITHSCORES")
+	scriptedScores  = scriptedRead("ZRANGE", hash, "0", "-1", "WITHSCORES")
+	zadd            = onScores("ZADD", "", create)
+	zaddNX          = onScores("ZADD NX", "", func(score string) model { return storeIf(is(""), score, "1", "0") })
+	zaddGT          = onScores("ZADD GT CH", "", raiseScore)
+	zincrby         = onScores("ZINCRBY", "", addScore)
+	zincrbyFraction = onScores("ZINCRBY", ".5", addScore)
+	zpopmin         = fixed("ZPOPMIN", popByScore(slices.MinFunc[[]string]))
+	zpopmax         = fixed("ZPOPMAX", popByScore(slices.MaxFunc[[]string]))
+	removeLowest    = fixed("ZREMRANGEBYRANK", removeFirstRank, "0", "0")
+
+	zrem             = onMembers("ZREM", func(member string) model { return onField(member, remove) })
+	zremrangebyscore = redis("ZREMRANGEBYSCORE", func(c *client) (model, []string) {
+		_, limit := c.number()
+		return removeUpTo(limit), []string{"-inf", limit}
+	})
+)
+
 // HTTP. No value is written twice, so an ETag matches exactly while the key has the value that it came with.
 var (
 	httpGet = command{name: "GET", run: func(c *client, k *key) error {
-		_, err := c.perform(k, operation{"GET", read, true}, func() (string, error) {
+		_, err := c.perform(k, operation{text: "GET", model: read, plainRead: true}, func() (string, error) {
 			got, err := c.request("GET", k, "", "", "")
 			switch got.status {
 			case 200:
