@@ -94,6 +94,14 @@ impl RunningCommand {
         self.child.try_wait().expect("a child").is_some()
     }
 
+    async fn freeze_for(&self, duration: Duration) {
+        let signal =
+            |name: &str| Command::new("kill").args([name, &self.child.id().to_string()]).status();
+        assert!(signal("-STOP").expect("kill runs").success());
+        tokio::time::sleep(duration).await;
+        assert!(signal("-CONT").expect("kill runs").success());
+    }
+
     fn kill(mut self) {
         self.child.kill().expect("killed");
         self.child.wait().expect("a child");
@@ -202,13 +210,19 @@ fn export_round_trips_despite_node_and_export_crashes() {
         add_conflict_and_deletes(&cluster).await;
 
         // Kill the export after it has saved a checkpoint, then kill a node while it resumes.
-        let export = ["src", "--out", out, "--page", "500"];
+        let export = ["src", "--out", out, "--page", "200"];
         let mut running = RunningCommand::start(&cluster, "export", &export);
         let state = PathBuf::from(format!("{out}.kvasir-export"));
         let saved = || {
             let state = std::fs::read(&state).unwrap_or_default();
             serde_json::from_slice::<Value>(&state).is_ok_and(|state| state["keys"] != 0)
         };
+        // A checkpoint is due every second, and a fast machine exports all keys in less.
+        let length = || std::fs::metadata(out).map_or(0, |file| file.len());
+        while length() == 0 && !running.has_exited() {
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+        running.freeze_for(Duration::from_millis(1_100)).await;
         while !saved() && !running.has_exited() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -217,7 +231,6 @@ fn export_round_trips_despite_node_and_export_crashes() {
         assert!(saved(), "the export ended before its checkpoint was saved: too few keys");
         let start = Instant::now();
         let mut running = RunningCommand::start(&cluster, "export", &export);
-        let length = || std::fs::metadata(out).map_or(0, |file| file.len());
         let before = length();
         while length() <= before && !running.has_exited() {
             tokio::time::sleep(Duration::from_millis(2)).await;
