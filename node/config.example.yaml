@@ -77,6 +77,8 @@ redis:
   # Maximum size of a value, up to 16 MiB. If null, 16 MiB, or http.value_max_bytes if that is below
   # its default.
   value_max_bytes: null
+  # Size up to which clients may grow a hash, set, sorted set or list, at most 16 MiB.
+  collection_max_bytes: 1MiB
   # Maximum total size of the commands that a connection buffers while its client does not read
   # replies. Beyond it, they and all later ones get an error.
   pipeline_max_bytes: 64MiB

@@ -100,7 +100,7 @@ impl SiblingSummary {
             tombstone: sibling.payload == Payload::Tombstone,
             expires_ms: sibling.expires_ms,
             value_bytes: value.map_or(0, |value| value.len()),
-            preview_base64: value.map(|value| preview(value)),
+            preview_base64: sibling.payload.readable_value().map(|value| preview(&value)),
             part_base64: field.map(|name| preview(name)),
             increment_sum: runs
                 .map(|run| run.amount())

@@ -84,7 +84,8 @@ impl ReplicaRead {
 
 impl ReplicaSibling {
     fn new(dot: Dot, sibling: &Sibling) -> Self {
-        let (content_type, value) = (sibling.payload.content_type(), sibling.payload.value());
+        let (content_type, value) =
+            (sibling.payload.content_type(), sibling.payload.readable_value());
         Self {
             dot: dot.into(),
             written_ms: sibling.timestamp.millis(),

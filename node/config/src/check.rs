@@ -132,6 +132,7 @@ impl Config {
         for (name, size) in [
             ("http.value_max_bytes", self.http.value_max_bytes),
             ("redis.value_max_bytes", self.redis_value_max_bytes()),
+            ("redis.collection_max_bytes", self.redis.collection_max_bytes),
         ] {
             if !(1..=VALUE_HARD_MAX_BYTES as u64).contains(&size.0) {
                 let reason = "must be between 1B and 16MiB".to_string();

@@ -1,6 +1,8 @@
 //! Settings of the Redis interface.
 
-use kvasir_core::limits::{VALUE_DEFAULT_MAX_BYTES, VALUE_HARD_MAX_BYTES};
+use kvasir_core::limits::{
+    COLLECTION_DEFAULT_MAX_BYTES, VALUE_DEFAULT_MAX_BYTES, VALUE_HARD_MAX_BYTES,
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +20,9 @@ pub struct RedisConfig {
     /// Maximum size of a value, up to 16 MiB. If unset, 16 MiB, or `http.value_max_bytes` if that
     /// is below its default.
     pub value_max_bytes: Option<Size>,
+    /// Size up to which clients may grow a hash, set, sorted set or list, at most 16 MiB. Commands
+    /// slow down with the size of their key. Use the same value on all nodes.
+    pub collection_max_bytes: Size,
     /// Maximum total size of the commands that a connection buffers while its client does not read
     /// replies. Beyond it, they and all later ones get an error.
     pub pipeline_max_bytes: Size,
@@ -32,6 +37,7 @@ impl Default for RedisConfig {
             listen: None,
             connections_max: 1_024,
             value_max_bytes: None,
+            collection_max_bytes: Size(COLLECTION_DEFAULT_MAX_BYTES as u64),
             pipeline_max_bytes: Size(64 << 20),
             subscriber_max_bytes: Size(32 << 20),
         }

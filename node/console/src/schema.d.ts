@@ -187,5 +187,5 @@ export interface Owners {
   owners: Owner[];
 }
 
-/** A field, member or value of a hash or set. */
-export type Part = string | { base64: string };
+/** A field, value, member, score or item of a collection. */
+export type Part = string | number | { base64: string };

@@ -1,4 +1,4 @@
-// Showing and editing a value as what it is: text, JSON, a hash, a set or binary.
+// Showing and editing a value as what it is: text, JSON, a Redis collection or binary.
 
 /** @import { Bytes, Part, Sibling } from "./schema.js" */
 import { h, table } from "./dom.js";
@@ -7,6 +7,13 @@ import { asText, count, fromBase64, hex, plural, printable, size, utf8 } from ".
 const PARTS = "application/vnd.kvasir.parts+json";
 /** More would make the page slow; the whole value can be downloaded. */
 const SHOWN = { characters: 32_768, bytes: 2_048, parts: 200, partCharacters: 1_000 };
+/** For each type of collection: its name, the noun for an element, and its columns. @type {Record<string, [string, string, string[]]>} */
+const COLLECTIONS = {
+  hash: ["Hash", "field", ["Field.mono.data", "Value.mono.data.fill"]],
+  set: ["Set", "member", ["Member.mono.data"]],
+  zset: ["Sorted set", "member", ["Member.mono.data", "Score.mono.data.fill"]],
+  list: ["List", "item", ["Index.mono", "Item.mono.data.fill"]],
+};
 const JSON_TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|[{[]\s*[}\]]|[{}[\],:]|[^\s{}[\],:"]+/g;
 
 /**
@@ -63,13 +70,14 @@ function parse(text) {
 
 /** @param {{ type: string, value: Part[] | Part[][] | Record<string, Part> }} collection */
 function parts({ type, value }) {
-  const all = (Array.isArray(value) ? value : Object.entries(value)).map((row) => [row].flat());
+  const all = (Array.isArray(value) ? value : Object.entries(value)).map((row, index) => (type === "list" ? [index, row] : [row]).flat());
   const cell = (/** @type {Part} */ part) => {
+    if (typeof part === "number") return String(part);
     const text = printable(typeof part === "string" ? utf8(part) : fromBase64(part.base64));
     return text.length > SHOWN.partCharacters ? `${text.slice(0, SHOWN.partCharacters)}…` : text;
   };
   const rows = all.slice(0, SHOWN.parts).map((row) => row.map(cell));
-  const [kind, noun, columns] = type === "hash" ? ["Hash", "field", ["Field.mono.data", "Value.mono.data.fill"]] : ["Set", "member", ["Member.mono.data"]];
+  const [kind, noun, columns] = COLLECTIONS[type] ?? COLLECTIONS.set;
   const omitted = all.length > rows.length ? `${count(all.length - rows.length)} more ${noun}s` : undefined;
   return { kind: `${kind} of ${plural(all.length, noun)}`, draw: () => table(kind, columns, rows), omitted };
 }

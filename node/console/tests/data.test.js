@@ -131,18 +131,26 @@ test("the policy forbids markup from strings, should a view ever try", () =>
     await assert.rejects(page.evaluate(() => Reflect.set(document.body, "innerHTML", "<b>x</b>")), /TrustedHTML/);
   }, /TrustedHTML/));
 
-onPage("JSON, hashes, sets and counters are shown as what they are", async (page) => {
+onPage("JSON, collections and counters are shown as what they are", async (page) => {
   await fetch(`${cluster.http(0)}/v1/buckets/redis-0`, { method: "PUT", body: '{"mode": "redis"}' });
   const parts = (key, type, value) => ({ bucket: "redis-0", key, value: JSON.stringify({ type, value }), content_type: "application/vnd.kvasir.parts+json" });
   const json = { key: "json", value: '{"id":12345678901234567890,"tags":[],"say":["a,\\"b\\":{"]}' };
   await cluster.put([json, parts("hash", "hash", { name: "Ada", photo: { base64: "/w==" } }), parts("set", "set", ["red"])]);
+  await cluster.put([parts("zset", "zset", [["b", "inf"], ["a", 1.5]]), parts("list", "list", ["y", "x"])]);
   await page.show(keyView("default", "json"));
   assert.equal(await page.textContent("pre"), '{\n  "id": 12345678901234567890,\n  "tags": [],\n  "say": [\n    "a,\\"b\\":{"\n  ]\n}');
-  for (const [key, kind, cells] of [["hash", "Hash of 2 fields", ["name", "Ada", "photo", "\\xff"]], ["set", "Set of 1 member", ["red"]]]) {
+  for (const [key, kind, cells] of [
+    ["hash", "Hash of 2 fields", ["name", "Ada", "photo", "\\xff"]],
+    ["set", "Set of 1 member", ["red"]],
+    ["zset", "Sorted set of 2 members", ["a", "1.5", "b", "inf"]],
+    ["list", "List of 2 items", ["0", "y", "1", "x"]],
+  ]) {
     await page.show(keyView("redis-0", key));
     await shows(page, ".card", kind);
     assert.deepEqual(await page.locator(".content td").allTextContents(), cells);
   }
+  await page.show(keyView("redis-0", "zset"));
+  await shows(page, ".stored", "a = 1.5");
   const redis = connect(cluster.redisPort, "127.0.0.1");
   for (const command of ["INCRBY visits 5", "HSET user visits 1", "HINCRBY user visits 4"]) {
     redis.write(`${command}\r\n`);

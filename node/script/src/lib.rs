@@ -21,6 +21,7 @@ pub use digest::sha1_hex;
 pub use engine::Engine;
 pub use library::REDIS_VERSION;
 pub use meter::Aborted;
+pub use number::exact as format_double;
 pub use reply::Reply;
 
 #[cfg(test)]

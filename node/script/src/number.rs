@@ -1,8 +1,8 @@
 //! Formats numbers as Redis does. Lua has only doubles.
 
-/// Formats a command argument as Redis 7.2 does: an integer in full, otherwise with the fewest
-/// digits that round-trip.
-pub(crate) fn exact(number: f64) -> String {
+/// Formats a command argument or a score as Redis 7.2 does: an integer in full, otherwise with the
+/// fewest digits that round-trip.
+pub fn exact(number: f64) -> String {
     if number.fract() == 0.0 && number.abs() <= (1u64 << 62) as f64 {
         return (number as i64).to_string();
     }

@@ -24,9 +24,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvasir_core::version::list::{ListEnd, ListOp};
+use kvasir_core::version::sorted_set::{AddCondition, IndexRange, Score, SortedSetOp};
 use kvasir_core::version::{
-    CommandError, Condition, Dot, Expiry, KeyCommand, KeyOp, Payload, RedisKey, RedisType,
-    SiblingSet,
+    CommandError, Condition, Dot, Expiry, KeyCommand, KeyLimits, KeyOp, Payload, RedisKey,
+    RedisType, SiblingSet,
 };
 use tokio::time::Instant;
 
@@ -113,7 +115,7 @@ impl Transfer<'_> {
             }
             _ => {}
         }
-        content.check_size(request.value_max_bytes)?;
+        content.check_limits(self.worker.key_limits(&*destination.plan()?))?;
         // Remember both records for `was_set_since`. Only a retry pays for these two reads.
         let (old_source, old_destination) = match is_retry {
             true => (source.read_record().await.ok(), destination.read_record().await.ok()),
@@ -156,16 +158,20 @@ fn command(op: KeyOp, return_value: bool) -> KeyCommand {
 /// Reads a key atomically. Unless `with_values` is set, the content has only the type and TTL.
 async fn snapshot(key: &Exclusive<'_>, with_values: bool) -> Result<Snapshot, RequestError> {
     let elements = |kind| command(KeyOp::GetElements(kind, (!with_values).then(Vec::new)), false);
+    let items = if with_values { ListOp::Range(IndexRange::ALL) } else { ListOp::Length };
     let commands = [
         command(KeyOp::Watch, true),
         command(KeyOp::Get, with_values),
         elements(RedisType::Hash),
         elements(RedisType::Set),
+        elements(RedisType::SortedSet),
+        command(KeyOp::List(Box::new(items)), false),
     ];
     // These commands write nothing, so an error must not report that they may be stored.
     let results = key.run(key.plan()?, commands.into_iter().collect()).await;
     let mut results = results.map_err(RequestError::into_atomic_read_error)?.into_iter();
-    let [watch, lookup, hash, set] = std::array::from_fn(|_| results.next().unwrap_or_default());
+    let [watch, lookup, hash, set, sorted_set, list] =
+        std::array::from_fn(|_| results.next().unwrap_or_default());
     let write = lookup.kind.map(|kind| match kind {
         RedisType::String => KeyOp::Set(lookup.value.unwrap_or_default(), Expiry::Never),
         RedisType::Hash => {
@@ -176,6 +182,16 @@ async fn snapshot(key: &Exclusive<'_>, with_values: bool) -> Result<Snapshot, Re
         }
         RedisType::Set => {
             KeyOp::AddMembers(set.elements.into_iter().map(|(name, _)| name).collect())
+        }
+        RedisType::SortedSet => {
+            let scored = |(name, score): (_, Option<Bytes>)| Some((name, Score::decode(&score?)?));
+            let members = sorted_set.elements.into_iter().filter_map(scored).collect();
+            let condition = AddCondition::default();
+            KeyOp::SortedSet(SortedSetOp::Add { members, condition, counts_updates: false }.into())
+        }
+        RedisType::List => {
+            let items = list.elements.into_iter().map(|(item, _)| item).collect();
+            KeyOp::List(ListOp::Push(ListEnd::Tail, items).into())
         }
     });
     let content = write.map(|write| KeyContent { write, expires_ms: lookup.expires_ms });
@@ -220,12 +236,12 @@ impl KeyContent {
     }
 
     /// Rejects content above the write limits, which merges or earlier, higher limits can produce.
-    fn check_size(&self, value_max_bytes: usize) -> Result<(), TransferError> {
-        let result =
-            RedisKey::from_set(&SiblingSet::new(), 0).apply(&command(self.write.clone(), false));
+    fn check_limits(&self, limits: KeyLimits) -> Result<(), TransferError> {
+        let mut empty = RedisKey::from_set(&SiblingSet::new(), 0).with_limits(limits);
+        let result = empty.apply(&command(self.write.clone(), false));
         match (result.error, &self.write) {
             (Some(error), _) => Err(TransferError::TooLarge(error)),
-            (_, KeyOp::Set(value, _)) if value.len() > value_max_bytes => {
+            (_, KeyOp::Set(value, _)) if value.len() > limits.value_max_bytes => {
                 Err(TransferError::TooLarge(CommandError::ValueTooLarge))
             }
             _ => Ok(()),

@@ -21,6 +21,7 @@ use std::time::Duration;
 use kvasir_core::atomic::WINDOW_MAX_MS;
 use kvasir_core::id::NodeId;
 use kvasir_core::ring::Partition;
+use kvasir_core::version::KeyLimits;
 use kvasir_storage::TableKey;
 use tokio::time::{Instant, timeout_at};
 
@@ -69,6 +70,8 @@ pub struct Worker {
     pub interpreter: Rc<dyn Interpreter>,
     /// `redis.value_max_bytes`, which also limits what APPEND and SETRANGE produce.
     pub value_max_bytes: usize,
+    /// `redis.collection_max_bytes`.
+    pub collection_max_bytes: usize,
 }
 
 /// The state that a node's workers share to serialize the requests of each key.
@@ -117,6 +120,15 @@ pub(super) fn serves_clients(view: &ClusterView) -> Result<(), RequestError> {
 }
 
 impl Worker {
+    /// Returns what Redis commands may write under this plan.
+    pub(crate) fn key_limits(&self, plan: &Plan) -> KeyLimits {
+        KeyLimits {
+            value_max_bytes: self.value_max_bytes,
+            collection_max_bytes: self.collection_max_bytes,
+            allows_ordered_types: !plan.view.is_upgrading,
+        }
+    }
+
     pub(super) fn plan(&self, bucket: &[u8], key: &[u8]) -> Result<Plan, RequestError> {
         self.views.peek(|view| {
             let ring = &view.formed.as_ref().ok_or(RequestError::NotFormed)?.ring;

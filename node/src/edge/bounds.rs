@@ -68,6 +68,7 @@ pub fn http(config: &Config) -> HttpLimits {
     HttpLimits {
         value_max_bytes: http.value_max_bytes.bytes(),
         redis_value_max_bytes: config.redis_value_max_bytes().bytes(),
+        collection_max_bytes: config.redis.collection_max_bytes.bytes(),
         timeout_default: http.timeout.0,
         timeout_max: http.timeout_max.0,
         connections_max: http.connections_max as usize,

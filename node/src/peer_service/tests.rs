@@ -116,6 +116,7 @@ pub(super) fn node(number: u8, document: Document, net: &MemoryNet) -> PeerServi
         serial: Arc::new(serial(&replica)),
         interpreter: Rc::new(crate::edge::redis::lua::LuaEngine::new(1_000, Arc::default())),
         value_max_bytes: 1_000,
+        collection_max_bytes: 1_000,
         watches: Arc::default(),
     });
     PeerService {

@@ -175,7 +175,7 @@ pub(super) fn apply_intent(
 /// because they stay until a write covers them.
 #[derive(Clone, Copy)]
 pub struct SetSize {
-    /// Excludes the elements of a Redis hash or set, which are limited only by their size.
+    /// Excludes the elements of a Redis collection, which are limited only by their size.
     siblings: usize,
     bytes: usize,
 }

@@ -561,6 +561,7 @@ fn new_coordinator(
         watches: shared.watches.clone(),
         interpreter,
         value_max_bytes: shared.config.redis_value_max_bytes().bytes(),
+        collection_max_bytes: shared.config.redis.collection_max_bytes.bytes(),
         fetch_document: {
             let control = shared.control.clone();
             Rc::new(move |peer, epoch| control.pull(peer, epoch))

@@ -184,13 +184,17 @@ async fn compare(source: &RedisEndpoint, kvasir: &RedisEndpoint, keys: &[Bytes])
     let mut reads = Vec::new();
     for (key, kind) in keys.iter().zip(&types) {
         let read = match kind {
-            Reply::Simple(kind) if kind == "string" => "GET",
-            Reply::Simple(kind) if kind == "hash" => "HGETALL",
-            Reply::Simple(kind) if kind == "set" => "SMEMBERS",
+            Reply::Simple(kind) if kind == "string" => command("GET", &[key]),
+            Reply::Simple(kind) if kind == "hash" => command("HGETALL", &[key]),
+            Reply::Simple(kind) if kind == "set" => command("SMEMBERS", &[key]),
+            Reply::Simple(kind) if kind == "list" => command("LRANGE", &[key, b"0", b"-1"]),
+            Reply::Simple(kind) if kind == "zset" => {
+                command("ZRANGE", &[key, b"0", b"-1", b"WITHSCORES"])
+            }
             other => panic!("{key:?} is {other:?}"),
         };
         // Kvasir's type needs no separate check, because the read fails if the type differs.
-        reads.extend([command(read, &[key]), command("PEXPIRETIME", &[key])]);
+        reads.extend([read, command("PEXPIRETIME", &[key])]);
     }
     let (expected, found) = tokio::join!(source.pipeline(&reads), kvasir.pipeline(&reads));
     for ((read, expected), found) in reads.iter().zip(&expected).zip(&found) {
@@ -202,7 +206,9 @@ async fn compare(source: &RedisEndpoint, kvasir: &RedisEndpoint, keys: &[Bytes])
         };
         let is_same = match (expected, found) {
             (Reply::Number(a @ 1..), Reply::Number(b)) => (a - b).abs() < TTL_SLACK_MS,
-            (Reply::Array(a), Reply::Array(b)) => sorted(a) == sorted(b),
+            (Reply::Array(a), Reply::Array(b)) if !read[0].ends_with(b"RANGE") => {
+                sorted(a) == sorted(b)
+            }
             _ => expected == found,
         };
         assert!(
@@ -214,8 +220,8 @@ async fn compare(source: &RedisEndpoint, kvasir: &RedisEndpoint, keys: &[Bytes])
     }
 }
 
-/// Returns a key and the commands that create it. Of 100 keys, 70 are strings, 15 hashes, 14 sets
-/// and one a list. A third have a TTL, and a seventh have a binary name.
+/// Returns a key and the commands that create it. Of 100 keys, 70 are strings, 15 hashes, 10 sets,
+/// two lists, two sorted sets and one a stream. A third have a TTL, and a seventh have a binary name.
 fn mixed_key(number: u64) -> (Bytes, Vec<RedisCommand>) {
     let mut key = format!("key:{number}").into_bytes();
     key.extend(if number.is_multiple_of(7) { &b"/\xff\0 %?"[..] } else { b"" });
@@ -229,8 +235,13 @@ fn mixed_key(number: u64) -> (Bytes, Vec<RedisCommand>) {
         20..50 => command("SET", &[&key, format!("é\"{number}\n").repeat(9).as_bytes()]),
         50..70 => command("SET", &[&key, &noise.repeat(number as usize % 41)]),
         70..85 => command("HSET", &[&key]).into_iter().chain(elements).collect(),
-        85..99 => command("SADD", &[&key]).into_iter().chain(elements).collect(),
-        _ => command("RPUSH", &[&key, b"job"]),
+        85..95 => command("SADD", &[&key]).into_iter().chain(elements).collect(),
+        95..97 => command("RPUSH", &[&key]).into_iter().chain(elements).collect(),
+        97..99 => {
+            let scored = elements.zip(-3..).flat_map(|(name, n)| [format!("{n}.25").into(), name]);
+            command("ZADD", &[&key]).into_iter().chain(scored).collect()
+        }
+        _ => command("XADD", &[&key, b"*", b"job", b"mail"]),
     }];
     if number.is_multiple_of(3) {
         commands.push(command("EXPIRE", &[&key, (7_200 + number).to_string().as_bytes()]));
@@ -238,7 +249,7 @@ fn mixed_key(number: u64) -> (Bytes, Vec<RedisCommand>) {
     (key.into(), commands)
 }
 
-/// Fills the source with mixed keys, and returns those that are not lists.
+/// Fills the source with mixed keys, and returns those that are not streams.
 async fn fill(source: &RedisEndpoint, count: u64) -> Vec<Bytes> {
     let mut keys = Vec::new();
     for from in (0..count).step_by(5_000) {
@@ -246,7 +257,7 @@ async fn fill(source: &RedisEndpoint, count: u64) -> Vec<Bytes> {
         keys.extend(
             generated
                 .iter()
-                .filter(|(_, generated)| generated[0][0] != "RPUSH")
+                .filter(|(_, generated)| generated[0][0] != "XADD")
                 .map(|(key, _)| key.clone()),
         );
         source
@@ -288,11 +299,11 @@ fn mixed_keys_match_after_a_killed_import_resumes() {
             ["stored", "resumed"].map(|name| report[name].as_u64().expect(name));
         assert!(resumed >= count / 5 && stored > 0, "{report}");
         assert_eq!(stored + resumed, keys.len() as u64, "{report}");
-        let (lists, listed) = (count as usize - keys.len(), redis.read("skipped"));
-        assert_eq!(report["skipped"], lists);
+        let (streams, listed) = (count as usize - keys.len(), redis.read("skipped"));
+        assert_eq!(report["skipped"], streams);
         assert_eq!(
             (listed.lines().count(), BTreeSet::from_iter(listed.lines()).len()),
-            (lists, lists)
+            (streams, streams)
         );
         assert!(peak.unwrap_or(0) < 100 << 10, "{peak:?} KiB");
         assert!(!redis.dir.path().join("state").exists());
@@ -325,10 +336,12 @@ async fn fill_with_extremes(source: &RedisEndpoint) -> Vec<Bytes> {
         // Exactly at the size limit, but six times as long once escaped as JSON.
         command("HSET", &[b"full hash", b"f", &vec![1; MIB - 17]]),
         members("SADD full", MIB / 32),
+        members("RPUSH longlist", MIB / 32),
+        parse_command("ZADD scores inf a -inf b 1e3 c"),
     ];
     let others = [
-        parse_command("RPUSH list a"),
-        parse_command("ZADD zset 1 a"),
+        members("RPUSH list", MIB / 32 + 1),
+        command("ZADD", &[b"zset", b"1", &vec![1; MIB - 23]]),
         parse_command("XADD stream * a b"),
         command("SET", &[b"", b"no key"]),
         command("SET", &[&[b'k'; 4_097], b"v"]),
@@ -353,9 +366,9 @@ fn read_only_import_copies_supported_keys_and_lists_the_rest() {
         let import =
             |extra_args: &str| redis.import(&cluster.urls(0), &format!("{url}{extra_args}"));
         let dry =
-            run_and_assert_exit(&mut import(" --dry-run"), 7, "8 of 18 keys cannot be imported");
+            run_and_assert_exit(&mut import(" --dry-run"), 7, "8 of 20 keys cannot be imported");
         assert_eq!(std::fs::read_dir(redis.dir.path()).expect("files").count(), 1, "only the log");
-        let report = run_and_assert_exit(&mut import(""), 7, "8 of 18 keys could not be imported");
+        let report = run_and_assert_exit(&mut import(""), 7, "8 of 20 keys could not be imported");
         assert_eq!(report["groups"], dry["groups"]);
         let list = redis.read(report["skipped_file"].as_str().expect("a file"));
         let listed = list.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON"));
@@ -365,11 +378,11 @@ fn read_only_import_copies_supported_keys_and_lists_the_rest() {
             r#" "invalid_key""#,
             r#"heavy "too_large""#,
             r#"kkkkkkkk "invalid_key""#,
-            r#"list "unsupported_type""#,
+            r#"list "too_large""#,
             r#"many "too_large""#,
             r#"stream "unsupported_type""#,
             r#"string "too_large""#,
-            r#"zset "unsupported_type""#,
+            r#"zset "too_large""#,
         ];
         assert_eq!(Vec::from_iter(BTreeSet::from_iter(listed)), expected);
         assert_eq!(kvasir.query("DBSIZE").await, Reply::Number(0));
@@ -383,7 +396,7 @@ fn read_only_import_copies_supported_keys_and_lists_the_rest() {
         );
         run_and_assert_exit(&mut import(""), 1, "bucket `redis-2` already has keys");
         assert_eq!(kvasir.query("GET number").await, Reply::Bytes("42".into()));
-        run_and_assert_exit(&mut import(" --overwrite"), 7, "8 of 18");
+        run_and_assert_exit(&mut import(" --overwrite"), 7, "8 of 20");
         compare(&redis.endpoint, &kvasir, &keys).await;
         run_and_assert_exit(&mut import(" --bucket default"), 2, "not in `redis` mode");
         // The source's user is read-only, so any attempted write would be in its ACL log.

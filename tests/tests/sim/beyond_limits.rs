@@ -62,7 +62,7 @@ async fn count_views(db: &Database) {
     }
 }
 
-async fn backup_and_restore(from: &Database, to: &Database) {
+pub async fn backup_and_restore(from: &Database, to: &Database) {
     let dir = tempfile::tempdir().expect("a directory");
     let parse = |verb| {
         CommandLine::parse_from(["backup", verb, dir.path().to_str().expect("a path")]).command
@@ -274,7 +274,9 @@ fn http_hash_may_be_as_large_as_a_value() {
         let body = json!({"type": "hash", "value": {"f": "v".repeat(2 << 20)}}).to_string();
         let path = (Method::PUT, "/v1/kv/redis-0/h");
         assert_eq!(send(&db, 0, path, &[("content-type", MEDIA_TYPE)], &body).await.status, 204);
-        assert!(db.command(1, "HSET h more 1").await.starts_with("-ERR a hash or set is limited"));
+        assert!(
+            db.command(1, "HSET h more 1").await.contains("limited to redis.collection_max_bytes")
+        );
     });
 }
 

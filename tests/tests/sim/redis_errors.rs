@@ -109,14 +109,15 @@ fn refusals_are_counted_by_command_and_reason() {
         let database = cluster(3).await;
         let large = format!("SADD s {}", "m".repeat(1 << 20));
         for (commands, command, reason) in [
-            ("ZADD z 1 a", "zadd", "unsupported"),
-            ("MULTI; LPUSH l a; EXEC", "lpush", "unsupported"),
+            ("BLPOP l 0", "blpop", "unsupported"),
+            ("RPOPLPUSH a b", "rpoplpush", "several_keys"),
+            ("MULTI; XADD s * a b; EXEC", "xadd", "unsupported"),
             ("MULTI; MSETNX a 1 b 2; EXEC", "msetnx", "several_keys"),
             ("NOSUCH a", "unknown", "unsupported"),
             ("EVAL return(1) 2 a b", "eval", "several_keys"),
             ("WATCH a b", "watch", "several_keys"),
             ("EVAL return(redis.call('SCAN',0)) 0", "scan", "unsupported"),
-            ("EVAL redis.pcall('ZSCAN','z',0) 0", "zscan", "unsupported"),
+            ("EVAL redis.pcall('XLEN','s') 0", "xlen", "unsupported"),
             ("EVAL while(true)do\tend 0", "eval", "limit"),
             ("SUBSCRIBE __keyevent@0__:expired", "subscribe", "unsupported"),
             ("PSUBSCRIBE __key*__:*", "psubscribe", "unsupported"),

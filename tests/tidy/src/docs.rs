@@ -7,6 +7,7 @@ use crate::{assert_no_violations, repo_root, tracked_files};
 
 /// Pages whose subject is the difference between versions.
 const HISTORY_PAGES: &[&str] = &["docs/operate/upgrade.md", "docs/internals/storage-format.md"];
+const LIBRARIES: &str = "docs/reference/redis-libraries.md";
 /// Each section of this page may name the one version that it measured.
 const BENCHMARKS: &str = "docs/benchmarks.md";
 const SOURCE_ROOTS: &[&str] = &["node/", "operator/", "charts/", "crds/", "tests/", "docs/"];
@@ -100,6 +101,9 @@ fn pages_name_no_commit_and_no_earlier_version() {
     let mut found = Vec::new();
     for (page, text) in pages().filter(|(page, _)| !HISTORY_PAGES.contains(&page.as_str())) {
         let allowed = usize::from(page == BENCHMARKS);
+        // The tables of that page give the versions of other people's libraries.
+        let is_kept = |line: &&str| page != LIBRARIES || !line.starts_with('|');
+        let text = Vec::from_iter(text.lines().filter(is_kept)).join("\n");
         let mentioned =
             text.split("\n#").map(versions).filter(|mentioned| mentioned.len() > allowed);
         found.extend(mentioned.map(|mentioned| format!("{page}: {}", mentioned.join(", "))));

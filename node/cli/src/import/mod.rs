@@ -80,9 +80,10 @@ Exit code 0 means that every line was acknowledged. Otherwise the error names th
 unacknowledged line.
 
 A URL, redis[s]://[USER[:PASSWORD]@]HOST[:PORT][/DB], names a running Redis or Valkey. Its strings,
-hashes and sets are copied with their TTLs, and nothing is written to it. The bucket must be empty
-unless --overwrite is given. Progress is saved in redis-HOST-PORT-DB.kvasir-import. Keys that
-Kvasir cannot hold are skipped and listed, and the exit code is then 7.")]
+hashes, sets, sorted sets and lists are copied with their TTLs, and nothing is written to it. The
+bucket must be empty unless --overwrite is given. Progress is saved in
+redis-HOST-PORT-DB.kvasir-import. Keys that Kvasir cannot hold are skipped and listed, and the exit
+code is then 7.")]
 pub struct Import {
     /// The file to read, - for standard input, or a redis:// or rediss:// URL
     #[arg(value_name = "FILE|URL", value_parser = PathBufValueParser::new().map(file))]

@@ -1,5 +1,5 @@
 //! The binary encoding of sibling sets (*sets* below) and causal contexts, versions 1, 2 and 4.
-//! Version 3 is in [`super::table`], and version 5 in `timeline`.
+//! Version 3 is in [`super::table`], and versions 5 and 6 in `timeline`.
 //!
 //! Each value has exactly one encoding, because Merkle trees and digests compare hashes of the
 //! bytes. The decoder rejects any bytes that the encoder would not have written. It checks every
@@ -16,10 +16,14 @@
 //! flags      1 value (else tombstone), 2 content type follows, 4 expiry follows;
 //!            version 2 adds: 8 a value that keeps the key's TTL, 16 only a TTL;
 //!            version 3 adds: 8 without a value, 32 a hash field (its name precedes the value),
-//!            64 a set member (its name follows)
+//!            64 a set member (its name follows);
+//!            version 6 adds: 1 + 32 + 64 a member of a sorted set (its name precedes the score),
+//!            128 the value is a list (with 1, and 4 or 8)
 //! ```
 //! Numbers without a stated width are LEB128 in their shortest form. A context's *cloud* holds the
 //! dots that are not contiguous with its version vector.
+
+mod sibling;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -29,13 +33,13 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use super::dot::{Actor, Dot};
-use super::hybrid_clock::Timestamp;
 use super::register::{Ballot, Register};
 use super::set::SiblingSet;
 use super::sibling::{Payload, Sibling};
 use super::table::{self, OmittedElements, TABLE_VERSION};
 use super::timeline::TIMELINE_VERSION;
 use super::version_vector::Context;
+pub(super) use sibling::{SiblingHeader, put_sibling};
 
 /// The base layout. Sets use it whenever possible, so that every version of Kvasir can read them.
 pub const SET_VERSION: u8 = 1;
@@ -45,17 +49,12 @@ pub const TYPED_VERSION: u8 = 2;
 /// The layout for sets in a bucket that has been cleared, or with Paxos state ([`Register`]).
 pub const ENVELOPE_VERSION: u8 = 4;
 
+/// The layout for sets with a list, or with members or increments of a sorted set.
+pub const ORDERED_VERSION: u8 = 6;
+
 /// Each bit of an envelope's second byte announces a field.
 const FIELD_INCARNATION: u8 = 1;
 const FIELD_REGISTER: u8 = 2;
-
-const FLAG_VALUE: u8 = 1;
-const FLAG_CONTENT_TYPE: u8 = 2;
-const FLAG_EXPIRES: u8 = 4;
-const FLAG_KEEP_TTL: u8 = 8;
-const FLAG_TTL: u8 = 16;
-const FLAG_FIELD: u8 = 32;
-const FLAG_MEMBER: u8 = 64;
 
 /// Minimum size of an actor and a count.
 const ROW_MIN_BYTES: usize = 10;
@@ -136,7 +135,7 @@ impl SiblingSet {
         let version = self.version();
         out.push(version);
         if version >= TABLE_VERSION {
-            return table::put_set(out, self, omitted);
+            return table::put_set(out, self, version, omitted);
         }
         put_context(out, self.context());
         put_number(out, self.siblings().len() as u64);
@@ -152,8 +151,10 @@ impl SiblingSet {
             Payload::Tombstone | Payload::Value { .. } => SET_VERSION,
             Payload::KeepTtl(_) | Payload::Ttl => TYPED_VERSION,
             Payload::KeepTtlTombstone | Payload::Field { .. } | Payload::Member(_) => TABLE_VERSION,
+            Payload::Scored { .. } | Payload::List { .. } => ORDERED_VERSION,
         };
         match self.increments().is_empty() && !self.context().has_increment_gaps() {
+            _ if self.has_ordered_type() => ORDERED_VERSION,
             _ if !self.timeline().is_empty() => TIMELINE_VERSION,
             true => self.siblings().values().map(min_version).max().unwrap_or(SET_VERSION),
             false => TABLE_VERSION,
@@ -203,7 +204,7 @@ impl SiblingSet {
 impl Sibling {
     fn size_estimate(&self) -> usize {
         let prefix = match &self.payload {
-            Payload::Field { name, .. } => name.len(),
+            Payload::Field { name, .. } | Payload::Scored { name, .. } => name.len(),
             payload => payload.content_type().map_or(0, str::len),
         };
         self.payload.value().map_or(32, |bytes| 32 + bytes.len() + prefix)
@@ -240,77 +241,9 @@ pub(super) fn put_context(out: &mut Vec<u8>, context: &Context) {
     }
 }
 
-pub(super) fn put_sibling(out: &mut Vec<u8>, sibling: &Sibling) {
-    out.extend_from_slice(&sibling.timestamp.0.to_be_bytes());
-    let mut flags = 0;
-    if sibling.expires_ms.is_some() {
-        flags |= FLAG_EXPIRES;
-    }
-    let content_type = sibling.payload.content_type();
-    flags |= match &sibling.payload {
-        Payload::Tombstone => 0,
-        Payload::Value { .. } if content_type.is_some() => FLAG_VALUE | FLAG_CONTENT_TYPE,
-        Payload::Value { .. } => FLAG_VALUE,
-        Payload::KeepTtl(_) => FLAG_VALUE | FLAG_KEEP_TTL,
-        Payload::Ttl => FLAG_TTL,
-        Payload::KeepTtlTombstone => FLAG_KEEP_TTL,
-        Payload::Field { .. } => FLAG_VALUE | FLAG_FIELD,
-        Payload::Member(_) => FLAG_MEMBER,
-    };
-    out.push(flags);
-    if let Some(expires_ms) = sibling.expires_ms {
-        put_number(out, expires_ms);
-    }
-    let prefix = match &sibling.payload {
-        Payload::Field { name, .. } => Some(&name[..]),
-        _ => content_type.map(str::as_bytes),
-    };
-    let value = sibling.payload.value().map(|bytes| &bytes[..]);
-    for text in [prefix, value].into_iter().flatten() {
-        put_number(out, text.len() as u64);
-        out.extend_from_slice(text);
-    }
-}
-
 /// Allocates a vector for `count` items. The count is untrusted, so the initial capacity is capped.
 pub(super) fn bounded_vec<T>(count: usize) -> Vec<T> {
     Vec::with_capacity(count.min(1_024))
-}
-
-/// A sibling without its value. Its methods mirror those of [`Payload`].
-#[derive(Clone, Copy)]
-pub(super) struct SiblingHeader<'a> {
-    /// The name of a field or member.
-    pub name: &'a [u8],
-    pub timestamp: Timestamp,
-    pub expires_ms: Option<u64>,
-    flags: u8,
-}
-
-impl SiblingHeader<'_> {
-    pub fn has_value(self) -> bool {
-        self.flags & (FLAG_VALUE | FLAG_MEMBER) != 0
-    }
-
-    pub fn is_element(self) -> bool {
-        self.flags & (FLAG_FIELD | FLAG_MEMBER) != 0
-    }
-
-    pub fn is_member(self) -> bool {
-        self.flags & FLAG_MEMBER != 0
-    }
-
-    pub fn is_string_entry(self) -> bool {
-        !self.is_element() && self.flags & FLAG_TTL == 0
-    }
-
-    pub fn is_ttl_change(self) -> bool {
-        self.flags & FLAG_TTL != 0
-    }
-
-    pub fn is_ttl_setting(self) -> bool {
-        !self.is_element() && self.flags & FLAG_KEEP_TTL == 0
-    }
 }
 
 /// Reads canonical forms from the front of a slice.
@@ -371,7 +304,7 @@ impl<'a> Reader<'a> {
     ) -> Result<(u64, Option<T>, u8), CodecError> {
         let invalid = CodecError::NotCanonical("an envelope is invalid");
         let fields = match self.byte("set")? {
-            version @ (SET_VERSION..=TABLE_VERSION | TIMELINE_VERSION) => {
+            version @ (SET_VERSION..=TABLE_VERSION | TIMELINE_VERSION..=ORDERED_VERSION) => {
                 return Ok((0, None, version));
             }
             ENVELOPE_VERSION => self.byte("an envelope")?,
@@ -379,7 +312,7 @@ impl<'a> Reader<'a> {
                 return Err(CodecError::UnknownVersion {
                     item: "set",
                     found,
-                    known: TIMELINE_VERSION,
+                    known: ORDERED_VERSION,
                 });
             }
         };
@@ -390,32 +323,13 @@ impl<'a> Reader<'a> {
             (fields & FIELD_INCARNATION != 0).then(|| self.number("an incarnation")).transpose()?;
         let register = (fields & FIELD_REGISTER != 0).then(|| register(self)).transpose()?;
         match self.byte("set")? {
-            version @ (SET_VERSION..=TABLE_VERSION | TIMELINE_VERSION)
+            version @ (SET_VERSION..=TABLE_VERSION | TIMELINE_VERSION..=ORDERED_VERSION)
                 if incarnation != Some(0) =>
             {
                 Ok((incarnation.unwrap_or(0), register, version))
             }
             _ => Err(invalid),
         }
-    }
-
-    /// Skips a sibling without copying or validating it, and returns its header.
-    #[inline(always)]
-    pub(super) fn skip_sibling(&mut self) -> Result<SiblingHeader<'a>, CodecError> {
-        let (timestamp, flags) =
-            (Timestamp(self.fixed("a stamp")?), self.byte("a sibling's flags")?);
-        let expires_ms =
-            (flags & FLAG_EXPIRES != 0).then(|| self.number("an expiry")).transpose()?;
-        let mut texts = [&[][..]; 2];
-        for (text, flag) in
-            texts.iter_mut().zip([FLAG_CONTENT_TYPE | FLAG_FIELD | FLAG_MEMBER, FLAG_VALUE])
-        {
-            if flags & flag != 0 {
-                let length = self.number("a value")?;
-                *text = self.take(usize::try_from(length).unwrap_or(usize::MAX), "a value")?;
-            }
-        }
-        Ok(SiblingHeader { name: texts[0], timestamp, expires_ms, flags })
     }
 
     pub(super) fn rest(&self) -> &'a [u8] {
@@ -524,52 +438,6 @@ impl<'a> Reader<'a> {
         let not_canonical =
             CodecError::NotCanonical("the dot cloud holds dots that belong in the version vector");
         Context::from_canonical(vector.into(), cloud).ok_or(not_canonical)
-    }
-
-    pub(super) fn sibling(&mut self, version: u8) -> Result<Sibling, CodecError> {
-        let timestamp = Timestamp(self.fixed("a stamp")?);
-        let flags = self.byte("a sibling's flags")?;
-        let (typed, has_elements) = (version >= TYPED_VERSION, version >= TABLE_VERSION);
-        let is_known_kind = match flags & !FLAG_EXPIRES {
-            0 | FLAG_VALUE => true,
-            kind if kind == FLAG_VALUE | FLAG_CONTENT_TYPE => true,
-            FLAG_TTL => typed,
-            // The remaining kinds keep the key's TTL, and so cannot have an expiry.
-            _ if flags & FLAG_EXPIRES != 0 => false,
-            FLAG_KEEP_TTL | FLAG_MEMBER => has_elements,
-            kind if kind == FLAG_VALUE | FLAG_FIELD => has_elements,
-            kind => typed && kind == FLAG_VALUE | FLAG_KEEP_TTL,
-        };
-        if !is_known_kind {
-            return Err(CodecError::NotCanonical("a sibling has unknown flags"));
-        }
-        let expires_ms = match flags & FLAG_EXPIRES {
-            0 => None,
-            _ => Some(self.number("an expiry")?),
-        };
-        let content_type = match flags & FLAG_CONTENT_TYPE {
-            0 => None,
-            _ => Some(self.text("a content type")?),
-        };
-        let payload = match flags {
-            FLAG_MEMBER => Payload::Member(self.value("a member")?),
-            FLAG_KEEP_TTL => Payload::KeepTtlTombstone,
-            _ if flags & FLAG_TTL != 0 => Payload::Ttl,
-            _ if flags & FLAG_VALUE == 0 => Payload::Tombstone,
-            _ if flags & FLAG_KEEP_TTL != 0 => Payload::KeepTtl(self.value("a value")?),
-            _ if flags & FLAG_FIELD != 0 => {
-                Payload::Field { name: self.value("a field")?, value: self.value("a value")? }
-            }
-            _ => Payload::Value { bytes: self.value("a value")?, content_type },
-        };
-        Ok(Sibling { timestamp, expires_ms, payload })
-    }
-
-    fn text(&mut self, item: &'static str) -> Result<String, CodecError> {
-        let length = self.count(item, 1)?;
-        let bytes = self.take(length, item)?;
-        let text = std::str::from_utf8(bytes);
-        Ok(text.map_err(|_| CodecError::NotCanonical("a content type is not UTF-8"))?.to_owned())
     }
 
     pub(super) fn value(&mut self, item: &'static str) -> Result<Bytes, CodecError> {

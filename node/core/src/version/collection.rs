@@ -1,8 +1,10 @@
-//! The JSON encoding of a Redis hash or set, used by HTTP reads and writes and by exports.
+//! The JSON encoding of a Redis collection, used by HTTP reads and writes and by exports.
 //!
 //! ```json
 //! {"type":"hash","value":{"field":"5"}}
 //! {"type":"set","value":["member",{"base64":"AP8="}]}
+//! {"type":"zset","value":[["first",1.5],["last","inf"]]}
+//! {"type":"list","value":["head","tail"]}
 //! ```
 //! Bytes that are not UTF-8 are written as base64. A hash with such a field name becomes a list of
 //! pairs, since object keys must be strings.
@@ -17,18 +19,22 @@ use serde::{Deserialize, Serialize};
 
 use super::dot::Dot;
 use super::hybrid_clock::Timestamp;
+use super::list;
 use super::redis_commands::{PendingEntry, RedisKey};
 use super::redis_value::RedisType;
 use super::set::SiblingSet;
 use super::sibling::{Payload, Sibling};
+use super::sorted_set::Score;
 use super::view::Group;
 
-/// The media type of this encoding. A `redis` bucket stores a value of this type as a hash or set.
+/// The media type of this encoding. A `redis` bucket stores such a value as a collection.
 pub const MEDIA_TYPE: &str = "application/vnd.kvasir.parts+json";
 
-/// The value is not an encoded hash or set. Nothing was stored, and a retry fails again.
+/// The value is not an encoded collection. Nothing was stored, and a retry fails again.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the value is not a hash or set in the JSON format that reads return: {0}")]
+#[error(
+    "the value is not a hash, set, sorted set or list in the JSON format that reads return: {0}"
+)]
 pub struct InvalidCollection(String);
 
 #[derive(Serialize, Deserialize)]
@@ -50,6 +56,39 @@ enum Fields {
 enum Collection {
     Hash(Fields),
     Set(Vec<Text>),
+    #[serde(rename = "zset")]
+    SortedSet(Vec<(Text, JsonScore)>),
+    List(Vec<Text>),
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(untagged)]
+enum JsonScore {
+    Whole(i64),
+    Number(Score),
+    /// For the infinities, which JSON lacks.
+    Text(String),
+}
+
+impl From<Score> for JsonScore {
+    fn from(score: Score) -> Self {
+        match f64::from(score) {
+            number if number.is_infinite() => Self::Text(number.to_string()),
+            number if number.fract() == 0.0 && number.abs() < 1e18 => Self::Whole(number as i64),
+            _ => Self::Number(score),
+        }
+    }
+}
+
+impl JsonScore {
+    fn into_score(self) -> Result<Score, InvalidCollection> {
+        let score = match self {
+            Self::Whole(number) => Score::try_from(number as f64).ok(),
+            Self::Number(score) => Some(score),
+            Self::Text(text) => Score::parse(text.as_bytes()),
+        };
+        score.ok_or_else(|| InvalidCollection("a score is not a number".to_owned()))
+    }
 }
 
 impl From<&[u8]> for Text {
@@ -90,6 +129,32 @@ pub fn encode_set<'a>(members: impl Iterator<Item = &'a Bytes>) -> Bytes {
     serde_json::to_vec(&collection).unwrap_or_default().into()
 }
 
+/// Encodes the members of a sorted set, which may come in any order.
+pub fn encode_sorted_set<'a>(members: impl Iterator<Item = (Score, &'a Bytes)>) -> Bytes {
+    let mut members = Vec::from_iter(members);
+    members.sort_unstable();
+    let members = members.into_iter().map(|(score, name)| (Text::from(&name[..]), score.into()));
+    serde_json::to_vec(&Collection::SortedSet(members.collect())).unwrap_or_default().into()
+}
+
+pub fn encode_list<'a>(items: impl Iterator<Item = &'a Bytes>) -> Bytes {
+    let collection = Collection::List(items.map(|item| Text::from(&item[..])).collect());
+    serde_json::to_vec(&collection).unwrap_or_default().into()
+}
+
+impl Payload {
+    /// Like [`Self::value`], but returns a score or a list as text, for people who inspect records.
+    pub fn readable_value(&self) -> Option<Bytes> {
+        match self {
+            Self::Scored { score, .. } => Some(f64::from(Score::decode(score)?).to_string().into()),
+            Self::List { items, .. } => {
+                Some(encode_list(Vec::from_iter(list::decode(items)).iter()))
+            }
+            other => other.value().cloned(),
+        }
+    }
+}
+
 /// Renders an existing key as a single value with its media type.
 fn value(key: &RedisKey) -> Payload {
     let bytes = match key.kind() {
@@ -97,6 +162,8 @@ fn value(key: &RedisKey) -> Payload {
             &key.elements().map(|(name, value)| (name.clone(), value)).collect::<Vec<_>>(),
         ),
         Some(RedisType::Set) => encode_set(key.elements().map(|(name, _)| name)),
+        Some(RedisType::SortedSet) => encode_sorted_set(key.scores()),
+        Some(RedisType::List) => encode_list(key.items()),
         Some(RedisType::String) | None => {
             let bytes = key.value().unwrap_or_default();
             return Payload::Value { bytes, content_type: None };
@@ -105,7 +172,7 @@ fn value(key: &RedisKey) -> Payload {
     Payload::Value { bytes, content_type: Some(MEDIA_TYPE.to_owned()) }
 }
 
-/// Decodes a hash or set into the entries of a write that replaces the whole key.
+/// Decodes a collection into the entries of a write that replaces the whole key.
 pub fn decode(
     value: &[u8],
     expires_ms: Option<u64>,
@@ -115,7 +182,18 @@ pub fn decode(
     let field = |name: Text, value: Text| {
         Ok(Payload::Field { name: name.into_bytes()?, value: value.into_bytes()? })
     };
+    let scored = |(name, score): (Text, JsonScore)| {
+        Ok(Payload::Scored { name: name.into_bytes()?, score: score.into_score()?.encode() })
+    };
+    let entry = |payload, expires_ms| PendingEntry { payload, expires_ms, timestamp: None };
     let elements: Vec<Payload> = match collection {
+        Collection::List(items) if items.is_empty() => Ok(Vec::new()),
+        Collection::List(items) => {
+            let items: Result<Vec<_>, _> = items.into_iter().map(Text::into_bytes).collect();
+            let list = Payload::List { items: list::encode(items?.iter()), keeps_ttl: false };
+            return Ok(vec![entry(list, expires_ms)]);
+        }
+        Collection::SortedSet(members) => members.into_iter().map(scored).collect(),
         Collection::Set(names) => names
             .into_iter()
             .map(|name| name.into_bytes().map(Payload::Member))
@@ -127,7 +205,6 @@ pub fn decode(
             pairs.into_iter().map(|(name, value)| field(name, value)).collect()
         }
     }?;
-    let entry = |payload, expires_ms| PendingEntry { payload, expires_ms, timestamp: None };
     let ttl = expires_ms.map(|at| entry(Payload::Ttl, Some(at)));
     let elements = elements.into_iter().map(|payload| entry(payload, None));
     Ok([entry(Payload::Tombstone, None)].into_iter().chain(ttl).chain(elements).collect())
@@ -162,7 +239,7 @@ impl SiblingSet {
         Some(Group { dots, timestamp: newest, sibling: Cow::Owned(sibling), expires_ms })
     }
 
-    /// Presents a key with increments, fields or members as the single value that clients read.
+    /// Presents a key with increments, elements or a list as the single value that clients read.
     pub(super) fn collapse(&self, now_ms: u64) -> Option<Group<'_>> {
         self.collapse_with(now_ms, |set| value(&RedisKey::from_set(set, now_ms)))
     }

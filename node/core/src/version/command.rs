@@ -3,7 +3,9 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::list::ListOp;
 use super::redis_value::RedisType;
+use super::sorted_set::SortedSetOp;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Expiry {
@@ -52,13 +54,15 @@ pub enum KeyOp {
     RemoveElements(RedisType, Vec<Bytes>),
     /// Removes random members of a set. The arguments are the count and the random seed.
     Pop(u64, u64),
-    /// Returns a fingerprint of the key's state. Like the variants below, it is valid only in
+    /// Returns a fingerprint of the key's state. Like the next two variants, it is valid only in
     /// atomic operations, whose coordinator executes it.
     Watch,
     /// Aborts the request, with no effect, unless the key still has this fingerprint.
     RequireUnchanged(Bytes),
     /// Runs a script, and returns its encoded reply.
     Script(Box<Script>),
+    SortedSet(Box<SortedSetOp>),
+    List(Box<ListOp>),
 }
 
 /// A Lua script on one key.
@@ -76,11 +80,26 @@ pub struct Script {
 
 impl KeyOp {
     pub fn is_read_only(&self) -> bool {
-        matches!(self, Self::Get | Self::GetElements(..))
+        match self {
+            Self::SortedSet(op) => op.is_read_only(),
+            Self::List(op) => op.is_read_only(),
+            _ => matches!(self, Self::Get | Self::GetElements(..)),
+        }
     }
 
     pub fn requires_atomic(&self) -> bool {
-        matches!(self, Self::Watch | Self::RequireUnchanged(_) | Self::Script(_))
+        match self {
+            Self::List(op) => !op.is_read_only(),
+            _ => matches!(self, Self::Watch | Self::RequireUnchanged(_) | Self::Script(_)),
+        }
+    }
+
+    /// Whether this is an operation on a sorted set or list, which versions before 0.8 do not know.
+    pub fn is_on_ordered_type(&self) -> bool {
+        match self {
+            Self::GetElements(kind, _) | Self::RemoveElements(kind, _) => kind.is_ordered(),
+            _ => matches!(self, Self::SortedSet(_) | Self::List(_)),
+        }
     }
 }
 
@@ -94,8 +113,11 @@ pub struct KeyCommand {
 
 impl KeyCommand {
     /// Whether the write depends on the key's current state in a way that no merge can preserve.
+    /// Reads of a list count too, because they need a majority of the owners like its writes.
     pub fn is_conditional(&self) -> bool {
         match self.op {
+            KeyOp::SortedSet(ref op) => op.is_conditional(),
+            KeyOp::List(_) => true,
             KeyOp::Get | KeyOp::GetElements(..) => false,
             KeyOp::IncrBy(..)
             | KeyOp::SetFields(_)
@@ -121,12 +143,14 @@ pub enum CommandError {
     NotAFloat,
     /// The sum would not fit in 64 bits.
     Overflow,
-    /// The sum would be infinite.
+    /// The sum would be infinite, or for a score NaN.
     NotFinite,
     /// The value would exceed its size limit.
     ValueTooLarge,
-    /// The hash or set would exceed its size limit.
+    /// The collection would exceed its size limit.
     CollectionTooLarge,
+    /// Some member of the cluster could not read a sorted set or list.
+    UpgradePending,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -139,14 +163,16 @@ pub struct OpResult {
     pub expires_ms: Option<u64>,
     /// Whether the condition held and the command succeeded.
     pub applied: bool,
-    /// The length after the command: bytes for a string, elements for a hash or set.
+    /// The length after the command: bytes for a string, elements for a collection.
     pub length: u64,
     /// The key's type before the command.
     pub kind: Option<RedisType>,
-    /// The elements that were read or popped. A set member's value is empty, a missing one `None`.
+    /// The elements that were read or popped. A set member's value is empty, and a score is
+    /// [encoded](super::sorted_set::Score::encode). A missing element and a list item have none.
     pub elements: Vec<(Bytes, Option<Bytes>)>,
-    /// The number of fields or members added or removed.
-    pub changed: u64,
+    /// The number of elements that were added, removed or counted. After [`KeyOp::Get`], the
+    /// approximate size of a collection in bytes.
+    pub count: u64,
     /// The error, if the key's state did not allow the command.
     pub error: Option<CommandError>,
 }

@@ -15,8 +15,10 @@ use super::version_vector::Context;
 /// The target and direction of increments.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Counter {
-    /// The hash field, or `None` for the key itself.
+    /// The hash field or sorted-set member, or `None` for the key itself.
     pub field: Option<Bytes>,
+    /// Whether `field` names a member of a sorted set.
+    pub is_score: bool,
     /// Whether each dot subtracts one instead of adding one.
     pub down: bool,
 }

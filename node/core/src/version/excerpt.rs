@@ -1,23 +1,26 @@
-//! Working on a few fields or members of a large hash or set without decoding the others.
+//! Working on a few fields or members of a large collection without decoding the others.
 //!
 //! An *excerpt* is an ordinary [`SiblingSet`] without the elements that a command cannot affect, so
 //! commands, dot assignment and merging work on it unchanged. It keeps one unaffected element as a
 //! representative, so that the key still exists and has its type. An excerpt must never be sent to
 //! another replica, which would treat the missing elements as removed.
 
+mod ranges;
+
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::codec::{CodecError, Reader};
+use super::codec::{CodecError, ORDERED_VERSION, Reader};
 use super::command::{KeyCommand, KeyOp};
 use super::dot::Dot;
 use super::hybrid_clock::Timestamp;
 use super::record::Record;
 use super::redis_commands::ELEMENT_OVERHEAD_BYTES;
 use super::set::SiblingSet;
+use super::sorted_set::{IndexRange, Score, SortedSetOp};
 use super::table::{EncodedSpan, OmittedElements, TABLE_VERSION};
 use super::version_vector::Context;
-use crate::limits::COLLECTION_MAX_BYTES;
+use ranges::Ranges;
 
 impl Record {
     /// Decodes only as much of a record as a write or merge with the context `touched` needs.
@@ -28,7 +31,9 @@ impl Record {
     ) -> Result<(Self, OmittedElements<'a>), CodecError> {
         let (mut spans, mut ranges) = (Vec::<EncodedSpan<'a>>::new(), None);
         // Consecutive omitted elements share a span, unless a new sibling could land between them.
-        let (mut can_extend_span, mut has_representative) = (false, false);
+        let mut can_extend_span = false;
+        // The layout depends on the types of the elements, so each type keeps a representative.
+        let mut represented_types = 0;
         let record = Self::read(Reader::new(bytes), |entry, reader| {
             let ranges = ranges.get_or_insert_with(|| {
                 let mut all = Vec::from_iter(
@@ -44,8 +49,11 @@ impl Record {
                 can_extend_span = false;
             }
             let omit = ranges.last().is_none_or(|(first, _)| entry.dot < *first)
-                && reader.skip_sibling().is_ok_and(|sibling| sibling.is_element())
-                && std::mem::replace(&mut has_representative, true);
+                && reader.skip_sibling().is_ok_and(|sibling| {
+                    let before = represented_types;
+                    represented_types |= sibling.element_type_bit();
+                    sibling.is_element() && represented_types == before
+                });
             let length = entry.bytes.len() - reader.rest().len();
             match spans.last_mut() {
                 _ if !omit => {}
@@ -89,10 +97,11 @@ impl LazySet {
         self,
         commands: &[KeyCommand],
         now_ms: u64,
+        collection_max_bytes: usize,
     ) -> Result<SiblingSet, CodecError> {
         if let Self::Encoded(bytes) = &self
             && let Some(set) = ElementFilter::from_commands(commands)
-                .and_then(|filter| filter.excerpt(bytes, now_ms))
+                .and_then(|filter| filter.excerpt(bytes, now_ms, collection_max_bytes))
         {
             return Ok(set);
         }
@@ -100,42 +109,76 @@ impl LazySet {
     }
 }
 
-/// A Bloom filter of the elements that commands name. A false positive only costs a decode.
-struct ElementFilter {
+/// The elements that commands need.
+struct ElementFilter<'a> {
+    /// A Bloom filter of their names. A false positive only costs a decode.
     bits: [u64; 256],
     /// An upper bound on the bytes that the commands add to the key.
     growth: usize,
+    /// The number of names that the commands have.
+    names: usize,
+    ranges: Ranges<'a>,
+    removes_ranges: bool,
 }
 
-impl ElementFilter {
-    /// Returns `None` if a command depends on elements that it does not name.
-    fn from_commands(commands: &[KeyCommand]) -> Option<Self> {
-        let mut filter = Self { bits: [0; 256], growth: 0 };
-        let mut add = |name: &Bytes, value_bytes: usize| {
-            let (word, bit) = Self::position(name);
-            filter.bits[word] |= bit;
-            filter.growth += name.len() + value_bytes + ELEMENT_OVERHEAD_BYTES;
-        };
+impl<'a> ElementFilter<'a> {
+    /// Returns `None` if a command depends on all elements.
+    fn from_commands(commands: &'a [KeyCommand]) -> Option<Self> {
+        let ranges = Ranges::default();
+        let mut filter =
+            Self { bits: [0; 256], growth: 0, names: 0, ranges, removes_ranges: false };
         for command in commands {
             match &command.op {
                 KeyOp::SetFields(fields) => {
-                    fields.iter().for_each(|(name, value)| add(name, value.len()))
+                    fields.iter().for_each(|(name, value)| filter.add_written(name, value.len()))
                 }
-                KeyOp::SetFieldIfAbsent(name, value) => add(name, value.len()),
-                KeyOp::IncrBy(Some(name), _) => add(name, 1),
+                KeyOp::SetFieldIfAbsent(name, value) => filter.add_written(name, value.len()),
+                KeyOp::IncrBy(Some(name), _) => filter.add_written(name, 1),
+                KeyOp::AddMembers(names) => {
+                    names.iter().for_each(|name| filter.add_written(name, 0))
+                }
                 // A command with an empty list of names requests the length.
-                KeyOp::AddMembers(elements)
-                | KeyOp::RemoveElements(_, elements)
-                | KeyOp::GetElements(_, Some(elements))
-                    if !elements.is_empty() =>
+                KeyOp::RemoveElements(_, names) | KeyOp::GetElements(_, Some(names))
+                    if !names.is_empty() =>
                 {
-                    elements.iter().for_each(|name| add(name, 0))
+                    names.iter().for_each(|name| filter.add(name))
                 }
+                KeyOp::SortedSet(op) => filter.add_sorted_set_op(op)?,
                 KeyOp::SetExpiry(_) | KeyOp::Delete => {}
                 _ => return None,
             }
         }
-        Some(filter)
+        filter.ranges.deepen(filter.names);
+        // Such a removal can bring any member to an end of the sorted set.
+        (!(filter.removes_ranges && filter.ranges.has_ranks())).then_some(filter)
+    }
+
+    fn add_sorted_set_op(&mut self, op: &'a SortedSetOp) -> Option<()> {
+        match op {
+            SortedSetOp::Add { members, .. } => {
+                members.iter().for_each(|(name, _)| self.add_written(name, Score::BYTES))
+            }
+            SortedSetOp::IncrBy { member, .. } => self.add_written(member, Score::BYTES),
+            SortedSetOp::Range(selection) => self.ranges.add(selection)?,
+            SortedSetOp::Count(filter) => self.ranges.add_filter(filter)?,
+            SortedSetOp::Remove(selection) if selection.ranks == IndexRange::ALL => {
+                self.ranges.add(selection)?;
+                self.removes_ranges = true;
+            }
+            SortedSetOp::Remove(_) | SortedSetOp::Pop(_) | SortedSetOp::Rank { .. } => return None,
+        }
+        Some(())
+    }
+
+    fn add(&mut self, name: &[u8]) {
+        let (word, bit) = Self::position(name);
+        self.bits[word] |= bit;
+        self.names += 1;
+    }
+
+    fn add_written(&mut self, name: &[u8], value_bytes: usize) {
+        self.add(name);
+        self.growth += name.len() + value_bytes + ELEMENT_OVERHEAD_BYTES;
     }
 
     fn position(name: &[u8]) -> (usize, u64) {
@@ -145,10 +188,12 @@ impl ElementFilter {
 
     /// Decodes the excerpt. Returns `None` if the omitted elements matter: the key may reach its
     /// size limit, or a write would have to remove them because they expired or have another type.
-    fn excerpt(&self, bytes: &Bytes, now_ms: u64) -> Option<SiblingSet> {
+    fn excerpt(mut self, bytes: &Bytes, now_ms: u64, max_bytes: usize) -> Option<SiblingSet> {
+        let ranges = std::mem::take(&mut self.ranges);
+        let cutoffs = ranges.find_candidates(bytes, |name| self.add(name))?;
         // The minimum stored size of an element, apart from its name and value.
         const STORED_BYTES: usize = 12;
-        let (mut elements, mut members, mut newest) = (0, 0, None::<(Timestamp, _, Reader<'_>)>);
+        let (mut elements, mut types, mut newest) = (0, 0_u8, None::<(Timestamp, _, Reader<'_>)>);
         // The oldest element of plain and of atomic writes, since expiry dates the two differently.
         let mut oldest = [None::<(Timestamp, Dot)>; 2];
         let set = SiblingSet::read_omitting(Reader::shared(bytes), |entry, reader| {
@@ -157,7 +202,7 @@ impl ElementFilter {
             else {
                 return false;
             };
-            (elements, members) = (elements + 1, members + usize::from(element.is_member()));
+            (elements, types) = (elements + 1, types | element.element_type_bit());
             let oldest = &mut oldest[usize::from(entry.dot.actor.is_atomic())];
             if oldest.is_none_or(|(timestamp, _)| element.timestamp < timestamp) {
                 *oldest = Some((element.timestamp, entry.dot));
@@ -174,7 +219,7 @@ impl ElementFilter {
         });
         let mut set = set.ok()?;
         let Some((_, dot, mut position)) = newest else { return Some(set) };
-        set.insert(dot, position.sibling(TABLE_VERSION).ok()?);
+        set.insert(dot, position.sibling(ORDERED_VERSION).ok()?);
         let resolved = set.resolve(now_ms);
         let size = bytes.len()
             + elements * (ELEMENT_OVERHEAD_BYTES - STORED_BYTES)
@@ -184,9 +229,10 @@ impl ElementFilter {
                 .iter()
                 .flatten()
                 .any(|(timestamp, dot)| resolved.expiries.removes_element(*dot, *timestamp))
-            && (members == 0 || members == elements)
+            && types.is_power_of_two()
             && !resolved.is_hidden(dot, &set.siblings()[&dot]);
         drop(resolved);
-        (all_visible && size + self.growth <= COLLECTION_MAX_BYTES).then_some(set)
+        let fits = self.growth == 0 || size + self.growth <= max_bytes;
+        (all_visible && fits && ranges.are_filled(&set, cutoffs, now_ms)).then_some(set)
     }
 }

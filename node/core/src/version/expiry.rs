@@ -181,15 +181,17 @@ impl<'a> Expiries<'a> {
     pub fn removes(&self, dot: Dot, sibling: &Sibling) -> bool {
         match sibling.payload {
             _ if self.past.is_empty() => false,
-            Payload::Field { .. } | Payload::Member(_) => {
+            Payload::Field { .. } | Payload::Member(_) | Payload::Scored { .. } => {
                 self.removes_element(dot, sibling.timestamp)
             }
             // This tombstone must keep hiding older strings until the key expires again.
             Payload::KeepTtlTombstone if !self.has_expired_setting() => false,
-            Payload::KeepTtl(_) | Payload::KeepTtlTombstone => {
+            Payload::KeepTtl(_)
+            | Payload::KeepTtlTombstone
+            | Payload::List { keeps_ttl: true, .. } => {
                 self.removes_keep_ttl(dot, sibling.timestamp)
             }
-            Payload::Value { .. } | Payload::Tombstone | Payload::Ttl => {
+            Payload::Value { .. } | Payload::Tombstone | Payload::Ttl | Payload::List { .. } => {
                 self.removes_setting(dot, sibling.timestamp)
             }
         }

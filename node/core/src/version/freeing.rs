@@ -29,9 +29,13 @@ impl SiblingSet {
         let mut changed = false;
         for sibling in self.siblings_mut() {
             match sibling.payload {
-                Payload::Value { .. } => sibling.payload = Payload::Tombstone,
-                Payload::KeepTtl(_) => sibling.payload = Payload::KeepTtlTombstone,
-                Payload::Field { .. } | Payload::Member(_)
+                Payload::Value { .. } | Payload::List { keeps_ttl: false, .. } => {
+                    sibling.payload = Payload::Tombstone
+                }
+                Payload::KeepTtl(_) | Payload::List { .. } => {
+                    sibling.payload = Payload::KeepTtlTombstone
+                }
+                Payload::Field { .. } | Payload::Member(_) | Payload::Scored { .. }
                     if sibling.timestamp <= ttl_timestamp =>
                 {
                     *sibling = Sibling::FREED_ELEMENT

@@ -35,6 +35,7 @@ use std::borrow::Cow;
 
 use super::dot::Dot;
 use super::hybrid_clock::Timestamp;
+use super::redis_value::RedisType;
 use super::set::SiblingSet;
 use super::sibling::Sibling;
 use super::version_vector::Context;
@@ -73,12 +74,15 @@ impl SiblingSet {
 
     /// Returns the result of a last-write-wins read at `now_ms` (Unix milliseconds): the newest
     /// value, unless it was deleted or the key has expired. The newest TTL applies, whether written
-    /// with a value or alone. A Redis hash or set is returned as one value ([`super::collection`]).
+    /// with a value or alone. A Redis collection is returned as one value ([`super::collection`]).
     pub fn latest(&self, now_ms: u64) -> Option<Group<'_>> {
         if self.has_elements() {
             return self.collapse(now_ms);
         }
         let resolved = self.resolve(now_ms);
+        if resolved.kind == Some(RedisType::List) {
+            return self.collapse(now_ms);
+        }
         let (dot, sibling) = resolved.text?;
         let (timestamp, sibling) = (sibling.timestamp, Cow::Borrowed(sibling));
         Some(Group { dots: vec![dot], timestamp, sibling, expires_ms: resolved.expires_ms })
@@ -110,7 +114,9 @@ impl SiblingSet {
     /// come from the same slow clock and never be acknowledged, leaving an earlier value above
     /// both.
     pub fn outranks(&self, delta: &SiblingSet) -> Option<Outranked> {
-        let plain = delta.siblings().iter().filter(|(_, sibling)| !sibling.payload.is_redis_only());
+        let plain = delta.siblings().iter().filter(|(_, Sibling { payload, .. })| {
+            payload.is_string_entry() && payload.is_ttl_setting()
+        });
         let (&written_dot, written_sibling) =
             plain.max_by_key(|(dot, sibling)| (sibling.timestamp, **dot))?;
         if self.has_elements() && self.has_uncovered_elements(delta.context()) {

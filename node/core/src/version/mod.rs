@@ -22,8 +22,9 @@
 //!   operations ([`crate::atomic`]).
 //! - Cleanup: [`prune`] drops obsolete context entries, and [`freeing`] frees expired values.
 //! - Redis: [`command`] defines commands, [`redis_value`] derives a key's visible value, and
-//!   [`redis_commands`] applies a command to it, using Redis's [`number`] formats. [`collection`]
-//!   encodes a Redis hash or set as one value, and an [`excerpt`] holds a few of its elements.
+//!   [`redis_commands`] applies a command to it, using Redis's [`number`] formats. [`sorted_set`]
+//!   and [`list`] define the operations of those types. [`collection`] encodes a hash, set, sorted
+//!   set or list as JSON, and an [`excerpt`] holds a few elements of a large key.
 //! - TTLs: `expiry` has the rules, which use a [`Timeline`] in the sibling set and a
 //!   [`WriteTiming`] in each write.
 //!
@@ -43,6 +44,7 @@ mod expiry;
 pub mod freeing;
 pub mod hybrid_clock;
 mod lanes;
+pub mod list;
 pub mod lww;
 pub mod number;
 pub mod prune;
@@ -54,6 +56,7 @@ pub mod set;
 pub mod shape;
 pub mod sibling;
 mod sorted;
+pub mod sorted_set;
 pub mod summary;
 pub mod table;
 mod timeline;
@@ -72,7 +75,7 @@ pub use excerpt::LazySet;
 pub use hybrid_clock::{HybridClock, Timestamp};
 pub use lww::Outranked;
 pub use record::Record;
-pub use redis_commands::{KeyChange, PendingEntry, RedisKey};
+pub use redis_commands::{KeyChange, KeyLimits, PendingEntry, RedisKey};
 pub use redis_value::RedisType;
 pub use register::{Ballot, Register};
 pub use set::SiblingSet;

@@ -9,7 +9,8 @@
 //!   timestamp*. The TTL may have been part of the replaced value, and a concurrent EXPIRE must win
 //!   over it.
 //! - INCR writes increments. HSET and SADD write one entry per name, replacing only the entries
-//!   with those names. HDEL and SREM write no entries.
+//!   with those names. HDEL and SREM write no entries. Sorted sets work like hashes.
+//! - A list command rewrites the whole list, as APPEND rewrites a string.
 //!
 //! A command runs on the result of a quorum read ([`RedisKey::from_set`]), and supersedes only the
 //! entries that it has read. The commands of a transaction run in order on a single read, and
@@ -20,8 +21,11 @@
 //! survive. Later reads return the same result on every node.
 
 mod change;
+mod list;
+mod numbers;
+mod sorted_set;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::{Bytes, BytesMut};
 use rand::SeedableRng;
@@ -30,17 +34,36 @@ use rand::seq::index::sample;
 
 use super::command::{CommandError, Condition, Expiry, KeyCommand, KeyOp, OpResult};
 use super::hybrid_clock::Timestamp;
-use super::number::{RedisFloat, parse_integer};
 use super::redis_value::{RedisType, apply_increments};
 use super::set::SiblingSet;
 use super::sibling::Payload;
-use crate::limits::{COLLECTION_MAX_BYTES, VALUE_HARD_MAX_BYTES};
+use crate::limits::{COLLECTION_DEFAULT_MAX_BYTES, VALUE_HARD_MAX_BYTES};
 pub use change::{KeyChange, PendingEntry};
 
-/// The approximate size of a field or member, apart from its name and value.
+/// The approximate size of a field, member or list item, apart from its name and value.
 pub const ELEMENT_OVERHEAD_BYTES: usize = 16;
 
-/// A string or field value, together with its increments.
+/// What commands may write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct KeyLimits {
+    /// The maximum length of a string after APPEND or SETRANGE.
+    pub value_max_bytes: usize,
+    pub collection_max_bytes: usize,
+    /// Whether all members of the cluster can read sorted sets and lists.
+    pub allows_ordered_types: bool,
+}
+
+impl Default for KeyLimits {
+    fn default() -> Self {
+        Self {
+            value_max_bytes: VALUE_HARD_MAX_BYTES,
+            collection_max_bytes: COLLECTION_DEFAULT_MAX_BYTES,
+            allows_ordered_types: true,
+        }
+    }
+}
+
+/// A string, a field value or an encoded score, together with its increments.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct ValueCell {
     text: Option<Bytes>,
@@ -114,13 +137,14 @@ pub struct RedisKey {
     kind: Option<RedisType>,
     text: ValueCell,
     elements: BTreeMap<Bytes, ValueCell>,
+    items: VecDeque<Bytes>,
+    /// The size of the elements or items.
     bytes: usize,
     expires_ms: Option<u64>,
     writes: WriteSet,
     /// Whether increments are written as the resulting number ([`Self::add_to_text`]).
     atomic: bool,
-    /// The maximum length of a string after APPEND or SETRANGE.
-    value_max_bytes: usize,
+    limits: KeyLimits,
 }
 
 impl RedisKey {
@@ -128,19 +152,24 @@ impl RedisKey {
         let resolved = set.resolve(now_ms);
         let (text, elements, writes) = (ValueCell::default(), BTreeMap::new(), WriteSet::default());
         let (kind, expires_ms) = (resolved.kind, resolved.expires_ms);
-        let (atomic, value_max_bytes) = (false, VALUE_HARD_MAX_BYTES);
         let mut key = Self {
             now_ms,
             kind,
             text,
             elements,
+            items: VecDeque::new(),
             bytes: 0,
             expires_ms,
             writes,
-            atomic,
-            value_max_bytes,
+            atomic: false,
+            limits: KeyLimits::default(),
         };
         key.text.text = resolved.text.and_then(|(_, sibling)| sibling.payload.value().cloned());
+        if let Some(items) = key.text.text.take_if(|_| kind == Some(RedisType::List)) {
+            key.items = super::list::decode(&items).collect();
+            key.bytes = key.items.iter().map(list::item_size).sum();
+            return key;
+        }
         if kind.is_none_or(|kind| kind == RedisType::String) && set.increments().is_empty() {
             return key;
         }
@@ -152,7 +181,9 @@ impl RedisKey {
             // Dots are in ascending order, so the last one wins among equal timestamps.
             if cell.text.is_none() || sibling.timestamp >= cell.timestamp {
                 let value = match &sibling.payload {
-                    Payload::Field { value, .. } => value.clone(),
+                    Payload::Field { value, .. } | Payload::Scored { score: value, .. } => {
+                        value.clone()
+                    }
                     _ => Bytes::new(),
                 };
                 (cell.text, cell.timestamp) = (Some(value), sibling.timestamp);
@@ -174,13 +205,12 @@ impl RedisKey {
         Self { atomic: true, ..Self::from_set(set, now_ms) }
     }
 
-    /// Lowers the length to which commands may extend a string.
     #[must_use]
-    pub fn with_value_limit(self, max_bytes: usize) -> Self {
-        Self { value_max_bytes: self.value_max_bytes.min(max_bytes), ..self }
+    pub fn with_limits(self, limits: KeyLimits) -> Self {
+        Self { limits, ..self }
     }
 
-    /// Returns the approximate size of the string, hash or set.
+    /// Returns the approximate size of the string or collection.
     pub fn bytes(&self) -> usize {
         self.bytes + self.text.text.as_ref().map_or(0, Bytes::len)
     }
@@ -215,9 +245,21 @@ impl RedisKey {
         self.text.value().filter(|_| self.kind == Some(RedisType::String))
     }
 
-    /// Returns the fields or members, sorted by name. Members have an empty value.
+    /// Returns the fields or members, sorted by name, with values as in [`OpResult::elements`].
     pub fn elements(&self) -> impl Iterator<Item = (&Bytes, Bytes)> + '_ {
-        self.elements.iter().map(|(name, cell)| (name, cell.value().unwrap_or_default()))
+        self.elements.iter().map(|(name, cell)| (name, self.element_value(cell)))
+    }
+
+    fn element_value(&self, cell: &ValueCell) -> Bytes {
+        match self.kind {
+            Some(RedisType::SortedSet) => cell.score().encode(),
+            _ => cell.value().unwrap_or_default(),
+        }
+    }
+
+    /// Returns the items of a list.
+    pub fn items(&self) -> impl Iterator<Item = &Bytes> {
+        self.items.iter()
     }
 
     pub fn expires_ms(&self) -> Option<u64> {
@@ -246,15 +288,18 @@ impl RedisKey {
         let outcome = match self.check_type(RedisType::String) {
             // The command must return the old value, but the key is not a string.
             Err(error) if command.return_value && replaces => Err(error),
+            _ if !self.limits.allows_ordered_types && command.op.is_on_ordered_type() => {
+                Err(CommandError::UpgradePending)
+            }
             _ if !self.condition_holds(command) => Ok(false),
             _ => self.execute(&command.op, &mut result).map(|()| true),
         };
         result.applied = outcome.unwrap_or(false);
         result.error = outcome.err();
         result.length = match self.kind {
-            Some(RedisType::Hash | RedisType::Set) => self.elements.len() as u64,
             Some(RedisType::String) => self.text.length() as u64,
-            None => 0,
+            Some(RedisType::List) => self.items.len() as u64,
+            _ => self.elements.len() as u64,
         };
         result
     }
@@ -290,7 +335,10 @@ impl RedisKey {
     /// Executes `op`. On error, the key is unchanged.
     fn execute(&mut self, op: &KeyOp, result: &mut OpResult) -> Result<(), CommandError> {
         match op {
-            KeyOp::Get | KeyOp::Watch | KeyOp::RequireUnchanged(_) | KeyOp::Script(_) => {}
+            KeyOp::Get => result.count = self.bytes as u64,
+            KeyOp::SortedSet(op) => self.execute_on_sorted_set(op, result)?,
+            KeyOp::List(op) => self.execute_on_list(op, result)?,
+            KeyOp::Watch | KeyOp::RequireUnchanged(_) | KeyOp::Script(_) => {}
             KeyOp::Set(value, expiry) => {
                 self.replace(value.clone(), *expiry == Expiry::Keep);
                 self.set_expiry(*expiry);
@@ -312,23 +360,22 @@ impl RedisKey {
                 };
             }
             KeyOp::SetFields(fields) => {
-                result.changed =
+                result.count =
                     self.put(RedisType::Hash, fields.iter().map(|(name, value)| (name, value)))?;
             }
             KeyOp::SetFieldIfAbsent(name, value) => {
                 self.check_type(RedisType::Hash)?;
                 if !self.elements.contains_key(name) {
-                    result.changed = self.put(RedisType::Hash, [(name, value)].into_iter())?;
+                    result.count = self.put(RedisType::Hash, [(name, value)].into_iter())?;
                 }
             }
             KeyOp::AddMembers(names) => {
                 let empty = Bytes::new();
-                result.changed =
-                    self.put(RedisType::Set, names.iter().map(|name| (name, &empty)))?;
+                result.count = self.put(RedisType::Set, names.iter().map(|name| (name, &empty)))?;
             }
             KeyOp::RemoveElements(kind, names) => {
                 self.check_type(*kind)?;
-                result.changed = self.remove(names);
+                result.count = self.remove(names);
             }
             KeyOp::Pop(count, seed) => {
                 self.check_type(RedisType::Set)?;
@@ -342,13 +389,17 @@ impl RedisKey {
     }
 
     fn replace(&mut self, value: Bytes, keep_ttl: bool) {
+        self.clear(self.value_overwrite(keep_ttl));
+        (self.kind, self.text) = (Some(RedisType::String), ValueCell::new(value));
+    }
+
+    /// Returns how much is overwritten once a string or list has been written.
+    fn value_overwrite(&self, keep_ttl: bool) -> Overwrite {
         let keeps_ttl = keep_ttl && self.kind.is_some();
-        let overwrite = match self.writes.overwrite {
+        match self.writes.overwrite {
             Overwrite::Nothing | Overwrite::Value if keeps_ttl => Overwrite::Value,
             _ => Overwrite::All,
-        };
-        self.clear(overwrite);
-        (self.kind, self.text) = (Some(RedisType::String), ValueCell::new(value));
+        }
     }
 
     fn delete(&mut self, overwrite: Overwrite) {
@@ -359,6 +410,7 @@ impl RedisKey {
     fn clear(&mut self, overwrite: Overwrite) {
         (self.text, self.bytes, self.writes.overwrite) = (ValueCell::default(), 0, overwrite);
         self.elements.clear();
+        self.items.clear();
         self.writes.names.clear();
     }
 
@@ -367,7 +419,7 @@ impl RedisKey {
         let old = self.value().unwrap_or_default();
         let offset = offset.unwrap_or(old.len() as u64);
         let end = offset.saturating_add(bytes.len() as u64);
-        if end > self.value_max_bytes as u64 {
+        if end > self.limits.value_max_bytes as u64 {
             return Err(CommandError::ValueTooLarge);
         }
         let (offset, end) = (offset as usize, end as usize);
@@ -397,97 +449,12 @@ impl RedisKey {
         }
     }
 
-    /// Returns the current text of the number to change: the key's value or a hash field.
-    fn number(&self, field: Option<&Bytes>) -> Result<Option<Bytes>, CommandError> {
-        match field {
-            None => self.check_type(RedisType::String).map(|()| self.value()),
-            Some(name) => self
-                .check_type(RedisType::Hash)
-                .map(|()| self.elements.get(name).and_then(ValueCell::value)),
-        }
-    }
-
-    fn add(&mut self, field: Option<&Bytes>, by: i64) -> Result<Bytes, CommandError> {
-        let old = self.number(field)?;
-        let number = old
-            .as_ref()
-            .map_or(Some(0), |text| parse_integer(text))
-            .ok_or(CommandError::NotAnInteger)?;
-        let sum = Bytes::from(number.checked_add(by).ok_or(CommandError::Overflow)?.to_string());
-        match (by, old) {
-            // Adding 0 creates no increments, so a new key needs an explicit value.
-            (0, None) => self.rewrite(field, sum.clone())?,
-            _ if self.atomic => self.add_to_text(field, by, &sum)?,
-            _ => self.counter(field)?.add(by),
-        }
-        Ok(sum)
-    }
-
-    /// Adds an atomic increment to the stored text of a number. Existing non-atomic increments stay
-    /// separate, because in the text they would be lost to a concurrent SET or DEL that preceded
-    /// them, or would survive one that has read them.
-    fn add_to_text(
-        &mut self,
-        field: Option<&Bytes>,
-        by: i64,
-        sum: &Bytes,
-    ) -> Result<(), CommandError> {
-        let cell = field.map_or(Some(&self.text), |name| self.elements.get(name));
-        let split = cell.and_then(|cell| {
-            let text = cell.text.as_ref().map_or(Some(0), |text| parse_integer(text))?;
-            Some((cell.sum?, text.checked_add(by)?))
-        });
-        let Some((increments, text)) = split else { return self.rewrite(field, sum.clone()) };
-        self.rewrite(field, text.to_string().into())?;
-        let cell = match field {
-            None => &mut self.text,
-            Some(name) => self.elements.entry(name.clone()).or_default(),
-        };
-        cell.sum = Some(increments);
-        Ok(())
-    }
-
-    fn add_float(&mut self, field: Option<&Bytes>, by: &Bytes) -> Result<Bytes, CommandError> {
-        let old = self.number(field)?.unwrap_or_else(|| Bytes::from_static(b"0"));
-        let number = RedisFloat::parse(&old).ok_or(CommandError::NotAFloat)?;
-        let sum = number
-            .checked_add(RedisFloat::parse(by).ok_or(CommandError::NotAFloat)?)
-            .ok_or(CommandError::NotFinite)?
-            .to_bytes();
-        self.rewrite(field, sum.clone())?;
-        Ok(sum)
-    }
-
-    fn rewrite(&mut self, field: Option<&Bytes>, text: Bytes) -> Result<(), CommandError> {
-        match field {
-            None => self.replace(text, true),
-            Some(name) => drop(self.put(RedisType::Hash, [(name, &text)].into_iter())?),
-        }
-        Ok(())
-    }
-
-    /// Returns the cell to increment: the key's value, or a field that is created if necessary.
-    fn counter(&mut self, field: Option<&Bytes>) -> Result<&mut ValueCell, CommandError> {
-        self.writes.incremental = true;
-        let Some(name) = field else {
-            self.kind = Some(RedisType::String);
-            return Ok(&mut self.text);
-        };
-        if !self.elements.contains_key(name) {
-            let growth = element_size(name, &ValueCell::default());
-            self.check_capacity(growth)?;
-            self.bytes += growth;
-        }
-        self.kind = Some(RedisType::Hash);
-        Ok(self.elements.entry(name.clone()).or_default())
-    }
-
     fn element(&self, name: &Bytes) -> (Bytes, Option<Bytes>) {
-        (name.clone(), self.elements.get(name).map(|cell| cell.value().unwrap_or_default()))
+        (name.clone(), self.elements.get(name).map(|cell| self.element_value(cell)))
     }
 
     fn check_capacity(&self, growth: usize) -> Result<(), CommandError> {
-        let within_limit = growth == 0 || self.bytes + growth <= COLLECTION_MAX_BYTES;
+        let within_limit = growth == 0 || self.bytes + growth <= self.limits.collection_max_bytes;
         within_limit.then_some(()).ok_or(CommandError::CollectionTooLarge)
     }
 
@@ -504,16 +471,17 @@ impl RedisKey {
         };
         self.check_capacity(elements.clone().map(growth).sum())?;
         let before = self.elements.len();
-        for (name, value) in elements {
-            let cell = ValueCell::new(value.clone());
-            self.bytes += element_size(name, &cell);
-            if let Some(old) = self.elements.insert(name.clone(), cell) {
-                self.bytes -= element_size(name, &old);
-            }
-            self.writes.names.insert(name.clone());
-        }
-        self.kind = Some(kind);
+        elements.for_each(|(name, value)| self.insert(kind, name, ValueCell::new(value.clone())));
         Ok((self.elements.len() - before) as u64)
+    }
+
+    fn insert(&mut self, kind: RedisType, name: &Bytes, cell: ValueCell) {
+        self.bytes += element_size(name, &cell);
+        if let Some(old) = self.elements.insert(name.clone(), cell) {
+            self.bytes -= element_size(name, &old);
+        }
+        self.writes.names.insert(name.clone());
+        self.kind = Some(kind);
     }
 
     /// Removes elements, and returns how many existed. Removing the last one deletes the key.

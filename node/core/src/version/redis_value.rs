@@ -2,10 +2,10 @@
 //!
 //! 1. **TTL.** The latest write by (timestamp, dot) that sets or clears the TTL is in force.
 //!    Entries that an expiry has removed do not count (`super::expiry`).
-//! 2. **Type.** The latest entry decides: a string, a field or a member. Without entries,
-//!    increments of the key make a string, and increments of fields a hash.
+//! 2. **Type.** The latest entry decides: a string, a list, a field or a member. Without entries,
+//!    increments make a string, a hash or a sorted set, in this order of precedence.
 //! 3. **Value.** A string or field is its latest text plus its increments. Increments of a
-//!    non-numeric text are ignored.
+//!    non-numeric text are ignored. A score is likewise the latest one plus its increments.
 //!
 //! A key thus has one type, the same on every node. Entries of another type are hidden until the
 //! next write removes them.
@@ -27,6 +27,20 @@ pub enum RedisType {
     String,
     Hash,
     Set,
+    SortedSet,
+    List,
+}
+
+impl RedisType {
+    /// Whether this is a sorted set or a list, which versions before 0.8 do not know.
+    pub fn is_ordered(self) -> bool {
+        matches!(self, Self::SortedSet | Self::List)
+    }
+
+    /// Whether the key's contents are one entry, which each write replaces.
+    fn is_single_value(self) -> bool {
+        matches!(self, Self::String | Self::List)
+    }
 }
 
 impl Payload {
@@ -35,6 +49,8 @@ impl Payload {
             Self::Value { .. } | Self::KeepTtl(_) => Some(RedisType::String),
             Self::Field { .. } => Some(RedisType::Hash),
             Self::Member(_) => Some(RedisType::Set),
+            Self::Scored { .. } => Some(RedisType::SortedSet),
+            Self::List { .. } => Some(RedisType::List),
             Self::Tombstone | Self::KeepTtlTombstone | Self::Ttl => None,
         }
     }
@@ -44,7 +60,7 @@ impl Payload {
 pub(super) struct ResolvedKey<'a> {
     /// The key's type, or `None` if the key does not exist.
     pub kind: Option<RedisType>,
-    /// The newest string entry, if the key is a string and has one.
+    /// The newest string entry, if the key is a list, or a string that has one.
     pub text: Option<(Dot, &'a Sibling)>,
     pub expires_ms: Option<u64>,
     pub expiries: Expiries<'a>,
@@ -93,7 +109,7 @@ impl SiblingSet {
         ResolvedKey {
             kind,
             text: text
-                .filter(|_| kind == Some(RedisType::String))
+                .filter(|_| kind.is_some_and(RedisType::is_single_value))
                 .map(|(_, dot, sibling)| (dot, sibling)),
             expires_ms: kind.and(expiries.current()).and_then(|ttl| ttl.deadline_ms),
             expiries,
@@ -104,7 +120,11 @@ impl SiblingSet {
 impl Counter {
     /// Returns the type of a key that has only increments of this counter.
     fn kind(&self) -> RedisType {
-        if self.field.is_some() { RedisType::Hash } else { RedisType::String }
+        match (&self.field, self.is_score) {
+            (None, _) => RedisType::String,
+            (Some(_), false) => RedisType::Hash,
+            (Some(_), true) => RedisType::SortedSet,
+        }
     }
 }
 

@@ -152,6 +152,12 @@ impl SiblingSet {
         !self.increments.is_empty() || self.siblings.values().any(Sibling::is_element)
     }
 
+    /// Whether any entry is a list or belongs to a sorted set.
+    pub(super) fn has_ordered_type(&self) -> bool {
+        self.siblings.values().any(|sibling| sibling.payload.is_ordered_type())
+            || self.increments.runs().any(|run| run.counter.is_score)
+    }
+
     /// Whether nothing was ever written or proposed. Tombstones count as writes.
     pub fn is_empty(&self) -> bool {
         self.context.is_empty() && self.register.is_none() && self.timeline.is_none()

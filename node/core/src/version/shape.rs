@@ -43,8 +43,7 @@ impl SiblingSet {
         let mut increments = Increments::new();
         for run in self.increments().runs() {
             let field = run.counter.field.as_ref().map(|_| Bytes::new());
-            increments
-                .add(IncrementRun { counter: &Counter { field, down: run.counter.down }, ..run });
+            increments.add(IncrementRun { counter: &Counter { field, ..*run.counter }, ..run });
         }
         let set = set.and_then(|set| set.with_increments(increments));
         let set = set.expect("the dots are those of a set").with_timeline(self.timeline().clone());
@@ -72,6 +71,12 @@ fn stub(sibling: &Sibling) -> Sibling {
             Payload::Field { name: Bytes::new(), value: length(name.len() + value.len()) }
         }
         Payload::Member(name) => Payload::Member(length(name.len())),
+        Payload::Scored { name, score } => {
+            Payload::Scored { name: Bytes::new(), score: length(name.len() + score.len()) }
+        }
+        Payload::List { items, keeps_ttl } => {
+            Payload::List { items: stub(items), keeps_ttl: *keeps_ttl }
+        }
         other => other.clone(),
     };
     Sibling { payload, ..sibling.clone() }
@@ -95,7 +100,8 @@ impl Shape {
 
     /// As [`Self::view`], for a last-write-wins bucket.
     pub fn latest_view(&self, now_ms: u64) -> View<'_> {
-        if !self.0.has_elements() {
+        let has_list = || self.0.has_ordered_type() && self.kind(now_ms) == Some(RedisType::List);
+        if !self.0.has_elements() && !has_list() {
             return self.0.latest_view(now_ms);
         }
         let resolved = self.0.resolve(now_ms);
@@ -149,7 +155,9 @@ impl Shape {
     pub fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         let set = SiblingSet::decode(bytes)?;
         let is_stub = |sibling: &Sibling| match &sibling.payload {
-            Payload::Field { name, value } => name.is_empty() && value.len() == LENGTH_BYTES,
+            Payload::Field { name, value } | Payload::Scored { name, score: value } => {
+                name.is_empty() && value.len() == LENGTH_BYTES
+            }
             Payload::Member(name) => name.len() == LENGTH_BYTES,
             payload => payload.value().is_none_or(|bytes| bytes.len() == STUB_BYTES),
         };

@@ -57,6 +57,18 @@ pub enum Payload {
     },
     /// A member of a set. Only in `redis` buckets.
     Member(Bytes),
+    /// A member of a sorted set, with its encoded [score](super::sorted_set::Score). Only in
+    /// `redis` buckets.
+    Scored {
+        name: Bytes,
+        score: Bytes,
+    },
+    /// A whole [list](super::list). It acts like `KeepTtl` if it `keeps_ttl`, and otherwise like
+    /// `Value`. Only in `redis` buckets.
+    List {
+        items: Bytes,
+        keeps_ttl: bool,
+    },
 }
 
 impl Payload {
@@ -64,7 +76,8 @@ impl Payload {
     pub fn value(&self) -> Option<&Bytes> {
         match self {
             Self::Value { bytes, .. } | Self::KeepTtl(bytes) => Some(bytes),
-            Self::Field { value, .. } => Some(value),
+            Self::List { items, .. } => Some(items),
+            Self::Field { value, .. } | Self::Scored { score: value, .. } => Some(value),
             Self::Member(name) => Some(name),
             Self::Tombstone | Self::Ttl | Self::KeepTtlTombstone => None,
         }
@@ -72,19 +85,32 @@ impl Payload {
 
     pub fn element_name(&self) -> Option<&Bytes> {
         match self {
-            Self::Field { name, .. } | Self::Member(name) => Some(name),
+            Self::Field { name, .. } | Self::Member(name) | Self::Scored { name, .. } => Some(name),
             _ => None,
         }
     }
 
-    /// Whether this sets or deletes the key's string value.
+    /// Whether this sets or deletes the key's string value, or the list that it has instead.
     pub fn is_string_entry(&self) -> bool {
-        !matches!(self, Self::Ttl | Self::Field { .. } | Self::Member(_))
+        !matches!(self, Self::Ttl | Self::Field { .. } | Self::Member(_) | Self::Scored { .. })
     }
 
     /// Whether this sets or clears the key's TTL.
     pub fn is_ttl_setting(&self) -> bool {
-        matches!(self, Self::Tombstone | Self::Value { .. } | Self::Ttl)
+        matches!(
+            self,
+            Self::Tombstone | Self::Value { .. } | Self::Ttl | Self::List { keeps_ttl: false, .. }
+        )
+    }
+
+    /// Whether this is a string or list that keeps the key's TTL.
+    pub fn is_keep_ttl_value(&self) -> bool {
+        matches!(self, Self::KeepTtl(_) | Self::List { keeps_ttl: true, .. })
+    }
+
+    /// Whether this is a list or belongs to a sorted set. Versions before 0.8 cannot read these.
+    pub fn is_ordered_type(&self) -> bool {
+        matches!(self, Self::Scored { .. } | Self::List { .. })
     }
 
     pub fn content_type(&self) -> Option<&str> {

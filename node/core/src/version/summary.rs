@@ -56,7 +56,7 @@ impl RecordSummary {
     fn read(mut reader: Reader<'_>) -> Result<Self, CodecError> {
         let (incarnation, version) = reader.set_header()?;
         let mut timeline = match version {
-            TIMELINE_VERSION => Timeline::read_head(&mut reader)?,
+            TIMELINE_VERSION.. => Timeline::read_head(&mut reader)?,
             _ => Timeline::default(),
         };
         let mut actors = Actors::new();
@@ -103,7 +103,7 @@ impl RecordSummary {
         for _ in 0..runs {
             entries.increments.push(table::skip_run(&mut reader, &actors)?);
         }
-        if version == TIMELINE_VERSION {
+        if version >= TIMELINE_VERSION {
             timeline.read_tail(&mut reader, &actors)?;
         }
         let initial = Expiries::new(TtlSettings::from_slice(&settings), &timeline, 0);

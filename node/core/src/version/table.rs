@@ -10,7 +10,8 @@
 //! rows     = count row*                              sorted by actor
 //! row      = tag(8, big-endian) lane serial contiguous count (gap extra)*
 //! siblings = count (index count sibling)*            sorted by dot; sibling as in version 2
-//! counts   = count (index count extra flags(1) [length field])*     sorted by dot; flags: 1 decrement, 2 field
+//! counts   = count (index count extra flags(1) [length field])*     sorted by dot; flags: 1 decrement, 2 field,
+//!                                                                   4 it is a score (version 6)
 //! ```
 //! A run skips `gap` dots after the last covered one, and has 1 + `extra` dots. Numbers are LEB128.
 
@@ -27,6 +28,7 @@ pub const TABLE_VERSION: u8 = 3;
 
 const FLAG_DOWN: u8 = 1;
 const FLAG_FIELD: u8 = 2;
+const FLAG_SCORE: u8 = 4;
 
 const ROW_MIN_BYTES: usize = 12;
 const SIBLING_MIN_BYTES: usize = 11;
@@ -98,9 +100,10 @@ pub(super) fn put_rows(out: &mut Vec<u8>, context: &Context) -> Vec<Actor> {
 pub(super) fn put_set(
     out: &mut Vec<u8>,
     set: &SiblingSet,
+    version: u8,
     OmittedElements(spans): &OmittedElements<'_>,
 ) {
-    let timeline = Some(set.timeline()).filter(|timeline| !timeline.is_empty());
+    let timeline = Some(set.timeline()).filter(|_| version >= TIMELINE_VERSION);
     timeline.inspect(|timeline| timeline.put_head(out));
     let actors = put_rows(out, set.context());
     let mut index_of = actor_indexes(&actors);
@@ -127,7 +130,8 @@ pub(super) fn put_set(
         put_number(out, first.count);
         put_number(out, last - first.count);
         let field = if counter.field.is_some() { FLAG_FIELD } else { 0 };
-        out.push(if counter.down { FLAG_DOWN } else { 0 } | field);
+        let score = if counter.is_score { FLAG_SCORE } else { 0 };
+        out.push(if counter.down { FLAG_DOWN } else { 0 } | field | score);
         if let Some(name) = &counter.field {
             put_number(out, name.len() as u64);
             out.extend_from_slice(name);
@@ -151,7 +155,7 @@ pub(super) fn read_set<'a>(
     version: u8,
     mut omit: impl FnMut(EncodedSibling<'a>, &mut Reader<'a>) -> bool,
 ) -> Result<SiblingSet, CodecError> {
-    let has_timeline = version == TIMELINE_VERSION;
+    let has_timeline = version >= TIMELINE_VERSION;
     let mut timeline =
         if has_timeline { Timeline::read_head(reader)? } else { Timeline::default() };
     let (context, actors) = read_rows(reader)?;
@@ -167,7 +171,7 @@ pub(super) fn read_set<'a>(
         if siblings.last().is_some_and(|(last, _)| *last >= dot) {
             return Err(CodecError::NotCanonical("siblings are not in order"));
         }
-        siblings.push((dot, reader.sibling(TABLE_VERSION)?));
+        siblings.push((dot, reader.sibling(version)?));
     }
     let (mut increments, mut previous_end) = (Increments::new(), None::<Dot>);
     let run_count = reader.count("increments", RUN_MIN_BYTES)?;
@@ -254,8 +258,8 @@ fn read_counter(reader: &mut Reader<'_>) -> Result<Counter, CodecError> {
     let flags = reader.byte("the target of increments")?;
     let field = match flags & !FLAG_DOWN {
         0 => None,
-        FLAG_FIELD => Some(reader.value("the name of a field")?),
+        target if target & !FLAG_SCORE == FLAG_FIELD => Some(reader.value("the name of a field")?),
         _ => return Err(CodecError::NotCanonical("increments have unknown flags")),
     };
-    Ok(Counter { field, down: flags & FLAG_DOWN != 0 })
+    Ok(Counter { field, is_score: flags & FLAG_SCORE != 0, down: flags & FLAG_DOWN != 0 })
 }

@@ -15,6 +15,8 @@
 //! actor   = index [tag(8, big-endian) serial]            in full if the index is the number of rows
 //! ```
 //! If the key never expired, `expired` is 0 and has no timestamp. Times are Unix milliseconds.
+//!
+//! Layout 6 is the same, but allows sorted sets and lists, and its timeline may be empty.
 
 use super::codec::{CodecError, Reader, bounded_vec, put_actor, put_number};
 use super::dot::{Actor, Dot};

@@ -155,7 +155,7 @@ fn entries_past_deadline(
     timeline: &Timeline,
 ) -> VersionVector {
     let siblings = delta.siblings().iter().filter(|(dot, sibling)| {
-        let has_own_time = sibling.is_element() || matches!(sibling.payload, Payload::KeepTtl(_));
+        let has_own_time = sibling.is_element() || sibling.payload.is_keep_ttl_value();
         has_own_time && timeline.time_ms(**dot, sibling.timestamp) >= deadline_ms
     });
     let runs = delta.increments().runs();
@@ -174,7 +174,7 @@ impl SiblingSet {
         let runs =
             self.increments().runs().filter(|run| timeline.lane(run.first.actor).written_ms == 0);
         let keep_ttl_strings = self.siblings().iter().filter(|(_, sibling)| {
-            matches!(sibling.payload, Payload::KeepTtl(_)) && expired.is_untimed_change(timeline)
+            sibling.payload.is_keep_ttl_value() && expired.is_untimed_change(timeline)
         });
         let dots = runs.map(|run| (run.first.actor, run.last));
         let seen: VersionVector =

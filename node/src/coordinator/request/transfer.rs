@@ -16,8 +16,6 @@ pub struct TransferRequest {
     /// Whether an existing destination is overwritten.
     pub replaces: bool,
     pub deletes_source: bool,
-    /// The longest string that may be written.
-    pub value_max_bytes: usize,
     /// The timeout of each step. No further attempt starts after this long.
     pub timeout: Duration,
 }

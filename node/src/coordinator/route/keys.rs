@@ -9,8 +9,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::ready;
 
 use bytes::Bytes;
-use futures_util::future::{join, maybe_done};
+use futures_util::future::{OptionFuture, join3, maybe_done};
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use kvasir_core::quorum::ConsistencyLevel;
 use kvasir_core::version::{KeyCommand, LazySet, OpResult, RedisKey};
 
 use crate::coordinator::read::quorum_read::{self, Unfinished};
@@ -31,16 +32,21 @@ pub(crate) async fn run(worker: &Worker, mut request: KeysRequest, on_result: Re
     for keys in keys.chunks_mut(BATCH_KEYS_MAX) {
         let on_result = &move |index, outcome| on_result(first + index, outcome);
         let (mut reads, mut writes) = (ReadOnlyKeys::default(), Vec::new());
+        let mut list_reads = ReadOnlyKeys { needs_majority: true, ..ReadOnlyKeys::default() };
         for (index, (key, commands)) in keys.iter().enumerate() {
             match worker.plan(&request.bucket, key).map(Rc::new) {
                 Ok(plan) if commands.iter().all(|command| command.op.is_read_only()) => {
-                    reads.push(index, plan, keys.len())
+                    match commands.iter().any(KeyCommand::is_conditional) {
+                        true => list_reads.push(index, plan, keys.len()),
+                        false => reads.push(index, plan, keys.len()),
+                    }
                 }
                 Ok(plan) => writes.push((index, plan)),
                 Err(error) => on_result(index, Err(error)),
             }
         }
-        let plans = reads.plans.iter().chain(writes.iter().map(|(_, plan)| plan));
+        let plans = reads.plans.iter().chain(&list_reads.plans);
+        let plans = plans.chain(writes.iter().map(|(_, plan)| plan));
         worker.replica.prefetch(plans.filter(|plan| plan.owns()).map(|plan| &plan.key));
         let writes = FuturesUnordered::from_iter(writes.into_iter().map(|(index, plan)| {
             let ((key, commands), bucket) =
@@ -53,7 +59,11 @@ pub(crate) async fn run(worker: &Worker, mut request: KeysRequest, on_result: Re
                 }
             }
         }));
-        join(reads.run(worker, request, keys, on_result), writes.count()).await;
+        // Boxed, so that batches without lists do not carry this future.
+        let list_reads = (!list_reads.plans.is_empty())
+            .then(|| Box::pin(list_reads.run(worker, request, keys, on_result)));
+        let reads = reads.run(worker, request, keys, on_result);
+        join3(reads, OptionFuture::from(list_reads), writes.count()).await;
         first += keys.len();
     }
 }
@@ -65,6 +75,9 @@ struct ReadOnlyKeys {
     plans: Vec<Rc<Plan>>,
     /// The index of each plan's key among all keys.
     indexes: Vec<usize>,
+    /// Whether a majority of the owners must respond, whatever the bucket's settings. Such a read
+    /// is linearizable with atomic writes, without a round of Paxos.
+    needs_majority: bool,
 }
 
 impl ReadOnlyKeys {
@@ -83,7 +96,9 @@ impl ReadOnlyKeys {
         on_result: ResultCallback<'_>,
     ) {
         let Some(first) = self.plans.first() else { return };
-        let options = &first.read_options(None, None, request.deadline);
+        let (level, sloppy) =
+            self.needs_majority.then_some((ConsistencyLevel::Quorum, false)).unzip();
+        let options = &first.read_options(level, sloppy, request.deadline);
         let reader = &ReadOnlyExecutor::new(worker, options);
         let commands = |position: usize| &keys[self.indexes[position]].1;
         // A key that needs a repair, a retry or much work continues in its own concurrent future.
@@ -135,7 +150,13 @@ async fn finish_read(
         Err(RequestError::Moved { .. }) => {
             let KeysRequest { deadline, .. } = *request;
             let (bucket, key) = (request.bucket.clone(), Bytes::copy_from_slice(plan.key.key()));
-            let get = GetRequest { bucket, key, r: None, sloppy: None, deadline };
+            let get = GetRequest {
+                bucket,
+                key,
+                r: Some(options.level),
+                sloppy: Some(options.sloppy),
+                deadline,
+            };
             Ok(LazySet::Decoded(route::get(worker, get).await?.set))
         }
         read => Ok(read?.set),
@@ -151,6 +172,7 @@ pub(crate) fn read_cached(
 ) {
     let local = |plan: &Plan| plan.reads_locally(plan.settings.r);
     let planned: Vec<_> = commands
+        .take_while(|(_, command)| !command.is_conditional())
         .map_while(|(key, command)| Some((worker.plan(bucket, key).ok().filter(local)?, command)))
         .collect();
     if planned.is_empty() {
@@ -161,7 +183,7 @@ pub(crate) fn read_cached(
     let results = planned.iter().map_while(|(plan, command)| {
         let set = quorum_read::cached(worker, plan)
             .filter(|set| are_light(std::slice::from_ref(command), lazy_entries(set)))?
-            .decode_for(std::slice::from_ref(command), now_ms)
+            .decode_for(std::slice::from_ref(command), now_ms, worker.collection_max_bytes)
             .ok()?;
         on_result(RedisKey::from_set(&set, now_ms).apply(command)).then_some(())
     });

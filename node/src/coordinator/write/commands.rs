@@ -7,7 +7,9 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use kvasir_core::version::{KeyCommand, KeyOp, LazySet, OpResult, RedisKey, SiblingSet};
+use kvasir_core::version::list::ListOp;
+use kvasir_core::version::sorted_set::SortedSetOp;
+use kvasir_core::version::{KeyCommand, KeyOp, LazySet, OpResult, Payload, RedisKey, SiblingSet};
 use tokio::time::Instant;
 
 use crate::coordinator::read::read;
@@ -33,7 +35,11 @@ const LISTS_MAX_BYTES: usize = 128 << 20;
 const WAITING_MAX_BYTES: usize = 64 << 20;
 
 pub(crate) fn entries(set: &SiblingSet) -> usize {
-    set.siblings().len() + set.increments().runs().len()
+    let items = set.siblings().values().map(|sibling| match &sibling.payload {
+        Payload::List { items, .. } => items.len() / STORED_ENTRY_BYTES,
+        _ => 0,
+    });
+    set.siblings().len() + set.increments().runs().len() + items.sum::<usize>()
 }
 
 /// Returns an upper estimate of the number of entries, without decoding the record.
@@ -53,6 +59,15 @@ pub(crate) fn are_light(commands: &[KeyCommand], entries: usize) -> bool {
         | KeyOp::AddMembers(names)
         | KeyOp::RemoveElements(_, names) => names.len(),
         KeyOp::SetFields(fields) => fields.len(),
+        KeyOp::SortedSet(op) => match &**op {
+            SortedSetOp::Add { members, .. } => members.len(),
+            SortedSetOp::IncrBy { .. } => 0,
+            _ => entries,
+        },
+        KeyOp::List(op) => match &**op {
+            ListOp::Push(_, items) => items.len(),
+            _ => entries,
+        },
         _ => 0,
     };
     commands.len() <= LIGHT_ITEMS
@@ -125,6 +140,9 @@ pub(crate) fn estimate_memory(commands: &[KeyCommand], set: Option<&LazySet>) ->
                 results +=
                     names.as_ref().map_or(entries, Vec::len) * OpResult::ELEMENT_OVERHEAD_BYTES;
             }
+            KeyOp::SortedSet(_) | KeyOp::List(_) => {
+                results += returned_max(&command.op, entries) * OpResult::ELEMENT_OVERHEAD_BYTES;
+            }
             KeyOp::WriteRange(offset, _) => {
                 value = value.max(Some(offset.unwrap_or(0).min(1 << 30) as usize))
             }
@@ -140,6 +158,23 @@ pub(crate) fn estimate_memory(commands: &[KeyCommand], set: Option<&LazySet>) ->
         small @ ..=UNRESERVED_BYTES => small,
         large => large + entries * DECODED_ENTRY_BYTES,
     }
+}
+
+/// Returns how many of `entries` a read of a sorted set or list can return.
+fn returned_max(op: &KeyOp, entries: usize) -> usize {
+    let ranks = match op {
+        KeyOp::SortedSet(op) => match &**op {
+            SortedSetOp::Range(selection) | SortedSetOp::Pop(selection) => Some(selection.ranks),
+            _ => None,
+        },
+        KeyOp::List(op) => match **op {
+            ListOp::Range(ranks) => Some(ranks),
+            ListOp::Find { limit, .. } => return entries.min(limit as usize),
+            _ => None,
+        },
+        _ => None,
+    };
+    ranks.map_or(0, |ranks| ranks.within(entries).len())
 }
 
 /// Waits for a memory reservation for non-atomic commands.
@@ -173,8 +208,8 @@ impl ResultBudget {
         command: &KeyCommand,
         execute: impl FnOnce() -> OpResult,
     ) -> Result<OpResult, RequestError> {
-        match command.op {
-            KeyOp::GetElements(..) if self.list_bytes > LISTS_MAX_BYTES => {
+        match &command.op {
+            op if self.list_bytes > LISTS_MAX_BYTES && op.is_read_only() && *op != KeyOp::Get => {
                 return Ok(OpResult::withheld());
             }
             KeyOp::WriteRange(..) => self.copied_bytes = self.copied_bytes.or(Some(0)),
@@ -202,6 +237,16 @@ impl<'a> ReadOnlyExecutor<'a> {
         Self { worker, options, waiting_bytes: Cell::new(0) }
     }
 
+    fn decode(
+        &self,
+        set: LazySet,
+        commands: &[KeyCommand],
+        now_ms: u64,
+    ) -> Result<RedisKey, RequestError> {
+        let set = set.decode_for(commands, now_ms, self.worker.collection_max_bytes)?;
+        Ok(RedisKey::from_set(&set, now_ms))
+    }
+
     /// Executes commands that [`are_light`].
     pub fn execute_inline(
         &self,
@@ -209,7 +254,7 @@ impl<'a> ReadOnlyExecutor<'a> {
         commands: &[KeyCommand],
     ) -> Result<InlineVec<OpResult>, RequestError> {
         let now_ms = self.worker.replica.key_now_ms();
-        let mut key = RedisKey::from_set(&set.decode_for(commands, now_ms)?, now_ms);
+        let mut key = self.decode(set, commands, now_ms)?;
         Ok(commands.iter().map(|command| key.apply(command)).collect())
     }
 
@@ -238,7 +283,7 @@ impl<'a> ReadOnlyExecutor<'a> {
             None => Box::pin(read(worker, plan, options)).await?.set,
         };
         let (now_ms, mut budget) = (worker.replica.key_now_ms(), ResultBudget::default());
-        let begin = || Ok(RedisKey::from_set(&set.decode_for(commands, now_ms)?, now_ms));
+        let begin = || self.decode(set, commands, now_ms);
         let execute_one =
             |key: &mut RedisKey, command: &KeyCommand| budget.admit(command, || key.apply(command));
         let executed = execute_sliced((commands, options.deadline), begin, execute_one).await?;

@@ -6,7 +6,7 @@ use kvasir_core::ring::Mode;
 use kvasir_core::version::{Payload, Timestamp, Ttl, WriteTiming, collection};
 
 use super::overwrite;
-use crate::coordinator::request::error::RequestError;
+use crate::coordinator::request::error::{RequestError, UPGRADE_PENDING};
 use crate::coordinator::request::{GetOutcome, PutOutcome, PutRequest};
 use crate::coordinator::worker::Worker;
 use crate::coordinator::worker::plan::{Plan, QuorumOptions};
@@ -14,7 +14,7 @@ use crate::planted::{Bug, is_planted};
 use crate::replica::local::decode_own_set;
 use crate::replica::{WriteContent, WriteIntent};
 
-/// Returns the content to write: a plain value, or the elements of a JSON-encoded hash or set.
+/// Returns the content to write: a plain value, or the elements of a JSON-encoded collection.
 pub(crate) fn writes(
     worker: &Worker,
     plan: &Plan,
@@ -30,14 +30,17 @@ pub(crate) fn writes(
     if plan.settings.mode != Mode::Redis {
         let bucket = String::from_utf8_lossy(&request.bucket);
         return Err(bad_value(format!(
-            "a hash or a set requires a bucket in `redis` mode, and `{bucket}` has another mode. \
-             try: kvasir bucket set NEW_BUCKET --mode redis"
+            "a hash, set, sorted set or list requires a bucket in `redis` mode, and `{bucket}` has \
+             another mode. try: kvasir bucket set NEW_BUCKET --mode redis"
         )));
     }
     let expires_ms =
         ttl.map(|ttl| ttl.expires_ms(Timestamp::from_millis(worker.replica.key_now_ms())));
     let entries =
         collection::decode(&bytes, expires_ms).map_err(|error| bad_value(error.to_string()))?;
+    if plan.view.is_upgrading && entries.iter().any(|entry| entry.payload.is_ordered_type()) {
+        return Err(bad_value(UPGRADE_PENDING.to_owned()));
+    }
     Ok(WriteContent::Change {
         entries,
         counts: Vec::new(),

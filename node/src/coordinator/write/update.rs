@@ -4,8 +4,8 @@
 use std::rc::Rc;
 
 use kvasir_core::version::{
-    Condition, Context, Expiry, KeyChange, KeyCommand, KeyOp, LazySet, OpResult, RedisKey,
-    SiblingSet, Timestamp, Ttl,
+    Condition, Context, Expiry, KeyChange, KeyCommand, KeyLimits, KeyOp, LazySet, OpResult,
+    RedisKey, SiblingSet, Timestamp, Ttl,
 };
 use tokio::time::Instant;
 
@@ -58,9 +58,10 @@ pub(crate) async fn apply(
         return Box::pin(apply_sliced(worker, plan, commands, before, options)).await;
     }
     let (results, intent) = {
-        let now_ms = worker.replica.key_now_ms();
-        let before = before.map(|set| set.decode_for(commands, now_ms)).transpose()?;
-        run(commands, before.as_ref(), now_ms, plan.settings.ttl)
+        let (now_ms, limits) = (worker.replica.key_now_ms(), worker.key_limits(plan));
+        let before =
+            before.map(|set| set.decode_for(commands, now_ms, limits.collection_max_bytes));
+        run(commands, before.transpose()?.as_ref(), now_ms, plan.settings.ttl, limits)
     };
     if let Some(intent) = intent {
         overwrite::write(worker, plan, &mut with_plan(plan, intent), options).await?;
@@ -83,9 +84,10 @@ async fn apply_sliced(
     let (expiry_ms, mut budget) =
         (default_expiry_ms(plan.settings.ttl, now_ms), ResultBudget::default());
     let begin = || {
-        let set = before.map(|set| set.decode_for(commands, now_ms)).transpose()?;
-        let set = set.unwrap_or_default();
-        Ok((RedisKey::from_set(&set, now_ms).with_value_limit(worker.value_max_bytes), set))
+        let limits = worker.key_limits(plan);
+        let set = before.map(|set| set.decode_for(commands, now_ms, limits.collection_max_bytes));
+        let set = set.transpose()?.unwrap_or_default();
+        Ok((RedisKey::from_set(&set, now_ms).with_limits(limits), set))
     };
     let execute = |(key, _): &mut (RedisKey, SiblingSet), command: &KeyCommand| {
         budget.admit(command, || apply_command(key, command, expiry_ms))
@@ -117,15 +119,16 @@ pub(crate) fn are_blind(commands: &[KeyCommand]) -> bool {
 
 /// Runs the commands on `read`, which is `None` if they are blind. Returns their results and the
 /// write to make, if any. `ttl` is the bucket's default TTL in seconds.
-pub(crate) fn run(
+fn run(
     commands: &[KeyCommand],
     read: Option<&SiblingSet>,
     now_ms: u64,
     ttl: Option<u64>,
+    limits: KeyLimits,
 ) -> (InlineVec<OpResult>, Option<WriteIntent>) {
     let empty = SiblingSet::new();
     let before = read.unwrap_or(&empty);
-    let mut key = RedisKey::from_set(before, now_ms);
+    let mut key = RedisKey::from_set(before, now_ms).with_limits(limits);
     let expiry_ms = default_expiry_ms(ttl, now_ms);
     let results =
         commands.iter().map(|command| apply_command(&mut key, command, expiry_ms)).collect();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kvasir_core::limits::VALUE_DEFAULT_MAX_BYTES;
+use kvasir_core::limits::{COLLECTION_DEFAULT_MAX_BYTES, VALUE_DEFAULT_MAX_BYTES};
 use kvasir_core::ring::DATABASES;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -11,6 +11,8 @@ pub struct HttpLimits {
     pub value_max_bytes: usize,
     /// Maximum size of a value on the Redis port.
     pub redis_value_max_bytes: usize,
+    /// Maximum size of a Redis hash, set, sorted set or list.
+    pub collection_max_bytes: usize,
     /// Timeout of a request without a `timeout` parameter.
     pub timeout_default: Duration,
     /// Maximum value of the `timeout` parameter.
@@ -54,6 +56,7 @@ impl Default for HttpLimits {
         Self {
             value_max_bytes: VALUE_DEFAULT_MAX_BYTES,
             redis_value_max_bytes: VALUE_DEFAULT_MAX_BYTES,
+            collection_max_bytes: COLLECTION_DEFAULT_MAX_BYTES,
             timeout_default: Duration::from_secs(5),
             timeout_max: Duration::from_secs(60),
             head_timeout: Duration::from_secs(10),

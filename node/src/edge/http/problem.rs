@@ -71,7 +71,7 @@ codes! {
     BadItem "bad_item" 400 "This batch item is invalid."
         "Correct the item; see `detail`. The other items were processed."
     BadValue "bad_value" 400 "The value does not match its Content-Type."
-        "Send a hash or set in the format that a read returns, or use another Content-Type."
+        "Send a collection in the format that a read returns, or use another Content-Type."
     BadLevel "bad_level" 400 "The consistency level needs more replicas than the key has."
         "Set r and w to one, quorum, all or at most the replication factor; for a local level, \
          use a node in a data center that holds replicas."

@@ -137,9 +137,8 @@ impl ClientAuth {
 pub fn required_rights(planned: &CommandPlan) -> Rights {
     planned.steps.iter().fold(Rights::NONE, |all, (_, step)| {
         all | match step.op {
-            KeyOp::Get | KeyOp::GetElements(..) | KeyOp::Watch | KeyOp::RequireUnchanged(_) => {
-                Rights::READ
-            }
+            ref op if op.is_read_only() => Rights::READ,
+            KeyOp::Watch | KeyOp::RequireUnchanged(_) => Rights::READ,
             KeyOp::Script(ref script) if !script.may_write => Rights::READ,
             _ if step.return_value || step.condition != Condition::Always => {
                 Rights::READ | Rights::WRITE

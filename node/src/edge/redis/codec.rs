@@ -271,7 +271,7 @@ pub enum RedisReply {
     /// An upper-case error code followed by a message.
     Error(String),
     Number(i64),
-    /// A floating-point number from a script, as text. A bulk string in RESP2.
+    /// A floating-point number, as text. A bulk string in RESP2.
     Double(String),
     Bytes(Bytes),
     Null,

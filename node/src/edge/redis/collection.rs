@@ -1,4 +1,4 @@
-//! Helpers shared by hash and set commands: reading elements, random picks and scans.
+//! Helpers shared by the commands on collections: reading elements, random picks, pops and scans.
 
 use std::cell::Cell;
 
@@ -8,7 +8,10 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 use super::codec::RedisReply;
-use super::command::{Parsed, error, error_reply, integer, number, plan_one, syntax_error};
+use super::command::{
+    Parsed, error, error_reply, integer, non_negative, number, plan_one, syntax_error,
+};
+use super::unsupported;
 use crate::glob::Matcher;
 
 /// Maximum number of random picks when repeats are allowed.
@@ -46,7 +49,7 @@ pub(super) fn read_named(
 }
 
 pub(super) fn changed_count(result: OpResult) -> RedisReply {
-    number(result.changed as i64)
+    number(result.count as i64)
 }
 
 pub(super) fn name_replies(result: OpResult) -> Vec<RedisReply> {
@@ -58,7 +61,7 @@ pub(super) fn plan_contains(args: &[Bytes], kind: RedisType) -> Parsed {
     read_named(&args[1], kind, &args[2..], |values| number(matches!(values[..], [Some(_)])))
 }
 
-/// Plans `HLEN` or `SCARD`. The empty list of names fetches the count but no elements.
+/// Plans `HLEN`, `SCARD` or `ZCARD`. The empty list of names fetches the count but no elements.
 pub(super) fn plan_count(args: &[Bytes], kind: RedisType) -> Parsed {
     plan_op(&args[1], (KeyOp::GetElements(kind, Some(Vec::new())), false), |result| {
         number(result.length as i64)
@@ -103,6 +106,77 @@ pub(super) fn parse_pick_count(text: &Bytes) -> Result<i64, RedisReply> {
     }
 }
 
+pub(super) fn parse_pop_count(text: &Bytes) -> Result<u64, RedisReply> {
+    non_negative(text, "ERR value is out of range, must be positive")
+}
+
+/// Parses `LMPOP` or `ZMPOP`. Returns the key, the index of the chosen end in `ends`, and the count.
+pub(super) fn parse_multi_pop<'a>(
+    args: &'a [Bytes],
+    ends: [&str; 2],
+) -> Result<(&'a Bytes, usize, u64), RedisReply> {
+    let positive = |text, message| match non_negative(text, message)? {
+        0 => error(message),
+        count => Ok(count),
+    };
+    let key_count = positive(&args[1], "ERR numkeys should be greater than 0")?;
+    let Some((keys, [end, options @ ..])) = args[2..].split_at_checked(key_count as usize) else {
+        return syntax_error();
+    };
+    let Some(end) = ends.iter().position(|word| end.eq_ignore_ascii_case(word.as_bytes())) else {
+        return syntax_error();
+    };
+    let count = match options {
+        [] => 1,
+        [word, count, rest @ ..] if word.eq_ignore_ascii_case(b"count") => {
+            let count = positive(count, "ERR count should be greater than 0")?;
+            if rest.is_empty() { count } else { return syntax_error() }
+        }
+        _ => return syntax_error(),
+    };
+    if keys.iter().any(|key| *key != keys[0]) {
+        return error(&unsupported::several_keys(&args[0]));
+    }
+    Ok((&keys[0], end, count))
+}
+
+/// Returns the reply of `LMPOP` or `ZMPOP`.
+pub(super) fn multi_pop_reply(key: Bytes, popped: Vec<RedisReply>) -> RedisReply {
+    match popped.is_empty() {
+        true => RedisReply::NullArray,
+        false => RedisReply::List(vec![RedisReply::Bytes(key), RedisReply::List(popped)]),
+    }
+}
+
+/// Plans `HRANDFIELD` or `ZRANDMEMBER`. The word `option` asks for each element's `value` too.
+pub(super) fn plan_random_pairs(
+    (args, now_ms): (&[Bytes], u64),
+    kind: RedisType,
+    option: &[u8],
+    value: fn(Option<Bytes>) -> RedisReply,
+) -> Parsed {
+    let seed = seed(now_ms);
+    let Some(count) = args.get(2) else {
+        return read_all(&args[1], kind, move |result| {
+            RedisReply::bytes_or_null(pick_random(result, 1, seed).pop().map(|(name, _)| name))
+        });
+    };
+    let count = parse_pick_count(count)?;
+    let with_values = match &args[3..] {
+        [] => false,
+        [word] if word.eq_ignore_ascii_case(option) => true,
+        _ => return syntax_error(),
+    };
+    read_all(&args[1], kind, move |result| {
+        let picks = pick_random(result, count, seed).into_iter();
+        let picks = picks.map(|(name, picked)| (RedisReply::Bytes(name), picked));
+        match with_values {
+            true => RedisReply::Pairs(picks.map(|(name, picked)| (name, value(picked))).collect()),
+            false => RedisReply::List(picks.map(|(name, _)| name).collect()),
+        }
+    })
+}
+
 /// Parses the options of a scan and returns its pattern.
 fn pattern(options: &[Bytes]) -> Result<Bytes, RedisReply> {
     let mut pattern = Bytes::from_static(b"*");
@@ -117,13 +191,18 @@ fn pattern(options: &[Bytes]) -> Result<Bytes, RedisReply> {
     Ok(pattern)
 }
 
-/// Plans `HSCAN` or `SSCAN`. All elements fit in the first page, so other cursors return none.
-pub(super) fn scan(args: &[Bytes], kind: RedisType) -> Parsed {
+/// Plans a scan of the elements that `read` returns, each followed by its `value` if it has one.
+/// All fit in the first page, so other cursors return none.
+pub(super) fn scan(
+    args: &[Bytes],
+    read: KeyOp,
+    value: fn(Option<Bytes>) -> Option<Bytes>,
+) -> Parsed {
     let cursor = std::str::from_utf8(&args[2]).ok().and_then(|text| text.parse::<u64>().ok());
     let Some(cursor) = cursor else { return error("ERR invalid cursor") };
     // As in Redis, a missing key takes precedence over invalid options.
     let pattern = pattern(&args[3..]);
-    read_all(&args[1], kind, move |result| {
+    plan_op(&args[1], (read, true), move |result| {
         let pattern = match pattern {
             Ok(pattern) => pattern,
             Err(reply) if result.present => return reply,
@@ -131,9 +210,8 @@ pub(super) fn scan(args: &[Bytes], kind: RedisType) -> Parsed {
         };
         let (mut matcher, elements) = (Matcher::default(), result.elements.into_iter());
         let elements = elements.filter(|(name, _)| cursor == 0 && matcher.is_match(&pattern, name));
-        let items = elements.flat_map(|(name, value)| {
-            [Some(name), value.filter(|_| kind == RedisType::Hash)].into_iter().flatten()
-        });
+        let items =
+            elements.flat_map(|(name, stored)| [Some(name), value(stored)].into_iter().flatten());
         let items = RedisReply::List(items.map(RedisReply::Bytes).collect());
         matcher.finish().map_or_else(RedisReply::from, |()| {
             RedisReply::List(vec![RedisReply::text("0"), items])

@@ -9,7 +9,7 @@ use kvasir_core::version::{
 };
 
 use super::codec::RedisReply;
-use crate::coordinator::InlineVec;
+use crate::coordinator::{InlineVec, UPGRADE_PENDING};
 
 pub struct CommandPlan {
     pub steps: InlineVec<(Bytes, KeyCommand)>,
@@ -30,6 +30,7 @@ impl CommandPlan {
                 | KeyOp::WriteRange(_, value)
                 | KeyOp::SetFieldIfAbsent(_, value) => too_long(value),
                 KeyOp::SetFields(fields) => fields.iter().any(|(_, value)| too_long(value)),
+                KeyOp::List(op) => op.new_items().iter().any(too_long),
                 _ => false,
             };
             exceeds.then(|| value_too_long(value_max_bytes))
@@ -94,6 +95,11 @@ pub fn integer(text: &[u8]) -> Result<i64, RedisReply> {
     parse_integer(text).map_or_else(|| error("ERR value is not an integer or out of range"), Ok)
 }
 
+/// Parses a count that may be 0. Any other text gets the error `message`.
+pub(super) fn non_negative(text: &[u8], message: &str) -> Result<u64, RedisReply> {
+    parse_integer(text).and_then(|count| count.try_into().ok()).map_or_else(|| error(message), Ok)
+}
+
 pub(super) fn database(text: &[u8]) -> Result<u8, RedisReply> {
     let number = u8::try_from(integer(text)?).ok();
     let number = number.filter(|number| usize::from(*number) < DATABASES.len());
@@ -130,7 +136,11 @@ pub(super) fn error_reply(kind: CommandError) -> RedisReply {
                 "ERR string exceeds maximum allowed size (redis.value_max_bytes)"
             }
             CommandError::CollectionTooLarge => {
-                "ERR a hash or set is limited to 1 MiB. try: split it across several keys"
+                "ERR a hash, set, sorted set or list is limited to redis.collection_max_bytes, by \
+                 default 1 MiB. try: split it across several keys, or raise that setting"
+            }
+            CommandError::UpgradePending => {
+                return RedisReply::Error(format!("ERR {UPGRADE_PENDING}"));
             }
         }
         .to_string(),

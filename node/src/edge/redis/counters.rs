@@ -55,8 +55,8 @@ pub fn incrbyfloat(args: &[Bytes], _: u64) -> Parsed {
     if RedisFloat::parse(&args[2]).is_none() {
         // As in Redis, a wrong type takes precedence over an invalid increment.
         return plan_one(&args[1], read_op(false), |result| match result.kind {
-            Some(RedisType::Hash | RedisType::Set) => error_reply(CommandError::WrongType),
-            _ => error_reply(CommandError::NotAFloat),
+            None | Some(RedisType::String) => error_reply(CommandError::NotAFloat),
+            _ => error_reply(CommandError::WrongType),
         });
     }
     let op = KeyOp::IncrByFloat(None, args[2].clone());

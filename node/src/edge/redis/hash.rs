@@ -5,10 +5,10 @@ use kvasir_core::version::{KeyOp, RedisType};
 
 use super::codec::RedisReply;
 use super::collection::{
-    changed_count, name_replies, parse_pick_count, pick_random, plan_contains, plan_count, plan_op,
-    read_all, read_named, scan, seed,
+    changed_count, name_replies, plan_contains, plan_count, plan_op, plan_random_pairs, read_all,
+    read_named, scan,
 };
-use super::command::{Parsed, error, number, syntax_error};
+use super::command::{Parsed, error, number};
 
 /// HSET, and HMSET, which replies `OK` instead of the number of new fields.
 pub fn hset(args: &[Bytes], _: u64) -> Parsed {
@@ -89,33 +89,9 @@ pub fn hdel(args: &[Bytes], _: u64) -> Parsed {
 }
 
 pub fn hrandfield(args: &[Bytes], now_ms: u64) -> Parsed {
-    let seed = seed(now_ms);
-    let (count, with_values) = match args {
-        [_, key] => {
-            return read_all(key, RedisType::Hash, move |result| {
-                let field = pick_random(result, 1, seed).pop();
-                RedisReply::bytes_or_null(field.map(|(name, _)| name))
-            });
-        }
-        [_, _, count] => (parse_pick_count(count)?, false),
-        [_, _, count, word] if word.eq_ignore_ascii_case(b"withvalues") => {
-            (parse_pick_count(count)?, true)
-        }
-        _ => return syntax_error(),
-    };
-    read_all(&args[1], RedisType::Hash, move |result| {
-        let fields = pick_random(result, count, seed).into_iter();
-        match with_values {
-            true => {
-                let pair =
-                    |(name, value)| (RedisReply::Bytes(name), RedisReply::bytes_or_null(value));
-                RedisReply::Pairs(fields.map(pair).collect())
-            }
-            false => RedisReply::List(fields.map(|(name, _)| RedisReply::Bytes(name)).collect()),
-        }
-    })
+    plan_random_pairs((args, now_ms), RedisType::Hash, b"withvalues", RedisReply::bytes_or_null)
 }
 
 pub fn hscan(args: &[Bytes], _: u64) -> Parsed {
-    scan(args, RedisType::Hash)
+    scan(args, KeyOp::GetElements(RedisType::Hash, None), |value| value)
 }

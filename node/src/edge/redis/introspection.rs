@@ -10,7 +10,8 @@ use super::command::{CommandPlan, error, integer, number, plan_one, plan_steps, 
 const KEY_OVERHEAD_BYTES: usize = 64;
 const ELEMENT_OVERHEAD_BYTES: usize = 16;
 
-/// Reads a key's whole contents, whatever its type.
+/// Reads a key of any type. Of a sorted set or list it reads only the length and size, which needs
+/// no operation that a node of an older version would reject.
 fn read_any_type(
     key: &Bytes,
     build_reply: impl FnOnce(OpResult) -> RedisReply + 'static,
@@ -63,6 +64,9 @@ fn encoding(result: &OpResult) -> &'static str {
         Some(RedisType::Set) if count <= 128 && all_short => "listpack",
         Some(RedisType::Hash) if count <= 512 && all_short => "listpack",
         Some(RedisType::Set | RedisType::Hash) => "hashtable",
+        Some(RedisType::SortedSet) if result.length <= 128 => "listpack",
+        Some(RedisType::SortedSet) => "skiplist",
+        Some(RedisType::List) => "quicklist",
         _ => match result.value.as_deref().unwrap_or_default() {
             value if integer(value).is_ok() => "int",
             value if value.len() <= 44 => "embstr",
@@ -77,6 +81,9 @@ pub fn memory(args: &[Bytes], _: u64) -> Result<CommandPlan, RedisReply> {
         (b"USAGE", Some(key)) => {
             let key_bytes = key.len() + KEY_OVERHEAD_BYTES;
             read_any_type(key, move |result| {
+                if result.kind.is_some_and(RedisType::is_ordered) {
+                    return number(key_bytes as i64 + result.count as i64);
+                }
                 let contents =
                     result.bytes() - OpResult::ELEMENT_OVERHEAD_BYTES * result.elements.len();
                 number(

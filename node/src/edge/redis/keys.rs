@@ -12,15 +12,15 @@ use super::command::{
 use super::ttl::parse_expiry;
 use crate::coordinator::InlineVec;
 
-/// Plans one operation on a string key. A hash or set yields `WRONGTYPE`.
+/// Plans one operation on a string key. Any other type yields `WRONGTYPE`.
 fn plan_string_op(
     key: &Bytes,
     step: (KeyOp, Condition, bool),
     build_reply: impl FnOnce(OpResult) -> RedisReply + 'static,
 ) -> Parsed {
     plan_one(key, step, |result| match result.kind {
-        Some(RedisType::Hash | RedisType::Set) => error_reply(CommandError::WrongType),
-        _ => build_reply(result),
+        None | Some(RedisType::String) => build_reply(result),
+        _ => error_reply(CommandError::WrongType),
     })
 }
 
@@ -81,6 +81,8 @@ pub fn type_name(kind: Option<RedisType>) -> &'static str {
         Some(RedisType::String) => "string",
         Some(RedisType::Hash) => "hash",
         Some(RedisType::Set) => "set",
+        Some(RedisType::SortedSet) => "zset",
+        Some(RedisType::List) => "list",
     }
 }
 

@@ -4,8 +4,9 @@
 //! - [`server`] accepts connections, `connection` does their I/O, [`session`] holds their state and
 //!   [`auth`] authenticates them.
 //! - [`codec`] parses commands and encodes replies, and [`table`] lists the commands.
-//! - [`keys`], [`counters`], [`hash`], [`set`], [`ttl`] and [`introspection`] turn a command into
-//!   per-key operations, which the coordinator applies to the result of a quorum read.
+//! - [`keys`], [`counters`], [`hash`], [`set`], [`sorted_set`], [`list`], [`ttl`] and
+//!   [`introspection`] turn a command into per-key operations, which the coordinator applies to the
+//!   result of a quorum read.
 //! - Commands that arrive together, or form one transaction, run concurrently where that preserves
 //!   their order (`order`), with one write per key ([`batching`]).
 //! - `script` and `watch` build atomic transactions, and [`lua`] runs scripts for the coordinator.
@@ -25,6 +26,7 @@ pub mod hash;
 pub mod info;
 pub mod introspection;
 pub mod keys;
+pub mod list;
 pub mod lua;
 mod order;
 pub mod refusals;
@@ -37,6 +39,7 @@ mod script;
 pub mod server;
 pub mod session;
 pub mod set;
+pub mod sorted_set;
 pub mod stats;
 pub mod table;
 pub mod ttl;

@@ -54,7 +54,7 @@ impl<'a> StepKinds<'a> {
     fn with(self, step: &'a KeyCommand) -> Self {
         let kind = match (&step.op, step.is_conditional()) {
             (KeyOp::Script(script), _) => return Self { script: Some(&script.source), ..self },
-            (KeyOp::Get | KeyOp::GetElements(..), _) => 0,
+            (op, _) if op.is_read_only() => 0,
             (KeyOp::Set(..), false) => 1,
             (KeyOp::Delete, false) => 2,
             (KeyOp::Delete, true) => 3,
@@ -137,8 +137,8 @@ fn split_long(wave: &[KeyStep], lengths: &mut SmallVec<[usize; 2]>) {
 fn group_by_key(steps: &mut [KeyStep]) {
     let mut last_change = HashMap::<Bytes, (u8, usize, usize)>::new();
     for (index, KeyStep { key, step, position, .. }) in steps.iter().enumerate() {
-        let priority = match step.op {
-            KeyOp::Get | KeyOp::GetElements(..) => 0,
+        let priority = match &step.op {
+            op if op.is_read_only() => 0,
             KeyOp::SetExpiry(_) => 1,
             _ => 2,
         };

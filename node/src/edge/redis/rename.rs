@@ -77,7 +77,6 @@ impl RedisPort {
             destination: (bucket(to.0), to.1.clone()),
             replaces: *replaces,
             deletes_source: *deletes_source,
-            value_max_bytes: self.value_max_bytes,
             timeout: self.timeout,
         };
         match self.coordinator.transfer(request).await {

@@ -92,6 +92,7 @@ pub(super) fn is_costly(steps: &[(Bytes, KeyCommand)]) -> bool {
     steps.is_empty()
         || steps.iter().any(|(_, step)| match &step.op {
             KeyOp::GetElements(_, names) => names.as_ref().is_none_or(|names| names.len() > 1),
+            KeyOp::SortedSet(_) | KeyOp::List(_) => step.return_value,
             op => matches!(op, KeyOp::Script(_)),
         })
 }

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvasir_core::ring::{BucketName, DATABASES, Mode, SettingsChange};
-use kvasir_core::version::OpResult;
+use kvasir_core::version::{CommandError, KeyOp, OpResult};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::batching::{CommandBatcher, PipelineResults};
 use super::codec::RedisReply;
-use super::command::CommandPlan;
+use super::command::{CommandPlan, error_reply};
 use super::failure::CommandFailure;
 use super::info::ServerInfo;
 use super::lua::LuaEngine;
@@ -290,8 +290,13 @@ impl RedisPort {
     }
 
     fn validation_error(&self, bucket: &[u8], command: &CommandPlan) -> Option<RedisReply> {
-        let requires_atomic = command.steps.iter().any(|(_, step)| step.op.requires_atomic());
-        requires_atomic
+        let ops = || command.steps.iter().map(|(_, step)| &step.op);
+        // The command could be forwarded to an owner that cannot decode it.
+        if ops().any(KeyOp::is_on_ordered_type) && self.coordinator.is_upgrading() {
+            return Some(error_reply(CommandError::UpgradePending));
+        }
+        ops()
+            .any(KeyOp::requires_atomic)
             .then(|| self.require_atomic(bucket).err())
             .flatten()
             .or_else(|| command.size_error(self.value_max_bytes))
@@ -303,7 +308,7 @@ impl RedisPort {
         }
         let bucket = String::from_utf8_lossy(bucket);
         Err(RedisReply::Error(format!(
-            "ERR WATCH, scripts, RENAME and COPY need atomic operations, which are off in this database. try: kvasir bucket set \
+            "ERR WATCH, scripts, RENAME, COPY and writes to lists need atomic operations, which are off in this database. try: kvasir bucket set \
              {bucket} --atomic conditional"
         )))
     }

@@ -7,8 +7,8 @@ use kvasir_core::version::{Condition, KeyCommand, KeyOp, RedisType};
 
 use super::codec::RedisReply;
 use super::collection::{
-    changed_count, name_replies, parse_pick_count, pick_random, plan_contains, plan_count, plan_op,
-    read_all, read_named, scan, seed,
+    changed_count, name_replies, parse_pick_count, parse_pop_count, pick_random, plan_contains,
+    plan_count, plan_op, read_all, read_named, scan, seed,
 };
 use super::command::{Parsed, error, error_reply, integer, number, plan_steps, syntax_error};
 
@@ -51,9 +51,7 @@ pub fn spop(args: &[Bytes], now_ms: u64) -> Parsed {
     if args.len() > 3 {
         return syntax_error();
     }
-    let Some(count) = integer(count).ok().and_then(|count| u64::try_from(count).ok()) else {
-        return error("ERR value is out of range, must be positive");
-    };
+    let count = parse_pop_count(count)?;
     plan_op(&args[1], (KeyOp::Pop(count, seed(now_ms)), true), |result| {
         RedisReply::Set(name_replies(result))
     })
@@ -78,7 +76,7 @@ pub fn srandmember(args: &[Bytes], now_ms: u64) -> Parsed {
 }
 
 pub fn sscan(args: &[Bytes], _: u64) -> Parsed {
-    scan(args, RedisType::Set)
+    scan(args, KeyOp::GetElements(RedisType::Set, None), |_| None)
 }
 
 /// Members in ascending order, as reads return them.

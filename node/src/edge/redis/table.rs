@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::codec::RedisReply;
 use super::command::{CommandPlan, integer};
-use super::{counters, hash, introspection, keys, set, ttl};
+use super::{counters, hash, introspection, keys, list, set, sorted_set, ttl};
 
 /// How a command is run.
 #[derive(Clone, Copy)]
@@ -123,6 +123,19 @@ commands! {
     "info" -1 "" NONE Run::Session;
     "keys" 2 "readonly" NONE Run::Session;
     "latency" -2 "" NONE Run::Session;
+    "lindex" 3 "readonly" ONE Run::Keys(list::lindex);
+    "linsert" 5 "write" ONE Run::Keys(list::linsert);
+    "llen" 2 "readonly" ONE Run::Keys(list::llen);
+    "lmove" 5 "write" TWO Run::Keys(list::lmove);
+    "lmpop" -4 "write" NONE Run::Keys(list::lmpop);
+    "lpop" -2 "write" ONE Run::Keys(list::lpop);
+    "lpos" -3 "readonly" ONE Run::Keys(list::lpos);
+    "lpush" -3 "write" ONE Run::Keys(list::lpush);
+    "lpushx" -3 "write" ONE Run::Keys(list::lpushx);
+    "lrange" 4 "readonly" ONE Run::Keys(list::lrange);
+    "lrem" 4 "write" ONE Run::Keys(list::lrem);
+    "lset" 4 "write" ONE Run::Keys(list::lset);
+    "ltrim" 4 "write" ONE Run::Keys(list::ltrim);
     "memory" -2 "readonly" SECOND Run::Keys(introspection::memory);
     "mget" -2 "readonly" ALL Run::Keys(keys::mget);
     "module" -2 "" NONE Run::Session;
@@ -147,6 +160,10 @@ commands! {
     "rename" 3 "write" TWO Run::Session;
     "renamenx" 3 "write" TWO Run::Session;
     "reset" 1 "" NONE Run::Session;
+    "rpop" -2 "write" ONE Run::Keys(list::rpop);
+    "rpoplpush" 3 "write" TWO Run::Keys(list::rpoplpush);
+    "rpush" -3 "write" ONE Run::Keys(list::rpush);
+    "rpushx" -3 "write" ONE Run::Keys(list::rpushx);
     "sadd" -3 "write" ONE Run::Keys(set::sadd);
     "scan" -2 "readonly" NONE Run::Session;
     "scard" 2 "readonly" ONE Run::Keys(set::scard);
@@ -179,17 +196,45 @@ commands! {
     "unsubscribe" -1 "pubsub" NONE Run::Session;
     "unwatch" 1 "" NONE Run::Session;
     "watch" -2 "" ALL Run::Session;
+    "zadd" -4 "write" ONE Run::Keys(sorted_set::zadd);
+    "zcard" 2 "readonly" ONE Run::Keys(sorted_set::zcard);
+    "zcount" 4 "readonly" ONE Run::Keys(sorted_set::zcount);
+    "zdiff" -3 "readonly" NONE Run::Keys(sorted_set::zdiff);
+    "zincrby" 4 "write" ONE Run::Keys(sorted_set::zincrby);
+    "zinter" -3 "readonly" NONE Run::Keys(sorted_set::zinter);
+    "zintercard" -3 "readonly" NONE Run::Keys(sorted_set::zintercard);
+    "zlexcount" 4 "readonly" ONE Run::Keys(sorted_set::zlexcount);
+    "zmpop" -4 "write" NONE Run::Keys(sorted_set::zmpop);
+    "zmscore" -3 "readonly" ONE Run::Keys(sorted_set::zmscore);
+    "zpopmax" -2 "write" ONE Run::Keys(sorted_set::zpopmax);
+    "zpopmin" -2 "write" ONE Run::Keys(sorted_set::zpopmin);
+    "zrandmember" -2 "readonly" ONE Run::Keys(sorted_set::zrandmember);
+    "zrange" -4 "readonly" ONE Run::Keys(sorted_set::zrange);
+    "zrangebylex" -4 "readonly" ONE Run::Keys(sorted_set::zrangebylex);
+    "zrangebyscore" -4 "readonly" ONE Run::Keys(sorted_set::zrangebyscore);
+    "zrank" -3 "readonly" ONE Run::Keys(sorted_set::zrank);
+    "zrem" -3 "write" ONE Run::Keys(sorted_set::zrem);
+    "zremrangebylex" 4 "write" ONE Run::Keys(sorted_set::zremrangebylex);
+    "zremrangebyrank" 4 "write" ONE Run::Keys(sorted_set::zremrangebyrank);
+    "zremrangebyscore" 4 "write" ONE Run::Keys(sorted_set::zremrangebyscore);
+    "zrevrange" -4 "readonly" ONE Run::Keys(sorted_set::zrevrange);
+    "zrevrangebylex" -4 "readonly" ONE Run::Keys(sorted_set::zrevrangebylex);
+    "zrevrangebyscore" -4 "readonly" ONE Run::Keys(sorted_set::zrevrangebyscore);
+    "zrevrank" -3 "readonly" ONE Run::Keys(sorted_set::zrevrank);
+    "zscan" -3 "readonly" ONE Run::Keys(sorted_set::zscan);
+    "zscore" 3 "readonly" ONE Run::Keys(sorted_set::zscore);
+    "zunion" -3 "readonly" NONE Run::Keys(sorted_set::zunion);
 }
 
-static BY_NAME: LazyLock<BTreeMap<u128, &'static Command>> = LazyLock::new(|| {
+static BY_NAME: LazyLock<BTreeMap<(u128, usize), &'static Command>> = LazyLock::new(|| {
     let name = |command: &Command| packed(command.name.as_bytes()).expect("no name is that long");
     ALL_COMMANDS.iter().map(|command| (name(command), command)).collect()
 });
 
-/// Packs a lower-cased name and its length into one integer for fast comparison.
-fn packed(name: &[u8]) -> Option<u128> {
+/// Returns a lower-cased name as one integer, for fast comparison, and its length.
+fn packed(name: &[u8]) -> Option<(u128, usize)> {
     let append = |bits: u128, letter: &u8| bits << 8 | u128::from(letter.to_ascii_lowercase());
-    (name.len() < 16).then(|| name.iter().fold(name.len() as u128, append))
+    (name.len() <= 16).then(|| (name.iter().fold(0, append), name.len()))
 }
 
 /// Looks up a command by name, ignoring case.
@@ -224,7 +269,7 @@ mod tests {
             assert_eq!(found, keys, "{line}");
         }
         assert!(find(b"\0get").is_none() && find(b"\x03get").is_none() && find(b"").is_none());
-        assert!(find(b"lpush").is_none() && find(&[b'a'; 40]).is_none());
+        assert!(find(b"blpop").is_none() && find(&[b'a'; 40]).is_none());
         assert!(
             !find(b"get").unwrap().accepts_arg_count(3)
                 && !find(b"del").unwrap().accepts_arg_count(1)

@@ -4,6 +4,9 @@
 pub(super) const KEYSPACE_EVENTS: &str = "ERR keyspace notifications are not supported: no node sees the \
      changes of all keys. try: PUBLISH after each write, or watch a key over HTTP";
 
+const NO_MULTI_KEY: &str =
+    "Kvasir has no atomic multi-key operations. try: read and write the keys separately";
+
 /// Groups of commands, and why they are refused.
 const GROUPS: &[(&str, &str)] = &[
     (
@@ -11,15 +14,23 @@ const GROUPS: &[(&str, &str)] = &[
         "Kvasir has no bitmaps or HyperLogLog. try: a set, or separate counters",
     ),
     (
-        "lpush rpush lpop rpop lrange llen lindex lset linsert lrem ltrim lpos lmove rpoplpush lpushx rpushx lmpop \
-         blpop brpop blmove brpoplpush blmpop zadd zrem zrange zrangebyscore zrangebylex zrangestore zrevrange \
-         zrevrangebyscore zrevrangebylex zremrangebyrank zremrangebyscore zremrangebylex zscore zmscore zcard zcount \
-         zlexcount zincrby zrank zrevrank zpopmin zpopmax bzpopmin bzpopmax zmpop bzmpop zrandmember zscan zdiff \
-         zdiffstore zinter zinterstore zintercard zunion zunionstore geoadd geodist geohash geopos georadius \
-         georadius_ro georadiusbymember georadiusbymember_ro geosearch geosearchstore xadd xread xreadgroup xrange \
-         xrevrange xlen xdel xack xgroup xtrim xclaim xautoclaim xpending xinfo xsetid",
-        "lists, sorted sets, streams and geospatial indexes need a leader to order writes, and \
-         Kvasir has none. try: a message queue or a leader-based database",
+        "blpop brpop blmove brpoplpush blmpop bzpopmin bzpopmax bzmpop",
+        "Kvasir has no blocking pops, and is not meant for job queues: a list or sorted set is one \
+         record, which slows down as it fills. try: a message queue",
+    ),
+    (
+        "xadd xread xreadgroup xrange xrevrange xlen xdel xack xgroup xtrim xclaim xautoclaim xpending xinfo xsetid",
+        "Kvasir has no streams: a key is one record, which cannot grow without bound. try: a \
+         message queue, or a short list with LPUSH and LTRIM",
+    ),
+    (
+        "geoadd geodist geohash geopos georadius georadius_ro georadiusbymember georadiusbymember_ro geosearch \
+         geosearchstore",
+        "Kvasir has no geospatial indexes. try: a sorted set with geohashes as scores",
+    ),
+    (
+        "sort sort_ro",
+        "Kvasir does not sort a key's elements. try: a sorted set, or sort in the client",
     ),
     (
         "hexpire hpexpire hexpireat hpexpireat hexpiretime hpexpiretime httl hpttl hpersist hgetex hsetex",
@@ -34,8 +45,9 @@ const GROUPS: &[(&str, &str)] = &[
         "sharded Pub/Sub belongs to Redis Cluster. try: SUBSCRIBE and PUBLISH, which reach only nodes with subscribers",
     ),
     (
-        "move swapdb lcs sort sort_ro smove sinterstore sunionstore sdiffstore",
-        "Kvasir has no atomic multi-key operations. try: read and write the keys separately",
+        "move swapdb lcs smove sinterstore sunionstore sdiffstore zdiffstore zinterstore zunionstore \
+         zrangestore",
+        NO_MULTI_KEY,
     ),
     (
         "wait waitaof role replicaof slaveof failover psync sync replconf asking migrate",
@@ -65,6 +77,12 @@ fn find(name: &[u8]) -> Option<(&'static str, &'static str)> {
 /// The name of a listed command, in lower case.
 pub(super) fn name(name: &[u8]) -> Option<&'static str> {
     find(name).map(|(name, _)| name)
+}
+
+/// Returns the error for a command that works only if all its keys are the same.
+pub(super) fn several_keys(name: &[u8]) -> String {
+    let name = String::from_utf8_lossy(name).to_ascii_uppercase();
+    format!("ERR {name} is not supported for several keys: {NO_MULTI_KEY}")
 }
 
 pub fn error_message(name: &[u8]) -> String {

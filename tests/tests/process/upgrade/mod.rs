@@ -5,6 +5,7 @@
 mod atomic;
 mod clients;
 mod flush;
+mod ordered_types;
 mod probes;
 mod ttls;
 
@@ -81,6 +82,7 @@ impl Rollout {
         FLUSHED_LAST.count_and_flush(&self.cluster).await;
         ttls::check(&self.cluster).await;
         atomic::assert_works(&self.cluster).await;
+        ordered_types::assert_work(&self.cluster).await;
         self.probes.read_all(&self.cluster).await;
         self.clients.finish(&self.cluster).await;
     }
@@ -127,6 +129,7 @@ impl Rollout {
                 }
                 FLUSHED_HALFWAY.count_and_flush(&self.cluster).await;
                 ttls::extend_in_mixed_cluster(&self.cluster).await;
+                ordered_types::assert_refused(&self.cluster).await;
             }
             self.restart(node, Restart::Upgrade).await;
         }

@@ -27,6 +27,8 @@ async fn write_with_ttl(phase: &Phase<'_>) {
         ("INCR #", "GET #"),
         ("HSET # field 1", "HGETALL #"),
         ("SADD # member", "SMEMBERS #"),
+        ("ZINCRBY # 1 member", "ZRANGE # 0 -1"),
+        ("LPUSH # item", "LRANGE # 0 -1"),
     ]);
     let ttl = match expires {
         true => format!("PEXPIRE {key} {TTL_MS}"),

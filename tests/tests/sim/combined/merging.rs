@@ -1,5 +1,5 @@
-//! Counters, hashes and sets that persist through all faults and are written on both sides of a
-//! partition.
+//! Counters, hashes, sets and sorted sets that persist through all faults and are written on both
+//! sides of a partition.
 //!
 //! Each increment counts once, added members stay and removed members are gone. While the cluster
 //! is healthy, the replies are exact too.
@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Range, RangeInclusive};
 
 use futures_util::future::join_all;
+use kvasir_core::version::RedisType;
 
 use super::client::{BatchMode, Outcome};
 use super::snapshot::{Snapshot, fields};
@@ -40,10 +41,10 @@ impl Write {
     }
 }
 
-/// A string counter, or a hash of two counters that each transaction increments together.
+/// A string counter, or a hash or sorted set of two that each transaction increments together.
 struct Counter {
     key: String,
-    is_hash: bool,
+    kind: RedisType,
     increments: RefCell<Vec<Write>>,
     deletes: RefCell<Vec<Write>>,
 }
@@ -67,26 +68,34 @@ impl Counter {
 
     async fn increment(&self, phase: &Phase<'_>) -> Outcome {
         let (key, start) = (&self.key, phase.history.tick());
-        let outcome = match self.is_hash {
-            true => {
-                let both = ["left", "right"].map(|field| format!("HINCRBY {key} {field} 1"));
+        let outcome = match self.kind {
+            RedisType::String => {
+                phase.client.send_one(phase.random_host(), format!("INCR {key}")).await
+            }
+            kind => {
+                let both = ["left", "right"].map(|name| match kind {
+                    RedisType::Hash => format!("HINCRBY {key} {name} 1"),
+                    _ => format!("ZINCRBY {key} 1 {name}"),
+                });
                 phase
                     .client
                     .send(phase.random_host(), BatchMode::Transaction, &both)
                     .await
                     .remove(0)
             }
-            false => phase.client.send_one(phase.random_host(), format!("INCR {key}")).await,
         };
         self.increments.borrow_mut().extend(Write::from_outcome(phase, start, &outcome));
         outcome
     }
 
     async fn compare_fields(&self, phase: &Phase<'_>) {
-        if self.is_hash {
+        if self.kind != RedisType::String {
             phase.random_sleep(0..40).await;
-            let read =
-                phase.client.send_one(phase.random_host(), format!("HGETALL {}", self.key)).await;
+            let read = match self.kind {
+                RedisType::Hash => format!("HGETALL {}", self.key),
+                _ => format!("ZRANGE {} 0 9 WITHSCORES", self.key),
+            };
+            let read = phase.client.send_one(phase.random_host(), read).await;
             let fields = fields("hash", read.reply().unwrap_or_default());
             if fields.get("left") != fields.get("right") {
                 phase.history.record_violation(ONE_WRITE, &self.key, format!("{fields:?}"));
@@ -126,7 +135,7 @@ impl Counter {
 
     fn audit(&self, world: &World, snapshot: &Snapshot, during: &Range<u64>) {
         let (key, bounds) = (&self.key, self.bounds(during));
-        let names = if self.is_hash { ["left", "right"] } else { ["", ""] };
+        let names = if self.kind == RedisType::String { ["", ""] } else { ["left", "right"] };
         let [left, right] = names.map(|name| snapshot.number(key, name));
         if !bounds.contains(&left) {
             let detail = format!("must be {bounds:?} {}", snapshot.describe(key));
@@ -146,16 +155,17 @@ struct Member {
 
 struct Collection {
     key: String,
-    is_hash: bool,
+    kind: RedisType,
     members: RefCell<BTreeMap<String, Member>>,
 }
 
 impl Collection {
     async fn add(&self, phase: &Phase<'_>) -> Outcome {
         let (key, start) = (&self.key, phase.history.tick());
-        let command = match self.is_hash {
-            true => format!("HSET {key} m{start} 1"),
-            false => format!("SADD {key} m{start}"),
+        let command = match self.kind {
+            RedisType::Hash => format!("HSET {key} m{start} 1"),
+            RedisType::SortedSet => format!("ZADD {key} {start} m{start}"),
+            _ => format!("SADD {key} m{start}"),
         };
         let outcome = phase.client.send_one(phase.random_host(), command).await;
         let member = Member { added: Write::from_outcome(phase, start, &outcome), removed: None };
@@ -164,9 +174,14 @@ impl Collection {
     }
 
     async fn remove(&self, phase: &Phase<'_>, name: String) -> Outcome {
-        let (verb, start) = (if self.is_hash { "HDEL" } else { "SREM" }, phase.history.tick());
-        let outcome =
-            phase.client.send_one(phase.random_host(), format!("{verb} {} {name}", self.key)).await;
+        let (key, start, score) = (&self.key, phase.history.tick(), &name[1..]);
+        let command = match self.kind {
+            RedisType::Hash => format!("HDEL {key} {name}"),
+            RedisType::SortedSet if start % 2 == 0 => format!("ZREM {key} {name}"),
+            RedisType::SortedSet => format!("ZREMRANGEBYSCORE {key} {score} {score}"),
+            _ => format!("SREM {key} {name}"),
+        };
+        let outcome = phase.client.send_one(phase.random_host(), command).await;
         let mut removed = Write::from_outcome(phase, start, &outcome);
         // A remove that did not reply 1 has not seen the add, so the member may survive. Treat its
         // outcome as unknown.
@@ -231,29 +246,29 @@ impl Collection {
 
 pub struct Merging {
     /// Never deleted.
-    counters: [Counter; 2],
+    counters: [Counter; 3],
     /// Deleted at the end of each healthy phase.
-    reused: [Counter; 2],
-    collections: [Collection; 2],
+    reused: [Counter; 3],
+    collections: [Collection; 3],
 }
 
 impl Merging {
     pub fn new(world: &World) -> Self {
-        let counter = |is_hash| Counter {
+        let counter = |kind| Counter {
             key: world.new_subject("counter"),
-            is_hash,
+            kind,
             increments: RefCell::default(),
             deletes: RefCell::default(),
         };
-        let collection = |is_hash| Collection {
+        let collection = |kind| Collection {
             key: world.new_subject("members"),
-            is_hash,
+            kind,
             members: RefCell::default(),
         };
         Self {
-            counters: [false, true].map(counter),
-            reused: [false, true].map(counter),
-            collections: [false, true].map(collection),
+            counters: [RedisType::String, RedisType::Hash, RedisType::SortedSet].map(counter),
+            reused: [RedisType::String, RedisType::Hash, RedisType::SortedSet].map(counter),
+            collections: [RedisType::Set, RedisType::Hash, RedisType::SortedSet].map(collection),
         }
     }
 

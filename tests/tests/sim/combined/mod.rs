@@ -15,6 +15,7 @@ mod faults;
 mod history;
 mod merging;
 mod ordering;
+mod pops;
 mod renames;
 mod reuse;
 mod snapshot;
@@ -50,6 +51,8 @@ const REQUIRED_COVERAGE: &[&str] = &[
     "transactions",
     "scripts",
     "linearizable histories",
+    "popped list items",
+    "popped sorted-set members",
     "exact increments",
     "increments under faults",
     "removed members",
@@ -89,6 +92,7 @@ impl Workloads {
         let workloads = [
             ordering::run(phase).boxed_local(),
             atomic::run(phase).boxed_local(),
+            pops::run(phase).boxed_local(),
             expiry::run(phase).boxed_local(),
             renames::run(phase).boxed_local(),
             self.merging.run(phase).boxed_local(),

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use super::client::{BatchMode, Client, Outcome};
 use super::world::World;
 
-/// The fields of a hash, or the members of a set with empty values. A string is the field "".
+/// The fields of a hash, the members of a sorted set with their scores, or those of a set with
+/// empty values. A string is the field "", and so is a list, with spaces between its items.
 pub type Fields = BTreeMap<String, String>;
 
 #[derive(Debug)]
@@ -35,11 +36,13 @@ impl Snapshot {
             let kinds = read(keys.iter().map(|key| format!("TYPE {key}")).collect()).await;
             let commands = keys.iter().zip(&kinds).flat_map(|(key, kind)| {
                 let command = match kind.as_str() {
-                    "hash" => "HGETALL",
-                    "set" => "SMEMBERS",
-                    _ => "GET",
+                    "hash" => "HGETALL #",
+                    "set" => "SMEMBERS #",
+                    "zset" => "ZRANGE # 0 -1 WITHSCORES",
+                    "list" => "LRANGE # 0 -1",
+                    _ => "GET #",
                 };
-                [format!("{command} {key}"), format!("PEXPIRETIME {key}")]
+                [command.replace('#', key), format!("PEXPIRETIME {key}")]
             });
             let replies = read(commands.collect()).await;
             for ((key, kind), reply) in keys.iter().zip(&kinds).zip(replies.chunks(2)) {
@@ -80,11 +83,12 @@ impl Snapshot {
     }
 }
 
-/// Parses the reply to `HGETALL`, `SMEMBERS` or `GET`.
+/// Parses the reply to a read of a whole key of this type.
 pub fn fields(kind: &str, reply: &str) -> Fields {
     let words = Vec::from_iter(reply.split_whitespace().map(str::to_string));
     match kind {
-        "hash" => words.chunks(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect(),
+        "list" => [(String::new(), reply.to_string())].into(),
+        "hash" | "zset" => words.chunks(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect(),
         "set" => words.into_iter().map(|member| (member, String::new())).collect(),
         _ => words.into_iter().map(|value| (String::new(), value)).collect(),
     }

@@ -14,7 +14,8 @@ use kvasir_admin_api::Problem;
 use kvasir_core::ring::document::buckets::TTL_MAX_SECONDS;
 use tokio::time::Instant;
 
-use super::scan::{Chunk, Entry, KeyType, ScanItem, Scanner};
+use super::content::KeyType;
+use super::scan::{Chunk, Entry, ScanItem, Scanner};
 use super::skipped::{SkipReason, SkippedFile, SkippedKey};
 use super::state::{RedisImportState, START};
 use crate::failure::{Exit, Failure};

@@ -1,4 +1,4 @@
-//! `kvasir import redis://HOST/DB`: copies a running Redis's or Valkey's strings, hashes and sets.
+//! `kvasir import redis://HOST/DB`: copies the keys of a running Redis or Valkey.
 //!
 //! The source is scanned and never written to (`scan.rs`). Keys are sent the same way as for a
 //! file, and the checkpoint is a `SCAN` cursor (`copy.rs`). A key that Kvasir cannot store
@@ -6,6 +6,7 @@
 
 mod address;
 mod connection;
+mod content;
 mod copy;
 mod destination;
 mod resp;
@@ -19,6 +20,8 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use kvasir_client::{Tls, TlsConfigError, Wire};
+use kvasir_config::Size;
+use kvasir_core::limits::{COLLECTION_DEFAULT_MAX_BYTES, VALUE_HARD_MAX_BYTES};
 
 use super::Import;
 use super::send::Sender;
@@ -46,6 +49,10 @@ pub struct RedisOptions {
     /// none in a dry run]
     #[arg(long, value_name = "FILE")]
     pub skipped: Option<PathBuf>,
+    /// Skip hashes, sets, sorted sets and lists above this size; give the cluster's
+    /// redis.collection_max_bytes [default: 1MiB]
+    #[arg(long, value_name = "SIZE", value_parser = collection_limit)]
+    pub collection_max_bytes: Option<usize>,
     /// Import only the keys of this node of a Redis Cluster
     #[arg(long)]
     pub shard: bool,
@@ -66,6 +73,7 @@ impl RedisOptions {
         let given = [
             ("--dry-run", self.dry_run),
             ("--skipped", self.skipped.is_some()),
+            ("--collection-max-bytes", self.collection_max_bytes.is_some()),
             ("--shard", self.shard),
             ("--source-ca", self.source_ca.is_some()),
         ];
@@ -97,6 +105,12 @@ impl RedisOptions {
             Failure::usage(format!("{option} cannot be used: {reason}"), hint)
         })
     }
+}
+
+fn collection_limit(text: &str) -> Result<usize, String> {
+    let bytes = text.parse::<Size>().map_err(|error| error.to_string())?.bytes();
+    let is_valid = (1..=VALUE_HARD_MAX_BYTES).contains(&bytes);
+    is_valid.then_some(bytes).ok_or_else(|| "must be between 1B and 16MiB".to_owned())
 }
 
 fn reject_options(options: &[(&str, bool)], needed: &str) -> Result<(), Failure> {
@@ -145,7 +159,8 @@ pub async fn import(arguments: &Import) -> Result<Exit, Failure> {
             Copier::new(state, None, skipped_file.transpose()?)
         }
     };
-    let scanner = Scanner::new(source, copier.state.cursor.clone(), options.dry_run);
+    let max_bytes = options.collection_max_bytes.unwrap_or(COLLECTION_DEFAULT_MAX_BYTES);
+    let scanner = Scanner::new(source, copier.state.cursor.clone(), options.dry_run, max_bytes);
     let outcome =
         copier.run(scanner, total, (sender.as_ref(), arguments.concurrency as usize)).await;
     let skipped_file = copier.skipped_file.as_ref().filter(|skipped_file| skipped_file.length > 0);

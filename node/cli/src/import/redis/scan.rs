@@ -7,66 +7,32 @@
 use std::collections::{HashSet, VecDeque};
 
 use bytes::Bytes;
-use kvasir_core::limits::{COLLECTION_MAX_BYTES, KEY_MAX_BYTES, VALUE_HARD_MAX_BYTES};
-use kvasir_core::version::collection;
+use kvasir_core::limits::{COLLECTION_DEFAULT_MAX_BYTES, KEY_MAX_BYTES, VALUE_HARD_MAX_BYTES};
 use kvasir_core::version::redis_commands::ELEMENT_OVERHEAD_BYTES;
 use tokio::time::Instant;
 
 use super::connection::{Connection, SMALL_REPLY_LIMITS, error_code};
+use super::content::{KeyContent, KeyType, parse_content};
 use super::resp::{Pipeline, Reply, ReplyLimits};
 use super::skipped::{SkipReason, SkippedKey};
 use crate::failure::Failure;
 use crate::import::line::ImportValue;
+use crate::output;
 
 const SCAN_COUNT: &[u8] = b"1000";
 const PAGE_LIMITS: ReplyLimits = ReplyLimits { string: KEY_MAX_BYTES as u64, total: 64 << 20 };
 /// Bytes of values that one pipeline reads, unless a single one is larger.
 const CHUNK_BYTES: u64 = 4 << 20;
-/// No hash or set that fits into Kvasir takes this much memory in Redis.
-const MEMORY_MAX_BYTES: u64 = 32 << 20;
+/// No collection takes this many times its size in Kvasir as memory in Redis.
+const MEMORY_FACTOR: u64 = 32;
 /// The maximum number of times that a key is read again because it changed while being read.
 const REREADS_MAX: u8 = 3;
-
-/// The Redis types that Kvasir supports.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum KeyType {
-    String,
-    Hash,
-    Set,
-}
-
-impl KeyType {
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::String => "string",
-            Self::Hash => "hash",
-            Self::Set => "set",
-        }
-    }
-
-    fn from_name(name: &str) -> Option<Self> {
-        [Self::String, Self::Hash, Self::Set].into_iter().find(|kind| kind.name() == name)
-    }
-
-    /// Returns the commands that read the length and the value of a key of this type.
-    fn commands(self) -> (&'static [u8], &'static [u8]) {
-        match self {
-            Self::String => (b"STRLEN", b"GET"),
-            Self::Hash => (b"HLEN", b"HGETALL"),
-            Self::Set => (b"SCARD", b"SMEMBERS"),
-        }
-    }
-
-    fn max_bytes(self) -> usize {
-        if self == Self::String { VALUE_HARD_MAX_BYTES } else { COLLECTION_MAX_BYTES }
-    }
-}
 
 /// A key that can be copied.
 pub struct Entry {
     pub key: Bytes,
     pub kind: KeyType,
-    /// The size of the string, or of all fields, values or members.
+    /// The size of the string, or of all elements.
     pub bytes: u64,
     /// Empty in a dry run.
     pub value: ImportValue,
@@ -92,7 +58,7 @@ pub struct Chunk {
 struct MeasuredKey {
     key: Bytes,
     kind: KeyType,
-    /// The length of a string, or the memory usage of a hash or set in the source.
+    /// The length of a string, or the memory usage of a collection in the source.
     bytes: u64,
 }
 
@@ -100,6 +66,7 @@ pub struct Scanner {
     connection: Connection,
     cursor: String,
     dry_run: bool,
+    collection_max_bytes: usize,
     /// The previous page's keys, which `SCAN` may repeat if the source's hash table shrinks.
     last_page: HashSet<Bytes>,
     unread: VecDeque<MeasuredKey>,
@@ -111,11 +78,17 @@ pub struct Scanner {
 }
 
 impl Scanner {
-    pub fn new(connection: Connection, cursor: String, dry_run: bool) -> Self {
+    pub fn new(
+        connection: Connection,
+        cursor: String,
+        dry_run: bool,
+        collection_max_bytes: usize,
+    ) -> Self {
         Self {
             connection,
             cursor,
             dry_run,
+            collection_max_bytes,
             last_page: HashSet::new(),
             unread: VecDeque::new(),
             to_reread: (Vec::new(), 0),
@@ -183,8 +156,16 @@ impl Scanner {
         self.items.push(ScanItem::Skip(SkippedKey::new(key, kind, bytes, reason, detail)));
     }
 
+    fn max_bytes(&self, kind: KeyType) -> usize {
+        if kind == KeyType::String { VALUE_HARD_MAX_BYTES } else { self.collection_max_bytes }
+    }
+
     fn skip_too_large(&mut self, key: &[u8], kind: KeyType, bytes: Option<u64>) {
-        let detail = format!("a {} is limited to {} MiB", kind.name(), kind.max_bytes() >> 20);
+        let limit = match self.max_bytes(kind) {
+            VALUE_HARD_MAX_BYTES => format!("{} MiB", VALUE_HARD_MAX_BYTES >> 20),
+            bytes => format!("{} by --collection-max-bytes", output::bytes(bytes as u64)),
+        };
+        let detail = format!("a {} is limited to {limit}", kind.name());
         self.skip(key, kind.name(), bytes, SkipReason::TooLarge, &detail);
     }
 
@@ -218,9 +199,8 @@ impl Scanner {
         let typed = self.read_types(keys).await?;
         let mut pipeline = Pipeline::default();
         for (key, name) in &typed {
-            let length = KeyType::from_name(name).map(|kind| kind.commands().0);
-            match length {
-                Some(length) => pipeline.push(&[length, key], SMALL_REPLY_LIMITS),
+            match KeyType::from_name(name) {
+                Some(kind) => pipeline.push(&kind.length_command(key), SMALL_REPLY_LIMITS),
                 None => pipeline.push(&[b"MEMORY", b"USAGE", key], SMALL_REPLY_LIMITS),
             }
         }
@@ -229,7 +209,7 @@ impl Scanner {
         for ((key, name), reply) in typed.into_iter().zip(replies) {
             match (KeyType::from_name(&name), number(&reply)) {
                 (None, bytes) => {
-                    let detail = "Kvasir has strings, hashes and sets";
+                    let detail = "Kvasir has strings, hashes, sets, sorted sets and lists";
                     self.skip(&key, &name, bytes, SkipReason::UnsupportedType, detail);
                 }
                 (Some(_), None) => self.handle_unreadable(key, &name, &reply),
@@ -237,7 +217,7 @@ impl Scanner {
                     self.skip(&key, &name, None, SkipReason::InvalidKey, "the key is empty");
                 }
                 (Some(kind @ KeyType::String), Some(bytes)) => {
-                    match bytes <= kind.max_bytes() as u64 {
+                    match bytes <= self.max_bytes(kind) as u64 {
                         true => self.unread.push_back(MeasuredKey { key, kind, bytes }),
                         false => self.skip_too_large(&key, kind, Some(bytes)),
                     }
@@ -245,7 +225,8 @@ impl Scanner {
                 (Some(kind), Some(length)) => {
                     // `SAMPLES 0` measures all elements, which would stall the source on a huge
                     // key.
-                    let may_fit = length <= (COLLECTION_MAX_BYTES / ELEMENT_OVERHEAD_BYTES) as u64;
+                    let may_fit =
+                        length <= (self.collection_max_bytes / ELEMENT_OVERHEAD_BYTES) as u64;
                     let samples: &[u8] = if may_fit { b"0" } else { b"100" };
                     pipeline.push(
                         &[b"MEMORY", b"USAGE", &key, b"SAMPLES", samples],
@@ -258,8 +239,12 @@ impl Scanner {
         let replies = self.connection.execute(&pipeline).await?;
         for ((key, kind, may_fit), reply) in collections.into_iter().zip(replies) {
             // Assume the largest size if the provider has disabled `MEMORY`.
-            let bytes = number(&reply).unwrap_or(COLLECTION_MAX_BYTES as u64);
-            match may_fit && bytes <= MEMORY_MAX_BYTES {
+            let bytes = number(&reply).unwrap_or(self.collection_max_bytes as u64);
+            match may_fit
+                && bytes
+                    <= MEMORY_FACTOR
+                        * self.collection_max_bytes.max(COLLECTION_DEFAULT_MAX_BYTES) as u64
+            {
                 true => self.unread.push_back(MeasuredKey { key, kind, bytes }),
                 false => self.skip_too_large(&key, kind, number(&reply)),
             }
@@ -273,9 +258,11 @@ impl Scanner {
             && let Some(measured) = self.unread.pop_front()
         {
             let MeasuredKey { key, kind, .. } = &measured;
-            let (length, value) = kind.commands();
-            let command = if self.dry_run && *kind == KeyType::String { length } else { value };
-            pipeline.push(&[command, key], ReplyLimits::uniform(kind.max_bytes()));
+            let command = match self.dry_run && *kind == KeyType::String {
+                true => kind.length_command(key),
+                false => kind.read_command(key),
+            };
+            pipeline.push(&command, ReplyLimits::uniform(self.max_bytes(*kind)));
             // Send `PTTL` after the read, so that a key that expires in between counts as gone.
             pipeline.push(&[b"PTTL", key], SMALL_REPLY_LIMITS);
             bytes += measured.bytes;
@@ -285,7 +272,7 @@ impl Scanner {
         let (now, mut hashes) = (Instant::now(), Vec::new());
         for MeasuredKey { key, kind, .. } in requested {
             let mut next = || replies.next().unwrap_or(Reply::Nil);
-            match (parse_content(kind, next()), next()) {
+            match (parse_content(kind, next(), self.max_bytes(kind)), next()) {
                 (KeyContent::Gone, _) | (_, Reply::Integer(-2)) => self.items.push(ScanItem::Gone),
                 (KeyContent::TooLarge(bytes), _) => self.skip_too_large(&key, kind, Some(bytes)),
                 (KeyContent::Value { bytes, value, fields }, Reply::Integer(ms)) => {
@@ -342,60 +329,4 @@ impl Scanner {
 fn number(reply: &Reply) -> Option<u64> {
     let Reply::Integer(number) = reply else { return None };
     u64::try_from(*number).ok()
-}
-
-enum KeyContent {
-    Value { bytes: u64, value: ImportValue, fields: Vec<Bytes> },
-    TooLarge(u64),
-    Gone,
-    Other(Reply),
-}
-
-fn parse_content(kind: KeyType, reply: Reply) -> KeyContent {
-    let string = |bytes, value| KeyContent::Value {
-        bytes,
-        value: ImportValue::plain(value),
-        fields: Vec::new(),
-    };
-    let elements = match (kind, reply) {
-        (_, Reply::TooLarge { bytes, .. }) => return KeyContent::TooLarge(bytes),
-        (KeyType::String, Reply::Nil) => return KeyContent::Gone,
-        (KeyType::String, Reply::Text(value)) => return string(value.len() as u64, value),
-        (KeyType::String, Reply::Integer(length @ 0..)) => {
-            return string(length as u64, Bytes::new());
-        }
-        (KeyType::Hash | KeyType::Set, Reply::Array(elements)) => elements,
-        (_, other) => return KeyContent::Other(other),
-    };
-    let (mut texts, mut bytes) = (Vec::with_capacity(elements.len()), 0);
-    for element in elements {
-        match element {
-            Reply::Text(text) => {
-                bytes += text.len() as u64;
-                texts.push(text);
-            }
-            Reply::TooLarge { bytes: more, .. } => bytes += more,
-            other => return KeyContent::Other(other),
-        }
-    }
-    let count = if kind == KeyType::Hash { texts.len() / 2 } else { texts.len() };
-    if bytes + (count * ELEMENT_OVERHEAD_BYTES) as u64 > COLLECTION_MAX_BYTES as u64 {
-        return KeyContent::TooLarge(bytes);
-    }
-    let (value, fields) = match kind {
-        _ if count == 0 => return KeyContent::Gone,
-        KeyType::Hash => {
-            let pairs = texts.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone()));
-            (
-                collection::encode_hash(&pairs.collect::<Vec<_>>()),
-                texts.into_iter().step_by(2).collect(),
-            )
-        }
-        _ => (collection::encode_set(texts.iter()), Vec::new()),
-    };
-    let value = ImportValue {
-        content_type: Some(collection::MEDIA_TYPE.to_owned()),
-        ..ImportValue::plain(value)
-    };
-    KeyContent::Value { bytes, value, fields }
 }

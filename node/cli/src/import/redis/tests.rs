@@ -55,7 +55,8 @@ async fn scan(login: &str, script: &[(&str, &str)]) -> Result<Vec<String>, Failu
     let client = async {
         let address = RedisAddress::parse(&url, None)?;
         let source = Connection::open(address, Wire(None), Duration::from_secs(2)).await?;
-        let (mut scanner, mut lines) = (Scanner::new(source, "0".into(), false), Vec::new());
+        let (mut scanner, mut lines) =
+            (Scanner::new(source, "0".into(), false, 1 << 20), Vec::new());
         loop {
             let chunk = scanner.next().await?;
             lines.extend(chunk.items.into_iter().map(|item| match item {
@@ -99,6 +100,29 @@ async fn scan_handles_vanished_retyped_and_repeated_keys() {
     ];
     let set = r#"{"type":"set","value":["m"]} Some(70)"#;
     assert_eq!(scan("", &script).await.unwrap(), ["gone", "gone", set]);
+}
+
+#[tokio::test]
+async fn scan_reads_sorted_sets_and_lists() {
+    let script = [
+        INFO,
+        ("SCAN 0 COUNT 1000", &page(0, "z l")),
+        ("TYPE z", "+zset"),
+        ("TYPE l", "+list"),
+        ("ZCARD z", ":2"),
+        ("LLEN l", ":3"),
+        ("MEMORY USAGE z SAMPLES 0", ":80"),
+        ("MEMORY USAGE l SAMPLES 0", ":80"),
+        ("ZRANGE z 0 -1 WITHSCORES", &array("a 0.10000000000000001 b inf")),
+        ("PTTL z", ":-1"),
+        ("LRANGE l 0 -1", &array("b a b")),
+        ("PTTL l", ":70"),
+    ];
+    let expected = [
+        r#"{"type":"zset","value":[["a",0.1],["b","inf"]]} None"#,
+        r#"{"type":"list","value":["b","a","b"]} Some(70)"#,
+    ];
+    assert_eq!(scan("", &script).await.unwrap(), expected);
 }
 
 #[tokio::test]

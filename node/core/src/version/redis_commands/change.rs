@@ -2,7 +2,7 @@
 
 use super::{Overwrite, RedisKey, WriteSet};
 use crate::version::{
-    Context, Counter, Payload, RedisType, Sibling, SiblingSet, Timestamp, WriteTiming,
+    Context, Counter, Payload, RedisType, Sibling, SiblingSet, Timestamp, WriteTiming, list,
 };
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,9 +53,10 @@ impl RedisKey {
             _ => (self.overwrite_context(read), self.overwrite_entries(read, timestamp_floor)),
         };
         let elements = self.elements.iter().map(|(name, cell)| (Some(name), cell));
+        let is_score = self.kind == Some(RedisType::SortedSet);
         let increments =
             [(None, &self.text)].into_iter().chain(elements).flat_map(|(field, cell)| {
-                let counter = move |down| Counter { field: field.cloned(), down };
+                let counter = move |down| Counter { field: field.cloned(), is_score, down };
                 cell.increments().map(move |(down, amount)| (counter(down), amount))
             });
         let timing = match entries.iter().find(|entry| entry.payload == Payload::Ttl) {
@@ -98,8 +99,7 @@ impl RedisKey {
     ) -> Vec<PendingEntry> {
         let ttl_entry =
             PendingEntry { expires_ms: self.expires_ms, ..PendingEntry::new(Payload::Ttl) };
-        if let Some(text) = &self.text.text {
-            let bytes = text.clone();
+        if self.text.text.is_some() || !self.items.is_empty() {
             // A new key must not keep an old TTL, which would expire it.
             let existed = || read.resolve(self.now_ms).kind.is_some();
             if self.writes.overwrite == Overwrite::Value && !self.writes.ttl_changed && existed() {
@@ -107,11 +107,10 @@ impl RedisKey {
                 let timestamp = self
                     .expires_ms
                     .map(|at_ms| Timestamp::before_millis(at_ms).max(timestamp_floor));
-                let kept = PendingEntry { timestamp, ..PendingEntry::new(Payload::KeepTtl(bytes)) };
+                let kept = PendingEntry { timestamp, ..PendingEntry::new(self.single_value(true)) };
                 return read.repeated_ttl(self.now_ms).into_iter().chain([kept]).collect();
             }
-            let payload = Payload::Value { bytes, content_type: None };
-            return vec![PendingEntry { payload, ..ttl_entry }];
+            return vec![PendingEntry { payload: self.single_value(false), ..ttl_entry }];
         }
         // Emptying a hash removes only the entries that were read. The tombstone reuses their
         // highest timestamp, so that a concurrently written value ranks above it.
@@ -121,12 +120,22 @@ impl RedisKey {
         [tombstone].into_iter().chain(ttl_change).chain(self.written_elements()).collect()
     }
 
+    /// Returns the key's string or list.
+    fn single_value(&self, keeps_ttl: bool) -> Payload {
+        match self.text.text.clone() {
+            Some(bytes) if keeps_ttl => Payload::KeepTtl(bytes),
+            Some(bytes) => Payload::Value { bytes, content_type: None },
+            None => Payload::List { items: list::encode(self.items.iter()), keeps_ttl },
+        }
+    }
+
     fn written_elements(&self) -> impl Iterator<Item = PendingEntry> + '_ {
         let written = self.elements.iter().filter(|(name, _)| self.writes.names.contains(*name));
         written.filter_map(|(name, cell)| {
             let (name, value) = (name.clone(), cell.text.clone()?);
             Some(PendingEntry::new(match self.kind {
                 Some(RedisType::Set) => Payload::Member(name),
+                Some(RedisType::SortedSet) => Payload::Scored { name, score: value },
                 _ => Payload::Field { name, value },
             }))
         })

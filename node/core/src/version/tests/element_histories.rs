@@ -69,7 +69,7 @@ impl World {
         }
         let skip_write = self.mutation == Mutation::SkipsRepeatedAdd
             && matches!(pending.op, KeyOp::AddMembers(_))
-            && result.changed == 0;
+            && result.count == 0;
         if let Some(mut change) = key.into_change(&pending.read).filter(|_| !skip_write) {
             if self.mutation == Mutation::CoversUnseen {
                 change.covers.join(self.replicas.sets[pending.node].context());

@@ -66,11 +66,15 @@ proptest! {
         let key = RedisKey::from_set(&set, now);
         let (op, expected) = match key.kind() {
             Some(RedisType::Set) => (KeyOp::AddMembers(vec!["new".into()]), "new"),
+            Some(RedisType::SortedSet) => {
+                let (members, condition) = (vec![("new".into(), score(1))], Default::default());
+                (KeyOp::SortedSet(sorted_set::SortedSetOp::Add { members, condition, counts_updates: false }.into()), "new")
+            }
             _ => (KeyOp::SetFields(vec![("new".into(), "1".into())]), "new"),
         };
         let mut changed = key.clone();
         let result = changed.apply(&command(op, Condition::Always));
-        prop_assert_eq!(result.error.is_some(), key.kind() == Some(RedisType::String));
+        prop_assert_eq!(result.error.is_some(), matches!(key.kind(), Some(RedisType::String | RedisType::List)));
         let Some(KeyChange { covers, entries, timestamp_floor, timing, .. }) = changed.clone().into_change(&set) else { return Ok(()) };
         let siblings = entries.into_iter().map(|entry| entry.into_sibling(timestamp_floor.next()));
         let written = DotAllocator::new(7).write_exact(Some(Record::from_set(set)), (&covers, &[]), siblings, &[]);

@@ -149,7 +149,7 @@ fn layout_version_3_is_frozen() {
     context.insert_run(actor.on_lane(1).dot(1), 5);
     context.insert_run(actor.on_lane(1).dot(8), 1_000);
     let mut increments = Increments::new();
-    let counter = Counter { field: Some("g".into()), down: true };
+    let counter = Counter { field: Some("g".into()), is_score: false, down: true };
     increments.add(counter::IncrementRun {
         first: actor.on_lane(1).dot(9),
         last: 1_000,
@@ -188,8 +188,8 @@ fn decode_errors_name_the_problem() {
         unknown.to_string(),
         "stored record has version 7, but this node supports only version 1"
     );
-    let unknown = decode_edited(2, 6).unwrap_err();
-    assert_eq!(unknown, CodecError::UnknownVersion { item: "set", found: 6, known: 5 });
+    let unknown = decode_edited(2, 7).unwrap_err();
+    assert_eq!(unknown, CodecError::UnknownVersion { item: "set", found: 7, known: 6 });
     let unneeded = "a record uses a newer format version than it needs";
     assert_eq!(decode_edited(2, 2), Err(CodecError::NotCanonical(unneeded)));
     assert_eq!(decode_edited(1, 2), Err(CodecError::NotCanonical("a record has unknown flags")));

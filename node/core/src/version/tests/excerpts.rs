@@ -2,9 +2,9 @@
 
 use super::commands::command;
 use super::*;
-use crate::limits::COLLECTION_MAX_BYTES;
+use crate::limits::COLLECTION_DEFAULT_MAX_BYTES;
 
-fn name(number: u64) -> Bytes {
+pub(super) fn name(number: u64) -> Bytes {
     number.to_string().into()
 }
 
@@ -45,7 +45,7 @@ fn any_command() -> impl Strategy<Value = KeyCommand> {
     })
 }
 
-fn run(
+pub(super) fn run(
     set: &SiblingSet,
     commands: &[KeyCommand],
     now_ms: u64,
@@ -58,8 +58,11 @@ fn run(
     (result.collect(), key.into_change(set))
 }
 
-fn excerpt_for(set: &SiblingSet, commands: &[KeyCommand], now_ms: u64) -> SiblingSet {
-    LazySet::from_bytes(&set.encode().into()).unwrap().decode_for(commands, now_ms).unwrap()
+pub(super) fn excerpt_for(set: &SiblingSet, commands: &[KeyCommand], now_ms: u64) -> SiblingSet {
+    LazySet::from_bytes(&set.encode().into())
+        .unwrap()
+        .decode_for(commands, now_ms, COLLECTION_DEFAULT_MAX_BYTES)
+        .unwrap()
 }
 
 proptest! {
@@ -97,7 +100,7 @@ fn excerpt_decodes_few_fields_unless_near_the_size_limit() {
     let covers = run(&read, &write(10), 0).1.unwrap().covers;
     assert!(read.siblings().len() < 10);
     assert_eq!(Record::excerpt(&record.encode(), &covers).unwrap().0.set.siblings().len(), 2);
-    let too_much = write(COLLECTION_MAX_BYTES - 237_000);
+    let too_much = write(COLLECTION_DEFAULT_MAX_BYTES - 237_000);
     assert_eq!(
         run(&excerpt_for(&record.set, &too_much, 0), &too_much, 0).0[0].error,
         Some(CommandError::CollectionTooLarge)

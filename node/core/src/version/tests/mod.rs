@@ -11,6 +11,7 @@ mod lifetime;
 mod oracle;
 mod pruning;
 mod registers;
+mod sorted_sets;
 mod timelines;
 mod views;
 
@@ -23,6 +24,10 @@ use super::*;
 
 fn actor(number: u64) -> Actor {
     Actor { tag: 0xa0 + number, serial: number }
+}
+
+fn score(number: i32) -> sorted_set::Score {
+    f64::from(number).try_into().unwrap()
 }
 
 /// Derives the sibling from its dot, since a dot always identifies the same write.
@@ -74,7 +79,8 @@ fn redis_entry_of(dot: Dot) -> Result<Sibling, Counter> {
     if dot.actor.lane() > 0 {
         let selector = dot.count / 3 + dot.actor.serial % 2;
         let field = (!selector.is_multiple_of(3)).then(|| field(selector));
-        return Err(Counter { field, down: dot.actor.lane() == 2 });
+        let is_score = field.is_some() && dot.count == 8;
+        return Err(Counter { field, is_score, down: dot.actor.lane() == 2 });
     }
     let (name, value) = (field(dot.count), Bytes::from(dot.to_string()));
     let timestamp = Timestamp::from_millis(1_000 * dot.count + dot.actor.tag);
@@ -83,6 +89,12 @@ fn redis_entry_of(dot: Dot) -> Result<Sibling, Counter> {
         0 => sibling(Payload::Ttl, Some(4_000)),
         1 => sibling(Payload::KeepTtl(value), None),
         2 => sibling(Payload::KeepTtlTombstone, None),
+        3 if dot.count > 4 => sibling(Payload::Scored { name, score: score(1).encode() }, None),
+        6 if dot.count > 5 => {
+            let keeps_ttl = dot.count == 6;
+            let items = list::encode([name, value].iter());
+            sibling(Payload::List { items, keeps_ttl }, (!keeps_ttl).then_some(9_000))
+        }
         3 | 4 => sibling(Payload::Field { name, value }, None),
         5 => sibling(Payload::Member(name), None),
         _ => sibling_of(dot),

@@ -105,16 +105,17 @@ fn find_order(family: &Family, history: &[Operation<Effect<'_>>]) -> Result<(), 
     }
 }
 
-/// Returns false if the command writes a string that no response contains.
+/// Returns false if the command writes a string or list item that no response contains.
 fn may_be_observed(command: &Command, calls: &[Call]) -> bool {
     let written = match command.verb {
         Verb::Append => command.id.to_string().into(),
-        Verb::Set | Verb::SetNx | Verb::CompareAndSet => command.value(),
+        Verb::Set | Verb::SetNx | Verb::CompareAndSet | Verb::LPush => command.value(),
         _ => return true,
     };
     let mut found = calls.iter().filter_map(|call| Some(&call.response.as_ref()?.before.content));
     found.any(|content| match content {
         Content::Text(text) => text.split(|byte| *byte == b'+').any(|segment| segment == written),
+        Content::List(items) => items.contains(&written),
         _ => false,
     })
 }
@@ -236,15 +237,18 @@ fn elements(key: &KeyState) -> i64 {
     match &key.content {
         Content::Absent => 0,
         Content::Text(text) => bits(text),
-        Content::Hash(fields) => fields.values().map(bits).sum(),
+        Content::Hash(fields) | Content::SortedSet(fields) => fields.values().map(bits).sum(),
         Content::Set(members) => members.iter().map(bits).sum(),
+        Content::List(items) => items.iter().map(bits).sum(),
     }
 }
 
 fn adds_element(command: &Command) -> bool {
     use Verb::*;
     let conditional = matches!(command.verb, PutIfMatch | PutIfNoneMatch);
-    conditional || matches!(command.verb, IncrBy | HIncrBy | HSet | HSetNx | SAdd | Put)
+    conditional
+        || matches!(command.verb, IncrBy | HIncrBy | HSet | HSetNx | SAdd | Put)
+        || matches!(command.verb, ZAdd | ZAddNx | ZIncrBy)
 }
 
 /// The state of the element that one command added. Writes that merge, such as increments, have no
@@ -284,8 +288,10 @@ impl ElementState {
 /// Whether a command without a response may have removed the element that command `id` added.
 fn may_remove(command: &Command, id: usize) -> bool {
     match command.verb {
-        Verb::Del | Verb::GetDel | Verb::SPop => true,
-        Verb::HDel | Verb::SRem => number(&command.name).is_none_or(|name| name == 1 << id),
+        Verb::Del | Verb::GetDel | Verb::SPop | Verb::ZPop => true,
+        Verb::HDel | Verb::SRem | Verb::ZRem => {
+            number(&command.name).is_none_or(|name| name == 1 << id)
+        }
         Verb::Put | Verb::PutIfMatch | Verb::DeleteIfMatch => {
             elements(&command.last_response.after) >> id & 1 == 1
         }

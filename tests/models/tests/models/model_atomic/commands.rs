@@ -4,17 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use kvasir_core::atomic::Draft;
+use kvasir_core::version::list::{ListEnd, ListOp};
+use kvasir_core::version::sorted_set::{AddCondition, IndexRange, Score, Selection, SortedSetOp};
 use kvasir_core::version::{
     Condition, Context, Digest, Etag, Expiry, KeyCommand, KeyOp, Payload, PendingEntry, RedisKey,
     RedisType, SiblingSet,
 };
 
-/// The hash field that HINCRBY uses in histories where every other write uses a unique field.
+/// The name that HINCRBY and ZINCRBY use in histories where every other write uses a unique one.
 pub const SUM: Bytes = Bytes::from_static(b"sum");
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verb {
-    /// GET, HGETALL or SMEMBERS.
+    /// A read of the whole key.
     Get,
     Set,
     SetNx,
@@ -32,6 +34,16 @@ pub enum Verb {
     SAdd,
     SRem,
     SPop,
+    ZAdd,
+    ZAddNx,
+    ZIncrBy,
+    ZRem,
+    /// ZPOPMAX.
+    ZPop,
+    LPush,
+    RPop,
+    /// LTRIM to three items.
+    LTrim,
     /// A script that sets the key if it is unchanged since the client's last response.
     CompareAndSet,
     /// A script that deletes the key if it is unchanged since the client's last response.
@@ -58,6 +70,9 @@ pub enum Content {
     Hash(BTreeMap<Bytes, Bytes>),
     /// The members of a set, or the values of a key with siblings.
     Set(BTreeSet<Bytes>),
+    /// Scores are whole numbers, as text.
+    SortedSet(BTreeMap<Bytes, Bytes>),
+    List(Vec<Bytes>),
 }
 
 /// A key as a client sees it.
@@ -102,6 +117,13 @@ impl KeyState {
             Some(RedisType::String) => Content::Text(key.value().expect("a string has a value")),
             Some(RedisType::Hash) => Content::Hash(elements().collect()),
             Some(RedisType::Set) => Content::Set(elements().map(|(name, _)| name).collect()),
+            Some(RedisType::SortedSet) => {
+                let text = |score| Bytes::from((f64::from(score) as i64).to_string());
+                Content::SortedSet(
+                    key.scores().map(|(score, name)| (name.clone(), text(score))).collect(),
+                )
+            }
+            Some(RedisType::List) => Content::List(key.items().cloned().collect()),
         };
         Self { content, expires_ms: key.expires_ms() }
     }
@@ -213,8 +235,32 @@ impl Command {
             Verb::SAdd => KeyOp::AddMembers(vec![name]),
             Verb::SRem => KeyOp::RemoveElements(RedisType::Set, vec![name]),
             Verb::SPop => KeyOp::Pop(1, self.id as u64),
+            Verb::ZAdd | Verb::ZAddNx | Verb::ZIncrBy | Verb::ZPop => {
+                KeyOp::SortedSet(self.sorted_set_op().into())
+            }
+            Verb::ZRem => KeyOp::RemoveElements(RedisType::SortedSet, vec![name]),
+            Verb::LPush => KeyOp::List(ListOp::Push(ListEnd::Head, vec![self.value()]).into()),
+            Verb::RPop => KeyOp::List(ListOp::Pop(ListEnd::Tail, 1).into()),
+            Verb::LTrim => KeyOp::List(ListOp::Trim(IndexRange { start: 0, stop: 2 }).into()),
             _ => KeyOp::Get,
         };
         always(vec![op])
+    }
+
+    fn sorted_set_op(&self) -> SortedSetOp {
+        let (member, score) = (self.name.clone(), Score::try_from(self.number() as f64).unwrap());
+        let condition =
+            AddCondition { only_new: self.verb == Verb::ZAddNx, ..AddCondition::default() };
+        match self.verb {
+            Verb::ZIncrBy => SortedSetOp::IncrBy { member, by: score, condition },
+            Verb::ZPop => {
+                SortedSetOp::Pop(Selection::ranked(IndexRange { start: 0, stop: 0 }, true))
+            }
+            _ => SortedSetOp::Add {
+                members: vec![(member, score)],
+                condition,
+                counts_updates: false,
+            },
+        }
     }
 }

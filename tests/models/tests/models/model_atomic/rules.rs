@@ -178,6 +178,21 @@ pub const HASHES: Family = Family {
 };
 pub const SETS: Family =
     Family { name: "sets", atomic: &[SAdd, SAdd, SPop, SPop, SRem, Get], moves: true, ..BASE };
+pub const SORTED_SETS: Family = Family {
+    name: "sorted sets",
+    atomic: &[ZAdd, ZAddNx, ZIncrBy, ZIncrBy, ZRem, ZPop, LPush, Del, Expire, Get],
+    ttl_ms: 150,
+    reclaim: true,
+    ..BASE
+};
+pub const LISTS: Family = Family {
+    name: "lists",
+    atomic: &[LPush, LPush, LPush, RPop, RPop, LTrim, Expire, Persist, Get],
+    ttl_ms: 150,
+    moves: true,
+    reclaim: true,
+    ..BASE
+};
 pub const TYPES: Family =
     Family { name: "types", atomic: EVERY_TYPE, ttl_ms: 150, reclaim: true, ..BASE };
 pub const LOCKS: Family = Family {
@@ -231,6 +246,15 @@ pub const PLAIN_EXPIRE: Family = Family {
     ttl_ms: 1 << 40,
     ..BASE
 };
+/// Unlike a hash, a list is linearizable with a plain DEL.
+pub const MIXED_LISTS: Family =
+    Family { name: "mixed lists", atomic: &[LPush, LPush, LPush, RPop, LTrim, Get], ..MIXED };
+pub const LISTS_WITH_PLAIN_EXPIRE: Family = Family {
+    name: "lists with plain EXPIRE",
+    atomic: MIXED_LISTS.atomic,
+    plain: &[Get, Del, Expire, Expire],
+    ..PLAIN_EXPIRE
+};
 pub const PLAIN: Family = Family { name: "plain", atomic: &[], moves: true, skew_ms: 400, ..MIXED };
 pub const ALL: Family = Family { name: "all", moves: true, reclaim: true, ..MIXED };
 pub const FIVE: Family = Family { name: "five", owners: 5, ..ALL };
@@ -256,6 +280,18 @@ pub const MEMBERS: Family = Family {
     reclaim: true,
     ..MERGING
 };
+pub const SCORES: Family = Family {
+    name: "scores",
+    atomic: &[ZAddNx, ZIncrBy, ZRem, Del, Get],
+    plain: &[ZAdd, ZAdd, ZIncrBy, ZIncrBy, ZRem, Get],
+    ..FIELDS
+};
+pub const POPS: Family = Family {
+    name: "pops",
+    atomic: &[ZPop, ZPop, ZAdd, Get],
+    plain: &[ZAdd, ZAdd, ZRem, Del, Get],
+    ..MEMBERS
+};
 pub const PLAIN_SIBLINGS: Family = Family {
     name: "plain siblings",
     atomic: CONDITIONS,
@@ -275,8 +311,32 @@ pub const RESETS: Family = Family {
 /// Checked against a stronger guarantee than Kvasir gives, so it is expected to fail.
 pub const PLAIN_DEL_OF_HASHES: Family = Family { name: "plain DEL", plain: &[Del, Get], ..HASHES };
 
-pub const ATOMIC_ONLY: &[Family] =
-    &[STRINGS, HASHES, SETS, TYPES, LOCKS, WATCHES, SIBLINGS, MOVES, RECLAIM, ABANDONED, RECEIPTS];
-pub const WITH_OVERWRITES: &[Family] =
-    &[MIXED, MIXED_LOCKS, MIXED_WATCHES, MIXED_TYPES, PLAIN_EXPIRE, PLAIN, ALL, FIVE];
-pub const WITH_MERGES: &[Family] = &[COUNTERS, FIELDS, RESETS, MEMBERS, PLAIN_SIBLINGS];
+pub const ATOMIC_ONLY: &[Family] = &[
+    STRINGS,
+    HASHES,
+    SETS,
+    SORTED_SETS,
+    LISTS,
+    TYPES,
+    LOCKS,
+    WATCHES,
+    SIBLINGS,
+    MOVES,
+    RECLAIM,
+    ABANDONED,
+    RECEIPTS,
+];
+pub const WITH_OVERWRITES: &[Family] = &[
+    MIXED,
+    MIXED_LOCKS,
+    MIXED_WATCHES,
+    MIXED_TYPES,
+    PLAIN_EXPIRE,
+    MIXED_LISTS,
+    LISTS_WITH_PLAIN_EXPIRE,
+    PLAIN,
+    ALL,
+    FIVE,
+];
+pub const WITH_MERGES: &[Family] =
+    &[COUNTERS, FIELDS, RESETS, MEMBERS, SCORES, POPS, PLAIN_SIBLINGS];

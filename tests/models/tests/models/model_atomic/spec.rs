@@ -59,6 +59,19 @@ fn outcome(command: &Command, key: &KeyState) -> KeyState {
         },
         (Verb::SAdd, _) => with_members(key, |members| _ = members.insert(name)),
         (Verb::SRem, _) => with_members(key, |members| _ = members.remove(&name)),
+        (Verb::ZAdd, _) => with_scores(key, |scores| _ = scores.insert(name, value)),
+        (Verb::ZAddNx, _) => with_scores(key, |scores| _ = scores.entry(name).or_insert(value)),
+        (Verb::ZRem, _) => with_scores(key, |scores| _ = scores.remove(&name)),
+        (Verb::ZIncrBy, _) => with_scores(key, |scores| {
+            scores.extend(add(scores.get(&name), command.number()).map(|sum| (name, sum)));
+        }),
+        (Verb::ZPop, _) => with_scores(key, |scores| {
+            let highest = scores.iter().map(|(name, score)| (number(score), name.clone())).max();
+            scores.retain(|name, _| highest.as_ref().is_none_or(|(_, highest)| highest != name));
+        }),
+        (Verb::LPush, _) => with_items(key, |items| items.insert(0, value)),
+        (Verb::RPop, _) => with_items(key, |items| _ = items.pop()),
+        (Verb::LTrim, _) => with_items(key, |items| items.truncate(3)),
         (Verb::Recreate, _) => singleton(name),
         (Verb::PutIfNoneMatch, _) if is_absent => singleton(value),
         (Verb::PutIfMatch, _) if is_unchanged && !is_absent => singleton(value),
@@ -76,28 +89,39 @@ fn add(old: Option<&Bytes>, by: i64) -> Option<Bytes> {
     Some((old + by).to_string().into())
 }
 
-fn with_fields(key: &KeyState, change: impl FnOnce(&mut BTreeMap<Bytes, Bytes>)) -> KeyState {
-    let mut fields = match &key.content {
-        Content::Absent => BTreeMap::new(),
-        Content::Hash(fields) => fields.clone(),
-        _ => return key.clone(),
-    };
-    change(&mut fields);
-    match fields.is_empty() {
+/// Changes a collection of the type that `wrap` makes. `found` is the key's, if it has that type.
+fn with_collection<T: Clone + Default + PartialEq>(
+    (key, found): (&KeyState, Option<&T>),
+    wrap: fn(T) -> Content,
+    change: impl FnOnce(&mut T),
+) -> KeyState {
+    if found.is_none() && key.content != Content::Absent {
+        return key.clone();
+    }
+    let mut collection = found.cloned().unwrap_or_default();
+    change(&mut collection);
+    match collection == T::default() {
         true => KeyState::default(),
-        false => KeyState { content: Content::Hash(fields), expires_ms: key.expires_ms },
+        false => KeyState { content: wrap(collection), expires_ms: key.expires_ms },
     }
 }
 
+fn with_fields(key: &KeyState, change: impl FnOnce(&mut BTreeMap<Bytes, Bytes>)) -> KeyState {
+    let found = if let Content::Hash(fields) = &key.content { Some(fields) } else { None };
+    with_collection((key, found), Content::Hash, change)
+}
+
 fn with_members(key: &KeyState, change: impl FnOnce(&mut BTreeSet<Bytes>)) -> KeyState {
-    let mut members = match &key.content {
-        Content::Absent => BTreeSet::new(),
-        Content::Set(members) => members.clone(),
-        _ => return key.clone(),
-    };
-    change(&mut members);
-    match members.is_empty() {
-        true => KeyState::default(),
-        false => KeyState { content: Content::Set(members), expires_ms: key.expires_ms },
-    }
+    let found = if let Content::Set(members) = &key.content { Some(members) } else { None };
+    with_collection((key, found), Content::Set, change)
+}
+
+fn with_scores(key: &KeyState, change: impl FnOnce(&mut BTreeMap<Bytes, Bytes>)) -> KeyState {
+    let found = if let Content::SortedSet(scores) = &key.content { Some(scores) } else { None };
+    with_collection((key, found), Content::SortedSet, change)
+}
+
+fn with_items(key: &KeyState, change: impl FnOnce(&mut Vec<Bytes>)) -> KeyState {
+    let found = if let Content::List(items) = &key.content { Some(items) } else { None };
+    with_collection((key, found), Content::List, change)
 }

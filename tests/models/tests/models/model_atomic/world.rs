@@ -317,14 +317,16 @@ impl World<'_> {
             return self.pick(&["a", "b", "c"]).into();
         }
         let mut names = match (verb, &self.last_response.after.content) {
-            (Verb::HIncrBy, _) => vec![SUM],
-            (Verb::HDel, Content::Hash(fields)) => fields.keys().cloned().collect(),
+            (Verb::HIncrBy | Verb::ZIncrBy, _) => vec![SUM],
+            (Verb::HDel, Content::Hash(fields)) | (Verb::ZRem, Content::SortedSet(fields)) => {
+                fields.keys().cloned().collect()
+            }
             (Verb::SRem, Content::Set(members)) => members.iter().cloned().collect(),
             _ => Vec::new(),
         };
         // Never delete the counter field with a plain HDEL, because a concurrent increment would
         // bring back its whole sum.
-        names.retain(|name| atomic || verb != Verb::HDel || *name != SUM);
+        names.retain(|name| atomic || !matches!(verb, Verb::HDel | Verb::ZRem) || *name != SUM);
         match names.is_empty() {
             true => (1_u64 << self.calls.len()).to_string().into(),
             false => self.pick(&names),

@@ -72,6 +72,12 @@ fn expiry_acts_as_a_delete_at_its_instant() {
 }
 
 #[test]
+fn expiry_of_a_sorted_set_is_that_of_a_hash() {
+    let rules = Rules { uses_sorted_set: true, ..Rules::PRODUCTION };
+    assert_holds(rules, exhaustive(HASH, 3).chain(random(HASH, 2_000)));
+}
+
+#[test]
 #[ignore = "large model: tests/run slow"]
 fn expiry_acts_as_a_delete_in_long_search() {
     let scale: u64 = std::env::var("KVASIR_MODEL_SCALE").map_or(1, |text| text.parse().unwrap());

@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use kvasir_core::atomic::{Draft, RoundParams};
+use kvasir_core::version::sorted_set::{AddCondition, Score, SortedSetOp};
 use kvasir_core::version::{
     Ballot, Condition, DotAllocator, Expiry, KeyCommand, KeyOp, Record, RecordSummary, RedisKey,
     RedisType, SiblingSet, Timestamp, Visibility,
@@ -43,6 +44,8 @@ pub type Step = (usize, Command);
 #[derive(Clone, Copy)]
 pub struct Rules {
     pub has_timeline: bool,
+    /// The commands on hashes are replaced by their counterparts on sorted sets.
+    pub uses_sorted_set: bool,
     /// Every write reaches all replicas at once.
     pub is_connected: bool,
     /// How far the timestamps of replica 1 run ahead.
@@ -51,8 +54,13 @@ pub struct Rules {
 }
 
 impl Rules {
-    pub const PRODUCTION: Self =
-        Self { has_timeline: true, is_connected: false, ahead_ms: 0, limits: Limit::ALL };
+    pub const PRODUCTION: Self = Self {
+        has_timeline: true,
+        uses_sorted_set: false,
+        is_connected: false,
+        ahead_ms: 0,
+        limits: Limit::ALL,
+    };
 }
 
 struct Replica {
@@ -110,7 +118,17 @@ impl Replica {
     fn run(&mut self, (at, command): Step, index: usize, now_ms: u64, rules: Rules) -> bool {
         let mut key = RedisKey::from_set(&self.record.set, now_ms);
         let number = Bytes::from((1_u64 << index).to_string());
+        let (score, condition) = (Score::parse(&number).unwrap(), AddCondition::default());
         let op = match command {
+            Command::Hset | Command::AtomicHset if rules.uses_sorted_set => {
+                let members = vec![(number, score)];
+                KeyOp::SortedSet(
+                    SortedSetOp::Add { members, condition, counts_updates: false }.into(),
+                )
+            }
+            Command::Hincrby if rules.uses_sorted_set => KeyOp::SortedSet(
+                SortedSetOp::IncrBy { member: "sum".into(), by: score, condition }.into(),
+            ),
             Command::Set => KeyOp::Set(number, Expiry::Never),
             Command::SetEx(ms) => KeyOp::Set(number, Expiry::At(now_ms + ms)),
             Command::KeepTtl => KeyOp::Set(number, Expiry::Keep),
@@ -121,7 +139,7 @@ impl Replica {
             Command::Persist => KeyOp::SetExpiry(Expiry::Never),
             Command::Del => KeyOp::Delete,
             Command::HdelAll => KeyOp::RemoveElements(
-                RedisType::Hash,
+                key.kind().unwrap_or(RedisType::Hash),
                 key.elements().map(|(name, _)| name.clone()).collect(),
             ),
             Command::Merge(_) | Command::Wait => return false,
@@ -168,7 +186,13 @@ impl Replica {
         let stored = self.record.encode();
         let set: SiblingSet = Record::decode(&stored).unwrap().set;
         let key = RedisKey::from_set(&set, now_ms);
-        let numbers = key.elements().map(|(_, value)| value).chain(key.value());
+        let text = |value: Bytes| match key.kind() {
+            Some(RedisType::SortedSet) => {
+                f64::from(Score::decode(&value).unwrap()).to_string().into()
+            }
+            _ => value,
+        };
+        let numbers = key.elements().map(|(_, value)| text(value)).chain(key.value());
         let visible =
             numbers.map(|text| std::str::from_utf8(&text).unwrap().parse::<Events>().unwrap());
         let is_counted = RecordSummary::from_record(&stored).latest

@@ -1,0 +1,125 @@
+//! The Redis types that can be imported: how each is read, and how its reply becomes a value.
+
+use bytes::Bytes;
+use kvasir_core::version::collection;
+use kvasir_core::version::redis_commands::ELEMENT_OVERHEAD_BYTES;
+use kvasir_core::version::sorted_set::Score;
+
+use super::resp::Reply;
+use crate::import::line::ImportValue;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum KeyType {
+    String,
+    Hash,
+    Set,
+    SortedSet,
+    List,
+}
+
+impl KeyType {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::String => "string",
+            Self::Hash => "hash",
+            Self::Set => "set",
+            Self::SortedSet => "zset",
+            Self::List => "list",
+        }
+    }
+
+    pub(super) fn from_name(name: &str) -> Option<Self> {
+        let all = [Self::String, Self::Hash, Self::Set, Self::SortedSet, Self::List];
+        all.into_iter().find(|kind| kind.name() == name)
+    }
+
+    pub(super) fn length_command(self, key: &[u8]) -> Vec<&[u8]> {
+        let name: &[u8] = match self {
+            Self::String => b"STRLEN",
+            Self::Hash => b"HLEN",
+            Self::Set => b"SCARD",
+            Self::SortedSet => b"ZCARD",
+            Self::List => b"LLEN",
+        };
+        vec![name, key]
+    }
+
+    pub(super) fn read_command(self, key: &[u8]) -> Vec<&[u8]> {
+        match self {
+            Self::String => vec![b"GET", key],
+            Self::Hash => vec![b"HGETALL", key],
+            Self::Set => vec![b"SMEMBERS", key],
+            Self::SortedSet => vec![b"ZRANGE", key, b"0", b"-1", b"WITHSCORES"],
+            Self::List => vec![b"LRANGE", key, b"0", b"-1"],
+        }
+    }
+}
+
+pub(super) enum KeyContent {
+    Value { bytes: u64, value: ImportValue, fields: Vec<Bytes> },
+    TooLarge(u64),
+    Gone,
+    Other(Reply),
+}
+
+/// Parses the reply to a key's read command, or in a dry run to a string's length command.
+pub(super) fn parse_content(kind: KeyType, reply: Reply, max_bytes: usize) -> KeyContent {
+    let string = |bytes, value| KeyContent::Value {
+        bytes,
+        value: ImportValue::plain(value),
+        fields: Vec::new(),
+    };
+    match (kind, reply) {
+        (_, Reply::TooLarge { bytes, .. }) => KeyContent::TooLarge(bytes),
+        (KeyType::String, Reply::Nil) => KeyContent::Gone,
+        (KeyType::String, Reply::Text(value)) => string(value.len() as u64, value),
+        (KeyType::String, Reply::Integer(length @ 0..)) => string(length as u64, Bytes::new()),
+        (kind, Reply::Array(elements)) if kind != KeyType::String => {
+            parse_collection(kind, elements, max_bytes)
+        }
+        (_, other) => KeyContent::Other(other),
+    }
+}
+
+fn parse_collection(kind: KeyType, elements: Vec<Reply>, max_bytes: usize) -> KeyContent {
+    let (mut texts, mut bytes) = (Vec::with_capacity(elements.len()), 0);
+    let is_score = |index: usize| kind == KeyType::SortedSet && index % 2 == 1;
+    let (count, mut is_complete) = (elements.len(), true);
+    for (index, element) in elements.into_iter().enumerate() {
+        match element {
+            Reply::Text(text) => {
+                bytes += if is_score(index) { Score::BYTES } else { text.len() } as u64;
+                texts.push(text);
+            }
+            Reply::TooLarge { bytes: more, .. } => (bytes, is_complete) = (bytes + more, false),
+            other => return KeyContent::Other(other),
+        }
+    }
+    let count = if matches!(kind, KeyType::Hash | KeyType::SortedSet) { count / 2 } else { count };
+    if !is_complete || bytes + (count * ELEMENT_OVERHEAD_BYTES) as u64 > max_bytes as u64 {
+        return KeyContent::TooLarge(bytes);
+    }
+    let (pairs, mut fields) = (texts.chunks_exact(2), Vec::new());
+    let value = match kind {
+        _ if count == 0 => return KeyContent::Gone,
+        KeyType::Hash => {
+            fields.extend(texts.iter().step_by(2).cloned());
+            let pairs = pairs.map(|pair| (pair[0].clone(), pair[1].clone()));
+            collection::encode_hash(&pairs.collect::<Vec<_>>())
+        }
+        KeyType::SortedSet => {
+            let members = pairs.map(|pair| Some((Score::parse(&pair[1])?, &pair[0])));
+            let Some(members) = members.collect::<Option<Vec<_>>>() else {
+                return KeyContent::Other(Reply::Nil);
+            };
+            collection::encode_sorted_set(members.into_iter())
+        }
+        KeyType::List => collection::encode_list(texts.iter()),
+        KeyType::Set | KeyType::String => collection::encode_set(texts.iter()),
+    };
+    let value = ImportValue {
+        content_type: Some(collection::MEDIA_TYPE.to_owned()),
+        ..ImportValue::plain(value)
+    };
+    KeyContent::Value { bytes, value, fields }
+}

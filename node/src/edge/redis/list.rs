@@ -1,0 +1,207 @@
+//! List commands.
+
+use bytes::Bytes;
+use kvasir_core::version::list::{ListEnd, ListOp};
+use kvasir_core::version::number::parse_integer;
+use kvasir_core::version::sorted_set::IndexRange;
+use kvasir_core::version::{Condition, KeyOp, OpResult};
+
+use super::codec::RedisReply;
+use super::collection::{
+    changed_count, multi_pop_reply, name_replies, parse_multi_pop, parse_pop_count, plan_op,
+};
+use super::command::{
+    Parsed, error, error_reply, integer, non_negative, number, plan_one, syntax_error,
+};
+use super::unsupported;
+
+const ENDS: [ListEnd; 2] = [ListEnd::Head, ListEnd::Tail];
+
+fn plan(
+    key: &Bytes,
+    op: ListOp,
+    build_reply: impl FnOnce(OpResult) -> RedisReply + 'static,
+) -> Parsed {
+    // A user who may only write must not learn which items a list has.
+    let reveals_items =
+        !matches!(op, ListOp::Length | ListOp::Push(..) | ListOp::Set(..) | ListOp::Trim(_));
+    plan_op(key, (KeyOp::List(op.into()), reveals_items), build_reply)
+}
+
+fn length(result: OpResult) -> RedisReply {
+    number(result.length as i64)
+}
+
+fn first_item(result: OpResult) -> RedisReply {
+    name_replies(result).pop().unwrap_or(RedisReply::Null)
+}
+
+/// Returns the end that `text` names, given the words for the head and the tail.
+fn parse_end(text: &[u8], words: [&str; 2]) -> Result<ListEnd, RedisReply> {
+    let index = words.iter().position(|word| text.eq_ignore_ascii_case(word.as_bytes()));
+    index.map_or_else(syntax_error, |index| Ok(ENDS[index]))
+}
+
+fn push(args: &[Bytes], end: ListEnd, condition: Condition) -> Parsed {
+    let op = KeyOp::List(ListOp::Push(end, args[2..].to_vec()).into());
+    plan_one(&args[1], (op, condition, false), |result| {
+        result.error.map_or_else(|| length(result), error_reply)
+    })
+}
+
+pub fn lpush(args: &[Bytes], _: u64) -> Parsed {
+    push(args, ListEnd::Head, Condition::Always)
+}
+
+pub fn rpush(args: &[Bytes], _: u64) -> Parsed {
+    push(args, ListEnd::Tail, Condition::Always)
+}
+
+pub fn lpushx(args: &[Bytes], _: u64) -> Parsed {
+    push(args, ListEnd::Head, Condition::Present)
+}
+
+pub fn rpushx(args: &[Bytes], _: u64) -> Parsed {
+    push(args, ListEnd::Tail, Condition::Present)
+}
+
+fn pop(args: &[Bytes], end: ListEnd, name: &str) -> Parsed {
+    match args {
+        [_, key] => plan(key, ListOp::Pop(end, 1), first_item),
+        [_, key, count] => plan(key, ListOp::Pop(end, parse_pop_count(count)?), |result| {
+            if result.present {
+                RedisReply::List(name_replies(result))
+            } else {
+                RedisReply::NullArray
+            }
+        }),
+        _ => error(&format!("ERR wrong number of arguments for '{name}' command")),
+    }
+}
+
+pub fn lpop(args: &[Bytes], _: u64) -> Parsed {
+    pop(args, ListEnd::Head, "lpop")
+}
+
+pub fn rpop(args: &[Bytes], _: u64) -> Parsed {
+    pop(args, ListEnd::Tail, "rpop")
+}
+
+pub fn lmpop(args: &[Bytes], _: u64) -> Parsed {
+    let (key, end, count) = parse_multi_pop(args, ["left", "right"])?;
+    let name = key.clone();
+    plan(key, ListOp::Pop(ENDS[end], count), |result| multi_pop_reply(name, name_replies(result)))
+}
+
+fn rotate(args: &[Bytes], from: ListEnd, to: ListEnd) -> Parsed {
+    if args[1] != args[2] {
+        return error(&unsupported::several_keys(&args[0]));
+    }
+    plan(&args[1], ListOp::Rotate { from, to }, |result| RedisReply::bytes_or_null(result.value))
+}
+
+pub fn lmove(args: &[Bytes], _: u64) -> Parsed {
+    let words = ["left", "right"];
+    rotate(args, parse_end(&args[3], words)?, parse_end(&args[4], words)?)
+}
+
+pub fn rpoplpush(args: &[Bytes], _: u64) -> Parsed {
+    rotate(args, ListEnd::Tail, ListEnd::Head)
+}
+
+pub fn llen(args: &[Bytes], _: u64) -> Parsed {
+    plan(&args[1], ListOp::Length, length)
+}
+
+pub fn lrange(args: &[Bytes], _: u64) -> Parsed {
+    let range = IndexRange { start: integer(&args[2])?, stop: integer(&args[3])? };
+    plan(&args[1], ListOp::Range(range), |result| RedisReply::List(name_replies(result)))
+}
+
+/// Plans the `invalid` reply to an index. As in Redis, a missing key or wrong type takes precedence.
+fn plan_invalid_index(key: &Bytes, invalid: RedisReply, missing: RedisReply) -> Parsed {
+    plan(key, ListOp::Length, |result| if result.present { invalid } else { missing })
+}
+
+pub fn lindex(args: &[Bytes], _: u64) -> Parsed {
+    match integer(&args[2]) {
+        Ok(index) => {
+            plan(&args[1], ListOp::Range(IndexRange { start: index, stop: index }), first_item)
+        }
+        Err(invalid) => plan_invalid_index(&args[1], invalid, RedisReply::Null),
+    }
+}
+
+pub fn lset(args: &[Bytes], _: u64) -> Parsed {
+    let missing = RedisReply::Error("ERR no such key".to_owned());
+    match integer(&args[2]) {
+        Ok(index) => plan(&args[1], ListOp::Set(index, args[3].clone()), |result| match result {
+            OpResult { present: false, .. } => missing,
+            OpResult { count: 0, .. } => RedisReply::Error("ERR index out of range".to_owned()),
+            _ => RedisReply::OK,
+        }),
+        Err(invalid) => plan_invalid_index(&args[1], invalid, missing),
+    }
+}
+
+pub fn linsert(args: &[Bytes], _: u64) -> Parsed {
+    let side = parse_end(&args[2], ["before", "after"])?;
+    let op = ListOp::Insert { item: args[4].clone(), pivot: args[3].clone(), side };
+    plan(&args[1], op, |result| {
+        if result.present && result.count == 0 { number(-1) } else { length(result) }
+    })
+}
+
+/// Returns the limit for a count in which 0 means all.
+fn limit(count: u64) -> u64 {
+    if count == 0 { u64::MAX } else { count }
+}
+
+pub fn lrem(args: &[Bytes], _: u64) -> Parsed {
+    let count = integer(&args[2])?;
+    let (from, limit) = (ENDS[usize::from(count < 0)], limit(count.unsigned_abs()));
+    plan(&args[1], ListOp::Remove { item: args[3].clone(), from, limit }, changed_count)
+}
+
+pub fn ltrim(args: &[Bytes], _: u64) -> Parsed {
+    let range = IndexRange { start: integer(&args[2])?, stop: integer(&args[3])? };
+    plan(&args[1], ListOp::Trim(range), |_| RedisReply::OK)
+}
+
+pub fn lpos(args: &[Bytes], _: u64) -> Parsed {
+    let (mut rank, mut count, mut depth) = (1, None, 0);
+    for option in args[3..].chunks(2) {
+        let [word, value] = option else { return syntax_error() };
+        match &word.to_ascii_uppercase()[..] {
+            b"RANK" => rank = parse_rank(value)?,
+            b"COUNT" => count = Some(non_negative(value, "ERR COUNT can't be negative")?),
+            b"MAXLEN" => depth = non_negative(value, "ERR MAXLEN can't be negative")?,
+            _ => return syntax_error(),
+        }
+    }
+    let op = ListOp::Find {
+        item: args[2].clone(),
+        from: ENDS[usize::from(rank < 0)],
+        depth: limit(depth),
+        skip: rank.unsigned_abs() - 1,
+        limit: count.map_or(1, limit),
+    };
+    plan(&args[1], op, move |result| {
+        let indexes = result.elements.into_iter().filter_map(|(index, _)| parse_integer(&index));
+        let mut indexes = indexes.map(RedisReply::Number);
+        match count {
+            Some(_) => RedisReply::List(indexes.collect()),
+            None => indexes.next().unwrap_or(RedisReply::Null),
+        }
+    })
+}
+
+fn parse_rank(text: &[u8]) -> Result<i64, RedisReply> {
+    match integer(text)? {
+        0 => error(
+            "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or \
+             use negative to start from the end of the list",
+        ),
+        rank => Ok(rank),
+    }
+}
