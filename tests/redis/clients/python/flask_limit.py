@@ -13,7 +13,7 @@ LIMIT, REQUESTS = 100, 300
 
 def application(port, user):
     app = Flask(__name__)
-    # The default strategy, a fixed window. The others need lists or two keys.
+    # The default strategy, a fixed window.
     Limiter(lambda: user, app=app, default_limits=[f"{LIMIT}/hour"], storage_uri=f"redis://127.0.0.1:{port}/2")
     app.add_url_rule("/", "page", lambda: "hello")
     # So that an error ends the test, instead of being logged for each request.
