@@ -138,11 +138,12 @@ fn costly_computations_leave_time_for_other_clients() {
     run(async {
         let cluster = Cluster::formed_for_redis(1, 1, &SETTINGS).await;
         let node = Node::new(&cluster);
-        let busy = "local n = 0 for i = 1, 100000 do n = n + 1 end return n";
+        // Each stays far below the CPU time limit of a script, also on a slow machine.
+        let busy = "local n = 0 for i = 1, 20000 do n = n + 1 end return n";
         for keys in ["1 k", "0"] {
             node.check_bounded_impact(
-                "2,000 scripts",
-                &transaction(vec![eval(busy, keys); 2_000]),
+                "10,000 scripts",
+                &transaction(vec![eval(busy, keys); 10_000]),
                 &TIMEOUT_ERRORS,
             )
             .await;
