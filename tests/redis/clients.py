@@ -41,7 +41,7 @@ def use(client, name, others):
 
 def refused(client):
     """An unsupported command returns an error that names it, and the connection stays usable."""
-    for command in ("LPUSH list a", "SSUBSCRIBE channel"):
+    for command in ("PFADD visitors a", "SSUBSCRIBE channel"):
         try:
             client.execute_command(*command.split())
         except redis.ResponseError as error:

@@ -67,8 +67,8 @@ func use(client *redis.Client, name string) {
 	})
 	check(err == nil && answers[1].(*redis.IntCmd).Val() == 2 && answers[3].(*redis.StringCmd).Val() == "ab", answers, err)
 
-	err = client.LPush(ctx, "list", "a").Err()
-	check(err != nil && strings.Contains(err.Error(), "LPUSH") && strings.Contains(err.Error(), "not supported"), err)
+	err = client.PFAdd(ctx, "visitors", "a").Err()
+	check(err != nil && strings.Contains(err.Error(), "PFADD") && strings.Contains(err.Error(), "not supported"), err)
 	check(client.Ping(ctx).Val() == "PONG", "PING")
 }
 

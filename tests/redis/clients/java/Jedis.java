@@ -54,10 +54,10 @@ class Jedis {
         }
 
         try {
-            client.lpush("list", "a");
-            throw new AssertionError("LPUSH was not refused");
+            client.pfadd("visitors", "a");
+            throw new AssertionError("PFADD was not refused");
         } catch (JedisDataException refusal) {
-            check(refusal.getMessage().matches(".*LPUSH.*not supported.*"), refusal);
+            check(refusal.getMessage().matches(".*PFADD.*not supported.*"), refusal);
         }
         check(client.ping().equals("PONG"), "PING");
     }

@@ -59,10 +59,10 @@ class Lettuce {
         check(done.equals(List.of("OK", 2L, true, "ab")), done);
 
         try {
-            client.lpush("list", "a");
-            throw new AssertionError("LPUSH was not refused");
+            client.pfadd("visitors", "a");
+            throw new AssertionError("PFADD was not refused");
         } catch (RedisCommandExecutionException refusal) {
-            check(refusal.getMessage().matches(".*LPUSH.*not supported.*"), refusal);
+            check(refusal.getMessage().matches(".*PFADD.*not supported.*"), refusal);
         }
         check(client.ping().equals("PONG"), "PING");
     }

@@ -30,7 +30,7 @@ async function use(client, name) {
   const answers = await client.multi().set(together, "a").append(together, "b").expire(together, 1000).get(together).exec();
   assert.deepEqual(answers, ["OK", 2, 1, "ab"].map((answer) => [null, answer]));
 
-  await assert.rejects(client.lpush("list", "a"), /LPUSH.*not supported/);
+  await assert.rejects(client.pfadd("visitors", "a"), /PFADD.*not supported/);
   assert.equal(await client.ping(), "PONG");
 }
 

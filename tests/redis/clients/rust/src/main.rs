@@ -40,9 +40,9 @@ fn try_all(client: &mut Connection, name: &str) -> RedisResult<()> {
     let answers: (String, i64, i64, String) = transaction.get(&together).query(client)?;
     assert_eq!(answers, ("OK".into(), 2, 1, "ab".into()));
 
-    let refusal = client.lpush::<_, _, i64>("list", "a").expect_err("LPUSH is unsupported");
+    let refusal = client.pfadd::<_, _, i64>("visitors", "a").expect_err("PFADD is unsupported");
     let text = refusal.to_string();
-    assert!(text.contains("LPUSH") && text.contains("not supported"), "{text}");
+    assert!(text.contains("PFADD") && text.contains("not supported"), "{text}");
     assert_eq!(client.ping::<String>()?, "PONG");
     Ok(())
 }
