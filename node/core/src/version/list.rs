@@ -83,7 +83,7 @@ pub(super) fn encode<'a>(items: impl Iterator<Item = &'a Bytes> + Clone) -> Byte
     out.into()
 }
 
-/// Returns the items of an output of [`encode`], which share its memory.
+/// Returns the items of a stored list, which share its memory.
 pub fn decode(list: &Bytes) -> impl Iterator<Item = Bytes> + '_ {
     let mut reader = Reader::shared(list);
     std::iter::from_fn(move || reader.value("a list").ok())
