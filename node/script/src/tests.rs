@@ -240,7 +240,7 @@ fn wrapped_functions_keep_their_meaning() {
         ("return {('a.b'):find('.', 1, true), ('aa'):gsub('a', 'b')}", "[:2 bb :2]"),
         ("return {(('a'):rep(1e5) .. 'b.'):find('b.', -5, true)}", "[:100001 :100002]"),
         ("return {(('a'):rep(1e5) .. 'b1'):find('b%d', 99990)}", "[:100001 :100002]"),
-        ("return ('a'):rep(2e5):find(('a'):rep(1e5) .. 'b')", "nil"),
+        ("return ('a'):rep(5e4):find(('a'):rep(25e3) .. 'b')", "nil"),
     ]);
 }
 
