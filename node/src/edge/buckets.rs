@@ -94,7 +94,7 @@ pub enum SettingsError {
         /// Whether an affected key was actually found.
         certain: bool,
     },
-    /// The keys could not be listed. A retry helps once their owners are up.
+    /// The keys could not be listed. A retry helps once each node responds or is known to be down.
     #[error("cannot check whether the bucket's new mode would hide values: {0}")]
     KeysUnchecked(RequestError),
     #[error(transparent)]

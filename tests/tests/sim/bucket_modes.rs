@@ -3,6 +3,7 @@
 
 use hyper::Method;
 use kvasir::planted::Planted;
+use kvasir_storage::disk::memory::Crash;
 use kvasir_tests::sim::run;
 use serde_json::{Value, json};
 
@@ -35,20 +36,57 @@ fn mode_that_hides_siblings_needs_force() {
     });
 }
 
+/// Returns the hosts that own the key `k` of a bucket, and the others.
+async fn owners_and_others(db: &Database, bucket: &str) -> (Vec<usize>, Vec<usize>) {
+    let (mut owners, mut others) = (Vec::new(), Vec::new());
+    for host in 0..db.servers().len() {
+        match db.replica(host, bucket, "k").await.expect("it serves").owner {
+            true => owners.push(host),
+            false => others.push(host),
+        }
+    }
+    (owners, others)
+}
+
 #[test]
-fn mode_is_accepted_once_no_siblings_are_verified() {
+fn mode_is_checked_on_the_one_reachable_owner() {
+    for (values, status, read) in [(&["milk"][..], 200, 200), (&["milk", "bread"], 409, 300)] {
+        run(async {
+            let db = cluster_with_values(2, "carts", values).await;
+            sleep_secs(1).await;
+            let (owners, others) = owners_and_others(&db, "carts").await;
+            db.split(&owners[1..]);
+            sleep_secs(15).await;
+            let host = others[0];
+            let response = db.http(host, Method::PUT, "/v1/buckets/carts", LAST_WRITE_WINS).await;
+            assert_eq!(response.status, status, "{}", response.text());
+            db.json(host, Method::PUT, "/v1/buckets/empty", LAST_WRITE_WINS).await;
+            db.heal();
+            sleep_secs(15).await;
+            assert_eq!(db.http(host, Method::GET, "/v1/kv/carts/k", "").await.status, read);
+        });
+    }
+}
+
+#[test]
+fn mode_is_checked_on_fallback_nodes_if_all_owners_are_down() {
     run(async {
-        let db = cluster_with_values(2, "carts", &["milk"]).await;
-        db.split(&[3, 4]);
+        let mut db = Database::new(6, (7, 7), &[], Planted::default()).await;
+        let (owners, others) = owners_and_others(&db, "carts").await;
+        for host in owners {
+            db.crash(host, Crash::Process).await;
+        }
         sleep_secs(15).await;
-        let unchecked = db.http(0, Method::PUT, "/v1/buckets/carts", LAST_WRITE_WINS).await;
-        assert!(unchecked.status >= 503, "{}", unchecked.text());
-        assert!(unchecked.text().contains("cannot check"), "{}", unchecked.text());
-        db.json(0, Method::PUT, "/v1/buckets/empty", LAST_WRITE_WINS).await;
-        db.heal();
-        sleep_secs(15).await;
-        db.json(0, Method::PUT, "/v1/buckets/carts", LAST_WRITE_WINS).await;
-        assert_eq!(db.http(0, Method::GET, "/v1/kv/carts/k", "").await.text(), "milk");
+        let commands = ["SELECT 3".to_owned(), "SET k 1".to_owned()];
+        assert_eq!(db.pipeline(others[0], &commands).await, ["OK", "OK"]);
+        db.json(others[0], Method::PUT, "/v1/buckets/empty", LAST_WRITE_WINS).await;
+        for (&host, value) in others.iter().zip(["milk", "bread"]) {
+            assert_eq!(db.http(host, Method::PUT, "/v1/kv/carts/k", value).await.status, 204);
+        }
+        for host in others {
+            let refused = db.http(host, Method::PUT, "/v1/buckets/carts", LAST_WRITE_WINS).await;
+            assert!(refused.text().contains("concurrent values"), "{}", refused.text());
+        }
     });
 }
 

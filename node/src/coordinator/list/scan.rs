@@ -27,7 +27,7 @@ use crate::peer::{Refusal, Reply, Request, Scan, ScanPage};
 use crate::replica::{LocalError, scan};
 
 /// Bytes of rows that one replica sends at once.
-const CHUNK_BYTES: u32 = 256 << 10;
+pub(super) const CHUNK_BYTES: u32 = 256 << 10;
 /// How long to wait for the queried owners before querying all others too.
 const HEDGE_DELAY: Duration = Duration::from_millis(500);
 /// A partition is retried because its owners may just have changed.
@@ -56,8 +56,8 @@ pub(crate) struct ScanChunk {
 }
 
 /// One replica's page, with the full sibling sets if they were requested.
-struct ReplicaPage {
-    page: ListingPage,
+pub(super) struct ReplicaPage {
+    pub page: ListingPage,
     sets: Vec<(ListPosition, SiblingSet)>,
 }
 
@@ -178,7 +178,7 @@ fn merge_pages(replica_pages: Vec<ReplicaPage>, responders: Responders) -> ScanC
 
 impl Worker {
     /// Fetches and validates one replica's page. An invalid page counts as the replica's failure.
-    async fn scan_replica(
+    pub(super) async fn scan_replica(
         &self,
         plan: &Plan,
         node: NodeId,

@@ -197,7 +197,7 @@ pub(super) fn problem(error: &SettingsError) -> Problem {
             problem.with("limit", kvasir_core::ring::document::check::MAX_BUCKETS as u64)
         }
         SettingsError::KeysUnchecked(_) => {
-            problem.hint("Try again when the nodes are back; force=true skips the check.")
+            problem.hint("Try again in a few seconds; force=true skips the check.")
         }
         SettingsError::Illegal { rule, .. } => problem.with("rule", rule.as_str()),
         SettingsError::NoMajority { may_be_chosen } => {
