@@ -56,3 +56,21 @@ fn unsupported_headers_are_refused() {
         assert_eq!(request(Method::POST, "/v1/buckets/b/clear", "{}", &[]).await.status, 200);
     });
 }
+
+#[test]
+fn echoed_ttl_is_ignored_beside_a_ttl_and_on_a_delete() {
+    run(async {
+        let sim = Sim::formed(1, 1, 1, &[]).await;
+        let client = sim.client(Duration::from_secs(10));
+        let request = async |method, path: &str| {
+            let headers = vec![("x-kvasir-ttl", "60s".to_owned())];
+            let request = HttpRequest { headers, ..HttpRequest::new(method, path) };
+            client.send("n0:8098", request).await.expect("a response")
+        };
+        for path in ["/v1/kv/b/other?expires_ms=253402300799999", "/v1/kv/b/k?ttl=20s"] {
+            assert_eq!(request(Method::PUT, path).await.status, 204, "{path}");
+        }
+        assert_eq!(request(Method::GET, "/v1/kv/b/k").await.header("x-kvasir-ttl"), Some("20s"));
+        assert_eq!(request(Method::DELETE, "/v1/kv/b/k").await.status, 204);
+    });
+}

@@ -99,10 +99,6 @@ pub fn reject_unsupported(headers: &HeaderMap) -> Result<(), Problem> {
         let detail = "Content-Range is not supported: a value is stored whole";
         return refused(detail, "Send the whole value, without Content-Range (curl: without -C).");
     }
-    if headers.contains_key(TTL) {
-        let detail = "X-Kvasir-TTL is a response header, and sets no TTL";
-        return refused(detail, "Use the parameter `ttl`; in a batch, the item's `ttl`.");
-    }
     let is_plain = |coding: &HeaderValue| {
         let coding = coding.as_bytes().trim_ascii();
         coding.is_empty() || coding.eq_ignore_ascii_case(b"identity")
@@ -112,6 +108,16 @@ pub fn reject_unsupported(headers: &HeaderMap) -> Result<(), Problem> {
         let hint =
             "Send the value unencoded, or give the encoding as its Content-Type: application/gzip.";
         return refused(detail, hint);
+    }
+    Ok(())
+}
+
+/// Rejects `X-Kvasir-TTL` on a request whose sender may expect it to set a TTL.
+pub fn reject_ttl(headers: &HeaderMap) -> Result<(), Problem> {
+    if headers.contains_key(TTL) {
+        let problem =
+            Problem::new(Code::BadHeader, "X-Kvasir-TTL is a response header, and sets no TTL");
+        return Err(problem.hint("Use the parameter `ttl`; in a batch, the item's `ttl`."));
     }
     Ok(())
 }
@@ -134,6 +140,7 @@ pub fn reject_conditions(headers: &HeaderMap, route: &str) -> Result<(), Problem
             return Err(Problem::new(Code::BadHeader, detail).hint(hint));
         }
     }
+    reject_ttl(headers)?;
     reject_unsupported(headers)
 }
 

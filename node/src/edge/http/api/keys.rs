@@ -88,6 +88,10 @@ impl Api {
         B::Error: std::fmt::Display,
     {
         headers::reject_unsupported(headers)?;
+        // Beside an explicit TTL, the header is only an echo of a read's response.
+        if request.query.ttl.is_none() {
+            headers::reject_ttl(headers)?;
+        }
         let token = headers::token(headers)?;
         let is_retry = headers::is_retry(headers)?;
         let content_type = headers::content_type(headers)?;
