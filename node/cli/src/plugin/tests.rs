@@ -249,3 +249,15 @@ fn report_collects_available_data_and_redacts_secrets() {
     let again = fake.run(&args).unwrap_err();
     assert!(again.message.contains("cannot be written"), "an earlier report is kept: {again}");
 }
+
+#[test]
+fn report_reads_metrics_through_pod_proxy_if_forwarding_fails() {
+    let pods = json!({"items": [pod("demo-a-0", "True")]});
+    let fake = FakeKubectl::new(&[cluster(false), ("pods", pods)]);
+    let file = fake.dir.path().join("report.tar.gz");
+    fake.run(&["report", "demo", "--file", file.to_str().unwrap()]).unwrap();
+    let proxied = "get --raw /api/v1/namespaces/shop/pods/demo-a-0:9098/proxy/metrics";
+    assert!(fake.calls().iter().any(|call| call == proxied), "{:?}", fake.calls());
+    let metrics = unpacked(&file).into_iter().find(|(path, _)| path.ends_with("/metrics.txt"));
+    assert_eq!(metrics.unwrap().1, "said\n");
+}
