@@ -189,6 +189,11 @@ impl Step {
             Self::CreateAuthority { .. } => "make_authority",
             Self::WriteCertificates { .. } => "write_certificates",
             Self::WriteAccess { .. } => "write_access",
+            Self::SetMetadata { object, patch, .. }
+                if object.kind == "Secret" && patch.get("ownerReferences").is_some() =>
+            {
+                "own_secret"
+            }
             Self::SetMetadata { .. } => "set_metadata",
             Self::Delete { .. } => "delete",
             Self::CreateJob(_) => "create_job",
@@ -240,5 +245,26 @@ impl Step {
     /// Whether the step writes a StatefulSet.
     pub fn creates_pods(&self) -> bool {
         matches!(self, Self::Apply(object) if object["kind"] == "StatefulSet")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::render::metadata::secret_patch;
+
+    #[test]
+    fn changing_the_owner_of_a_secret_has_its_own_metric_label() {
+        let label = |live: &Value, wanted: &Value| {
+            let patch = Box::new(secret_patch(live, wanted).unwrap());
+            let object = ObjectName::new("Secret", "demo-ca");
+            Step::SetMetadata { object, uid: String::new(), patch }.name()
+        };
+        let plain = json!({"metadata": {}});
+        let owned = json!({"metadata": {"ownerReferences": [{"controller": true, "uid": "1"}]}});
+        assert_eq!([label(&plain, &owned), label(&owned, &plain)], ["own_secret"; 2]);
+        assert_eq!(label(&plain, &json!({"metadata": {"labels": {"a": "b"}}})), "set_metadata");
     }
 }
