@@ -51,14 +51,5 @@ pub use tls::{Stream, Tls, TlsConfigError, Wire};
 pub use tls_error::TlsHandshakeError;
 pub use write::{Delete, Put, Update};
 
-/// The name of [`SendError`] before 0.8.
-#[deprecated(since = "0.8.0", note = "renamed to `SendError`")]
-pub type Broken = SendError;
-
-/// The name of [`TlsConfigError`] before 0.8.
-#[deprecated(since = "0.8.0", note = "renamed to `TlsConfigError`")]
-pub type Unusable = TlsConfigError;
-
-/// The name of [`TlsHandshakeError`] before 0.8.
-#[deprecated(since = "0.8.0", note = "renamed to `TlsHandshakeError`")]
-pub type Distrust = TlsHandshakeError;
+// The names before 0.8. These are re-exports, since variants cannot be imported through an alias.
+pub use {SendError as Broken, TlsConfigError as Unusable, TlsHandshakeError as Distrust};

@@ -6,6 +6,9 @@
 //! stalled or about to be, because finishing quickly then helps them most. Each chunk is delayed by
 //! at most [`PAUSE_MS`] plus one sync, which bounds the slowdown.
 
+// Other programs know it by this path too.
+pub use crate::disk::PIECE_BYTES;
+
 /// The longest pause after a chunk: about the time it takes to write one.
 pub const PAUSE_MS: u64 = 4;
 

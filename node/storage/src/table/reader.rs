@@ -290,4 +290,14 @@ impl Table {
             BlockLocation::NeedsDisk => Err(TableError::NeedsDisk),
         }
     }
+
+    /// Returns the size of the data blocks that a scan of `first..last` would read, to within one
+    /// block. May read the index.
+    pub fn bytes_between(&self, first: &[u8], last: &[u8]) -> Result<u64, TableError> {
+        let end = self.properties.data_end;
+        let block = |key| self.block_handle_for(key, ReadMode::Blocking);
+        let from = block(first)?.map_or(end, |handle| handle.offset);
+        let to = block(last)?.and_then(BlockHandle::end).unwrap_or(end);
+        Ok(to.saturating_sub(from))
+    }
 }
