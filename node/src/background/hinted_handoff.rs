@@ -150,7 +150,7 @@ impl HintedHandoff {
     async fn deliver_entry(&self, pass: &DeliveryPass<'_>, key: TableKey, value: Bytes) {
         let result = match HintStoreEntry::from_key(&key) {
             Some(HintStoreEntry::Fallback) => self.deliver_fallback(pass, &key, value).await,
-            Some(HintStoreEntry::Hint { target, from_key: data_key }) => {
+            Some(HintStoreEntry::Hint { target, data_key }) => {
                 self.deliver_hint(pass, (&key, value), target, &data_key).await
             }
             None => {

@@ -69,11 +69,11 @@ fn encode_fallback(generation: u64, record: &[u8]) -> Bytes {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum HintStoreEntry {
     Fallback,
-    /// A note that `target` missed writes to `from_key`.
+    /// A note that `target` missed writes to `data_key`.
     Hint {
         target: NodeId,
         /// The table key of the owned record.
-        from_key: TableKey,
+        data_key: TableKey,
     },
 }
 
@@ -87,7 +87,7 @@ impl HintStoreEntry {
         let (length, rest) = rest.split_first()?;
         let (bucket, name) = rest.split_at_checked(usize::from(*length))?;
         let owned_key = TableKey::new(key.hash(), bucket, name);
-        Some(Self::Hint { target: NodeId::from_bytes(*target), from_key: owned_key })
+        Some(Self::Hint { target: NodeId::from_bytes(*target), data_key: owned_key })
     }
 
     fn hint_key(target: NodeId, owned_key: &TableKey) -> TableKey {

@@ -131,7 +131,7 @@ async fn hint_renewed_during_delivery_is_kept() {
             .clone();
     assert_eq!(
         HintStoreEntry::from_key(&entry_key),
-        Some(HintStoreEntry::Hint { target, from_key: owned_key.clone() })
+        Some(HintStoreEntry::Hint { target, data_key: owned_key.clone() })
     );
     assert_eq!(HintValue::decode(&old).unwrap().since_ms, 1_000);
     hint_store.add_hint(target, &owned_key);
