@@ -23,7 +23,7 @@ CLUSTERS = [(["--nodes", "3"], 1.0), (["--nodes", "1"], 0.5), (["--nodes", "4", 
 SETTINGS = ["--set", "storage.memtable_bytes=4MiB", "--set", "storage.cache_bytes=4MiB"]
 REDIS_ABOVE_HTTP = 300
 CONNECTIONS = 48
-TIMEOUT_SECONDS = 60
+PATIENCE_SECONDS = 60
 # A busy machine may refuse some requests. With more than this share the counts would be those of errors.
 FAILED_MAX = 0.02
 UNLOCK = "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) end return 0"
@@ -38,7 +38,7 @@ class Client:
 
     def __init__(self, port: int, keys: int) -> None:
         self.keys = keys
-        self.socket = socket.create_connection(("127.0.0.1", port), TIMEOUT_SECONDS)
+        self.socket = socket.create_connection(("127.0.0.1", port), PATIENCE_SECONDS)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if ca := os.environ.get("KVASIR_CA"):
             self.socket = ssl.create_default_context(cafile=ca).wrap_socket(self.socket, server_hostname="127.0.0.1")
@@ -157,7 +157,7 @@ def load(kvasir: str, rounds: int) -> None:
     """Against the cluster that the environment names."""
 
     def run(*words: str) -> None:
-        subprocess.run([kvasir, *words], check=True, stdout=subprocess.DEVNULL, timeout=10 * TIMEOUT_SECONDS)
+        subprocess.run([kvasir, *words], check=True, stdout=subprocess.DEVNULL, timeout=10 * PATIENCE_SECONDS)
 
     ports = [urlsplit(url).port or 0 for url in os.environ["KVASIR_URL"].split(",")]
     run("bucket", "set", "latest", "--mode", "lastWriteWins")
@@ -178,15 +178,15 @@ def main() -> None:
     parser.add_argument("kvasir", help="the program")
     parser.add_argument("--rounds", type=int, default=3_000, help="how often each connection asks")
     parser.add_argument("--inside", action="store_true", help=argparse.SUPPRESS)
-    args = parser.parse_args()
-    if args.inside:
-        load(args.kvasir, args.rounds)
+    wish = parser.parse_args()
+    if wish.inside:
+        load(wish.kvasir, wish.rounds)
         return
     # Those of the caller may name a cluster that is in use, or its credentials.
     variables = {name: value for name, value in os.environ.items() if not name.startswith("KVASIR_")}
     for flags, share in CLUSTERS:
-        inside = shlex.join([sys.executable, __file__, args.kvasir, "--inside", f"--rounds={1 + int(args.rounds * share)}"])
-        cluster = [args.kvasir, "dev", "--base-port", "17100", *flags, *SETTINGS, "--exec", inside]
+        inside = shlex.join([sys.executable, __file__, wish.kvasir, "--inside", f"--rounds={1 + int(wish.rounds * share)}"])
+        cluster = [wish.kvasir, "dev", "--base-port", "17100", *flags, *SETTINGS, "--exec", inside]
         if status := subprocess.run(cluster, env=variables, check=False).returncode:
             sys.exit(status)
 

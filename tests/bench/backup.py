@@ -70,42 +70,42 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--kvasir", required=True, help="the program")
     parser.add_argument("--keys", type=int, default=1_000_000)
-    args = parser.parse_args()
+    wish = parser.parse_args()
     folder = tempfile.mkdtemp()
     place, words = os.path.join(folder, "place"), os.path.join(folder, "keys.tsv")
     with open(words, "w") as file:
-        file.writelines(f"{number}\t{number:010}{VALUE}\n" for number in range(args.keys))
+        file.writelines(f"{number}\t{number:010}{VALUE}\n" for number in range(wish.keys))
 
     def run(*arguments):
         """Seconds that a command took."""
         began = time.monotonic()
-        command = [args.kvasir, *arguments, "--server", f"127.0.0.1:{BASE_PORT}"]
+        command = [wish.kvasir, *arguments, "--server", f"127.0.0.1:{BASE_PORT}"]
         subprocess.run(command, check=True, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
         return time.monotonic() - began
 
     def beside(name, *arguments):
-        with Clients(args.keys) as clients:
+        with Clients(wish.keys) as clients:
             seconds = run(*arguments)
-        row(name, seconds, args.keys, clients.felt())
+        row(name, seconds, wish.keys, clients.felt())
 
-    nodes = [args.kvasir, "dev", "--nodes", "3", "--base-port", str(BASE_PORT), "--keep", "FOLDER"]
+    nodes = [wish.kvasir, "dev", "--nodes", "3", "--base-port", str(BASE_PORT), "--keep", "FOLDER"]
     print("| what | s | keys/s | MB/s | get p50, ms | get p99, ms | put p50, ms | put p99, ms |")
     print("|---|---:|---:|---:|---:|---:|---:|---:|")
     with Server(nodes, BASE_PORT + 300):
         run("import", words, "--bucket", "data", "--durability", "periodic")
-        with Clients(args.keys) as clients:
+        with Clients(wish.keys) as clients:
             time.sleep(10)
         row("clients alone", 10, 0, clients.felt())
         beside("`kvasir export`", "export", "data", "--out", os.path.join(folder, "export"))
         beside("`kvasir backup create`", "backup", "create", place)
-        row("the same without clients", run("backup", "create", place, "--restart"), args.keys)
-        row("the same, nothing has changed", run("backup", "create", place), args.keys)
+        row("the same without clients", run("backup", "create", place, "--restart"), wish.keys)
+        row("the same, nothing has changed", run("backup", "create", place), wish.keys)
     with Server(nodes, BASE_PORT + 300):
         # It asked whether it is there by writing a key.
         run("del", "redis-0", "first")
-        row("`kvasir backup restore`", run("backup", "restore", place, "--bucket", "data"), args.keys)
+        row("`kvasir backup restore`", run("backup", "restore", place, "--bucket", "data"), wish.keys)
     size = sum(os.path.getsize(os.path.join(at, name)) for at, _, names in os.walk(place) for name in names)
-    print(json.dumps({"keys": args.keys, "bytes in the place, of three backups": size}))
+    print(json.dumps({"keys": wish.keys, "bytes in the place, of three backups": size}))
     shutil.rmtree(folder)
 
 

@@ -41,25 +41,25 @@ def main():
     parser.add_argument("--hints", type=int, default=1_000_000, help="on each living node")
     parser.add_argument("--doublings", type=int, default=4, help="of the 64 partitions")
     parser.add_argument("--periods", type=int, default=15, help="of twenty seconds that are watched")
-    args = parser.parse_args()
-    with kvasir(args.kvasir, 3, 1, "periodic", [ROOM_FOR_HINTS]) as server:
+    wish = parser.parse_args()
+    with kvasir(wish.kvasir, 3, 1, "periodic", [ROOM_FOR_HINTS]) as server:
         admin = [f"--admin=http://127.0.0.1:{BASE_PORT + 200}", "--yes"]
-        for _ in range(args.doublings):
-            subprocess.run([args.kvasir, "ring", "apply", "double", *admin], check=True, stdout=subprocess.DEVNULL)
+        for _ in range(wish.doublings):
+            subprocess.run([wish.kvasir, "ring", "apply", "double", *admin], check=True, stdout=subprocess.DEVNULL)
         ports = [BASE_PORT + 300 + node for node in range(3)]
-        write(ports, args.keys)
+        write(ports, wish.keys)
         # The last node that was started.
         nodes = sorted(int(pid) for pid, fields in server.processes() if int(fields[1]) == server.process.pid)
         os.kill(nodes.pop(), signal.SIGKILL)
         time.sleep(10)
         # Only the node that coordinates a write keeps a hint of it.
-        write(ports[:2], 2 * args.hints)
+        write(ports[:2], 2 * wish.hints)
         names = ["kvasir_handoff_hints", "kvasir_handoff_hints_overflowed_total"]
         for node in range(2):
             held, dropped = figures(node, names)
             print(f"node {node} holds {held:,} hints and left {dropped:,} more to anti-entropy")
         before = {}
-        for period in range(args.periods + 1):
+        for period in range(wish.periods + 1):
             now = {pid: int(f[11]) + int(f[12]) for pid, f in server.processes() if int(pid) in nodes}
             if before:
                 shares = (TICK_US * (now[pid] - before[pid]) / PERIOD / 10_000 for pid in sorted(now, key=int))

@@ -20,7 +20,7 @@ from redis import BASE_PORT, http_json, kvasir
 NODES, CONNECTIONS, BATCH = 3, 12, 250
 # Port offsets of `kvasir dev`.
 ADMIN, REDIS = 200, 300
-TIMEOUT = 3_600
+PATIENCE = 3_600
 MB = 1_000_000
 
 
@@ -63,7 +63,7 @@ def redis(database, command):
 def timed(command, expected=None):
     """Seconds that a program takes. Its lines must end in the expected words, in any order."""
     began = time.monotonic()
-    output = subprocess.run(command, check=True, capture_output=True, text=True, timeout=TIMEOUT).stdout
+    output = subprocess.run(command, check=True, capture_output=True, text=True, timeout=PATIENCE).stdout
     if expected is not None and sorted(line.split()[-1] for line in output.splitlines()) != expected.split():
         raise SystemExit(f"FAILED: {command} printed {output!r}, not {expected!r}")
     return time.monotonic() - began
@@ -72,7 +72,7 @@ def timed(command, expected=None):
 def until(what, done):
     """Seconds until a condition holds."""
     began = time.monotonic()
-    while time.monotonic() < began + TIMEOUT:
+    while time.monotonic() < began + PATIENCE:
         with contextlib.suppress(OSError):
             if done():
                 return time.monotonic() - began

@@ -285,15 +285,15 @@ def main():
     parser.add_argument("--turns", type=int, default=3)
     parser.add_argument("--types", action="store_true", help="counters, hashes and sets instead of strings")
     parser.add_argument("--durability", choices=APPENDFSYNC, help="only this one (default: both; periodic with --types)")
-    args = parser.parse_args()
-    if args.before and not shutil.which(args.before):
-        parser.error(f"--before: {args.before} is no program; name the file of a kvasir that has the Redis port")
-    tests = TYPES if args.types else STRINGS
-    durabilities = [args.durability] if args.durability else ["periodic"] if args.types else list(APPENDFSYNC)
-    if args.before:
-        beside_before(args.kvasir, args.before, args.turns, tests, durabilities)
+    wish = parser.parse_args()
+    if wish.before and not shutil.which(wish.before):
+        parser.error(f"--before: {wish.before} is no program; name the file of a kvasir that has the Redis port")
+    tests = TYPES if wish.types else STRINGS
+    durabilities = [wish.durability] if wish.durability else ["periodic"] if wish.types else list(APPENDFSYNC)
+    if wish.before:
+        beside_before(wish.kvasir, wish.before, wish.turns, tests, durabilities)
     else:
-        beside_peers(args.kvasir, args.turns, tests, durabilities)
+        beside_peers(wish.kvasir, wish.turns, tests, durabilities)
 
 
 if __name__ == "__main__":

@@ -21,7 +21,7 @@ TTL = 1000
 # That one comes early, since a node is killed as a turn begins and should take a held lock with it.
 HOLDS = [5, TTL + 50] + [5] * 9 + [200] + [5] * 8
 # Seconds for a phase or a console command. Only a failure takes that long.
-TIMEOUT = 60
+PATIENCE = 60
 
 
 class Process:
@@ -41,7 +41,7 @@ class Process:
         try:
             line = self.lines.get(timeout=max(0, deadline - time.monotonic()))
         except queue.Empty:
-            sys.exit(f"{self.name}: waited {TIMEOUT} s for {awaited}")
+            sys.exit(f"{self.name}: waited {PATIENCE} s for {awaited}")
         if line is None:
             sys.exit(f"{self.name} exited with {self.child.wait()} before {awaited}")
         return line
@@ -49,7 +49,7 @@ class Process:
 
 class Cluster(Process):
     def expect(self, text):
-        deadline = time.monotonic() + TIMEOUT
+        deadline = time.monotonic() + PATIENCE
         while text not in (line := self.line(deadline, f"`{text}`")):
             if line.startswith("error:") or " exited with " in line:
                 sys.exit(f"{self.name}: {line}")
@@ -72,7 +72,7 @@ class Library(Process):
 
     def progress(self, since, ports, phase):
         """Waits for a whole turn of HOLDS, and for the lock to be acquired through each running node."""
-        deadline = time.monotonic() + TIMEOUT
+        deadline = time.monotonic() + PATIENCE
         while len(recent := self.holds[since:]) < len(HOLDS) or not {hold["port"] for hold in recent} >= set(ports):
             awaited = f"{len(HOLDS)} acquisitions over the ports {ports} {phase}; there were {len(recent)}"
             self.holds.append(json.loads(self.line(deadline, awaited)))

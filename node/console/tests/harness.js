@@ -14,11 +14,11 @@ import { chromium } from "playwright-core";
 export const KVASIR = process.env.KVASIR ?? fileURLToPath(new URL("../../../target/debug/kvasir", import.meta.url));
 const BASE = Number(process.env.KVASIR_BASE_PORT ?? 18100);
 /** Every wait is for a condition, so this only bounds a failure. */
-const TIMEOUT_MS = 60_000;
+const PATIENCE_MS = 60_000;
 
 /** Polls until `check` returns something, and returns that. */
 export async function until(what, check) {
-  for (const end = Date.now() + TIMEOUT_MS; Date.now() < end; await sleep(100)) {
+  for (const end = Date.now() + PATIENCE_MS; Date.now() < end; await sleep(100)) {
     const result = await check();
     if (result) return result;
   }
@@ -71,7 +71,7 @@ export function startBrowser() {
 /** A page in a fresh profile. `page.problems` collects the errors in the browser's console, and requests to other origins. */
 export async function openPage(browser, url, options = {}) {
   const context = await browser.newContext({ viewport: { width: 1280, height: 800 }, ...options });
-  context.setDefaultTimeout(TIMEOUT_MS);
+  context.setDefaultTimeout(PATIENCE_MS);
   const page = await context.newPage();
   const { origin } = new URL(url);
   page.problems = [];

@@ -21,7 +21,7 @@ from pathlib import Path
 HERE = Path(__file__).resolve().parent
 PAGE = HERE.parents[2] / "docs/reference/redis-libraries.md"
 # Seconds. Only a scenario that hangs takes that long.
-TIMEOUT = 180
+PATIENCE = 180
 WORKS, LOUD, HIDDEN, WRONG = "works", "fails loudly", "hides a refusal", "SILENTLY WRONG"
 
 
@@ -109,14 +109,14 @@ def refusals(ports, labels):
     """Sums a series of kvasir_redis_refusals_total over the nodes with these Redis ports."""
     opener, total = urllib.request.build_opener(urllib.request.ProxyHandler({})), 0
     for port in ports:
-        with opener.open(f"http://127.0.0.1:{port - 100}/metrics", timeout=TIMEOUT) as page:
+        with opener.open(f"http://127.0.0.1:{port - 100}/metrics", timeout=PATIENCE) as page:
             lines = page.read().decode().splitlines()
         total += sum(float(line.split()[1]) for line in lines if line.startswith(f"kvasir_redis_refusals_total{labels}"))
     return total
 
 
 def request(port, command):
-    with socket.create_connection(("127.0.0.1", port), TIMEOUT) as connection:
+    with socket.create_connection(("127.0.0.1", port), PATIENCE) as connection:
         connection.sendall(f"{command}\r\n".encode())
         return connection.makefile().readline().strip()
 
@@ -143,7 +143,7 @@ def server(kvasir, base_port):
             ports, ready = [base_port + 300] * 3, "Ready to accept connections"
             command = ["redis-server", "--bind", "127.0.0.1", "--port", str(ports[0]), "--save", "", "--dir", folder]
         with process_group(command, log) as child:
-            deadline = time.monotonic() + TIMEOUT
+            deadline = time.monotonic() + PATIENCE
             # Not by connecting: the port could be that of another server, which would then be flushed.
             while ready not in (output := Path(log.name).read_text()):
                 if child.poll() is not None or time.monotonic() > deadline:
@@ -160,7 +160,7 @@ def run(command, error, tools):
     with tempfile.TemporaryFile("w+", errors="replace") as log:
         status = None
         with process_group(command, log, env=environment) as child, suppress(subprocess.TimeoutExpired):
-            status = child.wait(TIMEOUT)
+            status = child.wait(PATIENCE)
         log.seek(0)
         output = log.read()
     if "AssertionError" in output:
