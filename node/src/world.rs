@@ -73,10 +73,15 @@ pub enum FrameAction {
     Duplicate(Duration),
 }
 
-/// The wall clock. Used for expiry and hybrid timestamps, never to decide causal order.
+/// The clocks that tokio does not provide.
 pub trait Clock: Send + Sync {
-    /// Unix time in milliseconds.
+    /// Unix time in milliseconds. For expiry and hybrid timestamps, never to decide causal order.
     fn wall_ms(&self) -> u64;
+
+    /// The CPU time that the calling thread has used. It stands still on a simulated clock.
+    fn thread_cpu_time(&self) -> Duration {
+        Duration::ZERO
+    }
 }
 
 /// Everything a node needs from outside.

@@ -5,6 +5,10 @@
 //! thousands of them in a row. So every instruction whose cost depends on its operands is preceded
 //! by a checkpoint: a long jump of distance zero, at which Luau interrupts.
 //!
+//! An interrupt cannot see operands. So where the cost grows with a string, a *probe* takes the place
+//! of the checkpoint: the assignment `vector[left] = right`, whose metamethod in `library.lua` charges
+//! for the two values. Its return is the interrupt. Scripts have no other way to get a vector.
+//!
 //! The input is always the output of Luau's compiler at optimisation level 0. Any other version of
 //! the format, and any instruction or constant that is not listed here, is rejected, so an update
 //! of Luau that changes them fails the tests. The format is defined by `Bytecode.h` and
@@ -14,6 +18,54 @@
 const VERSIONS: [u8; 2] = [14, 3];
 /// The opcode `JUMPX`, and the whole instruction if its distance is zero.
 const CHECKPOINT: u32 = 67;
+const LOADK: u32 = 5;
+const SETTABLE: u32 = 14;
+const VECTOR_CONSTANT: u8 = 7;
+
+/// What a probe charges for. The number is the `x` of its vector.
+#[derive(Clone, Copy)]
+enum Cost {
+    /// Converting the operands to numbers.
+    Conversion = 0,
+    Comparison = 1,
+    /// Building the result. This probe follows its instruction, which has any number of operands.
+    Concatenation = 2,
+}
+
+/// The register and the constants that are added to a function for its probes.
+#[derive(Clone, Copy)]
+struct ProbeSlots {
+    register: u32,
+    first_constant: u32,
+}
+
+impl ProbeSlots {
+    const COSTS: [Cost; 3] = [Cost::Conversion, Cost::Comparison, Cost::Concatenation];
+
+    fn after(registers: u8, constants: usize) -> Option<Self> {
+        (registers < u8::MAX && constants + Self::COSTS.len() <= 1 << 15)
+            .then_some(Self { register: registers.into(), first_constant: constants as u32 })
+    }
+
+    /// Returns the probe for the instruction in `words`, if it needs one.
+    fn probe(self, words: &[u32]) -> Option<(Cost, [u32; 2])> {
+        let [opcode, a, b, c] = words[0].to_le_bytes().map(u32::from);
+        let (cost, left, right) = match opcode {
+            // Arithmetic. The probe's own register stands in for a constant or missing operand.
+            33..=38 | 81 => (Cost::Conversion, b, c),
+            39..=44 | 51 | 82 => (Cost::Conversion, b, self.register),
+            71 | 72 => (Cost::Conversion, c, self.register),
+            // The limit and the start of FORNPREP.
+            56 => (Cost::Conversion, a, a + 2),
+            // Comparisons of order. Equal strings are the same object.
+            28 | 29 | 31 | 32 => (Cost::Comparison, a, words[1]),
+            49 => (Cost::Concatenation, a, self.register),
+            _ => return None,
+        };
+        let load = LOADK | self.register << 8 | (self.first_constant + cost as u32) << 16;
+        Some((cost, [load, SETTABLE | right << 8 | self.register << 16 | left << 24]))
+    }
+}
 
 /// Where an instruction keeps the distance of its jump.
 #[derive(Clone, Copy)]
@@ -83,15 +135,18 @@ pub(crate) fn insert(bytecode: &[u8]) -> Option<Vec<u8>> {
 fn rewrite_function(mut input: Reader) -> Option<Vec<u8>> {
     let start = input.0;
     // Skip the stack size, parameter and upvalue counts, variadic marker and flags, then the types.
-    input.take(5)?;
+    let registers = input.take(5)?[0];
     input.length_prefixed()?;
     let mut output = input.consumed_since(start).to_vec();
     let code: Vec<u32> = (0..input.varint()?).map(|_| input.word()).collect::<Option<_>>()?;
 
+    let mut constant_count = input.varint()?;
     let start = input.0;
-    for _ in 0..input.varint()? {
+    for _ in 0..constant_count {
         skip_constant(&mut input)?;
     }
+    let mut constants = input.consumed_since(start).to_vec();
+    let start = input.0;
     // Skip the inner functions, the first line and the name.
     for _ in 0..input.varint()? + 2 {
         input.varint()?;
@@ -103,9 +158,22 @@ fn rewrite_function(mut input: Reader) -> Option<Vec<u8>> {
     input.expect_zero()?;
     input.expect_zero()?;
 
-    let (code, lines) = rewrite(&code, &lines)?;
+    let probed = ProbeSlots::after(registers, constant_count)
+        .and_then(|slots| rewrite(&code, &lines, Some(slots)));
+    if probed.is_some() {
+        output[0] = registers + 1;
+        for cost in ProbeSlots::COSTS {
+            constant_count += 1;
+            constants.push(VECTOR_CONSTANT);
+            constants.extend([f32::from(cost as u8), 0.0, 0.0, 0.0].map(f32::to_le_bytes).concat());
+        }
+    }
+    // A function without room for probes still runs, under the limits on steps and CPU time.
+    let (code, lines) = probed.or_else(|| rewrite(&code, &lines, None))?;
     write_varint(&mut output, code.len());
     output.extend(code.iter().flat_map(|word| word.to_le_bytes()));
+    write_varint(&mut output, constant_count);
+    output.extend(constants);
     output.extend(unchanged);
     write_lines(&mut output, &lines);
     output.extend(rest);
@@ -133,7 +201,7 @@ fn skip_constant(input: &mut Reader) -> Option<()> {
 }
 
 /// Returns the code with checkpoints inserted, and the source line of each word.
-fn rewrite(code: &[u32], lines: &[u32]) -> Option<(Vec<u32>, Vec<u32>)> {
+fn rewrite(code: &[u32], lines: &[u32], slots: Option<ProbeSlots>) -> Option<(Vec<u32>, Vec<u32>)> {
     let (mut new_code, mut new_lines, mut jumps) = (Vec::new(), Vec::new(), Vec::new());
     // The new jump target for each instruction, which is its checkpoint if it has one.
     let mut new_positions = vec![None; code.len()];
@@ -141,11 +209,17 @@ fn rewrite(code: &[u32], lines: &[u32]) -> Option<(Vec<u32>, Vec<u32>)> {
     while let Some(&instruction) = code.get(at) {
         let (words, jump, costly) = classify(instruction)?;
         new_positions[at] = Some(new_code.len());
-        if costly {
-            new_code.push(CHECKPOINT);
-        }
+        let original = code.get(at..at + words)?;
+        let probe = slots.and_then(|slots| slots.probe(original));
+        let (before, after): (&[u32], &[u32]) = match &probe {
+            Some((Cost::Concatenation, probe)) => (&[], probe),
+            Some((_, probe)) => (probe, &[]),
+            None if costly => (&[CHECKPOINT], &[]),
+            None => (&[], &[]),
+        };
+        new_code.extend(before);
         jumps.push((at, new_code.len(), jump));
-        new_code.extend(code.get(at..at + words)?);
+        new_code.extend(original.iter().chain(after));
         new_lines.resize(new_code.len(), *lines.get(at)?);
         at += words;
     }

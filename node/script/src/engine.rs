@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::collections::HashMap;
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use mlua::chunk::ChunkMode;
@@ -27,14 +28,28 @@ const COMMAND_STEPS: u64 = 40;
 /// Runs one command of a script.
 type Call<'a> = dyn FnMut(Vec<Bytes>) -> Result<Reply, String> + 'a;
 
-/// Runs scripts on one thread. It starts Lua on first use, and caches compiled scripts.
+/// Runs scripts on one thread. It starts Lua on first use, and caches compiled scripts. By default
+/// it has only the counted limits.
 #[derive(Default)]
 pub struct Engine {
     /// Taken out while in use, so that a panic discards the VM.
     vm: Cell<Option<Box<LuaVm>>>,
+    meter: Rc<Meter>,
 }
 
 impl Engine {
+    /// Returns an engine that also limits CPU time. `clock` tells how much this thread has used.
+    pub fn with_cpu_clock(clock: impl Fn() -> Duration + 'static) -> Self {
+        Self { vm: Cell::default(), meter: Rc::new(Meter::with_cpu_clock(clock)) }
+    }
+
+    /// Charges the running script for the data that one of its commands processed. A unit takes as
+    /// long as one byte of a new string. Over its limit, the script ends when the command returns.
+    pub fn charge_work(&self, units: u64) {
+        // The meter remembers the abort.
+        let _ = self.meter.charge_work(units);
+    }
+
     /// Compiles `source` without running it. Fails with the Redis error line.
     pub fn check(&self, source: &[u8]) -> Result<(), String> {
         let mut vm = self.acquire()?;
@@ -47,7 +62,7 @@ impl Engine {
     /// does not compile or that fails yields a [`Reply::Error`].
     ///
     /// `call` runs one `redis.call` or `redis.pcall`; the former raises a [`Reply::Error`], the
-    /// latter returns it. The CPU time of `call` is charged to the script.
+    /// latter returns it. It reports costly commands to [`Self::charge_work`].
     ///
     /// Fails if the script exceeds a limit or `call` returns an `Err`. No script can catch either.
     pub fn run(
@@ -71,7 +86,8 @@ impl Engine {
     }
 
     fn acquire(&self) -> Result<Box<LuaVm>, String> {
-        self.vm.take().map_or_else(|| LuaVm::new().map(Box::new).map_err(internal_error), Ok)
+        let start = || LuaVm::new(self.meter.clone()).map(Box::new).map_err(internal_error);
+        self.vm.take().map_or_else(start, Ok)
     }
 
     fn release(&self, mut vm: Box<LuaVm>) {
@@ -105,9 +121,8 @@ struct LuaVm {
 }
 
 impl LuaVm {
-    fn new() -> mlua::Result<Self> {
+    fn new(meter: Rc<Meter>) -> mlua::Result<Self> {
         let lua = Lua::new();
-        let meter = Rc::new(Meter::default());
         let (globals, runner) = library::load(&lua, &meter)?;
         let interrupt_meter = meter.clone();
         lua.set_interrupt(move |_| interrupt_meter.charge(1).map(|()| VmState::Continue));

@@ -9,6 +9,8 @@ use crate::number;
 const DEPTH_MAX: usize = 128;
 /// The bytes charged for an escape sequence, in addition to its text.
 const ESCAPE_BYTES: usize = 8;
+/// The work of checking whether a key is an array index.
+const SCANNED_KEY_WORK: u64 = 256;
 
 pub(crate) fn encode(lua: &Lua, meter: &Meter, value: &Value) -> Result<Value, Failure> {
     let mut encoder = Encoder { meter, text: Vec::new() };
@@ -141,9 +143,7 @@ impl Encoder<'_> {
             highest = highest.max(index);
             count += 1;
             // Charge for this scan too, since a sparse array fails before its values are charged.
-            if count % 256 == 0 {
-                self.meter.charge(1)?;
-            }
+            self.meter.charge_work(SCANNED_KEY_WORK)?;
         }
         if highest > 10 && highest > 2 * count {
             return Err(cannot_serialise("table", "excessively sparse array"));

@@ -1,5 +1,5 @@
--- Builds the globals of scripts, and returns them with the function that runs a script.
--- A script reaches only what is listed here, and can change none of it.
+-- Builds the globals of scripts, and returns them with the function that runs a script and
+-- the metatable of probes. A script reaches only what is listed here, and can change none of it.
 
 local native = ...
 local charge, null = native.charge, native.null
@@ -9,6 +9,16 @@ local find, format, sub = string.find, string.format, string.sub
 local MATCH_MAX = 2 ^ 25
 -- The most bytes of a script's error that are reported.
 local FAILURE_MAX = 4096
+
+-- Up to this length, the step of an operator or a match pays for its strings.
+local SHORT = 256
+-- The work for one byte or item, where a byte of a new string is 1.
+local CONVERTED_BYTE, MAPPED_BYTE, MATCHED_BYTE = 2, 3, 12
+local MOVED_ITEM, RETURNED_ITEM, JOINED_ITEM = 3, 8, 16
+
+-- work(units, steps) charges work, and gives back the steps that counting it took: one for each
+-- added call or return. Luau runs `type`, `select` and `rawlen` here without a call.
+local work, compared = native.work, native.compared
 
 -- Runs the commands of the current script.
 local host
@@ -22,10 +32,10 @@ local function pick(from, names)
 end
 
 local env = pick(_G, [[assert error getmetatable ipairs next pairs rawequal rawget rawset select
-  setmetatable tonumber type]])
+  setmetatable type]])
 env._G = env
 env._VERSION = "Lua 5.1"
-env.string = pick(string, "byte len lower rep reverse sub upper")
+env.string = pick(string, "len")
 env.table = pick(table, "getn")
 env.math = pick(math, [[abs acos asin atan atan2 ceil cos cosh deg exp floor fmod frexp huge ldexp
   log log10 modf pi pow rad random randomseed sin sinh sqrt tan tanh]])
@@ -79,18 +89,86 @@ function env.xpcall(body, handler, ...)
   return handle(handler, screen(pcall(body, ...)))
 end
 
+-- Operators, whose operands checkpoints.rs passes here
+
+local CONVERSION, COMPARISON = 0, 1
+local probes = {}
+
+function probes.__newindex(probe, left, right)
+  local left_bytes = if type(left) == "string" then #left else 0
+  local right_bytes = if type(right) == "string" then #right else 0
+  if left_bytes + right_bytes <= SHORT then
+    return
+  elseif probe.x ~= COMPARISON then
+    work((left_bytes + right_bytes) * (if probe.x == CONVERSION then CONVERTED_BYTE else 1), 0)
+  elseif left_bytes > SHORT and right_bytes > SHORT and left ~= right then
+    compared(left, right)
+  end
+end
+
 -- Functions of Luau that could work for long without an interrupt
+
+for name, cost in { rep = 1, sub = 1, reverse = 2, lower = MAPPED_BYTE, upper = MAPPED_BYTE } do
+  local inner = string[name]
+  env.string[name] = function(...)
+    local result = inner(...)
+    work(#result * cost, 2)
+    return result
+  end
+end
+
+-- Through `pick`, so that Luau always makes the call whose step is given back.
+local to_number, byte = pick(_G, "tonumber").tonumber, pick(string, "byte").byte
+
+function env.tonumber(...)
+  local text, number = ..., to_number(...)
+  -- Other text is usually rejected at its first byte.
+  work(if number and type(text) == "string" then #text * CONVERTED_BYTE else 0, 2)
+  return number
+end
+
+local function returned(steps, ...)
+  work(select("#", ...) * RETURNED_ITEM, steps)
+  return ...
+end
+
+function env.string.byte(...)
+  return returned(4, byte(...))
+end
+
+function env.unpack(...)
+  return returned(2, unpack(...))
+end
+
+for name, arguments in { insert = 3, remove = 2 } do
+  local inner = table[name]
+  env.table[name] = function(...)
+    local list, position = ...
+    if select("#", ...) >= arguments and type(list) == "table" and type(position) == "number" then
+      work(if position >= 1 then (rawlen(list) - position) * MOVED_ITEM else 0, 0)
+    end
+    return inner(...)
+  end
+end
+
+function env.table.concat(...)
+  local list, _, first, last = ...
+  local result = table.concat(...)
+  work(#result + ((last or rawlen(list)) - (first or 1)) * JOINED_ITEM, 0)
+  return result
+end
+
+function env.table.maxn(...)
+  local highest = table.maxn(...)
+  work(rawlen((...)) * MOVED_ITEM, 0)
+  return highest
+end
 
 -- As a metamethod, a function in C can be called hundreds of times by one instruction.
 local function interruptible(inner)
   return function(...)
     return inner(...)
   end
-end
-
-env.unpack = interruptible(unpack)
-for name, inner in pick(table, "concat insert maxn remove") do
-  env.table[name] = interruptible(inner)
 end
 
 -- These convert any number of arguments, all of which may be the same huge string.
@@ -117,6 +195,9 @@ env.math.max, env.math.min = weighed(math.max), weighed(math.min)
 env.string.char, env.string.format = weighed(string.char), weighed(format)
 
 local function ascending(left, right)
+  if type(left) == "string" and #left > SHORT and type(right) == "string" and left ~= right then
+    compared(left, right)
+  end
   return left < right
 end
 
@@ -142,23 +223,46 @@ local function size(text)
   return if type(text) == "string" then #text else 32
 end
 
+-- Charges for the results of find, match or gmatch. A repetition that matches takes only one step,
+-- however long it is. One that fails takes a step for each byte that it gives back.
+local function matched(steps, ...)
+  local first, second = ...
+  if type(first) == "function" then
+    work(0, steps)
+    return function()
+      return matched(4, first())
+    end
+  end
+  local bytes = 0
+  if type(first) == "number" and type(second) == "number" then
+    bytes = second - first
+  elseif type(first) == "string" then
+    bytes = #first + (if type(second) == "string" then #second else 0)
+  end
+  work(bytes * MATCHED_BYTE, steps)
+  return ...
+end
+
 -- Between two interrupts, the matcher may compare the whole subject with the whole pattern.
-local function bounded(inner)
+local function bounded(inner, count)
   return function(subject, pattern, ...)
-    if size(subject) * size(pattern) > MATCH_MAX then
+    local bytes = size(subject)
+    if bytes * size(pattern) > MATCH_MAX then
       native.pattern_too_long()
+    elseif count and bytes > SHORT then
+      return count(2, inner(subject, pattern, ...))
     end
     return inner(subject, pattern, ...)
   end
 end
 
-for name, inner in pick(string, "gmatch gsub match") do
-  env.string[name] = bounded(inner)
+for name, inner in pick(string, "gmatch match") do
+  env.string[name] = bounded(inner, matched)
 end
 
 env.string.gfind = env.string.gmatch
 
-local gsub = env.string.gsub
+local gsub = bounded(string.gsub)
 
 local function unescape(character)
   return if find(character, "[%d%%]") then nil else character
@@ -169,14 +273,21 @@ function env.string.gsub(subject, pattern, replacement, ...)
   if type(replacement) == "string" and find(replacement, "%%[^%d]") then
     replacement = string.gsub(replacement, "%%(.)", unescape)
   end
-  return gsub(subject, pattern, replacement, ...)
+  local result, count = gsub(subject, pattern, replacement, ...)
+  local removed = if type(subject) == "string" and #subject > #result then #subject - #result else 0
+  work(#result + removed * MATCHED_BYTE, 0)
+  return result, count
 end
 
-local find_pattern = bounded(find)
+local find_pattern = bounded(find, matched)
 
 -- Luau's search for plain text is quadratic and has no interrupts, so long ones are left to Rust.
 function env.string.find(subject, pattern, start, plain)
-  if size(subject) * size(pattern) <= 65536 then
+  local bytes = size(subject)
+  if bytes * size(pattern) <= 65536 then
+    if bytes > SHORT then
+      return matched(2, find(subject, pattern, start, plain))
+    end
     return find(subject, pattern, start, plain)
   end
   subject, pattern = subject .. "", pattern .. ""
@@ -457,4 +568,4 @@ local function run(script, call, seed)
   return describe(result), line
 end
 
-return env, run
+return env, run, probes

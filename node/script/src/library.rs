@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use mlua::chunk::Compiler;
-use mlua::{Function, Lua, LuaString, Table, Value};
+use mlua::{Function, Lua, LuaString, Table, Value, Vector};
 
 use crate::digest::sha1_hex;
 use crate::meter::{Aborted, Failure, Meter};
@@ -11,15 +11,22 @@ use crate::{json, msgpack, structs};
 
 /// The Redis version reported to scripts and clients.
 pub const REDIS_VERSION: &str = "7.2.4";
+/// The work of comparing this many bytes is one unit.
+const COMPARED_BYTES_PER_UNIT: usize = 4;
+/// The precision with which the common prefix of two strings is measured.
+const COMPARED_CHUNK_BYTES: usize = 1024;
 
 /// Returns the read-only globals of every script, and the function that runs a script with them.
 pub(crate) fn load(lua: &Lua, meter: &Rc<Meter>) -> mlua::Result<(Table, Function)> {
     // No script can reach the original globals, so Luau may cache the library's lookups of them.
     lua.globals().set_safeenv(true);
-    lua.load(include_str!("library.lua"))
+    let (globals, runner, probes) = lua
+        .load(include_str!("library.lua"))
         .set_name("=library")
         .set_compiler(Compiler::new().set_optimization_level(1).set_debug_level(1))
-        .call(native(lua, meter)?)
+        .call(native(lua, meter)?)?;
+    lua.set_type_metatable::<Vector>(Some(probes));
+    Ok((globals, runner))
 }
 
 /// Builds the table of native functions. An error that they raise aborts the script. An error that
@@ -58,8 +65,30 @@ fn native(lua: &Lua, meter: &Rc<Meter>) -> mlua::Result<Table> {
         Ok(found.map(|at| skip + at + 1))
     };
     native.set("search", lua.create_function(search)?)?;
+    add_work_counters(lua, meter, &native)?;
     add_codecs(lua, meter, &native)?;
     Ok(native)
+}
+
+/// Adds the functions that charge work. Each gives back the step of its own call.
+fn add_work_counters(lua: &Lua, meter: &Rc<Meter>, native: &Table) -> mlua::Result<()> {
+    let captured = meter.clone();
+    let work = move |_: &Lua, (units, extra_steps): (f64, f64)| {
+        captured.refund(1 + extra_steps as u64);
+        captured.charge_work(units as u64)
+    };
+    native.set("work", lua.create_function(work)?)?;
+
+    let captured = meter.clone();
+    let compared = move |_: &Lua, (left, right): (LuaString, LuaString)| {
+        let (left, right) = (left.as_bytes(), right.as_bytes());
+        let chunks = left.chunks(COMPARED_CHUNK_BYTES).zip(right.chunks(COMPARED_CHUNK_BYTES));
+        let common =
+            chunks.take_while(|(left, right)| left == right).count() * COMPARED_CHUNK_BYTES;
+        captured.refund(1);
+        captured.charge_work((common / COMPARED_BYTES_PER_UNIT) as u64)
+    };
+    native.set("compared", lua.create_function(compared)?)
 }
 
 /// Adds the functions behind `cjson`, `cmsgpack` and `struct`.

@@ -1,42 +1,45 @@
 //! The resource limits of one *run*, a single execution of a script.
 //!
-//! Work is counted in steps, so a script has the same outcome on a busy machine as on an idle one.
-//! A single step on a huge string can still take long, so the thread's CPU time is limited too.
+//! Limits are counted, so a script has the same outcome on every machine. *Steps* count operations,
+//! and *work* counts the data that they process. CPU time is only a last guard, against the few
+//! costs that cannot be seen from outside Luau, such as `next` skipping the empty slots of a table.
 
 use std::cell::{Cell, RefCell};
-use std::time::{Duration, Instant};
-
-use rustix::time::{ClockId, clock_gettime};
+use std::time::Duration;
 
 /// A step is a call, a return, a loop iteration, an operator or a table access.
 const STEPS_MAX: u64 = 250_000;
 /// Bytes that cost one step when they are copied into or out of Lua.
 const BYTES_PER_STEP: usize = 256;
-/// The CPU time limit of a run: several times as long as [`STEPS_MAX`] ordinary steps take.
-const CPU_TIME_MAX: Duration = Duration::from_millis(50);
+/// A unit of work takes as long as one byte of a new string, an eighth of a nanosecond on a fast
+/// machine. Costs derive from operands and results, not from allocations, which depend on the
+/// garbage of earlier runs.
+const WORK_MAX: u64 = 400_000_000;
+/// Twenty times as long as [`WORK_MAX`] takes on a fast machine.
+const CPU_TIME_MAX: Duration = Duration::from_secs(1);
 /// The bytes of JSON that a run may decode and encode. JSON has its own budget, so that users can
 /// tell from the size of a JSON value whether a script can edit it.
 const JSON_BYTES: usize = 16 << 20;
 /// The bytes charged for a JSON value or key, in addition to its text.
 pub(crate) const JSON_VALUE_BYTES: usize = 64;
-/// The extra CPU time that a run gets for using all of [`JSON_BYTES`]. An unoptimized build gets
-/// more, so that tests hit the same limit as users.
-const JSON_TIME: Duration = Duration::from_millis(if cfg!(unoptimized) { 3_000 } else { 30 });
-/// The bytes of JSON between two clock reads. A read per value would be a fifth of the work.
-const JSON_CLOCK_CHECK_BYTES: usize = 1024;
-/// Reading the CPU time takes a system call, so it is only sampled, and never in a short run.
-const CPU_SAMPLE_INTERVAL: Duration = Duration::from_millis(1);
+/// Reading the CPU time takes a system call, so only one in this many charges does it.
+const CHARGES_PER_CLOCK_READ: u32 = 64;
 /// The memory limit of a run, excluding its keys and arguments.
 pub(crate) const MEMORY_BYTES: usize = 16 << 20;
 
 /// The script was stopped, and the caller must discard its writes. Displays as a Redis error line.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Aborted {
-    /// The script used up its steps or its CPU time.
+    /// The script used up its steps or its work.
     #[error(
         "ERR the script exceeded its time limit and nothing was written; do less work in one script"
     )]
     Time,
+    /// The script stayed within the counted limits, but took too long.
+    #[error(
+        "ERR the script exceeded its time limit and nothing was written; it took over a second of CPU time, so do less work in one script"
+    )]
+    CpuTime,
     /// The script needed too much memory, or built too large a command or reply.
     #[error(
         "ERR the script exceeded its memory limit of 16 MiB and nothing was written; handle less data in one script"
@@ -90,21 +93,28 @@ impl From<&str> for Failure {
 #[derive(Default)]
 pub(crate) struct Meter {
     steps_left: Cell<u64>,
+    work_left: Cell<u64>,
     /// The part of [`JSON_BYTES`] used so far.
     json_bytes: Cell<usize>,
     /// The maximum size of one command, reply or JSON text.
     message_max_bytes: Cell<usize>,
-    next_sample: Cell<Option<Instant>>,
+    cpu_clock: Option<Box<dyn Fn() -> Duration>>,
+    charges: Cell<u32>,
     first_sample: Cell<Option<Duration>>,
     aborted: RefCell<Option<Aborted>>,
 }
 
 impl Meter {
+    pub(crate) fn with_cpu_clock(clock: impl Fn() -> Duration + 'static) -> Self {
+        Self { cpu_clock: Some(Box::new(clock)), ..Self::default() }
+    }
+
     pub(crate) fn start(&self, input_bytes: usize) {
         self.steps_left.set(STEPS_MAX);
+        self.work_left.set(WORK_MAX);
         self.json_bytes.set(0);
         self.message_max_bytes.set(MEMORY_BYTES + input_bytes);
-        self.next_sample.set(Some(Instant::now() + CPU_SAMPLE_INTERVAL));
+        self.charges.set(0);
         self.first_sample.set(None);
         self.aborted.take();
     }
@@ -122,13 +132,23 @@ impl Meter {
     }
 
     pub(crate) fn charge(&self, steps: u64) -> mlua::Result<()> {
-        match self.steps_left.get().checked_sub(steps) {
-            Some(left) if !self.is_over_cpu_time() => {
-                self.steps_left.set(left);
-                Ok(())
-            }
-            _ => Err(self.abort(Aborted::Time)),
+        self.spend(&self.steps_left, steps)
+    }
+
+    pub(crate) fn charge_work(&self, units: u64) -> mlua::Result<()> {
+        self.spend(&self.work_left, units)
+    }
+
+    /// Gives back steps that only served to count work.
+    pub(crate) fn refund(&self, steps: u64) {
+        if self.aborted.borrow().is_none() {
+            self.steps_left.update(|left| left + steps);
         }
+    }
+
+    fn spend(&self, budget: &Cell<u64>, amount: u64) -> mlua::Result<()> {
+        budget.set(budget.get().checked_sub(amount).ok_or_else(|| self.abort(Aborted::Time))?);
+        if self.is_over_cpu_time() { Err(self.abort(Aborted::CpuTime)) } else { Ok(()) }
     }
 
     /// Charges for passing one value with `bytes` of text between Lua and Rust.
@@ -137,17 +157,12 @@ impl Meter {
     }
 
     pub(crate) fn charge_json(&self, bytes: usize) -> mlua::Result<()> {
-        let before = self.json_bytes.get();
-        let used = before + bytes;
+        let used = self.json_bytes.get() + bytes;
         if used > JSON_BYTES {
             return Err(self.abort(Aborted::Json));
         }
         self.json_bytes.set(used);
-        if used / JSON_CLOCK_CHECK_BYTES == before / JSON_CLOCK_CHECK_BYTES {
-            Ok(())
-        } else {
-            self.charge(0)
-        }
+        self.charge(0)
     }
 
     /// Aborts the run if a message of `bytes` is too large. Messages are built outside Lua, so its
@@ -157,15 +172,12 @@ impl Meter {
     }
 
     fn is_over_cpu_time(&self) -> bool {
-        let now = Instant::now();
-        if self.next_sample.get().is_none_or(|next| now < next) {
-            return false;
-        }
-        self.next_sample.set(Some(now + CPU_SAMPLE_INTERVAL));
-        let used = Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default();
-        let first = self.first_sample.get().unwrap_or(used);
+        self.charges.update(|charges| charges.wrapping_add(1));
+        let is_due = self.charges.get().is_multiple_of(CHARGES_PER_CLOCK_READ);
+        let Some(clock) = self.cpu_clock.as_ref().filter(|_| is_due) else { return false };
+        let now = clock();
+        let first = self.first_sample.get().unwrap_or(now);
         self.first_sample.set(Some(first));
-        let for_json = JSON_TIME.mul_f64(self.json_bytes.get() as f64 / JSON_BYTES as f64);
-        used.saturating_sub(first) > CPU_TIME_MAX + for_json
+        now.saturating_sub(first) > CPU_TIME_MAX
     }
 }

@@ -1,5 +1,9 @@
 //! Tests scripts as clients send them. Expected texts match Redis 7.2, except where noted.
 
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
 use bytes::Bytes;
 
 use crate::{Aborted, Engine, Reply, SOURCE_MAX_BYTES, sha1_hex};
@@ -240,7 +244,7 @@ fn wrapped_functions_keep_their_meaning() {
         ("return {('a.b'):find('.', 1, true), ('aa'):gsub('a', 'b')}", "[:2 bb :2]"),
         ("return {(('a'):rep(1e5) .. 'b.'):find('b.', -5, true)}", "[:100001 :100002]"),
         ("return {(('a'):rep(1e5) .. 'b1'):find('b%d', 99990)}", "[:100001 :100002]"),
-        ("return ('a'):rep(5e4):find(('a'):rep(25e3) .. 'b')", "nil"),
+        ("return ('a'):rep(2e5):find(('a'):rep(1e5) .. 'b')", "nil"),
     ]);
 }
 
@@ -425,19 +429,139 @@ fn step_budget_is_deterministic() {
     assert_eq!(calls(), first);
 }
 
-#[test]
-fn cpu_limit_ignores_time_spent_waiting() {
-    let source = b"for i = 1, 3 do redis.call('get') end return 1";
-    let outcome = Engine::default().run(source, &[], &[], 0, &mut |_| {
-        std::thread::sleep(std::time::Duration::from_millis(60));
+/// Returns how often `body` runs before a counted limit ends the script.
+#[track_caller]
+fn rounds(engine: &Engine, start: &str, body: &str) -> u32 {
+    let source = format!("local x {start} while true do {body} redis.call('get') end");
+    let mut rounds = 0;
+    let outcome = engine.run(source.as_bytes(), &[], &[], 0, &mut |_| {
+        rounds += 1;
         Ok(Reply::Nil)
     });
-    assert_eq!(outcome, Ok(Reply::Integer(1)));
+    assert_eq!(outcome, Err(Aborted::Time), "{body}");
+    rounds
+}
+
+#[test]
+fn work_on_large_data_is_counted() {
+    let engine = Engine::with_cpu_clock(|| Duration::ZERO);
+    // Leaves 20 million units, to keep the test short.
+    let start = "redis.call('costly') local s, t, x = ('0'):rep(1e5), {} local u = s .. 1 \
+                 for i = 1, 5000 do t[i] = '' end";
+    for (body, units) in [
+        ("x = s .. 'a' .. s", 200_001),
+        ("x = 1 + s", 200_000),
+        ("x = -s", 200_000),
+        ("for i = u, s do end", 400_002),
+        ("x = s < u", 24_832),
+        ("table.sort({s, u})", 24_832),
+        ("x = tonumber(s)", 200_000),
+        ("x = s:rep(2)", 200_000),
+        ("pcall(string.sub, s, 1)", 100_000),
+        ("x = s:upper()", 300_000),
+        ("x = s:byte(1, 5000)", 40_000),
+        ("x = s:match('0*')", 1_200_000),
+        ("x = s:find('0*')", 1_199_988),
+        ("for _ in s:gmatch('0+') do end", 1_200_000),
+        ("x = s:gsub('0+', '')", 1_200_000),
+        ("x = ('aa'):gsub('a', {a = s})", 200_000),
+        ("x = table.concat(t)", 79_984),
+        ("x = unpack(t)", 40_000),
+        ("x = table.maxn(t)", 15_000),
+        ("table.insert(t, 1, '') table.remove(t, 1)", 29_997),
+        ("t[1e6] = 1 pcall(cjson.encode, t)", 1_280_256),
+    ] {
+        let source = format!("{start} while true do {body} redis.call('get') end");
+        let mut rounds = 0;
+        let outcome = engine.run(source.as_bytes(), &[], &[], 0, &mut |command| {
+            match &command[0][..] {
+                b"costly" => engine.charge_work(380_000_000 - 200_001),
+                _ => rounds += 1,
+            }
+            Ok(Reply::Nil)
+        });
+        assert_eq!((outcome, rounds), (Err(Aborted::Time), 20_000_000 / units), "{body}");
+    }
+}
+
+#[test]
+fn counting_work_takes_no_steps() {
+    let engine = Engine::default();
+    let start = "local s, t = ('0'):rep(300), {1, 2} local u = s .. 1";
+    for (body, steps) in [
+        ("x = s + 1", 1),
+        ("x = s < u", 1),
+        ("x = s .. u", 1),
+        ("x = s:sub(2)", 1),
+        ("x = s:byte(2)", 1),
+        ("x = tonumber(s)", 1),
+        ("x = unpack(t)", 2),
+        ("x = table.concat(t)", 4),
+        ("table.insert(t, 1, 0) table.remove(t, 1)", 8),
+        ("x = s:match('0')", 8),
+        ("x = s:find('0')", 7),
+        ("for _ in s:gmatch('0+') do end", 12),
+    ] {
+        // The length operator is one step, and is never charged as work.
+        let expected = rounds(&engine, start, &"x = #s ".repeat(steps));
+        assert_eq!(rounds(&engine, start, body), expected, "{body}");
+    }
+}
+
+#[test]
+fn cheap_operations_on_large_strings_are_not_charged_by_size() {
+    let source = "local s, u, x = ('a'):rep(2e6), ('b'):rep(2e6) for i = 1, 5000 do \
+                  x = {s < u, s <= s, s == u, tonumber(s), s:sub(i, i), s:byte(i), s:match('a', i)} end";
+    assert_eq!(run(source), Ok(Reply::Nil));
+}
+
+#[test]
+fn costly_command_aborts_the_script() {
+    let engine = Engine::default();
+    let outcome = engine.run(b"pcall(redis.call, 'get') return 1", &[], &[], 0, &mut |_| {
+        engine.charge_work(u64::MAX);
+        Ok(Reply::Nil)
+    });
+    assert_eq!(outcome, Err(Aborted::Time));
+}
+
+#[test]
+fn functions_without_room_for_probes_run() {
+    let far = format!("local a = 0 for i = 1, 2 do {} end return a", "a=a+1 ".repeat(10_000));
+    assert_eq!(run(&far), Ok(Reply::Integer(20_000)));
+    for count in 250..=253 {
+        let wide = format!("return select('#'{}) + 0", ", 1".repeat(count - 1));
+        assert_eq!(run(&wide), Ok(Reply::Integer(count as i64 - 1)));
+    }
+}
+
+#[test]
+fn cpu_limit_follows_the_given_clock() {
+    let used = Rc::new(Cell::new(Duration::ZERO));
+    let clock = used.clone();
+    let engine = Engine::with_cpu_clock(move || clock.get());
+    let run_for = |ms: u32| {
+        let source = format!("for i = 1, {ms} do pcall(redis.call, 'get') end");
+        engine.run(source.as_bytes(), &[], &[], 0, &mut |_| {
+            used.update(|used| used + Duration::from_millis(1));
+            Ok(Reply::Nil)
+        })
+    };
+    assert_eq!(run_for(1_050), Err(Aborted::CpuTime));
+    assert_eq!(run_for(1_000), Ok(Reply::Nil));
+}
+
+#[test]
+fn short_script_reads_no_clock() {
+    let engine = Engine::with_cpu_clock(|| panic!("a system call"));
+    let source =
+        "if redis.call('get', KEYS[1]) ~= ARGV[1] then redis.call('set', tonumber(ARGV[2])) end";
+    assert_eq!(run_on(&engine, source), Ok(Reply::Nil));
 }
 
 /// Without checkpoints, each of these scripts would run for many seconds.
 #[test]
-fn cpu_limit_stops_few_steps_on_huge_strings() {
+fn work_limit_stops_few_steps_on_huge_strings() {
     let start = "local s = ('0'):rep(4e6) local u, t, x = s .. 1, {} \
                  for i = 1, 3000 do t[i] = i % 2 == 0 and s or u end";
     for work in [
@@ -448,9 +572,7 @@ fn cpu_limit_stops_few_steps_on_huge_strings() {
         "math.max(unpack(t))".into(),
     ] {
         for hint in ["", "--!optimize 2\n"] {
-            let started = std::time::Instant::now();
             expect_abort(&Aborted::Time, &[&format!("{hint}{start} {work}")]);
-            assert!(started.elapsed().as_secs() < 10, "{work:.20}");
         }
     }
 }
@@ -529,8 +651,7 @@ fn struct_and_cmsgpack_stay_within_the_limits() {
     );
     expect_abort(&Aborted::Nesting(128), &["pcall(cmsgpack.unpack, string.rep('\\145', 1e5))"]);
     for call in ["cmsgpack.pack, s, s, s", "struct.pack, 'sss', s, s, s"] {
-        // On a slow machine, copying this much can use up the CPU time first.
         let outcome = run(&format!("local s = string.rep('a', 6e6) pcall({call})"));
-        assert!(matches!(outcome, Err(Aborted::Memory | Aborted::Time)), "{call}");
+        assert_eq!(outcome, Err(Aborted::Memory), "{call}");
     }
 }

@@ -233,12 +233,24 @@ impl Clock for SystemClock {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
     }
+
+    fn thread_cpu_time(&self) -> Duration {
+        super::packing::thread_cpu_time()
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    #[test]
+    fn cpu_limit_ignores_time_spent_waiting() {
+        let (before, wait) = (SystemClock.thread_cpu_time(), Duration::from_millis(200));
+        std::thread::sleep(wait);
+        let after = SystemClock.thread_cpu_time();
+        assert!(after > Duration::ZERO && after - before < wait, "{before:?}, {after:?}");
+    }
 
     #[tokio::test]
     async fn tcp_listeners_share_a_port_and_carry_bytes() {

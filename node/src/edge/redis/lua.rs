@@ -2,9 +2,12 @@
 //! several times.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use kvasir_core::version::{KeyCommand, OpResult, Script};
+use kvasir_core::version::list::ListOp;
+use kvasir_core::version::sorted_set::{MemberFilter, SortedSetOp};
+use kvasir_core::version::{KeyCommand, KeyOp, OpResult, Script};
 use kvasir_script::{Engine, Reply};
 
 use super::codec::RedisReply;
@@ -30,6 +33,12 @@ fn error(text: impl Into<String>) -> RedisReply {
 impl LuaEngine {
     pub fn new(value_max_bytes: usize, stats: Arc<RedisStats>) -> Self {
         Self { engine: Engine::default(), value_max_bytes, stats }
+    }
+
+    /// Adds the last guard against scripts that run too long.
+    #[must_use]
+    pub fn with_cpu_clock(self, clock: impl Fn() -> Duration + 'static) -> Self {
+        Self { engine: Engine::with_cpu_clock(clock), ..self }
     }
 
     pub fn check(&self, source: &[u8]) -> Result<(), RedisReply> {
@@ -90,10 +99,45 @@ impl LuaEngine {
         if let Some(size_error) = command_plan.size_error(self.value_max_bytes) {
             return Ok(size_error);
         }
-        Ok((command_plan.build_reply)(
-            command_plan.steps.iter().map(|(_, step)| apply(step)).collect(),
-        ))
+        let results = command_plan.steps.iter().map(|(_, step)| {
+            let result = apply(step);
+            self.engine.charge_work(work(&step.op, &result));
+            result
+        });
+        Ok((command_plan.build_reply)(results.collect()))
     }
+}
+
+/// Returns the work of an operation that passes over its whole collection, in the units of
+/// [`Engine::charge_work`]. Other operations are paid for by their arguments and replies.
+fn work(op: &KeyOp, result: &OpResult) -> u64 {
+    let per_element = match op {
+        _ if !result.applied => 0,
+        KeyOp::GetElements(_, None) => 128,
+        KeyOp::Pop(..) => 16,
+        KeyOp::SortedSet(op) => match &**op {
+            SortedSetOp::Add { .. } | SortedSetOp::IncrBy { .. } => 0,
+            SortedSetOp::Rank { .. } if result.value.is_none() => 0,
+            // Selecting by rank also partitions the members.
+            SortedSetOp::Range(range) | SortedSetOp::Remove(range) | SortedSetOp::Pop(range)
+                if matches!(range.filter, MemberFilter::All) =>
+            {
+                128
+            }
+            _ => 64,
+        },
+        // A search that succeeds may have stopped at the first item.
+        KeyOp::List(op) => match &**op {
+            ListOp::Remove { .. } => 8,
+            ListOp::Insert { .. } if result.count == 0 => 8,
+            ListOp::Find { depth, .. } if result.elements.is_empty() && *depth >= result.length => {
+                8
+            }
+            _ => 0,
+        },
+        _ => 0,
+    };
+    result.length.saturating_mul(per_element)
 }
 
 /// Plans a command on keys. Any other command is answered at once, with its reply in `Err`.
@@ -195,6 +239,20 @@ mod tests {
     use bytes::BytesMut;
 
     use super::*;
+
+    #[test]
+    fn commands_are_charged_for_the_collection_that_they_pass_over() {
+        let lua = LuaEngine::new(1_000, Arc::default());
+        let passes = |calls: u32, command: &str| {
+            let source = format!("for i = 1, {calls} do redis.call({command}) end").into();
+            let script = Script { source, keys: 1, args: Vec::new(), seed: 0, may_write: true };
+            let result = OpResult { applied: true, length: 10_000, ..OpResult::default() };
+            lua.run(&script, b"k", 0, &mut |_| result.clone()).is_ok()
+        };
+        assert!(passes(312, "'ZRANGE', 'k', 0, 0"));
+        assert!(!passes(313, "'ZRANGE', 'k', 0, 0"));
+        assert!(passes(3_000, "'ZADD', 'k', 1, 'a'"));
+    }
 
     #[test]
     fn script_reply_keeps_resp3_types_and_a_resp2_prefix() {
