@@ -12,6 +12,8 @@ use kvasir_tests::load::http::HttpRequest;
 use kvasir_tests::process::{Cluster, TIMEOUT, run};
 use tokio::time::sleep;
 
+use crate::timing::responsive_time;
+
 const CLIENTS: usize = 8;
 /// The time within which a changed access file must take effect.
 const RELOAD_LIMIT: Duration = Duration::from_secs(5);
@@ -43,8 +45,8 @@ async fn put(cluster: &Cluster, node: usize, path: &str, token: Option<&str>) ->
     cluster.request(node, request).await.expect("a response").status
 }
 
-/// Waits until every node responds to a PUT with `status`, and returns the time taken.
-async fn wait_for_put_status(cluster: &Cluster, token: Option<&str>, status: u16) -> Duration {
+/// Waits until every node responds to a PUT with `status`.
+async fn wait_for_put_status(cluster: &Cluster, token: Option<&str>, status: u16) {
     let start = Instant::now();
     for node in 0..3 {
         while put(cluster, node, "/v1/kv/cart/probe", token).await != status {
@@ -52,7 +54,6 @@ async fn wait_for_put_status(cluster: &Cluster, token: Option<&str>, status: u16
             sleep(Duration::from_millis(50)).await;
         }
     }
-    start.elapsed()
 }
 
 async fn anonymous_requests(cluster: &Cluster) -> f64 {
@@ -159,7 +160,8 @@ fn access_control_is_enabled_under_load_and_revokes_promptly() {
         assert_eq!(put(&cluster, 0, "/v1/kv/other/a", Some(&old)).await, 403, "not its bucket");
 
         access.set_users(&new, "");
-        let elapsed = wait_for_put_status(&cluster, Some(&old), 403).await;
+        let revoked = wait_for_put_status(&cluster, Some(&old), 403);
+        let ((), elapsed) = responsive_time(&cluster, revoked).await;
         assert!(elapsed < RELOAD_LIMIT, "a revoked token was good for {elapsed:?}");
         wait_for_put_status(&cluster, Some(&new), 204).await;
 

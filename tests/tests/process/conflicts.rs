@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -11,6 +11,8 @@ use hyper::Method;
 use kvasir_tests::load::http::{HttpRequest, HttpResponse};
 use kvasir_tests::process::{Cluster, run};
 use serde_json::Value;
+
+use crate::timing::responsive_time;
 
 fn put(path: &str, value: &str, token: Option<&str>) -> HttpRequest {
     let mut request = HttpRequest::new(Method::PUT, path);
@@ -181,13 +183,13 @@ fn quorum_survives_one_failure_and_reports_acks_after_two() {
         for key in 0..20 {
             let (is_write, level) = if key % 2 == 0 { (true, "w") } else { (false, "r") };
             let target = format!("{}?{level}=quorum&sloppy=false&timeout=2s", path(key));
-            let start = Instant::now();
             let request = match is_write {
                 true => put(&target, "alone", None),
                 false => HttpRequest::new(Method::GET, target.as_str()),
             };
-            let response = cluster.request(0, request).await.expect("a response");
-            slowest = slowest.max(start.elapsed());
+            let (response, took) = responsive_time(&cluster, cluster.request(0, request)).await;
+            let response = response.expect("a response");
+            slowest = slowest.max(took);
             assert_eq!(response.status, 503, "{target}: {}", response.text());
             let problem: Value = serde_json::from_slice(&response.body).expect("a problem");
             // `acks` may be 0, because the local replica counts only once it has synced, and the

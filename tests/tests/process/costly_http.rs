@@ -2,7 +2,7 @@
 //! within 1 GiB of memory, without stalling another client on the same worker.
 
 use std::cell::Cell;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use hyper::Method;
@@ -14,8 +14,10 @@ use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+use crate::timing::cpu_time;
+
 const MEMORY_MAX: u64 = 1 << 30;
-/// The target is 100 ms in a release build. This allows for a debug build on a busy machine.
+/// The target is 100 ms in a release build. This allows for a debug build on a slow machine.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 
 struct Case {
@@ -98,7 +100,7 @@ async fn fill(cluster: &Cluster) {
     }
 }
 
-/// Returns another client's longest response time while `work` runs.
+/// Returns another client's longest wait while `work` runs, in the node's CPU time.
 async fn longest_wait(cluster: &Cluster, work: impl Future<Output = ()>) -> Duration {
     let (done, other_client) = (Cell::new(false), Cluster::new_client());
     let costly = async {
@@ -108,12 +110,11 @@ async fn longest_wait(cluster: &Cluster, work: impl Future<Output = ()>) -> Dura
     let probing = async {
         let mut longest = Duration::ZERO;
         while !done.get() {
-            let started = Instant::now();
-            other_client
-                .send(&cluster.nodes[0].http, HttpRequest::new(Method::GET, "/"))
-                .await
-                .expect("a response");
-            longest = longest.max(started.elapsed());
+            let probe =
+                other_client.send(&cluster.nodes[0].http, HttpRequest::new(Method::GET, "/"));
+            let (response, waited) = cpu_time(cluster.pid(0), probe).await;
+            response.expect("a response");
+            longest = longest.max(waited);
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
         longest

@@ -15,6 +15,8 @@ use kvasir_tests::load::{RedisClient, TcpDial};
 use kvasir_tests::process::cgroup::Cgroup;
 use kvasir_tests::process::{Cluster, TIMEOUT, run};
 
+use crate::timing::cpu_time;
+
 const MEMORY_MAX: u64 = 1 << 30;
 /// Generous enough for an unoptimized build. If the node did not yield to other clients, these
 /// requests would block them for ten seconds to several minutes.
@@ -62,17 +64,6 @@ impl Node {
         }
     }
 
-    /// Returns the CPU time of the node's busiest thread.
-    fn cpu_time(&self) -> Duration {
-        let threads = std::fs::read_dir(format!("/proc/{}/task", self.pid)).expect("it runs");
-        let ticks = threads.flatten().filter_map(|thread| {
-            let stat = std::fs::read_to_string(thread.path().join("stat")).ok()?;
-            let times = stat.rsplit_once(')')?.1.split_whitespace().skip(11).take(2);
-            times.map(|ticks| ticks.parse::<u64>().ok()).sum::<Option<u64>>()
-        });
-        Duration::from_millis(10 * ticks.max().expect("a thread"))
-    }
-
     fn peak_bytes(&self) -> u64 {
         let status =
             std::fs::read_to_string(format!("/proc/{}/status", self.pid)).expect("it runs");
@@ -101,10 +92,11 @@ impl Node {
         };
         let other = async {
             while !done.get() {
-                let before = self.cpu_time();
-                let reply = self.other_client.send(&self.server, &[parse_command("PING")]).await;
+                let ping = [parse_command("PING")];
+                let (reply, waited) =
+                    cpu_time(self.pid, self.other_client.send(&self.server, &ping)).await;
                 assert_eq!(reply.expect(name), [Reply::Simple("PONG".to_string())]);
-                longest = longest.max(self.cpu_time().saturating_sub(before));
+                longest = longest.max(waited);
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
@@ -138,12 +130,11 @@ fn costly_computations_leave_time_for_other_clients() {
     run(async {
         let cluster = Cluster::formed_for_redis(1, 1, &SETTINGS).await;
         let node = Node::new(&cluster);
-        // Each stays far below the CPU time limit of a script, also on a slow machine.
-        let busy = "local n = 0 for i = 1, 20000 do n = n + 1 end return n";
+        let busy = "local n = 0 for i = 1, 100000 do n = n + 1 end return n";
         for keys in ["1 k", "0"] {
             node.check_bounded_impact(
-                "10,000 scripts",
-                &transaction(vec![eval(busy, keys); 10_000]),
+                "2,000 scripts",
+                &transaction(vec![eval(busy, keys); 2_000]),
                 &TIMEOUT_ERRORS,
             )
             .await;

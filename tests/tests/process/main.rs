@@ -26,5 +26,6 @@ mod packing;
 mod power_cut;
 mod redis;
 mod scale;
+mod timing;
 mod upgrade;
 mod watch;

@@ -9,6 +9,8 @@ use hyper::Method;
 use kvasir_tests::load::http::HttpRequest;
 use kvasir_tests::process::{Cluster, TIMEOUT, run};
 
+use crate::timing::responsive_time;
+
 /// The number and size of the values: 400 MB in total.
 const VALUES: usize = 4_000;
 const VALUE_BYTES: usize = 100_000;
@@ -146,13 +148,11 @@ fn idle_memtable_is_flushed_and_repeated_reads_hit_cache() {
             request.body = value(key).slice(..1_000);
             assert_eq!(cluster.request(0, request).await.expect("a response").status, 204);
         }
-        let start = Instant::now();
-        wait_until("the values stay in the memtable", async || {
+        let flush = wait_until("the values stay in the memtable", async || {
             cluster.metric(0, "kvasir_storage_table_bytes").await > 20_000.0
                 && cluster.metric(0, "kvasir_storage_memtable_bytes").await < 1_000.0
-        })
-        .await;
-        let flushed = start.elapsed();
+        });
+        let (_, flushed) = responsive_time(&cluster, flush).await;
         assert!(flushed < Duration::from_secs(6), "the flush age is 2 s: {flushed:?}");
         // A restart empties the cache, so the first read of a key goes to the SSTable.
         cluster.kill(0);
