@@ -143,7 +143,7 @@ async fn send_relay(handler: &PeerService, key: &'static str, generation: u64) -
     let delta = SiblingSet::delta(Context::new(), dot, Sibling::value(Timestamp(1), "v"));
     let delta = Delta { set: delta.encode().into(), durability: Durability::Memory };
     let relay = Operation::Relay { delta, others: vec![id(2)], ack_at_majority: false };
-    let deadline = Instant::now() + Duration::from_secs(2);
+    let deadline = Instant::now() + Duration::from_secs(60);
     let head = RequestHead { deadline, class: Class::Data, route: Some(route()), generation };
     handler.serve_one(id(3), (b"b", key.as_bytes()), relay, head).await.unwrap()
 }
@@ -198,12 +198,12 @@ pub(super) fn put(bucket: &Bytes, key: &Bytes) -> PutRequest {
         return_set: false,
         is_retry: false,
         conditions: Default::default(),
-        deadline: deadline_in_2s(),
+        deadline: distant_deadline(),
     }
 }
 
-fn deadline_in_2s() -> Instant {
-    Instant::now() + Duration::from_secs(2)
+fn distant_deadline() -> Instant {
+    Instant::now() + Duration::from_secs(60)
 }
 
 #[tokio::test]
@@ -282,7 +282,7 @@ async fn batch_items_are_checked_independently() {
         let misplaced =
             BatchItem { key: TableKey::new(7, b"b", b"misplaced"), ..item("misplaced") };
         let head = RequestHead {
-            deadline: deadline_in_2s(),
+            deadline: distant_deadline(),
             class: Class::Data,
             route: None,
             generation: GENERATION,

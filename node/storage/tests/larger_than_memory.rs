@@ -65,6 +65,12 @@ fn large_store_keeps_reads_cheap_and_memory_bounded() {
     for i in (0..KEYS).chain((0..KEYS).step_by(3)) {
         assert!(store.get(&key(i)).wait().unwrap() == Some(expected(i)), "key {i}");
     }
+    // A running compaction would change the tables whose reads are counted below.
+    let deadline = Instant::now() + Duration::from_secs(300);
+    while store.stats().compaction_debt_bytes > 0 {
+        assert!(Instant::now() < deadline, "compactions did not finish: {:?}", store.stats());
+        std::thread::sleep(Duration::from_millis(20));
+    }
     let before = store.stats();
     assert!(before.cache_bytes <= 8 << 20, "{}", before.cache_bytes);
 
@@ -84,12 +90,6 @@ fn large_store_keeps_reads_cheap_and_memory_bounded() {
     store.get(&cold).wait().unwrap();
     assert_eq!(store.stats().blocks_read, blocks_read, "the third read of a key reads no block");
 
-    // Compaction speed depends on the machine, so wait for the backlog to clear.
-    let deadline = Instant::now() + Duration::from_secs(120);
-    while store.stats().compaction_debt_bytes > 0 {
-        assert!(Instant::now() < deadline, "compactions did not finish: {:?}", store.stats());
-        std::thread::sleep(Duration::from_millis(20));
-    }
     let stats = store.stats();
     let live = KEYS * VALUE_BYTES as u64;
     println!(

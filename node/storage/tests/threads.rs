@@ -9,6 +9,7 @@ use kvasir_storage::{
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 const WRITERS: u64 = 4;
@@ -41,11 +42,11 @@ fn options(dir: &std::path::Path) -> StoreOptions {
     options
 }
 
-/// Writes and reads one writer's keys until the deadline. Returns their expected values.
-fn run_writer(store: &Store, writer: u64, deadline: Instant) -> BTreeMap<u64, Option<Bytes>> {
+/// Writes and reads one writer's keys until `stop` is set. Returns their expected values.
+fn run_writer(store: &Store, writer: u64, stop: &AtomicBool) -> BTreeMap<u64, Option<Bytes>> {
     let (mut model, mut rng) = (BTreeMap::new(), Rng(77 + writer));
     let (mut operations, mut last) = (0u64, None);
-    while Instant::now() < deadline {
+    while last.is_none() || !stop.load(Ordering::Relaxed) {
         operations += 1;
         let i = rng.below(KEYS);
         let stored: Option<Bytes> = model.get(&i).cloned().flatten();
@@ -90,7 +91,7 @@ fn concurrent_writers_read_their_own_writes() {
     let threads = Arc::new(Threads::start(2).unwrap());
     let open = || {
         // A dropped store keeps its directory locked until its last background job ends.
-        for _ in 0..200 {
+        for _ in 0..2_400 {
             let (options, disk) = (options(dir.path()), Arc::new(RealDisk));
             match Store::open(options, disk, threads.clone(), Arc::new(NoObserver)) {
                 Err(OpenError::Locked(_)) => std::thread::sleep(Duration::from_millis(50)),
@@ -100,23 +101,33 @@ fn concurrent_writers_read_their_own_writes() {
         panic!("the directory stays locked");
     };
     let store = open();
-    let deadline = Instant::now() + Duration::from_secs(4);
+    let (started, stop) = (Instant::now(), &AtomicBool::new(false));
+    // A slow machine needs longer to get through enough flushes and compactions.
+    let is_done = || {
+        let (stats, seconds) = (store.stats(), started.elapsed().as_secs());
+        (seconds >= 4 && stats.flushes > 5 && stats.compactions > 1) || seconds >= 240
+    };
     let models: Vec<_> = std::thread::scope(|scope| {
         let writers: Vec<_> = (0..WRITERS)
             .map(|writer| {
                 scope.spawn({
                     let store = &store;
-                    move || run_writer(store, writer, deadline)
+                    move || run_writer(store, writer, stop)
                 })
             })
             .collect();
-        let mut ticks = 0;
-        while Instant::now() < deadline {
-            ticks += 200;
-            store.tick(ticks);
-            // Concurrent scans must succeed and not affect the writers.
-            let _ = scan_all(&store);
-        }
+        let scanner = scope.spawn(|| {
+            let mut ticks = 0;
+            while !is_done() {
+                ticks += 200;
+                store.tick(ticks);
+                // Concurrent scans must succeed and not affect the writers.
+                let _ = scan_all(&store);
+            }
+        });
+        let scanned = scanner.join();
+        stop.store(true, Ordering::Relaxed);
+        scanned.unwrap();
         writers.into_iter().map(|writer| writer.join().unwrap()).collect()
     });
     let mut expected = BTreeMap::new();

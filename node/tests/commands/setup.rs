@@ -7,6 +7,8 @@ use crate::readme::{read_doc, shell_blocks, stdout_of};
 use crate::{KVASIR, free_base};
 
 /// Shell helpers. `fails TEXT COMMAND...` expects the command to fail and print the text.
+/// `timing_out CHECK...` is for a command that fails at its `--timeout`: that starts short, and grows
+/// if the machine is too slow to reach the expected failure in time.
 const PRELUDE: &str = r#"
 set -eEuo pipefail
 stop() { kill $(jobs -p) 2>/dev/null || true; wait; }
@@ -14,6 +16,7 @@ trap stop EXIT
 trap 'echo "failed: $BASH_COMMAND" >&2' ERR
 soon() { for _ in $(seq 300); do "$@" >/dev/null 2>&1 && return; sleep 0.1; done; "$@"; }
 fails() { if "${@:2}" >said 2>&1 || ! grep -qF -- "$1" said; then echo "expected $*" >&2; cat said >&2; exit 1; fi; }
+timing_out() { for limit in 1s 5s; do ("$@" --timeout $limit) && return; done; "$@" --timeout 30s; }
 free_ports() {
   export KVASIR_HTTP__LISTEN=127.0.0.1:$BASE KVASIR_PEER__LISTEN=127.0.0.1:$((BASE+100))
   export KVASIR_ADMIN__LISTEN=127.0.0.1:$((BASE+200))

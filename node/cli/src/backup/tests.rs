@@ -18,6 +18,7 @@ use crate::credentials::Credentials;
 use crate::servers;
 
 const PARTS: u32 = 4;
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A node that holds one key in each part of the ring.
 struct FakeNode;
@@ -64,15 +65,14 @@ async fn create_in(destination: &Destination) -> Result<(), Failure> {
         parts: Some(PARTS),
         parallel: 1,
         report: None,
-        timeout: Duration::from_secs(5),
+        timeout: TIMEOUT,
         target: Target {
             server: String::new(),
             output: Format::Json,
             credentials: Credentials::default(),
         },
     };
-    let second = Duration::from_secs(1);
-    let limits = RequestLimits { total: second, attempt: second, tries: 1 };
+    let limits = RequestLimits { total: TIMEOUT, attempt: TIMEOUT, tries: 1 };
     let servers = servers::parse("--server", "node:1", 1).unwrap();
     let client = Client::with_transport("--server", servers, limits, |_| Box::new(FakeNode));
     let never = std::future::pending();
@@ -106,9 +106,11 @@ async fn backup_is_atomic_and_retryable_at_every_storage_failure() {
     for after in 0.. {
         let fake = FakeS3::default();
         let (endpoint, short) = (fake.start().await, Duration::from_millis(50));
-        let destination = Destination::S3(open_fake(&endpoint, short, Duration::from_millis(200)));
+        // Only the run that is meant to fail has short timeouts.
+        let failing = Destination::S3(open_fake(&endpoint, short, Duration::from_millis(200)));
+        let destination = Destination::S3(open_fake(&endpoint, TIMEOUT, TIMEOUT));
         *fake.permanent_fault.lock().unwrap() = Some((after, faults[after % faults.len()]));
-        let result = create_in(&destination).await;
+        let result = create_in(&failing).await;
         *fake.permanent_fault.lock().unwrap() = None;
         let backups = count_verified_backups(&destination).await;
         if result.is_ok() {

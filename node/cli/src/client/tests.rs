@@ -3,6 +3,8 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
+use http_body_util::Full;
+use hyper::Request;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -11,6 +13,8 @@ use crate::Target;
 use crate::credentials::Credentials;
 use crate::output::Format;
 use crate::values::{self, Get, KeyArgs};
+
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What a fake server does with each request it reads.
 #[derive(Clone, Copy)]
@@ -70,7 +74,13 @@ async fn serve(fake: FakeBehavior) -> (ServerAddress, RequestCount) {
                             stream.write_all(response.as_bytes()).await.unwrap();
                         }
                         FakeBehavior::ReadsAndHangsUp => return,
-                        FakeBehavior::NeverResponds => std::future::pending().await,
+                        FakeBehavior::NeverResponds => {
+                            // Skip to the client's timeout, which is too long to wait for.
+                            tokio::time::pause();
+                            tokio::time::advance(ATTEMPT_TIMEOUT).await;
+                            tokio::time::resume();
+                            std::future::pending().await
+                        }
                         FakeBehavior::Responds(status, body) => {
                             let length = body.len();
                             let response = format!(
@@ -92,7 +102,7 @@ fn run<T>(test: impl Future<Output = T>) -> T {
 }
 
 fn test_limits(tries: u32) -> RequestLimits {
-    RequestLimits { total: Duration::from_secs(5), attempt: Duration::from_millis(300), tries }
+    RequestLimits { total: 3 * ATTEMPT_TIMEOUT, attempt: ATTEMPT_TIMEOUT, tries }
 }
 
 fn client(servers: Vec<ServerAddress>, tries: u32) -> Client {
@@ -212,10 +222,10 @@ fn failover_stops_at_a_final_response() {
 #[test]
 fn server_timeout_is_shorter_than_client_timeout() {
     let server_timeout_ms = |total| {
-        let limits = RequestLimits { total: Duration::from_millis(total), ..test_limits(1) };
+        let [total, attempt] = [total, 300].map(Duration::from_millis);
+        let limits = RequestLimits { total, attempt, tries: 1 };
         Client::new("--server", vec![dead_server()], limits).server_timeout().as_millis()
     };
-    // The limit per attempt is 300 ms.
     assert_eq!([server_timeout_ms(5_000), server_timeout_ms(100)], [270, 90]);
 }
 
@@ -233,7 +243,7 @@ fn not_found_exit_requires_the_not_found_code() {
                 output: Format::Table,
                 credentials: Credentials::default(),
             };
-            let (bucket, key, timeout) = ("b".into(), "k".into(), Duration::from_secs(5));
+            let (bucket, key, timeout) = ("b".into(), "k".into(), ATTEMPT_TIMEOUT);
             let key = KeyArgs { bucket, key, target, timeout, sloppy: None };
             let get = Get { key, r: None, vtag: None, context_to: None };
             assert_eq!(values::get(&get).await.unwrap_err().exit, exit, "{body}");
@@ -262,14 +272,25 @@ fn unreachable_servers_report_that_nothing_changed() {
     });
 }
 
-#[test]
-fn unlimited_retries_stop_at_the_deadline() {
-    run(async {
-        let (busy, requests) = serve(FakeBehavior::Responds(503, NOT_APPLIED)).await;
-        let limits = RequestLimits { total: Duration::from_millis(400), ..test_limits(0) };
-        let client = Client::new("--server", vec![busy], limits);
-        let reply = client.send(&put(RetryPolicy::Always)).await.unwrap();
-        assert_eq!(reply.status, 503);
-        assert!((2..12).contains(&*requests.borrow()), "{} tries", requests.borrow());
-    });
+/// Refuses every request. It has no socket, so it works on a paused clock.
+struct BusyNode;
+
+impl Exchange for BusyNode {
+    fn exchange(
+        &self,
+        _: Request<Full<Bytes>>,
+        _: Instant,
+    ) -> LocalBoxFuture<'_, Result<Response<Bytes>, SendError>> {
+        Box::pin(async { Ok(Response::builder().status(503).body(NOT_APPLIED.into()).unwrap()) })
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn unlimited_retries_stop_at_the_deadline() {
+    let limits = RequestLimits { total: Duration::from_millis(400), ..test_limits(0) };
+    let client =
+        Client::with_transport("--server", vec![dead_server()], limits, |_| Box::new(BusyNode));
+    let reply = client.send(&put(RetryPolicy::Always)).await.unwrap();
+    assert_eq!(reply.status, 503);
+    assert!((1..11).contains(&reply.retries), "{} retries", reply.retries);
 }

@@ -45,3 +45,18 @@ pub fn multi_dc_cluster(nodes: u8, replicas: u32, datacenters: u8) -> Document {
     };
     Document::first(new).expect("enough machines").0
 }
+
+/// Runs `work`, and counts the rounds that a control completes meanwhile. A round takes about a
+/// millisecond, and a slow or busy machine stretches it as much as `work`.
+#[cfg(test)]
+pub fn in_control_rounds<T: Send>(work: impl FnOnce() -> T + Send) -> (T, u32) {
+    std::thread::scope(|scope| {
+        let (worker, mut rounds) = (scope.spawn(work), 0);
+        while !worker.is_finished() {
+            let mut numbers = Vec::from_iter((0..50_000u32).map(u32::reverse_bits));
+            std::hint::black_box(&mut numbers).sort_unstable();
+            rounds += 1;
+        }
+        (worker.join().unwrap(), rounds)
+    })
+}

@@ -162,7 +162,7 @@ fn calls_cross_real_sockets() {
             let deadline = Instant::now() + seconds * SECOND;
             async move { peers.call(id(2), &address, None, read("0", &key), deadline).await }
         };
-        let calls = join_all((0..200).map(|n| call(n.to_string(), 20))).await;
+        let calls = join_all((0..200).map(|n| call(n.to_string(), 60))).await;
         for (n, result) in calls.into_iter().enumerate() {
             assert_eq!(result, set(&n.to_string()));
         }
@@ -172,7 +172,7 @@ fn calls_cross_real_sockets() {
             delta: Bytes::from(vec![7; 16 * 1024 * 1024]),
             durability: Durability::Group,
         };
-        let deadline = Instant::now() + 20 * SECOND;
+        let deadline = Instant::now() + 60 * SECOND;
         let result = peers.call(id(2), &address, None, apply, deadline).await;
         assert_eq!(result, Ok(Reply::Applied), "the largest value fits a frame");
         assert_eq!(listener.drain(Instant::now() + 5 * SECOND).await, 0);

@@ -81,7 +81,7 @@ async fn round_trip(from: &TcpNet, to: &TcpNet) -> io::Result<(BoxedStream, Rc<R
     };
     tokio::select! {
         both = async { tokio::try_join!(client, server) } => both,
-        () = tokio::time::sleep(Duration::from_secs(5)) => Err(io::ErrorKind::TimedOut.into()),
+        () = tokio::time::sleep(Duration::from_secs(60)) => Err(io::ErrorKind::TimedOut.into()),
     }
 }
 

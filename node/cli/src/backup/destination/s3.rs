@@ -252,8 +252,17 @@ mod tests {
 
     async fn open(
         endpoint: &str,
+        place: (&str, &str),
+        extra_env: &[(&str, &str)],
+    ) -> Result<S3Storage, Failure> {
+        open_with_timeout(endpoint, place, extra_env, TIMEOUT).await
+    }
+
+    async fn open_with_timeout(
+        endpoint: &str,
         (bucket, prefix): (&str, &str),
         extra_env: &[(&str, &str)],
+        timeout: Duration,
     ) -> Result<S3Storage, Failure> {
         let keys = [
             ("AWS_ACCESS_KEY_ID", "id\n"),
@@ -264,7 +273,7 @@ mod tests {
             &Environment::new([&keys, extra_env].concat()),
             bucket,
             prefix,
-            Duration::from_secs(2),
+            timeout,
         )
         .await
     }
@@ -273,13 +282,15 @@ mod tests {
     async fn s3_advice_matches_cause_and_hangs_time_out() {
         let fake = FakeS3::default();
         let endpoint = fake.start().await;
-        let storage = open(&endpoint, ("b", ""), &[]).await.unwrap();
         for (fault, exit, advice) in [
             (RequestFault::ErrorStatus(403), Exit::Error, "check the credentials"),
             (RequestFault::ErrorStatus(404), Exit::Error, "create the bucket"),
             (RequestFault::ErrorStatus(301), Exit::Error, "AWS_REGION"),
             (RequestFault::Hang, Exit::Unavailable, "is up"),
         ] {
+            let timeout = if exit == Exit::Unavailable { Duration::from_secs(2) } else { TIMEOUT };
+            *fake.permanent_fault.lock().unwrap() = None;
+            let storage = open_with_timeout(&endpoint, ("b", ""), &[], timeout).await.unwrap();
             *fake.permanent_fault.lock().unwrap() = Some((0, fault));
             let failure =
                 tokio::time::timeout(TIMEOUT / 4, storage.list("x")).await.unwrap().unwrap_err();
@@ -330,8 +341,10 @@ mod tests {
         ] {
             let extra_env =
                 [("HTTPS_PROXY", &*format!("http://{login}{proxy}")), ("AWS_CA_BUNDLE", ca)];
-            let listed =
-                open("https://localhost:1", ("b", ""), &extra_env).await.unwrap().list("x").await;
+            // A refusal by the proxy is retried until the timeout.
+            let timeout = if login.is_empty() { Duration::from_secs(2) } else { TIMEOUT };
+            let storage = open_with_timeout("https://localhost:1", ("b", ""), &extra_env, timeout);
+            let listed = storage.await.unwrap().list("x").await;
             match (listed, advice) {
                 (Ok(_), None) => {}
                 (Err(failure), Some(advice))

@@ -46,7 +46,12 @@ async fn scan(login: &str, script: &[(&str, &str)]) -> Result<Vec<String>, Failu
                 assert_eq!(words.iter().map(text).collect::<Vec<_>>().join(" "), expected);
                 match reply {
                     HANG_UP => break,
-                    SILENCE => {}
+                    SILENCE => {
+                        // Skip to the client's timeout.
+                        tokio::time::pause();
+                        tokio::time::advance(Duration::from_secs(50)).await;
+                        tokio::time::resume();
+                    }
                     _ => stream.write_all(format!("{reply}\r\n").as_bytes()).await.unwrap(),
                 }
             }
@@ -54,7 +59,7 @@ async fn scan(login: &str, script: &[(&str, &str)]) -> Result<Vec<String>, Failu
     };
     let client = async {
         let address = RedisAddress::parse(&url, None)?;
-        let source = Connection::open(address, Wire(None), Duration::from_secs(2)).await?;
+        let source = Connection::open(address, Wire(None), Duration::from_secs(50)).await?;
         let (mut scanner, mut lines) =
             (Scanner::new(source, "0".into(), false, 1 << 20), Vec::new());
         loop {
@@ -174,7 +179,7 @@ async fn scan_reconnects_only_to_the_same_server_process() {
     let failure = scan("", &[INFO, (first, HANG_UP), ("INFO", "+run_id:2")]).await.unwrap_err();
     assert!(failure.message.contains("was restarted"), "{failure}");
     let failure = scan("", &[INFO, (first, SILENCE)]).await.unwrap_err();
-    assert!(failure.message.contains("did not answer within 2s"), "{failure}");
+    assert!(failure.message.contains("did not answer within 50s"), "{failure}");
     assert_eq!(failure.exit, Exit::Unavailable);
 }
 

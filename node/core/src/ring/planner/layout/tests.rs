@@ -1,6 +1,7 @@
 //! Tests that initial layouts are balanced, use distinct machines, and spread over racks and zones.
 
 use super::*;
+use crate::ring::fixtures::in_control_rounds;
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 
@@ -131,10 +132,9 @@ fn suggested_bits_give_about_64_slots_per_node() {
 fn layout_of_a_thousand_nodes_is_fast() {
     let specs: Vec<_> = (0..1_000).map(|n| (n, n / 20, n / 334, 1)).collect();
     let members = members(&specs);
-    let started = std::time::Instant::now();
-    let plan = plan_first(&members, &replication(3), 14).unwrap();
-    println!("1,000 nodes, 16,384 partitions: {:?}", started.elapsed());
-    assert!(started.elapsed().as_secs() < 10, "quadratic planning");
+    let (plan, rounds) = in_control_rounds(|| plan_first(&members, &replication(3), 14).unwrap());
+    println!("1,000 nodes, 16,384 partitions: {rounds} rounds");
+    assert!(rounds < 10_000, "quadratic planning");
     assert_eq!(plan.warnings, []);
     assert!(replica_counts(&plan).values().all(|quota| (49..=50).contains(quota)));
     assert!(max_partners(&plan) <= partners::target_count(3), "{}", max_partners(&plan));
