@@ -15,8 +15,8 @@ const BYTES_PER_STEP: usize = 256;
 /// machine. Costs derive from operands and results, not from allocations, which depend on the
 /// garbage of earlier runs.
 const WORK_MAX: u64 = 400_000_000;
-/// Twenty times as long as [`WORK_MAX`] takes on a fast machine.
-const CPU_TIME_MAX: Duration = Duration::from_secs(1);
+/// Forty times as long as [`WORK_MAX`] takes on a fast machine.
+const CPU_TIME_MAX: Duration = Duration::from_secs(2);
 /// The bytes of JSON that a run may decode and encode. JSON has its own budget, so that users can
 /// tell from the size of a JSON value whether a script can edit it.
 const JSON_BYTES: usize = 16 << 20;
@@ -37,7 +37,7 @@ pub enum Aborted {
     Time,
     /// The script stayed within the counted limits, but took too long.
     #[error(
-        "ERR the script exceeded its time limit and nothing was written; it took over a second of CPU time, so do less work in one script"
+        "ERR the script exceeded its time limit and nothing was written; it took over two seconds of CPU time, so do less work in one script"
     )]
     CpuTime,
     /// The script needed too much memory, or built too large a command or reply.

@@ -547,8 +547,8 @@ fn cpu_limit_follows_the_given_clock() {
             Ok(Reply::Nil)
         })
     };
-    assert_eq!(run_for(1_050), Err(Aborted::CpuTime));
-    assert_eq!(run_for(1_000), Ok(Reply::Nil));
+    assert_eq!(run_for(2_050), Err(Aborted::CpuTime));
+    assert_eq!(run_for(2_000), Ok(Reply::Nil));
 }
 
 #[test]
