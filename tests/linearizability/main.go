@@ -20,7 +20,7 @@ import (
 
 var (
 	seconds  = flag.Int("seconds", 30, "how long to inject faults; each kind occurs at least once, which may take longer")
-	seed     = flag.Int64("seed", time.Now().Unix(), "of the faults and the clients")
+	seed     = flag.Int64("seed", 1, "of the faults and the clients")
 	basePort = flag.Int("base-port", 19100, "of the cluster")
 	only     = flag.String("only", "", "make just one run: faults or planted")
 )

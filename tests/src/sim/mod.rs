@@ -29,6 +29,7 @@ mod redis;
 pub mod ring;
 pub mod scenario;
 pub mod script;
+mod seeds;
 
 pub use blocking::inline_blocking;
 pub use cluster::{Sim, run};
@@ -37,3 +38,4 @@ pub use processor::CpuCosts;
 pub use ring::{PartitionStats, owned_slots};
 pub use scenario::{Scenario, ScenarioResult};
 pub use script::{Fault, FaultScript, TimedFault, UnsyncedData};
+pub use seeds::{has_fresh_seeds, seeds};

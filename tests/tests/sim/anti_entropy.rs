@@ -10,7 +10,7 @@ use kvasir_storage::disk::memory::Crash;
 use kvasir_tests::check::Violation;
 use kvasir_tests::check::replicas::{self, KeyRecord};
 use kvasir_tests::load::http::HttpRequest;
-use kvasir_tests::sim::{Scenario, Sim, campaign, run};
+use kvasir_tests::sim::{Scenario, Sim, campaign, has_fresh_seeds, run, seeds};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
@@ -20,14 +20,15 @@ const SEEDS: u64 = 2 * Scenario::FAULT_KINDS.len() as u64;
 #[test]
 #[ignore = "long simulation: tests/run slow"]
 fn replicas_converge_by_trees_alone_after_any_fault() {
-    let seeds = std::env::var("KVASIR_SEEDS").ok().and_then(|n| n.parse().ok()).unwrap_or(SEEDS);
-    let summary = campaign::run_campaign(0..seeds, Scenario::anti_entropy);
+    let summary = campaign::run_campaign(seeds(0..SEEDS), Scenario::anti_entropy);
     summary.assert_no_failures();
     for other in ["copies handed back", "hints handed back", "read repairs"] {
         assert_eq!(summary.work.count(other), 0, "{other}");
     }
     assert!(summary.work.count("keys repaired by trees") > 0);
-    for kind in Scenario::FAULT_KINDS.iter().filter(|_| seeds >= SEEDS) {
+    for kind in
+        Scenario::FAULT_KINDS.iter().filter(|_| !has_fresh_seeds() && summary.scenarios >= SEEDS)
+    {
         assert!(summary.fired.contains_key(kind), "no {kind} in {} scenarios", summary.scenarios);
     }
 }

@@ -11,7 +11,7 @@ use kvasir::planted::{Bug, Planted};
 use kvasir_storage::disk::memory::Crash;
 use kvasir_tests::load::RedisClient;
 use kvasir_tests::load::http::{HttpRequest, HttpResponse};
-use kvasir_tests::sim::{NetworkConditions, Scenario, atomic, run};
+use kvasir_tests::sim::{NetworkConditions, Scenario, atomic, has_fresh_seeds, run, seeds};
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -20,11 +20,8 @@ use crate::database::{Database, reply_text, sleep_secs};
 #[test]
 #[ignore = "long simulation: tests/run slow"]
 fn histories_under_random_faults_are_linearizable() {
-    let number = |name, default| {
-        std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
-    };
-    let (first, mut total) = (number("KVASIR_FIRST_SEED", 0), [0; 6]);
-    for seed in first..first + number("KVASIR_SEEDS", 12) {
+    let mut total = [0; 6];
+    for seed in seeds(0..12) {
         let report = run(atomic::run(&Scenario::atomic(seed)));
         assert!(report.violations.is_empty(), "seed {seed}: {}", report.violations[0]);
         println!("seed {seed}: {report:?}");
@@ -33,7 +30,8 @@ fn histories_under_random_faults_are_linearizable() {
         total.iter_mut().zip(counts).for_each(|(total, count)| *total += count);
     }
     println!("answered, refused, unknown, preempted, erased, moved: {total:?}");
-    assert!(!total.contains(&0) && total[0] > 2 * (total[1] + total[2]), "too little was tried");
+    let is_covered = !total.contains(&0) && total[0] > 2 * (total[1] + total[2]);
+    assert!(is_covered || has_fresh_seeds(), "too little was tried");
 }
 
 #[test]

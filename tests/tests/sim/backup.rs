@@ -19,7 +19,7 @@ use kvasir_storage::disk::memory::Crash;
 use kvasir_tests::check::{Outcome, regular};
 use kvasir_tests::load::run::{LoadTarget, drive_while, fill};
 use kvasir_tests::load::{Clock, HttpClient, Plan, Recorder, read_final_state};
-use kvasir_tests::sim::{NetworkConditions, Sim, run};
+use kvasir_tests::sim::{NetworkConditions, Sim, run, seeds};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::sleep;
@@ -214,9 +214,8 @@ async fn run_scenario(seed: u64, folder: &Path) -> (u32, u32, usize) {
 #[test]
 #[ignore = "long simulation: tests/run slow"]
 fn backup_restores_acknowledged_writes_into_larger_cluster() {
-    let seeds: u64 = std::env::var("KVASIR_SEEDS").ok().and_then(|s| s.parse().ok()).unwrap_or(6);
     let (mut stops, mut keys) = ([0, 0], 0);
-    for seed in 0..seeds {
+    for seed in seeds(0..6) {
         let folder = tempfile::tempdir().expect("a folder");
         let (backup_stops, restore_stops, restored_keys) =
             run(run_scenario(300 + seed, folder.path()));
@@ -224,8 +223,5 @@ fn backup_restores_acknowledged_writes_into_larger_cluster() {
         (stops[0], stops[1], keys) =
             (stops[0] + backup_stops, stops[1] + restore_stops, keys + restored_keys);
     }
-    println!(
-        "{seeds} backups, stopped {} times, restored with {} stops: {keys} keys",
-        stops[0], stops[1]
-    );
+    println!("backups stopped {} times, restored with {} stops: {keys} keys", stops[0], stops[1]);
 }

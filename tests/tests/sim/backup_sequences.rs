@@ -15,7 +15,7 @@ use kvasir_cli::backup::report::Report;
 use kvasir_cli::backup::{self, BackupCommand, create, restore};
 use kvasir_cli::client::{ApiRequest, Client};
 use kvasir_cli::pages::{ListQuery, page};
-use kvasir_tests::sim::{NetworkConditions, Sim, run};
+use kvasir_tests::sim::{NetworkConditions, Sim, has_fresh_seeds, run, seeds};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::sleep;
@@ -333,12 +333,14 @@ async fn run_sequence(seed: u64, dir: &Path) -> BTreeSet<&'static str> {
 #[test]
 #[ignore = "long simulation: tests/run slow"]
 fn backup_sequences_keep_foreign_files_and_restore_exactly() {
-    let seeds: u64 = std::env::var("KVASIR_SEEDS").ok().and_then(|s| s.parse().ok()).unwrap_or(6);
     let mut seen = BTreeSet::new();
-    for seed in 0..seeds {
+    for seed in seeds(0..6) {
         println!("seed {seed}");
         seen.extend(run(run_sequence(seed, tempfile::tempdir().expect("a folder").path())));
     }
     let all = ["expired", "restore refused", "restore resumed", "resumed", "reused", "swept"];
-    assert!(seeds < 6 || seen == all.into(), "only {seen:?} happened");
+    assert!(
+        has_fresh_seeds() || seeds(0..6).count() < 6 || seen == all.into(),
+        "only {seen:?} happened"
+    );
 }

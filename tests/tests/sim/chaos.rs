@@ -3,19 +3,15 @@
 //!
 //! `KVASIR_SEEDS` sets the number of seeds for a quick run; `tests/run soak` uses more.
 
-use kvasir_tests::sim::{Scenario, campaign};
-
-fn seed_count() -> u64 {
-    std::env::var("KVASIR_SEEDS").ok().and_then(|s| s.parse().ok()).unwrap_or(4)
-}
+use kvasir_tests::sim::{Scenario, campaign, has_fresh_seeds, seeds};
 
 #[test]
 #[ignore = "long simulation: tests/run slow"]
 fn random_scenarios_violate_no_invariant() {
-    let summary = campaign::run_campaign(0..seed_count(), Scenario::random);
+    let summary = campaign::run_campaign(seeds(0..4), Scenario::random);
     summary.assert_no_failures();
     assert!(
-        summary.min_overlap_percent >= 20,
+        summary.min_overlap_percent >= 20 || has_fresh_seeds(),
         "only {} % of some run met a fault",
         summary.min_overlap_percent
     );

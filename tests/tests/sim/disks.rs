@@ -8,7 +8,7 @@ use kvasir_storage::Lane;
 use kvasir_storage::disk::memory::Crash;
 use kvasir_tests::load::HttpClient;
 use kvasir_tests::load::http::HttpRequest;
-use kvasir_tests::sim::{Sim, run};
+use kvasir_tests::sim::{Sim, run, seeds};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::Instant;
@@ -76,15 +76,13 @@ async fn power_loss(seed: u64, skip_sync: bool) -> (usize, usize) {
     (lost, acknowledged.len())
 }
 
-fn seed_count() -> u64 {
-    std::env::var("KVASIR_SEEDS").ok().and_then(|s| s.parse().ok()).unwrap_or(500)
-}
+const SEEDS: std::ops::Range<u64> = 0..500;
 
-/// Runs the seeds `first, first + step, ...`. Returns the number of acknowledged writes, and the
+/// Runs every `step`th seed from the `first`. Returns the number of acknowledged writes, and the
 /// number of runs that crashed in the middle of the writes.
 fn sweep(first: u64, step: usize) -> (usize, u64) {
     let (mut total, mut partial) = (0, 0);
-    for seed in (first..seed_count()).step_by(step) {
+    for seed in seeds(SEEDS).skip(first as usize).step_by(step) {
         let (lost, acknowledged) = run(power_loss(seed, false));
         assert_eq!(lost, 0, "seed {seed}: {lost} of {acknowledged} acknowledged writes are gone");
         total += acknowledged;
@@ -107,9 +105,12 @@ fn acknowledged_writes_survive_power_loss() {
     });
     println!(
         "{} seeds, {total} acknowledged writes, {partial} crashes in the middle",
-        seed_count()
+        seeds(SEEDS).count()
     );
-    assert!(partial * 4 > seed_count(), "only {partial} crashes fell into the writing");
+    assert!(
+        partial * 4 > seeds(SEEDS).count() as u64,
+        "only {partial} crashes fell into the writing"
+    );
 }
 
 #[test]

@@ -10,7 +10,7 @@ use std::time::Duration;
 use hyper::Method;
 use kvasir::planted::{Bug, Planted};
 use kvasir_storage::disk::memory::Crash;
-use kvasir_tests::sim::{NetworkConditions, run};
+use kvasir_tests::sim::{NetworkConditions, has_fresh_seeds, run, seeds};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::json;
@@ -199,15 +199,13 @@ async fn run_scenario(seed: u64, planted: Planted) -> Result<[u64; 4], String> {
 #[ignore = "long simulation: tests/run slow"]
 fn no_value_is_resurrected_or_lost() {
     let mut total = [0; 4];
-    for seed in
-        0..std::env::var("KVASIR_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(8)
-    {
+    for seed in seeds(0..8) {
         let counts = run(run_scenario(seed, Planted::default()))
             .unwrap_or_else(|error| panic!("seed {seed}: {error}"));
         total.iter_mut().zip(counts).for_each(|(total, count)| *total += count);
     }
     println!("reads, clears, freed, erased: {total:?}");
-    assert!(!total.contains(&0), "something was never tried");
+    assert!(!total.contains(&0) || has_fresh_seeds(), "something was never tried");
 }
 
 #[test]

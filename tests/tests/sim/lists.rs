@@ -9,7 +9,7 @@ use hyper::Method;
 use kvasir_storage::disk::memory::Crash;
 use kvasir_tests::load::HttpClient;
 use kvasir_tests::load::http::{HttpRequest, HttpResponse};
-use kvasir_tests::sim::{NetworkConditions, Sim, run};
+use kvasir_tests::sim::{NetworkConditions, Sim, run, seeds};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::Value;
@@ -228,9 +228,8 @@ async fn run_scenario(seed: u64) -> Listing {
 #[test]
 #[ignore = "long simulation: tests/run slow"]
 fn listing_is_complete_without_duplicates_under_churn() {
-    let seeds: u64 = std::env::var("KVASIR_SEEDS").ok().and_then(|s| s.parse().ok()).unwrap_or(12);
     let mut all = Listing::default();
-    for seed in 0..seeds {
+    for seed in seeds(0..12) {
         let listing = run(run_scenario(seed));
         all.pages += listing.pages;
         all.retries += listing.retries;
@@ -238,7 +237,7 @@ fn listing_is_complete_without_duplicates_under_churn() {
         all.keys.extend(listing.keys);
     }
     println!(
-        "{seeds} lists during writes, deletes and a kill: {} keys on {} pages, {} pages retried, \
+        "lists during writes, deletes and a kill: {} keys on {} pages, {} pages retried, \
          up to {} fallback replicas",
         all.keys.len(),
         all.pages,

@@ -12,7 +12,9 @@ use kvasir_tests::check::{Evidence, History, MinimumActivity, evaluate};
 use kvasir_tests::load::http::HttpRequest;
 use kvasir_tests::load::run::LoadTarget;
 use kvasir_tests::load::{Clock, Plan, Recorder, drive, fill, read_final_state};
-use kvasir_tests::sim::{NetworkConditions, Scenario, Sim, campaign, owned_slots, run};
+use kvasir_tests::sim::{
+    NetworkConditions, Scenario, Sim, campaign, has_fresh_seeds, owned_slots, run, seeds,
+};
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
@@ -369,9 +371,11 @@ fn partitions_double_under_load() {
 #[test]
 #[ignore = "long simulation: tests/run slow"]
 fn membership_changes_under_random_faults_violate_no_invariant() {
-    let seeds = std::env::var("KVASIR_SEEDS").ok().and_then(|s| s.parse().ok()).unwrap_or(2);
-    let summary = campaign::run_campaign(0..seeds, Scenario::moving);
+    let summary = campaign::run_campaign(seeds(0..2), Scenario::moving);
     println!("{} tombstones erased, {} chunks moved", summary.erased, summary.moved);
     summary.assert_no_failures();
-    assert!(summary.erased > 0 && summary.moved > 0, "nothing was erased, or nothing moved");
+    assert!(
+        has_fresh_seeds() || (summary.erased > 0 && summary.moved > 0),
+        "nothing was erased, or nothing moved"
+    );
 }

@@ -11,7 +11,7 @@ use kvasir::planted::{Bug, Planted};
 use kvasir_storage::disk::memory::Crash;
 use kvasir_tests::load::HttpClient;
 use kvasir_tests::load::http::{HttpRequest, HttpResponse};
-use kvasir_tests::sim::{NetworkConditions, Scenario, Sim, campaign, run};
+use kvasir_tests::sim::{NetworkConditions, Scenario, Sim, campaign, has_fresh_seeds, run, seeds};
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
@@ -351,17 +351,16 @@ fn reclaim_completes_despite_restarts_and_fallbacks() {
     });
 }
 
-fn seed_count() -> u64 {
-    std::env::var("KVASIR_SEEDS").ok().and_then(|s| s.parse().ok()).unwrap_or(3)
-}
-
 #[test]
 #[ignore = "long simulation: tests/run slow"]
 fn random_reclaim_scenarios_violate_no_invariant() {
-    let summary = campaign::run_campaign(0..seed_count(), Scenario::reclaiming);
+    let summary = campaign::run_campaign(seeds(0..3), Scenario::reclaiming);
     summary.assert_no_failures();
     println!("{} records erased", summary.erased);
-    assert!(summary.erased > 0, "nothing was ever erased: the scenarios test nothing");
+    assert!(
+        summary.erased > 0 || has_fresh_seeds(),
+        "nothing was ever erased: the scenarios test nothing"
+    );
 }
 
 /// Makes reclaim erase a tombstone as early as it safely can.

@@ -14,17 +14,13 @@ use kvasir_storage::disk::memory::{Fault, Op};
 use kvasir_tests::load::RedisClient;
 use kvasir_tests::load::http::HttpRequest;
 use kvasir_tests::load::resp::Reply;
-use kvasir_tests::sim::{NetworkConditions, Scenario, Sim, campaign, run};
+use kvasir_tests::sim::{NetworkConditions, Scenario, Sim, campaign, run, seeds};
 use tokio::time::Instant;
-
-fn seed_count() -> u64 {
-    std::env::var("KVASIR_SEEDS").ok().and_then(|seed_count| seed_count.parse().ok()).unwrap_or(4)
-}
 
 #[test]
 #[ignore = "long simulation: tests/run slow"]
 fn random_redis_scenarios_violate_no_invariant() {
-    let summary = campaign::run_campaign(0..seed_count(), Scenario::redis);
+    let summary = campaign::run_campaign(seeds(0..4), Scenario::redis);
     summary.assert_no_failures();
     assert!(summary.outcomes[0] > 1_000 * summary.scenarios as usize, "too few requests succeeded");
     if summary.scenarios >= 20 {

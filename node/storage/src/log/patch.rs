@@ -83,8 +83,6 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
-        #![proptest_config(ProptestConfig { rng_seed: prop::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
-
         #[test]
         fn patch_reproduces_the_new_value(
             base in vec(any::<u8>(), 8_000),

@@ -29,7 +29,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use kvasir::planted::{Bug, Planted};
-use kvasir_tests::sim::run;
+use kvasir_tests::sim::{has_fresh_seeds, run, seeds};
 use tokio::time::Instant;
 
 use self::backups::Backups;
@@ -172,24 +172,18 @@ fn check(seeds: Range<u64>) {
     let required = REQUIRED_COVERAGE.iter().map(ToString::to_string);
     let required = required.chain(Fault::ALL.map(|fault| format!("{fault:?}")));
     let missing = Vec::from_iter(required.filter(|name| totals.get(name).is_none_or(|n| *n == 0)));
-    assert!(missing.is_empty(), "never exercised: {missing:?}");
-}
-
-fn seeds(first: u64, count: u64) -> Range<u64> {
-    let number = |name| std::env::var(name).ok().and_then(|text| text.parse().ok());
-    let first = number("KVASIR_FIRST_SEED").unwrap_or(first);
-    first..first + number("KVASIR_SEEDS").unwrap_or(count)
+    assert!(missing.is_empty() || has_fresh_seeds(), "never exercised: {missing:?}");
 }
 
 #[test]
 fn all_features_keep_their_guarantees() {
-    check(seeds(0, 1));
+    check(seeds(0..1));
 }
 
 #[test]
 #[ignore = "long simulation: tests/run slow"]
 fn guarantees_hold_for_more_seeds() {
-    check(seeds(1, 8));
+    check(seeds(1..9));
 }
 
 #[test]

@@ -66,7 +66,7 @@ pub(super) fn excerpt_for(set: &SiblingSet, commands: &[KeyCommand], now_ms: u64
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 10_000, rng_seed: prop::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 10_000, ..ProptestConfig::default() })]
 
     #[test]
     fn commands_on_an_excerpt_match_the_full_set(set in any_hash(), commands in prop::collection::vec(any_command(), 1..4), now_ms in 0..6_000u64) {

@@ -13,7 +13,7 @@ fn any_stored() -> impl Strategy<Value = SiblingSet> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 3_000, rng_seed: prop::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 3_000, ..ProptestConfig::default() })]
 
     #[test]
     fn summary_agrees_with_reads(set in any_stored(), now_ms in (15..50u64).prop_map(|n| n * 100)) {

@@ -37,7 +37,7 @@ fn any_registered() -> impl Strategy<Value = SiblingSet> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 1_000, rng_seed: prop::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 1_000, ..ProptestConfig::default() })]
 
     #[test]
     fn merge_laws_hold(a in any_registered(), b in any_registered(), c in any_registered()) {

@@ -70,7 +70,7 @@ fn any_command() -> impl Strategy<Value = KeyCommand> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 5_000, rng_seed: prop::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 5_000, ..ProptestConfig::default() })]
 
     #[test]
     fn sorted_set_commands_on_an_excerpt_match_the_full_set(set in any_sorted_set(), commands in prop::collection::vec(any_command(), 1..4), now_ms in 0..6_000u64) {

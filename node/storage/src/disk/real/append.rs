@@ -239,7 +239,6 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig {
             cases: 48,
-            rng_seed: proptest::test_runner::RngSeed::Fixed(1),
             ..ProptestConfig::default()
         })]
 
