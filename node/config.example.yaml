@@ -29,6 +29,9 @@ node:
   drain_delay: 0s
   # How long shutdown waits for requests in flight.
   grace: 10s
+  # Keeps the cluster's feature level from rising above this, so that an upgrade can be rolled back.
+  # Also read from KVASIR_FEATURE_LEVEL_MAX, which older versions ignore.
+  feature_level_max: null
 
 # The HTTP API for clients.
 http:

@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use kvasir_core::ring::FeatureLevel;
 use kvasir_storage::{Disk, IoFailure, Lane, Maintenance, OpenError, Space, meta};
 use tokio::sync::oneshot;
 
@@ -12,6 +13,8 @@ pub struct SmallFiles {
     disk: Arc<dyn Disk>,
     maintenance: Arc<dyn Maintenance>,
     dir: PathBuf,
+    /// The format version of the files that are written.
+    version: u32,
 }
 
 /// A file's replacement failed, and may or may not be durable.
@@ -28,19 +31,24 @@ pub enum SmallFileError {
 impl SmallFiles {
     /// `dir` must exist.
     pub fn new(disk: Arc<dyn Disk>, maintenance: Arc<dyn Maintenance>, dir: &Path) -> Self {
-        Self { disk, maintenance, dir: dir.to_path_buf() }
+        Self { disk, maintenance, dir: dir.to_path_buf(), version: 1 }
+    }
+
+    /// Returns a handle whose files are refused by binaries that do not support `level`.
+    pub fn at_level(&self, level: FeatureLevel) -> Self {
+        Self { version: if level.is_base() { 1 } else { level.0.into() }, ..self.clone() }
     }
 
     /// Returns a file's content, or `None` if it was never written. Fails if it is corrupt or
     /// unreadable. Blocks, so use it only at startup.
     pub fn load(&self, name: &str) -> Result<Option<Vec<u8>>, OpenError> {
-        meta::load(self.disk.as_ref(), &self.dir.join(name))
+        meta::load_versioned(&*self.disk, &self.dir.join(name), FeatureLevel::LATEST.0.into())
     }
 
     /// Replaces a file on the calling thread. After an error, the file has either its old or its
     /// new content. Blocks, so use it only at startup.
     pub fn replace_blocking(&self, name: &str, content: &[u8]) -> Result<(), IoFailure> {
-        meta::replace(self.disk.as_ref(), &self.dir.join(name), content)
+        meta::replace_versioned(self.disk.as_ref(), &self.dir.join(name), self.version, content)
     }
 
     /// Returns the volume's free and total space, if the disk reports them.
@@ -57,9 +65,9 @@ impl SmallFiles {
     /// Replaces a file. On success, the new content is durable.
     pub async fn replace(&self, name: &str, content: Vec<u8>) -> Result<(), SmallFileError> {
         let (sender, receiver) = oneshot::channel();
-        let (disk, path) = (self.disk.clone(), self.dir.join(name));
+        let (disk, path, version) = (self.disk.clone(), self.dir.join(name), self.version);
         let job = move || {
-            drop(sender.send(meta::replace(disk.as_ref(), &path, &content)));
+            drop(sender.send(meta::replace_versioned(disk.as_ref(), &path, version, &content)));
         };
         self.maintenance.submit(Lane::Meta, Box::new(job));
         Ok(receiver.await.map_err(|_| SmallFileError::Stopping)??)

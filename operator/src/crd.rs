@@ -293,6 +293,11 @@ pub struct KVClusterSpec {
     #[serde(default)]
     #[schemars(range(min = 0))]
     pub restart_revision: i32,
+    /// Keeps the feature level from rising above this, so that `image` can be rolled back.
+    /// Changing or removing it starts a rolling restart.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 8, max = 255))]
+    pub feature_level_max: Option<i32>,
 
     /// Backup to restore into a new cluster. The restore runs once; until it succeeds, clients get
     /// a retryable error. Removing the field abandons the restore.
@@ -340,6 +345,7 @@ impl Default for KVClusterSpec {
             unauthenticated: false,
             jobs: Jobs::default(),
             restart_revision: 0,
+            feature_level_max: None,
             restore_from: None,
             hibernated: false,
             paused: false,
@@ -389,6 +395,16 @@ pub fn files() -> Result<Vec<(String, String)>, serde_yaml::ser::Error> {
         Ok((format!("{name}.yaml"), format!("{head}\n{}\n", body.trim_end())))
     };
     crds().into_iter().map(file).collect()
+}
+
+/// Returns the definition of [`KVCluster`], the first of [`crds`].
+pub fn crd() -> CustomResourceDefinition {
+    crds().swap_remove(0)
+}
+
+/// Returns the definition of [`KVCluster`] as YAML, the first of [`files`].
+pub fn crd_yaml() -> Result<String, serde_yaml::ser::Error> {
+    Ok(files()?.swap_remove(0).1)
 }
 
 #[cfg(test)]

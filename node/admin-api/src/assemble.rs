@@ -66,6 +66,7 @@ impl StatusInputs<'_> {
             partitions,
             tls: None,
             access: None,
+            feature_level: None,
             shared_machines: self
                 .ring
                 .map(|ring| SharedMachine::all(ring.document()))

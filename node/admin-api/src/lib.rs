@@ -13,6 +13,7 @@ pub mod activity;
 pub mod assemble;
 pub mod buckets;
 pub mod cluster;
+pub mod feature_level;
 pub mod health;
 pub mod operations;
 pub mod owners;
@@ -31,6 +32,7 @@ pub use activity::Activity;
 pub use assemble::StatusInputs;
 pub use buckets::{BucketList, BucketResponse, ClearResponse, ClusterIdentity};
 pub use cluster::{BucketDefaults, DocumentPut, DocumentResponse, InitRequest};
+pub use feature_level::{FeatureLevelStatus, LevelBlocker, LevelBlockerReason};
 pub use health::{PartitionHealth, Safety, Verdict};
 pub use operations::{
     NodePlan, OperationKind, OperationPlan, OperationRequest, OperationState, OperationStatus,

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::{OperationStatus, PartitionHealth, Safety, SharedMachine};
+use crate::{FeatureLevelStatus, OperationStatus, PartitionHealth, Safety, SharedMachine};
 use kvasir_core::gossip;
 use kvasir_core::id::{ClusterId, NodeId};
 use kvasir_core::quorum::ConsistencyLevel;
@@ -40,6 +40,9 @@ pub struct Status {
     /// Access control on the responding node. Nodes before 0.7 do not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access: Option<AccessStatus>,
+    /// `None` before the cluster is formed. Nodes before 0.9 do not report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub feature_level: Option<FeatureLevelStatus>,
 }
 
 /// The access rules in effect on a node.

@@ -234,6 +234,7 @@ fn status() -> Status {
         shared_machines: vec![],
         tls: None,
         access: None,
+        feature_level: None,
         nodes: vec![NodeStatus {
             usage: None,
             id: node(1),

@@ -6,6 +6,7 @@ use std::time;
 
 use kvasir_core::limits::VALUE_HARD_MAX_BYTES;
 use kvasir_core::merkle::{BITS_MAX, BITS_MIN};
+use kvasir_core::ring::FeatureLevel;
 
 use super::{Config, ConfigError};
 
@@ -29,6 +30,11 @@ impl Config {
             if let Err(reason) = check_host_port(seed) {
                 return invalid("node.seeds", reason);
             }
+        }
+        let lowest = FeatureLevel::BASE;
+        if self.node.feature_level_max.is_some_and(|level| level < lowest.0) {
+            let reason = format!("must be at least {lowest}; this version has no lower level");
+            return invalid("node.feature_level_max", reason);
         }
         if self.node.weight == 0 {
             return invalid("node.weight", "must be at least 1".to_string());

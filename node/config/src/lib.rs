@@ -20,7 +20,7 @@ use kvasir_storage::{Compression, StoreOptions};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub use load::{ConfigError, load, parse};
+pub use load::{ConfigError, FEATURE_LEVEL_VARIABLE, load, parse};
 pub use redis::RedisConfig;
 pub use security::{AccessConfig, TlsConfig, TlsLevel};
 pub use units::{Duration, Size};
@@ -116,6 +116,9 @@ pub struct NodeConfig {
     pub drain_delay: Duration,
     /// How long shutdown waits for requests in flight.
     pub grace: Duration,
+    /// Keeps the cluster's feature level from rising above this, so that an upgrade can be rolled
+    /// back. Also read from `KVASIR_FEATURE_LEVEL_MAX`, which older versions ignore.
+    pub feature_level_max: Option<u8>,
 }
 
 impl Default for NodeConfig {
@@ -131,6 +134,7 @@ impl Default for NodeConfig {
             weight: 100,
             drain_delay: Duration::from_millis(0),
             grace: Duration::from_millis(10_000),
+            feature_level_max: None,
         }
     }
 }

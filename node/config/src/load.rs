@@ -9,6 +9,8 @@ use super::Config;
 const FILE_MAX_BYTES: u64 = 1 << 20;
 /// Prefix of environment variables. Two underscores separate the section from the key.
 const ENV_PREFIX: &str = "KVASIR_";
+/// Sets `node.feature_level_max`. It has no section, so a version without that setting still starts.
+pub const FEATURE_LEVEL_VARIABLE: &str = "KVASIR_FEATURE_LEVEL_MAX";
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
@@ -72,6 +74,9 @@ pub fn parse(
     }
     let mut overlays: Vec<(String, String, String)> = environment
         .filter_map(|(name, raw_value)| {
+            if name == FEATURE_LEVEL_VARIABLE {
+                return Some((name, "node.feature_level_max".to_owned(), raw_value));
+            }
             let path = name.strip_prefix(ENV_PREFIX)?.to_lowercase();
             // Variables without a section belong to the CLI.
             let path = path.contains("__").then(|| path.replace("__", "."))?;

@@ -180,3 +180,14 @@ fn plain_yaml_scalars_are_parsed_as_the_field_type() {
     let error = parse_error("tls:\n  peers: never\n");
     assert!(error.contains("line 2") && !error.contains('\n'), "{error}");
 }
+
+#[test]
+fn feature_level_is_held_by_a_variable_without_a_section() {
+    let held = |value: &str| {
+        let environment = [(FEATURE_LEVEL_VARIABLE.to_owned(), value.to_owned())];
+        parse("test", "", &[], environment.into_iter()).map(|config| config.node.feature_level_max)
+    };
+    assert_eq!(held("8"), Ok(Some(8)));
+    assert!(held("7").unwrap_err().to_string().contains("at least 8"));
+    assert!(held("0.8").unwrap_err().to_string().contains(FEATURE_LEVEL_VARIABLE));
+}

@@ -34,7 +34,9 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Persists the acceptor's state. On false, the node must stop without sending anything.
 pub(super) async fn persist(control: &Control, acceptor: &Acceptor) -> bool {
-    control.replace_file(identity::FILE, acceptor.state().encode()).await
+    // A node reads this file first, so one that is too old leaves the volume untouched.
+    let state = acceptor.state();
+    control.replace_file_at(state.feature_level(), identity::FILE, state.encode()).await
 }
 
 /// Persists only the rollback marks. On false, the node must stop without sending anything.
@@ -68,6 +70,7 @@ fn apply_document(control: &Control, document: SealedDocument) {
         gossip.pin(document.members.keys().copied().collect());
         gossip.set_document(Some(id));
     }
+    control.me.require_level(document.feature_level);
     control.me.set_document(document.cluster_id, document.epoch, document.hash().0);
     tracing::info!(epoch = document.epoch, hash = %document.hash(), "cluster document applied");
     control.replica.adopt(&document);

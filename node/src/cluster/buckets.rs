@@ -12,7 +12,6 @@
 use std::rc::Rc;
 
 use kvasir_core::ring::document::buckets::{DeclareOutcome, declare};
-use kvasir_core::ring::document::restore;
 use kvasir_core::ring::{BucketName, Document, Mode, RestoreLock, SealedDocument, SettingsChange};
 use tokio::sync::mpsc;
 
@@ -27,14 +26,10 @@ pub(super) async fn run(control: Rc<Control>, mut queue: mpsc::Receiver<ChangeRe
     while let Some(ChangeRequest { change, reply }) = queue.recv().await {
         let outcome = match &change {
             BucketChange::Settings(bucket, change) => {
-                plan_and_propose(&control, |newest| plan_settings(&control, newest, bucket, change))
-                    .await
+                plan_and_propose(&control, |newest| plan_settings(newest, bucket, change)).await
             }
             BucketChange::Restore(id, lock) => {
-                plan_and_propose(&control, |newest| {
-                    plan_restore(&control, newest, *id, lock.as_ref())
-                })
-                .await
+                plan_and_propose(&control, |newest| plan_restore(newest, *id, lock.as_ref())).await
             }
             BucketChange::Clear(bucket) => {
                 clear::clear_bucket(&control, bucket, || !reply.is_closed()).await
@@ -82,22 +77,15 @@ async fn plan_and_propose(
 }
 
 fn plan_settings(
-    control: &Control,
     newest: &Document,
     bucket: &BucketName,
     change: &SettingsChange,
 ) -> Result<DeclareOutcome, ChangeError> {
-    if change.atomic.is_some_and(|atomic| !atomic.is_off())
-        && newest.settings(bucket.as_bytes()).atomic.is_off()
-    {
-        check_all_upgraded(control, newest, "the setting `atomic`")?;
-    }
     let mode = change.mode.or(initial_mode(newest, bucket));
     Ok(declare(newest, bucket, &SettingsChange { mode, ..change.clone() })?)
 }
 
 fn plan_restore(
-    control: &Control,
     newest: &Document,
     id: u64,
     lock: Option<&RestoreLock>,
@@ -106,24 +94,7 @@ fn plan_restore(
     if restores == newest.restores {
         return Ok(DeclareOutcome::Unchanged);
     }
-    if newest.restores.is_empty() {
-        check_all_upgraded(control, newest, "a restore")?;
-    }
     Ok(DeclareOutcome::Child(Box::new(Document { restores, ..newest.child() })))
-}
-
-/// Rejects a feature if a member's version could not read documents that use it. A member that
-/// gossip has not discovered is down, and does not block the feature.
-fn check_all_upgraded(
-    control: &Control,
-    newest: &Document,
-    feature: &'static str,
-) -> Result<(), ChangeError> {
-    let mut members = control.gossip.borrow().members(control.now_ms()).into_iter();
-    let old = members.find(|member| {
-        newest.members.contains_key(&member.id) && !restore::is_supported_by(&member.version)
-    });
-    old.map_or(Ok(()), |member| Err(ChangeError::OldMember(member.id, member.version, feature)))
 }
 
 /// Returns the mode for a bucket that is a Redis database and has no entry yet. Otherwise changing

@@ -2,7 +2,7 @@
 //! document and the view built from them.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use std::time::Duration;
 use kvasir_core::consensus::Acceptor;
 use kvasir_core::gossip::{DocumentId, Gossip};
 use kvasir_core::id::NodeId;
-use kvasir_core::ring::{Handovers, Partition, SealedDocument};
+use kvasir_core::ring::{FeatureLevel, Handovers, LevelSupport, Partition, SealedDocument};
 use rand::rngs::SmallRng;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -85,6 +85,10 @@ pub struct Control {
     pub fetching: RefCell<BTreeSet<NodeId>>,
     /// The newest fetched document that this node did not adopt, so that it is not fetched again.
     pub skipped_document: Cell<Option<DocumentId>>,
+    /// The feature levels that this node confirms.
+    pub level_support: LevelSupport,
+    /// Those that the members last confirmed, each with the nonce of its process.
+    pub member_levels: RefCell<BTreeMap<NodeId, (u64, LevelSupport)>>,
     pub rng: RefCell<SmallRng>,
     pub started: Instant,
 }
@@ -115,8 +119,18 @@ impl Control {
 
     /// Replaces a small file that the node cannot do without. Returns false if the node must stop.
     pub(super) async fn replace_file(&self, file: &str, content: Vec<u8>) -> bool {
+        self.replace_file_at(FeatureLevel::BASE, file, content).await
+    }
+
+    /// Like [`Self::replace_file`], for content that needs a binary of `level`.
+    pub(super) async fn replace_file_at(
+        &self,
+        level: FeatureLevel,
+        file: &str,
+        content: Vec<u8>,
+    ) -> bool {
         loop {
-            match self.files.replace(file, content.clone()).await {
+            match self.files.at_level(level).replace(file, content.clone()).await {
                 Ok(()) => return true,
                 // The old content is intact, and no vote or mark is sent until there is space.
                 Err(SmallFileError::Io(error)) if error.is_full() => {

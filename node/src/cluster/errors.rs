@@ -35,10 +35,6 @@ pub enum ChangeError {
     /// The restore locks do not allow the change.
     #[error(transparent)]
     Restore(#[from] RestoreRefused),
-    /// A member runs a Kvasir version too old to read the resulting document. Retry after upgrading
-    /// that member.
-    #[error("node {0} runs version {1}; {2} needs 0.7 or newer on every node")]
-    OldMember(NodeId, String, &'static str),
     /// The ballot failed. The inner error shows whether the change may still be chosen.
     #[error(transparent)]
     Propose(#[from] ProposeError),

@@ -66,6 +66,7 @@ pub fn establish(
         state.merge_marks(&bytes)?;
     }
     let acceptor = Acceptor::start(state);
+    let files = files.at_level(acceptor.state().feature_level());
     files.replace_blocking(FILE, &acceptor.state().encode())?;
     let identity = Identity { node: acceptor.state().node, boot: acceptor.state().boot };
     Ok((identity, acceptor))

@@ -12,6 +12,7 @@ mod discard;
 pub mod discovery;
 mod driver;
 pub mod errors;
+pub mod feature_level;
 pub mod generations;
 mod gossip;
 mod handle;

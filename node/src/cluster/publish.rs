@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use kvasir_core::gossip::Contact;
 use kvasir_core::id::NodeId;
 use kvasir_core::reclaim::MemberReport;
-use kvasir_core::ring::document::restore::{self, is_at_least};
 
 use super::control::Control;
 use super::not_serving::NotServingReason;
@@ -25,8 +24,7 @@ pub(super) fn publish(control: &Control) {
         let serves = node_state.not_serving.is_none();
         let peer_address = profile.addresses.peer.clone();
         let process = (profile.boot, profile.nonce);
-        let outdated = !restore::is_supported_by(&profile.version);
-        let member = MemberInfo { peer_address, status, serves, report, process, outdated };
+        let member = MemberInfo { peer_address, status, serves, report, process };
         (profile.id, member)
     };
     let members: BTreeMap<NodeId, MemberInfo> =
@@ -56,12 +54,6 @@ pub(super) fn publish(control: &Control) {
     let left = not_serving.as_ref().zip(formed.as_ref());
     let left =
         left.is_some_and(|(not_serving, formed)| not_serving.has_left(formed.ring.document()));
-    let is_upgrading = formed.as_ref().is_some_and(|formed| {
-        control.gossip.borrow().contacts().any(|Contact { profile, .. }| {
-            formed.ring.document().members.contains_key(&profile.id)
-                && !is_at_least(&profile.version, (0, 8))
-        })
-    });
     let view = ClusterView {
         me: control.identity.node,
         left,
@@ -73,7 +65,6 @@ pub(super) fn publish(control: &Control) {
         closed: control.closed.borrow().clone(),
         generation: control.replica.generation().current(),
         confirmed: control.confirmed.get(),
-        is_upgrading,
     };
     if let Some(advice) = view.admission_advice()
         && control.views.load().admission_advice().as_ref() != Some(&advice)

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use super::control::Control;
 use super::handle::{ControlInbox, ControlRequest};
 use super::{
-    ballots, buckets, cleanup, clear, driver, generations, gossip, publish, rebuilds,
-    rollback_marks, seeds, serving_status,
+    ballots, buckets, cleanup, clear, driver, feature_level, generations, gossip, publish,
+    rebuilds, rollback_marks, seeds, serving_status,
 };
 use crate::peer::{Refusal, Reply, Request};
 
@@ -22,6 +22,7 @@ pub async fn run(control: Rc<Control>, mut inbox: ControlInbox) {
     tokio::task::spawn_local(buckets::run(control.clone(), inbox.changes));
     tokio::task::spawn_local(generations::run(control.clone()));
     tokio::task::spawn_local(driver::run(control.clone()));
+    tokio::task::spawn_local(feature_level::run(control.clone()));
     tokio::task::spawn_local(rebuilds::run(control.clone()));
     tokio::task::spawn_local(cleanup::run(control.clone()));
     tokio::task::spawn_local(clear::end_announcements(control.clone()));
@@ -59,6 +60,7 @@ fn handle_request(control: &Rc<Control>, control_request: ControlRequest) {
                     .filter(|d| d.epoch > have_epoch)
                     .map(|d| Bytes::from(d.to_arc().canonical())),
             ),
+            Request::FeatureLevel => Reply::FeatureLevel(control.level_support),
             other => {
                 let detail = format!("{} is not a control request", other.name());
                 Reply::Refused(Refusal::Malformed(detail))

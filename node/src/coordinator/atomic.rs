@@ -99,7 +99,7 @@ impl DraftRunner<'_, '_> {
             let watches =
                 commands.iter().any(|command| command.op == KeyOp::Watch && command.return_value);
             Ok((!commands.iter().any(changed)).then(|| {
-                let key = draft.key().with_limits(worker.key_limits(plan));
+                let key = draft.key().with_limits(worker.key_limits());
                 (key, watches.then(|| fingerprint(plan, draft.set())))
             }))
         };

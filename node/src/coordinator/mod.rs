@@ -48,7 +48,6 @@ use tokio::time::Instant;
 pub use list::mode_check::ModeEffect;
 pub use request::conditions::{ConditionResult, Conditions, EntityTags};
 pub use request::error::RequestError;
-pub use request::error::UPGRADE_PENDING;
 pub use request::transfer::{TransferError, TransferOutcome, TransferRequest};
 pub use request::*;
 pub use survey::survey;
@@ -100,10 +99,6 @@ impl Coordinator for Worker {
                 _ => Err(RequestError::unexpected_reply(true)),
             }
         })
-    }
-
-    fn is_upgrading(&self) -> bool {
-        self.views.load().is_upgrading
     }
 
     fn read_cached(

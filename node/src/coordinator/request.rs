@@ -454,10 +454,6 @@ pub trait Coordinator {
         &self,
         request: DeleteRequest,
     ) -> LocalBoxFuture<'_, Result<DeleteOutcome, RequestError>>;
-    /// Whether some member still runs a version before 0.8.
-    fn is_upgrading(&self) -> bool {
-        false
-    }
     /// Runs read-only commands in order, for as long as the local replica satisfies the consistency
     /// level, the key is in memory, and the callback returns true. The caller passes the remaining
     /// commands to [`Self::keys`].

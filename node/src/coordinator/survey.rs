@@ -36,7 +36,7 @@ pub async fn survey(
     let mut calls =
         FuturesUnordered::from_iter(
             others.iter().filter_map(|&node| {
-                let address = view.reachable(node).filter(|_| !view.members[&node].outdated)?;
+                let address = view.reachable(node)?;
                 Some(async move {
                     (node, peers.call(node, address, None, request.clone(), deadline).await)
                 })
@@ -65,7 +65,7 @@ pub(super) async fn scripts(
     let members =
         view.formed.as_ref()?.ring.document().members.keys().filter(|node| **node != view.me);
     let mut calls = FuturesUnordered::from_iter(members.filter_map(|&node| {
-        let address = view.reachable(node).filter(|_| !view.members[&node].outdated)?;
+        let address = view.reachable(node)?;
         Some(worker.peers.call(node, address, None, Request::Script(request.clone()), deadline))
     }));
     while let Some(reply) = calls.next().await {
@@ -101,10 +101,7 @@ pub(super) async fn fence(
     let view = worker.views.wait_for_epoch(epoch, deadline).await.then(|| worker.views.load())?;
     let document = view.formed.as_ref()?.ring.document();
     let cleared = &document.clears.buckets;
-    if view.has_outdated()
-        || view.left
-        || (cleared.len() >= MAX_BUCKETS && !cleared.contains_key(bucket))
-    {
+    if view.left || (cleared.len() >= MAX_BUCKETS && !cleared.contains_key(bucket)) {
         return None;
     }
     let mut max_missing = (document.members.len() - 1) / 2;

@@ -115,7 +115,7 @@ impl Transfer<'_> {
             }
             _ => {}
         }
-        content.check_limits(self.worker.key_limits(&*destination.plan()?))?;
+        content.check_limits(self.worker.key_limits())?;
         // Remember both records for `was_set_since`. Only a retry pays for these two reads.
         let (old_source, old_destination) = match is_retry {
             true => (source.read_record().await.ok(), destination.read_record().await.ok()),

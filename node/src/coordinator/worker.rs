@@ -120,12 +120,11 @@ pub(super) fn serves_clients(view: &ClusterView) -> Result<(), RequestError> {
 }
 
 impl Worker {
-    /// Returns what Redis commands may write under this plan.
-    pub(crate) fn key_limits(&self, plan: &Plan) -> KeyLimits {
+    /// Returns what Redis commands may write.
+    pub(crate) fn key_limits(&self) -> KeyLimits {
         KeyLimits {
             value_max_bytes: self.value_max_bytes,
             collection_max_bytes: self.collection_max_bytes,
-            allows_ordered_types: !plan.view.is_upgrading,
         }
     }
 

@@ -129,9 +129,6 @@ fn to_settings_error(error: ChangeError) -> SettingsError {
     match error {
         ChangeError::Refused(refused) => SettingsError::Refused(refused),
         ChangeError::Restore(refused) => SettingsError::Restore(refused),
-        ChangeError::OldMember(..) => {
-            SettingsError::Illegal { rule: "member_too_old".to_owned(), detail: error.to_string() }
-        }
         ChangeError::Races(times) => SettingsError::Races(times),
         ChangeError::Busy => SettingsError::Busy,
         ChangeError::Stopping => SettingsError::Stopping,

@@ -6,7 +6,7 @@
 //!
 //! A peer is refused if it:
 //! - belongs to another cluster (a node without a cluster may talk to any);
-//! - shares no protocol version, or sends an invalid hello;
+//! - does not support the cluster's feature level, or sends an invalid hello;
 //! - has this node's id. That means a cloned volume, and both copies would assign dots and vote
 //!   under one name. A node that dials itself through its seed list is refused without an alarm.
 //!
@@ -18,21 +18,23 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use arc_swap::ArcSwap;
 use kvasir_core::id::{ClusterId, NodeId};
+use kvasir_core::ring::FeatureLevel;
 use serde::{Deserialize, Serialize};
 
 use super::body::{decode, encode};
 use super::frame::{self, Class, Frame, FrameKind, Header};
 
-/// The oldest supported peer protocol, that of release 0.7.
+/// The protocol number of the base feature level. That of any later level is the level itself.
 pub const PROTOCOL_MIN: u8 = 2;
 /// The peer protocol of this release.
-pub const PROTOCOL_MAX: u8 = 2;
+pub const PROTOCOL_MAX: u8 = FeatureLevel::LATEST.0;
 /// Maximum accepted body size of a hello or close frame.
 pub const HELLO_MAX_BYTES: usize = 1024;
 
 /// The identity that a node sends when a connection opens.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
+    /// Follows the feature level of the node's cluster.
     pub protocol_min: u8,
     pub protocol_max: u8,
     /// Nil until the node joins a cluster.
@@ -49,6 +51,14 @@ pub struct Hello {
     pub class: Class,
     /// Human-readable version of the build.
     pub version: String,
+}
+
+fn level_of(protocol: u8) -> FeatureLevel {
+    match protocol {
+        1 => FeatureLevel(6),
+        PROTOCOL_MIN => FeatureLevel::BASE,
+        _ => FeatureLevel(protocol),
+    }
 }
 
 impl Hello {
@@ -72,12 +82,6 @@ impl Hello {
     pub fn negotiate(&self, other: &Self) -> Result<u8, CloseReason> {
         let (low, high) =
             (self.protocol_min.max(other.protocol_min), self.protocol_max.min(other.protocol_max));
-        if other.protocol_max == 1 && self.protocol_min > 1 {
-            return Err(CloseReason::TooOld { version: other.version.clone() });
-        }
-        if low > high {
-            return Err(CloseReason::Protocol { min: self.protocol_min, max: self.protocol_max });
-        }
         if other.node.is_nil() {
             return Err(CloseReason::InvalidHello);
         }
@@ -88,15 +92,23 @@ impl Hello {
                 CloseReason::OwnId
             });
         }
-        if self.is_foreign(other) {
-            return Err(CloseReason::OtherCluster { cluster: self.cluster });
+        self.check_cluster(other)?;
+        if low > high {
+            return Err(CloseReason::Protocol { min: self.protocol_min, max: self.protocol_max });
         }
         Ok(high)
     }
 
-    /// Whether the two nodes belong to different clusters. False if either has none.
-    pub fn is_foreign(&self, other: &Self) -> bool {
-        !self.cluster.is_nil() && !other.cluster.is_nil() && self.cluster != other.cluster
+    /// Checks what a new cluster document can change while a connection is open.
+    fn check_cluster(&self, other: &Self) -> Result<(), CloseReason> {
+        if !self.cluster.is_nil() && !other.cluster.is_nil() && self.cluster != other.cluster {
+            return Err(CloseReason::OtherCluster { cluster: self.cluster });
+        }
+        // 0.7 and 0.8 have the same protocol number.
+        let is_0_7 = other.protocol_max == PROTOCOL_MIN && other.version.starts_with("0.7.");
+        let supported = if is_0_7 { FeatureLevel(7) } else { level_of(other.protocol_max) };
+        let required = level_of(self.protocol_min);
+        if supported < required { Err(CloseReason::TooOld { supported, required }) } else { Ok(()) }
     }
 
     /// Encodes the hello as a frame for a connection of this class.
@@ -158,11 +170,12 @@ pub enum CloseReason {
     /// A volume was cloned, and only the live process with the later boot may send data.
     #[error("another process with the same node id is running: a volume was cloned")]
     DuplicateProcess,
-    /// The peer supports only protocol 1. Sent as [`Self::Protocol`], which it can decode.
+    /// Sent as [`Self::Protocol`], which the peer can decode.
     #[error(
-        "the peer runs version {version:?}, which is too old for this node: upgrade to 0.7 first"
+        "the peer runs version 0.{supported}, which is too old for feature level {required}: \
+         upgrade it to 0.{required}"
     )]
-    TooOld { version: String },
+    TooOld { supported: FeatureLevel, required: FeatureLevel },
 }
 
 impl CloseReason {
@@ -205,8 +218,8 @@ impl CloseReason {
     }
 
     pub fn frame(&self, class: Class) -> bytes::Bytes {
-        if let Self::TooOld { .. } = self {
-            return Self::Protocol { min: PROTOCOL_MAX, max: PROTOCOL_MAX }.frame(class);
+        if let Self::TooOld { required, .. } = self {
+            return Self::Protocol { min: required.0, max: PROTOCOL_MAX }.frame(class);
         }
         frame::encode(&Header::plain(FrameKind::Close, class), &encode(self))
             .expect("a close reason is far below the longest frame")
@@ -214,9 +227,16 @@ impl CloseReason {
 
     /// Parses a close frame. One that does not decode yields [`CloseReason::InvalidHello`].
     pub fn parse(frame: &Frame) -> Self {
-        match decode(&frame.body) {
-            Ok(Self::Protocol { max: 1, .. }) => Self::TooOld { version: "0.6 or older".into() },
-            decoded => decoded.unwrap_or(Self::InvalidHello),
+        decode(&frame.body).unwrap_or(Self::InvalidHello)
+    }
+
+    /// Restates a peer's refusal of `sent` if the cause is that the peer is too old.
+    pub(super) fn in_response_to(self, sent: &Hello) -> Self {
+        match self {
+            Self::Protocol { max, .. } if max < sent.protocol_min => {
+                Self::TooOld { supported: level_of(max), required: level_of(sent.protocol_min) }
+            }
+            other => other,
         }
     }
 }
@@ -248,6 +268,12 @@ impl LocalHello {
         self.0.rcu(|old| Hello { cluster, epoch, document_hash, ..(**old).clone() });
     }
 
+    /// Refuses peers that do not support `level`, also on connections that are open.
+    pub fn require_level(&self, level: FeatureLevel) {
+        let protocol_min = if level.is_base() { PROTOCOL_MIN } else { level.0 };
+        self.0.rcu(|old| Hello { protocol_min, ..(**old).clone() });
+    }
+
     /// Records that `node` connected to this node, which shows that it is up.
     pub(super) fn record_hello(&self, node: NodeId) {
         let mut counts = self.1.lock().unwrap_or_else(PoisonError::into_inner);
@@ -263,8 +289,9 @@ impl LocalHello {
         counts.get(&node).copied().unwrap_or(0)
     }
 
-    pub fn is_foreign(&self, other: &Hello) -> bool {
-        self.0.load().is_foreign(other)
+    /// Checks that a connected peer is still of this cluster and its feature level.
+    pub fn check_cluster(&self, other: &Hello) -> Result<(), CloseReason> {
+        self.0.load().check_cluster(other)
     }
 }
 
@@ -292,7 +319,7 @@ mod tests {
         assert_eq!(me.negotiate(&hello(0, 8, 9)), Err(CloseReason::InvalidHello));
         for (min, max) in [(PROTOCOL_MAX + 1, PROTOCOL_MAX + 1), (0, 0)] {
             let other = Hello { protocol_min: min, protocol_max: max, ..hello(2, 8, 9) };
-            assert!(matches!(me.negotiate(&other), Err(CloseReason::Protocol { .. })));
+            assert_eq!(me.negotiate(&other).unwrap_err().code(), "protocol_version");
         }
         let newer = Hello { protocol_max: PROTOCOL_MAX + 3, ..hello(2, 8, 9) };
         assert_eq!(me.negotiate(&newer), Ok(PROTOCOL_MAX));
@@ -314,9 +341,9 @@ mod tests {
     #[test]
     fn hello_reflects_a_new_document_immediately() {
         let me = LocalHello::new(Hello::blank(NodeId::from_bytes([1; 16]), 1, 1));
-        assert!(!me.is_foreign(&hello(2, 2, 4)));
+        assert!(me.check_cluster(&hello(2, 2, 4)).is_ok());
         me.set_document(ClusterId::from_bytes([3; 16]), 5, [6; 32]);
         assert_eq!((me.hello().epoch, me.hello().document_hash), (5, [6; 32]));
-        assert!(me.is_foreign(&hello(2, 2, 4)));
+        assert!(me.check_cluster(&hello(2, 2, 4)).is_err());
     }
 }

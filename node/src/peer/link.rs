@@ -358,7 +358,8 @@ impl Link {
             }
             Err(end) => return Err(not_sent(&end.to_string())),
         };
-        let negotiated = Hello::parse(&frame).map_err(HandshakeRefusal::Remote).and_then(|hello| {
+        let response = Hello::parse(&frame).map_err(|reason| reason.in_response_to(&local_hello));
+        let negotiated = response.map_err(HandshakeRefusal::Remote).and_then(|hello| {
             local_hello.negotiate(&hello).map_err(HandshakeRefusal::Local)?;
             match self.key.node {
                 Some(expected) if expected != hello.node => {
@@ -403,8 +404,7 @@ impl Link {
                 Err(end) => return ConnectionEnd::Lost(end.to_string()),
             };
             self.state.borrow_mut().last_received = Some(Instant::now());
-            if shared.me.is_foreign(hello) {
-                let reason = CloseReason::OtherCluster { cluster: shared.me.hello().cluster };
+            if let Err(reason) = shared.me.check_cluster(hello) {
                 shared.stats.record_close(&self.key.address, &reason);
                 return ConnectionEnd::Closed(reason);
             }

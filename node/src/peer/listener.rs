@@ -350,8 +350,8 @@ impl ListenerState {
                 Err(ReadEnd::Idle) if load.requests.get() > 0 => continue,
                 Err(_) => return None,
             };
-            if self.me.is_foreign(hello) {
-                return Some(CloseReason::OtherCluster { cluster: self.me.hello().cluster });
+            if let Err(reason) = self.me.check_cluster(hello) {
+                return Some(reason);
             }
             if self.is_duplicate_process(hello) {
                 return Some(CloseReason::DuplicateProcess);

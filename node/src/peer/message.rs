@@ -4,7 +4,7 @@
 //! are carried as opaque bytes, so this module does not depend on them.
 //!
 //! The order of variants is the wire format. Add new ones at the end, and never remove or move one
-//! while a supported protocol version has it.
+//! while a supported feature level has it. Send a new one only once the cluster has its level.
 
 use bytes::Bytes;
 use kvasir_core::id::NodeId;
@@ -13,7 +13,7 @@ use kvasir_core::list::ListPosition;
 use kvasir_core::list::name::NAME_MAX_BYTES;
 use kvasir_core::merkle::{BITS_MAX, Subtree};
 
-use kvasir_core::ring::{Durability, Partition};
+use kvasir_core::ring::{Durability, LevelSupport, Partition};
 use kvasir_core::usage::{UsageQuery, UsageReport};
 use kvasir_core::version::{Dot, Outranked, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -97,6 +97,9 @@ pub enum Request {
     Changed(Vec<u64>),
     /// The reply is JSON in a [`Reply::Message`]. Since 0.7.
     Inspect(Inspection),
+    /// Return the feature levels that this node confirms. Sent at any level: 0.8 refuses it as
+    /// malformed, which is its answer.
+    FeatureLevel,
 }
 
 /// An operation on a node's Lua script cache.
@@ -212,6 +215,7 @@ pub enum Reply {
     /// The response to [`Request::Script`].
     Script(Option<Bytes>),
     PubSub(PubSubReply),
+    FeatureLevel(LevelSupport),
 }
 
 impl From<Result<Option<Outranked>, Refusal>> for WriteAck {
@@ -239,9 +243,11 @@ impl Request {
     /// never queue behind partition transfers.
     pub fn class(&self) -> Class {
         match self {
-            Self::Gossip(_) | Self::Ballot(_) | Self::FetchDocument { .. } | Self::MoveReport => {
-                Class::Control
-            }
+            Self::Gossip(_)
+            | Self::Ballot(_)
+            | Self::FetchDocument { .. }
+            | Self::FeatureLevel
+            | Self::MoveReport => Class::Control,
             // Sent by the control thread, which has only control connections.
             Self::Usage { selection: UsageQuery::Node, .. } | Self::Inspect(_) => Class::Control,
             Self::CopyRange { .. } => Class::Stream,
@@ -259,9 +265,11 @@ impl Request {
             }
             Self::Repair(_) | Self::Reclaim(_) => Some(WorkKind::Repair),
             Self::CopyRange { .. } => Some(WorkKind::Stream),
-            Self::Gossip(_) | Self::Ballot(_) | Self::FetchDocument { .. } | Self::MoveReport => {
-                None
-            }
+            Self::Gossip(_)
+            | Self::Ballot(_)
+            | Self::FetchDocument { .. }
+            | Self::FeatureLevel
+            | Self::MoveReport => None,
             _ => Some(WorkKind::Replica),
         }
     }
@@ -279,6 +287,7 @@ impl Request {
                 | Self::Usage { .. }
                 | Self::CopyRange { .. }
                 | Self::FetchDocument { .. }
+                | Self::FeatureLevel
                 | Self::MoveReport
                 | Self::Inspect(_)
         )
@@ -303,6 +312,7 @@ impl Request {
             Self::PubSub(_) => "pubsub",
             Self::Changed(_) => "changed",
             Self::Inspect(_) => "inspect",
+            Self::FeatureLevel => "feature_level",
             Self::Sum(_) => "sum",
             _ => "retired",
         }
@@ -383,6 +393,7 @@ impl Reply {
             Self::Part(_) => "part",
             Self::Usage(_) => "usage",
             Self::Lease(_) => "lease",
+            Self::FeatureLevel(_) => "feature_level",
             Self::Script(_) => "script",
             Self::PubSub(_) => "pubsub",
             Self::Sum(_) => "sum",

@@ -67,7 +67,6 @@ fn owners() -> (PeerService, Rc<RecordingOwner>) {
     let net = MemoryNet::new();
     let [first, second] = [1, 2].map(|number| node(number, document_of(&[("here", 2)]), &net));
     let member = crate::replica::MemberInfo {
-        outdated: false,
         peer_address: ADDRESS.into(),
         status: MemberStatus::Alive,
         serves: true,

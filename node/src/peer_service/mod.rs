@@ -111,9 +111,10 @@ impl PeerService {
         let for_clients = matches!(request, Request::Scan(_) | Request::Sum(_));
         self.served.fetch_add(u64::from(for_clients), Ordering::Relaxed);
         let result = match request {
-            Request::Gossip(_) | Request::Ballot(_) | Request::FetchDocument { .. } => {
-                Ok(self.control.call(from, request).await)
-            }
+            Request::Gossip(_)
+            | Request::Ballot(_)
+            | Request::FetchDocument { .. }
+            | Request::FeatureLevel => Ok(self.control.call(from, request).await),
             Request::Scan(scan) => self.scan(origin, scan, deadline).await,
             Request::Sum(subtree) => self.sum(origin, subtree).await,
             Request::Repair(body) => self.repair(origin, &body).await,

@@ -100,14 +100,12 @@ pub struct Broker {
 
 /// Returns the other nodes that may have Pub/Sub clients, including joining and departed ones.
 fn other_members(view: &ClusterView) -> impl Iterator<Item = NodeId> {
-    let current =
-        view.members.iter().filter(|(node, member)| **node != view.me && !member.outdated);
-    current.map(|(node, _)| *node)
+    view.members.keys().copied().filter(|node| *node != view.me)
 }
 
-/// Whether `node` is up according to gossip, and can have Pub/Sub clients.
+/// Whether `node` is up according to gossip.
 fn is_up(view: &ClusterView, node: NodeId) -> bool {
-    view.reachable(node).is_some() && !view.members[&node].outdated
+    view.reachable(node).is_some()
 }
 
 impl Broker {

@@ -47,8 +47,6 @@ pub struct MemberInfo {
     pub report: MemberReport,
     /// Boot number and nonce of the member's current process.
     pub process: (u64, u64),
-    /// Whether the member runs a version before 0.7.
-    pub outdated: bool,
 }
 
 impl MemberInfo {
@@ -112,8 +110,6 @@ pub struct ClusterView {
     /// Whether enough peers have confirmed since startup that this node's volume was not rolled
     /// back.
     pub confirmed: bool,
-    /// Whether a member is known to run a version before 0.8.
-    pub is_upgrading: bool,
 }
 
 impl ClusterView {
@@ -129,7 +125,6 @@ impl ClusterView {
             closed: Arc::default(),
             generation: 0,
             confirmed: false,
-            is_upgrading: false,
         }
     }
 
@@ -171,16 +166,8 @@ impl ClusterView {
             })
         }
         self.formed.as_ref().map(Arc::as_ptr) == other.formed.as_ref().map(Arc::as_ptr)
-            && (&self.not_serving_reason, self.left, self.is_upgrading)
-                == (&other.not_serving_reason, other.left, other.is_upgrading)
+            && (&self.not_serving_reason, self.left) == (&other.not_serving_reason, other.left)
             && members(self).eq(members(other))
-    }
-
-    /// Whether a member is known to run a version before 0.7.
-    pub fn has_outdated(&self) -> bool {
-        let mut listed =
-            self.formed.iter().flat_map(|formed| formed.ring.document().members.keys());
-        listed.any(|node| self.members.get(node).is_some_and(|member| member.outdated))
     }
 
     pub fn epoch(&self) -> u64 {
@@ -525,7 +512,6 @@ pub(crate) mod tests {
                 fallbacks: FallbackReport::default(),
             },
             process: (5, 40),
-            outdated: false,
         };
         let alive = listed(MemberStatus::Alive);
         assert!(

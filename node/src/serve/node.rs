@@ -12,7 +12,7 @@ use kvasir_core::gossip::{Addresses, Gossip, GossipConfig, Labels, LocalNode};
 use kvasir_core::hinted_handoff::{ByteCap, ByteRateLimiter};
 use kvasir_core::id::NodeId;
 use kvasir_core::merkle::ExchangeSchedule;
-use kvasir_core::ring::Handovers;
+use kvasir_core::ring::{FeatureLevel, Handovers, LevelSupport};
 use kvasir_core::version::DotAllocator;
 use kvasir_storage::meta::TEMPORARY_SUFFIX;
 use kvasir_storage::{Disk, NoObserver, OpenError, Store};
@@ -320,6 +320,11 @@ pub fn control(
         pulling: Cell::new(false),
         fetching: RefCell::default(),
         skipped_document: Cell::new(None),
+        level_support: LevelSupport {
+            supported: FeatureLevel::LATEST,
+            held: config.node.feature_level_max.map(FeatureLevel),
+        },
+        member_levels: RefCell::default(),
         rng: RefCell::new(SmallRng::seed_from_u64(world.seed ^ 0xc0)),
         started: Instant::now(),
     };
@@ -423,10 +428,9 @@ impl Worker {
     /// Serves until the node drains, then finishes what is in flight. Must run inside a `LocalSet`.
     pub async fn run(self) {
         let Self { http, redis, peer, migration, shared, world } = self;
-        let lua = Rc::new(LuaEngine::new(
-            shared.config.redis_value_max_bytes().bytes(),
-            shared.redis_stats.clone(),
-        ));
+        let (clock, value_max) = (world.clock.clone(), shared.config.redis_value_max_bytes());
+        let lua = LuaEngine::new(value_max.bytes(), shared.redis_stats.clone());
+        let lua = Rc::new(lua.with_cpu_clock(move || clock.thread_cpu_time()));
         let coordinator = Rc::new(new_coordinator(&shared, &world, lua.clone()));
         let handler = Rc::new(peer_service(&shared, &coordinator));
         let peers = coordinator.peers.clone();

@@ -20,13 +20,33 @@ pub const TEMPORARY_SUFFIX: &str = ".new";
 /// If [`IoFailure::is_full`], the old content remains and a retry may help. After any other failure
 /// the file may hold either content, and the node should stop.
 pub fn replace(disk: &dyn Disk, path: &Path, content: &[u8]) -> Result<(), IoFailure> {
-    replace_file(disk, path, &envelope::seal(&META, 0, content))
+    replace_versioned(disk, path, META.version, content)
+}
+
+/// Like [`replace`], with a format version of the caller's. [`load`] refuses any above 1.
+pub fn replace_versioned(
+    disk: &dyn Disk,
+    path: &Path,
+    version: u32,
+    content: &[u8],
+) -> Result<(), IoFailure> {
+    replace_file(disk, path, &envelope::seal(&FileKind { version, ..META }, 0, content))
 }
 
 /// Returns the stored content, or `None` if there is no file. Fails if it is unreadable or corrupt.
 pub fn load(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<u8>>, OpenError> {
+    load_versioned(disk, path, META.version)
+}
+
+/// Like [`load`], but accepts format versions up to `version`.
+pub fn load_versioned(
+    disk: &dyn Disk,
+    path: &Path,
+    version: u32,
+) -> Result<Option<Vec<u8>>, OpenError> {
+    let kind = FileKind { version, ..META };
     match read_file(disk, path)? {
-        Some(bytes) => Ok(Some(envelope::open(path, &META, 0, &bytes)?.to_vec())),
+        Some(bytes) => Ok(Some(envelope::open(path, &kind, 0, &bytes)?.to_vec())),
         None => Ok(None),
     }
 }

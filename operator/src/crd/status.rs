@@ -86,6 +86,10 @@ pub struct KVClusterStatus {
     #[schemars(length(max = 64))]
     #[serde(default)]
     pub version: String,
+    /// Feature level of the cluster. At level N, only images of 0.N or newer can run. Absent until
+    /// a node reports it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub feature_level: Option<i32>,
     /// Unique ID of the cluster, assigned when it is formed.
     #[serde(rename = "clusterID", default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 36))]

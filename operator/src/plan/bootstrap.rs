@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kvasir_admin_api::{BucketDefaults, InitRequest};
 use kvasir_core::quorum::LevelError;
-use kvasir_core::ring::document::restore;
 
 use super::blocker::Blocker;
 use super::racks::{RackPlan, total_nodes};
@@ -44,11 +43,9 @@ pub fn plan_formation(
         )));
     }
     // If a restore is pending, form the cluster with its buckets locked, so that clients never see
-    // it empty.
-    let can_lock = view
-        .blank
-        .values()
-        .all(|response| restore::is_supported_by(&response.status.server_version));
+    // it empty. Nodes of 0.6 have no such locks.
+    let can_lock =
+        view.blank.values().all(|response| !response.status.server_version.starts_with("0.6."));
     let await_restore = can_lock && snapshot.cluster.awaits_restore();
     let request = request(&snapshot.cluster.spec, ids.into_iter().collect(), await_restore)
         .map_err(|error| Blocker::InvalidSpec(error.to_string()))?;

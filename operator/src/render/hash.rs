@@ -46,6 +46,9 @@ pub fn inputs(spec: &KVClusterSpec, rack: &Rack) -> String {
     if spec.restart_revision != 0 {
         fields["restartRevision"] = json!(spec.restart_revision);
     }
+    if let Some(level) = spec.feature_level_max {
+        fields["featureLevelMax"] = json!(level);
+    }
     digest(&fields)
 }
 

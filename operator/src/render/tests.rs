@@ -733,3 +733,13 @@ fn tls_extra_names_are_validated() {
         assert!(matches!(errors(bad)[..], [SpecError::BadName(_)]), "{bad}: {:?}", errors(bad));
     }
 }
+
+#[test]
+fn held_feature_level_reaches_the_nodes_by_a_rollout() {
+    let template = |spec| render_kind(&cluster(spec), "StatefulSet")["spec"]["template"].clone();
+    let (held, free) = (template(json!({"featureLevelMax": 8})), template(json!({})));
+    let variable = json!({"name": "KVASIR_FEATURE_LEVEL_MAX", "value": "8"});
+    assert!(held["spec"]["containers"][0]["env"].as_array().unwrap().contains(&variable));
+    assert!(!free.to_string().contains("FEATURE_LEVEL"));
+    assert_ne!(held["metadata"]["annotations"], free["metadata"]["annotations"]);
+}

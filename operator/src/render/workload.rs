@@ -275,8 +275,10 @@ fn environment(cluster: &KVCluster, rack: &Rack) -> Value {
         (rack.weight != USUAL_WEIGHT).then(|| env_var(racks::WEIGHT, rack.weight.to_string()));
     let redis = cluster.spec.client_service.redis;
     let redis = redis.then(|| env_var("KVASIR_REDIS__LISTEN", any_address(names::REDIS)));
+    let level = cluster.spec.feature_level_max;
+    let level = level.map(|max| env_var(kvasir_config::FEATURE_LEVEL_VARIABLE, max.to_string()));
     if let Some(all) = all.as_array_mut() {
-        all.extend(weight.into_iter().chain(redis));
+        all.extend(weight.into_iter().chain(redis).chain(level));
         all.extend(cli_defaults(cluster).into_iter().map(|(name, value)| env_var(name, value)));
     }
     all

@@ -299,6 +299,11 @@ impl Sim {
         self.hosts[host].disk = disk;
     }
 
+    /// Adds a `section.key=value` setting for all later starts. It overrides earlier settings.
+    pub fn set(&mut self, setting: &str) {
+        self.settings.push(setting.to_string());
+    }
+
     /// Sets `node.machine` for a stopped host's next start.
     pub fn set_machine(&mut self, host: usize, machine: &str) {
         assert!(self.hosts[host].task.is_none(), "host {host} runs");

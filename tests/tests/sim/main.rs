@@ -24,6 +24,7 @@ mod deadlines;
 mod disks;
 mod documents;
 mod expiry;
+mod feature_level;
 mod full_disks;
 mod handover;
 mod hinted_handoff;

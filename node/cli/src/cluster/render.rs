@@ -6,8 +6,8 @@ use std::time::Duration;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use kvasir_admin_api::{
-    AccessStatus, ActorName, DocumentResponse, Liveness, NodeStatus, ReplicaRead, ReplicaSibling,
-    Status, Verdict,
+    AccessStatus, ActorName, DocumentResponse, FeatureLevelStatus, LevelBlockerReason, Liveness,
+    NodeStatus, ReplicaRead, ReplicaSibling, Status, Verdict,
 };
 use kvasir_core::date::rfc3339;
 use kvasir_core::gossip::NotServingCause;
@@ -24,6 +24,7 @@ const VALUE_WIDTH: usize = 40;
 pub fn status(status: &Status, now_secs: u64, colour: bool) -> String {
     let mut parts = vec![colorize(&status.headline(), status.safety.verdict, colour)];
     parts.extend(status.summary().map(|summary| format!("  {summary}")));
+    parts.extend(status.feature_level.as_ref().map(feature_level));
     for operation in &status.operations {
         parts.push(format!(
             "  operation {} ({:?}): {:?}, {} of {} moves",
@@ -77,6 +78,28 @@ pub fn status(status: &Status, now_secs: u64, colour: bool) -> String {
     }
     parts.extend(next_step(status).map(|next| format!("\nnext: {next}")));
     parts.join("\n")
+}
+
+fn feature_level(level: &FeatureLevelStatus) -> String {
+    let FeatureLevelStatus { current, supported, held_back_by } = level;
+    let mut text = format!("  feature level {current}");
+    if current < supported {
+        let state = if held_back_by.is_empty() { "about to take effect" } else { "held back by" };
+        text += &format!("; level {supported} is {state}");
+    }
+    let mut by_reason: BTreeMap<_, Vec<String>> = BTreeMap::new();
+    for blocker in held_back_by {
+        by_reason.entry(blocker.why).or_default().push(short_id(blocker.node));
+    }
+    for (why, nodes) in by_reason {
+        let reason = match why {
+            LevelBlockerReason::OlderVersion => "an older version on",
+            LevelBlockerReason::Held => "node.feature_level_max on",
+            LevelBlockerReason::Unconfirmed => "no response from",
+        };
+        text += &format!("\n    {reason} {}", nodes.join(", "));
+    }
+    text
 }
 
 /// Returns lines about pending hinted handoff, nodes that are not serving, and full disks.

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::message::{RollbackMark, RollbackMarks, Term, Vote};
 use crate::id::NodeId;
-use crate::ring::SealedDocument;
+use crate::ring::{FeatureLevel, SealedDocument};
 
 const VERSION: u32 = 1;
 
@@ -116,6 +116,13 @@ impl AcceptorState {
             }
         }
         Ok(())
+    }
+
+    /// The level that a binary must support to read this state, including undecided proposals.
+    pub fn feature_level(&self) -> FeatureLevel {
+        let accepted = self.accepted.iter().map(|vote| &vote.document);
+        let documents = self.chosen.iter().chain(&self.init).chain(accepted);
+        documents.map(|document| document.feature_level).max().unwrap_or_default()
     }
 
     pub fn own_mark(&self) -> RollbackMark {

@@ -8,11 +8,12 @@
 //! does not understand.
 //!
 //! A field that was added later is omitted while it is empty, so that stored documents keep their
-//! hash and older nodes can read them.
+//! hash and older nodes can read them. It may be set only at its [`feature_level`].
 
 pub mod buckets;
 pub mod check;
 pub mod clear;
+pub mod feature_level;
 pub mod handover;
 pub mod member;
 pub mod names;
@@ -33,6 +34,7 @@ use super::moves::SlotStage;
 use super::partition::Partition;
 use crate::id::{ClusterId, NodeId};
 use crate::quorum::ConsistencyLevel;
+use feature_level::FeatureLevel;
 use member::Member;
 use names::{BucketName, TokenSecret, from_hex, hex_u64, to_hex};
 use record::OperationRecord;
@@ -73,6 +75,9 @@ pub struct Document {
     pub restores: RestoreLocks,
     #[serde(default, skip_serializing_if = "Clears::is_empty")]
     pub clears: Clears,
+    /// The formats and messages that members may use. Never lowered.
+    #[serde(default, skip_serializing_if = "FeatureLevel::is_base")]
+    pub feature_level: FeatureLevel,
 }
 
 /// The buckets that were cleared ([`clear`]).

@@ -24,6 +24,7 @@ pub mod fixtures;
 pub use consistent_hash::key_hash;
 pub use document::buckets::{BucketError, SettingsChange};
 pub use document::check::InvalidDocument;
+pub use document::feature_level::{FeatureLevel, LevelSupport};
 pub use document::handover::{Handover, Handovers};
 pub use document::member::{Member, MemberState};
 pub use document::names::{BucketName, DATABASES, TokenSecret};

@@ -93,14 +93,6 @@ impl KeyOp {
             _ => matches!(self, Self::Watch | Self::RequireUnchanged(_) | Self::Script(_)),
         }
     }
-
-    /// Whether this is an operation on a sorted set or list, which versions before 0.8 do not know.
-    pub fn is_on_ordered_type(&self) -> bool {
-        match self {
-            Self::GetElements(kind, _) | Self::RemoveElements(kind, _) => kind.is_ordered(),
-            _ => matches!(self, Self::SortedSet(_) | Self::List(_)),
-        }
-    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -149,7 +141,7 @@ pub enum CommandError {
     ValueTooLarge,
     /// The collection would exceed its size limit.
     CollectionTooLarge,
-    /// Some member of the cluster could not read a sorted set or list.
+    /// From a node of 0.8 that still knows a member of 0.7, which has no sorted sets or lists.
     UpgradePending,
 }
 

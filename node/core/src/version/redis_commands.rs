@@ -49,8 +49,6 @@ pub struct KeyLimits {
     /// The maximum length of a string after APPEND or SETRANGE.
     pub value_max_bytes: usize,
     pub collection_max_bytes: usize,
-    /// Whether all members of the cluster can read sorted sets and lists.
-    pub allows_ordered_types: bool,
 }
 
 impl Default for KeyLimits {
@@ -58,7 +56,6 @@ impl Default for KeyLimits {
         Self {
             value_max_bytes: VALUE_HARD_MAX_BYTES,
             collection_max_bytes: COLLECTION_DEFAULT_MAX_BYTES,
-            allows_ordered_types: true,
         }
     }
 }
@@ -288,9 +285,6 @@ impl RedisKey {
         let outcome = match self.check_type(RedisType::String) {
             // The command must return the old value, but the key is not a string.
             Err(error) if command.return_value && replaces => Err(error),
-            _ if !self.limits.allows_ordered_types && command.op.is_on_ordered_type() => {
-                Err(CommandError::UpgradePending)
-            }
             _ if !self.condition_holds(command) => Ok(false),
             _ => self.execute(&command.op, &mut result).map(|()| true),
         };

@@ -37,11 +37,7 @@ impl ExpiredValueFreer<'_> {
                 (generation, generation_began) = (view.generation, Instant::now());
             }
             let cutoff_ms = self.cutoff_ms();
-            // Wait until no node runs 0.6, whose merge may prefer the freed form.
-            if cutoff_ms != freed_until_ms
-                && !view.has_outdated()
-                && self.is_blocked(&view, generation_began)
-            {
+            if cutoff_ms != freed_until_ms && self.is_blocked(&view, generation_began) {
                 self.run_pass().await;
                 freed_until_ms = cutoff_ms;
             }
@@ -56,8 +52,7 @@ impl ExpiredValueFreer<'_> {
 
     fn is_blocked(&self, view: &ClusterView, generation_began: Instant) -> bool {
         view.formed.as_ref().is_some_and(|formed| {
-            view.is_upgrading
-                || generation_began.elapsed() >= self.generation * STALL_FACTOR
+            generation_began.elapsed() >= self.generation * STALL_FACTOR
                 || self.metrics.blocked_by().values().any(|reason| *reason == BlockReason::FallbackReplicas)
                 // Each step of a move changes the cluster document, which cancels pending erasures.
                 || formed.ring.document().table.iter().any(|entry| entry.moving().is_some())

@@ -55,15 +55,13 @@ impl LedPartition {
         owners.contains(&view.me).then_some(Self { view, formed, route, owners })
     }
 
-    /// Whether the partition is not moving, and no member is down or runs version 0.7.
+    /// Whether the partition is not moving, and no member is down.
     pub fn can_reclaim(&self) -> bool {
         let document = self.formed.ring.document();
         let stable = document.entry(self.route.partition).is_some_and(|entry| {
             entry.slots.values().flatten().all(|slot| slot.state == SlotState::Stable)
         });
-        stable
-            && !self.view.is_upgrading
-            && document.members.keys().all(|node| self.view.rank(*node) < 2)
+        stable && document.members.keys().all(|node| self.view.rank(*node) < 2)
     }
 
     /// Returns whether all other owners are reachable and have reported at least `generation`.

@@ -13,14 +13,13 @@ use kvasir_core::gossip::MemberView;
 use kvasir_core::id::{ClusterId, NodeId};
 use kvasir_core::ring::document::check::MAX_MEMBERS;
 use kvasir_core::ring::document::check::{MAX_DATACENTERS, MAX_REPLICATION};
-use kvasir_core::ring::document::restore;
 use kvasir_core::ring::planner::first::NewCluster;
 use kvasir_core::ring::planner::layout;
-use kvasir_core::ring::{AtomicMode, Document, Member, RestoreLocks, SealedDocument, TokenSecret};
+use kvasir_core::ring::{Document, Member, RestoreLocks, SealedDocument, TokenSecret};
 use rand::Rng;
 
 use super::{Changes, RESPONSE_TIMEOUT, member, problem, to_json};
-use crate::cluster::ballots;
+use crate::cluster::{ballots, feature_level};
 
 const WRONG_VOLUME: &str = "start those nodes with empty data directories, or let this node join \
                             their cluster instead of forming one";
@@ -44,6 +43,7 @@ impl Changes {
         }
         let cluster = self.new_cluster(&request)?;
         let (mut document, warnings) = Document::first(cluster).map_err(plan_problem)?;
+        document.feature_level = feature_level::confirmed_level(&self.0, &document).await;
         if request.await_restore {
             document.restores = RestoreLocks::initial();
         }
@@ -93,15 +93,7 @@ impl Changes {
     fn new_cluster(&self, request: &InitRequest) -> ApiResult<NewCluster> {
         let members = self.resolve_members(request)?;
         check_replication(&members, &request.replication)?;
-        let mut defaults = request.defaults.clone().unwrap_or_default().settings();
-        let discovered = self.0.gossip.borrow().members(self.0.now_ms());
-        if discovered
-            .iter()
-            .any(|node| members.contains_key(&node.id) && !restore::is_supported_by(&node.version))
-        {
-            // An older node could not read the setting.
-            defaults.atomic = AtomicMode::Off;
-        }
+        let defaults = request.defaults.clone().unwrap_or_default().settings();
         let replicas = request.replication.values().sum();
         let bits =
             request.partition_bits.unwrap_or_else(|| layout::suggest_bits(members.len(), replicas));

@@ -10,7 +10,9 @@ use std::time::Duration;
 use kvasir_admin_api::problem::code;
 use kvasir_admin_api::{ApiResult, DocumentPut, DocumentResponse, Problem};
 use kvasir_core::gossip::MemberView;
-use kvasir_core::ring::{Document, Member, MemberState, SealedDocument, TokenSecret};
+use kvasir_core::ring::{
+    Document, IllegalChange, Member, MemberState, SealedDocument, TokenSecret,
+};
 
 use super::ballots;
 use super::control::Control;
@@ -39,6 +41,7 @@ impl Changes {
     /// Proposes a user-supplied document, and waits until it or another one is chosen. Fails if it
     /// is not a legal successor of the newest one, or if too few members respond.
     pub async fn put(&self, put: DocumentPut) -> ApiResult<DocumentResponse> {
+        let names_level = put.document.get("featureLevel").is_some();
         let (parent, mut document) = put.parse().map_err(Box::new)?;
         let newest = self.newest()?;
         // A document that was read without the bearer token has its secret zeroed, so restore it.
@@ -51,6 +54,15 @@ impl Changes {
         if document.parent_hash != Some(parent) {
             let detail = "`document.parentHash` must equal `parentHash`";
             return problem(code::BAD_REQUEST, detail);
+        }
+        // A program that does not know the field may have dropped it.
+        if !names_level {
+            document.feature_level = newest.feature_level;
+        }
+        if document.feature_level != newest.feature_level {
+            let illegal = IllegalChange::FeatureLevel;
+            let problem = Problem::new(code::ILLEGAL_CHANGE, illegal.to_string());
+            return Err(Box::new(problem.fact("rule", illegal.code())));
         }
         self.propose(document).await
     }

@@ -13,8 +13,8 @@ use kvasir_core::ring::operation::{PlannedOperation, cancel, plan_for, plan_rebu
 use kvasir_core::ring::{Document, Member, Partition, SealedDocument};
 
 use super::{Changes, member, problem};
-use crate::cluster::driver;
 use crate::cluster::errors::ProposeError;
+use crate::cluster::{driver, feature_level};
 
 const CONFLICTS_MAX: u32 = 5;
 
@@ -84,6 +84,7 @@ impl Changes {
             return OperationPlan::for_rebuild(request, &newest, &lost, bytes).map_err(Box::new);
         }
         if request.moves_data() && !is_recorded {
+            self.check_new_member(&newest, &request).await?;
             let entry = self.member_entry(&newest, &request)?;
             return self.plan_moves(request, &newest, entry);
         }
@@ -98,6 +99,7 @@ impl Changes {
         request: &OperationRequest,
     ) -> ApiResult<Option<Document>> {
         self.check_can_leave(request)?;
+        self.check_new_member(newest, request).await?;
         let planned = match (request.kind, request.node) {
             (OperationKind::Rebuild, Some(node)) => {
                 let lost = self.lost_partitions(newest, request).await?;
@@ -160,6 +162,23 @@ impl Changes {
             }
             _ => Ok(None),
         }
+    }
+
+    /// Rejects a new member that the others would refuse. Gossip may know it from before a raise.
+    async fn check_new_member(
+        &self,
+        newest: &Document,
+        request: &OperationRequest,
+    ) -> ApiResult<()> {
+        let level = newest.feature_level;
+        if let Some(node) = request.node.filter(|node| !newest.members.contains_key(node))
+            && feature_level::is_too_old(&self.0, node, level).await
+        {
+            let detail = format!("node {node} is too old for the cluster's feature level, {level}");
+            let problem = Problem::new(code::ILLEGAL_CHANGE, detail).fact("rule", "member_too_old");
+            return Err(Box::new(problem.hint(format!("upgrade it to version 0.{level}"))));
+        }
+        Ok(())
     }
 
     /// Rejects a leave while the node is up and holds fallback replicas that have not reached all

@@ -69,7 +69,6 @@ pub(crate) async fn acquire(
 
 fn applies(worker: &Worker, plan: &Plan, kind: BatchKind, grantor: NodeId) -> bool {
     grantor != plan.view.me
-        && !plan.view.is_upgrading
         && !plan.owners.iter().any(|owner| owner.moving || owner.rebuilding)
         && (kind == BatchKind::Merging || plan.owners.len() <= 3)
         && !worker.serial.contended.contains(plan.key.hash())

@@ -12,10 +12,6 @@ use kvasir_storage::{ReadError, WriteError};
 use crate::peer::Refusal;
 use crate::replica::LocalError;
 
-/// Why a sorted set or list is refused during a rolling upgrade.
-pub const UPGRADE_PENDING: &str = "sorted sets and lists are not supported until every member runs \
-     version 0.8; nothing was stored. try: finish the upgrade, which `kvasir status` shows";
-
 /// Why a request failed. Nothing was applied or left behind unless the variant states otherwise.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {

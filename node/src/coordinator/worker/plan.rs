@@ -117,9 +117,9 @@ impl Plan {
         self.settings.mode != Mode::Siblings
     }
 
-    /// Whether a write may add expiry metadata (a timeline), which versions before 0.8 cannot read.
+    /// Whether writes add expiry metadata (a timeline).
     pub fn is_timed(&self) -> bool {
-        self.settings.mode == Mode::Redis && !self.view.is_upgrading
+        self.settings.mode == Mode::Redis
     }
 
     /// Returns the time, in Unix milliseconds, against which the bucket's keys expire.

@@ -6,7 +6,7 @@ use kvasir_core::ring::Mode;
 use kvasir_core::version::{Payload, Timestamp, Ttl, WriteTiming, collection};
 
 use super::overwrite;
-use crate::coordinator::request::error::{RequestError, UPGRADE_PENDING};
+use crate::coordinator::request::error::RequestError;
 use crate::coordinator::request::{GetOutcome, PutOutcome, PutRequest};
 use crate::coordinator::worker::Worker;
 use crate::coordinator::worker::plan::{Plan, QuorumOptions};
@@ -38,9 +38,6 @@ pub(crate) fn writes(
         ttl.map(|ttl| ttl.expires_ms(Timestamp::from_millis(worker.replica.key_now_ms())));
     let entries =
         collection::decode(&bytes, expires_ms).map_err(|error| bad_value(error.to_string()))?;
-    if plan.view.is_upgrading && entries.iter().any(|entry| entry.payload.is_ordered_type()) {
-        return Err(bad_value(UPGRADE_PENDING.to_owned()));
-    }
     Ok(WriteContent::Change {
         entries,
         counts: Vec::new(),

@@ -58,7 +58,7 @@ pub(crate) async fn apply(
         return Box::pin(apply_sliced(worker, plan, commands, before, options)).await;
     }
     let (results, intent) = {
-        let (now_ms, limits) = (worker.replica.key_now_ms(), worker.key_limits(plan));
+        let (now_ms, limits) = (worker.replica.key_now_ms(), worker.key_limits());
         let before =
             before.map(|set| set.decode_for(commands, now_ms, limits.collection_max_bytes));
         run(commands, before.transpose()?.as_ref(), now_ms, plan.settings.ttl, limits)
@@ -84,7 +84,7 @@ async fn apply_sliced(
     let (expiry_ms, mut budget) =
         (default_expiry_ms(plan.settings.ttl, now_ms), ResultBudget::default());
     let begin = || {
-        let limits = worker.key_limits(plan);
+        let limits = worker.key_limits();
         let set = before.map(|set| set.decode_for(commands, now_ms, limits.collection_max_bytes));
         let set = set.transpose()?.unwrap_or_default();
         Ok((RedisKey::from_set(&set, now_ms).with_limits(limits), set))

@@ -116,6 +116,7 @@ impl AdminBackend for FakeBackend {
             shared_machines: vec![],
             tls: None,
             access: None,
+            feature_level: None,
             nodes: vec![],
             operations: vec![],
         };

@@ -9,7 +9,7 @@ use kvasir_core::version::{
 };
 
 use super::codec::RedisReply;
-use crate::coordinator::{InlineVec, UPGRADE_PENDING};
+use crate::coordinator::InlineVec;
 
 pub struct CommandPlan {
     pub steps: InlineVec<(Bytes, KeyCommand)>,
@@ -140,7 +140,7 @@ pub(super) fn error_reply(kind: CommandError) -> RedisReply {
                  default 1 MiB. try: split it across several keys, or raise that setting"
             }
             CommandError::UpgradePending => {
-                return RedisReply::Error(format!("ERR {UPGRADE_PENDING}"));
+                "ERR sorted sets and lists need version 0.8 on every member; nothing was stored"
             }
         }
         .to_string(),

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvasir_core::ring::{BucketName, DATABASES, Mode, SettingsChange};
-use kvasir_core::version::{CommandError, KeyOp, OpResult};
+use kvasir_core::version::{KeyOp, OpResult};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::batching::{CommandBatcher, PipelineResults};
 use super::codec::RedisReply;
-use super::command::{CommandPlan, error_reply};
+use super::command::CommandPlan;
 use super::failure::CommandFailure;
 use super::info::ServerInfo;
 use super::lua::LuaEngine;
@@ -290,12 +290,10 @@ impl RedisPort {
     }
 
     fn validation_error(&self, bucket: &[u8], command: &CommandPlan) -> Option<RedisReply> {
-        let ops = || command.steps.iter().map(|(_, step)| &step.op);
-        // The command could be forwarded to an owner that cannot decode it.
-        if ops().any(KeyOp::is_on_ordered_type) && self.coordinator.is_upgrading() {
-            return Some(error_reply(CommandError::UpgradePending));
-        }
-        ops()
+        command
+            .steps
+            .iter()
+            .map(|(_, step)| &step.op)
             .any(KeyOp::requires_atomic)
             .then(|| self.require_atomic(bucket).err())
             .flatten()

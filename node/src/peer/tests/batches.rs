@@ -33,10 +33,10 @@ async fn send(from: &TestNode, to: &TestNode, items: Vec<BatchItem>) -> Vec<(usi
     replies
 }
 
-fn start_v1_node(net: &MemoryNet, number: u8, version: &str) -> TestNode {
+fn start_old_node(net: &MemoryNet, number: u8, protocol: u8, version: &str) -> TestNode {
     let hello = Hello {
-        protocol_min: 1,
-        protocol_max: 1,
+        protocol_min: protocol,
+        protocol_max: protocol,
         version: version.into(),
         ..Hello::blank(id(number), number.into(), 1)
     };
@@ -106,14 +106,32 @@ fn batch_over_a_limit_is_refused_entirely() {
 fn handshake_refuses_versions_before_0_7_in_both_directions() {
     run(async {
         let net = MemoryNet::new();
-        let (new, old) = (TestNode::start(&net, 1), start_v1_node(&net, 2, "0.6.0"));
+        let (new, old) = (TestNode::start(&net, 1), start_old_node(&net, 2, 1, "0.6.0"));
         let error = new.read(&old, "0", "k").await.unwrap_err();
-        assert!(error.to_string().ends_with("upgrade to 0.7 first"), "{error}");
+        assert!(error.to_string().ends_with("upgrade it to 0.8"), "{error}");
         let error = old.read(&new, "0", "k").await.unwrap_err();
         assert!(matches!(error, CallError::Refused(CloseReason::Protocol { .. })), "{error}");
         assert_eq!(
             (new.close_count("protocol_version"), new.echo.handled.get(), old.echo.handled.get()),
             (2, 0, 0)
         );
+    });
+}
+
+#[test]
+fn peers_below_the_feature_level_are_refused_also_on_open_connections() {
+    run(async {
+        let net = MemoryNet::new();
+        let new = TestNode::start(&net, 1);
+        let error = new.read(&start_old_node(&net, 2, 2, "0.7.0"), "0", "k").await.unwrap_err();
+        assert!(error.to_string().contains("0.7, which is too old"), "{error}");
+
+        let previous = start_old_node(&net, 3, 2, "0.8.0");
+        assert_eq!(previous.read(&new, "0", "k").await, set("k"));
+        new.me.require_level(kvasir_core::ring::FeatureLevel(9));
+        assert!(previous.read(&new, "0", "k").await.is_err());
+        assert_eq!(new.echo.handled.get(), 1);
+        let error = new.read(&previous, "0", "k").await.unwrap_err();
+        assert!(error.to_string().ends_with("level 9: upgrade it to 0.9"), "{error}");
     });
 }

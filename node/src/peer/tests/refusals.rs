@@ -15,7 +15,7 @@ fn handshake_refusals_carry_a_reason_and_are_counted() {
             |hello| TestNode::with(&net, hello, PoolLimits::default(), ListenerLimits::default());
         let (a, same, other) =
             (node(member_hello(1, 7)), node(member_hello(2, 7)), node(member_hello(3, 8)));
-        let new = node(Hello { protocol_min: 9, protocol_max: 9, ..member_hello(4, 7) });
+        let new = node(Hello { protocol_min: 200, protocol_max: 200, ..member_hello(4, 7) });
         let clone = node(Hello { boot_nonce: 5, ..member_hello(1, 7) });
         let fresh = node(blank(6));
         assert_eq!(a.read(&same, "0", "k").await, set("k"));

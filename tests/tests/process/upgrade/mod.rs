@@ -1,9 +1,10 @@
-//! Rolling upgrades from 0.7 to this build, under HTTP and Redis load on old and new nodes alike.
-//! Nothing acknowledged may be lost, and every node must serve in every mixed state. Version 0.6
-//! cannot run alongside this build, so such a cluster is stopped and upgraded as a whole.
+//! Rolling upgrades from 0.8 to this build, under HTTP and Redis load on old and new nodes alike.
+//! Nothing acknowledged may be lost, and every node must serve in every mixed state. Earlier
+//! versions cannot run alongside this build, so such a cluster is stopped and upgraded as a whole.
 
 mod atomic;
 mod clients;
+mod feature_level;
 mod flush;
 mod ordered_types;
 mod probes;
@@ -75,14 +76,15 @@ impl Rollout {
 
     async fn run(mut self, counters: &[&str]) {
         self.probes.write_and_read(&self.cluster, Level::All).await;
-        match is_from_0_6() {
-            true => self.upgrade_at_once().await,
-            false => self.roll(counters).await,
+        match is_from("0.8.") {
+            true => self.roll(counters).await,
+            false => self.upgrade_at_once().await,
         }
+        feature_level::wait_for(&self.cluster, 9, &[]).await;
         FLUSHED_LAST.count_and_flush(&self.cluster).await;
         ttls::check(&self.cluster).await;
         atomic::assert_works(&self.cluster).await;
-        ordered_types::assert_work(&self.cluster).await;
+        ordered_types::assert_work(&self.cluster, "upgraded").await;
         self.probes.read_all(&self.cluster).await;
         self.clients.finish(&self.cluster).await;
     }
@@ -96,7 +98,7 @@ impl Rollout {
             cluster.nodes[node].program = None;
             if node == 0 {
                 cluster.spawn(0);
-                let is_refused = |log: String| log.contains("upgrade to 0.7 first");
+                let is_refused = |log: String| log.contains("upgrade it to 0.8");
                 eventually(async || is_refused(cluster.log(0)).then_some(()).ok_or(cluster.log(0)))
                     .await;
                 cluster.kill(0);
@@ -110,7 +112,9 @@ impl Rollout {
             clients.assert_served(cluster).await;
         }
         ttls::extend_in_mixed_cluster(cluster).await;
-        atomic::turn_on(cluster).await;
+        if is_from("0.6.") {
+            atomic::turn_on(cluster).await;
+        }
     }
 
     /// Upgrades one node after the other. Halfway, each metric in `counters` must be above zero on
@@ -129,7 +133,7 @@ impl Rollout {
                 }
                 FLUSHED_HALFWAY.count_and_flush(&self.cluster).await;
                 ttls::extend_in_mixed_cluster(&self.cluster).await;
-                ordered_types::assert_refused(&self.cluster).await;
+                ordered_types::assert_work(&self.cluster, "mixed").await;
             }
             self.restart(node, Restart::Upgrade).await;
         }
@@ -174,8 +178,8 @@ impl Rollout {
     }
 }
 
-fn is_from_0_6() -> bool {
-    OLD_VERSION.starts_with("0.6.")
+fn is_from(version: &str) -> bool {
+    OLD_VERSION.starts_with(version)
 }
 
 /// Polls until `check` passes, and panics with its last error if it never does.

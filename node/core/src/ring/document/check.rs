@@ -9,6 +9,7 @@
 
 use std::collections::BTreeSet;
 
+use super::feature_level::FeatureLevel;
 use super::progress::{MAX_MOVES, MAX_PROOFS, MAX_RUNNING, MoveStage, OperationProgress};
 use super::record::{KEPT_OPERATIONS, OperationState};
 use super::restore::MAX_RESTORES;
@@ -81,6 +82,11 @@ impl Document {
     fn validate_identity(&self) -> Result<(), InvalidDocument> {
         require(!self.cluster_id.is_nil(), "clusterId", "is nil")?;
         require(is_name(&self.cluster_name), "clusterName", "must be 1 to 128 printable bytes")?;
+        require(
+            (FeatureLevel::BASE..=FeatureLevel::LATEST).contains(&self.feature_level),
+            "featureLevel",
+            "is not supported by this version",
+        )?;
         require(self.epoch >= 1, "epoch", "must be at least 1")?;
         require(
             self.parent_hash.is_none() == (self.epoch == 1),

@@ -171,16 +171,6 @@ impl RestoreLocks {
     }
 }
 
-/// Whether a node of this version can read a document with restore locks.
-pub fn is_supported_by(version: &str) -> bool {
-    is_at_least(version, (0, 7))
-}
-
-pub fn is_at_least(version: &str, (major, minor): (u32, u32)) -> bool {
-    let mut numbers = version.split('.').map(|part| part.parse::<u32>().unwrap_or(0));
-    (numbers.next(), numbers.next()) >= (Some(major), Some(minor))
-}
-
 #[cfg(test)]
 mod tests {
     use super::RestoreRefused::{Behind, Ended, Locked, Overlap, TooMany};
@@ -248,6 +238,5 @@ mod tests {
     fn document_without_locks_omits_the_field() {
         let text = crate::ring::fixtures::cluster(3, 3).canonical();
         assert!(!String::from_utf8(text).unwrap().contains("restores"));
-        assert!(!is_supported_by("0.6.0") && is_supported_by(env!("CARGO_PKG_VERSION")));
     }
 }

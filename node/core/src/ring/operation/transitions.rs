@@ -35,6 +35,9 @@ pub enum IllegalChange {
     Identity(&'static str),
     #[error("`replication` cannot be changed once the cluster is formed")]
     Replication,
+    /// The level fell, or rose together with a member that has not confirmed it.
+    #[error("`featureLevel` cannot be edited: it rises once every member has confirmed it")]
+    FeatureLevel,
     /// The number of partitions changed, other than by a legal doubling.
     #[error(
         "`partitionBits` can only increase by one, while no operation is running, and both \
@@ -89,6 +92,7 @@ impl IllegalChange {
             Self::Parent => "wrong_parent",
             Self::Identity(_) => "identity_changed",
             Self::Replication => "replication_changed",
+            Self::FeatureLevel => "feature_level_changed",
             Self::PartitionBits => "partition_bits_changed",
             Self::Table { .. } => "table_changed",
             Self::SlotTransition { .. } => "arrow_refused",
@@ -118,6 +122,7 @@ pub fn check_child(parent: &SealedDocument, child: &SealedDocument) -> Result<()
         return Err(IllegalChange::Parent);
     }
     check_identity(parent, child)?;
+    check_feature_level(parent, child)?;
     check_members(parent, child)?;
     child.validate()?;
     table::check_table(parent, child)?;
@@ -139,6 +144,12 @@ fn check_identity(parent: &Document, child: &Document) -> Result<(), IllegalChan
         return Err(IllegalChange::Replication);
     }
     Ok(())
+}
+
+fn check_feature_level(parent: &Document, child: &Document) -> Result<(), IllegalChange> {
+    let is_legal = child.feature_level == parent.feature_level
+        || (child.feature_level > parent.feature_level && child.members == parent.members);
+    is_legal.then_some(()).ok_or(IllegalChange::FeatureLevel)
 }
 
 fn check_members(parent: &Document, child: &Document) -> Result<(), IllegalChange> {

@@ -45,6 +45,7 @@ impl Document {
             operations: BTreeMap::new(),
             restores: Default::default(),
             clears: Default::default(),
+            feature_level: Default::default(),
         };
         Ok((document, plan.warnings))
     }

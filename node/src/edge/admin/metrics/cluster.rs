@@ -47,6 +47,8 @@ impl MetricsPage {
         let read = |field: fn(&Document) -> u64| document.map_or(0, field) as f64;
         let help = "Epoch of the newest cluster document; 0 before the cluster is formed.";
         self.gauge("ring_epoch", help, read(|document| document.epoch));
+        let help = "Feature level of the cluster; 0 before it is formed.";
+        self.gauge("ring_feature_level", help, read(|document| document.feature_level.0.into()));
         let help = "Unfinished restores. Their buckets refuse clients and backups.";
         self.gauge("ring_restores", help, read(|document| document.restores.0.len() as u64));
         let help = "Members in the cluster document.";

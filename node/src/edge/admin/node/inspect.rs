@@ -92,9 +92,6 @@ async fn inspect_member<T: DeserializeOwned>(
             return serve(shared, inspection).await.map_err(|reason| reason.to_string());
         }
         let address = view.reachable(node).ok_or("the node is down")?;
-        if view.members[&node].outdated {
-            return Err("the node runs an older version".to_owned());
-        }
         match control.peers.call(node, address, None, Request::Inspect(inspection), deadline).await
         {
             Ok(Reply::Message(json)) => Ok(json),

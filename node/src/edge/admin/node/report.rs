@@ -11,7 +11,7 @@ use kvasir_core::reclaim::BlockReason;
 use kvasir_storage::StoreStats;
 
 use crate::backpressure::{ShedReason, WorkKind};
-use crate::cluster::Control;
+use crate::cluster::{Control, feature_level};
 use crate::edge::bounds::{self, Bounds};
 use crate::shared::NodeContext;
 use crate::tls::{PORTS, Port, Report, Tls};
@@ -29,7 +29,11 @@ pub fn status(shared: &NodeContext, control: &Control) -> Status {
         now_ms,
         load: Some(load(shared, control)),
     };
-    Status { tls: shared.tls.as_deref().map(tls), ..inputs.status() }
+    Status {
+        tls: shared.tls.as_deref().map(tls),
+        feature_level: feature_level::status(control),
+        ..inputs.status()
+    }
 }
 
 fn tls(tls: &Tls) -> TlsStatus {

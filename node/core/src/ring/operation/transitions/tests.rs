@@ -385,11 +385,12 @@ fn document_with_a_thousand_members_fits_and_validates_quickly() {
     };
     let parent = SealedDocument::new(Document::first(new).unwrap().0);
     let child = SealedDocument::new(parent.child());
-    let started = std::time::Instant::now();
-    assert_eq!(check_child(&parent, &child), Ok(()));
-    println!("16,384 partitions: {} bytes, checked in {:?}", parent.size(), started.elapsed());
+    let (checked, rounds) =
+        crate::ring::fixtures::in_control_rounds(|| check_child(&parent, &child));
+    assert_eq!(checked, Ok(()));
+    println!("16,384 partitions: {} bytes, checked in {rounds} rounds", parent.size());
     assert!(parent.size() < crate::ring::document::check::DOCUMENT_MAX_BYTES / 2);
-    assert!(started.elapsed().as_secs() < 5);
+    assert!(rounds < 5_000);
 }
 
 proptest! {
@@ -404,5 +405,26 @@ proptest! {
         if let Ok(other) = serde_json::from_slice::<Document>(&bytes) {
             prop_assert!(other == document || other.hash() != document.hash());
         }
+    }
+}
+
+#[test]
+fn feature_level_only_rises_and_only_among_the_same_members() {
+    use crate::ring::FeatureLevel;
+    use crate::ring::fixtures::{cluster, node};
+    let at = |feature_level, parent: &Document| Document { feature_level, ..parent.child() };
+    let base = SealedDocument::new(cluster(3, 3));
+    assert!(!String::from_utf8(base.canonical()).unwrap().contains("featureLevel"));
+    let raised = SealedDocument::new(at(FeatureLevel::LATEST, &base));
+    assert_eq!(check_child(&base, &raised), Ok(()));
+
+    let mut joined = at(FeatureLevel::LATEST, &base);
+    joined.members.insert(node(9), base.members[&node(0)].clone());
+    for (parent, child, code) in [
+        (&raised, at(FeatureLevel::BASE, &raised), "feature_level_changed"),
+        (&base, joined, "feature_level_changed"),
+        (&base, at(FeatureLevel(200), &base), "invalid_document"),
+    ] {
+        assert_eq!(check_child(parent, &SealedDocument::new(child)).unwrap_err().code(), code);
     }
 }

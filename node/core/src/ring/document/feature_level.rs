@@ -1,0 +1,75 @@
+//! The feature level: which stored formats and peer messages a cluster may use.
+//!
+//! Level N has those of version 0.N. Code that writes a format or sends a message of level N must
+//! first find at least N in the cluster document. The level rises only after every member has
+//! confirmed it, and never falls.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct FeatureLevel(pub u8);
+
+impl FeatureLevel {
+    /// The level of a document that names none, and the lowest at which this build runs.
+    pub const BASE: Self = Self(8);
+    /// The highest level that this build supports.
+    pub const LATEST: Self = Self(9);
+
+    pub fn is_base(&self) -> bool {
+        *self == Self::BASE
+    }
+
+    /// Returns the highest level that this build and all these nodes allow. A node that has not
+    /// responded (`None`) may run any version.
+    pub fn confirmed_by(nodes: impl IntoIterator<Item = Option<LevelSupport>>) -> Self {
+        let allowed = nodes.into_iter().map(|node| node.map_or(Self::BASE, LevelSupport::allowed));
+        allowed.min().unwrap_or(Self::BASE).clamp(Self::BASE, Self::LATEST)
+    }
+}
+
+impl Default for FeatureLevel {
+    fn default() -> Self {
+        Self::BASE
+    }
+}
+
+impl fmt::Display for FeatureLevel {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(out)
+    }
+}
+
+/// The levels that one node confirms. It is constant for the life of a process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LevelSupport {
+    /// The highest level of its binary.
+    pub supported: FeatureLevel,
+    /// Its `node.feature_level_max`. This prevents a raise, but does not undo one.
+    pub held: Option<FeatureLevel>,
+}
+
+impl LevelSupport {
+    pub fn allowed(self) -> FeatureLevel {
+        self.held.map_or(self.supported, |held| held.min(self.supported))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn level_is_confirmed_only_if_every_node_allows_it() {
+        let node = |supported, held: Option<u8>| {
+            Some(LevelSupport { supported: FeatureLevel(supported), held: held.map(FeatureLevel) })
+        };
+        for other in [None, node(7, None), node(8, None), node(9, Some(8)), node(8, Some(9))] {
+            assert_eq!(FeatureLevel::confirmed_by([node(9, None), other]), FeatureLevel::BASE);
+        }
+        assert_eq!(FeatureLevel::confirmed_by([node(9, Some(9)), node(10, None)]), FeatureLevel(9));
+        assert_eq!(FeatureLevel::confirmed_by([node(200, None)]), FeatureLevel::LATEST);
+    }
+}

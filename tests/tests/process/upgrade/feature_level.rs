@@ -1,0 +1,143 @@
+//! Nodes of the previous version can return until the feature level rises, and are refused then.
+
+use std::process::Command;
+
+use hyper::Method;
+use kvasir_tests::load::resp::Reply;
+use kvasir_tests::process::{Cluster, binary, run};
+use serde_json::json;
+
+use super::atomic::{self, send_command};
+use super::{OLD_KVASIR, assert_version, eventually, terminate, wait_until_safe};
+
+/// Waits until every new node reports this level, held back for these reasons.
+pub async fn wait_for(cluster: &Cluster, level: u8, reasons: &[&str]) {
+    for node in cluster.running().into_iter().filter(|n| cluster.nodes[*n].program.is_none()) {
+        eventually(async || {
+            let (_, status) = cluster.json(node, Method::GET, "/v1/status", None).await;
+            let found = &status["featureLevel"];
+            let blockers = found["heldBackBy"].as_array().into_iter().flatten();
+            let matches = found["current"] == level && blockers.map(|b| &b["why"]).eq(reasons);
+            matches.then_some(()).ok_or_else(|| format!("node {node} reports {found}"))
+        })
+        .await;
+    }
+}
+
+/// Starts old nodes, and forms a cluster of the first three.
+async fn old_cluster(nodes: usize) -> Cluster {
+    let settings = ["workers.count=1", "workers.late_max=5s"];
+    let mut cluster = Cluster::on_loopback(&vec!["dc1"; nodes], &settings);
+    cluster.nodes.iter_mut().for_each(|node| node.program = Some(OLD_KVASIR.clone()));
+    cluster.enable_redis();
+    cluster.start_all().await;
+    cluster.form(3, 3).await;
+    cluster
+}
+
+async fn switch(cluster: &mut Cluster, node: usize, to_old: bool) {
+    terminate(cluster, node).await;
+    cluster.nodes[node].program = to_old.then(|| OLD_KVASIR.clone());
+    cluster.restart(node).await;
+    assert_version(cluster, node).await;
+}
+
+/// Adds to a key of each type, and checks that it then has `count` writes.
+async fn write_all_types(cluster: &Cluster, node: usize, count: i64) {
+    let member = count.to_string();
+    for (write, read) in [
+        ("APPEND string x", "STRLEN string"),
+        ("INCR counter", "INCRBY counter 0"),
+        ("HINCRBY hash @ 1", "HLEN hash"),
+        ("SADD set @", "SCARD set"),
+        ("ZINCRBY sorted 1 @", "ZCARD sorted"),
+        ("RPUSH list @", "LLEN list"),
+    ] {
+        let write = Vec::from_iter(write.split(' ').map(|w| if w == "@" { &member } else { w }));
+        send_command(cluster, node, &write).await;
+        send_command(cluster, node, &["EXPIRE", write[1], "3600"]).await;
+        let found = send_command(cluster, node, &Vec::from_iter(read.split(' '))).await;
+        assert_eq!(found, Reply::Number(count), "{read} on node {node}");
+    }
+}
+
+#[test]
+#[ignore = "builds an old version: tests/run upgrade"]
+fn member_that_nobody_has_heard_from_returns_on_the_old_version() {
+    run(async {
+        let mut cluster = old_cluster(3).await;
+        atomic::fill(&cluster).await;
+        write_all_types(&cluster, 0, 1).await;
+        let last = cluster.id(2).await;
+        for node in 0..3 {
+            terminate(&mut cluster, node).await;
+        }
+        for node in 0..2 {
+            cluster.nodes[node].program = None;
+            cluster.spawn(node);
+        }
+        cluster.wait_until_ready(0).await;
+        cluster.wait_until_ready(1).await;
+        wait_for(&cluster, 8, &["unconfirmed"]).await;
+        write_all_types(&cluster, 1, 2).await;
+
+        cluster.restart(2).await;
+        wait_until_safe(&cluster).await;
+        write_all_types(&cluster, 2, 3).await;
+        wait_for(&cluster, 8, &["olderVersion"]).await;
+        let admin = format!("http://{}", cluster.nodes[0].admin);
+        let status = Command::new(binary()).args(["status", "--admin", &admin]).output().unwrap();
+        let expected = format!("level 9 is held back by\n    an older version on {}", &last[..8]);
+        assert!(String::from_utf8_lossy(&status.stdout).contains(&expected), "{status:?}");
+    });
+}
+
+#[test]
+#[ignore = "builds an old version: tests/run upgrade"]
+fn upgrade_with_a_held_level_takes_writes_and_rolls_back() {
+    run(async {
+        let mut cluster = old_cluster(3).await;
+        atomic::fill(&cluster).await;
+        for node in &mut cluster.nodes {
+            node.env_vars.push(("KVASIR_FEATURE_LEVEL_MAX".into(), "8".into()));
+        }
+        for (count, node) in (1..).zip([0, 1, 2, 0, 1, 2]) {
+            switch(&mut cluster, node, count > 3).await;
+            wait_until_safe(&cluster).await;
+            if count == 3 {
+                wait_for(&cluster, 8, &["held"; 3]).await;
+                super::declare_bucket(&cluster, "declared-by-new-nodes", &json!({"w": "all"}))
+                    .await;
+            }
+            write_all_types(&cluster, node, count).await;
+        }
+        atomic::assert_works(&cluster).await;
+    });
+}
+
+#[test]
+#[ignore = "builds an old version: tests/run upgrade"]
+fn old_nodes_are_refused_once_the_level_has_risen() {
+    run(async {
+        let mut cluster = old_cluster(4).await;
+        let join = json!({"id": "join", "kind": "join", "node": cluster.id(3).await});
+        for node in 0..3 {
+            switch(&mut cluster, node, false).await;
+        }
+        wait_for(&cluster, 9, &[]).await;
+        eventually(async || {
+            let plan = "/v1/operations?dryRun";
+            let (_, response) = cluster.json(0, Method::POST, plan, Some(join.clone())).await;
+            (response["rule"] == "member_too_old").then_some(()).ok_or(response.to_string())
+        })
+        .await;
+
+        terminate(&mut cluster, 2).await;
+        cluster.nodes[2].program = Some(OLD_KVASIR.clone());
+        cluster.spawn(2);
+        assert_ne!(cluster.wait(2), Some(0));
+        assert!(cluster.log(2).contains("start a newer version"), "{}", cluster.log(2));
+        cluster.nodes[2].program = None;
+        cluster.restart(2).await;
+    });
+}
