@@ -1,6 +1,5 @@
 # shellcheck shell=bash
-# What every word of tests/run needs: steps with their seconds, the slowest tests, and tools that are installed where
-# they are missing.
+# Shared by tests/run and .ci/run: timed steps, groups of checks, and the installation of missing tools.
 
 # shellcheck disable=SC2034 # used by tests/run
 TARGET=${CARGO_TARGET_DIR:-$PWD/target}
@@ -84,6 +83,29 @@ finish() {
   times
 }
 trap finish EXIT
+
+group_names() {
+  sed -n 's/^group \([a-z]*\): .*/\1/p' tests/groups
+}
+
+# group_checks NAME: prints the group's checks, separated by commas.
+group_checks() {
+  group_names | grep -xF -- "$1" >/dev/null || { echo "'$1' is not a group. try: $(group_names | xargs)" >&2; return 2; }
+  sed -n "s/^group $1: //p" tests/groups
+}
+
+# run_checks 'A, B': runs each in a process of its own, also after one has failed.
+run_checks() {
+  local checks check failed=""
+  IFS=, read -ra checks <<<"${1//, /,}"
+  for check in "${checks[@]}"; do
+    step "$check"
+    # shellcheck disable=SC2086 # a command and its arguments
+    tests/run $check || { failed+=" '$check'" step_name+=" (FAILED)"; }
+    rm -f "$REPORTS"/*.xml
+  done
+  [ -z "$failed" ] || { echo "these checks of tests/run failed:$failed" >&2; return 1; }
+}
 
 need() {
   command -v "$1" >/dev/null 2>&1 || { echo "$1 is missing. try: $2" >&2; exit 1; }

@@ -29,3 +29,11 @@ jobs:
       - name: Install redis-cli for the examples of the manual
         run: sudo apt-get update && sudo apt-get install -y redis-tools
       - run: cargo test --locked
+  platforms:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy
+      - run: tests/run oldest
+      - run: tests/run portable

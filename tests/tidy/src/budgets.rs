@@ -18,11 +18,6 @@ const UNSAFE_ALLOWED: &[(&str, &str)] = &[(
     "tests/src/power/volume.rs",
     "the ioctl that cuts the power of a file system has no safe wrapper",
 )];
-/// Commands that run ignored tests but are not in `.ci/run`, each with its reason.
-const OUTSIDE_CI: &[(&str, &str)] = &[
-    ("tests/run upgrade", "it builds an old commit, which a shallow clone lacks"),
-    ("tests/run kube upgrade", "it builds the same commit"),
-];
 /// Markers of unfinished work. Each is split so that this file does not match.
 const UNFINISHED_MARKERS: &[&str] = &[
     concat!("TO", "DO"),
@@ -152,25 +147,4 @@ fn sources_have_no_unfinished_work_markers() {
         }
     }
     assert_no_violations("a marker of unfinished work", found);
-}
-
-#[test]
-fn ignored_tests_name_the_command_that_runs_them() {
-    let run =
-        std::fs::read_to_string(crate::repo_root().join(".ci/run")).expect(".ci/run is there");
-    let known: Vec<&str> =
-        run.lines().chain(OUTSIDE_CI.iter().map(|(command, _)| *command)).collect();
-    let mut found = Vec::new();
-    for source in sources() {
-        for line in source.text.lines().filter(|line| line.trim().starts_with("#[ignore")) {
-            let command = line.rsplit_once(": ").and_then(|(_, rest)| rest.strip_suffix("\"]"));
-            if !command.is_some_and(|command| known.iter().any(|line| line.ends_with(command))) {
-                found.push(format!("{}: {line}", source.path));
-            }
-        }
-    }
-    assert_no_violations(
-        "an ignored test whose reason does not end with a command of .ci/run or OUTSIDE_CI",
-        found,
-    );
 }

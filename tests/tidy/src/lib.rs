@@ -11,6 +11,7 @@ mod budgets;
 mod cycles;
 mod docs;
 mod graph;
+mod groups;
 mod imports;
 mod layout;
 mod paths;

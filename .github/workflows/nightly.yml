@@ -1,0 +1,54 @@
+# Every group of tests/groups, with fresh seeds.
+name: nightly
+on:
+  workflow_dispatch:
+  schedule:
+    - cron: "23 2 * * *"
+permissions:
+  contents: read
+env:
+  CARGO_INCREMENTAL: "0"
+jobs:
+  list:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 5
+    outputs:
+      groups: ${{ steps.list.outputs.groups }}
+    steps:
+      - uses: actions/checkout@v4
+      - id: list
+        run: echo "groups=$(tests/run group | jq -Rnc '[inputs]')" >>"$GITHUB_OUTPUT"
+  group:
+    needs: list
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    strategy:
+      fail-fast: false
+      matrix:
+        group: ${{ fromJSON(needs.list.outputs.groups) }}
+    # The checks install Debian's packages, and create namespaces, cgroups and loop devices.
+    container:
+      image: rust:1.95.0-bookworm
+      options: --init --privileged --cgroupns=host --volume /dev:/dev --volume /var/lib/checks
+    env:
+      # containerd cannot keep its layers on the container's own overlay file system.
+      KVASIR_KUBE_STATE: /var/lib/checks/kube
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          # The upgrade checks build earlier commits.
+          fetch-depth: 0
+      - uses: actions/setup-go@v5
+        with:
+          go-version: 1.26.8
+          cache: false
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 20
+      - name: Tools
+        run: |
+          git config --global --add safe.directory "$PWD"
+          rustup component add clippy
+          apt-get update
+          apt-get install -y --no-install-recommends python3-pip python3-venv maven default-jdk-headless
+      - run: tests/run group ${{ matrix.group }}
