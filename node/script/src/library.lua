@@ -144,6 +144,9 @@ for name, arguments in { insert = 3, remove = 2 } do
   local inner = table[name]
   env.table[name] = function(...)
     local list, position = ...
+    if select("#", ...) >= arguments and type(position) == "string" then
+      position = env.tonumber(position)
+    end
     if select("#", ...) >= arguments and type(list) == "table" and type(position) == "number" then
       work(if position >= 1 then (rawlen(list) - position) * MOVED_ITEM else 0, 0)
     end
@@ -154,7 +157,7 @@ end
 function env.table.concat(...)
   local list, _, first, last = ...
   local result = table.concat(...)
-  work(#result + ((last or rawlen(list)) - (first or 1)) * JOINED_ITEM, 0)
+  work(#result + (math.min(last or math.huge, rawlen(list)) - (first or 1)) * JOINED_ITEM, 0)
   return result
 end
 
@@ -223,7 +226,7 @@ local function size(text)
   return if type(text) == "string" then #text else 32
 end
 
--- Charges for the results of find, match or gmatch. A repetition that matches takes only one step,
+-- Charges for the results of find or gmatch. A repetition that matches takes only one step,
 -- however long it is. One that fails takes a step for each byte that it gives back.
 local function matched(steps, ...)
   local first, second = ...
@@ -256,8 +259,31 @@ local function bounded(inner, count)
   end
 end
 
-for name, inner in pick(string, "gmatch match") do
-  env.string[name] = bounded(inner, matched)
+env.string.gmatch = bounded(string.gmatch, matched)
+
+local function captures(subject, first, last, ...)
+  if not first then
+    work(0, 2)
+    return nil
+  elseif select("#", ...) > 0 then
+    work((last - first) * MATCHED_BYTE, 2)
+    return ...
+  end
+  work((last - first) * MATCHED_BYTE, 3)
+  return string.sub(subject, first, last)
+end
+
+local match = string.match
+
+-- Captures can be far shorter than the match, whose length only `find` tells.
+function env.string.match(subject, pattern, start)
+  local bytes = size(subject)
+  if bytes * size(pattern) > MATCH_MAX then
+    native.pattern_too_long()
+  elseif bytes > SHORT then
+    return captures(subject, find(subject, pattern, start))
+  end
+  return match(subject, pattern, start)
 end
 
 env.string.gfind = env.string.gmatch

@@ -452,6 +452,7 @@ fn work_on_large_data_is_counted() {
         ("x = s .. 'a' .. s", 200_001),
         ("x = 1 + s", 200_000),
         ("x = -s", 200_000),
+        ("x = s:match('^(0).*')", 1_199_988),
         ("for i = u, s do end", 400_002),
         ("x = s < u", 24_832),
         ("table.sort({s, u})", 24_832),
