@@ -69,6 +69,26 @@ fn mode_is_checked_on_the_one_reachable_owner() {
 }
 
 #[test]
+fn mode_is_checked_on_all_owners_when_a_majority_missed_the_writes() {
+    run(async {
+        let no_handoff = Planted::default().with_anti_entropy_only();
+        let db = Database::new(7, (3, 3), &["repair.enabled=false"], no_handoff).await;
+        db.split(&[0]);
+        sleep_secs(15).await;
+        for value in ["milk", "bread"] {
+            assert_eq!(db.http(0, Method::PUT, "/v1/kv/carts/k?w=one", value).await.status, 204);
+        }
+        sleep_secs(15).await;
+        db.heal();
+        sleep_secs(15).await;
+        for host in [1, 2] {
+            let refused = db.http(host, Method::PUT, "/v1/buckets/carts", LAST_WRITE_WINS).await;
+            assert_eq!(refused.status, 409, "{}", refused.text());
+        }
+    });
+}
+
+#[test]
 fn mode_is_checked_on_fallback_nodes_if_all_owners_are_down() {
     run(async {
         let mut db = Database::new(6, (7, 7), &[], Planted::default()).await;

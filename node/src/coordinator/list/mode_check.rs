@@ -3,7 +3,7 @@
 //! The mode decides how stored siblings are read, so last-write-wins would permanently hide all but
 //! one of them. Keys with one value read the same in every mode.
 //!
-//! A partition is listed at quorum if a majority of its owners is reachable. Otherwise every
+//! A partition is listed on all its owners, or else on a majority of them. Without one, every
 //! reachable copy is listed, including fallback replicas. Versions that only unreachable nodes hold
 //! are missed: waiting for those nodes would keep a new bucket or Redis database unusable.
 
@@ -161,7 +161,10 @@ impl ModeCheck<'_> {
             return Ok((plan.route.partition, self.scan_reachable(&plan, from).await?));
         }
         let (worker, request) = (self.worker, &self.request);
-        let scanner = Scanner { worker, request, level: ConsistencyLevel::Quorum, sloppy: false };
+        // Owners that have just returned can be a majority, and still lack the sloppy writes.
+        let has_all = owners == plan.owners.len();
+        let level = if has_all { ConsistencyLevel::All } else { ConsistencyLevel::Quorum };
+        let scanner = Scanner { worker, request, level, sloppy: false };
         let (plan, chunk) = scanner.scan_chunk(plan, from, PAGE_KEYS).await?;
         Ok((plan.route.partition, (chunk.keys, chunk.next)))
     }
