@@ -166,6 +166,14 @@ spec:
                     minimum: 1.0
                     type: integer
                 type: object
+              featureLevelMax:
+                description: |-
+                  Keeps the feature level from rising above this, so that `image` can be rolled back.
+                  Changing or removing it starts a rolling restart.
+                format: int32
+                maximum: 255.0
+                minimum: 8.0
+                type: integer
               fixedUser:
                 default: true
                 description: |-
@@ -1190,6 +1198,12 @@ spec:
                 x-kubernetes-list-map-keys:
                 - type
                 x-kubernetes-list-type: map
+              featureLevel:
+                description: |-
+                  Feature level of the cluster. At level N, only images of 0.N or newer can run. Absent until
+                  a node reports it.
+                format: int32
+                type: integer
               nodeStatuses:
                 default: []
                 description: Status of each node, ordered by node ID.

@@ -31,11 +31,7 @@ impl Config {
                 return invalid("node.seeds", reason);
             }
         }
-        let lowest = FeatureLevel::BASE;
-        if self.node.feature_level_max.is_some_and(|level| level < lowest.0) {
-            let reason = format!("must be at least {lowest}; this version has no lower level");
-            return invalid("node.feature_level_max", reason);
-        }
+        self.validate_feature_level()?;
         if self.node.weight == 0 {
             return invalid("node.weight", "must be at least 1".to_string());
         }
@@ -130,6 +126,15 @@ impl Config {
                 field: "workers.count".to_string(),
                 reason: "must be at most 1024".to_string(),
             });
+        }
+        Ok(())
+    }
+
+    fn validate_feature_level(&self) -> Result<(), ConfigError> {
+        let lowest = FeatureLevel::BASE;
+        if self.node.feature_level_max.is_some_and(|level| level < lowest.0) {
+            let reason = format!("must be at least {lowest}; this version has no lower level");
+            return Err(ConfigError::Invalid { field: "node.feature_level_max".into(), reason });
         }
         Ok(())
     }

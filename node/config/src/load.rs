@@ -74,7 +74,7 @@ pub fn parse(
     }
     let mut overlays: Vec<(String, String, String)> = environment
         .filter_map(|(name, raw_value)| {
-            if name == FEATURE_LEVEL_VARIABLE {
+            if name == FEATURE_LEVEL_VARIABLE && !raw_value.is_empty() {
                 return Some((name, "node.feature_level_max".to_owned(), raw_value));
             }
             let path = name.strip_prefix(ENV_PREFIX)?.to_lowercase();

@@ -187,6 +187,7 @@ fn feature_level_is_held_by_a_variable_without_a_section() {
         let environment = [(FEATURE_LEVEL_VARIABLE.to_owned(), value.to_owned())];
         parse("test", "", &[], environment.into_iter()).map(|config| config.node.feature_level_max)
     };
+    assert_eq!(held(""), Ok(None));
     assert_eq!(held("8"), Ok(Some(8)));
     assert!(held("7").unwrap_err().to_string().contains("at least 8"));
     assert!(held("0.8").unwrap_err().to_string().contains(FEATURE_LEVEL_VARIABLE));

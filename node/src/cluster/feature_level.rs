@@ -96,7 +96,13 @@ async fn ask_all(
 
 /// Whether a node responds, and cannot run at `level`.
 pub(super) async fn is_too_old(control: &Control, node: NodeId, level: FeatureLevel) -> bool {
-    let support = ask(control, node, Instant::now() + ASK_TIMEOUT).await;
+    let deadline = Instant::now() + ASK_TIMEOUT;
+    let mut support = ask(control, node, deadline).await;
+    if support.is_none() {
+        // A connection from before the raise is closed at its next frame, without a reply.
+        sleep(ASK_TIMEOUT / 4).await;
+        support = ask(control, node, deadline).await;
+    }
     support.is_some_and(|support| support.supported < level)
 }
 

@@ -125,12 +125,8 @@ fn old_nodes_are_refused_once_the_level_has_risen() {
             switch(&mut cluster, node, false).await;
         }
         wait_for(&cluster, 9, &[]).await;
-        eventually(async || {
-            let plan = "/v1/operations?dryRun";
-            let (_, response) = cluster.json(0, Method::POST, plan, Some(join.clone())).await;
-            (response["rule"] == "member_too_old").then_some(()).ok_or(response.to_string())
-        })
-        .await;
+        let (_, plan) = cluster.json(0, Method::POST, "/v1/operations?dryRun", Some(join)).await;
+        assert_eq!(plan["rule"], "member_too_old", "{plan}");
 
         terminate(&mut cluster, 2).await;
         cluster.nodes[2].program = Some(OLD_KVASIR.clone());
