@@ -262,15 +262,11 @@ end
 env.string.gmatch = bounded(string.gmatch, matched)
 
 local function captures(subject, first, last, ...)
-  if not first then
-    work(0, 2)
-    return nil
-  elseif select("#", ...) > 0 then
-    work((last - first) * MATCHED_BYTE, 2)
+  work(if first then (last - first) * MATCHED_BYTE else 0, 1)
+  if select("#", ...) > 0 then
     return ...
   end
-  work((last - first) * MATCHED_BYTE, 3)
-  return string.sub(subject, first, last)
+  return first and string.sub(subject, first, last)
 end
 
 local match = string.match
