@@ -61,8 +61,11 @@ impl Worker {
             survey((&self.peers, &view), selection.clone(), replicas / 2, until).await;
         let own = self.replica.usage_report(&self.views.load(), &self.hint_store, &selection);
         reports.insert(view.me, own);
-        let usage = combine(document.partition_bits, reports.values());
-        if usage.complete && !usage.buckets.contains_key(bucket) {
+        // Not the combined count, in which stale replicas can outvote the one that has the keys.
+        let mut counts = reports.values().flat_map(|report| &report.partitions);
+        if counts.all(|(_, usage)| !usage.buckets.contains_key(bucket))
+            && combine(document.partition_bits, reports.values()).complete
+        {
             return Ok(ModeEffect::None);
         }
         let mut empty_replicas = BTreeMap::<Partition, usize>::new();
