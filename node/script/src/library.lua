@@ -37,9 +37,7 @@ env._G = env
 env._VERSION = "Lua 5.1"
 env.string = pick(string, "len")
 env.table = pick(table, "getn")
-env.math = pick(math, [[abs acos asin atan atan2 ceil cos cosh deg exp floor fmod frexp huge ldexp
-  log log10 modf pi pow rad random randomseed sin sinh sqrt tan tanh]])
-env.math.mod = math.fmod
+env.math = pick(math, "huge pi")
 
 -- Lua 5.1 writes 14 digits, Luau all of them.
 function env.tostring(...)
@@ -68,6 +66,9 @@ end
 local function as_text(ok, ...)
   if not ok and type((...)) == "table" and type(rawget((...), "err")) == "string" then
     return false, rawget((...), "err")
+  elseif not ok and type((...)) == "string" and sub((...), 1, 8) == "library:" then
+    -- A line of this file means nothing to the script.
+    return false, string.match(sub((...), 1, FAILURE_MAX), "^library:%d+: (.*)") or (...)
   end
   return ok, ...
 end
@@ -122,10 +123,22 @@ local to_number, byte = pick(_G, "tonumber").tonumber, pick(string, "byte").byte
 
 function env.tonumber(...)
   local text, number = ..., to_number(...)
-  -- Other text is usually rejected at its first byte.
-  work(if number and type(text) == "string" then #text * CONVERTED_BYTE else 0, 2)
+  -- Text that starts like a number may be read to its end, even if it is none.
+  local is_read = type(text) == "string" and (number or #text > SHORT and find(text, "^[%d%s.+-]"))
+  work(if is_read then #text * CONVERTED_BYTE else 0, 2)
   return number
 end
+
+for name, inner in pick(math, [[abs acos asin atan atan2 ceil cos cosh deg exp floor fmod frexp
+  ldexp log log10 modf pow rad random randomseed sin sinh sqrt tan tanh]]) do
+  env.math[name] = function(...)
+    local first, second = ...
+    local first_bytes = if type(first) == "string" then #first else 0
+    work((first_bytes + (if type(second) == "string" then #second else 0)) * CONVERTED_BYTE, 2)
+    return inner(...)
+  end
+end
+env.math.mod = env.math.fmod
 
 local function returned(steps, ...)
   work(select("#", ...) * RETURNED_ITEM, steps)

@@ -412,6 +412,12 @@ fn resp3_types_and_rare_redis_functions_work() {
 }
 
 #[test]
+fn caught_error_names_no_line_of_the_library() {
+    let expected = "missing argument #1 to 'rep' (string expected)";
+    expect(&[("return (select(2, pcall(string.rep)))", expected)]);
+}
+
+#[test]
 fn step_budget_is_deterministic() {
     let source = b"local s = ('x'):rep(64000) while true do redis.call(('%.1s'):format(s)) end";
     let engine = Engine::default();
@@ -457,6 +463,9 @@ fn work_on_large_data_is_counted() {
         ("x = s < u", 24_832),
         ("table.sort({s, u})", 24_832),
         ("x = tonumber(s)", 200_000),
+        ("x = tonumber(s .. 'x')", 300_003),
+        ("x = math.floor(s)", 200_000),
+        ("x = math.mod(1, s)", 200_000),
         ("x = s:rep(2)", 200_000),
         ("pcall(string.sub, s, 1)", 100_000),
         ("x = s:upper()", 300_000),
@@ -496,6 +505,7 @@ fn counting_work_takes_no_steps() {
         ("x = s:sub(2)", 1),
         ("x = s:byte(2)", 1),
         ("x = tonumber(s)", 1),
+        ("x = math.floor(1)", 2),
         ("x = unpack(t)", 2),
         ("x = table.concat(t)", 4),
         ("table.insert(t, 1, 0) table.remove(t, 1)", 8),
