@@ -134,9 +134,10 @@ impl Scenario {
     /// Returns the percentage of operations that must succeed. It is lower for three hosts of which
     /// one rebuilds its volume, because any further fault then breaks the quorum. It is lowest for
     /// Redis scenarios, whose clients barely pause and so get many rejections during a long fault.
+    /// So it is for fresh seeds, whose faults can leave no quorum for most of the run.
     fn min_ok_percent(&self) -> usize {
         let loses_volume = self.script.0.iter().any(|timed| timed.fault.loses_volume());
-        match self.redis {
+        match self.redis || super::has_fresh_seeds() {
             true => 10,
             false if loses_volume && self.hosts == self.replication_factor => 30,
             false => 50,

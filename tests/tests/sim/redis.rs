@@ -14,7 +14,7 @@ use kvasir_storage::disk::memory::{Fault, Op};
 use kvasir_tests::load::RedisClient;
 use kvasir_tests::load::http::HttpRequest;
 use kvasir_tests::load::resp::Reply;
-use kvasir_tests::sim::{NetworkConditions, Scenario, Sim, campaign, run, seeds};
+use kvasir_tests::sim::{NetworkConditions, Scenario, Sim, campaign, has_fresh_seeds, run, seeds};
 use tokio::time::Instant;
 
 #[test]
@@ -22,7 +22,8 @@ use tokio::time::Instant;
 fn random_redis_scenarios_violate_no_invariant() {
     let summary = campaign::run_campaign(seeds(0..4), Scenario::redis);
     summary.assert_no_failures();
-    assert!(summary.outcomes[0] > 1_000 * summary.scenarios as usize, "too few requests succeeded");
+    let is_busy = summary.outcomes[0] > 1_000 * summary.scenarios as usize;
+    assert!(is_busy || has_fresh_seeds(), "too few requests succeeded");
     if summary.scenarios >= 20 {
         assert_eq!(summary.work.missing(), vec![], "some code paths were never exercised");
     }
