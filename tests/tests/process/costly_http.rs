@@ -2,14 +2,15 @@
 //! within 1 GiB of memory, without stalling another client on the same worker.
 
 use std::cell::Cell;
+use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use hyper::Method;
 use kvasir_core::version::collection::MEDIA_TYPE;
-use kvasir_tests::load::http::HttpRequest;
+use kvasir_tests::load::http::{HttpClient, HttpRequest, TcpDial};
 use kvasir_tests::process::cgroup::Cgroup;
-use kvasir_tests::process::{Cluster, run};
+use kvasir_tests::process::{Cluster, TIMEOUT, run};
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -139,7 +140,7 @@ async fn filled_node() -> (Cluster, Option<Cgroup>) {
 
 async fn check(cluster: &Cluster, server: &str, Case { name, request, status }: Case) {
     let exchange = async {
-        let response = cluster.client().send(server, request).await;
+        let response = HttpClient::new(Rc::new(TcpDial), 2 * TIMEOUT).send(server, request).await;
         let response = response.unwrap_or_else(|error| panic!("{name}: {error:?}"));
         assert_eq!(response.status, status, "{name}: {:.300}", response.text());
         assert!(response.body.len() < 56 << 20, "{name}: {} bytes", response.body.len());
