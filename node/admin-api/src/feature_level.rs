@@ -13,6 +13,9 @@ pub struct FeatureLevelStatus {
     pub supported: FeatureLevel,
     /// The members that keep `current` below `supported`.
     pub held_back_by: Vec<LevelBlocker>,
+    /// The members that count as down because their version is too old for `current`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub refused: Vec<NodeId>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

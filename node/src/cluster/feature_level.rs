@@ -136,5 +136,15 @@ pub fn status(control: &Control) -> Option<FeatureLevelStatus> {
         (current < supported).then_some(LevelBlocker { node, why })
     };
     let held_back_by = document.members.keys().filter_map(blocker).collect();
-    Some(FeatureLevelStatus { current, supported, held_back_by })
+    let refused = refused_members(control, &document);
+    Some(FeatureLevelStatus { current, supported, held_back_by, refused })
+}
+
+fn refused_members(control: &Control, document: &Document) -> Vec<NodeId> {
+    let gossip = control.gossip.borrow();
+    let down = gossip.contacts().filter(|contact| !contact.status.is_up());
+    down.map(|contact| contact.profile.id)
+        .filter(|node| document.members.contains_key(node))
+        .filter(|node| gossip.peer_address(*node).is_some_and(|at| control.peers.is_too_old(at)))
+        .collect()
 }

@@ -170,7 +170,7 @@ pub enum CloseReason {
     /// A volume was cloned, and only the live process with the later boot may send data.
     #[error("another process with the same node id is running: a volume was cloned")]
     DuplicateProcess,
-    /// Sent as [`Self::Protocol`], which the peer can decode.
+    /// Never sent as such, since the peer could not decode it.
     #[error(
         "the peer runs version 0.{supported}, which is too old for feature level {required}: \
          upgrade it to 0.{required}"
@@ -223,6 +223,20 @@ impl CloseReason {
         }
         frame::encode(&Header::plain(FrameKind::Close, class), &encode(self))
             .expect("a close reason is far below the longest frame")
+    }
+
+    /// Returns what to send to a peer whose `hello` is refused for this reason.
+    ///
+    /// A member that is too old for a raised level runs on an outdated volume. To 0.8, a refused
+    /// protocol looks like a network partition, in which it accepts writes that would be lost. It
+    /// stops serving only when its seeds belong to another cluster, so that is what it is told.
+    pub(super) fn addressed_to(self, hello: &Hello) -> Self {
+        match self {
+            Self::TooOld { required, .. } if !required.is_base() && !hello.cluster.is_nil() => {
+                Self::OtherCluster { cluster: ClusterId::nil() }
+            }
+            other => other,
+        }
     }
 
     /// Parses a close frame. One that does not decode yields [`CloseReason::InvalidHello`].

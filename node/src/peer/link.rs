@@ -83,6 +83,8 @@ struct State {
     last_used: Option<Instant>,
     /// Set if the last node reached at this address belongs to another cluster.
     other_cluster: Option<ClusterId>,
+    /// Whether the last dial reached a node that is too old for the cluster's feature level.
+    is_too_old: bool,
 }
 
 impl State {
@@ -183,6 +185,10 @@ impl Link {
     /// Returns the peer's cluster if it last refused this node for belonging to another one.
     pub fn other_cluster(&self) -> Option<ClusterId> {
         self.state.borrow().other_cluster
+    }
+
+    pub fn is_too_old(&self) -> bool {
+        self.state.borrow().is_too_old
     }
 
     pub fn address(&self) -> &str {
@@ -289,6 +295,8 @@ impl Link {
 
     async fn run_connection(&self, shared: &Rc<PoolContext>) -> ConnectionEnd {
         let dialed = self.dial(shared).await;
+        self.state.borrow_mut().is_too_old =
+            matches!(dialed, Err(CallError::Refused(CloseReason::TooOld { .. })));
         let (mut reader, mut writer, hello) = match dialed {
             Ok(dialed) => dialed,
             Err(error) => {

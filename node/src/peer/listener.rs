@@ -258,7 +258,12 @@ impl ListenerState {
                             _ => None,
                         };
                     }
-                    Err(reason) => (reason, hello.class),
+                    Err(reason) => {
+                        self.stats.record_close(remote, &reason);
+                        send_close(writer, &reason.addressed_to(&hello), hello.class, deadline)
+                            .await;
+                        return None;
+                    }
                 },
                 Err(reason) => (reason, frame.header.class),
             },
@@ -283,12 +288,7 @@ impl ListenerState {
         deadline: Instant,
     ) {
         self.stats.record_close(remote, &reason);
-        let write_deadline = deadline.max(Instant::now() + Duration::from_millis(100));
-        let write = async {
-            writer.write_all(&reason.frame(class)).await?;
-            writer.shutdown().await
-        };
-        let _ = timeout_at(write_deadline, write).await;
+        send_close(writer, &reason, class, deadline).await;
     }
 
     async fn serve(
@@ -557,4 +557,13 @@ impl Drop for InFlightGuard {
         self.load.bytes.set(self.load.bytes.get() - self.bytes);
         self.shared.ended.notify_waiters();
     }
+}
+
+async fn send_close(writer: &mut Writer, reason: &CloseReason, class: Class, deadline: Instant) {
+    let write_deadline = deadline.max(Instant::now() + Duration::from_millis(100));
+    let write = async {
+        writer.write_all(&reason.frame(class)).await?;
+        writer.shutdown().await
+    };
+    let _ = timeout_at(write_deadline, write).await;
 }

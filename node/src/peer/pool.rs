@@ -185,6 +185,11 @@ impl Peers {
         matching.filter_map(|link| link.other_cluster()).next()
     }
 
+    /// Whether the node at `address` was found to be too old for the cluster's feature level.
+    pub fn is_too_old(&self, address: &str) -> bool {
+        self.links.borrow().values().any(|link| link.is_too_old() && link.address() == address)
+    }
+
     pub fn open_connections(&self) -> usize {
         self.links.borrow().values().filter(|link| link.is_open()).count()
     }

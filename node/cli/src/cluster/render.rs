@@ -81,7 +81,7 @@ pub fn status(status: &Status, now_secs: u64, colour: bool) -> String {
 }
 
 fn feature_level(level: &FeatureLevelStatus) -> String {
-    let FeatureLevelStatus { current, supported, held_back_by } = level;
+    let FeatureLevelStatus { current, supported, held_back_by, refused } = level;
     let mut text = format!("  feature level {current}");
     if current < supported {
         let state = if held_back_by.is_empty() { "about to take effect" } else { "held back by" };
@@ -98,6 +98,9 @@ fn feature_level(level: &FeatureLevelStatus) -> String {
             LevelBlockerReason::Unconfirmed => "no response from",
         };
         text += &format!("\n    {reason} {}", nodes.join(", "));
+    }
+    for node in refused.iter().copied().map(short_id) {
+        text += &format!("\n  node {node} is refused as too old. try: start it on 0.{current}");
     }
     text
 }

@@ -1,8 +1,10 @@
 //! Nodes of the previous version can return until the feature level rises, and are refused then.
 
 use std::process::Command;
+use std::time::Duration;
 
 use hyper::Method;
+use kvasir_tests::load::http::HttpRequest;
 use kvasir_tests::load::resp::Reply;
 use kvasir_tests::process::{Cluster, binary, run};
 use serde_json::json;
@@ -40,6 +42,12 @@ async fn switch(cluster: &mut Cluster, node: usize, to_old: bool) {
     cluster.nodes[node].program = to_old.then(|| OLD_KVASIR.clone());
     cluster.restart(node).await;
     assert_version(cluster, node).await;
+}
+
+fn printed_status(cluster: &Cluster) -> String {
+    let admin = format!("http://{}", cluster.nodes[0].admin);
+    let status = Command::new(binary()).args(["status", "--admin", &admin]).output().unwrap();
+    String::from_utf8(status.stdout).unwrap()
 }
 
 /// Adds to a key of each type, and checks that it then has `count` writes.
@@ -85,10 +93,9 @@ fn member_that_nobody_has_heard_from_returns_on_the_old_version() {
         wait_until_safe(&cluster).await;
         write_all_types(&cluster, 2, 3).await;
         wait_for(&cluster, 8, &["olderVersion"]).await;
-        let admin = format!("http://{}", cluster.nodes[0].admin);
-        let status = Command::new(binary()).args(["status", "--admin", &admin]).output().unwrap();
+        let status = printed_status(&cluster);
         let expected = format!("level 9 is held back by\n    an older version on {}", &last[..8]);
-        assert!(String::from_utf8_lossy(&status.stdout).contains(&expected), "{status:?}");
+        assert!(status.contains(&expected), "{status}");
     });
 }
 
@@ -135,5 +142,47 @@ fn old_nodes_are_refused_once_the_level_has_risen() {
         assert!(cluster.log(2).contains("start a newer version"), "{}", cluster.log(2));
         cluster.nodes[2].program = None;
         cluster.restart(2).await;
+    });
+}
+
+#[test]
+#[ignore = "builds an old version: tests/run upgrade"]
+fn old_node_on_a_snapshot_from_before_the_raise_accepts_no_write() {
+    run(async {
+        let mut cluster = old_cluster(3).await;
+        let refused = format!("node {} is refused as too old", &cluster.id(2).await[..8]);
+        let (data, snapshot) = (cluster.nodes[2].dir.join("data"), cluster.dir().join("snapshot"));
+        terminate(&mut cluster, 2).await;
+        assert!(Command::new("cp").arg("-R").args([&data, &snapshot]).status().unwrap().success());
+        cluster.restart(2).await;
+        for node in 0..3 {
+            switch(&mut cluster, node, false).await;
+        }
+        wait_for(&cluster, 9, &[]).await;
+
+        terminate(&mut cluster, 2).await;
+        std::fs::remove_dir_all(&data).unwrap();
+        std::fs::rename(&snapshot, &data).unwrap();
+        cluster.nodes[2].program = Some(OLD_KVASIR.clone());
+        cluster.restart_until_live(2).await;
+        // Longer than a starting node waits for its peers.
+        for _ in 0..150 {
+            let write = HttpRequest::new(Method::PUT, "/v1/kv/b/k?w=one");
+            if let Ok(response) = cluster.request(2, write).await {
+                assert_eq!(response.status, 503);
+            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        let fenced = cluster.metric(2, "kvasir_node_unfit").await;
+        assert_eq!(fenced, 1.0);
+        eventually(async || {
+            let status = printed_status(&cluster);
+            status.contains(&refused).then_some(()).ok_or(status)
+        })
+        .await;
+
+        switch(&mut cluster, 2, false).await;
+        wait_until_safe(&cluster).await;
+        assert!(!printed_status(&cluster).contains(&refused));
     });
 }
