@@ -232,7 +232,7 @@ impl CloseReason {
     /// stops serving only when its seeds belong to another cluster, so that is what it is told.
     pub(super) fn addressed_to(self, hello: &Hello) -> Self {
         match self {
-            Self::TooOld { required, .. } if !required.is_base() && !hello.cluster.is_nil() => {
+            Self::TooOld { supported, .. } if supported.is_base() && !hello.cluster.is_nil() => {
                 Self::OtherCluster { cluster: ClusterId::nil() }
             }
             other => other,
@@ -350,6 +350,17 @@ mod tests {
         assert_eq!(Hello::parse(&frame), Err(CloseReason::OwnId));
         let distinct: std::collections::BTreeSet<_> = CloseReason::CODES.into_iter().collect();
         assert_eq!(distinct.len(), CloseReason::CODES.len());
+    }
+
+    #[test]
+    fn only_a_member_on_0_8_is_told_of_another_cluster() {
+        let me = Hello { protocol_min: 10, protocol_max: 10, ..hello(1, 7, 9) };
+        let sent = |protocol_max, cluster| {
+            let old = Hello { protocol_max, ..hello(2, 8, cluster) };
+            me.negotiate(&old).unwrap_err().addressed_to(&old).code()
+        };
+        assert_eq!(sent(PROTOCOL_MIN, 9), "other_cluster");
+        assert_eq!([sent(PROTOCOL_MIN, 0), sent(9, 9)], ["protocol_version"; 2]);
     }
 
     #[test]
