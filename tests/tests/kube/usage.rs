@@ -2,7 +2,7 @@
 //! `tests/kube/up` logs every call by a service account. After the other scenarios, the operator's
 //! calls must match its chart's rules.
 //!
-//! Tests run in alphabetical order, so this one is last. It fails without that audit log.
+//! Tests run in alphabetical order, so these are last. They fail without that audit log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -80,7 +80,9 @@ fn granted_permissions() -> BTreeSet<Permission> {
 }
 
 /// Returns the number of calls per permission, and the permissions whose calls were forbidden.
-fn used_permissions(audit_log: &[Value]) -> (BTreeMap<Permission, usize>, BTreeSet<Permission>) {
+fn used_permissions() -> (BTreeMap<Permission, usize>, BTreeSet<Permission>) {
+    let audit_log =
+        operator_calls().expect("only the API server of tests/kube/up has an audit log");
     let (mut calls, mut forbidden) = (BTreeMap::new(), BTreeSet::new());
     for call in audit_log {
         let object = &call["objectRef"];
@@ -105,11 +107,9 @@ fn used_permissions(audit_log: &[Value]) -> (BTreeMap<Permission, usize>, BTreeS
 
 #[test]
 #[ignore = "needs the other scenarios to have run: tests/run kube"]
-fn operator_role_matches_its_api_calls() {
-    let audit_log =
-        operator_calls().expect("only the API server of tests/kube/up has an audit log");
+fn role_covers_every_call() {
     let granted = granted_permissions();
-    let (calls, forbidden) = used_permissions(&audit_log);
+    let (calls, forbidden) = used_permissions();
     for ((group, resource, verb), times) in &calls {
         println!("{times:>6}  {verb} {resource}.{group}");
     }
@@ -117,6 +117,12 @@ fn operator_role_matches_its_api_calls() {
     // A granted call can also be forbidden, if Helm deletes the Role before the operator's pod.
     let uncovered: Vec<&Permission> = forbidden.difference(&granted).collect();
     assert!(uncovered.is_empty(), "calls that its Role does not cover: {uncovered:?}");
+}
+
+#[test]
+#[ignore = "needs lifecycle, gitops and gone to have run: tests/run kube"]
+fn role_grants_nothing_unused() {
+    let (granted, (calls, _)) = (granted_permissions(), used_permissions());
     let excused = |permission: &&Permission| {
         RARELY_USED.iter().any(|(name, verb, _)| *name == permission.1 && *verb == permission.2)
     };
