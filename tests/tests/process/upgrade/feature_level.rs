@@ -46,8 +46,9 @@ async fn switch(cluster: &mut Cluster, node: usize, to_old: bool) {
 
 fn printed_status(cluster: &Cluster) -> String {
     let admin = format!("http://{}", cluster.nodes[0].admin);
-    let status = Command::new(binary()).args(["status", "--admin", &admin]).output().unwrap();
-    String::from_utf8(status.stdout).unwrap()
+    let status =
+        Command::new(binary()).args(["status", "--admin", &admin]).output().expect("it runs");
+    String::from_utf8(status.stdout).expect("text")
 }
 
 /// Adds to a key of each type, and checks that it then has `count` writes.
