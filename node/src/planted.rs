@@ -55,6 +55,8 @@ pub enum Bug {
     KeepEarlyRead,
     /// Plain writes carry no expiry timeline, as before 0.8.
     NoTimeline,
+    /// A TTL change forgets the earlier ones that do not rank above the last expiry.
+    RankAsTime,
 }
 
 /// The planted bug and disabled repair mechanisms of a test, if any.
@@ -78,7 +80,10 @@ impl Planted {
     /// feature is off.
     pub fn install(self) {
         #[cfg(feature = "planted-bugs")]
-        CURRENT.set(self);
+        {
+            CURRENT.set(self);
+            kvasir_core::version::planted::RANK_AS_TIME.set(self.bug == Some(Bug::RankAsTime));
+        }
         assert_eq!(current(), self, "this needs `--features planted-bugs`");
     }
 }

@@ -1,5 +1,7 @@
 //! Tests each rule of promises and drafts separately. The `model_atomic` tests check them together.
 
+mod reuse;
+
 use bytes::Bytes;
 
 use super::*;

@@ -12,8 +12,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::codec::{CodecError, ORDERED_VERSION, Reader};
 use super::command::{KeyCommand, KeyOp};
-use super::dot::Dot;
 use super::hybrid_clock::Timestamp;
+use super::rank::Rank;
 use super::record::Record;
 use super::redis_commands::ELEMENT_OVERHEAD_BYTES;
 use super::set::SiblingSet;
@@ -195,7 +195,7 @@ impl<'a> ElementFilter<'a> {
         const STORED_BYTES: usize = 12;
         let (mut elements, mut types, mut newest) = (0, 0_u8, None::<(Timestamp, _, Reader<'_>)>);
         // The oldest element of plain and of atomic writes, since expiry dates the two differently.
-        let mut oldest = [None::<(Timestamp, Dot)>; 2];
+        let mut oldest = [None::<Rank>; 2];
         let set = SiblingSet::read_omitting(Reader::shared(bytes), |entry, reader| {
             let position = *reader;
             let Some(element) = reader.skip_sibling().ok().filter(|sibling| sibling.is_element())
@@ -204,8 +204,8 @@ impl<'a> ElementFilter<'a> {
             };
             (elements, types) = (elements + 1, types | element.element_type_bit());
             let oldest = &mut oldest[usize::from(entry.dot.actor.is_atomic())];
-            if oldest.is_none_or(|(timestamp, _)| element.timestamp < timestamp) {
-                *oldest = Some((element.timestamp, entry.dot));
+            if oldest.is_none_or(|oldest| element.timestamp < oldest.timestamp) {
+                *oldest = Some(Rank { timestamp: element.timestamp, dot: entry.dot });
             }
             let (word, bit) = Self::position(element.name);
             let omit = self.bits[word] & bit == 0;
@@ -225,10 +225,7 @@ impl<'a> ElementFilter<'a> {
             + elements * (ELEMENT_OVERHEAD_BYTES - STORED_BYTES)
             + set.increments().runs().len() * ELEMENT_OVERHEAD_BYTES;
         let all_visible = !resolved.expiries.has_expired_setting()
-            && !oldest
-                .iter()
-                .flatten()
-                .any(|(timestamp, dot)| resolved.expiries.removes_element(*dot, *timestamp))
+            && !oldest.iter().flatten().any(|rank| resolved.expiries.removes_element(*rank))
             && types.is_power_of_two()
             && !resolved.is_hidden(dot, &set.siblings()[&dot]);
         drop(resolved);

@@ -69,7 +69,7 @@ impl SiblingSet {
     /// Returns the sibling with the highest (timestamp, dot), which may be a tombstone or expired.
     pub fn top(&self) -> Option<(Dot, &Sibling)> {
         let all = self.siblings().iter().map(|(&dot, sibling)| (dot, sibling));
-        all.max_by_key(|(dot, sibling)| (sibling.timestamp, *dot))
+        all.max_by_key(|(dot, sibling)| sibling.rank(*dot))
     }
 
     /// Returns the result of a last-write-wins read at `now_ms` (Unix milliseconds): the newest
@@ -118,7 +118,7 @@ impl SiblingSet {
             payload.is_string_entry() && payload.is_ttl_setting()
         });
         let (&written_dot, written_sibling) =
-            plain.max_by_key(|(dot, sibling)| (sibling.timestamp, **dot))?;
+            plain.max_by_key(|(dot, sibling)| sibling.rank(**dot))?;
         if self.has_elements() && self.has_uncovered_elements(delta.context()) {
             return Some(Outranked { dots: Vec::new(), timestamp: written_sibling.timestamp });
         }

@@ -26,7 +26,7 @@
 //!   and [`list`] define the operations of those types. [`collection`] encodes a hash, set, sorted
 //!   set or list as JSON, and an [`excerpt`] holds a few elements of a large key.
 //! - TTLs: `expiry` has the rules, which use a [`Timeline`] in the sibling set and a
-//!   [`WriteTiming`] in each write.
+//!   [`WriteTiming`] in each write. `rank` separates the order of writes from their time.
 //!
 //! Theory: the dot kernel of delta-state CRDTs (Almeida, Shoker, Baquero, "Delta State Replicated
 //! Data Types", 2018) used as a multi-value register, and dotted version vectors (Preguiça et al.,
@@ -47,7 +47,10 @@ mod lanes;
 pub mod list;
 pub mod lww;
 pub mod number;
+#[cfg(feature = "planted-bugs")]
+pub mod planted;
 pub mod prune;
+mod rank;
 pub mod record;
 pub mod redis_commands;
 pub mod redis_value;

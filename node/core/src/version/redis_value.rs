@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 use super::counter::{Counter, IncrementRun};
 use super::dot::Dot;
 use super::expiry::{Expiries, TtlSetting, TtlSettings};
-use super::hybrid_clock::Timestamp;
 use super::number::{RedisFloat, parse_integer};
+use super::rank::Rank;
 use super::set::SiblingSet;
 use super::sibling::{Payload, Sibling};
 
@@ -66,10 +66,10 @@ pub(super) struct ResolvedKey<'a> {
     pub expiries: Expiries<'a>,
 }
 
-type Entry<'a> = (Timestamp, Dot, &'a Sibling);
+type Entry<'a> = (Rank, &'a Sibling);
 
 fn keep_newest<'a>(newest: &mut Option<Entry<'a>>, entry: Entry<'a>) {
-    if newest.is_none_or(|(timestamp, dot, _)| (timestamp, dot) < (entry.0, entry.1)) {
+    if newest.is_none_or(|(rank, _)| rank < entry.0) {
         *newest = Some(entry);
     }
 }
@@ -88,16 +88,16 @@ impl SiblingSet {
     pub(super) fn resolve(&self, now_ms: u64) -> ResolvedKey<'_> {
         let (expiries, mut text, mut element) = (self.expiries(now_ms), None, None);
         for (&dot, sibling) in self.siblings() {
-            let entry = (sibling.timestamp, dot, sibling);
+            let entry = (sibling.rank(dot), sibling);
             if sibling.payload.is_string_entry() {
                 keep_newest(&mut text, entry);
             } else if sibling.payload.element_name().is_some() && !expiries.removes(dot, sibling) {
                 keep_newest(&mut element, entry);
             }
         }
-        let text = text.filter(|(_, dot, text)| text.has_value() && !expiries.removes(*dot, text));
-        let newest =
-            text.into_iter().chain(element).max_by_key(|(timestamp, dot, _)| (*timestamp, *dot));
+        let text =
+            text.filter(|(rank, text)| text.has_value() && !expiries.removes(rank.dot, text));
+        let newest = text.into_iter().chain(element).max_by_key(|(rank, _)| *rank);
         let kind = match newest {
             Some((.., sibling)) => sibling.payload.kind(),
             None => {
@@ -110,7 +110,7 @@ impl SiblingSet {
             kind,
             text: text
                 .filter(|_| kind.is_some_and(RedisType::is_single_value))
-                .map(|(_, dot, sibling)| (dot, sibling)),
+                .map(|(rank, sibling)| (rank.dot, sibling)),
             expires_ms: kind.and(expiries.current()).and_then(|ttl| ttl.deadline_ms),
             expiries,
         }

@@ -2,12 +2,14 @@
 
 use bytes::Bytes;
 
+use super::dot::Dot;
 use super::hybrid_clock::Timestamp;
+use super::rank::Rank;
 
 /// The entry that one write stores under a key.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Sibling {
-    /// The time of the write, by its coordinator's hybrid clock.
+    /// Ranks the write. It comes from the coordinator's hybrid clock, or from an earlier write.
     pub timestamp: Timestamp,
     /// The time, in Unix milliseconds, from which the sibling counts as deleted. Expiry does not
     /// rewrite the sibling.
@@ -130,6 +132,10 @@ impl Sibling {
     /// Replaces an expired field or member ([`super::freeing`]). No real write has this timestamp.
     pub(super) const FREED_ELEMENT: Self =
         Self { timestamp: Timestamp(0), expires_ms: None, payload: Payload::KeepTtlTombstone };
+
+    pub(super) fn rank(&self, dot: Dot) -> Rank {
+        Rank { timestamp: self.timestamp, dot }
+    }
 
     /// Whether this is a field or member, possibly a freed one.
     pub fn is_element(&self) -> bool {

@@ -8,6 +8,7 @@ use super::codec::{CodecError, Reader, SiblingHeader};
 use super::dot::{Actor, Dot};
 use super::expiry::{Expiries, TtlSetting, TtlSettings};
 use super::hybrid_clock::Timestamp;
+use super::rank::Rank;
 use super::record::Record;
 use super::table::{self, TABLE_VERSION};
 use super::timeline::{TIMELINE_VERSION, Timeline};
@@ -72,21 +73,17 @@ impl RecordSummary {
         let (mut any, mut settings) = (Visibility::Never, TtlSettings::new());
         for_each_sibling(&mut reader, entries.actors, |dot, sibling| {
             let SiblingHeader { timestamp, expires_ms: deadline_ms, .. } = sibling;
+            let rank = Rank { timestamp, dot };
             if sibling.is_element() {
-                if entries.element.is_none_or(|(_, newest)| newest <= timestamp) {
-                    entries.element = Some((dot, timestamp));
-                }
+                entries.element = entries.element.max(Some(rank));
                 return;
             }
-            // Dots are in ascending order, so the last one wins among equal timestamps.
-            if sibling.is_string_entry()
-                && entries.text.is_none_or(|(_, text)| text.timestamp <= timestamp)
-            {
-                entries.text = Some((dot, sibling));
+            if sibling.is_string_entry() && entries.text.is_none_or(|(newest, _)| newest < rank) {
+                entries.text = Some((rank, sibling));
             }
             if sibling.is_ttl_setting() {
                 let is_change = sibling.is_ttl_change();
-                settings.push(TtlSetting { timestamp, dot, deadline_ms, is_change });
+                settings.push(TtlSetting { rank, deadline_ms, is_change });
             }
             if sibling.has_value() {
                 any = any.max(Visibility::from_deadline(timestamp, deadline_ms));
@@ -113,7 +110,7 @@ impl RecordSummary {
                 if !entries
                     .any_survives(&Expiries::new(settings, &timeline, u64::MAX), &timeline)? =>
             {
-                Visibility::from_deadline(ttl.timestamp, ttl.deadline_ms)
+                Visibility::from_deadline(ttl.rank.timestamp, ttl.deadline_ms)
             }
             _ => Visibility::Always,
         };
@@ -129,8 +126,8 @@ struct Entries<'a> {
     siblings: Reader<'a>,
     actors: Option<&'a [Actor]>,
     /// The newest string entry; `element` is the newest field or member.
-    text: Option<(Dot, SiblingHeader<'a>)>,
-    element: Option<(Dot, Timestamp)>,
+    text: Option<(Rank, SiblingHeader<'a>)>,
+    element: Option<Rank>,
     /// The last dot of each range of increments.
     increments: SmallVec<[Dot; 4]>,
 }
@@ -141,22 +138,19 @@ impl Entries<'_> {
         expiries: &Expiries<'_>,
         timeline: &Timeline,
     ) -> Result<bool, CodecError> {
-        let text_survives = self.text.is_some_and(|(dot, text)| match text.is_ttl_setting() {
-            true => text.has_value() && !expiries.removes_setting(dot, text.timestamp),
-            false => text.has_value() && !expiries.removes_keep_ttl(dot, text.timestamp),
+        let text_survives = self.text.is_some_and(|(rank, text)| match text.is_ttl_setting() {
+            true => text.has_value() && !expiries.removes_setting(rank),
+            false => text.has_value() && !expiries.removes_keep_ttl(rank),
         });
         let mut survives = text_survives
-            || self
-                .element
-                .is_some_and(|(dot, timestamp)| !expiries.removes_element(dot, timestamp))
+            || self.element.is_some_and(|rank| !expiries.removes_element(rank))
             || self.increments.iter().any(|last| last.count > expiries.removed_count(last.actor));
-        let latest_ms =
-            self.element.map(|(_, timestamp)| timestamp.millis().max(timeline.atomic_from_ms));
-        if !survives && latest_ms.is_some_and(|latest_ms| !expiries.removes_until(latest_ms)) {
+        let latest = self.element.map(|rank| timeline.latest_time(rank.timestamp));
+        if !survives && latest.is_some_and(|latest| !expiries.removes_until(latest)) {
             // An older element may outlive the newest, since expiry depends on dots as well.
             for_each_sibling(&mut { self.siblings }, self.actors, |dot, sibling| {
-                survives |=
-                    sibling.is_element() && !expiries.removes_element(dot, sibling.timestamp);
+                survives |= sibling.is_element()
+                    && !expiries.removes_element(Rank { timestamp: sibling.timestamp, dot });
             })?;
         }
         Ok(survives)

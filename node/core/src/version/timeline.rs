@@ -21,6 +21,7 @@
 use super::codec::{CodecError, Reader, bounded_vec, put_actor, put_number};
 use super::dot::{Actor, Dot};
 use super::hybrid_clock::Timestamp;
+use super::rank::{Rank, WriteTime};
 use super::sorted::SortedMap;
 
 pub const TIMELINE_VERSION: u8 = 5;
@@ -98,8 +99,16 @@ impl Timeline {
     }
 
     /// The time of a sibling for the purposes of expiry.
-    pub(super) fn time_ms(&self, dot: Dot, timestamp: Timestamp) -> u64 {
-        timestamp.millis().max(if dot.actor.is_atomic() { self.atomic_from_ms } else { 0 })
+    pub(super) fn time(&self, Rank { timestamp, dot }: Rank) -> WriteTime {
+        match dot.actor.is_atomic() {
+            true => self.latest_time(timestamp),
+            false => WriteTime(timestamp.millis()),
+        }
+    }
+
+    /// Returns the latest time that a sibling with this timestamp can have.
+    pub(super) fn latest_time(&self, timestamp: Timestamp) -> WriteTime {
+        WriteTime(timestamp.millis().max(self.atomic_from_ms))
     }
 
     /// Returns the latest expiry or increment time, or 0 if there is none.

@@ -7,6 +7,7 @@ use super::dot::Dot;
 use super::dot_allocator::LocalWrite;
 use super::expiry::TtlSetting;
 use super::hybrid_clock::Timestamp;
+use super::rank::WriteTime;
 use super::set::SiblingSet;
 use super::sibling::{Payload, Sibling};
 use super::timeline::{LaneTimes, PastExpiry, Timeline, TtlDetails, VersionVector};
@@ -40,11 +41,10 @@ impl WriteTiming {
     /// Like [`Self::from_read`], for a write that only changes or repeats the TTL.
     pub(super) fn for_ttl_change(read: &SiblingSet, now_ms: u64, has_deadline: bool) -> Self {
         let (mut times, expiries) = (ReadTimes::from_read(read, now_ms), read.expiries(now_ms));
-        let expired_timestamp = expiries.last().map(|expiry| expiry.timestamp);
         let replaced = read.siblings().iter().filter_map(TtlSetting::from_sibling);
-        let replaced =
-            replaced.filter(|ttl| ttl.is_change && Some(ttl.timestamp) > expired_timestamp);
-        let since_ms = replaced.map(|ttl| ttl.since_ms(read.timeline())).fold(now_ms, u64::min);
+        let replaced = replaced.filter(|ttl| ttl.is_change && expiries.precede(ttl));
+        let WriteTime(since_ms) =
+            replaced.map(|ttl| ttl.since(read.timeline())).fold(WriteTime(now_ms), Ord::min);
         // An actor can occur twice. The map keeps its last entry, which has the highest count.
         let after_gaps = read.context().runs().map(|(first, last)| (first.actor, last));
         let seen = read.context().vector().chain(after_gaps).filter(|_| has_deadline).collect();
@@ -99,12 +99,12 @@ impl WriteTiming {
         let ttl_write = written.filter(|ttl| ttl.is_change || ttl.deadline_ms.is_some()).last();
         let (dot, deadline_ms, mut details) = match (ttl_write, deadline) {
             (Some(ttl), _) if ttl.is_change => {
-                let written_ms = timeline.time_ms(ttl.dot, ttl.timestamp);
+                let WriteTime(written_ms) = timeline.time(ttl.rank);
                 let since_ms =
                     Some(details.since_ms.map_or(written_ms, |since| since.min(written_ms)));
-                (ttl.dot, ttl.deadline_ms, TtlDetails { since_ms, ..details })
+                (ttl.rank.dot, ttl.deadline_ms, TtlDetails { since_ms, ..details })
             }
-            (Some(ttl), _) => (ttl.dot, ttl.deadline_ms, TtlDetails::default()),
+            (Some(ttl), _) => (ttl.rank.dot, ttl.deadline_ms, TtlDetails::default()),
             (None, Some((dot, at_ms))) if !delta.context().covers(&dot) => {
                 (dot, Some(at_ms), TtlDetails::default())
             }
@@ -124,9 +124,11 @@ impl WriteTiming {
 impl ReadTimes {
     fn from_read(read: &SiblingSet, now_ms: u64) -> Self {
         let expiries = read.expiries(now_ms);
-        let deadline = expiries.current().and_then(|ttl| Some((ttl.dot, ttl.deadline_ms?)));
+        let deadline = expiries.current().and_then(|ttl| Some((ttl.rank.dot, ttl.deadline_ms?)));
         let mut times = Self { deadline, ..Self::default() };
-        let Some(expiry) = expiries.last().filter(|expiry| expiry.at_ms > 0) else { return times };
+        let Some(expiry) = expiries.to_past_expiry().filter(|expiry| expiry.at_ms > 0) else {
+            return times;
+        };
         // The write replaces expired TTL entries with a tombstone that has their highest timestamp.
         // Record the expiry with that timestamp too, since a later tombstone would cancel it.
         let is_replaced = |(dot, sibling): &(&Dot, &Sibling)| {
@@ -156,7 +158,7 @@ fn entries_past_deadline(
 ) -> VersionVector {
     let siblings = delta.siblings().iter().filter(|(dot, sibling)| {
         let has_own_time = sibling.is_element() || sibling.payload.is_keep_ttl_value();
-        has_own_time && timeline.time_ms(**dot, sibling.timestamp) >= deadline_ms
+        has_own_time && !timeline.time(sibling.rank(**dot)).is_before(deadline_ms)
     });
     let runs = delta.increments().runs();
     let runs = runs.filter(|run| timeline.lane(run.first.actor).written_ms >= deadline_ms);
@@ -183,7 +185,7 @@ impl SiblingSet {
             return false;
         }
         let (before, mut dated) = (timeline.clone(), Timeline::default());
-        dated.ttls.insert(expired.dot, TtlDetails { since_ms: None, seen });
+        dated.ttls.insert(expired.rank.dot, TtlDetails { since_ms: None, seen });
         drop(expiries);
         self.add_timeline(&dated);
         *self.timeline() != before

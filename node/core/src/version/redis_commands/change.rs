@@ -198,8 +198,10 @@ impl RedisKey {
             resolved.expiries.current().filter(|ttl| replaces_ttl && ttl.deadline_ms.is_some());
         let ttl_entry = match self.writes.ttl_changed {
             true => Some(ttl_entry),
-            false => orphan_ttl
-                .map(|ttl| PendingEntry { timestamp: Some(ttl.timestamp.next()), ..ttl_entry }),
+            false => orphan_ttl.map(|ttl| PendingEntry {
+                timestamp: Some(ttl.rank.timestamp.next()),
+                ..ttl_entry
+            }),
         };
         (covers, self.written_elements().chain(ttl_entry).chain(tombstones).collect())
     }
@@ -212,7 +214,7 @@ impl SiblingSet {
     fn repeated_ttl(&self, now_ms: u64) -> Option<PendingEntry> {
         let settings =
             self.siblings().iter().filter(|(_, sibling)| sibling.payload.is_ttl_setting());
-        let (_, newest) = settings.max_by_key(|(dot, sibling)| (sibling.timestamp, **dot))?;
+        let (_, newest) = settings.max_by_key(|(dot, sibling)| sibling.rank(**dot))?;
         let (expires_ms, timestamp) = (newest.expires_ms, Some(newest.timestamp));
         Some(match expires_ms.is_some_and(|at_ms| at_ms <= now_ms) {
             true => PendingEntry { timestamp, ..PendingEntry::new(Payload::Tombstone) },
