@@ -57,6 +57,8 @@ pub enum Bug {
     NoTimeline,
     /// A TTL change forgets the earlier ones that do not rank above the last expiry.
     RankAsTime,
+    /// A relative TTL counts from when its command was received.
+    TtlFromReceipt,
 }
 
 /// The planted bug and disabled repair mechanisms of a test, if any.

@@ -78,6 +78,11 @@ pub trait Clock: Send + Sync {
     /// Unix time in milliseconds. For expiry and hybrid timestamps, never to decide causal order.
     fn wall_ms(&self) -> u64;
 
+    /// Unix time in microseconds, as far as the clock resolves them.
+    fn wall_us(&self) -> u64 {
+        self.wall_ms().saturating_mul(1_000)
+    }
+
     /// The CPU time that the calling thread has used. It stands still on a simulated clock.
     fn thread_cpu_time(&self) -> Duration {
         Duration::ZERO

@@ -6,8 +6,10 @@ pub(super) mod paxos;
 pub(super) mod serial;
 pub(super) mod vote;
 
+use std::cell::LazyCell;
+
 use bytes::Bytes;
-use kvasir_core::atomic::Draft;
+use kvasir_core::atomic::{Draft, ScriptClock};
 use kvasir_core::version::{
     Context, KeyCommand, KeyOp, OpResult, Payload, PendingEntry, RedisKey, Sibling, SiblingSet,
     Timestamp,
@@ -59,6 +61,7 @@ pub(super) struct DraftRunner<'a, 'pool> {
     pub memory: &'a mut Reservation<'pool>,
     /// Whether the record is so large that even a simple request is costly.
     pub is_large: bool,
+    pub clock: ScriptClock,
     pub result_bytes: usize,
 }
 
@@ -73,6 +76,9 @@ impl DraftRunner<'_, '_> {
                 return Err(AbortReason::DeadlineExceeded);
             }
             key.into_iter().for_each(|key| draft.apply(key));
+            if !plan.is_at_base_level() {
+                draft.store_clock(&self.clock);
+            }
             return Ok(KeyOutcome::Update(results));
         }
         let mut write = || match &job.request {
@@ -108,7 +114,7 @@ impl DraftRunner<'_, '_> {
             let Some((key, fingerprint)) = state else { return Ok(OpResult::default()) };
             let results = match &command.op {
                 KeyOp::Watch => OpResult { value: fingerprint.clone(), ..key.apply(command) },
-                _ => apply_command(worker, plan, key, command, now_ms),
+                _ => apply_command(worker, plan, key, command, (now_ms, &self.clock)),
             };
             bytes += results.bytes();
             self.reserve_memory(key, bytes).map(|()| results)
@@ -254,16 +260,17 @@ fn apply_command(
     plan: &Plan,
     key: &mut RedisKey,
     command: &KeyCommand,
-    now_ms: u64,
+    (now_ms, clock): (u64, &ScriptClock),
 ) -> OpResult {
     let expiry_ms = update::default_expiry_ms(plan.settings.ttl, now_ms);
     let KeyOp::Script(script) = &command.op else {
         return update::apply_command(key, command, expiry_ms);
     };
-    let before = key.clone();
-    let outcome = worker.interpreter.run(script, plan.key.key(), now_ms, &mut |command| {
-        update::apply_command(key, command, expiry_ms)
-    });
+    let (before, time_us) = (key.clone(), LazyCell::new(|| clock.read(script.may_write)));
+    let outcome =
+        worker.interpreter.run(script, plan.key.key(), (now_ms, &|| *time_us), &mut |command| {
+            update::apply_command(key, command, expiry_ms)
+        });
     if outcome.is_err() {
         Metrics::increment(&worker.metrics.scripts_aborted);
         *key = before;

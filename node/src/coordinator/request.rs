@@ -426,6 +426,9 @@ impl ListedKey {
     }
 }
 
+/// The time of a script's commands in Unix milliseconds, and what `TIME` returns in microseconds.
+pub type ScriptTime<'a> = (u64, &'a dyn Fn() -> u64);
+
 /// Runs the Lua scripts of atomic operations.
 pub trait Interpreter {
     /// Runs a script on `key` at a fixed time, calling `execute` for each of its commands. Returns
@@ -434,7 +437,7 @@ pub trait Interpreter {
         &self,
         script: &Script,
         key: &[u8],
-        now_ms: u64,
+        time: ScriptTime<'_>,
         execute: &mut dyn FnMut(&KeyCommand) -> OpResult,
     ) -> Result<Bytes, Bytes>;
 }

@@ -1,6 +1,7 @@
 //! Chooses the coordinator. A read is coordinated where it arrives. A write needs an owner, because
 //! its dot continues the counter in that owner's record.
 
+mod base_level;
 pub(super) mod forward;
 pub(super) mod keys;
 pub(super) mod retried_put;

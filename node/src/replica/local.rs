@@ -178,8 +178,14 @@ impl Replica {
     /// clock and the newest timestamp observed. So a key that expired on another node does not
     /// reappear here if this clock is behind.
     pub fn key_now_ms(&self) -> u64 {
-        let now = self.wall.wall_ms();
-        now + self.with_clock(|clock| clock.lead_ms(now))
+        self.key_now_us() / 1_000
+    }
+
+    /// Like [`Self::key_now_ms`], in microseconds.
+    pub fn key_now_us(&self) -> u64 {
+        let wall_us = self.wall.wall_us();
+        let lead_ms = self.with_clock(|clock| clock.lead_ms(wall_us / 1_000));
+        wall_us.max((wall_us / 1_000 + lead_ms).saturating_mul(1_000))
     }
 
     /// Applies `step` to the hybrid clock atomically.

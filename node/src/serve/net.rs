@@ -228,10 +228,14 @@ pub fn check_ports_free(addresses: &[&str]) -> Result<(), StartError> {
 pub struct SystemClock;
 
 impl Clock for SystemClock {
-    #[allow(clippy::disallowed_methods)]
     fn wall_ms(&self) -> u64 {
+        self.wall_us() / 1_000
+    }
+
+    #[allow(clippy::disallowed_methods)]
+    fn wall_us(&self) -> u64 {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+        u64::try_from(since.as_micros()).unwrap_or(u64::MAX)
     }
 
     fn thread_cpu_time(&self) -> Duration {

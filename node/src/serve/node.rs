@@ -539,8 +539,7 @@ fn redis_port(
         timeout: http.timeout.0,
         value_max_bytes: shared.config.redis_value_max_bytes().bytes(),
         budget,
-        // Base relative TTLs on the clock that checks expiry, which may be ahead of the wall clock.
-        wall_ms: Rc::new(move || replica.key_now_ms()),
+        now_us: Rc::new(move || replica.key_now_us()),
         stats: shared.redis_stats.clone(),
         server_info: ServerInfo::new(shared.identity.node, address, memory::resident),
     }

@@ -170,6 +170,7 @@ const NODE: &[ImportRule] = &[
             "edge/budget",
             "batcher",
             "glob",
+            "planted",
             "time_slice",
             "pubsub",
             "edge/stats",

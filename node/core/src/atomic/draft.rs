@@ -16,6 +16,7 @@
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::script_clock::ScriptClock;
 use crate::version::register::RECEIPTS_MAX;
 use crate::version::{
     Actor, Ballot, CodecError, Context, Dot, Payload, PendingEntry, RedisKey, Register, Sibling,
@@ -126,6 +127,16 @@ impl Draft {
             receipts.remove(0);
         }
         receipts.push(*ballot);
+    }
+
+    pub fn script_clock(&self, now_us: u64) -> ScriptClock {
+        ScriptClock::new(self.register.clock_us, now_us)
+    }
+
+    /// Makes the scripts of later rounds continue after those that have read `clock`.
+    pub fn store_clock(&mut self, clock: &ScriptClock) {
+        self.changed |= self.register.clock_us != clock.last_us.get();
+        self.register.clock_us = clock.last_us.get();
     }
 
     /// Runs Redis commands on the key, and writes their result to the draft.
@@ -263,7 +274,7 @@ fn initial_register(ballot: Ballot) -> Register {
         [ballot.version, ballot.round, ballot.proposer].map(u64::to_be_bytes).as_flattened(),
     );
     let actor = Actor { tag: random, serial: Actor::atomic_serial(random) };
-    Register { ballot, last: actor.dot(0), receipts: Vec::new(), open: None }
+    Register { ballot, last: actor.dot(0), receipts: Vec::new(), clock_us: None, open: None }
 }
 
 impl Proposal {

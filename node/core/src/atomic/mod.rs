@@ -32,8 +32,10 @@
 
 mod draft;
 mod promises;
+mod script_clock;
 #[cfg(test)]
 mod tests;
 
 pub use draft::{Draft, Proposal, ReceiptStatus, RoundParams, WINDOW_MAX_MS};
 pub use promises::{Promises, VoteRejection};
+pub use script_clock::ScriptClock;

@@ -14,6 +14,19 @@ pub enum Expiry {
     Never,
     /// Expire at this time, in Unix milliseconds.
     At(u64),
+    /// Expire this many milliseconds after the command runs. Since feature level 9.
+    After(u64),
+}
+
+impl Expiry {
+    /// Returns the new deadline, if any, for a command that runs at `now_ms`.
+    pub fn deadline_ms(self, now_ms: u64) -> Option<u64> {
+        match self {
+            Self::Keep | Self::Never => None,
+            Self::At(at_ms) => Some(at_ms),
+            Self::After(ms) => Some(now_ms.saturating_add(ms).min(i64::MAX as u64)),
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,6 +76,8 @@ pub enum KeyOp {
     Script(Box<Script>),
     SortedSet(Box<SortedSetOp>),
     List(Box<ListOp>),
+    /// Returns the remaining milliseconds in [`OpResult::count`]. Since feature level 9.
+    GetTtl,
 }
 
 /// A Lua script on one key.
@@ -83,7 +98,14 @@ impl KeyOp {
         match self {
             Self::SortedSet(op) => op.is_read_only(),
             Self::List(op) => op.is_read_only(),
-            _ => matches!(self, Self::Get | Self::GetElements(..)),
+            _ => matches!(self, Self::Get | Self::GetTtl | Self::GetElements(..)),
+        }
+    }
+
+    /// Makes a relative TTL count from `now_ms`, whenever the operation runs.
+    pub fn fix_deadline(&mut self, now_ms: u64) {
+        if let Self::Set(_, expiry) | Self::SetExpiry(expiry) = self {
+            *expiry = expiry.deadline_ms(now_ms).map_or(*expiry, Expiry::At);
         }
     }
 
@@ -110,7 +132,7 @@ impl KeyCommand {
         match self.op {
             KeyOp::SortedSet(ref op) => op.is_conditional(),
             KeyOp::List(_) => true,
-            KeyOp::Get | KeyOp::GetElements(..) => false,
+            KeyOp::Get | KeyOp::GetTtl | KeyOp::GetElements(..) => false,
             KeyOp::IncrBy(..)
             | KeyOp::SetFields(_)
             | KeyOp::AddMembers(_)
@@ -177,6 +199,11 @@ impl OpResult {
     /// report it as a size error.
     pub fn withheld() -> Self {
         Self { error: Some(CommandError::CollectionTooLarge), length: u64::MAX, ..Self::default() }
+    }
+
+    /// Completes the result of [`KeyOp::GetTtl`].
+    pub fn count_ttl_from(&mut self, now_ms: u64) {
+        self.count = self.expires_ms.map_or(0, |at_ms| at_ms.saturating_sub(now_ms));
     }
 
     pub fn is_withheld(&self) -> bool {

@@ -300,7 +300,7 @@ impl RedisKey {
 
     fn condition_holds(&self, command: &KeyCommand) -> bool {
         let next = match command.op {
-            KeyOp::SetExpiry(Expiry::At(at_ms)) => Some(at_ms),
+            KeyOp::SetExpiry(expiry) => expiry.deadline_ms(self.now_ms),
             _ => None,
         };
         let present = self.kind.is_some();
@@ -330,6 +330,7 @@ impl RedisKey {
     fn execute(&mut self, op: &KeyOp, result: &mut OpResult) -> Result<(), CommandError> {
         match op {
             KeyOp::Get => result.count = self.bytes as u64,
+            KeyOp::GetTtl => result.count_ttl_from(self.now_ms),
             KeyOp::SortedSet(op) => self.execute_on_sorted_set(op, result)?,
             KeyOp::List(op) => self.execute_on_list(op, result)?,
             KeyOp::Watch | KeyOp::RequireUnchanged(_) | KeyOp::Script(_) => {}
@@ -434,8 +435,7 @@ impl RedisKey {
     fn set_expiry(&mut self, expiry: Expiry) {
         self.expires_ms = match expiry {
             Expiry::Keep => return,
-            Expiry::Never => None,
-            Expiry::At(at_ms) => Some(at_ms),
+            _ => expiry.deadline_ms(self.now_ms),
         };
         self.writes.ttl_changed = true;
         if self.expires_ms.is_some_and(|at| at <= self.now_ms) {

@@ -2,7 +2,7 @@
 //! read repair, anti-entropy and moves carry it, and reclaim erases it with the key's tombstone.
 //!
 //! ```text
-//! register = ballot dot count ballot* open(1) [length set]
+//! register = ballot dot count ballot* flags(1) [clock] [length set]     flags: 1 open, 2 clock
 //! ballot   = version round proposer(8, big-endian)
 //! ```
 
@@ -16,6 +16,8 @@ use super::dot::Dot;
 
 pub const RECEIPTS_MAX: usize = 8;
 const BALLOT_MIN_BYTES: usize = 10;
+const OPEN: u8 = 1;
+const CLOCK: u8 = 2;
 
 /// Identifies and orders the attempts to change a key.
 #[derive(
@@ -40,6 +42,8 @@ pub struct Register {
     pub last: Dot,
     /// For each recent proposer, its last ballot whose commands were applied. Sorted ascending.
     pub receipts: Vec<Ballot>,
+    /// The last time that a script has read, in Unix microseconds. Since feature level 9.
+    pub clock_us: Option<u64>,
     /// The encoded proposal while it is accepted but not committed. Reads do not return it.
     pub open: Option<Bytes>,
 }
@@ -48,8 +52,8 @@ pub struct Register {
 impl Ord for Register {
     fn cmp(&self, other: &Self) -> Ordering {
         fn rank(register: &Register) -> impl Ord {
-            let Register { ballot, last, receipts, open } = register;
-            (ballot, open.is_none(), last, receipts, open)
+            let Register { ballot, last, receipts, clock_us, open } = register;
+            (ballot, open.is_none(), last, receipts, clock_us, open)
         }
         rank(self).cmp(&rank(other))
     }
@@ -71,7 +75,8 @@ impl Register {
         put_dot(out, &self.last);
         put_number(out, self.receipts.len() as u64);
         self.receipts.iter().for_each(|receipt| put_ballot(out, receipt));
-        out.push(self.open.is_some().into());
+        out.push(self.open.as_ref().map_or(0, |_| OPEN) | self.clock_us.map_or(0, |_| CLOCK));
+        self.clock_us.into_iter().for_each(|clock_us| put_number(out, clock_us));
         if let Some(set) = &self.open {
             put_number(out, set.len() as u64);
             out.extend_from_slice(set);
@@ -85,12 +90,9 @@ impl Register {
         if receipts.len() > RECEIPTS_MAX || !receipts.is_sorted_by(|a, b| a < b) {
             return Err(CodecError::NotCanonical("a register's receipts are invalid"));
         }
-        let open = match reader.byte("a register")? {
-            0 => None,
-            1 => Some(reader.value("a proposal")?),
-            _ => return Err(CodecError::NotCanonical("a register has unknown flags")),
-        };
-        Ok(Self { ballot, last, receipts, open })
+        let (clock_us, is_open) = reader.register_flags()?;
+        let open = is_open.then(|| reader.value("a proposal")).transpose()?;
+        Ok(Self { ballot, last, receipts, clock_us, open })
     }
 
     /// Skips a register without copying its proposal, and returns its ballot.
@@ -99,7 +101,7 @@ impl Register {
         for _ in 0..reader.count("receipts", BALLOT_MIN_BYTES)? {
             reader.ballot()?;
         }
-        if reader.byte("a register")? != 0 {
+        if let (_, true) = reader.register_flags()? {
             let length = reader.count("a proposal", 1)?;
             reader.take(length, "a proposal")?;
         }
@@ -114,6 +116,15 @@ fn put_ballot(out: &mut Vec<u8>, ballot: &Ballot) {
 }
 
 impl Reader<'_> {
+    /// Returns the clock, and whether a proposal follows.
+    fn register_flags(&mut self) -> Result<(Option<u64>, bool), CodecError> {
+        let flags = self.byte("a register")?;
+        if flags & !(OPEN | CLOCK) != 0 {
+            return Err(CodecError::NotCanonical("a register has unknown flags"));
+        }
+        Ok(((flags & CLOCK != 0).then(|| self.number("a clock")).transpose()?, flags & OPEN != 0))
+    }
+
     fn ballot(&mut self) -> Result<Ballot, CodecError> {
         let (version, round) = (self.number("a ballot")?, self.number("a ballot")?);
         Ok(Ballot { version, round, proposer: self.fixed("a ballot")? })

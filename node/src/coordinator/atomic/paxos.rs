@@ -141,12 +141,12 @@ impl PaxosBatch<'_> {
         early: Option<EarlyPrepare>,
     ) -> Result<AttemptOutcome, PhaseFailure> {
         let (worker, deadline) = (self.worker, self.options.deadline);
+        let now_us =
+            early.as_ref().map_or_else(|| plan.now_us(&worker.replica), |early| early.now_us);
         let params = RoundParams {
             incarnation: plan.incarnation(),
             keeps_siblings: !plan.last_write_wins(),
-            now_ms: early
-                .as_ref()
-                .map_or_else(|| plan.now_ms(&worker.replica), |early| early.now_ms),
+            now_ms: now_us / 1_000,
             window_ms: worker.serial.window_ms,
             allows_timeline: plan.is_timed(),
         };
@@ -170,7 +170,7 @@ impl PaxosBatch<'_> {
             ReceiptStatus::Forgotten => {
                 return Err(Stop::Failed(RequestError::unexpected_reply(true)).into());
             }
-            _ => match timed(pin!(self.run_requests(plan, &mut draft, is_large))).await {
+            _ => match timed(pin!(self.run_requests(plan, &mut draft, (is_large, now_us)))).await {
                 Ok(outcomes) => Err(outcomes),
                 Err(AbortReason::NeedsMemory(bytes)) => {
                     return Ok(AttemptOutcome::NeedsMemory(bytes));
@@ -202,10 +202,11 @@ impl PaxosBatch<'_> {
         &mut self,
         plan: &Plan,
         draft: &mut Draft,
-        is_large: bool,
+        (is_large, now_us): (bool, u64),
     ) -> Result<Vec<Outcome>, AbortReason> {
         let (worker, memory) = (self.worker, &mut self.memory);
-        let mut runner = DraftRunner { worker, plan, memory, is_large, result_bytes: 0 };
+        let clock = draft.script_clock(now_us);
+        let mut runner = DraftRunner { worker, plan, memory, is_large, clock, result_bytes: 0 };
         let (mut outcomes, mut timed_out) = (Vec::with_capacity(self.jobs.len()), 0);
         draft.record_receipt();
         for job in self.jobs {

@@ -69,7 +69,7 @@ pub(crate) async fn prepare(
 pub(crate) struct EarlyPrepare {
     pub ballot: Ballot,
     /// The time before any owner was read.
-    pub now_ms: u64,
+    pub now_us: u64,
     grantor: NodeId,
     /// The grantor's record, once it has promised.
     promise: Option<Bytes>,
@@ -81,11 +81,11 @@ pub(crate) struct EarlyPrepare {
 impl EarlyPrepare {
     pub fn start(worker: &Worker, plan: &Rc<Plan>, grantor: NodeId, deadline: Instant) -> Self {
         let ballot = worker.serial.acceptor.next_ballot(plan.route.version);
-        let (now_ms, third) = (plan.now_ms(&worker.replica), Inbox::new(deadline));
+        let (now_us, third) = (plan.now_us(&worker.replica), Inbox::new(deadline));
         for owner in plan.readers().filter(|owner| ![grantor, plan.view.me].contains(&owner.node)) {
             Vote::Prepare(ballot).send(worker, plan, owner.node, &third);
         }
-        Self { ballot, now_ms, grantor, promise: None, third }
+        Self { ballot, now_us, grantor, promise: None, third }
     }
 
     pub fn with_promise(self, set: Bytes) -> Self {

@@ -13,6 +13,7 @@ use kvasir_core::id::NodeId;
 use kvasir_core::quorum::ConsistencyLevel;
 use tokio::time::{Instant, sleep};
 
+use super::base_level;
 use super::wire::{ForwardedRequest, ForwardedResponse};
 use crate::coordinator::messages::inbox::{Inbox, Response};
 use crate::coordinator::messages::outbox::{Envelope, Message};
@@ -62,8 +63,25 @@ impl Message for Forward {
     }
 }
 
-/// Tries the candidate coordinators in turn.
 pub(crate) async fn forward(
+    worker: &Worker,
+    plan: &Rc<Plan>,
+    request: &KeyRequest,
+) -> Result<Forwarded, RequestError> {
+    if !plan.is_at_base_level() {
+        return try_coordinators(worker, plan, request).await;
+    }
+    let now_ms = worker.replica.key_now_ms();
+    let converted = base_level::convert_request(request.clone(), now_ms);
+    let mut forwarded = try_coordinators(worker, plan, &converted).await?;
+    if let Forwarded::Done(KeyOutcome::Update(results)) = &mut forwarded {
+        base_level::convert_results(request, results, now_ms);
+    }
+    Ok(forwarded)
+}
+
+/// Tries the candidate coordinators in turn.
+async fn try_coordinators(
     worker: &Worker,
     plan: &Rc<Plan>,
     request: &KeyRequest,

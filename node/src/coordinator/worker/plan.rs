@@ -117,6 +117,11 @@ impl Plan {
         self.settings.mode != Mode::Siblings
     }
 
+    /// Whether a member may still run 0.8, which rules out newer formats and messages.
+    pub fn is_at_base_level(&self) -> bool {
+        self.formed.ring.document().feature_level.is_base()
+    }
+
     /// Whether writes add expiry metadata (a timeline).
     pub fn is_timed(&self) -> bool {
         self.settings.mode == Mode::Redis
@@ -124,9 +129,13 @@ impl Plan {
 
     /// Returns the time, in Unix milliseconds, against which the bucket's keys expire.
     pub fn now_ms(&self, replica: &Replica) -> u64 {
+        self.now_us(replica) / 1_000
+    }
+
+    pub fn now_us(&self, replica: &Replica) -> u64 {
         match self.settings.mode {
-            Mode::Redis => replica.key_now_ms(),
-            Mode::Siblings | Mode::LastWriteWins => replica.now_ms(),
+            Mode::Redis => replica.key_now_us(),
+            Mode::Siblings | Mode::LastWriteWins => replica.now_ms().saturating_mul(1_000),
         }
     }
 

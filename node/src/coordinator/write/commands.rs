@@ -209,7 +209,10 @@ impl ResultBudget {
         execute: impl FnOnce() -> OpResult,
     ) -> Result<OpResult, RequestError> {
         match &command.op {
-            op if self.list_bytes > LISTS_MAX_BYTES && op.is_read_only() && *op != KeyOp::Get => {
+            op if self.list_bytes > LISTS_MAX_BYTES
+                && op.is_read_only()
+                && !matches!(op, KeyOp::Get | KeyOp::GetTtl) =>
+            {
                 return Ok(OpResult::withheld());
             }
             KeyOp::WriteRange(..) => self.copied_bytes = self.copied_bytes.or(Some(0)),

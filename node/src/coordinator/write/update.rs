@@ -110,7 +110,7 @@ pub(crate) fn are_blind(commands: &[KeyCommand]) -> bool {
     matches!(
         commands.first(),
         Some(KeyCommand {
-            op: KeyOp::Set(_, Expiry::Never | Expiry::At(_)),
+            op: KeyOp::Set(_, Expiry::Never | Expiry::At(_) | Expiry::After(_)),
             condition: Condition::Always,
             return_value: false
         })
@@ -151,7 +151,7 @@ pub(crate) fn apply_command(
             let op = KeyOp::Set(value.clone(), Expiry::At(at_ms));
             key.apply(&KeyCommand { op, ..command.clone() })
         }
-        (KeyOp::Set(_, Expiry::At(_)), _) | (_, None) => key.apply(command),
+        (KeyOp::Set(_, Expiry::At(_) | Expiry::After(_)), _) | (_, None) => key.apply(command),
         (_, Some(at_ms)) => {
             let result = key.apply(command);
             if !result.present && key.expires_ms().is_none() {

@@ -218,7 +218,7 @@ pub fn config(args: &[Bytes], value_max_bytes: usize) -> RedisReply {
     }
 }
 
-pub fn time(now_ms: u64) -> RedisReply {
-    let parts = [now_ms / 1_000, now_ms % 1_000 * 1_000];
+pub fn time(now_us: u64) -> RedisReply {
+    let parts = [now_us / 1_000_000, now_us % 1_000_000];
     RedisReply::List(parts.iter().map(|part| RedisReply::text(part.to_string())).collect())
 }

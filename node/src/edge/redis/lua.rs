@@ -15,7 +15,7 @@ use super::command::CommandPlan;
 use super::stats::RedisStats;
 use super::table::{Run, find};
 use super::{info, unsupported};
-use crate::coordinator::Interpreter;
+use crate::coordinator::{Interpreter, ScriptTime};
 
 pub struct LuaEngine {
     engine: Engine,
@@ -45,22 +45,24 @@ impl LuaEngine {
         self.engine.check(source).map_err(RedisReply::Error)
     }
 
-    pub fn run_without_key(&self, script: &Script, now_ms: u64) -> RedisReply {
-        self.evaluate(script, now_ms, None).unwrap_or_else(|aborted| aborted).into()
+    pub fn run_without_key(&self, script: &Script, now_us: u64) -> RedisReply {
+        self.evaluate(script, (now_us / 1_000, &|| now_us), None)
+            .unwrap_or_else(|aborted| aborted)
+            .into()
     }
 
     /// Runs a script. An `Err` holds the reply of an aborted script.
     fn evaluate(
         &self,
         script: &Script,
-        now_ms: u64,
+        time: ScriptTime<'_>,
         mut target: ScriptTarget<'_>,
     ) -> Result<Reply, Reply> {
         let keys = target.as_ref().map_or_else(Vec::new, |(key, _)| {
             vec![Bytes::copy_from_slice(key); script.keys as usize]
         });
         let mut call = |args: Vec<Bytes>| {
-            let redis_reply = self.call(script, &args, now_ms, &mut target)?;
+            let redis_reply = self.call(script, &args, time, &mut target)?;
             // Count refused commands here, because with `pcall` the client may never see the error.
             if let (RedisReply::Error(reply), Some(name)) = (&redis_reply, args.first()) {
                 self.stats.refusals.record(name, reply);
@@ -76,10 +78,10 @@ impl LuaEngine {
         &self,
         script: &Script,
         args: &[Bytes],
-        now_ms: u64,
+        time: ScriptTime<'_>,
         target: &mut ScriptTarget<'_>,
     ) -> Result<RedisReply, String> {
-        let CommandPlan { steps, build_reply: reply } = match plan(args, now_ms) {
+        let CommandPlan { steps, build_reply: reply } = match plan(args, time) {
             Ok(command_plan) => command_plan,
             Err(reply) => return Ok(reply),
         };
@@ -141,7 +143,7 @@ fn work(op: &KeyOp, result: &OpResult) -> u64 {
 }
 
 /// Plans a command on keys. Any other command is answered at once, with its reply in `Err`.
-fn plan(args: &[Bytes], now_ms: u64) -> Result<CommandPlan, RedisReply> {
+fn plan(args: &[Bytes], (now_ms, read_us): ScriptTime<'_>) -> Result<CommandPlan, RedisReply> {
     let name = args
         .first()
         .ok_or_else(|| error("ERR Please specify at least one argument for this redis lib call"))?;
@@ -151,7 +153,7 @@ fn plan(args: &[Bytes], now_ms: u64) -> Result<CommandPlan, RedisReply> {
             Err(error("ERR Wrong number of args calling Redis command from script"))
         }
         (Run::Keys(plan), ..) => plan(args, now_ms),
-        (_, "time", _) => Err(info::time(now_ms)),
+        (_, "time", _) => Err(info::time(read_us())),
         (_, "ping", [_]) => Err(RedisReply::Simple("PONG")),
         (_, "ping" | "echo", [_, text]) => Err(RedisReply::Bytes(text.clone())),
         _ => Err(error("ERR This Redis command is not allowed from script")),
@@ -163,10 +165,10 @@ impl Interpreter for LuaEngine {
         &self,
         script: &Script,
         key: &[u8],
-        now_ms: u64,
+        time: ScriptTime<'_>,
         apply: &mut dyn FnMut(&KeyCommand) -> OpResult,
     ) -> Result<Bytes, Bytes> {
-        self.evaluate(script, now_ms, Some((key, apply))).map(encode).map_err(encode)
+        self.evaluate(script, time, Some((key, apply))).map(encode).map_err(encode)
     }
 }
 
@@ -247,7 +249,7 @@ mod tests {
             let source = format!("for i = 1, {calls} do redis.call({command}) end").into();
             let script = Script { source, keys: 1, args: Vec::new(), seed: 0, may_write: true };
             let result = OpResult { applied: true, length: 10_000, ..OpResult::default() };
-            lua.run(&script, b"k", 0, &mut |_| result.clone()).is_ok()
+            lua.run(&script, b"k", (0, &|| 0), &mut |_| result.clone()).is_ok()
         };
         assert!(passes(312, "'ZRANGE', 'k', 0, 0"));
         assert!(!passes(313, "'ZRANGE', 'k', 0, 0"));

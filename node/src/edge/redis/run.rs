@@ -47,8 +47,8 @@ pub struct RedisPort {
     pub value_max_bytes: usize,
     /// Memory budget for client input.
     pub budget: Budget,
-    /// Wall clock in Unix milliseconds.
-    pub wall_ms: Rc<dyn Fn() -> u64>,
+    /// The clock by which keys expire, in Unix microseconds.
+    pub now_us: Rc<dyn Fn() -> u64>,
     pub stats: Arc<RedisStats>,
     pub server_info: ServerInfo,
 }
@@ -73,6 +73,10 @@ pub(super) fn bucket_name(database: u8) -> BucketName {
 }
 
 impl RedisPort {
+    pub fn now_ms(&self) -> u64 {
+        (self.now_us)() / 1_000
+    }
+
     pub fn deadline(&self) -> Instant {
         Instant::now() + self.timeout
     }

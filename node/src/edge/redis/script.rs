@@ -81,16 +81,13 @@ impl RedisPort {
                 "CROSSSLOT a script may use only one key; nothing was written. try: keep related data in one hash",
             );
         }
-        let (now_ms, may_write) = (
-            (self.wall_ms)(),
-            may_write && !command.ends_with("_ro") && !declares_no_writes(&source),
-        );
+        let may_write = may_write && !command.ends_with("_ro") && !declares_no_writes(&source);
         let script = Script {
             source,
             keys: keys.len() as u32,
             args: rest.to_vec(),
             may_write,
-            seed: seed(now_ms),
+            seed: seed(self.now_ms()),
         };
         match keys.first() {
             Some(key) => plan_one(
@@ -99,8 +96,10 @@ impl RedisPort {
                 lua::decode_reply,
             ),
             None => {
-                let lua = self.lua.clone();
-                plan_steps([].into_iter().collect(), move |_| lua.run_without_key(&script, now_ms))
+                let (lua, now_us) = (self.lua.clone(), self.now_us.clone());
+                plan_steps([].into_iter().collect(), move |_| {
+                    lua.run_without_key(&script, now_us())
+                })
             }
         }
     }

@@ -91,9 +91,12 @@ impl Coordinator for EmptyStore {
             for (number, (key, steps)) in request.keys.iter().enumerate() {
                 let apply = |step: &KeyCommand| match &step.op {
                     KeyOp::Script(script) => {
-                        let reply =
-                            LuaEngine::new(1_000, Arc::default())
-                                .run(script, key, 0, &mut |_| result.clone());
+                        let reply = LuaEngine::new(1_000, Arc::default()).run(
+                            script,
+                            key,
+                            (0, &|| 0),
+                            &mut |_| result.clone(),
+                        );
                         OpResult {
                             value: Some(reply.unwrap_or_else(|aborted| aborted)),
                             ..result.clone()
@@ -214,7 +217,7 @@ fn port(rules: Option<AccessRules>) -> RedisPort {
         timeout: Duration::from_secs(5),
         value_max_bytes: 1_000,
         budget: Budget::new(1 << 20, Arc::default()),
-        wall_ms: Rc::new(|| 1_000),
+        now_us: Rc::new(|| 1_000_000),
         stats,
         server_info: ServerInfo::new(NodeId::from_bytes([1; 16]), "127.0.0.1:6379", || {
             Some((3 << 20, 4 << 20))

@@ -1,41 +1,39 @@
 //! TTL commands: `EXPIRE`, `TTL`, `PERSIST` and their variants.
 
 use bytes::Bytes;
-use kvasir_core::version::{Condition, Expiry, KeyOp};
+use kvasir_core::version::{Condition, Expiry, KeyOp, OpResult};
 
 use super::codec::RedisReply;
-use super::command::{Parsed, error, integer, number, plan_one, read_op};
+use super::command::{Parsed, error, integer, number, plan_one};
 
-/// Replies with the remaining TTL, or the expiry time if `now_ms` is `None`, in units of `unit_ms`.
-fn plan_ttl_read(key: &Bytes, unit_ms: u64, now_ms: Option<u64>) -> Parsed {
-    plan_one(key, read_op(false), move |result| match (result.present, result.expires_ms) {
-        (false, _) => number(-2),
-        (true, None) => number(-1),
-        (true, Some(at)) => {
-            let remaining = at.saturating_sub(now_ms.unwrap_or(0));
-            let rounded = if now_ms.is_some() { remaining + unit_ms / 2 } else { remaining };
-            number((rounded / unit_ms) as i64)
+/// Replies with the `amount` of a key that has a TTL.
+fn plan_ttl_read(key: &Bytes, op: KeyOp, amount: fn(OpResult, u64) -> u64) -> Parsed {
+    plan_one(key, (op, Condition::Always, false), move |result| {
+        match (result.present, result.expires_ms) {
+            (false, _) => number(-2),
+            (true, None) => number(-1),
+            (true, Some(at_ms)) => number(amount(result, at_ms) as i64),
         }
     })
 }
 
-pub fn ttl(args: &[Bytes], now_ms: u64) -> Parsed {
-    plan_ttl_read(&args[1], 1_000, Some(now_ms))
+pub fn ttl(args: &[Bytes], _: u64) -> Parsed {
+    plan_ttl_read(&args[1], KeyOp::GetTtl, |result, _| (result.count + 500) / 1_000)
 }
 
-pub fn pttl(args: &[Bytes], now_ms: u64) -> Parsed {
-    plan_ttl_read(&args[1], 1, Some(now_ms))
+pub fn pttl(args: &[Bytes], _: u64) -> Parsed {
+    plan_ttl_read(&args[1], KeyOp::GetTtl, |result, _| result.count)
 }
 
 pub fn expiretime(args: &[Bytes], _: u64) -> Parsed {
-    plan_ttl_read(&args[1], 1_000, None)
+    plan_ttl_read(&args[1], KeyOp::Get, |_, at_ms| at_ms / 1_000)
 }
 
 pub fn pexpiretime(args: &[Bytes], _: u64) -> Parsed {
-    plan_ttl_read(&args[1], 1, None)
+    plan_ttl_read(&args[1], KeyOp::Get, |_, at_ms| at_ms)
 }
 
-/// Parses the expiry time given with `EX`, `PX`, `EXAT` or `PXAT`.
+/// Parses the expiry time given with `EX`, `PX`, `EXAT` or `PXAT`. `now_ms` only bounds its range.
 pub(super) fn parse_expiry(
     word: &[u8],
     text: &[u8],
@@ -53,7 +51,8 @@ pub(super) fn parse_expiry(
     let at = u64::try_from(given).ok().filter(|given| *given > 0);
     let at = at.and_then(|given| given.checked_mul(unit_ms)?.checked_add(base_ms));
     match at.filter(|at| i64::try_from(*at).is_ok()) {
-        Some(at) => Ok(Expiry::At(at)),
+        Some(at) if word.ends_with(b"AT") => Ok(Expiry::At(at)),
+        Some(at) => Ok(Expiry::After(at - now_ms)),
         None => invalid(),
     }
 }

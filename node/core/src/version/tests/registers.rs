@@ -18,14 +18,14 @@ fn any_ballot() -> impl Strategy<Value = Ballot> {
 
 fn any_register() -> impl Strategy<Value = Register> {
     let receipts = prop::collection::btree_set(any_ballot(), 0..=RECEIPTS_MAX);
-    (any_ballot(), 0..3u64, receipts, prop::option::of(any_redis_set())).prop_map(
-        |(ballot, count, receipts, open)| Register {
+    (any_ballot(), 0..3u64, receipts, any::<Option<u64>>(), prop::option::of(any_redis_set()))
+        .prop_map(|(ballot, count, receipts, clock_us, open)| Register {
+            clock_us,
             ballot,
             last: actor(7).dot(count),
             receipts: receipts.into_iter().collect(),
             open: open.map(|set| set.encode().into()),
-        },
-    )
+        })
 }
 
 /// Generates sibling sets of any layout, mostly with a register, some from a cleared bucket.
@@ -127,7 +127,13 @@ proptest! {
 fn register(rounds: impl IntoIterator<Item = u64>, open: Option<Bytes>) -> SiblingSet {
     let ballot = |round| Ballot { version: 1, round, proposer: 0x0b };
     let (last, receipts) = (actor(1).dot(2), rounds.into_iter().map(ballot).collect());
-    SiblingSet::new().with_register(Some(Register { ballot: ballot(300), last, receipts, open }))
+    SiblingSet::new().with_register(Some(Register {
+        ballot: ballot(300),
+        last,
+        receipts,
+        clock_us: None,
+        open,
+    }))
 }
 
 #[test]
@@ -141,6 +147,13 @@ fn register_layout_is_frozen() {
         &[1, 0, 0, 0],                            // the key's sibling set, also empty
     ];
     assert_eq!(register([7], Some(SiblingSet::new().encode().into())).encode(), expected.concat());
+}
+
+#[test]
+fn clock_layout_is_frozen() {
+    let plain = register([], None).register().unwrap().clone();
+    let set = SiblingSet::new().with_register(Some(Register { clock_us: Some(300), ..plain }));
+    assert!(set.encode().ends_with(&[0, 2, 0xac, 2, 1, 0, 0, 0]));
 }
 
 #[test]

@@ -28,6 +28,7 @@ use super::watch::{FailedWatches, Watch};
 use super::{info, reply_limits, unsupported};
 use crate::edge::budget::BudgetReservation;
 use crate::edge::stats::Operation;
+use crate::planted::{Bug, is_planted};
 use crate::pubsub::{PublishReceipt, Subscriber};
 use crate::remote::RemoteClient;
 use crate::time_slice::pause;
@@ -247,8 +248,14 @@ impl Session {
         }
         self.check_context(command.name)?;
         Ok(ParsedCommand::Ready(match command.run {
-            Run::Keys(plan) => match plan(args, (port.wall_ms)()) {
-                Ok(planned) => {
+            Run::Keys(plan) => match plan(args, port.now_ms()) {
+                Ok(mut planned) => {
+                    if is_planted(Bug::TtlFromReceipt) {
+                        planned
+                            .steps
+                            .iter_mut()
+                            .for_each(|(_, step)| step.op.fix_deadline(port.now_ms()));
+                    }
                     self.authorize(port, command.name, &planned)?;
                     QueuedCommand::Keys(command.name, planned)
                 }
@@ -422,7 +429,7 @@ impl Session {
             (b"CLIENT", _) => self.client(args),
             (b"COMMAND", _) => info::command(args),
             (b"CONFIG", _) => info::config(args, port.value_max_bytes),
-            (b"TIME", _) => info::time((port.wall_ms)()),
+            (b"TIME", _) => info::time((port.now_us)()),
             (b"CLUSTER", _) => error("ERR This instance has cluster support disabled"),
             (b"MODULE" | b"SLOWLOG" | b"LATENCY", _) => match &args[1].to_ascii_uppercase()[..] {
                 b"LIST" | b"GET" | b"LATEST" => RedisReply::List(Vec::new()),
