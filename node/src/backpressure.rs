@@ -18,6 +18,8 @@ pub use kvasir_core::flow::{Quota, Quotas, ShedReason, WorkKind};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
+use crate::suspension::{SuspensionStats, Suspensions};
+
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Totals over all workers. Rejections and `too_late` are counters; everything else is a gauge.
@@ -28,6 +30,7 @@ pub struct PressureStats {
     pub too_late: AtomicU64,
     /// Workers whose event loop lag is over the limit.
     pub behind: AtomicU64,
+    pub suspensions: Arc<SuspensionStats>,
     workers: Mutex<Vec<WorkerGauges>>,
 }
 
@@ -123,6 +126,7 @@ impl Drop for UnreadBytes {
 
 #[derive(Debug)]
 pub struct Pressure {
+    pub suspensions: Rc<Suspensions>,
     admission: RefCell<Admission>,
     lag_detector: RefCell<LagDetector>,
     work_started: Notify,
@@ -137,6 +141,7 @@ impl Pressure {
         let gauges = WorkerGauges::default();
         stats.workers.lock().unwrap_or_else(PoisonError::into_inner).push(gauges.clone());
         Rc::new(Self {
+            suspensions: Rc::new(Suspensions::new(stats.suspensions.clone())),
             admission: RefCell::new(Admission::new(quotas)),
             lag_detector: RefCell::new(LagDetector::new(micros(lag_max))),
             work_started: Notify::new(),

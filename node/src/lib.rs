@@ -18,6 +18,7 @@ pub mod serve;
 pub mod shared;
 pub mod small_files;
 mod socket;
+pub mod suspension;
 mod time_slice;
 pub mod tls;
 pub mod world;

@@ -59,6 +59,8 @@ pub enum Bug {
     RankAsTime,
     /// A relative TTL counts from when its command was received.
     TtlFromReceipt,
+    /// A timeout counts from when a request is read, however long it has waited.
+    RunLate,
 }
 
 /// The planted bug and disabled repair mechanisms of a test, if any.

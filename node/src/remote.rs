@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use kvasir_core::access::User;
 use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::Instant;
 
 #[derive(Debug, Default, Clone)]
 pub struct RemoteClient {
@@ -20,6 +21,8 @@ pub struct RemoteClient {
     pub watch_slot: OnceCell<Arc<OwnedSemaphorePermit>>,
     /// Detects a disconnect during a long-running request.
     pub disconnect_watch: Cell<DisconnectWatch>,
+    /// The earliest time at which the current HTTP request can have arrived.
+    pub arrived: Cell<Option<Instant>>,
     identity: OnceCell<PeerIdentity>,
     tls_generation: OnceCell<(Arc<AtomicU64>, u64)>,
 }

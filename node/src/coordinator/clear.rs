@@ -18,6 +18,7 @@ use super::request::batch::run_concurrently;
 use super::request::conditions::Conditions;
 use super::request::error::RequestError;
 use super::request::{Coordinator, DeleteRequest, ListRequest};
+use crate::suspension::Overdue;
 
 /// Keys per listed page. A bucket with at most this many records counts as small.
 pub const PAGE_KEYS: usize = 1_000;
@@ -47,13 +48,13 @@ pub struct ClearProgress {
 
 /// Clears a bucket, or deletes one page of its keys. `from` is the previous step's
 /// [`ClearProgress::next`]. `record_clear` adds the clear to the cluster document by a deadline,
-/// and returns the epoch.
+/// and returns the epoch. `check_timely` precedes each write.
 pub async fn step<E>(
     coordinator: &dyn Coordinator,
     record_clear: impl AsyncFnOnce(Instant) -> Result<u64, E>,
     bucket: &BucketName,
     from: Option<u64>,
-    timeout: Duration,
+    (timeout, check_timely): (Duration, impl Fn() -> Result<(), Overdue>),
 ) -> Result<ClearProgress, ClearError<E>> {
     let (name, short_deadline) = (bucket.as_bytes(), || Instant::now() + timeout / 4);
     let deadline = Instant::now() + timeout;
@@ -63,6 +64,7 @@ pub async fn step<E>(
         let usage = counts.buckets.get(bucket).copied().unwrap_or_default();
         let is_small = counts.complete && usage.records <= PAGE_KEYS as u64;
         if !is_small && coordinator.fence(name, 0, short_deadline()).await.is_some() {
+            check_timely().map_err(RequestError::from)?;
             let epoch = record_clear(deadline).await.map_err(ClearError::Document)?;
             loop {
                 match coordinator.fence(name, epoch, deadline).await {
@@ -91,8 +93,10 @@ pub async fn step<E>(
         };
         return Err(error.into());
     }
-    let deleted = run_concurrently(page.keys, |listed| {
-        coordinator.delete(DeleteRequest {
+    let deleted = run_concurrently(page.keys, async |listed| {
+        let deadline = Instant::now() + timeout;
+        check_timely()?;
+        let request = DeleteRequest {
             conditions: Conditions::default(),
             bucket: bucket.clone(),
             key: listed.key,
@@ -100,8 +104,9 @@ pub async fn step<E>(
             w: None,
             sloppy: None,
             durability: None,
-            deadline: Instant::now() + timeout,
-        })
+            deadline,
+        };
+        coordinator.delete(request).await
     });
     let keys = deleted.try_fold(0, async |keys, _| Ok::<_, RequestError>(keys + 1)).await?;
     Ok(ClearProgress { keys, next: page.next_hash, unconfirmed: Vec::new() })

@@ -5,6 +5,7 @@ pub(super) mod latency;
 pub(super) mod lease_table;
 pub(super) mod memory;
 pub(super) mod metrics;
+pub(super) mod peer_clocks;
 pub(super) mod placement;
 pub(super) mod plan;
 pub(super) mod queue;
@@ -32,11 +33,13 @@ use crate::peer::{PeerReply, Peers, Refusal, Reply, Request};
 use crate::planted::{Bug, is_planted};
 use crate::replica::view::EntryMismatch;
 use crate::replica::{Acceptor, ClusterView, EntryGuard, HintStore, Replica, SharedView, Watches};
+use crate::suspension::Suspensions;
 use contention::ContendedKeys;
 use latency::{Latencies, SLOW};
 use lease_table::LeaseTable;
 use memory::MemoryPool;
 use metrics::Metrics;
+use peer_clocks::PeerClocks;
 use placement::{Placement, PlacementCache};
 use plan::Plan;
 use queue::Queues;
@@ -60,6 +63,8 @@ pub struct Worker {
     /// Shared by all workers.
     pub metrics: Arc<Metrics>,
     pub latencies: Rc<Latencies>,
+    pub suspensions: Rc<Suspensions>,
+    pub peer_clocks: Rc<PeerClocks>,
     pub batcher: Rc<Batcher>,
     pub placements: Rc<RefCell<PlacementCache>>,
     pub shared_reads: Rc<SharedReads>,
@@ -159,7 +164,9 @@ impl Worker {
         if placements.update(view)
             && let Some(formed) = &view.formed
         {
-            self.latencies.retain(&formed.ring.document().members.keys().copied().collect());
+            let members = formed.ring.document().members.keys().copied().collect();
+            self.latencies.retain(&members);
+            self.peer_clocks.retain(&members);
         }
         placements.get(view, partition)
     }

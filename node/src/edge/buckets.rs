@@ -12,6 +12,7 @@ use tokio::time::timeout_at;
 
 use crate::coordinator::clear::{self, ClearError, ClearProgress};
 use crate::coordinator::{Coordinator, RequestError};
+use crate::suspension::Overdue;
 
 /// Access to the node's bucket settings. One per worker.
 pub trait Buckets {
@@ -131,11 +132,11 @@ pub async fn clear_step(
     (coordinator, buckets): (&dyn Coordinator, &dyn Buckets),
     bucket: &BucketName,
     from: Option<u64>,
-    timeout: Duration,
+    limits: (Duration, impl Fn() -> Result<(), Overdue>),
 ) -> Result<ClearProgress, ClearError<SettingsError>> {
     let record = async |deadline| {
         let recorded = timeout_at(deadline, buckets.clear(bucket.clone())).await;
         recorded.unwrap_or(Err(SettingsError::NoMajority { may_be_chosen: true }))
     };
-    clear::step(coordinator, record, bucket, from, timeout).await
+    clear::step(coordinator, record, bucket, from, limits).await
 }

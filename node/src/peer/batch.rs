@@ -76,6 +76,14 @@ pub enum Operation {
         requester: LeaseHolder,
         ballot: Option<Ballot>,
     },
+    /// Like `Coordinate`, for a write that must also end by `deadline_ms` on the receiver's wall
+    /// clock. Since feature level 9.
+    CoordinateBy {
+        request: Bytes,
+        as_fallback: bool,
+        early_ms: u32,
+        deadline_ms: u64,
+    },
 }
 
 /// Identifies a coordinator's batch of atomic requests that holds or requests a key's lease.

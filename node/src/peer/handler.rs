@@ -15,6 +15,8 @@ use super::parts::Replies;
 pub struct RequestHead {
     /// The sender stops waiting for the reply at this time.
     pub deadline: Instant,
+    /// The earliest time at which the request can have arrived.
+    pub arrived: Instant,
     pub class: Class,
     /// The partition's entry in the cluster document by which the sender routed the request.
     pub route: Option<Route>,

@@ -36,6 +36,7 @@ use super::reader::{FrameReader, ReadEnd};
 use super::stats::{PeerStats, add};
 use crate::backpressure::{Permit, Pressure, Quota};
 use crate::remote::RemoteClient;
+use crate::suspension::InputAge;
 use crate::world::{BoxedStream, Listener, Net};
 
 /// Pause after a failed accept, so that a process without file descriptors does not spin.
@@ -198,6 +199,7 @@ impl ListenerState {
     async fn run_connection(self: Rc<Self>, stream: BoxedStream, remote: Rc<RemoteClient>) {
         let (reader, mut writer) = split(stream);
         let mut reader = FrameReader::new(reader);
+        reader.age = Some(InputAge::new(self.pressure.suspensions.clone()));
         let deadline = Instant::now() + self.limits.hello;
         // Register before the handshake, so that connections which never send a hello also count.
         let connection_id = self.next_connection.get();
@@ -366,7 +368,8 @@ impl ListenerState {
                     tracing::debug!(node = %hello.node, "duplicate request");
                 }
                 FrameKind::Request | FrameKind::Notice => {
-                    self.start_request(&frame, hello, outbox, &load);
+                    let arrived = reader.age.as_ref().map_or_else(Instant::now, InputAge::since);
+                    self.start_request((&frame, arrived), hello, outbox, &load);
                 }
                 FrameKind::Close => {
                     self.stats.record_close(remote, &CloseReason::parse(&frame));
@@ -385,7 +388,7 @@ impl ListenerState {
     /// Spawns the handler for one request, or refuses the request immediately.
     fn start_request(
         self: &Rc<Self>,
-        frame: &Frame,
+        (frame, arrived): (&Frame, Instant),
         hello: &Hello,
         outbox: &Rc<Outbox>,
         load: &Rc<ConnectionLoad>,
@@ -395,6 +398,7 @@ impl ListenerState {
         let left = Duration::from_millis(u64::from(header.deadline_left_ms)).min(DEADLINE_MAX);
         let head = RequestHead {
             deadline: Instant::now() + left,
+            arrived,
             class: hello.class,
             route: header.route,
             generation: header.generation,

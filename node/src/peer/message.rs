@@ -216,6 +216,13 @@ pub enum Reply {
     Script(Option<Bytes>),
     PubSub(PubSubReply),
     FeatureLevel(LevelSupport),
+    /// The reply to [`Operation::CoordinateBy`].
+    CoordinatedAt {
+        /// As in `Coordinated`, or `None` if the write arrived too late to be started.
+        outcome: Option<Bytes>,
+        /// The wall clock of the replying node.
+        clock_ms: u64,
+    },
 }
 
 impl From<Result<Option<Outranked>, Refusal>> for WriteAck {
@@ -381,7 +388,7 @@ impl Reply {
             Self::Applied => "applied",
             Self::Set(_) => "set",
             Self::Digest(_) => "digest",
-            Self::Coordinated(_) => "coordinated",
+            Self::Coordinated(_) | Self::CoordinatedAt { .. } => "coordinated",
             Self::Refused(_) => "refused",
             Self::HandoffStored { .. } => "handed_back",
             Self::Scanned(_) => "scanned",

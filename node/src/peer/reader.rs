@@ -13,6 +13,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::frame::{self, Frame, FrameError};
 use super::stats::{PeerStats, add};
+use crate::suspension::{AgedReader, InputAge};
 
 /// Buffer capacity reserved before each read.
 const READ_BYTES: usize = 16 * 1024;
@@ -38,11 +39,13 @@ pub(super) enum ReadEnd {
 pub(super) struct FrameReader<R> {
     stream: R,
     buffer: BytesMut,
+    /// Tracked only on connections that carry requests.
+    pub age: Option<InputAge>,
 }
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
     pub fn new(stream: R) -> Self {
-        Self { stream, buffer: BytesMut::new() }
+        Self { stream, buffer: BytesMut::new(), age: None }
     }
 
     /// Reads the first frame, which must be complete by `deadline` and fit `body_max`.
@@ -90,7 +93,10 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
 
     async fn read(&mut self, stats: &PeerStats) -> Result<(), ReadEnd> {
         self.buffer.reserve(READ_BYTES);
-        let count = self.stream.read_buf(&mut self.buffer).await?;
+        let count = match &mut self.age {
+            Some(age) => AgedReader(&mut self.stream, age).read_buf(&mut self.buffer).await?,
+            None => self.stream.read_buf(&mut self.buffer).await?,
+        };
         add(&stats.bytes_in, count);
         match (count, self.buffer.is_empty()) {
             (0, true) => Err(ReadEnd::Closed),

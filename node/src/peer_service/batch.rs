@@ -22,12 +22,11 @@ use kvasir_core::version::{Ballot, Outranked};
 use kvasir_storage::{Applied, ReadError, TableKey, Ticket, WriteError};
 use tokio::time::Instant;
 
+use super::forwarded::Forwarded;
 use super::{DOCUMENT_WAIT, PeerService, decode_set, not_formed};
 use crate::batcher::run_now;
-use crate::coordinator::route::wire::{ForwardedRequest, ForwardedResponse};
-use crate::coordinator::{KeyOutcome, exceeds_frame_size};
 use crate::peer::{
-    BatchItem, Delta, LeaseHolder, Operation, Refusal, Replies, Reply, RequestHead, Route, encode,
+    BatchItem, Delta, LeaseHolder, Operation, Refusal, Replies, Reply, RequestHead, Route,
 };
 use crate::replica::local::{UpdateResult, flatten_update};
 use crate::replica::{ClusterView, EntryGuard, FormedCluster, ReplicaRole};
@@ -178,6 +177,12 @@ impl<'a> BatchScope<'a> {
         self.admit(&key, route, &operation)?;
         let (handler, RequestHead { deadline, generation, .. }) = (self.handler, self.head);
         let worker = &*handler.worker;
+        let forwarded = |request, as_fallback, early_ms| Forwarded {
+            request,
+            as_fallback,
+            early_ms,
+            head: self.head,
+        };
         Ok(match operation {
             Operation::ReadDigest(Some(offer))
                 if worker.replica.tree_leaf(&key) == Some(offer.leaf) =>
@@ -211,18 +216,12 @@ impl<'a> BatchScope<'a> {
                     Ok(Reply::Relayed(worker.relay(&plan, &delta, write, to, deadline).await))
                 })
             }
-            Operation::Handoff(set) => {
-                let bytes = key.bucket().len() + key.key().len() + set.len();
-                let write = self
-                    .clone()
-                    .applied(self.apply(&key, &Delta { set, durability: Durability::Group })?);
-                run(async move {
-                    synced(write.await?).await.into_write_result()?;
-                    Ok(Reply::HandoffStored { pause_ms: handler.pace_handoff(bytes) })
-                })
-            }
+            Operation::Handoff(set) => self.store_handoff(&key, set)?,
             Operation::Coordinate { request, as_fallback, early_ms } => {
-                self.coordinate(&request, as_fallback, early_ms)?
+                run(forwarded(request, as_fallback, early_ms).serve(worker))
+            }
+            Operation::CoordinateBy { request, as_fallback, early_ms, deadline_ms } => {
+                run(forwarded(request, as_fallback, early_ms).serve_by(worker, deadline_ms))
             }
             Operation::Prepare(ballot) => start(self.clone().prepare(key, ballot))?,
             Operation::Accept(proposal) => match run_now(self.clone().accept(key, proposal)) {
@@ -242,6 +241,20 @@ impl<'a> BatchScope<'a> {
         })
     }
 
+    fn store_handoff(
+        self: &Rc<Self>,
+        key: &TableKey,
+        set: Bytes,
+    ) -> Result<OperationState<'a>, Refusal> {
+        let (handler, bytes) = (self.handler, key.bucket().len() + key.key().len() + set.len());
+        let write =
+            self.clone().applied(self.apply(key, &Delta { set, durability: Durability::Group })?);
+        Ok(run(async move {
+            synced(write.await?).await.into_write_result()?;
+            Ok(Reply::HandoffStored { pause_ms: handler.pace_handoff(bytes) })
+        }))
+    }
+
     fn acquire_and_read(
         self: &Rc<Self>,
         key: TableKey,
@@ -254,33 +267,6 @@ impl<'a> BatchScope<'a> {
             Some(ballot) => start(self.clone().prepare(key, ballot)),
             None => self.read(key, false),
         }
-    }
-
-    fn coordinate(
-        &self,
-        request: &[u8],
-        as_fallback: bool,
-        early_ms: u32,
-    ) -> Result<OperationState<'a>, Refusal> {
-        let deadline = self
-            .head
-            .deadline
-            .checked_sub(Duration::from_millis(early_ms.into()))
-            .ok_or(Refusal::Deadline)?;
-        let request = decode_forwarded(request)?
-            .into_request(deadline)
-            .map_err(|error| Refusal::Malformed(error.to_string()))?;
-        let worker = &*self.handler.worker;
-        Ok(run(async move {
-            let outcome = worker.coordinate_forwarded(&request, as_fallback).await;
-            // Check before encoding, which copies the shared value once per result.
-            if let Ok(KeyOutcome::Update(results)) = &outcome
-                && exceeds_frame_size(results)
-            {
-                return Err(Refusal::Unknown("the results do not fit a frame".to_string()));
-            }
-            Ok(Reply::Coordinated(encode(&ForwardedResponse::from(outcome)).into()))
-        }))
     }
 
     async fn prepare(self: Rc<Self>, key: TableKey, ballot: Ballot) -> Result<Reply, Refusal> {
@@ -320,11 +306,14 @@ impl<'a> BatchScope<'a> {
             Operation::ReadFallback | Operation::WriteFallback(_) => ReplicaRole::Fallback,
             // The coordinator routes by its own cluster document.
             Operation::Coordinate { as_fallback, .. }
+            | Operation::CoordinateBy { as_fallback, .. }
                 if *as_fallback || ring.is_reader(partition, self.view.me) =>
             {
                 return Ok(());
             }
-            Operation::Coordinate { .. } => return Err(Refusal::NotOwner { epoch: ring.epoch() }),
+            Operation::Coordinate { .. } | Operation::CoordinateBy { .. } => {
+                return Err(Refusal::NotOwner { epoch: ring.epoch() });
+            }
         };
         self.view.check_role(route, role)?;
         if (hash, partition) != (key.hash(), route.partition) {
@@ -393,9 +382,4 @@ fn acknowledge(outranked: Option<Outranked>, synced: Result<(), WriteError>) -> 
         (Ok(()), Some(Outranked { dots, timestamp })) => Reply::Outranked { dots, timestamp },
         (Ok(()), None) => Reply::Applied,
     }
-}
-
-pub(super) fn decode_forwarded(request: &[u8]) -> Result<ForwardedRequest, Refusal> {
-    postcard::from_bytes(request)
-        .map_err(|error| Refusal::Malformed(format!("forwarded request: {error}")))
 }

@@ -5,6 +5,7 @@
 
 mod anti_entropy;
 mod batch;
+mod forwarded;
 
 use std::rc::Rc;
 use std::sync::atomic::{AtomicU64, Ordering};

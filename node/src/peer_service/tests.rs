@@ -109,6 +109,8 @@ pub(super) fn node(number: u8, document: Document, net: &MemoryNet) -> PeerServi
         peers: Rc::new(peers),
         metrics: Arc::default(),
         latencies: Rc::new(crate::coordinator::Latencies::new(Arc::default())),
+        suspensions: Rc::default(),
+        peer_clocks: Rc::default(),
         batcher: Rc::default(),
         placements: Rc::default(),
         shared_reads: Rc::default(),
@@ -144,7 +146,13 @@ async fn send_relay(handler: &PeerService, key: &'static str, generation: u64) -
     let delta = Delta { set: delta.encode().into(), durability: Durability::Memory };
     let relay = Operation::Relay { delta, others: vec![id(2)], ack_at_majority: false };
     let deadline = Instant::now() + Duration::from_secs(60);
-    let head = RequestHead { deadline, class: Class::Data, route: Some(route()), generation };
+    let head = RequestHead {
+        arrived: Instant::now(),
+        deadline,
+        class: Class::Data,
+        route: Some(route()),
+        generation,
+    };
     handler.serve_one(id(3), (b"b", key.as_bytes()), relay, head).await.unwrap()
 }
 
@@ -244,7 +252,13 @@ async fn forwarded_reply_is_read_only_only_for_reads() {
             let forwarded =
                 postcard::to_allocvec(&ForwardedRequest::from(&request)).expect("it encodes");
             let (class, route) = (Class::Data, Some(route()));
-            let head = RequestHead { deadline, class, route, generation: GENERATION };
+            let head = RequestHead {
+                arrived: Instant::now(),
+                deadline,
+                class,
+                route,
+                generation: GENERATION,
+            };
             let coordinate = Operation::Coordinate {
                 request: forwarded.into(),
                 as_fallback: false,
@@ -282,6 +296,7 @@ async fn batch_items_are_checked_independently() {
         let misplaced =
             BatchItem { key: TableKey::new(7, b"b", b"misplaced"), ..item("misplaced") };
         let head = RequestHead {
+            arrived: Instant::now(),
             deadline: distant_deadline(),
             class: Class::Data,
             route: None,

@@ -431,13 +431,15 @@ impl Worker {
         let (clock, value_max) = (world.clock.clone(), shared.config.redis_value_max_bytes());
         let lua = LuaEngine::new(value_max.bytes(), shared.redis_stats.clone());
         let lua = Rc::new(lua.with_cpu_clock(move || clock.thread_cpu_time()));
-        let coordinator = Rc::new(new_coordinator(&shared, &world, lua.clone()));
-        let handler = Rc::new(peer_service(&shared, &coordinator));
-        let peers = coordinator.peers.clone();
-        let mut tasks = background::start(&shared, &world, &coordinator);
         let (config, stats) = (shared.config.clone(), shared.peer_stats.clone());
         let late_max = config.workers.late_max.0;
         let pressure = Pressure::new(bounds::quotas(&config), late_max, shared.pressure.clone());
+        let coordinator = Rc::new(new_coordinator(&shared, &world, lua.clone(), &pressure));
+        let handler = Rc::new(peer_service(&shared, &coordinator));
+        let peers = coordinator.peers.clone();
+        let mut tasks = background::start(&shared, &world, &coordinator);
+        let suspensions = pressure.suspensions.clone();
+        tasks.push(tokio::task::spawn_local(async move { suspensions.run().await }));
         let (net, me, limits) = (world.net.clone(), shared.me.clone(), bounds::listener(&config));
         let listener = PeerListener::new(net, me, handler, limits, stats, pressure.clone());
         let accepting = listener.clone();
@@ -549,6 +551,7 @@ fn new_coordinator(
     shared: &Arc<NodeContext>,
     world: &World,
     interpreter: Rc<LuaEngine>,
+    pressure: &Pressure,
 ) -> coordinator::Worker {
     coordinator::Worker {
         replica: shared.replica.clone(),
@@ -563,6 +566,8 @@ fn new_coordinator(
         serial: shared.serial.clone(),
         watches: shared.watches.clone(),
         interpreter,
+        suspensions: pressure.suspensions.clone(),
+        peer_clocks: Rc::default(),
         value_max_bytes: shared.config.redis_value_max_bytes().bytes(),
         collection_max_bytes: shared.config.redis.collection_max_bytes.bytes(),
         fetch_document: {

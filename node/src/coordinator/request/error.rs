@@ -11,6 +11,7 @@ use kvasir_storage::{ReadError, WriteError};
 
 use crate::peer::Refusal;
 use crate::replica::LocalError;
+use crate::suspension::Overdue;
 
 /// Why a request failed. Nothing was applied or left behind unless the variant states otherwise.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -247,6 +248,12 @@ pub(crate) fn check_quorum(tally: &QuorumTally, may_be_stored: bool) -> Result<b
 }
 
 /// A local failure before anything was applied.
+impl From<Overdue> for RequestError {
+    fn from(overdue: Overdue) -> Self {
+        Self::NotServing { reason: overdue.to_string() }
+    }
+}
+
 impl From<CodecError> for RequestError {
     fn from(error: CodecError) -> Self {
         LocalError::Record(error).into()

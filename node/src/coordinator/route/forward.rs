@@ -36,6 +36,8 @@ pub(crate) enum Forwarded {
 struct Forward {
     request: Bytes,
     as_fallback: bool,
+    /// The deadline of a write, by the receiver's clock.
+    deadline_ms: Option<u64>,
 }
 
 impl Message for Forward {
@@ -43,16 +45,27 @@ impl Message for Forward {
 
     fn operation(&self, early: Duration) -> Operation {
         let early_ms = early.as_millis().try_into().unwrap_or(u32::MAX);
-        Operation::Coordinate {
-            request: self.request.clone(),
-            as_fallback: self.as_fallback,
-            early_ms,
+        let (request, as_fallback) = (self.request.clone(), self.as_fallback);
+        match self.deadline_ms {
+            Some(deadline_ms) => {
+                Operation::CoordinateBy { request, as_fallback, early_ms, deadline_ms }
+            }
+            None => Operation::Coordinate { request, as_fallback, early_ms },
         }
     }
 
-    fn complete(sent: Envelope<Self>, _: &Worker, node: NodeId, reply: Result<Reply, Refusal>) {
+    fn complete(
+        sent: Envelope<Self>,
+        worker: &Worker,
+        node: NodeId,
+        reply: Result<Reply, Refusal>,
+    ) {
         let response = reply.and_then(|reply| match reply {
             Reply::Coordinated(response) => Ok(response),
+            Reply::CoordinatedAt { outcome, clock_ms } => {
+                worker.peer_clocks.record(node, clock_ms);
+                outcome.ok_or(Refusal::Deadline)
+            }
             other => Err(other.unexpected()),
         });
         sent.responder.respond(node, response);
@@ -95,19 +108,15 @@ async fn try_coordinators(
     // Cleared if an owner is full or overloaded, so that its load does not go to fallback nodes.
     let mut may_fall_back = request.sloppy().unwrap_or(plan.settings.sloppy) && !plan.owns();
     for (node, as_fallback) in coordinators(worker, plan, level) {
-        let now = Instant::now();
         if as_fallback && !may_fall_back {
             break;
-        } else if now >= deadline {
+        } else if Instant::now() >= deadline {
             return Err(RequestError::deadline_exceeded(&tally, false));
         } else if node == plan.view.me {
             return Ok(Forwarded::ToSelf);
         }
-        // A read gets half of the remaining time, which leaves time for another attempt.
-        let inbox = Inbox::new(if is_write { deadline } else { now + (deadline - now) / 2 });
-        let message = Forward { request: encoded.clone(), as_fallback };
-        worker.send(plan, node, message, inbox.responder());
-        match decode(inbox.next(deadline).await).map(ForwardedResponse::into_outcome) {
+        let response = exchange(worker, plan, (node, as_fallback), (request, &encoded)).await;
+        match response.map(ForwardedResponse::into_outcome) {
             Ok(Err(error))
                 if error.is_retryable_elsewhere() || (!is_write && error.is_quorum_failure()) =>
             {
@@ -149,6 +158,31 @@ async fn try_coordinators(
         Box::pin(sleep(RETRY_PAUSE)).await;
     }
     Ok(Forwarded::Replan(epoch))
+}
+
+/// Sends the request to one node. If that finds it late although it is not, its clock was
+/// misjudged. The refusal corrects that, so the request is sent once more.
+async fn exchange(
+    worker: &Worker,
+    plan: &Rc<Plan>,
+    (node, as_fallback): (NodeId, bool),
+    (request, encoded): (&KeyRequest, &Bytes),
+) -> Result<ForwardedResponse, Refusal> {
+    let (is_write, deadline) = (request.is_write(), request.deadline());
+    let send = async || {
+        // A read gets half of the remaining time, which leaves time for another attempt.
+        let now = Instant::now();
+        let inbox = Inbox::new(if is_write { deadline } else { now + (deadline - now) / 2 });
+        let deadline_ms = (is_write && !plan.is_at_base_level())
+            .then(|| worker.peer_clocks.translate(node, deadline, worker.replica.now_ms()));
+        let message = Forward { request: encoded.clone(), as_fallback, deadline_ms };
+        worker.send(plan, node, message, inbox.responder());
+        decode(inbox.next(deadline).await)
+    };
+    match send().await {
+        Err(Refusal::Deadline) if Instant::now() < deadline => send().await,
+        response => response,
+    }
 }
 
 /// Returns the other owners, then the fallback nodes. The flag is true for a fallback node.

@@ -1,6 +1,4 @@
 //! The wire format of a forwarded client request and its response (postcard bodies).
-//!
-//! The deadline is sent in the frame header as remaining time, so that clocks need not agree.
 
 use bytes::Bytes;
 use kvasir_core::id::NodeId;

@@ -31,6 +31,7 @@ pub(crate) struct Exclusive<'a> {
     plan: Rc<Plan>,
     /// The timeout of each operation.
     timeout: Duration,
+    requested: Instant,
     lease: Option<Lease>,
     /// None on a node that has left the cluster, which can only forward.
     turn: Option<Turn>,
@@ -43,9 +44,10 @@ impl<'a> Exclusive<'a> {
         (bucket, key): &(Bytes, Bytes),
         timeout: Duration,
     ) -> Result<Self, RequestError> {
-        let (plan, deadline) = (Rc::new(worker.plan(bucket, key)?), Instant::now() + timeout);
+        let (plan, requested) = (Rc::new(worker.plan(bucket, key)?), Instant::now());
+        let deadline = requested + timeout;
         if plan.view.left {
-            return Ok(Self { worker, plan, timeout, lease: None, turn: None });
+            return Ok(Self { worker, plan, timeout, requested, lease: None, turn: None });
         }
         let turn = serial::turn(worker, &plan, deadline).await?;
         // The owners' health may have changed during the wait.
@@ -54,7 +56,7 @@ impl<'a> Exclusive<'a> {
         // consistency level, that kind would ask a different owner for the lease.
         let kind = if plan.settings.w.is_local() { BatchKind::Atomic } else { BatchKind::Merging };
         let lease = lease::acquire(worker, &plan, kind, (turn.ticket, deadline)).await;
-        Ok(Self { worker, plan, timeout, lease, turn: Some(turn) })
+        Ok(Self { worker, plan, timeout, requested, lease, turn: Some(turn) })
     }
 
     /// Renews the lease until `work` is done.
@@ -71,13 +73,20 @@ impl<'a> Exclusive<'a> {
         self.worker.plan(self.plan.key.bucket(), self.plan.key.key()).map(Rc::new)
     }
 
+    /// Returns the deadline of the next operation, unless the client has given up.
+    pub fn next_deadline(&self) -> Result<Instant, RequestError> {
+        let deadline = Instant::now() + self.timeout;
+        self.worker.suspensions.check(self.requested, self.timeout)?;
+        Ok(deadline)
+    }
+
     /// Runs the commands as one atomic operation. At least one of them must be conditional.
     pub async fn run(
         &self,
         plan: Rc<Plan>,
         commands: InlineVec<KeyCommand>,
     ) -> Result<InlineVec<OpResult>, RequestError> {
-        let deadline = Instant::now() + self.timeout;
+        let deadline = self.next_deadline()?;
         let [bucket, key] = [plan.key.bucket(), plan.key.key()].map(Bytes::copy_from_slice);
         let update = UpdateRequest { bucket, key, commands, deadline };
         let request = KeyRequest::Update(update);

@@ -55,6 +55,7 @@ use crate::edge::buckets::Buckets;
 use crate::edge::budget::Budget;
 use crate::edge::stats::{GaugeGuard, Operation};
 use crate::remote::RemoteClient;
+use crate::suspension::{Overdue, Suspensions};
 
 /// The client API over one coordinator; one per worker.
 pub struct Api {
@@ -246,8 +247,9 @@ impl Api {
             .check_restore_locks(access_request.bucket, None)
             .map_err(|error| buckets::problem(&error))?;
         let _permit = self.gate.enter(BATCH_WEIGHT)?;
+        let limits = (&self.limits, |timeout| self.check_timely(remote, timeout));
         let response =
-            clear::post(head, bucket, (&*self.coordinator, &*self.buckets), &self.limits).await;
+            clear::post(head, bucket, (&*self.coordinator, &*self.buckets), limits).await;
         let status =
             response.as_ref().map_or_else(|problem| problem.code().status(), HttpResponse::status);
         self.access.audit_change(&identity, remote, access_request, status.as_u16());
@@ -272,6 +274,10 @@ impl Api {
             AccessRequest::settings(name.as_bytes()),
         )?;
         headers::reject_conditions(&head.headers, "bucket settings")?;
+        self.check_timely(
+            remote,
+            buckets::timeout(&head, &self.limits).unwrap_or(self.limits.timeout_default),
+        )?;
         let bounds = (&self.limits, &self.budget);
         let response = buckets::put((head, body), bucket, &*self.buckets, bounds).await;
         let status =
@@ -351,8 +357,8 @@ impl Api {
                 Box::pin(self.watch(request, &head.headers, remote)).await
             }
             KeyAction::Get => self.get(request, &head.headers).await,
-            KeyAction::Put => self.put(request, &head.headers, body).await,
-            KeyAction::Delete => self.delete(request, &head.headers).await,
+            KeyAction::Put => self.put(request, (&head.headers, body), remote).await,
+            KeyAction::Delete => self.delete(request, &head.headers, remote).await,
         }
     }
 
@@ -375,7 +381,18 @@ impl Api {
     }
 
     fn deadline(&self, query: &Query) -> Instant {
-        Instant::now() + query.timeout.unwrap_or(self.limits.timeout_default)
+        Instant::now() + self.timeout(query)
+    }
+
+    fn timeout(&self, query: &Query) -> Duration {
+        query.timeout.unwrap_or(self.limits.timeout_default)
+    }
+
+    /// Refuses a write that may have waited past its timeout. The caller fixes the deadline first,
+    /// so that no suspension can fall between the two.
+    fn check_timely(&self, remote: &RemoteClient, timeout: Duration) -> Result<(), Overdue> {
+        let suspensions = &self.gate.pressure().suspensions;
+        remote.arrived.get().map_or(Ok(()), |arrived| suspensions.check(arrived, timeout))
     }
 
     async fn list(
@@ -385,7 +402,7 @@ impl Api {
         remote: &Rc<RemoteClient>,
     ) -> Result<HttpResponse, Problem> {
         let query = query::parse(head.uri.query(), RequestKind::List, self.limits.timeout_max)?;
-        let timeout = query.timeout.unwrap_or(self.limits.timeout_default);
+        let timeout = self.timeout(&query);
         let is_ndjson = list::accepts_ndjson(&head.headers) && head.method != Method::HEAD;
         let authorize = self.list_authorizer(&head.headers, &bucket, remote);
         authorize.as_ref().map_or(Ok(()), |authorize| authorize())?;
@@ -460,9 +477,19 @@ impl Api {
             };
             let access_request = AccessRequest { route: "/v1/batch", bucket, rights };
             self.access.authorize(credentials(&head.headers), remote, access_request)?;
+            if item.is_write() {
+                self.check_timely(remote, self.timeout(&options.query))?;
+            }
             self.check_restore_lock(&head.headers, bucket, remote).map(drop)
         };
         Ok(batch::execute((&*self.coordinator, &*self.buckets), items, &options, authorize).await)
+    }
+}
+
+impl From<Overdue> for Problem {
+    fn from(overdue: Overdue) -> Self {
+        let problem = Self::new(Code::NotServing, overdue.to_string());
+        problem.hint("Send the request again if it still applies.").rejected_early()
     }
 }
 
@@ -477,6 +504,10 @@ impl Handler for Api {
 
     fn unread_bytes(&self) -> Arc<AtomicU64> {
         self.gate.pressure().responses()
+    }
+
+    fn suspensions(&self) -> Rc<Suspensions> {
+        self.gate.pressure().suspensions.clone()
     }
 
     fn watchers(&self) -> usize {

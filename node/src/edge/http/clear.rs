@@ -1,5 +1,7 @@
 //! The route that empties a bucket.
 
+use std::time::Duration;
+
 use hyper::http::request::Parts;
 use kvasir_admin_api::ClearResponse;
 use kvasir_core::ring::BucketName;
@@ -11,13 +13,14 @@ use super::{buckets, write};
 use crate::coordinator::Coordinator;
 use crate::coordinator::clear::{ClearError, ClearProgress};
 use crate::edge::buckets::{Buckets, clear_step};
+use crate::suspension::Overdue;
 
 /// Handles `POST /v1/buckets/{bucket}/clear`. The request must already be authorized.
 pub(super) async fn post(
     head: &Parts,
     bucket: &BucketName,
     node: (&dyn Coordinator, &dyn Buckets),
-    limits: &HttpLimits,
+    (limits, check_timely): (&HttpLimits, impl Fn(Duration) -> Result<(), Overdue>),
 ) -> Result<HttpResponse, Problem> {
     let pairs = head.uri.query().unwrap_or_default().split('&');
     let timeout =
@@ -35,7 +38,8 @@ pub(super) async fn post(
         }
         _ => return Err(Problem::new(Code::RepeatedQuery, "`cursor` is given more than once")),
     };
-    match clear_step(node, bucket, from, timeout).await {
+    check_timely(timeout)?;
+    match clear_step(node, bucket, from, (timeout, || check_timely(timeout))).await {
         Ok(ClearProgress { keys, next, unconfirmed }) => {
             Ok(json(&ClearResponse { keys, next: next.map(cursor), unconfirmed }))
         }

@@ -36,6 +36,7 @@ use super::limits::HttpLimits;
 use super::problem::Code;
 use crate::backpressure::UnreadBytes;
 use crate::remote::{DisconnectWatch, RemoteClient};
+use crate::suspension::{InputAge, Suspensions};
 
 /// Path of the synthetic request that carries a framing error. A client that requests this path
 /// itself gets a 404.
@@ -62,6 +63,7 @@ pub struct ConnectionState {
     /// Response bytes that the client has not read yet.
     pub unread: UnreadBytes,
     pub remote: Rc<RemoteClient>,
+    suspensions: Rc<Suspensions>,
     /// Number of consecutive light requests so far; see `LIGHT_REQUEST_MAX_BYTES`.
     pub light_streak: Cell<u32>,
     /// Responses written completely to the stream.
@@ -84,8 +86,12 @@ pub enum SilentClose {
 
 impl ConnectionState {
     /// `unread` is the worker's total of unread response bytes.
-    pub fn new(unread: Arc<AtomicU64>, remote: Rc<RemoteClient>) -> Self {
-        Self { unread: UnreadBytes::new(unread), remote, ..Self::default() }
+    pub fn new(
+        unread: Arc<AtomicU64>,
+        suspensions: Rc<Suspensions>,
+        remote: Rc<RemoteClient>,
+    ) -> Self {
+        Self { unread: UnreadBytes::new(unread), remote, suspensions, ..Self::default() }
     }
 
     /// Returns when the connection started waiting for a request, unless it was evicted.
@@ -141,6 +147,7 @@ impl Timer {
 
 pub struct ValidatedStream<S> {
     stream: S,
+    age: InputAge,
     validator: FramingValidator,
     /// The start of an incomplete request head.
     partial_head: BytesMut,
@@ -175,6 +182,7 @@ impl<S> ValidatedStream<S> {
     pub fn new(stream: S, limits: &HttpLimits, state: Rc<ConnectionState>) -> Self {
         Self {
             stream,
+            age: InputAge::new(state.suspensions.clone()),
             validator: FramingValidator::new(),
             partial_head: BytesMut::new(),
             staged: BytesMut::new(),
@@ -344,7 +352,9 @@ impl<S: AsyncRead + Unpin> ValidatedStream<S> {
     /// Reads from the read-ahead buffer first, then from the stream.
     fn poll_source(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         if self.read_ahead_buf.is_empty() {
-            return Pin::new(&mut self.stream).poll_read(cx, buf);
+            let read = self.age.poll_read(&mut self.stream, cx, buf);
+            self.state.remote.arrived.set(Some(self.age.since()));
+            return read;
         }
         buf.put_slice(
             &self.read_ahead_buf.split_to(self.read_ahead_buf.len().min(buf.remaining())),

@@ -44,6 +44,7 @@ use super::stats::HttpStats;
 use crate::edge::accept::Accept;
 use crate::edge::stats::{GaugeGuard, Operation};
 use crate::remote::RemoteClient;
+use crate::suspension::Suspensions;
 use kvasir_core::date::http_date;
 
 /// Limits for discarding an unread request body after the response. Many clients write the whole
@@ -74,6 +75,10 @@ pub trait Handler: 'static {
     /// Returns the counter for response bytes that clients have not read yet.
     fn unread_bytes(&self) -> Arc<AtomicU64> {
         Arc::default()
+    }
+
+    fn suspensions(&self) -> Rc<Suspensions> {
+        Rc::default()
     }
 
     /// Returns how many connections watch keys. These do not count towards the connection limit.
@@ -182,7 +187,7 @@ impl<H: Handler> Server<H> {
     {
         self.stats.accepted.fetch_add(1, Relaxed);
         if open.try_make_room(self.limits.connections_max + self.handler.watchers()) {
-            let state = Rc::new(ConnectionState::new(self.unread_bytes.clone(), remote));
+            let state = self.new_state(remote);
             let (server, open, drain) =
                 (self.clone(), TrackedConnection::new(open, state), drain.clone());
             let migrator = migrator.clone();
@@ -197,12 +202,16 @@ impl<H: Handler> Server<H> {
         Some(stream)
     }
 
+    fn new_state(&self, remote: Rc<RemoteClient>) -> Rc<ConnectionState> {
+        Rc::new(ConnectionState::new(self.unread_bytes.clone(), self.handler.suspensions(), remote))
+    }
+
     /// Serves one connection from an unspecified peer until either side closes it.
     pub async fn serve<S>(&self, stream: S, drain: watch::Receiver<bool>)
     where
         S: AsyncRead + AsyncWrite + Unpin + 'static,
     {
-        let state = Rc::new(ConnectionState::new(self.unread_bytes.clone(), Rc::default()));
+        let state = self.new_state(Rc::default());
         self.serve_own(stream, None, drain, &state).await;
     }
 
@@ -243,7 +252,7 @@ impl<H: Handler> Server<H> {
     {
         let _migrated = GaugeGuard::by_one(&self.stats.migrated);
         let (IdleConnection { stream, since }, remote, return_handle) = migrated.attach();
-        let state = Rc::new(ConnectionState::new(self.unread_bytes.clone(), remote));
+        let state = self.new_state(remote);
         state.light_streak.set(LIGHT_STREAK_MIN);
         let validated = ValidatedStream::resume(stream, since, &self.limits, state.clone());
         let mut idle_timer = pin!(sleep_until(since + MIN_IDLE_TIME));

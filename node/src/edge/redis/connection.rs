@@ -23,6 +23,7 @@ use super::session::Session;
 use super::stats::PipelineStats;
 use crate::edge::budget::BudgetReservation;
 use crate::edge::stats::Operation;
+use crate::suspension::{AgedReader, InputAge};
 use crate::time_slice::{pause, timed};
 
 /// Maximum pipelined commands that run as a group before their replies are sent.
@@ -79,6 +80,9 @@ pub(super) struct Connection<'a, S> {
     mode: InputMode,
     reader: CommandReader,
     input: BytesMut,
+    age: InputAge,
+    /// Whether `input` may still hold complete commands.
+    has_commands: bool,
     /// Whether the client has closed its side.
     input_ended: bool,
     /// The budget reserved for input beyond the usual buffer size.
@@ -106,6 +110,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             mode: InputMode::Serving,
             reader: CommandReader::new(port.command_max_bytes()),
             input: BytesMut::with_capacity(READ_BYTES),
+            age: InputAge::new(port.gate.pressure().suspensions.clone()),
+            has_commands: false,
             input_ended: false,
             reservation: None,
             command_started: None,
@@ -179,7 +185,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         match &mut self.mode {
             InputMode::Serving if may_reply => {
                 let (commands, fault) = next_commands(&mut self.reader, &mut self.input);
-                if !commands.is_empty() {
+                self.has_commands = !commands.is_empty();
+                if self.has_commands {
+                    self.age.stop_watching();
                     self.command_started = None;
                     self.session.handle_pipeline(self.port, commands, &mut self.out).await;
                 }
@@ -318,9 +326,15 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             return Poll::Ready(Ok(()));
         }
         if !may_read {
+            self.age.stop_watching();
             return Poll::Pending;
         }
-        let count = ready!(pin!(self.stream.read_buf(&mut self.input)).poll(cx))?;
+        let mut stream = AgedReader(self.stream, &mut self.age);
+        let count = ready!(pin!(stream.read_buf(&mut self.input)).poll(cx))?;
+        // Buffered commands count as old as the first of them.
+        if !std::mem::replace(&mut self.has_commands, true) || self.input.len() == count {
+            self.session.arrived = self.age.since();
+        }
         self.input_ended = count == 0;
         self.record_progress(count);
         Poll::Ready(Ok(()))

@@ -6,6 +6,7 @@ use super::codec::RedisReply;
 use crate::coordinator::RequestError;
 use crate::edge::admission::Rejected;
 use crate::edge::buckets::SettingsError;
+use crate::suspension::Overdue;
 
 /// The failure of a command, or of one of its keys.
 #[derive(Clone, Debug)]
@@ -73,6 +74,12 @@ impl From<CommandFailure> for RedisReply {
 impl From<Rejected> for RedisReply {
     fn from(rejected: Rejected) -> Self {
         Self::Error(format!("TRYAGAIN {rejected}"))
+    }
+}
+
+impl From<Overdue> for RedisReply {
+    fn from(overdue: Overdue) -> Self {
+        Self::Error(format!("TRYAGAIN {NOTHING_STORED}{overdue}"))
     }
 }
 

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use kvasir_core::version::CommandError;
+use tokio::time::Instant;
 
 use super::codec::RedisReply;
 use super::command::{
@@ -60,7 +61,11 @@ impl Transfer {
 }
 
 impl RedisPort {
-    pub(super) async fn transfer(&self, transfer: &Transfer) -> Result<RedisReply, RedisReply> {
+    pub(super) async fn transfer(
+        &self,
+        transfer: &Transfer,
+        arrived: Instant,
+    ) -> Result<RedisReply, RedisReply> {
         let Transfer { from, to, replaces, deletes_source } = transfer;
         for (database, _) in [from, to] {
             self.prepare(*database).await?;
@@ -71,6 +76,7 @@ impl RedisPort {
         } else if !is_valid_key(&to.1) {
             return Err(bad_key());
         }
+        self.check_timely(arrived)?;
         let _permit = self.gate.enter(weight_of_keys(2))?;
         let request = TransferRequest {
             source: (bucket(from.0), from.1.clone()),

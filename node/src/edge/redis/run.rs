@@ -28,6 +28,7 @@ use crate::edge::admission::{AdmissionGate, weight_of_keys};
 use crate::edge::buckets::{Buckets, SettingsError};
 use crate::edge::budget::Budget;
 use crate::pubsub::Broker;
+use crate::suspension::Overdue;
 
 pub struct RedisPort {
     pub coordinator: Rc<dyn Coordinator>,
@@ -79,6 +80,11 @@ impl RedisPort {
 
     pub fn deadline(&self) -> Instant {
         Instant::now() + self.timeout
+    }
+
+    /// Refuses a write that may have waited past its timeout.
+    pub(super) fn check_timely(&self, arrived: Instant) -> Result<(), Overdue> {
+        self.gate.pressure().suspensions.check(arrived, self.timeout)
     }
 
     pub fn command_max_bytes(&self) -> usize {
@@ -142,7 +148,7 @@ impl RedisPort {
     /// Runs a pipeline or transaction. The replies' memory is counted in `reply_bytes`.
     pub async fn run(
         &self,
-        database: u8,
+        (database, arrived): (u8, Instant),
         (mut commands, submission): (Vec<CommandPlan>, Submission),
         reply_bytes: &Rc<UnreadBytes>,
     ) -> Vec<RedisReply> {
@@ -174,8 +180,9 @@ impl RedisPort {
             });
         }
         if !commands.is_empty() {
-            let results =
-                self.run_waves((database, &bucket), (commands, submission), reply_bytes).await;
+            let results = self
+                .run_waves((database, &bucket, arrived), (commands, submission), reply_bytes)
+                .await;
             if let Some(results) = results {
                 results.reply(&mut replies, &mut costly).await;
             }
@@ -198,7 +205,7 @@ impl RedisPort {
     /// Runs commands in waves (see [`order`]). Returns `None` if their results were lost.
     async fn run_waves(
         &self,
-        (database, bucket): (u8, &Bytes),
+        (database, bucket, arrived): (u8, &Bytes, Instant),
         (commands, submission): (Vec<CommandPlan>, Submission),
         reply_bytes: &Rc<UnreadBytes>,
     ) -> Option<PipelineResults> {
@@ -219,8 +226,15 @@ impl RedisPort {
                 steps.for_each(|key_step| results.fail(key_step.origin.0, refusal.clone()));
                 break;
             }
-            let wave = (steps.by_ref().take(length), &atomic_keys);
-            results = self.batcher.run(bucket, wave, results, self.deadline()).await?;
+            let writes = steps.as_slice()[..length].iter().any(|step| !step.step.op.is_read_only());
+            let (wave, deadline) = (steps.by_ref().take(length), self.deadline());
+            if writes && let Err(overdue) = self.check_timely(arrived) {
+                wave.for_each(|step| {
+                    results.fail(step.origin.0, CommandFailure::Rejected(overdue.into()))
+                });
+                continue;
+            }
+            results = self.batcher.run(bucket, (wave, &atomic_keys), results, deadline).await?;
             timeouts += usize::from(results.timed_out);
         }
         Some(results)

@@ -215,7 +215,9 @@ impl RedisPort {
         &self,
         databases: &[u8],
         options: &[Bytes],
+        arrived: Instant,
     ) -> Result<RedisReply, RedisReply> {
+        self.check_timely(arrived)?;
         match options {
             [] => {}
             [mode] if mode.eq_ignore_ascii_case(b"sync") || mode.eq_ignore_ascii_case(b"async") => {
@@ -230,7 +232,8 @@ impl RedisPort {
                 let permit = self.gate.enter(BATCH_WEIGHT);
                 let _permit =
                     permit.map_err(|rejected| flush_refusal(rejected.into(), has_deleted))?;
-                let step = clear_step(node, &bucket_name(database), from, self.timeout).await;
+                let limits = (self.timeout, || self.check_timely(arrived));
+                let step = clear_step(node, &bucket_name(database), from, limits).await;
                 from = step.map_err(|error| flush_failure(error, has_deleted))?.next;
                 has_deleted = true;
                 if from.is_none() {

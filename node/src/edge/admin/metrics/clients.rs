@@ -147,6 +147,11 @@ impl MetricsPage {
         self.counters("work_refused_total", "Tasks rejected by admission control.", &rows);
         let help = "Peer requests dropped because their deadline passed while they were queued.";
         self.counter("work_too_late_total", help, stats.too_late.load(Relaxed));
+        let help = "Times that a worker did not run for more than half a second.";
+        self.counter("worker_suspensions_total", help, stats.suspensions.suspensions.load(Relaxed));
+        let help =
+            "Writes, or groups of them, refused because a suspension outlasted their timeout.";
+        self.counter("writes_overdue_total", help, stats.suspensions.refusals.load(Relaxed));
         let help = "Scheduling delay of the most delayed worker.";
         self.gauge("worker_late_seconds", help, stats.lag_us() as f64 / 1e6);
         self.gauge(

@@ -80,8 +80,8 @@ impl Api {
     pub(super) async fn put<B>(
         &self,
         request: KeyParams,
-        headers: &HeaderMap,
-        body: B,
+        (headers, body): (&HeaderMap, B),
+        remote: &RemoteClient,
     ) -> Result<HttpResponse, Problem>
     where
         B: Body<Data = Bytes>,
@@ -114,6 +114,7 @@ impl Api {
             .check_restore_locks(&request.bucket, request.restore)
             .map_err(|error| buckets::problem(&error))?;
         let request = KeyParams { deadline: self.deadline(&request.query), ..request };
+        self.check_timely(remote, self.timeout(&request.query))?;
         let _permit = self.gate.enter(SINGLE_WEIGHT)?;
         self.stats.operation(Operation::Put).request_bytes.fetch_add(value.len() as u64, Relaxed);
         let (token, conditions) = self.resolve_conditions(&request, conditions, token).await?;
@@ -143,7 +144,9 @@ impl Api {
         &self,
         request: KeyParams,
         headers: &HeaderMap,
+        remote: &RemoteClient,
     ) -> Result<HttpResponse, Problem> {
+        self.check_timely(remote, self.timeout(&request.query))?;
         headers::reject_unsupported(headers)?;
         let token = headers::token(headers)?;
         let conditions = headers::conditions(headers)?;

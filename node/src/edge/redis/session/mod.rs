@@ -13,6 +13,7 @@ use bytes::Bytes;
 use kvasir_core::access::Rights;
 use kvasir_core::ring::DATABASES;
 use smallvec::SmallVec;
+use tokio::time::Instant;
 
 use super::auth::{ClientAuth, required_rights};
 use super::codec::RedisReply;
@@ -88,6 +89,8 @@ pub struct Session {
     /// Present while the client has subscriptions.
     pub subscriber: Option<Subscriber>,
     pub should_close: bool,
+    /// The earliest time at which the current commands can have arrived.
+    pub arrived: Instant,
 }
 
 fn error(text: impl Into<String>) -> RedisReply {
@@ -115,6 +118,7 @@ impl Session {
             failed_watches: FailedWatches::default(),
             subscriber: None,
             should_close: false,
+            arrived: Instant::now(),
         }
     }
 
@@ -227,7 +231,11 @@ impl Session {
             let operations: SmallVec<[_; 64]> = pending.iter().map(key_operation).collect();
             let reply_bytes = port.new_reply_counter();
             let replies = port
-                .run(self.database, (std::mem::take(pending), Submission::Pipeline), &reply_bytes)
+                .run(
+                    (self.database, self.arrived),
+                    (std::mem::take(pending), Submission::Pipeline),
+                    &reply_bytes,
+                )
                 .await;
             for ((name, operation), reply) in names.drain(..).zip(operations).zip(&replies) {
                 stats.completed_as(name.as_bytes(), operation, reply);
@@ -352,9 +360,10 @@ impl Session {
                 return port.keys(self.database, &args[1]).await.unwrap_or_else(|error| error);
             }
             b"DBSIZE" => return port.size(self.database).await.unwrap_or_else(|error| error),
-            b"FLUSHDB" => {
-                port.flush(&[self.database], &args[1..]).await.unwrap_or_else(|error| error)
-            }
+            b"FLUSHDB" => port
+                .flush(&[self.database], &args[1..], self.arrived)
+                .await
+                .unwrap_or_else(|error| error),
             b"FLUSHALL" => {
                 let all = 0..DATABASES.len() as u8;
                 // Check all databases, since one that is being restored may not be declared yet.
@@ -364,7 +373,7 @@ impl Session {
                     return error;
                 }
                 let created = Vec::from_iter(all.filter(|database| port.is_created(*database)));
-                port.flush(&created, &args[1..]).await.unwrap_or_else(|error| error)
+                port.flush(&created, &args[1..], self.arrived).await.unwrap_or_else(|error| error)
             }
             b"INFO" => {
                 let (stats, wants_keyspace) =
@@ -391,7 +400,7 @@ impl Session {
             self.client_auth.authorize(&port.access, command, (transfer.from.0, source_rights))?;
             self.client_auth.authorize(&port.access, command, (transfer.to.0, read_write))?;
         }
-        port.transfer(&transfer).await
+        port.transfer(&transfer, self.arrived).await
     }
 
     /// Runs a command that needs no I/O.
@@ -410,7 +419,8 @@ impl Session {
             }
             (b"RESET", _) => {
                 self.end_subscriptions(port);
-                *self = Self::with_auth(self.id, self.client_auth.logged_out());
+                let fresh = Self::with_auth(self.id, self.client_auth.logged_out());
+                *self = Self { arrived: self.arrived, ..fresh };
                 RedisReply::Simple("RESET")
             }
             (b"SELECT", _) => match database(&args[1]) {

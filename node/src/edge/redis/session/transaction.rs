@@ -89,7 +89,10 @@ impl Session {
             return Err(watch::second_key_error());
         }
         if self.watch.is_none() {
-            match port.run_transaction(database, vec![read], &port.new_reply_counter()).await.pop()
+            match port
+                .run_transaction((database, self.arrived), vec![read], &port.new_reply_counter())
+                .await
+                .pop()
             {
                 Some(RedisReply::Bytes(fingerprint)) => {
                     self.watch =
@@ -199,7 +202,8 @@ impl Session {
         if watch.is_some() {
             port.require_atomic(&bucket(database))?;
         }
-        let mut key_replies = port.run_transaction(database, plans, reply_bytes).await.into_iter();
+        let mut key_replies =
+            port.run_transaction((database, self.arrived), plans, reply_bytes).await.into_iter();
         if let Some(aborted) =
             watch.and_then(|_| key_replies.next()).filter(|guard| *guard != RedisReply::OK)
         {
@@ -223,13 +227,13 @@ impl Session {
 impl RedisPort {
     async fn run_transaction(
         &self,
-        database: u8,
+        origin: (u8, tokio::time::Instant),
         plans: Vec<CommandPlan>,
         reply_bytes: &Rc<UnreadBytes>,
     ) -> Vec<RedisReply> {
         match plans.is_empty() {
             true => Vec::new(),
-            false => self.run(database, (plans, Submission::Transaction), reply_bytes).await,
+            false => self.run(origin, (plans, Submission::Transaction), reply_bytes).await,
         }
     }
 }

@@ -1,0 +1,32 @@
+//! Expresses a deadline by a peer's wall clock, so that it holds however long its message takes.
+//!
+//! Each reply to a forwarded write has a reading of that clock. The reading is a little old when it
+//! arrives, so a translated deadline is early rather than late.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+
+use kvasir_core::id::NodeId;
+use tokio::time::Instant;
+
+/// The last reading of each peer's clock in Unix milliseconds, and when it arrived.
+#[derive(Default)]
+pub struct PeerClocks(RefCell<BTreeMap<NodeId, (u64, Instant)>>);
+
+impl PeerClocks {
+    pub(crate) fn record(&self, node: NodeId, clock_ms: u64) {
+        self.0.borrow_mut().insert(node, (clock_ms, Instant::now()));
+    }
+
+    /// Returns what the peer's clock shows at `deadline`. An unknown clock is taken to be like this
+    /// node's, which shows `own_ms`.
+    pub(crate) fn translate(&self, node: NodeId, deadline: Instant, own_ms: u64) -> u64 {
+        let known = self.0.borrow().get(&node).copied();
+        let (clock_ms, at) = known.unwrap_or_else(|| (own_ms, Instant::now()));
+        clock_ms.saturating_add((deadline - at).as_micros().div_ceil(1_000) as u64)
+    }
+
+    pub(crate) fn retain(&self, members: &BTreeSet<NodeId>) {
+        self.0.borrow_mut().retain(|node, _| members.contains(node));
+    }
+}
