@@ -61,6 +61,8 @@ pub enum Bug {
     TtlFromReceipt,
     /// A timeout counts from when a request is read, however long it has waited.
     RunLate,
+    /// A transaction that reads a key and then deletes it merges, instead of being atomic.
+    MergeAfterRead,
 }
 
 /// The planted bug and disabled repair mechanisms of a test, if any.

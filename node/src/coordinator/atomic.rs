@@ -40,7 +40,7 @@ const WATCH_GENERATIONS: u64 = 2;
 const SMALL_RESULTS_BYTES: usize = 4 << 10;
 
 /// Why a request left the draft unchanged.
-pub(super) enum AbortReason {
+pub(crate) enum AbortReason {
     /// The request's deadline has passed, or is about to.
     DeadlineExceeded,
     /// The attempt has to start over with this much memory.
@@ -55,7 +55,7 @@ impl From<RequestError> for AbortReason {
 }
 
 /// Runs a batch of requests within one Paxos attempt.
-pub(super) struct DraftRunner<'a, 'pool> {
+pub(crate) struct DraftRunner<'a, 'pool> {
     pub worker: &'a Worker,
     pub plan: &'a Plan,
     pub memory: &'a mut Reservation<'pool>,

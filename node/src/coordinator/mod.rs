@@ -48,7 +48,9 @@ use tokio::time::Instant;
 pub use list::mode_check::ModeEffect;
 pub use request::conditions::{ConditionResult, Conditions, EntityTags};
 pub use request::error::RequestError;
-pub use request::transfer::{TransferError, TransferOutcome, TransferRequest};
+pub use request::transfer::{
+    LinkedRequest, LinkedResult, LinkedStep, TransferError, TransferOutcome, TransferRequest,
+};
 pub use request::*;
 pub use survey::survey;
 pub use worker::latency::Latencies;
@@ -123,6 +125,13 @@ impl Coordinator for Worker {
         request: TransferRequest,
     ) -> LocalBoxFuture<'_, Result<TransferOutcome, TransferError>> {
         Box::pin(transfer::transfer(self, request))
+    }
+
+    fn run_linked(
+        &self,
+        request: LinkedRequest,
+    ) -> LocalBoxFuture<'_, Result<Vec<LinkedResult>, TransferError>> {
+        Box::pin(transfer::linked::run(self, request))
     }
 
     fn list(&self, request: ListRequest) -> LocalBoxFuture<'_, Result<ListPage, RequestError>> {

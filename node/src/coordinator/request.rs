@@ -26,7 +26,7 @@ use crate::peer::ScriptRequest;
 use crate::time_slice;
 use conditions::{Conditions, EntityTags};
 use error::RequestError;
-use transfer::{TransferError, TransferOutcome, TransferRequest};
+use transfer::{LinkedRequest, LinkedResult, TransferError, TransferOutcome, TransferRequest};
 
 pub const PAGE_KEYS_MAX: usize = 10_000;
 
@@ -476,6 +476,11 @@ pub trait Coordinator {
         &self,
         request: TransferRequest,
     ) -> LocalBoxFuture<'_, Result<TransferOutcome, TransferError>>;
+    /// Returns a result for each step.
+    fn run_linked(
+        &self,
+        request: LinkedRequest,
+    ) -> LocalBoxFuture<'_, Result<Vec<LinkedResult>, TransferError>>;
     fn list(&self, request: ListRequest) -> LocalBoxFuture<'_, Result<ListPage, RequestError>>;
     /// Returns the key and byte counts of buckets, from the members that respond by the deadline.
     fn usage(

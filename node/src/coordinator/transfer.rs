@@ -18,39 +18,26 @@
 //! retry therefore skips step 3 or 4 if a `SET` has overwritten that key, and a key that is set
 //! continuously cannot starve the transfer.
 
+mod content;
 pub(super) mod exclusive;
+mod held;
+pub(super) mod linked;
 
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvasir_core::version::list::{ListEnd, ListOp};
-use kvasir_core::version::sorted_set::{AddCondition, IndexRange, Score, SortedSetOp};
-use kvasir_core::version::{
-    CommandError, Condition, Dot, Expiry, KeyCommand, KeyLimits, KeyOp, Payload, RedisKey,
-    RedisType, SiblingSet,
-};
+use kvasir_core::version::{Dot, KeyCommand, KeyOp, Payload, SiblingSet};
 use tokio::time::Instant;
 
 use super::request::error::RequestError;
 use super::request::transfer::{TransferError, TransferOutcome, TransferRequest};
 use super::worker::Worker;
 use super::worker::plan::Plan;
+use content::{KeyContent, Snapshot, command};
 use exclusive::Exclusive;
 
 const ATTEMPTS_MAX: usize = 16;
-
-struct KeyContent {
-    /// The operation that writes the value.
-    write: KeyOp,
-    expires_ms: Option<u64>,
-}
-
-struct Snapshot {
-    /// None if the key does not exist.
-    content: Option<KeyContent>,
-    fingerprint: Bytes,
-}
 
 struct Transfer<'a> {
     worker: &'a Worker,
@@ -71,14 +58,11 @@ pub(super) async fn transfer(
         let exists = snapshot(&first, false).await?.content.is_some();
         return Ok(if exists { TransferOutcome::Exists } else { TransferOutcome::NoSource });
     }
-    let with_both = async {
-        let second = Exclusive::acquire(worker, source.max(destination), *timeout).await?;
-        let (source, destination) =
-            if source < destination { (&first, &second) } else { (&second, &first) };
-        let transfer = Transfer { worker, request: &request, source, destination, copied: None };
-        second.renew_during(transfer.run(*timeout)).await
-    };
-    first.renew_during(Box::pin(with_both)).await
+    let second = Exclusive::acquire(worker, source.max(destination), *timeout).await?;
+    let (source, destination) =
+        if source < destination { (&first, &second) } else { (&second, &first) };
+    let transfer = Transfer { worker, request: &request, source, destination, copied: None };
+    Box::pin(transfer.run(*timeout)).await
 }
 
 impl Transfer<'_> {
@@ -151,51 +135,11 @@ impl Transfer<'_> {
     }
 }
 
-fn command(op: KeyOp, return_value: bool) -> KeyCommand {
-    KeyCommand { op, condition: Condition::Always, return_value }
-}
-
-/// Reads a key atomically. Unless `with_values` is set, the content has only the type and TTL.
+/// Reads a key atomically.
 async fn snapshot(key: &Exclusive<'_>, with_values: bool) -> Result<Snapshot, RequestError> {
-    let elements = |kind| command(KeyOp::GetElements(kind, (!with_values).then(Vec::new)), false);
-    let items = if with_values { ListOp::Range(IndexRange::ALL) } else { ListOp::Length };
-    let commands = [
-        command(KeyOp::Watch, true),
-        command(KeyOp::Get, with_values),
-        elements(RedisType::Hash),
-        elements(RedisType::Set),
-        elements(RedisType::SortedSet),
-        command(KeyOp::List(Box::new(items)), false),
-    ];
     // These commands write nothing, so an error must not report that they may be stored.
-    let results = key.run(key.plan()?, commands.into_iter().collect()).await;
-    let mut results = results.map_err(RequestError::into_atomic_read_error)?.into_iter();
-    let [watch, lookup, hash, set, sorted_set, list] =
-        std::array::from_fn(|_| results.next().unwrap_or_default());
-    let write = lookup.kind.map(|kind| match kind {
-        RedisType::String => KeyOp::Set(lookup.value.unwrap_or_default(), Expiry::Never),
-        RedisType::Hash => {
-            let fields = hash.elements.into_iter();
-            KeyOp::SetFields(
-                fields.map(|(name, value)| (name, value.unwrap_or_default())).collect(),
-            )
-        }
-        RedisType::Set => {
-            KeyOp::AddMembers(set.elements.into_iter().map(|(name, _)| name).collect())
-        }
-        RedisType::SortedSet => {
-            let scored = |(name, score): (_, Option<Bytes>)| Some((name, Score::decode(&score?)?));
-            let members = sorted_set.elements.into_iter().filter_map(scored).collect();
-            let condition = AddCondition::default();
-            KeyOp::SortedSet(SortedSetOp::Add { members, condition, counts_updates: false }.into())
-        }
-        RedisType::List => {
-            let items = list.elements.into_iter().map(|(item, _)| item).collect();
-            KeyOp::List(ListOp::Push(ListEnd::Tail, items).into())
-        }
-    });
-    let content = write.map(|write| KeyContent { write, expires_ms: lookup.expires_ms });
-    Ok(Snapshot { content, fingerprint: watch.value.unwrap_or_default() })
+    let results = key.run(key.plan()?, Snapshot::commands(with_values)).await;
+    results.map(Snapshot::from_results).map_err(RequestError::into_atomic_read_error)
 }
 
 /// Runs the commands as one atomic write. Returns false, writing nothing, if the key has changed.
@@ -225,26 +169,4 @@ fn plain_value(record: &SiblingSet) -> Option<Dot> {
     let is_atomic =
         record.register().is_some_and(|register| register.last.actor.serial == dot.actor.serial);
     (matches!(newest.payload, Payload::Value { .. }) && !is_atomic).then_some(*dot)
-}
-
-impl KeyContent {
-    /// Returns the commands that replace any key with this content.
-    fn commands(&self) -> [KeyCommand; 3] {
-        // A persistent key must not get the default TTL of the bucket.
-        let ttl = KeyOp::SetExpiry(self.expires_ms.map_or(Expiry::Never, Expiry::At));
-        [KeyOp::Delete, self.write.clone(), ttl].map(|op| command(op, false))
-    }
-
-    /// Rejects content above the write limits, which merges or earlier, higher limits can produce.
-    fn check_limits(&self, limits: KeyLimits) -> Result<(), TransferError> {
-        let mut empty = RedisKey::from_set(&SiblingSet::new(), 0).with_limits(limits);
-        let result = empty.apply(&command(self.write.clone(), false));
-        match (result.error, &self.write) {
-            (Some(error), _) => Err(TransferError::TooLarge(error)),
-            (_, KeyOp::Set(value, _)) if value.len() > limits.value_max_bytes => {
-                Err(TransferError::TooLarge(CommandError::ValueTooLarge))
-            }
-            _ => Ok(()),
-        }
-    }
 }

@@ -62,6 +62,16 @@ pub struct Draft {
     changed: bool,
 }
 
+/// The last atomic write of a key, and the last reading of its clock.
+type AtomicVersion = (Option<Dot>, Option<u64>);
+
+/// A draft that outlives its round. A later round in the same reclaim generation stores its writes.
+#[derive(Clone, Debug)]
+pub struct Fork {
+    pub draft: Draft,
+    base: AtomicVersion,
+}
+
 #[derive(Clone, Debug)]
 pub struct Proposal {
     set: SiblingSet,
@@ -72,6 +82,17 @@ impl Draft {
     /// Merges the encoded records of the majority that promised `ballot`. An accepted but
     /// uncommitted proposal with the highest ballot is merged too, because it may have been chosen.
     pub fn new(
+        ballot: Ballot,
+        promised: &[Bytes],
+        params: RoundParams,
+    ) -> Result<Self, CodecError> {
+        let mut draft = Self::without_expiry(ballot, promised, params)?;
+        draft.expire();
+        Ok(draft)
+    }
+
+    /// Like [`Self::new`], but leaves expired values alone, as [`Self::join`] requires.
+    pub fn without_expiry(
         ballot: Ballot,
         promised: &[Bytes],
         params: RoundParams,
@@ -88,9 +109,29 @@ impl Draft {
             set.merge_in(&SiblingSet::decode_shared(open)?);
         }
         let (set, register) = (set.with_register(None), Register { ballot, ..register });
-        let mut draft = Self { params, set, register, changed: open.is_some() };
-        draft.expire();
-        Ok(draft)
+        Ok(Self { params, set, register, changed: open.is_some() })
+    }
+
+    /// Returns a copy on which commands can run once this draft has been chosen.
+    pub fn fork(&self) -> Fork {
+        Fork { draft: Self { changed: false, ..self.clone() }, base: self.atomic_version() }
+    }
+
+    /// Adds the writes of a fork, unless another atomic write came between. Plain writes that did
+    /// rank after them, as if the fork's round had lasted until now.
+    pub fn join(&mut self, fork: &Fork) -> bool {
+        // A key without any atomic write may have been dead, and erased since.
+        let follows = [fork.base, (None, None)].contains(&self.atomic_version());
+        if follows {
+            let Register { last, clock_us, .. } = fork.draft.register;
+            (self.register.last, self.register.clock_us, self.changed) = (last, clock_us, true);
+            self.set.merge_in(&fork.draft.set);
+        }
+        follows
+    }
+
+    fn atomic_version(&self) -> AtomicVersion {
+        (Some(self.register.last).filter(|last| last.count > 0), self.register.clock_us)
     }
 
     /// Returns the key's state, including all writes so far.

@@ -36,6 +36,6 @@ mod script_clock;
 #[cfg(test)]
 mod tests;
 
-pub use draft::{Draft, Proposal, ReceiptStatus, RoundParams, WINDOW_MAX_MS};
+pub use draft::{Draft, Fork, Proposal, ReceiptStatus, RoundParams, WINDOW_MAX_MS};
 pub use promises::{Promises, VoteRejection};
 pub use script_clock::ScriptClock;

@@ -337,3 +337,22 @@ fn atomic_increment_writes_total_when_base_would_overflow() {
     let written = propose(ballot(1, 1), &read, KeyOp::IncrBy(None, 2)).committed();
     assert_eq!(value(&written.merge(&read)).unwrap(), "9223372036854775804");
 }
+
+#[test]
+fn fork_yields_to_atomic_writes_and_ranks_below_plain_ones() {
+    let base = propose(ballot(1, 1), &SiblingSet::new(), append("a")).committed();
+    let mut fork = draft(ballot(2, 1), &[&base]).fork();
+    fork.draft.update(|key| key.apply(&command(append("b"))));
+    let joined = |between: &SiblingSet| {
+        let mut later =
+            Draft::without_expiry(ballot(4, 1), &encoded(&[&base, between]), PARAMS).unwrap();
+        (later.join(&fork), later.key().value().unwrap())
+    };
+    assert_eq!(joined(&base), (true, "ab".into()));
+    assert_eq!(
+        joined(&propose(ballot(3, 2), &base, append("c")).committed()),
+        (false, "ac".into())
+    );
+    let set = plain_write(&base, KeyOp::Set("plain".into(), Expiry::Never), 7, NOW_MS);
+    assert_eq!(joined(&set), (true, "plain".into()));
+}

@@ -110,7 +110,7 @@ impl SiblingSet {
     }
 
     /// Estimates the encoded size in bytes, including a record header.
-    pub(super) fn size_estimate(&self) -> usize {
+    pub fn size_estimate(&self) -> usize {
         let values: usize = self.siblings().values().map(Sibling::size_estimate).sum();
         16 * (1 + self.context().vector().len())
             + values

@@ -26,6 +26,7 @@ use crate::coordinator::worker::queue::BatchKind;
 use crate::peer::{LeaseHolder, LeaseOperation, Operation, Refusal, Reply};
 
 #[must_use]
+#[derive(Clone)]
 pub(crate) struct Lease {
     grantor: NodeId,
     holder: LeaseHolder,

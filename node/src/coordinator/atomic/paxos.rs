@@ -6,9 +6,10 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use bytes::Bytes;
 use kvasir_core::atomic::{Draft, ReceiptStatus, RoundParams};
 use kvasir_core::quorum::ConsistencyLevel;
-use kvasir_core::version::{Ballot, SiblingSet};
+use kvasir_core::version::{Ballot, CodecError, SiblingSet};
 use tokio::time::{Instant, sleep};
 
 use super::vote::{self, EarlyPrepare, PhaseFailure, Votes};
@@ -32,6 +33,62 @@ const BACKOFF_MAX: Duration = Duration::from_millis(32);
 /// Work on a record of this size is done in time slices.
 const LARGE_RECORD_BYTES: usize = 32 << 10;
 
+/// What a round does with the key's record. Each attempt may run it again.
+pub(crate) trait RoundWork {
+    type Output;
+
+    /// The number of operations, for metrics.
+    fn operations(&self) -> usize;
+
+    fn draft(
+        &self,
+        ballot: Ballot,
+        promised: &[Bytes],
+        params: RoundParams,
+    ) -> Result<Draft, CodecError> {
+        Draft::new(ballot, promised, params)
+    }
+
+    /// `may_be_stored` says that an earlier attempt has made a proposal.
+    async fn run(
+        &self,
+        runner: DraftRunner<'_, '_>,
+        draft: &mut Draft,
+        may_be_stored: bool,
+    ) -> Result<Self::Output, AbortReason>;
+}
+
+impl RoundWork for &[Job] {
+    type Output = Vec<Outcome>;
+
+    fn operations(&self) -> usize {
+        self.len()
+    }
+
+    /// Fails if memory is short, or if the deadlines of all jobs have passed.
+    async fn run(
+        &self,
+        mut runner: DraftRunner<'_, '_>,
+        draft: &mut Draft,
+        may_be_stored: bool,
+    ) -> Result<Self::Output, AbortReason> {
+        let (mut outcomes, mut timed_out) = (Vec::with_capacity(self.len()), 0);
+        for job in *self {
+            pause().await;
+            outcomes.push(match runner.run(job, draft).await {
+                Ok(outcome) => Ok(outcome),
+                Err(AbortReason::Failed(error)) => Err(error),
+                Err(AbortReason::DeadlineExceeded) => {
+                    timed_out += 1;
+                    Err(runner.plan.deadline_error(may_be_stored))
+                }
+                Err(reason @ AbortReason::NeedsMemory(_)) => return Err(reason),
+            });
+        }
+        if timed_out == outcomes.len() { Err(AbortReason::DeadlineExceeded) } else { Ok(outcomes) }
+    }
+}
+
 /// Returns the outcome of each job, or the error that failed the whole batch.
 pub(crate) async fn run(
     worker: &Worker,
@@ -39,10 +96,22 @@ pub(crate) async fn run(
     (jobs, early): (&[Job], Option<EarlyPrepare>),
     deadline: Instant,
 ) -> Result<Vec<Outcome>, RequestError> {
-    let options = commit_options(&plan, jobs[0].request.level(), deadline)?;
+    let (outcomes, acks) =
+        decide(worker, plan, (jobs, early), (jobs[0].request.level(), deadline)).await?;
+    Ok(with_acks(outcomes, &acks))
+}
+
+/// Returns the output of the attempt that was chosen.
+pub(crate) async fn decide<W: RoundWork>(
+    worker: &Worker,
+    plan: Rc<Plan>,
+    (work, early): (W, Option<EarlyPrepare>),
+    (level, deadline): (Option<ConsistencyLevel>, Instant),
+) -> Result<(W::Output, Acks), RequestError> {
+    let options = commit_options(&plan, level, deadline)?;
     let memory = worker.serial.round_memory.reservation();
     let (ballots, outcomes) = (Vec::new(), Vec::new());
-    let mut batch = PaxosBatch { worker, jobs, options, memory, ballots, outcomes };
+    let mut batch = PaxosBatch { worker, work, options, memory, ballots, outcomes };
     let result = batch.run(plan, early).await;
     let (metrics, may_be_stored) = (&worker.metrics, !batch.ballots.is_empty());
     let counter = match &result {
@@ -50,7 +119,7 @@ pub(crate) async fn run(
         Err(_) if may_be_stored => &metrics.atomic_unknown,
         Err(_) => &metrics.atomic_rejected,
     };
-    counter.fetch_add(jobs.len() as u64, Relaxed);
+    counter.fetch_add(batch.work.operations() as u64, Relaxed);
     result.map_err(|error| error.into_atomic_error(may_be_stored))
 }
 
@@ -70,37 +139,37 @@ fn commit_options(
     Ok(QuorumOptions { level, durability: options.durability.max(Durability::Group), ..options })
 }
 
-struct PaxosBatch<'a> {
+struct PaxosBatch<'a, W: RoundWork> {
     worker: &'a Worker,
-    jobs: &'a [Job],
+    work: W,
     options: QuorumOptions,
     memory: Reservation<'a>,
     /// The attempts in which the requests were run and proposed. Any of them may be chosen.
     ballots: Vec<Ballot>,
     /// The outcomes of each attempt in `ballots`.
-    outcomes: Vec<Vec<Outcome>>,
+    outcomes: Vec<W::Output>,
 }
 
 /// The result of an attempt that was neither preempted nor stopped.
-enum AttemptOutcome {
-    Done(Vec<Outcome>),
+enum AttemptOutcome<T> {
+    Done(T, Acks),
     /// The attempt proposed nothing, and must be repeated with this much memory.
     NeedsMemory(usize),
 }
 
-impl PaxosBatch<'_> {
+impl<W: RoundWork> PaxosBatch<'_, W> {
     async fn run(
         &mut self,
         mut plan: Rc<Plan>,
         mut early: Option<EarlyPrepare>,
-    ) -> Result<Vec<Outcome>, RequestError> {
+    ) -> Result<(W::Output, Acks), RequestError> {
         let (worker, deadline, mut backoff) = (self.worker, self.options.deadline, Duration::ZERO);
         loop {
             let next_ballot = || worker.serial.acceptor.next_ballot(plan.route.version);
             let ballot = early.as_ref().map_or_else(next_ballot, |early| early.ballot);
             Metrics::increment(&worker.metrics.atomic_rounds);
             match self.attempt(&plan, ballot, early.take()).await {
-                Ok(AttemptOutcome::Done(outcomes)) => return Ok(outcomes),
+                Ok(AttemptOutcome::Done(output, acks)) => return Ok((output, acks)),
                 Ok(AttemptOutcome::NeedsMemory(bytes)) => {
                     if !self.memory.wait_for(bytes, give_up_at(deadline)).await {
                         return Err(plan.deadline_error(false));
@@ -139,7 +208,7 @@ impl PaxosBatch<'_> {
         plan: &Rc<Plan>,
         ballot: Ballot,
         early: Option<EarlyPrepare>,
-    ) -> Result<AttemptOutcome, PhaseFailure> {
+    ) -> Result<AttemptOutcome<W::Output>, PhaseFailure> {
         let (worker, deadline) = (self.worker, self.options.deadline);
         let now_us =
             early.as_ref().map_or_else(|| plan.now_us(&worker.replica), |early| early.now_us);
@@ -159,7 +228,7 @@ impl PaxosBatch<'_> {
             return Ok(AttemptOutcome::NeedsMemory(bytes));
         }
         let is_large = bytes >= LARGE_RECORD_BYTES;
-        let decode = || Draft::new(ballot, &promised.sets, params);
+        let decode = || self.work.draft(ballot, &promised.sets, params);
         let draft = if is_large { in_turn(deadline, decode).await } else { decode() };
         let mut draft = draft.map_err(|error| Stop::Failed(error.into()))?;
         if draft.set().incarnation() > params.incarnation {
@@ -170,7 +239,7 @@ impl PaxosBatch<'_> {
             ReceiptStatus::Forgotten => {
                 return Err(Stop::Failed(RequestError::unexpected_reply(true)).into());
             }
-            _ => match timed(pin!(self.run_requests(plan, &mut draft, (is_large, now_us)))).await {
+            _ => match timed(pin!(self.run_work(plan, &mut draft, (is_large, now_us)))).await {
                 Ok(outcomes) => Err(outcomes),
                 Err(AbortReason::NeedsMemory(bytes)) => {
                     return Ok(AttemptOutcome::NeedsMemory(bytes));
@@ -184,7 +253,7 @@ impl PaxosBatch<'_> {
             let outcomes =
                 attempt.map_or_else(|new| new, |attempt| self.outcomes.swap_remove(attempt));
             let acks = Acks { owners, fallbacks: Vec::new(), durability: self.options.durability };
-            return Ok(AttemptOutcome::Done(with_acks(outcomes, &acks)));
+            return Ok(AttemptOutcome::Done(outcomes, acks));
         }
         let attempt = attempt.unwrap_or_else(|outcomes| {
             self.ballots.push(ballot);
@@ -194,34 +263,19 @@ impl PaxosBatch<'_> {
         let proposal = draft.propose();
         vote::accept(worker, plan, (proposal.open().encode().into(), &promised), deadline).await?;
         let acks = self.commit(plan, &proposal.committed()).await.map_err(Stop::Failed)?;
-        Ok(AttemptOutcome::Done(with_acks(self.outcomes.swap_remove(attempt), &acks)))
+        Ok(AttemptOutcome::Done(self.outcomes.swap_remove(attempt), acks))
     }
 
-    /// Runs the jobs on the draft. Fails if memory is short, or if all their deadlines have passed.
-    async fn run_requests(
+    async fn run_work(
         &mut self,
         plan: &Plan,
         draft: &mut Draft,
         (is_large, now_us): (bool, u64),
-    ) -> Result<Vec<Outcome>, AbortReason> {
-        let (worker, memory) = (self.worker, &mut self.memory);
-        let clock = draft.script_clock(now_us);
-        let mut runner = DraftRunner { worker, plan, memory, is_large, clock, result_bytes: 0 };
-        let (mut outcomes, mut timed_out) = (Vec::with_capacity(self.jobs.len()), 0);
+    ) -> Result<W::Output, AbortReason> {
+        let (worker, memory, clock) = (self.worker, &mut self.memory, draft.script_clock(now_us));
+        let runner = DraftRunner { worker, plan, memory, is_large, clock, result_bytes: 0 };
         draft.record_receipt();
-        for job in self.jobs {
-            pause().await;
-            outcomes.push(match runner.run(job, draft).await {
-                Ok(outcome) => Ok(outcome),
-                Err(AbortReason::Failed(error)) => Err(error),
-                Err(AbortReason::DeadlineExceeded) => {
-                    timed_out += 1;
-                    Err(plan.deadline_error(!self.ballots.is_empty()))
-                }
-                Err(reason @ AbortReason::NeedsMemory(_)) => return Err(reason),
-            });
-        }
-        if timed_out == outcomes.len() { Err(AbortReason::DeadlineExceeded) } else { Ok(outcomes) }
+        self.work.run(runner, draft, !self.ballots.is_empty()).await
     }
 
     async fn commit(&self, plan: &Rc<Plan>, set: &SiblingSet) -> Result<Acks, RequestError> {

@@ -3,16 +3,18 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvasir_core::version::CommandError;
+use kvasir_core::version::{CommandError, KeyCommand, OpResult};
 
 use super::error::RequestError;
+
+/// A bucket and a key.
+pub type KeyName = (Bytes, Bytes);
 
 /// Rename or copy a key between buckets of the `redis` mode that have atomic operations.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TransferRequest {
-    /// A bucket and a key.
-    pub source: (Bytes, Bytes),
-    pub destination: (Bytes, Bytes),
+    pub source: KeyName,
+    pub destination: KeyName,
     /// Whether an existing destination is overwritten.
     pub replaces: bool,
     pub deletes_source: bool,
@@ -26,6 +28,27 @@ pub enum TransferOutcome {
     NoSource,
     /// The destination exists and is not to be replaced, or is the source itself.
     Exists,
+}
+
+/// Run transfers and other commands in order, while holding all their keys.
+#[derive(Debug)]
+pub struct LinkedRequest {
+    pub steps: Vec<LinkedStep>,
+    /// The timeout of each read and write.
+    pub timeout: Duration,
+}
+
+#[derive(Debug)]
+pub enum LinkedStep {
+    Command(KeyName, KeyCommand),
+    Transfer(TransferRequest),
+}
+
+#[derive(Debug)]
+pub enum LinkedResult {
+    Command(OpResult),
+    /// The error is that of [`TransferError::TooLarge`].
+    Transfer(Result<TransferOutcome, CommandError>),
 }
 
 /// Why a transfer failed. Nothing was stored, except with [`Self::Unfinished`] or a request error

@@ -8,15 +8,18 @@
 //!
 //! The lease can be lost, and plain writes ignore it, so callers still make writes conditional.
 
+use std::convert::Infallible;
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use kvasir_core::version::{KeyCommand, OpResult, SiblingSet};
+use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::Instant;
 
 use crate::coordinator::atomic::lease::{self, Lease};
-use crate::coordinator::atomic::{paxos, serial};
+use crate::coordinator::atomic::paxos::{self, RoundWork};
+use crate::coordinator::atomic::serial;
 use crate::coordinator::read::read;
 use crate::coordinator::request::error::RequestError;
 use crate::coordinator::request::{InlineVec, KeyOutcome, KeyRequest, UpdateRequest};
@@ -32,7 +35,8 @@ pub(crate) struct Exclusive<'a> {
     /// The timeout of each operation.
     timeout: Duration,
     requested: Instant,
-    lease: Option<Lease>,
+    /// The lease, and the task that renews it.
+    lease: Option<(Lease, JoinHandle<Infallible>)>,
     /// None on a node that has left the cluster, which can only forward.
     turn: Option<Turn>,
 }
@@ -56,17 +60,11 @@ impl<'a> Exclusive<'a> {
         // consistency level, that kind would ask a different owner for the lease.
         let kind = if plan.settings.w.is_local() { BatchKind::Atomic } else { BatchKind::Merging };
         let lease = lease::acquire(worker, &plan, kind, (turn.ticket, deadline)).await;
+        let lease = lease.map(|lease| {
+            let (worker, plan) = (worker.clone(), plan.clone());
+            (lease.clone(), spawn_local(async move { lease.renew(&worker, &plan).await }))
+        });
         Ok(Self { worker, plan, timeout, requested, lease, turn: Some(turn) })
-    }
-
-    /// Renews the lease until `work` is done.
-    pub async fn renew_during<T>(&self, work: impl Future<Output = T>) -> T {
-        let Some(lease) = &self.lease else { return work.await };
-        tokio::select! {
-            biased;
-            done = work => done,
-            never = lease.renew(self.worker, &self.plan) => match never {},
-        }
     }
 
     pub fn plan(&self) -> Result<Rc<Plan>, RequestError> {
@@ -104,6 +102,19 @@ impl<'a> Exclusive<'a> {
         }
     }
 
+    /// Runs one round of Paxos.
+    pub async fn decide<W: RoundWork>(
+        &self,
+        plan: Rc<Plan>,
+        work: W,
+    ) -> Result<W::Output, RequestError> {
+        if self.turn.is_none() {
+            return Err(RequestError::NotServing { reason: "it has left the cluster".to_string() });
+        }
+        let decided = paxos::decide(self.worker, plan, (work, None), (None, self.next_deadline()?));
+        Ok(Box::pin(decided).await?.0)
+    }
+
     /// Reads the record from a majority of owners.
     pub async fn read_record(&self) -> Result<SiblingSet, RequestError> {
         let plan = self.plan()?;
@@ -117,14 +128,15 @@ impl<'a> Exclusive<'a> {
         let Ok(plan) = self.plan() else { return };
         if !plan.owns() && plan.owners.iter().any(|owner| owner.health != 0) {
             let (worker, deadline) = (self.worker.clone(), Instant::now() + self.timeout);
-            tokio::task::spawn_local(async move { worker.empty_round(&plan.key, deadline).await });
+            spawn_local(async move { worker.empty_round(&plan.key, deadline).await });
         }
     }
 }
 
 impl Drop for Exclusive<'_> {
     fn drop(&mut self) {
-        if let Some(lease) = self.lease.take() {
+        if let Some((lease, renewal)) = self.lease.take() {
+            renewal.abort();
             lease.release(self.worker, &self.plan);
         }
     }

@@ -18,12 +18,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
-use kvasir_core::version::{KeyCommand, OpResult};
+use kvasir_core::version::{Condition, KeyCommand, KeyOp, OpResult};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::codec::RedisReply;
-use super::command::CommandPlan;
+use super::command::{CommandPlan, number};
 use super::failure::CommandFailure;
 use super::order::KeyStep;
 use super::reply_limits::{CostlyReplies, has_room, is_costly};
@@ -82,6 +82,8 @@ pub(super) struct PipelineResults {
     reply_bytes: Rc<UnreadBytes>,
     /// Whether a key of the last wave missed its deadline.
     pub timed_out: bool,
+    /// The number of waves in which that happened.
+    pub timeouts: usize,
 }
 
 struct CommandState {
@@ -201,7 +203,9 @@ fn complete_key(
         let Some((results, _)) = &mut client.waiting else { continue };
         for origin in origins {
             match &mut key_results {
-                Ok(key_results) => results.record(origin, key_results.next(), gate, lookups),
+                Ok(key_results) => {
+                    results.record((origin.command, origin.step), key_results.next(), gate, lookups)
+                }
                 Err(error) => {
                     results.timed_out |= matches!(error, RequestError::Deadline { .. });
                     results.fail(origin.command, CommandFailure::Request(error.clone()));
@@ -231,17 +235,40 @@ impl PipelineResults {
             CommandState { into_reply, writes, is_costly, results, failure: None }
         };
         let commands = planned.into_iter().enumerate().map(command).collect();
-        (Self { commands, reply_bytes: reply_bytes.clone(), timed_out: false }, key_steps)
+        (
+            Self { commands, reply_bytes: reply_bytes.clone(), timed_out: false, timeouts: 0 },
+            key_steps,
+        )
     }
 
-    fn record(
+    /// Appends a command that replies whether a key exists, and returns its step.
+    pub fn add_probe(&mut self, key: &Bytes) -> KeyStep {
+        let position = self.commands.len();
+        self.commands.push(CommandState {
+            into_reply: Box::new(|results| number(results.iter().any(|result| result.present))),
+            writes: false,
+            is_costly: false,
+            results: [None].into(),
+            failure: None,
+        });
+        let step = KeyCommand { op: KeyOp::Get, condition: Condition::Always, return_value: false };
+        KeyStep { key: key.clone(), step, origin: (position, 0), position }
+    }
+
+    /// Sets the reply of a command that has no steps.
+    pub fn set_reply(&mut self, command: usize, reply: RedisReply) {
+        let command = &mut self.commands[command];
+        (command.into_reply, command.is_costly) = (Box::new(|_| reply), false);
+    }
+
+    pub fn record(
         &mut self,
-        origin: &StepOrigin,
+        (index, step): (usize, usize),
         result: Option<OpResult>,
         gate: &AdmissionGate,
         lookups: &mut Lookups,
     ) {
-        let command = &mut self.commands[origin.command];
+        let command = &mut self.commands[index];
         let bytes = result.as_ref().map_or(0, OpResult::bytes) as u64;
         result.iter().filter(|_| !command.writes).for_each(|result| lookups.count(result));
         // A write's result bypasses the budget, because the replaced value cannot be read again.
@@ -252,7 +279,7 @@ impl PipelineResults {
         let failure = match budget {
             Ok(()) if fits => {
                 self.reply_bytes.add(bytes);
-                command.results[origin.step] = result;
+                command.results[step] = result;
                 return;
             }
             Err(rejected) if fits && self.reply_bytes.bytes().0 < gate.unread_max() => {
@@ -260,7 +287,7 @@ impl PipelineResults {
             }
             _ => CommandFailure::ReplyTooLarge { wrote: command.writes },
         };
-        self.fail(origin.command, failure);
+        self.fail(index, failure);
     }
 
     /// Records a command's failure. An earlier failure is kept if its write may have been stored.

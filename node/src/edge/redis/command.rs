@@ -37,6 +37,22 @@ impl CommandPlan {
         })
     }
 
+    /// Makes the commands on these keys atomic, by adding a step that changes nothing.
+    pub(super) fn make_atomic(&mut self, keys: Vec<Bytes>) {
+        if keys.is_empty() {
+            return;
+        }
+        let step =
+            KeyCommand { op: KeyOp::Watch, condition: Condition::Always, return_value: false };
+        let own_steps = self.steps.len();
+        self.steps.extend(keys.into_iter().map(|key| (key, step.clone())));
+        let build_reply = std::mem::replace(&mut self.build_reply, Box::new(|_| RedisReply::Null));
+        self.build_reply = Box::new(move |mut results| {
+            results.truncate(own_steps);
+            build_reply(results)
+        });
+    }
+
     /// Evaluates steps on invalid keys (empty or too long) locally, as if the key were missing.
     /// Steps that would create the key or must be atomic remain, and [`Self::size_error`] rejects
     /// them.

@@ -3,7 +3,7 @@
 //! stored.
 
 use super::codec::RedisReply;
-use crate::coordinator::RequestError;
+use crate::coordinator::{RequestError, TransferError};
 use crate::edge::admission::Rejected;
 use crate::edge::buckets::SettingsError;
 use crate::suspension::Overdue;
@@ -16,6 +16,8 @@ pub(super) enum CommandFailure {
     Rejected(RedisReply),
     /// Never started, because earlier commands of the pipeline took too long.
     NotRun,
+    /// Of the keys that a transaction links, only some were stored. Holds the cause.
+    Unfinished(String),
     /// The command ran, but its reply was dropped.
     ReplyTooLarge {
         wrote: bool,
@@ -27,6 +29,7 @@ impl CommandFailure {
         match self {
             Self::Request(error) => error.may_be_stored(),
             Self::ReplyTooLarge { wrote } => *wrote,
+            Self::Unfinished(_) => true,
             Self::Rejected(_) | Self::NotRun => false,
         }
     }
@@ -37,6 +40,7 @@ impl CommandFailure {
             Self::Request(error) => error.to_string(),
             Self::Rejected(RedisReply::Error(reply)) => cause_of(&reply).to_string(),
             Self::Rejected(_) => "it was refused".to_string(),
+            Self::Unfinished(cause) => cause,
             Self::NotRun => NOT_RUN.to_string(),
             Self::ReplyTooLarge { .. } => TOO_LARGE.to_string(),
         };
@@ -60,6 +64,9 @@ impl From<CommandFailure> for RedisReply {
         match failure {
             CommandFailure::Request(error) => error.into(),
             CommandFailure::Rejected(reply) => reply,
+            CommandFailure::Unfinished(_) => {
+                failure.after_partial_write("only some keys of a RENAME or COPY were written")
+            }
             CommandFailure::NotRun => Self::Error(format!("TRYAGAIN {NOTHING_STORED}{NOT_RUN}")),
             CommandFailure::ReplyTooLarge { wrote: false } => {
                 Self::Error(format!("ERR {TOO_LARGE}"))
@@ -67,6 +74,16 @@ impl From<CommandFailure> for RedisReply {
             CommandFailure::ReplyTooLarge { wrote: true } => {
                 Self::Error(format!("UNKNOWN the command was run, but {TOO_LARGE}"))
             }
+        }
+    }
+}
+
+impl From<TransferError> for CommandFailure {
+    fn from(error: TransferError) -> Self {
+        match error {
+            TransferError::Request(error) => Self::Request(error),
+            TransferError::Unfinished(cause) => Self::Unfinished(cause.to_string()),
+            other => Self::Rejected(RedisReply::Error(format!("TRYAGAIN {NOTHING_STORED}{other}"))),
         }
     }
 }

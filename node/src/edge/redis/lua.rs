@@ -17,6 +17,9 @@ use super::table::{Run, find};
 use super::{info, unsupported};
 use crate::coordinator::{Interpreter, ScriptTime};
 
+const SECOND_KEY: &str = "CROSSSLOT a script may use only one key, which it must declare in KEYS; \
+     nothing was written. try: keep related data in one hash";
+
 pub struct LuaEngine {
     engine: Engine,
     value_max_bytes: usize,
@@ -83,14 +86,15 @@ impl LuaEngine {
     ) -> Result<RedisReply, String> {
         let CommandPlan { steps, build_reply: reply } = match plan(args, time) {
             Ok(command_plan) => command_plan,
+            Err(reply) if unsupported::is_for_several_keys(&reply) => {
+                return Err(SECOND_KEY.to_string());
+            }
             Err(reply) => return Ok(reply),
         };
         let declared =
             target.as_mut().filter(|(declared, _)| steps.iter().all(|(key, _)| key == declared));
         let Some((_, apply)) = declared else {
-            return Err("CROSSSLOT a script may use only one key, which it must declare in KEYS; nothing was written. try: \
-                        keep related data in one hash"
-                .to_string());
+            return Err(SECOND_KEY.to_string());
         };
         if !script.may_write && steps.iter().any(|(_, step)| !step.op.is_read_only()) {
             return Ok(error(
@@ -153,6 +157,7 @@ fn plan(args: &[Bytes], (now_ms, read_us): ScriptTime<'_>) -> Result<CommandPlan
             Err(error("ERR Wrong number of args calling Redis command from script"))
         }
         (Run::Keys(plan), ..) => plan(args, now_ms),
+        (_, "copy" | "rename" | "renamenx", _) => Err(error(unsupported::several_keys(name))),
         (_, "time", _) => Err(info::time(read_us())),
         (_, "ping", [_]) => Err(RedisReply::Simple("PONG")),
         (_, "ping" | "echo", [_, text]) => Err(RedisReply::Bytes(text.clone())),

@@ -9,6 +9,7 @@
 //!   result of a quorum read.
 //! - Commands that arrive together, or form one transaction, run concurrently where that preserves
 //!   their order (`order`), with one write per key ([`batching`]).
+//! - `schedule` and `read_modify` make the commands of a transaction on one key a single step.
 //! - `script` and `watch` build atomic transactions, and [`lua`] runs scripts for the coordinator.
 //! - [`info`] describes the server, [`scan`] iterates over keys, and `rename` copies and moves
 //!   them.
@@ -29,12 +30,14 @@ pub mod keys;
 pub mod list;
 pub mod lua;
 mod order;
+mod read_modify;
 pub mod refusals;
 mod rename;
 pub mod reply_buffer;
 mod reply_limits;
 pub mod run;
 pub mod scan;
+mod schedule;
 mod script;
 pub mod server;
 pub mod session;

@@ -14,7 +14,7 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
-use kvasir_core::version::{KeyCommand, KeyOp};
+use kvasir_core::version::{Expiry, KeyCommand, KeyOp};
 use smallvec::SmallVec;
 
 /// Consecutive commands of one kind share a wave if they span at least this many keys.
@@ -131,19 +131,33 @@ fn split_long(wave: &[KeyStep], lengths: &mut SmallVec<[usize; 2]>) {
     lengths.extend(keys.chunks(WAVE_KEYS_MAX).map(|part| part.iter().sum::<usize>()));
 }
 
+/// How much a step changes its key.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Effect {
+    #[default]
+    None,
+    Ttl,
+    Value,
+}
+
+impl Effect {
+    pub fn of(op: &KeyOp) -> Self {
+        match op {
+            op if op.is_read_only() => Self::None,
+            KeyOp::SetExpiry(expiry) if *expiry != Expiry::At(0) => Self::Ttl,
+            _ => Self::Value,
+        }
+    }
+}
+
 /// Moves all steps on a key to the position of its last change, so that a delete or a final value
 /// takes effect no earlier than it was sent. A later read or TTL change does not move them, because
 /// that would delay taking a lock.
 fn group_by_key(steps: &mut [KeyStep]) {
-    let mut last_change = HashMap::<Bytes, (u8, usize, usize)>::new();
+    let mut last_change = HashMap::<Bytes, (Effect, usize, usize)>::new();
     for (index, KeyStep { key, step, position, .. }) in steps.iter().enumerate() {
-        let priority = match &step.op {
-            op if op.is_read_only() => 0,
-            KeyOp::SetExpiry(_) => 1,
-            _ => 2,
-        };
         let last = last_change.entry(key.clone()).or_default();
-        *last = (*last).max((priority, *position, index));
+        *last = (*last).max((Effect::of(&step.op), *position, index));
     }
     // The sort is stable, so the steps on a key keep their order.
     steps.sort_by_cached_key(|key_step| last_change[&key_step.key].2);

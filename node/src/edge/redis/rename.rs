@@ -16,6 +16,7 @@ use crate::edge::admission::weight_of_keys;
 pub(super) type KeyLocation = (u8, Bytes);
 
 /// A parsed `COPY`, `RENAME` or `RENAMENX`.
+#[derive(Clone)]
 pub(super) struct Transfer {
     pub from: KeyLocation,
     pub to: KeyLocation,
@@ -66,37 +67,49 @@ impl RedisPort {
         transfer: &Transfer,
         arrived: Instant,
     ) -> Result<RedisReply, RedisReply> {
-        let Transfer { from, to, replaces, deletes_source } = transfer;
-        for (database, _) in [from, to] {
-            self.prepare(*database).await?;
-            self.require_atomic(&bucket(*database))?;
-        }
-        if !is_valid_key(&from.1) {
-            return Ok(transfer.reply(TransferOutcome::NoSource));
-        } else if !is_valid_key(&to.1) {
-            return Err(bad_key());
-        }
+        self.check_transfer(transfer).await?;
         self.check_timely(arrived)?;
         let _permit = self.gate.enter(weight_of_keys(2))?;
-        let request = TransferRequest {
-            source: (bucket(from.0), from.1.clone()),
-            destination: (bucket(to.0), to.1.clone()),
-            replaces: *replaces,
-            deletes_source: *deletes_source,
-            timeout: self.timeout,
-        };
-        match self.coordinator.transfer(request).await {
-            Ok(outcome) => Ok(transfer.reply(outcome)),
-            Err(TransferError::Request(failure)) => Err(failure.into()),
+        let outcome = self.coordinator.transfer(self.transfer_request(transfer)).await;
+        Ok(self.transfer_reply(transfer, outcome))
+    }
+
+    /// Returns the reply as `Err` if the transfer cannot or need not run.
+    pub(super) async fn check_transfer(&self, transfer: &Transfer) -> Result<(), RedisReply> {
+        let Transfer { from, to, .. } = transfer;
+        for (database, _) in [from, to] {
+            self.require_atomic(&self.prepare(*database).await?)?;
+        }
+        match (is_valid_key(&from.1), is_valid_key(&to.1)) {
+            (false, _) => Err(transfer.reply(TransferOutcome::NoSource)),
+            (_, false) => Err(bad_key()),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn transfer_request(&self, transfer: &Transfer) -> TransferRequest {
+        let Transfer { from, to, replaces, deletes_source } = transfer.clone();
+        let (source, destination) = ((bucket(from.0), from.1), (bucket(to.0), to.1));
+        TransferRequest { source, destination, replaces, deletes_source, timeout: self.timeout }
+    }
+
+    pub(super) fn transfer_reply(
+        &self,
+        transfer: &Transfer,
+        outcome: Result<TransferOutcome, TransferError>,
+    ) -> RedisReply {
+        match outcome {
+            Ok(outcome) => transfer.reply(outcome),
+            Err(TransferError::Request(failure)) => failure.into(),
             Err(TransferError::TooLarge(CommandError::ValueTooLarge)) => {
-                Err(value_too_long(self.value_max_bytes))
+                value_too_long(self.value_max_bytes)
             }
-            Err(TransferError::TooLarge(kind)) => Err(error_reply(kind)),
+            Err(TransferError::TooLarge(kind)) => error_reply(kind),
             Err(failure @ TransferError::Contended) => {
-                error(&format!("TRYAGAIN nothing was stored: {failure}"))
+                RedisReply::Error(format!("TRYAGAIN nothing was stored: {failure}"))
             }
             Err(failure @ (TransferError::SourceDeleted | TransferError::Unfinished(_))) => {
-                error(&format!("UNKNOWN {failure}"))
+                RedisReply::Error(format!("UNKNOWN {failure}"))
             }
         }
     }

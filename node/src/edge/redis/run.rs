@@ -18,7 +18,7 @@ use super::command::CommandPlan;
 use super::failure::CommandFailure;
 use super::info::ServerInfo;
 use super::lua::LuaEngine;
-use super::order::{self, Submission};
+use super::order::{self, KeyStep, Submission};
 use super::reply_limits::{CostlyReplies, is_costly};
 use super::stats::{Lookups, RedisStats};
 use crate::backpressure::{Permit, UnreadBytes};
@@ -61,7 +61,7 @@ const FAST_PATH_KEYS_MIN: usize = 8;
 const FAST_PATH_KEYS_MAX: usize = 128;
 /// After this many of a pipeline's waves have timed out, the rest fail at once. A single timeout
 /// thus fails only its own keys, but an outage does not cost one timeout per command.
-const TIMEOUTS_MAX: usize = 2;
+pub(super) const TIMEOUTS_MAX: usize = 2;
 /// Bytes allowed in a command beyond the largest value.
 const COMMAND_OVERHEAD_BYTES: usize = 1 << 20;
 
@@ -145,17 +145,19 @@ impl RedisPort {
         Ok(name)
     }
 
-    /// Runs a pipeline or transaction. The replies' memory is counted in `reply_bytes`.
+    /// Runs a pipeline. The replies' memory is counted in `reply_bytes`.
     pub async fn run(
         &self,
         (database, arrived): (u8, Instant),
-        (mut commands, submission): (Vec<CommandPlan>, Submission),
+        mut commands: Vec<CommandPlan>,
         reply_bytes: &Rc<UnreadBytes>,
     ) -> Vec<RedisReply> {
-        let (bucket, _permit) = match self.admit(database, &commands).await {
-            Ok(admitted) => admitted,
-            Err(reply) => return commands.iter().map(|_| reply.clone()).collect(),
-        };
+        let prepared = self.prepare(database).await;
+        let (bucket, _permit) =
+            match prepared.and_then(|bucket| Ok((bucket, self.admit(&commands)?))) {
+                Ok(admitted) => admitted,
+                Err(reply) => return commands.iter().map(|_| reply.clone()).collect(),
+            };
         let (count, mut refused, mut index) = (commands.len(), Vec::new(), 0);
         commands.retain_mut(|command| {
             command.resolve_invalid_keys();
@@ -166,10 +168,7 @@ impl RedisPort {
             is_valid
         });
         let mut costly = CostlyReplies::new(reply_bytes, &self.gate, self.timeout);
-        let (completed, op_results) = match submission {
-            Submission::Pipeline => self.read_from_cache(&bucket, &commands, reply_bytes),
-            Submission::Transaction => (0, Vec::new()),
-        };
+        let (completed, op_results) = self.read_from_cache(&bucket, &commands, reply_bytes);
         let (mut replies, mut op_results) =
             (Vec::with_capacity(commands.len()), op_results.into_iter());
         for CommandPlan { steps, build_reply: reply } in commands.drain(..completed) {
@@ -180,9 +179,9 @@ impl RedisPort {
             });
         }
         if !commands.is_empty() {
-            let results = self
-                .run_waves((database, &bucket, arrived), (commands, submission), reply_bytes)
-                .await;
+            let (results, steps) = PipelineResults::from_plans(commands, reply_bytes);
+            let results =
+                self.run_waves((database, arrived), (steps, Submission::Pipeline), results).await;
             if let Some(results) = results {
                 results.reply(&mut replies, &mut costly).await;
             }
@@ -202,22 +201,22 @@ impl RedisPort {
         (0..count).filter_map(reply).collect()
     }
 
-    /// Runs commands in waves (see [`order`]). Returns `None` if their results were lost.
-    async fn run_waves(
+    /// Runs steps in waves (see [`order`]). Returns `None` if their results were lost.
+    pub(super) async fn run_waves(
         &self,
-        (database, bucket, arrived): (u8, &Bytes, Instant),
-        (commands, submission): (Vec<CommandPlan>, Submission),
-        reply_bytes: &Rc<UnreadBytes>,
+        (database, arrived): (u8, Instant),
+        (mut steps, submission): (Vec<KeyStep>, Submission),
+        mut results: PipelineResults,
     ) -> Option<PipelineResults> {
-        let atomic_keys = self.atomic_keys(bucket, &commands);
-        let (mut results, mut steps) = PipelineResults::from_plans(commands, reply_bytes);
-        let (waves, mut timeouts) = (order::waves(&mut steps, submission), 0);
+        let bucket = &bucket(database);
+        let (atomic_keys, waves) =
+            (self.atomic_keys(bucket, &steps), order::waves(&mut steps, submission));
         let mut steps = steps.into_iter();
         for (wave_index, length) in waves.into_iter().enumerate() {
-            let may_continue = match timeouts {
-                TIMEOUTS_MAX => Err(CommandFailure::NotRun),
+            let may_continue = match results.timeouts {
+                TIMEOUTS_MAX.. => Err(CommandFailure::NotRun),
                 // A restore may have begun meanwhile.
-                _ if wave_index > 0 => {
+                _ if wave_index > 0 || submission == Submission::Transaction => {
                     self.check_unlocked(database).map_err(CommandFailure::Rejected)
                 }
                 _ => Ok(()),
@@ -235,7 +234,7 @@ impl RedisPort {
                 continue;
             }
             results = self.batcher.run(bucket, (wave, &atomic_keys), results, deadline).await?;
-            timeouts += usize::from(results.timed_out);
+            results.timeouts += usize::from(results.timed_out);
         }
         Some(results)
     }
@@ -284,30 +283,28 @@ impl RedisPort {
     }
 
     /// Returns the keys on which these commands are atomic.
-    fn atomic_keys(&self, bucket: &[u8], commands: &[CommandPlan]) -> HashSet<Bytes> {
-        let steps = commands.iter().flat_map(|command| &command.steps);
-        let mut keys =
-            steps.filter(|(_, step)| step.is_conditional()).map(|(key, _)| key.clone()).peekable();
+    fn atomic_keys(&self, bucket: &[u8], steps: &[KeyStep]) -> HashSet<Bytes> {
+        let conditional = steps.iter().filter(|step| step.step.is_conditional());
+        let mut keys = conditional.map(|step| step.key.clone()).peekable();
         match keys.peek().is_some() && !self.buckets.atomic(bucket).is_off() {
             true => keys.collect(),
             false => HashSet::new(),
         }
     }
 
-    async fn admit(
-        &self,
-        database: u8,
-        commands: &[CommandPlan],
-    ) -> Result<(Bytes, Permit), RedisReply> {
-        let bucket = self.prepare(database).await?;
+    pub(super) fn admit(&self, commands: &[CommandPlan]) -> Result<Permit, RedisReply> {
         let steps = || commands.iter().flat_map(|command| &command.steps);
         if steps().any(|(_, step)| step.return_value) {
             self.gate.check_response_budget()?;
         }
-        Ok((bucket, self.gate.enter(weight_of_keys(steps().count()))?))
+        Ok(self.gate.enter(weight_of_keys(steps().count()))?)
     }
 
-    fn validation_error(&self, bucket: &[u8], command: &CommandPlan) -> Option<RedisReply> {
+    pub(super) fn validation_error(
+        &self,
+        bucket: &[u8],
+        command: &CommandPlan,
+    ) -> Option<RedisReply> {
         command
             .steps
             .iter()

@@ -34,8 +34,8 @@ use super::stats::RedisStats;
 use crate::backpressure::{Pressure, PressureStats, Quota, Quotas};
 use crate::coordinator::{
     Coordinator, DeleteOutcome, DeleteRequest, GetOutcome, GetRequest, Interpreter, KeysRequest,
-    ListPage, ListRequest, PutOutcome, PutRequest, RequestError, ResultCallback, SubtreeState,
-    TransferError, TransferOutcome, TransferRequest,
+    LinkedRequest, LinkedResult, ListPage, ListRequest, PutOutcome, PutRequest, RequestError,
+    ResultCallback, SubtreeState, TransferError, TransferOutcome, TransferRequest,
 };
 use crate::coordinator::{ScriptRequest, WatchOutcome, WatchRequest};
 use crate::edge::access::Access;
@@ -112,6 +112,13 @@ impl Coordinator for EmptyStore {
 
     fn list(&self, _: ListRequest) -> LocalBoxFuture<'_, Result<ListPage, RequestError>> {
         async { Err(RequestError::NotFormed) }.boxed_local()
+    }
+
+    fn run_linked(
+        &self,
+        _: LinkedRequest,
+    ) -> LocalBoxFuture<'_, Result<Vec<LinkedResult>, TransferError>> {
+        Box::pin(async { Err(RequestError::NotFormed.into()) })
     }
 
     fn transfer(

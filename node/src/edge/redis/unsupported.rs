@@ -1,5 +1,7 @@
 //! Unsupported Redis commands, each with the reason and an alternative.
 
+use super::codec::RedisReply;
+
 /// The error for subscribing to or configuring keyspace notifications.
 pub(super) const KEYSPACE_EVENTS: &str = "ERR keyspace notifications are not supported: no node sees the \
      changes of all keys. try: PUBLISH after each write, or watch a key over HTTP";
@@ -83,6 +85,11 @@ pub(super) fn name(name: &[u8]) -> Option<&'static str> {
 pub(super) fn several_keys(name: &[u8]) -> String {
     let name = String::from_utf8_lossy(name).to_ascii_uppercase();
     format!("ERR {name} is not supported for several keys: {NO_MULTI_KEY}")
+}
+
+/// Whether a command was refused because it uses a second key.
+pub(super) fn is_for_several_keys(reply: &RedisReply) -> bool {
+    matches!(reply, RedisReply::Error(text) if text.contains("no atomic multi-key operations"))
 }
 
 pub fn error_message(name: &[u8]) -> String {

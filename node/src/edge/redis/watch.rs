@@ -2,11 +2,10 @@
 //! an atomic operation that applies only if the fingerprint is unchanged.
 
 use bytes::Bytes;
-use kvasir_core::version::{Condition, KeyCommand, KeyOp};
+use kvasir_core::version::{Condition, KeyOp};
 
 use super::codec::RedisReply;
 use super::command::{CommandPlan, Parsed, is_valid_key, plan_one};
-use crate::coordinator::InlineVec;
 
 pub struct Watch {
     pub database: u8,
@@ -91,24 +90,12 @@ impl Watch {
         command.steps.iter().all(|(key, _)| database == self.database && *key == self.key)
     }
 
-    /// Makes a command on the watched key atomic, by adding a `Watch` step. A plain read could
-    /// return a state older than the fingerprint.
-    pub fn make_atomic(
-        &self,
-        database: u8,
-        CommandPlan { mut steps, build_reply }: CommandPlan,
-    ) -> CommandPlan {
-        if database != self.database || !steps.iter().any(|(key, _)| *key == self.key) {
-            return CommandPlan { steps, build_reply };
+    /// Makes a command on the watched key atomic. A plain read could return a state older than the
+    /// fingerprint.
+    pub fn make_atomic(&self, database: u8, mut command: CommandPlan) -> CommandPlan {
+        if database == self.database && command.steps.iter().any(|(key, _)| *key == self.key) {
+            command.make_atomic(vec![self.key.clone()]);
         }
-        steps.push((
-            self.key.clone(),
-            KeyCommand { op: KeyOp::Watch, condition: Condition::Always, return_value: false },
-        ));
-        let build_reply = Box::new(|mut results: InlineVec<_>| {
-            results.pop();
-            build_reply(results)
-        });
-        CommandPlan { steps, build_reply }
+        command
     }
 }

@@ -41,7 +41,8 @@ use crate::coordinator::{
     SubtreeState,
 };
 use crate::coordinator::{
-    ListPage, ListRequest, ListedKey, TransferError, TransferOutcome, TransferRequest,
+    LinkedRequest, LinkedResult, ListPage, ListRequest, ListedKey, TransferError, TransferOutcome,
+    TransferRequest,
 };
 use crate::coordinator::{ScriptRequest, WatchOutcome, WatchRequest};
 use crate::edge::access::Access;
@@ -220,6 +221,13 @@ impl Coordinator for MemoryCoordinator {
             })
         }
         .boxed_local()
+    }
+
+    fn run_linked(
+        &self,
+        _: LinkedRequest,
+    ) -> LocalBoxFuture<'_, Result<Vec<LinkedResult>, TransferError>> {
+        Box::pin(async { Err(RequestError::NotFormed.into()) })
     }
 
     fn transfer(

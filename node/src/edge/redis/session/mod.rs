@@ -3,6 +3,7 @@
 //! A *session command* is any command that is not planned as operations on keys, such as `SELECT`,
 //! `SCAN` or `RENAME`.
 
+mod exec;
 mod pubsub;
 mod setup;
 mod transaction;
@@ -18,7 +19,6 @@ use tokio::time::Instant;
 use super::auth::{ClientAuth, required_rights};
 use super::codec::RedisReply;
 use super::command::{CommandPlan, database, value_too_long};
-use super::order::Submission;
 use super::rename::Transfer;
 use super::reply_buffer::ReplyBuffer;
 use super::run::RedisPort;
@@ -231,11 +231,7 @@ impl Session {
             let operations: SmallVec<[_; 64]> = pending.iter().map(key_operation).collect();
             let reply_bytes = port.new_reply_counter();
             let replies = port
-                .run(
-                    (self.database, self.arrived),
-                    (std::mem::take(pending), Submission::Pipeline),
-                    &reply_bytes,
-                )
+                .run((self.database, self.arrived), std::mem::take(pending), &reply_bytes)
                 .await;
             for ((name, operation), reply) in names.drain(..).zip(operations).zip(&replies) {
                 stats.completed_as(name.as_bytes(), operation, reply);
@@ -344,7 +340,7 @@ impl Session {
                 Some(_) => self.unwatch(),
                 None => error("ERR DISCARD without MULTI"),
             },
-            b"EXEC" => return self.exec(port, stats).await,
+            b"EXEC" => return Box::pin(self.exec(port, stats)).await,
             b"WATCH" => return self.watch(port, &args[1..]).await.unwrap_or_else(|error| error),
             b"UNWATCH" => self.unwatch(),
             b"SCRIPT" => return port.script(args).await.unwrap_or_else(|error| error),
@@ -392,6 +388,10 @@ impl Session {
     }
 
     async fn transfer(&self, port: &RedisPort, args: &[Bytes]) -> Result<RedisReply, RedisReply> {
+        port.transfer(&self.parse_transfer(port, args)?, self.arrived).await
+    }
+
+    fn parse_transfer(&self, port: &RedisPort, args: &[Bytes]) -> Result<Transfer, RedisReply> {
         let transfer = Transfer::parse(self.database, args)?;
         let read_write = Rights::READ | Rights::WRITE;
         let (command, source_rights) =
@@ -400,7 +400,7 @@ impl Session {
             self.client_auth.authorize(&port.access, command, (transfer.from.0, source_rights))?;
             self.client_auth.authorize(&port.access, command, (transfer.to.0, read_write))?;
         }
-        port.transfer(&transfer, self.arrived).await
+        Ok(transfer)
     }
 
     /// Runs a command that needs no I/O.

@@ -1,19 +1,14 @@
-//! `WATCH` and `EXEC`.
-
-use std::rc::Rc;
+//! The queue of a transaction, and `WATCH`.
 
 use bytes::Bytes;
 
 use super::super::codec::RedisReply;
-use super::super::command::CommandPlan;
-use super::super::order::Submission;
-use super::super::reply_limits;
-use super::super::run::{RedisPort, bucket};
+use super::super::run::RedisPort;
 use super::super::script::QueuedScripts;
 use super::super::stats::PipelineStats;
 use super::super::watch::{self, FailedWatches, Watch};
+use super::super::{command, unsupported};
 use super::{QueuedCommand, Session, error};
-use crate::backpressure::UnreadBytes;
 use crate::edge::budget::BudgetReservation;
 
 const QUEUED_MAX: usize = 1_000_000;
@@ -90,7 +85,7 @@ impl Session {
         }
         if self.watch.is_none() {
             match port
-                .run_transaction((database, self.arrived), vec![read], &port.new_reply_counter())
+                .run((database, self.arrived), vec![read], &port.new_reply_counter())
                 .await
                 .pop()
             {
@@ -127,15 +122,7 @@ impl Session {
             return error("EXECABORT Transaction discarded because of previous errors.");
         }
         let (queue, _reservations): (Vec<_>, Vec<_>) = queue.into_iter().unzip();
-        let stays_on_watched_key = |watch: &Watch, queued: &QueuedCommand| match queued {
-            QueuedCommand::Keys(_, planned) => watch.is_only_key_of(self.database, planned),
-            QueuedCommand::Session(args) => !touches_keys(&args[0]),
-            QueuedCommand::Invalid(..) => true,
-        };
-        if watch
-            .as_ref()
-            .is_some_and(|watch| !queue.iter().all(|queued| stays_on_watched_key(watch, queued)))
-        {
+        if watch.as_ref().is_some_and(|watch| !stays_on_watched_key(watch, self.database, &queue)) {
             return watch::second_key_error();
         } else if failed_watches
             .must_discard(queue.iter().flat_map(QueuedCommand::keys), watch.is_some())
@@ -143,103 +130,25 @@ impl Session {
             return error(WATCH_FAILED);
         }
         let labels = Vec::from_iter(queue.iter().map(|queued| (queued.name(), queued.operation())));
-        let (mut replies, mut segment, reply_bytes) =
-            (Vec::new(), Vec::new(), port.new_reply_counter());
-        let mut queue = queue.into_iter();
-        loop {
-            for queued in queue.by_ref() {
-                let ends_segment =
-                    matches!(&queued, QueuedCommand::Session(args) if touches_keys(&args[0]));
-                segment.push(queued);
-                if ends_segment {
-                    break;
-                }
-            }
-            match self
-                .exec_segment(
-                    port,
-                    (std::mem::take(&mut segment), watch.as_ref()),
-                    &reply_bytes,
-                    stats,
-                )
-                .await
-            {
-                Ok(more) => replies.extend(more),
-                Err(aborted) => return aborted,
-            }
-            if queue.len() == 0 {
-                break;
-            }
-        }
+        let replies = match self.run_queue(port, queue, watch, stats).await {
+            Ok(replies) => replies,
+            Err(aborted) => return aborted,
+        };
         for ((name, operation), reply) in labels.into_iter().zip(&replies) {
             stats.completed_as(name.as_bytes(), operation, reply);
         }
         RedisReply::List(replies)
     }
-
-    /// Runs part of a transaction: first its commands on keys, then its session commands. If the
-    /// watched key has changed, the `Err` is the reply to `EXEC`.
-    async fn exec_segment(
-        &mut self,
-        port: &RedisPort,
-        (segment, watch): (Vec<QueuedCommand>, Option<&Watch>),
-        reply_bytes: &Rc<UnreadBytes>,
-        stats: &mut PipelineStats<'_>,
-    ) -> Result<Vec<RedisReply>, RedisReply> {
-        let mut plans = Vec::from_iter(watch.map(Watch::guard).transpose()?);
-        let non_key_commands = Vec::from_iter(segment.into_iter().map(|queued| {
-            match queued {
-                // The database or the access rules may have changed since queueing.
-                QueuedCommand::Keys(command, planned) => self
-                    .authorize(port, command, &planned)
-                    .map(|()| plans.push(planned))
-                    .err()
-                    .map(|refusal| QueuedCommand::Invalid(command, refusal)),
-                other => Some(other),
-            }
-        }));
-        let database = watch.map_or(self.database, |watch| watch.database);
-        if watch.is_some() {
-            port.require_atomic(&bucket(database))?;
-        }
-        let mut key_replies =
-            port.run_transaction((database, self.arrived), plans, reply_bytes).await.into_iter();
-        if let Some(aborted) =
-            watch.and_then(|_| key_replies.next()).filter(|guard| *guard != RedisReply::OK)
-        {
-            return Err(aborted);
-        }
-        let mut replies = Vec::with_capacity(non_key_commands.len());
-        for other in non_key_commands {
-            replies.extend(match other {
-                Some(QueuedCommand::Session(args)) => {
-                    let reply = Box::pin(self.run_session_command(port, &args, stats)).await;
-                    Some(reply_limits::admit(reply, Some(reply_bytes), &port.gate))
-                }
-                Some(QueuedCommand::Invalid(_, reply)) => Some(reply),
-                _ => key_replies.next(),
-            });
-        }
-        Ok(replies)
-    }
 }
 
-impl RedisPort {
-    async fn run_transaction(
-        &self,
-        origin: (u8, tokio::time::Instant),
-        plans: Vec<CommandPlan>,
-        reply_bytes: &Rc<UnreadBytes>,
-    ) -> Vec<RedisReply> {
-        match plans.is_empty() {
-            true => Vec::new(),
-            false => self.run(origin, (plans, Submission::Transaction), reply_bytes).await,
+fn stays_on_watched_key(watch: &Watch, mut database: u8, queue: &[QueuedCommand]) -> bool {
+    queue.iter().all(|queued| match (queued, queued.name()) {
+        (QueuedCommand::Keys(_, planned), _) => watch.is_only_key_of(database, planned),
+        (QueuedCommand::Invalid(_, reply), _) => !unsupported::is_for_several_keys(reply),
+        (QueuedCommand::Session(args), "select") => {
+            database = command::database(&args[1]).unwrap_or(database);
+            true
         }
-    }
-}
-
-/// Returns whether a session command reads or changes keys, or selects their database.
-fn touches_keys(name: &[u8]) -> bool {
-    let names = "select flushdb flushall scan keys dbsize info copy rename renamenx";
-    names.split(' ').any(|candidate| name.eq_ignore_ascii_case(candidate.as_bytes()))
+        (_, name) => !matches!(name, "flushdb" | "flushall" | "copy" | "rename" | "renamenx"),
+    })
 }

@@ -1,0 +1,171 @@
+//! Runs the commands of a transaction on keys that its renames and copies link.
+//!
+//! It locks and reads all keys, and then works in memory at one fixed time. Each destination is
+//! stored before the next transfer, and the other keys at the end. So a value is never only in
+//! memory, even when two keys are swapped through a third.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
+
+use futures_util::TryStreamExt;
+use kvasir_core::version::{KeyCommand, KeyOp, OpResult};
+
+use super::content::{Snapshot, command};
+use super::exclusive::Exclusive;
+use super::held::HeldKey;
+use crate::coordinator::request::InlineVec;
+use crate::coordinator::request::batch::run_concurrently;
+use crate::coordinator::request::error::RequestError;
+use crate::coordinator::request::transfer::{
+    KeyName, LinkedRequest, LinkedResult, LinkedStep, TransferError, TransferOutcome,
+    TransferRequest,
+};
+use crate::coordinator::worker::Worker;
+
+const KEYS_MAX: usize = 4_096;
+/// Limit on the keys in memory and the results.
+const MEMORY_MAX_BYTES: usize = 128 << 20;
+const ATTEMPTS_MAX: usize = 4;
+
+pub(crate) async fn run(
+    worker: &Worker,
+    request: LinkedRequest,
+) -> Result<Vec<LinkedResult>, TransferError> {
+    let names = request.steps.iter().flat_map(|step| match step {
+        LinkedStep::Command(name, _) => [name, name],
+        LinkedStep::Transfer(transfer) => [&transfer.source, &transfer.destination],
+    });
+    let (names, mut locks) = (&Vec::from_iter(BTreeSet::from_iter(names)), Vec::new());
+    if names.len() > KEYS_MAX {
+        return Err(too_large());
+    }
+    for name in names {
+        locks.push(Exclusive::acquire(worker, name, request.timeout).await?);
+    }
+    for _ in 0..ATTEMPTS_MAX {
+        let mut attempt = Attempt { worker, names, keys: Vec::new(), bytes: 0, has_stored: false };
+        match attempt.run(&locks, &request.steps).await {
+            Err(cause) if attempt.has_stored => {
+                return Err(TransferError::Unfinished(cause.into()));
+            }
+            // A lease was lost, or the database was flushed.
+            Err(TransferError::Contended | TransferError::Request(RequestError::Moved { .. })) => {}
+            done => return done,
+        }
+    }
+    Err(TransferError::Contended)
+}
+
+fn too_large() -> TransferError {
+    let reason = format!(
+        "the keys that RENAME or COPY link in this transaction exceed {KEYS_MAX} keys or {} MiB. try: several transactions",
+        MEMORY_MAX_BYTES >> 20
+    );
+    RequestError::BadValue { reason }.into()
+}
+
+struct Attempt<'a> {
+    worker: &'a Worker,
+    /// Sorted, and parallel to `keys`.
+    names: &'a [&'a KeyName],
+    keys: Vec<HeldKey<'a>>,
+    bytes: usize,
+    has_stored: bool,
+}
+
+impl<'a> Attempt<'a> {
+    async fn run(
+        &mut self,
+        locks: &'a [Exclusive<'a>],
+        steps: &[LinkedStep],
+    ) -> Result<Vec<LinkedResult>, TransferError> {
+        let now_us = self.worker.replica.key_now_us();
+        let mut reads = pin!(run_concurrently(locks, |lock| HeldKey::read(lock, now_us)));
+        while let Some(key) = reads.try_next().await? {
+            self.reserve(key.bytes())?;
+            self.keys.push(key);
+        }
+        let (mut results, mut destination) = (Vec::new(), None);
+        for part in steps.split_inclusive(|step| matches!(step, LinkedStep::Transfer(_))) {
+            results.extend(self.run_commands(part).await?.into_values().map(LinkedResult::Command));
+            if let Some(LinkedStep::Transfer(transfer)) = part.last() {
+                self.store(destination.replace(self.index(&transfer.destination))).await?;
+                results.push(LinkedResult::Transfer(match self.transfer(transfer).await {
+                    Err(TransferError::TooLarge(error)) => Err(error),
+                    outcome => Ok(outcome?),
+                }));
+            }
+        }
+        self.store(destination.into_iter().chain(0..locks.len())).await?;
+        Ok(results)
+    }
+
+    fn index(&self, name: &KeyName) -> usize {
+        self.names.partition_point(|other| *other < name)
+    }
+
+    fn reserve(&mut self, bytes: usize) -> Result<(), TransferError> {
+        self.bytes += bytes;
+        if self.bytes > MEMORY_MAX_BYTES { Err(too_large()) } else { Ok(()) }
+    }
+
+    /// Runs the commands among `steps` key by key, and returns their results by position.
+    async fn run_commands(
+        &mut self,
+        steps: &[LinkedStep],
+    ) -> Result<BTreeMap<usize, OpResult>, TransferError> {
+        let mut by_key = BTreeMap::<_, (Vec<_>, InlineVec<_>)>::new();
+        for (position, step) in steps.iter().enumerate() {
+            if let LinkedStep::Command(name, command) = step {
+                by_key.entry(name).or_default().extend([(position, command.clone())]);
+            }
+        }
+        let mut all = BTreeMap::new();
+        for (name, (positions, commands)) in by_key {
+            let results = self.run_on(name, commands).await?;
+            self.reserve(results.iter().map(OpResult::bytes).sum())?;
+            all.extend(positions.into_iter().zip(results));
+        }
+        Ok(all)
+    }
+
+    async fn run_on(
+        &mut self,
+        name: &KeyName,
+        commands: impl IntoIterator<Item = KeyCommand>,
+    ) -> Result<InlineVec<OpResult>, TransferError> {
+        let index = self.index(name);
+        self.bytes -= self.keys[index].bytes();
+        let results = self.keys[index].run(self.worker, commands.into_iter().collect()).await?;
+        self.reserve(self.keys[index].bytes()).map(|()| results)
+    }
+
+    async fn transfer(
+        &mut self,
+        transfer: &TransferRequest,
+    ) -> Result<TransferOutcome, TransferError> {
+        let TransferRequest { source, destination, .. } = transfer;
+        let snapshot = Snapshot::from_results(self.run_on(source, Snapshot::commands(true)).await?);
+        let Some(content) = snapshot.content else { return Ok(TransferOutcome::NoSource) };
+        let exists = self.run_on(destination, [command(KeyOp::Get, false)]).await?[0].present;
+        if source == destination || (exists && !transfer.replaces) {
+            return Ok(TransferOutcome::Exists);
+        }
+        content.check_limits(self.worker.key_limits())?;
+        self.run_on(destination, content.commands()).await?;
+        if transfer.deletes_source {
+            self.run_on(source, [command(KeyOp::Delete, false)]).await?;
+        }
+        Ok(TransferOutcome::Done)
+    }
+
+    async fn store(
+        &mut self,
+        indexes: impl IntoIterator<Item = usize>,
+    ) -> Result<(), TransferError> {
+        for index in indexes {
+            self.has_stored |= self.keys[index].store().await?;
+        }
+        Ok(())
+    }
+}
