@@ -8,10 +8,10 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use kvasir_core::id::NodeId;
 use kvasir_core::ring::document::check::MAX_BUCKETS;
 use kvasir_core::usage::{ClusterUsage, UsageQuery, UsageReport, combine};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::request::error::RequestError;
-use super::worker::{Worker, serves_clients};
+use super::worker::{RETRY_PAUSE, Worker, serves_clients};
 use crate::peer::{Peers, Reply, Request, ScriptRequest};
 use crate::planted::{Bug, is_planted};
 use crate::replica::ClusterView;
@@ -119,4 +119,22 @@ pub(super) async fn fence(
             .filter(|node| *node != view.me && !confirmed.contains_key(node)),
     );
     (unconfirmed.len() <= max_missing).then_some(unconfirmed)
+}
+
+impl Worker {
+    /// Waits until all reachable members have this node's cluster document, or for the deadline.
+    pub async fn spread_document(&self, deadline: Instant) {
+        while Instant::now() < deadline {
+            let (view, nothing) = (self.views.load(), UsageQuery::Buckets(Vec::new()));
+            let confirmed = survey((&self.peers, &view), nothing, 0, deadline).await;
+            let mut members =
+                view.formed.iter().flat_map(|formed| formed.ring.document().members.keys());
+            if members.all(|node| {
+                *node == view.me || confirmed.contains_key(node) || view.reachable(*node).is_none()
+            }) {
+                return;
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
 }

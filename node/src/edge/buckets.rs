@@ -8,7 +8,7 @@ use kvasir_admin_api::{BucketList, BucketResponse};
 use kvasir_core::ring::{
     AtomicMode, BucketError, BucketName, RestoreLock, RestoreRefused, SettingsChange,
 };
-use tokio::time::timeout_at;
+use tokio::time::{Instant, timeout_at};
 
 use crate::coordinator::clear::{self, ClearError, ClearProgress};
 use crate::coordinator::{Coordinator, RequestError};
@@ -60,6 +60,11 @@ pub trait Buckets {
     /// this node has no cluster yet, because a new cluster may start with its buckets locked.
     fn check_restore_locks(&self, bucket: &[u8], lock_id: Option<u64>)
     -> Result<(), SettingsError>;
+
+    /// Waits until the reachable members know all changes that this node knows, or for the deadline.
+    fn spread_changes(&self, _deadline: Instant) -> LocalBoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
 
     /// Takes or updates a restore lock; `None` releases it. Resolves like [`Self::change`].
     fn lock(

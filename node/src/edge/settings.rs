@@ -6,6 +6,7 @@ use std::sync::Arc;
 use futures_util::future::LocalBoxFuture;
 use kvasir_admin_api::{BucketList, BucketResponse};
 use kvasir_core::ring::{BucketName, Mode, RestoreLock, SettingsChange};
+use tokio::time::Instant;
 
 use super::buckets::{Buckets, SettingsError};
 use crate::cluster::ProposeError;
@@ -108,6 +109,10 @@ impl Buckets for ClusterBuckets {
             let document = view.formed.as_ref().ok_or(SettingsError::NotFormed)?.ring.document();
             Ok(document.restores.admit(document.epoch, bucket, lock_id)?)
         })
+    }
+
+    fn spread_changes(&self, deadline: Instant) -> LocalBoxFuture<'_, ()> {
+        Box::pin(self.coordinator.spread_document(deadline))
     }
 
     fn lock(

@@ -11,8 +11,9 @@ use super::layout::Layout;
 use super::line::{ImportValue, Pair, pair, parse_fields, parse_member, parse_object};
 use super::table::TableLayout;
 
-/// The maximum record length: the largest value and key, both written with escapes.
-const RECORD_MAX_BYTES: usize = 2 * VALUE_HARD_MAX_BYTES + 6 * (KEY_MAX_BYTES + BUCKET_MAX_BYTES);
+/// The longest line of an export. Escapes can grow the largest collection sixfold in its JSON form,
+/// and double that in the line.
+const RECORD_MAX_BYTES: usize = 12 * VALUE_HARD_MAX_BYTES + 6 * (KEY_MAX_BYTES + BUCKET_MAX_BYTES);
 
 /// One record: a line, a CSV row or a JSON value.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -305,6 +306,13 @@ mod tests {
                 [("apple", "1"), ("pear", "2")].map(|(key, value)| (key.into(), value.into()));
             assert_eq!(found, expected, "{}", String::from_utf8_lossy(text));
         }
+    }
+
+    #[test]
+    fn exported_collection_may_be_far_longer_than_a_value() {
+        let value = "v".repeat(2 * VALUE_HARD_MAX_BYTES + (1 << 20));
+        let text = format!("{{\"key\":\"k\",\"value\":\"{value}\"}}\n");
+        assert!(pairs(text.leak().as_bytes()) == [(1, "k".to_owned(), value)]);
     }
 
     #[test]

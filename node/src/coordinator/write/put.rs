@@ -29,9 +29,14 @@ pub(crate) fn writes(
     let bad_value = |reason: String| RequestError::BadValue { reason };
     if plan.settings.mode != Mode::Redis {
         let bucket = String::from_utf8_lossy(&request.bucket);
+        let (state, target) =
+            match plan.formed.ring.document().buckets.contains_key(plan.key.bucket()) {
+                true => ("has another mode", "NEW_BUCKET"),
+                false => ("is not declared", &*bucket),
+            };
         return Err(bad_value(format!(
-            "a hash, set, sorted set or list requires a bucket in `redis` mode, and `{bucket}` has \
-             another mode. try: kvasir bucket set NEW_BUCKET --mode redis"
+            "a hash, set, sorted set or list requires a bucket in `redis` mode, and `{bucket}` \
+             {state}. try: kvasir bucket set {target} --mode redis"
         )));
     }
     let expires_ms =

@@ -7,6 +7,7 @@ use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
 use kvasir_core::ring::document::check::MAX_BUCKETS;
 use kvasir_core::ring::{RestoreLock, RestoreRefused};
+use tokio::time::Instant;
 
 use super::body;
 use super::buckets::{self, problem};
@@ -32,12 +33,18 @@ where
     B::Error: std::fmt::Display,
 {
     let timeout = buckets::timeout(head, limits)?;
-    let lock = if head.method == Method::DELETE {
+    let (deadline, is_release) = (Instant::now() + timeout, head.method == Method::DELETE);
+    // The client goes on to use the buckets through any node.
+    let released = async || {
+        buckets.spread_changes(deadline - timeout / 4).await;
+        no_content()
+    };
+    let lock = if is_release {
         let current = buckets.list().map_err(|error| problem(&error))?;
         match current.restores.0.get(&id) {
             Some(existing) => existing.scope().try_for_each(authorize)?,
             None if id > current.epoch => return Err(problem(&RestoreRefused::Behind.into())),
-            None => return Ok(no_content()),
+            None => return Ok(released().await),
         }
         None
     } else {
@@ -49,6 +56,7 @@ where
     };
     let outcome = tokio::time::timeout(timeout, buckets.lock(id, lock)).await;
     match outcome.unwrap_or(Err(SettingsError::NoMajority { may_be_chosen: true })) {
+        Ok(()) if is_release => Ok(released().await),
         Ok(()) => Ok(no_content()),
         Err(error @ SettingsError::Illegal { .. }) => {
             Err(problem(&error).hint("Finish the upgrade first."))
