@@ -148,6 +148,11 @@ impl Sim {
         }
     }
 
+    /// Returns the time of a clock without skew, in Unix milliseconds.
+    pub fn wall_ms(&self) -> u64 {
+        SimClock { start: self.start, clock_skew_ms: Arc::default() }.wall_ms()
+    }
+
     pub fn set_costs(&self, costs: CpuCosts) {
         self.costs.set(costs);
     }

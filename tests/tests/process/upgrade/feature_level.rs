@@ -26,14 +26,14 @@ pub async fn wait_for(cluster: &Cluster, level: u8, reasons: &[&str]) {
     }
 }
 
-/// Starts old nodes, and forms a cluster of the first three.
-async fn old_cluster(nodes: usize) -> Cluster {
+/// Starts old nodes, and forms a cluster of the first `members`.
+async fn old_cluster((nodes, members): (usize, usize)) -> Cluster {
     let settings = ["workers.count=1", "workers.late_max=5s"];
     let mut cluster = Cluster::on_loopback(&vec!["dc1"; nodes], &settings);
     cluster.nodes.iter_mut().for_each(|node| node.program = Some(OLD_KVASIR.clone()));
     cluster.enable_redis();
     cluster.start_all().await;
-    cluster.form(3, 3).await;
+    cluster.form(members, 3).await;
     cluster
 }
 
@@ -65,6 +65,7 @@ async fn write_all_types(cluster: &Cluster, node: usize, count: i64) {
         let write = Vec::from_iter(write.split(' ').map(|w| if w == "@" { &member } else { w }));
         send_command(cluster, node, &write).await;
         send_command(cluster, node, &["EXPIRE", write[1], "3600"]).await;
+        send_command(cluster, node, &["EVAL", "return redis.call('TIME')", "1", write[1]]).await;
         let found = send_command(cluster, node, &Vec::from_iter(read.split(' '))).await;
         assert_eq!(found, Reply::Number(count), "{read} on node {node}");
     }
@@ -72,9 +73,25 @@ async fn write_all_types(cluster: &Cluster, node: usize, count: i64) {
 
 #[test]
 #[ignore = "builds an old version: tests/run upgrade"]
+fn new_node_forwards_relative_ttls_to_old_owners() {
+    run(async {
+        let mut cluster = old_cluster((4, 4)).await;
+        atomic::fill(&cluster).await;
+        switch(&mut cluster, 0, false).await;
+        wait_until_safe(&cluster).await;
+        for key in (0..100).map(|number| format!("ttl{number}")) {
+            send_command(&cluster, 0, &["SET", &key, "v", "EX", "3600"]).await;
+            let ttl = send_command(&cluster, 1, &["TTL", &key]).await;
+            assert!(matches!(ttl, Reply::Number(3_000..=3_600)), "{key}: {ttl:?}");
+        }
+    });
+}
+
+#[test]
+#[ignore = "builds an old version: tests/run upgrade"]
 fn member_that_nobody_has_heard_from_returns_on_the_old_version() {
     run(async {
-        let mut cluster = old_cluster(3).await;
+        let mut cluster = old_cluster((3, 3)).await;
         atomic::fill(&cluster).await;
         write_all_types(&cluster, 0, 1).await;
         let last = cluster.id(2).await;
@@ -104,7 +121,7 @@ fn member_that_nobody_has_heard_from_returns_on_the_old_version() {
 #[ignore = "builds an old version: tests/run upgrade"]
 fn upgrade_with_a_held_level_takes_writes_and_rolls_back() {
     run(async {
-        let mut cluster = old_cluster(3).await;
+        let mut cluster = old_cluster((3, 3)).await;
         atomic::fill(&cluster).await;
         for node in &mut cluster.nodes {
             node.env_vars.push(("KVASIR_FEATURE_LEVEL_MAX".into(), "8".into()));
@@ -127,7 +144,7 @@ fn upgrade_with_a_held_level_takes_writes_and_rolls_back() {
 #[ignore = "builds an old version: tests/run upgrade"]
 fn old_nodes_are_refused_once_the_level_has_risen() {
     run(async {
-        let mut cluster = old_cluster(4).await;
+        let mut cluster = old_cluster((4, 3)).await;
         let join = json!({"id": "join", "kind": "join", "node": cluster.id(3).await});
         for node in 0..3 {
             switch(&mut cluster, node, false).await;
@@ -150,7 +167,7 @@ fn old_nodes_are_refused_once_the_level_has_risen() {
 #[ignore = "builds an old version: tests/run upgrade"]
 fn old_node_on_a_snapshot_from_before_the_raise_accepts_no_write() {
     run(async {
-        let mut cluster = old_cluster(3).await;
+        let mut cluster = old_cluster((3, 3)).await;
         let refused = format!("node {} is refused as too old", &cluster.id(2).await[..8]);
         let (data, snapshot) = (cluster.nodes[2].dir.join("data"), cluster.dir().join("snapshot"));
         terminate(&mut cluster, 2).await;

@@ -8,8 +8,8 @@ use kvasir_tests::sim::NetworkConditions;
 use serde_json::json;
 use tokio::time::{Instant, sleep_until};
 
-use super::reuse;
 use super::world::{Phase, World};
+use super::{reuse, suspensions};
 use crate::database::{Database, sleep_secs};
 
 /// Long enough for gossip to declare a silent node down, so that fallback replicas are used.
@@ -34,6 +34,8 @@ pub enum Fault {
     PowerLoss,
     /// Nodes freeze for a second or two, each in the middle of a rename.
     Freezes,
+    /// One node stalls repeatedly, and another is suspended for up to a minute.
+    Suspension,
     /// Frames are lost, duplicated and delayed, one link works in only one direction, and clocks
     /// are skewed.
     BadNetwork,
@@ -42,11 +44,12 @@ pub enum Fault {
 }
 
 impl Fault {
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 7] = [
         Self::Partition,
         Self::Crash,
         Self::PowerLoss,
         Self::Freezes,
+        Self::Suspension,
         Self::BadNetwork,
         Self::Moves,
     ];
@@ -78,6 +81,7 @@ pub async fn inject(phase: &Phase<'_>, fault: Fault, watched: &str) {
         }
         // The rename workload calls `freeze` itself, to freeze a node during a rename.
         Fault::Freezes => return,
+        Fault::Suspension => suspensions::run(phase).await,
         Fault::BadNetwork => degrade_network(phase).await,
         Fault::Moves => join(phase).await,
     }
@@ -149,13 +153,13 @@ async fn join(world: &World) {
 }
 
 /// Freezes a node until `task` completes.
-pub async fn freeze<T>(world: &World, host: usize, task: impl Future<Output = T>) -> T {
-    world.history.count(&format!("{:?}", Fault::Freezes), true);
-    world.history.note(format!("-- node {host} freezes"));
-    world.cluster.lock().await.pause(host, true);
+pub async fn freeze<T>(phase: &Phase<'_>, host: usize, task: impl Future<Output = T>) -> T {
+    phase.history.count(&format!("{:?}", phase.fault.expect("a faulty phase")), true);
+    phase.history.note(format!("-- node {host} freezes"));
+    phase.cluster.lock().await.pause(host, true);
     let output = task.await;
-    world.cluster.lock().await.pause(host, false);
-    world.history.note(format!("-- node {host} goes on"));
+    phase.cluster.lock().await.pause(host, false);
+    phase.history.note(format!("-- node {host} goes on"));
     output
 }
 

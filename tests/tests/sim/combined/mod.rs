@@ -19,6 +19,7 @@ mod pops;
 mod renames;
 mod reuse;
 mod snapshot;
+mod suspensions;
 mod watches;
 mod world;
 
@@ -63,6 +64,10 @@ const REQUIRED_COVERAGE: &[&str] = &[
     reuse::ERASED,
     reuse::INCREMENTS,
     reuse::ENDED,
+    suspensions::DRAINED,
+    suspensions::FORWARDED,
+    suspensions::OVER_REDIS,
+    suspensions::OVER_HTTP,
     "renames that won a race",
     "renames that lost a race",
     "renames of a busy key",
@@ -189,8 +194,23 @@ fn guarantees_hold_for_more_seeds() {
 #[test]
 #[ignore = "long simulation: tests/run slow"]
 fn expiry_violations_are_detected_without_timeline() {
-    let broken = run(simulate(0, Planted::bug(Bug::NoTimeline))).violated_guarantees();
-    for guarantee in [reuse::ERASING, reuse::ERASED, reuse::INCREMENTS, reuse::ENDED] {
+    assert_detected(
+        Bug::NoTimeline,
+        &[reuse::ERASING, reuse::ERASED, reuse::INCREMENTS, reuse::ENDED],
+    );
+}
+
+#[test]
+#[ignore = "long simulation: tests/run slow"]
+fn late_writes_and_merging_drains_are_detected() {
+    use suspensions::{DRAINED, FORWARDED, OVER_HTTP, OVER_REDIS};
+    assert_detected(Bug::RunLate, &[FORWARDED, OVER_REDIS, OVER_HTTP]);
+    assert_detected(Bug::MergeAfterRead, &[DRAINED]);
+}
+
+fn assert_detected(bug: Bug, guarantees: &[&str]) {
+    let broken = run(simulate(0, Planted::bug(bug))).violated_guarantees();
+    for guarantee in guarantees {
         assert!(
             broken.iter().any(|name| name == guarantee),
             "`{guarantee}` is not among {broken:?}"
