@@ -5,6 +5,7 @@ use std::time::Duration;
 use hyper::Method;
 use kvasir::planted::Planted;
 use kvasir_tests::sim::run;
+use tokio::time::{sleep, timeout};
 
 use crate::database::{Database, sleep_secs};
 
@@ -81,5 +82,37 @@ fn resumed_node_refuses_every_kind_of_waiting_write_and_then_serves() {
         assert_eq!(database.command(0, "GETSET k new").await, "kept");
         assert_eq!(database.metric(0, "kvasir_worker_suspensions_total").await, 1.0);
         assert_eq!(database.metric(0, "kvasir_writes_overdue_total").await, 6.0);
+    });
+}
+
+#[test]
+fn stalled_write_does_not_expire_a_key_that_was_extended_meanwhile() {
+    run(async {
+        let database = &crate::redis_order::cluster(1).await;
+        for ms in 0..30 {
+            let (host, other, key) = (ms % 5, (ms + 1) % 5, format!("k{ms}"));
+            database
+                .pipeline(host, &[format!("HSET {key} old 1"), format!("EXPIRE {key} 3")])
+                .await;
+            let (write, resume) = (format!("HSET {key} new 1"), sleep(Duration::from_secs(4)));
+            let stall = async {
+                sleep(Duration::from_millis(1 + ms as u64 / 2)).await;
+                database.pause(host, true);
+                sleep_secs(1).await;
+                let is_extended = timeout(
+                    Duration::from_secs(2),
+                    database.command(other, &format!("PERSIST {key}")),
+                )
+                .await
+                .is_ok();
+                resume.await;
+                database.pause(host, false);
+                is_extended
+            };
+            if let (_, true) = tokio::join!(database.command(host, &write), stall) {
+                assert_eq!(database.command(other, &format!("HGET {key} old")).await, "1", "{key}");
+            }
+            sleep_secs(2).await;
+        }
     });
 }

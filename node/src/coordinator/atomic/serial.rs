@@ -128,7 +128,7 @@ impl QueueDrainer {
                     continue;
                 }
             };
-            let is_first = first_plan.is_some();
+            let (is_first, began) = (first_plan.is_some(), Instant::now());
             let plan = match first_plan.map_or_else(|| self.plan(), Ok) {
                 Ok(plan) => plan,
                 Err(error) => {
@@ -153,7 +153,7 @@ impl QueueDrainer {
                         .await
                 }
                 (BatchKind::Merging, Some(deadline)) => {
-                    Box::pin(merge(worker, &plan, (&mut jobs, early.digest), deadline)).await
+                    Box::pin(merge(worker, &plan, (&mut jobs, early.digest, began), deadline)).await
                 }
             };
             if let Some(lease) = lease {
@@ -182,7 +182,7 @@ impl QueueDrainer {
 async fn merge(
     worker: &Worker,
     plan: &Rc<Plan>,
-    (jobs, known): (&mut Vec<Job>, Option<KnownDigest>),
+    (jobs, known, began): (&mut Vec<Job>, Option<KnownDigest>, Instant),
     deadline: Instant,
 ) -> Result<Vec<Outcome>, RequestError> {
     fn commands(job: &Job) -> &[KeyCommand] {
@@ -192,7 +192,7 @@ async fn merge(
         }
     }
     let options = &plan.write_options(None, None, None, deadline);
-    let before = update::read_before(worker, plan, options, known).await?;
+    let before = update::read_before(worker, plan, options, (known, began)).await?;
     jobs.retain(Job::start);
     let all: Vec<KeyCommand> = jobs.iter().flat_map(commands).cloned().collect();
     if all.is_empty() {

@@ -2,6 +2,7 @@
 //! ([`kvasir_core::version::redis_commands`]).
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use kvasir_core::version::{
     Condition, Context, Expiry, KeyChange, KeyCommand, KeyLimits, KeyOp, LazySet, OpResult,
@@ -18,6 +19,7 @@ use crate::coordinator::read::read_with;
 use crate::coordinator::request::InlineVec;
 use crate::coordinator::request::error::RequestError;
 use crate::coordinator::worker::Worker;
+use crate::coordinator::worker::latency::SLOW;
 use crate::coordinator::worker::plan::{Plan, QuorumOptions};
 use crate::replica::{WriteContent, WriteIntent};
 
@@ -30,20 +32,41 @@ pub(crate) async fn update(
     let options = &plan.write_options(None, None, None, deadline);
     let before = match are_blind(commands) {
         true => None,
-        false => Some(read_before(worker, plan, options, None).await?),
+        false => Some(read_before(worker, plan, options, (None, Instant::now())).await?),
     };
     apply(worker, plan, commands, before, options).await
 }
 
-/// Reads the key from a quorum, ahead of a write with these options.
+/// Reads the key from a quorum, ahead of a write with these options. The `known` part of the read
+/// was requested no earlier than `began`.
 pub(crate) async fn read_before(
     worker: &Worker,
     plan: &Rc<Plan>,
     options: &QuorumOptions,
-    known: Option<KnownDigest>,
+    (mut known, mut began): (Option<KnownDigest>, Instant),
 ) -> Result<LazySet, RequestError> {
     plan.write_tally(options.level)?;
-    Ok(read_with(worker, plan, &options.quorum(), known).await?.set)
+    loop {
+        let set = read_with(worker, plan, &options.quorum(), known.take()).await?.set;
+        // After a stall, others may have extended the TTL, and the write would remove live data.
+        let age = began.elapsed();
+        if age < SLOW || !has_expired_within(worker, &set, age)? {
+            return Ok(set);
+        }
+        began = Instant::now();
+    }
+}
+
+fn has_expired_within(worker: &Worker, set: &LazySet, age: Duration) -> Result<bool, RequestError> {
+    let now_ms = worker.replica.key_now_ms();
+    let then_ms = now_ms.saturating_sub(age.as_millis() as u64);
+    let set = match set {
+        LazySet::Decoded(set) => set,
+        LazySet::Encoded(bytes) => {
+            &LazySet::Encoded(bytes.clone()).decode_for(&[], then_ms, usize::MAX)?
+        }
+    };
+    Ok(RedisKey::from_set(set, then_ms).expires_ms().is_some_and(|at_ms| at_ms <= now_ms))
 }
 
 /// Runs the commands on the record `before`, and writes their changes.
