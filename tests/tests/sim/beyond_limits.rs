@@ -321,3 +321,31 @@ fn restore_accepts_expiry_that_only_redis_can_set() {
         assert_eq!(to.command(0, "PEXPIRETIME far").await, "253402300799999");
     });
 }
+
+#[test]
+fn released_restore_lock_is_gone_on_a_distant_member() {
+    run(async {
+        let db = cluster(6, 3, &[]).await;
+        let path = format!("/v1/restores/{}", db.document(0).unwrap().epoch + 1);
+        assert_eq!(
+            db.http(0, Method::PUT, &path, r#"{"source":{"backup":"b"}}"#).await.status,
+            204
+        );
+        sleep_secs(2).await;
+        assert!(db.command(2, "GET k").await.starts_with("-LOADING"));
+        (0..2).for_each(|from| db.network_faults.set_lag(from, 2, Duration::from_millis(400)));
+        assert_eq!(db.http(0, Method::DELETE, &path, "").await.status, 204);
+        assert_eq!(db.command(2, "GET k").await, "");
+    });
+}
+
+#[test]
+fn collection_for_an_undeclared_database_says_how_to_declare_it() {
+    run(async {
+        let db = cluster(7, 3, &[]).await;
+        let mut put = HttpRequest::new(Method::PUT, "/v1/kv/redis-5/k");
+        put.headers.push(("content-type", MEDIA_TYPE.to_string()));
+        let text = db.client(TIMEOUT).send("n0:8098", put).await.unwrap().text();
+        assert!(text.contains("try: kvasir bucket set redis-5 --mode redis"), "{text}");
+    });
+}

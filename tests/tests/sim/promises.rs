@@ -160,7 +160,7 @@ fn atomic_write_beats_older_fallback_delete() {
 }
 
 #[test]
-fn lock_ttl_starts_when_command_is_received() {
+fn lock_ttl_starts_before_the_reply() {
     run(async {
         let db = cluster(3, &[]).await;
         delay_all_links(&db, 50);
