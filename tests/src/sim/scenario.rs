@@ -134,14 +134,22 @@ impl Scenario {
     /// Returns the percentage of operations that must succeed. It is lower for three hosts of which
     /// one rebuilds its volume, because any further fault then breaks the quorum. It is lowest for
     /// Redis scenarios, whose clients barely pause and so get many rejections during a long fault.
-    /// So it is for fresh seeds, whose faults can leave no quorum for most of the run.
     fn min_ok_percent(&self) -> usize {
         let loses_volume = self.script.0.iter().any(|timed| timed.fault.loses_volume());
-        match self.redis || super::has_fresh_seeds() {
+        let percent = match self.redis {
             true => 10,
             false if loses_volume && self.hosts == self.replication_factor => 30,
             false => 50,
+        };
+        if !super::has_fresh_seeds() {
+            return percent;
         }
+        // A fresh seed's faults can leave no quorum, so only the time without any fault counts.
+        let is_quiet = |hundredth: &u64| {
+            let at_ms = self.chaos_ms * hundredth / 100;
+            self.script.0.iter().all(|timed| !(timed.at..timed.at + timed.lasts).contains(&at_ms))
+        };
+        percent * (0..100).filter(is_quiet).count() / 100
     }
 }
 
