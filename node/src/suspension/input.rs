@@ -11,11 +11,11 @@ use tokio::io::{AsyncRead, ReadBuf};
 use tokio::task::coop::has_budget_remaining;
 use tokio::time::Instant;
 
-use super::Suspensions;
+use super::{Overdue, Suspension, Suspensions};
 
 /// A socket that held this much may have been full, with more waiting in the sender's kernel.
 const FULL_SOCKET_BYTES: usize = 32 << 10;
-/// The time that the sender's kernel gets to deliver that.
+/// That has arrived once the reader has waited this long in all.
 const FULL_SOCKET_WAIT: Duration = Duration::from_secs(2);
 /// More than both kernels buffer. This ends the refusals for a sender that never pauses.
 const BACKLOG_MAX_BYTES: usize = 32 << 20;
@@ -23,8 +23,8 @@ const BACKLOG_MAX_BYTES: usize = 32 << 20;
 #[derive(Debug, Clone, Copy)]
 enum Socket {
     Unknown,
-    /// The reader is waiting, so it will see new bytes at once.
-    Watched,
+    /// The reader has been waiting since then, so it will see new bytes at once.
+    Watched(Instant),
     EmptyAt(Instant),
 }
 
@@ -33,8 +33,15 @@ pub struct InputAge {
     suspensions: Rc<Suspensions>,
     socket: Socket,
     since: Instant,
-    /// The end of the suspension that `since` precedes, and the bytes read after it.
-    backlog: Option<(Instant, usize)>,
+    backlog: Option<Backlog>,
+}
+
+/// The input after the longest suspension that [`InputAge::since`] precedes.
+#[derive(Debug, Clone, Copy)]
+struct Backlog {
+    suspension: Suspension,
+    bytes: usize,
+    waited: Duration,
 }
 
 impl InputAge {
@@ -53,9 +60,20 @@ impl InputAge {
         self.since
     }
 
+    /// Fails if the socket may have been full for longer than `timeout`. A reader that seldom waits
+    /// cannot find the end of such a backlog, and must close the connection.
+    pub fn check_backlog(&self, timeout: Duration) -> Result<(), Overdue> {
+        match self.backlog {
+            Some(Backlog { bytes: FULL_SOCKET_BYTES.., .. }) => {
+                self.suspensions.check(self.since, timeout)
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Records that the reader has turned from a pending read to other work.
     pub fn stop_watching(&mut self) {
-        if let Socket::Watched = self.socket {
+        if let Socket::Watched(_) = self.socket {
             self.socket = Socket::Unknown;
         }
     }
@@ -69,13 +87,13 @@ impl InputAge {
         let start = buf.filled().len();
         if Pin::new(&mut *stream).poll_read(cx, buf)?.is_pending() {
             // A task that has used up its budget gets `Pending` from a full socket too.
-            if has_budget_remaining() {
-                self.socket = Socket::Watched;
+            if has_budget_remaining() && !matches!(self.socket, Socket::Watched(_)) {
+                self.socket = Socket::Watched(Instant::now());
             }
             return Poll::Pending;
         }
         self.date_read();
-        let Some((_, backlog_bytes)) = &mut self.backlog else { return Poll::Ready(Ok(())) };
+        let Some(backlog) = &mut self.backlog else { return Poll::Ready(Ok(())) };
         // Look for the end of the backlog now. On a busy connection, no later read may ever wait.
         let mut filled = start;
         while filled < buf.filled().len() && buf.remaining() > 0 {
@@ -84,23 +102,30 @@ impl InputAge {
                 self.socket = Socket::EmptyAt(self.suspensions.earliest_arrival());
             }
         }
-        *backlog_bytes += buf.filled().len() - start;
+        backlog.bytes += buf.filled().len() - start;
         Poll::Ready(Ok(()))
     }
 
     fn date_read(&mut self) {
         let now = self.suspensions.earliest_arrival();
-        self.since = match (self.backlog, std::mem::replace(&mut self.socket, Socket::Unknown)) {
-            (Some((ended, BACKLOG_MAX_BYTES..)), _) => ended,
-            (Some((ended, FULL_SOCKET_BYTES..)), _) if ended.elapsed() < FULL_SOCKET_WAIT => {
+        let socket = std::mem::replace(&mut self.socket, Socket::Unknown);
+        if let (Some(backlog), Socket::Watched(since)) = (&mut self.backlog, socket) {
+            backlog.waited += now - since;
+        }
+        self.since = match (self.backlog, socket) {
+            (Some(Backlog { bytes: BACKLOG_MAX_BYTES.., suspension, .. }), _) => suspension.ended,
+            (Some(Backlog { bytes: FULL_SOCKET_BYTES.., waited, .. }), _)
+                if waited < FULL_SOCKET_WAIT =>
+            {
                 self.since
             }
             (_, Socket::Unknown) => self.since,
-            (_, Socket::Watched) => now,
+            (_, Socket::Watched(_)) => now,
             (_, Socket::EmptyAt(at)) => at,
         };
-        self.backlog = self.suspensions.longest_since(self.since).map(|longest| {
-            self.backlog.filter(|(ended, _)| *ended == longest.ended).unwrap_or((longest.ended, 0))
+        self.backlog = self.suspensions.longest_since(self.since).map(|suspension| {
+            let known = self.backlog.filter(|known| known.suspension.ended == suspension.ended);
+            known.unwrap_or(Backlog { suspension, bytes: 0, waited: Duration::ZERO })
         });
     }
 }

@@ -70,6 +70,8 @@ async fn input_behind_a_full_socket_is_refused() {
     let test = async |connection: &mut Connection| {
         for (bytes, is_accepted) in [(60_000, false), (10, false), (10, true)] {
             assert_eq!(connection.accepts(bytes).await, is_accepted);
+            // Working through the backlog gives its rest no time to arrive.
+            sleep(10 * SECOND).await;
             connection.wait(SECOND).await;
         }
     };

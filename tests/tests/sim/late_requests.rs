@@ -116,3 +116,26 @@ fn stalled_write_does_not_expire_a_key_that_was_extended_meanwhile() {
         }
     });
 }
+
+#[test]
+fn pipeline_behind_a_full_socket_does_not_run_and_ends_its_connection() {
+    run(async {
+        let database = &crate::redis_order::cluster(2).await;
+        let client = database.redis_client(Duration::from_secs(60));
+        // The reads take seconds, so most writes are read long after the suspension.
+        let pair = [
+            vec!["GET".into(), "other".into()],
+            vec!["SET".into(), "k".into(), vec![0; 1_000].into()],
+        ];
+        let pipeline = Vec::from_iter(pair.into_iter().cycle().take(1_000));
+        database.pause(0, true);
+        let resume = async {
+            sleep_secs(6).await;
+            database.pause(0, false);
+        };
+        drop(tokio::join!(client.send("n0:6379", &pipeline), resume));
+        sleep_secs(3).await;
+        assert_eq!(database.metric(0, r#"kvasir_connections{api="redis"}"#).await, 0.0);
+        assert_eq!(database.command(0, "EXISTS k").await, "0");
+    });
+}

@@ -489,7 +489,8 @@ impl Api {
 impl From<Overdue> for Problem {
     fn from(overdue: Overdue) -> Self {
         let problem = Self::new(Code::NotServing, overdue.to_string());
-        problem.hint("Send the request again if it still applies.").rejected_early()
+        // More abandoned requests may follow on this connection.
+        problem.hint("Send the request again if it still applies.").rejected_early().close()
     }
 }
 

@@ -197,7 +197,16 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 match fault {
                     _ if self.session.should_close => self.mode = InputMode::Closing,
                     Some(fault) => self.close_with_error(format!("ERR {fault}")),
-                    None => {}
+                    None => {
+                        if let Err(overdue) = self.age.check_backlog(self.port.timeout) {
+                            self.mode = InputMode::Rejecting(
+                                format!("TRYAGAIN nothing was stored: {overdue}"),
+                                0,
+                            );
+                            // Buffered commands get that error without waiting for more input.
+                            return true;
+                        }
+                    }
                 }
             }
             InputMode::Serving => {}
