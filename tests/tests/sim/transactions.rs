@@ -94,6 +94,7 @@ fn second_key_or_flush_is_refused_only_where_it_cannot_be_exact() {
             ("WATCH k; MULTI; SELECT 1; SET k 1; EXEC", "-CROSSSLOT"),
             ("MULTI; SET k 1; COPY k l DB 1; FLUSHDB; SELECT 1; DEL l; EXEC", "-EXECABORT"),
             ("WATCH k; MULTI; SELECT 0; INCR k; DBSIZE; DEL k; EXEC", "OK 1 1 1"),
+            ("MULTI; INCR k; DBSIZE; PEXPIREAT k 5; EXEC", "1 1 1"),
             ("MULTI; INCR k; RENAME k l; FLUSHDB; INCR l; DEL l; EXEC", "1 OK OK 1 1"),
         ] {
             let reply = send(database, 0, commands).await;
@@ -131,4 +132,38 @@ fn forwarded_transaction_reads_back_its_ttl_at_both_feature_levels() {
             assert_eq!(send(&database, 0, &limiter).await, "OK 1 900");
         });
     }
+}
+
+#[test]
+fn only_transactions_that_replace_what_they_read_need_a_majority() {
+    run(async {
+        let (database, key) = with_forwarded_key(&[]).await;
+        database.split(&[0, 1]);
+        sleep_secs(30).await;
+        for (commands, is_atomic) in [
+            ("GET #; SET # 1", true),
+            ("STRLEN #; EXPIREAT # 1", true),
+            ("INCR #; DEL #", true),
+            ("HINCRBY # f 0; HDEL # f", true),
+            ("ZSCORE # m; ZADD # 0 m", true),
+            ("ZRANGE # 0 -1; ZREMRANGEBYSCORE # 0 1", true),
+            ("ZREMRANGEBYSCORE # 0 1; ZCARD #; ZADD # 2 m; EXPIRE # 9", false),
+            ("DEL #; HINCRBY # f 1; HSET # g 1; HGETALL #", false),
+        ] {
+            let reply =
+                send(&database, 1, &format!("MULTI; {commands}; EXEC").replace('#', &key)).await;
+            assert_eq!(reply.starts_with("-TRYAGAIN"), is_atomic, "{commands}: {reply}");
+        }
+    });
+}
+
+#[test]
+#[ignore = "long simulation: tests/run slow"]
+fn stored_copies_do_not_count_towards_the_memory_of_a_transaction() {
+    run(async {
+        let database = &cluster(6).await;
+        database.command(0, "SETRANGE k 4000000 x").await;
+        let copies = String::from_iter((0..36).map(|number| format!("COPY k {number}; ")));
+        assert_eq!(send(database, 0, &format!("MULTI; {copies}EXEC")).await, ["1"; 36].join(" "));
+    });
 }

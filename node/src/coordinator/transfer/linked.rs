@@ -4,7 +4,7 @@
 //! stored before the next transfer, and the other keys at the end. So a value is never only in
 //! memory, even when two keys are swapped through a third.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::pin::pin;
 
 use futures_util::TryStreamExt;
@@ -31,10 +31,7 @@ pub(crate) async fn run(
     worker: &Worker,
     request: LinkedRequest,
 ) -> Result<Vec<LinkedResult>, TransferError> {
-    let names = request.steps.iter().flat_map(|step| match step {
-        LinkedStep::Command(name, _) => [name, name],
-        LinkedStep::Transfer(transfer) => [&transfer.source, &transfer.destination],
-    });
+    let names = request.steps.iter().flat_map(keys_of);
     let (names, mut locks) = (&Vec::from_iter(BTreeSet::from_iter(names)), Vec::new());
     if names.len() > KEYS_MAX {
         return Err(too_large());
@@ -43,8 +40,8 @@ pub(crate) async fn run(
         locks.push(Exclusive::acquire(worker, name, request.timeout).await?);
     }
     for _ in 0..ATTEMPTS_MAX {
-        let mut attempt = Attempt { worker, names, keys: Vec::new(), bytes: 0, has_stored: false };
-        match attempt.run(&locks, &request.steps).await {
+        let mut attempt = Attempt { worker, keys: BTreeMap::new(), bytes: 0, has_stored: false };
+        match attempt.run((names, &locks), &request.steps).await {
             Err(cause) if attempt.has_stored => {
                 return Err(TransferError::Unfinished(cause.into()));
             }
@@ -54,6 +51,13 @@ pub(crate) async fn run(
         }
     }
     Err(TransferError::Contended)
+}
+
+fn keys_of(step: &LinkedStep) -> [&KeyName; 2] {
+    match step {
+        LinkedStep::Command(name, _) => [name, name],
+        LinkedStep::Transfer(transfer) => [&transfer.source, &transfer.destination],
+    }
 }
 
 fn too_large() -> TransferError {
@@ -66,9 +70,7 @@ fn too_large() -> TransferError {
 
 struct Attempt<'a> {
     worker: &'a Worker,
-    /// Sorted, and parallel to `keys`.
-    names: &'a [&'a KeyName],
-    keys: Vec<HeldKey<'a>>,
+    keys: BTreeMap<KeyName, HeldKey<'a>>,
     bytes: usize,
     has_stored: bool,
 }
@@ -76,32 +78,38 @@ struct Attempt<'a> {
 impl<'a> Attempt<'a> {
     async fn run(
         &mut self,
-        locks: &'a [Exclusive<'a>],
+        (names, locks): (&[&KeyName], &'a [Exclusive<'a>]),
         steps: &[LinkedStep],
     ) -> Result<Vec<LinkedResult>, TransferError> {
         let now_us = self.worker.replica.key_now_us();
         let mut reads = pin!(run_concurrently(locks, |lock| HeldKey::read(lock, now_us)));
         while let Some(key) = reads.try_next().await? {
             self.reserve(key.bytes())?;
-            self.keys.push(key);
+            self.keys.insert(names[self.keys.len()].clone(), key);
         }
+        let uses =
+            steps.iter().zip(0..).flat_map(|(step, at)| keys_of(step).map(|name| (name, at)));
+        let last_use = HashMap::<_, usize>::from_iter(uses);
         let (mut results, mut destination) = (Vec::new(), None);
         for part in steps.split_inclusive(|step| matches!(step, LinkedStep::Transfer(_))) {
             results.extend(self.run_commands(part).await?.into_values().map(LinkedResult::Command));
             if let Some(LinkedStep::Transfer(transfer)) = part.last() {
-                self.store(destination.replace(self.index(&transfer.destination))).await?;
+                if let Some(previous) = destination.replace(&transfer.destination) {
+                    self.store(previous).await?;
+                    if last_use[previous] < results.len() {
+                        self.bytes -= self.keys.remove(previous).map_or(0, |key| key.bytes());
+                    }
+                }
                 results.push(LinkedResult::Transfer(match self.transfer(transfer).await {
                     Err(TransferError::TooLarge(error)) => Err(error),
                     outcome => Ok(outcome?),
                 }));
             }
         }
-        self.store(destination.into_iter().chain(0..locks.len())).await?;
+        for name in destination.iter().chain(names) {
+            self.store(name).await?;
+        }
         Ok(results)
-    }
-
-    fn index(&self, name: &KeyName) -> usize {
-        self.names.partition_point(|other| *other < name)
     }
 
     fn reserve(&mut self, bytes: usize) -> Result<(), TransferError> {
@@ -134,10 +142,11 @@ impl<'a> Attempt<'a> {
         name: &KeyName,
         commands: impl IntoIterator<Item = KeyCommand>,
     ) -> Result<InlineVec<OpResult>, TransferError> {
-        let index = self.index(name);
-        self.bytes -= self.keys[index].bytes();
-        let results = self.keys[index].run(self.worker, commands.into_iter().collect()).await?;
-        self.reserve(self.keys[index].bytes()).map(|()| results)
+        let key = self.keys.get_mut(name).expect("a key is held until its last use");
+        self.bytes -= key.bytes();
+        let results = key.run(self.worker, commands.into_iter().collect()).await?;
+        let bytes = key.bytes();
+        self.reserve(bytes).map(|()| results)
     }
 
     async fn transfer(
@@ -159,12 +168,9 @@ impl<'a> Attempt<'a> {
         Ok(TransferOutcome::Done)
     }
 
-    async fn store(
-        &mut self,
-        indexes: impl IntoIterator<Item = usize>,
-    ) -> Result<(), TransferError> {
-        for index in indexes {
-            self.has_stored |= self.keys[index].store().await?;
+    async fn store(&mut self, name: &KeyName) -> Result<(), TransferError> {
+        if let Some(key) = self.keys.get_mut(name) {
+            self.has_stored |= key.store().await?;
         }
         Ok(())
     }

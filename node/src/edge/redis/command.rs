@@ -4,7 +4,7 @@ use bytes::Bytes;
 use kvasir_core::limits::KEY_MAX_BYTES;
 use kvasir_core::ring::DATABASES;
 use kvasir_core::version::{
-    CommandError, Condition, KeyCommand, KeyOp, OpResult, RedisKey, SiblingSet,
+    CommandError, Condition, Expiry, KeyCommand, KeyOp, OpResult, RedisKey, SiblingSet,
     number::parse_integer,
 };
 
@@ -35,6 +35,17 @@ impl CommandPlan {
             };
             exceeds.then(|| value_too_long(value_max_bytes))
         })
+    }
+
+    /// Replaces past deadlines with 0, by which a delete is told from a change of the TTL.
+    pub(super) fn mark_past_deadlines(&mut self, now_ms: u64) {
+        for (_, step) in &mut self.steps {
+            if let KeyOp::SetExpiry(Expiry::At(at_ms)) = &mut step.op
+                && *at_ms <= now_ms
+            {
+                *at_ms = 0;
+            }
+        }
     }
 
     /// Makes the commands on these keys atomic, by adding a step that changes nothing.

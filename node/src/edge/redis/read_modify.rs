@@ -18,6 +18,8 @@ pub(super) struct ReadKeys {
     read: HashSet<KeyLocation>,
     /// An increment returns the number, so it is a read if the whole key is replaced afterwards.
     incremented: HashSet<KeyLocation>,
+    /// The fields and members that were read by name, or incremented.
+    elements: HashSet<(KeyLocation, Bytes)>,
 }
 
 impl ReadKeys {
@@ -30,19 +32,40 @@ impl ReadKeys {
 
     fn add_step(&mut self, key: KeyLocation, op: &KeyOp) -> bool {
         match op {
-            _ if op.is_read_only() => _ = self.read.insert(key),
+            KeyOp::IncrBy(field, _) => self.add_increment(key, field.as_ref()),
+            KeyOp::SortedSet(op) if !op.is_read_only() => match &**op {
+                SortedSetOp::IncrBy { member, .. } => self.add_increment(key, Some(member)),
+                // A sliding window reads its range and adds a new member, which can merge.
+                SortedSetOp::Add { members, .. } => {
+                    return self.has_any(&key, members.iter().map(|(name, _)| name));
+                }
+                _ => return self.read.contains(&key),
+            },
             KeyOp::Set(..) | KeyOp::Delete | KeyOp::SetExpiry(Expiry::At(0)) => {
                 return self.read.contains(&key) || self.incremented.contains(&key);
             }
-            KeyOp::SetFields(_) | KeyOp::RemoveElements(..) => return self.read.contains(&key),
-            KeyOp::IncrBy(..) => _ = self.incremented.insert(key),
-            KeyOp::SortedSet(op) => match **op {
-                SortedSetOp::Remove(_) => return self.read.contains(&key),
-                SortedSetOp::IncrBy { .. } => _ = self.incremented.insert(key),
-                _ => {}
-            },
-            _ => {}
+            KeyOp::SetFields(fields) => {
+                return self.read.contains(&key)
+                    || self.has_any(&key, fields.iter().map(|(name, _)| name));
+            }
+            KeyOp::RemoveElements(_, names) => {
+                return self.read.contains(&key) || self.has_any(&key, names.iter());
+            }
+            KeyOp::GetElements(_, Some(names)) => {
+                self.elements.extend(names.iter().map(|name| (key.clone(), name.clone())));
+                self.read.insert(key);
+            }
+            _ => self.read.extend(op.is_read_only().then_some(key)),
         }
         false
+    }
+
+    fn add_increment(&mut self, key: KeyLocation, name: Option<&Bytes>) {
+        self.elements.extend(name.map(|name| (key.clone(), name.clone())));
+        self.incremented.insert(key);
+    }
+
+    fn has_any<'a>(&self, key: &KeyLocation, mut names: impl Iterator<Item = &'a Bytes>) -> bool {
+        names.any(|name| self.elements.contains(&(key.clone(), name.clone())))
     }
 }

@@ -138,6 +138,7 @@ impl Session {
             Entry::Vacant(new) => new.insert(port.prepare(self.database).await).clone()?,
         };
         plan.resolve_invalid_keys();
+        plan.mark_past_deadlines(port.now_ms());
         port.validation_error(&bucket, &plan).map_or(Ok(()), Err)?;
         let modified = transaction.read_keys.add(self.database, &plan);
         if !(modified.is_empty()
