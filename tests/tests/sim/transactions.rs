@@ -167,3 +167,26 @@ fn stored_copies_do_not_count_towards_the_memory_of_a_transaction() {
         assert_eq!(send(database, 0, &format!("MULTI; {copies}EXEC")).await, ["1"; 36].join(" "));
     });
 }
+
+#[test]
+fn push_does_not_break_into_a_long_rotation() {
+    run(async {
+        let database = &Database::new(7, (3, 3), &[], Default::default()).await;
+        database.for_each_number(0, 30, "RPUSH k# old").await;
+        (1..3).for_each(|to| database.network_faults.set_lag(0, to, Duration::from_millis(50)));
+        let renames = (0..30).rev().map(|number| format!("RENAME k{number} k{}; ", number + 1));
+        let rotation = format!("MULTI; {}EXEC", String::from_iter(renames));
+        let push = async {
+            sleep_secs(1).await;
+            let mut reply = database.command(1, "RPUSH k0 new").await;
+            if reply.starts_with("-TRYAGAIN") {
+                reply = database.command(1, "RPUSH k0 new").await;
+            }
+            reply
+        };
+        assert_eq!(
+            tokio::join!(send(database, 0, &rotation), push),
+            (["OK"; 30].join(" "), "1".to_string())
+        );
+    });
+}

@@ -14,7 +14,7 @@ use kvasir_core::id::NodeId;
 use kvasir_core::version::Ballot;
 use tokio::time::Instant;
 
-use super::lease::{Lease, LeaseRequester};
+use super::lease::{Acquired, LeaseRequester};
 use super::vote::EarlyPrepare;
 use crate::coordinator::messages::outbox::{Envelope, Message};
 use crate::coordinator::read::quorum_read::KnownDigest;
@@ -36,7 +36,7 @@ pub(crate) async fn acquire(
     plan: &Rc<Plan>,
     kind: BatchKind,
     (ticket, deadline): (u64, Instant),
-) -> (Option<Lease>, EarlyRead) {
+) -> (Acquired, EarlyRead) {
     let requester = LeaseRequester::new(worker, plan, kind, (ticket, deadline));
     let grantor = requester.grantors().first().copied();
     let Some(grantor) = grantor.filter(|grantor| applies(worker, plan, kind, *grantor)) else {
@@ -64,7 +64,7 @@ pub(crate) async fn acquire(
             return (requester.acquire(is_taken).await, EarlyRead::default());
         }
     };
-    (Some(requester.granted_by(grantor)), read)
+    (Ok(Some(requester.granted_by(grantor))), read)
 }
 
 fn applies(worker: &Worker, plan: &Plan, kind: BatchKind, grantor: NodeId) -> bool {

@@ -5,6 +5,9 @@
 //! such as `INCR`) reads all earlier ones, so its result is exact. The request itself stays with
 //! its coordinator, so an unresponsive preferred owner leaves no outcome unknown. The coordinator
 //! tries the next owner, and finally runs the batch without a lease.
+//!
+//! Only a rename or its transaction renews a lease. An atomic write would abort that halfway, so it
+//! keeps waiting while the holder responds, and is refused at its deadline.
 
 use std::convert::Infallible;
 use std::rc::Rc;
@@ -17,12 +20,14 @@ use tokio::time::{Instant, sleep};
 
 use crate::coordinator::messages::inbox::{Inbox, Response};
 use crate::coordinator::messages::outbox::{Envelope, Message};
+use crate::coordinator::request::error::RequestError;
 use crate::coordinator::worker::Worker;
 use crate::coordinator::worker::lease_table::{HOLD_MAX, WAIT};
 use crate::coordinator::worker::metrics::Metrics;
 use crate::coordinator::worker::placement::{Nodes, Owner};
 use crate::coordinator::worker::plan::Plan;
 use crate::coordinator::worker::queue::BatchKind;
+use crate::coordinator::write::commands::give_up_at;
 use crate::peer::{LeaseHolder, LeaseOperation, Operation, Refusal, Reply};
 
 #[must_use]
@@ -45,7 +50,7 @@ impl Lease {
             let until = Instant::now() + HOLD_MAX;
             let renewal =
                 LeaseOperation::Acquire { requester: me, wait: false, stale_holder: None };
-            LeaseRequester { worker, plan, kind, me, until, deadline: until }
+            LeaseRequester { worker, plan, kind, is_atomic: false, me, until, deadline: until }
                 .request(self.grantor, renewal)
                 .await;
         }
@@ -60,14 +65,19 @@ impl BatchKind {
     }
 }
 
-/// Waits at most half of the remaining time. Returns `None` if the batch must run without a lease.
+/// `None` if the batch must run without a lease.
+pub(crate) type Acquired = Result<Option<Lease>, RequestError>;
+
+/// Waits at most half of the remaining time, unless the lease is renewed and `is_atomic` is set.
 pub(crate) async fn acquire(
     worker: &Worker,
     plan: &Rc<Plan>,
-    kind: BatchKind,
-    (ticket, deadline): (u64, Instant),
-) -> Option<Lease> {
-    LeaseRequester::new(worker, plan, kind, (ticket, deadline)).acquire(false).await
+    (kind, is_atomic): (BatchKind, bool),
+    batch: (u64, Instant),
+) -> Acquired {
+    LeaseRequester { is_atomic, ..LeaseRequester::new(worker, plan, kind, batch) }
+        .acquire(false)
+        .await
 }
 
 #[derive(Clone, Copy)]
@@ -75,6 +85,7 @@ pub(super) struct LeaseRequester<'a> {
     worker: &'a Worker,
     plan: &'a Rc<Plan>,
     kind: BatchKind,
+    is_atomic: bool,
     pub me: LeaseHolder,
     /// When to stop waiting for the lease.
     until: Instant,
@@ -90,7 +101,7 @@ impl<'a> LeaseRequester<'a> {
     ) -> Self {
         let (now, me) = (Instant::now(), LeaseHolder { node: plan.view.me, ticket });
         let until = now + deadline.saturating_duration_since(now) / 2;
-        Self { worker, plan, kind, me, until, deadline }
+        Self { worker, plan, kind, is_atomic: kind == BatchKind::Atomic, me, until, deadline }
     }
 
     /// Returns the healthy owners, in an order that is the same on all nodes and varies by key. A
@@ -110,29 +121,31 @@ impl<'a> LeaseRequester<'a> {
     }
 
     /// Asks one grantor after another. `is_taken` says that the first has just named a holder.
-    pub async fn acquire(&self, mut is_taken: bool) -> Option<Lease> {
+    pub async fn acquire(&self, mut is_taken: bool) -> Acquired {
         for grantor in self.grantors() {
-            if self.acquire_from(grantor, std::mem::take(&mut is_taken)).await {
-                return Some(self.granted_by(grantor));
+            if self.acquire_from(grantor, std::mem::take(&mut is_taken)).await? {
+                return Ok(Some(self.granted_by(grantor)));
             }
             Metrics::increment(&self.worker.metrics.lease_fallbacks);
             if Instant::now() >= self.until {
                 break;
             }
         }
-        None
+        Ok(None)
     }
 
-    async fn acquire_from(&self, grantor: NodeId, is_taken: bool) -> bool {
+    async fn acquire_from(mut self, grantor: NodeId, is_taken: bool) -> Result<bool, RequestError> {
+        let (latest, mut first_seen, mut is_renewed) = (give_up_at(self.deadline), None, false);
         let (mut wait, mut stale_holder) = (is_taken, None);
         if is_taken {
             self.record_contention();
         }
         while Instant::now() < self.until {
+            let asked = Instant::now();
             let acquire = LeaseOperation::Acquire { requester: self.me, wait, stale_holder };
             let Some(Some(holder)) = self.request(grantor, acquire).await else { break };
             if holder == self.me {
-                return true;
+                return Ok(true);
             }
             if !wait {
                 self.record_contention();
@@ -143,10 +156,19 @@ impl<'a> LeaseRequester<'a> {
                     Metrics::increment(&self.worker.metrics.lease_fallbacks);
                 }
                 stale_holder = probed.flatten().is_none().then_some(holder);
+                first_seen.take_if(|(earlier, _)| *earlier != holder);
+                let (_, since) = *first_seen.get_or_insert((holder, asked));
+                // A probe that the end of the wait cuts short says nothing about the holder.
+                let is_alive = stale_holder.is_none() || (is_renewed && Instant::now() >= latest);
+                is_renewed = self.is_atomic && is_alive && asked - since > HOLD_MAX + WAIT;
+                self.until = if is_renewed { latest } else { self.until };
             }
             wait = true;
         }
-        false
+        match is_renewed && Instant::now() >= latest {
+            true => Err(self.plan.deadline_error(false)),
+            false => Ok(false),
+        }
     }
 
     fn record_contention(&self) {

@@ -138,25 +138,31 @@ impl QueueDrainer {
             };
             // Later batches mean a busy key, where more requests would arrive and void the read.
             let queued = if is_first { queues.waiting(id) } else { 0 };
+            let is_atomic = id.1 == BatchKind::Atomic;
             let (lease, mut early) = match is_first {
                 true => Box::pin(early_read::acquire(worker, &plan, id.1, batch)).await,
-                false => (lease::acquire(worker, &plan, id.1, batch).await, EarlyRead::default()),
+                false => (
+                    lease::acquire(worker, &plan, (id.1, is_atomic), batch).await,
+                    EarlyRead::default(),
+                ),
             };
             let mut jobs = queues.take(id);
             if jobs.len() > queued && !is_planted(Bug::KeepEarlyRead) {
                 early = EarlyRead::default();
             }
-            let outcomes = match (id.1, jobs.iter().map(|job| job.request.deadline()).max()) {
+            let kind = lease.as_ref().map(|_| id.1);
+            let outcomes = match (kind, jobs.iter().map(|job| job.request.deadline()).max()) {
+                (Err(error), _) => Err(error.clone()),
                 (_, None) => Ok(Vec::new()),
-                (BatchKind::Atomic, Some(deadline)) => {
+                (Ok(BatchKind::Atomic), Some(deadline)) => {
                     Box::pin(paxos::run(worker, plan.clone(), (&jobs, early.prepare), deadline))
                         .await
                 }
-                (BatchKind::Merging, Some(deadline)) => {
+                (Ok(BatchKind::Merging), Some(deadline)) => {
                     Box::pin(merge(worker, &plan, (&mut jobs, early.digest, began), deadline)).await
                 }
             };
-            if let Some(lease) = lease {
+            if let Ok(Some(lease)) = lease {
                 lease.release(worker, &plan);
             }
             match outcomes {

@@ -59,7 +59,7 @@ impl<'a> Exclusive<'a> {
         // An exact result depends on the lease, so use `Merging` for its longer timeout. At a local
         // consistency level, that kind would ask a different owner for the lease.
         let kind = if plan.settings.w.is_local() { BatchKind::Atomic } else { BatchKind::Merging };
-        let lease = lease::acquire(worker, &plan, kind, (turn.ticket, deadline)).await;
+        let lease = lease::acquire(worker, &plan, (kind, true), (turn.ticket, deadline)).await?;
         let lease = lease.map(|lease| {
             let (worker, plan) = (worker.clone(), plan.clone());
             (lease.clone(), spawn_local(async move { lease.renew(&worker, &plan).await }))

@@ -71,6 +71,10 @@ impl<'a> HeldKey<'a> {
         Ok(Self { lock, plan, now_us, fork: fork.ok_or(TransferError::Contended)? })
     }
 
+    pub fn is_changed(&self) -> bool {
+        self.fork.draft.is_changed()
+    }
+
     pub fn bytes(&self) -> usize {
         self.fork.draft.set().size_estimate()
     }
@@ -103,7 +107,7 @@ impl<'a> HeldKey<'a> {
 
     /// Stores the changes so far, and returns whether there were any.
     pub async fn store(&mut self) -> Result<bool, TransferError> {
-        if !self.fork.draft.is_changed() {
+        if !self.is_changed() {
             return Ok(false);
         }
         let joined = self.lock.decide(self.plan.clone(), Round::Join(&self.fork)).await?;

@@ -62,7 +62,8 @@ fn keys_of(step: &LinkedStep) -> [&KeyName; 2] {
 
 fn too_large() -> TransferError {
     let reason = format!(
-        "the keys that RENAME or COPY link in this transaction exceed {KEYS_MAX} keys or {} MiB. try: several transactions",
+        "the keys that RENAME or COPY link in this transaction exceed {KEYS_MAX} keys or {} \
+         MiB. try: several transactions",
         MEMORY_MAX_BYTES >> 20
     );
     RequestError::BadValue { reason }.into()
@@ -90,14 +91,19 @@ impl<'a> Attempt<'a> {
         let uses =
             steps.iter().zip(0..).flat_map(|(step, at)| keys_of(step).map(|name| (name, at)));
         let last_use = HashMap::<_, usize>::from_iter(uses);
-        let (mut results, mut destination) = (Vec::new(), None);
+        let (mut results, mut last_transfer) = (Vec::new(), None);
         for part in steps.split_inclusive(|step| matches!(step, LinkedStep::Transfer(_))) {
             results.extend(self.run_commands(part).await?.into_values().map(LinkedResult::Command));
             if let Some(LinkedStep::Transfer(transfer)) = part.last() {
-                if let Some(previous) = destination.replace(&transfer.destination) {
-                    self.store(previous).await?;
-                    if last_use[previous] < results.len() {
-                        self.bytes -= self.keys.remove(previous).map_or(0, |key| key.bytes());
+                if let Some(previous) = last_transfer.replace(transfer) {
+                    self.store(&previous.destination).await?;
+                    let is_done = |name: &KeyName, key: &HeldKey<'_>| {
+                        last_use[name] < results.len() && !key.is_changed()
+                    };
+                    for name in [&previous.source, &previous.destination] {
+                        if self.keys.get(name).is_some_and(|key| is_done(name, key)) {
+                            self.bytes -= self.keys.remove(name).map_or(0, |key| key.bytes());
+                        }
                     }
                 }
                 results.push(LinkedResult::Transfer(match self.transfer(transfer).await {
@@ -106,7 +112,7 @@ impl<'a> Attempt<'a> {
                 }));
             }
         }
-        for name in destination.iter().chain(names) {
+        for name in last_transfer.map(|transfer| &transfer.destination).iter().chain(names) {
             self.store(name).await?;
         }
         Ok(results)
