@@ -50,7 +50,7 @@ pub struct Suspensions {
     last_alive: Cell<Option<Instant>>,
     /// While the worker catches up: when it was suspended, and the remaining turns.
     catching_up: Cell<Option<(Instant, u32)>>,
-    /// Those that are longer than all later ones, oldest first.
+    /// Oldest first. Beyond the limit, short old ones are forgotten.
     past: RefCell<Vec<Suspension>>,
     stats: Arc<SuspensionStats>,
 }
@@ -87,17 +87,17 @@ impl Suspensions {
     fn record(&self, began: Instant, ended: Instant) {
         tracing::warn!(ms = (ended - began).as_millis(), "a worker was suspended");
         self.stats.suspensions.fetch_add(1, Relaxed);
-        // A shorter one that follows must not hide a suspension whose input is still unread. Nor may
-        // a series of them prolong the refusals.
+        // A shorter one that follows must not hide a suspension whose input is still unread. Nor
+        // may a series of them prolong the refusals.
         let length = ended - began;
         let unread = self.catching_up.get().and_then(|(since, _)| self.longest_since(since));
         if unread.is_none_or(|unread| unread.length <= length) {
             self.catching_up.set(Some((began, CATCH_UP_TURNS)));
         }
         let mut past = self.past.borrow_mut();
-        past.retain(|earlier| earlier.length > length);
         if past.len() == REMEMBERED_MAX {
-            past.remove(0);
+            let shortest = (0..past.len() / 2).min_by_key(|index| past[*index].length);
+            past.remove(shortest.unwrap_or(0));
         }
         past.push(Suspension { ended, length });
     }
@@ -108,8 +108,15 @@ impl Suspensions {
         self.catching_up.get().map_or(now, |(began, _)| began)
     }
 
+    /// Suspensions in quick succession add up, and count as ending with the first.
     fn longest_since(&self, since: Instant) -> Option<Suspension> {
-        self.past.borrow().iter().rev().take_while(|past| past.ended > since).last().copied()
+        let past = self.past.borrow();
+        let recent = &past[past.partition_point(|past| past.ended <= since)..];
+        let series =
+            recent.chunk_by(|first, next| next.ended - first.ended < next.length + GAP_MAX);
+        let sums = series
+            .map(|all| Suspension { length: all.iter().map(|one| one.length).sum(), ..all[0] });
+        sums.max_by_key(|sum| sum.length)
     }
 
     /// Fails if a suspension has outlasted the `timeout` of a write that arrived at `since`.

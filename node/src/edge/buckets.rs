@@ -61,7 +61,7 @@ pub trait Buckets {
     fn check_restore_locks(&self, bucket: &[u8], lock_id: Option<u64>)
     -> Result<(), SettingsError>;
 
-    /// Waits until the reachable members know all changes that this node knows, or for the deadline.
+    /// Waits until the reachable members have the changes that this node has, or for the deadline.
     fn spread_changes(&self, _deadline: Instant) -> LocalBoxFuture<'_, ()> {
         Box::pin(async {})
     }

@@ -27,10 +27,11 @@ impl Forwarded {
     /// Serves a write that must end by `deadline_ms` on this node's wall clock.
     pub async fn serve_by(self, worker: &Worker, deadline_ms: u64) -> Result<Reply, Refusal> {
         let now = Instant::now();
+        let clock_ms = || worker.peer_clocks.own_ms(worker.replica.now_ms());
         let when_sent = self.time_left(now);
         let left = match is_planted(Bug::RunLate) {
             true => when_sent,
-            false => Duration::from_millis(deadline_ms.saturating_sub(worker.replica.now_ms())),
+            false => Duration::from_millis(deadline_ms.saturating_sub(clock_ms())),
         };
         // With little time left, the sender may have misjudged this clock. It can repeat a write
         // that was refused, but not one that ran out of time.
@@ -38,7 +39,7 @@ impl Forwarded {
             true => Some(self.coordinate(worker, now + left.min(when_sent)).await?),
             false => None,
         };
-        Ok(Reply::CoordinatedAt { outcome, clock_ms: worker.replica.now_ms() })
+        Ok(Reply::CoordinatedAt { outcome, clock_ms: clock_ms() })
     }
 
     /// Returns the time left if the frame was not delayed.

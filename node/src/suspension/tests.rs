@@ -87,3 +87,16 @@ async fn short_suspension_does_not_hide_a_long_one() {
     };
     after_suspension(6 * SECOND, test).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn suspensions_in_quick_succession_add_up() {
+    for (running_ms, is_accepted) in [(20, false), (2_000, true)] {
+        let test = async |connection: &mut Connection| {
+            connection.age.stop_watching();
+            sleep(Duration::from_millis(running_ms)).await;
+            advance(3 * SECOND).await;
+            assert_eq!(connection.accepts(10).await, is_accepted);
+        };
+        after_suspension(3 * SECOND, test).await;
+    }
+}

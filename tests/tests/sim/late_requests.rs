@@ -39,6 +39,8 @@ fn forwarded_write_that_the_network_delays_does_not_run() {
             (1..4).for_each(|to| database.network_faults.set_lag(0, to, Duration::from_millis(ms)))
         };
         database.for_each_number(0, 20, "SET other# 1").await;
+        assert_eq!(database.command(0, &format!("SET {key} old")).await, "OK");
+        (1..4).for_each(|host| database.set_clock_skew(host, -30_000));
         lag(1_500);
         assert!(database.command(0, &format!("SET {key} stale")).await.starts_with("-UNKNOWN"));
         lag(0);

@@ -14,6 +14,7 @@
 
 mod keys;
 
+use std::cell::OnceCell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -21,6 +22,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::body::{Body, Incoming};
+use hyper::header::{CONNECTION, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, Method, Request};
 use kvasir_core::access::Rights;
@@ -468,6 +470,7 @@ impl Api {
             true => Rights::WRITE,
             false => Rights::READ | Rights::WRITE,
         };
+        let timely = OnceCell::new();
         let authorize = |item: &KeyRequest| {
             let (bucket, rights) = match item {
                 KeyRequest::Get(get) => (&get.bucket, Rights::READ),
@@ -478,11 +481,16 @@ impl Api {
             let access_request = AccessRequest { route: "/v1/batch", bucket, rights };
             self.access.authorize(credentials(&head.headers), remote, access_request)?;
             if item.is_write() {
-                self.check_timely(remote, self.timeout(&options.query))?;
+                (*timely.get_or_init(|| self.check_timely(remote, self.timeout(&options.query))))?;
             }
             self.check_restore_lock(&head.headers, bucket, remote).map(drop)
         };
-        Ok(batch::execute((&*self.coordinator, &*self.buckets), items, &options, authorize).await)
+        let mut response =
+            batch::execute((&*self.coordinator, &*self.buckets), items, &options, authorize).await;
+        if let Some(Err(_)) = timely.get() {
+            response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        }
+        Ok(response)
     }
 }
 

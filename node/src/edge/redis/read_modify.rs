@@ -1,7 +1,7 @@
 //! Finds the keys that a transaction reads and then replaces or removes, as a whole or in part.
 //!
-//! Its client takes the reply for the data that is gone. If such commands merged, a lost lease would
-//! let them destroy data that they did not return, or return it to two clients.
+//! Its client takes the reply for the data that is gone. If such commands merged, a lost lease
+//! would let them destroy data that they did not return, or return it to two clients.
 
 use std::collections::HashSet;
 

@@ -1,7 +1,7 @@
 //! Divides a transaction into stages that run in turn, so that each key is used in only one.
 //!
-//! A key forms a *unit* with the keys that `RENAME` or `COPY` link it to. All commands of a unit run
-//! together, at the position of its last change. Only a flush separates the commands on a key,
+//! A key forms a *unit* with the keys that `RENAME` or `COPY` link it to. All commands of a unit
+//! run together, at the position of its last change. Only a flush separates the commands on a key,
 //! since it ends the key's life.
 
 use std::collections::{BTreeMap, HashMap};
@@ -205,7 +205,7 @@ impl<P: FnMut(&Bytes) -> KeyStep> Scheduler<P> {
 }
 
 impl Schedule {
-    /// `actions` are sorted by position. `new_probe` adds a command that tests whether a key exists.
+    /// `actions` are sorted by position. `new_probe` adds a command that tests if a key exists.
     pub fn new(
         actions: Vec<Action>,
         new_probe: impl FnMut(&Bytes) -> KeyStep,
