@@ -39,7 +39,7 @@ use latency::{Latencies, SLOW};
 use lease_table::LeaseTable;
 use memory::MemoryPool;
 use metrics::Metrics;
-use peer_clocks::PeerClocks;
+use peer_clocks::{PeerClocks, SteadyClock};
 use placement::{Placement, PlacementCache};
 use plan::Plan;
 use queue::Queues;
@@ -84,6 +84,7 @@ pub struct SerialState {
     pub acceptor: Acceptor,
     pub scripts: Arc<ScriptCache>,
     pub silent_peers: Arc<SilentPeers>,
+    pub steady_clock: SteadyClock,
     pub(super) queues: Queues,
     pub(super) leases: LeaseTable,
     pub(super) contended: ContendedKeys,
@@ -103,6 +104,7 @@ impl SerialState {
             acceptor,
             scripts: Arc::default(),
             silent_peers: Arc::default(),
+            steady_clock: SteadyClock::start(),
             queues: Queues::new(random),
             leases: LeaseTable::default(),
             contended: ContendedKeys::default(),

@@ -27,7 +27,7 @@ impl Forwarded {
     /// Serves a write that must end by `deadline_ms` on this node's wall clock.
     pub async fn serve_by(self, worker: &Worker, deadline_ms: u64) -> Result<Reply, Refusal> {
         let now = Instant::now();
-        let clock_ms = || worker.peer_clocks.own_ms(worker.replica.now_ms());
+        let clock_ms = || worker.serial.steady_clock.now_ms(worker.replica.now_ms());
         let when_sent = self.time_left(now);
         let left = match is_planted(Bug::RunLate) {
             true => when_sent,

@@ -3,44 +3,51 @@
 //! Each reply to a forwarded write has a reading of that clock. The reading is a little old when it
 //! arrives, so a translated deadline is early rather than late.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use kvasir_core::id::NodeId;
 use tokio::time::Instant;
 
-/// A clock's time in Unix milliseconds, and when this node saw it.
-type Reading = (u64, Instant);
-
-#[derive(Default)]
-pub struct PeerClocks {
-    peers: RefCell<BTreeMap<NodeId, Reading>>,
-    own: Cell<Option<Reading>>,
+/// The wall clock as peers see it. It ignores steps back, which would extend their deadlines. All
+/// workers share it, since a peer's next connection may reach another one.
+pub struct SteadyClock {
+    started: Instant,
+    /// The latest time for `started` that the wall clock has implied, in Unix milliseconds.
+    started_ms: AtomicU64,
 }
 
-impl PeerClocks {
-    /// Returns the clock that peers see. It ignores steps back, which would extend their deadlines.
-    pub(crate) fn own_ms(&self, wall_ms: u64) -> u64 {
-        let steady = self.own.get().map(|(ms, at)| ms + at.elapsed().as_millis() as u64);
-        steady.filter(|ms| *ms >= wall_ms).unwrap_or_else(|| {
-            self.own.set(Some((wall_ms, Instant::now())));
-            wall_ms
-        })
+impl SteadyClock {
+    pub(crate) fn start() -> Self {
+        Self { started: Instant::now(), started_ms: AtomicU64::new(0) }
     }
 
+    pub(crate) fn now_ms(&self, wall_ms: u64) -> u64 {
+        let elapsed_ms = self.started.elapsed().as_millis() as u64;
+        let started_ms = self.started_ms.fetch_max(wall_ms.saturating_sub(elapsed_ms), Relaxed);
+        wall_ms.max(started_ms + elapsed_ms)
+    }
+}
+
+/// The last reading of each peer's clock in Unix milliseconds, and when it arrived.
+#[derive(Default)]
+pub struct PeerClocks(RefCell<BTreeMap<NodeId, (u64, Instant)>>);
+
+impl PeerClocks {
     pub(crate) fn record(&self, node: NodeId, clock_ms: u64) {
-        self.peers.borrow_mut().insert(node, (clock_ms, Instant::now()));
+        self.0.borrow_mut().insert(node, (clock_ms, Instant::now()));
     }
 
     /// Returns what the peer's clock shows at `deadline`. An unknown clock is taken to be like this
     /// node's, which shows `own_ms`.
     pub(crate) fn translate(&self, node: NodeId, deadline: Instant, own_ms: u64) -> u64 {
-        let known = self.peers.borrow().get(&node).copied();
+        let known = self.0.borrow().get(&node).copied();
         let (clock_ms, at) = known.unwrap_or_else(|| (own_ms, Instant::now()));
         clock_ms.saturating_add((deadline - at).as_micros().div_ceil(1_000) as u64)
     }
 
     pub(crate) fn retain(&self, members: &BTreeSet<NodeId>) {
-        self.peers.borrow_mut().retain(|node, _| members.contains(node));
+        self.0.borrow_mut().retain(|node, _| members.contains(node));
     }
 }
