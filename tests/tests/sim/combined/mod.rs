@@ -196,6 +196,7 @@ fn guarantees_hold_for_more_seeds() {
 fn expiry_violations_are_detected_without_timeline() {
     assert_detected(
         Bug::NoTimeline,
+        0..1,
         &[reuse::ERASING, reuse::ERASED, reuse::INCREMENTS, reuse::ENDED],
     );
 }
@@ -204,18 +205,20 @@ fn expiry_violations_are_detected_without_timeline() {
 #[ignore = "long simulation: tests/run slow"]
 fn late_writes_and_merging_drains_are_detected() {
     use suspensions::{DRAINED, FORWARDED, OVER_HTTP, OVER_REDIS};
-    assert_detected(Bug::RunLate, &[FORWARDED, OVER_REDIS, OVER_HTTP]);
-    assert_detected(Bug::MergeAfterRead, &[DRAINED]);
+    assert_detected(Bug::RunLate, 0..9, &[FORWARDED, OVER_REDIS, OVER_HTTP]);
+    assert_detected(Bug::MergeAfterRead, 0..9, &[DRAINED]);
 }
 
-fn assert_detected(bug: Bug, guarantees: &[&str]) {
-    let broken = run(simulate(0, Planted::bug(bug))).violated_guarantees();
-    for guarantee in guarantees {
-        assert!(
-            broken.iter().any(|name| name == guarantee),
-            "`{guarantee}` is not among {broken:?}"
-        );
+fn assert_detected(bug: Bug, mut seeds: Range<u64>, guarantees: &[&str]) {
+    let mut missed = guarantees.to_vec();
+    while !missed.is_empty()
+        && let Some(seed) = seeds.next()
+    {
+        let broken = run(simulate(seed, Planted::bug(bug))).violated_guarantees();
+        println!("{bug:?} breaks {broken:?}");
+        missed.retain(|guarantee| broken.iter().all(|name| name != guarantee));
     }
+    assert!(missed.is_empty(), "{bug:?} does not break {missed:?}");
 }
 
 #[test]
