@@ -83,7 +83,14 @@ impl DraftRunner<'_, '_> {
         }
         let mut write = || match &job.request {
             _ if !job.start() => Err(AbortReason::DeadlineExceeded),
-            KeyRequest::Put(request) => Ok(KeyOutcome::Put(put(worker, plan, request, draft)?)),
+            KeyRequest::Put(request) => {
+                let outcome = put(worker, plan, request, draft)?;
+                let fence = (!plan.is_at_base_level()).then(|| self.clock.next_fence());
+                if fence.is_some() {
+                    draft.store_clock(&self.clock);
+                }
+                Ok(KeyOutcome::Put(PutOutcome { fence, ..outcome }))
+            }
             KeyRequest::Delete(request) => Ok(KeyOutcome::Delete(delete(plan, request, draft)?)),
             KeyRequest::Get(_) | KeyRequest::Update(_) => {
                 Err(RequestError::unexpected_reply(false).into())
@@ -193,7 +200,7 @@ fn put(
         replicas: plan.replicas(),
         now_ms,
     });
-    Ok(PutOutcome { token, acks: Acks::NONE, returned, etag: etag(plan, draft) })
+    Ok(PutOutcome { token, acks: Acks::NONE, returned, etag: etag(plan, draft), fence: None })
 }
 
 fn delete(

@@ -241,6 +241,8 @@ pub struct PutOutcome {
     pub returned: Option<GetOutcome>,
     /// The key's ETag directly after the write, if the write was atomic.
     pub etag: Option<String>,
+    /// Of an atomic write, from feature level 9: above those of the key's earlier writes.
+    pub fence: Option<u64>,
 }
 
 /// A delete that reached its consistency level.

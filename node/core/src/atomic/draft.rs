@@ -174,7 +174,7 @@ impl Draft {
         ScriptClock::new(self.register.clock_us, now_us)
     }
 
-    /// Makes the scripts of later rounds continue after those that have read `clock`.
+    /// Makes later rounds continue after the readings of `clock`.
     pub fn store_clock(&mut self, clock: &ScriptClock) {
         self.changed |= self.register.clock_us != clock.last_us.get();
         self.register.clock_us = clock.last_us.get();

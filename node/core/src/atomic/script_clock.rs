@@ -1,5 +1,5 @@
 //! The time that the scripts on one key read. It increases strictly, because rate limiters name
-//! their entries by it.
+//! their entries by it. The fencing numbers of atomic puts are readings of the same clock.
 
 use std::cell::Cell;
 
@@ -29,11 +29,28 @@ impl ScriptClock {
         }
         time_us
     }
+
+    /// Returns a fencing number. Unlike the time, it follows a reading that is far ahead.
+    pub fn next_fence(&self) -> u64 {
+        let after_last = self.last_us.get().map_or(0, |last| last.saturating_add(1));
+        let fence = self.read(false).max(after_last);
+        self.last_us.set(Some(fence));
+        fence
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn fence_exceeds_every_earlier_reading() {
+        for (last_us, first) in [(None, 50), (Some(50), 51), (Some(1 << 40), (1 << 40) + 1)] {
+            let clock = ScriptClock::new(last_us, 50);
+            assert_eq!([clock.next_fence(), clock.next_fence()], [first, first + 1]);
+            assert_eq!(clock.last_us.get(), Some(first + 1));
+        }
+    }
 
     #[test]
     fn clock_continues_after_a_plausible_reading() {

@@ -42,7 +42,7 @@ pub struct Register {
     pub last: Dot,
     /// For each recent proposer, its last ballot whose commands were applied. Sorted ascending.
     pub receipts: Vec<Ballot>,
-    /// The last time that a script has read, in Unix microseconds. Since feature level 9.
+    /// The last script time or fencing number, in Unix microseconds. Since feature level 9.
     pub clock_us: Option<u64>,
     /// The encoded proposal while it is accepted but not committed. Reads do not return it.
     pub open: Option<Bytes>,

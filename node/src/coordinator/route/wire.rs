@@ -154,6 +154,8 @@ pub enum ForwardedResponse {
     Results(Vec<OpResult>),
     /// The outcome of an atomic put, with its ETag.
     AtomicPut(WireWrite, String),
+    /// The outcome of an atomic put, with its ETag and fencing number. Since feature level 9.
+    FencedPut(WireWrite, Option<String>, u64),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -352,10 +354,14 @@ impl From<Result<KeyOutcome, RequestError>> for ForwardedResponse {
     fn from(outcome: Result<KeyOutcome, RequestError>) -> Self {
         match outcome {
             Ok(KeyOutcome::Get(get)) => Self::Get(encode_read(get)),
-            Ok(KeyOutcome::Put(PutOutcome { token, acks, returned, etag })) => match etag {
-                Some(etag) => Self::AtomicPut(encode_write(token, acks, returned), etag),
-                None => Self::Put(encode_write(token, acks, returned)),
-            },
+            Ok(KeyOutcome::Put(PutOutcome { token, acks, returned, etag, fence })) => {
+                let write = encode_write(token, acks, returned);
+                match (etag, fence) {
+                    (etag, Some(fence)) => Self::FencedPut(write, etag, fence),
+                    (Some(etag), None) => Self::AtomicPut(write, etag),
+                    (None, None) => Self::Put(write),
+                }
+            }
             Ok(KeyOutcome::Delete(delete)) => {
                 Self::Delete(encode_write(delete.token, delete.acks, None))
             }
@@ -368,10 +374,14 @@ impl From<Result<KeyOutcome, RequestError>> for ForwardedResponse {
 impl ForwardedResponse {
     /// Converts to the request's outcome. Fails with the remote error, or on an undecodable record.
     pub fn into_outcome(self) -> Result<KeyOutcome, RequestError> {
-        let etag = if let Self::AtomicPut(_, etag) = &self { Some(etag.clone()) } else { None };
+        let (etag, fence) = match &self {
+            Self::AtomicPut(_, etag) => (Some(etag.clone()), None),
+            Self::FencedPut(_, etag, fence) => (etag.clone(), Some(*fence)),
+            _ => (None, None),
+        };
         Ok(match self {
             Self::Get(read) => KeyOutcome::Get(decode_read(read)?),
-            Self::Put(write) | Self::AtomicPut(write, _) => {
+            Self::Put(write) | Self::AtomicPut(write, _) | Self::FencedPut(write, ..) => {
                 let WireWrite { token, owners, fallbacks, durability, returned } = write;
                 // If the returned record does not decode, the write is still stored, so say so.
                 let returned = returned.map(decode_read).transpose();
@@ -380,6 +390,7 @@ impl ForwardedResponse {
                     acks: Acks { owners, fallbacks, durability },
                     returned: returned.map_err(|_| RequestError::unexpected_reply(true))?,
                     etag,
+                    fence,
                 })
             }
             Self::Delete(WireWrite { token, owners, fallbacks, durability, .. }) => {

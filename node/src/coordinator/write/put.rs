@@ -89,5 +89,11 @@ pub(crate) async fn put(
             now_ms: worker.replica.now_ms(),
         }
     });
-    Ok(PutOutcome { token: plan.token(&context, [local_write.dot]), acks, returned, etag: None })
+    Ok(PutOutcome {
+        token: plan.token(&context, [local_write.dot]),
+        acks,
+        returned,
+        etag: None,
+        fence: None,
+    })
 }

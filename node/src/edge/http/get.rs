@@ -17,14 +17,14 @@ use kvasir_core::version::{Etag, Group, View, Vtag};
 use serde::Serialize;
 
 use super::content::{HttpResponse, ResponseBody};
-use super::headers::{CONTEXT, REPLICAS, SiblingFormat, TTL, fraction, set_owners};
+use super::headers::{CONTEXT, EXPIRES, REPLICAS, SiblingFormat, TTL, fraction, set_owners};
 use super::json;
 use super::problem::{Code, Problem};
 use crate::coordinator::{ConditionResult, Conditions, GetOutcome};
 use kvasir_core::date::{http_date, rfc3339};
 
 /// Number of headers in a single-value response.
-const HEADER_CAPACITY: usize = 13;
+const HEADER_CAPACITY: usize = 14;
 const OCTET_STREAM: &str = "application/octet-stream";
 /// Appended to the ETag of a sibling list, so that each format has its own ETag.
 const JSON_ETAG_SUFFIX: &str = "-json";
@@ -142,17 +142,17 @@ fn add_read_headers(headers: &mut HeaderMap, outcome: &GetOutcome, view: &View<'
     set_owners(headers, outcome.responders.owners, outcome.replicas);
     // A TTL is only meaningful for a single value.
     if let [group] = view.groups.as_slice()
-        && let Some(ttl) = remaining_ttl(group, outcome.now_ms)
-        && let Ok(value) = HeaderValue::try_from(ttl)
+        && let Some(expires_ms) = group.expires_ms
+        && let Ok(ttl) = HeaderValue::try_from(remaining_ttl(expires_ms, outcome.now_ms))
     {
-        headers.insert(TTL, value);
+        headers.insert(TTL, ttl);
+        headers.insert(EXPIRES, expires_ms.into());
     }
 }
 
 /// Returns the remaining TTL in seconds, rounded up, in the syntax of `ttl=`.
-fn remaining_ttl(group: &Group<'_>, now_ms: u64) -> Option<String> {
-    let expires_ms = group.expires_ms?;
-    Some(format!("{}s", expires_ms.saturating_sub(now_ms).div_ceil(1_000)))
+fn remaining_ttl(expires_ms: u64, now_ms: u64) -> String {
+    format!("{}s", expires_ms.saturating_sub(now_ms).div_ceil(1_000))
 }
 
 pub fn quote_etag(tag: &str) -> String {

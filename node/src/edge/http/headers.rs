@@ -26,6 +26,10 @@ pub const REPLICAS: HeaderName = HeaderName::from_static("x-kvasir-replicas");
 pub const OWNERS: HeaderName = HeaderName::from_static("x-kvasir-owners");
 /// A value's remaining TTL, with its unit, in read responses.
 pub const TTL: HeaderName = HeaderName::from_static("x-kvasir-ttl");
+/// When a value expires, in Unix milliseconds, in read responses.
+pub const EXPIRES: HeaderName = HeaderName::from_static("x-kvasir-expires-ms");
+/// The fencing number, in the response to an atomic put.
+pub const FENCE: HeaderName = HeaderName::from_static("x-kvasir-fence");
 /// In write responses, the acknowledgements that counted towards the consistency level.
 pub const ACKS: HeaderName = HeaderName::from_static("x-kvasir-acks");
 

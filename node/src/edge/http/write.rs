@@ -7,7 +7,7 @@ use hyper::{HeaderMap, Response, StatusCode};
 
 use super::content::{HttpResponse, ResponseBody};
 use super::get::{self, ReadOptions};
-use super::headers::{ACKS, CONTEXT, SiblingFormat};
+use super::headers::{ACKS, CONTEXT, FENCE, SiblingFormat};
 use super::problem::{Code, Problem};
 use crate::coordinator::{Acks, Conditions, DeleteOutcome, Durability, PutOutcome, RequestError};
 
@@ -29,6 +29,9 @@ pub fn put_response(outcome: &PutOutcome, format: SiblingFormat) -> HttpResponse
             response
         }
     };
+    if let Some(fence) = outcome.fence {
+        response.headers_mut().insert(FENCE, fence.into());
+    }
     set_acks(response.headers_mut(), &outcome.acks);
     response
 }

@@ -155,7 +155,7 @@ impl Coordinator for MemoryCoordinator {
             let name = (request.bucket, request.key);
             let token = self.write(name.clone(), seen, sibling);
             let returned = request.return_set.then(|| self.read(&name));
-            Ok(PutOutcome { token, acks: acks(), returned, etag: None })
+            Ok(PutOutcome { token, acks: acks(), returned, etag: None, fence: None })
         }
         .boxed_local()
     }
