@@ -109,6 +109,7 @@ impl ApplyError {
             _ => None,
         };
         let non_blocking = match self {
+            _ if matches!(step, Step::StayReady(_)) => true,
             Self::UnknownKind { .. } | Self::NameTaken(_) | Self::ExpansionFailed { .. } => true,
             Self::Invalid { .. } => true,
             Self::Refused { .. } => step.is_object_sync(),
@@ -182,6 +183,10 @@ impl ApplyContext {
                 let (nodes, token) = self.admin_client(cluster, pod).await?;
                 nodes.cancel(&pod.ip, &token, id).await?;
                 Ok(())
+            }
+            Step::StayReady(pod) => {
+                let (nodes, token) = self.admin_client(cluster, pod).await?;
+                Ok(nodes.stay_ready(&pod.ip, &token).await.map(drop)?)
             }
             Step::Evict(pod) => self.evict(cluster, pod, &action).await,
             Step::DeletePod(pod) => self.delete_idle_pod(cluster, pod, &action).await,

@@ -13,8 +13,8 @@ use http_body_util::Full;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use hyper::{Method, Request, Response};
 use kvasir_admin_api::{
-    BucketResponse, DocumentResponse, InitRequest, OperationRequest, OperationStatus, Problem,
-    RepairStatus, Status, routes,
+    BucketResponse, DocumentResponse, InitRequest, OperationRequest, OperationStatus, Probe,
+    Problem, RepairStatus, Status, routes,
 };
 use kvasir_client::{Connections, Tls, Wire};
 use kvasir_core::ring::SettingsChange;
@@ -112,6 +112,11 @@ impl NodeAdmin {
 
     pub async fn repair(&self, ip: &str) -> Result<RepairStatus, AdminError> {
         self.send::<(), _>(Method::GET, ip, routes::REPAIR, None, None).await
+    }
+
+    /// `POST /v1/stay-ready`.
+    pub async fn stay_ready(&self, ip: &str, token: &str) -> Result<Probe, AdminError> {
+        self.send::<(), _>(Method::POST, ip, routes::STAY_READY, Some(token), None).await
     }
 
     /// `POST /v1/cluster/init`.

@@ -193,8 +193,9 @@ impl Operator {
         observed_at: Instant,
         earlier_failure: Option<StepFailure>,
     ) -> Result<(), ReconcileError> {
-        // The planner plans nothing for a paused cluster; this is a second safeguard.
-        let steps = steps.iter().filter(|_| !cluster.spec.paused);
+        // The planner changes nothing in a paused cluster; this is a second safeguard.
+        let is_allowed = |step: &&Step| !cluster.spec.paused || matches!(step, Step::StayReady(_));
+        let steps = steps.iter().filter(is_allowed);
         let mut failures = Vec::from_iter(earlier_failure);
         // Whether a step failed to create an object that pods need in order to start.
         let mut dependency_missing = false;

@@ -126,6 +126,11 @@ impl ObservedPod {
         self.node_response().map(|response| &response.status)
     }
 
+    /// Whether its node says that it has lost its peers, which makes the pod unready.
+    pub fn is_cut_off(&self) -> bool {
+        self.status().is_some_and(|status| status.cut_off)
+    }
+
     pub fn node_response(&self) -> Option<&NodeResponse> {
         match &self.node {
             ObservedNode::Responded(response) => Some(response),

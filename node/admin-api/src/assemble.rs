@@ -67,6 +67,7 @@ impl StatusInputs<'_> {
             tls: None,
             access: None,
             feature_level: None,
+            cut_off: false,
             shared_machines: self
                 .ring
                 .map(|ring| SharedMachine::all(ring.document()))

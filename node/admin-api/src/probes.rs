@@ -3,9 +3,9 @@
 //! A probe responds in plain text: 200 with `ok` and any details on further lines, or 503 with the
 //! first failing check. With `?verbose`, it returns JSON with the same status.
 //!
-//! Liveness never depends on peers. A node whose partitions have lost their quorum stays live and
-//! ready, because it still serves `r=1` and accepts replicated writes, and restarting it would
-//! worsen the outage.
+//! Liveness never depends on peers. A node whose partitions have lost their quorum stays live,
+//! because it still serves `r=1`, and restarting it would worsen the outage. It also stays ready,
+//! unless other nodes can probably serve its clients.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,6 +17,8 @@ pub const CHECK_STORAGE: &str = "storage";
 pub const CHECK_RING: &str = "ring";
 /// Checks that the node is not shutting down.
 pub const CHECK_NOT_DRAINING: &str = "not_draining";
+/// Checks that the node is not cut off from the other members.
+pub const CHECK_PEERS: &str = "peers";
 /// Checks that the store has finished recovery.
 pub const CHECK_RECOVERY: &str = "recovery";
 

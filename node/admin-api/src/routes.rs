@@ -13,6 +13,8 @@ pub const STARTUPZ: &str = "/startupz";
 pub const METRICS: &str = "/metrics";
 /// The cluster as this node sees it.
 pub const STATUS: &str = "/v1/status";
+/// Makes a node that is cut off take clients again.
+pub const STAY_READY: &str = "/v1/stay-ready";
 /// The cluster document: read it, or propose the next one.
 pub const DOCUMENT: &str = "/v1/cluster/document";
 /// Forms the cluster, once.
@@ -76,10 +78,11 @@ const fn route(
     Route { method, path, access, implemented }
 }
 
-pub const ROUTES: [Route; 24] = [
+pub const ROUTES: [Route; 25] = [
     route("GET", LIVEZ, RouteAccess::Open, true),
     route("GET", READYZ, RouteAccess::Open, true),
     route("GET", STARTUPZ, RouteAccess::Open, true),
+    route("POST", STAY_READY, RouteAccess::Token, true),
     route("GET", METRICS, RouteAccess::Open, true),
     route("GET", STATUS, RouteAccess::Open, true),
     route("GET", DOCUMENT, RouteAccess::Open, true),

@@ -43,6 +43,9 @@ pub struct Status {
     /// `None` before the cluster is formed. Nodes before 0.9 do not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub feature_level: Option<FeatureLevelStatus>,
+    /// Whether the responding node is not ready because it has lost its peers.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub cut_off: bool,
 }
 
 /// The access rules in effect on a node.

@@ -235,6 +235,7 @@ fn status() -> Status {
         tls: None,
         access: None,
         feature_level: None,
+        cut_off: false,
         nodes: vec![NodeStatus {
             usage: None,
             id: node(1),

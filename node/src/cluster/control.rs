@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use super::discovery::Discovery;
 use super::identity::Identity;
+use super::isolation::Isolation;
 use super::not_serving::NotServingReason;
 use super::stale_data::StaleData;
 use super::tenures::Tenures;
@@ -62,6 +63,7 @@ pub struct Control {
     pub confirmed: Cell<bool>,
     /// Whether gossip has supplied the members' addresses.
     pub discovery: Discovery,
+    pub isolation: RefCell<Isolation>,
     /// The local data that must not be used, for example after the volume was rolled back.
     pub stale_data: StaleData,
     /// Partitions that admit no requests, because their data is being dropped for a rebuild.

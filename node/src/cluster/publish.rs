@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kvasir_core::gossip::Contact;
+use kvasir_core::gossip::{Contact, MemberStatus};
 use kvasir_core::id::NodeId;
 use kvasir_core::reclaim::MemberReport;
 
@@ -14,7 +14,7 @@ use crate::replica::{ClusterView, MemberInfo};
 /// Publishes the current member list and cluster document to the workers.
 pub(super) fn publish(control: &Control) {
     let member = |contact: Contact| {
-        let Contact { profile, node_state, status } = contact;
+        let Contact { profile, node_state, status, .. } = contact;
         let document = node_state.document.map_or(0, |d| d.epoch);
         let report = MemberReport {
             generation: node_state.generation,
@@ -65,11 +65,36 @@ pub(super) fn publish(control: &Control) {
         closed: control.closed.borrow().clone(),
         generation: control.replica.generation().current(),
         confirmed: control.confirmed.get(),
+        is_cut_off: is_cut_off(control),
     };
+    match (control.views.load().is_cut_off, view.is_cut_off) {
+        (false, true) => tracing::warn!("cut off from the other members: sending clients away"),
+        (true, false) => tracing::info!("no longer sending clients away"),
+        _ => {}
+    }
     if let Some(advice) = view.admission_advice()
         && control.views.load().admission_advice().as_ref() != Some(&advice)
     {
         tracing::warn!("{advice}");
     }
     control.views.store(view);
+}
+
+fn is_cut_off(control: &Control) -> bool {
+    let (formed, gossip) = (control.formed.borrow(), control.gossip.borrow());
+    let Some(formed) = &*formed else { return false };
+    let id = |contact: Contact| contact.profile.id;
+    let is_down = |contact: &Contact| contact.status == MemberStatus::Down;
+    let up = Vec::from_iter(gossip.contacts().filter(|contact| !is_down(contact)).map(id));
+    let silent = gossip.contacts().filter(is_down).filter(|contact| {
+        !contact.leaving && !control.peers.has_stopped_listening(&contact.profile.addresses.peer)
+    });
+    let mut isolation = control.isolation.borrow_mut();
+    isolation.update(formed.ring.document(), (&up, silent.map(id)), control.now_ms())
+}
+
+/// Makes a node that is cut off take clients again, because no other node serves them.
+pub fn stay_ready(control: &Control) {
+    control.isolation.borrow_mut().forget_lost_members();
+    publish(control);
 }

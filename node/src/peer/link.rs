@@ -9,6 +9,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -81,6 +82,8 @@ struct State {
     waiting_bytes: usize,
     last_received: Option<Instant>,
     last_used: Option<Instant>,
+    /// When a dial last found nobody listening.
+    last_refused: Option<Instant>,
     /// Set if the last node reached at this address belongs to another cluster.
     other_cluster: Option<ClusterId>,
     /// Whether the last dial reached a node that is too old for the cluster's feature level.
@@ -189,6 +192,10 @@ impl Link {
 
     pub fn is_too_old(&self) -> bool {
         self.state.borrow().is_too_old
+    }
+
+    pub fn last_refused(&self) -> Option<Instant> {
+        self.state.borrow().last_refused
     }
 
     pub fn address(&self) -> &str {
@@ -343,6 +350,9 @@ impl Link {
     async fn dial(&self, shared: &PoolContext) -> Result<Opened, CallError> {
         let not_sent = |cause: &str| CallError::NotSent(format!("{}: {cause}", self.key.address));
         let dialed = timeout(shared.limits.connect, shared.net.dial(&self.key.address)).await;
+        if matches!(&dialed, Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused) {
+            self.state.borrow_mut().last_refused = Some(Instant::now());
+        }
         let stream = dialed
             .map_err(|_| not_sent("the connection attempt timed out"))?
             .map_err(|error| not_sent(&error.to_string()))?;

@@ -190,6 +190,14 @@ impl Peers {
         self.links.borrow().values().any(|link| link.is_too_old() && link.address() == address)
     }
 
+    /// Whether `address` has refused a connection, and not responded since.
+    pub fn has_stopped_listening(&self, address: &str) -> bool {
+        let links = self.links.borrow();
+        let matching = || links.values().filter(|link| link.address() == address);
+        let refused = matching().filter_map(|link| link.last_refused()).max();
+        refused.is_some_and(|at| !matching().any(|link| link.has_received_since(at)))
+    }
+
     pub fn open_connections(&self) -> usize {
         self.links.borrow().values().filter(|link| link.is_open()).count()
     }

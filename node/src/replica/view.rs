@@ -110,6 +110,8 @@ pub struct ClusterView {
     /// Whether enough peers have confirmed since startup that this node's volume was not rolled
     /// back.
     pub confirmed: bool,
+    /// Whether this node has lost its peers and sends its clients to them.
+    pub is_cut_off: bool,
 }
 
 impl ClusterView {
@@ -125,6 +127,7 @@ impl ClusterView {
             closed: Arc::default(),
             generation: 0,
             confirmed: false,
+            is_cut_off: false,
         }
     }
 
@@ -167,6 +170,7 @@ impl ClusterView {
         }
         self.formed.as_ref().map(Arc::as_ptr) == other.formed.as_ref().map(Arc::as_ptr)
             && (&self.not_serving_reason, self.left) == (&other.not_serving_reason, other.left)
+            && self.is_cut_off == other.is_cut_off
             && members(self).eq(members(other))
     }
 

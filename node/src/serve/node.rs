@@ -36,6 +36,7 @@ use crate::edge::access::Access;
 use crate::edge::access::failures::Port as ClientPort;
 use crate::edge::admin::node::{inspect, report};
 use crate::edge::bounds::{self, TooFewFiles};
+use crate::edge::drain::Drain;
 use crate::edge::http::api::Api;
 use crate::edge::http::connection_migration::ConnectionMigration;
 use crate::edge::http::gateway::{self, Gateway};
@@ -308,6 +309,7 @@ pub fn control(
         starting: Cell::new(true),
         confirmed: Cell::new(false),
         discovery: Discovery::default(),
+        isolation: Default::default(),
         stale_data: StaleData::new(parts.finding),
         closed: RefCell::default(),
         auto_rebuild: config.repair.rebuild,
@@ -461,12 +463,12 @@ impl Worker {
         let gateway_task =
             shared.gateway.take_inbox().map(|jobs| gateway::serve(jobs, api.clone()));
         tasks.extend(gateway_task.map(tokio::task::spawn_local));
+        let drain = Drain::spawn(shared.drain.clone(), shared.views.clone());
         let redis = redis.map(|listener| {
             let access = shared.access.for_listener(ClientPort::Redis, &listener.address());
             let port = redis_port(&shared, (&api, lua, peers), access, &listener.address());
             let server = redis::server::Server::new(port, bounds::redis(&config));
-            let drain = shared.drain.clone();
-            tokio::task::spawn_local(server.run(ListenerAdapter(listener), drain, grace))
+            tokio::task::spawn_local(server.run(ListenerAdapter(listener), drain.clone(), grace))
         });
         let migrator = migration.as_ref().map(|migration| migration.migrator.clone());
         let report_load =
@@ -475,7 +477,6 @@ impl Worker {
         let server = Rc::new(Server::new(api, limits, stats, wall_ms));
         // Spawn the server so that it is polled only when a client connects. Awaited inline, it
         // would be polled whenever any task of the worker has work.
-        let drain = shared.drain.clone();
         let serving = server.run_with_migration(ListenerAdapter(http), migration, drain, grace);
         let serving = tokio::task::spawn_local(serving);
         if let Err(ended) = serving.await

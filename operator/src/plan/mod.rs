@@ -20,6 +20,7 @@ pub mod bucket;
 pub mod certificates;
 mod conditions;
 pub mod desired;
+mod endpoints;
 pub mod hibernate;
 pub mod journal;
 pub mod leave;
@@ -98,6 +99,7 @@ pub fn plan(snapshot: &Snapshot) -> Plan {
     );
     blockers.extend(volumes::expansion_blocker(snapshot));
     let changing = steps.iter().any(|step| !step.is_repair_request());
+    steps.splice(..0, endpoints::steps(snapshot));
     let inputs = StatusInputs {
         view: &view,
         operation,

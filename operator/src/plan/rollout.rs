@@ -56,13 +56,15 @@ fn is_new_template_broken(snapshot: &Snapshot) -> bool {
     })
 }
 
-/// Whether the pod is not ready, and all other responding nodes report its member as down.
+/// Whether the pod is not ready, and all other responding nodes report its member as down. A pod
+/// that has merely lost its network does not count, since a restart would not bring it back.
 fn is_isolated(view: &ClusterView, pod: &ObservedPod) -> bool {
     let Some(id) = view.node_id_of(pod) else { return false };
     let others = view.own.iter().filter(|(other, _)| **other != id);
     let rows = others.flat_map(|(_, response)| &response.status.nodes).filter(|row| row.id == id);
     let mut reports = rows.filter(|row| row.member.is_some()).peekable();
     pod.ready_for.is_none()
+        && !pod.is_cut_off()
         && reports.peek().is_some()
         && reports.all(|row| row.liveness == Liveness::Down)
 }

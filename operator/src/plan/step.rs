@@ -91,6 +91,8 @@ pub enum Step {
         pod: PodTarget,
         id: String,
     },
+    /// Make a node that is cut off take clients again.
+    StayReady(PodTarget),
     /// Evict a pod. The PodDisruptionBudget may reject this.
     Evict(PodTarget),
     /// Delete a pod, bypassing the PodDisruptionBudget. Only for pods that are not running.
@@ -166,6 +168,7 @@ impl Step {
             Self::Cancel { pod, id } => {
                 format!("cancel operation {id} through pod {}", pod.name)
             }
+            Self::StayReady(pod) => format!("keep pod {} ready", pod.name),
             Self::Evict(pod) => format!("evict pod {}", pod.name),
             Self::DeletePod(pod) => format!("delete pod {}", pod.name),
             Self::Shrink { object, pod, .. } => {
@@ -201,6 +204,7 @@ impl Step {
             Self::Form { .. } => "form",
             Self::Post { .. } => "post",
             Self::Cancel { .. } => "cancel",
+            Self::StayReady(_) => "stay_ready",
             Self::Evict(_) => "evict",
             Self::DeletePod(_) => "delete_pod",
             Self::Shrink { .. } => "shrink",

@@ -1,6 +1,7 @@
 //! Tests the planner on hand-written and random snapshots.
 
 mod conflicting_reports;
+mod cut_off;
 mod failed_operations;
 mod lost_kube_nodes;
 mod repair_schedule;

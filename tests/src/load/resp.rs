@@ -8,6 +8,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use kvasir_client::SendError;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::time::{Instant, timeout_at};
@@ -49,7 +50,12 @@ impl RedisClient {
         commands: &[Vec<Bytes>],
     ) -> std::result::Result<Vec<Reply>, SendError> {
         let deadline = Instant::now() + self.timeout;
-        let existing = self.connections.borrow_mut().remove(server);
+        let mut existing = self.connections.borrow_mut().remove(server);
+        // Like the pools of real clients, discards a connection that the node has closed.
+        let is_closed = |idle: &mut Connection| {
+            idle.fill_buf().now_or_never().is_some_and(|read| read.is_ok_and(<[u8]>::is_empty))
+        };
+        existing.take_if(is_closed);
         let mut connection = match existing {
             Some(connection) => connection,
             None => match timeout_at(deadline, self.dial.dial(server)).await {

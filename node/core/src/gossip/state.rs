@@ -111,6 +111,8 @@ pub struct Contact<'a> {
     pub profile: &'a Profile,
     pub node_state: &'a NodeState,
     pub status: MemberStatus,
+    /// Whether this other member has announced that it stops.
+    pub leaving: bool,
 }
 
 impl Gossip {
@@ -257,11 +259,13 @@ impl Gossip {
             profile: &member.profile,
             node_state: &member.heartbeat.node_state,
             status: member.status,
+            leaving: member.heartbeat.leaving,
         });
         let me = Contact {
             profile: &self.me,
             node_state: &self.node_state,
             status: MemberStatus::Alive,
+            leaving: false,
         };
         others.chain([me])
     }

@@ -21,6 +21,8 @@ pub trait AdminBackend {
     fn livez(&self) -> Probe;
     /// Whether this node should get requests.
     fn readyz(&self) -> Probe;
+    /// Makes a node that is cut off take clients again.
+    fn stay_ready(&self);
     /// Whether startup has finished.
     fn startupz(&self) -> Probe;
     /// Returns the metrics, which name only the buckets that `can_read` accepts.

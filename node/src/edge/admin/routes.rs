@@ -221,6 +221,10 @@ impl<B: AdminBackend> Admin<B> {
                 let put = self.read_json(body, &head.headers, DOCUMENT_MAX).await?;
                 Ok(json(&with_timeout(backend.put_document(put)).await?))
             }
+            (_, routes::STAY_READY) => {
+                backend.stay_ready();
+                Ok(json(&backend.readyz()))
+            }
             (_, routes::INIT) => {
                 let request = self.read_json(body, &head.headers, REQUEST_MAX).await?;
                 Ok(json(&with_timeout(backend.init(request)).await?))

@@ -96,6 +96,8 @@ impl AdminBackend for FakeBackend {
         ])
     }
 
+    fn stay_ready(&self) {}
+
     fn startupz(&self) -> Probe {
         Probe::from_checks(vec![])
     }
@@ -117,6 +119,7 @@ impl AdminBackend for FakeBackend {
             tls: None,
             access: None,
             feature_level: None,
+            cut_off: false,
             nodes: vec![],
             operations: vec![],
         };
@@ -509,6 +512,7 @@ fn metrics() -> MetricsPage {
     let mut page = MetricsPage::default();
     let config = crate::config::NodeConfig { rack: "r\"1".to_owned(), ..Default::default() };
     page.node(NODE, &config, Some("other_cluster"));
+    page.cut_off(false);
     page.clock((0, 0));
     page.disk(Some(1 << 40), Some(1 << 41), true);
     page.disk_failures(false, 3);

@@ -42,6 +42,7 @@ use super::open_connections::{MIN_IDLE_TIME, OpenConnections, TrackedConnection}
 use super::problem::{Code, Problem};
 use super::stats::HttpStats;
 use crate::edge::accept::Accept;
+use crate::edge::drain::Drain;
 use crate::edge::stats::{GaugeGuard, Operation};
 use crate::remote::RemoteClient;
 use crate::suspension::Suspensions;
@@ -124,13 +125,13 @@ impl<H: Handler> Server<H> {
         self: Rc<Self>,
         mut listener: A,
         mut migration: Option<ConnectionMigration<A::Stream>>,
-        mut drain: watch::Receiver<bool>,
+        drain: impl Into<Drain>,
         grace: Duration,
     ) {
         let migrator = migration.as_ref().map(|migration| migration.migrator.clone());
         let mut tasks = JoinSet::new();
         let (open, mut rejections) = (Rc::new(OpenConnections::default()), Rejections::default());
-        let stop = drain.clone();
+        let Drain { listener: mut drain, connections: stop } = drain.into();
         loop {
             tokio::select! {
                 biased;

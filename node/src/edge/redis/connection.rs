@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::codec::{CommandReader, ProtocolError, READ_BYTES, RedisReply};
@@ -22,6 +21,7 @@ use super::run::RedisPort;
 use super::session::Session;
 use super::stats::PipelineStats;
 use crate::edge::budget::BudgetReservation;
+use crate::edge::drain::Drain;
 use crate::edge::stats::Operation;
 use crate::suspension::{AgedReader, InputAge};
 use crate::time_slice::{pause, timed};
@@ -43,6 +43,8 @@ const BLOCKED_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long input is discarded on close. Closing with unread input would reset the connection and
 /// lose the last reply.
 const LINGER: Duration = Duration::from_secs(1);
+/// How long a node that is cut off keeps a new connection, so that its client learns the cause.
+const CUT_OFF_LIFETIME: Duration = Duration::from_secs(1);
 const DISCONNECTED: &str = "the client disconnected";
 
 #[derive(Debug, Clone, Copy)]
@@ -122,14 +124,20 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
     }
 
     /// Serves until either side ends the connection, or it is idle while the node drains.
-    pub async fn run(mut self, drain: watch::Receiver<bool>) -> Result<(), &'static str> {
+    pub async fn run(mut self, drain: Drain) -> Result<(), &'static str> {
         let ended = timed(pin!(self.serve(drain))).await;
         self.session.end_subscriptions(self.port);
         ended
     }
 
-    async fn serve(&mut self, mut drain: watch::Receiver<bool>) -> Result<(), &'static str> {
-        let mut drained = pin!(async { drop(drain.wait_for(|draining| *draining).await) });
+    async fn serve(&mut self, mut drain: Drain) -> Result<(), &'static str> {
+        let mut drained = pin!(async {
+            if *drain.connections.borrow() {
+                let stopping = drain.listener.wait_for(|stopping| *stopping);
+                drop(Box::pin(timeout(CUT_OFF_LIFETIME, stopping)).await);
+            }
+            drop(drain.connections.wait_for(|closing| *closing).await);
+        });
         loop {
             if !self.flushed || !self.input.is_empty() {
                 pause().await;

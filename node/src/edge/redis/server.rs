@@ -6,7 +6,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
-use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -15,6 +14,7 @@ pub use super::connection::ConnectionLimits;
 use super::run::RedisPort;
 use super::session::Session;
 use crate::edge::accept::Accept;
+use crate::edge::drain::Drain;
 use crate::remote::RemoteClient;
 
 /// The Redis server of one worker.
@@ -35,10 +35,11 @@ impl Server {
     pub async fn run<A: Accept>(
         self: Rc<Self>,
         mut listener: A,
-        mut drain: watch::Receiver<bool>,
+        drain: impl Into<Drain>,
         grace: Duration,
     ) {
-        let (mut tasks, stop) = (JoinSet::new(), drain.clone());
+        let (mut tasks, stop) = (JoinSet::new(), drain.into());
+        let mut drain = stop.listener.clone();
         loop {
             tokio::select! {
                 biased;
@@ -64,7 +65,7 @@ impl Server {
         &self,
         mut stream: S,
         remote: Rc<RemoteClient>,
-        drain: watch::Receiver<bool>,
+        drain: Drain,
     ) {
         let stats = self.port.stats.clone();
         if self.open_connections.get() >= self.limits.connections_max {

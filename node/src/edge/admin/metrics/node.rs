@@ -22,6 +22,11 @@ impl MetricsPage {
         self.gauges_by("reason", "node_unfit", help, NotServingReason::CODES.map(row));
     }
 
+    pub fn cut_off(&mut self, is_cut_off: bool) {
+        let help = "1 while the node sends its clients away because it has lost its peers.";
+        self.gauge("node_cut_off", help, is_cut_off);
+    }
+
     pub fn clock(&mut self, (timestamps_ahead, lead_ms): (u64, u64)) {
         let help =
             "Timestamps received that were over a minute ahead and did not advance this clock.";

@@ -31,6 +31,7 @@ pub fn collect(
 
     let mut page = MetricsPage::default();
     page.node(me, &shared.config.node, not_serving);
+    page.cut_off(shared.views.load().is_cut_off);
     page.clock(replica.clock_stats());
     page.disk(control.disk_free.get(), replica.disk_reserve().total(), replica.is_full());
     page.disk_failures(shared.disk_failed().is_some(), shared.failures.load(Relaxed));

@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use kvasir_admin_api::probes::{
-    CHECK_LOOPS, CHECK_NOT_DRAINING, CHECK_RECOVERY, CHECK_RING, CHECK_STORAGE,
+    CHECK_LOOPS, CHECK_NOT_DRAINING, CHECK_PEERS, CHECK_RECOVERY, CHECK_RING, CHECK_STORAGE,
 };
 use kvasir_admin_api::problem::code;
 use kvasir_admin_api::{
@@ -27,7 +27,7 @@ use tokio::time::Instant;
 
 use super::backend::AdminBackend;
 use super::metrics::MetricsPage;
-use crate::cluster::{Changes, Control, changes};
+use crate::cluster::{Changes, Control, changes, stay_ready};
 use crate::config::TlsLevel;
 use crate::coordinator::survey;
 use crate::edge::http::gateway::Gateway;
@@ -84,7 +84,19 @@ impl AdminBackend for NodeBackend {
             (Some(_), None) => ProbeCheck::new(CHECK_RING, true),
         };
         let is_stopping = self.shared.leaving.load(Relaxed) || *self.shared.drain.borrow();
-        Probe::from_checks(vec![storage, ring, ProbeCheck::new(CHECK_NOT_DRAINING, !is_stopping)])
+        let not_draining = ProbeCheck::new(CHECK_NOT_DRAINING, !is_stopping);
+        let peers = match view.is_cut_off {
+            true => ProbeCheck::new(CHECK_PEERS, false).detail(
+                "this node is cut off from the other members. try: check its network; if they are \
+                 down, POST /v1/stay-ready",
+            ),
+            false => ProbeCheck::new(CHECK_PEERS, true),
+        };
+        Probe::from_checks(vec![storage, ring, not_draining, peers])
+    }
+
+    fn stay_ready(&self) {
+        stay_ready(&self.control);
     }
 
     fn startupz(&self) -> Probe {

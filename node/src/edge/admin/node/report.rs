@@ -32,6 +32,7 @@ pub fn status(shared: &NodeContext, control: &Control) -> Status {
     Status {
         tls: shared.tls.as_deref().map(tls),
         feature_level: feature_level::status(control),
+        cut_off: shared.views.load().is_cut_off,
         ..inputs.status()
     }
 }

@@ -30,7 +30,9 @@ pub(super) fn connect(port: Rc<RedisPort>) -> (DuplexStream, ConnectionTask) {
     let (client, stream) = tokio::io::duplex(1 << 10);
     let served = spawn_local(async move {
         let (mut stream, (_drain_sender, drain)) = (BufWriter::new(stream), watch::channel(false));
-        Connection::new(&port, limits, &mut stream, Session::new(1, Rc::default())).run(drain).await
+        Connection::new(&port, limits, &mut stream, Session::new(1, Rc::default()))
+            .run(drain.into())
+            .await
     });
     (client, served)
 }
