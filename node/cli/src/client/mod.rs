@@ -39,6 +39,9 @@ pub trait Exchange {
         request: HttpRequest,
         deadline: Instant,
     ) -> LocalBoxFuture<'_, Result<Response<Bytes>, SendError>>;
+
+    /// Makes later requests use new connections.
+    fn clear(&self) {}
 }
 
 impl<D: Dial> Exchange for Connections<D> {
@@ -48,6 +51,10 @@ impl<D: Dial> Exchange for Connections<D> {
         deadline: Instant,
     ) -> LocalBoxFuture<'_, Result<Response<Bytes>, SendError>> {
         Box::pin(self.exchange(request, deadline))
+    }
+
+    fn clear(&self) {
+        Self::clear(self);
     }
 }
 
@@ -95,6 +102,10 @@ impl Transport for Server {
         let header = header.map_err(|error| SendError::NotSent(error.to_string()))?;
         request.headers_mut().insert(AUTHORIZATION, header);
         self.connections.exchange(request, deadline).await
+    }
+
+    fn reset_connections(&self) {
+        self.connections.clear();
     }
 }
 

@@ -5,8 +5,10 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use kvasir_client::{
     BatchItem, BoxError, Client, Delete, Entry, Error, ErrorKind, Level, LockOptions, Put, Result,
+    Update,
 };
 use serde_json::{Value as Json, json};
+use tokio::task::JoinSet;
 
 /// The scenarios write each byte as one character.
 fn bytes(field: &Json) -> Vec<u8> {
@@ -31,7 +33,9 @@ fn values(entry: &Entry) -> BTreeSet<String> {
 }
 
 fn entry_json(entry: Entry) -> Json {
-    json!({"values": values(&entry), "context": entry.context, "etag": entry.etag})
+    let expires = entry.expires.and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+    let expires_ms = expires.map(|at| at.as_millis());
+    json!({"values": values(&entry), "context": entry.context, "etag": entry.etag, "expires_ms": expires_ms})
 }
 
 fn error_json(error: Error) -> Json {
@@ -77,8 +81,14 @@ async fn hold(client: &Client, request: &Json) -> Result<Json> {
     let mut options = LockOptions::default();
     options.ttl = seconds(&request["ttl"]).unwrap_or(options.ttl);
     options.timeout = seconds(&request["timeout"]).unwrap_or(options.timeout);
-    let lock = client.lock(bucket(request), bytes(&request["key"]), options).await?;
-    let start = now();
+    let name = request["name"].as_str().unwrap_or_default();
+    let wait = client.lock_as(name, bucket(request), bytes(&request["key"]), options);
+    let patience = seconds(&request["cancel_after"]).unwrap_or(Duration::MAX);
+    let Ok(lock) = tokio::time::timeout(patience, wait).await else {
+        return Ok(json!({"cancelled": true}));
+    };
+    let lock = lock?;
+    let (start, fence) = (now(), lock.fence()?);
     let mut end = start;
     let work = async {
         while end < start + request["seconds"].as_f64().expect("seconds") {
@@ -88,9 +98,24 @@ async fn hold(client: &Client, request: &Json) -> Result<Json> {
     };
     let was_told = tokio::select! { () = work => false, () = lock.lost() => true };
     Ok(match lock.release().await {
-        Ok(()) => json!({"start": start, "end": end}),
-        Err(_) => json!({"start": start, "end": end, "lost": was_told}),
+        Ok(()) => json!({"start": start, "end": end, "fence": fence}),
+        Err(_) => json!({"start": start, "end": end, "fence": fence, "lost": was_told}),
     })
+}
+
+async fn add_one(client: Client, request: Json) -> Result<()> {
+    let update = client.update_retrying(bucket(&request), bytes(&request["key"]), |old| {
+        Ok((text(old.unwrap_or(b"0")).parse::<u64>()? + 1).to_string())
+    });
+    let update = seconds(&request["ttl"]).into_iter().fold(update, Update::ttl);
+    if request["keep_ttl"] == true { update.keep_ttl() } else { update }.await.map(drop)
+}
+
+/// Increments a number from several tasks at once.
+async fn add(client: &Client, request: &Json) -> Result<Json> {
+    let times = 0..request["times"].as_u64().unwrap_or(1);
+    let tasks = JoinSet::from_iter(times.map(|_| add_one(client.clone(), request.clone())));
+    tasks.join_all().await.into_iter().collect::<Result<()>>().map(|()| json!({}))
 }
 
 async fn perform(mut client: Client, request: Json) -> Result<Json> {
@@ -128,6 +153,15 @@ async fn perform(mut client: Client, request: Json) -> Result<Json> {
             found.sort();
             json!({"keys": found})
         }
+        "entries" => {
+            let (mut all, mut found) = (client.entries(name, bytes(&request["prefix"])), json!({}));
+            while let Some((key, entry)) = all.try_next().await? {
+                found[text(&key)] = entry_json(entry);
+            }
+            found
+        }
+        "add" => add(&client, &request).await?,
+        "holder" => json!({"name": client.lock_holder(name, key).await?}),
         "watch" => {
             let (mut watch, mut seen) = (client.watch(name, key), Vec::new());
             while let Some(entry) = watch.try_next().await? {

@@ -6,10 +6,11 @@ use hyper::Method;
 use serde::Deserialize;
 use serde_json::Value as Json;
 
+use crate::entry::Sibling;
 use crate::failover::{ApiRequest, Problem, RetryPolicy};
 use crate::options::{Target, WriteOptions, format_duration};
 use crate::write::Write;
-use crate::{Client, Delete, Entry, Error, Put, Result, Value};
+use crate::{Client, Delete, Entry, Error, Put, Result};
 
 /// An item of a batch: [`BatchItem::get`], or a [`Put`] or [`Delete`] converted with `into()`.
 #[derive(Debug, Clone)]
@@ -71,7 +72,7 @@ struct ItemResult {
     #[serde(default)]
     acks: Json,
     #[serde(default)]
-    siblings: Vec<Value>,
+    siblings: Vec<Sibling>,
     #[serde(flatten)]
     problem: Option<Problem>,
 }
@@ -84,7 +85,9 @@ impl ItemResult {
         let reached_owner = !owners.is_some_and(|owners| owners.starts_with("0/"));
         match status {
             404 if !reached_owner => Err(Error::no_owner()),
-            ..400 | 404 => Ok(Entry { siblings, context, etag, reached_owner }),
+            ..400 | 404 => {
+                Ok(Entry { context, etag, reached_owner, ..Entry::from_siblings(siblings) })
+            }
             _ => {
                 Err(Error::from_problem(status, problem.unwrap_or_default(), earlier_may_be_stored))
             }
@@ -108,6 +111,7 @@ impl Client {
                 "an item has other options than its batch: set them on the batch's client";
             return Err(Error::other(message));
         }
+        items.iter().try_for_each(|item| item.fields.check_ttl())?;
         let writes = || items.iter().filter(|item| item.is_write());
         let has_writes = writes().next().is_some();
         let is_repeatable = writes().all(|item| item.fields.retry_policy() == RetryPolicy::Always);

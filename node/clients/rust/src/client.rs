@@ -1,6 +1,7 @@
 //! The client for applications: its options, and how it sends requests.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use hyper::Method;
@@ -18,6 +19,9 @@ pub(crate) const TIMEOUT_MAX: Duration = Duration::from_secs(100 * 365 * 86_400)
 const NODE_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 /// More than any valid key needs when escaped, and less than a URI can hold.
 const TARGET_MAX_BYTES: usize = 60_000;
+const IDLE_CONNECTIONS_MAX: usize = 64;
+/// Lets a load balancer spread the clients again after nodes were added or restarted.
+const CONNECTION_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// A client for a cluster. Clones are cheap and share their connections, which run on the Tokio
 /// runtime that opened them. So use a client on one runtime only.
@@ -31,13 +35,16 @@ pub struct Client {
     w: Option<Level>,
     sloppy: Option<bool>,
     durability: Option<Durability>,
-    timeout: Duration,
+    pub(crate) timeout: Duration,
     pub(crate) attempt_timeout: Duration,
 }
 
 struct Shared {
     failover: Failover<Connections<Wire>>,
     token: Option<Token>,
+    tls: Option<Tls>,
+    /// The version of `tls` with which the pooled connections were opened.
+    tls_version: AtomicU64,
 }
 
 impl Client {
@@ -56,11 +63,11 @@ impl Client {
         let mut failover = Failover::new(servers.into_iter().map(|server| {
             let wire = Wire(tls.clone().filter(|_| server.tls));
             let connections = Connections::new(wire, server.authority(), RESPONSE_MAX_BYTES);
-            (server, connections)
+            (server, connections.with_limits(IDLE_CONNECTIONS_MAX, CONNECTION_AGE_MAX))
         }));
         failover.ownerless_reads = OwnerlessReads::TryOtherServers;
         Ok(Self {
-            shared: Arc::new(Shared { failover, token: config.token }),
+            shared: Arc::new(Shared { failover, token: config.token, tls, tls_version: 0.into() }),
             r: None,
             w: None,
             sloppy: None,
@@ -140,7 +147,8 @@ impl Client {
         self.send_waiting(request, Duration::ZERO).await
     }
 
-    /// Like [`Self::send`], for a request that the node holds for up to `wait`.
+    /// Like [`Self::send`], for a request that the node holds for up to `wait`. That is tried
+    /// only once, because a retry could spend as long on a frozen node.
     pub(crate) async fn send_waiting(
         &self,
         mut request: ApiRequest,
@@ -156,9 +164,19 @@ impl Client {
         let token = self.shared.token.as_ref().map(Token::header).transpose()?.flatten();
         request.headers.extend(token.map(|token| ("authorization", token)));
         let (total, attempt) = (self.timeout + wait, self.attempt_timeout + wait);
-        let limits = RequestLimits { total, attempt, tries: 0 };
-        let reply = self.shared.failover.send(&request, &limits, None).await;
+        let limits = RequestLimits { total, attempt, tries: u32::from(!wait.is_zero()) };
+        let Shared { failover, tls, tls_version, .. } = &*self.shared;
+        let version = tls.as_ref().map_or(0, Tls::version);
+        if tls_version.fetch_max(version, Relaxed) < version {
+            failover.reset_connections();
+        }
+        let reply =
+            failover.send_paced(&request, &limits, None, request.method == Method::GET).await;
         reply.map_err(|failure| Error::from_no_response(&failure, request.method != Method::GET))
+    }
+
+    pub(crate) fn has_token_file(&self) -> bool {
+        matches!(self.shared.token, Some(Token::File(_)))
     }
 
     pub(crate) fn prefer_next_node(&self) {
@@ -172,6 +190,11 @@ pub(crate) fn random_bytes<const N: usize>() -> Result<[u8; N]> {
     filled.map(|()| bytes).map_err(|_| Error::other("the system has no source of randomness"))
 }
 
+/// Returns a random pause of up to `limit`, so that competing clients do not collide again.
+pub(crate) fn jitter(limit: Duration) -> Result<Duration> {
+    Ok(limit * (u32::from(random_bytes::<1>()?[0]) + 25) / 280)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -183,10 +206,15 @@ mod tests {
         listener.set_nonblocking(true).unwrap();
         let client = Client::new(Config::new(listener.local_addr().unwrap().to_string())).unwrap();
         let stronger = client.with_w(Level::All).put("b", "k", "v").into();
+        let expired = || client.put("b", "k", "v").ttl(Duration::ZERO);
         for (error, cause) in [
             (client.batch([stronger]).await.unwrap_err(), "other options"),
             (client.get("b", [0xff; 30_000]).await.unwrap_err(), "too long"),
             (client.put("b", "k", "v").if_match("a\nb").await.unwrap_err(), "control character"),
+            (expired().await.unwrap_err(), "TTL"),
+            (client.batch([expired().into()]).await.unwrap_err(), "TTL"),
+            (client.update("b", "k", |_| Ok("")).ttl(Duration::ZERO).await.unwrap_err(), "TTL"),
+            (client.keys("", "").try_next().await.unwrap_err(), "bucket name"),
         ] {
             assert!(
                 error.kind() == ErrorKind::Other && error.to_string().contains(cause),

@@ -35,13 +35,15 @@ impl Config {
         let urls = variable("KVASIR_URL").ok_or_else(|| {
             Error::other("KVASIR_URL is not set: set it to the nodes' URLs, separated by commas")
         })?;
-        let (ca, cert, key) = (file("KVASIR_CA")?, file("KVASIR_CERT")?, file("KVASIR_KEY")?);
-        if cert.is_some() != key.is_some() || cert.is_some() && ca.is_none() {
-            let message = "a client certificate needs KVASIR_CERT, KVASIR_KEY and KVASIR_CA";
-            return Err(Error::other(message));
+        let [ca, cert, key] = ["KVASIR_CA", "KVASIR_CERT", "KVASIR_KEY"]
+            .map(|name| variable(name).map(PathBuf::from));
+        if key.is_some() && cert.is_none() {
+            return Err(Error::other("KVASIR_KEY needs its certificate in KVASIR_CERT"));
         }
-        let tls = ca.map(|ca| Tls::new(&ca, cert.as_deref().zip(key.as_deref()))).transpose();
-        let tls = tls.map_err(|error| {
+        let identity = cert.as_deref().map(|cert| (cert, key.as_deref().unwrap_or(cert)));
+        let tls =
+            (ca.is_some() || cert.is_some()).then(|| Tls::from_files(ca.as_deref(), identity));
+        let tls = tls.transpose().map_err(|error| {
             Error::other(format!("KVASIR_CA, KVASIR_CERT or KVASIR_KEY is invalid: {error}"))
         })?;
         let token_file = variable("KVASIR_TOKEN_FILE").map(|path| Token::File(path.into()));
@@ -64,11 +66,6 @@ impl Config {
 
 fn variable(name: &str) -> Option<String> {
     env::var(name).ok().filter(|value| !value.is_empty())
-}
-
-fn file(name: &str) -> Result<Option<Vec<u8>>> {
-    let unreadable = |error| Error::other(format!("the file in {name} cannot be read: {error}"));
-    variable(name).map(fs::read).transpose().map_err(unreadable)
 }
 
 impl Token {

@@ -6,7 +6,8 @@
 use std::error::Error;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
@@ -85,14 +86,46 @@ pub struct Connections<D> {
     dial: D,
     address: String,
     max_body_bytes: usize,
-    idle: Mutex<Vec<SendRequest<Full<Bytes>>>>,
+    idle_max: usize,
+    age_max: Duration,
+    pool: Mutex<Pool>,
+}
+
+#[derive(Default)]
+struct Pool {
+    idle: Vec<Pooled>,
+    /// Connections of an earlier generation are not reused.
+    generation: u64,
+}
+
+struct Pooled {
+    sender: SendRequest<Full<Bytes>>,
+    opened: Instant,
+    generation: u64,
 }
 
 impl<D: Dial> Connections<D> {
     /// Creates an empty pool for the node at `host:port`. Response bodies longer than
     /// `max_body_bytes` are rejected without being read to the end.
     pub fn new(dial: D, address: impl Into<String>, max_body_bytes: usize) -> Self {
-        Self { dial, address: address.into(), max_body_bytes, idle: Mutex::default() }
+        let (address, pool) = (address.into(), Mutex::default());
+        Self { dial, address, max_body_bytes, idle_max: usize::MAX, age_max: Duration::MAX, pool }
+    }
+
+    /// Keeps at most `idle_max` unused connections, and reuses none after `age_max`.
+    #[must_use]
+    pub fn with_limits(self, idle_max: usize, age_max: Duration) -> Self {
+        Self { idle_max, age_max, ..self }
+    }
+
+    /// Closes the idle connections now, and the others after their requests.
+    pub fn clear(&self) {
+        let mut pool = self.pool();
+        *pool = Pool { idle: Vec::new(), generation: pool.generation + 1 };
+    }
+
+    fn pool(&self) -> MutexGuard<'_, Pool> {
+        self.pool.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Sends one request and reads the whole response. Fails if that is not complete by `deadline`.
@@ -116,7 +149,7 @@ impl<D: Dial> Connections<D> {
     ) -> Result<Response<Bytes>, SendError> {
         let mut connection = self.connection().await?;
         sent.store(true, Relaxed);
-        let response = connection.try_send_request(request).await.map_err(|error| {
+        let response = connection.sender.try_send_request(request).await.map_err(|error| {
             let unsent = error.message().is_some();
             // In TLS 1.3, a rejection of the client certificate arrives after the handshake.
             if let Some(tls_error) = TlsHandshakeError::of(error.error())
@@ -142,16 +175,20 @@ impl<D: Dial> Connections<D> {
             }
         })?;
         let body = body.to_bytes();
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner).push(connection);
+        let mut pool = self.pool();
+        if connection.generation == pool.generation && pool.idle.len() < self.idle_max {
+            pool.idle.push(connection);
+        }
         Ok(Response::from_parts(head, body))
     }
 
     /// Returns a ready connection: an idle one if possible, otherwise a new one.
-    async fn connection(&self) -> Result<SendRequest<Full<Bytes>>, SendError> {
+    async fn connection(&self) -> Result<Pooled, SendError> {
+        let generation = self.pool().generation;
         loop {
-            let idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner).pop();
+            let idle = self.pool().idle.pop();
             let Some(mut idle) = idle else { break };
-            if idle.ready().await.is_ok() {
+            if idle.opened.elapsed() < self.age_max && idle.sender.ready().await.is_ok() {
                 return Ok(idle);
             }
         }
@@ -162,14 +199,12 @@ impl<D: Dial> Connections<D> {
             opened.map_err(|error| SendError::from_connect_error(&error))?;
         self.dial.drive(connection);
         sender.ready().await.map_err(|error| SendError::from_connect_error(&error))?;
-        Ok(sender)
+        Ok(Pooled { sender, opened: Instant::now(), generation })
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 
@@ -219,6 +254,26 @@ mod tests {
         let gone = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
         let refused = send_get(&Connections::new(Tcp, gone.to_string(), 100)).await;
         assert!(matches!(refused, Err(SendError::NotSent(_))), "{refused:?}");
+    }
+
+    #[tokio::test]
+    async fn connection_is_not_reused_beyond_a_limit_or_after_a_clear() {
+        for (idle_max, age_max, clears, expected) in [
+            (1, Duration::MAX, false, 1),
+            (0, Duration::MAX, false, 2),
+            (1, Duration::ZERO, false, 2),
+            (1, Duration::MAX, true, 2),
+        ] {
+            let (address, seen) = serve(9).await;
+            let connections = Connections::new(Tcp, address, 100).with_limits(idle_max, age_max);
+            for _ in 0..2 {
+                send_get(&connections).await.unwrap();
+                if clears {
+                    connections.clear();
+                }
+            }
+            assert_eq!(*seen.borrow(), expected);
+        }
     }
 
     #[tokio::test]

@@ -1,5 +1,7 @@
 //! What reads and writes return.
 
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
@@ -23,6 +25,14 @@ pub(crate) fn from_base64<'de, D: Deserializer<'de>>(deserializer: D) -> Result<
     bytes.map(Bytes::from).map_err(de::Error::custom)
 }
 
+/// A value as the HTTP API lists it.
+#[derive(Deserialize)]
+pub(crate) struct Sibling {
+    #[serde(flatten)]
+    value: Value,
+    expires: Option<String>,
+}
+
 /// A key as one read found it: missing, with one value, or with concurrent siblings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -33,6 +43,8 @@ pub struct Entry {
     pub etag: Option<String>,
     /// If false, only fallback replicas responded, and the values may be outdated.
     pub reached_owner: bool,
+    /// When the last of the values expires, if all do.
+    pub expires: Option<SystemTime>,
 }
 
 impl Entry {
@@ -60,17 +72,41 @@ impl Entry {
         }
     }
 
+    pub(crate) fn from_siblings(siblings: Vec<Sibling>) -> Self {
+        let parse = |sibling: &Sibling| humantime::parse_rfc3339(sibling.expires.as_ref()?).ok();
+        let expiries: Option<Vec<_>> = siblings.iter().map(parse).collect();
+        let expires = expiries.into_iter().flatten().max();
+        let siblings = siblings.into_iter().map(|sibling| sibling.value).collect();
+        Self { siblings, context: None, etag: None, reached_owner: true, expires }
+    }
+
     pub(crate) fn from_reply(reply: &Reply) -> Result<Self> {
         let header = |name| reply.header(name).map(str::to_owned);
-        let siblings = match reply.status {
-            200 => vec![Value { data: reply.body.clone(), content_type: header("content-type") }],
-            300 => serde_json::from_slice(&reply.body).map_err(|_| Error::from_reply(reply))?,
+        let missing = Self::from_siblings(Vec::new());
+        let entry = match reply.status {
+            200 => {
+                let value =
+                    Value { data: reply.body.clone(), content_type: header("content-type") };
+                Self { siblings: vec![value], expires: expiry(reply), ..missing }
+            }
+            300 => Self::from_siblings(
+                serde_json::from_slice(&reply.body).map_err(|_| Error::from_reply(reply))?,
+            ),
             404 if reply.lacks_owners() => return Err(Error::no_owner()),
-            404 if reply.is_problem("not_found") => Vec::new(),
+            404 if reply.is_problem("not_found") => missing,
             _ => return Err(Error::from_reply(reply)),
         };
         let (context, etag) = (header(CONTEXT_HEADER), header("etag"));
-        Ok(Self { siblings, context, etag, reached_owner: !reply.lacks_owners() })
+        Ok(Self { context, etag, reached_owner: !reply.lacks_owners(), ..entry })
+    }
+}
+
+fn expiry(reply: &Reply) -> Option<SystemTime> {
+    let number = |name| reply.header(name)?.trim_end_matches('s').parse().ok();
+    match number("x-kvasir-expires-ms") {
+        Some(ms) => UNIX_EPOCH.checked_add(Duration::from_millis(ms)),
+        // Nodes before 0.9 send only the remaining seconds.
+        None => SystemTime::now().checked_add(Duration::from_secs(number("x-kvasir-ttl")?)),
     }
 }
 
@@ -81,4 +117,6 @@ pub struct WriteResult {
     pub context: Option<String>,
     /// Only atomic puts, such as conditional ones, return one.
     pub etag: Option<String>,
+    /// Of an atomic put: a number above those of the key's earlier ones.
+    pub fence: Option<u64>,
 }

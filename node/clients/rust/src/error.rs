@@ -16,7 +16,7 @@ pub enum ErrorKind {
     Unavailable,
     /// A read or delete reached none of the key's owners, so it is unknown whether the key exists.
     NoOwner,
-    /// `if_match` or `if_absent` did not hold. Nothing was written.
+    /// `if_match` or `if_absent` did not hold, or an update lost to others. Nothing was written.
     ConditionFailed,
     /// The key has several concurrent values, and no merge function was given.
     Conflict,
@@ -73,6 +73,10 @@ impl Error {
         Self::new(ErrorKind::NoOwner, message)
     }
 
+    pub(crate) fn with_message(self, message: &str) -> Self {
+        Self { message: message.to_owned(), ..self }
+    }
+
     pub(crate) fn with_may_be_stored(self, may_be_stored: bool) -> Self {
         Self { may_be_stored, ..self }
     }
@@ -84,6 +88,8 @@ impl Error {
             _ => ErrorKind::Other,
         };
         let Problem { code, detail, hint, may_be_stored } = problem;
+        let own_hint = "Try again, or allow more time with with_attempt_timeout and with_timeout";
+        let hint = if code == "deadline" { Some(own_hint.to_owned()) } else { hint };
         let hint = hint.map(|hint| format!(". {}", hint.trim_end_matches('.'))).unwrap_or_default();
         let message = format!("{code}: {detail}{hint}");
         let may_be_stored = earlier_may_be_stored || may_be_stored == Some(true);

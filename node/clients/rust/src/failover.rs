@@ -7,7 +7,8 @@
 //! - If the outcome is unknown, the request is retried only with [`RetryPolicy::Always`].
 //!
 //! A server that did not respond is skipped for a moment, so that a long import does not wait for a
-//! dead node on every request.
+//! dead node on every request. The connections to a server that failed are closed, because its
+//! address may be that of a load balancer, which chooses a node for each connection.
 
 use std::fmt;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -34,6 +35,10 @@ const SERVER_COOLDOWN: Duration = Duration::from_secs(1);
 /// Delay after all servers have been tried. It doubles each time, up to [`MAX_BACKOFF`].
 const INITIAL_BACKOFF: Duration = Duration::from_millis(50);
 pub(crate) const MAX_BACKOFF: Duration = Duration::from_secs(1);
+/// A single address counts as this many servers, since it may lead to another node each time.
+const BALANCED_SERVERS: usize = 3;
+/// The timeout of a read's first retries at a single address, which may reach the same node again.
+const QUICK_ATTEMPT: Duration = Duration::from_millis(600);
 const REPORTED_ERRORS_MAX: usize = 8;
 
 /// Whether a request may be retried after an unknown outcome.
@@ -150,6 +155,11 @@ impl Reply {
         serde_json::from_slice(&self.body).ok()
     }
 
+    /// Whether the node only asks for a pause. New connections would add to its load.
+    fn is_busy(&self) -> bool {
+        self.status == 429 || self.is_problem("overloaded") || self.is_problem("restoring")
+    }
+
     /// Returns whether a write with this transient error may take effect. A proxy cannot know.
     fn has_unknown_outcome(&self) -> bool {
         match self.problem() {
@@ -198,11 +208,18 @@ pub trait Transport {
         request: HttpRequest,
         deadline: Instant,
     ) -> impl Future<Output = Result<Response<Bytes>, SendError>>;
+
+    /// Makes later requests use new connections.
+    fn reset_connections(&self) {}
 }
 
 impl<D: Dial> Transport for Connections<D> {
     async fn send(&self, request: HttpRequest, end: Instant) -> Result<Response<Bytes>, SendError> {
         self.exchange(request, end).await
+    }
+
+    fn reset_connections(&self) {
+        self.clear();
     }
 }
 
@@ -218,9 +235,18 @@ struct Server<T> {
     address: ServerAddress,
     transport: T,
     cooldown_until: Mutex<Option<Instant>>,
+    resets: AtomicUsize,
 }
 
-impl<T> Server<T> {
+impl<T: Transport> Server<T> {
+    /// Resets the connections, unless that has happened since `resets` was read: the newer ones may
+    /// lead to a node that works.
+    fn reset_after(&self, resets: usize) {
+        if self.resets.compare_exchange(resets, resets + 1, Relaxed, Relaxed).is_ok() {
+            self.transport.reset_connections();
+        }
+    }
+
     fn cooldown_until(&self) -> MutexGuard<'_, Option<Instant>> {
         self.cooldown_until.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -241,8 +267,12 @@ impl<T: Transport> Failover<T> {
     /// # Panics
     /// If there are no servers.
     pub fn new(servers: impl IntoIterator<Item = (ServerAddress, T)>) -> Self {
-        let server =
-            |(address, transport)| Server { address, transport, cooldown_until: Mutex::default() };
+        let server = |(address, transport)| Server {
+            address,
+            transport,
+            cooldown_until: Mutex::default(),
+            resets: AtomicUsize::new(0),
+        };
         let servers = Vec::from_iter(servers.into_iter().map(server));
         assert!(!servers.is_empty(), "failover needs a server");
         Self { servers, preferred: AtomicUsize::new(0), ownerless_reads: OwnerlessReads::Retry }
@@ -261,9 +291,14 @@ impl<T: Transport> Failover<T> {
         &self.servers[self.preferred.load(Relaxed) % self.servers.len()].address
     }
 
-    /// Makes the next request start with the next server.
+    /// Makes the next request start with the next server, and leaves this one's connections.
     pub fn prefer_next(&self) {
-        self.preferred.fetch_add(1, Relaxed);
+        let index = self.preferred.fetch_add(1, Relaxed) % self.servers.len();
+        self.servers[index].transport.reset_connections();
+    }
+
+    pub(crate) fn reset_connections(&self) {
+        self.servers.iter().for_each(|server| server.transport.reset_connections());
     }
 
     /// Sends a request, starting with the server at index `first` (modulo their number), or else
@@ -274,12 +309,26 @@ impl<T: Transport> Failover<T> {
         limits: &RequestLimits,
         first: Option<usize>,
     ) -> Result<Reply, NoResponse> {
+        self.send_paced(request, limits, first, false).await
+    }
+
+    /// Like [`Self::send`]. `is_quick` says that a healthy node responds at once.
+    pub(crate) async fn send_paced(
+        &self,
+        request: &ApiRequest,
+        limits: &RequestLimits,
+        first: Option<usize>,
+        is_quick: bool,
+    ) -> Result<Reply, NoResponse> {
         let deadline = Instant::now() + limits.total;
         let mut attempts = Attempts::default();
         let mut next = first.unwrap_or_else(|| self.preferred.load(Relaxed));
         loop {
             let index = self.pick(next);
-            let attempt_deadline = deadline.min(Instant::now() + limits.attempt);
+            let is_probe =
+                (self.servers.len()..self.choices()).contains(&(attempts.count as usize));
+            let cap = if is_quick && is_probe { QUICK_ATTEMPT } else { Duration::MAX };
+            let attempt_deadline = deadline.min(Instant::now() + limits.attempt.min(cap));
             let is_final =
                 self.attempt(&self.servers[index], request, attempt_deadline, &mut attempts).await;
             next = if is_final { index } else { index + 1 };
@@ -299,6 +348,11 @@ impl<T: Transport> Failover<T> {
         }
         let Attempts { count, may_be_stored, reply, failures, .. } = attempts;
         reply.map(|reply| Reply { retries: count - 1, may_be_stored, ..reply }).ok_or(failures)
+    }
+
+    /// Returns the number of attempts after which every server counts as tried.
+    fn choices(&self) -> usize {
+        if self.servers.len() == 1 { BALANCED_SERVERS } else { self.servers.len() }
     }
 
     /// Returns the first server from `start` on that is not cooling down, or `start` if all are.
@@ -321,6 +375,7 @@ impl<T: Transport> Failover<T> {
         attempts: &mut Attempts,
     ) -> bool {
         attempts.count += 1;
+        let resets = server.resets.load(Relaxed);
         let result = match request.to_http(&server.address, attempts.may_be_stored) {
             Ok(request) => server.transport.send(request, deadline).await,
             Err(error) => Err(error),
@@ -329,13 +384,20 @@ impl<T: Transport> Failover<T> {
         let (head, body) = match result {
             Ok(response) => response.into_parts(),
             Err(error) => {
+                server.reset_after(resets);
                 attempts.record_error(&server.address, error, request.is_write());
                 return false;
             }
         };
-        let (status, server) = (head.status.as_u16(), server.address.to_string());
-        let reply =
-            Reply { status, headers: head.headers, body, server, retries: 0, may_be_stored: false };
+        let (status, name) = (head.status.as_u16(), server.address.to_string());
+        let reply = Reply {
+            status,
+            headers: head.headers,
+            body,
+            server: name,
+            retries: 0,
+            may_be_stored: false,
+        };
         // A list may name one port with both schemes, since its TLS level can change.
         if status == 400 && reply.is_problem("tls_required") {
             attempts.consecutive_tls_errors += 1;
@@ -349,6 +411,9 @@ impl<T: Transport> Failover<T> {
         } else {
             self.ownerless_reads == OwnerlessReads::Accept || !reply.lacks_owners()
         };
+        if !is_final && !reply.is_busy() {
+            server.reset_after(resets);
+        }
         // A response from fallback replicas says more than an error, and a member's error more than
         // that of a node outside the cluster.
         let rank = |reply: &Reply| {
@@ -370,7 +435,7 @@ impl<T: Transport> Failover<T> {
         let is_untrusted = attempts.consecutive_tls_errors >= self.servers.len();
         let has_no_owner = self.ownerless_reads == OwnerlessReads::TryOtherServers
             && attempts.has_ownerless_reply()
-            && attempts.count as usize >= self.servers.len();
+            && attempts.count as usize >= self.choices();
         !(is_unsafe || is_exhausted || is_untrusted || has_no_owner)
     }
 

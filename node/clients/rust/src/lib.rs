@@ -32,6 +32,7 @@ mod server_certificate;
 mod stream;
 mod tls;
 mod tls_error;
+mod update;
 mod verifier;
 mod write;
 
@@ -49,7 +50,8 @@ pub use server_certificate::shown_certificates;
 pub use stream::Results;
 pub use tls::{Stream, Tls, TlsConfigError, Wire};
 pub use tls_error::TlsHandshakeError;
-pub use write::{Delete, Put, Update};
+pub use update::Update;
+pub use write::{Delete, Put};
 
 // The names before 0.8. These are re-exports, since variants cannot be imported through an alias.
 pub use {SendError as Broken, TlsConfigError as Unusable, TlsHandshakeError as Distrust};

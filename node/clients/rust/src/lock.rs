@@ -1,4 +1,5 @@
-//! A lock: a key with a TTL, whose value names its holder and which only conditional puts change.
+//! A lock: a key with a TTL, which only conditional puts change. Its value is a random ID, and
+//! after a space the holder's name, if it has one.
 //!
 //! The holder measures the TTL on its own clock, from before it sent the put. It therefore gives up
 //! before the cluster lets another client in.
@@ -7,11 +8,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use tokio::sync::oneshot;
+use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::client::{TIMEOUT_MAX, random_bytes};
+use crate::client::{TIMEOUT_MAX, jitter, random_bytes};
 use crate::failover::ApiRequest;
 use crate::options::escape;
 use crate::{Client, Entry, Error, ErrorKind, Level, Result};
@@ -39,9 +40,25 @@ impl Default for LockOptions {
 impl Client {
     /// Acquires a lock, which a background task renews until it is released or dropped.
     ///
-    /// If this future is dropped, the key may stay locked until its TTL ends.
+    /// Dropping this future cancels the wait.
     pub async fn lock(
         &self,
+        bucket: &str,
+        key: impl AsRef<[u8]>,
+        options: LockOptions,
+    ) -> Result<Lock> {
+        self.lock_as("", bucket, key, options).await
+    }
+
+    /// Returns the name of the lock's holder, or its random ID if it has none.
+    pub async fn lock_holder(&self, bucket: &str, key: impl AsRef<[u8]>) -> Result<Option<String>> {
+        Ok(holder_name(&self.with_r(Level::Quorum).with_sloppy(false).get(bucket, key).await?))
+    }
+
+    /// Like [`Self::lock`], with a name that others can see. It need not be unique.
+    pub async fn lock_as(
+        &self,
+        name: &str,
         bucket: &str,
         key: impl AsRef<[u8]>,
         LockOptions { ttl, timeout }: LockOptions,
@@ -51,19 +68,33 @@ impl Client {
         }
         // One frozen node must not use up the time for a renewal.
         let client = self.with_attempt_timeout(self.attempt_timeout.min(ttl / 6));
-        let mut lease = Lease {
+        let (id, space) =
+            (u128::from_le_bytes(random_bytes()?), if name.is_empty() { "" } else { " " });
+        let lease = Lease {
             client: client.with_r(Level::Quorum).with_sloppy(false),
             bucket: bucket.to_owned(),
             key: key.as_ref().to_vec(),
             ttl,
-            holder: format!("{:032x}", u128::from_le_bytes(random_bytes()?)).into(),
+            holder: format!("{id:032x}{space}{name}").into(),
             etag: None,
+            may_be_stored: false,
             validity: Arc::default(),
         };
-        lease.acquire(timeout.min(TIMEOUT_MAX)).await?;
-        let (validity, (stop, stopped)) = (lease.validity.clone(), oneshot::channel());
-        Ok(Lock { guard: Guard { validity, _stop: stop }, task: tokio::spawn(lease.run(stopped)) })
+        let ((stop, stopped), (acquired, outcome)) = (oneshot::channel(), oneshot::channel());
+        let guard = Guard { validity: lease.validity.clone(), _stop: stop };
+        let task = tokio::spawn(lease.run(timeout.min(TIMEOUT_MAX), acquired, stopped));
+        let fence = outcome.await.map_err(|_| cancelled())??;
+        Ok(Lock { guard, task, fence })
     }
+}
+
+fn cancelled() -> Error {
+    Error::new(ErrorKind::Lock, "the wait for the lock was cancelled")
+}
+
+fn holder_name(entry: &Entry) -> Option<String> {
+    let value = String::from_utf8_lossy(&entry.siblings.first()?.data);
+    Some(value.split_once(' ').map_or(&*value, |(_, name)| name).to_owned())
 }
 
 /// An acquired lock. Dropping it releases it in the background, if the runtime lasts that long.
@@ -71,15 +102,23 @@ impl Client {
 pub struct Lock {
     guard: Guard,
     task: JoinHandle<()>,
+    fence: Option<u64>,
 }
 
 struct Guard {
     validity: Arc<Validity>,
-    /// Dropping it ends the renewal.
+    /// Dropping it ends the wait or the renewal.
     _stop: oneshot::Sender<()>,
 }
 
 impl Lock {
+    /// Returns the fencing number, which is above those of all earlier holders. Fails if the
+    /// cluster's feature level is below 9.
+    pub fn fence(&self) -> Result<u64> {
+        let message = "fencing numbers need feature level 9: finish the cluster's upgrade";
+        self.fence.ok_or_else(|| Error::new(ErrorKind::Lock, message))
+    }
+
     /// Returns whether the lock is still held. Once false, it stays false.
     pub fn is_held(&self) -> bool {
         self.guard.validity.is_held()
@@ -143,6 +182,8 @@ struct Lease {
     holder: Bytes,
     /// The ETag of this holder's last known write.
     etag: Option<String>,
+    /// Whether a put has succeeded or had an unknown outcome.
+    may_be_stored: bool,
     validity: Arc<Validity>,
 }
 
@@ -157,7 +198,12 @@ fn retryable<T>(result: Result<T>) -> Result<Option<T>> {
 }
 
 impl Lease {
-    async fn acquire(&mut self, timeout: Duration) -> Result<()> {
+    /// Returns the fencing number.
+    async fn acquire(
+        &mut self,
+        timeout: Duration,
+        stopped: &mut oneshot::Receiver<()>,
+    ) -> Result<Option<u64>> {
         let (deadline, mut is_atomic) = (Instant::now() + timeout, false);
         loop {
             is_atomic = is_atomic || retryable(self.check_bucket().await)?.is_some();
@@ -165,29 +211,35 @@ impl Lease {
             if is_atomic {
                 entry = retryable(self.read(self.short_deadline()).await)?;
             }
+            if stopped.try_recv() != Err(TryRecvError::Empty) {
+                return Err(cancelled());
+            }
             // A put with an unknown outcome may have succeeded, so the holder may be this client.
             if let Some(free) = entry.take_if(|entry| entry.siblings.is_empty() || self.owns(entry))
             {
                 self.etag = free.etag;
-                if let Some(end) = retryable(self.put(self.short_deadline()).await)? {
+                if let Some((end, fence)) = retryable(self.put(self.short_deadline()).await)? {
                     *self.validity.end() = Some(end);
-                    return Ok(());
+                    return Ok(fence);
                 }
             }
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
-                let cause = match entry {
-                    Some(_) => "another client holds it",
-                    None => "too few nodes responded, or others were faster",
+                let cause = match entry.as_ref().and_then(holder_name) {
+                    Some(name) => format!("another client holds it: {name:?}"),
+                    None => "too few nodes responded, or others were faster".to_owned(),
                 };
                 let message = format!("the lock was not acquired within {timeout:?}: {cause}");
                 return Err(Error::new(ErrorKind::Lock, message));
             }
-            // A random pause, so that waiting clients do not collide again.
-            sleep(PAUSE * (u32::from(random_bytes::<1>()?[0]) + 25) / 280).await;
+            sleep(jitter(PAUSE)?).await;
             if let Some(entry) = entry {
                 let (client, wait) = (self.until(self.short_deadline()), left.min(WAIT_MAX));
-                retryable(client.wait_for_change(&self.bucket, &self.key, &entry, wait).await)?;
+                let change = client.wait_for_change(&self.bucket, &self.key, &entry, wait);
+                tokio::select! {
+                    change = change => retryable(change)?,
+                    _ = &mut *stopped => return Err(cancelled()),
+                };
             }
         }
     }
@@ -209,9 +261,18 @@ impl Lease {
         Error::new(ErrorKind::Lock, format!("a lock needs atomic writes: {fix}"))
     }
 
-    /// Renews the lock until it is lost or `stopped` completes, and then releases it.
-    async fn run(mut self, mut stopped: oneshot::Receiver<()>) {
-        while timeout(self.ttl / 3, &mut stopped).await.is_err() && self.renew().await {}
+    /// Acquires and renews the lock until it is lost or `stopped` completes, and then releases it.
+    /// No put is interrupted, since it could then follow the release.
+    async fn run(
+        mut self,
+        wait: Duration,
+        acquired: oneshot::Sender<Result<Option<u64>>>,
+        mut stopped: oneshot::Receiver<()>,
+    ) {
+        let outcome = self.acquire(wait, &mut stopped).await;
+        let is_held = outcome.is_ok();
+        drop(acquired.send(outcome));
+        while is_held && timeout(self.ttl / 3, &mut stopped).await.is_err() && self.renew().await {}
         *self.validity.end() = None;
         self.release().await;
     }
@@ -219,7 +280,7 @@ impl Lease {
     async fn renew(&mut self) -> bool {
         while let Some(deadline) = self.validity.deadline() {
             match self.put(deadline).await {
-                Ok(end) => {
+                Ok((end, _)) => {
                     self.validity.extend(end);
                     return self.validity.is_held();
                 }
@@ -235,6 +296,9 @@ impl Lease {
     /// Deletes the key if it is still this holder's. If that fails, it expires.
     async fn release(&mut self) {
         let deadline = self.short_deadline();
+        if self.may_be_stored && self.etag.is_none() {
+            self.refresh(deadline).await;
+        }
         while let Some(etag) = self.etag.clone().filter(|_| Instant::now() < deadline) {
             let result = self.until(deadline).delete(&self.bucket, &self.key).if_match(etag).await;
             if !matches!(retryable(result), Ok(None)) || self.refresh(deadline).await == Some(false)
@@ -245,22 +309,25 @@ impl Lease {
         }
     }
 
-    /// Writes the key if it is unchanged. Returns how long the lock is then valid.
-    async fn put(&mut self, deadline: Instant) -> Result<(Instant, SystemTime)> {
+    /// Writes the key if it is unchanged. Returns how long the lock is then valid, and the put's
+    /// fencing number.
+    async fn put(&mut self, deadline: Instant) -> Result<((Instant, SystemTime), Option<u64>)> {
         let usable = self.ttl.mul_f64(USABLE_TTL);
         let end = (Instant::now() + usable, SystemTime::now() + usable);
         let client = self.until(deadline);
         let put = client.put(&self.bucket, &self.key, self.holder.clone()).ttl(self.ttl);
         let result = match &self.etag {
-            Some(etag) => put.if_match(etag).await?,
-            None => put.if_absent().await?,
+            Some(etag) => put.if_match(etag).await,
+            None => put.if_absent().await,
         };
+        self.may_be_stored |= result.as_ref().err().is_none_or(Error::may_be_stored);
+        let result = result?;
         // Only an atomic put returns an ETag, and the setting may have changed since the check.
         self.etag = Some(result.etag.ok_or_else(|| self.not_atomic())?);
         if Instant::now() >= deadline {
             return Err(Error::new(ErrorKind::Unavailable, "the lock's response came too late"));
         }
-        Ok(end)
+        Ok((end, result.fence))
     }
 
     /// Reads the current ETag. Returns whether the key is this holder's, or `None` if unknown.

@@ -8,13 +8,16 @@ use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, Stream, StreamExt, TryStreamExt};
 use serde::Deserialize;
 
-use crate::entry::{CONTEXT_HEADER, from_base64};
-use crate::failover::{ApiRequest, MAX_BACKOFF, OWNERS_HEADER};
+use crate::entry::{CONTEXT_HEADER, Sibling, from_base64};
+use crate::failover::{ApiRequest, MAX_BACKOFF, OWNERS_HEADER, is_transient};
 use crate::options::{Target, escape, format_duration};
 use crate::{Client, Entry, Error, Result};
 
 const WATCH_WAIT: Duration = Duration::from_secs(20);
+/// A running watch retries a refusal once a second, this many times.
 const WATCH_REFUSALS_MAX: u32 = 4;
+/// The same while its credentials may be rotating. A mounted Secret can take minutes to follow.
+const ROTATION_REFUSALS_MAX: u32 = 300;
 
 /// A [`Stream`] of results, which ends after its first error.
 #[must_use = "nothing is read until this is polled"]
@@ -48,21 +51,39 @@ struct ListedKey {
     key: Option<String>,
     #[serde(default, deserialize_with = "from_base64")]
     key_b64: Bytes,
+    #[serde(default)]
+    values: Vec<Sibling>,
 }
 
 impl Client {
     /// Lists the keys that start with `prefix`, page by page and in no useful order.
     pub fn keys(&self, bucket: &str, prefix: impl AsRef<[u8]>) -> Results<Bytes> {
-        let prefix = Some(prefix.as_ref()).filter(|prefix| !prefix.is_empty()).map(escape);
+        Results(self.list(bucket, prefix.as_ref(), false).map_ok(|(key, _)| key).boxed())
+    }
+
+    /// Like [`Self::keys`], with the values. The entries have no context or ETag to write with.
+    pub fn entries(&self, bucket: &str, prefix: impl AsRef<[u8]>) -> Results<(Bytes, Entry)> {
+        self.list(bucket, prefix.as_ref(), true)
+    }
+
+    fn list(&self, bucket: &str, prefix: &[u8], has_values: bool) -> Results<(Bytes, Entry)> {
+        // The node would list all buckets.
+        if bucket.is_empty() {
+            return Results(stream::iter([Err(Error::other("the bucket name is empty"))]).boxed());
+        }
+        let prefix = Some(prefix).filter(|prefix| !prefix.is_empty()).map(escape);
         let target = Target(format!("/v1/kv/{}", escape(bucket.as_bytes()))).with("prefix", prefix);
-        let first = self.finish(self.add_read_options(target));
+        let first =
+            self.finish(self.add_read_options(target.with("values", has_values.then_some(true))));
         let client = self.clone();
         let pages = stream::try_unfold(Some(first.clone()), move |target| {
             let (client, first) = (client.clone(), Target(first.clone()));
             async move {
                 let Some(target) = target else { return Ok::<_, Error>(None) };
                 let Page { keys, next, .. } = client.read_page(target).await?;
-                let keys = keys.into_iter().map(|row| Ok(row.key.map_or(row.key_b64, Bytes::from)));
+                let keys = keys.into_iter().map(|row| {
+                    Ok((row.key.map_or(row.key_b64, Bytes::from), Entry::from_siblings(row.values)))
+                });
                 let next = next.map(|next| first.with("cursor", Some(escape(next.as_bytes()))).0);
                 Ok(Some((stream::iter(keys), next)))
             }
@@ -101,8 +122,7 @@ impl Client {
                 Ok(Some(entry)) => return Ok(entry),
                 Ok(None) => refusals = 0,
                 Err(error) if error.is_transient() => tokio::time::sleep(MAX_BACKOFF).await,
-                // The token may be rotating, and the wait began with the old one.
-                Err(_) if last.is_some() && refusals < WATCH_REFUSALS_MAX => {
+                Err(error) if last.is_some() && refusals < self.refusals_max(&error) => {
                     refusals += 1;
                     tokio::time::sleep(MAX_BACKOFF).await;
                 }
@@ -111,7 +131,18 @@ impl Client {
         }
     }
 
-    /// Returns the key once it differs from `last`, or `None` after `wait`.
+    fn refusals_max(&self, error: &Error) -> u32 {
+        match error.code() {
+            // An unreadable token file, or an untrusted certificate.
+            None => ROTATION_REFUSALS_MAX,
+            Some("token_required" | "token_refused") if self.has_token_file() => {
+                ROTATION_REFUSALS_MAX
+            }
+            Some(_) => WATCH_REFUSALS_MAX,
+        }
+    }
+
+    /// Returns the key once it differs from `last`, or `None` after `wait` or a failover.
     pub(crate) async fn wait_for_change(
         &self,
         bucket: &str,
@@ -119,12 +150,22 @@ impl Client {
         last: &Entry,
         wait: Duration,
     ) -> Result<Option<Entry>> {
-        let target = self.add_read_options(Target::key(bucket, key));
-        let mut request =
-            ApiRequest::get(self.finish(target.with("wait", Some(format_duration(wait)))));
-        request.headers.extend(last.context.clone().map(|context| (CONTEXT_HEADER, context)));
-        request.headers.extend(last.etag.clone().map(|etag| ("if-none-match", etag)));
-        let reply = self.send_waiting(request, wait).await?;
+        let request = |wait| {
+            let target = self.add_read_options(Target::key(bucket, key));
+            let mut request =
+                ApiRequest::get(self.finish(target.with("wait", Some(format_duration(wait)))));
+            request.headers.extend(last.context.clone().map(|context| (CONTEXT_HEADER, context)));
+            request.headers.extend(last.etag.clone().map(|etag| ("if-none-match", etag)));
+            request
+        };
+        let reply = match self.send_waiting(request(wait), wait).await {
+            Ok(reply)
+                if !is_transient(reply.status) && reply.status != 400 && !reply.lacks_owners() =>
+            {
+                reply
+            }
+            _ => self.send(request(Duration::ZERO)).await?,
+        };
         match reply.status {
             304 => {
                 // Another node may be on the side of a partition where the key is written.

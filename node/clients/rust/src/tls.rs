@@ -1,6 +1,9 @@
 //! A transport with optional TLS.
 
+mod files;
+
 use std::io::{self, IoSlice};
+use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -23,6 +26,7 @@ use webpki_root_certs::TLS_SERVER_ROOT_CERTS;
 use crate::pinned::PinnedVerifier;
 use crate::tls_error::TlsHandshakeError;
 use crate::{Dial, Tcp};
+use files::TlsFiles;
 
 /// The first byte of a TLS server's reply to a plaintext request. No HTTP response starts with it.
 const TLS_ALERT: u8 = 0x15;
@@ -30,8 +34,14 @@ const TLS_ALERT: u8 = 0x15;
 /// A client's TLS configuration: the trusted CAs and an optional client certificate.
 #[derive(Clone)]
 pub struct Tls {
-    config: Arc<ClientConfig>,
+    source: Source,
     name: Option<ServerName<'static>>,
+}
+
+#[derive(Clone)]
+enum Source {
+    Fixed(Arc<ClientConfig>),
+    Files(Arc<TlsFiles>),
 }
 
 /// The input that prevented building a [`Tls`].
@@ -65,36 +75,36 @@ impl Tls {
         authorities: &[u8],
         identity: Option<(&[u8], &[u8])>,
     ) -> Result<Self, TlsConfigError> {
-        let mut roots = RootCertStore::empty();
-        let trusted = parse_certificates(authorities).ok_or(TlsConfigError::Authorities)?;
-        for authority in &trusted {
-            roots.add(authority.clone()).map_err(|_| TlsConfigError::Authorities)?;
-        }
-        let other = |error: Error| TlsConfigError::Other(error.to_string());
-        let config = config_builder(roots, trusted).map_err(other)?;
-        let config = match identity {
-            None => config.with_no_client_auth(),
-            Some((chain, key)) => {
-                let chain = parse_certificates(chain).ok_or(TlsConfigError::Certificate)?;
-                let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| TlsConfigError::Key)?;
-                config.with_client_auth_cert(chain, key).map_err(|error| match error {
-                    Error::InconsistentKeys(_) => TlsConfigError::Mismatch,
-                    Error::InvalidCertificate(_) => TlsConfigError::Certificate,
-                    Error::General(_) => TlsConfigError::Key,
-                    error => other(error),
-                })?
-            }
-        };
-        Ok(Self { config: Arc::new(config), name: None })
+        Ok(Self { source: Source::Fixed(client_config(Some(authorities), identity)?), name: None })
+    }
+
+    /// Like [`Self::new`], with files that are read again when they change. Without `authorities`,
+    /// trusts those that browsers trust.
+    pub fn from_files(
+        authorities: Option<&Path>,
+        identity: Option<(&Path, &Path)>,
+    ) -> Result<Self, TlsConfigError> {
+        let (certificate, key) = identity.unzip();
+        let files =
+            TlsFiles::open([authorities, certificate, key].map(|path| path.map(Into::into)))?;
+        Ok(Self { source: Source::Files(Arc::new(files)), name: None })
     }
 
     /// Trusts the public CAs that browsers trust. Intended for servers other than nodes.
     pub fn of_the_web() -> Result<Self, TlsConfigError> {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(TLS_SERVER_ROOT_CERTS.iter().cloned());
-        let config = config_builder(roots, Vec::new())
-            .map_err(|error| TlsConfigError::Other(error.to_string()))?;
-        Ok(Self { config: Arc::new(config.with_no_client_auth()), name: None })
+        Ok(Self { source: Source::Fixed(client_config(None, None)?), name: None })
+    }
+
+    /// Returns how often the files have changed.
+    pub(crate) fn version(&self) -> u64 {
+        self.current().1
+    }
+
+    fn current(&self) -> (Arc<ClientConfig>, u64) {
+        match &self.source {
+            Source::Fixed(config) => (config.clone(), 0),
+            Source::Files(files) => files.current(),
+        }
     }
 
     /// Verifies every server's certificate against `name`, instead of the host being connected to.
@@ -102,6 +112,39 @@ impl Tls {
         self.name = Some(server_name(name).ok_or(TlsConfigError::Name)?);
         Ok(self)
     }
+}
+
+fn client_config(
+    authorities: Option<&[u8]>,
+    identity: Option<(&[u8], &[u8])>,
+) -> Result<Arc<ClientConfig>, TlsConfigError> {
+    let mut roots = RootCertStore::empty();
+    let trusted = match authorities {
+        Some(pem) => parse_certificates(pem).ok_or(TlsConfigError::Authorities)?,
+        None => {
+            roots.add_parsable_certificates(TLS_SERVER_ROOT_CERTS.iter().cloned());
+            Vec::new()
+        }
+    };
+    for authority in &trusted {
+        roots.add(authority.clone()).map_err(|_| TlsConfigError::Authorities)?;
+    }
+    let other = |error: Error| TlsConfigError::Other(error.to_string());
+    let config = config_builder(roots, trusted).map_err(other)?;
+    let config = match identity {
+        None => config.with_no_client_auth(),
+        Some((chain, key)) => {
+            let chain = parse_certificates(chain).ok_or(TlsConfigError::Certificate)?;
+            let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| TlsConfigError::Key)?;
+            config.with_client_auth_cert(chain, key).map_err(|error| match error {
+                Error::InconsistentKeys(_) => TlsConfigError::Mismatch,
+                Error::InvalidCertificate(_) => TlsConfigError::Certificate,
+                Error::General(_) => TlsConfigError::Key,
+                error => other(error),
+            })?
+        }
+    };
+    Ok(Arc::new(config))
 }
 
 fn config_builder(
@@ -144,7 +187,7 @@ impl Wire {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let name = tls.name.clone().or_else(|| server_name(host));
         let name = name.ok_or_else(|| io::Error::other(TlsConfigError::Name))?;
-        let handshake = TlsConnector::from(tls.config.clone()).connect(name, tcp).await;
+        let handshake = TlsConnector::from(tls.current().0).connect(name, tcp).await;
         let stream = handshake.map_err(|error| match error.kind() {
             io::ErrorKind::UnexpectedEof => io::Error::other(TlsHandshakeError::PlainOnly),
             _ => error,

@@ -1,4 +1,4 @@
-//! Puts, deletes and updates. Each is built with its options, and sent when it is awaited.
+//! Puts and deletes. Each is built with its options, and sent when it is awaited.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use hyper::Method;
 use crate::entry::CONTEXT_HEADER;
 use crate::failover::{ApiRequest, RetryPolicy};
 use crate::options::{Target, format_duration};
-use crate::{BoxError, Client, Error, Result, Value, WriteResult};
+use crate::{Client, Error, Result, WriteResult};
 
 impl Client {
     /// Writes a value. Without a [context](Put::context), it may become a sibling.
@@ -21,18 +21,6 @@ impl Client {
     pub fn delete(&self, bucket: &str, key: impl AsRef<[u8]>) -> Delete<'_> {
         Delete { client: self, write: Write::new(bucket, key.as_ref()) }
     }
-
-    /// Reads the key, [merges](Update::merge) its siblings, and writes and returns what `change`
-    /// makes of the result. A missing key is `None`.
-    pub fn update<'a, V: Into<Bytes>>(
-        &'a self,
-        bucket: &str,
-        key: impl AsRef<[u8]>,
-        change: impl FnOnce(Option<&[u8]>) -> Result<V, BoxError> + Send + 'a,
-    ) -> Update<'a> {
-        let change: Change<'a> = Box::new(|old| change(old).map(Into::into));
-        Update { client: self, write: Write::new(bucket, key.as_ref()), change, merge: None }
-    }
 }
 
 /// A put, or a delete if it has no value.
@@ -43,6 +31,8 @@ pub(crate) struct Write {
     pub value: Option<Bytes>,
     pub context: Option<String>,
     pub ttl: Option<Duration>,
+    /// In place of `ttl`.
+    pub expires_ms: Option<u128>,
     pub content_type: Option<String>,
     pub if_match: Option<String>,
     pub if_none_match: Option<String>,
@@ -71,9 +61,18 @@ impl Write {
         }
     }
 
-    async fn send(self, client: &Client) -> Result<WriteResult> {
+    pub fn check_ttl(&self) -> Result<()> {
+        match self.ttl.is_some_and(|ttl| ttl < Duration::from_millis(1)) {
+            true => Err(Error::other("a TTL must be at least 1 ms: omit it, or delete the key")),
+            false => Ok(()),
+        }
+    }
+
+    pub async fn send(self, client: &Client) -> Result<WriteResult> {
+        self.check_ttl()?;
         let (method, retry) = (self.method(), self.retry_policy());
         let target = client.add_write_options(Target::key(&self.bucket, &self.key));
+        let target = target.with("expires_ms", self.expires_ms);
         let target = client.finish(target.with("ttl", self.ttl.map(format_duration)));
         let headers = [
             (CONTEXT_HEADER, &self.context),
@@ -89,7 +88,8 @@ impl Write {
         }
         self.check_acks(reply.header("x-kvasir-acks"))?;
         let header = |name| reply.header(name).map(str::to_owned);
-        Ok(WriteResult { context: header(CONTEXT_HEADER), etag: header("etag") })
+        let fence = reply.header("x-kvasir-fence").and_then(|fence| fence.parse().ok());
+        Ok(WriteResult { context: header(CONTEXT_HEADER), etag: header("etag"), fence })
     }
 }
 
@@ -167,61 +167,5 @@ impl<'a> IntoFuture for Delete<'a> {
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(self.write.send(self.client))
-    }
-}
-
-type Change<'a> = Box<dyn FnOnce(Option<&[u8]>) -> Result<Bytes, BoxError> + Send + 'a>;
-type Merge<'a> = Box<dyn FnOnce(&[Value]) -> Result<Bytes, BoxError> + Send + 'a>;
-
-/// The request of [`Client::update`].
-#[must_use = "nothing is written until this is awaited"]
-pub struct Update<'a> {
-    client: &'a Client,
-    write: Write,
-    change: Change<'a>,
-    merge: Option<Merge<'a>>,
-}
-
-impl<'a> Update<'a> {
-    /// Sets the function that resolves siblings. Without one, they are an error.
-    pub fn merge<V: Into<Bytes>>(
-        self,
-        merge: impl FnOnce(&[Value]) -> Result<V, BoxError> + Send + 'a,
-    ) -> Self {
-        Self { merge: Some(Box::new(|siblings| merge(siblings).map(Into::into))), ..self }
-    }
-
-    pub fn ttl(mut self, ttl: Duration) -> Self {
-        self.write.ttl = Some(ttl);
-        self
-    }
-
-    /// The default is the content type of the old value.
-    pub fn content_type(mut self, content_type: impl Into<String>) -> Self {
-        self.write.content_type = Some(content_type.into());
-        self
-    }
-
-    async fn run(self) -> Result<Bytes> {
-        let Self { client, write, change, merge } = self;
-        let entry = client.get(&write.bucket, &write.key).await?;
-        let old = match merge {
-            Some(merge) => entry.merged(merge)?,
-            None => entry.value()?.cloned(),
-        };
-        let value = change(old.as_deref()).map_err(Error::application)?;
-        let inherited = entry.siblings.into_iter().next().and_then(|value| value.content_type);
-        let (context, content_type) = (entry.context, write.content_type.or(inherited));
-        Write { value: Some(value.clone()), context, content_type, ..write }.send(client).await?;
-        Ok(value)
-    }
-}
-
-impl<'a> IntoFuture for Update<'a> {
-    type Output = Result<Bytes>;
-    type IntoFuture = BoxFuture<'a, Self::Output>;
-
-    fn into_future(self) -> Self::IntoFuture {
-        Box::pin(self.run())
     }
 }
