@@ -3,6 +3,7 @@
 from .aio import AsyncClient
 from .blocking import Client
 from .errors import (
+    ClosedError,
     ConditionFailedError,
     ConflictError,
     KvasirError,
@@ -19,6 +20,7 @@ __all__ = [
     "BatchItem",
     "BatchResult",
     "Client",
+    "ClosedError",
     "ConditionFailedError",
     "ConflictError",
     "Entry",

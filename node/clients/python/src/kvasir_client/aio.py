@@ -2,26 +2,57 @@
 
 import asyncio
 import inspect
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+import os
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Sequence
 from contextlib import asynccontextmanager
-from typing import Self, Unpack
+from dataclasses import dataclass, field
+from typing import Any, Self, Unpack
 
+import anyio
 import httpx
 
 from . import model, operations
-from .errors import LockLostError
-from .failover import LIMITS, ClientOptions, Failover, Operation, T, from_environment, tls_context
-from .lock import CHECK_INTERVAL, Lease, Lock
+from .errors import ClosedError
+from .failover import Attempt, ClientOptions, Failover, Operation, T, from_environment
+from .lock import CHECK_INTERVAL, Lease, Lock, holder_name, read
 from .model import BatchItem, BatchResult, Change, Data, Entry, Merge, WriteResult
+from .pool import Connection, Pool, Tls
+from .update import update
+
+
+@dataclass
+class Resources:
+    """What belongs to one event loop."""
+
+    pool: Pool[httpx.AsyncClient]
+    releases: set[Callable[[], Coroutine[Any, Any, None]]] = field(default_factory=set)
+    """One function for each lock that is held or awaited."""
+    tasks: set[asyncio.Task[None]] = field(default_factory=set)
+
+    def spawn(self, job: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Keeps the task alive, which the event loop does not."""
+        self.tasks.add(task := asyncio.create_task(job))
+        task.add_done_callback(self.tasks.discard)
+        return task
+
+    async def finish(self, job: Coroutine[Any, Any, None]) -> None:
+        """Runs `job` to its end, even if the caller is cancelled. AnyIO would cancel every await of a `finally`."""
+        with anyio.CancelScope(shield=True):
+            await asyncio.shield(self.spawn(job))
+
+
+async def disconnect(connections: list[Connection[httpx.AsyncClient]]) -> None:
+    for connection in connections:
+        await connection.http.aclose()
 
 
 class AsyncClient:
-    """Like `Client`, whose methods have the documentation."""
+    """Like `Client`, whose methods have the documentation. Several event loops may use it."""
 
     def __init__(self, urls: str | Sequence[str], **options: Unpack[ClientOptions]) -> None:
-        operations.check(options, set(ClientOptions.__annotations__))
         self._failover = Failover.create(urls, options)
-        self._http = httpx.AsyncClient(verify=tls_context(options), limits=LIMITS)
+        self._tls, self._is_closed = Tls(options), False
+        self._loops: dict[tuple[int, asyncio.AbstractEventLoop], Resources] = {}
 
     @classmethod
     def from_env(cls, **overrides: Unpack[ClientOptions]) -> Self:
@@ -35,62 +66,92 @@ class AsyncClient:
         return await self._run(operations.put(self._failover, bucket, key, value, options))
 
     async def delete(self, bucket: str, key: Data, **options: Unpack[model.DeleteOptions]) -> WriteResult:
-        return await self._run(operations.write(self._failover, bucket, key, None, options))
+        return await self._run(operations.delete(self._failover, bucket, key, options))
 
     async def update(
         self, bucket: str, key: Data, change: Change, merge: Merge | None = None, **options: Unpack[model.UpdateOptions]
     ) -> bytes:
-        return await self._run(operations.update(self._failover, bucket, key, change, merge, options))
+        return await self._run(update(self._failover, bucket, key, change, merge, options))
 
     async def batch(self, items: Iterable[BatchItem], **options: Unpack[model.BatchOptions]) -> list[BatchResult]:
         return await self._run(operations.batch(self._failover, items, options))
 
     async def keys(self, bucket: str, prefix: Data = "", **options: Unpack[model.ReadOptions]) -> AsyncIterator[bytes]:
-        cursor = None
-        while True:
-            keys, cursor = await self._run(operations.page(self._failover, bucket, prefix, cursor, options))
-            for key in keys:
-                yield key
-            if cursor is None:
-                return
+        async for key, _ in self._list(bucket, prefix, False, options):
+            yield key
+
+    def entries(self, bucket: str, prefix: Data = "", **options: Unpack[model.ReadOptions]) -> AsyncIterator[tuple[bytes, Entry]]:
+        return self._list(bucket, prefix, True, options)
 
     async def watch(self, bucket: str, key: Data, **options: Unpack[model.ReadOptions]) -> AsyncIterator[Entry]:
         entry = None
-        while True:
-            yield (entry := await self._run(operations.next_state(self._failover, bucket, key, entry, options)))
+        while entry := await self._run(operations.next_state(self._failover, bucket, key, entry, options)):
+            yield entry
 
     @asynccontextmanager
     async def lock(
-        self, bucket: str, key: str, *, ttl: float = 10, timeout: float = 30, on_lost: Callable[[], object] | None = None
+        self,
+        bucket: str,
+        key: str,
+        *,
+        ttl: float = 10,
+        timeout: float | None = 30,
+        name: str | None = None,
+        on_lost: Callable[[], object] | None = None,
     ) -> AsyncIterator[Lock]:
-        lock = Lease(self._failover, bucket, key, ttl)
+        lease, resources = Lease(self._failover, bucket, key, ttl, name), self._resources()
 
         async def renew() -> None:
             await asyncio.sleep(ttl / 3)
-            while await self._run(lock.renew()):
+            while await self._run(lease.renew()):
                 await asyncio.sleep(ttl / 3)
 
         async def report_loss() -> None:
-            while lock.held:
+            while lease.held:
                 await asyncio.sleep(CHECK_INTERVAL)
             if on_lost and inspect.isawaitable(result := on_lost()):
                 await result
 
-        await self._run(lock.acquire(timeout))
-        tasks = [asyncio.create_task(job()) for job in (renew, report_loss)]
+        async def release() -> None:
+            lease.end()
+            if lease.may_be_stored:
+                # An interrupted put could follow the release.
+                await asyncio.wait([acquisition], timeout=self._failover.attempt_timeout)
+                await self._run(lease.release(), is_cleanup=True)
+
+        async def clean_up() -> None:
+            await release()
+            resources.releases.discard(release)
+            acquisition.cancel()
+            await asyncio.gather(acquisition, return_exceptions=True)
+            await asyncio.wait([acquisition, *jobs.values()], timeout=self._failover.timeout)
+
+        acquisition, jobs = resources.spawn(self._run(lease.acquire(timeout))), {}
+        resources.releases.add(release)
         try:
-            yield lock
-            if not lock.held:
-                raise LockLostError(f"the lock {key} was lost while it was in use")
+            await asyncio.wait([acquisition])
+            acquisition.result()
+            jobs = {job: resources.spawn(job()) for job in (renew, report_loss)}
+            yield lease
         finally:
-            for task in tasks:
-                task.cancel()
-            lock.end()
-            await asyncio.wait(tasks)
-            await self._run(lock.release())
+            lease.leave()
+            for job, task in jobs.items():
+                if job is renew or lease.was_kept:
+                    task.cancel()
+            await resources.finish(clean_up())
+        lease.check_kept()
+
+    async def lock_holder(self, bucket: str, key: str) -> str | None:
+        return holder_name(await self._run(read(self._failover, bucket, key)))
 
     async def close(self) -> None:
-        await self._http.aclose()
+        self._is_closed, resources = True, self._resources()
+
+        async def clean_up() -> None:
+            await asyncio.gather(*(release() for release in resources.releases))
+            await disconnect([*resources.pool.close(), *resources.pool.waiting])
+
+        await resources.finish(clean_up())
 
     async def __aenter__(self) -> Self:
         return self
@@ -98,7 +159,43 @@ class AsyncClient:
     async def __aexit__(self, *_: object) -> None:
         await self.close()
 
-    async def _run(self, operation: Operation[T]) -> T:
+    async def _list(
+        self, bucket: str, prefix: Data, has_values: bool, options: model.ReadOptions
+    ) -> AsyncIterator[tuple[bytes, Entry]]:
+        cursor = None
+        while True:
+            rows, cursor = await self._run(operations.page(self._failover, bucket, prefix, cursor, has_values, options))
+            for row in rows:
+                yield row
+            if cursor is None:
+                return
+
+    def _resources(self) -> Resources:
+        if (owner := (os.getpid(), asyncio.get_running_loop())) not in self._loops:
+            # Only the garbage collector can close the sockets of a loop that has ended.
+            for pid, loop in list(self._loops):
+                if loop.is_closed():
+                    self._loops.pop((pid, loop), None)
+            self._loops[owner] = Resources(Pool(self._failover.nodes, self._tls, httpx.AsyncClient))
+        return self._loops[owner]
+
+    async def _send(self, attempt: Attempt) -> httpx.Response:
+        resources, response = self._resources(), None
+        connection = resources.pool.take(attempt)
+
+        async def check_open(event: str, _: object) -> None:
+            if event.endswith("send_request_headers.started") and self._is_closed:
+                raise httpx.ConnectError("the client was closed while it connected")
+
+        if attempt.is_waiting:
+            attempt.request.extensions["trace"] = check_open
+        try:
+            return (response := await connection.http.send(attempt.request))
+        finally:
+            if unused := resources.pool.put_back(connection, response is not None):
+                await resources.finish(disconnect(unused))
+
+    async def _run(self, operation: Operation[T], is_cleanup: bool = False) -> T:
         result: object = None
         while True:
             try:
@@ -107,8 +204,8 @@ class AsyncClient:
                 value: T = end.value
                 return value
             try:
-                if isinstance(step, httpx.Request):
-                    result = await self._http.send(step)
+                if isinstance(step, Attempt):
+                    result = ClosedError() if self._is_closed and not is_cleanup else await self._send(step)
                 else:
                     result = None
                     await asyncio.sleep(step)

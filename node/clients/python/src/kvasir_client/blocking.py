@@ -1,27 +1,42 @@
 """The client for programs that use threads."""
 
+import os
+import socket
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
-from typing import Self, Unpack
+from concurrent.futures import Future, wait
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
+from typing import Any, Self, Unpack
 
 import httpx
 
 from . import model, operations
-from .errors import LockLostError
-from .failover import LIMITS, ClientOptions, Failover, Operation, T, from_environment, tls_context
-from .lock import CHECK_INTERVAL, Lease, Lock
+from .errors import ClosedError
+from .failover import Attempt, ClientOptions, Failover, Operation, T, from_environment
+from .lock import CHECK_INTERVAL, Lease, Lock, holder_name, read
 from .model import BatchItem, BatchResult, Change, Data, Entry, Merge, WriteResult
+from .pool import Pool, Tls
+from .update import update
+
+
+@dataclass
+class Resources:
+    """What a forked process must not share with its parent."""
+
+    pool: Pool[httpx.Client]
+    releases: set[Callable[[], None]] = field(default_factory=set)
+    """One function for each lock that is held or awaited."""
 
 
 class Client:
-    """A client for the nodes at `urls`. Threads may share it."""
+    """A client for the nodes at `urls`. Threads and forked processes may share it."""
 
     def __init__(self, urls: str | Sequence[str], **options: Unpack[ClientOptions]) -> None:
-        operations.check(options, set(ClientOptions.__annotations__))
         self._failover = Failover.create(urls, options)
-        self._http = httpx.Client(verify=tls_context(options), limits=LIMITS)
+        self._tls, self._is_closed = Tls(options), False
+        self._processes: dict[int, Resources] = {}
 
     @classmethod
     def from_env(cls, **overrides: Unpack[ClientOptions]) -> Self:
@@ -37,13 +52,14 @@ class Client:
         return self._run(operations.put(self._failover, bucket, key, value, options))
 
     def delete(self, bucket: str, key: Data, **options: Unpack[model.DeleteOptions]) -> WriteResult:
-        return self._run(operations.write(self._failover, bucket, key, None, options))
+        return self._run(operations.delete(self._failover, bucket, key, options))
 
     def update(
         self, bucket: str, key: Data, change: Change, merge: Merge | None = None, **options: Unpack[model.UpdateOptions]
     ) -> bytes:
-        """Reads the key, merges its siblings, and writes and returns what `change` makes of the result."""
-        return self._run(operations.update(self._failover, bucket, key, change, merge, options))
+        """Writes and returns what `change` makes of the key's value. Without `merge`, it starts over after a concurrent
+        write. With it, no majority is needed, and a concurrent write becomes a sibling unless its value is equal."""
+        return self._run(update(self._failover, bucket, key, change, merge, options))
 
     def batch(self, items: Iterable[BatchItem], **options: Unpack[model.BatchOptions]) -> list[BatchResult]:
         """Runs up to 1,000 items in parallel. Each can fail by itself."""
@@ -51,52 +67,92 @@ class Client:
 
     def keys(self, bucket: str, prefix: Data = "", **options: Unpack[model.ReadOptions]) -> Iterator[bytes]:
         """Lists keys page by page, in no useful order."""
-        cursor = None
-        while True:
-            keys, cursor = self._run(operations.page(self._failover, bucket, prefix, cursor, options))
-            yield from keys
-            if cursor is None:
-                return
+        return (key for key, _ in self._list(bucket, prefix, False, options))
+
+    def entries(self, bucket: str, prefix: Data = "", **options: Unpack[model.ReadOptions]) -> Iterator[tuple[bytes, Entry]]:
+        """Like `keys`, with the values. The entries have no context or ETag to write with."""
+        return self._list(bucket, prefix, True, options)
 
     def watch(self, bucket: str, key: Data, **options: Unpack[model.ReadOptions]) -> Iterator[Entry]:
         """Yields the key now and after changes. It may skip states, but reaches the last."""
         entry = None
-        while True:
-            yield (entry := self._run(operations.next_state(self._failover, bucket, key, entry, options)))
+        while entry := self._run(operations.next_state(self._failover, bucket, key, entry, options)):
+            yield entry
 
     @contextmanager
     def lock(
-        self, bucket: str, key: str, *, ttl: float = 10, timeout: float = 30, on_lost: Callable[[], object] | None = None
+        self,
+        bucket: str,
+        key: str,
+        *,
+        ttl: float = 10,
+        timeout: float | None = 30,
+        name: str | None = None,
+        cancel: threading.Event | None = None,
+        on_lost: Callable[[], object] | None = None,
     ) -> Iterator[Lock]:
-        """Holds and renews a lock. If it is lost, calls `on_lost` on another thread, and raises at the end."""
-        lock, stop = Lease(self._failover, bucket, key, ttl), threading.Event()
+        """Holds and renews a lock. If it is lost, calls `on_lost` on another thread, and raises at the end.
+        Others can see `name`. Setting `cancel` ends the wait for the lock with `LockError`."""
+        lease, stop, acquired = Lease(self._failover, bucket, key, ttl, name), threading.Event(), Future[None]()
 
-        def renew() -> None:
-            while not stop.wait(ttl / 3) and self._run(lock.renew()):
+        def hold() -> None:
+            try:
+                acquired.set_result(self._run(lease.acquire(timeout)))
+            except Exception as error:
+                acquired.set_exception(error)
+            while not stop.wait(ttl / 3) and self._run(lease.renew()):
                 pass
 
         def report_loss() -> None:
-            while lock.held:
+            while lease.held:
                 stop.wait(CHECK_INTERVAL)
-            if on_lost and not stop.is_set():
+            if on_lost and not lease.was_kept:
                 on_lost()
 
-        self._run(lock.acquire(timeout))
-        threads = [threading.Thread(target=job, name="kvasir-lock", daemon=True) for job in (renew, report_loss)]
-        for thread in threads:
-            thread.start()
-        try:
-            yield lock
-            if not lock.held:
-                raise LockLostError(f"the lock {key} was lost while it was in use")
-        finally:
+        def release() -> None:
+            lease.end()
             stop.set()
-            lock.end()
-            threads[0].join(self._failover.attempt_timeout)
-            self._run(lock.release())
+            if lease.may_be_stored:
+                holder.join(self._failover.attempt_timeout)
+                self._run(lease.release(), is_cleanup=True)
+
+        holder, reporter = (threading.Thread(target=job, name="kvasir-lock", daemon=True) for job in (hold, report_loss))
+        resources = self._resources()
+        resources.releases.add(release)
+        try:
+            holder.start()
+            while not (cancel and cancel.is_set()) and not acquired.done():
+                wait([acquired], CHECK_INTERVAL)
+            if cancel and cancel.is_set():
+                raise lease.cancelled()
+            acquired.result()
+            reporter.start()
+            yield lease
+        finally:
+            lease.leave()
+            # A forked child that leaves the block must not release its parent's lock.
+            if resources is self._resources():
+                release()
+                resources.releases.discard(release)
+                if reporter.is_alive():
+                    reporter.join(self._failover.timeout)
+        lease.check_kept()
+
+    def lock_holder(self, bucket: str, key: str) -> str | None:
+        """Returns the name of the lock's holder, or its random ID if it has none."""
+        return holder_name(self._run(read(self._failover, bucket, key)))
 
     def close(self) -> None:
-        self._http.close()
+        """Ends watches and releases locks, which count as lost."""
+        self._is_closed, resources = True, self._resources()
+        for sock in filter(None, (connection.sock for connection in list(resources.pool.waiting))):
+            with suppress(OSError):
+                # Not the method of a TLS socket, which would pull its state from under the reader.
+                socket.socket.shutdown(sock, socket.SHUT_RDWR)
+        for release in list(resources.releases):
+            release()
+        for connection in resources.pool.close():
+            connection.http.close()
 
     def __enter__(self) -> Self:
         return self
@@ -104,7 +160,37 @@ class Client:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _run(self, operation: Operation[T]) -> T:
+    def _list(self, bucket: str, prefix: Data, has_values: bool, options: model.ReadOptions) -> Iterator[tuple[bytes, Entry]]:
+        cursor = None
+        while True:
+            rows, cursor = self._run(operations.page(self._failover, bucket, prefix, cursor, has_values, options))
+            yield from rows
+            if cursor is None:
+                return
+
+    def _resources(self) -> Resources:
+        if (pid := os.getpid()) not in self._processes:
+            self._processes.setdefault(pid, Resources(Pool(self._failover.nodes, self._tls, httpx.Client)))
+        return self._processes[pid]
+
+    def _send(self, attempt: Attempt) -> httpx.Response:
+        pool, response = self._resources().pool, None
+        connection = pool.take(attempt)
+
+        def record_socket(event: str, info: dict[str, Any]) -> None:
+            if event.endswith(("connect_tcp.complete", "start_tls.complete")):
+                connection.sock = info["return_value"].get_extra_info("socket")
+            elif event.endswith("send_request_headers.started") and attempt.is_waiting and self._is_closed:
+                raise httpx.ConnectError("the client was closed while it connected")
+
+        attempt.request.extensions["trace"] = record_socket
+        try:
+            return (response := connection.http.send(attempt.request))
+        finally:
+            for unused in pool.put_back(connection, response is not None):
+                unused.http.close()
+
+    def _run(self, operation: Operation[T], is_cleanup: bool = False) -> T:
         result: object = None
         while True:
             try:
@@ -113,8 +199,8 @@ class Client:
                 value: T = end.value
                 return value
             try:
-                if isinstance(step, httpx.Request):
-                    result = self._http.send(step)
+                if isinstance(step, Attempt):
+                    result = ClosedError() if self._is_closed and not is_cleanup else self._send(step)
                 else:
                     result = None
                     time.sleep(step)

@@ -21,7 +21,7 @@ class NoOwnerError(UnavailableError):
 
 
 class ConditionFailedError(KvasirError):
-    """`if_match` or `if_absent` did not hold. Nothing was written."""
+    """`if_match` or `if_absent` did not hold, or an update lost to others. Nothing was written."""
 
 
 class ConflictError(KvasirError):
@@ -36,9 +36,18 @@ class LockLostError(LockError):
     """The lock ended before its holder released it."""
 
 
+class ClosedError(KvasirError, RuntimeError):
+    """The client was closed."""
+
+    def __init__(self, message: str = "the client is closed", code: str | None = None, may_be_stored: bool = False) -> None:
+        super().__init__(message, code, may_be_stored)
+
+
 def from_problem(status: int, problem: dict[str, Any], earlier_may_be_stored: bool = False) -> KvasirError:
     """Converts an error response of the HTTP API."""
     kind = ConditionFailedError if status == 412 else UnavailableError if is_transient(status) else KvasirError
+    if problem.get("code") == "deadline":
+        problem = problem | {"hint": "Try again, or raise the client's attempt_timeout and timeout"}
     message = f"{problem.get('code', status)}: " + ". ".join(filter(None, [problem.get("detail"), problem.get("hint")]))
     return kind(message, problem.get("code"), earlier_may_be_stored or problem.get("may_be_stored", False))
 

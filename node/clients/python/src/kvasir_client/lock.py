@@ -1,9 +1,11 @@
-"""A lock: a key with a TTL, whose value names its holder and which only conditional puts change.
+"""A lock: a key with a TTL, which only conditional puts change. Its value is a random ID, and
+after a space the holder's name, if it has one.
 
 The holder measures the TTL on its own clock, from before it sent the put. It therefore gives up
 before the cluster lets another client in.
 """
 
+import math
 import random
 import time
 import uuid
@@ -12,7 +14,8 @@ from dataclasses import replace
 from typing import Protocol
 
 from . import operations
-from .errors import ConditionFailedError, KvasirError, LockError, UnavailableError
+from .arguments import as_bytes, seconds
+from .errors import ConditionFailedError, KvasirError, LockError, LockLostError, UnavailableError
 from .failover import Call, Failover, Operation
 from .model import Entry
 
@@ -20,6 +23,7 @@ USABLE_TTL = 0.9
 """The rest allows for skew between the nodes' clocks."""
 CHECK_INTERVAL = 0.05
 """How often a holder checks for the loss of its lock, apart from the renewal, which can be stuck."""
+UNDECIDED = "too few nodes responded, or others were faster"
 
 
 class Lock(Protocol):
@@ -27,18 +31,32 @@ class Lock(Protocol):
     def held(self) -> bool:
         """Whether the lock is still held."""
 
+    @property
+    def fence(self) -> int:
+        """A number above those of all earlier holders."""
+
+
+def read(failover: Failover, bucket: str, key: str) -> Operation[Entry]:
+    return operations.get(failover, bucket, key, {"r": "quorum", "sloppy": False})
+
+
+def holder_name(entry: Entry) -> str | None:
+    return entry.siblings[0].data.decode(errors="replace").split(" ", 1)[-1] if entry.siblings else None
+
 
 class Lease:
-    def __init__(self, failover: Failover, bucket: str, key: str, ttl: float) -> None:
-        if ttl < 1:
-            raise ValueError("the ttl of a lock must be at least 1 second")
+    def __init__(self, failover: Failover, bucket: str, key: str, ttl: float, name: str | None) -> None:
+        ttl = seconds(ttl, "the ttl of a lock", 1)
         # One frozen node must not use up the time for a renewal.
         self._failover = replace(failover, attempt_timeout=min(failover.attempt_timeout, ttl / 6))
         self._bucket, self._key, self._ttl = bucket, key, ttl
-        self._holder = uuid.uuid4().hex.encode()
+        self._holder = uuid.uuid4().hex.encode() + (b"" if name in (None, "") else b" " + as_bytes(name, "name"))
+        self._fence: int | None = None
         self._etag: str | None = None
         self._valid_until = self._valid_until_wall = 0.0
-        self._has_ended = False
+        self._has_ended = self.was_kept = False
+        self.may_be_stored = False
+        """Whether the key may be this holder's, or become so by a put that is under way."""
 
     @property
     def held(self) -> bool:
@@ -46,22 +64,43 @@ class Lease:
         self._has_ended |= time.monotonic() >= self._valid_until or time.time() >= self._valid_until_wall
         return not self._has_ended
 
+    @property
+    def fence(self) -> int:
+        if self._fence is None:
+            raise LockError("fencing numbers need feature level 9: finish the cluster's upgrade")
+        return self._fence
+
     def end(self) -> None:
         self._has_ended = True
 
-    def acquire(self, timeout: float) -> Operation[None]:
+    def leave(self) -> None:
+        """Ends the holder's use of the lock, and records whether it lasted that long."""
+        self.was_kept = self.held
+        self.end()
+
+    def check_kept(self) -> None:
+        if not self.was_kept:
+            raise LockLostError(f"the lock {self._key} was lost while it was in use")
+
+    def cancelled(self) -> LockError:
+        return LockError(f"the wait for the lock {self._key} was cancelled")
+
+    def acquire(self, timeout: float | None) -> Operation[None]:
+        timeout = math.inf if timeout is None else seconds(timeout, "timeout", -math.inf)
         deadline, is_atomic = time.monotonic() + timeout, False
         while True:
             is_atomic = is_atomic or (yield from self._check_bucket())
             # A put with an unknown outcome may have succeeded, so the holder may be this client.
             entry = (yield from self._read(self._short_deadline())) if is_atomic else None
+            if self._has_ended:
+                raise self.cancelled()
             if entry and (not entry.siblings or self._is_mine(entry)):
                 self._etag = entry.etag if entry.siblings else None
                 if (yield from self._put(self._short_deadline())):
                     return
                 entry = None
             if (left := deadline - time.monotonic()) <= 0:
-                cause = "another client holds it" if entry else "too few nodes responded, or others were faster"
+                cause = f"another client holds it: {holder_name(entry)!r}" if entry else UNDECIDED
                 raise LockError(f"the lock {self._key} was not acquired within {timeout} s: {cause}")
             yield random.uniform(0.005, 0.05)
             if entry:
@@ -98,23 +137,28 @@ class Lease:
     def release(self) -> Operation[None]:
         """Deletes the key if it is still this holder's. If that fails, it expires."""
         deadline = self._short_deadline()
-        while time.monotonic() < deadline:
-            try:
-                yield from operations.write(self._until(deadline), self._bucket, self._key, None, {"if_match": self._etag})
-                return
-            except (ConditionFailedError, UnavailableError):
+        with suppress(KvasirError):
+            while self.may_be_stored and time.monotonic() < deadline:
+                with suppress(ConditionFailedError, UnavailableError):
+                    if self._etag:
+                        yield from operations.delete(self._until(deadline), self._bucket, self._key, {"if_match": self._etag})
+                        break
                 if (yield from self._refresh(deadline)) is False:
-                    return
-            except KvasirError:
-                return
-            yield 0.05
+                    break
+                yield 0.05
+        self.may_be_stored = False
 
     def _put(self, deadline: float) -> Operation[bool]:
         sent, sent_wall = time.monotonic(), time.time()
         options = {"ttl": self._ttl, **({"if_match": self._etag} if self._etag else {"if_absent": True})}
+        # Set before the check, so that a thread that ends the lease either stops this put or knows of it.
+        earlier, self.may_be_stored = self.may_be_stored, True
+        if self._has_ended:
+            return False
         try:
             result = yield from operations.put(self._until(deadline), self._bucket, self._key, self._holder, options)
-        except (ConditionFailedError, UnavailableError):
+        except (ConditionFailedError, UnavailableError) as error:
+            self.may_be_stored = earlier or error.may_be_stored
             return False
         # Only an atomic put returns an ETag, and the setting may have changed since the check.
         if not result.etag:
@@ -123,6 +167,7 @@ class Lease:
         self._etag = result.etag
         if time.monotonic() >= deadline:
             return False
+        self._fence = self._fence or result.fence
         self._valid_until, self._valid_until_wall = (at + USABLE_TTL * self._ttl for at in (sent, sent_wall))
         return True
 
@@ -135,7 +180,7 @@ class Lease:
 
     def _read(self, deadline: float) -> Operation[Entry | None]:
         try:
-            return (yield from operations.get(self._until(deadline), self._bucket, self._key, {"r": "quorum", "sloppy": False}))
+            return (yield from read(self._until(deadline), self._bucket, self._key))
         except UnavailableError:
             return None
 

@@ -3,8 +3,10 @@
 from base64 import b64decode
 from collections.abc import Callable
 from dataclasses import dataclass
+from datetime import datetime
 from typing import Any, Literal, Required, TypedDict
 
+from .arguments import as_bytes
 from .errors import ConflictError, KvasirError
 
 Data = str | bytes
@@ -12,10 +14,6 @@ Data = str | bytes
 Level = Literal["one", "quorum", "all", "local_one", "local_quorum", "each_quorum"] | int
 Merge = Callable[[list[bytes]], Data]
 Change = Callable[[bytes | None], Data]
-
-
-def as_bytes(data: Data) -> bytes:
-    return data.encode() if isinstance(data, str) else data
 
 
 @dataclass(frozen=True)
@@ -38,6 +36,8 @@ class Entry:
     etag: str | None = None
     reached_owner: bool = True
     """If false, only fallback replicas responded, and the values may be outdated."""
+    expires: datetime | None = None
+    """When the last of the values expires, if all do."""
 
     @property
     def value(self) -> bytes | None:
@@ -59,6 +59,8 @@ class WriteResult:
     context: str | None
     etag: str | None
     """Only conditional puts return one."""
+    fence: int | None = None
+    """Of an atomic put: a number above those of the key's earlier ones."""
 
 
 @dataclass(frozen=True)
@@ -102,7 +104,8 @@ class ValueOptions(WriteOptions, total=False):
 
 
 class UpdateOptions(ReadOptions, ValueOptions, total=False):
-    pass
+    keep_ttl: bool
+    """Keeps the key's expiry. `ttl` then applies only if it has none."""
 
 
 class DeleteOptions(WriteOptions, total=False):

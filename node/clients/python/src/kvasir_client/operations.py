@@ -3,48 +3,43 @@
 import json
 from base64 import b64decode, b64encode
 from collections.abc import Iterable, Mapping
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
 from typing import Any
 from urllib.parse import quote
 
 import httpx
 
-from .errors import KvasirError, NoOwnerError, UnavailableError, from_problem
+from .arguments import as_bytes, check, check_delete
+from .errors import ClosedError, KvasirError, NoOwnerError, UnavailableError, from_problem
 from .failover import MAX_BACKOFF, Call, Failover, Operation, duration, lacks_owners
-from .model import BatchItem, BatchResult, Change, Data, Entry, Merge, Value, WriteResult, as_bytes
+from .model import BatchItem, BatchResult, Data, Entry, Value, WriteResult
 
 Options = Mapping[str, Any]
 READ, WRITE = {"r", "sloppy"}, {"w", "sloppy", "durability"}
 VALUE, CONDITION = {"ttl", "content_type"}, {"context", "if_match"}
-WATCH_WAIT, WATCH_REFUSALS_MAX = 20.0, 4
+WATCH_WAIT = 20.0
+WATCH_REFUSALS_MAX = 4
+"""A running watch retries a refusal once a second, this many times."""
+ROTATION_REFUSALS_MAX = 300
+"""The same while its credentials may be rotating. A mounted Secret can take minutes to follow."""
+EPOCH, MILLISECOND = datetime.fromtimestamp(0, UTC), timedelta(milliseconds=1)
 NO_OWNER = "no owner of the key responded, so it may exist: try again when nodes are back"
 
 
 def path(*segments: Data) -> str:
     # Dots are escaped too, since `..` would be resolved as a path.
-    return "".join("/" + quote(segment, safe="").replace(".", "%2E") for segment in segments)
+    return "".join("/" + quote(as_bytes(segment, "a bucket or key"), safe="").replace(".", "%2E") for segment in segments)
 
 
 def pick(options: Options, names: set[str]) -> dict[str, Any]:
     return {name: value for name, value in options.items() if name in names}
 
 
-def check(options: Options, known: set[str]) -> None:
-    """Rejects a misspelt option, which could turn a conditional write into a blind one."""
-    if unknown := options.keys() - known:
-        raise TypeError(f"unknown option {min(unknown)!r}: expected one of {', '.join(sorted(known))}")
-    if "if_match" in options and not options["if_match"]:
-        raise ValueError("if_match is empty: use if_absent=True to write a key that is missing")
-
-
 def is_conditional(options: Options) -> bool:
     """Such a write is never repeated, since it would fail on its own first attempt. Nor is a delete,
     which could remove what others have written since."""
     return bool(options.get("if_match") or options.get("if_absent"))
-
-
-def check_delete(options: Options) -> None:
-    if "context" in options and not options["context"]:
-        raise ValueError("context is empty, so the read found nothing to delete: omit it to delete any value")
 
 
 def missed_owners(delete: Options, acks: object) -> bool:
@@ -63,17 +58,33 @@ def json_of(response: httpx.Response) -> Any:
 
 
 def entry_of(response: httpx.Response) -> Entry:
-    if response.status_code == 404 and lacks_owners(response):
+    reached_owner = not lacks_owners(response)
+    if response.status_code == 404 and not reached_owner:
         raise NoOwnerError(NO_OWNER)
-    siblings: Iterable[Value] = ()
+    entry, headers = Entry(()), response.headers
     if response.status_code == 300:
-        siblings = map(Value.from_json, response.json())
+        entry = listed_entry(response.json())
     elif response.status_code == 200:
-        siblings = [Value(response.content, response.headers.get("content-type"))]
+        entry = Entry((Value(response.content, headers.get("content-type")),), expires=expiry_of(headers))
     elif response.status_code != 404:
         raise unexpected(response)
-    headers = response.headers
-    return Entry(tuple(siblings), headers.get("x-kvasir-context"), headers.get("etag"), not lacks_owners(response))
+    return replace(entry, context=headers.get("x-kvasir-context"), etag=headers.get("etag"), reached_owner=reached_owner)
+
+
+def listed_entry(siblings: list[dict[str, Any]]) -> Entry:
+    expiries = [sibling.get("expires", "") for sibling in siblings]
+    expires = max(map(datetime.fromisoformat, expiries), default=None) if all(expiries) else None
+    return Entry(tuple(map(Value.from_json, siblings)), expires=expires)
+
+
+def expiry_of(headers: httpx.Headers) -> datetime | None:
+    try:
+        if at := headers.get("x-kvasir-expires-ms"):
+            return EPOCH + int(at) * MILLISECOND
+        # Nodes before 0.9 send only the remaining seconds.
+        return datetime.now(UTC) + timedelta(seconds=int(ttl[:-1])) if (ttl := headers.get("x-kvasir-ttl")) else None
+    except OverflowError:
+        return datetime.max.replace(tzinfo=UTC)
 
 
 def get(failover: Failover, bucket: str, key: Data, options: Options) -> Operation[Entry]:
@@ -83,10 +94,7 @@ def get(failover: Failover, bucket: str, key: Data, options: Options) -> Operati
 
 def write(failover: Failover, bucket: str, key: Data, value: Data | None, options: Options) -> Operation[WriteResult]:
     """Puts `value`, or deletes the key if it is None."""
-    check(options, WRITE | CONDITION | (set() if value is None else VALUE | {"if_absent"}))
-    if value is None:
-        check_delete(options)
-    query = pick(options, WRITE) | {"ttl": None if options.get("ttl") is None else duration(options["ttl"])}
+    query = pick(options, WRITE | {"expires_ms"}) | {"ttl": None if options.get("ttl") is None else duration(options["ttl"])}
     headers = {
         "x-kvasir-context": options.get("context"),
         "content-type": options.get("content_type"),
@@ -100,22 +108,19 @@ def write(failover: Failover, bucket: str, key: Data, value: Data | None, option
         raise unexpected(response)
     if value is None and missed_owners(options, response.headers.get("x-kvasir-acks")):
         raise NoOwnerError(NO_OWNER, None, True)
-    return WriteResult(response.headers.get("x-kvasir-context"), response.headers.get("etag"))
+    fence = response.headers.get("x-kvasir-fence")
+    return WriteResult(response.headers.get("x-kvasir-context"), response.headers.get("etag"), int(fence) if fence else None)
 
 
 def put(failover: Failover, bucket: str, key: Data, value: Data, options: Options) -> Operation[WriteResult]:
-    if not isinstance(value, str | bytes):
-        raise TypeError(f"a value must be str or bytes, not {type(value).__name__}")
-    return write(failover, bucket, key, value, options)
+    check(options, WRITE | CONDITION | VALUE | {"if_absent"})
+    return write(failover, bucket, key, as_bytes(value), options)
 
 
-def update(failover: Failover, bucket: str, key: Data, change: Change, merge: Merge | None, options: Options) -> Operation[bytes]:
-    check(options, READ | WRITE | VALUE)
-    entry = yield from get(failover, bucket, key, pick(options, READ))
-    value = change(entry.merged(merge))
-    inherited = {"context": entry.context, "content_type": entry.siblings[0].content_type if entry.siblings else None}
-    yield from put(failover, bucket, key, value, inherited | pick(options, WRITE | VALUE))
-    return as_bytes(value)
+def delete(failover: Failover, bucket: str, key: Data, options: Options) -> Operation[WriteResult]:
+    check(options, WRITE | CONDITION)
+    check_delete(options)
+    return write(failover, bucket, key, None, options)
 
 
 def batch(failover: Failover, items: Iterable[BatchItem], options: Options) -> Operation[list[BatchResult]]:
@@ -129,7 +134,7 @@ def batch(failover: Failover, items: Iterable[BatchItem], options: Options) -> O
     was_repeated = "x-kvasir-repeats" in response.request.headers
     results = [batch_result(item, result, was_repeated) for item, result in zip(items, json_of(response), strict=True)]
     if any(isinstance(result.error, UnavailableError) for result in results):
-        failover.nodes.skip(failover.nodes.current)
+        failover.nodes.leave_current()
     return results
 
 
@@ -141,7 +146,7 @@ def item_json(item: Options) -> dict[str, Any]:
     if fields.pop("if_absent", False):
         fields["if_none_match"] = "*"
     for name in fields.keys() & {"key", "value"}:
-        fields[f"{name}_b64"] = b64encode(as_bytes(fields.pop(name))).decode()
+        fields[f"{name}_b64"] = b64encode(as_bytes(fields.pop(name), f"a {name}")).decode()
     return fields | ({"ttl": duration(fields["ttl"])} if "ttl" in fields else {})
 
 
@@ -153,24 +158,32 @@ def batch_result(item: Options, result: dict[str, Any], was_repeated: bool) -> B
         return BatchResult(None, NoOwnerError(NO_OWNER))
     if result["status"] >= 400 and result["status"] != 404:
         return BatchResult(None, from_problem(result["status"], result, was_repeated and item["op"] != "get"))
-    siblings = tuple(map(Value.from_json, result.get("siblings", ())))
-    return BatchResult(Entry(siblings, result.get("context"), result.get("etag"), reached_owner), None)
+    entry = listed_entry(result.get("siblings", []))
+    return BatchResult(replace(entry, context=result.get("context"), etag=result.get("etag"), reached_owner=reached_owner), None)
 
 
 def page(
-    failover: Failover, bucket: str, prefix: Data, cursor: str | None, options: Options
-) -> Operation[tuple[list[bytes], str | None]]:
+    failover: Failover, bucket: str, prefix: Data, cursor: str | None, has_values: bool, options: Options
+) -> Operation[tuple[list[tuple[bytes, Entry]], str | None]]:
     """Returns one page of keys, and the cursor of the next."""
     check(options, READ)
-    query = {**options, "prefix": prefix or None, "cursor": cursor}
+    # The node would list all buckets.
+    if not bucket:
+        raise ValueError("the bucket name is empty")
+    prefix = b"" if prefix is None else as_bytes(prefix, "a prefix")
+    query = {**options, "prefix": prefix or None, "cursor": cursor, "values": has_values or None}
     found = json_of((yield from failover.send(Call("GET", "/v1/kv" + path(bucket), query))))
     if found["owners"] == 0:
         raise NoOwnerError("the listing reached no owner of some keys: try again when nodes are back")
-    return [b64decode(row["key_b64"]) if "key_b64" in row else row["key"].encode() for row in found["keys"]], found["next"]
+    return [(listed_key(row), listed_entry(row.get("values", []))) for row in found["keys"]], found["next"]
+
+
+def listed_key(row: dict[str, str]) -> bytes:
+    return b64decode(row["key_b64"]) if "key_b64" in row else row["key"].encode()
 
 
 def poll(failover: Failover, bucket: str, key: Data, last: Entry, wait: float, options: Options) -> Operation[Entry | None]:
-    """Returns the key once it differs from `last`, or None after `wait`."""
+    """Returns the key once it differs from `last`, or None after `wait` or a failover."""
     headers = {"x-kvasir-context": last.context, "if-none-match": last.etag}
     try:
         response = yield from failover.send(Call("GET", "/v1/kv" + path(bucket, key), options, headers, wait=wait))
@@ -184,12 +197,12 @@ def poll(failover: Failover, bucket: str, key: Data, last: Entry, wait: float, o
     # Another node may be on the side of a partition where the key is written.
     reached, owners = map(int, response.headers.get("x-kvasir-owners", "1/1").split("/"))
     if reached <= owners // 2:
-        failover.nodes.skip(failover.nodes.current)
+        failover.nodes.leave_current()
     return None
 
 
-def next_state(failover: Failover, bucket: str, key: Data, last: Entry | None, options: Options) -> Operation[Entry]:
-    """Returns the next state of a watched key, however long the cluster is unavailable."""
+def next_state(failover: Failover, bucket: str, key: Data, last: Entry | None, options: Options) -> Operation[Entry | None]:
+    """Returns the next state of a watched key, however long the cluster is unavailable, or None once the client is closed."""
     refusals = 0
     while True:
         try:
@@ -198,9 +211,14 @@ def next_state(failover: Failover, bucket: str, key: Data, last: Entry | None, o
             if entry := (yield from poll(failover, bucket, key, last, WATCH_WAIT, options)):
                 return entry
             refusals = 0
+        except ClosedError:
+            return None
+        except UnavailableError:
+            yield MAX_BACKOFF
         except KvasirError as error:
-            # The token may be rotating, and the wait began with the old one.
-            refusals += not isinstance(error, UnavailableError)
-            if refusals > (WATCH_REFUSALS_MAX if last else 0):
+            # An unreadable token file and an untrusted certificate have no code.
+            codes = (None, "token_required", "token_refused") if failover.options.get("token_file") else (None,)
+            refusals += 1
+            if last is None or refusals > (ROTATION_REFUSALS_MAX if error.code in codes else WATCH_REFUSALS_MAX):
                 raise
             yield MAX_BACKOFF
