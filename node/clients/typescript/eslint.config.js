@@ -6,5 +6,5 @@ export default [
   js.configs.recommended,
   ...typescript.configs.strict,
   { rules: { eqeqeq: "error", "max-lines": ["error", 600], "max-lines-per-function": ["error", 70] } },
-  { files: ["tests/**"], languageOptions: { globals: { Buffer: "readonly", console: "readonly", process: "readonly" } } },
+  { files: ["tests/**"], languageOptions: { globals: { AbortSignal: "readonly", Buffer: "readonly", console: "readonly", process: "readonly" } } },
 ];

@@ -1,5 +1,7 @@
 // Values, and the result of a read.
 
+import { toBytes } from "./arguments.js";
+import { fromBase64 } from "./base64.js";
 import { ConflictError } from "./errors.js";
 
 /** A key or value. Text is sent as UTF-8. */
@@ -18,11 +20,8 @@ export type Merge = (siblings: Value[]) => Data;
 export interface SiblingJson {
   value_b64: string;
   content_type?: string | null;
+  expires?: string | null;
 }
-
-export const toBytes = (data: Data) => (typeof data === "string" ? new TextEncoder().encode(data) : data);
-export const toBase64 = (data: Data) => btoa(Array.from(toBytes(data), (byte) => String.fromCharCode(byte)).join(""));
-export const fromBase64 = (text: string) => Uint8Array.from(atob(text), (letter) => letter.charCodeAt(0));
 
 export function toValue(data: Data, contentType?: string | null): Value {
   const bytes = toBytes(data);
@@ -35,8 +34,10 @@ export function toValue(data: Data, contentType?: string | null): Value {
   };
 }
 
-export function toValues(siblings: SiblingJson[]): Value[] {
-  return siblings.map((sibling) => toValue(fromBase64(sibling.value_b64), sibling.content_type));
+export function listedEntry(siblings: SiblingJson[], context?: string, etag?: string, reachedOwner = true): Entry {
+  const values = siblings.map((sibling) => toValue(fromBase64(sibling.value_b64), sibling.content_type));
+  const last = Math.max(...siblings.map(({ expires }) => (expires ? Date.parse(expires) : Infinity)));
+  return new Entry(values, context, etag, reachedOwner, Number.isFinite(last) ? new Date(last) : undefined);
 }
 
 /** A key as one read found it: missing, with one value, or with concurrent siblings. */
@@ -48,6 +49,8 @@ export class Entry {
     readonly etag: string | undefined,
     /** If false, only fallback replicas responded, and the values may be outdated. */
     readonly reachedOwner: boolean,
+    /** When the last of the values expires, if all do. */
+    readonly expires?: Date,
   ) {}
 
   /** The only value, or undefined if the key is missing. Siblings throw `ConflictError`. */

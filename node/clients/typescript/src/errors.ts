@@ -18,7 +18,7 @@ export class NoOwnerError extends UnavailableError {
   }
 }
 
-/** `ifMatch` or `ifAbsent` did not hold. Nothing was written. */
+/** `ifMatch` or `ifAbsent` did not hold, or an update lost to others. Nothing was written. */
 export class ConditionFailedError extends KvasirError {}
 
 /** The key has several concurrent values, and no merge function was given. */
@@ -42,6 +42,7 @@ export const isTransient = (status: number) => [429, 500, 502, 503, 504].include
 
 export function fromProblem(status: number, problem: Problem, earlierMayBeStored: boolean): KvasirError {
   const Kind = status === 412 ? ConditionFailedError : isTransient(status) ? UnavailableError : KvasirError;
-  const message = `${problem.code ?? status}: ${[problem.detail, problem.hint].filter(Boolean).join(". ")}`;
+  const hint = problem.code === "deadline" ? "Try again, or raise attemptTimeoutMs and timeoutMs" : problem.hint;
+  const message = `${problem.code ?? status}: ${[problem.detail, hint].filter(Boolean).join(". ")}`;
   return new Kind(message, problem.code, earlierMayBeStored || problem.may_be_stored);
 }

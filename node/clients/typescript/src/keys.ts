@@ -1,6 +1,7 @@
 // The operations on one key, as requests of the HTTP API.
 
-import { type Data, Entry, toBytes, toValue, toValues } from "./entry.js";
+import { toBytes } from "./arguments.js";
+import { type Data, Entry, listedEntry, toValue } from "./entry.js";
 import { KvasirError, NoOwnerError } from "./errors.js";
 import { type CallOptions, type Failover, type Reply, duration, escape, json, lacksOwners, unexpected } from "./failover.js";
 
@@ -35,17 +36,8 @@ export interface WriteResult {
   context?: string;
   /** Only conditional puts return one. */
   etag?: string;
-}
-
-/** Rejects a misspelt option, which could turn a conditional write into a blind one. */
-export function checkNames(options: object, known: string[]): void {
-  const unknown = Object.keys(options).find((name) => !known.includes(name));
-  if (unknown) throw new TypeError(`unknown option ${unknown}: expected one of ${known.join(", ")}`);
-  if ("ifMatch" in options && !options.ifMatch) throw new TypeError("ifMatch is empty: use ifAbsent to write a key that is missing");
-}
-
-export function checkDelete(options: { context?: string }): void {
-  if ("context" in options && !options.context) throw new TypeError("context is empty, so the read found nothing to delete: omit it to delete any value");
+  /** Of an atomic put: a number above those of the key's earlier ones. */
+  fence?: number;
 }
 
 /** Without a context, a delete removes only what it finds, so values on other nodes may survive it. */
@@ -62,8 +54,12 @@ const header = (reply: Reply, name: string) => reply.headers.get(name) ?? undefi
 function entryOf(reply: Reply): Entry {
   if (![200, 300, 404].includes(reply.status)) throw unexpected(reply);
   if (reply.status === 404 && lacksOwners(reply)) throw new NoOwnerError();
-  const siblings = reply.status === 300 ? toValues(json(reply)) : reply.status === 200 ? [toValue(reply.body, header(reply, "content-type"))] : [];
-  return new Entry(siblings, header(reply, "x-kvasir-context"), header(reply, "etag"), !lacksOwners(reply));
+  const read = [header(reply, "x-kvasir-context"), header(reply, "etag"), !lacksOwners(reply)] as const;
+  if (reply.status !== 200) return listedEntry(reply.status === 300 ? json(reply) : [], ...read);
+  // Nodes before 0.9 send only the remaining seconds.
+  const [at, ttl] = [header(reply, "x-kvasir-expires-ms"), header(reply, "x-kvasir-ttl")];
+  const expires = ttl ? new Date(at ? Number(at) : Date.now() + 1000 * parseInt(ttl)) : undefined;
+  return new Entry([toValue(reply.body, header(reply, "content-type"))], ...read, expires);
 }
 
 /** One key of a cluster. */
@@ -78,8 +74,8 @@ export class Key {
     return entryOf(await this.failover.send({ method: "GET", path: this.#path, query: { r: options.r, sloppy: options.sloppy } }, options));
   }
 
-  /** Puts `value`, or deletes the key if it is null. */
-  async write(value: Data | null, options: PutOptions): Promise<WriteResult> {
+  /** Puts `value`, or deletes the key if it is null. `expires` takes the place of a TTL. */
+  async write(value: Data | null, options: PutOptions, expires?: Date): Promise<WriteResult> {
     const { w, sloppy, durability, ttlMs, context, contentType, ifMatch, ifAbsent } = options;
     // A repeated condition would fail on its own first attempt, and a repeated delete could remove
     // what others have written since.
@@ -87,17 +83,18 @@ export class Key {
     const reply = await this.failover.send({
       method: value === null ? "DELETE" : "PUT",
       path: this.#path,
-      query: { w, sloppy, durability, ttl: ttlMs === undefined ? undefined : duration(ttlMs) },
+      query: { w, sloppy, durability, ttl: ttlMs && !expires ? duration(ttlMs) : undefined, expires_ms: expires?.getTime() },
       headers: { "x-kvasir-context": context, "content-type": contentType, "if-match": ifMatch, "if-none-match": ifAbsent ? "*" : undefined },
       body: value === null ? undefined : toBytes(value),
       write: isRepeatable ? "repeatable" : "once",
     }, options);
     if (reply.status !== 204) throw unexpected(reply);
     if (value === null && missedOwners(context, header(reply, "x-kvasir-acks"))) throw new NoOwnerError(true);
-    return { context: header(reply, "x-kvasir-context"), etag: header(reply, "etag") };
+    const fence = header(reply, "x-kvasir-fence");
+    return { context: header(reply, "x-kvasir-context"), etag: header(reply, "etag"), fence: fence ? Number(fence) : undefined };
   }
 
-  /** Returns the key once it differs from `last`, or undefined after `waitMs`. */
+  /** Returns the key once it differs from `last`, or undefined after `waitMs` or a failover. */
   async poll(last: Entry, waitMs: number, options: ReadOptions): Promise<Entry | undefined> {
     const [query, headers] = [{ r: options.r, sloppy: options.sloppy }, { "x-kvasir-context": last.context, "if-none-match": last.etag }];
     try {

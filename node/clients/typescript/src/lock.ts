@@ -1,9 +1,10 @@
-// A lock: a key with a TTL, whose value names its holder and which only conditional puts change.
+// A lock: a key with a TTL, which only conditional puts change. Its value is a random ID, and
+// after a space the holder's name, if it has one.
 //
 // The holder measures the TTL on its own clock, from before it sent the put. It therefore gives up
 // before the cluster lets another client in.
 
-import { type Entry, toBase64 } from "./entry.js";
+import type { Entry } from "./entry.js";
 import { ConditionFailedError, LockError, LockLostError, UnavailableError } from "./errors.js";
 import { type CallOptions, json, sleep } from "./failover.js";
 import { type Key, path } from "./keys.js";
@@ -13,10 +14,16 @@ export interface LockOptions {
   ttlMs?: number;
   /** How long to wait for the lock. Default: 30,000. */
   timeoutMs?: number;
+  /** A name that others can see. It need not be unique. */
+  name?: string;
+  /** Ends the wait for the lock, but not the work. */
+  signal?: AbortSignal;
 }
 
 export interface Lock {
   readonly held: boolean;
+  /** A number above those of all earlier holders. */
+  readonly fence: number;
   /** Aborts with `LockLostError` when the lock is lost. */
   readonly signal: AbortSignal;
 }
@@ -24,44 +31,81 @@ export interface Lock {
 /** The rest allows for skew between the nodes' clocks. */
 const USABLE_TTL = 0.9;
 const now = () => performance.now();
+const text = (bytes: Uint8Array) => new TextDecoder().decode(bytes);
+
+export const STRICT_READ = { r: "quorum", sloppy: false } as const;
+export const holderName = ({ siblings }: Entry) => (siblings.length ? text(siblings[0].bytes).replace(/^[^ ]* /, "") : undefined);
 
 /** Turns the errors after which a lock tries again into undefined. */
 function retryable(error: unknown): undefined {
   if (!(error instanceof ConditionFailedError || error instanceof UnavailableError)) throw error;
 }
 
-export async function withLock<T>(key: Key, { ttlMs = 10_000, timeoutMs = 30_000 }: LockOptions, work: (lock: Lock) => Promise<T>): Promise<T> {
-  if (!(ttlMs >= 1000)) throw new RangeError("the ttlMs of a lock must be at least 1,000");
-  const [lease, lost, stop] = [new Lease(key, ttlMs), new AbortController(), new AbortController()];
-  const lostError = () => new LockLostError("the lock was lost while it was in use");
-  await lease.acquire(timeoutMs);
-  const renewal = (async () => {
-    do await sleep(ttlMs / 3, stop.signal);
-    while (!stop.signal.aborted && (await lease.renew()));
-  })();
-  // Apart from the renewal, which can be stuck.
-  const check = setInterval(() => lease.held || lost.abort(lostError()), 50);
+export async function withLock<T>(key: Key, options: LockOptions, work: (lock: Lock) => Promise<T>): Promise<T> {
+  const ttlMs = options.ttlMs ?? 10_000;
+  if (ttlMs < 1000) throw new RangeError("the ttlMs of a lock must be at least 1,000");
+  const lease = new Lease(key, ttlMs, options.name);
   try {
-    const result = await work({ get held() { return lease.held; }, signal: lost.signal });
-    if (!lease.held) throw lostError();
-    return result;
+    await lease.acquire(options.timeoutMs ?? 30_000, options.signal);
+    options.signal?.throwIfAborted();
+    return await hold(lease, work);
   } finally {
-    clearInterval(check);
-    stop.abort();
-    lease.end();
-    await renewal;
     await lease.release();
   }
 }
 
+async function hold<T>(lease: Lease, work: (lock: Lock) => Promise<T>): Promise<T> {
+  const [lost, stop] = [new AbortController(), new AbortController()];
+  const renewal = (async () => {
+    do await sleep(lease.ttlMs / 3, stop.signal);
+    while (!stop.signal.aborted && (await lease.renew()));
+  })();
+  const isHeld = () => {
+    const { held } = lease;
+    if (!held && !stop.signal.aborted) lost.abort(new LockLostError("the lock was lost while it was in use"));
+    return held;
+  };
+  // Apart from the renewal, which can be stuck. The getters check too, since a blocked event loop runs no timer.
+  const timer = setInterval(isHeld, 50);
+  const lock = {
+    get held() {
+      return isHeld();
+    },
+    get signal() {
+      isHeld();
+      return lost.signal;
+    },
+    get fence() {
+      if (lease.fence === undefined) throw new LockError("fencing numbers need feature level 9: finish the cluster's upgrade");
+      return lease.fence;
+    },
+  };
+  try {
+    const result = await work(lock);
+    lock.signal.throwIfAborted();
+    return result;
+  } finally {
+    clearInterval(timer);
+    stop.abort();
+    lease.end();
+    await renewal;
+  }
+}
+
 class Lease {
-  readonly #holder = crypto.getRandomValues(new Uint8Array(16)).reduce((hex, byte) => hex + byte.toString(16).padStart(2, "0"), "");
+  fence: number | undefined;
+  readonly #holder: string;
+  /** Whether a put has succeeded or had an unknown outcome. */
+  #mayBeStored = false;
   #etag: string | undefined;
   #validUntil = 0;
   #validUntilWall = 0;
   #hasEnded = false;
 
-  constructor(private readonly key: Key, private readonly ttlMs: number) {}
+  constructor(private readonly key: Key, readonly ttlMs: number, name?: string) {
+    const id = crypto.getRandomValues(new Uint8Array(16)).reduce((hex, byte) => hex + byte.toString(16).padStart(2, "0"), "");
+    this.#holder = name ? `${id} ${name}` : id;
+  }
 
   get held(): boolean {
     // The monotonic clock stops while the machine is suspended.
@@ -73,29 +117,30 @@ class Lease {
     this.#hasEnded = true;
   }
 
-  async acquire(timeoutMs: number): Promise<void> {
+  /** `signal` interrupts no put, since that could then follow the release. */
+  async acquire(timeoutMs: number, signal?: AbortSignal): Promise<void> {
     const deadline = now() + timeoutMs;
     for (let isAtomic = false; ; ) {
-      isAtomic ||= await this.#checkBucket();
+      isAtomic ||= await this.#checkBucket(signal);
       // A put with an unknown outcome may have succeeded, so the holder may be this client.
-      let entry = isAtomic ? await this.#read(this.#shortDeadline()) : undefined;
+      let entry = isAtomic ? await this.#read(this.#shortDeadline(), signal) : undefined;
       if (entry && (!entry.siblings.length || this.#isMine(entry))) {
         this.#etag = entry.siblings.length ? entry.etag : undefined;
         if (await this.#put(this.#shortDeadline())) return;
         entry = undefined;
       }
       const leftMs = deadline - now();
-      const cause = entry ? "another client holds it" : "too few nodes responded, or others were faster";
+      const cause = entry ? `another client holds it: ${JSON.stringify(holderName(entry))}` : "too few nodes responded, or others were faster";
       if (leftMs <= 0) throw new LockError(`the lock was not acquired within ${timeoutMs} ms: ${cause}`);
       await sleep(5 + 45 * Math.random());
-      if (entry) await this.key.poll(entry, Math.min(leftMs, 5000), this.#until(this.#shortDeadline())).catch(retryable);
+      if (entry) await this.key.poll(entry, Math.min(leftMs, 5000), this.#until(this.#shortDeadline(), signal)).catch(retryable);
     }
   }
 
   /** Throws unless conditional writes are atomic. Returns false if no node responds. */
-  async #checkBucket(): Promise<boolean> {
+  async #checkBucket(signal?: AbortSignal): Promise<boolean> {
     const { bucket, failover } = this.key;
-    const reply = await failover.send({ method: "GET", path: `/v1/buckets${path(bucket)}` }, this.#until(this.#shortDeadline())).catch(retryable);
+    const reply = await failover.send({ method: "GET", path: `/v1/buckets${path(bucket)}` }, this.#until(this.#shortDeadline(), signal)).catch(retryable);
     const isOff = reply && (json<{ settings: { atomic?: string } }>(reply).settings.atomic ?? "off") === "off";
     if (isOff) throw this.#notAtomic();
     return !!reply;
@@ -118,15 +163,19 @@ class Lease {
 
   /** Deletes the key if it is still this holder's. If that fails, it expires. */
   async release(): Promise<void> {
-    for (const deadline = this.#shortDeadline(); now() < deadline; await sleep(50)) {
-      if (await this.key.write(null, { ...this.#until(deadline), ifMatch: this.#etag }).catch(() => false)) return;
+    for (const deadline = this.#shortDeadline(); this.#mayBeStored && now() < deadline; await sleep(50)) {
+      if (this.#etag && (await this.key.write(null, { ...this.#until(deadline), ifMatch: this.#etag }).catch(() => false))) return;
       if ((await this.#refresh(deadline)) === false) return;
     }
   }
 
   async #put(deadline: number): Promise<boolean> {
     const [sent, sentWall, condition] = [now(), Date.now(), this.#etag ? { ifMatch: this.#etag } : { ifAbsent: true }];
-    const result = await this.key.write(this.#holder, { ...this.#until(deadline), ...condition, ttlMs: this.ttlMs }).catch(retryable);
+    const result = await this.key.write(this.#holder, { ...this.#until(deadline), ...condition, ttlMs: this.ttlMs }).catch((error) => {
+      this.#mayBeStored ||= error.mayBeStored;
+      return retryable(error);
+    });
+    this.#mayBeStored ||= !!result;
     // Only an atomic put returns an ETag, and the setting may have changed since the check.
     if (result && !result.etag) {
       this.end();
@@ -134,6 +183,7 @@ class Lease {
     }
     if (result) this.#etag = result.etag;
     if (!result || now() >= deadline) return false;
+    this.fence ??= result.fence;
     [this.#validUntil, this.#validUntilWall] = [sent, sentWall].map((at) => at + USABLE_TTL * this.ttlMs);
     return true;
   }
@@ -145,12 +195,12 @@ class Lease {
     return entry && this.#isMine(entry);
   }
 
-  #read(deadline: number): Promise<Entry | undefined> {
-    return this.key.get({ ...this.#until(deadline), r: "quorum", sloppy: false }).catch(retryable);
+  #read(deadline: number, signal?: AbortSignal): Promise<Entry | undefined> {
+    return this.key.get({ ...this.#until(deadline, signal), ...STRICT_READ }).catch(retryable);
   }
 
   #isMine({ siblings }: Entry): boolean {
-    return siblings.length === 1 && toBase64(siblings[0].bytes) === toBase64(this.#holder);
+    return siblings.length === 1 && text(siblings[0].bytes) === this.#holder;
   }
 
   /** Leaves time to get past a frozen node. */
@@ -159,7 +209,7 @@ class Lease {
   }
 
   /** One frozen node must not use up the time for a renewal. */
-  #until(deadline: number): CallOptions {
-    return { timeoutMs: deadline - now(), attemptTimeoutMs: Math.min(3000, this.ttlMs / 6) };
+  #until(deadline: number, signal?: AbortSignal): CallOptions {
+    return { timeoutMs: deadline - now(), attemptTimeoutMs: Math.min(3000, this.ttlMs / 6), signal };
   }
 }
