@@ -4,6 +4,7 @@ import asyncio
 import inspect
 import json
 import sys
+import threading
 import time
 from contextlib import AsyncExitStack
 
@@ -15,7 +16,9 @@ def text(data):
 
 
 def entry_json(entry):
-    return {"values": sorted(text(sibling.data) for sibling in entry.siblings), "context": entry.context, "etag": entry.etag}
+    values = sorted(text(sibling.data) for sibling in entry.siblings)
+    expires_ms = entry.expires and round(entry.expires.timestamp() * 1000)
+    return {"values": values, "context": entry.context, "etag": entry.etag, "expires_ms": expires_ms}
 
 
 def error_json(error):
@@ -52,12 +55,27 @@ async def hold(client, bucket, key, seconds, **options):
             is_async = isinstance(client, kvasir_client.AsyncClient)
             lock = await stack.enter_async_context(manager) if is_async else stack.enter_context(manager)
             span["start"] = span["end"] = time.time()
+            span["fence"] = lock.fence
             while (now := time.time()) < span["start"] + seconds and not lost:
                 span["end"] = now if lock.held else span["end"]
                 await asyncio.sleep(0.01)
     except kvasir_client.LockLostError:
         span["lost"] = bool(lost)
     return span
+
+
+async def hold_or_cancel(client, cancel_after, **fields):
+    if isinstance(client, kvasir_client.Client):
+        fields["cancel"] = threading.Event()
+        threading.Timer(cancel_after, fields["cancel"].set).start()
+    try:
+        return await asyncio.wait_for(hold(client, **fields), cancel_after)
+    except (TimeoutError, kvasir_client.LockError):
+        return {"cancelled": True}
+
+
+async def add_one(client, fields):
+    await done(await asyncio.to_thread(client.update, change=lambda old: str(int(old or 0) + 1), **fields))
 
 
 async def perform(client, op, fields):
@@ -80,8 +98,15 @@ async def perform(client, op, fields):
                 seen.append(entry_json(entry)["values"])
                 if last in seen[-1]:
                     return {"seen": seen}
+        case "entries":
+            return {text(key): entry_json(entry) async for key, entry in iterate(client.entries(**fields))}
+        case "add":
+            await asyncio.gather(*(add_one(client, fields) for _ in range(fields.pop("times", 1))))
+            return {}
+        case "holder":
+            return {"name": await done(client.lock_holder(**fields))}
         case "hold":
-            return await hold(client, **fields)
+            return await (hold_or_cancel if "cancel_after" in fields else hold)(client, **fields)
 
 
 async def main():
@@ -92,6 +117,8 @@ async def main():
             result = await perform(client, fields.pop("op"), fields)
         except kvasir_client.KvasirError as error:
             result = error_json(error)
+        except ValueError as error:
+            result = error_json(kvasir_client.KvasirError(str(error)))
         print(json.dumps(result), flush=True)
     await done(client.close())
 

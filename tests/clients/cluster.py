@@ -7,6 +7,8 @@ import shutil
 import subprocess
 import time
 
+from balancer import Balancer
+
 BASE_PORT = 18600
 
 
@@ -14,10 +16,12 @@ class Cluster:
     def __init__(self, kvasir, folder):
         self.kvasir, self.folder, self.agents = kvasir, folder, []
         self.urls = [f"https://127.0.0.1:{BASE_PORT + node}" for node in range(5)]
+        self.balancers = None
+        """If set, each list of URLs is replaced with one balancer in front of those nodes."""
         self.token = folder / "app.token"
         digest = subprocess.check_output([kvasir, "token", "new", "app", "--out", self.token], text=True).strip()
         user = {"tokens": [digest], "cluster": "operate", "grants": [{"bucket": "*", "may": ["read", "write", "admin"]}]}
-        (folder / "access.yaml").write_text(json.dumps({"users": {"app": user}}))
+        (folder / "access.yaml").write_text(json.dumps({"users": {"app": user | {"certificate": True}}}))
         self.env = {name: value for name, value in os.environ.items() if not name.startswith("KVASIR_")} | {
             "KVASIR_URL": ",".join(self.urls),
             "KVASIR_ADMIN_URL": f"https://127.0.0.1:{BASE_PORT + 200}",
@@ -65,8 +69,12 @@ class Cluster:
         self.run("status", "--wait")
 
     def agent(self, library, **env):
-        self.agents.append(Agent(library, self.env | env))
-        return self.agents[-1]
+        env = self.env | env
+        if self.balancers is not None:
+            urls = env["KVASIR_URL"]
+            env["KVASIR_URL"] = (self.balancers.get(urls) or self.balancers.setdefault(urls, Balancer(urls.split(",")))).url
+        self.agents.append(agent := Agent(library, env))
+        return agent
 
     def stop_agents(self):
         while self.agents:

@@ -7,17 +7,23 @@ import time
 from pathlib import Path
 
 from cluster import Cluster
+from languages import LANGUAGES
 from openapi import generated_clients_work
 from packages import TOP, Packages, run
-from scenarios import SCENARIOS
+from scenarios import BALANCED, SCENARIOS
 
 
 def the_manual_runs_as_printed(cluster, packages):
     page = (TOP / "docs/application.md").read_text()
+    # The examples of version 0.8 must keep working too.
+    if run("git", "rev-parse", "--is-shallow-repository", cwd=TOP) == "true\n":
+        print("  not the examples of 0.8, since this clone is shallow")
+    else:
+        page += run("git", "show", "483c531:docs/application.md", cwd=TOP)
     examples = re.findall(r"\s*".join(rf"```{kind}\n(.*?)```" for kind in ["python", "typescript", "rust", "text"]), page, re.S)
     assert len(examples) == page.count("```python") == page.count("```typescript") == page.count("```rust") >= 3
     python, typescript, rust, outputs = (
-        {f"example{n}": code for n, code in enumerate(codes)} for codes in zip(*examples, strict=True)
+        {f"example{n}": code for n, code in enumerate(codes)} for codes in zip(*dict.fromkeys(examples), strict=True)
     )
     variants = [[[program, "-c", code] for code in python.values()] for program in packages.pythons]
     variants += [[["node", file] for file in packages.build_typescript(typescript)]]
@@ -26,6 +32,7 @@ def the_manual_runs_as_printed(cluster, packages):
         for command, expected in zip(commands, outputs.values(), strict=True):
             output = run(*command, env=cluster.env, cwd=cluster.folder)
             assert output == expected, (command, output)
+        cluster.run("del", "stock", "sold")
         cluster.run("del", "carts", "42")
         cluster.run("del", "settings", "theme")
     for value in ["milk", "bread"]:
@@ -36,8 +43,8 @@ def the_manual_runs_as_printed(cluster, packages):
 
 
 def main():
-    with_packages = [the_manual_runs_as_printed, generated_clients_work]
-    scenarios = {scenario.__name__: scenario for scenario in [*with_packages, *SCENARIOS]}
+    with_packages = [the_manual_runs_as_printed, generated_clients_work, *LANGUAGES]
+    scenarios = {scenario.__name__: scenario for scenario in [*with_packages, *SCENARIOS, *BALANCED]}
     if len(sys.argv) < 2 or set(sys.argv[2:]) - scenarios.keys():
         sys.exit("\n  ".join([__doc__, *scenarios]))
     kvasir = Path(sys.argv[1]).resolve()

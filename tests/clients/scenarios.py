@@ -2,10 +2,12 @@
 
 import itertools
 import json
+import shutil
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+from balancer import Balancer
 from cluster import BASE_PORT, until
 
 SCENARIOS = []
@@ -14,6 +16,10 @@ SCENARIOS = []
 def in_parallel(function, items):
     with ThreadPoolExecutor(len(items)) as pool:
         return list(pool.map(function, items))
+
+
+def are_in_turn(spans):
+    return all(a["end"] < b["start"] and a["fence"] < b["fence"] for a, b in itertools.pairwise(spans))
 
 
 def scenario(function):
@@ -83,6 +89,46 @@ def batches_and_listing(cluster, library):
 
 
 @for_each_library
+def updates_lose_nothing_and_can_keep_the_expiry(cluster, library):
+    client, started_ms = cluster.agent(library), time.time() * 1000
+    client("add", "sold", ttl=600, keep_ttl=True)
+    expires_ms = client("get", "sold")["expires_ms"]
+    assert started_ms - 1 < expires_ms - 600_000 < time.time() * 1000
+    client("add", "sold", times=10, ttl=5, keep_ttl=True)
+    item = {"op": "get", "bucket": library.name, "key": "sold"}
+    for op, fields in [
+        ("put", {"key": "sold", "value": "0", "ttl": 0}),
+        ("add", {"key": "sold", "ttl": 0.0001}),
+        ("batch", {"items": [item | {"op": "put", "value": "0", "ttl": 0}]}),
+        ("keys", {"bucket": ""}),
+    ]:
+        assert client.attempt(op, **fields) == {"error": "KvasirError", "code": None, "may_be_stored": False}, op
+    for entry in [client("get", "sold"), client("entries", prefix="so")["sold"], *client("batch", items=[item])["results"]]:
+        assert (entry["values"], entry["expires_ms"]) == (["11"], expires_ms)
+    client("put", "sold", value="sibling", ttl=60)
+    assert client("get", "sold")["expires_ms"] == expires_ms
+    client("put", "sold", value="permanent")
+    assert client("get", "sold")["expires_ms"] is None
+
+
+@for_each_library
+def certificates_are_read_again(cluster, library):
+    folder, own = cluster.folder / f"{library.name}-tls", cluster.folder / "data/tls/ca"
+    cluster.run("cert", "ca", "--out", folder / "foreign")
+    for user in ["app", "stranger"]:
+        cluster.run("cert", "client", "--ca-dir", own, "--user", user, "--out", folder / user)
+    ca, cert, key = (str(folder / name) for name in ["foreign/ca.crt", "stranger/tls.crt", "stranger/tls.key"])
+    client = cluster.agent(library, KVASIR_CA=ca, KVASIR_CERT=cert, KVASIR_KEY=key, KVASIR_TOKEN_FILE="")
+    assert client.attempt("get", "k") == {"error": "KvasirError", "code": None, "may_be_stored": False}
+    shutil.copy(own / "ca.crt", ca)
+    assert (refusal := client.attempt("get", "k"))["code"]
+    shutil.copy(folder / "app/tls.crt", cert)
+    assert client.attempt("get", "k") == refusal, "a certificate without its key is not used yet"
+    shutil.copy(folder / "app/tls.key", key)
+    client("get", "k")
+
+
+@for_each_library
 def tokens_rotate_and_servers_are_verified(cluster, library):
     token = cluster.folder / f"{library.name}.token"
     token.write_text("kv1.app." + "A" * 43)
@@ -99,6 +145,8 @@ def tokens_rotate_and_servers_are_verified(cluster, library):
     token.write_text("two\nlines")
     writer("put", "rotating", value="first")
     time.sleep(1)
+    token.write_text("kv1.app." + "A" * 43)
+    time.sleep(7)
     token.write_text(cluster.token.read_text())
     writer("put", "rotating", value="second")
     assert "seen" in client.receive()
@@ -109,12 +157,16 @@ def tokens_rotate_and_servers_are_verified(cluster, library):
 @for_each_library
 def locks_are_renewed_and_need_atomic_writes(cluster, library):
     holder, other = cluster.agent(library), cluster.agent(library)
-    holder.send("hold", "long", seconds=8, ttl=6)
+    holder.send("hold", "long", seconds=8, ttl=6, name="pod 1")
     until(lambda: other("get", "long")["values"])
     assert other.attempt("hold", "long", seconds=0, timeout=0.3)["error"] == "LockError"
+    assert other("hold", "long", seconds=0, cancel_after=0.3) == {"cancelled": True}
+    assert other("holder", "long") == {"name": "pod 1"}
     second, first = other("hold", "long", seconds=0), holder.receive()
     assert "lost" not in first and first["start"] + 7 < first["end"] < second["start"], (first, second)
-    assert other("get", "long")["values"] == []
+    assert other("get", "long")["values"] == [] and other("holder", "long") == {"name": None}
+    cluster.run("bucket", "clear", library.name, "--yes")
+    assert first["fence"] < second["fence"] < other("hold", "long", seconds=0)["fence"]
     bucket = f"{library.name}-off"
     holder.send("hold", "k", bucket=bucket, seconds=60, ttl=6)
     until(lambda: other("get", "k", bucket=bucket)["values"])
@@ -224,7 +276,7 @@ def carts_locks_and_watches_survive_a_kill_and_a_partition(cluster, libraries):
     for library, (watcher, words, spans) in zip(libraries, running.result(), strict=True):
         client = cluster.agent(library)
         assert len(words) > 20 and set(" ".join(client("get", "shared", r="all")["values"]).split()) == set(words)
-        assert len(spans) > 3 and all(a["end"] < b["start"] for a, b in itertools.pairwise(spans)), spans
+        assert len(spans) > 3 and are_in_turn(spans), spans
         client("put", "setting", value="last", context=client("get", "setting", r="all")["context"])
         assert len(watcher.receive()["seen"]) > 2
         print(f"  {library.name}: {len(words)} cart changes, {len(spans)} lock turns")
@@ -241,3 +293,58 @@ def a_watch_outlasts_its_cluster(cluster, libraries):
     for library, watcher in zip(libraries, watchers, strict=True):
         cluster.agent(library)("put", "restored", value="new")
         assert watcher.receive()["seen"][0] == ["old"]
+
+
+def all_scenarios_pass_behind_one_address(cluster, libraries):
+    cluster.balancers = {}
+    for one in SCENARIOS:
+        one(cluster, [library._replace(name=f"{library.name}-balanced") for library in libraries])
+        cluster.stop_agents()
+    cluster.balancers = None
+
+
+def one_address_outlasts_a_killed_a_frozen_and_a_cut_off_node(cluster, libraries):
+    balancer = Balancer(cluster.urls)
+    for fault, remedy in [("kill 0", "start 0"), ("pause 0", "resume 0"), ("partition 0", "heal")]:
+        outlast(cluster, libraries, balancer, fault)
+        cluster.stop_agents()
+        cluster.console(remedy)
+        cluster.heal()
+
+
+def outlast(cluster, libraries, balancer, fault):
+    """All clients begin on node 0, the readers with several pooled connections. That node stays in the balancer."""
+
+    def begin(library):
+        reader, watcher, holder = (cluster.agent(library, KVASIR_URL=balancer.url) for _ in range(3))
+        reader("add", fault, times=6)
+        watcher("get", fault)
+        watcher.send("watch", fault, until="7")
+        return reader, watcher, holder, holder("hold", "one", seconds=0)
+
+    def read(agents):
+        started = time.monotonic()
+        assert all(agents[0]("get", fault)["values"] == ["6"] for _ in range(6))
+        return round(time.monotonic() - started, 1)
+
+    def finish(agents):
+        reader, watcher, holder, first = agents
+        spans = [first, holder.receive(), reader("hold", "one", seconds=0)]
+        assert "lost" not in spans[1] and are_in_turn(spans), (reader.bucket, spans)
+        reader("add", fault)
+        assert watcher.receive()["seen"] == [["6"], ["7"]]
+
+    balancer.urls = cluster.urls[:1]
+    clients = in_parallel(begin, libraries)
+    for reader, _, holder, _ in clients:
+        holder.send("hold", "one", seconds=15, ttl=15)
+        until(lambda reader=reader: reader("holder", "one")["name"])
+    balancer.urls = cluster.urls
+    cluster.console(fault)
+    pauses = in_parallel(read, clients)
+    print(f"  {fault}: reads resumed after {pauses} s")
+    assert max(pauses) < 5
+    in_parallel(finish, clients)
+
+
+BALANCED = [all_scenarios_pass_behind_one_address, one_address_outlasts_a_killed_a_frozen_and_a_cut_off_node]

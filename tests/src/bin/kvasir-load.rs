@@ -20,7 +20,7 @@ use kvasir_tests::load::run::LoadTarget;
 use kvasir_tests::load::{
     Clock, HttpClient, Plan, Recorder, RedisClient, RetryingClient, RetryingDial,
 };
-use kvasir_tests::load::{drive_while, fill, read_final_state_with_retries};
+use kvasir_tests::load::{counters, drive_while, fill, read_final_state_with_retries};
 use kvasir_tests::process;
 use serde_json::{Value, json};
 
@@ -49,6 +49,9 @@ enum LoadCommand {
         url: String,
         command: Vec<String>,
     },
+    /// Counts up keys with the client library, prints the longest pause in seconds, and fails if a
+    /// read fails or a count is wrong
+    Count { seconds: u64 },
     /// Prints the progress of the run as JSON
     Progress,
     /// Sets whether sessions retry rejected requests until their deadline
@@ -144,6 +147,11 @@ fn main() -> ExitCode {
     match word {
         LoadCommand::Run(run) => process::run(load(run, control)),
         LoadCommand::Redis { url, command } => process::run(redis(url, command)),
+        LoadCommand::Count { seconds } => {
+            let pause = process::run(counters::longest_pause(Duration::from_secs(seconds)));
+            println!("{}", pause.as_secs_f64());
+            ExitCode::SUCCESS
+        }
         LoadCommand::Progress => match fs::read_to_string(control.progress()) {
             Ok(text) => {
                 println!("{text}");

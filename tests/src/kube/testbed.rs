@@ -47,6 +47,40 @@ impl Drop for StoppedKubelet {
     }
 }
 
+/// Drops all packets between a local pod and some others until dropped. The rules are in the pod's
+/// own network namespace.
+pub struct CutOffPod(String);
+
+impl CutOffPod {
+    pub fn new<'a>(pod: &Value, others: impl IntoIterator<Item = &'a Value>) -> Self {
+        let id = pod["status"]["containerStatuses"][0]["containerID"].as_str().expect("it runs");
+        let id = id.trim_start_matches("containerd://");
+        let is_inside = |process: &PathBuf| {
+            std::fs::read_to_string(process.join("cgroup")).is_ok_and(|cgroup| cgroup.contains(id))
+        };
+        let processes = std::fs::read_dir("/proc").expect("Linux").flatten();
+        let process = processes.map(|entry| entry.path()).find(is_inside).expect("its process");
+        let cut = Self(format!("--net={}/ns/net", process.display()));
+        for ip in others.into_iter().filter_map(|other| other["status"]["podIP"].as_str()) {
+            for (chain, side) in [("INPUT", "-s"), ("OUTPUT", "-d")] {
+                let output = cut.iptables(&["-A", chain, side, ip, "-j", "DROP"]);
+                assert!(output.ok, "{}", output.err);
+            }
+        }
+        cut
+    }
+
+    fn iptables(&self, arguments: &[&str]) -> CommandOutput {
+        command("nsenter", &[&[&*self.0, "iptables", "-w"], arguments].concat(), "")
+    }
+}
+
+impl Drop for CutOffPod {
+    fn drop(&mut self) {
+        self.iptables(&["-F"]);
+    }
+}
+
 /// Boots a Kubernetes node and waits until it is ready.
 pub fn start_kube_node(name: &str) {
     script("worker", &["start", name]);

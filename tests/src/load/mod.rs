@@ -10,6 +10,7 @@
 //! - [`open_loop`] sends requests at a fixed rate, to measure speed and overload. It records no
 //!   history.
 
+pub mod counters;
 pub mod http;
 pub mod open_loop;
 pub mod plan;

@@ -5,6 +5,7 @@ mod admission;
 mod backup;
 mod changes;
 mod connect;
+mod cut_off;
 mod datacenters;
 mod encryption;
 mod gitops;
