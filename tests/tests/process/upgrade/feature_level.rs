@@ -69,6 +69,16 @@ async fn write_all_types(cluster: &Cluster, node: usize, count: i64) {
         let found = send_command(cluster, node, &Vec::from_iter(read.split(' '))).await;
         assert_eq!(found, Reply::Number(count), "{read} on node {node}");
     }
+    assert_eq!(replace_lock(cluster, node, count == 1).await, None, "old nodes keep no fences");
+}
+
+/// Makes a conditional write, and returns its fencing number.
+async fn replace_lock(cluster: &Cluster, node: usize, is_first: bool) -> Option<String> {
+    let mut write = HttpRequest::new(Method::PUT, "/v1/kv/b/fenced");
+    write.headers.push((if is_first { "if-none-match" } else { "if-match" }, "*".to_owned()));
+    let response = cluster.request(node, write).await.expect("a response");
+    assert_eq!(response.status, 204, "{}", response.text());
+    response.header("x-kvasir-fence").map(str::to_owned)
 }
 
 #[test]
@@ -150,6 +160,8 @@ fn old_nodes_are_refused_once_the_level_has_risen() {
             switch(&mut cluster, node, false).await;
         }
         wait_for(&cluster, 9, &[]).await;
+        atomic::fill(&cluster).await;
+        assert!(replace_lock(&cluster, 0, true).await.is_some());
         let (_, plan) = cluster.json(0, Method::POST, "/v1/operations?dryRun", Some(join)).await;
         assert_eq!(plan["rule"], "member_too_old", "{plan}");
 
