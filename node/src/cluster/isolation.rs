@@ -43,7 +43,8 @@ impl Isolation {
     }
 }
 
-/// Whether these nodes may be enough for a read or a write at the level of some bucket.
+/// Whether these nodes may be enough for a read or a write at the level of some bucket, or at
+/// `local_quorum`, which a data center's own clients may choose for each request.
 fn can_serve(document: &Document, nodes: impl Iterator<Item = NodeId>) -> bool {
     let mut counts = BTreeMap::<&str, u32>::new();
     for member in nodes.filter_map(|node| document.members.get(&node)) {
@@ -56,7 +57,8 @@ fn can_serve(document: &Document, nodes: impl Iterator<Item = NodeId>) -> bool {
     let (reached, all) = datacenters().fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
     let is_majority = |(reached, all)| reached >= ConsistencyLevel::majority(all);
     let buckets = [&document.defaults].into_iter().chain(document.buckets.values());
-    buckets.flat_map(|settings| [settings.r, settings.w]).any(|level| match level {
+    let local = (document.replication.len() > 1).then_some(ConsistencyLevel::LocalQuorum);
+    buckets.flat_map(|settings| [settings.r, settings.w]).chain(local).any(|level| match level {
         ConsistencyLevel::One | ConsistencyLevel::LocalOne => reached > 0,
         ConsistencyLevel::Exactly(count) => reached >= count,
         ConsistencyLevel::Quorum => is_majority((reached, all)),
@@ -120,7 +122,8 @@ mod tests {
             ("aaaaa", 2, false),
             ("aaabbb", 3, false),
             ("aaaaabbb", 5, false),
-            ("aabbc", 2, true),
+            ("aabbc", 2, false),
+            ("aabbc", 1, true),
         ] {
             let steps = [(0, sites.len() as u8), (5, up), (500, up)];
             assert_eq!(is_cut_off(&document(sites), &steps), expected, "{up} of {sites}");
@@ -130,7 +133,7 @@ mod tests {
     #[test]
     fn one_bucket_with_a_weaker_level_keeps_the_node_in_service() {
         for (sites, up, r) in
-            [("aaa", 1, ConsistencyLevel::One), ("aabbc", 2, ConsistencyLevel::LocalQuorum)]
+            [("aaa", 1, ConsistencyLevel::One), ("aabbc", 1, ConsistencyLevel::LocalOne)]
         {
             let (mut document, name) = (document(sites), BucketName::new(&b"cache"[..]).unwrap());
             document.buckets.insert(name, BucketSettings { r, ..BucketSettings::default() });

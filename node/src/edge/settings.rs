@@ -72,6 +72,10 @@ impl Buckets for ClusterBuckets {
         change: SettingsChange,
     ) -> LocalBoxFuture<'_, Result<BucketResponse, SettingsError>> {
         Box::pin(async move {
+            // The first Redis command declares its database, and must not keep a client here.
+            if self.views.load().is_cut_off {
+                return Err(SettingsError::NoMajority { may_be_chosen: false });
+            }
             self.check_mode(&bucket, change.mode).await?;
             self.force_change(bucket, change).await
         })

@@ -51,5 +51,9 @@ fn haproxy_rolling_restart_fails_no_request() {
         kvasir status --wait 2m
         touch finished; wait $a $b
         sort codes-* | uniq -c >&2; cat haproxy.log >&2
-        [ "$(echo $(sort -u codes-*))" = '200 204' ]; [ $(cat codes-* | wc -l) -gt 1000 ]"#));
+        [ "$(echo $(sort -u codes-*))" = '200 204' ]; [ $(cat codes-* | wc -l) -gt 1000 ]
+        kvasir put b last value -w all
+        trap 'kill -CONT ${pid[2]} ${pid[3]}; stop' EXIT; kill -STOP ${pid[2]} ${pid[3]}
+        soon grep 'kvasir.* has no server available' haproxy.log
+        soon curl -fm 2 "127.0.0.1:$BASE/v1/kv/b/last?r=one""#));
 }

@@ -48,6 +48,9 @@ fn cut_off_node_is_unready_and_closes_connections_until_it_is_back() {
             assert_eq!(sim.metric(0, "kvasir_node_cut_off").await > 0.0, is_cut_off);
             assert!(id().await != Ok(before) || !is_cut_off, "the Redis connection stayed open");
         }
+        let hurried = sim.redis_client(Duration::from_secs(1));
+        let reply = crate::redis::send_command(&hurried, 0, "GET in-a-new-database").await;
+        assert!(format!("{reply:?}").contains("TRYAGAIN"), "{reply:?}");
         sim.admin(0, Method::POST, "/v1/stay-ready", None).await.expect("a response");
         sleep(DETECTION).await;
         assert_eq!(readiness(&sim, 0).await, 200);

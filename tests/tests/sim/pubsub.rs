@@ -170,6 +170,8 @@ fn unreachable_node_delays_publishers_once_and_counts_losses() {
         assert_eq!(sim.metric(0, "kvasir_pubsub_lost_total").await, 100.0);
         sim.heal();
         sleep(30 * SECOND).await;
+        // The node closed its connections while it was cut off.
+        let _far = Subscriber::new(&sim, 2, "SUBSCRIBE a").await;
         send_command(&client, 0, "PUBLISH a healed").await;
         sleep(SECOND).await;
         assert_eq!(
