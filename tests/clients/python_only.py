@@ -10,7 +10,7 @@ from unittest.mock import patch
 
 from balancer import Balancer
 from cluster import until
-from kvasir_client import AsyncClient, Client, LockLostError, UnavailableError
+from kvasir_client import AsyncClient, Client, ClosedError, LockLostError, UnavailableError
 
 BUCKET, other = "python-only", Client.from_env()
 
@@ -42,11 +42,13 @@ class Blocking(unittest.TestCase):
                 self.assertLess(balancer.connections, 30)
             self.assertEqual([len(watch.result(5)) for watch in watches], [1] * 25)
 
-    def test_close_releases_a_lock_and_reports_its_loss(self):
+    def test_close_reports_the_loss_of_a_lock_and_its_block_releases_it(self):
         client, calls = Client.from_env(), []
         with self.assertRaises(LockLostError), client.lock(BUCKET, "closed", on_lost=lambda: calls.append(time.sleep(0.5))):
             client.close()
-            self.assertIsNone(other.lock_holder(BUCKET, "closed"))
+            self.assertIsNotNone(other.lock_holder(BUCKET, "closed"))
+        self.assertIsNone(other.lock_holder(BUCKET, "closed"))
+        self.assertRaises(ClosedError, next, client.watch(BUCKET, "closed"))
         self.assertEqual(len(calls), 1)
 
     def test_a_forked_child_leaves_the_lock_alone(self):
@@ -78,12 +80,12 @@ class Asyncio(unittest.TestCase):
         async def main():
             await anext(watch := client.watch(BUCKET, "quiet"))
             waiting = asyncio.ensure_future(anext(watch, "ended"))
-            async with client.lock(BUCKET, "async", on_lost=on_lost):
+            async with client.lock(BUCKET, "async", name="me", on_lost=on_lost):
                 await client.close()
-                self.assertEqual((await asyncio.wait_for(waiting, 5), other.lock_holder(BUCKET, "async")), ("ended", None))
+                self.assertEqual((await asyncio.wait_for(waiting, 5), other.lock_holder(BUCKET, "async")), ("ended", "me"))
 
         self.assertRaises(LockLostError, asyncio.run, main())
-        self.assertEqual(len(calls), 1)
+        self.assertEqual((len(calls), other.lock_holder(BUCKET, "async")), (1, None))
 
     def test_cancelling_at_any_moment_leaves_no_lock(self):
         async def main(delay):

@@ -83,8 +83,8 @@ async fn hold(client: &Client, request: &Json) -> Result<Json> {
     options.timeout = seconds(&request["timeout"]).unwrap_or(options.timeout);
     let name = request["name"].as_str().unwrap_or_default();
     let wait = client.lock_as(name, bucket(request), bytes(&request["key"]), options);
-    let patience = seconds(&request["cancel_after"]).unwrap_or(Duration::MAX);
-    let Ok(lock) = tokio::time::timeout(patience, wait).await else {
+    let wait_limit = seconds(&request["cancel_after"]).unwrap_or(Duration::MAX);
+    let Ok(lock) = tokio::time::timeout(wait_limit, wait).await else {
         return Ok(json!({"cancelled": true}));
     };
     let lock = lock?;

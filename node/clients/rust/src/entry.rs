@@ -105,8 +105,12 @@ fn expiry(reply: &Reply) -> Option<SystemTime> {
     let number = |name| reply.header(name)?.trim_end_matches('s').parse().ok();
     match number("x-kvasir-expires-ms") {
         Some(ms) => UNIX_EPOCH.checked_add(Duration::from_millis(ms)),
-        // Nodes before 0.9 send only the remaining seconds.
-        None => SystemTime::now().checked_add(Duration::from_secs(number("x-kvasir-ttl")?)),
+        // Nodes before 0.9 send only the remaining seconds, rounded up. A whole second does not
+        // drift when it is written back.
+        None => {
+            let at = UNIX_EPOCH.elapsed().ok()?.as_secs().checked_add(number("x-kvasir-ttl")?)?;
+            UNIX_EPOCH.checked_add(Duration::from_secs(at))
+        }
     }
 }
 

@@ -38,7 +38,8 @@ pub(crate) const MAX_BACKOFF: Duration = Duration::from_secs(1);
 /// A single address counts as this many servers, since it may lead to another node each time.
 const BALANCED_SERVERS: usize = 3;
 /// The timeout of a read's first retries at a single address, which may reach the same node again.
-const QUICK_ATTEMPT: Duration = Duration::from_millis(600);
+const QUICK_ATTEMPT: Duration = Duration::from_millis(400);
+const QUICK_RETRIES: u32 = 4;
 const REPORTED_ERRORS_MAX: usize = 8;
 
 /// Whether a request may be retried after an unknown outcome.
@@ -326,8 +327,8 @@ impl<T: Transport> Failover<T> {
         loop {
             let index = self.pick(next);
             let is_probe =
-                (self.servers.len()..self.choices()).contains(&(attempts.count as usize));
-            let cap = if is_quick && is_probe { QUICK_ATTEMPT } else { Duration::MAX };
+                |count| is_quick && self.servers.len() == 1 && (1..=QUICK_RETRIES).contains(&count);
+            let cap = if is_probe(attempts.count) { QUICK_ATTEMPT } else { Duration::MAX };
             let attempt_deadline = deadline.min(Instant::now() + limits.attempt.min(cap));
             let is_final =
                 self.attempt(&self.servers[index], request, attempt_deadline, &mut attempts).await;
@@ -338,7 +339,9 @@ impl<T: Transport> Failover<T> {
             if is_final || !self.may_retry(request, limits, &attempts) {
                 break;
             }
-            let delay = self.backoff(&attempts);
+            let is_busy = attempts.reply.as_ref().is_some_and(Reply::is_busy);
+            let hurries = !is_busy && (is_probe(attempts.count - 1) || is_probe(attempts.count));
+            let delay = if hurries { INITIAL_BACKOFF } else { self.backoff(&attempts) };
             if Instant::now() + delay >= deadline {
                 break;
             }
@@ -432,7 +435,7 @@ impl<T: Transport> Failover<T> {
         let is_unsafe = attempts.may_be_stored && request.retry == RetryPolicy::UnlessSent;
         let is_exhausted = limits.tries > 0 && attempts.count >= limits.tries;
         // Retrying does not fix a TLS handshake that failed on every server.
-        let is_untrusted = attempts.consecutive_tls_errors >= self.servers.len();
+        let is_untrusted = attempts.consecutive_tls_errors >= self.choices();
         let has_no_owner = self.ownerless_reads == OwnerlessReads::TryOtherServers
             && attempts.has_ownerless_reply()
             && attempts.count as usize >= self.choices();

@@ -1,5 +1,6 @@
 //! The streams of listings and watches.
 
+use std::ops::ControlFlow::{self, Break, Continue};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -14,6 +15,8 @@ use crate::options::{Target, escape, format_duration};
 use crate::{Client, Entry, Error, Result};
 
 const WATCH_WAIT: Duration = Duration::from_secs(20);
+/// The wait after leaving a node that lacks most owners, since the next may lack them too.
+const MINORITY_WAIT: Duration = Duration::from_secs(1);
 /// A running watch retries a refusal once a second, this many times.
 const WATCH_REFUSALS_MAX: u32 = 4;
 /// The same while its credentials may be rotating. A mounted Secret can take minutes to follow.
@@ -112,15 +115,15 @@ impl Client {
     }
 
     async fn next_state(&self, bucket: &str, key: &[u8], last: Option<Entry>) -> Result<Entry> {
-        let mut refusals = 0;
+        let (mut refusals, mut wait) = (0, WATCH_WAIT);
         loop {
             let state = match &last {
-                None => self.get(bucket, key).await.map(Some),
-                Some(last) => self.wait_for_change(bucket, key, last, WATCH_WAIT).await,
+                None => self.get(bucket, key).await.map(Break),
+                Some(last) => self.wait_for_change(bucket, key, last, wait).await,
             };
             match state {
-                Ok(Some(entry)) => return Ok(entry),
-                Ok(None) => refusals = 0,
+                Ok(Break(entry)) => return Ok(entry),
+                Ok(Continue(next)) => (refusals, wait) = (0, next),
                 Err(error) if error.is_transient() => tokio::time::sleep(MAX_BACKOFF).await,
                 Err(error) if last.is_some() && refusals < self.refusals_max(&error) => {
                     refusals += 1;
@@ -142,14 +145,15 @@ impl Client {
         }
     }
 
-    /// Returns the key once it differs from `last`, or `None` after `wait` or a failover.
+    /// Returns the key once it differs from `last`. After `wait` or a failover, returns how long to
+    /// wait next.
     pub(crate) async fn wait_for_change(
         &self,
         bucket: &str,
         key: &[u8],
         last: &Entry,
         wait: Duration,
-    ) -> Result<Option<Entry>> {
+    ) -> Result<ControlFlow<Entry, Duration>> {
         let request = |wait| {
             let target = self.add_read_options(Target::key(bucket, key));
             let mut request =
@@ -173,12 +177,13 @@ impl Client {
                 let number = |text: &str| text.parse::<u32>().unwrap_or_default();
                 if owners.is_some_and(|(reached, all)| number(reached) <= number(all) / 2) {
                     self.prefer_next_node();
+                    return Ok(Continue(MINORITY_WAIT));
                 }
-                Ok(None)
+                Ok(Continue(WATCH_WAIT))
             }
             // The cluster was restored from a backup.
-            400 if reply.is_problem("bad_context") => self.get(bucket, key).await.map(Some),
-            _ => Entry::from_reply(&reply).map(Some),
+            400 if reply.is_problem("bad_context") => self.get(bucket, key).await.map(Break),
+            _ => Entry::from_reply(&reply).map(Break),
         }
     }
 }

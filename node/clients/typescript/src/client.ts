@@ -5,7 +5,7 @@ import { fromBase64, toBase64 } from "./base64.js";
 import { type Data, type Entry, type SiblingJson, type Value, listedEntry, toValue } from "./entry.js";
 import { KvasirError, NoOwnerError, type Problem, UnavailableError, fromProblem } from "./errors.js";
 import { type ClientOptions, Failover, MAX_BACKOFF_MS, duration, json, sleep } from "./failover.js";
-import { type DeleteOptions, Key, type PutOptions, type ReadOptions, type WriteOptions, type WriteResult, missedOwners, path } from "./keys.js";
+import { type DeleteOptions, Key, WATCH_WAIT_MS, type PutOptions, type ReadOptions, type WriteOptions, type WriteResult, missedOwners, path } from "./keys.js";
 import { type Lock, type LockOptions, STRICT_READ, holderName, withLock } from "./lock.js";
 import { type Change, type UpdateOptions, update } from "./update.js";
 
@@ -28,7 +28,6 @@ export type BatchResult = { entry: Entry; error?: undefined } | { entry?: undefi
 type ResultJson = Problem & { status: number; context?: string | null; etag?: string; acks?: unknown; owners?: string; siblings?: SiblingJson[] };
 type PageJson = { keys: { key?: string; key_b64?: string; values?: SiblingJson[] }[]; next: string | null; owners: number };
 
-const WATCH_WAIT_MS = 20_000;
 /** A running watch retries a refusal once a second, this many times. */
 const WATCH_REFUSALS_MAX = 4;
 /** The same while its credentials may be rotating. A mounted Secret can take minutes to follow. */
@@ -119,10 +118,12 @@ export class Client {
     check(options, READ);
     const watched = new Key(this.#failover, bucket, key);
     let last: Entry | undefined;
-    for (let refusals = 0; !options.signal?.aborted; ) {
+    for (let [refusals, waitMs] = [0, WATCH_WAIT_MS]; !options.signal?.aborted; ) {
       let entry: Entry | undefined;
       try {
-        entry = await (last ? watched.poll(last, WATCH_WAIT_MS, options) : watched.get(options));
+        const polled = await (last ? watched.poll(last, waitMs, options) : watched.get(options));
+        if (typeof polled === "number") waitMs = polled;
+        else entry = polled;
         refusals = 0;
       } catch (error) {
         const isRefusal = !(error instanceof UnavailableError) && !options.signal?.aborted;

@@ -54,8 +54,8 @@ const TIMER_MAX_MS = 2 ** 31 - 1;
 const NODE_TIMEOUT_MAX_MS = 60_000;
 /** A single address counts as this many nodes, since it may lead to another one each time. */
 const BALANCED_NODES = 3;
-/** The timeout of a read's first retries at a single address, which may reach the same node again. */
-const QUICK_ATTEMPT_MS = 600;
+/** The number and timeout of a read's first retries at a single address, which may reach the same node again. */
+const [QUICK_RETRIES, QUICK_ATTEMPT_MS] = [4, 400];
 /** Node.js has these codes if it could not connect. Browsers do not tell, so there any failure may have been sent. */
 const NOT_SENT = /^(ECONNREFUSED|EHOSTUNREACH|ENETUNREACH|ENOTFOUND|EAI_AGAIN|UND_ERR_CONNECT_TIMEOUT)$/;
 const UNTRUSTED = /CERT|UNABLE_TO_VERIFY/;
@@ -165,7 +165,7 @@ export class Failover {
     let ownerless: Reply | undefined;
     while (performance.now() < deadline) {
       const index = (first + attempts) % count;
-      const [resets, isQuick] = [this.#resets[index], call.method === "GET" && attempts >= count && attempts < choices];
+      const [resets, isQuick] = [this.#resets[index], call.method === "GET" && count === 1 && attempts > 0 && attempts <= QUICK_RETRIES];
       const attemptTimeoutMs = Math.min(limits.attemptTimeoutMs ?? this.#options.attemptTimeoutMs ?? 3000, isQuick ? QUICK_ATTEMPT_MS : Infinity);
       // A retry does not wait, because it could spend that time on a frozen node.
       const waitMs = attempts && call.waitMs ? 1 : call.waitMs;
@@ -199,7 +199,7 @@ export class Failover {
       }
       if (attempts % count === 0) {
         await sleep(Math.min((backoff * (1 + Math.random())) / 2, deadline - performance.now()), limits.signal);
-        backoff = Math.min(2 * backoff, MAX_BACKOFF_MS);
+        backoff = isQuick ? FIRST_BACKOFF_MS : Math.min(2 * backoff, MAX_BACKOFF_MS);
       }
     }
     if (ownerless) return ownerless;

@@ -49,6 +49,10 @@ export function path(...segments: Data[]): string {
   return `/${escaped.join("/")}`;
 }
 
+export const WATCH_WAIT_MS = 20_000;
+/** The wait after leaving a node that lacks most owners, since the next may lack them too. */
+const MINORITY_WAIT_MS = 1000;
+
 const header = (reply: Reply, name: string) => reply.headers.get(name) ?? undefined;
 
 function entryOf(reply: Reply): Entry {
@@ -56,9 +60,9 @@ function entryOf(reply: Reply): Entry {
   if (reply.status === 404 && lacksOwners(reply)) throw new NoOwnerError();
   const read = [header(reply, "x-kvasir-context"), header(reply, "etag"), !lacksOwners(reply)] as const;
   if (reply.status !== 200) return listedEntry(reply.status === 300 ? json(reply) : [], ...read);
-  // Nodes before 0.9 send only the remaining seconds.
+  // Nodes before 0.9 send only the remaining seconds, rounded up. A whole second does not drift when it is written back.
   const [at, ttl] = [header(reply, "x-kvasir-expires-ms"), header(reply, "x-kvasir-ttl")];
-  const expires = ttl ? new Date(at ? Number(at) : Date.now() + 1000 * parseInt(ttl)) : undefined;
+  const expires = ttl ? new Date(at ? Number(at) : 1000 * (Math.floor(Date.now() / 1000) + parseInt(ttl))) : undefined;
   return new Entry([toValue(reply.body, header(reply, "content-type"))], ...read, expires);
 }
 
@@ -94,16 +98,17 @@ export class Key {
     return { context: header(reply, "x-kvasir-context"), etag: header(reply, "etag"), fence: fence ? Number(fence) : undefined };
   }
 
-  /** Returns the key once it differs from `last`, or undefined after `waitMs` or a failover. */
-  async poll(last: Entry, waitMs: number, options: ReadOptions): Promise<Entry | undefined> {
+  /** Returns the key once it differs from `last`. After `waitMs` or a failover, returns how long to wait next. */
+  async poll(last: Entry, waitMs: number, options: ReadOptions): Promise<Entry | number> {
     const [query, headers] = [{ r: options.r, sloppy: options.sloppy }, { "x-kvasir-context": last.context, "if-none-match": last.etag }];
     try {
       const reply = await this.failover.send({ method: "GET", path: this.#path, query, headers, waitMs }, options);
       if (reply.status !== 304) return entryOf(reply);
       // Another node may be on the side of a partition where the key is written.
       const [reached, owners] = (header(reply, "x-kvasir-owners") ?? "1/1").split("/").map(Number);
-      if (2 * reached <= owners) this.failover.skip();
-      return undefined;
+      if (2 * reached > owners) return WATCH_WAIT_MS;
+      this.failover.skip();
+      return MINORITY_WAIT_MS;
     } catch (error) {
       const wasRestored = error instanceof KvasirError && error.code === "bad_context";
       if (wasRestored) return this.get(options);

@@ -80,6 +80,8 @@ async function hold<T>(lease: Lease, work: (lock: Lock) => Promise<T>): Promise<
       return lease.fence;
     },
   };
+  // Copying or logging the lock must not throw.
+  Object.defineProperty(lock, "fence", { enumerable: lease.fence !== undefined });
   try {
     const result = await work(lock);
     lock.signal.throwIfAborted();

@@ -1,5 +1,6 @@
 // The connections of a client in Node.js.
 
+import { X509Certificate } from "node:crypto";
 import { readFileSync, statSync } from "node:fs";
 import { resolve } from "node:path";
 import { type SecureContext, createSecureContext } from "node:tls";
@@ -39,6 +40,8 @@ export class Tls {
     const [ca, cert, key] = this.#files.map((file) => (file ? readFileSync(file) : undefined));
     // Node.js would accept any content, and then trust no server.
     if (ca && !/-----END [\w ]*CERTIFICATE-----/.test(ca.toString())) throw new TypeError("the file in KVASIR_CA has no certificate");
+    // It would also skip a damaged certificate and all after it, as in a file that is half written.
+    for (const pem of `${ca}\n${cert}`.match(/^-----BEGIN CERTIFICATE-----[^-]*.*/gm) ?? []) new X509Certificate(pem);
     return createSecureContext({ ca, cert, key });
   }
 }

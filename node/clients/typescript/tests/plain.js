@@ -2,9 +2,11 @@
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { readFile } from "node:fs/promises";
+import { mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
 import { createServer } from "node:http";
+import { tmpdir } from "node:os";
 import { test } from "node:test";
+import { rootCertificates } from "node:tls";
 import { Client, LockLostError } from "kvasir-client";
 import { fromEnv } from "kvasir-client/node";
 
@@ -56,4 +58,15 @@ test("with the global fetch, a connection that keeps failing is given up", async
   await once(server.listen(0, "127.0.0.1").unref(), "listening");
   assert.equal((await new Client(`127.0.0.1:${server.address().port}`).get(bucket, "k")).value.text, "v");
   server.close();
+});
+
+test("a CA bundle that is half written is not used", async (t) => {
+  const [folder, original] = [await mkdtemp(`${tmpdir()}/kvasir-`), process.env.KVASIR_CA];
+  t.after(() => rm(folder, { recursive: true }));
+  const bundle = `${rootCertificates[0]}\n${await readFile(original)}`;
+  await writeFile((process.env.KVASIR_CA = `${folder}/ca.crt`), bundle);
+  const rotating = fromEnv();
+  process.env.KVASIR_CA = original;
+  await writeFile(`${folder}/ca.crt`, bundle.slice(0, rootCertificates[0].length + 200));
+  assert.equal((await rotating.get(bucket, "k")).value.text, "old");
 });

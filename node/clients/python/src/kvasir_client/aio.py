@@ -3,6 +3,7 @@
 import asyncio
 import inspect
 import os
+import ssl
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
@@ -25,8 +26,6 @@ class Resources:
     """What belongs to one event loop."""
 
     pool: Pool[httpx.AsyncClient]
-    releases: set[Callable[[], Coroutine[Any, Any, None]]] = field(default_factory=set)
-    """One function for each lock that is held or awaited."""
     tasks: set[asyncio.Task[None]] = field(default_factory=set)
 
     def spawn(self, job: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
@@ -53,6 +52,7 @@ class AsyncClient:
         self._failover = Failover.create(urls, options)
         self._tls, self._is_closed = Tls(options), False
         self._loops: dict[tuple[int, asyncio.AbstractEventLoop], Resources] = {}
+        self._leases: set[Lease] = set()
 
     @classmethod
     def from_env(cls, **overrides: Unpack[ClientOptions]) -> Self:
@@ -112,22 +112,17 @@ class AsyncClient:
             if on_lost and inspect.isawaitable(result := on_lost()):
                 await result
 
-        async def release() -> None:
-            lease.end()
+        async def clean_up() -> None:
             if lease.may_be_stored:
                 # An interrupted put could follow the release.
                 await asyncio.wait([acquisition], timeout=self._failover.attempt_timeout)
                 await self._run(lease.release(), is_cleanup=True)
-
-        async def clean_up() -> None:
-            await release()
-            resources.releases.discard(release)
             acquisition.cancel()
             await asyncio.gather(acquisition, return_exceptions=True)
             await asyncio.wait([acquisition, *jobs.values()], timeout=self._failover.timeout)
 
         acquisition, jobs = resources.spawn(self._run(lease.acquire(timeout))), {}
-        resources.releases.add(release)
+        self._leases.add(lease)
         try:
             await asyncio.wait([acquisition])
             acquisition.result()
@@ -135,6 +130,7 @@ class AsyncClient:
             yield lease
         finally:
             lease.leave()
+            self._leases.discard(lease)
             for job, task in jobs.items():
                 if job is renew or lease.was_kept:
                     task.cancel()
@@ -146,12 +142,9 @@ class AsyncClient:
 
     async def close(self) -> None:
         self._is_closed, resources = True, self._resources()
-
-        async def clean_up() -> None:
-            await asyncio.gather(*(release() for release in resources.releases))
-            await disconnect([*resources.pool.close(), *resources.pool.waiting])
-
-        await resources.finish(clean_up())
+        for lease in list(self._leases):
+            lease.end()
+        await resources.finish(disconnect([*resources.pool.close(), *resources.pool.waiting]))
 
     async def __aenter__(self) -> Self:
         return self
@@ -191,6 +184,9 @@ class AsyncClient:
             attempt.request.extensions["trace"] = check_open
         try:
             return (response := await connection.http.send(attempt.request))
+        except ssl.SSLError as error:
+            # httpx lets this through if a node rejects the client's certificate.
+            raise httpx.ReadError(str(error)) from error
         finally:
             if unused := resources.pool.put_back(connection, response is not None):
                 await resources.finish(disconnect(unused))

@@ -7,7 +7,6 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future, wait
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field
 from typing import Any, Self, Unpack
 
 import httpx
@@ -21,22 +20,14 @@ from .pool import Pool, Tls
 from .update import update
 
 
-@dataclass
-class Resources:
-    """What a forked process must not share with its parent."""
-
-    pool: Pool[httpx.Client]
-    releases: set[Callable[[], None]] = field(default_factory=set)
-    """One function for each lock that is held or awaited."""
-
-
 class Client:
     """A client for the nodes at `urls`. Threads and forked processes may share it."""
 
     def __init__(self, urls: str | Sequence[str], **options: Unpack[ClientOptions]) -> None:
         self._failover = Failover.create(urls, options)
         self._tls, self._is_closed = Tls(options), False
-        self._processes: dict[int, Resources] = {}
+        self._pools: dict[int, Pool[httpx.Client]] = {}
+        self._leases: set[Lease] = set()
 
     @classmethod
     def from_env(cls, **overrides: Unpack[ClientOptions]) -> Self:
@@ -109,16 +100,9 @@ class Client:
             if on_lost and not lease.was_kept:
                 on_lost()
 
-        def release() -> None:
-            lease.end()
-            stop.set()
-            if lease.may_be_stored:
-                holder.join(self._failover.attempt_timeout)
-                self._run(lease.release(), is_cleanup=True)
-
         holder, reporter = (threading.Thread(target=job, name="kvasir-lock", daemon=True) for job in (hold, report_loss))
-        resources = self._resources()
-        resources.releases.add(release)
+        pid = os.getpid()
+        self._leases.add(lease)
         try:
             holder.start()
             while not (cancel and cancel.is_set()) and not acquired.done():
@@ -130,10 +114,13 @@ class Client:
             yield lease
         finally:
             lease.leave()
+            self._leases.discard(lease)
             # A forked child that leaves the block must not release its parent's lock.
-            if resources is self._resources():
-                release()
-                resources.releases.discard(release)
+            if pid == os.getpid():
+                stop.set()
+                if lease.may_be_stored:
+                    holder.join(self._failover.attempt_timeout)
+                    self._run(lease.release(), is_cleanup=True)
                 if reporter.is_alive():
                     reporter.join(self._failover.timeout)
         lease.check_kept()
@@ -143,15 +130,15 @@ class Client:
         return holder_name(self._run(read(self._failover, bucket, key)))
 
     def close(self) -> None:
-        """Ends watches and releases locks, which count as lost."""
-        self._is_closed, resources = True, self._resources()
-        for sock in filter(None, (connection.sock for connection in list(resources.pool.waiting))):
+        """Ends watches. Locks count as lost, and are released when their blocks end."""
+        self._is_closed, pool = True, self._pool()
+        for lease in list(self._leases):
+            lease.end()
+        for sock in filter(None, (connection.sock for connection in list(pool.waiting))):
             with suppress(OSError):
                 # Not the method of a TLS socket, which would pull its state from under the reader.
                 socket.socket.shutdown(sock, socket.SHUT_RDWR)
-        for release in list(resources.releases):
-            release()
-        for connection in resources.pool.close():
+        for connection in pool.close():
             connection.http.close()
 
     def __enter__(self) -> Self:
@@ -168,13 +155,14 @@ class Client:
             if cursor is None:
                 return
 
-    def _resources(self) -> Resources:
-        if (pid := os.getpid()) not in self._processes:
-            self._processes.setdefault(pid, Resources(Pool(self._failover.nodes, self._tls, httpx.Client)))
-        return self._processes[pid]
+    def _pool(self) -> Pool[httpx.Client]:
+        """A forked process must not share its parent's connections."""
+        if (pid := os.getpid()) not in self._pools:
+            self._pools.setdefault(pid, Pool(self._failover.nodes, self._tls, httpx.Client))
+        return self._pools[pid]
 
     def _send(self, attempt: Attempt) -> httpx.Response:
-        pool, response = self._resources().pool, None
+        pool, response = self._pool(), None
         connection = pool.take(attempt)
 
         def record_socket(event: str, info: dict[str, Any]) -> None:

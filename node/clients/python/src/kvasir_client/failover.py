@@ -42,8 +42,8 @@ NODE_TIMEOUT_MAX = 60.0
 """The longest that nodes accept by default."""
 BALANCED_NODES = 3
 """A single address counts as this many nodes, since it may lead to another one each time."""
-QUICK_ATTEMPT = 0.6
-"""The timeout of a read's first retries at a single address, which may reach the same node again."""
+QUICK_RETRIES, QUICK_ATTEMPT = 4, 0.4
+"""The number and timeout of a read's first retries at a single address, which may reach the same node again."""
 
 
 class ClientOptions(TypedDict, total=False):
@@ -163,7 +163,7 @@ class Failover:
         while (left := deadline - time.monotonic()) > 0:
             index = (first + attempts) % count
             url, generation, is_busy = self.nodes.urls[index], self.nodes.generations[index], False
-            is_quick = call.method == "GET" and count <= attempts < choices
+            is_quick = call.method == "GET" and count == 1 and 0 < attempts <= QUICK_RETRIES
             limit = min(left, self.attempt_timeout, QUICK_ATTEMPT if is_quick else left)
             # A retry does not wait, because it could spend that time on a frozen node.
             wait = 0 if attempts else call.wait
@@ -204,7 +204,7 @@ class Failover:
                 raise KvasirError(f"no node has a trusted certificate; check KVASIR_CA: {cause}")
             if attempts % count == 0:
                 yield max(0, min(random.uniform(backoff / 2, backoff), deadline - time.monotonic()))
-                backoff = min(2 * backoff, MAX_BACKOFF)
+                backoff = FIRST_BACKOFF if is_quick else min(2 * backoff, MAX_BACKOFF)
         if ownerless is not None:
             return ownerless
         raise UnavailableError(f"no node served the request: {cause}", code, may_be_stored)

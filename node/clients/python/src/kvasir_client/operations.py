@@ -19,6 +19,8 @@ Options = Mapping[str, Any]
 READ, WRITE = {"r", "sloppy"}, {"w", "sloppy", "durability"}
 VALUE, CONDITION = {"ttl", "content_type"}, {"context", "if_match"}
 WATCH_WAIT = 20.0
+MINORITY_WAIT = 1.0
+"""The wait after leaving a node that lacks most owners, since the next may lack them too."""
 WATCH_REFUSALS_MAX = 4
 """A running watch retries a refusal once a second, this many times."""
 ROTATION_REFUSALS_MAX = 300
@@ -81,8 +83,9 @@ def expiry_of(headers: httpx.Headers) -> datetime | None:
     try:
         if at := headers.get("x-kvasir-expires-ms"):
             return EPOCH + int(at) * MILLISECOND
-        # Nodes before 0.9 send only the remaining seconds.
-        return datetime.now(UTC) + timedelta(seconds=int(ttl[:-1])) if (ttl := headers.get("x-kvasir-ttl")) else None
+        # Nodes before 0.9 send only the remaining seconds, rounded up. A whole second does not drift when it is written back.
+        ttl = headers.get("x-kvasir-ttl")
+        return datetime.now(UTC).replace(microsecond=0) + timedelta(seconds=int(ttl[:-1])) if ttl else None
     except OverflowError:
         return datetime.max.replace(tzinfo=UTC)
 
@@ -182,8 +185,8 @@ def listed_key(row: dict[str, str]) -> bytes:
     return b64decode(row["key_b64"]) if "key_b64" in row else row["key"].encode()
 
 
-def poll(failover: Failover, bucket: str, key: Data, last: Entry, wait: float, options: Options) -> Operation[Entry | None]:
-    """Returns the key once it differs from `last`, or None after `wait` or a failover."""
+def poll(failover: Failover, bucket: str, key: Data, last: Entry, wait: float, options: Options) -> Operation[Entry | float]:
+    """Returns the key once it differs from `last`. After `wait` or a failover, returns how long to wait next."""
     headers = {"x-kvasir-context": last.context, "if-none-match": last.etag}
     try:
         response = yield from failover.send(Call("GET", "/v1/kv" + path(bucket, key), options, headers, wait=wait))
@@ -198,20 +201,23 @@ def poll(failover: Failover, bucket: str, key: Data, last: Entry, wait: float, o
     reached, owners = map(int, response.headers.get("x-kvasir-owners", "1/1").split("/"))
     if reached <= owners // 2:
         failover.nodes.leave_current()
-    return None
+        return MINORITY_WAIT
+    return WATCH_WAIT
 
 
 def next_state(failover: Failover, bucket: str, key: Data, last: Entry | None, options: Options) -> Operation[Entry | None]:
     """Returns the next state of a watched key, however long the cluster is unavailable, or None once the client is closed."""
-    refusals = 0
+    refusals, wait = 0, WATCH_WAIT
     while True:
         try:
             if last is None:
                 return (yield from get(failover, bucket, key, options))
-            if entry := (yield from poll(failover, bucket, key, last, WATCH_WAIT, options)):
-                return entry
-            refusals = 0
+            if isinstance(polled := (yield from poll(failover, bucket, key, last, wait, options)), Entry):
+                return polled
+            refusals, wait = 0, polled
         except ClosedError:
+            if last is None:
+                raise
             return None
         except UnavailableError:
             yield MAX_BACKOFF

@@ -28,6 +28,8 @@ struct Loaded {
 impl TlsFiles {
     pub fn open(paths: Paths) -> Result<Self, TlsConfigError> {
         let loaded = Loaded { stamps: stamps(&paths), config: load(&paths)?, version: 0 };
+        // The program may change its directory later.
+        let paths = paths.map(|path| path.map(|path| std::path::absolute(&path).unwrap_or(path)));
         Ok(Self { paths, loaded: Mutex::new(loaded) })
     }
 
