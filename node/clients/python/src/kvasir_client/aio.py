@@ -27,6 +27,8 @@ class Resources:
 
     pool: Pool[httpx.AsyncClient]
     tasks: set[asyncio.Task[None]] = field(default_factory=set)
+    releases: set[asyncio.Task[None]] = field(default_factory=set)
+    """The running releases of locks whose blocks have ended."""
 
     def spawn(self, job: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Keeps the task alive, which the event loop does not."""
@@ -112,11 +114,14 @@ class AsyncClient:
             if on_lost and inspect.isawaitable(result := on_lost()):
                 await result
 
-        async def clean_up() -> None:
+        async def release() -> None:
             if lease.may_be_stored:
                 # An interrupted put could follow the release.
                 await asyncio.wait([acquisition], timeout=self._failover.attempt_timeout)
                 await self._run(lease.release(), is_cleanup=True)
+
+        async def clean_up() -> None:
+            await releasing
             acquisition.cancel()
             await asyncio.gather(acquisition, return_exceptions=True)
             await asyncio.wait([acquisition, *jobs.values()], timeout=self._failover.timeout)
@@ -134,6 +139,8 @@ class AsyncClient:
             for job, task in jobs.items():
                 if job is renew or lease.was_kept:
                     task.cancel()
+            resources.releases.add(releasing := resources.spawn(release()))
+            releasing.add_done_callback(resources.releases.discard)
             await resources.finish(clean_up())
         lease.check_kept()
 
@@ -144,7 +151,13 @@ class AsyncClient:
         self._is_closed, resources = True, self._resources()
         for lease in list(self._leases):
             lease.end()
-        await resources.finish(disconnect([*resources.pool.close(), *resources.pool.waiting]))
+
+        async def clean_up() -> None:
+            await disconnect([*resources.pool.close(), *resources.pool.waiting])
+            # The event loop may end next, and a cancelled holder does not wait for its release.
+            await asyncio.gather(*resources.releases)
+
+        await resources.finish(clean_up())
 
     async def __aenter__(self) -> Self:
         return self
