@@ -160,7 +160,6 @@ fn old_nodes_are_refused_once_the_level_has_risen() {
             switch(&mut cluster, node, false).await;
         }
         wait_for(&cluster, 9, &[]).await;
-        atomic::fill(&cluster).await;
         assert!(replace_lock(&cluster, 0, true).await.is_some());
         let (_, plan) = cluster.json(0, Method::POST, "/v1/operations?dryRun", Some(join)).await;
         assert_eq!(plan["rule"], "member_too_old", "{plan}");
