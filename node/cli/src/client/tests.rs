@@ -162,7 +162,7 @@ fn refusal_of_plaintext_does_not_end_the_retries_of_another_server() {
         let reply = client(vec![busy, plain.clone()], 4).send(&put(RetryPolicy::Always)).await;
         assert_eq!((reply.unwrap().status, *requests.borrow()), (503, 2));
         let reply = client(vec![plain], 0).send(&put(RetryPolicy::Always)).await.unwrap();
-        assert_eq!((reply.status, reply.retries), (400, 0));
+        assert_eq!((reply.status, reply.retries), (400, 2), "one address may be three nodes");
     });
 }
 
