@@ -31,7 +31,7 @@ groups:
           severity: critical
           cluster: "default/kvasir"
         annotations:
-          summary: 'requests with the default settings fail in default/kvasir'
+          summary: 'requests at the levels of a bucket fail in default/kvasir'
           description: 'Too few replicas of some partitions are up, even with fallback nodes. Follow `kvasir status`.'
       - alert: KvasirNoQuorum
         expr: |-

@@ -2,16 +2,18 @@
 
 use std::collections::BTreeMap;
 
+use crate::health::{assess, member_health};
 use crate::{
-    ClusterStatus, Liveness, NodeLoad, NodeStatus, OperationStatus, PartitionHealth, SharedMachine,
-    Status,
+    ClusterStatus, DatacenterStatus, Liveness, NodeLoad, NodeStatus, OperationStatus,
+    PartitionHealth, Safety, SharedMachine, Status,
 };
 use kvasir_core::gossip::MemberView;
 use kvasir_core::id::NodeId;
 use kvasir_core::quorum::ConsistencyLevel;
 use kvasir_core::ring::Ring;
-use kvasir_core::ring::operation::ending;
-use kvasir_core::ring::{BucketSettings, Document, Member, OperationRecord};
+use kvasir_core::ring::operation::reports::{MoveReport, ReplicaHealth};
+use kvasir_core::ring::operation::{ending, loss};
+use kvasir_core::ring::{Document, Member, OperationRecord, Partition};
 
 /// The local state from which a node builds its status.
 #[derive(Debug)]
@@ -29,37 +31,32 @@ pub struct StatusInputs<'a> {
 
 impl StatusInputs<'_> {
     pub fn status(self) -> Status {
+        self.status_with(&BTreeMap::new())
+    }
+
+    /// Builds the status with the replicas that members have reported as lost.
+    pub fn status_with(self, reports: &BTreeMap<NodeId, MoveReport>) -> Status {
         let views: BTreeMap<NodeId, &MemberView> =
             self.members.iter().map(|view| (view.id, view)).collect();
-        let defaults = self.ring.map(|ring| &ring.document().defaults);
-        let levels: (ConsistencyLevel, ConsistencyLevel) = match defaults {
-            Some(BucketSettings { r, w, .. }) => (*r, *w),
-            None => (ConsistencyLevel::Quorum, ConsistencyLevel::Quorum),
-        };
-        let member = self.ring.and_then(|ring| ring.document().members.get(&self.node));
-        let local_datacenter = match (member, views.get(&self.node)) {
-            (Some(member), _) => member.datacenter.as_str(),
-            (None, Some(view)) => view.labels.datacenter.as_str(),
-            (None, None) => "",
-        };
-        let count = |members: &[MemberView]| {
-            self.ring
-                .map(|ring| PartitionHealth::from_ring(ring, members, local_datacenter))
-                .unwrap_or_default()
-        };
-        let partitions = count(self.members);
-        let mut safety = partitions.safety(levels);
-        if self.load.as_ref().and_then(|load| load.damage).is_some_and(|d| d.lost_ranges > 0) {
-            let others = self.members.iter().filter(|view| view.id != self.node);
-            safety = safety.with_lost_ranges(&count(&Vec::from_iter(others.cloned())));
+        let mut partitions = PartitionHealth::default();
+        let mut safety = partitions.safety((ConsistencyLevel::Quorum, ConsistencyLevel::Quorum));
+        let (mut datacenters, mut losses) = (Vec::new(), BTreeMap::new());
+        if let Some(ring) = self.ring {
+            let document = ring.document();
+            let replicas = ReplicaHealth::new(document, reports, member_health(self.members));
+            let is_up = |node| views.get(&node).is_some_and(|view| view.status.is_up());
+            (partitions, safety) = self.judge(ring, &replicas);
+            datacenters = DatacenterStatus::all(document, &document.members, is_up);
+            losses = loss::losses(document, &replicas);
         }
-        let is_member = |view: &&MemberView| {
-            self.ring.is_some_and(|ring| ring.document().members.contains_key(&view.id))
-        };
-        let full_disks =
-            self.members.iter().filter(is_member).filter(|v| v.is_serving() && v.disk_full).count();
+        let down = datacenters.iter().filter(|datacenter| datacenter.members_up == 0);
+        let down = Vec::from_iter(down.map(|datacenter| &*datacenter.name));
+        let mut nodes = self.rows(&views);
+        for node in &mut nodes {
+            node.lost_replicas = reports.get(&node.id).map(|report| report.lost.len() as u32);
+        }
         Status {
-            safety: safety.with_full_disks(full_disks),
+            safety: safety.with_datacenters_down(&down),
             answered_by: self.node,
             server_version: self.server_version.to_owned(),
             cluster: self.ring.map(|ring| cluster_status(ring, &views)),
@@ -68,16 +65,39 @@ impl StatusInputs<'_> {
             access: None,
             feature_level: None,
             cut_off: false,
+            datacenters,
+            losses,
+            next: None,
             shared_machines: self
                 .ring
                 .map(|ring| SharedMachine::all(ring.document()))
                 .unwrap_or_default(),
-            nodes: self.rows(&views),
+            nodes,
             operations: self
                 .ring
                 .map(|ring| active_operations(ring.document(), self.members))
                 .unwrap_or_default(),
         }
+    }
+
+    fn judge(&self, ring: &Ring, replicas: &ReplicaHealth) -> (PartitionHealth, Safety) {
+        let members = &ring.document().members;
+        let local = members.get(&self.node).map_or("", |member| &member.datacenter);
+        let (partitions, mut safety) = assess(ring, self.members, replicas, local);
+        let damage = self.load.as_ref().and_then(|load| load.damage);
+        let mut all = Partition::all(ring.document().partition_bits);
+        // Damage that is not traced to partitions may be in any of them.
+        if damage.is_some_and(|damage| damage.lost_ranges > 0)
+            && !all.any(|partition| replicas.is_damaged(partition, self.node))
+        {
+            let others =
+                Vec::from_iter(self.members.iter().filter(|view| view.id != self.node).cloned());
+            safety = safety.with_lost_ranges(&assess(ring, &others, replicas, local).0);
+        }
+        let is_full = |view: &&MemberView| {
+            members.contains_key(&view.id) && view.is_serving() && view.disk_full
+        };
+        (partitions, safety.with_full_disks(self.members.iter().filter(is_full).count()))
     }
 
     fn rows(&self, views: &BTreeMap<NodeId, &MemberView>) -> Vec<NodeStatus> {
@@ -181,6 +201,7 @@ fn row(id: NodeId, member: Option<&Member>, view: Option<&MemberView>, now_ms: u
         phi: view.map(|view| (view.phi * 100.0).round() / 100.0),
         version: view.map(|view| view.version.clone()).unwrap_or_default(),
         not_serving: view.and_then(|view| view.not_serving),
+        lost_replicas: None,
         keeps_copies: view.is_some_and(|view| view.has_fallback_replicas),
         disk_full: view.is_some_and(|view| view.disk_full),
         load: None,
@@ -334,6 +355,41 @@ pub(super) mod tests {
         document.defaults.sloppy = false;
         assert_eq!(safety(document, 3, 0).verdict, Verdict::Unavailable);
         assert_eq!(safety(cluster(3, 3), 1, 0).verdict, Verdict::Unavailable);
+    }
+
+    #[test]
+    fn verdict_follows_each_buckets_levels_in_each_datacenter() {
+        let mut document = kvasir_core::ring::fixtures::multi_dc_cluster(6, 3, 2);
+        let mut local = document.defaults.clone();
+        (local.r, local.w) = (ConsistencyLevel::LocalQuorum, ConsistencyLevel::LocalQuorum);
+        let safety = |document: &Document, up: &[u8]| {
+            let members = &Vec::from_iter(up.iter().map(|up| view(*up, MemberStatus::Alive, None)));
+            let ring = Some(&Ring::new(SealedDocument::new(document.clone())));
+            let inputs = StatusInputs {
+                node: node(0),
+                server_version: "",
+                ring,
+                members,
+                now_ms: 0,
+                load: None,
+            };
+            inputs.status().headline()
+        };
+        let assert_says = |line: String, parts: &[&str]| {
+            assert!(parts.iter().all(|part| line.contains(part)), "{line}");
+        };
+        assert_says(safety(&document, &[0, 1, 2, 4]), &["DEGRADED"]);
+        document
+            .buckets
+            .insert(kvasir_core::ring::BucketName::new(&b"b"[..]).unwrap(), local.clone());
+        let bucket = "bucket b (r=local_quorum, w=local_quorum)";
+        assert_says(
+            safety(&document, &[0, 1, 2, 4]),
+            &["UNAVAILABLE", &format!("{bucket} fail only in data center dc2")],
+        );
+        assert_says(safety(&document, &[0, 2, 4]), &["dc2 is down", &format!("{bucket} work")]);
+        document.defaults = local;
+        assert_says(safety(&document, &[0, 2, 4]), &["DEGRADED", "atomic requests fail"]);
     }
 
     #[test]

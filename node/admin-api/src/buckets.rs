@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use kvasir_core::id::{ClusterId, NodeId};
+use kvasir_core::ring::operation::reports::{MemberHealth, ReplicaHealth};
 use kvasir_core::ring::{BucketName, BucketSettings, Document, Partition, RestoreLocks, Ring};
 
 /// Response of `GET` and `PUT /v1/buckets/{bucket}`.
@@ -96,10 +97,12 @@ impl BucketList {
     /// counts to read the surviving replicas.
     #[must_use]
     pub fn with_owners_up(self, ring: &Ring, is_up: impl Fn(NodeId) -> bool) -> Self {
+        let replicas = ReplicaHealth::new(ring.document(), &BTreeMap::new(), |_| MemberHealth::Up);
         let mut lacks_majority = false;
         let count = |partition| {
             let slots = ring.slots(partition);
-            let up = slots.iter().filter(|slot| slot.reader.is_some_and(&is_up)).count();
+            let is_intact = |node| is_up(node) && !replicas.is_damaged(partition, node);
+            let up = slots.iter().filter(|slot| slot.reader.is_some_and(is_intact)).count();
             lacks_majority |= up * 2 <= slots.len();
             up as u32
         };

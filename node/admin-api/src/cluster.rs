@@ -29,6 +29,9 @@ pub struct InitRequest {
     pub partition_bits: Option<u8>,
     /// The initial members, by node ID or peer address (`host:port`), including the receiving node.
     pub nodes: Vec<String>,
+    /// Data centers without replicas, whose members only vote on the cluster document.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub witnesses: Vec<String>,
     /// Settings of undeclared buckets. Omitted fields get their built-in values.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub defaults: Option<BucketDefaults>,

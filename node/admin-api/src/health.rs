@@ -3,19 +3,22 @@
 //! The node, the operator and the CLI share this code, so that they cannot disagree about a
 //! cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::levels::{LevelGroup, Levels};
 use super::sharing::SharedMachine;
+use super::text::named;
 use kvasir_core::gossip::{self, MemberView};
 use kvasir_core::hinted_handoff::FallbackCandidates;
 use kvasir_core::id::NodeId;
 use kvasir_core::quorum::{ConsistencyLevel, QuorumProgress, QuorumTally};
+use kvasir_core::ring::operation::reports::{MemberHealth, ReplicaHealth};
 use kvasir_core::ring::{Partition, Ring};
 
 /// Partition counts by health. An owner counts as up while it is alive or suspect, unless it
-/// reports that it is not serving.
+/// reports that it is not serving or has lost data of the partition.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct PartitionHealth {
@@ -32,7 +35,7 @@ pub struct PartitionHealth {
     pub unreadable: u32,
     /// The default write level cannot be reached by owners alone.
     pub unwritable: u32,
-    /// Reads or writes with the default settings fail, even with the help of fallback nodes.
+    /// Reads or writes at the levels of some bucket fail, even with the help of fallback nodes.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub unavailable: u32,
     /// One of the partition's replicas is being moved.
@@ -54,9 +57,9 @@ fn is_zero(count: &u32) -> bool {
 pub enum Verdict {
     /// Every partition has all its replicas.
     Safe,
-    /// Replicas are missing, but reads and writes with the default settings succeed.
+    /// Replicas are missing, but reads and writes at every bucket's levels succeed.
     Degraded,
-    /// Reads or writes with the default settings fail for some partition.
+    /// Reads or writes at the levels of some bucket fail for some partition.
     Unavailable,
     /// Some partition has no replica on a node that is up.
     Missing,
@@ -101,38 +104,11 @@ impl PartitionHealth {
         health
     }
 
-    /// Counts a ring's partitions at its default levels, as seen from the data center `local`.
+    /// Counts a ring's partitions as seen from the data center `local`, without asking any node.
     pub fn from_ring(ring: &Ring, members: &[MemberView], local: &str) -> Self {
-        let document = ring.document();
-        let serving = members.iter().filter(|member| member.is_serving());
-        let serving: BTreeMap<_, _> = serving.map(|member| (member.id, member.status)).collect();
-        let is_up = |node| serving.contains_key(&node);
-        let owners: Vec<Vec<(NodeId, &str)>> = Partition::all(document.partition_bits)
-            .map(|partition| {
-                // An unreadable replica is represented by the nil node, which is never up.
-                let slots = ring.slots(partition).iter();
-                slots
-                    .map(|slot| (slot.reader.unwrap_or(NodeId::nil()), slot.datacenter.as_str()))
-                    .collect()
-            })
-            .collect();
-        let moving = document.table.iter().map(|entry| entry.moving().is_some());
-        let levels = (document.defaults.r, document.defaults.w);
-        let partitions = owners.iter().map(Vec::as_slice).zip(moving);
-        let mut health = Self::count(partitions, is_up, levels, local);
-        health.shared_machine = SharedMachine::partitions_in(&SharedMachine::all(document));
-        if health.unavailable > 0 && document.defaults.sloppy {
-            // Coordinators do not pick a suspect node as a fallback.
-            let is_alive = |node| serving.get(&node) == Some(&gossip::MemberStatus::Alive);
-            let fails = |(partition, owners): &(Partition, &Vec<(NodeId, &str)>)| {
-                let fallbacks = FallbackCandidates::new(ring, *partition, is_alive);
-                let reaches = |level| reaches(level, owners, is_up, local, fallbacks.clone());
-                !reaches(levels.0) || !reaches(levels.1)
-            };
-            let all = Partition::all(document.partition_bits).zip(&owners);
-            health.unavailable = all.filter(fails).count() as u32;
-        }
-        health
+        let replicas =
+            ReplicaHealth::new(ring.document(), &BTreeMap::new(), member_health(members));
+        assess(ring, members, &replicas, local).0
     }
 
     pub fn verdict(&self) -> Verdict {
@@ -200,7 +176,141 @@ impl PartitionHealth {
     }
 }
 
+/// Returns the health of nodes, given their gossip. A suspect one counts as up.
+pub fn member_health<'a>(
+    members: impl IntoIterator<Item = &'a MemberView>,
+) -> impl Fn(NodeId) -> MemberHealth {
+    let health = |member: &MemberView| match member.not_serving {
+        None => (member.id, MemberHealth::Up),
+        Some(_) => (member.id, MemberHealth::NotServing),
+    };
+    let up = members.into_iter().filter(|member| member.status.is_up());
+    let up = BTreeMap::from_iter(up.map(health));
+    move |node| up.get(&node).copied().unwrap_or(MemberHealth::Unavailable)
+}
+
+/// The partitions in which one group of buckets fails, and the data centers whose clients see it.
+#[derive(Default)]
+struct Failures<'a> {
+    partitions: u32,
+    datacenters: BTreeSet<&'a str>,
+}
+
+/// Judges a ring by the levels of all its buckets, for the clients of every data center that has a
+/// node up. The counts for strict requests are those of the default levels in `local`.
+pub(crate) fn assess(
+    ring: &Ring,
+    members: &[MemberView],
+    replicas: &ReplicaHealth,
+    local: &str,
+) -> (PartitionHealth, Safety) {
+    let document = ring.document();
+    let serving = members.iter().filter(|member| member.is_serving());
+    let serving: BTreeMap<_, _> = serving.map(|member| (member.id, member.status)).collect();
+    let sites = serving.keys().filter_map(|id| Some(&*document.members.get(id)?.datacenter));
+    let sites = BTreeSet::from_iter(sites.filter(|name| document.replication.contains_key(*name)));
+    // A witness has no clients of its own.
+    let local = sites.get(local).or(sites.first()).copied().unwrap_or(local);
+    let groups = LevelGroup::all(document);
+    let mut failures = Vec::from_iter(groups.iter().map(|_| Failures::default()));
+    let (is_up, mut all, mut unavailable) = (|node| serving.contains_key(&node), Vec::new(), 0);
+    for partition in Partition::all(document.partition_bits) {
+        let is_damaged = |node: &NodeId| is_up(*node) && replicas.is_damaged(partition, *node);
+        let slots = ring.slots(partition);
+        // An unreadable replica is represented by a made-up node, which is never up.
+        let owners = Vec::from_iter(slots.iter().zip(0_u128..).map(|(slot, number)| {
+            let reader = slot.reader.filter(|node| !is_damaged(node));
+            (reader.unwrap_or(NodeId::from_bytes(number.to_be_bytes())), &*slot.datacenter)
+        }));
+        if !owners.iter().all(|(node, _)| is_up(*node)) {
+            // Coordinators do not pick a suspect node as a fallback, nor any node in place of a
+            // replica that responds with an error.
+            let has_errors = slots.iter().filter_map(|slot| slot.reader.as_ref()).any(is_damaged);
+            let is_spare =
+                |node| !has_errors && serving.get(&node) == Some(&gossip::MemberStatus::Alive);
+            let (fallbacks, mut fails) =
+                (FallbackCandidates::new(ring, partition, is_spare), false);
+            for (group, failures) in groups.iter().zip(&mut failures) {
+                let is_served = |site: &str| serves(group.levels, &owners, is_up, site, &fallbacks);
+                let failing = Vec::from_iter(sites.iter().copied().filter(|site| !is_served(site)));
+                fails |= !failing.is_empty();
+                failures.partitions += u32::from(!failing.is_empty());
+                failures.datacenters.extend(failing);
+            }
+            unavailable += u32::from(fails || sites.is_empty());
+        }
+        all.push(owners);
+    }
+    let moving = document.table.iter().map(|entry| entry.moving().is_some());
+    let levels = (document.defaults.r, document.defaults.w);
+    let health = PartitionHealth {
+        unavailable,
+        shared_machine: SharedMachine::partitions_in(&SharedMachine::all(document)),
+        ..PartitionHealth::count(all.iter().map(Vec::as_slice).zip(moving), is_up, levels, local)
+    };
+    let mut safety = health.safety(levels);
+    if safety.verdict == Verdict::Unavailable && (groups.len() > 1 || sites.len() > 1) {
+        safety.sentence = describe_failures(&groups, &failures, health.total, sites.len());
+    }
+    (health, safety)
+}
+
+fn serves(
+    levels: Levels,
+    owners: &[(NodeId, &str)],
+    is_up: impl Fn(NodeId) -> bool,
+    local: &str,
+    fallbacks: &FallbackCandidates,
+) -> bool {
+    let reaches = |level, sloppy: bool| {
+        let fallbacks = if sloppy { fallbacks.clone() } else { FallbackCandidates::default() };
+        reaches(level, owners, &is_up, local, fallbacks)
+    };
+    reaches(levels.r, levels.sloppy)
+        && reaches(levels.w, levels.sloppy)
+        && (!levels.all_atomic || reaches(ConsistencyLevel::Quorum, false))
+}
+
+fn describe_failures(
+    groups: &[LevelGroup],
+    failures: &[Failures],
+    total: u32,
+    sites: usize,
+) -> String {
+    let (mut parts, mut working) = (Vec::new(), Vec::new());
+    for (group, Failures { partitions, datacenters }) in groups.iter().zip(failures) {
+        let place = match datacenters.len() {
+            0 => {
+                working.push(group);
+                continue;
+            }
+            count if count == sites => String::new(),
+            _ => format!(" only in {},", named("data center", datacenters)),
+        };
+        let buckets = LevelGroup::describe([group]);
+        parts.push(format!(
+            "requests to {buckets} fail{place} for {partitions} of {total} partitions"
+        ));
+    }
+    if !working.is_empty() {
+        parts.push(format!("those to {} work", LevelGroup::describe(working)));
+    }
+    parts.join("; ") + "; every partition still has a replica up, which r=one can read"
+}
+
 impl Safety {
+    /// Begins the sentence with the data centers that are down, if there are any.
+    #[must_use]
+    pub fn with_datacenters_down(self, names: &[&str]) -> Self {
+        let verb = match names.len() {
+            0 => return self,
+            1 => "is",
+            _ => "are",
+        };
+        let sentence = format!("{} {verb} down: {}", named("data center", names), self.sentence);
+        Self { sentence, ..self }
+    }
+
     /// Adjusts the verdict for a node that has lost key ranges, which only other replicas can
     /// serve. `others` counts the partitions without that node.
     #[must_use]

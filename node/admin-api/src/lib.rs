@@ -10,11 +10,14 @@
 //! numbers as floats would corrupt 64-bit values.
 
 pub mod activity;
+pub mod advice;
 pub mod assemble;
 pub mod buckets;
 pub mod cluster;
+pub mod datacenters;
 pub mod feature_level;
 pub mod health;
+mod levels;
 pub mod operations;
 pub mod owners;
 pub mod planned;
@@ -26,14 +29,17 @@ pub mod replica;
 pub mod routes;
 pub mod sharing;
 pub mod status;
+pub mod text;
 pub mod whoami;
 
 pub use activity::Activity;
 pub use assemble::StatusInputs;
 pub use buckets::{BucketList, BucketResponse, ClearResponse, ClusterIdentity};
 pub use cluster::{BucketDefaults, DocumentPut, DocumentResponse, InitRequest};
+pub use datacenters::{DatacenterStatus, Outage, Service};
 pub use feature_level::{FeatureLevelStatus, LevelBlocker, LevelBlockerReason};
 pub use health::{PartitionHealth, Safety, Verdict};
+pub use kvasir_core::ring::operation::loss::Loss;
 pub use operations::{
     NodePlan, OperationKind, OperationPlan, OperationRequest, OperationState, OperationStatus,
     PartitionName, PlannedMove, Risk, RiskLevel,
@@ -50,8 +56,8 @@ pub use replacement::Replacement;
 pub use replica::{ActorName, DotName, ReplicaRead, ReplicaSibling, VersionRow};
 pub use sharing::SharedMachine;
 pub use status::{
-    AccessStatus, ClusterStatus, DefaultsStatus, DiskDamage, HandoffLoad, Liveness, NodeLoad,
-    NodeStatus, PressureLoad, ReclaimBlocker, ReclaimLoad, Status, TlsStatus,
+    AccessStatus, Advice, ClusterStatus, DefaultsStatus, DiskDamage, HandoffLoad, Liveness,
+    NodeLoad, NodeStatus, PressureLoad, ReclaimBlocker, ReclaimLoad, Status, TlsStatus,
 };
 pub use whoami::{Denial, Whoami};
 

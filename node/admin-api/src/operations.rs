@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::problem::{Problem, code};
-use crate::{MachineRisk, SharedMachine};
+use crate::{DatacenterStatus, Loss, MachineRisk, SharedMachine};
 use kvasir_core::gossip::{Labels, MemberView};
 use kvasir_core::id::NodeId;
 use kvasir_core::ring::IllegalChange;
@@ -46,6 +46,10 @@ pub struct OperationRequest {
     /// For a `leave` that moves data: other nodes that will leave next and must receive no data.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub also: BTreeSet<NodeId>,
+    /// For a `replace`, `rebuild` or `leave`: nodes whose down or damaged replicas are given up
+    /// where too few others are left. If the same change is already running, this applies to it.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub accept_loss: BTreeSet<NodeId>,
 }
 
 impl OperationRequest {
@@ -53,6 +57,14 @@ impl OperationRequest {
         let membership = matches!(self.kind, OperationKind::Join | OperationKind::Leave);
         let never_moves = matches!(self.kind, OperationKind::Relocate | OperationKind::Repair);
         !(never_moves || membership && self.rebalance == Some(false))
+    }
+
+    /// Returns the node whose replicas may have to be recreated from the other owners.
+    pub fn departing(&self) -> Option<NodeId> {
+        match self.kind {
+            OperationKind::Rebuild | OperationKind::Leave if self.moves_data() => self.node,
+            _ => self.replaces,
+        }
     }
 
     /// Checks that the fields match the kind. Fails with a 400 `bad_request` that names the field.
@@ -88,6 +100,7 @@ impl OperationRequest {
                 kind == OperationKind::Leave && self.moves_data(),
                 false,
             ),
+            ("acceptLoss", !self.accept_loss.is_empty(), self.departing().is_some(), false),
         ] {
             if given && !allowed {
                 return reject(format!("`{field}` is not valid for this kind of operation"));
@@ -171,6 +184,9 @@ pub struct OperationStatus {
     /// Whether the operation is being cancelled. Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub cancelling: bool,
+    /// Whether this is the leave of a member that was down, whose replicas come from the others.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub forced: bool,
     /// A human-readable reason why the operation is waiting or has failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
@@ -204,12 +220,13 @@ impl OperationStatus {
                 id: id.to_owned(),
                 kind: operation.kind,
                 node: operation.node,
-                replaces: summary.as_ref().and_then(|summary| summary.replaces),
+                replaces: record.replaces().filter(|_| operation.kind == OperationKind::Replace),
                 machine: (operation.kind == OperationKind::Relocate)
                     .then(|| operation.member.as_ref().map(|m| m.machine.clone()))
                     .flatten(),
                 rebalance: membership.then_some(operation.rebalance),
                 also: operation.also.clone(),
+                accept_loss: BTreeSet::new(),
             },
             state,
             posted_epoch: record.started,
@@ -218,6 +235,7 @@ impl OperationStatus {
             moves_done: summary.as_ref().map_or(0, |summary| summary.moved),
             moved_bytes: summary.as_ref().map_or(0, |summary| summary.bytes),
             cancelling,
+            forced: operation.kind == OperationKind::Leave && record.replaces().is_some(),
             message: ending::failure_reason(record),
         }
     }
@@ -319,6 +337,12 @@ pub struct OperationPlan {
     /// Totals for each node that sends or receives data.
     pub nodes: Vec<NodePlan>,
     pub risk: Risk,
+    /// The partitions that wait until other owners return, or until their loss is accepted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub loss: Option<Loss>,
+    /// The data centers after the operation, if there are several.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub datacenters: Vec<DatacenterStatus>,
 }
 
 impl OperationPlan {
@@ -345,6 +369,8 @@ impl OperationPlan {
             total_bytes: 0,
             nodes: Vec::new(),
             risk: Risk { level, reasons, machines: None },
+            loss: None,
+            datacenters: Vec::new(),
         }
     }
 }

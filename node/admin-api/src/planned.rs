@@ -9,13 +9,14 @@ use crate::operations::{
     RiskLevel,
 };
 use crate::problem::{Problem, code};
+use crate::text::short_id;
 use kvasir_core::id::NodeId;
+use kvasir_core::ring::operation::OperationRecord;
 use kvasir_core::ring::operation::takeover;
-use kvasir_core::ring::operation::{self, PlannedOperation, plan_rebuild};
 use kvasir_core::ring::planner::{
     Cluster, DomainKind, Goal, Plan, PlanRefused, PlanWarning, WeakestPoint, plan, risk,
 };
-use kvasir_core::ring::{Document, Member, Partition, SealedDocument};
+use kvasir_core::ring::{Document, Member};
 
 /// The fewest machine failures that break some partition's quorum, before, during and after a plan.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -130,58 +131,47 @@ impl OperationPlan {
             ),
             moves,
             request,
+            loss: None,
+            datacenters: Vec::new(),
         })
     }
 }
 
 impl OperationPlan {
-    /// Plans the rebuild of a node's replicas of the `lost` partitions. Fails if the rebuild itself
-    /// would be rejected.
-    pub fn for_rebuild(
+    /// Describes the unfinished moves of an operation that recreates replicas.
+    pub fn for_record(
         request: OperationRequest,
-        document: &SealedDocument,
-        lost: &BTreeSet<Partition>,
+        document: &Document,
+        record: &OperationRecord,
         replica_bytes: u64,
-    ) -> Result<Self, Problem> {
-        let missing = || Problem::new(code::BAD_REQUEST, "`node` is missing");
-        let node = request.node.ok_or_else(missing)?;
-        let PlannedOperation::Child(child) = plan_rebuild(document, &request.id, node, lost)?
-        else {
-            return Ok(Self::without_moves(request, document.epoch, None));
-        };
-        let planned = child.operations.get(&request.id).map(|record| &record.state);
-        let Some(operation::OperationState::Running(progress)) = planned else {
-            return Ok(Self::without_moves(request, document.epoch, None));
-        };
-        let moves: Vec<PlannedMove> = progress
-            .moves
-            .iter()
-            .map(|entry| PlannedMove {
-                partition: entry.partition.into(),
-                datacenter: entry.datacenter.clone(),
-                from: Some(entry.from),
-                to: entry.to,
-                bytes: replica_bytes,
-            })
-            .collect();
-        let owned = document.table.iter().filter(|entry| entry.contains_node(node)).count() as u32;
-        let total_bytes = moves.iter().map(|entry| entry.bytes).sum();
+    ) -> Self {
+        let moves = record.moves().iter().filter(|entry| !entry.is_over());
+        let moves = Vec::from_iter(moves.map(|entry| PlannedMove {
+            partition: entry.partition.into(),
+            datacenter: entry.datacenter.clone(),
+            from: Some(entry.from),
+            to: entry.to,
+            bytes: replica_bytes,
+        }));
+        let empty = Self::without_moves(request, document.epoch, None);
+        if moves.is_empty() {
+            return empty;
+        }
+        let mut nodes = node_plans(&Cluster::from_document(document), &moves);
+        nodes.iter_mut().for_each(|node| node.out_bytes = 0);
         let reason =
             format!("{} partitions have one replica fewer until they are rebuilt", moves.len());
-        Ok(Self {
-            base_epoch: document.epoch,
-            total_bytes,
-            nodes: vec![NodePlan {
-                node,
-                partitions_before: owned,
-                partitions_after: owned,
-                in_bytes: total_bytes,
-                out_bytes: 0,
-            }],
-            risk: Risk { level: RiskLevel::Reduced, reasons: vec![reason], machines: None },
+        let mut reasons = vec![reason];
+        reasons.extend(record.replaces().map(|dead| {
+            format!("node {} is given up: its replicas come from the other owners", short_id(dead))
+        }));
+        Self {
+            total_bytes: moves.iter().map(|entry| entry.bytes).sum(),
+            nodes,
+            risk: Risk { level: RiskLevel::Reduced, reasons, machines: None },
             moves,
-            request,
-        })
+            ..empty
+        }
     }
 }
 
@@ -275,11 +265,22 @@ impl From<PlanRefused> for Problem {
 mod tests {
     use super::*;
     use kvasir_core::ring::fixtures::{cluster, member, node};
+    use kvasir_core::ring::operation::{PlannedOperation, plan_rebuild};
+    use kvasir_core::ring::{Partition, SealedDocument};
 
     fn new_request(kind: OperationKind, number: Option<u8>) -> OperationRequest {
         let (replaces, machine, rebalance, also) = (None, None, None, BTreeSet::new());
         let id = "op".to_owned();
-        OperationRequest { id, kind, node: number.map(node), replaces, machine, rebalance, also }
+        OperationRequest {
+            id,
+            kind,
+            node: number.map(node),
+            replaces,
+            machine,
+            rebalance,
+            also,
+            accept_loss: Default::default(),
+        }
     }
 
     fn inputs(number: u8) -> PlanInputs {
@@ -358,14 +359,17 @@ mod tests {
             .filter(|p| document.entry(*p).unwrap().contains_node(node(1)));
         let lost: BTreeSet<Partition> = owned.take(2).collect();
         let request = new_request(OperationKind::Rebuild, Some(1));
-        let plan = OperationPlan::for_rebuild(request.clone(), &document, &lost, 1_000).unwrap();
+        let rebuild =
+            |number, lost| plan_rebuild(&document, "op", node(number), lost).map_err(Problem::from);
+        let Ok(PlannedOperation::Child(child)) = rebuild(1, &lost) else { panic!() };
+        let plan = OperationPlan::for_record(request, &document, &child.operations["op"], 1_000);
         assert_eq!((plan.moves.len(), plan.total_bytes), (2, 2_000));
         assert!(plan.moves.iter().all(|entry| entry.to == node(1) && entry.from == Some(node(1))));
         assert_eq!((plan.risk.level, plan.nodes[0].in_bytes), (RiskLevel::Reduced, 2_000));
-        let intact = OperationPlan::for_rebuild(request, &document, &BTreeSet::new(), 1_000);
+        let none = BTreeSet::new();
+        let intact = rebuild(1, &none);
         assert_eq!(intact.unwrap_err().code, "nothing_to_rebuild");
-        let non_member = new_request(OperationKind::Rebuild, Some(9));
-        let non_member = OperationPlan::for_rebuild(non_member, &document, &lost, 1_000);
+        let non_member = rebuild(9, &lost);
         assert_eq!(non_member.unwrap_err().code, "unknown_node");
     }
 

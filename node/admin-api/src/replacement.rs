@@ -53,7 +53,7 @@ impl Status {
     }
 
     /// Whether `replace` could not restore all data if the members that are down were lost.
-    /// Rebuilding a replica needs at least half of the replicas in its data center.
+    /// Without accepting a loss, it needs at least half of the replicas in its data center.
     pub fn is_beyond_replacement(&self) -> bool {
         let up = |datacenter: &String| {
             let members = self.nodes.iter().filter(|node| node.member.is_some());

@@ -8,7 +8,10 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::{FeatureLevelStatus, OperationStatus, PartitionHealth, Safety, SharedMachine};
+use crate::{
+    DatacenterStatus, FeatureLevelStatus, Loss, OperationStatus, PartitionHealth, Safety,
+    SharedMachine,
+};
 use kvasir_core::gossip;
 use kvasir_core::id::{ClusterId, NodeId};
 use kvasir_core::quorum::ConsistencyLevel;
@@ -46,6 +49,23 @@ pub struct Status {
     /// Whether the responding node is not ready because it has lost its peers.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub cut_off: bool,
+    /// Empty unless the members are in several data centers.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub datacenters: Vec<DatacenterStatus>,
+    /// The members whose missing replicas have too few sources to be recreated without loss.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub losses: BTreeMap<NodeId, Loss>,
+    /// The most urgent thing to do. Nodes before 0.9 do not report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next: Option<Advice>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Advice {
+    pub text: String,
+    /// The command that the text leads up to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub command: Option<String>,
 }
 
 /// The access rules in effect on a node.
@@ -218,6 +238,9 @@ pub struct NodeStatus {
     /// The reported reason why a running node serves no data. Its replicas count as missing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub not_serving: Option<gossip::NotServingCause>,
+    /// How many replicas the node reported as lost, if it was asked and responded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lost_replicas: Option<u32>,
     /// The node holds fallback replicas, and must not be removed until they are delivered.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub keeps_copies: bool,

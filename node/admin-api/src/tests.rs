@@ -58,6 +58,7 @@ fn operation_request_and_status() {
         machine: None,
         rebalance: Some(false),
         also: BTreeSet::new(),
+        accept_loss: Default::default(),
     };
     let json = json!({"id": "join-1", "kind": "join", "node": N1, "rebalance": false});
     assert_eq!(to_value(&request).unwrap(), json);
@@ -73,6 +74,7 @@ fn operation_request_and_status() {
         moved_bytes: 0,
         cancelling: false,
         message: None,
+        forced: false,
     };
     assert_eq!(
         to_value(&status).unwrap(),
@@ -179,6 +181,8 @@ fn operation_plan_json() {
             out_bytes: 0,
         }],
         risk: Risk { level: RiskLevel::Low, reasons: vec![], machines: None },
+        datacenters: Vec::new(),
+        loss: None,
     };
     assert_eq!(
         to_value(operation_plan).unwrap(),
@@ -261,8 +265,12 @@ fn status() -> Status {
             keeps_copies: false,
             disk_full: false,
             load: Some(NodeLoad { disk_bytes: 1, ..NodeLoad::default() }),
+            lost_replicas: None,
         }],
         operations: vec![],
+        datacenters: Vec::new(),
+        losses: Default::default(),
+        next: None,
     }
 }
 

@@ -20,6 +20,7 @@ use tokio::time::Instant;
 
 use super::Target;
 use super::client::{ApiRequest, Client, Reply, RetryPolicy};
+use super::cluster::defaults;
 use super::failure::{Exit, Failure};
 use super::output::{self, Format};
 use super::progress::Progress;
@@ -37,6 +38,8 @@ pub enum BucketCommand {
     Show(Show),
     /// Change a bucket's settings, declaring it if necessary
     Set(Set),
+    /// Show or change the consistency levels of undeclared buckets
+    Defaults(defaults::Defaults),
     /// Remove all keys of a bucket
     Clear(Clear),
 }
@@ -180,6 +183,7 @@ pub async fn run(command: &BucketCommand) -> Result<Exit, Failure> {
         BucketCommand::List(arguments) => list(arguments).await,
         BucketCommand::Show(arguments) => show(arguments).await,
         BucketCommand::Set(arguments) => set(arguments).await,
+        BucketCommand::Defaults(arguments) => defaults::run(arguments).await,
         BucketCommand::Clear(arguments) => clear(arguments).await,
     }
 }

@@ -4,11 +4,11 @@
 //! terminal and no `NO_COLOR`. Tables are plain ASCII, so that they render in any font.
 
 use std::io::{IsTerminal, Write};
-use std::time::Duration;
 
 use clap::ValueEnum;
 use comfy_table::presets::NOTHING;
 use comfy_table::{CellAlignment, Table};
+pub use kvasir_admin_api::text::age;
 use serde::Serialize;
 
 use super::failure::{Exit, Failure};
@@ -123,18 +123,6 @@ pub fn bytes(count: u64) -> String {
     format!("{value:.1} {}", UNITS[unit])
 }
 
-/// Formats a duration in the largest unit that fits.
-pub fn age(duration: Duration) -> String {
-    let seconds = duration.as_secs();
-    match seconds {
-        0 => format!("{} ms", duration.as_millis()),
-        1..60 => format!("{seconds} s"),
-        60..3600 => format!("{} m", seconds / 60),
-        3600..172_800 => format!("{} h", seconds / 3600),
-        _ => format!("{} d", seconds / 86_400),
-    }
-}
-
 /// Formats a key or value on one line of at most `width` characters, in hex if not printable.
 pub fn preview(value: &[u8], width: usize) -> String {
     let text = match std::str::from_utf8(value) {
@@ -155,6 +143,8 @@ pub fn preview(value: &[u8], width: usize) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[test]

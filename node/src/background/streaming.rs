@@ -16,15 +16,16 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt};
-use kvasir_core::ring::{Durability, Partition};
+use kvasir_core::ring::{Document, Durability, Partition};
 use kvasir_core::version::SiblingSet;
 use kvasir_storage::TableKey;
 use tokio::time::Instant;
 
 use crate::peer::{Peers, Reply, Request};
 use crate::replica::moving::{self, TransferId};
-use crate::replica::{MoveTracker, Replica, SharedView};
+use crate::replica::{ClusterView, MoveTracker, Replica, SharedView};
 use crate::small_files::{SmallFileError, SmallFiles};
 
 /// The name of the file that stores the progress of each stream.
@@ -34,7 +35,9 @@ const CHUNK_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest pause that a source can request.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 const SAVE_INTERVAL: Duration = Duration::from_millis(500);
-const CONCURRENT_STREAMS: usize = 4;
+/// How long a source in this data center may take to be fenced, before a remote one sends the bulk.
+const NEAR_SOURCE_WAIT: Duration = Duration::from_secs(1);
+const CONCURRENT_PARTITIONS: usize = 4;
 const CONCURRENT_MERGES: usize = 32;
 
 pub struct PartitionStreamer {
@@ -93,12 +96,11 @@ impl PartitionStreamer {
             let tasks = moving::incoming_transfers(document, view.me, usable_after_epoch);
             idle_for = current.filter(|_| tasks.is_empty());
             self.tracker.retain(|done| tasks.contains(done));
-            let unfinished = tasks.into_iter().filter(|task| !self.tracker.cursor(task).complete);
-            let streams = stream::iter(unfinished)
-                .map(|task| self.run_stream(task))
-                .buffer_unordered(CONCURRENT_STREAMS);
-            let completed: Vec<CompletedStream> =
-                streams.filter_map(std::future::ready).collect().await;
+            let completed: Vec<CompletedStream> = stream::iter(tasks.chunk_by(|a, b| a.0 == b.0))
+                .map(|sources| self.pull_partition(&view, document, sources))
+                .buffer_unordered(CONCURRENT_PARTITIONS)
+                .concat()
+                .await;
             if completed.is_empty() {
                 continue;
             }
@@ -113,6 +115,73 @@ impl PartitionStreamer {
             }
             self.save_progress().await;
         }
+    }
+
+    /// Pulls the bulk of a partition from one source, and then the differences from all others.
+    async fn pull_partition(
+        &self,
+        view: &ClusterView,
+        document: &Document,
+        sources: &[TransferId],
+    ) -> Vec<CompletedStream> {
+        let unfinished = sources.iter().filter(|task| !self.tracker.cursor(task).complete);
+        let (mut rest, mut completed) = (Vec::from_iter(unfinished.copied()), Vec::new());
+        if rest.len() > 1 && rest.len() == sources.len() {
+            // Spread the load over the sources.
+            rest.rotate_left(sources[0].0.index as usize % sources.len());
+            let is_near = |(partition, _, source): &TransferId| {
+                let member = document.members.get(&source.node);
+                member.is_some_and(|member| member.datacenter == view.datacenter)
+                    && view.reachable(source.node).is_some()
+                    && !document.abandoned_in(*partition).contains(source)
+            };
+            let (near, far): (Vec<_>, Vec<_>) = rest.iter().copied().partition(is_near);
+            let Some(bulk) = self.pull_bulk(&near, &far).await else { return completed };
+            rest.retain(|task| *task != bulk.task);
+            completed.push(bulk);
+        }
+        let differences = join_all(rest.into_iter().map(|task| self.run_stream(task))).await;
+        completed.extend(differences.into_iter().flatten());
+        completed
+    }
+
+    async fn pull_bulk(&self, near: &[TransferId], far: &[TransferId]) -> Option<CompletedStream> {
+        let deadline = Instant::now() + NEAR_SOURCE_WAIT;
+        loop {
+            let is_last_try = near.is_empty() || far.is_empty() || Instant::now() >= deadline;
+            for task in near.iter().chain(far.iter().filter(|_| is_last_try)) {
+                if let Some(completed) = self.run_stream(*task).await {
+                    return Some(completed);
+                }
+            }
+            if is_last_try {
+                return None;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn next_request(
+        &self,
+        view: &ClusterView,
+        task: TransferId,
+    ) -> Result<Request, StreamError> {
+        let ((partition, since, _), from) = (task, self.tracker.cursor(&task).next);
+        let has_many_sources = |document: &Document| {
+            let moving = document.entry(partition).and_then(|entry| entry.moving());
+            !document.feature_level.is_base()
+                && moving.is_some_and(|(_, slot)| slot.reader().is_none())
+        };
+        let Some(formed) =
+            view.formed.as_ref().filter(|formed| has_many_sources(formed.ring.document()))
+        else {
+            return Ok(Request::CopyRange { partition, since, from });
+        };
+        let rate = self.tracker.stats.incoming.rate();
+        let known =
+            self.replica.known_chunk(&formed.tree_key, (partition, from.clone()), rate).await;
+        let known = known.map_err(|error| StreamError::Local(error.to_string()))?;
+        Ok(Request::CopyMissing { partition, since, from, known })
     }
 
     /// Runs one stream from its cursor to its end. Returns `None` if it is interrupted.
@@ -137,15 +206,14 @@ impl PartitionStreamer {
 
     /// Pulls all chunks. Returns the size of the last one, which the cursor does not count yet.
     async fn pull(&self, task: TransferId) -> Result<u64, StreamError> {
-        let (partition, since, source) = task;
+        let (partition, _, source) = task;
         loop {
             if !moving::is_intact(self.replica.store(), partition) {
                 return Err(StreamError::DataLost);
             }
             let view = self.views.load();
             let address = view.reachable(source.node).ok_or(StreamError::Down)?.to_string();
-            let request =
-                Request::CopyRange { partition, since, from: self.tracker.cursor(&task).next };
+            let request = self.next_request(&view, task).await?;
             let deadline = Instant::now() + CHUNK_TIMEOUT;
             let reply = self.peers.call(source.node, &address, None, request, deadline).await;
             let (entries, next, checksum, source_pause_ms) = match reply {

@@ -45,8 +45,8 @@
 //!   partly streamed when its move was cancelled, stays until its node gains the partition again.
 //! - **A replace** declares a node permanently lost and removes it from every plan
 //!   (`core/src/ring/operation/takeover.rs`). Its replicas are rebuilt, and slots that were to move
-//!   to it get another target, so every operation terminates. A move with too few holders left is
-//!   abandoned, unless it has reached step 2: it then cannot revert, and waits for the holders.
+//!   to it get another target. A move with too few holders left waits until they return, or until
+//!   their loss is accepted (`core/src/ring/operation/loss.rs`).
 //! - **Cancellation.** A move that is still copying reverts when another owner is suspected, and
 //!   restarts later.
 //! - **Status.** A blocked operation lists the blocking nodes in its `message`. One that ends
@@ -61,11 +61,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use kvasir_admin_api::health::member_health;
 use kvasir_core::gossip::{MemberStatus, MemberView};
 use kvasir_core::id::NodeId;
-use kvasir_core::ring::operation::driver::{
-    MemberHealth, MoveLimits, MoveReport, next_child, nodes_to_poll,
-};
+use kvasir_core::ring::operation::driver::{MoveLimits, MoveReport, next_child, nodes_to_poll};
 use kvasir_core::ring::{Document, OperationRecord, SealedDocument};
 use tokio::time::Instant;
 
@@ -75,7 +74,7 @@ use super::serving_status::not_serving_reason;
 use crate::peer::{Reply, Request};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) async fn run(control: Rc<Control>) {
     loop {
@@ -84,16 +83,15 @@ pub(super) async fn run(control: Rc<Control>) {
         else {
             continue;
         };
-        let reports_by_node = collect_reports(&control, &document).await;
-        let alive = live_nodes(&control);
-        let health = |node: NodeId| {
-            if alive.contains(&node) { MemberHealth::Up } else { MemberHealth::Unavailable }
-        };
+        let reports_by_node =
+            fetch_reports(&control, nodes_to_poll(&document), REPORT_TIMEOUT).await;
+        let members = control.gossip.borrow().members(control.now_ms());
+        let health =
+            member_health(members.iter().filter(|m| m.is_local || m.status == MemberStatus::Alive));
         let Some(child) = next_child(&document, &reports_by_node, health, &MoveLimits::default())
         else {
             continue;
         };
-        let members = control.gossip.borrow().members(control.now_ms());
         if let Some(leaver) = leaver_with_fallbacks(&members, &document, &child) {
             tracing::debug!(%leaver, "the leaving node remains a member until its fallback replicas are handed off");
             continue;
@@ -139,33 +137,23 @@ fn leaver_with_fallbacks(
     members.iter().find(has_fallbacks).map(|m| m.id)
 }
 
-fn live_nodes(control: &Control) -> Vec<NodeId> {
-    let members = control.gossip.borrow().members(control.now_ms());
-    members
-        .into_iter()
-        .filter(|m| m.is_local || m.status == MemberStatus::Alive)
-        .map(|m| m.id)
-        .collect()
-}
-
-/// Fetches the reports of the nodes of all moves. Nodes that do not respond are omitted.
-async fn collect_reports(
-    control: &Rc<Control>,
-    document: &SealedDocument,
+/// Fetches the nodes' reports. Those that are down or do not respond are omitted.
+pub async fn fetch_reports(
+    control: &Control,
+    nodes: impl IntoIterator<Item = NodeId>,
+    timeout: Duration,
 ) -> BTreeMap<NodeId, MoveReport> {
-    let requests = nodes_to_poll(document)
-        .into_iter()
-        .map(|node| async move { Some((node, fetch_report(control, node).await?)) });
-    join_all(requests).await.into_iter().flatten().collect()
+    let fetch = |node| async move { Some((node, fetch_report(control, node, timeout).await?)) };
+    join_all(nodes.into_iter().map(fetch)).await.into_iter().flatten().collect()
 }
 
 /// Fetches a node's move progress and lost replicas. Returns `None` if it does not respond.
-pub async fn fetch_report(control: &Control, node: NodeId) -> Option<MoveReport> {
+async fn fetch_report(control: &Control, node: NodeId, timeout: Duration) -> Option<MoveReport> {
     if node == control.identity.node {
         return Some(control.moving.report(&control.views, control.replica.store()));
     }
-    let address = control.gossip.borrow().peer_address(node).map(str::to_string)?;
-    let deadline = Instant::now() + REPORT_TIMEOUT;
+    let address = control.views.load().reachable(node)?.to_string();
+    let deadline = Instant::now() + timeout;
     let call = control.peers.call(Some(node), &address, None, Request::MoveReport, deadline);
     match call.await {
         Ok(Reply::MoveReport(bytes)) => postcard::from_bytes(&bytes).ok(),

@@ -32,6 +32,7 @@ pub mod tenures;
 pub use buckets::initial_mode;
 pub use changes::Changes;
 pub use control::Control;
+pub use driver::fetch_reports;
 pub use errors::{ChangeError, ProposeError};
 pub use gossip::leave;
 pub use handle::{BucketChange, ControlHandle, ControlInbox};

@@ -17,10 +17,10 @@
 //! - **Trigger**: the node itself, unless `repair.rebuild` is off, or a client's `POST
 //!   /v1/operations`, for which the node is asked for its lost partitions. A node has one rebuild
 //!   at a time, and submits at most one per [`SUBMIT_INTERVAL`].
-//! - **Timing**: not while another owner is down, since a damaged replica still accepts writes, and
-//!   the new one could not be filled without the others.
-//! - **Start**: the old data is dropped before the new tenure begins. The node first closes the
-//!   partition to requests, or a read in between would treat the dropped keys as absent.
+//! - **Timing**: only once enough other owners report intact replicas, or their loss is accepted.
+//! - **Start**: a rolled-back replica is dropped before the new tenure begins. An incomplete one
+//!   drops only its lost ranges, since it may hold the last copy of other writes. The node first
+//!   closes the partition to requests, or a read in between would treat the dropped keys as absent.
 //! - **Restart**: a replica that is lost again during its rebuild (`MoveReport::lost`) starts over
 //!   in a newer tenure. A move or replace to such a node starts over only in step 1. From step 2
 //!   on, the slot belongs to the node and needs a rebuild.
@@ -41,7 +41,7 @@ use tokio::time::Instant;
 
 use super::ballots;
 use super::control::Control;
-use crate::replica::moving::{key_range, lost_replicas, overlaps};
+use crate::replica::moving::{lost_parts, lost_replicas};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const SUBMIT_INTERVAL: Duration = Duration::from_secs(10);
@@ -107,12 +107,9 @@ fn drop_unowned_lost_ranges(control: &Control) {
         if entry.tenure(me).is_some() {
             continue;
         }
-        let (first, end) = key_range(partition);
-        for range in damaged.iter().filter(|range| overlaps(range, partition)) {
-            let from = first.clone().max(range.from.clone());
-            let to = [&end, &range.to].into_iter().flatten().min();
+        for (from, to) in lost_parts(&damaged, partition) {
             // The drop applies without an await, so no newer document can invalidate the check.
-            drop(store.drop_range(&from, to, Durability::Group));
+            drop(store.drop_range(&from, to.as_ref(), Durability::Group));
         }
     }
 }

@@ -40,14 +40,17 @@ pub(super) async fn prepare(control: &Control, document: &Document) -> bool {
     if !begun.is_empty() {
         close_and_drain(control, &begun).await;
     }
-    for partition in begun {
-        let (first, end) = moving::key_range(partition);
-        let store = control.replica.store();
+    let store = control.replica.store();
+    let unusable = |partition| match recorded.continues(document, me, partition, floor) {
+        true => moving::lost_parts(&store.lost_ranges(), partition),
+        false => vec![moving::key_range(partition)],
+    };
+    for (first, end) in begun.into_iter().flat_map(unusable) {
         while let Err(error) = store.drop_range(&first, end.as_ref(), Durability::Group).await {
             if store.failed().is_some() {
                 return false;
             }
-            tracing::warn!(%error, %partition, "cannot drop stale data yet");
+            tracing::warn!(%error, "cannot drop stale data yet");
             tokio::time::sleep(DISK_FULL_RETRY_INTERVAL).await;
         }
     }

@@ -4,7 +4,8 @@
 //! Data from an earlier tenure is never served, merged or streamed. Before a cluster document that
 //! begins a new tenure takes effect, the node drops the partition's data and records the tenure. If
 //! the node already owned the partition (a rebuild), requests are blocked in between, because a
-//! read would treat the dropped keys as absent.
+//! read would treat the dropped keys as absent. The one exception is a corrupted replica, which
+//! takes its readable data into its rebuild.
 //!
 //! Tenures of epoch 1 need no record, since every founding member starts with them.
 
@@ -47,6 +48,23 @@ impl Tenures {
         let recorded = entries
             .filter_map(|(partition, entry)| Some((partition, entry.tenure(me).filter(recorded)?)));
         Self(recorded.collect())
+    }
+
+    /// Whether `me` is rebuilding a replica that it has held without a gap or a rollback. Its data
+    /// then includes nothing that the other owners have erased.
+    pub(super) fn continues(
+        &self,
+        document: &Document,
+        me: NodeId,
+        partition: Partition,
+        floor: u64,
+    ) -> bool {
+        let moving = document.entry(partition).and_then(|entry| entry.moving());
+        moving.is_some_and(|(_, slot)| {
+            slot.named_nodes().all(|node| node == me)
+                && slot.since > floor
+                && slot.since <= self.recorded(partition).unwrap_or(1)
+        })
     }
 
     /// Returns the partitions in which `next` begins a tenure, and whose data must be dropped.

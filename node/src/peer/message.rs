@@ -13,6 +13,7 @@ use kvasir_core::list::ListPosition;
 use kvasir_core::list::name::NAME_MAX_BYTES;
 use kvasir_core::merkle::{BITS_MAX, Subtree};
 
+use kvasir_core::ring::moves::chunk::Known;
 use kvasir_core::ring::{Durability, LevelSupport, Partition};
 use kvasir_core::usage::{UsageQuery, UsageReport};
 use kvasir_core::version::{Dot, Outranked, Timestamp};
@@ -100,6 +101,13 @@ pub enum Request {
     /// Return the feature levels that this node confirms. Sent at any level: 0.8 refuses it as
     /// malformed, which is its answer.
     FeatureLevel,
+    /// Like `CopyRange`, but without what the requester has. Since level 9.
+    CopyMissing {
+        partition: Partition,
+        since: u64,
+        from: Option<Bytes>,
+        known: Known,
+    },
 }
 
 /// An operation on a node's Lua script cache.
@@ -257,7 +265,7 @@ impl Request {
             | Self::MoveReport => Class::Control,
             // Sent by the control thread, which has only control connections.
             Self::Usage { selection: UsageQuery::Node, .. } | Self::Inspect(_) => Class::Control,
-            Self::CopyRange { .. } => Class::Stream,
+            Self::CopyRange { .. } | Self::CopyMissing { .. } => Class::Stream,
             _ => Class::Data,
         }
     }
@@ -271,7 +279,7 @@ impl Request {
                 Some(WorkKind::Handoff)
             }
             Self::Repair(_) | Self::Reclaim(_) => Some(WorkKind::Repair),
-            Self::CopyRange { .. } => Some(WorkKind::Stream),
+            Self::CopyRange { .. } | Self::CopyMissing { .. } => Some(WorkKind::Stream),
             Self::Gossip(_)
             | Self::Ballot(_)
             | Self::FetchDocument { .. }
@@ -293,6 +301,7 @@ impl Request {
                 | Self::Sum(_)
                 | Self::Usage { .. }
                 | Self::CopyRange { .. }
+                | Self::CopyMissing { .. }
                 | Self::FetchDocument { .. }
                 | Self::FeatureLevel
                 | Self::MoveReport
@@ -311,7 +320,7 @@ impl Request {
             Self::Scan(_) => "scan",
             Self::Repair(_) => "repair",
             Self::Reclaim(_) => "reclaim",
-            Self::CopyRange { .. } => "copy_range",
+            Self::CopyRange { .. } | Self::CopyMissing { .. } => "copy_range",
             Self::MoveReport => "move_report",
             Self::Batch(_) => "batch",
             Self::Usage { .. } => "usage",

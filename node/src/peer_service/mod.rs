@@ -20,6 +20,7 @@ use kvasir_core::id::NodeId;
 use kvasir_core::merkle::Subtree;
 use kvasir_core::reclaim::{PROTOCOL, ReclaimRequest};
 use kvasir_core::ring::Partition;
+use kvasir_core::ring::moves::chunk::Known;
 use kvasir_core::usage::UsageQuery;
 use kvasir_core::version::SiblingSet;
 use kvasir_storage::TableKey;
@@ -121,7 +122,10 @@ impl PeerService {
             Request::Repair(body) => self.repair(origin, &body).await,
             Request::Reclaim(body) => self.reclaim(origin, &body).await,
             Request::CopyRange { partition, since, from: resume_at } => {
-                self.send_chunk((partition, since, from), resume_at).await
+                self.send_chunk((partition, since, from), (resume_at, None)).await
+            }
+            Request::CopyMissing { partition, since, from: resume_at, known } => {
+                self.send_chunk((partition, since, from), (resume_at, Some(known))).await
             }
             Request::MoveReport => self.report_moves(),
             Request::Usage { epoch, selection } => self.usage(from, epoch, &selection).await,
@@ -166,7 +170,7 @@ impl PeerService {
     async fn send_chunk(
         &self,
         to: (Partition, u64, NodeId),
-        from: Option<Bytes>,
+        from: (Option<Bytes>, Option<Known>),
     ) -> Result<Reply, Refusal> {
         let (views, me) = (&self.worker.views, self.worker.views.load().me);
         let rate = self.moving.stats.outgoing.rate();

@@ -15,7 +15,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use kvasir_core::id::NodeId;
-use kvasir_core::ring::moves::chunk;
+use kvasir_core::merkle::TreeKey;
+use kvasir_core::ring::moves::chunk::{self, Known};
 use kvasir_core::ring::moves::{Holder, LocalReplica, ReplicaCondition, SlotStage};
 use kvasir_core::ring::operation::driver::{CopiedReplica, LostReplica, MoveReport};
 use kvasir_core::ring::{Document, Partition, Slot};
@@ -30,6 +31,8 @@ pub use super::usage::key_range;
 use super::view::{ClusterView, SharedView};
 
 const CHUNK_ENTRIES: usize = 256;
+/// The most entries that one request of a replace compares.
+const COMPARED_ENTRIES: usize = 1_024;
 /// Approximate minimum and maximum size of a chunk.
 const CHUNK_BYTES: (u64, u64) = (16 * 1024, 256 * 1024);
 /// Chunks are sized so that the rate limit allows at least this many per second.
@@ -165,6 +168,16 @@ pub fn overlaps(range: &LostRange, partition: Partition) -> bool {
     !ends_before && !begins_after
 }
 
+/// Returns the parts of the `lost` ranges that lie in the partition.
+pub fn lost_parts(lost: &[LostRange], partition: Partition) -> Vec<(TableKey, Option<TableKey>)> {
+    let (first, end) = key_range(partition);
+    let part = |range: &LostRange| {
+        let to = [&end, &range.to].into_iter().flatten().min().cloned();
+        (first.clone().max(range.from.clone()), to)
+    };
+    lost.iter().filter(|range| overlaps(range, partition)).map(part).collect()
+}
+
 /// Returns the transfers that `me` must receive for tenures that began after epoch `usable_after`.
 pub fn incoming_transfers(document: &Document, me: NodeId, usable_after: u64) -> Vec<TransferId> {
     let mut transfers = Vec::new();
@@ -196,7 +209,7 @@ impl Replica {
     /// Reads a chunk of the local replica, starting at `from`, for the node that takes the
     /// partition over. `rate` is in bytes per second. Returns `None` if the move is in the wrong
     /// stage, requests routed by an older version of the partition's entry are not fenced yet, or
-    /// the replica is incomplete.
+    /// the replica is incomplete. What the receiver has, according to `known`, is left out.
     ///
     /// No snapshot is kept between chunks. Nothing in a moving partition is erased, so every later
     /// read includes the data that existed at the fence.
@@ -204,17 +217,52 @@ impl Replica {
         &self,
         (views, me): (&SharedView, NodeId),
         (partition, since, to): (Partition, u64, NodeId),
-        from: Option<Bytes>,
+        (from, known): (Option<Bytes>, Option<Known>),
         rate: u64,
     ) -> Result<Option<MoveChunk>, LocalError> {
         if !self.may_send(views, me, partition, Holder { node: to, since }) {
             return Ok(None);
         }
+        let (Some(known), Some(formed)) = (known, views.load().formed.clone()) else {
+            let limits = (CHUNK_ENTRIES, chunk_limit(rate));
+            return self.scan_chunk(partition, (from, None), limits).await.map(Some);
+        };
+        // The sums match only if this chunk covers the receiver's, even with some more entries.
+        let bytes = (chunk_limit(rate) + known.bytes as usize).min(CHUNK_BYTES.1 as usize * 4);
+        let limits = (COMPARED_ENTRIES * 2, bytes);
+        let (mut entries, next) =
+            self.scan_chunk(partition, (from, known.until.clone()), limits).await?;
+        known.retain_missing(&formed.tree_key, &mut entries);
+        Ok(Some((entries, next.or(known.until))))
+    }
+
+    /// Summarizes the next chunk of the local replica, for a source to leave it out.
+    pub async fn known_chunk(
+        &self,
+        key: &TreeKey,
+        (partition, from): (Partition, Option<Bytes>),
+        rate: u64,
+    ) -> Result<Known, LocalError> {
+        let limits = (COMPARED_ENTRIES, chunk_limit(rate));
+        let (entries, until) = self.scan_chunk(partition, (from, None), limits).await?;
+        if !entries.is_empty() {
+            // The cursor will pass these entries, so a crash must not take them away.
+            self.store().sync().1.await?;
+        }
+        Ok(Known::new(key, &entries, until))
+    }
+
+    async fn scan_chunk(
+        &self,
+        partition: Partition,
+        (from, until): (Option<Bytes>, Option<Bytes>),
+        (max_entries, max_bytes): (usize, usize),
+    ) -> Result<MoveChunk, LocalError> {
+        let decode = |key: Option<Bytes>| TableKey::from_encoded(key?).ok();
         let (first, end) = key_range(partition);
-        let from = from.and_then(|bytes| TableKey::from_encoded(bytes).ok()).unwrap_or(first);
+        let (from, end) = (decode(from).unwrap_or(first), decode(until).or(end));
         let snapshot = self.store().snapshot();
-        let bytes = (rate / CHUNKS_PER_S).clamp(CHUNK_BYTES.0, CHUNK_BYTES.1) as usize;
-        let scan = self.store().scan(&snapshot, &from, end.as_ref(), CHUNK_ENTRIES, bytes);
+        let scan = self.store().scan(&snapshot, &from, end.as_ref(), max_entries, max_bytes);
         let chunk = scan.await?;
         let mut entries = Vec::with_capacity(chunk.entries.len());
         for (key, value) in chunk.entries {
@@ -223,7 +271,7 @@ impl Replica {
                 entries.push((key.encoded().clone(), Bytes::from(set.encode())));
             }
         }
-        Ok(Some((entries, chunk.next.map(|next| next.encoded().clone()))))
+        Ok((entries, chunk.next.map(|next| next.encoded().clone())))
     }
 
     fn may_send(
@@ -256,6 +304,10 @@ impl Replica {
             || replica.may_be_merged(&stage, entry.version);
         allowed && stage.incoming() == Some(to) && views.fenced() >= entry.version
     }
+}
+
+fn chunk_limit(rate: u64) -> usize {
+    (rate / CHUNKS_PER_S).clamp(CHUNK_BYTES.0, CHUNK_BYTES.1) as usize
 }
 
 pub fn chunk_bytes(entries: &[(Bytes, Bytes)]) -> u64 {

@@ -29,6 +29,7 @@ pub(super) async fn run(control: &Rc<Control>, single_node: bool) -> Result<(), 
         nodes: vec![node.to_string()],
         defaults: None,
         await_restore: false,
+        witnesses: Vec::new(),
     };
     Changes(control.clone())
         .form(request)

@@ -58,6 +58,7 @@ fn token_is_sent_only_when_required() {
         partition_bits: None,
         nodes: Vec::new(),
         defaults: None,
+        witnesses: Vec::new(),
     };
     assert_eq!(run(nodes.init("10.0.0.7", "secret", &request)).unwrap().epoch, 1);
     assert!(matches!(

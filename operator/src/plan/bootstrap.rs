@@ -140,6 +140,7 @@ fn request(
             sloppy: Some(replication.sloppy_quorum),
             ..BucketDefaults::default()
         }),
+        witnesses: Vec::new(),
     })
 }
 

@@ -138,6 +138,7 @@ pub fn post(view: &ClusterView, operation: &Operation) -> Progress {
         machine: (kind == OperationKind::Relocate).then(|| operation.machine.clone()),
         rebalance: operation.without_data.then_some(false),
         also: BTreeSet::new(),
+        accept_loss: Default::default(),
     };
     Progress::Step(Step::Post { pod: pod_target(contact), request })
 }

@@ -119,6 +119,7 @@ pub fn advance(snapshot: &Snapshot, view: &ClusterView, operation: &Operation) -
             machine: None,
             rebalance: None,
             also: BTreeSet::new(),
+            accept_loss: Default::default(),
         };
         return Progress::Step(Step::Post { pod: pod_target(contact), request });
     }

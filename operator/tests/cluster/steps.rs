@@ -41,6 +41,7 @@ fn post_leave(pod: PodTarget) -> Step {
         machine: None,
         rebalance: Some(false),
         also: std::collections::BTreeSet::new(),
+        accept_loss: Default::default(),
     };
     Step::Post { pod, request }
 }

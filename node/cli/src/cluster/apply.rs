@@ -6,10 +6,10 @@
 use std::time::Duration;
 
 use clap::Args;
+use kvasir_admin_api::advice::LOST_MAJORITY;
 use kvasir_admin_api::{OperationState, OperationStatus, RiskLevel, Status, routes};
 
-use super::advice::LOST_MAJORITY;
-use super::plan::{Change, fetch_plan, render_plan, request};
+use super::plan::{Change, plan_change, render_plan, request};
 use super::progress::{OperationProgress, summary};
 use super::{member_status, operations};
 use crate::AdminTarget;
@@ -24,11 +24,13 @@ use crate::sanitize;
   kvasir ring apply join 7c1d66f0
   kvasir ring apply leave 0b3f6c1e --yes
   kvasir ring apply replace 0b3f6c1e --by 7c1d66f0 --no-wait
-  kvasir ring apply rebuild 0b3f6c1e
+  kvasir ring apply rebuild 0b3f6c1e --accept-loss
+  kvasir ring apply join 5e0a41d2 --witness
 
 Shows the plan, like `kvasir ring plan`, and asks for confirmation. Only one operation moves
-data at a time; while it runs, others are rejected, except replace and rebuild. Ctrl-C stops
-waiting but does not cancel the operation.
+data at a time; while it runs, others are rejected, except replace, rebuild and the leave of a
+node that is down. Repeating one of those with --accept-loss lets it go on from the replicas that
+are left. Ctrl-C stops waiting but does not cancel the operation.
 
 Exit codes: 0 finished (with --no-wait: submitted); 1 rejected, failed, cancelled or not
 confirmed; 4 unfinished after --wait, or no node responded (the operation continues).")]
@@ -91,7 +93,8 @@ pub async fn apply(arguments: &ApplyArguments) -> Result<Exit, Failure> {
         None => operations::id_for(request.kind, request.node),
     };
     request.validate().map_err(|problem| Failure::usage(problem.detail, "choose another --id"))?;
-    let plan = fetch_plan(&client, &request).await?;
+    let plan = plan_change(&client, change, &request).await?;
+    request.accept_loss.clone_from(&plan.request.accept_loss);
     // With `-o json` the client does not sanitize responses, but the plan is still shown on the
     // terminal before the prompt.
     let text = match (sanitize::escaped_copy(&plan), sanitize::escaped_copy(&status)) {
@@ -114,7 +117,8 @@ pub async fn apply(arguments: &ApplyArguments) -> Result<Exit, Failure> {
     }
     let posted = operations::post(&client, &request).await;
     let posted = posted.map_err(|failure| explain_lost_majority(failure, &status))?;
-    if !operations::has_ended(posted.state) && posted.moves_total as usize != plan.moves.len() {
+    let is_new = posted.request.id == request.id && !operations::has_ended(posted.state);
+    if is_new && posted.moves_total as usize != plan.moves.len() {
         eprintln!(
             "the cluster changed since the plan was made: {} replicas move instead of {}",
             posted.moves_total,

@@ -6,7 +6,10 @@ use std::time::Duration;
 use clap::Args;
 use hyper::Method;
 use kvasir_admin_api::problem::code;
-use kvasir_admin_api::{ClusterStatus, InitRequest, NodeStatus, Status, Verdict, routes};
+use kvasir_admin_api::{
+    BucketDefaults, ClusterStatus, InitRequest, NodeStatus, Status, Verdict, routes,
+};
+use kvasir_core::quorum::ConsistencyLevel;
 use kvasir_core::ring::document::check::MAX_REPLICATION;
 use tokio::time::{Instant, sleep};
 
@@ -29,6 +32,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
   kvasir init
   kvasir init --name prod --nodes 5 --admin node1.example.org
   kvasir init --replicas dc1=3 --replicas dc2=2
+  kvasir init --nodes 7 --witness dc3 -r local_quorum -w local_quorum
 
 Start the nodes first, each with some of the others in node.seeds. All nodes that are up become
 members. The name and replication factor cannot be changed later. The command is idempotent.
@@ -40,6 +44,15 @@ pub struct Init {
     /// Replication factor of every data center, or of the named one; may be repeated [default: 3]
     #[arg(long, value_name = "[DC=]N", value_delimiter = ',', value_parser = replicas)]
     pub replicas: Vec<(Option<String>, u32)>,
+    /// Data center whose nodes vote on cluster changes but hold no data; may be repeated
+    #[arg(long, value_name = "DC", value_delimiter = ',')]
+    pub witness: Vec<String>,
+    /// Default read consistency level, which `kvasir bucket defaults` can change [default: quorum]
+    #[arg(short, value_name = "LEVEL")]
+    pub r: Option<ConsistencyLevel>,
+    /// Default write consistency level [default: quorum]
+    #[arg(short, value_name = "LEVEL")]
+    pub w: Option<ConsistencyLevel>,
     /// Wait until this many nodes are up
     #[arg(long, value_name = "N")]
     pub nodes: Option<usize>,
@@ -118,7 +131,7 @@ impl Bootstrap<'_> {
             )
         };
         if let Some(cluster) = &status.cluster {
-            self.arguments.check_formed(cluster)?;
+            self.arguments.check_formed(cluster, &status)?;
             let is_serving = cluster.settled && status.safety.verdict == Verdict::Safe;
             return if is_serving || !self.posted { Ok(status) } else { Err(starting()) };
         }
@@ -166,6 +179,7 @@ impl Init {
             .rfind(|(name, _)| name.is_none())
             .map_or(DEFAULT_REPLICAS, |(_, count)| *count);
         let named = self.replicas.iter().filter_map(|(name, count)| Some((name.clone()?, *count)));
+        let datacenters = datacenters.filter(|name| !self.witness.contains(name));
         datacenters.map(|name| (name.clone(), default_count)).chain(named).collect()
     }
 
@@ -176,6 +190,15 @@ impl Init {
                 Exit::Unavailable,
                 format!("{} of {expected} nodes are up", up.len()),
                 SEEDS,
+            ));
+        }
+        let is_absent = |name: &&String| !up.iter().any(|node| node.datacenter == **name);
+        if let Some(name) = self.witness.iter().find(is_absent) {
+            let message = format!("no node is up in data center {name}");
+            return Err(Failure::new(
+                Exit::Unavailable,
+                message,
+                "--witness takes the witness's node.datacenter",
             ));
         }
         let replication = self.replication(up.iter().map(|node| &node.datacenter));
@@ -197,13 +220,26 @@ impl Init {
             replication,
             partition_bits: None,
             nodes: up.iter().map(|node| node.id.to_string()).collect(),
-            defaults: None,
+            witnesses: self.witness.clone(),
+            defaults: self.r.or(self.w).map(|_| BucketDefaults {
+                r: self.r,
+                w: self.w,
+                ..Default::default()
+            }),
             await_restore: self.await_restore,
         })
     }
 
     /// Fails if the existing cluster does not match the arguments.
-    fn check_formed(&self, cluster: &ClusterStatus) -> Result<(), Failure> {
+    fn check_formed(&self, cluster: &ClusterStatus, status: &Status) -> Result<(), Failure> {
+        let (r, w) = (cluster.defaults.r, cluster.defaults.w);
+        if (self.r.unwrap_or(r), self.w.unwrap_or(w)) != (r, w) {
+            let message = format!("the cluster is already formed with r={r} and w={w}");
+            return Err(Failure::error(message, "change them with `kvasir bucket defaults`"));
+        }
+        let is_witness = |name: &String| {
+            status.datacenters.iter().any(|site| site.name == *name && site.replicas == 0)
+        };
         let difference = if self.name.as_ref().is_some_and(|name| *name != cluster.cluster_name) {
             format!("is named {}", cluster.cluster_name)
         } else if !self.replicas.is_empty()
@@ -212,6 +248,8 @@ impl Init {
             format!("has replication factors {:?}", cluster.replication)
         } else if self.nodes.is_some_and(|nodes| nodes > cluster.members as usize) {
             format!("has {} members", cluster.members)
+        } else if let Some(name) = self.witness.iter().find(|name| !is_witness(name)) {
+            format!("has no witness in data center {name}")
         } else if self.await_restore && cluster.restores.is_empty() {
             "is not waiting for a restore".to_owned()
         } else {

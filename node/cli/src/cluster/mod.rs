@@ -3,13 +3,14 @@
 //! The node determines data safety and ownership; these commands only render its response. With
 //! `-o json` the response is passed through.
 
-mod advice;
 pub mod apply;
+pub mod defaults;
 pub mod init;
 pub mod operations;
 pub mod plan;
 pub(crate) mod progress;
 mod render;
+mod risks;
 pub mod running;
 pub(super) mod view;
 mod wait;
@@ -48,7 +49,8 @@ ST: first letter U up, N up but not serving data, S suspected, D down, ? unknown
 member, - not a member. LOAD: bytes on disk. FOR: how long the node has been in that state.")]
 pub struct StatusArguments {
     /// First wait until another node may be stopped: every member is ready and reports SAFE, hinted
-    /// handoff is finished, and no data is moving. Exits with 4 after DURATION [default: 10m]
+    /// handoff and the repair of dropped hints are finished, and no data is moving.
+    /// Exits with 4 after DURATION [default: 10m]
     #[arg(long, value_name = "DURATION", num_args = 0..=1, default_missing_value = "10m", value_parser = crate::duration)]
     pub wait: Option<Duration>,
     /// Connection and output options

@@ -143,6 +143,7 @@ mod tests {
             machine: None,
             rebalance: None,
             also: std::collections::BTreeSet::new(),
+            accept_loss: Default::default(),
         };
         assert!(request.id.starts_with("join-7c7c7c7c-"), "{}", request.id);
         request.validate().unwrap();

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use hyper::Method;
+use kvasir_admin_api::advice::LOST_MAJORITY;
 use kvasir_admin_api::{
     DocumentResponse, FewestMachines, NodeStatus, OperationKind, OperationPlan, OperationRequest,
     RiskLevel, Status, routes,
@@ -13,7 +14,7 @@ use kvasir_admin_api::{
 use kvasir_core::id::NodeId;
 use serde_json::json;
 
-use super::{advice::LOST_MAJORITY, get_json, member_status, operations, render::short_id};
+use super::{get_json, member_status, operations, render::short_id, risks};
 use crate::AdminTarget;
 use crate::client::Client;
 use crate::failure::{Exit, Failure};
@@ -53,6 +54,13 @@ pub struct Change {
     /// Replacement node (replace only)
     #[arg(long, value_name = "NODE", required_if_eq("kind", "replace"))]
     pub by: Option<String>,
+    /// Join as a witness, which votes on cluster changes but holds no data
+    #[arg(long)]
+    pub witness: bool,
+    /// Where too few replicas are left, rebuild from those, and lose the writes that only the
+    /// others had (replace, rebuild and leave)
+    #[arg(long)]
+    pub accept_loss: bool,
     /// Transfer rate per node in MiB/s for the time estimate; set it to the nodes' `moves.rate`
     #[arg(long, value_name = "MIB", default_value_t = 32, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     pub rate: u64,
@@ -63,7 +71,7 @@ pub struct Change {
 pub enum Kind {
     /// Add a node and move its share of the data to it
     Join,
-    /// Move all data off a node and remove it from the cluster
+    /// Move all data off a node, or rebuild it from the others if it is down, and remove the node
     Leave,
     /// Move all data off a node but keep it as a member
     Drain,
@@ -81,7 +89,7 @@ pub async fn plan(arguments: &PlanArguments) -> Result<Exit, Failure> {
     let client = arguments.admin.client()?;
     let status = member_status(&client, routes::STATUS).await?;
     let request = request(&arguments.change, "dry-run".to_owned(), &status)?;
-    let plan = fetch_plan(&client, &request).await?;
+    let plan = plan_change(&client, &arguments.change, &request).await?;
     let rate = arguments.change.rate;
     match arguments.admin.target.output {
         Format::Table => output::print_line(&render_plan(&plan, &status, rate))?,
@@ -92,6 +100,20 @@ pub async fn plan(arguments: &PlanArguments) -> Result<Exit, Failure> {
         }
     }
     Ok(Exit::Ok)
+}
+
+/// Returns the plan. With `--accept-loss`, its request names the nodes that the plan shows as lost,
+/// so that a later failure is not accepted unseen.
+pub(super) async fn plan_change(
+    client: &Client,
+    change: &Change,
+    request: &OperationRequest,
+) -> Result<OperationPlan, Failure> {
+    let mut plan = fetch_plan(client, request).await?;
+    if let Some(loss) = plan.loss.as_ref().filter(|_| change.accept_loss) {
+        plan.request.accept_loss.clone_from(&loss.nodes);
+    }
+    Ok(plan)
 }
 
 /// Returns the plan for `request` without submitting it.
@@ -118,19 +140,12 @@ pub(super) fn request(
     id: String,
     status: &Status,
 ) -> Result<OperationRequest, Failure> {
-    let resolve = |name: &Option<String>, is_new: bool| {
-        // Filter by membership, because a lost member and its replacement may share a machine.
-        let is_candidate = |node: &&NodeStatus| match is_new {
-            true => node.member.is_none() && node.liveness.is_up(),
-            false => node.member.is_some(),
-        };
-        let machines =
-            status.nodes.iter().filter(is_candidate).map(|node| (node.id, &*node.machine));
-        let ids = Vec::from_iter(status.nodes.iter().map(|node| node.id));
-        name.as_ref().map(|name| find(name, &ids, &Vec::from_iter(machines))).transpose()
+    let resolve = |name: &Option<String>, receives| {
+        name.as_ref().map(|name| resolve(name, receives, status)).transpose()
     };
     let (node, by) =
         (resolve(&change.node, change.kind == Kind::Join)?, resolve(&change.by, true)?);
+    check_flags(change, status.nodes.iter().find(|row| Some(row.id) == node), status)?;
     let replacement = status.replacements().into_iter().find(|pair| Some(pair.by) == node);
     if let Some(pair) = replacement.filter(|_| change.kind == Kind::Join) {
         eprintln!(
@@ -140,7 +155,7 @@ pub(super) fn request(
             pair.command()
         );
     }
-    if change.kind == Kind::Replace && status.is_beyond_replacement() {
+    if change.kind == Kind::Replace && !status.can_abandon() && status.is_beyond_replacement() {
         eprintln!(
             "warning: the replace may not finish until other members return; {LOST_MAJORITY}"
         );
@@ -160,11 +175,62 @@ pub(super) fn request(
         Kind::Rebalance => (OperationKind::Rebalance, None, None),
         Kind::Double => (OperationKind::Double, None, None),
     };
-    if by.is_some() && kind != OperationKind::Replace {
+    let (machine, rebalance, also) = (None, change.witness.then_some(false), BTreeSet::new());
+    Ok(OperationRequest {
+        id,
+        kind,
+        node,
+        replaces,
+        machine,
+        rebalance,
+        also,
+        accept_loss: Default::default(),
+    })
+}
+
+fn check_flags(change: &Change, node: Option<&NodeStatus>, status: &Status) -> Result<(), Failure> {
+    if change.by.is_some() && change.kind != Kind::Replace {
         return Err(Failure::usage("--by is only valid with replace", "omit --by"));
     }
-    let (machine, rebalance, also) = (None, None, BTreeSet::new());
-    Ok(OperationRequest { id, kind, node, replaces, machine, rebalance, also })
+    if change.accept_loss && !matches!(change.kind, Kind::Replace | Kind::Rebuild | Kind::Leave) {
+        let message = "--accept-loss is only valid with replace, rebuild and leave";
+        return Err(Failure::usage(message, "omit --accept-loss"));
+    }
+    if change.witness && change.kind != Kind::Join {
+        return Err(Failure::usage("--witness is only valid with join", "omit --witness"));
+    }
+    match node.zip(status.cluster.as_ref()).filter(|_| change.witness) {
+        Some((node, cluster)) if cluster.replication.contains_key(&node.datacenter) => {
+            Err(Failure::usage(
+                format!(
+                    "a witness cannot be in data center {}, which holds replicas",
+                    node.datacenter
+                ),
+                "run it at another site, with a node.datacenter of its own",
+            ))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Resolves a node's name. A lost member and its replacement may share a machine, so a machine
+/// stands for a member, unless the node `receives` data: then for one that is up, preferably new.
+fn resolve(name: &str, receives: bool, status: &Status) -> Result<NodeId, Failure> {
+    let is_new = |node: &NodeStatus| node.member.is_none() && node.liveness.is_up();
+    let here = status.nodes.iter().filter(|node| node.machine == name);
+    let has_new = here.clone().any(is_new);
+    let replacements = status.operations.iter().filter(|op| op.request.replaces.is_some());
+    let replacements = Vec::from_iter(replacements.filter_map(|op| op.request.node));
+    let mut fitting = Vec::from_iter(here.filter(|node| match receives {
+        true if has_new => is_new(node),
+        true => node.liveness.is_up(),
+        false => node.member.is_some(),
+    }));
+    if !receives && fitting.len() > 1 {
+        fitting.retain(|node| !replacements.contains(&node.id));
+    }
+    let ids = Vec::from_iter(status.nodes.iter().map(|node| node.id));
+    find(name, &ids, &Vec::from_iter(fitting.iter().map(|node| (node.id, name))))
 }
 
 /// Resolves `name` to exactly one node, by ID prefix or by machine name.
@@ -226,6 +292,11 @@ fn format_plan(plan: &OperationPlan, machines: &BTreeMap<NodeId, String>, rate: 
         parts.push(table(&titles, &[2, 3, 4, 5], rows.collect()));
     }
     parts.push(format_risk(plan));
+    if !plan.datacenters.is_empty() {
+        parts.push(format!("afterwards:\n  {}", risks::outages(&plan.datacenters).join("\n  ")));
+    }
+    let is_accepted = !plan.request.accept_loss.is_empty();
+    parts.extend(plan.loss.iter().map(|loss| risks::losses(loss, is_accepted).join("\n")));
     parts.join("\n\n")
 }
 

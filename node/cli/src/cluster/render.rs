@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+pub use kvasir_admin_api::text::short_id;
 use kvasir_admin_api::{
     AccessStatus, ActorName, DocumentResponse, FeatureLevelStatus, LevelBlockerReason, Liveness,
     NodeStatus, ReplicaRead, ReplicaSibling, Status, Verdict,
@@ -14,7 +15,7 @@ use kvasir_core::gossip::NotServingCause;
 use kvasir_core::id::NodeId;
 
 use super::ReplicaResult;
-use super::advice::{next_step, risks};
+use super::risks::{outages, risks};
 use super::view::RingView;
 use crate::output::{age, bytes, grouped, preview, table};
 
@@ -58,7 +59,8 @@ pub fn status(status: &Status, now_secs: u64, colour: bool) -> String {
     }
     parts.extend(node_warnings(status));
     parts.extend(status.access.iter().flat_map(access_warnings));
-    parts.extend(risks(status, now_secs).into_iter().map(|risk| format!("  {risk}")));
+    let risks = outages(&status.datacenters).into_iter().chain(risks(status, now_secs));
+    parts.extend(risks.map(|risk| format!("  {risk}")));
     let reclaim = status.nodes.iter().filter_map(|node| node.load.as_ref()?.reclaim.as_ref());
     for blocker in reclaim.flat_map(|reclaim| &reclaim.held_up_by) {
         parts.push(format!(
@@ -76,7 +78,10 @@ pub fn status(status: &Status, now_secs: u64, colour: bool) -> String {
         let rows = status.nodes.iter().map(node_row).collect();
         parts.push(format!("\n{}", table(&titles, &[5, 6, 7], rows)));
     }
-    parts.extend(next_step(status).map(|next| format!("\nnext: {next}")));
+    // Nodes before 0.9 send no advice.
+    parts.extend(
+        status.next.clone().or_else(|| status.advice()).map(|next| format!("\nnext: {next}")),
+    );
     parts.join("\n")
 }
 
@@ -371,11 +376,6 @@ fn agreement(owners: &[NodeId], results: &BTreeMap<NodeId, ReplicaResult>) -> St
     }
 }
 
-/// Returns the first 8 characters of a node ID, which are enough to distinguish a cluster's nodes.
-pub fn short_id(id: NodeId) -> String {
-    id.to_string().chars().take(8).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use kvasir_admin_api::DiskDamage;
@@ -412,7 +412,7 @@ mod tests {
         let mut node = node(0, "alive");
         let damage = DiskDamage { quarantined_tables: 2, damaged_tables: 1, lost_ranges: 4 };
         node.load.as_mut().unwrap().damage = Some(damage);
-        let advice = crate::cluster::advice::disk_damage_advice(&node, damage);
+        let advice = kvasir_admin_api::advice::disk_damage_advice(&node, damage);
         assert!(
             advice.contains("3 corrupted SSTables") && advice.contains("4 key ranges lost"),
             "{advice}"

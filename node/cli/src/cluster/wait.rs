@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use kvasir_admin_api::{Liveness, NodeStatus, Status, Verdict, routes};
+use kvasir_admin_api::{Liveness, NodeStatus, RepairStatus, Status, Verdict, routes};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::get_json;
@@ -95,7 +95,15 @@ async fn member_obstacle(client: &Client, node: &NodeStatus) -> Result<Option<St
     if client.send(&ApiRequest::get(routes::READYZ)).await?.status != 200 {
         return Ok(Some(format!("node {name} is not ready")));
     }
-    Ok(reported_obstacle(&status))
+    if let Some(reason) = reported_obstacle(&status) {
+        return Ok(Some(reason));
+    }
+    let repair: RepairStatus = get_json(client, routes::REPAIR).await?;
+    let paused = if repair.paused { ", and its anti-entropy is paused" } else { "" };
+    Ok(repair.compared_first.first().map(|peer| {
+        let peer = short_id(peer.node);
+        format!("node {name} dropped hints and has yet to repair node {peer}{paused}")
+    }))
 }
 
 fn reported_obstacle(status: &Status) -> Option<String> {

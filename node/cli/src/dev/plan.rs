@@ -139,6 +139,7 @@ impl Topology {
             nodes: nodes.iter().map(NodePlan::peer_address).collect(),
             defaults: None,
             await_restore: false,
+            witnesses: Vec::new(),
         }
     }
 }

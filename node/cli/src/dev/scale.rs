@@ -100,6 +100,7 @@ async fn submit(
         machine: None,
         rebalance: None,
         also: BTreeSet::new(),
+        accept_loss: Default::default(),
     };
     let plan = plan::fetch_plan(client, &request).await?;
     print_line(&describe_moves(&plan));

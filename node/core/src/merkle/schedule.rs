@@ -112,8 +112,11 @@ struct PeerState {
     up: bool,
     tried_ms: Option<u64>,
     failed: bool,
-    /// When the peer went down, and the count of lost hints at that time.
+    /// When the peer went down, and `hints_covered` at that time.
     down: Option<(u64, u64)>,
+    /// The count of lost hints before the last complete exchange. Hints may be lost before a peer
+    /// is seen as down.
+    hints_covered: u64,
     urgent: bool,
 }
 
@@ -121,6 +124,7 @@ struct PeerState {
 pub struct ExchangeSchedule {
     interval_ms: u64,
     hint_window_ms: u64,
+    hints_lost: u64,
     k: u8,
     peers: BTreeMap<NodeId, PeerState>,
     round: Option<RepairRound>,
@@ -136,6 +140,7 @@ impl ExchangeSchedule {
         Self {
             interval_ms,
             hint_window_ms,
+            hints_lost: 0,
             k: 0,
             peers: BTreeMap::new(),
             round: None,
@@ -150,6 +155,7 @@ impl ExchangeSchedule {
             self.peers.values_mut().for_each(|peer| peer.pairs.clear());
             self.k = neighbours.k;
         }
+        self.hints_lost = neighbours.hints_lost;
         self.peers.retain(|node, _| neighbours.shared.contains_key(node));
         for (node, partitions) in &neighbours.shared {
             let peer = self.peers.entry(*node).or_default();
@@ -161,7 +167,7 @@ impl ExchangeSchedule {
             }
             peer.up = neighbours.up.contains(node);
             match peer.down {
-                None if !peer.up => peer.down = Some((now_ms, neighbours.hints_lost)),
+                None if !peer.up => peer.down = Some((now_ms, peer.hints_covered)),
                 Some((since, lost)) if peer.up => {
                     let outlasted_hints = now_ms.saturating_sub(since) >= self.hint_window_ms;
                     peer.urgent |= outlasted_hints || neighbours.hints_lost > lost;
@@ -301,7 +307,9 @@ impl ExchangeSchedule {
         let Some(peer) = self.peers.get_mut(&job.peer) else { return };
         peer.tried_ms = Some(now_ms);
         peer.failed = !completed;
-        peer.urgent &= !(completed && job.bucket.is_none());
+        if completed && job.bucket.is_none() {
+            (peer.urgent, peer.hints_covered) = (false, self.hints_lost);
+        }
         // Repairing one bucket does not prove that the whole partition is equal.
         for (index, compared) in compared.iter().filter(|_| job.bucket.is_none()) {
             let Some(pair) = peer.pairs.get_mut(index).filter(|_| job.k == self.k) else {

@@ -30,7 +30,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 use sha2::{Digest, Sha256};
 
-use super::moves::SlotStage;
+use super::moves::{Holder, SlotStage};
 use super::partition::Partition;
 use crate::id::{ClusterId, NodeId};
 use crate::quorum::ConsistencyLevel;
@@ -78,6 +78,10 @@ pub struct Document {
     /// The formats and messages that members may use. Never lowered.
     #[serde(default, skip_serializing_if = "FeatureLevel::is_base")]
     pub feature_level: FeatureLevel,
+    /// The holders whose loss an administrator has accepted, sorted by partition index. Empty
+    /// unless an operation is running. Since level 9.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub abandoned: Vec<(u32, Vec<Holder<NodeId>>)>,
 }
 
 /// The buckets that were cleared ([`clear`]).
@@ -235,6 +239,11 @@ impl Document {
     pub fn owners(&self, partition: Partition) -> Vec<Owner> {
         let entry = self.entry(partition);
         entry.into_iter().flat_map(|entry| entry.owners()).collect()
+    }
+
+    pub fn abandoned_in(&self, partition: Partition) -> &[Holder<NodeId>] {
+        let found = self.abandoned.binary_search_by_key(&partition.index, |(index, _)| *index);
+        found.map_or(&[], |at| &self.abandoned[at].1)
     }
 
     pub fn settings(&self, bucket: &[u8]) -> &BucketSettings {

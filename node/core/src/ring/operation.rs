@@ -7,8 +7,10 @@
 
 pub mod driver;
 pub mod ending;
+pub mod loss;
 pub(super) mod posting;
 pub(super) mod refused;
+pub mod reports;
 pub mod takeover;
 pub mod transitions;
 pub mod waiting;
@@ -70,6 +72,22 @@ pub fn plan_for(
         OperationKind::Repair => repair(&child, operation)?,
         _ => return Err(unsupported(operation)),
     }
+    record(parent, child, id, operation, state)
+}
+
+/// Returns the next document, in which a dead member leaves. Its replicas are recreated from the
+/// other owners, preferably on members that are not `down`.
+pub fn plan_removal(
+    parent: &SealedDocument,
+    id: &str,
+    operation: &Operation,
+    down: &BTreeSet<NodeId>,
+) -> Result<PlannedOperation, OperationRefused> {
+    if let Some(recorded) = find_recorded(parent, id, operation, operation.node)? {
+        return Ok(recorded);
+    }
+    let mut child = new_child(parent);
+    let state = posting::remove_dead(&mut child, operation, down)?;
     record(parent, child, id, operation, state)
 }
 

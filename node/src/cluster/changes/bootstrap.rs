@@ -92,7 +92,7 @@ impl Changes {
 
     fn new_cluster(&self, request: &InitRequest) -> ApiResult<NewCluster> {
         let members = self.resolve_members(request)?;
-        check_replication(&members, &request.replication)?;
+        check_replication(&members, request)?;
         let defaults = request.defaults.clone().unwrap_or_default().settings();
         let replicas = request.replication.values().sum();
         let bits =
@@ -161,12 +161,16 @@ impl Changes {
     }
 }
 
-/// Rejects invalid replication factors, and a member in a data center without replicas. Such a
+/// Rejects invalid replication factors, and a member in a data center that is not listed. Such a
 /// member would own nothing, most likely because of a mistake in its configuration.
 fn check_replication(
     members: &BTreeMap<NodeId, Member>,
-    replication: &BTreeMap<String, u32>,
+    InitRequest { replication, witnesses, .. }: &InitRequest,
 ) -> ApiResult<()> {
+    if let Some(name) = witnesses.iter().find(|name| replication.contains_key(*name)) {
+        let detail = format!("data center {name} cannot both hold replicas and be a witness");
+        return Err(Box::new(Problem::new(code::BAD_REQUEST, detail).hint("name it only once")));
+    }
     if !(1..=MAX_DATACENTERS).contains(&replication.len()) {
         let detail = format!("`replication` names {} data centers", replication.len());
         let hint =
@@ -182,14 +186,16 @@ fn check_replication(
             format!("the replication factor of a data center must be 1 to {MAX_REPLICATION}");
         return Err(Box::new(Problem::new(code::BAD_REQUEST, detail).hint(hint)));
     }
-    let elsewhere = members.iter().find(|(_, m)| !replication.contains_key(&m.datacenter));
+    let is_listed = |name| replication.contains_key(name) || witnesses.contains(name);
+    let elsewhere = members.iter().find(|(_, member)| !is_listed(&member.datacenter));
     let Some((node, member)) = elsewhere else { return Ok(()) };
     let named = replication.keys().cloned().collect::<Vec<_>>().join(", ");
     let detail = format!(
         "node {node} is in data center {}, but `replication` lists only {named}",
         member.datacenter
     );
-    let hint = "add its data center to `replication`, or correct node.datacenter on that node";
+    let hint =
+        "add its data center to `replication` or `witnesses`, or correct its node.datacenter";
     Err(Box::new(Problem::new(code::BAD_REQUEST, detail).hint(hint)))
 }
 

@@ -23,17 +23,18 @@ impl Changes {
         newest: &Document,
         member: Option<Member>,
     ) -> ApiResult<OperationPlan> {
-        let members = self.0.gossip.borrow().members(self.0.now_ms());
-        // A member that gossip has never heard from counts as down too.
-        let mut down: BTreeSet<NodeId> = newest.members.keys().copied().collect();
-        members
-            .iter()
-            .filter(|member| member.status.is_up())
-            .for_each(|up| _ = down.remove(&up.id));
-        down.extend(members.iter().filter(|member| !member.status.is_up()).map(|member| member.id));
+        let down = self.down_nodes(newest);
         let replica_bytes = self.replica_bytes(newest);
         let inputs = PlanInputs { member, down, replica_bytes };
         OperationPlan::with_moves(request, newest, inputs).map_err(Box::new)
+    }
+
+    pub(super) fn down_nodes(&self, newest: &Document) -> BTreeSet<NodeId> {
+        let members = self.0.gossip.borrow().members(self.0.now_ms());
+        // A member that gossip has never heard from counts as down too.
+        let all = newest.members.keys().copied().chain(members.iter().map(|member| member.id));
+        let up = members.iter().filter(|member| member.status.is_up());
+        &BTreeSet::from_iter(all) - &BTreeSet::from_iter(up.map(|member| member.id))
     }
 
     /// Returns the mean size in bytes of this node's partition replicas, or 0 if it has none.

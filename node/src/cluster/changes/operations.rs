@@ -4,36 +4,59 @@
 
 use std::collections::BTreeSet;
 
+use kvasir_admin_api::health::member_health;
 use kvasir_admin_api::problem::code;
 use kvasir_admin_api::{
-    ApiResult, OperationKind, OperationPlan, OperationRequest, OperationStatus, Problem,
+    ApiResult, DatacenterStatus, OperationKind, OperationPlan, OperationRequest, OperationStatus,
+    Problem,
 };
 use kvasir_core::gossip::MemberView;
-use kvasir_core::ring::operation::{PlannedOperation, cancel, plan_for, plan_rebuild};
-use kvasir_core::ring::{Document, Member, Partition, SealedDocument};
+use kvasir_core::id::NodeId;
+use kvasir_core::ring::operation::reports::ReplicaHealth;
+use kvasir_core::ring::operation::{
+    PlannedOperation, cancel, loss, plan_for, plan_rebuild, plan_removal,
+};
+use kvasir_core::ring::{Document, Member, OperationRecord, Partition, SealedDocument};
 
 use super::{Changes, member, problem};
+use crate::cluster::driver::{REPORT_TIMEOUT, fetch_reports};
 use crate::cluster::errors::ProposeError;
-use crate::cluster::{driver, feature_level};
+use crate::cluster::feature_level;
 
 const CONFLICTS_MAX: u32 = 5;
 
 impl Changes {
     pub async fn submit_operation(&self, request: OperationRequest) -> ApiResult<OperationStatus> {
         request.validate().map_err(Box::new)?;
+        // Asked first, since a running operation changes the document faster than members respond.
+        let replicas = match request.accept_loss.is_empty() {
+            true => None,
+            false => Some(self.replica_health(&*self.newest()?).await),
+        };
         // If a concurrent change wins, plan again on the newest document.
         for _ in 0..CONFLICTS_MAX {
             let newest = self.newest()?;
-            let child = match recorded_status(&newest, &request)? {
-                Some(status) => return Ok(status),
+            let known = known_operation(&newest, &request, replicas.is_some())?;
+            let child = match known {
+                Some(_) => Some(newest.child()),
                 None => self.plan_child(&newest, &request).await?,
             };
-            let Some(child) = child else { continue };
+            let Some(mut child) = child else { continue };
+            let id = known.map_or(&*request.id, |(id, _)| id);
+            if let Some((node, replicas)) = recreated_node(&child, id).zip(replicas.as_ref()) {
+                loss::accept(&mut child, node, &request.accept_loss, replicas)
+                    .map_err(Problem::from)?;
+            }
+            if let Some((id, record)) = known.filter(|_| child.abandoned == newest.abandoned) {
+                return Ok(OperationStatus::from_record(id, record));
+            }
             match self.run_proposal(SealedDocument::new(child)).await {
                 Ok(chosen) => {
-                    let record = chosen.operations.get(&request.id);
-                    return match record {
-                        Some(record) => Ok(OperationStatus::from_record(&request.id, record)),
+                    if chosen.abandoned != newest.abandoned {
+                        tracing::warn!(id, nodes = ?request.accept_loss, "the loss of replicas was accepted");
+                    }
+                    return match chosen.operations.get(id) {
+                        Some(record) => Ok(OperationStatus::from_record(id, record)),
                         None => problem(
                             code::INTERNAL,
                             "the operation is missing from the committed cluster document",
@@ -77,19 +100,56 @@ impl Changes {
     pub async fn dry_run(&self, request: OperationRequest) -> ApiResult<OperationPlan> {
         request.validate().map_err(Box::new)?;
         let newest = self.newest()?;
-        let is_recorded = recorded_status(&newest, &request)?.is_some();
-        if request.kind == OperationKind::Rebuild && !is_recorded {
-            let lost = self.lost_partitions(&newest, &request).await?;
-            let bytes = self.replica_bytes(&newest);
-            return OperationPlan::for_rebuild(request, &newest, &lost, bytes).map_err(Box::new);
-        }
-        if request.moves_data() && !is_recorded {
+        let known = known_operation(&newest, &request, true)?;
+        let child = match known {
+            Some(_) => Ok(None),
+            None => self.plan_child(&newest, &request).await,
+        };
+        let id = known.map_or(&*request.id, |(id, _)| id);
+        let after = child.as_ref().ok().and_then(Option::as_ref).unwrap_or(&newest);
+        let (request, mut members) = (request.clone(), after.members.clone());
+        let is_planned =
+            request.kind != OperationKind::Rebuild && !self.removes_dead(&newest, &request);
+        let mut plan = if request.moves_data() && known.is_none() && is_planned {
+            // This can be planned even while another operation keeps it from starting.
             self.check_new_member(&newest, &request).await?;
             let entry = self.member_entry(&newest, &request)?;
-            return self.plan_moves(request, &newest, entry);
+            members.extend(request.node.zip(entry.clone()));
+            self.plan_moves(request, &newest, entry)?
+        } else if recreated_node(after, id).is_some() {
+            OperationPlan::for_record(
+                request,
+                &newest,
+                &after.operations[id],
+                self.replica_bytes(&newest),
+            )
+        } else {
+            OperationPlan::without_moves(request, newest.epoch, child.clone()?.as_ref())
+        };
+        if let Some(node) = recreated_node(after, id) {
+            plan.loss = loss::losses(after, &self.replica_health(&newest).await).remove(&node);
         }
-        let child = if is_recorded { None } else { self.plan_child(&newest, &request).await? };
-        Ok(OperationPlan::without_moves(request, newest.epoch, child.as_ref()))
+        let leaver =
+            plan.request.departing().filter(|_| plan.request.kind != OperationKind::Rebuild);
+        members.retain(|node, _| Some(*node) != leaver);
+        let down = self.down_nodes(&newest);
+        plan.datacenters = DatacenterStatus::all(&newest, &members, |node| !down.contains(&node));
+        Ok(plan)
+    }
+
+    /// Asks all members which of their replicas are lost.
+    async fn replica_health(&self, newest: &Document) -> ReplicaHealth {
+        let reports = fetch_reports(&self.0, newest.members.keys().copied(), REPORT_TIMEOUT).await;
+        let members = self.0.gossip.borrow().members(self.0.now_ms());
+        ReplicaHealth::new(newest, &reports, member_health(&members))
+    }
+
+    /// Whether this is the leave of a member that is down, and whose data others have too.
+    fn removes_dead(&self, newest: &Document, request: &OperationRequest) -> bool {
+        request.kind == OperationKind::Leave
+            && request.departing().is_some_and(|node| self.down_nodes(newest).contains(&node))
+            && newest.replication.values().sum::<u32>() > 1
+            && !newest.feature_level.is_base()
     }
 
     /// Returns the document that starts the operation, or `None` if it is already recorded.
@@ -105,6 +165,12 @@ impl Changes {
                 let lost = self.lost_partitions(newest, request).await?;
                 plan_rebuild(newest, &request.id, node, &lost)
             }
+            _ if self.removes_dead(newest, request) => plan_removal(
+                newest,
+                &request.id,
+                &request.operation(None),
+                &self.down_nodes(newest),
+            ),
             _ => {
                 let operation = request.operation(self.member_entry(newest, request)?);
                 plan_for(newest, &request.id, &operation, request.replaces)
@@ -126,7 +192,7 @@ impl Changes {
         let Some(node) = member else {
             return problem(code::UNKNOWN_NODE, "the node is not a member of this cluster");
         };
-        match driver::fetch_report(&self.0, node).await {
+        match fetch_reports(&self.0, [node], REPORT_TIMEOUT).await.remove(&node) {
             Some(report) => Ok(report.lost.into_iter().map(|lost| lost.partition).collect()),
             None => {
                 let detail =
@@ -208,16 +274,27 @@ impl Changes {
     }
 }
 
-/// Returns the status recorded under the request's id. Fails if another operation has that id.
-fn recorded_status(
-    newest: &Document,
+/// Returns the operation that has the request's id, and fails if it is a different one. With
+/// `any_id`, also finds one that is already recreating the same replicas.
+fn known_operation<'a>(
+    newest: &'a Document,
     request: &OperationRequest,
-) -> ApiResult<Option<OperationStatus>> {
-    let Some(record) = newest.operations.get(&request.id) else { return Ok(None) };
-    let recorded = OperationStatus::from_record(&request.id, record);
-    if request.is_same(&recorded.request) {
-        Ok(Some(recorded))
-    } else {
-        problem(code::OPERATION_CONFLICT, "the id is taken by another operation")
+    any_id: bool,
+) -> ApiResult<Option<(&'a String, &'a OperationRecord)>> {
+    let is_same = |(id, record): &(&String, &OperationRecord)| {
+        request.is_same(&OperationStatus::from_record(id, record).request)
+    };
+    match newest.operations.get_key_value(&request.id) {
+        Some(known) if is_same(&known) => Ok(Some(known)),
+        Some(_) => problem(code::OPERATION_CONFLICT, "the id is taken by another operation"),
+        None => {
+            let mut same = newest.operations.iter().filter(is_same);
+            Ok(same.find(|(id, _)| any_id && recreated_node(newest, id).is_some()))
+        }
     }
+}
+
+/// Returns the node whose replicas a running operation recreates.
+fn recreated_node(document: &Document, id: &str) -> Option<NodeId> {
+    document.operations.get(id).filter(|record| record.is_running())?.recreates()
 }

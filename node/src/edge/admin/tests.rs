@@ -82,6 +82,7 @@ fn operation_status(request: OperationRequest) -> OperationStatus {
         moved_bytes: 0,
         cancelling: false,
         message: None,
+        forced: false,
     }
 }
 
@@ -122,6 +123,9 @@ impl AdminBackend for FakeBackend {
             cut_off: false,
             nodes: vec![],
             operations: vec![],
+            datacenters: Vec::new(),
+            losses: Default::default(),
+            next: None,
         };
         async move {
             if self.hang.get() {
@@ -171,7 +175,16 @@ impl AdminBackend for FakeBackend {
             self.record_call(format!("plan {}", request.id))?;
             let risk = Risk { level: RiskLevel::None, reasons: vec![], machines: None };
             let (moves, nodes) = (vec![], vec![]);
-            Ok(OperationPlan { request, base_epoch: 3, moves, total_bytes: 0, nodes, risk })
+            Ok(OperationPlan {
+                request,
+                base_epoch: 3,
+                moves,
+                total_bytes: 0,
+                nodes,
+                risk,
+                datacenters: Vec::new(),
+                loss: None,
+            })
         })
     }
 

@@ -181,7 +181,14 @@ impl Document {
             }
         }
         let running = self.operations.values().filter(|record| record.is_running()).count();
-        require(running <= MAX_RUNNING, "operations", "at most 8 may run at once")
+        require(running <= MAX_RUNNING, "operations", "at most 8 may run at once")?;
+        require(
+            self.abandoned.is_empty() || (running > 0 && !self.feature_level.is_base()),
+            "abandoned",
+            "needs feature level 9 and a running operation",
+        )?;
+        let is_sorted = self.abandoned.is_sorted_by(|(first, _), (next, _)| first < next);
+        require(is_sorted, "abandoned", "must be sorted by partition")
     }
 
     fn progress_problem(&self, progress: &OperationProgress) -> Option<&'static str> {

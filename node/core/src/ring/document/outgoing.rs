@@ -11,7 +11,7 @@ use crate::ring::document::progress::{MoveRecord, MoveStage, OperationProgress};
 use crate::ring::document::record::{OperationRecord, OperationState};
 use crate::ring::document::slot::Slot;
 use crate::ring::document::{Document, PartitionEntry};
-use crate::ring::moves::{PartitionSlots, SlotStage};
+use crate::ring::moves::{Holder, PartitionSlots, SlotStage};
 
 /// Returns the running operations that are not being cancelled.
 pub(crate) fn active_operations(
@@ -47,17 +47,18 @@ pub fn departing_members(document: &Document) -> BTreeSet<NodeId> {
     active_operations(document).flat_map(departing).collect()
 }
 
-/// Whether too few of the partition's other owners remain to rebuild the replica in `slot`, not
-/// counting `replaced` members. If so, writes that a majority acknowledged may be lost.
-pub(crate) fn has_too_few_survivors(
+/// Whether the `usable` holders of the other slots are too few to recreate the replica in `slot`.
+/// Acknowledged writes may then be on none of them.
+pub(crate) fn lacks_sources(
     entry: &PartitionEntry,
     slot: &Slot,
-    replaced: &BTreeSet<NodeId>,
+    abandoned: &[Holder<NodeId>],
+    usable: impl Fn(Holder<NodeId>) -> bool,
 ) -> bool {
     let slots = || entry.slots.iter().flat_map(|(dc, slots)| slots.iter().map(move |s| (dc, s)));
     let stages: Vec<(&str, SlotStage<NodeId>)> =
         slots().map(|(dc, slot)| (dc.as_str(), SlotStage::Stable(slot.last_holder()))).collect();
     let Some(moving) = slots().position(|(_, other)| other == slot) else { return false };
-    let slots = PartitionSlots { version: entry.version, slots: &stages, moving };
-    slots.barrier_shortfall(|holder| !replaced.contains(&holder.node)).is_some()
+    let slots = PartitionSlots { version: entry.version, slots: &stages, moving, abandoned };
+    slots.barrier_shortfall(usable).is_some()
 }

@@ -22,7 +22,7 @@ pub const MAX_PROOFS: usize = 1_024;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct OperationProgress {
-    /// For a replace, the dead member whose replicas are rebuilt.
+    /// The dead member whose replicas are rebuilt: in a replace, or in its leave (since level 9).
     pub replaces: Option<NodeId>,
     /// The operation was cancelled. Moves in their first step are undone, and later ones complete.
     pub cancelling: bool,

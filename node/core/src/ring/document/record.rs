@@ -100,7 +100,13 @@ impl OperationRecord {
         }
     }
 
-    /// Returns the dead member of a replace.
+    /// Returns the node whose replicas the operation recreates from the other owners.
+    pub fn recreates(&self) -> Option<NodeId> {
+        let is_rebuild = self.operation.kind == OperationKind::Rebuild;
+        self.replaces().or(self.operation.node.filter(|_| is_rebuild))
+    }
+
+    /// Returns the dead member of a replace or a leave.
     pub fn replaces(&self) -> Option<NodeId> {
         match &self.state {
             OperationState::Done => None,

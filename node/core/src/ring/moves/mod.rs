@@ -8,7 +8,8 @@
 //!   requests, and has none still running.
 //! - A *barrier* is ⌈N/2⌉ holders of the other slots, which intersects every majority
 //!   ([`proof::barrier`]). It must hold over all slots, and also within the moving slot's data
-//!   center unless that has only one replica.
+//!   center unless that has only one replica. Where none is left, an administrator can *abandon*
+//!   the lost holders. All the others then take the barrier's place.
 //!
 //! A slot is in one of five stages ([`SlotStage`]), connected by six transitions ([`Transition`]).
 //! Each transition takes a new cluster document. Only one slot of a partition moves at a time.

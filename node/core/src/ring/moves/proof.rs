@@ -83,6 +83,8 @@ pub struct PartitionSlots<'a, N, D> {
     /// Each slot with its data center.
     pub slots: &'a [(D, SlotStage<N>)],
     pub moving: usize,
+    /// Holders that an administrator has given up, with the writes that only they have.
+    pub abandoned: &'a [Holder<N>],
 }
 
 impl<N: Copy + Eq, D: Eq> PartitionSlots<'_, N, D> {
@@ -106,6 +108,8 @@ impl<N: Copy + Eq, D: Eq> PartitionSlots<'_, N, D> {
     /// A data center with a single replica needs no barrier of its own, since writes that only this
     /// replica acknowledged are lost with it in any case. A partition with a single replica in
     /// total has no source to copy from, and is never replaced or rebuilt.
+    ///
+    /// In place of a barrier, all holders that are not abandoned suffice, if at least one counts.
     pub fn barrier_shortfall(
         &self,
         counted: impl Fn(Holder<N>) -> bool,
@@ -119,6 +123,10 @@ impl<N: Copy + Eq, D: Eq> PartitionSlots<'_, N, D> {
         for (dc, _) in self.others().filter(|(_, holder)| counted(*holder)) {
             have += 1;
             have_local += u32::from(dc == datacenter);
+        }
+        let is_settled = |(_, holder)| counted(holder) || self.abandoned.contains(&holder);
+        if have > 0 && self.others().all(is_settled) {
+            return None;
         }
         let need = barrier(self.slots.len() as u32);
         let need_local = if local_slots > 1 { barrier(local_slots) } else { 0 };
@@ -241,10 +249,14 @@ where
 /// Whether the driver should cancel a move because the holder of another slot is suspected. In step
 /// 1 the moving slot needs both its old and its new holder, so with another slot down, writes would
 /// wait for the new holder. A replace continues, since its slot has no holder to fall back on.
+///
+/// A holder in another data center matters only once the new holder is suspected too. Otherwise the
+/// loss of one data center would keep all others from growing.
 pub fn cancels_on_suspicion<N: Copy + Eq, D: Eq>(
     slots: &PartitionSlots<'_, N, D>,
     suspected: impl Fn(N) -> bool,
 ) -> bool {
-    matches!(slots.stage(), SlotStage::Copying { .. })
-        && slots.others().any(|(_, holder)| suspected(holder.node))
+    let SlotStage::Copying { to, .. } = slots.stage() else { return false };
+    let matters = |datacenter| datacenter == slots.datacenter() || suspected(to.node);
+    slots.others().any(|(datacenter, holder)| suspected(holder.node) && matters(datacenter))
 }

@@ -116,7 +116,7 @@ fn transitions_are_exactly_the_documented_ones() {
 #[test]
 fn stream_proof_must_match_tenure_source_and_fence() {
     let table = slots(COPYING, 0);
-    let entry = PartitionSlots { version: D.since, slots: &table, moving: 2 };
+    let entry = PartitionSlots { version: D.since, slots: &table, moving: 2, abandoned: &[] };
     let check =
         |to, source, fenced| check_forward(&entry, &[Proof::Streamed { to, source, fenced }]);
     assert_eq!(check(D, C, D.since), Ok(Transition::Switch));
@@ -134,7 +134,7 @@ fn stream_proof_must_match_tenure_source_and_fence() {
 #[test]
 fn move_finishes_with_old_holder_or_barrier_fenced() {
     let table = slots(SWITCHED, 0);
-    let entry = PartitionSlots { version: 8, slots: &table, moving: 2 };
+    let entry = PartitionSlots { version: 8, slots: &table, moving: 2, abandoned: &[] };
     assert_eq!(check_forward(&entry, &fences(&[C.node], 8)), Ok(Transition::Finish));
     assert_eq!(check_forward(&entry, &fences(&[0, 1], 9)), Ok(Transition::Finish));
     let short = Err(TransitionError::Fence { node: C.node, at: 8 });
@@ -146,7 +146,7 @@ fn move_finishes_with_old_holder_or_barrier_fenced() {
 fn barrier_is_required_per_data_center_and_globally() {
     assert_eq!([1, 2, 3, 4, 5].map(proof::barrier), [1, 1, 2, 2, 3]);
     let table = slots(FENCING, 2);
-    let entry = PartitionSlots { version: D.since, slots: &table, moving: 2 };
+    let entry = PartitionSlots { version: D.since, slots: &table, moving: 2, abandoned: &[] };
     let admits = |nodes: &[u8]| check_forward(&entry, &fences(nodes, D.since));
     assert_eq!(admits(&[0, 1, 4]), Ok(Transition::Admit));
     let short = |scope, have, need| Err(TransitionError::Fences { scope, at: D.since, have, need });
@@ -158,10 +158,10 @@ fn barrier_is_required_per_data_center_and_globally() {
 fn replace_fills_sole_replica_from_other_data_centers() {
     let stable = |node| SlotStage::Stable(holder(node, 1));
     let table = [("far", FENCING), ("near", stable(0)), ("near", stable(1))];
-    let entry = PartitionSlots { version: D.since, slots: &table, moving: 0 };
+    let entry = PartitionSlots { version: D.since, slots: &table, moving: 0, abandoned: &[] };
     assert_eq!(check_forward(&entry, &fences(&[0, 1], D.since)), Ok(Transition::Admit));
     let alone = [("near", FENCING)];
-    let entry = PartitionSlots { version: D.since, slots: &alone, moving: 0 };
+    let entry = PartitionSlots { version: D.since, slots: &alone, moving: 0, abandoned: &[] };
     let short = TransitionError::Fences { scope: Scope::All, at: D.since, have: 0, need: 1 };
     assert_eq!(check_forward(&entry, &fences(&[C.node, D.node], 9)), Err(short));
 }
@@ -169,7 +169,7 @@ fn replace_fills_sole_replica_from_other_data_centers() {
 #[test]
 fn replace_finishes_with_step_two_fences_and_merges() {
     let table = slots(MERGING, 0);
-    let entry = PartitionSlots { version: 8, slots: &table, moving: 2 };
+    let entry = PartitionSlots { version: 8, slots: &table, moving: 2, abandoned: &[] };
     let merge = |node, fenced| Proof::Merged { to: D, source: holder(node, 1), fenced };
     let mut proofs = fences(&[0, 1], 8);
     proofs.extend([merge(0, 7), merge(1, 7)]);
@@ -189,10 +189,10 @@ fn replace_finishes_with_step_two_fences_and_merges() {
 fn move_rejects_second_moving_slot_and_duplicate_holder() {
     let mut table = slots(COPYING, 0);
     let begin = SlotStage::Stable(holder(0, 1)).begin(9, 8).unwrap();
-    let entry = PartitionSlots { version: 7, slots: &table, moving: 0 };
+    let entry = PartitionSlots { version: 7, slots: &table, moving: 0, abandoned: &[] };
     assert_eq!(check_transition(&entry, &begin, 8, &[]), Err(TransitionError::OtherSlotMoves));
     table[2].1 = SlotStage::Stable(C);
-    let entry = PartitionSlots { version: 7, slots: &table, moving: 0 };
+    let entry = PartitionSlots { version: 7, slots: &table, moving: 0, abandoned: &[] };
     assert_eq!(check_transition(&entry, &begin, 8, &[]), Ok(Transition::Begin));
     let twice = SlotStage::Stable(holder(0, 1)).begin(1, 8).unwrap();
     assert_eq!(check_transition(&entry, &twice, 8, &[]), Err(TransitionError::HoldsAnotherSlot(1)));
@@ -286,7 +286,7 @@ fn admission_compares_entry_versions() {
 fn suspicion_cancels_only_step_one_of_a_move() {
     for (stage, cancels) in [(COPYING, true), (SWITCHED, false), (FENCING, false)] {
         let table = slots(stage, 0);
-        let entry = PartitionSlots { version: 8, slots: &table, moving: 2 };
+        let entry = PartitionSlots { version: 8, slots: &table, moving: 2, abandoned: &[] };
         assert_eq!(cancels_on_suspicion(&entry, |node| node == 1), cancels);
         assert!(!cancels_on_suspicion(&entry, |node| node == C.node || node == D.node));
     }

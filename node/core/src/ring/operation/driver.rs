@@ -7,11 +7,13 @@
 //! report is trusted only for its sender's own actions, so a second driver or stale reports do no
 //! harm.
 //!
-//! - A move begins when the nodes that it needs are up, no owner of its partition is suspected, and
-//!   both of its nodes are within the [`MoveLimits`]. A replica of a node that is being replaced is
-//!   recreated despite suspicions, whichever operation planned the move. A rebuild waits.
+//! - A move begins when the nodes that it needs are up, the partition's replicas in its data center
+//!   are intact, and both of its nodes are within the [`MoveLimits`].
+//! - The replica of a replaced or rebuilt node is recreated, whichever operation planned the move,
+//!   once enough other holders report theirs as intact ([`super::loss`] has the way out). A move
+//!   that loses those sources later does not count toward the limits.
 //! - A move that cannot succeed is dropped: its target is no longer a member or conflicts with a
-//!   replica that stays, or too few other replicas remain ([`super::ending`] has the consequences).
+//!   replica that stays ([`super::ending`] has the consequences).
 //! - In step 1, a move is cancelled and retried later if the owner of another slot is suspected. It
 //!   is cancelled permanently if its operation is cancelled. From step 2 on it only goes forward.
 //! - If the new owner (*successor*) reports its replica of this tenure as lost, the move is
@@ -21,53 +23,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::{Deserialize, Serialize};
-
 use super::ending::final_state;
+use super::reports::ReplicaHealth;
+pub use super::reports::{CopiedReplica, LostReplica, MemberHealth, MoveReport, nodes_to_poll};
 use crate::id::NodeId;
 use crate::ring::document::outgoing;
 use crate::ring::document::progress::{MoveRecord, MoveStage};
 use crate::ring::document::record::{OperationKind, OperationState};
-use crate::ring::document::slot::Slot;
+use crate::ring::document::slot::{Slot, SlotState};
 use crate::ring::document::{Document, PartitionEntry, SealedDocument};
 use crate::ring::moves::{self, Holder, PartitionSlots, Proof, Transition, cancels_on_suspicion};
 use crate::ring::partition::Partition;
-
-/// A node's report of its own progress on moves.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct MoveReport {
-    /// The epoch of the node's persisted cluster document. The node rejects requests that were
-    /// routed by partition entries older than this document's, and has none still in flight.
-    pub fenced: u64,
-    /// Replicas that the node has completely merged and synced.
-    pub copied: Vec<CopiedReplica>,
-    /// The node's own replicas that are incomplete and must be rebuilt.
-    pub lost: Vec<LostReplica>,
-}
-
-/// A replica that must be rebuilt, because it lost data or its volume was rolled back.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct LostReplica {
-    pub partition: Partition,
-    /// The epoch in which the reporting node gained its slot in the partition.
-    pub since: u64,
-}
-
-/// A source replica that a node has completely merged and synced.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct CopiedReplica {
-    pub partition: Partition,
-    /// The epoch in which the receiving node gained its slot in the partition.
-    pub since: u64,
-    pub source: Holder<NodeId>,
-    /// The version at which the source was fenced before it was read.
-    pub fenced: u64,
-    /// Bytes of keys and records received.
-    pub bytes: u64,
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MoveLimits {
@@ -84,21 +50,6 @@ impl Default for MoveLimits {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MemberHealth {
-    Up,
-    /// Suspected, down or unknown.
-    Unavailable,
-}
-
-/// Returns the nodes whose reports the document's active moves need.
-pub fn nodes_to_poll(document: &Document) -> BTreeSet<NodeId> {
-    let moving = document.table.iter().filter(|entry| entry.moving().is_some());
-    moving
-        .flat_map(|entry| entry.slots.values().flatten().flat_map(|slot| slot.named_nodes()))
-        .collect()
-}
-
 /// Returns the next document to propose, or `None` if nothing can advance.
 pub fn next_child(
     document: &SealedDocument,
@@ -107,18 +58,17 @@ pub fn next_child(
     limits: &MoveLimits,
 ) -> Option<Document> {
     let mut child = document.child();
-    let (running, superseded) = (ActiveMoves::from_document(document), Vec::new());
-    let (replaced_nodes, unfinished) =
-        (outgoing::replaced_members(document), unfinished_moves(document));
+    let replicas = ReplicaHealth::new(document, reports, &health);
     let mut round = DriverRound {
         document,
         reports,
         health: &health,
         limits,
-        replaced_nodes,
-        unfinished,
-        running,
-        superseded,
+        replaced_nodes: outgoing::replaced_members(document),
+        unfinished: unfinished_moves(document),
+        running: ActiveMoves::new(document, &replicas),
+        replicas,
+        superseded: Vec::new(),
     };
     let mut changed = false;
     // Partitions that already made a transition in this epoch.
@@ -156,6 +106,9 @@ pub fn next_child(
             }
         }
         child.operations.insert(id, record);
+    }
+    if !child.operations.values().any(|record| record.is_running()) {
+        child.abandoned.clear();
     }
     changed.then_some(child)
 }
@@ -204,6 +157,7 @@ struct DriverRound<'a, F> {
     document: &'a SealedDocument,
     reports: &'a BTreeMap<NodeId, MoveReport>,
     health: &'a F,
+    replicas: ReplicaHealth,
     limits: &'a MoveLimits,
     /// Nodes whose replicas are being recreated from the other owners.
     replaced_nodes: BTreeSet<NodeId>,
@@ -279,26 +233,22 @@ impl<F: Fn(NodeId) -> MemberHealth> DriverRound<'_, F> {
         if (entry.moving().is_some() && !supersedes) || self.is_unavailable(move_record.to) {
             return MoveAction::Nothing;
         }
-        let suspected = entry.slots.values().flatten().any(|slot| self.is_unavailable(slot.owner));
-        if replaces
-            && !is_rebuild
-            && outgoing::has_too_few_survivors(entry, slot, &self.replaced_nodes)
-        {
-            return MoveAction::Drop;
+        if !self.running.can_receive(move_record.to, self.limits) {
+            return MoveAction::Nothing;
         }
+        let is_intact = |holder| self.replicas.is_intact(move_record.partition, holder);
         if replaces {
-            // The replica to be rebuilt may still be acknowledging writes. Taking it out while
-            // another owner is unavailable could lose the quorum, so wait.
-            let waits = is_rebuild && suspected;
-            return if !waits && self.running.can_receive(move_record.to, self.limits) {
-                MoveAction::Replace
-            } else {
-                MoveAction::Nothing
-            };
+            // A rebuild drops data when it begins, so silence does not make a holder a source.
+            let is_source =
+                |other: Holder<NodeId>| self.reports.contains_key(&other.node) && is_intact(other);
+            let abandoned = self.document.abandoned_in(move_record.partition);
+            let waits = outgoing::lacks_sources(entry, slot, abandoned, is_source);
+            return if waits { MoveAction::Nothing } else { MoveAction::Replace };
         }
-        let has_capacity = self.running.can_receive(move_record.to, self.limits)
+        let mut local = entry.slots.get(&move_record.datacenter).into_iter().flatten();
+        let may_begin = local.all(|slot| is_intact(slot.last_holder()))
             && self.running.can_send(move_record.from, self.limits);
-        if suspected || !has_capacity { MoveAction::Nothing } else { MoveAction::Begin }
+        if may_begin { MoveAction::Begin } else { MoveAction::Nothing }
     }
 
     fn advance(
@@ -309,7 +259,9 @@ impl<F: Fn(NodeId) -> MemberHealth> DriverRound<'_, F> {
     ) -> MoveAction {
         let slot_states = entry.slot_states();
         let Some(moving) = entry.moving_index() else { return MoveAction::Nothing };
-        let slots = PartitionSlots { version: entry.version, slots: &slot_states, moving };
+        let abandoned = self.document.abandoned_in(move_record.partition);
+        let slots =
+            PartitionSlots { version: entry.version, slots: &slot_states, moving, abandoned };
         let can_cancel = slots.stage().cancel().is_some();
         if can_cancel && cancelling {
             return MoveAction::Cancel { permanent: true };
@@ -325,15 +277,11 @@ impl<F: Fn(NodeId) -> MemberHealth> DriverRound<'_, F> {
         if moves::check_forward(&slots, &proofs).is_ok() {
             return MoveAction::Forward(proofs, bytes);
         }
-        // Too many other owners are lost as well, so this replica cannot be recreated.
-        let is_fencing = matches!(slots.stage(), moves::SlotStage::Fencing { .. });
-        if can_cancel
-            && is_fencing
-            && slots
-                .barrier_shortfall(|holder| !self.replaced_nodes.contains(&holder.node))
-                .is_some()
+        // A copy without a source would hold up the partition's other moves.
+        if let moves::SlotStage::Copying { from, .. } = *slots.stage()
+            && self.replicas.is_damaged(move_record.partition, from.node)
         {
-            return MoveAction::Cancel { permanent: true };
+            return MoveAction::Cancel { permanent: false };
         }
         match can_cancel && cancels_on_suspicion(&slots, |node| self.is_unavailable(node)) {
             true => MoveAction::Cancel { permanent: false },
@@ -465,10 +413,22 @@ struct ActiveMoves {
 }
 
 impl ActiveMoves {
-    fn from_document(document: &Document) -> Self {
+    fn new(document: &Document, replicas: &ReplicaHealth) -> Self {
         let mut running = Self::default();
-        for (_, slot) in document.table.iter().filter_map(PartitionEntry::moving) {
-            if let Some(next) = slot.state.successor() {
+        for (partition, entry) in Partition::all(document.partition_bits).zip(&document.table) {
+            let Some((_, slot)) = entry.moving() else { continue };
+            let is_intact = |holder| replicas.is_intact(partition, holder);
+            let is_stuck = match slot.state {
+                SlotState::Copying(_) => !is_intact(slot.last_holder()),
+                SlotState::Switched(_) => false,
+                _ => outgoing::lacks_sources(
+                    entry,
+                    slot,
+                    document.abandoned_in(partition),
+                    is_intact,
+                ),
+            };
+            if let Some(next) = slot.state.successor().filter(|_| !is_stuck) {
                 running.start(slot.owner, next.node);
             }
         }

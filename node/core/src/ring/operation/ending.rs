@@ -6,8 +6,8 @@
 //! the return of a node could still help, the operation keeps running and reports the nodes that it
 //! waits for (`super::waiting`).
 //!
-//! An operation fails because moves were dropped: the target is no longer a member, it conflicts
-//! with another replica, or too few replicas remain to create a new one.
+//! An operation fails because moves were dropped: the target is no longer a member, or it
+//! conflicts with another replica.
 
 use std::fmt;
 
@@ -92,7 +92,7 @@ pub fn failure_reason(record: &OperationRecord) -> Option<String> {
     let failed_moves = summary.moves.saturating_sub(summary.moved);
     Some(format!(
         "{} still holds replicas: {failed_moves} of {} moves failed because the target is no longer a \
-         member, the target shares a machine with another replica, or too few replicas remain; \
+         member, or shares a machine with another replica; \
          submit the operation with a new id to plan it again",
         NodeLabel(drained_node(record)),
         summary.moves

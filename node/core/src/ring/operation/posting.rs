@@ -2,8 +2,10 @@
 //! operation's record in the next (`child`) cluster document.
 //!
 //! Only one operation moves data at a time, so that nothing else changes the partition table that
-//! it was planned on. Replaces and rebuilds are exempt, because a node or a disk can fail at any
-//! time. A replace is planned on the table as it will be after the running operations, and rewrites
+//! it was planned on. Replaces, rebuilds and leaves of dead members are exempt, because a node
+//! or a disk can fail at any time.
+//!
+//! A replace is planned on the table as it will be after the running operations, and rewrites
 //! their moves that involve the lost node (`super::takeover`). Each node has at most one running
 //! rebuild.
 
@@ -12,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::refused::OperationRefused;
 use super::takeover::take_over;
 use crate::id::NodeId;
-use crate::ring::document::outgoing::{has_too_few_survivors, replaced_members};
+use crate::ring::document::outgoing::replaced_members;
 use crate::ring::document::progress::{MAX_RUNNING, MoveRecord, OperationProgress};
 use crate::ring::document::record::{Operation, OperationKind, OperationRecord, OperationState};
 use crate::ring::document::slot::{Slot, SlotState};
@@ -59,16 +61,44 @@ pub(crate) fn begin(
     Ok(OperationState::Running(OperationProgress { replaces, cancelling: false, moves }))
 }
 
-/// Rejects a replace if none of the dead node's replicas has enough surviving owners to rebuild
-/// from. If at least one has, the replace proceeds as far as it can.
+/// Returns the initial state of a dead member's leave. Only that member's replicas move.
+pub(crate) fn remove_dead(
+    child: &mut Document,
+    operation: &Operation,
+    down: &BTreeSet<NodeId>,
+) -> Result<OperationState, OperationRefused> {
+    let dead = operation.node.ok_or(OperationRefused::Malformed("leave needs a node"))?;
+    let member = child.members.get(&dead).ok_or(OperationRefused::NotAMember(dead))?;
+    let is_neighbour =
+        |node: &NodeId| child.members.get(node).is_some_and(|m| m.datacenter == member.datacenter);
+    let avoided = operation.drained_members().chain(down.iter().copied().filter(is_neighbour));
+    let cluster = Cluster::projected(child);
+    let mut planned = plan(&cluster, &Goal::Leave(avoided.collect()))
+        .or_else(|_| plan(&cluster, &Goal::Leave(operation.drained_members().collect())))?;
+    let targets = planned.target.iter_mut().flat_map(BTreeMap::values_mut).flatten();
+    let slots = cluster.table.iter().flat_map(BTreeMap::values).flatten();
+    for (target, slot) in targets.zip(slots).filter(|(_, slot)| slot.owner != dead) {
+        *target = slot.owner;
+    }
+    check_rebuildable(child, dead)?;
+    let moves = take_over(child, &planned.target, dead);
+    Ok(OperationState::Running(OperationProgress {
+        replaces: Some(dead),
+        cancelling: false,
+        moves,
+    }))
+}
+
+/// Rejects a replace if none of the dead node's replicas has any surviving owner to rebuild from.
+/// If at least one has, the replace proceeds as far as it can.
 fn check_rebuildable(document: &Document, dead: NodeId) -> Result<(), OperationRefused> {
     let mut replaced = replaced_members(document);
     replaced.insert(dead);
     let mut unrecoverable = None;
     for (partition, entry) in Partition::all(document.partition_bits).zip(&document.table) {
-        let slots = entry.slots.values().flatten();
-        for slot in slots.filter(|slot| slot.last_holder().node == dead) {
-            if !has_too_few_survivors(entry, slot, &replaced) {
+        let mut holders = entry.slots.values().flatten().map(|slot| slot.last_holder().node);
+        if holders.clone().any(|node| node == dead) {
+            if holders.any(|node| !replaced.contains(&node)) {
                 return Ok(());
             }
             unrecoverable = unrecoverable.or(Some(partition));

@@ -34,8 +34,8 @@ pub enum OperationRefused {
     /// Restore the data from a backup, or accept its loss.
     #[error("partition {0} has no other replica to rebuild from")]
     NoSurvivor(Partition),
-    /// None of the node's replicas can be rebuilt, because too many other owners have been declared
-    /// lost. Start one of the lost nodes, if its disk has survived.
+    /// None of the node's replicas can be rebuilt, because all other owners have been declared lost.
+    /// Start one of the lost nodes, if its disk has survived.
     #[error("partition {0} has too few replicas left to rebuild this node's replica")]
     TooFewReplicas(Partition),
     /// There is no such operation, or it has ended.

@@ -3,7 +3,7 @@
 //! Only actionable causes are reported: a node that is down, not serving, or lagging. A move that
 //! is queued or transferring data is not blocked.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 
 use crate::id::NodeId;
@@ -113,24 +113,21 @@ fn required_nodes(
     let Some(entry) = document.entry(planned_move.partition) else { return nodes };
     let slots = entry.slots.values().flatten();
     let others = slots.filter(|slot| !slot.named_nodes().any(|named| named == planned_move.from));
-    let owners = others.map(|slot| (slot.owner, MoveRole::Owner));
     match entry.moving().map(|(_, slot)| slot.stage()) {
         // Recreating a replica needs only enough of the other owners, not all of them.
         _ if is_recreated => {
-            let unhealthy: BTreeSet<NodeId> = entry
-                .slots
-                .values()
-                .flatten()
-                .map(|s| s.last_holder().node)
-                .filter(|n| !is_healthy(*n))
-                .collect();
+            let abandoned = document.abandoned_in(planned_move.partition);
+            let is_needed = |node: &NodeId| !abandoned.iter().any(|holder| holder.node == *node);
             let slot = entry
                 .slots
                 .values()
                 .flatten()
                 .find(|slot| slot.named_nodes().any(|n| n == planned_move.from));
-            if slot.is_some_and(|slot| outgoing::has_too_few_survivors(entry, slot, &unhealthy)) {
-                nodes.extend(owners.map(|(node, _)| (node, MoveRole::Survivor)));
+            if slot.is_some_and(|slot| {
+                outgoing::lacks_sources(entry, slot, abandoned, |other| is_healthy(other.node))
+            }) {
+                let needed = others.map(|slot| slot.owner).filter(is_needed);
+                nodes.extend(needed.map(|node| (node, MoveRole::Survivor)));
             }
         }
         Some(SlotStage::Copying { .. } | SlotStage::Switched { .. })
@@ -140,7 +137,8 @@ fn required_nodes(
         }
         _ if planned_move.stage == MoveStage::Waiting => {
             nodes.push((planned_move.from, MoveRole::Source));
-            nodes.extend(owners);
+            let local = entry.slots.get(&planned_move.datacenter).into_iter().flatten();
+            nodes.extend(local.map(|slot| (slot.owner, MoveRole::Owner)));
         }
         _ => {}
     }
@@ -149,6 +147,8 @@ fn required_nodes(
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
     use crate::ring::document::progress::OperationProgress;
     use crate::ring::document::record::{Operation, OperationKind};

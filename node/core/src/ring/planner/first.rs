@@ -46,6 +46,7 @@ impl Document {
             restores: Default::default(),
             clears: Default::default(),
             feature_level: Default::default(),
+            abandoned: Vec::new(),
         };
         Ok((document, plan.warnings))
     }

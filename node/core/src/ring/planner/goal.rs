@@ -50,7 +50,7 @@ pub enum PlanRefused {
     MemberExists(NodeId),
     #[error(
         "data center {datacenter} has no replication factor, so node {node} would own no \
-         partitions"
+         partitions; it can join as a witness"
     )]
     NoReplication { node: NodeId, datacenter: String },
     #[error(
@@ -140,7 +140,11 @@ impl Goal {
         match self {
             Self::Join(joining) => {
                 for (node, member) in joining {
-                    join(cluster, &mut members, *node, member)?;
+                    if !cluster.replication.contains_key(&member.datacenter) {
+                        let datacenter = member.datacenter.clone();
+                        return Err(PlanRefused::NoReplication { node: *node, datacenter });
+                    }
+                    join(&mut members, *node, member)?;
                 }
             }
             Self::Leave(nodes) | Self::Drain(nodes) => {
@@ -157,7 +161,7 @@ impl Goal {
                 if dead == by || replaced.datacenter != member.datacenter {
                     return Err(PlanRefused::NoSubstitute { dead: *dead, by: *by });
                 }
-                join(cluster, &mut members, *by, member)?;
+                join(&mut members, *by, member)?;
                 leaving.insert(*dead);
                 substitute = Some((*dead, *by));
             }
@@ -174,15 +178,10 @@ impl Goal {
 }
 
 fn join(
-    cluster: &Cluster,
     members: &mut BTreeMap<NodeId, Member>,
     node: NodeId,
     member: &Member,
 ) -> Result<(), PlanRefused> {
-    if !cluster.replication.contains_key(&member.datacenter) {
-        let datacenter = member.datacenter.clone();
-        return Err(PlanRefused::NoReplication { node, datacenter });
-    }
     match members.insert(node, member.clone()) {
         Some(existing) if !member.can_replace(&existing) => Err(PlanRefused::MemberExists(node)),
         _ => Ok(()),

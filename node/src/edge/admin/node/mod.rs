@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::LocalBoxFuture;
+use futures_util::future::{LocalBoxFuture, OptionFuture, join};
 use kvasir_admin_api::probes::{
     CHECK_LOOPS, CHECK_NOT_DRAINING, CHECK_PEERS, CHECK_RECOVERY, CHECK_RING, CHECK_STORAGE,
 };
@@ -27,14 +27,14 @@ use tokio::time::Instant;
 
 use super::backend::AdminBackend;
 use super::metrics::MetricsPage;
-use crate::cluster::{Changes, Control, changes, stay_ready};
+use crate::cluster::{Changes, Control, changes, fetch_reports, stay_ready};
 use crate::config::TlsLevel;
 use crate::coordinator::survey;
 use crate::edge::http::gateway::Gateway;
 use crate::shared::NodeContext;
 use crate::tls::Port;
 
-/// How long a status request waits for the usage reports of other members.
+/// How long a status request waits for the reports of other members.
 const USAGE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Implements the admin API for one node. Lives on the control thread.
@@ -110,12 +110,14 @@ impl AdminBackend for NodeBackend {
 
     fn status(&self, usage: bool) -> LocalBoxFuture<'_, ApiResult<Status>> {
         Box::pin(async move {
-            let (Self { shared, control, .. }, mut status) =
-                (self, report::status(&self.shared, &self.control));
-            if usage {
-                let (view, deadline) = (shared.views.load(), Instant::now() + USAGE_TIMEOUT);
-                let mut reports =
-                    survey((&control.peers, &view), UsageQuery::Node, 0, deadline).await;
+            let Self { shared, control, .. } = self;
+            let (view, deadline) = (shared.views.load(), Instant::now() + USAGE_TIMEOUT);
+            let lost = fetch_reports(control, report::members_to_ask(&view, usage), USAGE_TIMEOUT);
+            let counts =
+                usage.then(|| survey((&control.peers, &view), UsageQuery::Node, 0, deadline));
+            let (lost, counts) = join(lost, OptionFuture::from(counts)).await;
+            let mut status = report::status(shared, control, &lost);
+            if let Some(mut reports) = counts {
                 reports.insert(
                     view.me,
                     shared.replica.usage_report(&view, &shared.hint_store, &UsageQuery::Node),

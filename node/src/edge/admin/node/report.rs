@@ -1,5 +1,6 @@
 //! Builds the node's status from in-memory state.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
 use kvasir_admin_api::assemble::StatusInputs;
@@ -8,16 +9,22 @@ use kvasir_admin_api::{
 };
 use kvasir_core::id::NodeId;
 use kvasir_core::reclaim::BlockReason;
+use kvasir_core::ring::operation::reports::MoveReport;
 use kvasir_storage::StoreStats;
 
 use crate::backpressure::{ShedReason, WorkKind};
 use crate::cluster::{Control, feature_level};
 use crate::edge::bounds::{self, Bounds};
+use crate::replica::ClusterView;
 use crate::shared::NodeContext;
 use crate::tls::{PORTS, Port, Report, Tls};
 
 /// Returns the cluster's status as this node sees it.
-pub fn status(shared: &NodeContext, control: &Control) -> Status {
+pub fn status(
+    shared: &NodeContext,
+    control: &Control,
+    reports: &BTreeMap<NodeId, MoveReport>,
+) -> Status {
     let now_ms = control.now_ms();
     let members = control.gossip.borrow().members(now_ms);
     let formed = control.formed.borrow();
@@ -29,12 +36,27 @@ pub fn status(shared: &NodeContext, control: &Control) -> Status {
         now_ms,
         load: Some(load(shared, control)),
     };
-    Status {
+    let status = Status {
         tls: shared.tls.as_deref().map(tls),
         feature_level: feature_level::status(control),
         cut_off: shared.views.load().is_cut_off,
-        ..inputs.status()
-    }
+        ..inputs.status_with(reports)
+    };
+    Status { next: status.advice(), ..status }
+}
+
+/// Returns the members to ask for their lost replicas: `all`, or this node and those known to have
+/// some. Gossip does not carry that.
+pub fn members_to_ask(view: &ClusterView, all: bool) -> Vec<NodeId> {
+    let Some(formed) = &view.formed else { return Vec::new() };
+    let document = formed.ring.document();
+    let running = document.operations.values().filter(|record| record.is_running());
+    let rebuilt = Vec::from_iter(running.filter_map(|record| record.recreates()));
+    let is_asked = |node: &NodeId| {
+        let is_unfit = view.members.get(node).is_some_and(|member| !member.serves);
+        all || *node == view.me || is_unfit || rebuilt.contains(node)
+    };
+    document.members.keys().copied().filter(is_asked).collect()
 }
 
 fn tls(tls: &Tls) -> TlsStatus {

@@ -108,8 +108,10 @@ impl World<'_> {
     pub fn advance_move(&mut self) {
         let Some(slot) = self.ring.newest().moving_slot() else { return self.begin_move() };
         let (version, slots) = (self.ring.version(), self.ring.newest().slots.clone());
-        let (slot_state, slots) =
-            (slots[slot].1, PartitionSlots { version, slots: &slots, moving: slot });
+        let (slot_state, slots) = (
+            slots[slot].1,
+            PartitionSlots { version, slots: &slots, moving: slot, abandoned: &[] },
+        );
         let fences = self.nodes.iter().enumerate();
         let fences = fences.map(|(node, replica)| Proof::Fenced { node, version: replica.version });
         let proofs: Vec<_> = fences.chain(self.ring.copy_proofs.iter().copied()).collect();

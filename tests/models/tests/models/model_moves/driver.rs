@@ -23,8 +23,13 @@ impl Moves {
                 Proof::Fenced { node: node as u8, version }
             })
             .collect();
+        let is_abandoned = |node: &u8| {
+            self.bounds.abandoned >> node & 1 == 1 || self.has_mutation(Mutation::AnySurvivor)
+        };
+        let abandoned = (0..self.scenario.nodes as u8).filter(is_abandoned);
+        let abandoned = &Vec::from_iter(abandoned.map(|node| Holder { node, since: 0 }));
         for next in next {
-            let slots = self.scenario.slots(current, next.slot);
+            let slots = PartitionSlots { abandoned, ..self.scenario.slots(current, next.slot) };
             let after = &self.scenario.versions[next.to].slots[next.slot].1;
             if next.legal {
                 let mut proofs = fences.clone();
@@ -232,7 +237,9 @@ impl Moves {
         for source in 0..self.scenario.nodes {
             let from = &world.nodes[source];
             let other = self.scenario.versions[usize::from(world.current)].slot_state(source);
-            if from.has(MERGED) || other.is_none() || other == Some(slot_state) {
+            // With abandoned sources there could be a barrier, which may leave a survivor out.
+            let is_dead = self.bounds.checks_survivors && self.bounds.abandoned >> source & 1 == 1;
+            if is_dead || from.has(MERGED) || other.is_none() || other == Some(slot_state) {
                 continue;
             }
             let version = if self.has_mutation(Mutation::MergesUnfenced) {

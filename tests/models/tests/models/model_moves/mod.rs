@@ -52,6 +52,7 @@
 //!   rollback, a tenure is new only if it is above every epoch that the node saw while it recovered
 //!   its votes. No tenure begins in step 2 of a move or in a stable slot.
 
+mod abandoning;
 mod clients;
 mod driver;
 mod faults;

@@ -76,13 +76,17 @@ impl Model for Moves {
         if self.bounds.fallback {
             self.fallback(world, out);
         }
-        self.read(world, out);
+        match self.bounds.checks_survivors {
+            true => out.retain(|(_, next)| next.write.version == 0),
+            false => self.read(world, out),
+        }
         self.faults(world, out);
     }
 
     fn violation(&self, world: &World) -> Option<String> {
         self.stale_read(world)
             .or_else(|| self.lost_fallback_write(world))
+            .or_else(|| self.missed_survivor(world))
             .or_else(|| self.resurrected_data(world))
     }
 
@@ -118,6 +122,17 @@ impl Moves {
         let version = world.read.version;
         self.majority(version, missed)
             .then(|| format!("a read at version {version} misses the acknowledged write"))
+    }
+
+    /// Detects a finished replace whose new holder, the last node, lacks a survivor's write.
+    fn missed_survivor(&self, world: &World) -> Option<String> {
+        let is_finished = self.scenario.versions[usize::from(world.current)].next.is_empty();
+        let has_write = |node: usize| world.nodes[node].has(HAS_WRITE);
+        let mut survivors =
+            (0..self.scenario.nodes).filter(|node| self.bounds.abandoned >> node & 1 == 0);
+        let is_checked = self.bounds.checks_survivors && is_finished;
+        (is_checked && !has_write(self.scenario.nodes - 1) && survivors.any(has_write))
+            .then(|| "the new holder lacks a write that a survivor has".into())
     }
 
     /// Detects that the fallback replica was deleted although no current owner has the write.

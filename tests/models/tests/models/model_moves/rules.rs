@@ -68,6 +68,8 @@ pub enum Mutation {
     HandoffAcrossVersions,
     /// A reader keeps the replies that it got under an older version.
     KeepsReplies,
+    /// Where holders are abandoned, one survivor suffices instead of all.
+    AnySurvivor,
 }
 
 /// The consistency level, which selects the slots in which writes and reads need a majority.
@@ -92,6 +94,10 @@ pub struct Bounds {
     pub misses_erasure: Option<u8>,
     /// Whether a fallback replica may acknowledge the write. Reads then begin after its handoff.
     pub fallback: bool,
+    /// Bit mask of nodes whose first tenure is abandoned. They keep responding.
+    pub abandoned: u8,
+    /// Instead of reads, checks that D ends up with a write of version 0 that any survivor holds.
+    pub checks_survivors: bool,
     pub mutation: Mutation,
 }
 
@@ -104,6 +110,8 @@ impl Bounds {
         quarantined: 0,
         misses_erasure: None,
         fallback: false,
+        abandoned: 0,
+        checks_survivors: false,
         mutation: Mutation::None,
     };
 }

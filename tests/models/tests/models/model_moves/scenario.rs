@@ -198,7 +198,12 @@ impl Scenario {
 
     /// Returns the entry in the form that the rules take, for a transition of the slot `moving`.
     pub fn slots(&self, version: usize, moving: usize) -> PartitionSlots<'_, u8, u8> {
-        PartitionSlots { version: version as u64, slots: &self.versions[version].slots, moving }
+        PartitionSlots {
+            version: version as u64,
+            slots: &self.versions[version].slots,
+            moving,
+            abandoned: &[],
+        }
     }
 
     /// Fills in `symmetric` with the ranges of adjacent nodes that are interchangeable, because

@@ -1,6 +1,7 @@
 //! Tests the driver on whole clusters, with random operations, reports and failures. Every proposed
 //! document must be legal, every operation must end, and the final table must match the plan.
 
+mod abandoning;
 mod cancellation;
 mod losses;
 
@@ -9,7 +10,6 @@ use proptest::prelude::*;
 use super::*;
 use crate::ring::document::progress::OperationProgress;
 use crate::ring::document::record::{Operation, OperationRecord};
-use crate::ring::document::slot::{Slot, SlotState};
 use crate::ring::fixtures::{cluster, member, node};
 use crate::ring::operation::refused::OperationRefused;
 use crate::ring::operation::transitions::check_child;

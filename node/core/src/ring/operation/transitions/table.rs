@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{IllegalChange, new_records};
 use crate::id::NodeId;
 use crate::ring::document::progress::{MoveRecord, MoveStage};
-use crate::ring::document::record::{OperationKind, OperationState};
+use crate::ring::document::record::OperationState;
 use crate::ring::document::slot::Slot;
 use crate::ring::document::{Document, PartitionEntry};
 use crate::ring::moves::{self, Transition};
@@ -41,11 +41,11 @@ pub(super) fn check_table(parent: &Document, child: &Document) -> Result<(), Ill
 
 /// Collects the moves of running operations whose records differ from the parent's. Dropping a move
 /// that never started is always legal, and is left out. A new operation's moves must start as
-/// waiting. Waiting moves may be retargeted in an epoch that records a replace.
+/// waiting. Waiting moves may be retargeted in an epoch that declares a node dead.
 fn changes<'a>(parent: &Document, child: &'a Document) -> Result<MoveChanges<'a>, IllegalChange> {
     let mut changes: MoveChanges<'_> = BTreeMap::new();
     let may_retarget = new_records(parent, child)
-        .any(|(_, record)| record.operation.kind == OperationKind::Replace && record.is_running());
+        .any(|(_, record)| record.replaces().is_some() && record.is_running());
     for (id, record) in &child.operations {
         let OperationState::Running(after) = &record.state else { continue };
         let illegal = || IllegalChange::OperationStep(id.clone());
@@ -117,7 +117,8 @@ fn check_entry(
     let move_changes = changes.remove(&(partition, datacenter.to_owned())).unwrap_or_default();
     let proofs = move_changes.iter().find(|(before, _)| before.stage == MoveStage::Moving);
     let proofs = proofs.map_or(&[][..], |(_, after)| &after.proofs);
-    let slots = moves::PartitionSlots { version: before.version, slots: &slots, moving };
+    let abandoned = child.abandoned_in(partition);
+    let slots = moves::PartitionSlots { version: before.version, slots: &slots, moving, abandoned };
     let transition = moves::check_transition(&slots, &new.stage(), child.epoch, proofs)
         .map_err(|missing| IllegalChange::SlotTransition { index, missing: missing.to_string() })?;
     if !records_agree(transition, (old, new), &move_changes) {

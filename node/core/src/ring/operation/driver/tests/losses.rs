@@ -2,7 +2,6 @@
 //! let all operations finish or fail with a reason.
 
 use super::*;
-use crate::ring::operation::waiting::{MemberAvailability, blocked_reason};
 
 /// The operation that is running when a node is lost: its kind, its node, the node that it
 /// replaces, and the nodes already lost.
@@ -18,7 +17,7 @@ fn start_operation((kind, subject, replaces, _): RunningOperation) -> SealedDocu
     submit(&first, "runs", kind, subject, replaces).unwrap()
 }
 
-fn nodes(numbers: &[u8]) -> Vec<NodeId> {
+pub(super) fn nodes(numbers: &[u8]) -> Vec<NodeId> {
     numbers.iter().copied().map(node).collect()
 }
 
@@ -199,68 +198,6 @@ fn leave_assigns_nothing_to_next_leaver_after_loss() {
 fn rebuild_ends_after_loss_of_any_owner() {
     replace_lost_node_at_every_step((OperationKind::Rebuild, Some(0), None, &[]), 1, 8, &[1]);
     replace_lost_node_at_every_step((OperationKind::Rebuild, Some(0), None, &[]), 0, 8, &[0]);
-}
-
-#[test]
-fn replace_fails_with_reason_when_too_few_replicas_remain() {
-    let mut total_unrecoverable = 0;
-    for epochs in 0..12 {
-        let mut document = start_operation((OperationKind::Replace, Some(7), Some(0), &[0]));
-        drive_for(&mut document, &nodes(&[0]), epochs);
-        if !document.operations["runs"].is_running() {
-            break;
-        }
-        // A replace in `Merging` cannot be cancelled, and cannot finish without node 1's data.
-        let merging = |entry: &PartitionEntry| {
-            let moving = entry.moving().map(|(_, slot)| slot.state);
-            entry.contains_node(node(1)) && matches!(moving, Some(SlotState::Merging(_)))
-        };
-        let stuck = document.table.iter().any(merging);
-        // Two of three replicas are lost, and the remaining one is not a majority.
-        let both =
-            |entry: &&PartitionEntry| entry.contains_node(node(0)) && entry.contains_node(node(1));
-        let second = submit(&document, "second", OperationKind::Replace, Some(8), Some(1));
-        document = second.unwrap();
-        drive(&mut document, &nodes(&[0, 1]));
-        if stuck {
-            let health = |n: NodeId| match nodes(&[0, 1]).contains(&n) {
-                true => MemberAvailability::Unreachable,
-                false => MemberAvailability::Up(document.epoch),
-            };
-            let reason = blocked_reason(&document, &document.operations["runs"], health)
-                .expect("the replace is blocked");
-            assert!(
-                reason.contains(&node(1).to_string()) && reason.contains("surviving replica"),
-                "{reason}"
-            );
-            continue;
-        }
-        let unrecoverable = document.table.iter().filter(both).count();
-        assert!(document.table.iter().all(|entry| both(&entry) || !entry.contains_node(node(1))));
-        for (id, replaced) in [("runs", 0), ("second", 1)] {
-            let (record, owns) = (&document.operations[id], document.owns_anything(node(replaced)));
-            let failed = matches!(record.state, OperationState::Failed(_));
-            assert_eq!((failed, record.is_running()), (owns, false), "{id}: {:?}", record.state);
-            let reason = crate::ring::operation::ending::failure_reason(record);
-            assert_eq!(
-                reason.is_some_and(|reason| reason.contains("still holds replicas")),
-                failed
-            );
-        }
-        total_unrecoverable += unrecoverable;
-        // Resubmitting both replaces cannot help, so the second is rejected.
-        if unrecoverable > 0 {
-            let mut again = document;
-            again = submit(&again, "again", OperationKind::Replace, Some(7), Some(0)).unwrap();
-            let refused = submit(&again, "more", OperationKind::Replace, Some(8), Some(1));
-            assert!(matches!(refused, Err(OperationRefused::TooFewReplicas(_))), "{refused:?}");
-            // One of the two nodes comes back.
-            drive(&mut again, &nodes(&[0]));
-            assert!(!again.members.contains_key(&node(0)));
-            assert!(matches!(again.operations["again"].state, OperationState::Finished(_)));
-        }
-    }
-    assert!(total_unrecoverable > 0, "no partition had replicas on both lost nodes");
 }
 
 #[test]

@@ -1,0 +1,298 @@
+//! The most urgent thing that an administrator can do, as `kvasir status` and the console show it.
+//! Following it step by step leads back to `SAFE` while a majority of the members is left.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::time::Duration;
+
+use crate::text::{age, lost_writes, named, nodes, short_id};
+use crate::{
+    Advice, DiskDamage, NodeStatus, OperationKind, OperationState, OperationStatus, Replacement,
+    Status, Verdict,
+};
+use kvasir_core::gossip::NotServingCause;
+use kvasir_core::id::NodeId;
+
+/// The advice when too many members are lost to replace them.
+pub const LOST_MAJORITY: &str = "if their volumes are lost, save what is left with `kvasir backup \
+     create DIRECTORY -r one`, and restore it into a new cluster";
+
+impl fmt::Display for Advice {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(&self.text)?;
+        self.command.iter().try_for_each(|command| write!(out, ": {command}"))
+    }
+}
+
+fn say(text: String) -> Advice {
+    Advice { text, command: None }
+}
+
+fn run(text: impl Into<String>, command: impl Into<String>) -> Advice {
+    Advice { text: text.into(), command: Some(command.into()) }
+}
+
+impl Status {
+    pub fn advice(&self) -> Option<Advice> {
+        if self.safety.verdict == Verdict::Unformed {
+            return Some(join_advice(self));
+        }
+        let steps = [
+            lost_majority,
+            failing_disk,
+            blocked_operation,
+            empty_replacement,
+            down_member,
+            rebuild,
+            running_replace,
+            shared_machine,
+        ];
+        steps.into_iter().find_map(|step| step(self))
+    }
+
+    /// Whether the cluster's feature level lets it accept a loss, and remove a dead member.
+    pub fn can_abandon(&self) -> bool {
+        self.feature_level.as_ref().is_some_and(|level| !level.current.is_base())
+    }
+
+    fn members(&self) -> impl Iterator<Item = &NodeStatus> {
+        self.nodes.iter().filter(|node| node.member.is_some())
+    }
+
+    /// Returns the running operations that recreate a node's replicas, each with that node.
+    fn recreating(&self) -> impl Iterator<Item = (NodeId, &OperationStatus)> {
+        let running = self.operations.iter().filter(|op| op.state == OperationState::Running);
+        let recreating = running.filter(|op| op.forced || op.request.kind != OperationKind::Leave);
+        recreating.filter_map(|operation| Some((operation.request.departing()?, operation)))
+    }
+
+    /// Returns the members that are down, and that no operation is removing.
+    fn absent(&self) -> impl Iterator<Item = &NodeStatus> {
+        let removing = self
+            .recreating()
+            .filter(|(_, op)| op.request.kind != OperationKind::Rebuild && !op.cancelling);
+        let removed = BTreeSet::from_iter(removing.map(|(node, _)| node));
+        self.members().filter(move |node| !node.liveness.is_up() && !removed.contains(&node.id))
+    }
+}
+
+fn is_rolled_back(node: &NodeStatus) -> bool {
+    node.liveness.is_up() && node.not_serving == Some(NotServingCause::NeedsRebuild)
+}
+
+fn lost_majority(status: &Status) -> Option<Advice> {
+    let cluster = status.cluster.as_ref()?;
+    let (down, all) = (cluster.members - cluster.members_up, cluster.members);
+    // Such a member votes again only with the help of half of all members.
+    let recovering =
+        status.members().filter(|node| is_rolled_back(node) && node.lost_replicas == Some(0));
+    let recovering = recovering.count() as u32;
+    let is_stuck = status.lacks_majority()
+        || (down + recovering) * 2 > all
+        || (!status.can_abandon() && status.is_beyond_replacement());
+    let problem = match (down, recovering) {
+        (_, 0) => format!("{down} of {all} members are down or unreachable: bring them back"),
+        (0, _) => format!(
+            "{recovering} of {all} members were rolled back and cannot vote: bring back their latest volumes"
+        ),
+        _ => format!(
+            "{down} of {all} members are down or unreachable, and {recovering} rolled back cannot \
+             vote without them: bring them back"
+        ),
+    };
+    is_stuck.then(|| say(format!("{problem}; {LOST_MAJORITY}")))
+}
+
+fn failing_disk(status: &Status) -> Option<Advice> {
+    if let Some((node, reason)) =
+        status.nodes.iter().find_map(|node| Some((node, node.load.as_ref()?.failure.as_ref()?)))
+    {
+        return Some(say(format!("node {} refuses writes: {reason}", short_id(node.id))));
+    }
+    let full = status.nodes.iter().find(|node| node.disk_full && node.liveness.is_up())?;
+    Some(say(format!(
+        "expand the volume of node {}, or add nodes; it then catches up on missed writes \
+         automatically",
+        short_id(full.id)
+    )))
+}
+
+/// Advises a `command` that recreates the replicas of `node`, together with what it would lose.
+fn recreate(status: &Status, node: NodeId, lead: &str, command: String) -> Advice {
+    let Some(loss) = status.losses.get(&node) else { return run(lead, command) };
+    if loss.acceptable().next().is_none() {
+        return say(format!(
+            "no intact replica is left of {}: bring back {}; if a volume is only corrupted, stop \
+             its node and keep the rest with `kvasir recover --quarantine --accept-loss`; \
+             {LOST_MAJORITY}",
+            named("partition", &loss.no_replica),
+            nodes(&loss.nodes),
+        ));
+    }
+    if !status.can_abandon() {
+        return say(format!(
+            "too few replicas are intact without {}; {LOST_MAJORITY}",
+            nodes(&loss.nodes)
+        ));
+    }
+    let emptied = BTreeSet::from_iter(status.replacements().into_iter().map(|pair| pair.lost));
+    let may_return = |id: &NodeId| *id != node && loss.nodes.contains(id) && !emptied.contains(id);
+    let first = match &Vec::from_iter(status.absent().map(|node| node.id).filter(may_return))[..] {
+        [] => String::new(),
+        absent => format!(" first start {} again, or else", nodes(absent)),
+    };
+    let text =
+        format!("{lead},{first} rebuild from what is left, which loses {}", lost_writes(loss));
+    run(text, command + " --accept-loss")
+}
+
+fn blocked_operation(status: &Status) -> Option<Advice> {
+    let is_absent = |id| status.absent().any(|node| Some(node.id) == id);
+    let blocked = status.recreating().filter(|(node, operation)| {
+        status.losses.contains_key(node) && !is_absent(operation.request.node)
+    });
+    let advice = blocked.map(|(node, OperationStatus { request, .. })| {
+        let command = match (request.kind, request.node) {
+            (OperationKind::Replace, Some(by)) => Replacement { lost: node, by }.command(),
+            (OperationKind::Leave, _) => format!("kvasir ring apply leave {}", short_id(node)),
+            _ => format!("kvasir ring apply rebuild {}", short_id(node)),
+        };
+        let lead = format!(
+            "too few intact replicas are up to recreate those of node {}; to go on",
+            short_id(node)
+        );
+        recreate(status, node, &lead, command)
+    });
+    advice.min_by_key(|advice| advice.command.is_none())
+}
+
+fn empty_replacement(status: &Status) -> Option<Advice> {
+    let is_open = |pair: &Replacement| status.absent().any(|node| node.id == pair.lost);
+    let pair = status.replacements().into_iter().find(is_open)?;
+    let lead = format!(
+        "an empty node runs in place of node {}; if the old volume is lost",
+        short_id(pair.lost)
+    );
+    Some(recreate(status, pair.lost, &lead, pair.command()))
+}
+
+fn down_member(status: &Status) -> Option<Advice> {
+    let spare_for = |down: &NodeStatus| {
+        let mut empty =
+            status.nodes.iter().filter(|node| node.member.is_none() && node.epoch.is_none());
+        empty.find(|node| node.liveness.is_up() && node.datacenter == down.datacenter)
+    };
+    let down = status.absent().min_by_key(|down| spare_for(down).is_none())?;
+    let (name, datacenter) = (short_id(down.id), &down.datacenter);
+    let since =
+        down.for_ms.map_or(String::new(), |ms| format!(" for {}", age(Duration::from_millis(ms))));
+    let machine = if down.machine.is_empty() { "its machine" } else { &down.machine };
+    let up =
+        status.members().filter(|node| node.datacenter == *datacenter && node.liveness.is_up());
+    let machines = BTreeSet::from_iter(up.filter(|node| node.weight > 0).map(|node| &node.machine));
+    let is_site_down =
+        status.datacenters.iter().any(|site| site.name == *datacenter && site.members_up == 0);
+    let (problem, spares) = match is_site_down {
+        true => (format!("data center {datacenter} is down{since}: bring it back"), "empty nodes"),
+        false => {
+            (format!("node {name} is down{since}: start it again on {machine}"), "an empty node")
+        }
+    };
+    let Some(cluster) = &status.cluster else { return Some(say(problem)) };
+    let lead = format!("{problem}; if it is lost for good");
+    let replicas = cluster.replication.get(datacenter);
+    Some(match spare_for(down) {
+        Some(spare) => {
+            recreate(status, down.id, &lead, Replacement { lost: down.id, by: spare.id }.command())
+        }
+        None if status.can_abandon() && replicas.is_some_and(|n| machines.len() >= *n as usize) => {
+            let lead = format!("{lead} and no empty node will take its place");
+            recreate(status, down.id, &lead, format!("kvasir ring apply leave {name}"))
+        }
+        None if status.partitions.no_owner > 0 => {
+            say(format!("{problem}, and any others; {LOST_MAJORITY}"))
+        }
+        None => say(format!("{lead}, start {spares} in its place")),
+    })
+}
+
+fn rebuild(status: &Status) -> Option<Advice> {
+    let damage = |node: &NodeStatus| node.load.as_ref()?.damage;
+    let has_lost_data = |node: &&NodeStatus| is_rolled_back(node) || node.lost_replicas > Some(0);
+    let operation = |node: &NodeStatus| status.recreating().find(|(id, _)| *id == node.id);
+    if let Some(node) =
+        status.members().filter(has_lost_data).find(|node| operation(node).is_none())
+    {
+        let name = short_id(node.id);
+        let disk =
+            damage(node).map_or(String::new(), |damage| disk_damage_advice(node, damage) + "; ");
+        let lead = format!(
+            "{disk}node {name} is rebuilt automatically once it reaches its peers \
+             (`repair.rebuild`); otherwise"
+        );
+        return Some(recreate(status, node.id, &lead, format!("kvasir ring apply rebuild {name}")));
+    }
+    status.nodes.iter().find_map(|node| Some(say(disk_damage_advice(node, damage(node)?))))
+}
+
+fn running_replace(status: &Status) -> Option<Advice> {
+    let (node, OperationStatus { moves_done, moves_total, .. }) = status.recreating().next()?;
+    Some(say(format!(
+        "node {} is being rebuilt, {moves_done} of {moves_total} replicas so far: keep the other \
+         owners up",
+        short_id(node)
+    )))
+}
+
+fn shared_machine(status: &Status) -> Option<Advice> {
+    let shared = status.shared_machines.first()?;
+    let (node, machine) = (short_id(*shared.nodes.last()?), &shared.machine);
+    Some(say(format!("move node {node} from {machine} to a machine of its own")))
+}
+
+/// Returns the advice for a responding node that belongs to no cluster.
+fn join_advice(status: &Status) -> Advice {
+    let me = status.answered_by;
+    let (empty, members): (Vec<_>, Vec<_>) =
+        status.nodes.iter().partition(|node| node.epoch.is_none());
+    // A lost member counts as up for some seconds after an empty node has taken its address.
+    let (up, lost): (Vec<_>, Vec<_>) = members.into_iter().partition(|member| {
+        let has_its_address =
+            |node: &&NodeStatus| node.liveness.is_up() && node.peer == member.peer;
+        member.liveness.is_up() && !empty.iter().any(has_its_address)
+    });
+    let Some(member) = up.first() else { return run("form a cluster", "kvasir init") };
+    let admin = &member.admin;
+    if lost.len() > 1 {
+        let text = "this node is empty and several others are down; ask a member what to do";
+        return run(text, format!("kvasir status --admin {admin}"));
+    }
+    match status.replacements().into_iter().find(|pair| pair.by == me) {
+        Some(pair) => run(
+            format!(
+                "this node is empty and runs in place of node {}; if the old volume is lost",
+                short_id(pair.lost)
+            ),
+            format!("{} --admin {admin}", pair.command()),
+        ),
+        None => run(
+            format!(
+                "if this node takes the place of a lost member, `kvasir status --admin {admin}` \
+                 shows how; otherwise add it"
+            ),
+            format!("kvasir ring apply join {} --admin {admin}", short_id(me)),
+        ),
+    }
+}
+
+/// Returns the advice for a node with a damaged disk, which the status table shows as healthy.
+pub fn disk_damage_advice(node: &NodeStatus, damage: DiskDamage) -> String {
+    let DiskDamage { quarantined_tables, damaged_tables, lost_ranges } = damage;
+    let tables = quarantined_tables + damaged_tables;
+    format!(
+        "check the disk of node {}: {tables} corrupted SSTables since it started, {lost_ranges} \
+         key ranges lost (see its log and quarantine/); other replicas serve these ranges until \
+         a rebuild restores them",
+        short_id(node.id)
+    )
+}

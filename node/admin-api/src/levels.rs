@@ -1,0 +1,60 @@
+//! Groups buckets by the replicas that their plain requests need.
+
+use std::collections::BTreeMap;
+
+use kvasir_core::quorum::ConsistencyLevel;
+use kvasir_core::ring::{AtomicMode, BucketName, BucketSettings, Document};
+
+use crate::text::named;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Levels {
+    pub r: ConsistencyLevel,
+    pub w: ConsistencyLevel,
+    pub sloppy: bool,
+    /// Whether every write is atomic, and so needs a majority of all owners.
+    pub all_atomic: bool,
+}
+
+impl From<&BucketSettings> for Levels {
+    fn from(&BucketSettings { r, w, sloppy, atomic, .. }: &BucketSettings) -> Self {
+        Self { r, w, sloppy, all_atomic: atomic == AtomicMode::All }
+    }
+}
+
+#[derive(Debug)]
+pub struct LevelGroup<'a> {
+    pub levels: Levels,
+    /// Whether undeclared buckets belong to it.
+    pub is_default: bool,
+    pub declared: Vec<&'a BucketName>,
+}
+
+impl<'a> LevelGroup<'a> {
+    pub fn all(document: &'a Document) -> Vec<Self> {
+        let defaults = Levels::from(&document.defaults);
+        let mut groups = BTreeMap::from([(defaults, Vec::new())]);
+        for (name, settings) in &document.buckets {
+            groups.entry(settings.into()).or_default().push(name);
+        }
+        let group = |(levels, declared)| Self { levels, is_default: levels == defaults, declared };
+        groups.into_iter().map(group).collect()
+    }
+
+    /// Describes groups, as in `bucket a (r=one, w=all) and undeclared buckets (r=one, w=one)`.
+    pub fn describe<'b>(groups: impl IntoIterator<Item = &'b Self>) -> String
+    where
+        'a: 'b,
+    {
+        let describe = |Self { levels, is_default, declared }: &Self| {
+            let buckets = match is_default {
+                true if declared.is_empty() => "undeclared buckets".to_owned(),
+                true => format!("{} and undeclared ones", named("bucket", declared)),
+                false => named("bucket", declared),
+            };
+            let atomic = if levels.all_atomic { ", atomic=all" } else { "" };
+            format!("{buckets} (r={}, w={}{atomic})", levels.r, levels.w)
+        };
+        Vec::from_iter(groups.into_iter().map(describe)).join(" and ")
+    }
+}

@@ -1,0 +1,50 @@
+//! Wording that the node's responses and the command line share.
+
+use std::time::Duration;
+
+use kvasir_core::id::NodeId;
+use kvasir_core::ring::operation::loss::Loss;
+
+const LISTED_MAX: usize = 8;
+
+/// Formats a duration in the largest unit that fits.
+pub fn age(duration: Duration) -> String {
+    let seconds = duration.as_secs();
+    match seconds {
+        0 => format!("{} ms", duration.as_millis()),
+        1..60 => format!("{seconds} s"),
+        60..3600 => format!("{} m", seconds / 60),
+        3600..172_800 => format!("{} h", seconds / 3600),
+        _ => format!("{} d", seconds / 86_400),
+    }
+}
+
+pub fn short_id(id: NodeId) -> String {
+    format!("{:.8}", id.to_string())
+}
+
+/// Names things, as in `bucket a` or `buckets a, b`. A long list is cut short.
+pub fn named(noun: &str, items: impl IntoIterator<Item = impl ToString>) -> String {
+    let mut items = items.into_iter();
+    let first = Vec::from_iter(items.by_ref().take(LISTED_MAX).map(|item| item.to_string()));
+    let (plural, first) = (if first.len() == 1 { "" } else { "s" }, first.join(", "));
+    match items.count() {
+        0 => format!("{noun}{plural} {first}"),
+        more => format!("{noun}s {first} and {more} more"),
+    }
+}
+
+pub fn nodes<'a>(ids: impl IntoIterator<Item = &'a NodeId>) -> String {
+    named("node", ids.into_iter().copied().map(short_id))
+}
+
+/// Says which writes accepting the loss gives up.
+pub fn lost_writes(loss: &Loss) -> String {
+    let holders = nodes(&loss.nodes);
+    match loss.quorum_writes.is_empty() {
+        true => {
+            format!("writes below `quorum`, such as `local_quorum`, that reached only {holders}")
+        }
+        false => format!("any write that reached only {holders}, including locks and counters"),
+    }
+}

@@ -1,0 +1,117 @@
+//! Second failures: what waits, what goes on, and what accepting a loss changes.
+
+use super::losses::nodes;
+use super::*;
+use crate::ring::FeatureLevel;
+use crate::ring::fixtures::multi_dc_cluster;
+use crate::ring::operation::loss::{self, losses};
+use crate::ring::operation::plan_removal;
+
+fn latest(document: Document) -> SealedDocument {
+    SealedDocument::new(Document { feature_level: FeatureLevel::LATEST, ..document })
+}
+
+fn health(document: &Document, down: &[u8]) -> ReplicaHealth {
+    ReplicaHealth::new(document, &BTreeMap::new(), |id| match nodes(down).contains(&id) {
+        true => MemberHealth::Unavailable,
+        false => MemberHealth::Up,
+    })
+}
+
+fn accept(document: &mut SealedDocument, subject: u8, accepted: &[u8], down: &[u8]) {
+    let (mut child, accepted) = (document.child(), BTreeSet::from_iter(nodes(accepted)));
+    loss::accept(&mut child, node(subject), &accepted, &health(document, down)).unwrap();
+    let child = SealedDocument::new(child);
+    assert_eq!(check_child(document, &child), Ok(()));
+    *document = child;
+}
+
+fn assert_removed(document: &Document, removed: &[u8]) {
+    let has_finished =
+        |record: &OperationRecord| matches!(record.state, OperationState::Finished(_));
+    assert!(document.operations.values().all(has_finished), "{:?}", document.operations);
+    assert!(nodes(removed).iter().all(|node| !document.members.contains_key(node)));
+    assert_eq!(document.abandoned, []);
+}
+
+#[test]
+fn second_loss_holds_up_only_shared_partitions_until_it_is_accepted() {
+    for epochs in 0..6 {
+        let replace = OperationKind::Replace;
+        let mut document = submit(&latest(cluster(5, 3)), "a", replace, Some(7), Some(0)).unwrap();
+        drive_for(&mut document, &nodes(&[0]), epochs);
+        document = submit(&document, "b", replace, Some(8), Some(1)).unwrap();
+        drive(&mut document, &nodes(&[0, 1]));
+        let held_by = |number| {
+            let entries = (0..).zip(&document.table);
+            Vec::from_iter(entries.filter(|(_, e)| e.contains_node(node(number))).map(|(at, _)| at))
+        };
+        let loss = losses(&document, &health(&document, &[0, 1])).remove(&node(0)).unwrap();
+        assert_eq!([held_by(0), held_by(1)], [loss.quorum_writes.clone(), loss.quorum_writes]);
+        let mut returned = document.clone();
+        drive(&mut returned, &nodes(&[0]));
+        assert_removed(&returned, &[0, 1]);
+        accept(&mut document, 0, &[2, 3, 4], &[0, 1]);
+        assert_eq!(drive(&mut document, &nodes(&[0, 1])), 0, "intact replicas are not abandoned");
+        accept(&mut document, 0, &[0, 1], &[0, 1]);
+        drive(&mut document, &nodes(&[0, 1]));
+        assert_removed(&document, &[0, 1]);
+    }
+}
+
+#[test]
+fn loss_distinguishes_local_writes_quorum_writes_and_everything() {
+    let document = multi_dc_cluster(6, 3, 2);
+    let kinds = |down: &[u8]| {
+        let loss = losses(&document, &health(&document, down)).remove(&node(1)).unwrap_or_default();
+        [loss.local_writes, loss.quorum_writes, loss.no_replica].map(|all| !all.is_empty())
+    };
+    assert_eq!(kinds(&[0, 1]), [false, false, false]);
+    assert_eq!(kinds(&[1, 3, 5]), [true, false, false]);
+    assert_eq!(kinds(&[0, 1, 3, 5]), [false, true, false]);
+    assert_eq!(kinds(&[0, 1, 2, 3, 4, 5]), [false, false, true]);
+    let refused =
+        loss::accept(&mut document.clone(), node(1), &BTreeSet::new(), &health(&document, &[]));
+    assert!(refused.is_err(), "version 0.8 could not read the document");
+}
+
+#[test]
+fn rebuild_begins_only_where_its_sources_report_intact_replicas() {
+    let document =
+        submit(&latest(cluster(3, 3)), "r", OperationKind::Rebuild, Some(0), None).unwrap();
+    let next =
+        |reports: &_| next_child(&document, reports, |_| MemberHealth::Up, &MoveLimits::default());
+    assert_eq!(next(&reports(&document, &[node(1)])), None);
+    let mut reports = reports(&document, &[]);
+    let damaged = Partition::all(document.partition_bits).take(10);
+    reports.get_mut(&node(1)).unwrap().lost =
+        damaged.map(|partition| LostReplica { partition, since: 1 }).collect();
+    let table = next(&reports).unwrap().table;
+    assert!((0..table.len()).filter(|index| table[*index].moving().is_some()).eq(10..18));
+}
+
+#[test]
+fn dead_members_leave_one_after_the_other() {
+    let mut document = latest(cluster(5, 3));
+    for number in [0, 1] {
+        let (kind, also) = (OperationKind::Leave, BTreeSet::new());
+        let leave =
+            Operation { kind, node: Some(node(number)), member: None, rebalance: true, also };
+        let down = BTreeSet::from_iter(nodes(&[0, 1]));
+        let planned = plan_removal(&document, &number.to_string(), &leave, &down);
+        let Ok(PlannedOperation::Child(child)) = planned else { panic!("{planned:?}") };
+        document = SealedDocument::new(*child);
+        accept(&mut document, number, &[0, 1], &[0, 1]);
+        drive(&mut document, &nodes(&[0, 1]));
+        assert_removed(&document, &[number]);
+    }
+}
+
+#[test]
+fn join_finishes_while_another_datacenter_is_down() {
+    let first = latest(multi_dc_cluster(6, 3, 2));
+    let mut document = submit(&first, "j", OperationKind::Join, Some(7), None).unwrap();
+    drive(&mut document, &nodes(&[1, 3, 5]));
+    assert_removed(&document, &[]);
+    assert!(document.owns_anything(node(7)));
+}

@@ -1,0 +1,119 @@
+//! What nodes report about their replicas, and which replicas can therefore be copied from.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::id::NodeId;
+use crate::ring::document::progress::MoveStage;
+use crate::ring::document::slot::Slot;
+use crate::ring::document::{Document, outgoing};
+use crate::ring::moves::Holder;
+use crate::ring::partition::Partition;
+
+/// A node's report of its own progress on moves.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct MoveReport {
+    /// The epoch of the node's persisted cluster document. The node rejects requests that were
+    /// routed by partition entries older than this document's, and has none still in flight.
+    pub fenced: u64,
+    /// Replicas that the node has completely merged and synced.
+    pub copied: Vec<CopiedReplica>,
+    /// The node's own replicas that are incomplete and must be rebuilt.
+    pub lost: Vec<LostReplica>,
+}
+
+/// A replica that must be rebuilt, because it lost data or its volume was rolled back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct LostReplica {
+    pub partition: Partition,
+    /// The epoch in which the reporting node gained its slot in the partition.
+    pub since: u64,
+}
+
+/// A source replica that a node has completely merged and synced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct CopiedReplica {
+    pub partition: Partition,
+    /// The epoch in which the receiving node gained its slot in the partition.
+    pub since: u64,
+    pub source: Holder<NodeId>,
+    /// The version at which the source was fenced before it was read.
+    pub fenced: u64,
+    /// Bytes of keys and records received.
+    pub bytes: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MemberHealth {
+    Up,
+    /// Up, but its volume was rolled back or emptied. Only the replicas rebuilt since are intact.
+    NotServing,
+    /// Suspected, down or unknown.
+    Unavailable,
+}
+
+/// Returns the nodes whose reports the driver needs: those of the moving partitions, and of the
+/// partitions in which a replica waits to be recreated.
+pub fn nodes_to_poll(document: &Document) -> BTreeSet<NodeId> {
+    let replaced = outgoing::replaced_members(document);
+    let moves = document.operations.values().flat_map(|record| record.moves());
+    let polled = moves.filter(|planned| match planned.stage {
+        MoveStage::Waiting => planned.from == planned.to || replaced.contains(&planned.from),
+        stage => stage == MoveStage::Moving,
+    });
+    let entries = polled.filter_map(|planned| document.entry(planned.partition));
+    entries.flat_map(|entry| entry.slots.values().flatten().flat_map(Slot::named_nodes)).collect()
+}
+
+/// The replicas that are known not to be intact.
+#[derive(Clone, Debug, Default)]
+pub struct ReplicaHealth {
+    /// Nodes without any usable replica.
+    unusable: BTreeSet<NodeId>,
+    lost: BTreeSet<(NodeId, LostReplica)>,
+}
+
+impl ReplicaHealth {
+    /// For a node without a report, its rebuild in the document tells which replicas it has lost.
+    pub fn new(
+        document: &Document,
+        reports: &BTreeMap<NodeId, MoveReport>,
+        health: impl Fn(NodeId) -> MemberHealth,
+    ) -> Self {
+        let is_unusable = |node: &NodeId| match health(*node) {
+            MemberHealth::Up => false,
+            // It cannot name its lost replicas until it has recovered its votes.
+            MemberHealth::NotServing => reports.get(node).is_none_or(|own| own.lost.is_empty()),
+            MemberHealth::Unavailable => true,
+        };
+        let mut lost = BTreeSet::new();
+        for (node, report) in reports {
+            lost.extend(report.lost.iter().map(|replica| (*node, *replica)));
+        }
+        for planned in document.operations.values().flat_map(|record| record.moves()) {
+            let (node, partition) = (planned.from, planned.partition);
+            if (planned.stage, planned.to) == (MoveStage::Waiting, node)
+                && !reports.contains_key(&node)
+                && let Some(since) = document.entry(partition).and_then(|entry| entry.tenure(node))
+            {
+                lost.insert((node, LostReplica { partition, since }));
+            }
+        }
+        Self { unusable: document.members.keys().copied().filter(is_unusable).collect(), lost }
+    }
+
+    pub fn is_intact(&self, partition: Partition, holder: Holder<NodeId>) -> bool {
+        let replica = LostReplica { partition, since: holder.since };
+        !self.unusable.contains(&holder.node) && !self.lost.contains(&(holder.node, replica))
+    }
+
+    /// Whether the node has lost data of the partition, in any tenure.
+    pub fn is_damaged(&self, partition: Partition, node: NodeId) -> bool {
+        let tenure = |since| (node, LostReplica { partition, since });
+        self.lost.range(tenure(0)..=tenure(u64::MAX)).next().is_some()
+    }
+}
