@@ -66,6 +66,7 @@ mod siblings;
 mod slow_clock;
 mod transactions;
 mod ttl;
+mod two_failures;
 mod verdict;
 mod watch;
 

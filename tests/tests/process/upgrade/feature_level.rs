@@ -215,3 +215,32 @@ fn old_node_on_a_snapshot_from_before_the_raise_accepts_no_write() {
         assert!(!printed_status(&cluster).contains(&refused));
     });
 }
+
+#[test]
+#[ignore = "builds an old version: tests/run upgrade"]
+fn new_node_replaces_a_member_from_old_sources_but_accepts_no_loss() {
+    run(async {
+        let mut cluster = old_cluster((4, 3)).await;
+        atomic::fill(&cluster).await;
+        switch(&mut cluster, 0, false).await;
+        terminate(&mut cluster, 3).await;
+        cluster.nodes[3].program = None;
+        cluster.restart_until_live(3).await;
+        write_all_types(&cluster, 0, 1).await;
+        let (lost, by) = (cluster.id(2).await, cluster.id(3).await);
+        cluster.kill(2);
+        let replace = json!({"id": "replace", "kind": "replace", "node": by, "replaces": lost});
+        let mut lossy = replace.clone();
+        lossy["acceptLoss"] = json!([lost]);
+        let (_, refusal) = cluster.json(0, Method::POST, "/v1/operations", Some(lossy)).await;
+        assert!(refusal.to_string().contains("needs feature level 9"), "{refusal}");
+        cluster.run_operation(0, replace).await;
+        eventually(async || {
+            let (_, replace) = cluster.json(3, Method::GET, "/v1/operations/replace", None).await;
+            (replace["state"] == "done").then_some(()).ok_or(replace.to_string())
+        })
+        .await;
+        assert_eq!(cluster.replica(3, "redis-0", b"hash").await["found"], true);
+        write_all_types(&cluster, 3, 2).await;
+    });
+}
