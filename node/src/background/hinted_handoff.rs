@@ -28,16 +28,19 @@ use tokio::time::Instant;
 
 use super::handoff_schedule::{HandoffSchedule, RETRY_DELAY, ScanOutcome};
 use crate::batcher::{Batch, Batcher};
-use crate::peer::{BATCH_BYTES, BatchCall, BatchItem, Operation, Peers, Refusal, Reply, Route};
+use crate::peer::{
+    BATCH_BYTES, BATCH_KEYS_MAX, BatchCall, BatchItem, Operation, Peers, Refusal, Reply, Route,
+};
 use crate::planted::{Bug, is_anti_entropy_only, is_planted};
 use crate::replica::hint_store::{HintStoreEntry, HintValue, decode_fallback};
 use crate::replica::{ClusterView, FormedCluster, HintRange, HintStore, Replica, SharedView};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
-const ENTRIES_IN_FLIGHT: usize = 16;
+/// The size of a hinted record is unknown until it is read, so few are read at a time.
+const CONCURRENT_READS: usize = 16;
 /// A pass covers many ranges, because most hold too few entries to fill a batch.
-const RANGES_PER_PASS: usize = 64;
+const RANGES_PER_PASS: usize = 4 * BATCH_KEYS_MAX;
 /// The limit on fallback replicas whose confirmations are tracked. Evicted ones are sent again.
 const TRACKED_HANDOFFS_MAX: usize = 65_536;
 
@@ -50,6 +53,8 @@ pub struct HintedHandoff {
     pub batcher: Rc<Batcher>,
     /// Older hints are dropped.
     pub hints_max_age: Duration,
+    /// This node's `handoff.rate`, as an estimate of its peers'.
+    pub bytes_per_s: usize,
 }
 
 /// The cluster state that determines the recipients of deliveries.
@@ -66,6 +71,27 @@ struct DeliveryPass<'a> {
     local_failure: Cell<bool>,
     delivered: Cell<bool>,
     handoffs: &'a RefCell<BTreeMap<TableKey, HandoffProgress>>,
+}
+
+/// An entry of the hint store, with all that its delivery needs.
+struct LoadedEntry {
+    key: TableKey,
+    value: Bytes,
+    action: Action,
+}
+
+enum Action {
+    SendFallback,
+    SendRecord { target: NodeId, route: Route, data_key: TableKey, set: Bytes },
+    DropHint { is_expired: bool },
+}
+
+impl LoadedEntry {
+    fn bytes(&self) -> usize {
+        let data =
+            if let Action::SendRecord { set, .. } = &self.action { set } else { &self.value };
+        self.key.encoded().len() + data.len()
+    }
 }
 
 impl HintedHandoff {
@@ -120,8 +146,7 @@ impl HintedHandoff {
 
     /// Delivers the entries in these ranges. Returns false if something failed and needs a retry.
     async fn deliver(&self, pass: &DeliveryPass<'_>, ranges: &[HintRange]) -> bool {
-        let (mut entries, deliver_one) =
-            (Vec::new(), |(key, value)| self.deliver_entry(pass, key, value));
+        let (mut entries, mut batch) = (Vec::new(), Vec::new());
         for range in ranges {
             let mut from = None;
             loop {
@@ -135,34 +160,85 @@ impl HintedHandoff {
                         pass.local_failure.set(true);
                     }
                 }
-                while entries.len() >= ENTRIES_IN_FLIGHT {
-                    join_all(entries.drain(..ENTRIES_IN_FLIGHT).map(deliver_one)).await;
+                while entries.len() >= CONCURRENT_READS {
+                    batch.extend(self.load(pass, entries.drain(..CONCURRENT_READS)).await);
+                    if self.is_full(&batch) {
+                        self.deliver_batch(pass, std::mem::take(&mut batch)).await;
+                    }
+                    // Scans and reads that are served from memory never yield to clients.
+                    tokio::task::yield_now().await;
                 }
                 if from.is_none() {
                     break;
                 }
             }
         }
-        join_all(entries.into_iter().map(deliver_one)).await;
+        batch.extend(self.load(pass, entries).await);
+        self.deliver_batch(pass, batch).await;
         pass.failed_peers.borrow().is_empty() && !pass.local_failure.get()
     }
 
-    async fn deliver_entry(&self, pass: &DeliveryPass<'_>, key: TableKey, value: Bytes) {
-        let result = match HintStoreEntry::from_key(&key) {
-            Some(HintStoreEntry::Fallback) => self.deliver_fallback(pass, &key, value).await,
-            Some(HintStoreEntry::Hint { target, data_key }) => {
-                self.deliver_hint(pass, (&key, value), target, &data_key).await
-            }
-            None => {
-                tracing::warn!("the hint store has an entry in an unknown format");
-                return;
-            }
-        };
-        if let Err(error) = result {
-            // Schedule a retry, so that a full or briefly failing disk does not strand the entry.
-            pass.local_failure.set(true);
-            tracing::warn!(error, "hinted handoff of an entry failed; will retry");
+    /// A receiver can ask for a pause only after a batch, so a low rate needs small ones.
+    fn is_full(&self, batch: &[LoadedEntry]) -> bool {
+        let bytes: usize = batch.iter().map(LoadedEntry::bytes).sum();
+        batch.len() + CONCURRENT_READS > BATCH_KEYS_MAX
+            || bytes >= BATCH_BYTES.min(self.bytes_per_s / 8)
+    }
+
+    /// Returns the entries that need not wait for a later pass.
+    async fn load(
+        &self,
+        pass: &DeliveryPass<'_>,
+        entries: impl IntoIterator<Item = (TableKey, Bytes)>,
+    ) -> Vec<LoadedEntry> {
+        let loads = entries.into_iter().map(|(key, value)| async move {
+            let action = match HintStoreEntry::from_key(&key) {
+                Some(HintStoreEntry::Fallback) => Action::SendFallback,
+                Some(HintStoreEntry::Hint { target, data_key }) => {
+                    let loaded = self.load_hint(pass, &value, target, data_key).await;
+                    loaded.inspect_err(|error| pass.fail(error)).ok().flatten()?
+                }
+                None => {
+                    tracing::warn!("the hint store has an entry in an unknown format");
+                    return None;
+                }
+            };
+            Some(LoadedEntry { key, value, action })
+        });
+        join_all(loads).await.into_iter().flatten().collect()
+    }
+
+    /// Sends all entries at once, so that they share a round trip and a sync.
+    async fn deliver_batch(&self, pass: &DeliveryPass<'_>, batch: Vec<LoadedEntry>) {
+        let results =
+            join_all(batch.into_iter().map(|entry| self.deliver_entry(pass, entry))).await;
+        if let Some(error) = results.into_iter().find_map(Result::err) {
+            pass.fail(&error);
         }
+    }
+
+    async fn deliver_entry(
+        &self,
+        pass: &DeliveryPass<'_>,
+        LoadedEntry { key, value, action }: LoadedEntry,
+    ) -> Result<(), String> {
+        let usage = self.hint_store.usage();
+        let counter = match action {
+            Action::SendFallback => return self.deliver_fallback(pass, &key, value).await,
+            Action::SendRecord { target, route, data_key, set } => {
+                if !self.send_to_owner(pass, route, &data_key, set, target).await {
+                    return Ok(());
+                }
+                Some(&usage.hints_delivered)
+            }
+            Action::DropHint { is_expired } => is_expired.then_some(&usage.hints_expired),
+        };
+        if self.hint_store.erase_hint(&key, value).await.map_err(|e| e.to_string())?
+            && let Some(counter) = counter
+        {
+            counter.fetch_add(1, Relaxed);
+        }
+        Ok(())
     }
 
     /// Sends a fallback replica to the owners that lack it, and erases it once all have stored it.
@@ -184,7 +260,13 @@ impl HintedHandoff {
             handoffs.entry(key.clone()).or_default().missing(entry, digest, &owners)
         };
         for owner in missing {
-            if self.send_to_owner(pass, route, key, &record.set, owner).await
+            let is_stored = if owner == pass.view.me {
+                self.merge_locally(key, &record.set, pass.view.generation).await
+            } else {
+                pass.address(owner).is_some()
+                    && self.send_to_owner(pass, route, key, record.set.encode().into(), owner).await
+            };
+            if is_stored
                 && let Some(handoff) = pass.handoffs.borrow_mut().get_mut(key)
                 && handoff.is_tracking(entry, digest)
             {
@@ -208,55 +290,40 @@ impl HintedHandoff {
         Ok(())
     }
 
-    /// Sends this node's record to the hint's target, if both still own the key.
-    async fn deliver_hint(
+    /// Reads this node's record for the hint's target, if both still own the key. Returns `None` if
+    /// the hint must wait.
+    async fn load_hint(
         &self,
         pass: &DeliveryPass<'_>,
-        (key, value): (&TableKey, Bytes),
+        value: &Bytes,
         target: NodeId,
-        data_key: &TableKey,
-    ) -> Result<(), String> {
-        let hint = HintValue::decode(&value).ok_or("cannot decode a hint")?;
-        let Some((route, owners)) = pass.owners(data_key) else { return Ok(()) };
-        let age = self.replica.now_ms().saturating_sub(hint.since_ms);
-        let is_expired = u128::from(age) > self.hints_max_age.as_millis();
-        let both_own = owners.contains(&target) && owners.contains(&pass.view.me);
-        let mut delivered = false;
-        if both_own && !is_expired {
-            if pass.address(target).is_none() {
-                return Ok(());
-            }
-            let set = self.replica.read(data_key).await.map_err(|e| e.to_string())?;
-            delivered = self.send_to_owner(pass, route, data_key, &set, target).await;
-            if !delivered {
-                return Ok(());
-            }
+        data_key: TableKey,
+    ) -> Result<Option<Action>, String> {
+        let hint = HintValue::decode(value).ok_or("cannot decode a hint")?;
+        let Some((route, owners)) = pass.owners(&data_key) else { return Ok(None) };
+        let (me, age) = (pass.view.me, self.replica.now_ms().saturating_sub(hint.since_ms));
+        if target == me || !owners.contains(&target) || !owners.contains(&me) {
+            return Ok(Some(Action::DropHint { is_expired: false }));
+        } else if u128::from(age) > self.hints_max_age.as_millis() {
+            return Ok(Some(Action::DropHint { is_expired: true }));
+        } else if pass.address(target).is_none() {
+            return Ok(None);
         }
-        if self.hint_store.erase_hint(key, value).await.map_err(|e| e.to_string())? {
-            let usage = self.hint_store.usage();
-            if delivered {
-                usage.hints_delivered.fetch_add(1, Relaxed);
-            } else if both_own {
-                usage.hints_expired.fetch_add(1, Relaxed);
-            }
-        }
-        Ok(())
+        let set = self.replica.read(&data_key).await.map_err(|e| e.to_string())?.encode().into();
+        Ok(Some(Action::SendRecord { target, route, data_key, set }))
     }
 
-    /// Sends a sibling set to an owner. Returns whether the owner confirmed that it is durable.
+    /// Sends an encoded sibling set to another owner. Returns whether it is durable there.
     async fn send_to_owner(
         &self,
         pass: &DeliveryPass<'_>,
         route: Route,
         key: &TableKey,
-        set: &SiblingSet,
+        set: Bytes,
         owner: NodeId,
     ) -> bool {
-        if owner == pass.view.me {
-            return self.merge_locally(key, set, pass.view.generation).await;
-        }
         let Some(address) = pass.address(owner) else { return false };
-        let (set, (sender, reply)) = (Bytes::from(set.encode()), oneshot::channel());
+        let (sender, reply) = oneshot::channel();
         let new = || Delivery {
             peers: self.peers.clone(),
             node: owner,
@@ -308,6 +375,12 @@ impl HintedHandoff {
 }
 
 impl DeliveryPass<'_> {
+    /// Schedules a retry, so that a full or briefly failing disk does not strand an entry.
+    fn fail(&self, error: &str) {
+        self.local_failure.set(true);
+        tracing::warn!(error, "hinted handoff of an entry failed; will retry");
+    }
+
     /// Returns a node's address, unless it is down or has failed in this pass.
     fn address(&self, node: NodeId) -> Option<&str> {
         self.view.reachable(node).filter(|_| !self.failed_peers.borrow().contains(&node))

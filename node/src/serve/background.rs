@@ -59,6 +59,7 @@ pub(super) fn start(
         peers: coordinator.peers.clone(),
         batcher: coordinator.batcher.clone(),
         hints_max_age: shared.config.handoff.hints_max_age.0,
+        bytes_per_s: shared.config.handoff.rate.bytes(),
     };
     tasks.push(tokio::task::spawn_local(handoff_task.run()));
     if coordinator.replica.merkle().is_enabled() {
