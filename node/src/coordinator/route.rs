@@ -2,6 +2,7 @@
 //! its dot continues the counter in that owner's record.
 
 mod base_level;
+mod delegate;
 pub(super) mod forward;
 pub(super) mod keys;
 pub(super) mod retried_put;
@@ -21,6 +22,7 @@ use super::request::error::RequestError;
 use super::request::{GetOutcome, GetRequest, KeyOutcome, KeyRequest, UpdateRequest};
 use super::worker::Worker;
 use super::worker::plan::Plan;
+use super::worker::queue::BatchKind;
 use super::write::{delete, put, update};
 use forward::{Forwarded, forward};
 
@@ -109,6 +111,9 @@ async fn coordinate(
     request: &KeyRequest,
 ) -> Result<KeyOutcome, RequestError> {
     if let Some(kind) = serial::kind(plan, request) {
+        if kind == BatchKind::Atomic && delegate::find(worker, plan).is_some() {
+            return Box::pin(delegate::run(worker, plan, request)).await;
+        }
         return Box::pin(serial::run(worker, plan, request, kind)).await;
     }
     Ok(match request {
@@ -138,7 +143,7 @@ impl Worker {
         }
     }
 
-    /// Coordinates a request that another node forwarded. It is never forwarded again.
+    /// Coordinates a request that another node forwarded. It goes no further than to a delegate.
     pub async fn coordinate_forwarded(
         &self,
         request: &KeyRequest,

@@ -14,7 +14,7 @@ use kvasir_core::id::NodeId;
 use kvasir_core::version::Ballot;
 use tokio::time::Instant;
 
-use super::lease::{Acquired, LeaseRequester};
+use super::lease::{Acquired, LeaseRequester, grantors};
 use super::vote::EarlyPrepare;
 use crate::coordinator::messages::outbox::{Envelope, Message};
 use crate::coordinator::read::quorum_read::KnownDigest;
@@ -38,7 +38,7 @@ pub(crate) async fn acquire(
     (ticket, deadline): (u64, Instant),
 ) -> (Acquired, EarlyRead) {
     let requester = LeaseRequester::new(worker, plan, kind, (ticket, deadline));
-    let grantor = requester.grantors().first().copied();
+    let grantor = grantors(plan, kind).first().copied();
     let Some(grantor) = grantor.filter(|grantor| applies(worker, plan, kind, *grantor)) else {
         return (requester.acquire(false).await, EarlyRead::default());
     };

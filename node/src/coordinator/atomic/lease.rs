@@ -6,8 +6,9 @@
 //! its coordinator, so an unresponsive preferred owner leaves no outcome unknown. The coordinator
 //! tries the next owner, and finally runs the batch without a lease.
 //!
-//! Only a rename or its transaction renews a lease. An atomic write would abort that halfway, so it
-//! keeps waiting while the holder responds, and is refused at its deadline.
+//! A rename or its transaction renews its lease. An atomic write would abort that halfway, so it
+//! keeps waiting while the holder responds, and is refused at its deadline. The same goes for all
+//! rounds between data centers, which are too slow to recover from a collision in time.
 
 use std::convert::Infallible;
 use std::rc::Rc;
@@ -16,7 +17,7 @@ use std::time::Duration;
 use kvasir_core::id::NodeId;
 use kvasir_storage::TableKey;
 use smallvec::SmallVec;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::coordinator::messages::inbox::{Inbox, Response};
 use crate::coordinator::messages::outbox::{Envelope, Message};
@@ -29,6 +30,16 @@ use crate::coordinator::worker::plan::Plan;
 use crate::coordinator::worker::queue::BatchKind;
 use crate::coordinator::write::commands::give_up_at;
 use crate::peer::{LeaseHolder, LeaseOperation, Operation, Refusal, Reply};
+
+/// The least time to wait for a node in another data center. Losing that data center can cost a
+/// request two such waits: for the holder and for the grantor.
+const REMOTE_TIMEOUT: Duration = Duration::from_millis(300);
+/// The same before a round trip is measured, which may include opening a connection.
+const FIRST_REMOTE_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a round renews its lease. One that takes longer is stuck.
+const RENEWAL_MAX: Duration = Duration::from_secs(2);
+/// The round trips to leave for a round: prepare, accept, commit and one to spare.
+const ROUND_TRIPS_RESERVED: u32 = 4;
 
 #[must_use]
 #[derive(Clone)]
@@ -50,7 +61,7 @@ impl Lease {
             let until = Instant::now() + HOLD_MAX;
             let renewal =
                 LeaseOperation::Acquire { requester: me, wait: false, stale_holder: None };
-            LeaseRequester { worker, plan, kind, is_atomic: false, me, until, deadline: until }
+            LeaseRequester { until, ..LeaseRequester::new(worker, plan, kind, (me.ticket, until)) }
                 .request(self.grantor, renewal)
                 .await;
         }
@@ -68,7 +79,8 @@ impl BatchKind {
 /// `None` if the batch must run without a lease.
 pub(crate) type Acquired = Result<Option<Lease>, RequestError>;
 
-/// Waits at most half of the remaining time, unless the lease is renewed and `is_atomic` is set.
+/// Waits at most half of the remaining time. With `is_atomic`, it waits longer for a lease that is
+/// renewed or spans data centers, and then fails.
 pub(crate) async fn acquire(
     worker: &Worker,
     plan: &Rc<Plan>,
@@ -80,12 +92,60 @@ pub(crate) async fn acquire(
         .await
 }
 
+/// Like [`acquire`] for an atomic batch, but fails at once if the lease is taken.
+pub(super) async fn try_acquire(
+    worker: &Worker,
+    plan: &Rc<Plan>,
+    batch: (u64, Instant),
+) -> Acquired {
+    let requester = LeaseRequester::new(worker, plan, BatchKind::Atomic, batch);
+    LeaseRequester { may_wait: false, ..requester }.acquire(false).await
+}
+
+/// Runs a round. Between data centers it can outlast its lease, which is therefore renewed.
+pub(super) async fn hold<T>(
+    worker: &Worker,
+    plan: &Rc<Plan>,
+    lease: Option<&Lease>,
+    mut round: impl Future<Output = T> + Unpin,
+) -> T {
+    if let Some(lease) = lease.filter(|_| plan.has_remote_owners()) {
+        tokio::select! {
+            biased;
+            output = &mut round => return output,
+            _ = Box::pin(timeout(RENEWAL_MAX, lease.renew(worker, plan))) => {}
+        }
+    }
+    round.await
+}
+
+/// Returns the healthy owners, in an order that is the same on all nodes and varies by key. A
+/// merging command at a local consistency level does not wait for another data center.
+pub(crate) fn grantors(plan: &Plan, kind: BatchKind) -> Nodes {
+    let local = kind == BatchKind::Merging && plan.settings.w.is_local();
+    let mut owners: SmallVec<[&Owner; 3]> =
+        plan.readers().filter(|owner| !(local && owner.remote)).collect();
+    owners.sort_unstable_by_key(|owner| owner.node);
+    let first = plan.key.hash() % owners.len().max(1) as u64;
+    owners.rotate_left(first as usize);
+    // Data centers take turns, so that a lost one costs a single timeout.
+    if !local && plan.has_remote_owners() && !plan.is_at_base_level() {
+        let order = owners.clone();
+        owners.sort_by_key(|owner| {
+            let mut neighbours = order.iter().filter(|other| other.datacenter == owner.datacenter);
+            neighbours.position(|other| other.node == owner.node)
+        });
+    }
+    owners.iter().filter(|owner| owner.health == 0).map(|owner| owner.node).collect()
+}
+
 #[derive(Clone, Copy)]
 pub(super) struct LeaseRequester<'a> {
     worker: &'a Worker,
     plan: &'a Rc<Plan>,
     kind: BatchKind,
     is_atomic: bool,
+    may_wait: bool,
     pub me: LeaseHolder,
     /// When to stop waiting for the lease.
     until: Instant,
@@ -101,19 +161,8 @@ impl<'a> LeaseRequester<'a> {
     ) -> Self {
         let (now, me) = (Instant::now(), LeaseHolder { node: plan.view.me, ticket });
         let until = now + deadline.saturating_duration_since(now) / 2;
-        Self { worker, plan, kind, is_atomic: kind == BatchKind::Atomic, me, until, deadline }
-    }
-
-    /// Returns the healthy owners, in an order that is the same on all nodes and varies by key. A
-    /// merging command at a local consistency level does not wait for another data center.
-    pub fn grantors(&self) -> Nodes {
-        let local = self.kind == BatchKind::Merging && self.plan.settings.w.is_local();
-        let mut owners: SmallVec<[&Owner; 3]> =
-            self.plan.readers().filter(|owner| !(local && owner.remote)).collect();
-        owners.sort_unstable_by_key(|owner| owner.node);
-        let first = self.plan.key.hash() % owners.len().max(1) as u64;
-        owners.rotate_left(first as usize);
-        owners.iter().filter(|owner| owner.health == 0).map(|owner| owner.node).collect()
+        let is_atomic = kind == BatchKind::Atomic;
+        Self { worker, plan, kind, is_atomic, may_wait: true, me, until, deadline }
     }
 
     pub fn granted_by(&self, grantor: NodeId) -> Lease {
@@ -122,7 +171,7 @@ impl<'a> LeaseRequester<'a> {
 
     /// Asks one grantor after another. `is_taken` says that the first has just named a holder.
     pub async fn acquire(&self, mut is_taken: bool) -> Acquired {
-        for grantor in self.grantors() {
+        for grantor in grantors(self.plan, self.kind) {
             if self.acquire_from(grantor, std::mem::take(&mut is_taken)).await? {
                 return Ok(Some(self.granted_by(grantor)));
             }
@@ -135,7 +184,8 @@ impl<'a> LeaseRequester<'a> {
     }
 
     async fn acquire_from(mut self, grantor: NodeId, is_taken: bool) -> Result<bool, RequestError> {
-        let (latest, mut first_seen, mut is_renewed) = (give_up_at(self.deadline), None, false);
+        let (latest, mut first_seen, mut must_wait) = (self.latest(), None, false);
+        let is_distant = self.is_atomic && self.plan.has_remote_owners();
         let (mut wait, mut stale_holder) = (is_taken, None);
         if is_taken {
             self.record_contention();
@@ -149,6 +199,9 @@ impl<'a> LeaseRequester<'a> {
             }
             if !wait {
                 self.record_contention();
+                if !self.may_wait {
+                    return Err(self.plan.deadline_error(false));
+                }
             } else {
                 let probed = self.request(holder.node, LeaseOperation::Probe(holder)).await;
                 if probed.is_none() {
@@ -159,16 +212,35 @@ impl<'a> LeaseRequester<'a> {
                 first_seen.take_if(|(earlier, _)| *earlier != holder);
                 let (_, since) = *first_seen.get_or_insert((holder, asked));
                 // A probe that the end of the wait cuts short says nothing about the holder.
-                let is_alive = stale_holder.is_none() || (is_renewed && Instant::now() >= latest);
-                is_renewed = self.is_atomic && is_alive && asked - since > HOLD_MAX + WAIT;
-                self.until = if is_renewed { latest } else { self.until };
+                let is_alive = stale_holder.is_none() || (must_wait && Instant::now() >= latest);
+                must_wait = self.is_atomic && is_alive && asked - since > HOLD_MAX + WAIT;
             }
+            must_wait |= is_distant;
+            self.until = if must_wait { latest } else { self.until };
             wait = true;
         }
-        match is_renewed && Instant::now() >= latest {
+        match must_wait && Instant::now() >= latest {
             true => Err(self.plan.deadline_error(false)),
             false => Ok(false),
         }
+    }
+
+    /// When an atomic batch is refused. A round that began later could end with an unknown outcome.
+    fn latest(&self) -> Instant {
+        let remote = self.plan.owners.iter().filter(|owner| owner.remote);
+        let round_trip = remote.map(|owner| self.worker.latencies.round_trip(owner.node)).max();
+        let round = ROUND_TRIPS_RESERVED * round_trip.unwrap_or_default();
+        give_up_at(self.deadline).min(self.deadline - round.min(self.deadline - self.until))
+    }
+
+    fn timeout(&self, node: NodeId) -> Duration {
+        let round_trip = self.worker.latencies.round_trip(node);
+        let least = match self.plan.is_remote(node) {
+            true if round_trip.is_zero() => FIRST_REMOTE_TIMEOUT,
+            true => REMOTE_TIMEOUT,
+            false => Duration::ZERO,
+        };
+        self.kind.lease_timeout().max(least).max(2 * round_trip)
     }
 
     fn record_contention(&self) {
@@ -200,7 +272,7 @@ impl<'a> LeaseRequester<'a> {
         let (Self { worker, plan, .. }, due) = (*self, Instant::now() + wait);
         let silent_until = || {
             let since = worker.latencies.silent.since(node).map_or(due, |since| since.min(due));
-            since + self.kind.lease_timeout().max(2 * worker.latencies.round_trip(node))
+            since + self.timeout(node)
         };
         if silent_until() <= Instant::now() {
             return None;

@@ -69,6 +69,23 @@ pub(crate) async fn run(
     }
 }
 
+/// Like [`run`] for an atomic request at an owner, but returns `None` if another node holds the
+/// lease. The request has then not run, and never will.
+pub(crate) async fn run_unless_busy(
+    worker: &Worker,
+    plan: &Rc<Plan>,
+    request: &KeyRequest,
+) -> Result<Option<KeyOutcome>, RequestError> {
+    let (job, outcome) = Job::new(request.clone());
+    let started = job.started.clone();
+    enqueue(worker, plan, BatchKind::Atomic, Waiter::Job(Job { yields: true, ..job }))?;
+    match (timeout_at(request.deadline() + GRACE, outcome).await, started.load(Ordering::SeqCst)) {
+        (Ok(Ok(outcome)), _) => outcome.map(Some),
+        (Ok(Err(_dropped)), false) => Ok(None),
+        (_, started) => Err(plan.deadline_error(started)),
+    }
+}
+
 /// Waits for exclusive use of the key's atomic queue, which lasts until the [`Turn`] is dropped.
 pub(crate) async fn turn(
     worker: &Worker,
@@ -140,6 +157,13 @@ impl QueueDrainer {
             let queued = if is_first { queues.waiting(id) } else { 0 };
             let is_atomic = id.1 == BatchKind::Atomic;
             let (lease, mut early) = match is_first {
+                _ if is_atomic && plan.has_remote_owners() && queues.next_yields(id) => {
+                    let Ok(lease) = Box::pin(lease::try_acquire(worker, &plan, batch)).await else {
+                        queues.drop_yielding(id);
+                        continue;
+                    };
+                    (Ok(lease), EarlyRead::default())
+                }
                 true => Box::pin(early_read::acquire(worker, &plan, id.1, batch)).await,
                 false => (
                     lease::acquire(worker, &plan, (id.1, is_atomic), batch).await,
@@ -150,15 +174,15 @@ impl QueueDrainer {
             if jobs.len() > queued && !is_planted(Bug::KeepEarlyRead) {
                 early = EarlyRead::default();
             }
-            let kind = lease.as_ref().map(|_| id.1);
+            let kind = lease.as_ref().map(|lease| (id.1, lease));
             let outcomes = match (kind, jobs.iter().map(|job| job.request.deadline()).max()) {
                 (Err(error), _) => Err(error.clone()),
                 (_, None) => Ok(Vec::new()),
-                (Ok(BatchKind::Atomic), Some(deadline)) => {
-                    Box::pin(paxos::run(worker, plan.clone(), (&jobs, early.prepare), deadline))
-                        .await
+                (Ok((BatchKind::Atomic, lease)), Some(deadline)) => {
+                    let round = paxos::run(worker, plan.clone(), (&jobs, early.prepare), deadline);
+                    lease::hold(worker, &plan, lease.as_ref(), Box::pin(round)).await
                 }
-                (Ok(BatchKind::Merging), Some(deadline)) => {
+                (Ok((BatchKind::Merging, _)), Some(deadline)) => {
                     Box::pin(merge(worker, &plan, (&mut jobs, early.digest, began), deadline)).await
                 }
             };

@@ -15,14 +15,21 @@ use tokio::time::{Instant, sleep};
 
 use super::base_level;
 use super::wire::{ForwardedRequest, ForwardedResponse};
+use crate::coordinator::atomic::serial;
 use crate::coordinator::messages::inbox::{Inbox, Response};
 use crate::coordinator::messages::outbox::{Envelope, Message};
 use crate::coordinator::request::error::RequestError;
 use crate::coordinator::request::{KeyOutcome, KeyRequest, Responders};
 use crate::coordinator::worker::metrics::Metrics;
 use crate::coordinator::worker::plan::Plan;
+use crate::coordinator::worker::queue::BatchKind;
 use crate::coordinator::worker::{RETRY_PAUSE, Worker};
+use crate::coordinator::write::commands::give_up_at;
 use crate::peer::{Operation, Refusal, Reply, encode};
+
+/// An atomic request that spans data centers ends this much earlier at its coordinator, so that the
+/// sender learns in time if nothing was proposed.
+const REPLY_TIME: Duration = Duration::from_millis(100);
 
 #[expect(clippy::large_enum_variant, reason = "the large variant is the usual one")]
 pub(crate) enum Forwarded {
@@ -91,6 +98,33 @@ pub(crate) async fn forward(
         base_level::convert_results(request, results, now_ms);
     }
     Ok(forwarded)
+}
+
+/// Forwards a write to one owner. Returns `None` if that refused it, and so applied nothing.
+pub(super) async fn forward_to(
+    worker: &Worker,
+    plan: &Rc<Plan>,
+    node: NodeId,
+    request: &KeyRequest,
+) -> Result<Option<KeyOutcome>, RequestError> {
+    if Instant::now() + REPLY_TIME >= request.deadline() {
+        return Ok(None);
+    }
+    let encoded = Bytes::from(encode(&ForwardedRequest::from(request)));
+    Metrics::increment(&worker.metrics.forwarded);
+    let response = exchange(worker, plan, (node, false), (request, &encoded)).await;
+    match response.map(ForwardedResponse::into_outcome) {
+        Ok(Err(error)) if error.is_retryable_elsewhere() => Ok(None),
+        Ok(outcome) => outcome.map(Some),
+        Err(Refusal::Unknown(_)) if Instant::now() >= request.deadline() => {
+            Err(plan.deadline_error(true))
+        }
+        Err(Refusal::Unknown(_)) => Err(RequestError::quorum_not_reached(
+            &plan.write_tally(ConsistencyLevel::Quorum)?,
+            true,
+        )),
+        Err(_) => Ok(None),
+    }
 }
 
 /// Tries the candidate coordinators in turn.
@@ -169,12 +203,15 @@ async fn exchange(
     (request, encoded): (&KeyRequest, &Bytes),
 ) -> Result<ForwardedResponse, Refusal> {
     let (is_write, deadline) = (request.is_write(), request.deadline());
+    let ends_early =
+        plan.has_remote_owners() && serial::kind(plan, request) == Some(BatchKind::Atomic);
+    let end = if ends_early { give_up_at(deadline).max(deadline - REPLY_TIME) } else { deadline };
     let send = async || {
         // A read gets half of the remaining time, which leaves time for another attempt.
         let now = Instant::now();
         let inbox = Inbox::new(if is_write { deadline } else { now + (deadline - now) / 2 });
         let deadline_ms = (is_write && !plan.is_at_base_level())
-            .then(|| worker.peer_clocks.translate(node, deadline, worker.replica.now_ms()));
+            .then(|| worker.peer_clocks.translate(node, end, worker.replica.now_ms()));
         let message = Forward { request: encoded.clone(), as_fallback, deadline_ms };
         worker.send(plan, node, message, inbox.responder());
         decode(inbox.next(deadline).await)

@@ -99,6 +99,11 @@ impl Placement {
         self.owner(self.view.me).is_some_and(|owner| owner.reads)
     }
 
+    /// Whether another data center has replicas.
+    pub(crate) fn has_remote_owners(&self) -> bool {
+        self.owners.iter().any(|owner| owner.remote)
+    }
+
     /// The replication factor, N.
     pub(crate) fn replicas(&self) -> u32 {
         self.formed.ring.slots(self.route.partition).len() as u32

@@ -34,19 +34,24 @@ pub(crate) struct Job {
     pub request: KeyRequest,
     /// Set before the request runs, so that a timeout can report whether it may have been stored.
     pub started: Arc<AtomicBool>,
+    /// Whether the job leaves the queue, rather than wait for another node's lease.
+    pub yields: bool,
     pub reply: oneshot::Sender<Outcome>,
 }
 
 impl Job {
     pub fn new(request: KeyRequest) -> (Self, oneshot::Receiver<Outcome>) {
         let (reply, outcome) = oneshot::channel();
-        (Self { request, started: Arc::default(), reply }, outcome)
+        (Self { request, started: Arc::default(), yields: false, reply }, outcome)
     }
 
     /// Marks the job as started, and returns whether its deadline still allows it to run. The
     /// waiting task reads the flag after the deadline, so either it sees the flag or the job does
     /// not run.
     pub fn start(&self) -> bool {
+        if Instant::now() >= self.request.deadline() {
+            return false;
+        }
         self.started.store(true, Ordering::SeqCst);
         Instant::now() < self.request.deadline()
     }
@@ -73,6 +78,10 @@ pub(crate) enum Waiter {
 impl Waiter {
     fn job(&self) -> Option<&Job> {
         if let Self::Job(job) = self { Some(job) } else { None }
+    }
+
+    fn yields(&self) -> bool {
+        self.job().is_some_and(|job| job.yields)
     }
 }
 
@@ -160,6 +169,17 @@ impl Queues {
         let mut jobs = Vec::with_capacity(batch_len);
         jobs.extend(waiting.drain(..batch_len).filter_map(job));
         jobs
+    }
+
+    pub(crate) fn next_yields(&self, id: &QueueId) -> bool {
+        self.lock().get(id).and_then(|queue| queue.waiting.front()).is_some_and(Waiter::yields)
+    }
+
+    /// Drops the waiting jobs that yield. Their clients see their channels close.
+    pub(crate) fn drop_yielding(&self, id: &QueueId) {
+        if let Some(queue) = self.lock().get_mut(id) {
+            queue.waiting.retain(|waiter| !waiter.yields());
+        }
     }
 
     pub(crate) fn waiting(&self, id: &QueueId) -> usize {
