@@ -3,15 +3,38 @@
 //! Dialing such a name reaches the first address, which may always be this node's own. So each
 //! address becomes a separate seed. Names are resolved periodically, since pods restart with new
 //! addresses.
+//!
+//! A member also stores the addresses of the others, to find them after a restart even if no seed
+//! responds. Unlike a seed, a stored address that leads to another cluster does not stop the node.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use futures_util::future::join;
+use kvasir_core::id::NodeId;
+use tokio::time::{Instant, sleep};
+
 use super::control::Control;
+use crate::peer::encode;
+use crate::small_files::SmallFiles;
 
 const RESOLVE_INTERVAL: Duration = Duration::from_secs(5);
+const STORE_INTERVAL: Duration = Duration::from_secs(1);
+const PEERS_FILE: &str = "peers";
+/// One peer that responds is enough to learn of all others.
+const PEERS_MAX: usize = 64;
+
+type Addresses = BTreeMap<NodeId, String>;
 
 pub(super) async fn run(control: Rc<Control>) {
+    let stored = RefCell::new(load_peers(&control.files));
+    update_gossip(&control, &stored.borrow());
+    join(resolve(&control, &stored), store_peers(&control, &stored)).await;
+}
+
+async fn resolve(control: &Control, stored: &RefCell<Addresses>) {
     loop {
         let mut seeds = Vec::new();
         for name in &control.configured_seeds {
@@ -21,9 +44,56 @@ pub(super) async fn run(control: Rc<Control>) {
         seeds.dedup();
         if *control.seeds.borrow() != seeds {
             tracing::debug!(?seeds, "resolved seed addresses");
-            control.gossip.borrow_mut().set_seeds(seeds.clone());
             control.seeds.replace(seeds);
         }
-        tokio::time::sleep(RESOLVE_INTERVAL).await;
+        update_gossip(control, &stored.borrow());
+        sleep(RESOLVE_INTERVAL).await;
     }
+}
+
+/// Gives gossip the seeds, and the stored addresses of the members that it has not found yet.
+fn update_gossip(control: &Control, stored: &Addresses) {
+    let (mut gossip, mut seeds) = (control.gossip.borrow_mut(), control.seeds.borrow().clone());
+    for (node, address) in stored {
+        if gossip.peer_address(*node).is_none() && !seeds.contains(address) {
+            seeds.push(address.clone());
+        }
+    }
+    gossip.set_seeds(seeds);
+}
+
+fn load_peers(files: &SmallFiles) -> Addresses {
+    let loaded = match files.load(PEERS_FILE) {
+        Ok(None) => return Addresses::new(),
+        Ok(Some(bytes)) => postcard::from_bytes(&bytes).map_err(|error| error.to_string()),
+        Err(error) => Err(error.to_string()),
+    };
+    loaded
+        .inspect_err(|error| tracing::warn!(error, "ignoring the stored addresses of peers"))
+        .unwrap_or_default()
+}
+
+async fn store_peers(control: &Control, stored: &RefCell<Addresses>) {
+    loop {
+        let (epoch, current) = (control.views.load().epoch(), peers(control, &stored.borrow()));
+        if current != *stored.borrow() {
+            match control.files.replace(PEERS_FILE, encode(&current)).await {
+                Ok(()) => *stored.borrow_mut() = current,
+                Err(error) => tracing::debug!(%error, "cannot store the addresses of peers"),
+            }
+        }
+        control.views.wait_for_epoch(epoch + 1, Instant::now() + STORE_INTERVAL).await;
+    }
+}
+
+/// Returns the last known addresses of the other members.
+fn peers(control: &Control, stored: &Addresses) -> Addresses {
+    let (gossip, me) = (control.gossip.borrow(), control.identity.node);
+    let document = control.newest().filter(|document| document.members.contains_key(&me));
+    let members = document.iter().flat_map(|document| document.members.keys());
+    let with_address = |node: &NodeId| {
+        let address = gossip.peer_address(*node).or(stored.get(node).map(String::as_str))?;
+        Some((*node, address.to_owned()))
+    };
+    members.filter(|node| **node != me).filter_map(with_address).take(PEERS_MAX).collect()
 }
