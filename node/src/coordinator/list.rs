@@ -38,7 +38,7 @@ use super::request::{ConflictMode, ListPage, ListRequest, ListedKey, Responders}
 use super::worker::Worker;
 use super::worker::plan::Plan;
 use crate::replica::ClusterView;
-use scan::{ScanChunk, Scanner};
+use scan::{CHUNK_BYTES, ScanChunk, Scanner};
 
 /// Bytes of values after which a page ends.
 const PAGE_BYTES: usize = 4 << 20;
@@ -48,6 +48,8 @@ const METADATA_BYTES: usize = 8 << 20;
 const ENTRY_BYTES: usize = 128;
 /// The most sparse partitions that are scanned concurrently.
 const MAX_LOOKAHEAD: usize = 8;
+/// The same for [`ListRequest::is_sparse`]: a quarter of the requests that a connection admits.
+const SPARSE_LOOKAHEAD: usize = 256;
 /// How long a list runs before it yields to other clients.
 const TIME_SLICE: Duration = Duration::from_millis(2);
 /// The most concurrent reads of keys whose scanned values were stale.
@@ -141,10 +143,10 @@ impl<'a> PageBuilder<'a> {
         Ok(Self {
             worker,
             request,
-            scanner: Scanner { worker, request, level, sloppy },
+            scanner: Scanner { worker, request, level, sloppy, chunk_bytes: CHUNK_BYTES },
             position: Some(from),
             has_advanced: false,
-            lookahead: 1,
+            lookahead: if request.is_sparse { SPARSE_LOOKAHEAD } else { 1 },
             keys: Vec::new(),
             bytes: 0,
             metadata_bytes: 0,
@@ -164,9 +166,12 @@ impl<'a> PageBuilder<'a> {
 
     /// Scans the next partitions concurrently, and adds their keys in ring order.
     async fn scan_round(&mut self, position: &ListPosition) -> Result<(), RequestError> {
-        let (rows, scanner) = (self.request.limit - self.keys.len(), self.scanner);
+        let rows = self.request.limit - self.keys.len();
         let partitions: Vec<_> =
             (0..self.lookahead).map_while(|number| self.partition(position, number)).collect();
+        // A wider round has smaller chunks, and so needs no more memory.
+        let chunk_bytes = CHUNK_BYTES / partitions.len().div_ceil(MAX_LOOKAHEAD).max(1) as u32;
+        let scanner = Scanner { chunk_bytes, ..self.scanner };
         let chunks = partitions.into_iter().map(|(plan, from)| async move {
             let chunk = scanner.scan_chunk(plan?, &from, rows).await;
             chunk.map(|(plan, found)| (from, plan, found))
@@ -186,7 +191,8 @@ impl<'a> PageBuilder<'a> {
                 break;
             }
         }
-        self.lookahead = if sparse { (self.lookahead * 2).min(MAX_LOOKAHEAD) } else { 1 };
+        let widest = self.lookahead.max(MAX_LOOKAHEAD);
+        self.lookahead = if sparse { (self.lookahead * 2).min(widest) } else { 1 };
         Ok(())
     }
 

@@ -334,6 +334,8 @@ pub struct ListRequest {
     pub sloppy: Option<bool>,
     /// Ends the page after this long, if it has advanced and the deadline does not end it sooner.
     pub page_time: Option<Duration>,
+    /// Whether few keys are expected, so that the page begins with many partitions at once.
+    pub is_sparse: bool,
     /// When the client stops waiting. A page that has advanced ends after half of the time.
     pub deadline: Instant,
 }
@@ -352,6 +354,7 @@ impl ListRequest {
             r: None,
             sloppy: None,
             page_time: None,
+            is_sparse: false,
             deadline,
         }
     }

@@ -539,6 +539,7 @@ fn redis_port(
         lua,
         scripts: shared.serial.scripts.clone(),
         create_lock: Mutex::default(),
+        sparse_list_lock: Mutex::default(),
         timeout: http.timeout.0,
         value_max_bytes: shared.config.redis_value_max_bytes().bytes(),
         budget,

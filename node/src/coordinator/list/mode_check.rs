@@ -167,7 +167,7 @@ impl ModeCheck<'_> {
         // Owners that have just returned can be a majority, and still lack the sloppy writes.
         let has_all = owners == plan.owners.len();
         let level = if has_all { ConsistencyLevel::All } else { ConsistencyLevel::Quorum };
-        let scanner = Scanner { worker, request, level, sloppy: false };
+        let scanner = Scanner { worker, request, level, sloppy: false, chunk_bytes: CHUNK_BYTES };
         let (plan, chunk) = scanner.scan_chunk(plan, from, PAGE_KEYS).await?;
         Ok((plan.route.partition, (chunk.keys, chunk.next)))
     }

@@ -40,6 +40,8 @@ pub(crate) struct Scanner<'a> {
     pub request: &'a ListRequest,
     pub level: ConsistencyLevel,
     pub sloppy: bool,
+    /// At most [`CHUNK_BYTES`].
+    pub chunk_bytes: u32,
 }
 
 /// The merged pages of one partition's replicas.
@@ -120,7 +122,7 @@ impl Scanner<'_> {
                         values: self.request.values && *source.get_or_insert(node) == node,
                         fallback: plan.owner(node).is_none(),
                         rows: rows as u32,
-                        bytes: CHUNK_BYTES,
+                        bytes: self.chunk_bytes,
                     };
                     let (worker, plan, deadline) = (worker.clone(), plan.clone(), options.deadline);
                     inbox.responder().spawn(node, async move {

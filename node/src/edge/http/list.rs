@@ -171,6 +171,7 @@ impl Listing {
     async fn fetch_page(&self, cursor: Option<String>, limit: usize) -> Result<ListPage, Problem> {
         let request = ListRequest {
             page_time: None,
+            is_sparse: false,
             bucket: self.bucket.clone(),
             subtree: self.query.part.unwrap_or(Subtree::RING),
             prefix: self.query.prefix.clone(),

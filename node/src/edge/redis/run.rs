@@ -40,6 +40,8 @@ pub struct RedisPort {
     pub created_databases: std::cell::Cell<u16>,
     /// Held while creating a database's bucket.
     pub create_lock: Mutex<()>,
+    /// Held while listing many partitions at once. Several such lists would overload the peers.
+    pub sparse_list_lock: Mutex<()>,
     pub pubsub: Broker,
     pub lua: Rc<LuaEngine>,
     pub scripts: Arc<ScriptCache>,

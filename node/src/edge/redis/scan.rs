@@ -71,10 +71,14 @@ impl RedisPort {
         (from_hash, cursor, prefix): (u64, Option<String>, &Bytes),
         limit: usize,
     ) -> Result<ListPage, RedisReply> {
-        let _permit = self.gate.enter(SINGLE_WEIGHT)?;
         let list = ListRequest::keys(bucket.clone(), from_hash, limit, self.deadline());
         let (prefix, page_time) = (prefix.clone(), Some(PAGE_TIME));
-        let page = self.coordinator.list(ListRequest { prefix, cursor, page_time, ..list }).await?;
+        self.list(ListRequest { prefix, cursor, page_time, ..list }).await
+    }
+
+    async fn list(&self, request: ListRequest) -> Result<ListPage, RedisReply> {
+        let _permit = self.gate.enter(SINGLE_WEIGHT)?;
+        let page = self.coordinator.list(request).await?;
         if page.lacks_owners() { Err(RedisReply::Error(NO_OWNER.to_string())) } else { Ok(page) }
     }
 
@@ -162,7 +166,7 @@ impl RedisPort {
     /// DBSIZE. Uses the nodes' counters for a large database. A small one is listed instead, which
     /// is exact even while replicas differ.
     pub async fn size(&self, database: u8) -> Result<RedisReply, RedisReply> {
-        self.prepare(database).await?;
+        let bucket = self.prepare(database).await?;
         let counts = {
             let _permit = self.gate.enter(SINGLE_WEIGHT)?;
             self.coordinator
@@ -179,12 +183,13 @@ impl RedisPort {
         {
             return Ok(RedisReply::Number(usage.keys as i64));
         }
-        let mut count = 0;
-        self.for_each_page(database, b"*", |keys| {
-            count += keys.len() as i64;
-            Ok(())
-        })
-        .await?;
+        let (mut count, mut from) = (0, Some(0));
+        while let Some(hash) = from {
+            let permit = self.sparse_list_lock.try_lock().ok().filter(|_| hash == 0);
+            let list = ListRequest::keys(bucket.clone(), hash, PAGE_KEYS, self.deadline());
+            let page = self.list(ListRequest { is_sparse: permit.is_some(), ..list }).await?;
+            (count, from) = (count + page.keys.len() as i64, page.next_hash);
+        }
         Ok(RedisReply::Number(count))
     }
 

@@ -219,6 +219,7 @@ fn port(rules: Option<AccessRules>) -> RedisPort {
         buckets: Rc::new(EmptyStore),
         created_databases: Cell::new(u16::MAX),
         create_lock: Mutex::default(),
+        sparse_list_lock: Mutex::default(),
         lua: Rc::new(LuaEngine::new(1_000, Arc::default())),
         scripts: Arc::default(),
         timeout: Duration::from_secs(5),
