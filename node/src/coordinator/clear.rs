@@ -89,6 +89,7 @@ pub async fn step<E>(
             acks: 0,
             required: 1,
             shortages: Vec::new(),
+            unreachable: Vec::new(),
             may_be_stored: false,
         };
         return Err(error.into());

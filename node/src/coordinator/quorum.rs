@@ -238,6 +238,8 @@ impl<'a> Quorum<'a> {
         }
         let causes: Vec<Refusal> =
             self.failures.nodes.iter().map(|(_, reason)| reason.clone()).collect();
+        let has_failed = |node| self.failures.nodes.iter().any(|(failed, _)| *failed == node);
+        let error = self.placement.explain(error, has_failed);
         Stop::Failed(RequestError::common_cause(&causes, self.may_be_stored).unwrap_or(error))
     }
 

@@ -216,6 +216,7 @@ impl ModeCheck<'_> {
                 acks,
                 required: acks + failed,
                 shortages: Vec::new(),
+                unreachable: Vec::new(),
                 may_be_stored: false,
             });
         }

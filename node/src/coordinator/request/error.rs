@@ -17,12 +17,15 @@ use crate::suspension::Overdue;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
     /// Too few replicas responded, and no more can. Retry once nodes are back.
-    #[error("{acks} of {required} required replicas responded{}", format_shortages(.shortages))]
+    #[error("too few replicas are available, {required} required{}{}", format_shortages(.shortages), format_unreachable(.unreachable))]
     QuorumNotReached {
+        /// A request ends as soon as it cannot succeed, so more replicas than these may be up.
         acks: u32,
         required: u32,
         /// The data centers that had too few responses, if the level counts them separately.
         shortages: Vec<DatacenterShortfall>,
+        /// Other data centers without which a local level would succeed. Not sent between nodes.
+        unreachable: Vec<String>,
         /// Whether the write may be stored somewhere and show up later. False for reads.
         may_be_stored: bool,
     },
@@ -31,7 +34,7 @@ pub enum RequestError {
     Deadline { acks: u32, required: u32, shortages: Vec<DatacenterShortfall>, may_be_stored: bool },
     /// An atomic operation got no majority. A retry helps once nodes are back.
     #[error(
-        "an atomic operation needs {required} of the key's owners, but {acks} responded. try: kvasir status"
+        "an atomic operation needs {required} of the key's owners, but fewer are available. try: kvasir status"
     )]
     NoMajority {
         acks: u32,
@@ -107,12 +110,22 @@ fn format_shortages(shortages: &[DatacenterShortfall]) -> String {
     shortages.iter().map(format_one).collect()
 }
 
+fn format_unreachable(datacenters: &[String]) -> String {
+    let subject = match datacenters {
+        [] => return String::new(),
+        [name] => format!("data center {name} is"),
+        names => format!("data centers {} are", names.join(", ")),
+    };
+    format!("; {subject} unreachable. try: local_quorum for plain reads and writes")
+}
+
 impl RequestError {
     pub fn quorum_not_reached(tally: &QuorumTally, may_be_stored: bool) -> Self {
         Self::QuorumNotReached {
             acks: tally.effective_acks(),
             required: tally.required(),
             shortages: tally.shortfalls(),
+            unreachable: Vec::new(),
             may_be_stored,
         }
     }
@@ -128,7 +141,13 @@ impl RequestError {
 
     /// A peer's reply did not match the request. The peer is faulty, so the outcome is unknown.
     pub fn unexpected_reply(may_be_stored: bool) -> Self {
-        Self::QuorumNotReached { acks: 0, required: 1, shortages: Vec::new(), may_be_stored }
+        Self::QuorumNotReached {
+            acks: 0,
+            required: 1,
+            shortages: Vec::new(),
+            unreachable: Vec::new(),
+            may_be_stored,
+        }
     }
 
     /// Whether the failed write may be stored and become visible later.
@@ -174,12 +193,19 @@ impl RequestError {
             Self::DiskFull { .. } => Self::DiskFull { may_be_stored: true },
             Self::HoldsElements { .. } => Self::HoldsElements { may_be_stored: true },
             Self::DiskFailed { reason, .. } => Self::DiskFailed { reason, may_be_stored: true },
-            Self::QuorumNotReached { acks, required, shortages, .. } => {
-                Self::QuorumNotReached { acks, required, shortages, may_be_stored: true }
+            Self::QuorumNotReached { acks, required, shortages, unreachable, .. } => {
+                Self::QuorumNotReached {
+                    acks,
+                    required,
+                    shortages,
+                    unreachable,
+                    may_be_stored: true,
+                }
             }
             _ => Self::QuorumNotReached {
                 acks: 0,
                 required: stored,
+                unreachable: Vec::new(),
                 shortages: Vec::new(),
                 may_be_stored: true,
             },

@@ -166,6 +166,7 @@ async fn try_coordinators(
                     if as_fallback { Responders::FALLBACK } else { Responders::OWNER };
                 return Ok(Forwarded::Done(KeyOutcome::Get(read)));
             }
+            Ok(Err(error)) if !level.is_local() => return Err(plan.explain(error, |_| false)),
             Ok(outcome) => return outcome.map(Forwarded::Done),
             Err(Refusal::Unknown(_)) if is_write && Instant::now() >= deadline => {
                 return Err(RequestError::deadline_exceeded(&tally, true));

@@ -235,7 +235,7 @@ impl From<RequestError> for WireError {
         use LevelError as L;
         use RequestError as E;
         match error {
-            E::QuorumNotReached { acks, required, shortages, may_be_stored } => {
+            E::QuorumNotReached { acks, required, shortages, may_be_stored, .. } => {
                 match shortages.is_empty() {
                     true => Self::Quorum(acks, required, may_be_stored),
                     false => Self::QuorumIn(acks, required, may_be_stored, shortages),
@@ -284,11 +284,21 @@ impl From<WireError> for RequestError {
     fn from(error: WireError) -> Self {
         use LevelError as L;
         match error {
-            WireError::Quorum(acks, required, may_be_stored) => {
-                Self::QuorumNotReached { acks, required, shortages: Vec::new(), may_be_stored }
-            }
+            WireError::Quorum(acks, required, may_be_stored) => Self::QuorumNotReached {
+                acks,
+                required,
+                shortages: Vec::new(),
+                unreachable: Vec::new(),
+                may_be_stored,
+            },
             WireError::QuorumIn(acks, required, may_be_stored, shortages) => {
-                Self::QuorumNotReached { acks, required, shortages, may_be_stored }
+                Self::QuorumNotReached {
+                    acks,
+                    required,
+                    shortages,
+                    unreachable: Vec::new(),
+                    may_be_stored,
+                }
             }
             WireError::Deadline(acks, required, may_be_stored) => {
                 Self::Deadline { acks, required, shortages: Vec::new(), may_be_stored }

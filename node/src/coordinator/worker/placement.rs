@@ -104,6 +104,24 @@ impl Placement {
         self.owners.iter().any(|owner| owner.remote)
     }
 
+    /// Adds the data centers without a working owner to the error of a missed quorum, provided
+    /// that a majority of the local owners works.
+    pub(crate) fn explain(
+        &self,
+        mut error: RequestError,
+        has_failed: impl Fn(NodeId) -> bool,
+    ) -> RequestError {
+        let RequestError::QuorumNotReached { unreachable, .. } = &mut error else { return error };
+        let works = |owner: &Owner| owner.health == 0 && !has_failed(owner.node);
+        let local = || self.readers().filter(|owner| !owner.remote);
+        if 2 * local().filter(|owner| works(owner)).count() > local().count() {
+            let datacenters = self.owners.chunk_by(|a, b| a.datacenter == b.datacenter);
+            let lost = datacenters.filter(|owners| !owners.iter().any(works));
+            *unreachable = lost.map(|owners| owners[0].datacenter.clone()).collect();
+        }
+        error
+    }
+
     /// The replication factor, N.
     pub(crate) fn replicas(&self) -> u32 {
         self.formed.ring.slots(self.route.partition).len() as u32

@@ -130,7 +130,7 @@ codes! {
     TooManyConnections "too_many_connections" 503 "The node has reached its connection limit."
         "Use fewer connections, or another node."
     QuorumNotReached "quorum_not_reached" 503 "Too few replicas responded."
-        "Try again when nodes are back, lower r or w, or set sloppy=true."
+        "Try again when nodes are back, or lower r or w."
     NoMajority "no_majority" 503 "Too few members accepted the change in time."
         "Check the settings, then retry when more members are up; the change is idempotent."
     DiskFailed "disk_failed" 503 "This node's disk has failed."

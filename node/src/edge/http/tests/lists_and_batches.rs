@@ -131,6 +131,7 @@ fn list_stream_ends_with_footer_or_error() {
                 acks: 1,
                 required: 2,
                 shortages: vec![],
+                unreachable: Vec::new(),
                 may_be_stored: false,
             });
         };

@@ -301,6 +301,7 @@ fn coordinator_errors_map_to_problem_codes() {
                     acks: 1,
                     required: 2,
                     shortages: vec![],
+                    unreachable: Vec::new(),
                     may_be_stored: true,
                 },
                 503,
@@ -388,6 +389,7 @@ fn quorum_error_names_the_short_data_centers() {
             acks: 3,
             required: 6,
             shortages: vec![short("east"), short("west")],
+            unreachable: Vec::new(),
             may_be_stored: true,
         };
         *harness.memory.failure.borrow_mut() = Some(error);
@@ -395,7 +397,7 @@ fn quorum_error_names_the_short_data_centers() {
         assert_eq!((reply.status, reply.code().as_str()), (503, "quorum_not_reached"));
         let body = reply.json();
         assert_eq!(body["data_centers"], serde_json::json!(["east", "west"]));
-        let detail = "3 of 6 required replicas responded; data center east: 1 of 2; data center west: 1 of 2";
+        let detail = "too few replicas are available, 6 required; data center east: 1 of 2; data center west: 1 of 2";
         assert_eq!(body["detail"], detail);
     });
 }
