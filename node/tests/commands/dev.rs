@@ -425,3 +425,20 @@ fn low_file_limit_is_reported_by_dev_and_pgo_build() {
     let output = with_few_files(format!("'{}/pgo/build'", env!("CARGO_MANIFEST_DIR")));
     assert!(output.contains("--ulimit nofile=") && !output.contains("1 of 3"), "{output}");
 }
+
+#[test]
+fn datacenter_lesson_shows_what_survives_with_two_and_three() {
+    for (count, read, lock) in [
+        ("2", "data center dc2 is unreachable", "TRYAGAIN nothing was stored"),
+        ("3", "200: shipped", "   OK"),
+    ] {
+        let folder = tempfile::tempdir().unwrap();
+        let arguments = ["--nodes", count, "--datacenters", count];
+        let mut dev =
+            DevCluster::start_with(&folder.path().join("cluster"), &arguments, "nodes are ready");
+        dev.send_command("lesson datacenter", "200: paid");
+        for line in [read, lock, "the network is healed", "200: shipped", "need a third"] {
+            dev.wait_for(line);
+        }
+    }
+}

@@ -313,12 +313,7 @@ impl DevCluster {
                     self.links.is_connected(usize::from(plan.number), usize::from(other.number))
                 };
                 let expected = running.iter().filter(linked).count();
-                let client =
-                    self.admin_client(std::slice::from_ref(*plan), Duration::from_secs(2))?;
-                let reply = client.send(&ApiRequest::get(routes::STATUS)).await.ok();
-                let status = reply.and_then(|r| serde_json::from_slice::<Status>(&r.body).ok());
-                let up = |s: &Status| s.nodes.iter().filter(|node| node.liveness.is_up()).count();
-                complete &= status.is_some_and(|status| up(&status) >= expected);
+                complete &= self.nodes_up(plan).await?.is_some_and(|up| up >= expected);
             }
             if complete {
                 return Ok(());
@@ -332,6 +327,14 @@ impl DevCluster {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// Returns how many nodes a node considers up, or `None` if it does not respond.
+    pub async fn nodes_up(&self, plan: &NodePlan) -> Result<Option<usize>, Failure> {
+        let client = self.admin_client(std::slice::from_ref(plan), Duration::from_secs(2))?;
+        let reply = client.send(&ApiRequest::get(routes::STATUS)).await.ok();
+        let status = reply.and_then(|r| serde_json::from_slice::<Status>(&r.body).ok());
+        Ok(status.map(|status| status.nodes.iter().filter(|node| node.liveness.is_up()).count()))
     }
 
     /// Returns the number and exit status of each node that has exited since the last call.

@@ -41,10 +41,12 @@ pub enum Lesson {
     Counters,
     /// Clients race for a lock, also across a partition.
     Lock,
+    /// A data center is cut off; local levels go on, and it catches up afterwards.
+    Datacenter,
 }
 
 impl Lesson {
-    const ALL: [Self; 3] = [Self::Siblings, Self::Counters, Self::Lock];
+    const ALL: [Self; 4] = [Self::Siblings, Self::Counters, Self::Lock, Self::Datacenter];
 
     /// Returns the argument of the `lesson` command.
     pub fn name(self) -> &'static str {
@@ -52,13 +54,15 @@ impl Lesson {
             Self::Siblings => "siblings",
             Self::Counters => "counters",
             Self::Lock => "lock",
+            Self::Datacenter => "datacenter",
         }
     }
 
     fn from_name(name: &str) -> Result<Self, String> {
         let known = Self::ALL.into_iter().find(|lesson| lesson.name() == name);
         known.ok_or_else(|| {
-            "which lesson? `lesson siblings`, `lesson counters` or `lesson lock`".to_owned()
+            let commands = Self::ALL.map(|lesson| format!("`lesson {}`", lesson.name()));
+            format!("which lesson? {}", commands.join(", "))
         })
     }
 }
@@ -75,6 +79,7 @@ pub const HELP: &str = "  kill N              kill node N (SIGKILL)
   lesson siblings     create and resolve a write conflict across a partition
   lesson counters     increment a counter on both sides of a partition; needs four nodes
   lesson lock         race for a lock, and see a minority refuse it
+  lesson datacenter   lose a data center, and see what goes on; needs --datacenters 2 or more
   status              show the nodes and data safety
   help                show this list
   quit                stop all nodes";

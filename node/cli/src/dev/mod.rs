@@ -53,7 +53,8 @@ Node i listens on 127.0.0.1: base+i for HTTP, base+100+i for peers, base+200+i f
 and base+300+i for Redis.
 
 Console commands: kill N, start N, pause N, resume N, partition 0 | 1,2, slow N 200ms, heal,
-add, remove N, lesson siblings, lesson counters, lesson lock, status, help, quit.")]
+add, remove N, lesson siblings, lesson counters, lesson lock, lesson datacenter,
+status, help, quit.")]
 pub struct Dev {
     /// Number of nodes [default: 3]
     #[arg(long)]

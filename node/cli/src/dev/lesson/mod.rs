@@ -1,6 +1,7 @@
 //! Guided scenarios for `kvasir dev`. Each step is a request that the user can repeat.
 
 mod counters;
+mod datacenter;
 mod lock;
 mod redis;
 mod siblings;
@@ -33,6 +34,7 @@ pub(super) async fn play(cluster: &mut DevCluster, lesson: Lesson) -> Result<(),
     let result = match lesson {
         Lesson::Siblings => siblings::run(cluster).await,
         Lesson::Counters => counters::run(cluster).await,
+        Lesson::Datacenter => datacenter::run(cluster).await,
         Lesson::Lock => lock::run(cluster).await,
     };
     if !cluster.links().is_healthy() {
@@ -120,7 +122,12 @@ fn describe_reply(cluster: &DevCluster, reply: &Reply) -> String {
             format!("300, {} values: {}", values.len(), values.join(" and "))
         }
         404 => "404: not found".to_owned(),
-        status => format!("{status}: {}", String::from_utf8_lossy(&reply.body).trim()),
+        status => {
+            let problem: serde_json::Value =
+                serde_json::from_slice(&reply.body).unwrap_or_default();
+            let body = String::from_utf8_lossy(&reply.body);
+            format!("{status}: {}", problem["detail"].as_str().unwrap_or(body.trim()))
+        }
     }
 }
 
