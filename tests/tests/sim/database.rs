@@ -15,7 +15,7 @@ use serde_json::Value;
 pub const MANY_KEYS: usize = 1_100;
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-pub struct Database(Sim);
+pub struct Database(pub Sim);
 
 impl Deref for Database {
     type Target = Sim;

@@ -88,3 +88,26 @@ fn rolled_back_volume_gets_newer_document_and_serves_nothing() {
         assert_eq!(written.status, 204, "{}", written.text());
     });
 }
+
+#[test]
+fn member_finds_its_peers_without_seeds_and_ignores_a_damaged_file() {
+    run(async {
+        let mut sim = Sim::formed(13, 3, 3, &[]).await;
+        let path = std::path::Path::new("data/peers");
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        let stored = sim.disk(2).content(path).expect("stored addresses");
+        sim.set("node.seeds=[]");
+        for host in 0..3 {
+            sim.crash(host, Crash::KeepAll).await;
+        }
+        assert!(sim.disk(2).flip_bit(path, 40, 0));
+        (0..3).for_each(|host| sim.start(host));
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        for server in sim.servers() {
+            let write = HttpRequest::new(Method::PUT, "/v1/kv/b/k?w=all");
+            let response = sim.client(Duration::from_secs(6)).send(&server, write).await.unwrap();
+            assert_eq!(response.status, 204, "{}", response.text());
+        }
+        assert_eq!(sim.disk(2).content(path), Some(stored));
+    });
+}

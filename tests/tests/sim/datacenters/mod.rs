@@ -3,12 +3,14 @@
 //! the fault.
 //!
 //! `crossing` counts the traffic between the data centers, `failures` kills nodes and cuts links,
-//! `membership` joins and removes nodes, and `refusals` sends invalid requests.
+//! `membership` joins and removes nodes, `refusals` sends invalid requests, and `slow_links` counts
+//! round trips.
 
 mod crossing;
 mod failures;
 mod membership;
 mod refusals;
+mod slow_links;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
