@@ -1,8 +1,9 @@
 // One consistent reading of the cluster, and what the views derive from it.
 
-/** @import { Activity, DocumentAnswer, NodeActivity, NodeStatus, Operation, Status, Whoami } from "./schema.js" */
+/** @import { Activity, Datacenter, DocumentAnswer, NodeActivity, NodeStatus, Operation, Status, Whoami } from "./schema.js" */
 /** @import { Tone } from "./dom.js" */
 import { call } from "./api.js";
+import { plural } from "./format.js";
 
 /**
  * @typedef {NodeStatus & { name: string, index: number, isUp: boolean, change?: string, activity?: NodeActivity }} Member
@@ -75,8 +76,8 @@ function members(status, activity) {
 
 /** Counts replicas as the status does: by the node that answers reads. @type {(entry: typeof ring.table[0], nodes: Map<string, Member>) => Partition} */
 function partition(entry, nodes) {
-  const replicas = Object.entries(entry.slots).flatMap(([datacenter, slots]) =>
-    slots.map(({ owner, state }) => {
+  const replicas = Object.keys(entry.slots).sort().flatMap((datacenter) =>
+    entry.slots[datacenter].map(({ owner, state }) => {
       const [step, next] = state === "stable" ? [state, undefined] : Object.entries(state)[0];
       const reader = { stable: owner, copying: owner, switched: next?.node }[step];
       return { owner, successor: next?.node, datacenter, isUp: nodes.get(reader ?? "")?.isUp ?? false };
@@ -118,4 +119,19 @@ export function byUrgency(cluster) {
 /** @param {{ name: string }[]} nodes */
 export function names(nodes) {
   return nodes.length > 5 ? `${nodes.length} nodes` : new Intl.ListFormat("en").format(nodes.map((node) => node.name));
+}
+
+/** @type {(datacenter: Datacenter) => [Tone, string]} */
+export function datacenterState({ members, membersUp }) {
+  if (membersUp === 0) return ["bad", "Down"];
+  return membersUp < members ? ["warn", "Partly down"] : ["good", "Up"];
+}
+
+/** @param {Datacenter} datacenter */
+export const role = ({ replicas }) => (replicas === 0 ? "Witness, no data" : `${plural(replicas, "replica")} per key`);
+
+/** Splits items by data center, keeping their order. @template {{ datacenter: string }} T @param {T[]} items */
+export function byDatacenter(items) {
+  const names = [...new Set(items.map((item) => item.datacenter))].sort();
+  return names.map((name) => ({ name, items: items.filter((item) => item.datacenter === name) }));
 }

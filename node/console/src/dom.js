@@ -121,8 +121,8 @@ export function facts(pairs) {
 }
 
 /** A message of the node as a sentence, with its backticks as code. @param {string} text */
-export function sentence(text) {
-  const pieces = text.replace(/^./, (first) => first.toUpperCase()).replace(/\.?$/, ".").split("`");
+export function sentence(text, end = ".") {
+  const pieces = text.replace(/^./, (first) => first.toUpperCase()).replace(/\.?$/, end).split("`");
   return pieces.map((piece, index) => (index % 2 ? h("code", {}, piece) : piece));
 }
 

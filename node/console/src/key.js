@@ -73,7 +73,7 @@ function valueCard(title, value, others, actions) {
   const isNewest = others.length > 0 && others.every((other) => Date.parse(other.sibling.modified) < modified);
   return card(
     [title, " ", isNewest && badge("idle", "Newest")],
-    [`${kind} · ${size(bytes.length)}`, h("button", { onclick: () => download(value) }, "Download")],
+    [`${kind} · ${size(bytes.length)}`, value.controls?.(), h("button", { onclick: () => download(value) }, "Download")],
     h("div.content", {}, value.draw(others), omitted && h("p.body.muted", {}, `${omitted} not shown. Download the value to see all of it.`)),
     h("div.body", {}, facts([["Written", modified > 0 ? moment(modified, others.length > 0) : "Not recorded"], ["TTL", ttl(sibling.expires)], ["Content type", h("span.data", {}, sibling.content_type ?? "None")]])),
     actions && h("footer.actions", {}, actions),

@@ -3,9 +3,9 @@
 /** @import { Cluster, Member } from "./cluster.js" */
 /** @import { Child, Tone } from "./dom.js" */
 /** @import { View } from "./main.js" */
-/** @import { NodeStatus } from "./schema.js" */
+/** @import { Datacenter } from "./schema.js" */
 import { chart } from "./chart.js";
-import { byUrgency, charts, names, nodeState } from "./cluster.js";
+import { byUrgency, charts, datacenterState, names, nodeState, role } from "./cluster.js";
 import { badge, card, h, icon, redraw, sentence, table } from "./dom.js";
 import { count, duration, percent, plural, size } from "./format.js";
 import { operations } from "./progress.js";
@@ -26,19 +26,8 @@ export const VERDICTS = {
 /** @param {string} text */
 const code = (text) => h("code", {}, text);
 
-/** The command that replaces a member, by the empty node at its address if there is one. @param {NodeStatus} lost @param {NodeStatus[]} all */
-function replaceCommand(lost, all) {
-  const empty = all.find((node) => node.epoch === undefined && node.liveness === "alive" && node.peer === lost.peer);
-  return code(`kvasir ring apply replace ${lost.id.slice(0, 8)} --by ${empty?.id.slice(0, 8) ?? "NEW"}`);
-}
-
-/** What to do about a node outside any cluster. @param {NodeStatus[]} all @param {string} me @returns {Child} */
-function admission(all, me) {
-  const members = all.filter((node) => node.epoch !== undefined);
-  const lost = members.find((node) => node.peer === all.find(({ id }) => id === me)?.peer);
-  if (lost) return ["This node is empty and has a member's address. If the old volume is lost, run ", replaceCommand(lost, all), " against another member."];
-  return members.length > 0 ? ["Add this node with ", code(`kvasir ring apply join ${me.slice(0, 8)}`), "."] : ["Form a cluster with ", code("kvasir init"), "."];
-}
+/** The last line of `kvasir status`. @param {{ text: string, command?: string }} next */
+const nextStep = ({ text, command }) => (command ? [sentence(text, ": "), h("code.command", {}, command)] : sentence(text));
 
 /** @type {(what: string, expires?: number) => Child} */
 function renewal(what, expires = Infinity) {
@@ -46,23 +35,15 @@ function renewal(what, expires = Infinity) {
   return left <= CERTIFICATE_WARNING_MS && `Renew this node's ${what}: it ${left > 0 ? `expires in ${duration(left)}` : "has expired"}.`;
 }
 
-/** What to do, most urgent first. @param {Cluster} cluster @returns {Child[]} */
+/** What to do: the node's advice, then the subjects that it leaves out. @param {Cluster} cluster @returns {Child[]} */
 function advice({ status, nodes }) {
   const members = [...nodes.values()].filter((node) => node.member);
   const down = members.filter((node) => node.liveness === "down" || node.liveness === "unheard");
-  const unfit = members.filter((node) => node.notServing && !down.includes(node));
-  const full = members.filter((node) => node.diskFull && !down.includes(node));
-  const { verdict } = status.safety;
-  const hasMajority = down.length * 2 < members.length && status.partitions.noQuorum === 0;
+  const unfit = members.filter((node) => node.notServing && node.notServing !== "needsRebuild" && !down.includes(node));
   return [
-    verdict === "unformed" && admission(status.nodes, status.answeredBy),
     down.length * 2 > members.length && "Check the network of this node first: it sees most of the others as down, and may itself be cut off.",
-    down.length > 0 && `Bring back ${names(down)}.${status.partitions.noQuorum === 0 ? "" : " Do not restart the other nodes: that makes it worse."}`,
-    down.length > 0 && hasMajority && verdict !== "missing" && ["Only if a volume is lost for good, replace its node: ", replaceCommand(down[0], status.nodes), ". On Kubernetes, delete the pod and its PVC."],
-    down.length > 0 && (!hasMajority || verdict === "missing") && ["If their volumes are lost, save what is left with ", code("kvasir backup create DIRECTORY -r one"), ", and restore that or an earlier backup into a new cluster."],
-    unfit.length > 0 && [`Check the log and `, code("/readyz?verbose"), ` of ${names(unfit)}, which cannot serve data. A rebuild normally starts by itself.`],
-    full.length > 0 && `Free disk space on ${names(full)}, expand the volumes, or add nodes.`,
-    status.partitions.sharedMachine > 0 && "Move nodes to separate machines: one machine failure would take two replicas.",
+    status.next && nextStep(status.next),
+    unfit.length > 0 && ["Check the log and ", code("/readyz?verbose"), ` of ${names(unfit)}, which cannot serve data.`],
     status.cluster?.restores && ["A restore is unfinished, and its buckets refuse clients. See ", code("kvasir status"), "."],
     status.access?.reloadFailed && "Correct this node's access file. It is invalid, so the previous rules still apply.",
     status.tls?.reloadFailed && "Correct this node's certificate files. They cannot be loaded, so the previous ones are still in use.",
@@ -111,6 +92,34 @@ function totals({ status: { cluster, partitions }, activity }) {
   );
 }
 
+/** @param {Datacenter} datacenter @param {Datacenter[]} all */
+function site(datacenter, all) {
+  const { name, members, membersUp, ifLost } = datacenter;
+  // The forecast assumes that all other nodes are up.
+  const condition = all.some((other) => other !== datacenter && other.membersUp < other.members) ? "once the others are fully up: without it" : "without it";
+  return h(
+    "li.site",
+    {},
+    h("div.who", {}, h("strong", {}, name), badge(...datacenterState(datacenter))),
+    h("p.muted", {}, `${count(membersUp)} of ${plural(members, "node")} up · ${role(datacenter)}`),
+    h("p", {}, sentence(`${condition}, ${ifLost.sentence}`)),
+  );
+}
+
+/** @param {Cluster} cluster @returns {Child} */
+function datacenters({ status: { datacenters: all } }) {
+  if (!all) return null;
+  // Equal data centers get the same advice.
+  const advice = [...new Set(all.flatMap(({ ifLost }) => ifLost.advice ?? []))];
+  const lead = all.some(({ membersUp }) => membersUp === 0) ? "to avoid that next time" : "to avoid that";
+  return card(
+    "Data centers",
+    null,
+    h("ul", { id: "datacenters" }, all.map((one) => site(one, all))),
+    advice.length > 0 && h("footer.remedies", {}, advice.map((text) => h("p", {}, sentence(`${lead}: ${text}`)))),
+  );
+}
+
 /** @param {Cluster} cluster */
 function load({ status, activity: { points, stepMs, nodes } }) {
   const silent = (status.cluster?.members ?? 0) - nodes.length;
@@ -146,12 +155,11 @@ function volume({ activity }) {
 
 /** @type {(cluster: Cluster, node: Member) => Child[]} */
 function row({ status }, node) {
-  const hasDatacenters = Object.keys(status.cluster?.replication ?? {}).length > 1;
   const { activity } = node;
   return [
     [h("a.name", { href: `#/ring?node=${node.id}` }, node.name), h("span.sub.mono.wide", {}, `${node.id.slice(0, 8)} · ${node.http}`)],
     [badge(...nodeState(node)), node.forMs !== undefined && h("span.since.muted.wide", {}, `for ${duration(node.forMs)}`)],
-    [hasDatacenters && node.datacenter, node.zone].filter(Boolean).join(" / ") || "–",
+    [status.datacenters && node.datacenter, node.zone].filter(Boolean).join(" / ") || "–",
     node.version || "–",
     activity ? (activity.keys === null ? "counting…" : count(activity.keys)) : "–",
     activity ? size(activity.diskBytes) : "–",
@@ -174,11 +182,12 @@ export function overview() {
       verdict(cluster),
       totals(cluster),
       h("div.optional", {}, cluster.operations.length > 0 && operations(cluster)),
+      h("div.optional", {}, datacenters(cluster)),
       load(cluster),
       card(
         "Nodes",
         nodes.length > FIRST_NODES && h("button", { onclick }, showsAll ? `Show the first ${FIRST_NODES}` : `Show all ${nodes.length}`),
-        table("Nodes", ["Node", "State", "Zone", "Version", "Keys.num", "Disk.num", "Volume"], rows),
+        table("Nodes", ["Node", "State", cluster.status.datacenters ? "Location" : "Zone", "Version", "Keys.num", "Disk.num", "Volume"], rows),
       ),
     ];
   };

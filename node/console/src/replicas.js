@@ -56,7 +56,11 @@ function holds({ replica, failure }, all) {
 
 /** @type {(cluster: Cluster, owners: Owners) => HTMLElement} */
 export function replicas(cluster, { owners }) {
-  const who = (/** @type {Owner} */ { node }) => h("span.who", {}, swatch(cluster, cluster.nodes.get(node)), h("span.name", {}, nameOf(cluster, node)));
+  const who = (/** @type {Owner} */ { node }) => {
+    const member = cluster.nodes.get(node);
+    const datacenter = cluster.status.datacenters && h("span.muted", {}, member?.datacenter);
+    return h("span.who", {}, swatch(cluster, member), h("span.name", {}, nameOf(cluster, node)), datacenter);
+  };
   if (owners.every((owner) => !owner.replica && !owner.failure)) {
     const why = h("p.body.muted", {}, "Seeing what each replica holds needs the admin token or ", h("code", {}, "cluster: operate"), ".");
     return card("Replicas", null, table("Replicas", ["Node"], owners.map((owner) => [who(owner)])), why);

@@ -11,6 +11,8 @@ const CELLS_MAX = 512;
 const LETTERS_UP_TO = 64;
 const OUTER = 196;
 const INNER = 118;
+/** The space between the tracks of different data centers, shared by all boundaries. */
+const DATACENTER_GAPS = 10;
 
 /** The letter of a node in a small cluster. @param {Member} node */
 export const letter = (node) => String.fromCharCode(65 + node.index);
@@ -63,6 +65,8 @@ export function ringDrawing(cluster, selected, caption) {
   const all = cells(cluster);
   const tracks = all[0][0].replicas.length;
   const depth = Math.min(26, (OUTER - INNER) / tracks);
+  const sites = [...new Set(all[0][0].replicas.map((replica) => replica.datacenter))];
+  const siteGap = sites.length > 1 ? DATACENTER_GAPS / (sites.length - 1) : 0;
   const gap = all.length > 256 ? 0 : Math.min(0.0008, 0.06 / all.length);
   const hasLetters = !selected.isSmall && all.length <= LETTERS_UP_TO && cluster.nodes.size <= COLOURS && depth > 12;
   /** One path for each look keeps the page small. @type {Map<string, string>} */
@@ -74,7 +78,7 @@ export function ringDrawing(cluster, selected, caption) {
   all.forEach((cell, index) => {
     const [from, to] = [index / all.length + gap, (index + 1) / all.length - gap - 1e-5];
     cell[0].replicas.forEach((replica, track) => {
-      const [outer, classes] = [OUTER - track * depth, paint(cluster, cell, track, selected.node)];
+      const [outer, classes] = [OUTER - track * depth - sites.indexOf(replica.datacenter) * siteGap, paint(cluster, cell, track, selected.node)];
       add(`cell.${classes}`, sector(from, to, outer - depth + 2, outer));
       const [owner, [x, y]] = [cluster.nodes.get(replica.owner), point((from + to) / 2, outer - depth / 2 + 1)];
       if (hasLetters && owner) letters.push(svg(`text.letter.${classes}`, { x, y }, letter(owner)));
@@ -84,7 +88,7 @@ export function ringDrawing(cluster, selected, caption) {
     if (worst) add(`mark.${worst}`, mark(worst, from, to));
     if (cell.some((partition) => partition.isMoving)) add("mark.busy", mark("busy", from, to));
   });
-  const inner = OUTER - tracks * depth;
+  const inner = OUTER - tracks * depth - (sites.length - 1) * siteGap;
   const { partition, position } = selected;
   const total = cluster.partitions.length;
   return svg(

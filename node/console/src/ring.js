@@ -1,8 +1,8 @@
 // The ring: who owns which partition, which ones need attention, and what is moving.
 
-/** @import { Cluster, Member } from "./cluster.js" */
+/** @import { Cluster, Member, Replica } from "./cluster.js" */
 /** @import { View } from "./main.js" */
-import { byUrgency, nameOf, nodeState, partitionState } from "./cluster.js";
+import { byDatacenter, byUrgency, nameOf, nodeState, partitionState, role } from "./cluster.js";
 import { badge, card, h, notice, redraw, svg } from "./dom.js";
 import { count, percent, plural } from "./format.js";
 import { maintenance, operations } from "./progress.js";
@@ -31,6 +31,12 @@ function legend({ status: { partitions }, nodes }, selected = "") {
     entry("bad", "M2 14L7 0l5 14Z", `${count(partitions.noQuorum)} without quorum`),
     entry("busy", "M7 7h0", `${count(partitions.moving)} moving`),
   );
+}
+
+/** @param {Cluster} cluster */
+function tracks({ status, partitions }) {
+  const groups = byDatacenter(partitions[0].replicas).map(({ name, items }) => `${items.length} in ${name}`);
+  return status.datacenters && h("p.legend", { id: "tracks" }, `Replicas, from the outside: ${groups.join(", ")}`);
 }
 
 /** @type {(cluster: Cluster, selection: Selection) => HTMLElement} */
@@ -67,17 +73,20 @@ function details(cluster, selection) {
     selection.partition = affected.find((index) => index > (selection.partition ?? -1)) ?? affected[0];
     redraw();
   };
-  const replicas = chosen?.replicas.map(({ owner, successor, isUp }) => {
+  const replica = (/** @type {Replica} */ { owner, successor, isUp }) => {
     const move = successor && (successor === owner ? ", being rebuilt" : ` → ${nameOf(cluster, successor)}`);
     return h("li", {}, swatch(cluster, cluster.nodes.get(owner)), nameOf(cluster, owner), move, !isUp && badge("bad", "Not up"));
-  });
+  };
+  const replicas = byDatacenter(chosen?.replicas ?? []).map(({ name, items }) =>
+    h("div.group", {}, cluster.status.datacenters && h("span.muted", {}, name), h("ul.inline", {}, items.map(replica))),
+  );
   return h(
     "div.details",
     { id: "partition" },
     h(
       "div",
       { "aria-live": "polite" },
-      chosen ? [h("p", {}, h("strong", {}, `Partition ${selection.partition} `), badge(...partitionState(chosen))), h("ul.inline", {}, replicas)]
+      chosen ? [h("p", {}, h("strong", {}, `Partition ${selection.partition} `), badge(...partitionState(chosen))), replicas]
         : h("p.muted", {}, "One track per replica. Select a partition by click or arrow keys."),
     ),
     affected.length > 0 && h("button", { onclick }, "Next affected"),
@@ -88,7 +97,8 @@ function details(cluster, selection) {
 function owners(cluster, selection) {
   const { viewBox, paths } = strips(cluster);
   const isLarge = cluster.nodes.size > COLOURS;
-  const rows = (isLarge ? byUrgency(cluster) : [...cluster.nodes.values()]).map((node) => {
+  const nodes = isLarge ? byUrgency(cluster) : [...cluster.nodes.values()];
+  const row = (/** @type {Member} */ node) => {
     const onclick = () => {
       selection.node = selection.node === node.id ? undefined : node.id;
       redraw();
@@ -101,7 +111,13 @@ function owners(cluster, selection) {
       svg(`svg.strip.owner${isLarge ? 0 : node.index}`, { viewBox, preserveAspectRatio: "none", "aria-hidden": "true" }, svg("path", { d: paths.get(node.id) })),
       h("span.num", {}, percent(node.owned)),
     );
-  });
+  };
+  const { datacenters } = cluster.status;
+  const heading = (/** @type {string} */ name) => {
+    const datacenter = datacenters?.find((one) => one.name === name);
+    return h("h3.who", {}, name, datacenter?.membersUp === 0 && badge("bad", "Down"), datacenter && h("span.muted", {}, role(datacenter)));
+  };
+  const rows = datacenters ? byDatacenter(nodes).map(({ name, items }) => [heading(name), ...items.map(row)]) : nodes.map(row);
   return card("Owners", "Share of all replicas", h(`div.owners.${isLarge ? "many" : "few"}`, {}, rows));
 }
 
@@ -117,7 +133,7 @@ export function ring(node) {
     if (cluster.partitions.length === 0) return [title, h("p.muted", {}, "Loading…")];
     // A large ring is grey but for the selected node, so one is selected from the start.
     selection ??= { node: node || (cluster.nodes.size > COLOURS ? cluster.status.answeredBy : undefined) };
-    const left = card("Partitions", `Epoch ${about.epoch}`, drawing(cluster, selection), legend(cluster, selection.node), details(cluster, selection));
+    const left = card("Partitions", `Epoch ${about.epoch}`, drawing(cluster, selection), tracks(cluster), legend(cluster, selection.node), details(cluster, selection));
     const isLarge = cluster.nodes.size > COLOURS;
     const work = [operations(cluster), maintenance(cluster)];
     return [

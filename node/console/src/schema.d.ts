@@ -22,6 +22,9 @@ export interface Whoami {
 
 export interface Status {
   safety: { verdict: "safe" | "degraded" | "unavailable" | "missing" | "unformed"; sentence: string };
+  next?: { text: string; command?: string };
+  /** Only if there are several. */
+  datacenters?: Datacenter[];
   answeredBy: string;
   cluster?: {
     clusterName: string;
@@ -33,11 +36,20 @@ export interface Status {
     defaults: { r: string; w: string };
     restores?: object;
   };
-  partitions: { total: number; whole: number; underReplicated: number; noQuorum: number; moving: number; sharedMachine: number };
+  partitions: { total: number; whole: number; underReplicated: number; noQuorum: number; moving: number };
   nodes: NodeStatus[];
   operations: Operation[];
   access?: { anonymous: boolean; reloadFailed: boolean };
   tls?: { expires: number; authorityExpires: number; reloadFailed: boolean };
+}
+
+export interface Datacenter {
+  name: string;
+  /** 0 for a witness. */
+  replicas: number;
+  members: number;
+  membersUp: number;
+  ifLost: { stops: string[]; sentence: string; advice?: string };
 }
 
 export interface NodeStatus {
@@ -45,9 +57,7 @@ export interface NodeStatus {
   liveness: "alive" | "suspect" | "down" | "unheard";
   forMs?: number;
   member?: string;
-  epoch?: number;
   http: string;
-  peer: string;
   admin: string;
   machine: string;
   zone: string;

@@ -1,7 +1,7 @@
 // Showing and editing a value as what it is: text, JSON, a Redis collection or binary.
 
 /** @import { Bytes, Part, Sibling } from "./schema.js" */
-import { h, table } from "./dom.js";
+import { h, redraw, table } from "./dom.js";
 import { asText, count, fromBase64, hex, plural, printable, size, utf8 } from "./format.js";
 
 const PARTS = "application/vnd.kvasir.parts+json";
@@ -14,6 +14,10 @@ const COLLECTIONS = {
   zset: ["Sorted set", "member", ["Member.mono.data", "Score.mono.data.fill"]],
   list: ["List", "item", ["Index.mono", "Item.mono.data.fill"]],
 };
+/** The two directions in which an ordered collection can be shown. @type {Record<string, string[] | undefined>} */
+const ORDERS = { zset: ["Lowest first", "Highest first"], list: ["Head first", "Tail first"] };
+/** The types that are shown from their end. Kept here, so that a refresh keeps the choice. @type {Record<string, boolean>} */
+const reversed = { zset: false, list: false };
 const JSON_TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|[{[]\s*[}\]]|[{}[\],:]|[^\s{}[\],:"]+/g;
 
 /**
@@ -24,6 +28,7 @@ const JSON_TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|[{[]\s*[}\]]|[{}[\],:]|[^\s{}[\],:"
  * @property {string} kind
  * @property {string} [shown] the text that `draw` shows, unless that is a table
  * @property {(others: Value[]) => HTMLElement} draw with marks on what some other sibling lacks
+ * @property {() => HTMLElement | undefined} [controls] of how it is drawn
  * @property {string} [omitted] what `draw` leaves out
  */
 
@@ -68,6 +73,19 @@ function parse(text) {
   }
 }
 
+/** @param {string} type */
+function orderButtons(type) {
+  const buttons = ORDERS[type]?.map((label, index) => {
+    const isReversed = index === 1;
+    const onclick = () => {
+      reversed[type] = isReversed;
+      redraw();
+    };
+    return h("button", { "aria-pressed": String(reversed[type] === isReversed), onclick }, label);
+  });
+  return buttons && h("div.segments", {}, buttons);
+}
+
 /** @param {{ type: string, value: Part[] | Part[][] | Record<string, Part> }} collection */
 function parts({ type, value }) {
   const all = (Array.isArray(value) ? value : Object.entries(value)).map((row, index) => (type === "list" ? [index, row] : [row]).flat());
@@ -76,10 +94,12 @@ function parts({ type, value }) {
     const text = printable(typeof part === "string" ? utf8(part) : fromBase64(part.base64));
     return text.length > SHOWN.partCharacters ? `${text.slice(0, SHOWN.partCharacters)}…` : text;
   };
-  const rows = all.slice(0, SHOWN.parts).map((row) => row.map(cell));
+  const [first, last] = [all.slice(0, SHOWN.parts), ORDERS[type] ? all.slice(-SHOWN.parts).reverse() : []].map((rows) => rows.map((row) => row.map(cell)));
   const [kind, noun, columns] = COLLECTIONS[type] ?? COLLECTIONS.set;
-  const omitted = all.length > rows.length ? `${count(all.length - rows.length)} more ${noun}s` : undefined;
-  return { kind: `${kind} of ${plural(all.length, noun)}`, draw: () => table(kind, columns, rows), omitted };
+  const omitted = all.length > first.length ? `${count(all.length - first.length)} more ${noun}s` : undefined;
+  // Another id replaces the table, which scrolls it back to the top.
+  const draw = () => Object.assign(table(kind, columns, reversed[type] ? last : first), { id: reversed[type] ? "reversed" : "" });
+  return { kind: `${kind} of ${plural(all.length, noun)}`, draw, controls: () => orderButtons(type), omitted };
 }
 
 /** @param {Sibling} sibling @returns {Value} */

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
-import { keyView, press, shows, startBrowser, startCluster, until, withPage } from "./harness.js";
+import { keyView, press, shows, showsNextStep, startBrowser, startCluster, until, withPage } from "./harness.js";
 import { mockLargeCluster } from "./large-cluster.js";
 
 let browser, cluster;
@@ -48,7 +48,8 @@ onPage("a killed node appears as down, with advice, hints and marks on the ring"
   await shows(page, "h1", "Your data is safe");
   await cluster.type("kill 2", /was killed/);
   await shows(page, "tr", /dev-2.*Down/);
-  await shows(page, "#verdict", /fewer replicas.*Bring back dev-2.*replace [0-9a-f]{8} --by/);
+  await shows(page, "#verdict", /fewer replicas.*start it again on dev-2/);
+  await showsNextStep(page, cluster);
   await shows(page, "header", /Degraded, says dev-0/);
   const viewport = page.viewportSize();
   await page.setViewportSize({ width: 390, height: 800 });
@@ -89,6 +90,7 @@ onPage("with 100 nodes, those in trouble come first and each can be found on the
   await mockLargeCluster(page, true);
   await page.show("");
   await shows(page, "h1", "cannot be read or written");
+  await shows(page, "#verdict .command", /^kvasir ring apply replace/);
   assert.deepEqual(await page.locator("tbody tr:nth-child(-n+5) .badge").allTextContents(), ["Down", "Down", "Down", "Joining", "Up"]);
   await press(page, "Show all 100");
   assert.equal(await page.locator("tbody tr").count(), 100);

@@ -47,6 +47,7 @@ export async function startCluster(settings = [], options = []) {
     pid: child.pid,
     http: (node) => `http://127.0.0.1:${BASE + node}`,
     redisPort: BASE + 300,
+    status: async () => (await fetch(new URL("../v1/status", url))).json(),
     /** Types a command, and waits for its response. */
     type(line, response) {
       output = "";
@@ -104,6 +105,15 @@ export async function withPage(browser, url, body, expected = /$^/) {
 
 /** Waits until something that matches the selector has this text. */
 export const shows = (page, selector, hasText) => page.locator(selector, { hasText }).first().waitFor();
+
+/** Waits until the overview shows the node's own advice. Numbers are left out, since it may name a duration. */
+export function showsNextStep(page, cluster) {
+  const letters = (text) => text.toLowerCase().replace(/[^a-z]/g, "");
+  return until(() => "the node's advice", async () => {
+    const { next } = await cluster.status();
+    return next && letters(await page.innerText("#verdict")).includes(letters(next.text + (next.command ?? "")));
+  });
+}
 
 export const press = (page, name) => page.getByRole("button", { name, exact: true }).click();
 

@@ -48,12 +48,15 @@ export async function mockLargeCluster(page, isDegraded) {
   const slot = (index) => (owner, at) => ({ owner: id(owner + 1), state: at === 0 && moves(index) ? { copying: { node: id(NODES) } } : "stable" });
   const join = { request: { id: "join-9", kind: "join", node: id(NODES) }, state: "running", movesTotal: 61, movesDone: 38, movedBytes: 8e10 };
   const sentence = `${lacking(2)} of 2048 partitions cannot be read at r=quorum; every partition still has a replica up`;
+  const lost = id(17).slice(0, 8);
+  const next = { text: `an empty node runs in place of node ${lost}; if the old volume is lost`, command: `kvasir ring apply replace ${lost} --by 5e1f03aa` };
   const responses = {
     status: {
       safety: isDegraded ? { verdict: "unavailable", sentence } : { verdict: "safe", sentence: "all replicas are up (r=quorum, w=quorum)" },
+      next: isDegraded ? next : undefined,
       answeredBy: id(1), nodes, operations: isDegraded ? [join] : [],
       cluster: { clusterName: "shop", epoch: 412, documentHash: "1", members: NODES, membersUp: NODES - down.length, replication: { dc1: 3 }, defaults: { r: "quorum", w: "quorum" } },
-      partitions: { total: PARTITIONS, whole: PARTITIONS - lacking(1), underReplicated: lacking(1), noQuorum: lacking(2), moving: table.filter((_, index) => moves(index)).length, sharedMachine: 0 },
+      partitions: { total: PARTITIONS, whole: PARTITIONS - lacking(1), underReplicated: lacking(1), noQuorum: lacking(2), moving: table.filter((_, index) => moves(index)).length },
     },
     "activity*": activity(nodes, isDegraded),
     "cluster/document": { hash: "1", document: { table: table.map((slots, index) => ({ slots: { dc1: slots.map(slot(index)) } })), operations: {} } },
