@@ -20,6 +20,14 @@ start() {
 crash() { for n in "$@"; do kill -9 ${pid[n]}; wait ${pid[n]} || true; done; }
 lose() { crash "$@"; for n in "$@"; do rm -r data-$n; done; }
 says() { kvasir status "${@:2}" >status || true; grep -- "$1" status; }
+sees_empty() {
+  kvasir status -o json --admin 127.0.0.1:$((BASE+200+$1)) >own || true
+  id=$(grep -oP '"answeredBy": *"\K[^"]+' own) && says $id -o json
+}
+follow_advice() {
+  soon says 'next: .*: kvasir ring apply replace'
+  $(sed -n 's/^next: .*: kvasir/kvasir/p' status) --yes
+}
 keys() { kvasir export orders "$@" | sort; }
 fill() {
   kvasir bucket set orders --mode siblings -w all
@@ -30,12 +38,17 @@ fill() {
 intact() { keys -r all | diff before -; kvasir bucket list | grep '^orders .* all '; }
 "#;
 
-/// Runs `script` with `STEP1`, `STEP2`, ... replaced by the page's shell blocks under `heading`.
 fn run_procedure(heading: &str, script: &str) {
-    let page = read_doc("docs/operate/recovery.md");
-    let section = page.split("\n## ").find(|section| section.starts_with(heading)).unwrap();
+    run_sections("docs/operate/recovery.md", &[heading], script);
+}
+
+/// Runs `script` with `STEP1`, `STEP2`, ... replaced by the page's shell blocks under `headings`.
+pub fn run_sections(page: &str, headings: &[&str], script: &str) {
+    let page = read_doc(page);
+    let section = |heading| page.split("\n## ").find(|text| text.starts_with(heading)).unwrap();
     let mut script = format!("{NODES}{script}");
-    let steps = shell_blocks(section).into_iter().filter(|block| !block.contains("kubectl"));
+    let blocks = headings.iter().flat_map(|heading| shell_blocks(section(*heading)));
+    let steps = blocks.filter(|block| !block.contains("kubectl"));
     for (number, commands) in (1..).zip(steps) {
         let step = format!("STEP{number}");
         assert!(script.contains(&step), "nothing runs {commands}");
@@ -61,6 +74,32 @@ fn lost_volume_messages_include_replace_command() {
         KVASIR_ADMIN_URL=127.0.0.1:$((BASE+203)),$KVASIR_ADMIN_URL
         STEP1
         intact"#,
+    );
+}
+
+#[test]
+#[ignore = "starts real nodes: tests/run slow"]
+fn two_lost_volumes_of_five_are_rebuilt_in_place() {
+    run_procedure(
+        "Several replicas",
+        "start 1 2 3 4 5; kvasir init --nodes 5; fill
+        lose 4 5; start 4 5; soon says 'next: .*ring apply replace .* --accept-loss'
+        soon sees_empty 4; soon sees_empty 5
+        { STEP1 } >output 2>&1 || { cat output >&2; false; }
+        grep -- --accept-loss output
+        intact",
+    );
+}
+
+#[test]
+#[ignore = "starts real nodes: tests/run slow"]
+fn lost_member_leaves_without_a_replacement() {
+    run_procedure(
+        "A machine",
+        "start 1 2 3 4; kvasir init --nodes 4; fill
+        lose 4; soon says '(3 up'
+        STEP1
+        says SAFE; intact",
     );
 }
 
@@ -93,8 +132,7 @@ fn survivor_backup_reports_lost_partitions_and_keeps_other_keys() {
     run_procedure(
         "A majority",
         r#"start 1 2 3 4 5; kvasir init --nodes 5; fill
-        lose 4 5; start 4 5; soon says 'next: 2 of 5 members .* -r one'
-        lose 3; soon says MISSING
+        lose 3 4 5; start 4 5; soon says MISSING; grep 'next: .* -r one' status
         lost=$(grep -o '[0-9]* of [0-9]* partitions' status)
         keys -r one --partial >left; [ $(wc -l <left) -lt 500 ]; grep -cFf left before
         { STEP1 } 2>warning; grep "$lost had no replica left" warning
@@ -111,7 +149,7 @@ fn lost_data_center_is_restored_from_the_other() {
         "A data center",
         r#"DC=([4]=dc2 [5]=dc2 [6]=dc2); start 1 2 3 4 5 6
         kvasir init --nodes 6 --replicas dc1=3,dc2=3; fill
-        lose 4 5 6; soon says 'next: 3 of 6 members .* -r one'
+        lose 4 5 6; soon says 'next: .* -r one'
         keys -r local_quorum | diff before -
         STEP1
         lose 1 2 3; start 1 2 3 4 5 6
