@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::levels::LevelGroup;
 use kvasir_core::id::NodeId;
 use kvasir_core::quorum::ConsistencyLevel;
+use kvasir_core::ring::document::outgoing::replaced_members;
 use kvasir_core::ring::{Document, Member};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,11 +51,15 @@ impl DatacenterStatus {
         is_up: impl Fn(NodeId) -> bool,
     ) -> Vec<Self> {
         let names = BTreeSet::from_iter(members.values().map(|member| &member.datacenter));
+        // Until a replace ends, both its nodes are members.
+        let replaced = replaced_members(document);
+        let staying = members.iter().filter(|(id, _)| !replaced.contains(id));
         let describe = |name: &String| {
             let local = members.iter().filter(|(_, member)| member.datacenter == *name);
             let replicas = document.replication.get(name).copied().unwrap_or(0);
             let count = local.clone().count();
-            let missing_votes = (count + 1).saturating_sub(members.len() - count);
+            let votes = staying.clone().filter(|(_, member)| member.datacenter == *name).count();
+            let missing_votes = (votes * 2 + 1).saturating_sub(staying.clone().count());
             Self {
                 name: name.clone(),
                 replicas,

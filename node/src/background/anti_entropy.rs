@@ -72,6 +72,8 @@ enum ExchangeError {
 struct DocumentCache {
     epoch: u64,
     neighbours: Neighbours,
+    /// Whether an operation is recreating replicas on this node.
+    is_recreating: bool,
     /// The IDs of the cluster document's repair operations that this node has started or skipped.
     started_repairs: Option<BTreeSet<String>>,
 }
@@ -115,7 +117,9 @@ impl AntiEntropy {
             self.repairs.schedule().update(self.repairs.now_ms(), &Neighbours::default());
             return;
         };
+        let was_recreating = cache.is_recreating;
         if cache.epoch != formed.ring.epoch() {
+            cache.is_recreating = is_recreating(formed, view.me);
             cache.epoch = formed.ring.epoch();
             cache.neighbours.k = formed.ring.document().partition_bits;
             cache.neighbours.shared = shared_partitions(formed, view.me);
@@ -124,6 +128,10 @@ impl AntiEntropy {
             cache.neighbours.shared.keys().copied().filter(|n| view.rank(*n) < 2).collect();
         cache.neighbours.hints_lost = lost;
         self.repairs.schedule().update(self.repairs.now_ms(), &cache.neighbours);
+        // While a slot is being fenced, writes neither reach it nor leave a hint.
+        if was_recreating && !cache.is_recreating {
+            self.repairs.schedule().prioritize_all();
+        }
         self.start_recorded_repairs(cache, formed, view.me);
     }
 
@@ -366,4 +374,10 @@ fn shared_partitions(formed: &FormedCluster, me: NodeId) -> BTreeMap<NodeId, Vec
         }
     }
     by_peer
+}
+
+fn is_recreating(formed: &FormedCluster, me: NodeId) -> bool {
+    let operations = formed.ring.document().operations.values();
+    let recreating = operations.filter(|record| record.recreates().is_some());
+    recreating.flat_map(|record| record.moves()).any(|planned| planned.to == me)
 }

@@ -29,9 +29,20 @@ const PEERS_MAX: usize = 64;
 type Addresses = BTreeMap<NodeId, String>;
 
 pub(super) async fn run(control: Rc<Control>) {
-    let stored = RefCell::new(load_peers(&control.files));
+    let stored = is_on_its_machine(&control).then(|| load_peers(&control.files));
+    let stored = RefCell::new(stored.unwrap_or_default());
     update_gossip(&control, &stored.borrow());
     join(resolve(&control, &stored), store_peers(&control, &stored)).await;
+}
+
+/// On another machine, the volume may be a copy that was started for a trial. If that found the
+/// cluster, it could displace the real member.
+fn is_on_its_machine(control: &Control) -> bool {
+    let (document, members) = (control.newest(), control.gossip.borrow().members(control.now_ms()));
+    let listed =
+        document.as_ref().and_then(|document| document.members.get(&control.identity.node));
+    let me = members.iter().find(|member| member.is_local);
+    listed.zip(me).is_some_and(|(listed, me)| listed.machine == me.labels.machine)
 }
 
 async fn resolve(control: &Control, stored: &RefCell<Addresses>) {

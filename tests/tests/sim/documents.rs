@@ -109,5 +109,15 @@ fn member_finds_its_peers_without_seeds_and_ignores_a_damaged_file() {
             assert_eq!(response.status, 204, "{}", response.text());
         }
         assert_eq!(sim.disk(2).content(path), Some(stored));
+
+        // Copies of the volumes on other machines look for nobody.
+        for host in 0..3 {
+            sim.crash(host, Crash::KeepAll).await;
+            sim.set_machine(host, &format!("trial-{host}"));
+        }
+        (0..3).for_each(|host| sim.start(host));
+        let before = sim.network_faults.frames();
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        assert_eq!(sim.network_faults.frames(), before);
     });
 }

@@ -102,7 +102,7 @@ async fn member_obstacle(client: &Client, node: &NodeStatus) -> Result<Option<St
     let paused = if repair.paused { ", and its anti-entropy is paused" } else { "" };
     Ok(repair.compared_first.first().map(|peer| {
         let peer = short_id(peer.node);
-        format!("node {name} dropped hints and has yet to repair node {peer}{paused}")
+        format!("node {name} has yet to repair missed writes with node {peer}{paused}")
     }))
 }
 

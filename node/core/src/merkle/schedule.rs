@@ -178,6 +178,11 @@ impl ExchangeSchedule {
         }
     }
 
+    /// Gives every peer priority, because this node may have missed writes without a hint.
+    pub fn prioritize_all(&mut self) {
+        self.peers.values_mut().for_each(|peer| peer.urgent = true);
+    }
+
     pub fn pause(&mut self) {
         self.paused = true;
     }

@@ -1,8 +1,9 @@
 //! How a member obtains its first reclaim generation and advances it.
 //!
 //! A new member starts at the highest generation that it has seen. It first waits until its cluster
-//! document, which lists it, has reached a majority of the members that have a generation, because
-//! those then cannot advance without it. The first members of a cluster start at 1.
+//! document, which lists it, has reached half of the members that have a generation, because no
+//! majority can then advance without it. Needing more would strand a new witness when one of two
+//! data centers fails. The first members of a cluster start at 1.
 //!
 //! All inputs are reports received since this node started. A stale report is too low, so it can
 //! only delay progress.
@@ -88,7 +89,7 @@ pub fn initial_generation(
         observed.is_some_and(|observed| observed.document >= document)
     };
     let informed = established.iter().filter(|(_, observed)| has_document(observed)).count();
-    if informed > established.len() / 2 {
+    if informed * 2 >= established.len() {
         return GenerationAction::Advance(highest);
     }
     GenerationAction::Wait(
@@ -132,13 +133,13 @@ mod tests {
     }
 
     #[test]
-    fn generation_of_new_member_comes_from_majority() {
+    fn generation_of_new_member_comes_from_half_of_the_others() {
         let decide = |document, observed: &[_]| next_generation(0, document, &others(observed));
         assert_eq!(decide(1, &[None, None]), GenerationAction::Advance(1), "the first document");
         let behind = initial_generation(1, &others(&[Some((8, 1)), Some((9, 1))]));
         assert_eq!(behind, GenerationAction::Advance(9), "left behind under the first document");
-        let alone = initial_generation(1, &others(&[Some((8, 1)), None]));
-        assert_eq!(alone, GenerationAction::Wait(vec![node(2)]));
+        let half = initial_generation(1, &others(&[Some((8, 1)), None]));
+        assert_eq!(half, GenerationAction::Advance(8));
         assert_eq!(
             decide(2, &[Some((0, 2)), Some((0, 2))]),
             GenerationAction::Advance(1),

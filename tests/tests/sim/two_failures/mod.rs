@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use kvasir_admin_api::Verdict;
 use kvasir_tests::sim::{run, seeds};
+use serde_json::json;
 use tokio::time::sleep;
 
 use administrator::follow_advice;
@@ -150,5 +151,25 @@ fn replacement_takes_its_data_once_and_from_nearby() {
         println!("{data} bytes of values: {received} received, {remote} from the other site");
         assert!((data..data * 5 / 4).contains(&received) && remote < data / 20);
         assert!(world.held_by(3).await.is_superset(&(0..300).collect()));
+    });
+}
+
+#[test]
+fn replacement_fetches_the_writes_that_it_missed_while_being_fenced() {
+    run(async {
+        let mut world = World::new(1, WITH_WITNESS, &["repair.interval=1h"]).await;
+        let lost = world.sim.node_id(3).await;
+        world.inject((LostVolume, 3)).await;
+        world.sim.start(3);
+        sleep(DETECTION).await;
+        let by = world.sim.node_id(3).await;
+        let replace = json!({"id": "r", "kind": "replace", "node": by, "replaces": lost});
+        world.sim.submit_operation(0, replace).await;
+        while world.sim.operation_status(0, "r").await["state"] == "running" {
+            world.write(0, 4, "w=local_quorum").await;
+            sleep(Duration::from_millis(10)).await;
+        }
+        sleep(DETECTION).await;
+        assert_eq!(world.held_by(3).await, world.expected);
     });
 }

@@ -12,8 +12,8 @@
 //! (default 1) enlarges the searches.
 //!
 //! Two production rules are not needed within these bounds, so no search fails without them: that
-//! confirmations and reports refer to the same cluster document, and that a new member waits for a
-//! majority.
+//! confirmations and reports refer to the same cluster document, and that a new member waits for
+//! half of the others.
 
 mod initial;
 mod invariants;

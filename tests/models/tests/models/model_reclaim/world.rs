@@ -417,9 +417,9 @@ impl Reclaim {
         }
         let has_document = |node: &usize| world.document[*node] == 2;
         let informed = (0..self.bounds.holders).filter(has_document).count();
-        let needed = self.bounds.holders / 2 + 1;
+        let needed = self.bounds.holders.div_ceil(2);
         if self.bounds.joins && world.generation[OTHER] == 0 && informed >= needed {
-            // The joining member takes the highest generation of any majority of these holders.
+            // The joining member takes the highest generation of any half of the holders.
             let mut informed: Vec<u8> = (0..self.bounds.holders)
                 .filter(has_document)
                 .map(|n| world.generation[n])
