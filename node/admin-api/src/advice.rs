@@ -209,6 +209,9 @@ fn down_member(status: &Status) -> Option<Advice> {
             let lead = format!("{lead} and no empty node will take its place");
             recreate(status, down.id, &lead, format!("kvasir ring apply leave {name}"))
         }
+        None if replicas.is_none() => say(format!(
+            "{lead}, let the witness {name} leave, or start an empty node in its place"
+        )),
         None if status.partitions.no_owner > 0 => {
             say(format!("{problem}, and any others; {LOST_MAJORITY}"))
         }

@@ -217,17 +217,13 @@ pub(crate) fn assess(
     for partition in Partition::all(document.partition_bits) {
         let is_damaged = |node: &NodeId| is_up(*node) && replicas.is_damaged(partition, *node);
         let slots = ring.slots(partition);
-        // An unreadable replica is represented by a made-up node, which is never up.
-        let owners = Vec::from_iter(slots.iter().zip(0_u128..).map(|(slot, number)| {
+        let owners = Vec::from_iter(slots.iter().zip(0..=u8::MAX).map(|(slot, number)| {
             let reader = slot.reader.filter(|node| !is_damaged(node));
-            (reader.unwrap_or(NodeId::from_bytes(number.to_be_bytes())), &*slot.datacenter)
+            (reader.unwrap_or(placeholder(number)), &*slot.datacenter)
         }));
         if !owners.iter().all(|(node, _)| is_up(*node)) {
-            // Coordinators do not pick a suspect node as a fallback, nor any node in place of a
-            // replica that responds with an error.
-            let has_errors = slots.iter().filter_map(|slot| slot.reader.as_ref()).any(is_damaged);
-            let is_spare =
-                |node| !has_errors && serving.get(&node) == Some(&gossip::MemberStatus::Alive);
+            // Coordinators do not pick a suspect node as a fallback.
+            let is_spare = |node| serving.get(&node) == Some(&gossip::MemberStatus::Alive);
             let (fallbacks, mut fails) =
                 (FallbackCandidates::new(ring, partition, is_spare), false);
             for (group, failures) in groups.iter().zip(&mut failures) {
@@ -253,6 +249,12 @@ pub(crate) fn assess(
         safety.sentence = describe_failures(&groups, &failures, health.total, sites.len());
     }
     (health, safety)
+}
+
+/// Stands for a replica that is damaged or being recreated. It is never up, and coordinators use no
+/// fallback node in its place.
+fn placeholder(slot: u8) -> NodeId {
+    NodeId::from_bytes(u128::from(slot).to_be_bytes())
 }
 
 fn serves(
@@ -362,7 +364,11 @@ fn reaches<D: AsRef<str>>(
 ) -> bool {
     let Ok(mut tally) = QuorumTally::new(level, owners, local) else { return false };
     let mut counts = |(owner, datacenter): &(NodeId, D)| {
-        let node = if is_up(*owner) { *owner } else { fallbacks.take(datacenter.as_ref())? };
+        let node = match *owner {
+            owner if is_up(owner) => owner,
+            owner if owner <= placeholder(u8::MAX) => return None,
+            _ => fallbacks.take(datacenter.as_ref())?,
+        };
         if node != *owner {
             tally.add_fallback(*owner, node).ok()?;
         }

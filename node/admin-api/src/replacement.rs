@@ -49,6 +49,14 @@ impl Status {
                 false
             });
         }
+        // A replace that was cancelled leaves its new node a member.
+        for old in lost.into_iter().filter(|old| old.partitions > 0) {
+            let mut up = self.nodes.iter().filter(|new| is_member(new) && new.liveness.is_up());
+            let new = up.find(|new| {
+                new.machine == old.machine && (new.peer == old.peer || new.partitions == 0)
+            });
+            found.extend(new.map(|new| Replacement { lost: old.id, by: new.id }));
+        }
         found
     }
 

@@ -3,6 +3,8 @@
 //! Any node can return the settings, but a change must be accepted by a majority. The node
 //! validates changes; these commands only send requests and print the results.
 
+mod defaults;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -20,7 +22,6 @@ use tokio::time::Instant;
 
 use super::Target;
 use super::client::{ApiRequest, Client, Reply, RetryPolicy};
-use super::cluster::defaults;
 use super::failure::{Exit, Failure};
 use super::output::{self, Format};
 use super::progress::Progress;

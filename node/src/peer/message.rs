@@ -11,9 +11,8 @@ use kvasir_core::id::NodeId;
 use kvasir_core::limits::{BUCKET_MAX_BYTES, KEY_MAX_BYTES};
 use kvasir_core::list::ListPosition;
 use kvasir_core::list::name::NAME_MAX_BYTES;
-use kvasir_core::merkle::{BITS_MAX, Subtree};
+use kvasir_core::merkle::{BITS_MAX, Known, Subtree};
 
-use kvasir_core::ring::moves::chunk::Known;
 use kvasir_core::ring::{Durability, LevelSupport, Partition};
 use kvasir_core::usage::{UsageQuery, UsageReport};
 use kvasir_core::version::{Dot, Outranked, Timestamp};

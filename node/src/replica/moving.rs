@@ -15,8 +15,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use kvasir_core::id::NodeId;
-use kvasir_core::merkle::TreeKey;
-use kvasir_core::ring::moves::chunk::{self, Known};
+use kvasir_core::merkle::{Known, TreeKey};
+use kvasir_core::ring::moves::chunk;
 use kvasir_core::ring::moves::{Holder, LocalReplica, ReplicaCondition, SlotStage};
 use kvasir_core::ring::operation::driver::{CopiedReplica, LostReplica, MoveReport};
 use kvasir_core::ring::{Document, Partition, Slot};

@@ -215,3 +215,16 @@ fn status_waits_until_a_restarted_node_has_the_writes_that_it_missed() {
         crash 1 2; [ $(keys -r one --server 127.0.0.1:$((BASE+3)) | wc -l) = 6000 ]"#
     ));
 }
+
+#[test]
+fn status_waits_for_the_repair_of_dropped_hints() {
+    run(&format!(
+        r#"{NODES} export KVASIR_HANDOFF__HINTS_MAX_AGE=1s
+        start 1 2 3; kvasir init --nodes 3; kvasir repair pause
+        crash 3; soon says 'is down'; kvasir put orders k v; sleep 3
+        start 3; soon says SAFE
+        waits() {{ ! kvasir status --wait 3s 2>said && grep 'yet to repair' said; }}
+        waits || waits || waits
+        kvasir repair resume; kvasir status --wait"#
+    ));
+}

@@ -4,7 +4,6 @@
 //! `-o json` the response is passed through.
 
 pub mod apply;
-pub mod defaults;
 pub mod init;
 pub mod operations;
 pub mod plan;

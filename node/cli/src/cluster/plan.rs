@@ -219,8 +219,10 @@ fn resolve(name: &str, receives: bool, status: &Status) -> Result<NodeId, Failur
     let is_new = |node: &NodeStatus| node.member.is_none() && node.liveness.is_up();
     let here = status.nodes.iter().filter(|node| node.machine == name);
     let has_new = here.clone().any(is_new);
-    let replacements = status.operations.iter().filter(|op| op.request.replaces.is_some());
-    let replacements = Vec::from_iter(replacements.filter_map(|op| op.request.node));
+    let running =
+        status.operations.iter().filter_map(|op| op.request.replaces.and(op.request.node));
+    let replacements =
+        Vec::from_iter(running.chain(status.replacements().iter().map(|pair| pair.by)));
     let mut fitting = Vec::from_iter(here.filter(|node| match receives {
         true if has_new => is_new(node),
         true => node.liveness.is_up(),

@@ -56,6 +56,7 @@
 mod checkpoint;
 mod digest;
 mod exchange;
+mod known;
 mod message;
 mod pacing;
 mod position;
@@ -70,6 +71,7 @@ pub use exchange::{
     Exchange, ExchangeLimits, ExchangeStats, ExchangeStep, KeySpan, MergeOutcome,
     PartitionComparison, SpanListing,
 };
+pub use known::Known;
 pub use message::{
     KeyRecord, Malformed, MerkleReply, MerkleRequest, PAGE_BYTES, RangeDigests, SumVerdict,
 };

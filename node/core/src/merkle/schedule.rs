@@ -118,6 +118,8 @@ struct PeerState {
     /// is seen as down.
     hints_covered: u64,
     urgent: bool,
+    /// The least time between urgent exchanges, so that an overload does not repeat them nonstop.
+    rest_ms: u64,
 }
 
 #[derive(Debug)]
@@ -155,6 +157,11 @@ impl ExchangeSchedule {
             self.peers.values_mut().for_each(|peer| peer.pairs.clear());
             self.k = neighbours.k;
         }
+        // With no peer down, the lost hints were for a slow one, and it is not known which.
+        let is_up = |(node, peer): (_, &PeerState)| peer.up && neighbours.up.contains(node);
+        if neighbours.hints_lost > self.hints_lost && self.peers.iter().all(is_up) {
+            self.prioritize_all();
+        }
         self.hints_lost = neighbours.hints_lost;
         self.peers.retain(|node, _| neighbours.shared.contains_key(node));
         for (node, partitions) in &neighbours.shared {
@@ -171,16 +178,18 @@ impl ExchangeSchedule {
                 Some((since, lost)) if peer.up => {
                     let outlasted_hints = now_ms.saturating_sub(since) >= self.hint_window_ms;
                     peer.urgent |= outlasted_hints || neighbours.hints_lost > lost;
-                    peer.down = None;
+                    (peer.down, peer.rest_ms) = (None, 0);
                 }
                 _ => {}
             }
         }
     }
 
-    /// Gives every peer priority, because this node may have missed writes without a hint.
+    /// Gives every peer priority, because writes may have been missed without a hint.
     pub fn prioritize_all(&mut self) {
-        self.peers.values_mut().for_each(|peer| peer.urgent = true);
+        for peer in self.peers.values_mut().filter(|peer| !peer.urgent) {
+            (peer.urgent, peer.rest_ms) = (true, RETRY_MS);
+        }
     }
 
     pub fn pause(&mut self) {
@@ -231,7 +240,8 @@ impl ExchangeSchedule {
         if self.paused {
             return None;
         }
-        let urgent = self.peers.iter().find(|(_, peer)| peer.urgent && peer.is_due(now_ms, 0));
+        let urgent =
+            self.peers.iter().find(|(_, peer)| peer.urgent && peer.is_due(now_ms, peer.rest_ms));
         if let Some((node, peer)) = urgent {
             return Some(self.job(
                 *node,
@@ -443,6 +453,18 @@ mod tests {
             5,
             "a new partition count resets all comparisons"
         );
+    }
+
+    #[test]
+    fn hints_lost_with_all_peers_up_prioritize_them_after_a_rest() {
+        let mut schedule = ExchangeSchedule::new(60_000, 10_000);
+        schedule.update(0, &neighbours_with(&[1, 2], 0));
+        while let Some(job) = schedule.next(0) {
+            finish(&mut schedule, 0, &job, PartitionComparison::Equal);
+        }
+        schedule.update(100, &neighbours_with(&[1, 2], 1));
+        assert_eq!((schedule.urgent_peers().count(), schedule.next(100)), (2, None));
+        assert!(schedule.next(RETRY_MS).is_some());
     }
 
     #[test]

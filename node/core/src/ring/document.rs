@@ -250,6 +250,12 @@ impl Document {
         self.buckets.get(bucket).unwrap_or(&self.defaults)
     }
 
+    /// Whether the members that are up could still change the document without `leaver`.
+    pub fn has_majority_without(&self, leaver: NodeId, is_up: impl Fn(NodeId) -> bool) -> bool {
+        let others = || self.members.keys().copied().filter(|node| *node != leaver);
+        others().filter(|node| is_up(*node)).count() * 2 > others().count()
+    }
+
     /// Whether the node owns or is receiving any replica.
     pub fn owns_anything(&self, node: NodeId) -> bool {
         self.table.iter().any(|entry| entry.contains_node(node))

@@ -75,19 +75,19 @@ pub fn plan_for(
     record(parent, child, id, operation, state)
 }
 
-/// Returns the next document, in which a dead member leaves. Its replicas are recreated from the
-/// other owners, preferably on members that are not `down`.
+/// Returns the next document, in which the `dead` member leaves or is replaced while others may be
+/// `down` too. Only its replicas move, since any other move would wait for those members.
 pub fn plan_removal(
     parent: &SealedDocument,
     id: &str,
     operation: &Operation,
-    down: &BTreeSet<NodeId>,
+    (dead, down): (NodeId, &BTreeSet<NodeId>),
 ) -> Result<PlannedOperation, OperationRefused> {
-    if let Some(recorded) = find_recorded(parent, id, operation, operation.node)? {
+    if let Some(recorded) = find_recorded(parent, id, operation, Some(dead))? {
         return Ok(recorded);
     }
     let mut child = new_child(parent);
-    let state = posting::remove_dead(&mut child, operation, down)?;
+    let state = posting::remove_dead(&mut child, operation, dead, down)?;
     record(parent, child, id, operation, state)
 }
 

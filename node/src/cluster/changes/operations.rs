@@ -108,10 +108,11 @@ impl Changes {
         let id = known.map_or(&*request.id, |(id, _)| id);
         let after = child.as_ref().ok().and_then(Option::as_ref).unwrap_or(&newest);
         let (request, mut members) = (request.clone(), after.members.clone());
-        let is_planned =
-            request.kind != OperationKind::Rebuild && !self.removes_dead(&newest, &request);
+        let is_planned = request.kind != OperationKind::Rebuild
+            && self.removed_member(&newest, &request).is_none();
         let mut plan = if request.moves_data() && known.is_none() && is_planned {
             // This can be planned even while another operation keeps it from starting.
+            self.check_majority(&newest, &request)?;
             self.check_new_member(&newest, &request).await?;
             let entry = self.member_entry(&newest, &request)?;
             members.extend(request.node.zip(entry.clone()));
@@ -144,12 +145,41 @@ impl Changes {
         ReplicaHealth::new(newest, &reports, member_health(&members))
     }
 
-    /// Whether this is the leave of a member that is down, and whose data others have too.
-    fn removes_dead(&self, newest: &Document, request: &OperationRequest) -> bool {
-        request.kind == OperationKind::Leave
-            && request.departing().is_some_and(|node| self.down_nodes(newest).contains(&node))
-            && newest.replication.values().sum::<u32>() > 1
-            && !newest.feature_level.is_base()
+    /// Returns the member to remove without rebalancing: a leaver that is down and whose data
+    /// others have too, or a replaced one with a neighbour that is down.
+    fn removed_member(&self, newest: &Document, request: &OperationRequest) -> Option<NodeId> {
+        let (node, down) = (request.departing()?, self.down_nodes(newest));
+        let datacenter = |node| newest.members.get(node).map(|member| &member.datacenter);
+        let applies = match request.kind {
+            OperationKind::Leave => {
+                down.contains(&node)
+                    && newest.replication.values().sum::<u32>() > 1
+                    && !newest.feature_level.is_base()
+            }
+            OperationKind::Replace => {
+                down.iter().any(|other| *other != node && datacenter(other) == datacenter(&node))
+            }
+            _ => false,
+        };
+        applies.then_some(node)
+    }
+
+    /// Rejects a change after which too few members would be up to undo it.
+    fn check_majority(&self, newest: &Document, request: &OperationRequest) -> ApiResult<()> {
+        let down = self.down_nodes(newest);
+        let has_majority = |members: &BTreeSet<NodeId>| (members - &down).len() * 2 > members.len();
+        let before = BTreeSet::from_iter(newest.members.keys().copied());
+        let after = match request.kind {
+            OperationKind::Leave => &before - &BTreeSet::from_iter(request.node),
+            _ => &before | &BTreeSet::from_iter(request.node),
+        };
+        if after.is_empty() || has_majority(&after) || !has_majority(&before) {
+            return Ok(());
+        }
+        let detail = "afterwards no majority of the members would be up, and the cluster could not \
+                      be changed any more";
+        let problem = Problem::new(code::OPERATION_CONFLICT, detail);
+        Err(Box::new(problem.hint("first start or replace the nodes that are down")))
     }
 
     /// Returns the document that starts the operation, or `None` if it is already recorded.
@@ -159,21 +189,24 @@ impl Changes {
         request: &OperationRequest,
     ) -> ApiResult<Option<Document>> {
         self.check_can_leave(request)?;
+        self.check_majority(newest, request)?;
         self.check_new_member(newest, request).await?;
         let planned = match (request.kind, request.node) {
             (OperationKind::Rebuild, Some(node)) => {
                 let lost = self.lost_partitions(newest, request).await?;
                 plan_rebuild(newest, &request.id, node, &lost)
             }
-            _ if self.removes_dead(newest, request) => plan_removal(
-                newest,
-                &request.id,
-                &request.operation(None),
-                &self.down_nodes(newest),
-            ),
             _ => {
                 let operation = request.operation(self.member_entry(newest, request)?);
-                plan_for(newest, &request.id, &operation, request.replaces)
+                match self.removed_member(newest, request) {
+                    Some(dead) => plan_removal(
+                        newest,
+                        &request.id,
+                        &operation,
+                        (dead, &self.down_nodes(newest)),
+                    ),
+                    None => plan_for(newest, &request.id, &operation, request.replaces),
+                }
             }
         };
         match planned.map_err(|e| Box::new(Problem::from(e)))? {
@@ -288,7 +321,12 @@ fn known_operation<'a>(
         Some(known) if is_same(&known) => Ok(Some(known)),
         Some(_) => problem(code::OPERATION_CONFLICT, "the id is taken by another operation"),
         None => {
-            let mut same = newest.operations.iter().filter(is_same);
+            // A cancelled operation is started again, except that a node has only one rebuild.
+            let continues = |(id, record): &(&String, &OperationRecord)| {
+                request.kind == OperationKind::Rebuild
+                    || !OperationStatus::from_record(id, record).cancelling
+            };
+            let mut same = newest.operations.iter().filter(is_same).filter(continues);
             Ok(same.find(|(id, _)| any_id && recreated_node(newest, id).is_some()))
         }
     }

@@ -81,6 +81,10 @@ impl Message for RelayMessage {
             }
         };
         let enough = message.majority_suffices && has_majority(plan, relay, &reports);
+        // The relay's own disk may have been the slowest.
+        if !enough && reports.iter().all(|(node, _)| *node != relay) {
+            worker.replicate(plan, relay, &message.delta, WritePurpose::Write, responder.clone());
+        }
         for (node, report) in reports {
             let missed = matches!(&report, WriteAck::Refused(reason) if !reason.is_deliberate());
             if node == relay || (!missed && message.others.contains(&node)) {

@@ -214,8 +214,10 @@ impl FakeNodes {
         else {
             return false;
         };
-        let move_reports =
-            if self.moves_stalled { BTreeMap::new() } else { reports(&document, &up) };
+        let mut move_reports = reports(&document, &up);
+        if self.moves_stalled {
+            move_reports.values_mut().for_each(|report| *report = MoveReport::default());
+        }
         let health = |node: NodeId| {
             if up.contains(&node) { MemberHealth::Up } else { MemberHealth::Unavailable }
         };

@@ -155,3 +155,17 @@ fn lost_duplicated_and_late_frames_lose_no_write() {
         });
     }
 }
+
+#[test]
+fn relay_with_the_slowest_disk_still_counts() {
+    run(async {
+        let sim = three_nodes_per_center(1, &[]).await;
+        for slow in hosts(2, 6) {
+            sim.set_disk_latency(slow, 100);
+            for key in 0..5 {
+                assert_eq!(put(&sim, 0, &format!("/v1/kv/b/{slow}-{key}?w=all")).await.0.len(), 6);
+            }
+            sim.set_disk_latency(slow, 0);
+        }
+    });
+}

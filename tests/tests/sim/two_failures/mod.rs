@@ -1,5 +1,5 @@
 //! Every pair of faults. While a majority of the members is left, the status's advice leads back to
-//! `SAFE` with every write that a surviving replica held. Otherwise it says to start anew.
+//! `SAFE` with every write that a surviving replica held. Otherwise it advises a restore.
 
 mod administrator;
 mod world;
@@ -111,6 +111,18 @@ fn three_sites_survive_every_pair_across_sites() {
 #[test]
 fn witness_and_another_node_are_replaced() {
     run(survive(1, WITH_WITNESS, [(LostVolume, 0), (LostSite, 6)]));
+}
+
+#[test]
+fn witness_cannot_leave_while_a_site_is_down() {
+    run(async {
+        let mut world = World::new(1, &[(1, 1), (1, 1), (1, 0)], &[]).await;
+        world.inject((LostSite, 1)).await;
+        sleep(DETECTION).await;
+        let node = world.sim.node_id(2).await;
+        let leave = json!({"id": "l", "kind": "leave", "node": node, "rebalance": false});
+        assert_eq!(world.sim.submit_operation(0, leave).await.0, 409);
+    });
 }
 
 #[test]

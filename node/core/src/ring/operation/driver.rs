@@ -19,7 +19,7 @@
 //! - If the new owner (*successor*) reports its replica of this tenure as lost, the move is
 //!   cancelled too. If it cannot be cancelled, step 1 restarts in a new tenure.
 //! - An operation whose moves are over ends in a separate epoch, which also removes a member that
-//!   left or was replaced.
+//!   left or was replaced. That waits while the others need its vote.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -70,6 +70,9 @@ pub fn next_child(
         replicas,
         superseded: Vec::new(),
     };
+    if round.reinstate(&mut child) {
+        return Some(child);
+    }
     let mut changed = false;
     // Partitions that already made a transition in this epoch.
     let mut advanced = BTreeSet::new();
@@ -87,6 +90,11 @@ pub fn next_child(
                 (OperationKind::Replace, OperationState::Finished(_)) => progress.replaces,
                 _ => None,
             };
+            let is_up = |node| !round.is_unavailable(node);
+            if departing.is_some_and(|node| is_up(node) && !child.has_majority_without(node, is_up))
+            {
+                continue;
+            }
             (record.state, record.finished) = (ending, child.epoch);
             if let Some(node) = departing.filter(|node| !document.owns_anything(*node)) {
                 child.members.remove(&node);
@@ -236,19 +244,49 @@ impl<F: Fn(NodeId) -> MemberHealth> DriverRound<'_, F> {
         if !self.running.can_receive(move_record.to, self.limits) {
             return MoveAction::Nothing;
         }
-        let is_intact = |holder| self.replicas.is_intact(move_record.partition, holder);
         if replaces {
-            // A rebuild drops data when it begins, so silence does not make a holder a source.
-            let is_source =
-                |other: Holder<NodeId>| self.reports.contains_key(&other.node) && is_intact(other);
-            let abandoned = self.document.abandoned_in(move_record.partition);
-            let waits = outgoing::lacks_sources(entry, slot, abandoned, is_source);
-            return if waits { MoveAction::Nothing } else { MoveAction::Replace };
+            return self.recreate(entry, slot, move_record);
         }
+        let is_intact = |holder| self.replicas.is_intact(move_record.partition, holder);
         let mut local = entry.slots.get(&move_record.datacenter).into_iter().flatten();
         let may_begin = local.all(|slot| is_intact(slot.last_holder()))
             && self.running.can_send(move_record.from, self.limits);
         if may_begin { MoveAction::Begin } else { MoveAction::Nothing }
+    }
+
+    /// A rebuild drops data when it begins, so silence does not make a holder a source.
+    fn is_source(&self, partition: Partition, holder: Holder<NodeId>) -> bool {
+        self.reports.contains_key(&holder.node) && self.replicas.is_intact(partition, holder)
+    }
+
+    /// Takes back the abandonment of holders that have returned, since the accepted loss does not
+    /// cover what they acknowledge from now on. Returns whether there were any.
+    fn reinstate(&self, child: &mut Document) -> bool {
+        child.abandoned.retain_mut(|(index, holders)| {
+            let partition = Partition { k: self.document.partition_bits, index: *index };
+            let tenure = |node| self.document.entry(partition)?.tenure(node);
+            holders.retain(|h| tenure(h.node) != Some(h.since) || !self.is_source(partition, *h));
+            !holders.is_empty()
+        });
+        child.abandoned != self.document.abandoned
+    }
+
+    /// Whether a node that is being replaced is back, and may have writes that all sources lack.
+    fn must_be_copied(&self, entry: &PartitionEntry, slot: &Slot, planned: &MoveRecord) -> bool {
+        let is_intact = |holder| self.replicas.is_intact(planned.partition, holder);
+        planned.from != planned.to
+            && self.is_source(planned.partition, slot.last_holder())
+            && outgoing::lacks_sources(entry, slot, &[], is_intact)
+    }
+
+    fn recreate(&self, entry: &PartitionEntry, slot: &Slot, planned: &MoveRecord) -> MoveAction {
+        if self.must_be_copied(entry, slot, planned) {
+            return if slot.state.is_moving() { MoveAction::Nothing } else { MoveAction::Begin };
+        }
+        let abandoned = self.document.abandoned_in(planned.partition);
+        let is_source = |holder| self.is_source(planned.partition, holder);
+        let waits = outgoing::lacks_sources(entry, slot, abandoned, is_source);
+        if waits { MoveAction::Nothing } else { MoveAction::Replace }
     }
 
     fn advance(
@@ -273,20 +311,29 @@ impl<F: Fn(NodeId) -> MemberHealth> DriverRound<'_, F> {
                 MoveAction::Restart
             };
         }
+        if let Some((_, slot @ Slot { state: SlotState::Fencing(_), .. })) = entry.moving()
+            && self.must_be_copied(entry, slot, move_record)
+        {
+            return MoveAction::Cancel { permanent: false };
+        }
         let (proofs, bytes) = self.proofs(&slots, move_record);
         if moves::check_forward(&slots, &proofs).is_ok() {
             return MoveAction::Forward(proofs, bytes);
         }
-        // A copy without a source would hold up the partition's other moves.
-        if let moves::SlotStage::Copying { from, .. } = *slots.stage()
-            && self.replicas.is_damaged(move_record.partition, from.node)
-        {
-            return MoveAction::Cancel { permanent: false };
-        }
-        match can_cancel && cancels_on_suspicion(&slots, |node| self.is_unavailable(node)) {
-            true => MoveAction::Cancel { permanent: false },
-            false => MoveAction::Nothing,
-        }
+        let moves::SlotStage::Copying { from, .. } = *slots.stage() else {
+            return MoveAction::Nothing;
+        };
+        let reverts = if self.replaced_nodes.contains(&from.node) {
+            // It is gone again. Another move from it would supersede this one.
+            let unfinished = self.unfinished.get(&move_record.partition).into_iter().flatten();
+            !self.replicas.is_intact(move_record.partition, from)
+                && unfinished.filter(|(source, _)| *source == from.node).count() == 1
+        } else {
+            // A copy without a source would hold up the partition's other moves.
+            self.replicas.is_damaged(move_record.partition, from.node)
+                || cancels_on_suspicion(&slots, |node| self.is_unavailable(node))
+        };
+        if reverts { MoveAction::Cancel { permanent: false } } else { MoveAction::Nothing }
     }
 
     fn lost_by_successor(

@@ -39,11 +39,10 @@ impl Loss {
 
 /// Returns the loss of each node with a missing replica that has too few sources.
 pub fn losses(document: &Document, replicas: &ReplicaHealth) -> BTreeMap<NodeId, Loss> {
-    let (replaced, mut losses) = (outgoing::replaced_members(document), BTreeMap::new());
+    let mut losses = BTreeMap::new();
     for (partition, entry) in Partition::all(document.partition_bits).zip(&document.table) {
         let is_intact = |holder| replicas.is_intact(partition, holder);
-        let is_missing =
-            |holder: Holder<NodeId>| !is_intact(holder) || replaced.contains(&holder.node);
+        let is_missing = |holder| !is_intact(holder);
         let slots = || entry.slots.values().flatten();
         let needy = || slots().filter(|slot| needs_sources(slot, is_missing));
         let lacks_sources = |slot: &Slot| {
@@ -60,6 +59,9 @@ pub fn losses(document: &Document, replicas: &ReplicaHealth) -> BTreeMap<NodeId,
             for node in BTreeSet::from([slot.owner, latest.map_or(slot.owner, |h| h.node)]) {
                 let loss: &mut Loss = losses.entry(node).or_default();
                 loss.nodes.extend(holders(entry).filter(|h| !is_intact(*h)).map(|h| h.node));
+                // From step 2 on, the old holder is no source even if it is back.
+                let is_discarded = |slot: &&Slot| slot.reader().is_none();
+                loss.nodes.extend(needy().filter(is_discarded).map(|slot| slot.owner));
                 let partitions = match sources {
                     0 => &mut loss.no_replica,
                     _ if sources < proof::barrier(slots().count() as u32) => {
@@ -77,7 +79,7 @@ pub fn losses(document: &Document, replicas: &ReplicaHealth) -> BTreeMap<NodeId,
 /// Whether the slot depends on the other slots' holders to become whole.
 fn needs_sources(slot: &Slot, is_missing: impl Fn(Holder<NodeId>) -> bool) -> bool {
     match slot.state {
-        SlotState::Fencing(_) | SlotState::FencingOnly(_) | SlotState::Merging(_) => true,
+        SlotState::FencingOnly(_) | SlotState::Merging(_) => true,
         _ => {
             is_missing(slot.last_holder())
                 || is_missing(Holder { node: slot.owner, since: slot.since })

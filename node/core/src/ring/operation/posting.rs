@@ -61,20 +61,25 @@ pub(crate) fn begin(
     Ok(OperationState::Running(OperationProgress { replaces, cancelling: false, moves }))
 }
 
-/// Returns the initial state of a dead member's leave. Only that member's replicas move.
+/// Returns the initial state of a leave or replace that moves only the dead member's replicas.
 pub(crate) fn remove_dead(
     child: &mut Document,
     operation: &Operation,
+    dead: NodeId,
     down: &BTreeSet<NodeId>,
 ) -> Result<OperationState, OperationRefused> {
-    let dead = operation.node.ok_or(OperationRefused::Malformed("leave needs a node"))?;
+    let goal = goal(child, operation, Some(dead))?;
     let member = child.members.get(&dead).ok_or(OperationRefused::NotAMember(dead))?;
     let is_neighbour =
         |node: &NodeId| child.members.get(node).is_some_and(|m| m.datacenter == member.datacenter);
-    let avoided = operation.drained_members().chain(down.iter().copied().filter(is_neighbour));
+    let avoided =
+        operation.drained_members().chain(down.iter().copied().filter(is_neighbour)).collect();
     let cluster = Cluster::projected(child);
-    let mut planned = plan(&cluster, &Goal::Leave(avoided.collect()))
-        .or_else(|_| plan(&cluster, &Goal::Leave(operation.drained_members().collect())))?;
+    let mut planned = plan(&cluster, &goal)?;
+    match goal {
+        Goal::Replace { by, member, .. } => drop(child.members.insert(by, member)),
+        _ => planned = plan(&cluster, &Goal::Leave(avoided)).unwrap_or(planned),
+    }
     let targets = planned.target.iter_mut().flat_map(BTreeMap::values_mut).flatten();
     let slots = cluster.table.iter().flat_map(BTreeMap::values).flatten();
     for (target, slot) in targets.zip(slots).filter(|(_, slot)| slot.owner != dead) {

@@ -50,7 +50,7 @@ pub enum PlanRefused {
     MemberExists(NodeId),
     #[error(
         "data center {datacenter} has no replication factor, so node {node} would own no \
-         partitions; it can join as a witness"
+         partitions; to let it only vote, join it with --witness"
     )]
     NoReplication { node: NodeId, datacenter: String },
     #[error(

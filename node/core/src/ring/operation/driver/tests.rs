@@ -356,8 +356,12 @@ fn rebuild_gives_each_slot_a_new_tenure() {
     let first = SealedDocument::new(cluster(4, 3));
     let planned = rebuilds_of(&first, 0, usize::MAX);
     let mut document = with_operation(&first, "b", OperationKind::Rebuild, None, planned.clone());
-    let begun =
-        next_child(&document, &BTreeMap::new(), |_| MemberHealth::Up, &MoveLimits::default());
+    let begun = next_child(
+        &document,
+        &reports(&document, &[]),
+        |_| MemberHealth::Up,
+        &MoveLimits::default(),
+    );
     document = SealedDocument::new(begun.unwrap());
     // The slot serves no reads until its last step, and in step 1 takes no writes either.
     let moving: Vec<&PartitionEntry> =

@@ -54,6 +54,9 @@ fn second_loss_holds_up_only_shared_partitions_until_it_is_accepted() {
         accept(&mut document, 0, &[2, 3, 4], &[0, 1]);
         assert_eq!(drive(&mut document, &nodes(&[0, 1])), 0, "intact replicas are not abandoned");
         accept(&mut document, 0, &[0, 1], &[0, 1]);
+        drive_for(&mut document, &nodes(&[0]), 1);
+        assert_eq!(drive(&mut document, &nodes(&[0, 1])), 0, "node 1 was back in between");
+        accept(&mut document, 0, &[0, 1], &[0, 1]);
         drive(&mut document, &nodes(&[0, 1]));
         assert_removed(&document, &[0, 1]);
     }
@@ -98,7 +101,7 @@ fn dead_members_leave_one_after_the_other() {
         let leave =
             Operation { kind, node: Some(node(number)), member: None, rebalance: true, also };
         let down = BTreeSet::from_iter(nodes(&[0, 1]));
-        let planned = plan_removal(&document, &number.to_string(), &leave, &down);
+        let planned = plan_removal(&document, &number.to_string(), &leave, (node(number), &down));
         let Ok(PlannedOperation::Child(child)) = planned else { panic!("{planned:?}") };
         document = SealedDocument::new(*child);
         accept(&mut document, number, &[0, 1], &[0, 1]);
@@ -114,4 +117,48 @@ fn join_finishes_while_another_datacenter_is_down() {
     drive(&mut document, &nodes(&[1, 3, 5]));
     assert_removed(&document, &[]);
     assert!(document.owns_anything(node(7)));
+}
+
+#[test]
+fn site_is_replaced_node_by_node_despite_an_idle_member() {
+    let mut first = multi_dc_cluster(6, 3, 2);
+    first.members.insert(node(7), member(7));
+    let (mut document, down) = (latest(first), nodes(&[0, 2, 4]));
+    for (dead, by) in [(0, 8), (2, 9), (4, 7)] {
+        let (kind, member, also) = (OperationKind::Replace, Some(member(by)), BTreeSet::new());
+        let replace = Operation { kind, node: Some(node(by)), member, rebalance: true, also };
+        let lost = (node(dead), &BTreeSet::from_iter(down.clone()));
+        let planned = plan_removal(&document, &dead.to_string(), &replace, lost);
+        let Ok(PlannedOperation::Child(child)) = planned else { panic!("{planned:?}") };
+        document = SealedDocument::new(*child);
+        accept(&mut document, dead, &[0, 2, 4], &[0, 2, 4]);
+        drive(&mut document, &down);
+        assert_removed(&document, &[dead]);
+    }
+}
+
+#[test]
+fn leaver_stays_while_the_others_need_its_vote() {
+    let mut document = leave(&latest(multi_dc_cluster(7, 3, 2)), "l", 0, &[], true);
+    drive(&mut document, &nodes(&[1, 3, 5]));
+    assert!(document.members.contains_key(&node(0)) && !document.owns_anything(node(0)));
+    drive(&mut document, &nodes(&[1, 3]));
+    assert_removed(&document, &[0]);
+}
+
+#[test]
+fn replaced_node_that_returns_is_copied_where_other_sources_are_missing() {
+    for epochs in 0..2 {
+        let mut document =
+            submit(&latest(cluster(5, 3)), "a", OperationKind::Replace, Some(7), Some(0)).unwrap();
+        drive_for(&mut document, &nodes(&[0]), epochs);
+        drive(&mut document, &nodes(&[0, 1]));
+        assert!(!losses(&document, &health(&document, &[1])).contains_key(&node(0)));
+        drive_for(&mut document, &nodes(&[1]), 2);
+        for down in [0, 1] {
+            let mut document = document.clone();
+            drive(&mut document, &nodes(&[down]));
+            assert_removed(&document, &[0]);
+        }
+    }
 }

@@ -2,13 +2,13 @@
 
 use clap::Args;
 use hyper::Method;
+use kvasir_admin_api::problem::code;
 use kvasir_admin_api::text::named;
 use kvasir_admin_api::{DocumentPut, DocumentResponse, routes};
 use kvasir_core::quorum::ConsistencyLevel;
 use kvasir_core::ring::{Document, SettingsChange, TokenSecret};
 use serde_json::json;
 
-use super::operations::send_json;
 use crate::AdminTarget;
 use crate::client::{ApiRequest, Client};
 use crate::failure::{Exit, Failure};
@@ -58,8 +58,9 @@ pub async fn run(arguments: &Defaults) -> Result<Exit, Failure> {
 
 /// Returns a cluster document in which the change is in effect.
 async fn apply(client: &Client, change: &SettingsChange) -> Result<Document, Failure> {
-    let (mut next, mut conflicts) = (next_document(client).await?, 0);
+    let mut conflicts = 0;
     loop {
+        let next = next_document(client).await?;
         let defaults = change.apply_to(&next.defaults);
         if defaults == next.defaults {
             return Ok(next);
@@ -69,11 +70,18 @@ async fn apply(client: &Client, change: &SettingsChange) -> Result<Document, Fai
         let proposed = Document { defaults, ..next };
         let parent_hash = proposed.parent_hash.map(|hash| hash.to_string()).unwrap_or_default();
         let put = DocumentPut { parent_hash, document: json!(proposed) };
-        let sent = send_json(client, Method::PUT, routes::DOCUMENT.to_owned(), Some(&put)).await;
-        let Err::<DocumentResponse, _>(failure) = sent else { return Ok(proposed) };
-        (next, conflicts) = (next_document(client).await?, conflicts + 1);
-        if next.epoch == proposed.epoch || conflicts == CONFLICTS_MAX {
-            return Err(failure);
+        let request = ApiRequest {
+            method: Method::PUT,
+            headers: vec![("content-type", "application/json".to_owned())],
+            body: json!(put).to_string().into(),
+            ..ApiRequest::get(routes::DOCUMENT)
+        };
+        match client.send(&request).await? {
+            reply if reply.status == 200 => return Ok(proposed),
+            reply if reply.is_problem(code::STALE_PARENT) && conflicts < CONFLICTS_MAX => {
+                conflicts += 1
+            }
+            reply => return Err(Failure::from(&reply)),
         }
     }
 }
