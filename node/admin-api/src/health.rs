@@ -219,7 +219,7 @@ pub(crate) fn assess(
         let slots = ring.slots(partition);
         let owners = Vec::from_iter(slots.iter().zip(0..=u8::MAX).map(|(slot, number)| {
             let reader = slot.reader.filter(|node| !is_damaged(node));
-            (reader.unwrap_or(placeholder(number)), &*slot.datacenter)
+            (reader.unwrap_or(no_reader(number)), &*slot.datacenter)
         }));
         if !owners.iter().all(|(node, _)| is_up(*node)) {
             // Coordinators do not pick a suspect node as a fallback.
@@ -253,7 +253,7 @@ pub(crate) fn assess(
 
 /// Stands for a replica that is damaged or being recreated. It is never up, and coordinators use no
 /// fallback node in its place.
-fn placeholder(slot: u8) -> NodeId {
+fn no_reader(slot: u8) -> NodeId {
     NodeId::from_bytes(u128::from(slot).to_be_bytes())
 }
 
@@ -366,7 +366,7 @@ fn reaches<D: AsRef<str>>(
     let mut counts = |(owner, datacenter): &(NodeId, D)| {
         let node = match *owner {
             owner if is_up(owner) => owner,
-            owner if owner <= placeholder(u8::MAX) => return None,
+            owner if owner <= no_reader(u8::MAX) => return None,
             _ => fallbacks.take(datacenter.as_ref())?,
         };
         if node != *owner {

@@ -259,14 +259,15 @@ impl<F: Fn(NodeId) -> MemberHealth> DriverRound<'_, F> {
         self.reports.contains_key(&holder.node) && self.replicas.is_intact(partition, holder)
     }
 
-    /// Takes back the abandonment of holders that have returned, since the accepted loss does not
-    /// cover what they acknowledge from now on. Returns whether there were any.
+    /// Takes back the accepted loss of partitions in which an abandoned holder has returned, since
+    /// it does not cover what that acknowledges from now on. Returns whether there were any.
     fn reinstate(&self, child: &mut Document) -> bool {
-        child.abandoned.retain_mut(|(index, holders)| {
+        child.abandoned.retain(|(index, holders)| {
             let partition = Partition { k: self.document.partition_bits, index: *index };
             let tenure = |node| self.document.entry(partition)?.tenure(node);
-            holders.retain(|h| tenure(h.node) != Some(h.since) || !self.is_source(partition, *h));
-            !holders.is_empty()
+            holders
+                .iter()
+                .all(|h| tenure(h.node) != Some(h.since) || !self.is_source(partition, *h))
         });
         child.abandoned != self.document.abandoned
     }
