@@ -29,6 +29,7 @@ pub mod replica;
 pub mod routes;
 pub mod sharing;
 pub mod status;
+pub mod stopping;
 pub mod text;
 pub mod whoami;
 
@@ -59,6 +60,7 @@ pub use status::{
     AccessStatus, Advice, ClusterStatus, DefaultsStatus, DiskDamage, HandoffLoad, Liveness,
     NodeLoad, NodeStatus, PressureLoad, ReclaimBlocker, ReclaimLoad, Status, TlsStatus,
 };
+pub use stopping::StopObstacle;
 pub use whoami::{Denial, Whoami};
 
 #[cfg(test)]

@@ -21,6 +21,8 @@ pub const CHECK_NOT_DRAINING: &str = "not_draining";
 pub const CHECK_PEERS: &str = "peers";
 /// Checks that the store has finished recovery.
 pub const CHECK_RECOVERY: &str = "recovery";
+/// The only check of a node that was told to stay stopped. It fails for `/readyz`.
+pub const CHECK_STOPPED: &str = "stopped";
 
 /// Response of a probe with `?verbose`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -19,6 +19,19 @@ pub fn age(duration: Duration) -> String {
     }
 }
 
+/// Formats `12345` as `12,345`.
+pub fn grouped(number: u64) -> String {
+    let digits = number.to_string();
+    let mut out = String::with_capacity(digits.len() + digits.len() / 3);
+    for (index, digit) in digits.chars().enumerate() {
+        if index > 0 && (digits.len() - index).is_multiple_of(3) {
+            out.push(',');
+        }
+        out.push(digit);
+    }
+    out
+}
+
 pub fn short_id(id: NodeId) -> String {
     format!("{:.8}", id.to_string())
 }

@@ -8,7 +8,7 @@ use std::io::{IsTerminal, Write};
 use clap::ValueEnum;
 use comfy_table::presets::NOTHING;
 use comfy_table::{CellAlignment, Table};
-pub use kvasir_admin_api::text::age;
+pub use kvasir_admin_api::text::{age, grouped};
 use serde::Serialize;
 
 use super::failure::{Exit, Failure};
@@ -89,19 +89,6 @@ pub fn confirm(question: &str) -> Result<bool, Failure> {
     let mut line = String::new();
     let read = std::io::stdin().read_line(&mut line);
     Ok(read.is_ok() && matches!(line.trim().to_ascii_lowercase().as_str(), "y" | "yes"))
-}
-
-/// Formats `12345` as `12,345`.
-pub fn grouped(number: u64) -> String {
-    let digits = number.to_string();
-    let mut out = String::with_capacity(digits.len() + digits.len() / 3);
-    for (index, digit) in digits.chars().enumerate() {
-        if index > 0 && (digits.len() - index).is_multiple_of(3) {
-            out.push(',');
-        }
-        out.push(digit);
-    }
-    out
 }
 
 /// Formats a number with a noun whose plural ends in s: `1 key`, `2,000 keys`.

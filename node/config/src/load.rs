@@ -11,6 +11,9 @@ const FILE_MAX_BYTES: u64 = 1 << 20;
 const ENV_PREFIX: &str = "KVASIR_";
 /// Sets `node.feature_level_max`. It has no section, so a version without that setting still starts.
 pub const FEATURE_LEVEL_VARIABLE: &str = "KVASIR_FEATURE_LEVEL_MAX";
+/// Keeps the node with this `node.advertise` stopped. It names a host, because the pods of a
+/// StatefulSet share their environment.
+pub const STOPPED_HOST_VARIABLE: &str = "KVASIR_STOPPED_HOST";
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {

@@ -19,6 +19,7 @@ pub mod net;
 pub mod node;
 mod packing;
 pub mod parent_watch;
+mod stopped;
 mod tls;
 
 use std::process::ExitCode;
@@ -62,7 +63,11 @@ pub fn run(config: Config, faults: Faults, single_node: bool) -> ExitCode {
         return ExitCode::from(2);
     }
     disable_huge_pages();
-    match start(config, faults, single_node) {
+    let ended = match stopped::is_requested(&config) {
+        true => stopped::run(&config),
+        false => start(config, faults, single_node),
+    };
+    match ended {
         Ok(code) => code,
         Err(error) => {
             tracing::error!(%error, "the node did not start");

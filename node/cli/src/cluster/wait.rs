@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use kvasir_admin_api::{Liveness, NodeStatus, RepairStatus, Status, Verdict, routes};
+use kvasir_admin_api::{NodeStatus, RepairStatus, Status, routes};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::get_json;
@@ -15,7 +15,7 @@ use super::render::short_id;
 use crate::AdminTarget;
 use crate::client::{ApiRequest, Client};
 use crate::failure::{Exit, Failure};
-use crate::output::{age, grouped};
+use crate::output::age;
 use crate::sanitize::escaped;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -63,8 +63,8 @@ async fn find_obstacle(target: &AdminTarget, client: &Client) -> Result<Option<S
         Err(failure) if failure.exit == Exit::Unavailable => return Ok(Some(failure.message)),
         Err(failure) => return Err(failure),
     };
-    if let Some(reason) = reported_obstacle(&status) {
-        return Ok(Some(reason));
+    if let Some(obstacle) = status.stop_obstacle() {
+        return Ok(Some(obstacle.to_string()));
     }
     let members = status.nodes.iter().filter(|node| node.member.is_some());
     let checks = members.map(|node| async {
@@ -95,38 +95,9 @@ async fn member_obstacle(client: &Client, node: &NodeStatus) -> Result<Option<St
     if client.send(&ApiRequest::get(routes::READYZ)).await?.status != 200 {
         return Ok(Some(format!("node {name} is not ready")));
     }
-    if let Some(reason) = reported_obstacle(&status) {
-        return Ok(Some(reason));
+    if let Some(obstacle) = status.stop_obstacle() {
+        return Ok(Some(obstacle.to_string()));
     }
     let repair: RepairStatus = get_json(client, routes::REPAIR).await?;
-    let paused = if repair.paused { ", and its anti-entropy is paused" } else { "" };
-    Ok(repair.compared_first.first().map(|peer| {
-        let peer = short_id(peer.node);
-        format!("node {name} has yet to repair missed writes with node {peer}{paused}")
-    }))
-}
-
-fn reported_obstacle(status: &Status) -> Option<String> {
-    let name = short_id(status.answered_by);
-    let mut members = status.nodes.iter().filter(|node| node.member.is_some());
-    if let Some(node) = members.find(|node| node.liveness != Liveness::Alive) {
-        return Some(format!("node {} is not up", short_id(node.id)));
-    }
-    if status.safety.verdict != Verdict::Safe {
-        return Some(format!("node {name} reports: {}", status.safety.sentence));
-    }
-    if status.partitions.moving > 0 {
-        return Some(format!("{} partitions are moving", status.partitions.moving));
-    }
-    if status.cluster.as_ref().is_some_and(|cluster| !cluster.settled) {
-        return Some("not every member has the latest cluster document".to_owned());
-    }
-    let pending = status.nodes.iter().find_map(|node| node.load.as_ref()?.handoff.as_ref())?;
-    Some(match &pending.failure {
-        Some(reason) => format!("hinted handoff is unavailable on node {name}: {reason}"),
-        None => {
-            let writes = grouped(pending.hints + pending.fallback_replicas);
-            format!("node {name} still has {writes} writes to hand off")
-        }
-    })
+    Ok(repair.stop_obstacle(node.id).map(|obstacle| obstacle.to_string()))
 }
