@@ -9,6 +9,7 @@ mod certify;
 mod jobs;
 mod metadata;
 mod secrets;
+mod stateful_sets;
 mod status;
 mod volumes;
 
@@ -109,7 +110,7 @@ impl ApplyError {
             _ => None,
         };
         let non_blocking = match self {
-            _ if matches!(step, Step::StayReady(_)) => true,
+            _ if matches!(step, Step::StayReady(_) | Step::SetDefaults { .. }) => true,
             Self::UnknownKind { .. } | Self::NameTaken(_) | Self::ExpansionFailed { .. } => true,
             Self::Invalid { .. } => true,
             Self::Refused { .. } => step.is_object_sync(),
@@ -169,25 +170,11 @@ impl ApplyContext {
             Step::DeleteJob { name, uid } => {
                 self.delete_job(&namespace_of(cluster), (name, uid), &action).await
             }
-            Step::Form { pod, request } => {
-                let (nodes, token) = self.admin_client(cluster, pod).await?;
-                nodes.init(&pod.ip, &token, request).await?;
-                Ok(())
-            }
-            Step::Post { pod, request } => {
-                let (nodes, token) = self.admin_client(cluster, pod).await?;
-                nodes.post(&pod.ip, &token, request).await?;
-                Ok(())
-            }
-            Step::Cancel { pod, id } => {
-                let (nodes, token) = self.admin_client(cluster, pod).await?;
-                nodes.cancel(&pod.ip, &token, id).await?;
-                Ok(())
-            }
-            Step::StayReady(pod) => {
-                let (nodes, token) = self.admin_client(cluster, pod).await?;
-                Ok(nodes.stay_ready(&pod.ip, &token).await.map(drop)?)
-            }
+            Step::Form { pod, .. }
+            | Step::Post { pod, .. }
+            | Step::Cancel { pod, .. }
+            | Step::SetDefaults { pod, .. }
+            | Step::StayReady(pod) => self.call_node(cluster, pod, step).await,
             Step::Evict(pod) => self.evict(cluster, pod, &action).await,
             Step::DeletePod(pod) => self.delete_idle_pod(cluster, pod, &action).await,
             Step::Shrink { object, uid, resource_version, pod } => {
@@ -196,6 +183,10 @@ impl ApplyContext {
             Step::Stop { object, uid, resource_version } => {
                 self.stop(cluster, object, (uid, resource_version), &action).await
             }
+            Step::RevertTemplate { object, uid, resource_version } => {
+                self.apply_if_unchanged(cluster, object, (uid, resource_version), &action).await
+            }
+            Step::OrphanPods { name, uid } => self.orphan_pods(cluster, name, uid, &action).await,
             Step::GrowVolume { name, uid, size } => {
                 self.expand_volume(cluster, (name, uid), size, &action).await
             }
@@ -216,14 +207,25 @@ impl ApplyContext {
         }
     }
 
-    /// Checks that the pod is unchanged, and returns a client for it and the admin token.
-    async fn admin_client(
+    /// Sends a step's request to the node in `pod`, if that pod is unchanged.
+    async fn call_node(
         &self,
         cluster: &KVCluster,
         pod: &PodTarget,
-    ) -> Result<(NodeAdmin, String), ApplyError> {
+        step: &Step,
+    ) -> Result<(), ApplyError> {
         self.check_pod_unchanged(cluster, pod, true).await?;
-        Ok((self.secure_admin_client(cluster, pod).await?, self.admin_token(cluster).await?))
+        let nodes = self.secure_admin_client(cluster, pod).await?;
+        let (ip, token) = (&pod.ip, &self.admin_token(cluster).await?);
+        match step {
+            Step::Form { request, .. } => drop(nodes.init(ip, token, request).await?),
+            Step::Post { request, .. } => drop(nodes.post(ip, token, request).await?),
+            Step::Cancel { id, .. } => drop(nodes.cancel(ip, token, id).await?),
+            Step::SetDefaults { change, .. } => drop(nodes.set_defaults(ip, token, change).await?),
+            Step::StayReady(_) => drop(nodes.stay_ready(ip, token).await?),
+            _ => return Err(ApplyError::UnsafePlan(step.describe())),
+        }
+        Ok(())
     }
 
     fn api<K>(&self, cluster: &KVCluster) -> Api<K>
@@ -425,50 +427,6 @@ impl ApplyContext {
         }
     }
 
-    async fn shrink(
-        &self,
-        cluster: &KVCluster,
-        object: &Value,
-        (uid, resource_version): (&str, &str),
-        pod: &PodTarget,
-        action: &str,
-    ) -> Result<(), ApplyError> {
-        let read = self.api::<Pod>(cluster).get_opt(&pod.name).await;
-        let current = read.map_err(|error| from_kube_error(error, action, &pod.name))?;
-        if current.is_some_and(|current| current.uid().as_deref() != Some(&pod.uid)) {
-            return Err(ApplyError::Changed(format!("pod {}", pod.name)));
-        }
-        let mut object = object.clone();
-        let name = ObjectName::from_object(&object);
-        let last = object["spec"]["replicas"].as_i64().unwrap_or(-1);
-        if name.kind != "StatefulSet" || pod.name != format!("{}-{last}", name.name) {
-            return Err(ApplyError::UnsafePlan(action.to_owned()));
-        }
-        object["metadata"]["uid"] = json!(uid);
-        object["metadata"]["resourceVersion"] = json!(resource_version);
-        self.patch(&self.dynamic_api(cluster, &name.kind)?, &name, &object, action).await
-    }
-
-    /// Scales a StatefulSet to zero. The write is conditional on the observed resource version, so
-    /// a delayed request cannot stop a cluster that has since left hibernation.
-    async fn stop(
-        &self,
-        cluster: &KVCluster,
-        object: &Value,
-        (uid, resource_version): (&str, &str),
-        action: &str,
-    ) -> Result<(), ApplyError> {
-        let name = ObjectName::from_object(object);
-        if name.kind != "StatefulSet" || object["spec"]["replicas"] != 0 || !cluster.spec.hibernated
-        {
-            return Err(ApplyError::UnsafePlan(action.to_owned()));
-        }
-        let mut object = object.clone();
-        object["metadata"]["uid"] = json!(uid);
-        object["metadata"]["resourceVersion"] = json!(resource_version);
-        self.patch(&self.dynamic_api(cluster, &name.kind)?, &name, &object, action).await
-    }
-
     async fn delete(
         &self,
         cluster: &KVCluster,
@@ -476,7 +434,7 @@ impl ApplyContext {
         uid: &str,
         action: &str,
     ) -> Result<(), ApplyError> {
-        // Pods and volumes have steps of their own, and a StatefulSet is never deleted.
+        // Pods, volumes and StatefulSets have steps of their own.
         let deletable =
             ["ConfigMap", "NetworkPolicy", "PodDisruptionBudget", "PodMonitor", "Certificate"];
         if !deletable.contains(&object.kind.as_str()) {

@@ -28,6 +28,7 @@ mod placement;
 mod pods;
 mod repair;
 mod restore;
+mod rollout;
 mod schedule;
 mod schema;
 mod security;
@@ -57,6 +58,7 @@ pub use pods::{
 };
 pub use repair::RepairSpec;
 pub use restore::{RestoreFrom, RestoreStatus};
+pub use rollout::{RolloutStatus, Trial, WorkingTemplate};
 pub use schedule::{
     BackupFailure, BackupMade, KVBackupSchedule, KVBackupScheduleSpec, KVBackupScheduleStatus,
 };
@@ -64,8 +66,8 @@ pub use security::{
     AccessMode, AccessSpec, AccessState, IssuerRef, TlsLevel, TlsLevels, TlsSpec, TlsState,
 };
 pub use status::{
-    KVClusterStatus, NodeState, NodeStatus, Operation, OperationStep, OperationType, RepairRecord,
-    RingStatus, condition,
+    KVClusterStatus, LossStatus, NodeState, NodeStatus, Operation, OperationStep, OperationType,
+    RepairRecord, RingStatus, condition,
 };
 pub use storage::{Keep, Retention, Storage};
 pub use user::{Grant, KVUser, KVUserSpec, KVUserStatus, Permission, TokenSource, TokenSpec};
@@ -122,7 +124,8 @@ pub type VolumePlace = VolumeDestination;
         " || (has(self.status) && has(self.status.volumeSize) && ",
         "quantity(string(self.spec.storage.size)).compareTo(quantity(string(self.status.volumeSize))) >= 0)"
     ))
-        .message("storage.size must not be less than status.volumeSize: volumes cannot shrink"),
+        .message("storage.size must not be less than status.volumeSize: volumes cannot shrink; to move \
+             to smaller ones, replace the racks with new ones that have their own storage.size"),
     validation = Rule::new(concat!(
         "!has(self.spec.restoreFrom) || has(oldSelf.spec.restoreFrom) || ",
         "!has(oldSelf.status) || !has(oldSelf.status.clusterID)"
@@ -145,8 +148,9 @@ pub type VolumePlace = VolumeDestination;
     .message("every data center in replication.factors needs a rack in topology.racks; without racks, \
          only one data center is allowed"))]
 #[x_kube(validation = Rule::new(
-        "self.topology.racks.all(r, self.replication.factors.exists(f, f.datacenter == r.datacenter))")
-    .message("every rack's data center must be listed in replication.factors"))]
+        "self.topology.racks.all(r, r.witness != self.replication.factors.exists(f, f.datacenter == r.datacenter))")
+    .message("every rack's data center must be listed in replication.factors, except that of a rack \
+         with witness: true, which must not be"))]
 #[x_kube(validation = Rule::new("!self.clientService.redis || has(self.access)")
     .message("the Redis port requires access control, or anyone who reaches it could read and write \
          all data: set access, or set clientService.redis to false"))]
@@ -193,11 +197,11 @@ pub struct KVClusterSpec {
     #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]
     pub image_pull_secrets: Vec<SecretName>,
 
-    /// Replication factors and default consistency levels. Immutable.
+    /// Replication factors, which are immutable, and default consistency levels.
     #[serde(default)]
-    #[x_kube(validation = Rule::new("self == oldSelf")
-        .message("replication is fixed when the cluster is created: it is stored in the cluster \
-             document; create another KVCluster"))]
+    #[x_kube(validation = Rule::new("self.factors == oldSelf.factors")
+        .message("replication.factors are fixed when the cluster is created: they are stored in the \
+             cluster document; create another KVCluster"))]
     pub replication: Replication,
 
     /// Partitioning of the hash ring. Immutable.
@@ -215,8 +219,9 @@ pub struct KVClusterSpec {
     #[serde(default)]
     pub resources: Resources,
 
-    /// Node settings by section, as `kvasir config example` prints them. With an invalid setting,
-    /// the first updated pod fails to start and the rollout stops.
+    /// Node settings by section, as `kvasir config example` prints them. The operator checks them,
+    /// and restarts no pod for an invalid one. If the image is newer than the operator, or its
+    /// version is not known yet, they are tried on one pod instead.
     #[serde(default)]
     #[schemars(schema_with = "schema::free_form")]
     pub config: FreeForm,
@@ -309,8 +314,15 @@ pub struct KVClusterSpec {
     #[serde(default)]
     pub hibernated: bool,
 
+    /// Name of a pod whose node is to stop while its volume stays mounted, so that `kvasir recover`
+    /// can be run in it. Remove the field to start the node again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 63))]
+    pub stopped_pod: Option<String>,
+
     /// Pause reconciliation. The operator still updates the status and the users, so that access
-    /// can be revoked, but makes no other changes to the cluster.
+    /// can be revoked, and keeps protecting the data: it retains volumes, adjusts the disruption
+    /// budget, and withdraws an untried pod template. It makes no other changes.
     #[serde(default)]
     pub paused: bool,
 }
@@ -348,6 +360,7 @@ impl Default for KVClusterSpec {
             feature_level_max: None,
             restore_from: None,
             hibernated: false,
+            stopped_pod: None,
             paused: false,
         }
     }

@@ -74,8 +74,10 @@ pub fn condition_events(old: &[Condition], new: &[Condition]) -> Vec<StatusEvent
             && current.reason != condition::HIBERNATED;
         // A condition that is healthy from the start needs no event.
         let is_notable = previous.is_some() || unhealthy || current.type_ == condition::INITIALIZED;
-        // `Stalled` only repeats another condition.
-        let is_notable = is_notable && current.type_ != condition::STALLED;
+        // These only repeat other conditions.
+        let repeats =
+            [condition::STALLED, condition::DISRUPTION_ALLOWED].contains(&&*current.type_);
+        let is_notable = is_notable && !repeats;
         if !unchanged && is_notable && current.status != "Unknown" {
             let text = match current.message.is_empty() {
                 true => format!("{} is {}", current.type_, current.status),

@@ -13,6 +13,7 @@ pub mod metrics;
 pub mod node_admin;
 pub mod observe;
 pub mod plan;
+pub mod planted;
 pub mod reconcile;
 pub mod render;
 pub mod server;

@@ -13,13 +13,14 @@ use http_body_util::Full;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use hyper::{Method, Request, Response};
 use kvasir_admin_api::{
-    BucketResponse, DocumentResponse, InitRequest, OperationRequest, OperationStatus, Probe,
-    Problem, RepairStatus, Status, routes,
+    BucketResponse, DocumentPut, DocumentResponse, InitRequest, OperationRequest, OperationStatus,
+    Probe, Problem, RepairStatus, Status, probes, routes,
 };
 use kvasir_client::{Connections, Tls, Wire};
 use kvasir_core::ring::SettingsChange;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde_json::json;
 use tokio::time::Instant;
 
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
@@ -114,6 +115,31 @@ impl NodeAdmin {
         self.send::<(), _>(Method::GET, ip, routes::REPAIR, None, None).await
     }
 
+    /// Whether the container answers `/readyz` for a node that stays stopped.
+    pub async fn is_stopped(&self, ip: &str) -> bool {
+        let response = self.exchange::<()>(Method::GET, ip, routes::READYZ, None, None).await;
+        let check = format!("{}:", probes::CHECK_STOPPED);
+        response.is_ok_and(|response| response.body().starts_with(check.as_bytes()))
+    }
+
+    /// Changes the settings of undeclared buckets. The document is edited as JSON, so that it keeps
+    /// exactly the fields that the nodes' version knows.
+    pub async fn set_defaults(
+        &self,
+        ip: &str,
+        token: &str,
+        change: &SettingsChange,
+    ) -> Result<DocumentResponse, AdminError> {
+        let read = self.send::<(), _>(Method::GET, ip, routes::DOCUMENT, Some(token), None);
+        let DocumentResponse { epoch, hash, mut document } = read.await?;
+        (document["epoch"], document["parentHash"]) = (json!(epoch + 1), json!(hash));
+        for (name, value) in json!(change).as_object().into_iter().flatten() {
+            document["defaults"][name] = value.clone();
+        }
+        let put = DocumentPut { parent_hash: hash, document };
+        self.send(Method::PUT, ip, routes::DOCUMENT, Some(token), Some(&put)).await
+    }
+
     /// `POST /v1/stay-ready`.
     pub async fn stay_ready(&self, ip: &str, token: &str) -> Result<Probe, AdminError> {
         self.send::<(), _>(Method::POST, ip, routes::STAY_READY, Some(token), None).await
@@ -158,10 +184,25 @@ impl NodeAdmin {
         token: Option<&str>,
         body: Option<&B>,
     ) -> Result<A, AdminError> {
-        let address = match ip.contains(':') {
+        parse_response(self.address(ip), &self.exchange(method, ip, path, token, body).await?)
+    }
+
+    fn address(&self, ip: &str) -> String {
+        match ip.contains(':') {
             true => format!("[{ip}]:{}", self.port),
             false => format!("{ip}:{}", self.port),
-        };
+        }
+    }
+
+    async fn exchange<B: Serialize>(
+        &self,
+        method: Method,
+        ip: &str,
+        path: &str,
+        token: Option<&str>,
+        body: Option<&B>,
+    ) -> Result<Response<Bytes>, AdminError> {
+        let address = self.address(ip);
         let no_response =
             |message: String| AdminError::NoResponse { address: address.clone(), message };
         let timeout = if method == Method::GET { READ_TIMEOUT } else { WRITE_TIMEOUT };
@@ -180,11 +221,10 @@ impl NodeAdmin {
             .body(Full::new(Bytes::from(bytes)))
             .map_err(|error| no_response(error.to_string()))?;
         let pending = self.transport.exchange(&address, self.tls.as_ref(), request);
-        let response = tokio::time::timeout(timeout, pending)
+        tokio::time::timeout(timeout, pending)
             .await
             .map_err(|_| no_response(format!("no response within {} s", timeout.as_secs())))?
-            .map_err(no_response)?;
-        parse_response(address, &response)
+            .map_err(no_response)
     }
 }
 

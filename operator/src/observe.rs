@@ -6,6 +6,7 @@
 
 pub mod access;
 mod certificates;
+mod containers;
 pub mod jobs;
 mod lost_kube_nodes;
 pub mod nodes;
@@ -17,11 +18,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use k8s_openapi::api::core::v1::{ContainerState, PersistentVolumeClaim, Pod, PodCondition};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodCondition};
 use k8s_openapi::jiff::Timestamp;
 use kube::api::{Api, ApiResource, DynamicObject, GroupVersionKind, ListParams};
 use kube::{Client, Resource, ResourceExt};
+use kvasir_config::STOPPED_HOST_VARIABLE;
 use serde_json::{Value, json};
+
+pub use containers::is_running;
 
 use crate::access::ObservedAccess;
 use crate::crd::{KVCluster, TlsSpec};
@@ -266,6 +270,9 @@ fn observe_pod(pod: &Pod, now: Timestamp) -> ObservedPod {
     let config_map = volume("config").and_then(|volume| volume.config_map.as_ref());
     let claim = volume(names::DATA).and_then(|volume| volume.persistent_volume_claim.as_ref());
     let secret = |name: &str| volume(name)?.secret.as_ref()?.secret_name.clone();
+    let mut all = spec.into_iter().flat_map(|spec| &spec.containers);
+    let container = all.find(|container| container.name == names::CONTAINER);
+    let mut variables = container.into_iter().flat_map(|container| container.env.iter().flatten());
     ObservedPod {
         name: pod.name_any(),
         uid: pod.uid().unwrap_or_default(),
@@ -276,7 +283,12 @@ fn observe_pod(pod: &Pod, now: Timestamp) -> ObservedPod {
             ready.last_transition_time.as_ref().map_or(Duration::ZERO, |at| since(at.0))
         }),
         running,
+        node_ready: containers::is_node_ready(pod),
         failure_reason: failure_reason(pod),
+        last_error: containers::last_error(pod),
+        sidecar_failure: containers::sidecar_failure(pod),
+        image: container.and_then(|container| container.image.clone()).unwrap_or_default(),
+        can_stay_stopped: variables.any(|variable| variable.name == STOPPED_HOST_VARIABLE),
         deleting: pod.metadata.deletion_timestamp.is_some(),
         ip: status.and_then(|status| status.pod_ip.clone()).filter(|ip| !ip.is_empty()),
         kube_node: spec.and_then(|spec| spec.node_name.clone()).unwrap_or_default(),
@@ -294,16 +306,6 @@ fn observe_pod(pod: &Pod, now: Timestamp) -> ObservedPod {
     }
 }
 
-/// Whether the node's container is running.
-pub fn is_running(pod: &Pod) -> bool {
-    node_container(pod).is_some_and(|state| state.running.is_some())
-}
-
-fn node_container(pod: &Pod) -> Option<&ContainerState> {
-    let mut all = pod.status.as_ref()?.container_statuses.as_ref()?.iter();
-    all.find(|container| container.name == names::CONTAINER)?.state.as_ref()
-}
-
 fn condition<'a>(pod: &'a Pod, kind: &str) -> Option<&'a PodCondition> {
     let mut conditions = pod.status.as_ref()?.conditions.as_ref()?.iter();
     conditions.find(|condition| condition.type_ == kind)
@@ -311,15 +313,8 @@ fn condition<'a>(pod: &'a Pod, kind: &str) -> Option<&'a PodCondition> {
 
 /// Returns why the node is not running, or `None` if it is running or starting normally.
 fn failure_reason(pod: &Pod) -> Option<String> {
-    if let Some(state) = node_container(pod) {
-        if let Some(waiting) = &state.waiting {
-            let reason = waiting.reason.clone().unwrap_or_default();
-            let is_normal = ["", "ContainerCreating", "PodInitializing"].contains(&reason.as_str());
-            return (!is_normal).then_some(reason);
-        }
-        let terminated = state.terminated.as_ref()?;
-        let reason = terminated.reason.as_deref().unwrap_or("Terminated");
-        return Some(format!("{reason} (exit code {})", terminated.exit_code));
+    if let Some(state) = containers::node_state(pod) {
+        return containers::failure(state);
     }
     unschedulable_condition(pod).and_then(|scheduled| scheduled.reason.clone())
 }

@@ -1,8 +1,9 @@
 //! Reconciles a cluster. One *pass* observes, plans, writes the status and then applies the steps.
 //!
 //! Safety depends on this order. The status records the current operation and is written
-//! conditional on the version that was read, so only one of two concurrent operators proceeds. Only
-//! the access file is written earlier, so that nothing delays a revocation.
+//! conditional on the version that was read, so only one of two concurrent operators proceeds. Two
+//! things come earlier: the access file, so that nothing delays a revocation, and retaining
+//! volumes, so that a cluster can be deleted as soon as its status has caught up with its spec.
 //!
 //! A pass is stateless. The next one picks up unfinished work.
 
@@ -29,7 +30,7 @@ use crate::events;
 use crate::metrics::Metrics;
 use crate::observe::{ObserveContext, observe, operators, with_timeout};
 use crate::plan::{Plan, Step, access, plan};
-use crate::snapshot::{OperatorEnv, StepFailure};
+use crate::snapshot::{OperatorEnv, Snapshot, StepFailure};
 
 /// A pass runs no further steps once its snapshot is this old.
 const MAX_SNAPSHOT_AGE: Duration = Duration::from_secs(60);
@@ -121,8 +122,10 @@ impl Operator {
         let pending = access::pending_revocation(&snapshot);
         let pending = pending.map(|pending| snapshot.now.duration_since(pending.since).as_secs());
         self.metrics.set_access(namespace, name, access::blocker(&snapshot).is_some(), pending);
+        let mut failures = Vec::from_iter(access_failure);
+        failures.extend(self.retain(&snapshot, &planned).await?);
         let cluster = self.update_status(snapshot.cluster, &planned).await?;
-        let result = self.run_steps(&cluster, &planned.steps, observed_at, access_failure).await;
+        let result = self.run_steps(&cluster, &planned.steps, observed_at, failures).await;
         if let Err(ReconcileError::Steps(failures)) = &result {
             let new_failures =
                 failures.iter().filter(|failure| !previous_reasons.contains(&failure.reason));
@@ -148,6 +151,27 @@ impl Operator {
             Ok(()) => (read().await?, None),
             Err(error) => (observed, Some(error.failure(&step, cluster.metadata.generation))),
         })
+    }
+
+    /// Runs the steps that retain volumes and Secrets, and returns their failures. A new failure
+    /// ends the pass, because the planned status does not report it yet.
+    async fn retain(
+        &self,
+        snapshot: &Snapshot,
+        planned: &Plan,
+    ) -> Result<Vec<StepFailure>, ReconcileError> {
+        let (cluster, mut failures) = (&snapshot.cluster, Vec::new());
+        for step in planned.steps.iter().filter(|step| step.retains()) {
+            let error = self.run_step(cluster, step).await?.err();
+            failures.extend(error.map(|error| error.failure(step, cluster.metadata.generation)));
+        }
+        let is_reported = |failure: &StepFailure| {
+            snapshot.failures.iter().any(|known| known.step == failure.step)
+        };
+        match failures.iter().all(is_reported) {
+            true => Ok(failures),
+            false => Err(ReconcileError::Steps(failures)),
+        }
     }
 
     async fn run_step(
@@ -191,12 +215,11 @@ impl Operator {
         cluster: &KVCluster,
         steps: &[Step],
         observed_at: Instant,
-        earlier_failure: Option<StepFailure>,
+        mut failures: Vec<StepFailure>,
     ) -> Result<(), ReconcileError> {
-        // The planner changes nothing in a paused cluster; this is a second safeguard.
-        let is_allowed = |step: &&Step| !cluster.spec.paused || matches!(step, Step::StayReady(_));
-        let steps = steps.iter().filter(is_allowed);
-        let mut failures = Vec::from_iter(earlier_failure);
+        // The planner only protects a paused cluster; this is a second safeguard.
+        let is_allowed = |step: &&Step| !cluster.spec.paused || step.protects();
+        let steps = steps.iter().filter(is_allowed).filter(|step| !step.retains());
         // Whether a step failed to create an object that pods need in order to start.
         let mut dependency_missing = false;
         for step in steps {

@@ -18,7 +18,7 @@ pub use job::{BackupReport, JobState, ObservedJob};
 
 use crate::access::ObservedAccess;
 use crate::certificates::ObservedCertificates;
-use crate::crd::KVCluster;
+use crate::crd::{KVCluster, NodeStatus};
 
 #[derive(Debug, Clone)]
 pub struct Snapshot {
@@ -49,6 +49,30 @@ pub struct Snapshot {
     pub env: OperatorEnv,
     /// The steps that failed in the previous reconcile pass. Empty after a restart.
     pub failures: Vec<StepFailure>,
+}
+
+impl Snapshot {
+    /// Returns the members as of the last status.
+    pub fn member_rows(&self) -> impl Iterator<Item = &NodeStatus> {
+        let rows = self.cluster.status.iter().flat_map(|status| &status.node_statuses);
+        rows.filter(|row| !row.machine.is_empty())
+    }
+
+    /// Returns the pod in which a member last ran.
+    pub fn last_pod_of(&self, id: &str) -> Option<&str> {
+        let row = self.member_rows().find(|row| row.node_id == id && !row.pod.is_empty())?;
+        Some(&row.pod)
+    }
+
+    pub fn live_stateful_set(&self, rack: &str) -> Option<&Value> {
+        self.objects.get(&ObjectName::new("StatefulSet", &self.stateful_sets.get(rack)?.name))
+    }
+
+    /// How long a restarted pod must be ready before a rollout goes on.
+    pub fn min_ready(&self) -> Duration {
+        let seconds = self.cluster.spec.update_strategy.min_ready_seconds;
+        Duration::from_secs(u64::try_from(seconds).unwrap_or(0))
+    }
 }
 
 /// Kind and name of an object in the namespace of the cluster.
@@ -96,8 +120,17 @@ pub struct ObservedPod {
     pub ready_for: Option<Duration>,
     /// Whether the node's container is running.
     pub running: bool,
+    /// Whether the node's container is ready. Another container can keep the pod unready.
+    pub node_ready: bool,
     /// Why the container is waiting or last terminated, such as `ImagePullBackOff`.
     pub failure_reason: Option<String>,
+    /// The last words of the node's container, if it has ever exited with an error.
+    pub last_error: Option<String>,
+    /// The name of another container that cannot start, and why.
+    pub sidecar_failure: Option<String>,
+    pub image: String,
+    /// Whether its template lets `spec.stoppedPod` keep the node stopped.
+    pub can_stay_stopped: bool,
     pub deleting: bool,
     pub ip: Option<String>,
     /// The Kubernetes node that runs the pod; empty until it is scheduled.
@@ -134,10 +167,13 @@ impl ObservedPod {
     pub fn node_response(&self) -> Option<&NodeResponse> {
         match &self.node {
             ObservedNode::Responded(response) => Some(response),
-            ObservedNode::NotQueried | ObservedNode::Unreachable(_) | ObservedNode::Denied(_) => {
-                None
-            }
+            _ => None,
         }
+    }
+
+    /// Whether its container runs, but keeps the node stopped for `spec.stoppedPod`.
+    pub fn is_stopped(&self) -> bool {
+        matches!(self.node, ObservedNode::Stopped)
     }
 }
 
@@ -150,6 +186,8 @@ pub enum ObservedNode {
     Unreachable(String),
     /// The node rejected the operator's credentials with this error.
     Denied(String),
+    /// The container answers probes in place of its node.
+    Stopped,
     Responded(Box<NodeResponse>),
 }
 
@@ -159,7 +197,7 @@ pub struct NodeResponse {
     pub status: Status,
     /// `GET /v1/operations/{id}` with the id in the journal.
     pub operation: ObservedOperation,
-    /// `GET /v1/repair`, if the journal holds a repair and the request succeeded.
+    /// `GET /v1/repair`, if the node belongs to a cluster and the request succeeded.
     pub repair: Option<Box<RepairStatus>>,
 }
 
@@ -197,6 +235,12 @@ pub struct ObservedVolume {
     pub owned: bool,
     /// Whether it is being deleted, or will be because another `KVCluster` owns it.
     pub deleting: bool,
+}
+
+impl ObservedVolume {
+    pub fn annotation(&self, name: &str) -> Option<&str> {
+        self.metadata["metadata"]["annotations"][name].as_str()
+    }
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

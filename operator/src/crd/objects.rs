@@ -75,8 +75,9 @@ pub struct DisruptionBudget {
     /// Create the budget. Without one, draining several Kubernetes nodes at once can make data
     /// unavailable.
     pub enabled: bool,
-    /// Pods that may be evicted at once. More than 1 can leave keys without a quorum. The
-    /// operator's own rollouts always restart one node at a time.
+    /// Pods that may be evicted at once; one fewer while the DisruptionAllowed condition is false.
+    /// More than 1 can leave keys without a quorum. The operator's own rollouts always restart
+    /// one node at a time.
     #[schemars(range(min = 1, max = 512))]
     pub max_unavailable: i32,
 }

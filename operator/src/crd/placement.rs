@@ -230,6 +230,10 @@ pub struct Rack {
     #[serde(default = "usual_weight")]
     #[schemars(range(min = 1, max = 10_000))]
     pub weight: i32,
+    /// Make this rack a witness: one node, counted in `spec.nodes`, that votes on changes to the
+    /// cluster but holds no data and takes no clients. Its data center must have no replicas.
+    #[serde(default)]
+    pub witness: bool,
     /// CPU and memory of the rack's nodes. Defaults to `spec.resources`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<Resources>,
@@ -269,6 +273,7 @@ impl Default for Rack {
             zone: String::new(),
             node_selector: Default::default(),
             weight: USUAL_WEIGHT,
+            witness: false,
             resources: None,
             storage: None,
         }

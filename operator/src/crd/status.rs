@@ -10,10 +10,10 @@ use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{AccessState, RestoreStatus, TlsState, schema};
+use super::{AccessState, RestoreStatus, RolloutStatus, TlsState, schema};
 
 pub mod condition {
-    /// All desired nodes are ready, no change is in progress, and the cluster is not degraded.
+    /// All desired nodes are ready, no change is in progress, and a node may be stopped.
     pub const READY: &str = "Ready";
     /// All data can be read and written at the default consistency levels.
     pub const AVAILABLE: &str = "Available";
@@ -23,8 +23,8 @@ pub mod condition {
     pub const DEGRADED: &str = "Degraded";
     /// The cluster has been formed. Never reset, so that a cluster is never formed twice.
     pub const INITIALIZED: &str = "Initialized";
-    /// The spec is valid. If the operator rejects the spec, it changes nothing. If the API server
-    /// rejects one rendered object, the other objects are still reconciled.
+    /// The spec is valid. If the operator rejects the spec, it only protects the data. If it
+    /// rejects a setting, or the API server one rendered object, the rest is still reconciled.
     pub const VALID: &str = "Valid";
     /// `spec.paused` is true.
     pub const PAUSED: &str = "Paused";
@@ -38,8 +38,10 @@ pub mod condition {
     pub const STALLED: &str = "Stalled";
     /// Access was revoked, but a running node may still grant it.
     pub const REVOCATION_PENDING: &str = "RevocationPending";
+    /// A node may be stopped now, by the rules of `kvasir status --wait`.
+    pub const DISRUPTION_ALLOWED: &str = "DisruptionAllowed";
     /// The condition types of a `KVCluster`, in the order in which the status lists them.
-    pub const ALL: [&str; 11] = [
+    pub const ALL: [&str; 12] = [
         READY,
         AVAILABLE,
         PROGRESSING,
@@ -51,6 +53,7 @@ pub mod condition {
         REPAIR_OVERDUE,
         REVOCATION_PENDING,
         STALLED,
+        DISRUPTION_ALLOWED,
     ];
 
     /// Replaces `Ready` once a hibernated cluster has stopped, because Helm and Flux wait as long
@@ -114,6 +117,12 @@ pub struct KVClusterStatus {
     /// Record of the last full repair.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub repair: Option<RepairRecord>,
+    /// The pod templates that worked last, while newer ones are being rolled out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rollout: Option<RolloutStatus>,
+    /// The outage for which the annotation `kvasir.dev/accept-loss` counts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub loss: Option<LossStatus>,
     /// State of the restore requested by `spec.restoreFrom`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<RestoreStatus>,
@@ -128,8 +137,8 @@ pub struct KVClusterStatus {
     #[schemars(length(max = 63))]
     pub operator_namespace: String,
     /// The conditions `Ready` or `Hibernated`, `Available`, `Progressing`, `Degraded`,
-    /// `Initialized`, `Valid`, `Paused`, `RebalancePending`, `RepairOverdue`, `RevocationPending`
-    /// and `Stalled`.
+    /// `Initialized`, `Valid`, `Paused`, `RebalancePending`, `RepairOverdue`, `RevocationPending`,
+    /// `Stalled` and `DisruptionAllowed`.
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     #[schemars(length(max = 16))]
     #[serde(default)]
@@ -154,6 +163,27 @@ pub struct RingStatus {
     #[serde(default)]
     #[schemars(length(max = 16))]
     pub balanced: String,
+    /// Name of the cluster that the volumes belong to.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    #[schemars(length(max = 63))]
+    pub cluster_name: String,
+    /// Replication factors of that cluster, such as `dc1=3,dc2=3`.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    #[schemars(length(max = 1024))]
+    pub factors: String,
+}
+
+/// An outage in which replicas cannot be rebuilt without giving up writes.
+#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+pub struct LossStatus {
+    /// When the operator first saw it, in Unix seconds. An acceptance must repeat this number.
+    pub since: i64,
+    /// IDs of the members whose replicas are missing and that were down. The outage ends when one
+    /// of them returns.
+    #[serde(default)]
+    #[schemars(length(max = 1024), inner(length(max = 36)))]
+    pub down: Vec<String>,
 }
 
 /// Record of the last full repair.

@@ -14,10 +14,11 @@ use super::{ObjectMetadata, schema};
         "has(self.storageClassName) == has(oldSelf.storageClassName) && ",
         "(!has(self.storageClassName) || self.storageClassName == oldSelf.storageClassName)"
     ))
-    .message("storageClassName cannot change: volumes cannot move between classes; create another \
-         KVCluster"))]
+    .message("storageClassName cannot change: volumes cannot move between classes; replace the \
+         racks with new ones that have their own storage.storageClassName"))]
 pub struct Storage {
-    /// Size of each node's volume. It can be increased if the StorageClass allows volume expansion.
+    /// Size of each node's volume. New volumes get this size, and existing ones are expanded if the
+    /// StorageClass allows it.
     #[schemars(schema_with = "schema::quantity")]
     #[x_kube(validation = Rule::new("quantity(string(self)).compareTo(quantity('64Mi')) >= 0")
         .message("storage.size must be at least 64Mi"))]
@@ -43,7 +44,8 @@ pub struct Retention {
     #[serde(default)]
     pub when_scaled: Keep,
     /// Whether to retain or delete the PVCs, the certificates and the admin token when the
-    /// KVCluster is deleted. A new KVCluster of the same name reuses what was retained.
+    /// KVCluster is deleted. A new KVCluster of the same name reuses what was retained. Only PVCs
+    /// that are known to belong to this cluster are deleted.
     #[serde(default)]
     pub when_deleted: Keep,
 }

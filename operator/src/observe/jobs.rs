@@ -5,7 +5,8 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::api::{Api, ListParams};
 use kube::{Client, ResourceExt};
 
-use super::{failure_reason, node_container, warnings, with_timeout};
+use super::containers::node_state;
+use super::{failure_reason, warnings, with_timeout};
 use crate::crd::{KVCluster, RunPhase};
 use crate::render::names;
 use crate::snapshot::{BackupReport, JobState, ObservedJob};
@@ -87,7 +88,7 @@ async fn observe_with_events(client: &Client, job: &Job, pods: &[Pod]) -> Observ
             warnings::FAILED_CREATE,
             "adjust spec.jobs of the KVCluster, or the namespace's quota or policy",
         ),
-        Some(pod) if node_container(pod).is_some_and(|state| state.waiting.is_some()) => (
+        Some(pod) if node_state(pod).is_some_and(|state| state.waiting.is_some()) => (
             pod.uid().unwrap_or_default(),
             warnings::FAILED_MOUNT,
             "create what is missing, or correct the place",
@@ -114,7 +115,7 @@ fn observe_job(job: &Job, pods: &[Pod]) -> ObservedJob {
     let controller = job.owner_references().iter().find(|owner| owner.controller == Some(true));
     let newest = pods
         .last()
-        .filter(|pod| node_container(pod).is_none_or(|container| container.terminated.is_none()));
+        .filter(|pod| node_state(pod).is_none_or(|container| container.terminated.is_none()));
     ObservedJob {
         name: job.name_any(),
         uid: job.uid().unwrap_or_default(),
@@ -151,7 +152,7 @@ fn state(job: &Job) -> JobState {
 
 /// Parses the report in the container's termination message.
 fn report(pod: &Pod) -> Option<BackupReport> {
-    let terminated = node_container(pod)?.terminated.as_ref()?;
+    let terminated = node_state(pod)?.terminated.as_ref()?;
     let mut report = BackupReport::parse(terminated.message.as_deref().unwrap_or_default());
     if terminated.exit_code != 0 && report.error.is_none() {
         report.error = failure_reason(pod);
@@ -162,7 +163,7 @@ fn report(pod: &Pod) -> Option<BackupReport> {
 /// Returns the reason that Kubernetes gives for a pod not running.
 fn waiting_reason(pod: &Pod) -> Option<String> {
     let reason = failure_reason(pod)?;
-    let waiting = node_container(pod).and_then(|state| state.waiting.as_ref()?.message.clone());
+    let waiting = node_state(pod).and_then(|state| state.waiting.as_ref()?.message.clone());
     let message = waiting
         .or_else(|| super::unschedulable_condition(pod)?.message.clone())
         .unwrap_or_default();

@@ -1,5 +1,6 @@
 //! Queries the nodes for their state.
 
+use futures_util::future::join;
 use futures_util::stream::{self, StreamExt};
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{Api, ListParams};
@@ -20,21 +21,41 @@ const MAX_CONCURRENT_QUERIES: usize = 64;
 /// Number of nodes to try for a request that any node can serve.
 const MAX_NODES_TRIED: usize = 3;
 
-/// Queries the node in each pod, and returns the pods with the responses. The admin token is sent
-/// only if required, because it uses TLS, and a broken certificate would then hide a node's state.
+/// Queries the node in each pod, and returns the pods with the responses.
 pub async fn query_all(
+    context: &ObserveContext<'_>,
+    cluster: &KVCluster,
+    access: Option<&ObservedAccess>,
+    pods: Vec<ObservedPod>,
+) -> Result<Vec<ObservedPod>, kube::Error> {
+    let unready = pods.iter().filter(|pod| pod.running && !pod.node_ready);
+    let ips = Vec::from_iter(unready.filter_map(|pod| pod.ip.clone()));
+    let probes =
+        ips.into_iter().map(|ip| async move { context.nodes.is_stopped(&ip).await.then_some(ip) });
+    let probes = stream::iter(probes).buffered(MAX_CONCURRENT_QUERIES).collect::<Vec<_>>();
+    // Concurrently, so that an unresponsive pod delays the pass by only one timeout.
+    let (stopped, pods) = join(probes, query_nodes(context, cluster, access, pods)).await;
+    let mut pods = pods?;
+    for pod in pods.iter_mut().filter(|pod| pod.ip.is_some() && stopped.contains(&pod.ip)) {
+        pod.node = ObservedNode::Stopped;
+    }
+    Ok(pods)
+}
+
+/// The admin token is sent only if required, because it uses TLS, and a broken certificate would
+/// then hide a node's state.
+async fn query_nodes(
     context: &ObserveContext<'_>,
     cluster: &KVCluster,
     access: Option<&ObservedAccess>,
     mut pods: Vec<ObservedPod>,
 ) -> Result<Vec<ObservedPod>, kube::Error> {
-    let (operation, query_repair) = (posted_operation_id(cluster), is_repair(cluster));
+    let operation = posted_operation_id(cluster);
     let operation = operation.as_deref();
     let file = access.and_then(|access| access.generated.content.as_ref());
     let requires_token = file.is_some_and(|file| file.anonymous().cluster == ClusterRole::None);
     if !requires_token {
-        let queries =
-            pods.into_iter().map(|pod| query_node(context.nodes, pod, operation, query_repair));
+        let queries = pods.into_iter().map(|pod| query_node(context.nodes, pod, operation));
         pods = stream::iter(queries).buffered(MAX_CONCURRENT_QUERIES).collect().await;
     }
     let needs_token = |pod: &ObservedPod| {
@@ -50,7 +71,7 @@ pub async fn query_all(
         }
         let host = (!pod.tls_secret.is_empty()).then(|| names::service_host(cluster));
         match credentials.client(context.nodes, host.as_deref()) {
-            Ok(nodes) => query_node(&nodes, pod, operation, query_repair).await,
+            Ok(nodes) => query_node(&nodes, pod, operation).await,
             Err(reason) => ObservedPod { node: ObservedNode::Denied(reason), ..pod },
         }
     });
@@ -112,17 +133,11 @@ fn posted_operation_id(cluster: &KVCluster) -> Option<String> {
     posted.then(|| operation.id.clone())
 }
 
-fn is_repair(cluster: &KVCluster) -> bool {
-    let journal = cluster.status.as_ref().and_then(|status| status.operation.as_ref());
-    journal.is_some_and(|operation| operation.kind == OperationType::Repair)
-}
-
 /// Queries the pod's node if it is running, and returns the pod with the result.
 async fn query_node(
     nodes: &NodeAdmin,
     mut pod: ObservedPod,
     operation: Option<&str>,
-    query_repair: bool,
 ) -> ObservedPod {
     if let (Some(ip), true) = (pod.ip.clone(), pod.running) {
         pod.node = match nodes.status(&ip).await {
@@ -135,7 +150,7 @@ async fn query_node(
                     Some(id) => observed_operation(nodes.operation(&ip, id).await),
                     None => ObservedOperation::NotQueried,
                 };
-                let repair = match query_repair {
+                let repair = match status.cluster.is_some() {
                     true => nodes.repair(&ip).await.ok().map(Box::new),
                     false => None,
                 };

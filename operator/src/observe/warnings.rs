@@ -55,10 +55,12 @@ pub async fn pod_blocked_reason(
         !pod.running && !pod.deleting && !pod.kube_node.is_empty() && pod.age >= STARTUP_GRACE
     };
     let pod = pods.iter().find(is_late)?;
-    let reason = match &pod.failure_reason {
-        Some(failure_reason) => failure_reason.clone(),
-        None => latest_message(client, namespace, &pod.uid, FAILED_MOUNT).await?,
-    };
+    let reason =
+        match (pod.failure_reason.as_ref().or(pod.sidecar_failure.as_ref()), &pod.last_error) {
+            (Some(reason), Some(last_error)) => format!("{reason} after: {last_error}"),
+            (Some(reason), None) => reason.clone(),
+            (None, _) => latest_message(client, namespace, &pod.uid, FAILED_MOUNT).await?,
+        };
     Some(format!(
         "pod {0} does not start: {reason}; see its log and kubectl describe pod {0}",
         pod.name

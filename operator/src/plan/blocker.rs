@@ -9,19 +9,22 @@ pub enum Blocker {
     /// The spec cannot be rendered.
     #[error("{0}")]
     InvalidSpec(String),
+    /// The nodes would refuse a setting in `spec.config`.
+    #[error("{0}; pods keep their earlier settings")]
+    BadSetting(String),
     /// The API server rejects an object that was rendered from the spec.
     #[error("{0}; this object is unchanged, and the others are still reconciled")]
     ObjectRejected(String),
     #[error(
         "the volumes belong to cluster `{found}`, but the spec names `{wanted}`, and clusterName \
-         cannot change: delete this KVCluster and recreate it with clusterName `{found}`, or use \
-         a different metadata.name to get new volumes"
+         cannot change: delete this KVCluster, which retains the volumes, and recreate it with \
+         clusterName `{found}`, or use a different metadata.name to get new volumes"
     )]
     ClusterNameMismatch { found: String, wanted: String },
     #[error(
         "the volumes belong to a cluster with replication factors {found}, but the spec has \
-         {wanted}, and neither can change: delete this KVCluster and recreate it with \
-         replication.factors {found}, or use a different metadata.name to get new volumes"
+         {wanted}, and neither can change: delete this KVCluster, which retains the volumes, \
+         and recreate it with replication.factors {found}, or use a different metadata.name to get new volumes"
     )]
     ReplicationMismatch { found: String, wanted: String },
     #[error(
@@ -141,15 +144,45 @@ pub enum Blocker {
     },
     #[error(
         "pod {pod} started on an empty volume (PVC {claim}): the replicas of node {node} are \
-         lost, and the other replicas serve requests; a new node replaces it and rebuilds its \
-         data from them"
+         lost; {then}"
     )]
     LostVolume {
         pod: String,
         /// The ID of the lost member.
         node: String,
         claim: String,
+        then: &'static str,
     },
+    #[error(
+        "node {node} is down, and the empty node in {pod} does not replace it, because PVC {claim}, \
+         which no pod mounts, may hold it: delete that PVC if it is left from a scale-down, or \
+         raise spec.nodes so that a pod mounts it"
+    )]
+    UnmountedVolume { node: String, pod: String, claim: String },
+    #[error(
+        "too few replicas are intact to rebuild the rest: bring back the volumes of {pods} if you \
+         can. Otherwise make sure that their old nodes stay off, and give up {writes}: {command}"
+    )]
+    LossNotAccepted { pods: String, writes: String, command: String },
+    #[error("pod {pod} has taken Kubernetes node {worker} from the member in {member}: {remedy}")]
+    Displaced { pod: String, member: String, worker: String, remedy: String },
+    #[error("{0}")]
+    DiskFull(String),
+    /// A member's verdict is not `SAFE`, for a reason that has no blocker of its own.
+    #[error("{0}")]
+    ReplicasAtRisk(String),
+    #[error("pod {pod} takes no clients, because of its {why}; correct spec.podTemplate")]
+    SidecarFailing { pod: String, why: String },
+    #[error(
+        "the node in {0} is stopped with its volume mounted, for example for kubectl exec {0} -- \
+         kvasir recover --quarantine /var/lib/kvasir; remove spec.stoppedPod to start it"
+    )]
+    PodStopped(String),
+    #[error("spec.stoppedPod names {pod}, which is not stopped yet: {why}")]
+    StopWaiting { pod: String, why: String },
+    /// An owner reference could not be removed.
+    #[error("do not delete this KVCluster, because what it should retain would go with it: {0}")]
+    NotRetained(String),
     /// The nodes permanently rejected an operation.
     #[error("the nodes refused operation {id}: {why}")]
     OperationRejected { id: String, why: String },
@@ -185,6 +218,7 @@ impl Blocker {
     pub fn reason(&self) -> &'static str {
         match self {
             Self::InvalidSpec(_) => "Unusable",
+            Self::BadSetting(_) => "BadConfig",
             Self::ObjectRejected(_) => "ObjectRefused",
             Self::ClusterNameMismatch { .. } => "ClusterNameDiffers",
             Self::ReplicationMismatch { .. } => "ReplicationDiffers",
@@ -208,6 +242,15 @@ impl Blocker {
             Self::MembersDown(_) => "MembersDown",
             Self::KubeNodeLost { .. } => "WorkerGone",
             Self::LostVolume { .. } => "LostVolume",
+            Self::UnmountedVolume { .. } => "UnmountedVolume",
+            Self::LossNotAccepted { .. } => "LossNotAccepted",
+            Self::Displaced { .. } => "Displaced",
+            Self::DiskFull(_) => "DiskFull",
+            Self::ReplicasAtRisk(_) => "ReplicasAtRisk",
+            Self::SidecarFailing { .. } => "SidecarFailing",
+            Self::PodStopped(_) => "PodStopped",
+            Self::StopWaiting { .. } => "StopWaits",
+            Self::NotRetained(_) => "NotRetained",
             Self::OperationRejected { .. } => "OperationRefused",
             Self::OperationFailed { .. } => "OperationFailed",
             Self::RestoreFailed { .. } | Self::RestoreOverData(_) => "RestoreFailed",
@@ -222,6 +265,7 @@ impl Blocker {
     pub fn condition(&self) -> &'static str {
         match self {
             Self::InvalidSpec(_)
+            | Self::BadSetting(_)
             | Self::ObjectRejected(_)
             | Self::ClusterNameMismatch { .. }
             | Self::ReplicationMismatch { .. }
@@ -236,6 +280,14 @@ impl Blocker {
             | Self::MembersDown(_)
             | Self::KubeNodeLost { .. }
             | Self::LostVolume { .. }
+            | Self::UnmountedVolume { .. }
+            | Self::LossNotAccepted { .. }
+            | Self::Displaced { .. }
+            | Self::DiskFull(_)
+            | Self::ReplicasAtRisk(_)
+            | Self::SidecarFailing { .. }
+            | Self::PodStopped(_)
+            | Self::NotRetained(_)
             | Self::OperationRejected { .. }
             | Self::OperationFailed { .. }
             | Self::RestoreFailed { .. }
@@ -250,6 +302,7 @@ impl Blocker {
             | Self::VolumeExpanding { .. }
             | Self::RackWaiting { .. }
             | Self::ChangeWaiting(_)
+            | Self::StopWaiting { .. }
             | Self::UnidentifiedNode(_)
             | Self::NoMajority(_)
             | Self::PodBlocked(_)
@@ -277,9 +330,20 @@ impl Blocker {
             )
     }
 
+    /// Whether the volumes hold another cluster than the spec describes.
+    pub fn means_other_cluster(&self) -> bool {
+        matches!(
+            self,
+            Self::ClusterNameMismatch { .. }
+                | Self::ReplicationMismatch { .. }
+                | Self::RetainedRack { .. }
+                | Self::SeveralClusters(_)
+        )
+    }
+
     pub fn blocks_all_changes(&self) -> bool {
         match self {
-            Self::ObjectRejected(_) => false,
+            Self::ObjectRejected(_) | Self::BadSetting(_) => false,
             Self::SeveralClusters(_) => true,
             _ => self.condition() == condition::VALID,
         }

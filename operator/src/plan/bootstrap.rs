@@ -128,6 +128,7 @@ fn request(
     let replication = &spec.replication;
     let partitions = spec.ring.initial_partitions;
     let bits = partitions.and_then(|count| u32::try_from(count).ok()).map(u32::ilog2);
+    let witnesses = spec.topology.racks.iter().filter(|rack| rack.witness);
     Ok(InitRequest {
         cluster_name: spec.cluster_name.clone(),
         replication: replication_factors(spec),
@@ -140,11 +141,19 @@ fn request(
             sloppy: Some(replication.sloppy_quorum),
             ..BucketDefaults::default()
         }),
-        witnesses: Vec::new(),
+        witnesses: BTreeSet::from_iter(witnesses.map(|rack| rack.datacenter.clone()))
+            .into_iter()
+            .collect(),
     })
 }
 
 pub fn replication_factors(spec: &KVClusterSpec) -> BTreeMap<String, u32> {
     let factors = spec.replication.factors.iter();
     factors.map(|f| (f.datacenter.clone(), u32::try_from(f.factor).unwrap_or(0))).collect()
+}
+
+/// Formats replication factors, as in `dc1=3,dc2=3`.
+pub fn format_factors(factors: &BTreeMap<String, u32>) -> String {
+    Vec::from_iter(factors.iter().map(|(datacenter, factor)| format!("{datacenter}={factor}")))
+        .join(",")
 }

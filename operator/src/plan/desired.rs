@@ -3,57 +3,68 @@
 //! Rendered objects are applied if missing or changed; fields added by others are left alone. An
 //! obsolete object is deleted if the operator owns it and nothing uses it.
 
+use std::collections::BTreeMap;
+
 use serde_json::Value;
 
 use super::blocker::Blocker;
 use super::racks::RackPlan;
 use super::step::Step;
-use super::{access, certificates};
-use crate::certificates::{ObservedCertificates, is_self_issued};
+use super::view::ClusterView;
+use super::{access, certificates, retention, settings, volumes};
+use crate::certificates::ObservedCertificates;
 use crate::crd::Rack;
 use crate::render::compare::{self, controller_uid, has_other_owner};
-use crate::render::{self, metadata, names};
+use crate::render::{self, Budget, metadata, names};
 use crate::snapshot::{ObjectName, ObservedPod, Snapshot};
 
 const PRUNABLE_KINDS: [&str; 5] =
     ["ConfigMap", "NetworkPolicy", "PodDisruptionBudget", "PodMonitor", "Certificate"];
 
-/// Renders all objects except the token Secret, with the given number of pods per rack.
-fn render_objects(snapshot: &Snapshot, racks: &[RackPlan]) -> Vec<Value> {
-    let racks: Vec<(Rack, i32)> =
-        racks.iter().map(|plan| (plan.rack.clone(), plan.nodes)).collect();
+/// What the planner has decided, beyond the spec.
+#[derive(Debug, Clone, Copy)]
+pub struct Wanted<'a> {
+    pub racks: &'a [RackPlan],
+    /// The pod templates that replace those of the spec, by rack.
+    pub templates: &'a BTreeMap<String, Value>,
+    pub budget: Budget,
+}
+
+/// Renders all objects except the token Secret.
+fn render_objects(snapshot: &Snapshot, wanted: Wanted) -> Vec<Value> {
+    // Skip the empty StatefulSet of a removed rack, which stays as it is.
+    let active = wanted.racks.iter().filter(|plan| !plan.retired || plan.nodes > 0);
+    let racks: Vec<(Rack, i32)> = active.map(|plan| (plan.rack.clone(), plan.nodes)).collect();
     let authorities = certificates::client_ca_bundle(snapshot);
     render::objects(render::Desired {
         cluster: &snapshot.cluster,
         authorities: authorities.as_deref(),
         racks: &racks,
-        unscheduled_pods: unscheduled_pod_count(snapshot),
+        templates: wanted.templates,
+        budget: wanted.budget,
         live: &snapshot.objects,
         env: &snapshot.env,
     })
 }
 
-/// Counts the unscheduled pods that never ran a member, by which the disruption budget is raised.
-/// This is safe because the budget is lowered again before such a pod is asked to join.
-fn unscheduled_pod_count(snapshot: &Snapshot) -> usize {
-    let rows = snapshot.cluster.status.as_ref().map_or(&[][..], |status| &status.node_statuses);
-    let had_member =
-        |pod: &ObservedPod| rows.iter().any(|row| row.pod == pod.name && !row.machine.is_empty());
-    snapshot.pods.values().filter(|pod| pod.kube_node.is_empty() && !had_member(pod)).count()
+/// Returns the step that updates only the disruption budget, of a cluster that has been started.
+pub fn budget_step(snapshot: &Snapshot, budget: Budget) -> Option<Step> {
+    let object = render::disruption_budget(&snapshot.cluster, budget)?;
+    let has_started = snapshot.stateful_sets.values().any(|set| set.owned);
+    sync_object(snapshot, &object).ok()?.filter(|_| has_started)
 }
 
-/// Renders the StatefulSet of one rack with `nodes` pods.
-pub fn stateful_set_with_replicas(
-    snapshot: &Snapshot,
-    plan: &RackPlan,
-    nodes: i32,
-) -> Option<Value> {
-    let name =
-        ObjectName::new("StatefulSet", names::stateful_set(&snapshot.cluster, &plan.rack.name));
-    let plan = RackPlan { nodes, ..plan.clone() };
-    render_objects(snapshot, &[plan])
-        .into_iter()
-        .find(|object| ObjectName::from_object(object) == name)
+/// Returns the step that applies an object, if it differs. Fails if it has another owner.
+fn sync_object(snapshot: &Snapshot, object: &Value) -> Result<Option<Step>, Blocker> {
+    let name = ObjectName::from_object(object);
+    match snapshot.objects.get(&name) {
+        Some(live) if is_deleting(live) => Ok(None),
+        Some(live) if has_other_owner(&snapshot.cluster, live) => {
+            Err(Blocker::NameTaken(format!("{} {}", name.kind, name.name)))
+        }
+        Some(live) if !compare::differs(live, object) => Ok(None),
+        _ => Ok(Some(Step::Apply(Box::new(object.clone())))),
+    }
 }
 
 /// Whether the pod was created from the current spec, and after the last requested restart.
@@ -65,7 +76,7 @@ pub fn is_up_to_date(snapshot: &Snapshot, pod: &ObservedPod) -> bool {
 }
 
 /// Whether the pod would be recreated from the current spec. This is false while its StatefulSet
-/// has an older template, for example because the API server rejects the new one.
+/// has an older template: outside a trial, or because the API server rejects the new one.
 pub fn has_current_template(snapshot: &Snapshot, pod: &ObservedPod) -> bool {
     snapshot
         .stateful_sets
@@ -80,7 +91,11 @@ fn is_current(snapshot: &Snapshot, rack: &str, inputs: &str) -> bool {
 }
 
 /// Returns the steps that sync the objects, and a blocker for each that has another owner.
-pub fn sync_objects(snapshot: &Snapshot, racks: &[RackPlan]) -> (Vec<Step>, Vec<Blocker>) {
+pub fn sync_objects(
+    snapshot: &Snapshot,
+    view: &ClusterView,
+    wanted: Wanted,
+) -> (Vec<Step>, Vec<Blocker>) {
     let mut steps = Vec::new();
     let mut blockers = Vec::new();
     let token = render::token_secret(&snapshot.cluster);
@@ -105,38 +120,44 @@ pub fn sync_objects(snapshot: &Snapshot, racks: &[RackPlan]) -> (Vec<Step>, Vec<
     let taken_name = tls_secrets.and_then(ObservedCertificates::foreign_secret_name);
     blockers.extend(taken_name.map(|name| Blocker::NameTaken(format!("Secret {name}"))));
     steps.extend(certificate_plan.steps);
-    steps.extend(secret_metadata(snapshot, secret));
-    // Skip the empty StatefulSet of a removed rack. The operator never deletes StatefulSets.
-    let active_racks = racks.iter().filter(|plan| !plan.retired || plan.nodes > 0);
-    let all = render_objects(snapshot, &active_racks.cloned().collect::<Vec<_>>());
+    steps.extend(secret_metadata(snapshot, view));
+    let has_bad_setting = settings::blocker(snapshot).is_some();
+    let all = render_objects(snapshot, wanted);
     for object in &all {
-        let name = ObjectName::from_object(object);
-        match snapshot.objects.get(&name) {
-            _ if defer_pods && name.kind == "StatefulSet" && object["spec"]["replicas"] != 0 => {}
-            Some(live) if is_deleting(live) => {}
-            Some(live) if has_other_owner(&snapshot.cluster, live) => {
-                blockers.push(Blocker::NameTaken(format!("{} {}", name.kind, name.name)));
+        if object["kind"] == "StatefulSet" && object["spec"]["replicas"] != 0 {
+            let rack = object["metadata"]["labels"][names::RACK].as_str().unwrap_or_default();
+            if defer_pods || (has_bad_setting && !wanted.templates.contains_key(rack)) {
+                continue;
             }
-            Some(live) if !compare::differs(live, object) => {}
-            _ => steps.push(Step::Apply(Box::new(object.clone()))),
+            // The StatefulSet must not grow before its successor can give pods the right volumes.
+            if let Some(step) = volumes::renew_claim_template(snapshot, view, rack) {
+                let is_refused = snapshot.failures.iter().any(|last| last.step == step.describe());
+                steps.push(step);
+                if !is_refused {
+                    continue;
+                }
+            }
+        }
+        match sync_object(snapshot, object) {
+            Ok(step) => steps.extend(step),
+            Err(blocker) => blockers.push(blocker),
         }
     }
     steps.extend(prune_steps(snapshot, &all));
     (steps, blockers)
 }
 
-/// Updates the labels, annotations and owner of the Secrets that the operator generated. The
-/// certificate and admin token Secrets follow the retention policy of the volumes.
-fn secret_metadata(snapshot: &Snapshot, token: Option<&Value>) -> Vec<Step> {
-    let (cluster, tls_secrets) = (&snapshot.cluster, snapshot.certificates.as_ref());
-    let authority = tls_secrets
-        .filter(|_| is_self_issued(cluster))
-        .map(|tls_secrets| tls_secrets.source.object());
-    let retained =
-        [token.cloned(), authority, tls_secrets.map(|tls_secrets| tls_secrets.nodes.object())];
-    let retained = retained.into_iter().flatten().map(|live| {
-        let wanted = render::retained_secret(cluster, &ObjectName::from_object(&live).name);
-        (live, wanted)
+/// Updates the labels, annotations and owner of the Secrets that the operator generated. Removing
+/// the owner is left to [`retention`].
+fn secret_metadata(snapshot: &Snapshot, view: &ClusterView) -> Vec<Step> {
+    let (cluster, may_own) = (&snapshot.cluster, retention::may_own(snapshot, view));
+    let is_retaining = !retention::retain_steps(snapshot, view).is_empty();
+    let retained = retention::secrets(snapshot).into_iter().filter(|_| !is_retaining).map(|live| {
+        let name = ObjectName::from_object(&live).name;
+        match may_own || is_owned(snapshot, &live) {
+            true => (live, render::secret(cluster, &name)),
+            false => (live, render::unowned_secret(cluster, &name)),
+        }
     });
     let generated = snapshot.access.as_ref().map(|access| &access.generated);
     let generated = generated.map(|file| (file.object(), render::secret(cluster, &file.name)));
@@ -152,11 +173,22 @@ fn secret_metadata(snapshot: &Snapshot, token: Option<&Value>) -> Vec<Step> {
     steps.collect()
 }
 
-/// Deletes obsolete objects that the cluster owns. A ConfigMap is kept while a pod mounts it.
+/// Deletes obsolete objects that the cluster owns. A ConfigMap is kept while a pod or a template
+/// mounts it.
 fn prune_steps(snapshot: &Snapshot, wanted: &[Value]) -> Vec<Step> {
     let names: Vec<ObjectName> = wanted.iter().map(ObjectName::from_object).collect();
+    let saved = snapshot.cluster.status.iter().filter_map(|status| status.rollout.as_ref());
+    let saved = saved.flat_map(|saved| &saved.working);
+    let saved = saved.filter_map(|working| serde_json::from_str(&working.template).ok());
+    let live = names.iter().filter_map(|name| snapshot.objects.get(name));
+    let templates: Vec<Value> =
+        saved.chain(live.map(|set| set["spec"]["template"].clone())).collect();
     let mounted = |name: &ObjectName| {
-        name.kind == "ConfigMap" && snapshot.pods.values().any(|pod| pod.config_map == name.name)
+        let mut volumes =
+            templates.iter().filter_map(|one| one["spec"]["volumes"].as_array()).flatten();
+        name.kind == "ConfigMap"
+            && (snapshot.pods.values().any(|pod| pod.config_map == name.name)
+                || volumes.any(|volume| volume["configMap"]["name"] == name.name))
     };
     snapshot
         .objects

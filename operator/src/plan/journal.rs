@@ -10,11 +10,10 @@ use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kvasir_admin_api::problem::code;
 
 use super::blocker::Blocker;
-use super::bootstrap::pod_target;
 use super::racks::{self, RackPlan};
 use super::step::Step;
 use super::view::ClusterView;
-use super::{bootstrap, leave, membership, rebalance, repair, replace, rollout, shrink};
+use super::{bootstrap, leave, membership, moves, rebalance, repair, replace, rollout, shrink};
 use crate::crd::{Operation, OperationStep, OperationType};
 use crate::render;
 use crate::snapshot::{ObjectName, Snapshot};
@@ -58,6 +57,14 @@ pub struct JournalPlan {
     pub blockers: Vec<Blocker>,
 }
 
+impl JournalPlan {
+    pub fn unchanged(snapshot: &Snapshot) -> Self {
+        let operation =
+            snapshot.cluster.status.as_ref().and_then(|status| status.operation.clone());
+        Self { operation, ..Self::default() }
+    }
+}
+
 pub fn new_operation(snapshot: &Snapshot, kind: OperationType) -> Operation {
     Operation::new(kind, Time(snapshot.now))
 }
@@ -87,7 +94,7 @@ pub fn plan_operation(snapshot: &Snapshot, view: &ClusterView, racks: &[RackPlan
         return planned;
     }
     if let Some(step) =
-        journal.as_ref().and_then(|operation| replace_broken_pod(snapshot, operation))
+        journal.as_ref().and_then(|operation| replace_broken_pod(snapshot, view, operation))
     {
         return JournalPlan { operation: journal, steps: vec![step], ..planned };
     }
@@ -112,6 +119,32 @@ pub fn plan_operation(snapshot: &Snapshot, view: &ClusterView, racks: &[RackPlan
             }
         }
     }
+    planned
+}
+
+/// Replaces lost members and does nothing else, for a cluster whose spec is invalid.
+pub fn plan_replacement(
+    snapshot: &Snapshot,
+    view: &ClusterView,
+    racks: &[RackPlan],
+) -> JournalPlan {
+    let unchanged = JournalPlan::unchanged(snapshot);
+    let is_rejected = |operation: &Operation| is_still_rejected(snapshot, view, racks, operation);
+    let is_running =
+        |operation| moves::reported_status(view, operation).is_some_and(moves::is_running);
+    let operation = match (&unchanged.operation, replace::due(snapshot, view)) {
+        (Some(journal), Some(due)) if replace::may_interrupt(view, journal, &due) => due,
+        (Some(journal), _) if journal.kind == OperationType::Replace && is_rejected(journal) => {
+            return unchanged;
+        }
+        (Some(journal), _) if journal.kind == OperationType::Replace => journal.clone(),
+        // Advancing it cancels it, because a replace is due.
+        (Some(journal), Some(_)) if is_running(journal) => journal.clone(),
+        (_, Some(due)) => due,
+        (_, None) => return unchanged,
+    };
+    let mut planned = JournalPlan::default();
+    advance(snapshot, view, racks, operation, &mut planned);
     planned
 }
 
@@ -144,12 +177,16 @@ fn rejection_blocker(
     Blocker::OperationRejected { id: operation.id.clone(), why: reason }
 }
 
-/// Deletes an outdated pod that is not running, since `operation` may be waiting for it.
-fn replace_broken_pod(snapshot: &Snapshot, operation: &Operation) -> Option<Step> {
-    let pod = rollout::broken_outdated_pod(snapshot)?;
+/// Removes an outdated pod that fails, since `operation` may be waiting for it.
+fn replace_broken_pod(
+    snapshot: &Snapshot,
+    view: &ClusterView,
+    operation: &Operation,
+) -> Option<Step> {
+    let pod = rollout::broken_outdated_pod(snapshot, view)?;
     let is_restarting_pod = operation.kind == OperationType::Restart && operation.pod == pod.name;
     let must_wait = is_restarting_pod || super::is_shrinking(operation);
-    (!must_wait).then(|| Step::DeletePod(pod_target(pod)))
+    (!must_wait).then(|| rollout::removal(pod))
 }
 
 /// Whether the operation was permanently rejected and should not be retried yet. A change of its
@@ -270,7 +307,7 @@ fn advance_once(
                 }
             }
             OperationStep::Verified | OperationStep::Shrinking => {
-                shrink::advance_shrink(snapshot, view, racks, operation)
+                shrink::advance_shrink(snapshot, view, operation)
             }
             OperationStep::Volume => shrink::advance_volume(snapshot, view, operation),
         },

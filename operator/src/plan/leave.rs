@@ -1,7 +1,7 @@
 //! Removes a member. Its pod may be deleted only after it has verifiably handed over all its data.
 //!
 //! Verification needs two explicit reports, matched by node ID:
-//! - The members have settled ([`ClusterView::is_settled`]) on a cluster document that does not
+//! - The members that are up ([`ClusterView::has_spread`]) have a cluster document that does not
 //!   list the node, so it owns no replicas.
 //! - The node itself reports that it is not a member, owns no partitions and stores no fallback
 //!   replicas. If it is not running, its last gossip state counts.
@@ -22,7 +22,7 @@ use super::membership::{has_excess_members, node_operation, with_pod};
 use super::racks::{RackPlan, rack_of, removal_candidates, wants_pod, without_one};
 use super::step::Step;
 use super::view::ClusterView;
-use super::{moves, replace};
+use super::{displacement, moves, replace};
 use crate::crd::{Operation, OperationStep, OperationType};
 use crate::snapshot::{ObservedPod, Snapshot};
 
@@ -69,7 +69,7 @@ pub fn due(
             return result;
         }
     }
-    if let Some(pod) = never_joined(view, &candidates) {
+    if let Some(pod) = never_joined(snapshot, view, &candidates) {
         return Ok(Operation {
             id: format!("leave-{}-{}", view.epoch(), pod.ordinal),
             step: OperationStep::Verified,
@@ -179,18 +179,20 @@ fn own_load(status: &Status) -> Option<&NodeLoad> {
 }
 
 /// Finds a pod that does not respond but cannot be a member, because every member of the newest,
-/// majority-confirmed cluster document responds from another pod. Its volume's contents are
+/// majority-confirmed cluster document is on another volume. Its own volume's contents are
 /// unknown, so its leave must record no `done_epoch`; that makes the operator keep the volume.
 fn never_joined<'a>(
+    snapshot: &Snapshot,
     view: &ClusterView,
     candidates: &[(RackPlan, Option<&'a ObservedPod>)],
 ) -> Option<&'a ObservedPod> {
     view.check_majority().ok()?;
-    let elsewhere = |pod: &ObservedPod| {
-        view.members().all(|row| view.pod_of(row.id).is_some_and(|other| other.uid != pod.uid))
-    };
-    let pods = candidates.iter().filter_map(|(_, pod)| *pod);
-    pods.into_iter().find(|pod| view.node_id_of(pod).is_none() && elsewhere(pod))
+    let mut pods = candidates.iter().filter_map(|(_, pod)| *pod);
+    pods.find(|pod| {
+        view.node_id_of(pod).is_none()
+            && displacement::holds_no_member(snapshot, view, pod)
+            && snapshot.member_rows().all(|row| row.pod != pod.name)
+    })
 }
 
 /// Advances the part of a leave that changes the ring.
@@ -233,7 +235,14 @@ pub fn advance(
 
 /// Marks the leave as verified once the members agree that the node is gone and it stores no data.
 fn verify_removed(snapshot: &Snapshot, view: &ClusterView, operation: &Operation) -> Progress {
-    if !view.is_settled() || !holds_no_data(view, operation) {
+    let is_in_gossip = |status: &Status| {
+        status.nodes.iter().any(|row| row.id.to_string() == operation.node_id && row.boot.is_some())
+    };
+    if !view.has_running_node(&operation.node_id) && !view.newest().is_some_and(is_in_gossip) {
+        // Nobody can tell any more. Its pod is removed as one that never joined.
+        return Progress::Finished;
+    }
+    if !view.has_spread() || !holds_no_data(view, operation) {
         return Progress::Wait;
     }
     if let Some(rebound) = rebind_pod(snapshot, view, operation) {

@@ -12,7 +12,7 @@ use super::blocker::Blocker;
 use super::journal::Progress;
 use super::racks::{RackPlan, total_nodes, wants_pod};
 use super::view::ClusterView;
-use super::{leave, moves, rebalance, replace};
+use super::{displacement, leave, moves, rebalance, replace};
 use crate::crd::{Operation, OperationStep, OperationType};
 use crate::snapshot::{ObservedPod, Snapshot};
 
@@ -139,12 +139,32 @@ fn next_join(snapshot: &Snapshot, view: &ClusterView, racks: &[RackPlan]) -> Opt
         .chain(&view.own)
         .map(|(id, response)| (*id, response.pod))
         .filter(|(id, pod)| !pod.deleting && view.member(*id).is_none() && is_discovered(*id))
-        .filter(|(id, pod)| {
-            missing > 0 && !takes_over(*id) && wants_pod(snapshot, racks, &pod.name)
-        })
+        .filter(|(id, pod)| missing > 0 && !takes_over(*id) && may_join(snapshot, view, racks, pod))
         .min_by(|a, b| a.1.name.cmp(&b.1.name))?;
     let base = node_operation(snapshot, view, OperationType::Join, id);
-    Some(with_pod(snapshot, pod, Operation { without_data: missing > 1 || leave_follows, ..base }))
+    let is_witness = racks.iter().any(|plan| plan.rack.name == pod.rack && plan.rack.witness);
+    let without_data = missing > 1 || leave_follows || is_witness;
+    Some(with_pod(snapshot, pod, Operation { without_data, ..base }))
+}
+
+/// Whether the spec wants the pod, and a later scale-down could undo its join. That needs a rack's
+/// members to have the lowest ordinals, and to have their Kubernetes nodes.
+fn may_join(
+    snapshot: &Snapshot,
+    view: &ClusterView,
+    racks: &[RackPlan],
+    pod: &ObservedPod,
+) -> bool {
+    let mut lower = snapshot
+        .pods
+        .values()
+        .filter(|other| other.rack == pod.rack && other.ordinal < pod.ordinal);
+    let has_member = |other: &ObservedPod| {
+        view.has_member(other) || snapshot.member_rows().any(|row| row.pod == other.name)
+    };
+    wants_pod(snapshot, racks, &pod.name)
+        && lower.all(has_member)
+        && displacement::displaced_by(snapshot, view, pod).is_none()
 }
 
 /// Advances a join, and cancels it if the spec stops wanting the node.
@@ -154,15 +174,19 @@ pub fn advance_join(
     racks: &[RackPlan],
     operation: &Operation,
 ) -> Progress {
-    let should_cancel =
-        !wants_pod(snapshot, racks, &operation.pod) || replace::due(snapshot, view).is_some();
+    let pod = snapshot.pods.get(&operation.pod);
+    let displaces =
+        pod.is_some_and(|pod| displacement::displaced_by(snapshot, view, pod).is_some());
+    let should_cancel = !wants_pod(snapshot, racks, &operation.pod)
+        || displaces
+        || replace::due(snapshot, view).is_some();
     match moves::reported_status(view, operation) {
         Some(status) if moves::is_running(status) => {
             moves::advance(view, operation, status, should_cancel)
         }
         Some(status) => moves::finish(view, operation, status),
         None if view.member_by_id_str(&operation.node_id).is_some() => {
-            if view.is_settled() {
+            if view.has_spread() {
                 Progress::Finished
             } else {
                 Progress::Wait
@@ -185,7 +209,7 @@ pub fn advance_relocate(
         return if view.check_majority().is_ok() { Progress::Finished } else { Progress::Wait };
     };
     if row.machine == operation.machine {
-        return if view.is_settled() { Progress::Finished } else { Progress::Wait };
+        return if view.has_spread() { Progress::Finished } else { Progress::Wait };
     }
     let moved_again =
         snapshot.pods.get(&operation.pod).is_some_and(|pod| pod.kube_node != operation.machine);

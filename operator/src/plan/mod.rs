@@ -10,7 +10,8 @@
 //! - At most one operation is in progress.
 //! - Nothing is concluded from a missing response or object.
 //! - Every step that removes something identifies it by UID.
-//! - A pod is deleted only while all replicas are up, or if it is not running.
+//! - A pod is deleted only while a node may stop ([`stopping`]), or if its node serves nothing.
+//! - What protects data is planned in every state: paused, hibernated or invalid.
 
 pub mod access;
 pub mod backup;
@@ -20,43 +21,56 @@ pub mod bucket;
 pub mod certificates;
 mod conditions;
 pub mod desired;
+mod displacement;
 mod endpoints;
 pub mod hibernate;
 pub mod journal;
 pub mod leave;
+mod levels;
+mod loss;
 pub mod lost_kube_nodes;
 pub mod membership;
 pub mod moves;
+mod node_rows;
+mod problems;
 pub mod racks;
 pub mod rebalance;
 pub mod repair;
 pub mod replace;
 pub mod restore;
+mod retention;
 pub mod rollout;
+mod settings;
 pub mod shrink;
 pub mod status;
 pub mod step;
+mod stopped_pod;
+pub mod stopping;
+mod templates;
 mod tokens;
 pub mod unschedulable;
 pub mod user;
 pub mod view;
 pub mod volumes;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kvasir_admin_api::{OperationState, OperationStatus};
+use kvasir_admin_api::OperationStatus;
 use kvasir_core::id::NodeId;
 
 pub use blocker::Blocker;
 pub use step::{Plan, PodTarget, Step};
 
-use crate::crd::{Operation, OperationStep, OperationType};
-use crate::render::{check, names};
-use crate::snapshot::{ObservedNode, Snapshot};
+use crate::crd::{Operation, OperationStep, OperationType, RolloutStatus};
+use crate::planted::{Bug, is_planted};
+use crate::render::{Budget, check};
+use crate::snapshot::Snapshot;
+use desired::Wanted;
 use journal::JournalPlan;
 use racks::RackPlan;
 use status::StatusInputs;
+use stopping::Obstacle;
+use templates::Templates;
 use view::ClusterView;
 
 /// Requeue interval while a change is in progress.
@@ -68,43 +82,45 @@ pub fn plan(snapshot: &Snapshot) -> Plan {
     let (view, conflict) = ClusterView::from_snapshot(snapshot);
     let mut blockers: Vec<Blocker> = conflict.into_iter().collect();
     blockers.extend(validate_spec(snapshot, &view));
-    blockers.extend(access::blocker(snapshot));
+    let mode = Mode::of(snapshot, &blockers);
     let hibernating = hibernate::should_hibernate(snapshot);
+    let mut steps = retention::retain_steps(snapshot, &view);
+    steps.retain(|_| mode == Mode::Running || !is_planted(Bug::RetainOnlyWhileRunning));
+    blockers.extend(retention::blocker(snapshot, &steps));
+    let loss = loss::plan(snapshot, &view);
+    blockers.extend(loss.blocker.filter(|_| !hibernating));
+    blockers.extend(access::blocker(snapshot));
+    let mut pass = Pass::new(snapshot, &view, mode);
+    let (changes, rollout) = pass.changes();
     if !hibernating {
-        blockers.extend(find_problems(snapshot, &view));
+        blockers.extend(pass.displaced.take());
+        blockers.extend(problems::find(snapshot, &view));
+        blockers.extend(pass.obstacle.as_ref().and_then(Obstacle::fault));
     }
     let restore_status = restore::restore_status(snapshot, &view);
     blockers.extend(restore::failure_blocker(snapshot, restore_status.as_ref()));
-    let current_racks = racks::current_racks(snapshot, &view);
-    let stopped = snapshot.cluster.spec.paused
-        || snapshot.cluster.metadata.deletion_timestamp.is_some()
-        || blockers.iter().any(Blocker::blocks_all_changes);
-    let (mut steps, operation) = if stopped {
-        let journal = snapshot.cluster.status.as_ref().and_then(|status| status.operation.clone());
-        (Vec::new(), journal)
-    } else if hibernating {
-        let (steps, name_conflicts) = hibernate::steps(snapshot, &current_racks);
-        blockers.extend(name_conflicts);
-        (steps, snapshot.cluster.status.as_ref().and_then(|status| status.operation.clone()))
-    } else {
-        let journal_plan = journal::plan_operation(snapshot, &view, &current_racks);
-        collect_steps(snapshot, &view, &current_racks, journal_plan, &mut blockers)
-    };
-    steps.extend(
-        restore::step(snapshot, &view, restore_status.as_ref(), hibernating).filter(|_| !stopped),
-    );
-    blockers.extend(unschedulable::blocker(snapshot).filter(|_| !hibernating));
-    blockers.extend(
-        snapshot.pod_blocked_reason.clone().filter(|_| !hibernating).map(Blocker::PodBlocked),
-    );
+    blockers.append(&mut pass.blockers);
+    steps.extend(changes);
+    steps.extend(loss.step.filter(|_| matches!(mode, Mode::Running | Mode::Invalid)));
+    let restore_step = restore::step(snapshot, &view, restore_status.as_ref(), hibernating);
+    steps.extend(restore_step.filter(|_| matches!(mode, Mode::Running | Mode::Hibernating)));
+    if !hibernating {
+        blockers.extend(unschedulable::blocker(snapshot));
+        blockers.extend(blocked_pod(snapshot));
+    }
     blockers.extend(volumes::expansion_blocker(snapshot));
     let changing = steps.iter().any(|step| !step.is_repair_request());
-    steps.splice(..0, endpoints::steps(snapshot));
+    steps.extend(endpoints::steps(snapshot));
+    // A failure ends the pass, and must not keep the budget open.
+    steps.sort_by_key(|step| !step.protects());
     let inputs = StatusInputs {
         view: &view,
-        operation,
+        operation: pass.journal.operation,
+        obstacle: pass.obstacle,
         blockers: &blockers,
         restore: restore_status,
+        rollout,
+        loss: loss.record,
         changing,
     };
     let status = status::status(snapshot, &inputs);
@@ -116,32 +132,139 @@ pub fn plan(snapshot: &Snapshot) -> Plan {
     Plan { steps, status, requeue: if busy { BUSY_REQUEUE } else { IDLE_REQUEUE } }
 }
 
-/// Returns the steps that update Kubernetes objects, followed by the operation's steps.
-fn collect_steps(
-    snapshot: &Snapshot,
-    view: &ClusterView,
-    current_racks: &[RackPlan],
-    journal_plan: JournalPlan,
-    blockers: &mut Vec<Blocker>,
-) -> (Vec<Step>, Option<Operation>) {
-    blockers.extend(journal_plan.blockers);
-    let racks = desired_racks(snapshot, view, current_racks, journal_plan.operation.as_ref());
-    let (mut steps, name_conflicts) = desired::sync_objects(snapshot, &racks);
-    blockers.extend(name_conflicts);
-    steps.extend(volumes::sync_pvcs(snapshot));
-    let is_shrinking = journal_plan.steps.iter().any(|step| matches!(step, Step::Shrink { .. }));
-    if is_shrinking {
-        // Another write to the StatefulSet would invalidate the shrink's resourceVersion.
-        steps
-            .retain(|step| !matches!(step, Step::Apply(object) if object["kind"] == "StatefulSet"));
-    }
-    steps.extend(journal_plan.steps);
-    steps.extend(lost_kube_nodes::step(snapshot, view, journal_plan.operation.as_ref()));
-    (steps, journal_plan.operation)
+/// How much the operator may change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    Running,
+    Hibernating,
+    /// The spec cannot be rendered. Lost members and failed pods are still brought back.
+    Invalid,
+    /// The cluster is paused, or is not the one that the spec describes. It is only protected.
+    Frozen,
 }
 
-/// Returns the number of pods per rack. Unless a node is leaving, the numbers grow to cover
-/// `spec.nodes` and any members without a pod.
+impl Mode {
+    fn of(snapshot: &Snapshot, blockers: &[Blocker]) -> Self {
+        let cluster = &snapshot.cluster;
+        let is_left_alone = cluster.spec.paused || cluster.metadata.deletion_timestamp.is_some();
+        let hibernating = hibernate::should_hibernate(snapshot);
+        match blockers.iter().any(Blocker::blocks_all_changes) {
+            _ if is_left_alone || blockers.iter().any(Blocker::means_other_cluster) => Self::Frozen,
+            true if hibernating => Self::Frozen,
+            true => Self::Invalid,
+            false if hibernating => Self::Hibernating,
+            false => Self::Running,
+        }
+    }
+}
+
+/// The decisions of one pass that later ones depend on.
+struct Pass<'a> {
+    snapshot: &'a Snapshot,
+    view: &'a ClusterView<'a>,
+    mode: Mode,
+    racks: Vec<RackPlan>,
+    journal: JournalPlan,
+    obstacle: Option<Obstacle>,
+    budget: Budget,
+    displaced: Option<Blocker>,
+    blockers: Vec<Blocker>,
+}
+
+impl<'a> Pass<'a> {
+    fn new(snapshot: &'a Snapshot, view: &'a ClusterView<'a>, mode: Mode) -> Self {
+        let racks = racks::current_racks(snapshot, view);
+        let mut journal = match mode {
+            Mode::Running => journal::plan_operation(snapshot, view, &racks),
+            Mode::Invalid => journal::plan_replacement(snapshot, view, &racks),
+            Mode::Hibernating | Mode::Frozen => JournalPlan::unchanged(snapshot),
+        };
+        // An operation that the operator does not advance starts nothing.
+        let active = journal.operation.as_ref();
+        let active = active.filter(|_| mode == Mode::Running || !journal.steps.is_empty());
+        let obstacle =
+            stopping::obstacle(snapshot, view, None).or(stopping::operation_obstacle(active));
+        let budget = stopping::budget(snapshot, view, obstacle.as_ref());
+        let blockers = std::mem::take(&mut journal.blockers);
+        Self { snapshot, view, mode, racks, journal, obstacle, budget, displaced: None, blockers }
+    }
+
+    /// Returns the steps, those for Kubernetes objects first, and the new `status.rollout`.
+    fn changes(&mut self) -> (Vec<Step>, Option<RolloutStatus>) {
+        let (snapshot, view, operation) =
+            (self.snapshot, self.view, self.journal.operation.clone());
+        let all = Templates::new(snapshot, view);
+        let next = rollout::pod_to_try(snapshot, view, operation.as_ref());
+        let trial = next.filter(|_| self.mode == Mode::Running).and_then(|pod| all.trial_on(pod));
+        let (templates, rollout) = all.choose(trial);
+        let actions = self.actions(&all);
+        let racks = desired_racks(snapshot, view, &self.racks, operation.as_ref());
+        let wanted = Wanted { racks: &racks, templates: &templates, budget: self.budget };
+        let (mut steps, conflicts) = match self.mode {
+            Mode::Running => desired::sync_objects(snapshot, view, wanted),
+            Mode::Hibernating => hibernate::steps(snapshot, view, wanted),
+            Mode::Invalid | Mode::Frozen => {
+                let budget = desired::budget_step(snapshot, self.budget);
+                (budget.into_iter().chain(all.revert_steps()).collect(), Vec::new())
+            }
+        };
+        self.blockers.extend(conflicts);
+        if actions.iter().any(|step| matches!(step, Step::Shrink { .. })) {
+            // Another write to the StatefulSet would invalidate the shrink's resourceVersion.
+            steps.retain(|step| !step.writes_stateful_set());
+        }
+        if self.mode == Mode::Running {
+            steps.extend(volumes::sync_pvcs(snapshot, view));
+        }
+        if matches!(self.mode, Mode::Running | Mode::Hibernating) {
+            steps.extend(retention::own_steps(snapshot, view));
+        }
+        steps.extend(actions);
+        (steps, rollout)
+    }
+
+    /// Returns the requests to nodes and the removals of pods and volumes.
+    fn actions(&mut self, templates: &Templates) -> Vec<Step> {
+        let (snapshot, view) = (self.snapshot, self.view);
+        let (shrink, displaced) = displacement::plan(snapshot, view).unzip();
+        self.displaced = displaced;
+        let mut steps = std::mem::take(&mut self.journal.steps);
+        let mut removal = match self.mode {
+            Mode::Hibernating | Mode::Frozen => return steps,
+            _ => shrink.flatten().or(templates.pod_to_restore().map(rollout::removal)),
+        };
+        if self.mode == Mode::Running {
+            let (step, blocker) = stopped_pod::plan(snapshot, self.obstacle.as_ref());
+            removal = removal.or(step);
+            self.blockers.splice(..0, blocker);
+            match levels::step(snapshot, view) {
+                Ok(step) => steps.extend(step),
+                Err(blocker) => self.blockers.push(blocker),
+            }
+        }
+        // One pod at a time. What brings a member back comes before the operation's own step.
+        if let Some(removal) = removal {
+            steps.retain(|step| !step.removes_pod());
+            steps.insert(0, removal);
+        }
+        steps.extend(lost_kube_nodes::step(snapshot, view, self.journal.operation.as_ref()));
+        steps
+    }
+}
+
+/// Reports a pod that cannot start, with the setting that is the likely cause.
+fn blocked_pod(snapshot: &Snapshot) -> Option<Blocker> {
+    let reason = snapshot.pod_blocked_reason.as_ref()?;
+    Some(Blocker::PodBlocked(match settings::doubt(snapshot) {
+        Some(doubt) => {
+            format!("{reason}; unless the image is newer than the operator, fix {doubt}")
+        }
+        None => reason.clone(),
+    }))
+}
+
+/// Returns the number of pods per rack. Unless a node is leaving, the numbers grow to cover any
+/// members without a pod, and then `spec.nodes`, once new pods cannot take a member's place.
 fn desired_racks(
     snapshot: &Snapshot,
     view: &ClusterView,
@@ -155,7 +278,10 @@ fn desired_racks(
     for plan in &mut racks {
         plan.nodes = plan.nodes.max(members_needing_pods(snapshot, view, &plan.rack.name));
     }
-    racks::scaled_up(&racks, snapshot.cluster.spec.nodes)
+    match displacement::unplaced_members(snapshot, view).next() {
+        Some(_) => racks,
+        None => racks::scaled_up(&racks, snapshot.cluster.spec.nodes),
+    }
 }
 
 /// Counts the ring members in a rack that need a pod. The spec and the StatefulSets are ignored,
@@ -203,92 +329,8 @@ fn validate_spec(snapshot: &Snapshot, view: &ClusterView) -> Vec<Blocker> {
     blockers.extend(refused.map(|failure| Blocker::ObjectRejected(failure.message.clone())));
     blockers.extend(racks::location_conflicts(snapshot, view));
     blockers.extend(racks::unreachable_volumes(snapshot));
-    if let Some(cluster) = view.cluster() {
-        if cluster.cluster_name != spec.cluster_name {
-            blockers.push(Blocker::ClusterNameMismatch {
-                found: cluster.cluster_name.clone(),
-                wanted: spec.cluster_name.clone(),
-            });
-        }
-        let wanted = bootstrap::replication_factors(spec);
-        if cluster.replication != wanted {
-            let format_factors = |factors: &BTreeMap<String, u32>| {
-                let all: Vec<String> = factors
-                    .iter()
-                    .map(|(datacenter, factor)| format!("{datacenter}={factor}"))
-                    .collect();
-                all.join(",")
-            };
-            blockers.push(Blocker::ReplicationMismatch {
-                found: format_factors(&cluster.replication),
-                wanted: format_factors(&wanted),
-            });
-        }
-    }
-    blockers
-}
-
-fn find_problems(snapshot: &Snapshot, view: &ClusterView) -> Vec<Blocker> {
-    let mut blockers = Vec::new();
-    for pod in snapshot.pods.values() {
-        if let ObservedNode::Denied(reason) = &pod.node {
-            let secret = names::token_secret(&snapshot.cluster);
-            blockers.push(Blocker::Unauthorized {
-                pod: pod.name.clone(),
-                secret,
-                why: reason.clone(),
-            });
-        }
-    }
-    for (pod, found) in &view.foreign {
-        blockers.push(Blocker::ForeignVolume {
-            pod: pod.name.clone(),
-            claim: pod.volume.clone(),
-            found: found.clone(),
-        });
-    }
-    let lost = replace::lost_members(snapshot, view);
-    for lost in &lost {
-        blockers.push(Blocker::LostVolume {
-            pod: lost.pod.name.clone(),
-            node: lost.member.id.to_string(),
-            claim: lost.pod.volume.clone(),
-        });
-    }
-    blockers.extend(lost_kube_nodes::blockers(snapshot, view));
-    let status = snapshot.cluster.status.as_ref();
-    let rows = status.map_or(&[][..], |status| &status.node_statuses);
-    let mut down = Vec::new();
-    for row in view.members().filter(|row| !row.liveness.is_up()) {
-        let id = row.id.to_string();
-        let known = rows.iter().find(|known| known.node_id == id && !known.pod.is_empty());
-        if lost.iter().all(|lost| lost.member.id != row.id)
-            && !lost_kube_nodes::is_stranded(snapshot, &id)
-        {
-            down.push(known.map_or(format!("node {id}"), |known| known.pod.clone()));
-        }
-    }
-    if !down.is_empty() {
-        let message = format!("{} down: check the pod and its Kubernetes node", down.join(", "));
-        blockers.push(Blocker::MembersDown(message));
-    }
-    let operations = view.newest().map_or(&[][..], |status| &status.operations);
-    let failed = operations.iter().filter(|status| status.state == OperationState::Failed);
-    blockers.extend(failed.map(|status| Blocker::OperationFailed {
-        id: status.request.id.clone(),
-        why: status.message.clone().unwrap_or_default(),
-    }));
-    let shared = view.newest().map_or(&[][..], |status| &status.shared_machines);
-    blockers.extend(shared.iter().map(|group| {
-        let name = |id: &NodeId| view.pod_of(*id).map_or(id.to_string(), |pod| pod.name.clone());
-        let names: Vec<String> = group.nodes.iter().map(name).collect();
-        let (count, machine) = (group.partitions.len(), &group.machine);
-        let names = names.join(" and ");
-        Blocker::SharedMachine(format!(
-            "{names} run on Kubernetes node {machine} and hold replicas of the same {count} \
-             partitions"
-        ))
-    }));
+    blockers.extend(retention::mismatches(snapshot, view));
+    blockers.extend(settings::blocker(snapshot));
     blockers
 }
 

@@ -83,7 +83,7 @@ pub fn advance(
 /// records the final counters, and in the next reconcile pass removes the operation from the
 /// journal.
 pub fn finish(view: &ClusterView, operation: &Operation, status: &OperationStatus) -> Progress {
-    if !view.is_settled() {
+    if !view.has_spread() {
         return Progress::Wait;
     }
     let step = match status.state {

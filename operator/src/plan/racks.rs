@@ -71,11 +71,13 @@ fn retired_racks(snapshot: &Snapshot, view: &ClusterView, spec_racks: &[Rack]) -
     let is_removed =
         |name: &&str| !name.is_empty() && spec_racks.iter().all(|rack| rack.name != **name);
     let names = names.into_iter().filter(is_removed);
-    names
-        .filter_map(|name| {
-            rack_from_stateful_set(snapshot, name).or_else(|| rack_from_members(view, name))
-        })
-        .collect()
+    let racks = names.filter_map(|name| {
+        rack_from_stateful_set(snapshot, name).or_else(|| rack_from_members(view, name))
+    });
+    let factors = &snapshot.cluster.spec.replication.factors;
+    let is_witness =
+        |rack: &Rack| factors.iter().all(|factor| factor.datacenter != rack.datacenter);
+    racks.map(|rack| Rack { witness: is_witness(&rack), ..rack }).collect()
 }
 
 fn rack_from_stateful_set(snapshot: &Snapshot, name: &str) -> Option<Rack> {
@@ -94,8 +96,7 @@ fn rack_from_members(view: &ClusterView, name: &str) -> Option<Rack> {
         zone: row.zone.clone(),
         node_selector: BTreeMap::new(),
         weight: i32::try_from(row.weight).unwrap_or(USUAL_WEIGHT),
-        resources: None,
-        storage: None,
+        ..Rack::default()
     })
 }
 

@@ -138,7 +138,7 @@ pub fn advance(snapshot: &Snapshot, view: &ClusterView, operation: &Operation) -
 fn is_recorded(view: &ClusterView) -> bool {
     view.own.values().any(|response| match &response.pod.node {
         ObservedNode::Responded(node) => matches!(node.operation, ObservedOperation::Known(_)),
-        ObservedNode::NotQueried | ObservedNode::Unreachable(_) | ObservedNode::Denied(_) => false,
+        _ => false,
     })
 }
 

@@ -11,12 +11,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use kvasir_admin_api::NodeStatus;
 use kvasir_core::id::NodeId;
 
+use super::blocker::Blocker;
 use super::journal::Progress;
 use super::membership::{node_operation, with_pod};
-use super::moves;
 use super::view::ClusterView;
+use super::{displacement, moves};
 use crate::crd::{Operation, OperationType};
-use crate::snapshot::{ObservedNode, ObservedPod, Snapshot};
+use crate::render::names;
+use crate::snapshot::{ObservedNode, ObservedPod, ObservedVolume, Snapshot};
 
 /// A lost member, and the pod that it used to run in.
 #[derive(Debug, Clone, Copy)]
@@ -76,22 +78,44 @@ fn non_members<'a>(view: &ClusterView<'a>) -> BTreeMap<&'a str, (NodeId, &'a Obs
         .collect()
 }
 
-/// Whether every pod responds, none belongs to another cluster, and every volume is mounted. If the
-/// status records no pod for a down member, only this proves that its volume is lost.
+/// Whether every pod responds, none belongs to another cluster, and no other volume may hold a
+/// member. If the status records no pod for a down member, only this proves that its volume is lost.
 fn all_volumes_accounted_for(snapshot: &Snapshot, view: &ClusterView) -> bool {
     let responds = |pod: &ObservedPod| matches!(pod.node, ObservedNode::Responded(_));
-    let mounted: BTreeSet<&str> = snapshot.pods.values().map(|pod| pod.volume.as_str()).collect();
     snapshot.pods.values().all(responds)
         && view.foreign.is_empty()
-        && snapshot.volumes.keys().all(|volume| mounted.contains(volume.as_str()))
+        && unexplained_volume(snapshot, view).is_none()
+}
+
+/// Returns a PVC that no pod mounts, and that is not known to hold a former member.
+fn unexplained_volume<'a>(
+    snapshot: &'a Snapshot,
+    view: &ClusterView,
+) -> Option<&'a ObservedVolume> {
+    snapshot.volumes.values().find(|volume| {
+        let node = volume.annotation(names::NODE_ID);
+        node.is_none_or(|id| view.member_by_id_str(id).is_some())
+            && snapshot.pods.values().all(|pod| pod.volume != volume.name)
+    })
+}
+
+/// Reports a PVC that keeps an empty node from replacing a member whose pod is not known.
+pub fn unmounted_volume_blocker(snapshot: &Snapshot, view: &ClusterView) -> Option<Blocker> {
+    let mut down = view.members().filter(|row| !row.liveness.is_up());
+    let member = down.find(|row| snapshot.last_pod_of(&row.id.to_string()).is_none())?;
+    let (_, pod) = non_members(view).into_values().find(|(_, pod)| pod.rack == member.rack)?;
+    let claim = unexplained_volume(snapshot, view)?.name.clone();
+    Some(Blocker::UnmountedVolume { node: member.id.to_string(), pod: pod.name.clone(), claim })
 }
 
 /// Returns a replace operation for the first lost member whose successor has been discovered.
 pub fn due(snapshot: &Snapshot, view: &ClusterView) -> Option<Operation> {
     let is_discovered =
         |id: NodeId| view.newest().is_some_and(|s| s.nodes.iter().any(|row| row.id == id));
-    let lost =
-        lost_members(snapshot, view).into_iter().find(|lost| is_discovered(lost.successor))?;
+    let lost = lost_members(snapshot, view).into_iter().find(|lost| {
+        is_discovered(lost.successor)
+            && displacement::displaced_by(snapshot, view, lost.pod).is_none()
+    })?;
     let replaces = lost.member.id.to_string();
     let base = node_operation(snapshot, view, OperationType::Replace, lost.successor);
     moves::adopt_or_start(view, with_pod(snapshot, lost.pod, Operation { replaces, ..base })).ok()

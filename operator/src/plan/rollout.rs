@@ -1,89 +1,81 @@
-//! Rolling updates. Pods are replaced one at a time, and only while all replicas of every partition
-//! are up, so that a bad template or a failure affects only one pod.
+//! Rolling updates. Pods are replaced one at a time, and only while a node may stop
+//! ([`super::stopping`]). [`super::templates`] keeps a bad template from reaching a second pod.
 //!
-//! A pod whose container is not running is replaced regardless of the ring's health, so that a
-//! corrected spec takes effect without manual deletion. The same applies to a running pod that is
-//! not ready and that its peers report as down, because the ring stays unhealthy until it is
-//! replaced.
-
-use std::time::Duration;
-
-use kvasir_admin_api::Liveness;
+//! A pod that fails is replaced regardless of the ring's health, so that a corrected spec takes
+//! effect without manual deletion.
 
 use super::blocker::Blocker;
 use super::bootstrap::pod_target;
 use super::desired::{has_current_template, is_up_to_date};
 use super::journal::Progress;
 use super::step::Step;
+use super::stopping;
+use super::templates::{Templates, is_failing};
 use super::view::ClusterView;
 use crate::crd::{Operation, OperationType, UpdateType};
-use crate::render::racks;
 use crate::snapshot::{ObservedPod, Snapshot};
 
-/// Whether the pod's container is not running, so that deleting the pod is harmless.
-fn is_broken(pod: &ObservedPod) -> bool {
-    pod.ready_for.is_none() && (!pod.running || pod.failure_reason.is_some())
-}
-
-/// Returns the pods that have an older spec, and would be recreated with the current one.
+/// Returns the pods that the operator is to replace.
 fn outdated_pods(snapshot: &Snapshot) -> impl Iterator<Item = &ObservedPod> {
     let is_manual = snapshot.cluster.spec.update_strategy.kind == UpdateType::OnDelete;
-    let is_outdated = move |pod: &&ObservedPod| {
-        !is_manual
-            && !is_up_to_date(snapshot, pod)
-            && has_current_template(snapshot, pod)
-            && !pod.deleting
-    };
+    let is_outdated =
+        move |pod: &&ObservedPod| !is_manual && !is_up_to_date(snapshot, pod) && !pod.deleting;
     snapshot.pods.values().filter(is_outdated)
 }
 
-/// Returns an outdated pod that is not running. Returns none if up-to-date pods fail too, because
-/// the new template may be at fault, while the old pod may recover on its own.
-pub fn broken_outdated_pod(snapshot: &Snapshot) -> Option<&ObservedPod> {
-    outdated_pods(snapshot).find(|pod| is_broken(pod)).filter(|_| !is_new_template_broken(snapshot))
-}
-
-/// Whether a scheduled pod of the current spec is not running.
-fn is_new_template_broken(snapshot: &Snapshot) -> bool {
-    // Ignore racks that were removed from the spec, whose pods always count as up to date.
-    let racks = racks::from_spec(&snapshot.cluster.spec);
-    let mut scheduled =
-        snapshot.pods.values().filter(|pod| !pod.deleting && !pod.kube_node.is_empty());
-    scheduled.any(|pod| {
-        is_broken(pod)
-            && is_up_to_date(snapshot, pod)
-            && racks.iter().any(|rack| rack.name == pod.rack)
-    })
-}
-
-/// Whether the pod is not ready, and all other responding nodes report its member as down. A pod
-/// that has merely lost its network does not count, since a restart would not bring it back.
-fn is_isolated(view: &ClusterView, pod: &ObservedPod) -> bool {
-    let Some(id) = view.node_id_of(pod) else { return false };
-    let others = view.own.iter().filter(|(other, _)| **other != id);
-    let rows = others.flat_map(|(_, response)| &response.status.nodes).filter(|row| row.id == id);
-    let mut reports = rows.filter(|row| row.member.is_some()).peekable();
-    pod.ready_for.is_none()
-        && !pod.is_cut_off()
-        && reports.peek().is_some()
-        && reports.all(|row| row.liveness == Liveness::Down)
-}
-
-/// Returns the next pod restart, or the reason why it is blocked.
-pub fn due(snapshot: &Snapshot, view: &ClusterView) -> Result<Option<Operation>, Blocker> {
-    if let Some(pod) = broken_outdated_pod(snapshot) {
-        return Ok(Some(new_restart(snapshot, view, pod)));
-    }
-    let template_broken = is_new_template_broken(snapshot);
-    if let Some(pod) =
-        outdated_pods(snapshot).find(|pod| !template_broken && is_isolated(view, pod))
-    {
-        return Ok(Some(new_restart(snapshot, view, pod)));
-    }
+/// Returns the pod to replace now, or the reason why the rollout waits.
+fn next_pod<'a>(
+    snapshot: &'a Snapshot,
+    view: &ClusterView,
+) -> Result<Option<&'a ObservedPod>, Blocker> {
     let order = |pod: &&ObservedPod| (pod.ready_for.is_some(), pod.rack.clone(), -pod.ordinal);
     let Some(next) = outdated_pods(snapshot).min_by_key(order) else { return Ok(None) };
+    let templates = Templates::new(snapshot, view);
+    let failing = outdated_pods(snapshot).filter(|pod| is_failing(view, pod));
+    let failing = failing.filter(|pod| templates.may_try_at_once(pod));
+    if let Some(pod) = failing.min_by_key(|pod| pod.kube_node.is_empty()) {
+        return Ok(Some(pod));
+    }
+    if let Some(failed) = templates.failed_pod() {
+        let message = format!("pod {} fails with the new template", failed.name);
+        return Err(Blocker::RingNotHealthy(message));
+    }
     check_can_stop(snapshot, view, next).map_err(Blocker::RingNotHealthy)?;
-    Ok(Some(new_restart(snapshot, view, next)))
+    Ok(templates.may_try(&next.rack).then_some(next))
+}
+
+/// Returns the pod whose StatefulSet needs the new template now. `operation` is the new journal.
+pub fn pod_to_try<'a>(
+    snapshot: &'a Snapshot,
+    view: &ClusterView,
+    operation: Option<&Operation>,
+) -> Option<&'a ObservedPod> {
+    let gives_way = operation.is_none_or(|operation| {
+        matches!(operation.kind, OperationType::Repair | OperationType::Restart)
+            || !operation.refusal.is_empty()
+    });
+    next_pod(snapshot, view).ok()?.filter(|pod| gives_way || is_failing(view, pod))
+}
+
+/// Returns an outdated pod that fails, and would be recreated from the current spec.
+pub fn broken_outdated_pod<'a>(
+    snapshot: &'a Snapshot,
+    view: &ClusterView,
+) -> Option<&'a ObservedPod> {
+    let next = next_pod(snapshot, view).ok()?;
+    next.filter(|pod| is_failing(view, pod) && has_current_template(snapshot, pod))
+}
+
+/// Returns the next pod restart, or the reason why it is blocked. It is due only once the
+/// StatefulSet has the new template, which the API server may reject.
+pub fn due(snapshot: &Snapshot, view: &ClusterView) -> Result<Option<Operation>, Blocker> {
+    let pod = next_pod(snapshot, view)?.filter(|pod| has_current_template(snapshot, pod));
+    Ok(pod.map(|pod| new_restart(snapshot, view, pod)))
+}
+
+/// Returns the step that removes a pod. Only one that is not running bypasses the budget.
+pub fn removal(pod: &ObservedPod) -> Step {
+    if pod.running { Step::Evict(pod_target(pod)) } else { Step::DeletePod(pod_target(pod)) }
 }
 
 fn new_restart(snapshot: &Snapshot, view: &ClusterView, pod: &ObservedPod) -> Operation {
@@ -107,9 +99,8 @@ fn frees_kube_node(snapshot: &Snapshot, pod: &ObservedPod) -> bool {
     snapshot.cluster.spec.topology.allow_multiple_nodes_per_worker && pod.exclusive
 }
 
-/// Checks that `pod` may stop now: the ring is healthy, and every other pod has been ready long
-/// enough. No pod may be unscheduled, because it would take the Kubernetes node that this pod needs
-/// to return to. Before the cluster is formed, stopping a pod loses nothing.
+/// Checks that `pod` may stop now, and that every other pod has been ready long enough. Before the
+/// cluster is formed, stopping a pod loses nothing.
 fn check_can_stop(
     snapshot: &Snapshot,
     view: &ClusterView,
@@ -124,16 +115,19 @@ fn check_can_stop(
     if super::access::blocker(snapshot).is_some() {
         return Err("the access file cannot be used: see the Degraded condition".to_owned());
     }
-    let has_unscheduled = snapshot.pods.values().any(|other| other.kube_node.is_empty());
-    view.check_healthy().map_err(|reason| match has_unscheduled && frees_kube_node(snapshot, pod) {
-        true => format!(
-            "{reason}. If its pod needs the Kubernetes node of an older pod that does not share it, \
-             delete that older pod, which briefly stops a second node"
-        ),
-        false => reason,
-    })?;
-    if view.newest().is_some_and(|status| status.partitions.moving > 0) {
-        return Err("data is moving between nodes".to_owned());
+    if snapshot.cluster.spec.stopped_pod.is_some() {
+        return Err("spec.stoppedPod is set".to_owned());
+    }
+    if let Some(obstacle) = stopping::obstacle(snapshot, view, Some(pod)) {
+        let has_unscheduled = snapshot.pods.values().any(|other| other.kube_node.is_empty());
+        return Err(match has_unscheduled && frees_kube_node(snapshot, pod) {
+            true => format!(
+                "{}. If its pod needs the Kubernetes node of an older pod that does not share it, \
+                 delete that older pod, which briefly stops a second node",
+                obstacle.message
+            ),
+            false => obstacle.message,
+        });
     }
     if let Some(other) = snapshot.pods.values().find(|other| other.deleting) {
         return Err(format!("pod {} is terminating", other.name));
@@ -147,26 +141,18 @@ fn check_can_stop(
             pod.name
         ));
     }
-    let min_ready = Duration::from_secs(
-        u64::try_from(snapshot.cluster.spec.update_strategy.min_ready_seconds).unwrap_or(0),
-    );
-    let unready = snapshot.pods.values().find(|other| {
-        let ready_long_enough = other.ready_for.is_some_and(|since| since >= min_ready);
-        other.uid != pod.uid
-            && !ready_long_enough
-            && (view.has_member(other) || other.ready_for.is_some())
+    let min_ready = snapshot.min_ready();
+    let unready = snapshot.pods.values().filter(|other| other.uid != pod.uid).find(|other| {
+        match other.ready_for {
+            Some(time) => time < min_ready,
+            // If the old template keeps pods unready, as by a failing sidecar, none will be.
+            None if pod.ready_for.is_none() && !is_up_to_date(snapshot, other) => false,
+            None => view.has_member(other),
+        }
     });
-    if let Some(other) = unready {
-        return Err(format!(
-            "pod {} has not been ready for {} s yet",
-            other.name,
-            min_ready.as_secs()
-        ));
-    }
-    match view.members().find(|row| view.pod_of(row.id).is_none()) {
-        Some(row) => Err(format!("no pod responds as node {}", row.id)),
-        None => Ok(()),
-    }
+    unready.map_or(Ok(()), |other| {
+        Err(format!("pod {} has not been ready for {} s yet", other.name, min_ready.as_secs()))
+    })
 }
 
 pub fn advance(snapshot: &Snapshot, view: &ClusterView, operation: &Operation) -> Progress {
@@ -177,28 +163,20 @@ pub fn advance(snapshot: &Snapshot, view: &ClusterView, operation: &Operation) -
         return Progress::Wait;
     }
     if pod.uid == operation.pod_uid {
-        return if is_up_to_date(snapshot, pod) || !has_current_template(snapshot, pod) {
-            Progress::Finished
-        } else if is_broken(pod) {
-            Progress::Step(Step::DeletePod(pod_target(pod)))
-        } else if is_isolated(view, pod) || check_can_stop(snapshot, view, pod).is_ok() {
-            Progress::Step(Step::Evict(pod_target(pod)))
-        } else {
-            Progress::Finished
+        let is_next = matches!(next_pod(snapshot, view), Ok(Some(next)) if next.uid == pod.uid);
+        return match is_next && has_current_template(snapshot, pod) {
+            true => Progress::Step(removal(pod)),
+            false => Progress::Finished,
         };
     }
     if !is_up_to_date(snapshot, pod) {
-        let retry = is_broken(pod) && has_current_template(snapshot, pod);
-        return if retry {
-            Progress::Advance(new_restart(snapshot, view, pod))
-        } else {
-            Progress::Finished
-        };
+        return Progress::Finished;
     }
-    // If the new pod is unscheduled, outdated pods may be excluding it by their anti-affinity. Do
-    // not wait for it then, so that those pods are replaced next.
+    // An unscheduled pod is not waited for if it holds no member, or if outdated pods may be
+    // excluding it by their anti-affinity, so that those are replaced next.
     let should_wait = !pod.kube_node.is_empty()
-        || !outdated_pods(snapshot).any(|other| frees_kube_node(snapshot, other));
+        || (snapshot.member_rows().any(|row| row.pod == pod.name)
+            && !outdated_pods(snapshot).any(|other| frees_kube_node(snapshot, other)));
     if has_recovered(snapshot, view, pod) || !should_wait {
         Progress::Finished
     } else {
@@ -221,8 +199,6 @@ fn advance_without_pod(snapshot: &Snapshot, operation: &Operation) -> Progress {
 fn has_recovered(snapshot: &Snapshot, view: &ClusterView, pod: &ObservedPod) -> bool {
     let Some(id) = view.node_id_of(pod) else { return false };
     let Some(row) = view.member(id) else { return true };
-    let min_ready =
-        u64::try_from(snapshot.cluster.spec.update_strategy.min_ready_seconds).unwrap_or(0);
-    let ready_long_enough = pod.ready_for.is_some_and(|since| since.as_secs() >= min_ready);
+    let ready_long_enough = pod.ready_for.is_some_and(|time| time >= snapshot.min_ready());
     ready_long_enough && row.liveness.is_up()
 }

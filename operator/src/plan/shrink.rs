@@ -5,22 +5,18 @@
 
 use super::blocker::Blocker;
 use super::bootstrap::pod_target;
-use super::desired::stateful_set_with_replicas;
 use super::journal::Progress;
 use super::leave;
+use super::membership::with_pod;
 use super::racks::{self, RackPlan, removal_candidates};
 use super::step::{PodTarget, Step};
 use super::view::{ClusterView, is_initialized};
 use crate::crd::{Keep, Operation, OperationStep, OperationType};
+use crate::render;
 use crate::snapshot::Snapshot;
 
 /// Scales the StatefulSet down after the node has left.
-pub fn advance_shrink(
-    snapshot: &Snapshot,
-    view: &ClusterView,
-    racks: &[RackPlan],
-    operation: &Operation,
-) -> Progress {
+pub fn advance_shrink(snapshot: &Snapshot, view: &ClusterView, operation: &Operation) -> Progress {
     if let Some(progress) = recheck_removed(snapshot, view, operation) {
         return progress;
     }
@@ -44,11 +40,15 @@ pub fn advance_shrink(
         // Someone else scaled the StatefulSet up, so shrinking would also remove other pods.
         return Progress::Finished;
     }
-    let plan = racks.iter().find(|plan| plan.rack.name == rack);
-    let Some(object) = plan.and_then(|plan| stateful_set_with_replicas(snapshot, plan, ordinal))
-    else {
-        return Progress::Wait;
-    };
+    if let Some(other) = snapshot.pods.get(&operation.pod).filter(|_| pod.is_none()) {
+        // The pod was recreated and does not respond. Its volume tells whether the node is the same.
+        let rebound = with_pod(snapshot, other, operation.clone());
+        let is_same =
+            !operation.volume_uid.is_empty() && rebound.volume_uid == operation.volume_uid;
+        return if is_same { Progress::Advance(rebound) } else { Progress::Finished };
+    }
+    let Some(live) = snapshot.live_stateful_set(&rack) else { return Progress::Wait };
+    let object = render::unchanged_but_for(live, ordinal, render::live_template(live));
     let deleted_pod = PodTarget {
         name: operation.pod.clone(),
         uid: operation.pod_uid.clone(),

@@ -2,21 +2,23 @@
 //!
 //! No field changes merely because time passes, so an idle cluster causes no writes.
 
-use std::collections::BTreeMap;
-
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use k8s_openapi::jiff::SignedDuration;
-use kvasir_admin_api::{Liveness, NodeStatus as ReportedNode, Verdict};
+use kvasir_admin_api::Verdict;
 
 use super::blocker::Blocker;
+use super::bootstrap::format_factors;
 use super::desired::is_up_to_date;
+use super::node_rows::node_rows;
+use super::settings::version_numbers;
+use super::stopping::Obstacle;
 use super::view::{ClusterView, is_initialized};
 use super::{
-    access, certificates, conditions, hibernate, lost_kube_nodes, moves, rebalance, repair, volumes,
+    access, certificates, conditions, endpoints, hibernate, moves, rebalance, repair, volumes,
 };
 use crate::crd::{
-    KVClusterStatus, NodeState, NodeStatus, Operation, OperationStep, OperationType, RestoreStatus,
-    RingStatus, RunPhase, condition,
+    KVClusterStatus, LossStatus, Operation, OperationStep, OperationType, RestoreStatus,
+    RingStatus, RolloutStatus, RunPhase, condition,
 };
 use crate::render::names;
 use crate::snapshot::{ObservedNode, ObservedPod, Snapshot, StepFailure};
@@ -26,8 +28,12 @@ pub struct StatusInputs<'a> {
     pub view: &'a ClusterView<'a>,
     /// The new `status.operation`.
     pub operation: Option<Operation>,
+    /// Why no node may stop now.
+    pub obstacle: Option<Obstacle>,
     pub blockers: &'a [Blocker],
     pub restore: Option<RestoreStatus>,
+    pub rollout: Option<RolloutStatus>,
+    pub loss: Option<LossStatus>,
     /// Whether any step other than a repair request is planned.
     pub changing: bool,
 }
@@ -50,6 +56,8 @@ pub fn status(snapshot: &Snapshot, inputs: &StatusInputs) -> KVClusterStatus {
         node_statuses: node_rows(snapshot, view, inputs.operation.as_ref()),
         operation: inputs.operation.clone(),
         repair: repair::next_record(snapshot, view, inputs.operation.as_ref()),
+        rollout: inputs.rollout.clone(),
+        loss: inputs.loss.clone(),
         restore: inputs.restore.clone(),
         tls: certificates::tls_status(snapshot),
         access: Some(access::state(snapshot)),
@@ -68,8 +76,7 @@ fn is_serving(view: &ClusterView, pod: &ObservedPod) -> bool {
 
 fn version(view: &ClusterView) -> String {
     let versions = view.own.values().map(|response| response.status.server_version.clone());
-    let numbers = |text: &String| Vec::from_iter(text.split('.').map(|n| n.parse::<u32>().ok()));
-    versions.min_by_key(numbers).unwrap_or_default()
+    versions.min_by_key(|version| version_numbers(version)).unwrap_or_default()
 }
 
 /// The level never falls, so the recorded one holds while no node reports a higher one.
@@ -101,6 +108,8 @@ fn ring_status(
         epoch: view.epoch(),
         hash: cluster.document_hash.clone(),
         members: count(cluster.members),
+        cluster_name: cluster.cluster_name.clone(),
+        factors: format_factors(&cluster.replication),
         partitions: count(newest.partitions.total),
         balanced: match ended.is_some_and(leaves_balanced) {
             true => rebalance::layout_hash(view),
@@ -110,112 +119,6 @@ fn ring_status(
     match old {
         Some(old) if old.epoch > current.epoch => Some(old),
         _ => Some(current),
-    }
-}
-
-/// Returns one row for each member and each running node, in order of node ID. A member that does
-/// not respond keeps the pod that it last ran in.
-fn node_rows(snapshot: &Snapshot, view: &ClusterView, next: Option<&Operation>) -> Vec<NodeStatus> {
-    let before = snapshot.cluster.status.as_ref().map_or(&[][..], |status| &status.node_statuses);
-    let mut rows: BTreeMap<String, NodeStatus> = BTreeMap::new();
-    if view.cluster().is_none() {
-        // No node reports the members, so keep the previous rows.
-        rows.extend(before.iter().map(|row| (row.node_id.clone(), row.clone())));
-    }
-    if hibernate::should_hibernate(snapshot) && !before.is_empty() {
-        return before.to_vec();
-    }
-    for row in view.members() {
-        let id = row.id.to_string();
-        let old = before.iter().find(|old| old.node_id == id);
-        let new_row = member_row(snapshot, view, row, old);
-        let away_since = away_since(snapshot, &new_row, old)
-            .filter(|_| !repair::just_repaired(snapshot, view, next, &id));
-        let kube_node_gone_since = lost_kube_nodes::lost_since(snapshot, &new_row.pod, old);
-        rows.insert(
-            id,
-            NodeStatus { away_since, worker_gone_since: kube_node_gone_since, ..new_row },
-        );
-    }
-    for (id, response) in view.blank.iter().chain(&view.own) {
-        if view.member(*id).is_none() {
-            rows.insert(
-                id.to_string(),
-                pod_row(snapshot, response.pod, id.to_string(), response.status),
-            );
-        }
-    }
-    rows.into_values().collect()
-}
-
-/// Returns since when a member has been down. After a long outage, the time is kept once the member
-/// returns, to mark it as needing a repair.
-fn away_since(snapshot: &Snapshot, current: &NodeStatus, old: Option<&NodeStatus>) -> Option<Time> {
-    let known = old.and_then(|old| old.away_since.clone());
-    if current.state == NodeState::Down {
-        return known.or(Some(Time(snapshot.now)));
-    }
-    let just_returned = old.is_some_and(|old| old.state == NodeState::Down);
-    let threshold = SignedDuration::from_secs(snapshot.cluster.spec.repair.after_away_seconds);
-    known.filter(|since| !just_returned || snapshot.now.duration_since(since.0) >= threshold)
-}
-
-fn member_row(
-    snapshot: &Snapshot,
-    view: &ClusterView,
-    row: &ReportedNode,
-    old: Option<&NodeStatus>,
-) -> NodeStatus {
-    let id = row.id.to_string();
-    let mut new_row = match view.own.get(&row.id) {
-        Some(response) => pod_row(snapshot, response.pod, id, response.status),
-        None => NodeStatus {
-            node_id: id,
-            pod: old.map(|old| old.pod.clone()).unwrap_or_default(),
-            pod_uid: String::new(),
-            volume_uid: old.map(|old| old.volume_uid.clone()).unwrap_or_default(),
-            rack: row.rack.clone(),
-            worker: String::new(),
-            machine: String::new(),
-            state: NodeState::Down,
-            away_since: None,
-            worker_gone_since: None,
-            partitions: 0,
-            version: row.version.clone(),
-            access_file: old.map(|old| old.access_file.clone()).unwrap_or_default(),
-        },
-    };
-    new_row.machine = row.machine.clone();
-    new_row.partitions = i32::try_from(row.partitions).unwrap_or(i32::MAX);
-    new_row.state = match row.liveness {
-        Liveness::Alive => NodeState::Up,
-        Liveness::Suspect => NodeState::Suspect,
-        Liveness::Down | Liveness::Unheard => NodeState::Down,
-    };
-    new_row
-}
-
-fn pod_row(
-    snapshot: &Snapshot,
-    pod: &ObservedPod,
-    node_id: String,
-    status: &kvasir_admin_api::Status,
-) -> NodeStatus {
-    let volume = snapshot.volumes.get(&pod.volume);
-    NodeStatus {
-        node_id,
-        pod: pod.name.clone(),
-        pod_uid: pod.uid.clone(),
-        volume_uid: volume.map(|volume| volume.uid.clone()).unwrap_or_default(),
-        rack: pod.rack.clone(),
-        worker: pod.kube_node.clone(),
-        machine: String::new(),
-        state: NodeState::Outside,
-        away_since: None,
-        worker_gone_since: None,
-        partitions: 0,
-        version: status.server_version.clone(),
-        access_file: access::loaded_by(pod).unwrap_or_default().to_owned(),
     }
 }
 
@@ -244,6 +147,7 @@ struct ClusterConditions {
     repair_overdue: ConditionValue,
     revocation_pending: ConditionValue,
     stalled: ConditionValue,
+    disruption_allowed: ConditionValue,
     ready: ConditionValue,
 }
 
@@ -286,6 +190,10 @@ impl ClusterConditions {
                 Some(blocker) => yes(blocker.reason(), blocker.to_string()),
                 None => no("AsExpected", "no change of the spec is required"),
             },
+            disruption_allowed: match &inputs.obstacle {
+                Some(obstacle) => no(obstacle.reason, &obstacle.message),
+                None => yes("AllCaughtUp", "one node may be stopped"),
+            },
             ready: no("Unknown", ""),
         };
         planned.ready = planned.ready_condition(snapshot, status);
@@ -320,6 +228,9 @@ impl ClusterConditions {
             let message =
                 format!("{wanted} nodes desired: {pods} pods, {ready} ready, {updated} up to date");
             return no("NodesMissing", message);
+        }
+        if self.disruption_allowed.0 != "True" {
+            return self.disruption_allowed.clone();
         }
         yes("AllNodesServe", format!("all {wanted} nodes are ready"))
     }
@@ -379,6 +290,7 @@ impl ClusterConditions {
             condition::REPAIR_OVERDUE => &self.repair_overdue,
             condition::REVOCATION_PENDING => &self.revocation_pending,
             condition::STALLED => &self.stalled,
+            condition::DISRUPTION_ALLOWED => &self.disruption_allowed,
             _ => &self.rebalance_pending,
         }
     }
@@ -411,11 +323,17 @@ fn available(snapshot: &Snapshot, inputs: &StatusInputs) -> ConditionValue {
         );
     };
     let mut sentence = newest.safety.sentence.clone();
-    if newest.is_beyond_replacement() {
+    let can_rebuild =
+        newest.can_abandon() && !newest.lacks_majority() && newest.partitions.no_owner == 0;
+    if newest.is_beyond_replacement() && !can_rebuild {
         sentence += ". If the volumes of the nodes that are down are lost, save what is left with a \
                      KVBackup that has allowWithoutQuorum: true, and restore it into a new cluster";
     }
+    let has_ready_pod = endpoints::client_pods(snapshot).any(|pod| pod.ready_for.is_some());
     match newest.safety.verdict {
+        Verdict::Safe | Verdict::Degraded if !has_ready_pod => {
+            no("NoPodReady", "no pod is ready, so the client Service has no endpoint")
+        }
         Verdict::Safe | Verdict::Degraded => yes("Serving", sentence),
         Verdict::Unavailable => no("QuorumMissing", sentence),
         Verdict::Missing => no("DataMissing", sentence),

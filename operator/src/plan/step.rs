@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use k8s_openapi::jiff::Timestamp;
 use kvasir_admin_api::{InitRequest, OperationKind, OperationRequest};
+use kvasir_core::ring::SettingsChange;
 use serde_json::Value;
 
 use crate::access::SecretData;
@@ -15,9 +16,10 @@ use crate::snapshot::ObjectName;
 
 /// The result of planning one reconcile pass.
 ///
-/// The controller first writes `status` if it has changed, conditional on the snapshot's
-/// resourceVersion. This acts as a lock: a conflict ends the pass before any step runs. The steps
-/// then run in order, up to the first failure that later steps may depend on.
+/// The controller writes `status` if it has changed, conditional on the snapshot's resourceVersion.
+/// This acts as a lock: a conflict ends the pass before any step runs, except those that
+/// [retain](Step::retains). The steps then run in order, up to the first failure that later steps
+/// may depend on.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Plan {
     pub steps: Vec<Step>,
@@ -91,6 +93,11 @@ pub enum Step {
         pod: PodTarget,
         id: String,
     },
+    /// Change the default consistency levels through the pod's node.
+    SetDefaults {
+        pod: PodTarget,
+        change: SettingsChange,
+    },
     /// Make a node that is cut off take clients again.
     StayReady(PodTarget),
     /// Evict a pod. The PodDisruptionBudget may reject this.
@@ -111,6 +118,17 @@ pub enum Step {
         object: Box<Value>,
         uid: String,
         resource_version: String,
+    },
+    /// Give a StatefulSet an earlier pod template, if it is unchanged since the snapshot.
+    RevertTemplate {
+        object: Box<Value>,
+        uid: String,
+        resource_version: String,
+    },
+    /// Delete a StatefulSet but not its pods, so that it is recreated with a new claim template.
+    OrphanPods {
+        name: String,
+        uid: String,
     },
     /// Expand a PVC. It must be bound, or the API server rejects the request.
     GrowVolume {
@@ -168,6 +186,13 @@ impl Step {
             Self::Cancel { pod, id } => {
                 format!("cancel operation {id} through pod {}", pod.name)
             }
+            Self::SetDefaults { pod, .. } => {
+                format!("change the default levels through pod {}", pod.name)
+            }
+            Self::RevertTemplate { object, .. } => {
+                format!("revert the pod template of {}", name(object))
+            }
+            Self::OrphanPods { name, .. } => format!("recreate StatefulSet {name} around its pods"),
             Self::StayReady(pod) => format!("keep pod {} ready", pod.name),
             Self::Evict(pod) => format!("evict pod {}", pod.name),
             Self::DeletePod(pod) => format!("delete pod {}", pod.name),
@@ -204,6 +229,9 @@ impl Step {
             Self::Form { .. } => "form",
             Self::Post { .. } => "post",
             Self::Cancel { .. } => "cancel",
+            Self::SetDefaults { .. } => "set_defaults",
+            Self::RevertTemplate { .. } => "revert_template",
+            Self::OrphanPods { .. } => "orphan_pods",
             Self::StayReady(_) => "stay_ready",
             Self::Evict(_) => "evict",
             Self::DeletePod(_) => "delete_pod",
@@ -229,7 +257,39 @@ impl Step {
                 | Self::CreateJob(_)
                 | Self::DeleteJob { .. }
                 | Self::SetVolumeOwner { .. }
+                | Self::OrphanPods { .. }
+                | Self::RevertTemplate { .. }
         )
+    }
+
+    /// Whether the step keeps a PVC or Secret from being deleted with the `KVCluster`.
+    pub fn retains(&self) -> bool {
+        match self {
+            Self::SetVolumeOwner { owned, .. } => !owned,
+            Self::SetMetadata { patch, .. } => patch["ownerReferences"]
+                .as_array()
+                .is_some_and(|owners| owners.iter().all(|owner| owner["controller"] != true)),
+            _ => false,
+        }
+    }
+
+    pub fn is_budget(&self) -> bool {
+        matches!(self, Self::Apply(object) if object["kind"] == "PodDisruptionBudget")
+    }
+
+    /// Whether the step only guards against a loss or an outage, and so runs even while paused.
+    pub fn protects(&self) -> bool {
+        self.retains()
+            || self.is_budget()
+            || matches!(self, Self::StayReady(_) | Self::RevertTemplate { .. })
+    }
+
+    pub fn writes_stateful_set(&self) -> bool {
+        self.creates_pods() || matches!(self, Self::OrphanPods { .. } | Self::RevertTemplate { .. })
+    }
+
+    pub fn removes_pod(&self) -> bool {
+        matches!(self, Self::Evict(_) | Self::DeletePod(_) | Self::Shrink { .. })
     }
 
     pub fn is_repair_request(&self) -> bool {
@@ -246,7 +306,7 @@ impl Step {
         }
     }
 
-    /// Whether the step writes a StatefulSet.
+    /// Whether the step applies a StatefulSet.
     pub fn creates_pods(&self) -> bool {
         matches!(self, Self::Apply(object) if object["kind"] == "StatefulSet")
     }

@@ -163,7 +163,7 @@ impl Scenario {
             ObservedNode::Responded(Box::new(NodeResponse {
                 status: self.status_of(number),
                 operation: ObservedOperation::NotQueried,
-                repair: None,
+                repair: Some(Box::default()),
             }))
         };
         ObservedPod {
@@ -176,6 +176,11 @@ impl Scenario {
             age: Duration::from_secs(100),
             ready_for: (scenario.ready && scenario.running).then_some(Duration::from_secs(60)),
             running: scenario.running,
+            node_ready: scenario.ready && scenario.running,
+            last_error: None,
+            sidecar_failure: None,
+            image: scenario.image.to_owned(),
+            can_stay_stopped: true,
             failure_reason: (!scenario.running).then(|| "ImagePullBackOff".to_owned()),
             deleting: false,
             ip: Some(format!("10.0.0.{number}")),

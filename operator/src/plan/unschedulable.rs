@@ -35,7 +35,19 @@ pub fn blocker(snapshot: &Snapshot) -> Option<Blocker> {
 /// it last, so if it is mentioned, it is the only obstacle on at least one Kubernetes node.
 fn remedy(snapshot: &Snapshot, pod: &ObservedPod) -> String {
     if pod.scheduler_message.contains("anti-affinity") {
-        return anti_affinity_remedy(snapshot);
+        let is_bound =
+            snapshot.volumes.get(&pod.volume).is_some_and(|pvc| !pvc.bound_to.is_empty());
+        let has_members = snapshot.member_rows().next().is_some();
+        let is_spare = has_members && snapshot.member_rows().all(|row| row.pod != pod.name);
+        let remedy = anti_affinity_remedy(snapshot);
+        return match is_bound && is_spare {
+            true => format!(
+                "{remedy}; if its volume, which holds no member, is tied to an occupied one, run \
+                 kubectl delete pvc/{} pod/{}",
+                pod.volume, pod.name
+            ),
+            false => remedy,
+        };
     }
     if VOLUME_AFFINITY_MESSAGES.iter().any(|fragment| pod.scheduler_message.contains(fragment)) {
         return volume_remedy(snapshot, pod);

@@ -161,6 +161,15 @@ impl<'a> ClusterView<'a> {
         all_agree && self.cluster().is_some_and(|cluster| cluster.settled)
     }
 
+    /// Whether a majority and every member that is up have the newest cluster document. One that is
+    /// down fetches it when it returns, so an operation need not wait for it.
+    pub fn has_spread(&self) -> bool {
+        let up = self.members().filter(|row| row.liveness.is_up()).count();
+        self.check_majority().is_ok()
+            && self.up_to_date_count() >= up
+            && self.cluster().is_some_and(|cluster| cluster.settled)
+    }
+
     /// Checks that all members are up, have the same cluster document, and report no replica at
     /// risk.
     pub fn check_healthy(&self) -> Result<(), String> {

@@ -1,19 +1,19 @@
-//! Keeps the size, metadata and retention policy of PVCs in line with the spec.
+//! Keeps the size and metadata of PVCs in line with the spec.
 
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use serde_json::json;
 
 use super::blocker::Blocker;
 use super::step::Step;
-use crate::crd::{Keep, Rack};
+use super::view::ClusterView;
+use crate::crd::Rack;
 use crate::render::compare::parse_quantity;
-use crate::render::{self, metadata};
+use crate::render::{self, metadata, names};
 use crate::snapshot::{ObjectName, Snapshot};
 
-pub fn sync_pvcs(snapshot: &Snapshot) -> Vec<Step> {
+pub fn sync_pvcs(snapshot: &Snapshot, view: &ClusterView) -> Vec<Step> {
     let spec = &snapshot.cluster.spec;
-    let delete_with_cluster = spec.storage.retention.when_deleted == Keep::Delete;
     let racks = render::racks::from_spec(spec);
-    let wanted_metadata = render::volume_metadata(&snapshot.cluster);
     let mut steps = Vec::new();
     for volume in snapshot.volumes.values().filter(|volume| !volume.deleting) {
         let (name, uid) = (volume.name.clone(), volume.uid.clone());
@@ -30,15 +30,36 @@ pub fn sync_pvcs(snapshot: &Snapshot) -> Vec<Step> {
             let (name, uid, size) = (name.clone(), uid.clone(), size.0.clone());
             steps.push(Step::GrowVolume { name, uid, size });
         }
-        if let Some(patch) = metadata::patch(&volume.metadata, &wanted_metadata) {
-            let object = ObjectName::new("PersistentVolumeClaim", &name);
-            steps.push(Step::SetMetadata { object, uid: uid.clone(), patch: Box::new(patch) });
+        let mut wanted = render::volume_metadata(&snapshot.cluster);
+        // Record what the volume holds, for when no pod mounts it any more.
+        let mut nodes = view.own.iter().chain(&view.blank);
+        let node =
+            nodes.find(|(_, response)| response.pod.volume == name && !response.pod.deleting);
+        if let (Some((node, _)), Some(cluster)) = (node, &view.cluster_id) {
+            wanted["metadata"]["annotations"][names::CLUSTER_ID] = json!(cluster);
+            wanted["metadata"]["annotations"][names::NODE_ID] = json!(node);
         }
-        if volume.owned != delete_with_cluster {
-            steps.push(Step::SetVolumeOwner { name, uid, owned: delete_with_cluster });
+        if let Some(patch) = metadata::patch(&volume.metadata, &wanted) {
+            let object = ObjectName::new("PersistentVolumeClaim", &name);
+            steps.push(Step::SetMetadata { object, uid, patch: Box::new(patch) });
         }
     }
     steps
+}
+
+/// Returns the step that lets a rack's StatefulSet be recreated, if its claim template has another
+/// size than the spec. That template is immutable, and new volumes would get its size.
+pub fn renew_claim_template(snapshot: &Snapshot, view: &ClusterView, rack: &str) -> Option<Step> {
+    let spec = &snapshot.cluster.spec;
+    let set = snapshot.stateful_sets.get(rack).filter(|set| set.owned && !set.deleting)?;
+    let claim = &snapshot.live_stateful_set(rack)?["spec"]["volumeClaimTemplates"][0]["spec"];
+    let current = parse_quantity(claim["resources"]["requests"]["storage"].as_str()?)?;
+    let rack = render::racks::from_spec(spec).into_iter().find(|known| known.name == rack)?;
+    let differs = current != parse_quantity(&render::racks::volume_size(spec, &rack).0)?;
+    // Until the cluster has an ID, only their StatefulSet shows that pods belong to it.
+    let is_recorded = view.cluster_id.is_some() && snapshot.cluster.cluster_id().is_some();
+    (differs && is_recorded)
+        .then(|| Step::OrphanPods { name: set.name.clone(), uid: set.uid.clone() })
 }
 
 /// Reports a volume whose expansion is in progress or has failed.

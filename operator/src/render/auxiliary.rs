@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{names, object};
+use super::{bare_object, metadata, names, object};
 use crate::crd::KVCluster;
 
 /// Renders a ServiceAccount without permissions, unless the spec names an existing one.
@@ -15,20 +15,30 @@ pub fn service_account(cluster: &KVCluster) -> Option<Value> {
     Some(account)
 }
 
+/// The evictions that the cluster's state allows.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Budget {
+    pub max_unavailable: usize,
+    /// Whether unready pods are protected too, because their nodes still hold up a quorum.
+    pub protects_unready: bool,
+}
+
 /// Renders the PodDisruptionBudget. A single-node cluster gets none, because it would block a drain
-/// forever. `unscheduled_pods` serve nothing but count as unavailable, so they raise the limit.
-pub fn disruption_budget(cluster: &KVCluster, unscheduled_pods: usize) -> Option<Value> {
-    let settings = cluster.spec.disruption_budget;
-    if cluster.spec.nodes < 2 || !settings.enabled {
+/// forever. Invalid labels are skipped, so that they cannot keep the budget from closing.
+pub fn disruption_budget(cluster: &KVCluster, budget: Budget) -> Option<Value> {
+    if cluster.spec.nodes < 2 || !cluster.spec.disruption_budget.enabled {
         return None;
     }
-    let mut budget = object(cluster, "policy/v1", "PodDisruptionBudget", names::cluster(cluster));
-    budget["spec"] = json!({
-        "maxUnavailable": settings.max_unavailable.unsigned_abs() as usize + unscheduled_pods,
-        "unhealthyPodEvictionPolicy": "AlwaysAllow",
+    let mut object =
+        bare_object(cluster, "policy/v1", "PodDisruptionBudget", names::cluster(cluster));
+    metadata::add(&mut object, &[&cluster.spec.object_metadata]);
+    let policy = if budget.protects_unready { "IfHealthyBudget" } else { "AlwaysAllow" };
+    object["spec"] = json!({
+        "maxUnavailable": budget.max_unavailable,
+        "unhealthyPodEvictionPolicy": policy,
         "selector": {"matchLabels": names::selector(cluster)},
     });
-    Some(budget)
+    Some(object)
 }
 
 pub fn pod_monitor(cluster: &KVCluster) -> Option<Value> {

@@ -3,7 +3,7 @@
 use kvasir_certificates::CertificateSubject;
 use serde_json::{Value, json};
 
-use super::{names, object};
+use super::{datacenters, names, object};
 use crate::certificates::{identity, peer_name};
 use crate::crd::{KVCluster, TlsSpec};
 
@@ -26,15 +26,15 @@ pub fn certificate_names(cluster: &KVCluster) -> Vec<String> {
 
 /// Returns the names under which clients and the operator reach the nodes.
 fn node_names(cluster: &KVCluster) -> Vec<String> {
-    let name = names::cluster(cluster);
     let namespace = cluster.metadata.namespace.as_deref().unwrap_or("default");
-    let mut all = vec![
-        name.to_owned(),
-        format!("{name}.{namespace}"),
-        format!("{name}.{namespace}.svc"),
-        format!("{name}.{namespace}.svc.cluster.local"),
-        format!("*.{}.{namespace}.svc", names::peers(cluster)),
-    ];
+    let forms = |service: &str| {
+        let qualified =
+            ["", ".svc", ".svc.cluster.local"].map(|end| format!("{service}.{namespace}{end}"));
+        [service.to_owned()].into_iter().chain(qualified)
+    };
+    let mut all = Vec::from_iter(forms(names::cluster(cluster)));
+    all.push(format!("*.{}.{namespace}.svc", names::peers(cluster)));
+    all.extend(datacenters::service_names(cluster).iter().flat_map(|(_, name)| forms(name)));
     all.extend(cluster.spec.tls.iter().flat_map(|tls| tls.extra_names.iter().cloned()));
     all
 }

@@ -7,7 +7,7 @@
 use serde_json::{Value, json};
 
 use super::{hash, names, object};
-use crate::crd::KVCluster;
+use crate::crd::{FreeForm, KVCluster};
 
 pub const FILE: &str = "kvasir.yaml";
 
@@ -16,15 +16,24 @@ pub fn name(cluster: &KVCluster) -> String {
     format!("{}-config-{}", names::cluster(cluster), &hash::digest(&config)[..10])
 }
 
+pub fn text(config: &FreeForm) -> String {
+    if config.is_empty() {
+        return "{}\n".to_owned();
+    }
+    // Serialization cannot fail in practice, and JSON is valid YAML anyway.
+    serde_yaml::to_string(config).unwrap_or_else(|_| Value::Object(config.clone()).to_string())
+}
+
 pub fn config_map(cluster: &KVCluster) -> Value {
-    let config = &cluster.spec.config;
-    let text = if config.is_empty() {
-        "{}\n".to_owned()
-    } else {
-        // Serialization cannot fail in practice, and JSON is valid YAML anyway.
-        serde_yaml::to_string(config).unwrap_or_else(|_| Value::Object(config.clone()).to_string())
-    };
     let mut map = object(cluster, "v1", "ConfigMap", &name(cluster));
-    map["data"] = json!({FILE: text});
+    map["data"] = json!({FILE: text(&cluster.spec.config)});
     map
+}
+
+/// Renders the ConfigMap for `spec.stoppedPod`. Every container reads it when it starts.
+pub fn stopped_host(cluster: &KVCluster) -> Option<Value> {
+    let host = names::pod_host(cluster, cluster.spec.stopped_pod.as_ref()?);
+    let mut map = object(cluster, "v1", "ConfigMap", &names::stopped(cluster));
+    map["data"] = json!({names::STOPPED_HOST: host});
+    Some(map)
 }

@@ -10,6 +10,7 @@ mod certificates;
 pub mod check;
 pub mod compare;
 mod config;
+mod datacenters;
 mod hash;
 pub mod jobs;
 pub mod metadata;
@@ -17,6 +18,7 @@ pub mod names;
 mod network;
 mod overlay;
 pub mod racks;
+pub mod settings;
 pub mod user;
 mod workload;
 
@@ -25,9 +27,10 @@ use std::collections::BTreeMap;
 use kube::Resource;
 use serde_json::{Value, json};
 
+pub use auxiliary::Budget;
 pub use certificates::{CA_FILE, certificate_names};
 pub use hash::inputs;
-pub use workload::peer_address;
+pub use workload::{live_template, peer_address, unchanged_but_for};
 
 use crate::crd::{KVCluster, Keep, ObjectMetadata, Rack};
 use crate::snapshot::{ObjectName, OperatorEnv};
@@ -37,8 +40,9 @@ pub struct Desired<'a> {
     pub cluster: &'a KVCluster,
     /// The racks that have a StatefulSet, each with the replica count that the planner chose.
     pub racks: &'a [(Rack, i32)],
-    /// The number of unscheduled pods whose Kvasir node has never been a cluster member.
-    pub unscheduled_pods: usize,
+    /// Pod templates to use instead of those that the spec describes, by rack.
+    pub templates: &'a BTreeMap<String, Value>,
+    pub budget: Budget,
     /// The existing objects. A StatefulSet keeps its original claim template, which is immutable.
     pub live: &'a BTreeMap<ObjectName, Value>,
     /// The CA certificates with which clients verify the nodes.
@@ -55,19 +59,32 @@ pub fn objects(desired: Desired) -> Vec<Value> {
         network::peer_service(cluster),
         network::client_service(cluster),
     ]);
+    all.extend(datacenters::services(cluster));
+    all.extend(config::stopped_host(cluster));
     all.extend(certificates::ca_config_map(cluster, desired.authorities));
     all.extend(certificates::cert_manager_certificate(cluster));
     all.extend(network::policy(cluster, desired.env));
-    all.extend(auxiliary::disruption_budget(cluster, desired.unscheduled_pods));
+    all.extend(auxiliary::disruption_budget(cluster, desired.budget));
     for (rack, replicas) in desired.racks {
         let name = ObjectName::new("StatefulSet", names::stateful_set(cluster, &rack.name));
-        all.push(workload::stateful_set(cluster, rack, *replicas, desired.live.get(&name)));
+        let mut set = workload::stateful_set(cluster, rack, *replicas, desired.live.get(&name));
+        if let Some(template) = desired.templates.get(&rack.name) {
+            set["spec"]["template"] = template.clone();
+        }
+        all.push(set);
     }
     all.extend(auxiliary::pod_monitor(cluster));
     for object in &mut all {
         hash::annotate(object);
     }
     all
+}
+
+/// Renders only the PodDisruptionBudget, as [`objects`] does. The rest of the spec may be invalid.
+pub fn disruption_budget(cluster: &KVCluster, budget: Budget) -> Option<Value> {
+    let mut object = auxiliary::disruption_budget(cluster, budget)?;
+    hash::annotate(&mut object);
+    Some(object)
 }
 
 /// Renders the admin token's Secret, without the token, which is generated on creation.
@@ -77,12 +94,17 @@ pub fn token_secret(cluster: &KVCluster) -> Value {
 
 /// Renders an empty Secret that is retained if the volumes are.
 pub fn retained_secret(cluster: &KVCluster, name: &str) -> Value {
-    let mut secret = secret(cluster, name);
-    if cluster.spec.storage.retention.when_deleted == Keep::Retain {
-        // Drop the instance label too, or Argo CD would prune the Secret once it has no owner.
-        let unowned = json!({"ownerReferences": null, "labels": {names::INSTANCE: null}});
-        metadata::merge(&mut secret["metadata"], &unowned);
+    match cluster.spec.storage.retention.when_deleted {
+        Keep::Retain => unowned_secret(cluster, name),
+        Keep::Delete => secret(cluster, name),
     }
+}
+
+pub fn unowned_secret(cluster: &KVCluster, name: &str) -> Value {
+    let mut secret = secret(cluster, name);
+    // Drop the instance label too, or Argo CD would prune the Secret once it has no owner.
+    let unowned = json!({"ownerReferences": null, "labels": {names::INSTANCE: null}});
+    metadata::merge(&mut secret["metadata"], &unowned);
     secret
 }
 

@@ -31,6 +31,11 @@ pub const INPUTS: &str = "kvasir.dev/inputs";
 pub const RESTARTED: &str = "kubectl.kubernetes.io/restartedAt";
 /// Annotation of every object: the hash of its rendered form.
 pub const RENDERED: &str = "kvasir.dev/rendered";
+/// Annotations of a PVC: the cluster and the node whose data it holds.
+pub const CLUSTER_ID: &str = "kvasir.dev/cluster-id";
+pub const NODE_ID: &str = "kvasir.dev/node-id";
+/// Annotation of a `KVCluster` with which an administrator gives up the replicas of some members.
+pub const ACCEPT_LOSS: &str = "kvasir.dev/accept-loss";
 /// The value of `app.kubernetes.io/name` on the operator's own pods.
 pub const OPERATOR: &str = "kvasir-operator";
 /// The field manager of everything that is applied.
@@ -50,6 +55,8 @@ pub const CONTAINER: &str = "kvasir";
 pub const TLS: &str = "kvasir-tls";
 /// Volume with the access file.
 pub const ACCESS: &str = "kvasir-access";
+/// Volume for temporary files, since the root file system is read-only.
+pub const TMP: &str = "kvasir-tmp";
 /// Name of the claim template, which prefixes every PVC's name.
 pub const DATA: &str = "data";
 
@@ -75,6 +82,13 @@ pub fn volume(pod: &str) -> String {
 pub fn peers(owner: &KVCluster) -> String {
     format!("{}-peers", cluster(owner))
 }
+
+/// The ConfigMap that names the host of `spec.stoppedPod`, under the key [`STOPPED_HOST`].
+pub fn stopped(owner: &KVCluster) -> String {
+    format!("{}-stopped", cluster(owner))
+}
+
+pub const STOPPED_HOST: &str = "host";
 
 /// The Secret with the admin token.
 pub fn token_secret(owner: &KVCluster) -> String {

@@ -7,7 +7,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use serde_json::Value;
 
 use super::names;
-use crate::crd::{DEFAULT_RACK, KVClusterSpec, Rack, Resources, USUAL_WEIGHT};
+use crate::crd::{KVClusterSpec, Rack, Resources, USUAL_WEIGHT};
 
 /// Environment variable with the data center of the node's rack.
 pub const DATACENTER: &str = "KVASIR_NODE__DATACENTER";
@@ -23,15 +23,7 @@ pub fn from_spec(spec: &KVClusterSpec) -> Vec<Rack> {
         return spec.topology.racks.clone();
     }
     let datacenter = spec.replication.factors.first().map(|factor| factor.datacenter.clone());
-    vec![Rack {
-        name: DEFAULT_RACK.to_owned(),
-        datacenter: datacenter.unwrap_or_default(),
-        zone: String::new(),
-        node_selector: BTreeMap::new(),
-        weight: USUAL_WEIGHT,
-        resources: None,
-        storage: None,
-    }]
+    vec![Rack { datacenter: datacenter.unwrap_or_default(), ..Rack::default() }]
 }
 
 pub fn resources<'a>(spec: &'a KVClusterSpec, rack: &'a Rack) -> &'a Resources {
@@ -51,14 +43,17 @@ pub fn volume_class<'a>(spec: &'a KVClusterSpec, rack: &'a Rack) -> Option<&'a S
 
 /// Distributes the nodes as evenly as possible over the racks. The remainder goes first to data
 /// centers with fewer nodes than their replication factor, then to the racks with the highest
-/// `current` count, so that no node moves needlessly. Ties follow the order of the spec.
+/// `current` count, so that no node moves needlessly. Ties follow the order of the spec. A witness
+/// gets one node.
 pub fn spread(spec: &KVClusterSpec, current: &BTreeMap<String, i32>) -> BTreeMap<String, i32> {
-    let racks = from_spec(spec);
-    let (nodes, rack_count) =
-        (spec.nodes.max(0), i32::try_from(racks.len()).unwrap_or(i32::MAX).max(1));
+    let (witnesses, racks): (Vec<_>, Vec<_>) =
+        from_spec(spec).into_iter().partition(|rack| rack.witness);
+    let length = |racks: &[Rack]| i32::try_from(racks.len()).unwrap_or(i32::MAX);
+    let (nodes, rack_count) = ((spec.nodes - length(&witnesses)).max(0), length(&racks).max(1));
     let even = nodes / rack_count;
     let mut counts: BTreeMap<String, i32> =
         racks.iter().map(|rack| (rack.name.clone(), even)).collect();
+    counts.extend(witnesses.into_iter().map(|rack| (rack.name, 1)));
     for _ in 0..nodes % rack_count {
         let per_datacenter = by_datacenter(spec, &counts);
         let lacks_nodes = |rack: &Rack| {
@@ -105,7 +100,7 @@ pub fn from_stateful_set(set: &Value, default_resources: &Resources) -> Option<R
         resources: serde_json::from_value(node["resources"].clone())
             .ok()
             .filter(|own| own != default_resources),
-        storage: None,
+        ..Rack::default()
     })
 }
 

@@ -29,7 +29,8 @@ fn rendered(cluster: &KVCluster, live: &BTreeMap<ObjectName, Value>) -> Vec<Valu
     objects(Desired {
         cluster,
         racks: &racks,
-        unscheduled_pods: 0,
+        templates: &BTreeMap::new(),
+        budget: Budget { max_unavailable: 1, protects_unready: false },
         live,
         authorities: None,
         env: &env,

@@ -1,12 +1,11 @@
 //! Renders the StatefulSet of a rack.
 //!
 //! It uses `OnDelete` and `Parallel`: Kubernetes creates pods, but only the operator decides when
-//! to replace one, so a broken template affects at most one pod. The StatefulSet always retains
-//! PVCs; the operator deletes them, by UID.
+//! to replace one. The StatefulSet always retains PVCs; the operator deletes them, by UID.
 
 use serde_json::{Value, json};
 
-use super::{add_metadata, config, hash, names, object, overlay, racks, volume_metadata};
+use super::{add_metadata, config, hash, metadata, names, object, overlay, racks, volume_metadata};
 use crate::crd::{KVCluster, Rack, USUAL_WEIGHT};
 
 const DATA_DIR: &str = "/var/lib/kvasir";
@@ -32,7 +31,7 @@ fn peers_domain(cluster: &KVCluster) -> String {
 }
 
 /// Renders the StatefulSet of a rack. If a `live` one exists, its claim template is kept, because
-/// that is immutable. PVCs are expanded individually instead.
+/// that is immutable.
 pub fn stateful_set(
     cluster: &KVCluster,
     rack: &Rack,
@@ -54,6 +53,26 @@ pub fn stateful_set(
         "template": template(cluster, rack),
         "volumeClaimTemplates": [claim(cluster, rack, live)],
     });
+    set
+}
+
+/// Returns a live StatefulSet's pod template, without what `kubectl rollout restart` has added.
+pub fn live_template(live: &Value) -> Value {
+    let mut template = live["spec"]["template"].clone();
+    let removed = json!({"creationTimestamp": null, "annotations": {names::RESTARTED: null}});
+    metadata::merge(&mut template["metadata"], &removed);
+    template
+}
+
+/// Returns a live StatefulSet with only these changes. It needs nothing from the spec, which may be
+/// invalid. It has no hash, so the next full pass applies the StatefulSet again.
+pub fn unchanged_but_for(live: &Value, replicas: i32, template: Value) -> Value {
+    let mut set = json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "spec": live["spec"]});
+    for field in ["name", "namespace", "labels", "annotations", "ownerReferences"] {
+        metadata::merge(&mut set["metadata"], &json!({field: live["metadata"][field]}));
+    }
+    set["metadata"]["annotations"][names::RENDERED] = json!("");
+    (set["spec"]["replicas"], set["spec"]["template"]) = (json!(replicas), template);
     set
 }
 
@@ -90,7 +109,7 @@ fn claim(cluster: &KVCluster, rack: &Rack, live: Option<&Value>) -> Value {
     claim
 }
 
-fn template(cluster: &KVCluster, rack: &Rack) -> Value {
+pub fn template(cluster: &KVCluster, rack: &Rack) -> Value {
     let mut labels = names::labels(cluster);
     labels.insert(names::RACK.to_owned(), json!(rack.name));
     labels.insert(names::DATACENTER.to_owned(), json!(rack.datacenter));
@@ -159,6 +178,7 @@ fn pod(cluster: &KVCluster, rack: &Rack) -> Value {
         "volumes": [
             {"name": "config", "configMap": {"name": config::name(cluster)}},
             {"name": "admin", "secret": {"secretName": names::token_secret(cluster)}},
+            {"name": names::TMP, "emptyDir": {}},
         ],
     })
 }
@@ -224,6 +244,10 @@ fn container(cluster: &KVCluster, rack: &Rack) -> Value {
     if spec.client_service.redis {
         ports.push(json!({"name": "redis", "containerPort": names::REDIS, "protocol": "TCP"}));
     }
+    if rack.witness {
+        // Services target these ports by name, so they send no client to a pod without them.
+        ports.retain(|port| port["name"] != "http" && port["name"] != "redis");
+    }
     json!({
         "name": names::CONTAINER,
         "image": spec.image,
@@ -231,6 +255,8 @@ fn container(cluster: &KVCluster, rack: &Rack) -> Value {
         "args": ["serve", "--config", format!("{CONFIG_DIR}/{}", config::FILE)],
         "env": environment(cluster, rack),
         "ports": ports,
+        // Lets a condition say why the node does not start.
+        "terminationMessagePolicy": "FallbackToLogsOnError",
         // Recovery replays the log before the port opens, so allow up to an hour.
         "startupProbe": probe("/startupz", 2, 1800),
         "livenessProbe": probe("/livez", 10, 6),
@@ -241,6 +267,7 @@ fn container(cluster: &KVCluster, rack: &Rack) -> Value {
             {"name": names::DATA, "mountPath": DATA_DIR},
             {"name": "config", "mountPath": CONFIG_DIR, "readOnly": true},
             {"name": "admin", "mountPath": ADMIN_DIR, "readOnly": true},
+            {"name": names::TMP, "mountPath": "/tmp"},
         ],
     })
 }
@@ -270,6 +297,9 @@ fn environment(cluster: &KVCluster, rack: &Rack) -> Value {
         env_var("KVASIR_PEER__LISTEN", any_address(names::PEER)),
         env_var("KVASIR_ADMIN__LISTEN", any_address(names::ADMIN)),
         env_var("KVASIR_ADMIN__TOKEN_FILE", format!("{ADMIN_DIR}/{}", names::TOKEN)),
+        {"name": kvasir_config::STOPPED_HOST_VARIABLE, "valueFrom": {"configMapKeyRef": {
+            "name": names::stopped(cluster), "key": names::STOPPED_HOST, "optional": true,
+        }}},
     ]);
     let weight =
         (rack.weight != USUAL_WEIGHT).then(|| env_var(racks::WEIGHT, rack.weight.to_string()));

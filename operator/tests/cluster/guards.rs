@@ -26,13 +26,21 @@ fn check_request(world: &Weak<World>, call: &Call, store: &Store) -> Option<Stri
         ("get" | "list" | "watch", ..) => None,
         (_, "kvclusters", "status") => check_status(call, store),
         (_, "kvclusters", _) => Some("the spec belongs to the user".to_owned()),
-        _ if is_paused(store) => Some("a paused cluster was written to".to_owned()),
+        _ if is_paused(store) && !is_protection(call, store, &name) => {
+            Some("a paused cluster was written to".to_owned())
+        }
         ("create", "pods", "eviction") => {
             check_pod_removal(&world, store, &name, &call.body["deleteOptions"])
         }
         ("delete", "pods", _) => check_pod_removal(&world, store, &name, &call.body),
         ("delete", "persistentvolumeclaims", _) => {
             check_pvc_deletion(&world, store, &name, &call.body)
+        }
+        ("delete", "statefulsets", _)
+            if call.body["propagationPolicy"] == "Orphan"
+                && call.body["preconditions"]["uid"].is_string() =>
+        {
+            None
         }
         ("delete", "statefulsets" | "secrets" | "services" | "serviceaccounts", _) => {
             Some("this object must never be deleted".to_owned())
@@ -48,6 +56,28 @@ fn cluster(store: &Store) -> Option<&Value> {
 
 fn is_paused(store: &Store) -> bool {
     cluster(store).is_some_and(|cluster| cluster["spec"]["paused"] == true)
+}
+
+/// Whether a write only retains a volume or Secret, adjusts the budget, or returns a StatefulSet to
+/// the template of the pods that it had before.
+fn is_protection(call: &Call, store: &Store, name: &str) -> bool {
+    let live = store.get(&Key { kind: call.target.kind, ..key("pods", NS, name) });
+    let owner = |object: &Value| object["metadata"]["ownerReferences"][0].clone();
+    match (call.verb, call.target.kind.plural, live) {
+        ("patch", "poddisruptionbudgets", _) => true,
+        (_, "persistentvolumeclaims" | "secrets", Some(live)) => {
+            call.verb != "delete" && !owner(live).is_null() && owner(&call.body).is_null()
+        }
+        ("patch", "statefulsets", Some(live)) => {
+            let status = cluster(store).map_or(&Value::Null, |cluster| &cluster["status"]);
+            let inputs =
+                &call.body["spec"]["template"]["metadata"]["annotations"]["kvasir.dev/inputs"];
+            let mut working = status["rollout"]["working"].as_array().into_iter().flatten();
+            call.body["spec"]["replicas"] == live["spec"]["replicas"]
+                && working.any(|working| working["inputs"] == *inputs)
+        }
+        _ => false,
+    }
 }
 
 /// Checks that conditions have the current generation, and that `Ready` is never wrongly true.
@@ -80,7 +110,7 @@ fn check_status(call: &Call, store: &Store) -> Option<String> {
 }
 
 /// Returns the node ID stored on a pod's volume.
-fn node_of(world: &World, store: &Store, pod: &str) -> Option<NodeId> {
+pub fn node_of(world: &World, store: &Store, pod: &str) -> Option<NodeId> {
     let pvc = store.get(&key("persistentvolumeclaims", NS, &format!("data-{pod}")))?;
     world.nodes().volume(text(pvc, "/metadata/uid")).map(|volume| volume.id)
 }
@@ -105,12 +135,14 @@ fn check_pod_removal(world: &World, store: &Store, name: &str, options: &Value) 
         return None;
     }
     let is_running = pod.pointer("/status/containerStatuses/0/state/running").is_some();
-    if !is_running {
+    if !is_running || world.nodes().stays_stopped(text(pod, "/metadata/uid")) {
         return None;
     }
+    // A sidecar can keep a pod unready while its node serves.
+    let is_node_ready = |pod: &Value| pod["status"]["containerStatuses"][0]["ready"] == true;
     let others = store.list(by_plural("pods"), NS).into_iter().filter(|(key, _)| key.name != name);
     let mut serving: Vec<NodeId> = others
-        .filter(|(_, pod)| is_condition_true(pod, "Ready") && !crate::world::is_terminating(pod))
+        .filter(|(_, pod)| is_node_ready(pod) && !crate::world::is_terminating(pod))
         .filter_map(|(key, _)| node_of(world, store, &key.name))
         .collect();
     serving.extend(node_of(world, store, name));

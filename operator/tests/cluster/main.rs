@@ -7,16 +7,19 @@
 //! - `operator.rs` starts and crashes operator processes.
 //! - `guards.rs` checks every request against the operator's safety invariants.
 //! - `matrix.rs` crashes the operator at every write, starting from saved cluster states.
+//! - `search/` interleaves random changes and faults.
 //!
 //! The other modules test single steps, or scenarios for one feature each.
 
 mod api;
 mod api_conformance;
 mod backups;
+mod bad_changes;
 mod blocked;
 mod buckets;
 mod certificates;
 mod checkpoint;
+mod datacenters;
 mod etcd_rollback;
 mod gitops;
 mod guards;
@@ -24,9 +27,11 @@ mod lost_kube_nodes;
 mod matrix;
 mod moving;
 mod operator;
+mod protection;
 mod racks;
 mod revocation;
 mod scenarios;
+mod search;
 mod secrets;
 mod steps;
 mod stuck;

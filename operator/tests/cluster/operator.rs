@@ -78,7 +78,8 @@ impl Transport for FakeNodeTransport {
             let writes = head.method != Method::GET;
             let token = head.headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
             let pending = self.process.send(writes, || {
-                let guarded = writes || self.world.nodes().hides_state(host);
+                let is_probe = head.uri.path() == "/readyz";
+                let guarded = writes || (!is_probe && self.world.nodes().hides_state(host));
                 if guarded && !self.world.accepts_admin_token(token.unwrap_or_default()) {
                     let problem = Problem::new(code::TOKEN_REFUSED, "not this node's token");
                     return Some((problem.status, json!(problem)));
@@ -90,7 +91,9 @@ impl Transport for FakeNodeTransport {
                 self.world.nodes().call(host, head.method.as_str(), path, &body)
             });
             let (status, response) = pending.await.ok_or("connection refused")?;
-            let response = Bytes::from(response.to_string());
+            // Probes respond in plain text.
+            let response =
+                Bytes::from(response.as_str().map_or_else(|| response.to_string(), str::to_owned));
             Ok(Response::builder().status(status).body(response).expect("a plain response"))
         })
     }
@@ -123,7 +126,11 @@ pub fn resource(change: impl FnOnce(&mut Value)) -> Value {
 impl TestBench {
     /// Creates an empty world with five Kubernetes nodes.
     pub fn new() -> Self {
-        let world = World::new(5);
+        Self::with_kube_nodes(5)
+    }
+
+    pub fn with_kube_nodes(count: usize) -> Self {
+        let world = World::new(count);
         guards::install(&world);
         Self { world, slow: false, runs_started: AtomicU64::new(0) }
     }
@@ -134,6 +141,16 @@ impl TestBench {
         bench.create(change);
         bench.converge(&mut bench.new_run(None)).await;
         assert_eq!(bench.condition("Ready"), ("True".to_owned(), "AllNodesServe".to_owned()));
+        bench
+    }
+
+    /// Creates a formed cluster on `workers` Kubernetes nodes, with volumes that cannot move.
+    pub async fn on_local_disks(workers: usize, change: impl FnOnce(&mut Value)) -> Self {
+        let bench = Self::with_kube_nodes(workers);
+        bench.world.faults().local_volumes = true;
+        bench.create(change);
+        bench.converge(&mut bench.new_run(None)).await;
+        assert_eq!(bench.condition("Ready").0, "True", "{:#}", bench.status());
         bench
     }
 
@@ -211,6 +228,15 @@ impl TestBench {
             crate::api::verbs::delete(store, &key, &Value::Null)
         };
         self.world.api.with_store(delete).expect("it is there");
+    }
+
+    /// Evicts a pod as a drain would. Returns whether the disruption budget allowed it.
+    pub fn evict(&self, pod: &str) -> bool {
+        let key = key("pods", NS, pod);
+        self.world
+            .api
+            .with_store(|store| crate::api::verbs::evict(store, &key, &Value::Null))
+            .is_ok()
     }
 
     /// Gives up a pod's volume by deleting its claim and the pod.
@@ -398,6 +424,8 @@ fn normalize(value: &Value) -> Value {
         "balanced",
         "layout",
         "clusterID",
+        "kvasir.dev/cluster-id",
+        "kvasir.dev/node-id",
         "kvasir.dev/issued-by",
         "ca.crt",
         "ca.key",

@@ -19,7 +19,8 @@ async fn unschedulable_scale_up_can_be_reverted_during_rollout() {
     converge(&bench).await;
     bench.edit(|spec| spec["image"] = json!("kvasir:2.0.0"));
     converge(&bench).await;
-    assert_eq!(bench.status()["operation"]["pod"], "demo-default-5", "the pod is unschedulable");
+    let images = (image(&bench, "demo-default-4"), image(&bench, "demo-default-5"));
+    assert_eq!(images, (json!("kvasir:1.0.0"), json!("kvasir:2.0.0")), "the last is unschedulable");
     scale_to(&bench, 5);
     converge(&bench).await;
     assert_healthy(&bench, 5);

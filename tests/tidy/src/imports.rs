@@ -375,7 +375,8 @@ const OPERATOR: &[ImportRule] = &[
     ("access", &["certificates", "crd"]),
     ("snapshot", &["access", "certificates", "crd"]),
     ("render", &["access", "certificates", "crd", "snapshot"]),
-    ("plan", &["access", "certificates", "crd", "snapshot", "render"]),
+    ("planted", &[]),
+    ("plan", &["access", "certificates", "crd", "snapshot", "render", "planted"]),
     ("node_admin", &[]),
     ("observe", &["access", "certificates", "crd", "snapshot", "render", "node_admin"]),
     (

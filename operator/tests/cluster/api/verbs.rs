@@ -80,7 +80,7 @@ pub fn perform(store: &mut Store, request: &Request) -> ApiResult<Value> {
         ("get", "scale") => scale_of(store.find(&request.key()?)?),
         ("get", _) => get(store, request),
         ("list", _) => Ok(list(store, request)),
-        ("create", "eviction") => evict(store, request),
+        ("create", "eviction") => evict(store, &request.key()?, &request.body["deleteOptions"]),
         ("create", "") => create(store, request),
         ("update" | "patch", "scale") => set_scale(store, request),
         ("update", "" | "status") => update(store, request, request.body.clone()),
@@ -319,35 +319,39 @@ fn orphan(store: &mut Store, owner: &Value) -> ApiResult<()> {
 }
 
 /// Evicts a pod unless a disruption budget forbids it.
-fn evict(store: &mut Store, request: &Request) -> ApiResult<Value> {
-    let key = request.key()?;
-    let pod = store.find(&key)?.clone();
-    let budgets = store.list(by_plural("poddisruptionbudgets"), &key.namespace);
-    let ready = |pod: &Value| is_condition_true(pod, "Ready");
-    for (budget, object) in budgets {
-        if !selector::matches_object(&pod, &object["spec"]["selector"]) || !ready(&pod) {
+pub fn evict(store: &mut Store, key: &Key, options: &Value) -> ApiResult<Value> {
+    let pod = store.find(key)?.clone();
+    let is_terminating = |pod: &Value| pod["metadata"].get("deletionTimestamp").is_some();
+    let is_healthy = |pod: &Value| is_condition_true(pod, "Ready") && !is_terminating(pod);
+    for (budget, object) in store.list(by_plural("poddisruptionbudgets"), &key.namespace) {
+        let spec = &object["spec"];
+        let is_selected = |pod: &Value| selector::matches_object(pod, &spec["selector"]);
+        let is_exempt = pod["status"]["phase"] == "Pending"
+            || is_terminating(&pod)
+            || (!is_healthy(&pod) && spec["unhealthyPodEvictionPolicy"] == "AlwaysAllow");
+        if !is_selected(&pod) || is_exempt {
             continue;
         }
         let pods = store.list(key.kind, &key.namespace);
-        let guarded: Vec<&Value> = pods
-            .iter()
-            .map(|(_, pod)| &**pod)
-            .filter(|pod| selector::matches_object(pod, &object["spec"]["selector"]))
-            .collect();
-        let healthy = guarded.iter().filter(|pod| ready(pod)).count() as u64;
-        let expected = guarded.len() as u64;
-        let spec = &object["spec"];
+        let guarded = Vec::from_iter(pods.iter().filter(|(_, pod)| is_selected(pod)));
+        let healthy = guarded.iter().filter(|(_, pod)| is_healthy(pod)).count() as u64;
+        // Pods that their StatefulSet has yet to recreate are expected too.
+        let sets = store.list(by_plural("statefulsets"), &key.namespace);
+        let sets = sets.iter().filter(|(_, set)| is_selected(&set["spec"]["template"]));
+        let replicas =
+            sets.filter_map(|(_, set)| set["spec"]["replicas"].as_u64()).reduce(|a, b| a + b);
+        let expected = replicas.unwrap_or(guarded.len() as u64);
         let needed = match (spec["minAvailable"].as_u64(), spec["maxUnavailable"].as_u64()) {
             (Some(min_available), _) => min_available,
             (None, Some(max_unavailable)) => expected.saturating_sub(max_unavailable),
             (None, None) => expected,
         };
-        if healthy <= needed {
+        if healthy < needed + u64::from(is_healthy(&pod)) {
             let message = format!("Cannot evict pod: it would violate the budget {}", budget.name);
             return Err(ApiError::new(429, "TooManyRequests", message));
         }
     }
-    delete(store, &key, &request.body["deleteOptions"])
+    delete(store, key, options)
 }
 
 pub fn is_condition_true(object: &Value, kind: &str) -> bool {

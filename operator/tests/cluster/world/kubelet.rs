@@ -78,7 +78,12 @@ fn schedule(store: &mut Store, faults: &InjectedFaults, key: &Key, pod: &Value) 
             (!has_conflict).then_some((here.len(), kube_node.name))
         })
         .min();
-    let message = match pinned_to {
+    let is_usable = |name: &str| {
+        let object = store.get(&crate::api::key("nodes", "", name));
+        object.is_some_and(|object| object["spec"]["unschedulable"] != true)
+            && !faults.dead_kube_nodes.contains(name)
+    };
+    let message = match pinned_to.filter(|name| !is_usable(name)) {
         Some(_) => "0/5 nodes are available: 5 node(s) had volume node affinity conflict.",
         None => {
             "0/5 nodes are available: 5 node(s) didn't satisfy existing pods anti-affinity rules."
@@ -92,7 +97,11 @@ fn schedule(store: &mut Store, faults: &InjectedFaults, key: &Key, pod: &Value) 
     };
     let mut object = pod.clone();
     object["spec"]["nodeName"] = json!(kube_node);
+    object["status"] = json!({"phase": "Pending"});
     store.replace(key, object).expect("listed above");
+    if faults.local_volumes {
+        super::bind_volume(store, key, &kube_node);
+    }
 }
 
 struct ContainerHealth {
@@ -119,10 +128,20 @@ fn run(store: &mut Store, nodes: &mut FakeNodes, faults: &InjectedFaults, key: &
             ContainerHealth { started: false, ready: false, waiting: Some("ErrImagePull") };
         return set_status(store, key, status(pod, "Pending", &health));
     }
-    if faults.crashing.contains(&(key.name.clone(), image.to_owned())) {
+    let bad_setting =
+        config_error(store, key, pod).filter(|_| !faults.newer_images.contains(image));
+    if faults.crashing.contains(&(key.name.clone(), image.to_owned())) || bad_setting.is_some() {
         nodes.stop(uid);
         let health =
             ContainerHealth { started: false, ready: false, waiting: Some("CrashLoopBackOff") };
+        let mut status = status(pod, "Running", &health);
+        status["containerStatuses"][0]["lastState"] =
+            json!({"terminated": {"exitCode": 2, "reason": "Error", "message": bad_setting}});
+        return set_status(store, key, status);
+    }
+    if nodes.stays_stopped(uid) || (!nodes.is_running(uid) && is_named_as_stopped(store, key)) {
+        nodes.keep_stopped(uid);
+        let health = ContainerHealth { started: true, ready: false, waiting: None };
         return set_status(store, key, status(pod, "Running", &health));
     }
     let Some(claim) = data_claim(store, &key.namespace, pod) else { return };
@@ -162,7 +181,37 @@ fn run(store: &mut Store, nodes: &mut FakeNodes, faults: &InjectedFaults, key: &
     }
     let ready = !faults.unready.contains(&key.name) && nodes.is_member(uid);
     let health = ContainerHealth { started: true, ready, waiting: None };
-    set_status(store, key, status(pod, "Running", &health));
+    set_status(store, key, with_sidecars(status(pod, "Running", &health), pod, faults));
+}
+
+/// Adds the sidecars whose image is missing, which keep the pod pending and unready.
+fn with_sidecars(mut status: Value, pod: &Value, faults: &InjectedFaults) -> Value {
+    for sidecar in pod["spec"]["containers"].as_array().into_iter().flatten().skip(1) {
+        if faults.missing_images.contains(text(sidecar, "/image")) {
+            let waiting = json!({
+                "name": sidecar["name"], "image": sidecar["image"], "imageID": "", "restartCount": 0,
+                "ready": false, "state": {"waiting": {"reason": "ImagePullBackOff"}},
+            });
+            status["containerStatuses"].as_array_mut().expect("a list").push(waiting);
+            status["phase"] = json!("Pending");
+            (1..3).for_each(|at| status["conditions"][at]["status"] = json!("False"));
+        }
+    }
+    status
+}
+
+/// Returns why a node would refuse the configuration file that the pod mounts.
+pub fn config_error(store: &Store, key: &Key, pod: &Value) -> Option<String> {
+    let mut volumes = pod["spec"]["volumes"].as_array()?.iter();
+    let name = text(volumes.find(|volume| volume["name"] == "config")?, "/configMap/name");
+    let map = store.get(&crate::api::key("configmaps", &key.namespace, name))?;
+    let file = map["data"]["kvasir.yaml"].as_str().filter(|file| *file != "{}\n")?;
+    kvasir_config::parse("kvasir.yaml", file, &[], std::iter::empty()).err().map(|e| e.to_string())
+}
+
+fn is_named_as_stopped(store: &Store, key: &Key) -> bool {
+    let map = store.get(&crate::api::key("configmaps", &key.namespace, "demo-stopped"));
+    map.is_some_and(|map| text(map, "/data/host").split('.').next() == Some(&key.name))
 }
 
 /// Returns the PVC that holds the node's data.

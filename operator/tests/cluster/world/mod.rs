@@ -36,6 +36,10 @@ pub struct InjectedFaults {
     pub stale_secrets: BTreeSet<String>,
     /// The outcomes of Jobs, by name. Jobs that are not listed succeed at once.
     pub jobs: BTreeMap<String, jobs::JobOutcome>,
+    /// Images that know settings which this checkout does not.
+    pub newer_images: BTreeSet<String>,
+    /// Whether a volume is tied to the Kubernetes node on which its first pod is scheduled.
+    pub local_volumes: bool,
     /// Kubernetes nodes whose kubelet has stopped.
     pub dead_kube_nodes: BTreeSet<String>,
 }
@@ -126,18 +130,7 @@ impl World {
     pub fn bind_volumes(&self) {
         self.api.with_store(|store| {
             for (pod, object) in store.list(crate::api::kinds::by_plural("pods"), "") {
-                let claim =
-                    key("persistentvolumeclaims", &pod.namespace, &format!("data-{}", pod.name));
-                let Some(mut bound) = store.get(&claim).cloned() else { continue };
-                let disk = format!("disk-of-{}", pod.name);
-                let on_this_node = json!({"key": "kubernetes.io/hostname", "operator": "In",
-                    "values": [object["spec"]["nodeName"]]});
-                let terms = json!([{"matchExpressions": [on_this_node]}]);
-                let volume =
-                    json!({"spec": {"nodeAffinity": {"required": {"nodeSelectorTerms": terms}}}});
-                store.create(key("persistentvolumes", "", &disk), volume).expect("a new name");
-                bound["spec"]["volumeName"] = json!(disk);
-                store.replace(&claim, bound).expect("the object was just read");
+                bind_volume(store, &pod, text(&object, "/spec/nodeName"));
             }
         });
     }
@@ -174,6 +167,21 @@ fn add_kube_node(store: &mut Store, name: &str) {
     let labels = json!({"kubernetes.io/hostname": name});
     let kube_node = json!({"metadata": {"labels": labels}, "spec": {}});
     store.create(key("nodes", "", name), kube_node).expect("a new name");
+}
+
+/// Binds a pod's claim to a new local disk, unless it is bound already.
+pub fn bind_volume(store: &mut Store, pod: &crate::api::store::Key, kube_node: &str) {
+    let claim = key("persistentvolumeclaims", &pod.namespace, &format!("data-{}", pod.name));
+    let unbound = store.get(&claim).filter(|claim| claim["spec"]["volumeName"].is_null());
+    let Some(mut bound) = unbound.cloned() else { return };
+    let disk = format!("disk-{}", text(&bound, "/metadata/uid"));
+    let on_this_node =
+        json!({"key": "kubernetes.io/hostname", "operator": "In", "values": [kube_node]});
+    let terms = json!([{"matchExpressions": [on_this_node]}]);
+    let volume = json!({"spec": {"nodeAffinity": {"required": {"nodeSelectorTerms": terms}}}});
+    store.create(key("persistentvolumes", "", &disk), volume).expect("a new name");
+    bound["spec"]["volumeName"] = json!(disk);
+    store.replace(&claim, bound).expect("the object was just read");
 }
 
 /// Returns the Kubernetes node that a claim's volume is local to, or `None` if any node can use it.

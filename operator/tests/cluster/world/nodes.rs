@@ -8,13 +8,14 @@
 //! the next turn.
 
 mod clients;
+mod safety;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use kvasir_admin_api::problem::code;
 use kvasir_admin_api::{
-    DocumentResponse, InitRequest, NodeLoad, OperationRequest, OperationStatus, Problem,
-    RepairStatus, StatusInputs,
+    DocumentResponse, FeatureLevelStatus, InitRequest, NodeLoad, OperationRequest, OperationStatus,
+    Problem, RepairStatus, StatusInputs,
 };
 use kvasir_core::gossip::{
     Addresses, DocumentId, Gossip, GossipConfig, Labels, LocalNode, MemberStatus, MemberView,
@@ -101,6 +102,9 @@ pub struct FakeNodes {
     /// If set, moves stall at their first step.
     pub moves_stalled: bool,
     pub fallback_holders: BTreeSet<NodeId>,
+    pub full_disks: BTreeSet<NodeId>,
+    /// The UIDs of pods whose containers run, but keep their nodes stopped.
+    stopped: BTreeSet<String>,
     /// Descriptions of peer connections that failed because of their TLS settings.
     pub tls_failures: Vec<String>,
     /// The load that every node reports.
@@ -248,6 +252,7 @@ impl FakeNodes {
     /// Stops every node whose pod is not in `uids`.
     pub fn keep_only(&mut self, uids: &BTreeSet<String>) {
         self.running.retain(|uid, _| uids.contains(uid));
+        self.stopped.retain(|uid| uids.contains(uid));
     }
 
     pub fn is_healthy(&self) -> bool {
@@ -268,6 +273,9 @@ impl FakeNodes {
 
     /// Handles a request to the admin port at `host`. Returns `None` if no node listens there.
     pub fn call(&mut self, host: &str, method: &str, path: &str, body: &Value) -> Option<Reply> {
+        if self.stopped.iter().any(|uid| kubelet::address(uid) == host) {
+            return Some((503, json!("stopped: it is named")));
+        }
         let node = self.resolve(host)?.clone();
         let path = path.split('?').next().unwrap_or(path);
         Some(match (method, path) {
@@ -277,6 +285,9 @@ impl FakeNodes {
             ("GET", "/v1/status") => (200, self.status(&node)),
             ("GET", "/v1/repair") => (200, self.repair(&node)),
             ("GET", "/v1/cluster/document") => self.get_document(&node),
+            ("PUT", "/v1/cluster/document") => {
+                self.handle_json(body, |nodes, put| nodes.put_document(&node, put))
+            }
             ("POST", "/v1/cluster/init") => {
                 self.handle_json(body, |nodes, request| nodes.init(&node, request))
             }
@@ -312,7 +323,7 @@ impl FakeNodes {
 
     fn get_document(&self, node: &RunningNode) -> Reply {
         match &self.volumes[&node.volume].document {
-            Some(document) => (200, json!(DocumentResponse::new(document, false))),
+            Some(document) => (200, json!(DocumentResponse::new(document, true))),
             None => error_reply(&Problem::new(code::NOT_FORMED, "no document yet")),
         }
     }
@@ -336,6 +347,12 @@ impl FakeNodes {
         json!(kvasir_admin_api::Status {
             tls,
             access: Some(node.access_status()),
+            feature_level: volume.document.as_ref().map(|document| FeatureLevelStatus {
+                current: document.feature_level,
+                supported: document.feature_level,
+                held_back_by: Vec::new(),
+                refused: Vec::new(),
+            }),
             ..inputs.status()
         })
     }
@@ -370,7 +387,8 @@ impl FakeNodes {
                 let node = self.running.values().find(|node| node.volume == *claim);
                 let status = if node.is_some() { MemberStatus::Alive } else { MemberStatus::Down };
                 let has_fallback_replicas = self.fallback_holders.contains(&volume.id);
-                MemberView { has_fallback_replicas, ..view(volume, node, status) }
+                let disk_full = self.full_disks.contains(&volume.id);
+                MemberView { has_fallback_replicas, disk_full, ..view(volume, node, status) }
             })
             .collect()
     }
@@ -412,6 +430,7 @@ impl FakeNodes {
         };
         let (mut document, _) =
             Document::first(new).map_err(|error| Box::new(Problem::from(error)))?;
+        document.feature_level = kvasir_core::ring::FeatureLevel::LATEST;
         if request.await_restore {
             document.restores = kvasir_core::ring::RestoreLocks::initial();
         }
@@ -442,6 +461,9 @@ impl FakeNodes {
         if voters * 2 <= parent.members.len() {
             return problem(code::NO_MAJORITY, "too few members run", None);
         }
+        if !request.accept_loss.is_empty() {
+            return self.accept_loss(node, &parent, &request);
+        }
         let joins = matches!(
             request.kind,
             operation::OperationKind::Join | operation::OperationKind::Replace
@@ -461,7 +483,7 @@ impl FakeNodes {
             None => target.filter(|_| joins).map(|node| member(&node.labels)),
         };
         let wanted = request.operation(target);
-        let planned = operation::plan_for(&parent, &request.id, &wanted, request.replaces)
+        let planned = safety::plan(&parent, &request, &wanted, &up)
             .map_err(|rejection| Box::new(Problem::from(rejection)))?;
         let record = match planned {
             PlannedOperation::AlreadyRecorded(record) => *record,

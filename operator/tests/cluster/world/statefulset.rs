@@ -37,6 +37,7 @@ fn reconcile(store: &mut Store, key: &Key, set: &Value) {
             store.create(pod, object).expect("the object does not exist");
         }
     }
+    adopt_orphans(store, key, set);
     let uid = &set["metadata"]["uid"];
     let owned_pods: Vec<(Key, Arc<Value>)> = store
         .list(by_plural("pods"), &key.namespace)
@@ -63,6 +64,24 @@ fn reconcile(store: &mut Store, key: &Key, set: &Value) {
         "currentRevision": current, "updateRevision": newest, "collisionCount": 0,
     });
     set_status(store, key, status);
+}
+
+fn adopt_orphans(store: &mut Store, key: &Key, set: &Value) {
+    for (pod, object) in store.list(by_plural("pods"), &key.namespace) {
+        let is_orphan = object["metadata"]["ownerReferences"][0].is_null();
+        if is_orphan && crate::api::selector::matches_object(&object, &set["spec"]["selector"]) {
+            let mut adopted = Value::clone(&object);
+            adopted["metadata"]["ownerReferences"] = owner_references(key, set);
+            store.replace(&pod, adopted).expect("listed above");
+        }
+    }
+}
+
+fn owner_references(key: &Key, set: &Value) -> Value {
+    json!([{
+        "apiVersion": "apps/v1", "kind": "StatefulSet", "name": key.name,
+        "uid": set["metadata"]["uid"], "controller": true, "blockOwnerDeletion": true,
+    }])
 }
 
 pub fn ordinal(pod: &str) -> u64 {
@@ -111,10 +130,7 @@ fn new_pod(set: &Key, object: &Value, ordinal: u64) -> Value {
     labels["statefulset.kubernetes.io/pod-name"] = json!(name);
     labels["apps.kubernetes.io/pod-index"] = json!(ordinal.to_string());
     labels["controller-revision-hash"] = json!(revision(object));
-    metadata["ownerReferences"] = json!([{
-        "apiVersion": "apps/v1", "kind": "StatefulSet", "name": set.name,
-        "uid": object["metadata"]["uid"], "controller": true, "blockOwnerDeletion": true,
-    }]);
+    metadata["ownerReferences"] = owner_references(set, object);
     let mut spec = template["spec"].clone();
     spec["hostname"] = json!(name);
     spec["subdomain"] = object["spec"]["serviceName"].clone();

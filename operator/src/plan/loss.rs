@@ -1,0 +1,99 @@
+//! Rebuilds from the survivors where too few replicas are left, once an administrator accepts that
+//! writes may be lost. The operator never decides that.
+//!
+//! The annotation `kvasir.dev/accept-loss` names the members to give up, and the outage for which
+//! it counts (`status.loss`). One that is left behind therefore covers no later writes.
+
+use std::collections::BTreeSet;
+
+use kvasir_admin_api::text::{lost_writes, named, short_id};
+use kvasir_admin_api::{Loss, OperationRequest, Status};
+use kvasir_core::id::NodeId;
+
+use super::blocker::Blocker;
+use super::bootstrap::pod_target;
+use super::moves;
+use super::step::Step;
+use super::view::ClusterView;
+use crate::crd::LossStatus;
+use crate::render::names;
+use crate::snapshot::Snapshot;
+
+#[derive(Debug, Default)]
+pub struct LossPlan {
+    pub record: Option<LossStatus>,
+    pub step: Option<Step>,
+    pub blocker: Option<Blocker>,
+}
+
+pub fn plan(snapshot: &Snapshot, view: &ClusterView) -> LossPlan {
+    let old = snapshot.cluster.status.as_ref().and_then(|status| status.loss.clone());
+    let Some(status) = view.newest() else {
+        return LossPlan { record: old, ..LossPlan::default() };
+    };
+    let record = old.filter(|old| goes_on(view, old));
+    let mut waiting = moves::running_moves(view).filter_map(|operation| {
+        let loss = status.losses.get(&operation.request.departing()?)?;
+        loss.acceptable().next().map(|_| (&operation.request, loss))
+    });
+    let Some((request, loss)) = waiting.next().filter(|_| status.can_abandon()) else {
+        return LossPlan { record, ..LossPlan::default() };
+    };
+    let at_stake = all_losses(status);
+    let mut record = record.unwrap_or(LossStatus { since: snapshot.now.as_second(), down: vec![] });
+    let down = view.members().filter(|row| at_stake.nodes.contains(&row.id));
+    let down = down.filter(|row| !row.liveness.is_up()).map(|row| row.id.to_string());
+    record.down = BTreeSet::from_iter(down.chain(record.down)).into_iter().collect();
+    let accepted = accepted_members(snapshot, &record);
+    if !loss.nodes.iter().all(|id| accepted.contains(&*short_id(*id))) {
+        let blocker = Some(advise(snapshot, &at_stake, &record));
+        return LossPlan { record: Some(record), step: None, blocker };
+    }
+    let request = OperationRequest { accept_loss: loss.nodes.clone(), ..request.clone() };
+    let step = view.contact_pod().map(|pod| Step::Post { pod: pod_target(pod), request });
+    LossPlan { record: Some(record), step, blocker: None }
+}
+
+/// Whether none of the outage's members has returned, and its replicas are not all rebuilt.
+fn goes_on(view: &ClusterView, record: &LossStatus) -> bool {
+    let members = Vec::from_iter(record.down.iter().filter_map(|id| view.member_by_id_str(id)));
+    let is_rebuilding =
+        moves::running_moves(view).any(|status| status.request.departing().is_some());
+    members.iter().all(|row| !row.liveness.is_up()) && (is_rebuilding || !members.is_empty())
+}
+
+/// Combines the losses of all members, so that one command covers a whole data center.
+fn all_losses(status: &Status) -> Loss {
+    let mut all = Loss::default();
+    for loss in status.losses.values() {
+        all.nodes.extend(&loss.nodes);
+        all.quorum_writes.extend(&loss.quorum_writes);
+    }
+    all
+}
+
+/// Reads the annotation, which has the form `SINCE:ID,ID`.
+fn accepted_members<'a>(snapshot: &'a Snapshot, record: &LossStatus) -> BTreeSet<&'a str> {
+    let annotations = snapshot.cluster.metadata.annotations.as_ref();
+    let parts = annotations.and_then(|all| all.get(names::ACCEPT_LOSS)?.split_once(':'));
+    let ids = parts.filter(|(since, _)| since.parse() == Ok(record.since)).map(|(_, ids)| ids);
+    ids.into_iter().flat_map(|ids| ids.split(',')).map(str::trim).collect()
+}
+
+fn advise(snapshot: &Snapshot, loss: &Loss, record: &LossStatus) -> Blocker {
+    let cluster = &snapshot.cluster;
+    let pod =
+        |id: &NodeId| snapshot.last_pod_of(&id.to_string()).map_or(short_id(*id), str::to_owned);
+    let ids = Vec::from_iter(loss.nodes.iter().copied().map(short_id)).join(",");
+    Blocker::LossNotAccepted {
+        pods: named("pod", BTreeSet::from_iter(loss.nodes.iter().map(pod))),
+        writes: lost_writes(loss),
+        command: format!(
+            "kubectl annotate -n {} kvc/{} --overwrite {}={}:{ids}",
+            cluster.metadata.namespace.as_deref().unwrap_or("default"),
+            names::cluster(cluster),
+            names::ACCEPT_LOSS,
+            record.since
+        ),
+    }
+}

@@ -1,0 +1,161 @@
+//! The one answer to "may a node stop now?", which governs rollouts, the disruption budget and the
+//! conditions. It applies the rules of `kvasir status --wait` to every member, and adds what only
+//! Kubernetes knows: whether a stopped pod would get its Kubernetes node back.
+
+use kvasir_admin_api::{NodeStatus, StopObstacle};
+
+use super::blocker::Blocker;
+use super::view::ClusterView;
+use crate::crd::{Operation, OperationStep, OperationType};
+use crate::planted::{Bug, is_planted};
+use crate::render::Budget;
+use crate::snapshot::{ObservedPod, Snapshot};
+
+/// Why no node may stop now.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Obstacle {
+    /// The reason of the `DisruptionAllowed` condition.
+    pub reason: &'static str,
+    pub message: String,
+}
+
+const MEMBER_DOWN: &str = "MemberDown";
+const DISK_FULL: &str = "DiskFull";
+const AT_RISK: &str = "ReplicasAtRisk";
+const MOVING: &str = "Moving";
+const CATCHING_UP: &str = "CatchingUp";
+
+fn because(reason: &'static str, message: String) -> Obstacle {
+    Obstacle { reason, message }
+}
+
+/// Returns why no node may stop. The node in `target` need not be ready itself.
+pub fn obstacle(
+    snapshot: &Snapshot,
+    view: &ClusterView,
+    target: Option<&ObservedPod>,
+) -> Option<Obstacle> {
+    if view.cluster().is_none() {
+        return Some(because(MEMBER_DOWN, "no node of the cluster responds".to_owned()));
+    }
+    if let Some(message) = view.members().find_map(|row| absence(snapshot, view, row)) {
+        return Some(because(MEMBER_DOWN, message));
+    }
+    let members = || view.own.iter().filter(|(id, _)| view.member(**id).is_some());
+    let reported = members().filter_map(|(id, response)| {
+        let repair = response.pod.node_response()?.repair.as_ref();
+        response.status.stop_obstacle().or_else(|| repair?.stop_obstacle(*id))
+    });
+    let reported = reported.chain((!view.is_settled()).then_some(StopObstacle::Spreading));
+    if let Some(obstacle) = reported.min().map(|reported| explain(view, &reported))
+        && !(obstacle.reason == DISK_FULL && is_planted(Bug::IgnoreFullDisks))
+    {
+        return Some(obstacle);
+    }
+    let is_target = |pod: &ObservedPod| target.is_some_and(|target| target.uid == pod.uid);
+    let unknown = members().find_map(|(_, response)| match response.pod {
+        pod if !pod.node_ready && !is_target(pod) => Some((pod, "is not ready")),
+        pod if pod.node_response()?.repair.is_none() => Some((pod, "did not report its repairs")),
+        _ => None,
+    });
+    let unknown = unknown.map(|(pod, what)| because(CATCHING_UP, format!("{} {what}", pod.name)));
+    unknown.or_else(|| pending_pod(snapshot).filter(|_| !is_planted(Bug::AllowDisplacement)))
+}
+
+/// Describes a member that does not respond, or is about to stop.
+fn absence(snapshot: &Snapshot, view: &ClusterView, member: &NodeStatus) -> Option<String> {
+    let id = member.id.to_string();
+    match view.pod_of(member.id) {
+        Some(pod) => pod.deleting.then(|| format!("pod {} is terminating", pod.name)),
+        None => Some(match snapshot.last_pod_of(&id) {
+            Some(pod) => format!("node {id} of pod {pod} is not up"),
+            None => format!("node {id} is not up"),
+        }),
+    }
+}
+
+fn explain(view: &ClusterView, reported: &StopObstacle) -> Obstacle {
+    let full = view.members().filter(|row| row.disk_full).find_map(|row| view.pod_of(row.id));
+    let reason = match (reported, full) {
+        (StopObstacle::NotUp(_), _) => MEMBER_DOWN,
+        (StopObstacle::Unsafe { .. }, Some(pod)) => {
+            let message = format!(
+                "the disk of {} is full, so new writes have one replica fewer: raise \
+                 spec.storage.size or spec.nodes, or delete data",
+                pod.name
+            );
+            return because(DISK_FULL, message);
+        }
+        (StopObstacle::Unsafe { .. } | StopObstacle::HandoffFailed { .. }, _) => AT_RISK,
+        (StopObstacle::Moving(_), _) => MOVING,
+        _ => CATCHING_UP,
+    };
+    because(reason, reported.to_string())
+}
+
+/// A pending pod would take the Kubernetes node of an evicted one, whose volume may be bound to it.
+fn pending_pod(snapshot: &Snapshot) -> Option<Obstacle> {
+    let pod = unscheduled(snapshot).next().filter(|_| !is_starting_to_share(snapshot))?;
+    let message = format!(
+        "pod {} is pending, and would take the Kubernetes node of one that stops",
+        pod.name
+    );
+    Some(because("PodPending", message))
+}
+
+fn unscheduled(snapshot: &Snapshot) -> impl Iterator<Item = &ObservedPod> {
+    snapshot.pods.values().filter(|pod| pod.kube_node.is_empty() && !pod.deleting)
+}
+
+/// Whether pending pods are kept out only by older pods, which must restart to make room.
+fn is_starting_to_share(snapshot: &Snapshot) -> bool {
+    snapshot.cluster.spec.topology.allow_multiple_nodes_per_worker
+        && snapshot.pods.values().any(|pod| pod.exclusive && !pod.kube_node.is_empty())
+}
+
+/// Returns the obstacle that an operation is, from before it is posted until it has ended. The
+/// budget thus closes before a new member, which holds nothing yet, makes its pod ready.
+pub fn operation_obstacle(operation: Option<&Operation>) -> Option<Obstacle> {
+    use OperationStep::{Cancelling, Posted, Requested};
+    use OperationType::{Join, Leave, Rebalance, Replace};
+    let operation = operation.filter(|operation| {
+        matches!(operation.kind, Join | Leave | Replace | Rebalance)
+            && matches!(operation.step, Requested | Posted | Cancelling)
+            && operation.refusal.is_empty()
+    })?;
+    Some(because(MOVING, format!("operation {} is changing the ring", operation.id)))
+}
+
+impl Obstacle {
+    /// Returns the fault to report in `Degraded`, unless the obstacle passes by itself. Members
+    /// that are down have their own blocker.
+    pub fn fault(&self) -> Option<Blocker> {
+        match self.reason {
+            DISK_FULL => Some(Blocker::DiskFull(self.message.clone())),
+            AT_RISK => Some(Blocker::ReplicasAtRisk(self.message.clone())),
+            _ => None,
+        }
+    }
+}
+
+/// Returns the evictions to allow. Kubernetes itself subtracts the pods that are not ready, but a
+/// node is ready long before another may stop.
+pub fn budget(snapshot: &Snapshot, view: &ClusterView, obstacle: Option<&Obstacle>) -> Budget {
+    let limit = snapshot.cluster.spec.disruption_budget.max_unavailable.unsigned_abs() as usize;
+    if obstacle.is_none_or(|it| it.reason == MEMBER_DOWN && is_planted(Bug::BudgetTrustsReadiness))
+    {
+        // Pending pods serve nothing, but Kubernetes counts them as unavailable.
+        let max_unavailable = limit + obstacle.map_or(unscheduled(snapshot).count(), |_| 0);
+        return Budget { max_unavailable, protects_unready: false };
+    }
+    let mut unready = snapshot.pods.values().filter(|pod| pod.ready_for.is_none());
+    let is_counted = limit > 1 && unready.clone().next().is_some();
+    let holds_quorum = |pod: &ObservedPod| {
+        let member = view.node_id_of(pod).and_then(|id| view.member(id));
+        pod.node_ready && member.is_some_and(|row| row.liveness.is_up())
+    };
+    Budget {
+        max_unavailable: limit.saturating_sub(usize::from(!is_counted)),
+        protects_unready: unready.any(holds_quorum),
+    }
+}

@@ -1,0 +1,34 @@
+//! Renders a client Service for each data center, so that local consistency levels are local to
+//! the client.
+
+use serde_json::{Value, json};
+
+use super::{hash, names, network, object};
+use crate::crd::KVCluster;
+
+const NAME_MAX_CHARS: usize = 63;
+
+/// Returns each data center with the name of its Service. There are none for a single one.
+pub fn service_names(cluster: &KVCluster) -> Vec<(&str, String)> {
+    let factors = &cluster.spec.replication.factors;
+    let datacenters =
+        factors.iter().filter(|_| factors.len() > 1).map(|factor| &*factor.datacenter);
+    let name = |datacenter: &str| match format!("{}-in-{datacenter}", names::cluster(cluster)) {
+        name if name.len() <= NAME_MAX_CHARS => name,
+        name => format!("{name:.54}-{:.8}", hash::digest(&json!(datacenter))),
+    };
+    datacenters.map(|datacenter| (datacenter, name(datacenter))).collect()
+}
+
+/// They are reachable only inside Kubernetes, whatever the type of the main client Service.
+pub fn services(cluster: &KVCluster) -> Vec<Value> {
+    let main = network::client_service(cluster);
+    let service = |(datacenter, name): (&str, String)| {
+        let mut service = object(cluster, "v1", "Service", &name);
+        let (selector, ports) = (&main["spec"]["selector"], &main["spec"]["ports"]);
+        service["spec"] = json!({"type": "ClusterIP", "selector": selector, "ports": ports});
+        service["spec"]["selector"][names::DATACENTER] = json!(datacenter);
+        service
+    };
+    service_names(cluster).into_iter().map(service).collect()
+}

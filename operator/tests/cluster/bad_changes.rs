@@ -1,0 +1,111 @@
+//! Scenarios in which a change of the spec is bad. It must reach at most one pod.
+
+use serde_json::json;
+
+use crate::moving::{assert_healthy, converge, scale_to, status_and_reason};
+use crate::operator::TestBench;
+
+fn ready_count(bench: &TestBench) -> usize {
+    bench.world.ready_pods("default").len()
+}
+
+/// Returns a cluster whose rollout has stopped at its last pod.
+async fn with_missing_image() -> TestBench {
+    let bench = TestBench::formed(|_| {}).await;
+    bench.world.faults().missing_images.insert("kvasir:typo".to_owned());
+    bench.edit(|spec| spec["image"] = json!("kvasir:typo"));
+    converge(&bench).await;
+    assert_eq!(bench.world.ready_pods("default"), ["demo-default-0", "demo-default-1"]);
+    bench
+}
+
+#[tokio::test]
+async fn invalid_setting_is_named_and_restarts_nothing() {
+    let image = json!(concat!("kvasir:", env!("CARGO_PKG_VERSION")));
+    let bench = TestBench::formed(|spec| spec["image"] = image).await;
+    let before = bench.pod_uids();
+    for (config, setting) in [
+        (json!({"log": {"filtre": "debug"}}), "spec.config.log.filtre: "),
+        (json!({"moves": {"rate": "fast"}}), "spec.config.moves.rate: "),
+        (json!({"repair": {"tree_bits": 99}}), "spec.config.repair.tree_bits: "),
+    ] {
+        bench.edit(|spec| spec["config"] = config);
+        converge(&bench).await;
+        assert_eq!(bench.condition("Valid"), status_and_reason("False", "BadConfig"));
+        assert!(bench.message("Valid").starts_with(setting), "{}", bench.message("Valid"));
+        assert_eq!(bench.pod_uids(), before);
+    }
+    bench.delete("pods", "demo-default-0");
+    scale_to(&bench, 4);
+    converge(&bench).await;
+    assert_eq!(ready_count(&bench), 4, "pods start with the earlier settings");
+    bench.edit(|spec| spec["config"] = json!({}));
+    converge(&bench).await;
+    assert_healthy(&bench, 4);
+}
+
+#[tokio::test]
+async fn unknown_setting_is_tried_on_one_pod_of_a_newer_image() {
+    let bench = TestBench::formed(|spec| spec["image"] = json!("kvasir:99.0.0")).await;
+    bench.edit(|spec| spec["config"] = json!({"log": {"colour": true}}));
+    converge(&bench).await;
+    assert_eq!((bench.condition("Valid").0.as_str(), ready_count(&bench)), ("True", 2));
+    let message = bench.message("Progressing");
+    assert!(message.contains("spec.config.log.colour"), "{message}");
+    bench.world.faults().newer_images.insert("kvasir:99.1.0".to_owned());
+    bench.edit(|spec| spec["image"] = json!("kvasir:99.1.0"));
+    converge(&bench).await;
+    assert_healthy(&bench, 3);
+}
+
+#[tokio::test]
+async fn lost_pod_returns_on_the_last_working_template() {
+    let bench = with_missing_image().await;
+    bench.delete("pods", "demo-default-0");
+    bench.world.settle();
+    assert_eq!(ready_count(&bench), 2, "without the operator's help");
+    bench.edit(|spec| spec["image"] = json!("kvasir:1.0.0"));
+    converge(&bench).await;
+    assert_healthy(&bench, 3);
+    assert!(bench.status()["rollout"].is_null());
+}
+
+#[tokio::test]
+async fn failed_trial_gives_way_to_a_lost_volume() {
+    let bench = with_missing_image().await;
+    let lost = bench.world.nodes().id_in("demo-default-0").expect("it runs");
+    bench.lose_volume("demo-default-0");
+    converge(&bench).await;
+    assert!(!crate::moving::document(&bench).members.contains_key(&lost), "{:#}", bench.status());
+    assert_eq!((ready_count(&bench), bench.violations()), (2, vec![]));
+}
+
+#[tokio::test]
+async fn pausing_takes_an_untried_template_back() {
+    let bench = TestBench::formed(|_| {}).await;
+    let image = || {
+        let set = bench.object("statefulsets", "demo-default").expect("it exists");
+        set["spec"]["template"]["spec"]["containers"][0]["image"].clone()
+    };
+    bench.edit(|spec| spec["image"] = json!("kvasir:2.0.0"));
+    bench.pass(&mut bench.new_run(None)).await;
+    assert_eq!(image(), "kvasir:2.0.0");
+    bench.edit(|spec| spec["paused"] = json!(true));
+    converge(&bench).await;
+    assert_eq!((image(), bench.violations()), (json!("kvasir:1.0.0"), vec![]));
+}
+
+#[tokio::test]
+async fn corrected_sidecar_is_rolled_out() {
+    let bench = TestBench::new();
+    let sidecar =
+        |image: &str| json!({"spec": {"containers": [{"name": "proxy", "image": image}]}});
+    bench.world.faults().missing_images.insert("proxy:typo".to_owned());
+    bench.create(|spec| spec["podTemplate"] = sidecar("proxy:typo"));
+    converge(&bench).await;
+    assert_eq!(bench.condition("Available"), status_and_reason("False", "NoPodReady"));
+    assert!(bench.message("Degraded").contains("container proxy: ImagePullBackOff"));
+    bench.edit(|spec| spec["podTemplate"] = sidecar("proxy:1"));
+    converge(&bench).await;
+    assert_healthy(&bench, 3);
+}

@@ -1,0 +1,236 @@
+//! Scenarios in which something is already wrong, and the operator must not make it worse.
+
+use kvasir_admin_api::HandoffLoad;
+use serde_json::{Value, json};
+
+use crate::api::Fault;
+use crate::api::failure::ApiError;
+use crate::moving::{assert_healthy, converge, document, scale_to, status_and_reason};
+use crate::operator::{NAME, TestBench};
+
+fn set_retention(bench: &TestBench, when_deleted: &str) {
+    bench.edit(|spec| spec["storage"]["retention"]["whenDeleted"] = json!(when_deleted));
+}
+
+/// Deletes a copy of the cluster, and counts the PVCs and Secrets that are left.
+fn left_after_deletion(bench: &TestBench) -> (usize, usize) {
+    let copy = bench.fork();
+    copy.delete("kvclusters", NAME);
+    copy.world.settle();
+    (copy.names("persistentvolumeclaims").len(), copy.names("secrets").len())
+}
+
+fn reinstall(bench: &TestBench, change: impl FnOnce(&mut Value)) {
+    bench.delete("kvclusters", NAME);
+    bench.world.settle();
+    bench.create(change);
+}
+
+#[tokio::test]
+async fn retain_takes_effect_in_every_state() {
+    let formed = TestBench::formed(|spec| {
+        (spec["storage"]["retention"], spec["tls"]) = (json!({"whenDeleted": "Delete"}), json!({}));
+    })
+    .await;
+    assert_eq!(left_after_deletion(&formed), (0, 0));
+    let invalid = json!({"node": {"rack": "mine"}});
+    for (field, value) in
+        [("hibernated", json!(true)), ("paused", json!(true)), ("config", invalid)]
+    {
+        let bench = formed.fork();
+        bench.edit(|spec| spec[field] = value);
+        converge(&bench).await;
+        set_retention(&bench, "Retain");
+        bench.pass(&mut bench.new_run(None)).await;
+        assert_eq!(left_after_deletion(&bench), (3, 3), "{field}");
+        assert_eq!(bench.violations(), Vec::<String>::new());
+        if field == "hibernated" {
+            set_retention(&bench, "Delete");
+            converge(&bench).await;
+            assert_eq!(left_after_deletion(&bench), (0, 0), "the change can be reverted");
+        }
+    }
+}
+
+#[tokio::test]
+async fn retention_that_fails_is_reported_with_its_generation() {
+    let bench =
+        TestBench::formed(|spec| spec["storage"]["retention"] = json!({"whenDeleted": "Delete"}))
+            .await;
+    let failure = ApiError::new(403, "Forbidden", "cannot set an ownerRef");
+    let fault = Fault { verb: "patch", plural: "persistentvolumeclaims", times: 100, failure };
+    bench.world.api.state().faults.push(fault);
+    set_retention(&bench, "Retain");
+    let (mut run, before) = (bench.new_run(None), bench.status());
+    bench.pass(&mut run).await;
+    assert_eq!(bench.status(), before, "the status must not suggest that the change is in effect");
+    bench.pass(&mut run).await;
+    assert_eq!(bench.condition("Degraded"), status_and_reason("True", "NotRetained"));
+}
+
+#[tokio::test]
+async fn volumes_of_another_replication_factor_are_never_owned() {
+    let bench = TestBench::formed(|spec| {
+        spec["nodes"] = json!(1);
+        spec["replication"] = json!({"factors": [{"datacenter": "dc1", "factor": 1}]});
+    })
+    .await;
+    reinstall(&bench, |spec| spec["storage"]["retention"] = json!({"whenDeleted": "Delete"}));
+    let mut run = bench.new_run(None);
+    for _ in 0..8 {
+        bench.pass(&mut run).await;
+        bench.world.turn();
+        let claim =
+            bench.object("persistentvolumeclaims", "data-demo-default-0").expect("retained");
+        assert!(claim["metadata"]["ownerReferences"][0].is_null(), "{claim}");
+    }
+    assert_eq!(bench.condition("Valid"), status_and_reason("False", "ReplicationDiffers"));
+    assert_eq!(left_after_deletion(&bench), (3, 1));
+}
+
+#[tokio::test]
+async fn budget_stays_closed_until_a_replacement_is_filled() {
+    let formed = TestBench::formed(|_| {}).await;
+    for config in [json!({}), json!({"node": {"rack": "makes the spec invalid"}})] {
+        let bench = formed.fork();
+        bench.edit(|spec| spec["config"] = config);
+        bench.world.nodes().moves_stalled = true;
+        bench.lose_volume("demo-default-1");
+        bench.world.settle();
+        assert!(!bench.evict("demo-default-0"), "even while the operator is down");
+        converge(&bench).await;
+        assert_eq!(bench.world.ready_pods("default").len(), 3);
+        assert_eq!(bench.condition("DisruptionAllowed").0, "False");
+        assert!(!bench.evict("demo-default-0"));
+        bench.world.nodes().moves_stalled = false;
+        converge(&bench).await;
+        assert_eq!(document(&bench).members.len(), 3);
+        assert!(bench.evict("demo-default-0"));
+    }
+}
+
+#[tokio::test]
+async fn full_disk_holds_rollouts_and_evictions_even_while_paused() {
+    let bench = TestBench::formed(|_| {}).await;
+    let (full, before) = (bench.world.nodes().id_in("demo-default-1"), bench.pod_uids());
+    bench.world.nodes().full_disks.extend(full);
+    for paused in [true, false] {
+        bench.edit(|spec| (spec["restartRevision"], spec["paused"]) = (json!(1), json!(paused)));
+        converge(&bench).await;
+        assert_eq!(bench.condition("Degraded"), status_and_reason("True", "DiskFull"));
+        assert!(bench.message("Ready").contains("demo-default-1"), "{}", bench.message("Ready"));
+        assert!(!bench.evict("demo-default-0") && bench.pod_uids() == before);
+    }
+    bench.world.nodes().full_disks.clear();
+    converge(&bench).await;
+    assert_healthy(&bench, 3);
+}
+
+#[tokio::test]
+async fn hints_hold_rollouts_and_evictions_but_are_no_fault() {
+    let bench = TestBench::formed(|_| {}).await;
+    let before = bench.pod_uids();
+    bench.world.nodes().load.handoff = Some(HandoffLoad { hints: 1_200, ..HandoffLoad::default() });
+    converge(&bench).await;
+    assert_eq!(bench.condition("Ready"), status_and_reason("False", "CatchingUp"));
+    assert_eq!(bench.condition("Degraded").0, "False");
+    bench.edit(|spec| spec["restartRevision"] = json!(1));
+    converge(&bench).await;
+    assert!(bench.message("Progressing").contains("1,200 writes to hand off"));
+    assert!(!bench.evict("demo-default-0") && bench.pod_uids() == before);
+}
+
+#[tokio::test]
+async fn member_gets_its_kube_node_back_from_a_pending_pod() {
+    let bench = TestBench::on_local_disks(3, |_| {}).await;
+    scale_to(&bench, 5);
+    converge(&bench).await;
+    assert_eq!(bench.condition("DisruptionAllowed"), status_and_reason("False", "PodPending"));
+    assert!(!bench.evict("demo-default-0"));
+    bench.delete("pods", "demo-default-0");
+    bench.world.settle();
+    assert_eq!(bench.world.ready_pods("default").len(), 2, "a pending pod has taken its place");
+    converge(&bench).await;
+    assert_eq!((document(&bench).members.len(), &bench.status()["readyNodes"]), (3, &json!(3)));
+    scale_to(&bench, 3);
+    converge(&bench).await;
+    assert_healthy(&bench, 3);
+}
+
+#[tokio::test]
+async fn spare_pod_is_removed_while_a_member_is_down() {
+    let bench = TestBench::on_local_disks(3, |_| {}).await;
+    scale_to(&bench, 4);
+    converge(&bench).await;
+    bench.world.kill_kube_node("w0");
+    scale_to(&bench, 3);
+    converge(&bench).await;
+    assert_eq!(bench.names("pods").len(), 3, "{:#}", bench.status());
+}
+
+#[tokio::test]
+async fn lost_volume_is_replaced_after_a_scale_down_and_a_reinstall() {
+    let scaled = TestBench::formed(|spec| spec["nodes"] = json!(4)).await;
+    scale_to(&scaled, 3);
+    converge(&scaled).await;
+    for is_marked in [true, false] {
+        let bench = scaled.fork();
+        let left = "data-demo-default-3";
+        if !is_marked {
+            // As an earlier operator left it.
+            bench.change("persistentvolumeclaims", left, |pvc| {
+                pvc["metadata"]["annotations"] = json!({})
+            });
+        }
+        reinstall(&bench, |_| {});
+        bench.delete("persistentvolumeclaims", "data-demo-default-1");
+        converge(&bench).await;
+        if !is_marked {
+            assert_eq!(bench.condition("Degraded"), status_and_reason("True", "UnmountedVolume"));
+            assert!(bench.message("Degraded").contains(left));
+            bench.delete("persistentvolumeclaims", left);
+            converge(&bench).await;
+        }
+        assert_healthy(&bench, 3);
+    }
+}
+
+#[tokio::test]
+async fn new_volumes_get_the_current_size() {
+    let bench = TestBench::formed(|_| {}).await;
+    let before = bench.pod_uids();
+    bench.edit(|spec| (spec["storage"]["size"], spec["nodes"]) = (json!("5Gi"), json!(4)));
+    let size = |pod: &str| {
+        let claim = bench.object("persistentvolumeclaims", &format!("data-{pod}"))?;
+        Some(claim["spec"]["resources"]["requests"]["storage"].clone())
+    };
+    bench.converge_or_until(&mut bench.new_run(None), |_| size("demo-default-3").is_some()).await;
+    assert_eq!(size("demo-default-3"), Some(json!("5Gi")), "before it could be expanded");
+    converge(&bench).await;
+    assert_eq!(bench.pod_uids()[..3], before, "no pod restarts");
+    bench.lose_volume("demo-default-0");
+    bench.world.settle();
+    assert_eq!(size("demo-default-0"), Some(json!("5Gi")));
+    converge(&bench).await;
+    assert_healthy(&bench, 4);
+}
+
+#[tokio::test]
+async fn node_stops_with_its_volume_and_starts_again() {
+    let bench = TestBench::formed(|_| {}).await;
+    let (pod, id) = ("demo-default-1", bench.world.nodes().id_in("demo-default-1"));
+    bench.world.kill_kube_node("w0");
+    bench.edit(|spec| spec["stoppedPod"] = json!(pod));
+    bench.world.settle();
+    converge(&bench).await;
+    assert_eq!(bench.condition("Progressing"), status_and_reason("True", "StopWaits"));
+    assert_eq!(bench.world.nodes().id_in(pod), id, "it would be the second node that is down");
+    bench.world.faults().dead_kube_nodes.clear();
+    converge(&bench).await;
+    assert_eq!(bench.condition("Degraded"), status_and_reason("True", "PodStopped"));
+    assert!(bench.world.nodes().id_in(pod).is_none() && !bench.evict("demo-default-0"));
+    bench.edit(|spec| spec["stoppedPod"] = Value::Null);
+    converge(&bench).await;
+    assert_eq!(bench.world.nodes().id_in(pod), id);
+    assert_healthy(&bench, 3);
+}

@@ -1,0 +1,192 @@
+//! A seeded search for ways in which the operator turns one problem into two.
+//!
+//! A cluster runs on few Kubernetes nodes with local disks. Each seed interleaves good and bad
+//! changes of its spec with evictions, lost volumes, full disks and crashes of the operator
+//! (`actions`), and checks after every step (`checks`):
+//!
+//! - No volume is deleted, or would be with the cluster, against the spec.
+//! - Nothing that the operator does or allows takes a quorum away.
+//! - A bad change reaches at most one member.
+//! - Once the spec is valid and the faults are over, the cluster becomes ready.
+//!
+//! `KVASIR_FIRST_SEED` and `KVASIR_SEEDS`, their number, choose other seeds.
+
+mod actions;
+mod checks;
+
+use std::ops::Range;
+
+use kvasir_operator::planted::{self, Bug};
+use proptest::prelude::Rng;
+use proptest::test_runner::{RngAlgorithm, TestRng};
+use serde_json::{Value, json};
+
+use crate::operator::{OperatorRun, TestBench};
+
+const ACTIONS_PER_SEED: usize = 24;
+const MISSING_IMAGE: &str = "kvasir:typo";
+/// The image of the operator's own version, whose settings it can check.
+const OWN_IMAGE: &str = concat!("kvasir:", env!("CARGO_PKG_VERSION"));
+
+/// What went wrong.
+type Finding = String;
+
+struct Search {
+    bench: TestBench,
+    run: OperatorRun,
+    random: TestRng,
+    workers: usize,
+    /// The earlier specs, to which a change may revert.
+    specs: Vec<Value>,
+    log: Vec<String>,
+}
+
+impl Search {
+    fn new(start: &TestBench, workers: usize, seed: u64) -> Self {
+        let bench = start.fork();
+        bench.world.faults().local_volumes = true;
+        bench.world.faults().missing_images.insert(MISSING_IMAGE.to_owned());
+        checks::guard_requests(&bench.world);
+        let random = TestRng::from_seed(RngAlgorithm::ChaCha, &seed.to_le_bytes().repeat(4));
+        let run = bench.new_run(None);
+        Self { bench, run, random, workers, specs: Vec::new(), log: Vec::new() }
+    }
+
+    fn below(&mut self, limit: usize) -> usize {
+        self.random.next_u32() as usize % limit
+    }
+
+    async fn explore(&mut self) -> Result<(), Finding> {
+        // Each seed leaves out half of the actions, so that the others meet more often.
+        let chosen = Vec::from_iter(actions::ALL.into_iter().filter(|_| self.below(2) == 0));
+        let chosen = [&chosen[..], &actions::ALWAYS].concat();
+        for _ in 0..ACTIONS_PER_SEED {
+            let action = chosen[self.below(chosen.len())];
+            self.act(action).await?;
+            // No pass at all stands for an operator that is down.
+            let passes = [0, 1, 1, 2, 3, 6][self.below(6)];
+            for _ in 0..passes {
+                self.pass().await?;
+                for _ in 0..self.below(4) {
+                    self.bench.world.turn();
+                }
+            }
+        }
+        self.heal().await
+    }
+
+    /// Runs one pass, and restarts the operator if it crashes. Returns whether the pass succeeded.
+    async fn pass(&mut self) -> Result<bool, Finding> {
+        let process = self.run.process.clone();
+        let outcome = tokio::select! {
+            biased;
+            () = process.died() => None,
+            succeeded = self.bench.pass(&mut self.run) => Some(succeeded),
+        };
+        if outcome.is_none() {
+            self.log.push("the operator crashes".to_owned());
+            self.run = self.bench.new_run(None);
+        }
+        checks::always(&self.bench)?;
+        Ok(outcome == Some(true))
+    }
+
+    /// Runs the operator and the world until nothing changes.
+    async fn settle(&mut self) -> Result<(), Finding> {
+        self.run = self.bench.new_run(None);
+        for _ in 0..150 {
+            let before = (self.bench.current_state(), self.run.last_failures.clone());
+            self.pass().await?;
+            self.bench.world.settle();
+            if before == (self.bench.current_state(), self.run.last_failures.clone()) {
+                return checks::at_rest(&self.bench);
+            }
+        }
+        Err("the operator does not come to rest".to_owned())
+    }
+}
+
+fn seeds(default: Range<u64>) -> Range<u64> {
+    let variable = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().expect(name));
+    let first = variable("KVASIR_FIRST_SEED").unwrap_or(default.start);
+    first..first + variable("KVASIR_SEEDS").unwrap_or(default.end - default.start)
+}
+
+/// Returns the first finding, with its seed and the steps that led to it.
+async fn search(seeds: Range<u64>) -> Option<(Finding, String)> {
+    let mut starts = Vec::new();
+    let racks = json!([{"name": "a"}, {"name": "b"}, {"name": "c"}]);
+    for (workers, racks) in [(3, json!([])), (4, json!([])), (3, json!([])), (5, racks)] {
+        let start = TestBench::on_local_disks(workers, |spec| {
+            (spec["image"], spec["topology"]) = (json!(OWN_IMAGE), json!({"racks": racks}));
+            spec["storage"]["retention"] = json!({"whenDeleted": "Delete"});
+        });
+        starts.push((start.await, workers));
+    }
+    for seed in seeds {
+        let (start, workers) = &starts[seed as usize % starts.len()];
+        let mut search = Search::new(start, *workers, seed);
+        if let Err(finding) = search.explore().await {
+            let (log, state) = (search.log.join("\n"), checks::describe(&search.bench));
+            return Some((finding, format!("seed {seed}:\n{log}\n{state}")));
+        }
+    }
+    None
+}
+
+async fn assert_nothing_is_found(default: Range<u64>) {
+    if let Some((finding, story)) = search(seeds(default)).await {
+        panic!("{finding}\n{story}");
+    }
+}
+
+#[tokio::test]
+async fn first_seeds_make_nothing_worse() {
+    assert_nothing_is_found(0..4).await;
+}
+
+#[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
+async fn operator_never_turns_one_problem_into_two() {
+    assert_nothing_is_found(4..64).await;
+}
+
+/// Asserts that the search finds a planted bug, and by the check that is meant for it.
+async fn assert_is_found(bug: Bug, expected: &str) {
+    planted::install(Some(bug));
+    let found = search(0..200).await;
+    planted::install(None);
+    let (finding, story) = found.unwrap_or_else(|| panic!("{bug:?} was not found"));
+    assert!(finding.contains(expected), "{bug:?}: {finding}\n{story}");
+    println!("{bug:?}: {finding}, at {}", story.lines().next().unwrap_or_default());
+}
+
+#[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
+async fn finds_volumes_that_are_not_retained() {
+    assert_is_found(Bug::RetainOnlyWhileRunning, "would be deleted").await;
+}
+
+#[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
+async fn finds_eviction_beside_an_empty_replacement() {
+    assert_is_found(Bug::BudgetTrustsReadiness, "takes a quorum away").await;
+}
+
+#[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
+async fn finds_deadlock_of_a_displaced_member() {
+    assert_is_found(Bug::AllowDisplacement, "does not become ready").await;
+}
+
+#[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
+async fn finds_restart_beside_a_full_disk() {
+    assert_is_found(Bug::IgnoreFullDisks, "takes a quorum away").await;
+}
+
+#[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
+async fn finds_bad_change_in_two_pods() {
+    assert_is_found(Bug::TrustNewTemplates, "a bad change has reached").await;
+}
