@@ -137,3 +137,13 @@ fn config_check_reads_the_certificates() {
         fails 'another certificate' kvasir config check -q --set tls.dir=tls");
     assert!(output.starts_with("warning: tls.dir: tls is not on this machine"), "{output}");
 }
+
+#[test]
+fn import_from_a_pipe_names_a_missing_temporary_directory() {
+    run(r#"
+        export TMPDIR=$PWD/missing
+        import() { echo '{"key": "k", "value": "v"}' | kvasir import - --bucket fruit --server "127.0.0.1:$BASE"; }
+        fails "cannot be buffered in $TMPDIR" import
+        fails 'set TMPDIR' import
+    "#);
+}

@@ -4,7 +4,7 @@
 //! from a pipe is therefore spooled to a temporary file.
 
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
@@ -48,11 +48,9 @@ impl Input {
     /// Opens a file, and detects its compression and encoding. A pipe is read to its end. Fails if
     /// the format is unsupported, or looks like UTF-16 without a byte order mark.
     pub fn open(path: &Path, text_encoding: Option<TextEncoding>) -> Result<Self, Failure> {
-        let file = File::open(path).and_then(|file| {
-            let is_file = file.metadata()?.is_file();
-            if is_file { Ok(file) } else { spool_to_temp_file(file) }
-        });
-        let file = Arc::new(file.map_err(|error| unreadable(path, &error))?);
+        let opened = File::open(path).and_then(|file| Ok((file.metadata()?.is_file(), file)));
+        let (is_file, file) = opened.map_err(|error| unreadable(path, &error))?;
+        let file = Arc::new(if is_file { file } else { spool(file, path, &std::env::temp_dir())? });
         let mut input = Self {
             file,
             is_gzip: false,
@@ -155,19 +153,27 @@ pub fn unreadable(path: &Path, error: &io::Error) -> Failure {
     )
 }
 
-fn spool_to_temp_file(mut pipe: File) -> io::Result<File> {
-    let mut file = tempfile::tempfile()?;
-    io::copy(&mut pipe, &mut file).map_err(|error| {
-        let temp_dir = std::env::temp_dir();
-        let message = format!(
-            "it cannot be buffered in {} ({error}); set TMPDIR to another directory",
-            temp_dir.display()
-        );
-        io::Error::other(message)
-    })?;
-    file.flush()?;
-    file.seek(SeekFrom::Start(0))?;
-    Ok(file)
+/// Copies `pipe`, which was opened at `path`, to an unnamed file in `dir`.
+fn spool(pipe: File, path: &Path, dir: &Path) -> Result<File, Failure> {
+    let unwritable = |error: io::Error| {
+        Failure::usage(
+            format!("{} cannot be buffered in {}: {error}", path.display(), dir.display()),
+            "set TMPDIR to a writable directory with room for the input, or import a regular file",
+        )
+    };
+    let mut pipe = BufReader::with_capacity(BUFFER_BYTES, pipe);
+    let mut file = tempfile::tempfile_in(dir).map_err(unwritable)?;
+    loop {
+        let bytes = match pipe.fill_buf() {
+            Ok([]) => return Ok(file),
+            Ok(bytes) => bytes,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+            Err(error) => return Err(unreadable(path, &error)),
+        };
+        file.write_all(bytes).map_err(unwritable)?;
+        let length = bytes.len();
+        pipe.consume(length);
+    }
 }
 
 /// Reads a shared file at its own offset, so that several readers do not interfere.
