@@ -30,6 +30,32 @@ pub enum RequestFault {
     Hang,
 }
 
+/// How the server treats the checksum header of an upload.
+#[derive(Clone, Copy, Default)]
+pub enum Checksums {
+    #[default]
+    Ignored,
+    /// As in a bucket with Object Lock.
+    Required,
+    /// Answered with this status.
+    Rejected(u16),
+}
+
+impl Checksums {
+    fn refusal(self, has_checksum: bool) -> Option<Response<Full<Bytes>>> {
+        let (status, message) = match (self, has_checksum) {
+            (Self::Required, false) => {
+                (400, "Content-MD5 OR x-amz-checksum- HTTP header is required")
+            }
+            (Self::Rejected(status), true) => (status, "Unsupported header"),
+            _ => return None,
+        };
+        let body =
+            format!("<Error><Code>InvalidRequest</Code><Message>{message}</Message></Error>");
+        Some(Response::builder().status(status).body(Full::from(body)).unwrap())
+    }
+}
+
 /// A fake S3 server with a single bucket, `b`.
 #[derive(Clone, Default)]
 pub struct FakeS3 {
@@ -37,6 +63,7 @@ pub struct FakeS3 {
     /// Faults for the next requests, popped from the end. Requests succeed once it is empty.
     pub faults: Arc<Mutex<Vec<RequestFault>>>,
     pub requests: Arc<Mutex<usize>>,
+    pub checksums: Checksums,
     /// `(n, fault)` injects `fault` into every request after the first `n`.
     pub permanent_fault: Arc<Mutex<Option<(usize, RequestFault)>>>,
 }
@@ -117,6 +144,10 @@ impl FakeS3 {
         let (head, body) = request.into_parts();
         assert!(head.headers.contains_key("authorization"), "the request must be signed");
         let body = body.collect().await.map_err(|error| error.to_string())?.to_bytes();
+        let refusal = self.checksums.refusal(head.headers.contains_key("x-amz-checksum-sha256"));
+        if let Some(refusal) = refusal.filter(|_| head.method == Method::PUT) {
+            return Ok(refusal);
+        }
         let response = self.execute(&head.method, head.uri.path(), head.uri.query(), body);
         if fault == RequestFault::ResponseLost { Err("cut".into()) } else { Ok(response) }
     }

@@ -1,9 +1,11 @@
 //! A backup destination in an S3-compatible bucket, built on the `object_store` crate.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum};
 use object_store::path::Path;
 use object_store::{BackoffConfig, Error, ObjectStore, ObjectStoreExt, RetryConfig};
 
@@ -16,6 +18,10 @@ use crate::failure::{Exit, Failure};
 #[derive(Clone)]
 pub struct S3Storage {
     store: AmazonS3,
+    /// The client that adds the default checksum to uploads, as buckets with Object Lock require.
+    checksummed: Option<AmazonS3>,
+    /// Whether the server has taken an upload only without that checksum.
+    rejects_checksum: Arc<AtomicBool>,
     bucket: String,
     prefix: Path,
 }
@@ -32,13 +38,14 @@ impl S3Storage {
         prefix: &str,
         timeout: Duration,
     ) -> Result<Self, Failure> {
-        let Settings { builder, ca_bundle } = Settings::load(environment)?;
+        let Settings { builder, default_checksum, ca_bundle } = Settings::load(environment)?;
         let connector = Connector::new(ca_bundle, proxy::matcher(environment), timeout)?;
         let backoff =
             BackoffConfig { max_backoff: Duration::from_secs(2), ..BackoffConfig::default() };
         let retry = RetryConfig { backoff, max_retries: usize::MAX, retry_timeout: timeout };
         let escaped = Self::from_builder(
             builder.with_http_connector(connector).with_retry(retry),
+            default_checksum,
             bucket,
             prefix,
         )?;
@@ -61,7 +68,12 @@ impl S3Storage {
         Ok(verbatim)
     }
 
-    fn from_builder(builder: AmazonS3Builder, bucket: &str, prefix: &str) -> Result<Self, Failure> {
+    fn from_builder(
+        builder: AmazonS3Builder,
+        default_checksum: bool,
+        bucket: &str,
+        prefix: &str,
+    ) -> Result<Self, Failure> {
         // Allow `:`, because Ceph addresses another tenant's bucket as `tenant:bucket`.
         if !bucket.split(':').all(settings::is_valid_name) {
             let hint = "a bucket name has letters, digits, `-` and `.`: s3://BUCKET/PREFIX";
@@ -69,10 +81,23 @@ impl S3Storage {
         }
         // Some S3 implementations do not support bulk deletes.
         let builder = builder.with_bucket_name(bucket).with_disable_bulk_delete(true);
-        let store = builder.build().map_err(|error| {
-            Failure::usage(format!("s3://{bucket} cannot be used: {error}"), settings::ADVICE)
-        })?;
-        Ok(Self { store, bucket: bucket.to_owned(), prefix: Path::from(prefix) })
+        let build = |builder: AmazonS3Builder| {
+            builder.build().map_err(|error| {
+                Failure::usage(format!("s3://{bucket} cannot be used: {error}"), settings::ADVICE)
+            })
+        };
+        let store = build(builder.clone())?;
+        // Share the credentials, so that a web identity is exchanged only once.
+        let builder = builder.with_credentials(store.credentials().clone());
+        let checksummed =
+            default_checksum.then(|| builder.with_checksum_algorithm(Checksum::SHA256));
+        Ok(Self {
+            store,
+            checksummed: checksummed.map(build).transpose()?,
+            rejects_checksum: Arc::default(),
+            bucket: bucket.to_owned(),
+            prefix: Path::from(prefix),
+        })
     }
 
     fn path(&self, name: &str) -> Path {
@@ -80,8 +105,24 @@ impl S3Storage {
     }
 
     pub async fn put(&self, name: &str, bytes: Bytes) -> Result<(), Failure> {
-        let put = self.store.put(&self.path(name), bytes.into()).await;
-        put.map(drop).map_err(|error| self.to_failure(name, "written", &error))
+        let path = self.path(name);
+        let failed = |error: Error| self.to_failure(name, "written", &error);
+        let without_default = || self.store.put(&path, bytes.clone().into());
+        let is_rejected = self.rejects_checksum.load(Ordering::Relaxed);
+        let Some(checksummed) = self.checksummed.as_ref().filter(|_| !is_rejected) else {
+            return without_default().await.map(drop).map_err(failed);
+        };
+        let Err(error) = checksummed.put(&path, bytes.clone().into()).await else { return Ok(()) };
+        // Servers that lack checksums reject the header, each in its own words. Doing without it is
+        // safe, because the signature covers the content too.
+        let text = error.to_string();
+        let may_lack_checksums =
+            text.contains("status code: 400") || text.contains("status code: 501");
+        if !may_lack_checksums || without_default().await.is_err() {
+            return Err(failed(error));
+        }
+        self.rejects_checksum.store(true, Ordering::Relaxed);
+        Ok(())
     }
 
     pub async fn get(&self, name: &str) -> Result<Option<Bytes>, Failure> {
@@ -155,6 +196,8 @@ fn advice(cause: &str, is_untrusted: bool) -> (Exit, &'static str) {
     } else if has(&["status code: 401", "status code: 403", "ExpiredToken", "InvalidToken"]) {
         "check the credentials (AWS_ACCESS_KEY_ID, AWS_PROFILE) and their permissions on this \
          bucket"
+    } else if has(&["Content-MD5", "Content-Md5", "x-amz-checksum"]) {
+        "set AWS_CHECKSUM_ALGORITHM to what the bucket accepts: sha256, crc64nvme or none"
     } else if has(&["status code: 404"]) {
         "create the bucket first, or correct its name"
     } else {
@@ -182,14 +225,14 @@ pub fn open_fake(endpoint: &str, timeout: Duration, attempt: Duration) -> S3Stor
                 .with_timeout(attempt),
         )
         .with_retry(retry);
-    S3Storage::from_builder(builder, "b", "a/c").unwrap()
+    S3Storage::from_builder(builder, true, "b", "a/c").unwrap()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    use super::super::fake::{FakeS3, RequestFault};
+    use super::super::fake::{Checksums, FakeS3, RequestFault};
 
     const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -301,6 +344,33 @@ mod tests {
                 .await
                 .is_err_and(|failure| failure.exit == Exit::Usage)
         );
+    }
+
+    #[tokio::test]
+    async fn uploads_have_a_checksum_unless_turned_off() {
+        let fake = FakeS3 { checksums: Checksums::Required, ..FakeS3::default() };
+        let endpoint = fake.start().await;
+        open(&endpoint, ("b", ""), &[]).await.unwrap().put("f", "x".into()).await.unwrap();
+        let off = open(&endpoint, ("b", ""), &[("AWS_CHECKSUM_ALGORITHM", "none")]).await.unwrap();
+        let refused = off.put("f", "x".into()).await.unwrap_err();
+        assert!(refused.exit == Exit::Error && refused.hint.contains("AWS_CHECKSUM"), "{refused}");
+    }
+
+    #[tokio::test]
+    async fn default_checksum_is_dropped_for_a_server_that_rejects_it() {
+        for status in [400, 501] {
+            let fake = FakeS3 { checksums: Checksums::Rejected(status), ..FakeS3::default() };
+            let endpoint = fake.start().await;
+            // Status 501 is retried until the timeout.
+            let open = |env| open_with_timeout(&endpoint, ("b", ""), env, Duration::from_secs(2));
+            let storage = open(&[]).await.unwrap();
+            storage.put("f", "x".into()).await.unwrap();
+            let before = *fake.requests.lock().unwrap();
+            storage.put("g", "x".into()).await.unwrap();
+            assert_eq!(*fake.requests.lock().unwrap(), before + 1);
+            let explicit = open(&[("AWS_CHECKSUM_ALGORITHM", "sha256")]).await.unwrap();
+            explicit.put("h", "x".into()).await.unwrap_err();
+        }
     }
 
     #[tokio::test]

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 
 use hyper::Uri;
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key, Checksum};
 
 use super::profile::{self, Profile};
 use crate::failure::Failure;
@@ -75,7 +75,10 @@ impl Environment {
 }
 
 pub struct Settings {
+    /// Has a checksum algorithm only if the environment names one.
     pub builder: AmazonS3Builder,
+    /// Whether the environment leaves the checksum of uploads open.
+    pub default_checksum: bool,
     /// File with the CAs to trust.
     pub ca_bundle: Option<String>,
 }
@@ -102,8 +105,10 @@ impl Settings {
         };
         let mut builder = AmazonS3Builder::new();
         for (variable, value) in environment.0.iter().filter(|(name, _)| name.starts_with("AWS_")) {
-            if let Ok(key) = variable.to_ascii_lowercase().parse() {
-                builder = set_checked(builder, key, variable, value)?;
+            match variable.to_ascii_lowercase().parse() {
+                Ok(Key::Checksum) if value.eq_ignore_ascii_case("none") => {}
+                Ok(key) => builder = set_checked(builder, key, variable, value)?,
+                Err(_) => {}
             }
         }
         let mut from_profile = vec![("region", Key::DefaultRegion)];
@@ -130,7 +135,8 @@ impl Settings {
         let ca_bundle =
             environment.first(&["AWS_CA_BUNDLE"]).or(profile.get("ca_bundle").map(String::as_str));
         let ca_bundle = ca_bundle.or(environment.first(&["SSL_CERT_FILE"])).map(str::to_owned);
-        Ok(Self { builder, ca_bundle })
+        let default_checksum = !environment.has(&["AWS_CHECKSUM_ALGORITHM"]);
+        Ok(Self { builder, default_checksum, ca_bundle })
     }
 }
 
@@ -165,6 +171,7 @@ fn set_checked(
             (is_url(value), "a URL such as https://s3.example.org or http://127.0.0.1:9000")
         }
         Key::Region | Key::DefaultRegion => (is_valid_name(value), "a region such as eu-central-1"),
+        Key::Checksum => (value.parse::<Checksum>().is_ok(), "sha256, crc64nvme or none"),
         Key::AccessKeyId | Key::Token => {
             (value.bytes().all(|byte| matches!(byte, b' '..=b'~')), "one line of ASCII")
         }
@@ -247,6 +254,7 @@ mod tests {
             ("AWS_ACCESS_KEY_ID", "a\nb"),
             ("AWS_SESSION_TOKEN", "é"),
             ("AWS_PROFILE", "nigth"),
+            ("AWS_CHECKSUM_ALGORITHM", "md5"),
         ];
         for invalid in urls.map(|url| ("AWS_ENDPOINT_URL", url)).into_iter().chain(others) {
             assert!(load(&[invalid]).unwrap_err().starts_with(invalid.0), "{invalid:?}");
