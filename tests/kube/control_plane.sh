@@ -43,9 +43,10 @@ control_plane() {
     --listen-client-urls "$ETCD" --advertise-client-urls "$ETCD" \
     --listen-peer-urls "$ETCD_PEER" --initial-advertise-peer-urls "$ETCD_PEER" --initial-cluster "default=$ETCD_PEER"
   wait_for etcd 60 env ETCDCTL_API=3 etcdctl --endpoints "$ETCD" endpoint health
-  # NodeRestriction, as real clusters have it; pods leave a dead worker after 20 s instead of 5 minutes.
+  # Admission plugins as real clusters and OpenShift have them; pods leave a dead worker after 20 s instead of 5 minutes.
   start apiserver "$BIN/kube-apiserver" --etcd-servers="$ETCD" --advertise-address="$GATEWAY" --secure-port="$API_PORT" \
-    --service-cluster-ip-range="$SERVICES" --authorization-mode=Node,RBAC --enable-admission-plugins=NodeRestriction \
+    --service-cluster-ip-range="$SERVICES" --authorization-mode=Node,RBAC \
+    --enable-admission-plugins=NodeRestriction,OwnerReferencesPermissionEnforcement \
     --tls-cert-file="$PKI/apiserver.crt" --tls-private-key-file="$PKI/apiserver.key" --client-ca-file="$PKI/ca.crt" \
     --service-account-issuer=https://kubernetes.default.svc --service-account-key-file="$PKI/sa.pub" \
     --service-account-signing-key-file="$PKI/sa.key" --kubelet-preferred-address-types=InternalIP \

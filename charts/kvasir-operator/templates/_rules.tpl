@@ -1,5 +1,6 @@
 {{/* What the operator may do to the objects of a KVCluster and its backups, in the namespaces that it looks after: the verbs that
-     observe, apply and controller use, and no more. */}}
+     observe, apply and controller use, and no more. The exception is `delete` on Secrets: the admission plugin
+     OwnerReferencesPermissionEnforcement requires it of whoever changes their owner. */}}
 {{- define "kvasir-operator.rules" -}}
 - apiGroups: [kvasir.dev]
   resources: [kvclusters, kvbackups, kvbackupschedules, kvusers, kvbuckets]
@@ -9,7 +10,7 @@
   verbs: [update]
 - apiGroups: [apps]
   resources: [statefulsets]
-  verbs: [get, list, watch, create, patch]
+  verbs: [get, list, watch, create, patch, delete]
 - apiGroups: [batch]
   resources: [jobs]
   verbs: [get, list, watch, create, delete]
@@ -24,7 +25,7 @@
   verbs: [get, list, watch, create, patch, delete]
 - apiGroups: [""]
   resources: [secrets]
-  verbs: [get, create, update]
+  verbs: [get, create, update, delete]
 - apiGroups: [networking.k8s.io]
   resources: [networkpolicies]
   verbs: [get, list, watch, create, patch, delete]

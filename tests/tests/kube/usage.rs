@@ -36,6 +36,12 @@ const RARELY_USED: &[(&str, &str, &str)] = &[
     ("pods", "delete", "an eviction cannot be had"),
 ];
 
+/// Granted because OwnerReferencesPermissionEnforcement requires it for changing an owner. The
+/// operator must never make this call.
+fn is_only_for_admission((_, resource, verb): &Permission) -> bool {
+    resource == "secrets" && verb == "delete"
+}
+
 fn as_string(value: &Value) -> String {
     value.as_str().unwrap_or_default().to_string()
 }
@@ -114,6 +120,7 @@ fn role_covers_every_call() {
         println!("{times:>6}  {verb} {resource}.{group}");
     }
     assert!(!calls.is_empty(), "no call of the operator is on record");
+    assert!(!calls.keys().any(is_only_for_admission), "the operator deleted a Secret");
     // A granted call can also be forbidden, if Helm deletes the Role before the operator's pod.
     let uncovered: Vec<&Permission> = forbidden.difference(&granted).collect();
     assert!(uncovered.is_empty(), "calls that its Role does not cover: {uncovered:?}");
@@ -124,7 +131,10 @@ fn role_covers_every_call() {
 fn role_grants_nothing_unused() {
     let (granted, (calls, _)) = (granted_permissions(), used_permissions());
     let excused = |permission: &&Permission| {
-        RARELY_USED.iter().any(|(name, verb, _)| *name == permission.1 && *verb == permission.2)
+        is_only_for_admission(permission)
+            || RARELY_USED
+                .iter()
+                .any(|(name, verb, _)| *name == permission.1 && *verb == permission.2)
     };
     let unused: Vec<&Permission> =
         granted.iter().filter(|r| !calls.contains_key(*r)).filter(|r| !excused(r)).collect();
