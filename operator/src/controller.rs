@@ -108,8 +108,16 @@ async fn clusters(
             );
         }
         _ => {
-            controller = controller.watches(users, watcher::Config::default(), |user| {
-                Some(ObjectRef::new(&user.spec.cluster).within(&user.namespace()?))
+            // A cluster that a user has left must revoke its tokens, so it gets a pass too.
+            let last_seen = Mutex::new(HashMap::new());
+            controller = controller.watches(users, watcher::Config::default(), move |user| {
+                let namespace = user.namespace().unwrap_or_default();
+                let (key, current) = ((namespace.clone(), user.name_any()), user.spec.cluster);
+                let previous =
+                    last_seen.lock().ok().and_then(|mut all| all.insert(key, current.clone()));
+                let clusters =
+                    previous.filter(|name| *name != current).into_iter().chain([current]);
+                clusters.map(move |name| ObjectRef::new(&name).within(&namespace))
             });
         }
     }

@@ -136,6 +136,8 @@ impl Metrics {
         last_success: Option<i64>,
         is_overdue: bool,
     ) {
+        // The schedule may have been for another cluster, whose series would stay and alert.
+        self.forget_schedule(namespace, name);
         let labels = [format!("{namespace}/{cluster}"), name.to_owned()];
         if let Some(last_success) = last_success {
             self.backup_success.with_label_values(&labels).set(last_success);
@@ -234,6 +236,8 @@ mod tests {
         let labels = r#"{kvcluster="ns/demo",schedule="nightly"}"#;
         assert!(page.contains(&format!("kvasir_operator_backup_overdue{labels} 1")), "{page}");
         assert!(page.contains(&format!("_last_success_timestamp_seconds{labels} 7")), "{page}");
+        metrics.set_schedule(("ns", "nightly"), "rescued", Some(7), true);
+        assert!(!metrics.encode().unwrap().contains("ns/demo"));
         metrics.forget_schedule("ns", "nightly");
         assert!(!metrics.encode().unwrap().contains("nightly"));
     }

@@ -100,8 +100,8 @@ pub async fn buckets(
     let store = controller.store();
     run(controller, stop, |bucket, _| {
         let (operator, (namespace, name)) = (operator.clone(), key(bucket));
-        // The watch cache suffices to find an older KVBucket for the same bucket: the compared
-        // fields are immutable, and the older resource was cached first.
+        // The watch cache suffices to find an older KVBucket for the same bucket, since that
+        // was cached first. If it comes from another cluster, the next poll finds it.
         let duplicate = older_duplicate(bucket, store.state().iter().map(Arc::as_ref));
         async move { operator.reconcile_bucket(&namespace, &name, duplicate.as_deref()).await }
     })

@@ -51,8 +51,6 @@ use super::{Replication, schema};
     ),
     printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp")
 )]
-#[x_kube(validation = Rule::new("self.cluster == oldSelf.cluster")
-    .message("cluster cannot change: create another KVBucket"))]
 #[x_kube(validation = Rule::new(concat!(
     "has(self.bucketName) == has(oldSelf.bucketName) && ",
     "(!has(self.bucketName) || self.bucketName == oldSelf.bucketName)"
@@ -60,7 +58,8 @@ use super::{Replication, schema};
     .message("bucketName cannot change: create another KVBucket"))]
 #[serde(rename_all = "camelCase")]
 pub struct KVBucketSpec {
-    /// Name of the KVCluster, in the same namespace. Immutable.
+    /// Name of the KVCluster, in the same namespace. Changing it moves no data, and leaves the
+    /// bucket in the old cluster as it is.
     #[schemars(length(min = 1, max = 40), pattern("^[a-z]([-a-z0-9]*[a-z0-9])?$"))]
     pub cluster: String,
     /// Name of the bucket. Defaults to the name of this resource. Immutable.

@@ -33,11 +33,10 @@ use super::{Destination, backup};
     validation = Rule::new("size(self.metadata.name) <= 45")
         .message("metadata.name must be at most 45 characters long: the CronJob name is derived from it")
 )]
-#[x_kube(validation = Rule::new("self.cluster == oldSelf.cluster")
-    .message("cluster cannot change: create another KVBackupSchedule"))]
 #[serde(rename_all = "camelCase")]
 pub struct KVBackupScheduleSpec {
-    /// Name of the KVCluster to back up, in the same namespace. Immutable.
+    /// Name of the KVCluster to back up, in the same namespace. After a change, `keep` no longer
+    /// removes the old cluster's backups.
     #[schemars(length(min = 1, max = 40))]
     pub cluster: String,
     /// Backup schedule in cron format: minute, hour, day of month, month, day of week. `30 4 * * *`

@@ -397,3 +397,20 @@ fn rust_defaults_match_api_server_defaults() {
     check::<IssuerRef>(json!({"name": ""}));
     check::<TokenSource>(json!({"secretName": ""}));
 }
+
+#[test]
+fn users_buckets_and_schedules_can_change_their_cluster() {
+    let user =
+        |name: &str| KVUser::new("a", KVUserSpec { cluster: name.into(), ..Default::default() });
+    assert!(user("new").validate_cel_update(&user("old")).is_ok());
+    let bucket = |name: &str| {
+        KVBucket::new("a", KVBucketSpec { cluster: name.into(), ..Default::default() })
+    };
+    assert!(bucket("new").validate_cel_update(&bucket("old")).is_ok());
+    let schedule = |name: &str| {
+        let spec =
+            json!({"cluster": name, "schedule": "@daily", "place": {"volume": {"claim": "a"}}});
+        KVBackupSchedule::new("a", serde_json::from_value(spec).unwrap())
+    };
+    assert!(schedule("new").validate_cel_update(&schedule("old")).is_ok());
+}

@@ -32,8 +32,6 @@ use super::ObjectMetadata;
     validation = Rule::new("!(self.metadata.name in ['anonymous', 'admin'])")
         .message("the names anonymous and admin are reserved: choose another name")
 )]
-#[x_kube(validation = Rule::new("self.cluster == oldSelf.cluster")
-    .message("cluster cannot change: create another KVUser"))]
 #[x_kube(validation = Rule::new(concat!(
     "has(self.secretName) == has(oldSelf.secretName) && ",
     "(!has(self.secretName) || self.secretName == oldSelf.secretName)"
@@ -43,7 +41,9 @@ use super::ObjectMetadata;
     .message("token.revision has no effect with tokenFrom: to rotate the token, change that Secret"))]
 #[serde(rename_all = "camelCase")]
 pub struct KVUserSpec {
-    /// Name of the KVCluster, in the same namespace. It must have `spec.access`. Immutable.
+    /// Name of the KVCluster, in the same namespace. It must have `spec.access`. Changing it moves
+    /// the user with its tokens: the old cluster revokes them, and the connection Secret changes
+    /// once the new one accepts them.
     #[schemars(length(min = 1, max = 40), pattern("^[a-z]([-a-z0-9]*[a-z0-9])?$"))]
     pub cluster: String,
     /// Permissions on buckets. Matching grants add up.

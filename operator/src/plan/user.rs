@@ -179,10 +179,7 @@ fn next_write(
                 "the Secret with the cluster's certificates has no ca.crt: see the KVCluster";
             return Err(("CaMissing", reason.to_owned()));
         }
-        // Only the Secret's creation waits for buckets. Running applications need updates at once.
-        if snapshot.connection.content.is_none() && ready_cluster_id.is_none() {
-            check_buckets_ready(snapshot, cluster)?;
-        }
+        check_publishable(snapshot, cluster, &enforced)?;
         let data = render::user::connection(cluster, &snapshot.user, token, snapshot.ca.as_deref());
         if snapshot.connection.content.as_ref() != Some(&data) {
             return Ok(Some(write(&snapshot.connection, data)));
@@ -209,6 +206,26 @@ fn next_write(
         check_buckets_ready(snapshot, cluster)?;
     }
     Ok(None)
+}
+
+/// Checks that the connection Secret may be written. Only its creation and a move to another
+/// cluster wait, because running applications need other updates at once.
+fn check_publishable(
+    snapshot: &UserSnapshot,
+    cluster: &KVCluster,
+    enforced: &Result<(), NotReady>,
+) -> Result<(), NotReady> {
+    let labels = snapshot.connection.metadata.labels.as_ref();
+    let written_for = labels.and_then(|labels| labels.get(render::names::CLUSTER));
+    let was_ready = snapshot.user.status.as_ref().is_some_and(|status| status.cluster_id.is_some());
+    if written_for.is_some_and(|name| *name != snapshot.user.spec.cluster) {
+        enforced.clone()?;
+        check_buckets_ready(snapshot, cluster)
+    } else if snapshot.connection.content.is_none() && !was_ready {
+        check_buckets_ready(snapshot, cluster)
+    } else {
+        Ok(())
+    }
 }
 
 fn check_metadata(user: &KVUser) -> Result<(), NotReady> {

@@ -403,3 +403,50 @@ async fn cluster_status_change_does_not_reconcile_users() {
     }
     assert_eq!(passes, [passes[0]; 3]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn user_that_leaves_is_revoked_without_waiting_for_a_poll() {
+    let bench = TestBench::with_both_sources().await;
+    let token = bench.token("shop");
+    let operator = bench.new_run_after(0).operator;
+    let run = kvasir_operator::controller::run(operator, None, std::future::pending());
+    tokio::pin!(run);
+    let moment = std::time::Duration::from_secs(3);
+    tokio::time::timeout(moment, &mut run).await.unwrap_err();
+    assert_eq!(bench.nodes_accepting(&token), 3);
+    bench.change("kvusers", "shop", |user| user["spec"]["cluster"] = json!("rescued"));
+    tokio::time::timeout(moment, &mut run).await.unwrap_err();
+    let file = bench.object("secrets", "demo-generated-access").expect("the access file");
+    assert!(!secret_text(&file, "access.yaml").expect("its text").contains(&hash(&token)));
+    bench.converge_users(0).await;
+    assert_eq!(bench.nodes_accepting(&token), 0);
+}
+
+#[tokio::test]
+async fn user_that_arrives_keeps_its_secret_until_the_cluster_is_ready_for_it() {
+    let bench = TestBench::with_both_sources().await;
+    let (token, url) = (bench.token("shop"), bench.connection_value("shop", "KVASIR_URL"));
+    // There is only one simulated cluster, so imitate what a user of another one has.
+    bench.change("kvusers", "shop", |user| {
+        (user["spec"]["cluster"], user["status"]["clusterID"]) = (json!("old"), json!("old-id"));
+    });
+    bench.change("secrets", "shop-kvasir", |secret| {
+        secret["metadata"]["labels"]["kvasir.dev/cluster"] = json!("old");
+        secret["data"]["KVASIR_URL"] = json!(ByteString("https://old".into()));
+    });
+    bench.converge_users(0).await;
+    bench.create_resource("kvbuckets", "carts", json!({"cluster": NAME, "ttlSeconds": 60}));
+    bench.change("kvusers", "shop", |user| user["spec"]["cluster"] = json!(NAME));
+    let published = || bench.connection_value("shop", "KVASIR_URL");
+    bench.new_run_after(0).operator.reconcile_user(NS, "shop", None).await.unwrap();
+    assert_eq!((bench.nodes_accepting(&token), published()), (0, Some("https://old".into())));
+    bench.converge_users(0).await;
+    assert_eq!(bench.ready_reason("shop"), "WaitingForBucket");
+    assert_eq!((bench.nodes_accepting(&token), published()), (3, Some("https://old".into())));
+    bench.new_run(None).operator.reconcile_bucket(NS, "carts", None).await.unwrap();
+    bench.converge_users(0).await;
+    assert_eq!((bench.token("shop"), published()), (token, url));
+    let status = &bench.object("kvusers", "shop").expect("a KVUser")["status"];
+    assert_eq!(condition(status, "Ready").0, "True");
+    assert_eq!(status["clusterID"], bench.status()["clusterID"]);
+}
