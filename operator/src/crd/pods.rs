@@ -180,8 +180,8 @@ fn default_interval() -> String {
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct NetworkPolicySpec {
-    /// Create a NetworkPolicy that admits the cluster's nodes to the peer port, clients to the
-    /// client port, and the operator and metrics scrapers to the admin port.
+    /// Create a NetworkPolicy that admits the cluster's nodes to the peer and admin ports, clients
+    /// to the client port, and the operator and metrics scrapers to the admin port.
     #[serde(default = "yes")]
     pub enabled: bool,
     /// NetworkPolicy peers allowed to reach the client port. If empty, all are allowed.
@@ -193,11 +193,16 @@ pub struct NetworkPolicySpec {
     #[serde(default)]
     #[schemars(schema_with = "schema::peers")]
     pub metrics: Vec<FreeForm>,
+    /// Admit the traffic of Istio's ambient mode: port 15008, and kubelet probes from Istio's
+    /// link-local address. Through that port, a source that may reach one port can reach all, so
+    /// restrict them with an AuthorizationPolicy.
+    #[serde(default)]
+    pub istio_ambient: bool,
 }
 
 impl Default for NetworkPolicySpec {
     fn default() -> Self {
-        Self { enabled: true, clients: Vec::new(), metrics: Vec::new() }
+        Self { enabled: true, clients: Vec::new(), metrics: Vec::new(), istio_ambient: false }
     }
 }
 

@@ -6,6 +6,12 @@ use super::{names, object};
 use crate::crd::{KVCluster, ServiceType, TlsLevel};
 use crate::snapshot::OperatorEnv;
 
+/// The port on which Istio's ambient mode delivers all traffic from the mesh.
+const AMBIENT_TUNNEL: u16 = 15008;
+/// The source addresses that Istio's ambient mode gives to kubelet probes.
+const AMBIENT_PROBES: [&str; 2] =
+    ["169.254.7.127/32", "fd16:9254:7127:1337:ffff:ffff:ffff:ffff/128"];
+
 /// Renders the headless Service. It also publishes unready pods, because nodes must find each other
 /// before they form a cluster.
 pub fn peer_service(cluster: &KVCluster) -> Value {
@@ -73,7 +79,7 @@ fn app_protocol(cluster: &KVCluster) -> &'static str {
     }
 }
 
-/// Renders the NetworkPolicy, if enabled. Kubelet probes need no rule, as they are exempt.
+/// Renders the NetworkPolicy, if enabled. Kubelet probes are exempt, unless a mesh redirects them.
 pub fn policy(cluster: &KVCluster, env: &OperatorEnv) -> Option<Value> {
     let settings = &cluster.spec.network_policy;
     if !settings.enabled {
@@ -107,16 +113,36 @@ pub fn policy(cluster: &KVCluster, env: &OperatorEnv) -> Option<Value> {
         clients["from"] = json!(from);
     }
     let peers = json!([{"podSelector": {"matchLabels": names::selector(cluster)}}]);
+    // `kvasir status --wait` in a pod asks every node's admin port.
+    let between_nodes = json!([port(names::PEER)[0], port(names::ADMIN)[0]]);
+    // `apply` maps the API server's errors to spec fields by the indexes of these rules.
+    let mut ingress = vec![
+        clients,
+        json!({"from": peers, "ports": between_nodes}),
+        json!({"from": admin, "ports": port(names::ADMIN)}),
+    ];
+    if settings.istio_ambient {
+        ingress.extend(ambient_rules(&ingress));
+    }
     let mut policy =
         object(cluster, "networking.k8s.io/v1", "NetworkPolicy", names::cluster(cluster));
     policy["spec"] = json!({
         "podSelector": {"matchLabels": names::selector(cluster)},
         "policyTypes": ["Ingress"],
-        "ingress": [
-            clients,
-            {"from": peers, "ports": port(names::PEER)},
-            {"from": admin, "ports": port(names::ADMIN)},
-        ],
+        "ingress": ingress,
     });
     Some(policy)
+}
+
+/// Returns the rules for Istio's ambient mode: its tunnel, for every source that one of `rules`
+/// admits, and the kubelet's probes.
+fn ambient_rules(rules: &[Value]) -> [Value; 2] {
+    let mut tunnel = json!({"ports": [{"port": AMBIENT_TUNNEL, "protocol": "TCP"}]});
+    // A rule without `from` admits everyone.
+    let sources: Option<Vec<_>> = rules.iter().map(|rule| rule["from"].as_array()).collect();
+    if let Some(sources) = sources {
+        tunnel["from"] = sources.into_iter().flatten().cloned().collect();
+    }
+    let probes = AMBIENT_PROBES.map(|cidr| json!({"ipBlock": {"cidr": cidr}}));
+    [tunnel, json!({"from": probes, "ports": [{"port": names::ADMIN, "protocol": "TCP"}]})]
 }

@@ -371,11 +371,38 @@ fn network_policy_covers_every_pod_port() {
         .map(|port| &port["port"])
         .collect();
     let pod = &set["spec"]["template"]["spec"]["containers"][0]["ports"];
-    for port in pod.as_array().unwrap() {
+    // The admin port has two rules: one for the nodes, and one for the operator.
+    let admin = json!({"containerPort": names::ADMIN});
+    for port in pod.as_array().unwrap().iter().chain([&admin]) {
         let at = ports.iter().position(|allowed| **allowed == port["containerPort"]).unwrap();
         ports.remove(at);
     }
     assert!(ports.is_empty(), "{ports:?}");
+}
+
+#[test]
+fn network_policy_lets_nodes_reach_admin_ports() {
+    let cluster = cluster(json!({}));
+    let rule = &render_kind(&cluster, "NetworkPolicy")["spec"]["ingress"][1];
+    assert_eq!(rule["from"], json!([{"podSelector": {"matchLabels": names::selector(&cluster)}}]));
+    assert_eq!(rule["ports"][1]["port"], names::ADMIN);
+}
+
+#[test]
+fn network_policy_admits_istio_ambient_only_on_request() {
+    let rules = |settings: Value| {
+        let policy = render_kind(&cluster(json!({"networkPolicy": settings})), "NetworkPolicy");
+        policy["spec"]["ingress"].as_array().unwrap().clone()
+    };
+    let ambient = rules(json!({"istioAmbient": true}));
+    assert_eq!(ambient[..3], rules(json!({})));
+    assert_eq!(ambient[3], json!({"ports": [{"port": 15008, "protocol": "TCP"}]}));
+    assert_eq!(ambient[4]["from"][0]["ipBlock"]["cidr"], "169.254.7.127/32");
+    assert_eq!(ambient[4]["ports"], ambient[2]["ports"]);
+    let web = json!([{"podSelector": {"matchLabels": {"app": "web"}}}]);
+    let restricted = rules(json!({"istioAmbient": true, "clients": web}));
+    let admitted = restricted[..3].iter().flat_map(|rule| rule["from"].as_array().unwrap());
+    assert_eq!(restricted[3]["from"], Value::from_iter(admitted.cloned()));
 }
 
 #[test]
