@@ -55,6 +55,9 @@ fn type_name(schema: &Value) -> String {
     if schema["x-kubernetes-int-or-string"] == true {
         return "integer or string".to_owned();
     }
+    if schema["type"].is_null() && schema["pattern"].is_string() {
+        return "number or string".to_owned();
+    }
     let values = &schema["additionalProperties"];
     match schema["type"].as_str().or(schema["type"][0].as_str()).unwrap_or("any") {
         "array" => format!("list of {}", type_name(&schema["items"])),

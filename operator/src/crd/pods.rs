@@ -38,12 +38,13 @@ pub struct SecretName {
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct Resources {
-    /// Resources that the scheduler reserves for the node container.
+    /// Resources that the scheduler reserves for the node container. The default is lowered to fit
+    /// smaller `limits`.
     #[serde(default = "default_requests")]
     #[schemars(schema_with = "schema::amounts")]
     pub requests: BTreeMap<String, Quantity>,
     /// Resource limits of the node container. The memory limit must allow for the caches set in
-    /// `spec.config`.
+    /// `spec.config`. The default is raised to fit a larger memory request.
     #[serde(default = "default_limits")]
     #[schemars(schema_with = "schema::amounts")]
     pub limits: BTreeMap<String, Quantity>,
@@ -76,7 +77,8 @@ pub struct Jobs {
     /// These pods inherit `metadata.annotations` from `spec.podTemplate`, and from its `spec` the
     /// fields `nodeSelector`, `tolerations`, `affinity.nodeAffinity`, `priorityClassName`,
     /// `runtimeClassName` and `schedulerName`. Any of them that is set here replaces the inherited
-    /// value.
+    /// value. You can also set `metadata.labels`, and `env` and `envFrom` of the container `kvasir`
+    /// in `spec.containers`.
     #[serde(default)]
     #[schemars(schema_with = "schema::free_form")]
     pub pod_template: FreeForm,
@@ -85,11 +87,13 @@ pub struct Jobs {
 /// CPU and memory of a backup or restore pod.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 pub struct JobResources {
-    /// Resource requests, merged over the defaults `cpu: 100m` and `memory: 128Mi`.
+    /// Resource requests, merged over the defaults `cpu: 100m` and `memory: 128Mi`. A default is
+    /// lowered to fit a smaller limit.
     #[serde(default)]
     #[schemars(schema_with = "schema::amounts")]
     pub requests: BTreeMap<String, Quantity>,
-    /// Resource limits, merged over the default `memory: 512Mi`.
+    /// Resource limits, merged over the default `memory: 512Mi`, which is raised to fit a larger
+    /// request.
     #[serde(default)]
     #[schemars(schema_with = "schema::amounts")]
     pub limits: BTreeMap<String, Quantity>,

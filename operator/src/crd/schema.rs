@@ -1,19 +1,34 @@
 //! Hand-written schemas, for types whose derived schemas are too permissive or too large.
 
 use schemars::{Schema, SchemaGenerator, json_schema};
+use serde_json::json;
+
+const QUANTITY: &str = r"^[0-9]+(\.[0-9]+)?(m|k|Ki|M|Mi|G|Gi|T|Ti|P|Pi|E|Ei)?$";
 
 /// A quantity such as `20Gi` or `500m`. Replaces the standard schema, whose description is 2 KB.
 pub fn quantity(_: &mut SchemaGenerator) -> Schema {
     json_schema!({
         "x-kubernetes-int-or-string": true,
         "maxLength": 32,
-        "pattern": r"^[0-9]+(\.[0-9]+)?(m|k|Ki|M|Mi|G|Gi|T|Ti|P|Pi|E|Ei)?$",
+        "pattern": QUANTITY,
     })
 }
 
-/// Resource quantities by name, such as `{cpu: 500m, memory: 1Gi}`.
-pub fn amounts(generator: &mut SchemaGenerator) -> Schema {
-    let amount = quantity(generator);
+/// Resource quantities by name, such as `{cpu: 0.5, memory: 1Gi}`.
+///
+/// A CRD has no type for "number or string", so a quantity has none. Bounds that nothing can meet
+/// exclude the other types, which the operator could not parse.
+pub fn amounts(_: &mut SchemaGenerator) -> Schema {
+    let amount = json!({
+        "description": "A number, or a quantity such as 500m or 2Gi.",
+        "x-kubernetes-preserve-unknown-fields": true,
+        "minimum": 0,
+        "maxLength": 32,
+        "pattern": QUANTITY,
+        "not": {"enum": [true, false]},
+        "minItems": 1, "maxItems": 0,
+        "minProperties": 1, "maxProperties": 0,
+    });
     json_schema!({"type": "object", "maxProperties": 8, "additionalProperties": amount})
 }
 

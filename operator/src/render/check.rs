@@ -37,6 +37,10 @@ pub enum SpecError {
         "spec.jobs.podTemplate{0} is not supported: see `kubectl explain kvc.spec.jobs.podTemplate`"
     )]
     UnknownJobField(String),
+    #[error("spec.jobs.podTemplate.{0} is reserved by the operator: remove it")]
+    ReservedJobField(String),
+    #[error("spec.jobs.podTemplate.{0} must be a string: put it in quotes")]
+    UnquotedJobField(String),
 }
 
 impl SpecError {
@@ -46,9 +50,10 @@ impl SpecError {
             Self::BadLevel { .. } => "BadLevel",
             Self::NotASection(_) => "BadConfig",
             Self::ReservedSetting(_) => "ReservedSetting",
-            Self::ReservedPodField(_) => "ReservedPodTemplate",
+            Self::ReservedPodField(_) | Self::ReservedJobField(_) => "ReservedPodTemplate",
             Self::ReservedMetadata(_) => "ReservedMetadata",
             Self::BadName(_) => "BadName",
+            Self::UnquotedJobField(_) => "BadPodTemplate",
             Self::UnknownPodField(_) | Self::UnknownJobField(_) => "UnknownPodTemplate",
         }
     }
@@ -139,12 +144,49 @@ fn check_job_template(path: &str, value: &Value, errors: &mut Vec<SpecError>) {
     let is_prefix = jobs::INHERITED.iter().any(|known| known.starts_with(&format!("{path}/")));
     match value.as_object() {
         _ if jobs::INHERITED.contains(&path) => {}
+        Some(labels) if path == "/metadata/labels" => {
+            for (name, value) in labels {
+                let field = format!("metadata.labels[{name}]");
+                if jobs::is_reserved_label(name) {
+                    errors.push(SpecError::ReservedJobField(field));
+                } else if !value.is_string() {
+                    errors.push(SpecError::UnquotedJobField(field));
+                }
+            }
+        }
+        None if path == "/spec/containers" && value.is_array() => {
+            list(value).iter().for_each(|container| check_job_container(container, errors));
+        }
         Some(fields) if is_prefix => {
             for (field, value) in fields {
                 check_job_template(&format!("{path}/{field}"), value, errors);
             }
         }
         _ => errors.push(SpecError::UnknownJobField(path.replace('/', "."))),
+    }
+}
+
+fn check_job_container(container: &Value, errors: &mut Vec<SpecError>) {
+    let name = container["name"].as_str().unwrap_or_default();
+    let path = format!("spec.containers[{name}]");
+    if name != names::CONTAINER {
+        return errors.push(SpecError::UnknownJobField(format!(".{path}")));
+    }
+    for (field, value) in container.as_object().into_iter().flatten() {
+        let is_environment = ["env", "envFrom"].contains(&field.as_str()) && value.is_array();
+        if field != "name" && !is_environment {
+            errors.push(SpecError::UnknownJobField(format!(".{path}.{field}")));
+        }
+    }
+    for variable in list(&container["env"]) {
+        let name = variable["name"].as_str().unwrap_or_default();
+        if name.is_empty() {
+            errors.push(SpecError::UnknownJobField(format!(".{path}.env without a name")));
+        } else if jobs::is_reserved_variable(name) {
+            errors.push(SpecError::ReservedJobField(format!("{path}.env[{name}]")));
+        } else if variable.get("value").is_some_and(|value| !value.is_string()) {
+            errors.push(SpecError::UnquotedJobField(format!("{path}.env[{name}].value")));
+        }
     }
 }
 

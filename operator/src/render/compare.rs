@@ -9,6 +9,7 @@
 //!
 //! Neither detects a field that is no longer rendered, so the hash annotation must match too.
 
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use serde_json::Value;
 
 use super::{names, overlay};
@@ -128,6 +129,11 @@ fn same_quantity(left: &Value, right: &Value) -> bool {
     };
     let (left, right) = (text(left), text(right));
     left == right || parse_quantity(&left).is_some_and(|left| Some(left) == parse_quantity(&right))
+}
+
+/// Whether `left` is more than `right`. False if either cannot be parsed.
+pub fn exceeds(left: &Quantity, right: &Quantity) -> bool {
+    parse_quantity(&left.0).zip(parse_quantity(&right.0)).is_some_and(|(left, right)| left > right)
 }
 
 /// Parses a Kubernetes quantity into thousandths. Returns `None` for unsupported formats.

@@ -1,12 +1,14 @@
 //! Renders backup and restore Jobs, which run `kvasir backup` from the nodes' image.
 
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use serde_json::{Value, json};
 
+use super::compare::exceeds;
 use super::overlay::overlay;
 use super::workload::{container_security_context, pod_security_context};
-use super::{add_metadata, certificates, hash, names, owner_reference};
+use super::{add_metadata, certificates, hash, metadata, names, owner_reference};
 use crate::crd::{
-    Destination, KVBackup, KVBackupSchedule, KVCluster, RestoreFrom, S3Destination,
+    Destination, JobResources, KVBackup, KVBackupSchedule, KVCluster, RestoreFrom, S3Destination,
     VolumeDestination,
 };
 use crate::snapshot::ObservedJob;
@@ -205,7 +207,7 @@ impl BackupJob<'_> {
         labels.remove(names::CLUSTER);
         labels.insert("app.kubernetes.io/name".to_owned(), json!("kvasir-backup"));
         labels.insert(names::JOB_OF.to_owned(), json!(names::cluster(self.cluster)));
-        let mut template = json!({"metadata": {"labels": labels}, "spec": self.pod_spec()});
+        let mut template = json!({"metadata": {"labels": {}}, "spec": self.pod_spec()});
         add_metadata(&mut template, &self.cluster.spec.object_metadata);
         let spec = &self.cluster.spec;
         let (jobs_template, nodes_template) =
@@ -218,7 +220,16 @@ impl BackupJob<'_> {
                 );
             }
         }
-        overlay(&mut template["spec"]["containers"][0]["resources"], &json!(spec.jobs.resources));
+        let own_labels = jobs_template["metadata"]["labels"].as_object().into_iter().flatten();
+        for (name, value) in own_labels {
+            template["metadata"]["labels"][name] = value.clone();
+        }
+        // Jobs are rendered even if the spec is invalid, and must never be taken for nodes.
+        if let Some(all) = template["metadata"]["labels"].as_object_mut() {
+            all.retain(|name, _| !is_reserved_label(name));
+            all.extend(labels);
+        }
+        add_environment(&mut template["spec"]["containers"][0], &jobs_template);
         json!({
             "backoffLimit": BACKOFF_LIMIT,
             "activeDeadlineSeconds": self.deadline,
@@ -255,10 +266,7 @@ impl BackupJob<'_> {
                 "imagePullPolicy": spec.image_pull_policy,
                 "args": self.arguments(),
                 "env": env,
-                "resources": {
-                    "requests": {"cpu": "100m", "memory": "128Mi"},
-                    "limits": {"memory": "512Mi"},
-                },
+                "resources": resources(&spec.jobs.resources),
                 "securityContext": container_security_context(),
                 "terminationMessagePath": REPORT_PATH,
                 "terminationMessagePolicy": "FallbackToLogsOnError",
@@ -328,6 +336,49 @@ impl BackupJob<'_> {
             all.push((source, json!({"name": "backups", "mountPath": BACKUPS_DIR})));
         }
         all
+    }
+}
+
+/// Adds the default resources. Each gives way where a request would exceed its limit.
+fn resources(given: &JobResources) -> JobResources {
+    let mut all = given.clone();
+    for (name, amount) in [("cpu", "100m"), ("memory", "128Mi")] {
+        let default = Quantity(amount.to_owned());
+        let lower = given.limits.get(name).filter(|limit| exceeds(&default, limit));
+        all.requests.entry(name.to_owned()).or_insert(lower.cloned().unwrap_or(default));
+    }
+    let default = Quantity("512Mi".to_owned());
+    let higher = given.requests.get("memory").filter(|request| exceeds(request, &default));
+    all.limits.entry("memory".to_owned()).or_insert(higher.cloned().unwrap_or(default));
+    all
+}
+
+/// Whether the operator or the Job controller identifies a Job's pods by this label.
+pub fn is_reserved_label(name: &str) -> bool {
+    metadata::is_reserved(name)
+        || name.starts_with("batch.kubernetes.io/")
+        || ["job-name", "controller-uid"].contains(&name)
+}
+
+/// Whether the variable could change which cluster or run a Job works on.
+pub fn is_reserved_variable(name: &str) -> bool {
+    name == JOB_NAME_VAR || name.starts_with("KVASIR_")
+}
+
+/// Adds the variables of `spec.jobs.podTemplate`. They apply to all destinations, so those that one
+/// destination sets take precedence.
+fn add_environment(container: &mut Value, template: &Value) {
+    let mut containers = template["spec"]["containers"].as_array().into_iter().flatten();
+    let Some(given) = containers.find(|given| given["name"] == names::CONTAINER) else { return };
+    if let Some(sources) = given.get("envFrom") {
+        container["envFrom"] = sources.clone();
+    }
+    let Some(env) = container["env"].as_array_mut() else { return };
+    for variable in given["env"].as_array().into_iter().flatten() {
+        let name = variable["name"].as_str().unwrap_or_default();
+        if !is_reserved_variable(name) && env.iter().all(|set| set["name"] != name) {
+            env.push(variable.clone());
+        }
     }
 }
 

@@ -26,8 +26,23 @@ pub fn from_spec(spec: &KVClusterSpec) -> Vec<Rack> {
     vec![Rack { datacenter: datacenter.unwrap_or_default(), ..Rack::default() }]
 }
 
-pub fn resources<'a>(spec: &'a KVClusterSpec, rack: &'a Rack) -> &'a Resources {
-    rack.resources.as_ref().unwrap_or(&spec.resources)
+/// The resources of a rack's nodes. Kubernetes rejects a request above its limit, so the side that
+/// is a default gives way. The API server stores defaults, so only their values identify them.
+pub fn resources(spec: &KVClusterSpec, rack: &Rack) -> Resources {
+    let given = rack.resources.as_ref().unwrap_or(&spec.resources);
+    let (defaults, mut fitted) = (Resources::default(), given.clone());
+    for (name, request) in &given.requests {
+        match given.limits.get(name).filter(|limit| super::compare::exceeds(request, limit)) {
+            Some(_) if given.limits == defaults.limits => {
+                fitted.limits.insert(name.clone(), request.clone());
+            }
+            Some(limit) if given.requests == defaults.requests => {
+                fitted.requests.insert(name.clone(), limit.clone());
+            }
+            _ => {}
+        }
+    }
+    fitted
 }
 
 pub fn volume_size<'a>(spec: &'a KVClusterSpec, rack: &'a Rack) -> &'a Quantity {

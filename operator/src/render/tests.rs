@@ -752,6 +752,32 @@ fn redis_port_is_exposed_when_enabled() {
 }
 
 #[test]
+fn default_resources_give_way_and_others_stay() {
+    let rendered = |resources: &Value| {
+        let of_rack = json!({"topology": {"racks": [{"name": "a", "resources": resources}]}});
+        let [all, rack] = [json!({"resources": resources}), of_rack].map(|spec| {
+            let set = render_kind(&cluster(spec), "StatefulSet");
+            set["spec"]["template"]["spec"]["containers"][0]["resources"].clone()
+        });
+        assert_eq!(all, rack);
+        all
+    };
+    assert_eq!(
+        rendered(&json!({"requests": {"cpu": 0.5, "memory": "2Gi"}})),
+        json!({"requests": {"cpu": "0.5", "memory": "2Gi"}, "limits": {"memory": "2Gi"}})
+    );
+    assert_eq!(
+        rendered(&json!({"limits": {"memory": "256Mi"}})),
+        json!({"requests": {"cpu": "250m", "memory": "256Mi"}, "limits": {"memory": "256Mi"}})
+    );
+    // The first would restart running pods if it changed. The second is left to the API server.
+    for (request, limit) in [("1024Mi", "1Gi"), ("4Gi", "2Gi")] {
+        let given = json!({"requests": {"memory": request}, "limits": {"memory": limit}});
+        assert_eq!(rendered(&given), given);
+    }
+}
+
+#[test]
 fn tls_extra_names_are_validated() {
     let errors = |name: &str| check(&cluster(json!({"tls": {"extraNames": [name]}})).spec);
     for good in ["kv.example.org", "KV.Example.org", "10.9.8.7", "*.example.org", "fd00::7"] {

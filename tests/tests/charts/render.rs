@@ -352,3 +352,17 @@ fn secure_value_locks_cluster_and_notes_warn_otherwise() {
         assert_eq!(notes.contains(upgrade), warns, "{notes}");
     }
 }
+
+#[test]
+#[ignore = "needs helm: tests/run slow"]
+fn resources_can_be_fractions() {
+    let resources = serde_json::json!({"requests": {"cpu": 0.5}});
+    let spec = serde_json::json!({"resources": resources, "jobs": {"resources": resources},
+        "topology": {"racks": [{"name": "a", "resources": resources}]}});
+    let values = format!("spec={spec}");
+    let output =
+        run_command("helm", &["template", "demo", "kvasir-cluster", "--set-json", &values]);
+    assert!(output.status.success(), "{}", combined_output(&output));
+    assert_eq!(parse_objects(output)[0]["spec"]["resources"], resources);
+    assert_rejected("kvasir-cluster", "spec.resources.requests.cpu=true", "cpu");
+}

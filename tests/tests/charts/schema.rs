@@ -45,6 +45,13 @@ fn to_helm_schema(schema: &Value) -> Value {
         generated.remove("anyOf");
         generated.insert("type".to_string(), json!(["integer", "string"]));
     }
+    // A resource amount. The CRD can exclude the other types only by impossible bounds.
+    if !generated.contains_key("type") && generated.contains_key("pattern") {
+        for keyword in ["not", "minItems", "maxItems", "minProperties", "maxProperties"] {
+            generated.remove(keyword);
+        }
+        generated.insert("type".to_string(), json!(["number", "string"]));
+    }
     let allows_unknown = fields.get("x-kubernetes-preserve-unknown-fields") == Some(&json!(true));
     if generated.contains_key("properties") && !allows_unknown {
         generated.insert("additionalProperties".to_string(), json!(false));

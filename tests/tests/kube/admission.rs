@@ -98,6 +98,28 @@ fn check_invalid_changes(kvc: &Kvc<'_>) {
     }
 }
 
+/// A resource amount has no type in the schema, yet only numbers and quantities may pass.
+fn check_resource_amounts(kvc: &Kvc<'_>) {
+    let patch = |cpu: &Value| {
+        let resources = json!({"requests": {"cpu": cpu}});
+        let rack = json!({"name": "default", "resources": resources});
+        let specs = [
+            json!({"resources": resources}),
+            json!({"jobs": {"resources": resources}}),
+            json!({"topology": {"racks": [rack]}}),
+        ];
+        specs.map(|spec| kvc.patch(&spec).ok)
+    };
+    for bad in
+        [json!(true), json!([]), json!([1]), json!({}), json!({"a": 1}), json!("x"), json!(-1)]
+    {
+        assert_eq!(patch(&bad), [false; 3], "{bad}");
+    }
+    for good in [json!(0.5), json!(2), json!("500m")] {
+        assert_eq!(patch(&good), [true; 3], "{good}");
+    }
+}
+
 fn check_access_removal(kvc: &Kvc<'_>) {
     kvc.change(&json!({"access": {}}));
     let output = kvc.patch(&json!({"access": null}));
@@ -135,6 +157,7 @@ fn admission_rejects_invalid_resources_with_advice() {
     check_invalid_specs(&scenario);
     let kvc = Kvc::apply(&scenario, &Kvc::manifest("good"));
     check_invalid_changes(&kvc);
+    check_resource_amounts(&kvc);
     check_access_removal(&kvc);
     check_helm_waits_for_readiness(&scenario);
     kvc.change(&json!({"storage": {"size": "2Gi"}}));

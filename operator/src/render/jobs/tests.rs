@@ -192,3 +192,74 @@ fn jobs_inherit_node_placement_unless_overridden() {
             .starts_with("spec.jobs.podTemplate.spec.nodeSelektor")
     );
 }
+
+#[test]
+fn jobs_take_labels_and_variables() {
+    let proxy = json!({"name": "HTTPS_PROXY", "value": "http://proxy:3128"});
+    let sources = json!([{"secretRef": {"name": "proxy"}}]);
+    let cluster = cluster(json!({"jobs": {"podTemplate": {
+        "metadata": {"labels": {"sidecar.istio.io/inject": "false"}},
+        "spec": {"containers": [
+            {"name": "kvasir", "env": [proxy, {"name": "AWS_REGION", "value": "us"}], "envFrom": sources},
+        ]},
+    }}}));
+    assert_eq!(crate::render::check::check(&cluster.spec), []);
+    for job in
+        [backup(&cluster, &backup_resource(s3())), restore(&cluster, &read(json!({"place": s3()})))]
+    {
+        assert_fields_known::<Job>(&job);
+        let labels = &job["spec"]["template"]["metadata"]["labels"];
+        assert_eq!(labels["sidecar.istio.io/inject"], "false");
+        let env = container(&job)["env"].as_array().expect("variables");
+        assert!(env.contains(&proxy) && container(&job)["envFrom"] == sources, "{env:?}");
+        let regions = env.iter().filter(|variable| variable["name"] == "AWS_REGION");
+        assert_eq!(Vec::from_iter(regions.map(|region| &region["value"])), ["eu"]);
+    }
+}
+
+#[test]
+fn reserved_labels_and_variables_are_refused_and_never_rendered() {
+    let label = |name: &str, value: Value| json!({"metadata": {"labels": {name: value}}});
+    let containers = |container: Value| json!({"spec": {"containers": [container]}});
+    let variable = |name: &str, value: Value| {
+        containers(json!({"name": "kvasir", "env": [{"name": name, "value": value}]}))
+    };
+    let pod = |spec| backup(&cluster(spec), &backup_resource(s3()))["spec"]["template"].clone();
+    let assert_refused = |template: &Value, expected: &str| {
+        let spec = cluster(json!({"jobs": {"podTemplate": template}})).spec;
+        let errors = crate::render::check::check(&spec);
+        assert!(errors.len() == 1 && errors[0].to_string().contains(expected), "{errors:?}");
+    };
+    for (template, expected) in [
+        (label(names::CLUSTER, json!("demo")), "labels[kvasir.dev/cluster] is reserved"),
+        (label(names::JOB_OF, json!("other")), "labels[kvasir.dev/job-of] is reserved"),
+        (label("batch.kubernetes.io/job-name", json!("x")), "job-name] is reserved"),
+        (variable("JOB_NAME", json!("x")), "env[JOB_NAME] is reserved"),
+        (variable("KVASIR_TOKEN", json!("x")), "env[KVASIR_TOKEN] is reserved"),
+        (containers(json!({"name": "sidecar"})), "containers[sidecar] is not supported"),
+        (containers(json!({"name": "kvasir", "image": "x"})), "image is not supported"),
+    ] {
+        assert_refused(&template, expected);
+        assert_eq!(pod(json!({"jobs": {"podTemplate": template}})), pod(json!({})));
+    }
+    assert_refused(&label("inject", json!(false)), "labels[inject] must be a string");
+    assert_refused(&variable("PORT", json!(1)), "env[PORT].value must be a string");
+    let everywhere = json!({"objectMetadata": {"labels": {names::CLUSTER: "demo"}}});
+    assert_eq!(pod(everywhere), pod(json!({})));
+}
+
+#[test]
+fn default_job_resources_give_way() {
+    let rendered = |resources: Value| {
+        let cluster = cluster(json!({"jobs": {"resources": resources}}));
+        container(&backup(&cluster, &backup_resource(s3())))["resources"].clone()
+    };
+    assert_eq!(
+        rendered(json!({"requests": {"cpu": 0.5, "memory": "2Gi"}})),
+        json!({"requests": {"cpu": "0.5", "memory": "2Gi"}, "limits": {"memory": "2Gi"}})
+    );
+    assert_eq!(
+        rendered(json!({"limits": {"memory": "64Mi"}})),
+        json!({"requests": {"cpu": "100m", "memory": "64Mi"}, "limits": {"memory": "64Mi"}})
+    );
+}
