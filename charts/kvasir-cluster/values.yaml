@@ -21,14 +21,16 @@ app: {}
 #
 # On install, the chart fills in clusterName (the KVCluster's name), image (see Chart.yaml), storage.size (20Gi) and
 # tls (operator-managed certificates). An upgrade keeps the cluster's current value where omitting it
-# - could not be reverted: clusterName, storage.size, storage.storageClassName, replication, ring
+# - could not be reverted: clusterName, storage.size, storage.storageClassName, replication.factors, ring
+# - would change consistency: the other fields of replication
 # - would lower security: access, tls, tls.clients, networkPolicy.clients, networkPolicy.metrics,
 #   clientService.loadBalancerSourceRanges
 # Tools that use `helm template`, such as Argo CD, cannot read the current values: set all of these explicitly.
-spec:
-  # An upgrade keeps a count set by `kubectl scale` or an autoscaler until you change this value.
-  # Helm 4 then reports a conflict; --force-conflicts applies this value.
-  nodes: 3
+#
+# A new cluster has 3 nodes unless spec.nodes is set. An upgrade keeps the current count until you set or change that
+# value. If `kubectl scale` or an autoscaler has set the count, Helm 4 may report a conflict; --force-conflicts
+# applies your value. Leave spec.nodes out if you scale that way, so that `helm rollback` keeps the count too.
+spec: {}
 
 # Alerting rules. Requires the CRDs of the Prometheus operator; set spec.monitoring.podMonitor to collect the metrics.
 prometheusRule:

@@ -172,7 +172,8 @@ pub type VolumePlace = VolumeDestination;
 pub struct KVClusterSpec {
     /// Total number of Kvasir nodes across all racks, 1 to 512; `kubectl scale` sets this field. A
     /// new node receives its share of the data. A removed node first transfers its data to the
-    /// others.
+    /// others. Removing the field resets it to the default.
+    #[serde(default = "pods::default_nodes")]
     #[schemars(range(min = 1, max = 512))]
     pub nodes: i32,
 
@@ -330,7 +331,7 @@ pub struct KVClusterSpec {
 impl Default for KVClusterSpec {
     fn default() -> Self {
         Self {
-            nodes: 0,
+            nodes: pods::default_nodes(),
             cluster_name: String::new(),
             image: String::new(),
             image_pull_policy: PullPolicy::default(),

@@ -5,7 +5,6 @@ kind: KVCluster
 metadata:
   name: demo
 spec:
-  nodes: 3
   clusterName: demo
   image: localhost/kvasir:dev
   storage:

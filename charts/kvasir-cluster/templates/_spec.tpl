@@ -1,4 +1,4 @@
-{{/* The values combined with the live KVCluster, as JSON with the fields spec, secure and wasSecure. */}}
+{{/* The values combined with the live KVCluster, as JSON with the fields spec, annotations, secure and wasSecure. */}}
 {{- define "kvasir-cluster.effective" }}
 {{- $name := include "kvasir-cluster.name" . }}
 {{- /* The KVCluster as it is. Nothing before it is installed, and where helm asks no cluster, as `helm template`. Without
@@ -10,7 +10,15 @@
 {{- $there := dig "spec" dict $live }}
 {{- $spec := deepCopy .Values.spec }}
 {{- /* Left out means as it is for what can never be taken back: an upgrade with one --set must not grow volumes. */}}
-{{- $kept := pick $there "clusterName" "replication" "ring" }}
+{{- $kept := pick $there "clusterName" "ring" }}
+{{- with $there.replication }}
+{{- $replication := deepCopy . }}
+{{- /* `merge` would overwrite an explicit false. */}}
+{{- range $field, $_ := $spec.replication }}
+{{- $_ := unset $replication $field }}
+{{- end }}
+{{- $_ := set $kept "replication" $replication }}
+{{- end }}
 {{- with $there.storage }}
 {{- $_ := set $kept "storage" (pick . "size" "storageClassName") }}
 {{- end }}
@@ -55,10 +63,37 @@
 {{- if not $live }}
 {{- $_ := set $filled "tls" dict }}
 {{- end }}
-{{- /* As long as the values say what they said, the number of nodes belongs to whoever scaled them since. */}}
-{{- $nodes := $spec.nodes | int | toString }}
-{{- if eq $nodes (dig "metadata" "annotations" "kvasir.dev/values-nodes" "" $live) }}
-{{- $_ := set $spec "nodes" $there.nodes }}
+{{- $nodes := include "kvasir-cluster.nodes" (dict "asked" $spec.nodes "live" $live "namespace" .Release.Namespace) | fromJson }}
+{{- $spec = merge (omit $spec "nodes") $nodes.spec $kept $filled }}
+{{- toJson (dict "spec" $spec "annotations" $nodes.annotations "secure" $secure "wasSecure" $wasSecure) }}
 {{- end }}
-{{- toJson (dict "spec" (merge $spec $kept $filled) "secure" $secure "wasSecure" $wasSecure) }}
+
+{{/* The manifest's spec.nodes, if any, and the annotations by which the next upgrade decides, as JSON.
+
+     A rollback applies a stored manifest, so a count in it would undo later scaling. But removing the count from
+     a manifest resets it to the CRD's default. So it is left out wherever that changes nothing. */}}
+{{- define "kvasir-cluster.nodes" }}
+{{- $default := 3 }}
+{{- $asked := int .asked }}
+{{- $current := dig "spec" "nodes" 0 .live | int }}
+{{- $askedBefore := dig "metadata" "annotations" "kvasir.dev/values-nodes" "" .live | int }}
+{{- $wasOmitted := eq "true" (dig "metadata" "annotations" "kvasir.dev/nodes-omitted" "" .live) }}
+{{- /* Until the values name another count, it belongs to whoever scaled the cluster since. */}}
+{{- $changed := and (ne $asked 0) (ne $asked $askedBefore) }}
+{{- $count := ternary $asked $current $changed }}
+{{- $omitted := false }}
+{{- if .live }}
+{{- $allDefault := and (eq $current $default) (has $asked (list 0 $default)) }}
+{{- $omitted = or $allDefault (and $wasOmitted (not $changed)) }}
+{{- else if eq $asked $default }}
+{{- /* Even an empty list shows that there is a server. `helm template` has none, and must print what it is given. */}}
+{{- $omitted = not (empty (lookup "kvasir.dev/v1alpha1" "KVCluster" .namespace "")) }}
+{{- else }}
+{{- $omitted = eq $asked 0 }}
+{{- end }}
+{{- $annotations := ternary (dict "kvasir.dev/nodes-omitted" "true") dict $omitted }}
+{{- with $asked | default $askedBefore }}
+{{- $_ := set $annotations "kvasir.dev/values-nodes" (toString .) }}
+{{- end }}
+{{- toJson (dict "spec" (ternary dict (dict "nodes" $count) $omitted) "annotations" $annotations) }}
 {{- end }}

@@ -11,7 +11,9 @@ metadata:
     {{- toYaml . | nindent 4 }}
     {{- end }}
   annotations:
-    kvasir.dev/values-nodes: {{ .Values.spec.nodes | int | quote }}
+    {{- with $effective.annotations }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
     {{- if $effective.secure }}
     kvasir.dev/values-secure: "true"
     {{- end }}

@@ -123,6 +123,11 @@ fn default_min_ready() -> i32 {
     10
 }
 
+/// The default number of nodes. The cluster chart relies on this value.
+pub fn default_nodes() -> i32 {
+    3
+}
+
 /// The default termination grace period, in seconds.
 pub fn default_grace() -> i64 {
     60

@@ -386,9 +386,7 @@ fn rust_defaults_match_api_server_defaults() {
         let parsed: T = serde_json::from_value(required).unwrap();
         assert!(parsed == T::default(), "{}", json!(parsed));
     }
-    check::<KVClusterSpec>(
-        json!({"nodes": 0, "clusterName": "", "image": "", "storage": {"size": ""}}),
-    );
+    check::<KVClusterSpec>(json!({"clusterName": "", "image": "", "storage": {"size": ""}}));
     check::<KVUserSpec>(json!({"cluster": "", "grants": []}));
     check::<KVBucketSpec>(json!({"cluster": ""}));
     check::<KVBackupSpec>(json!({"cluster": "", "place": {}}));

@@ -61,6 +61,9 @@ fn discovery() -> Paths {
 /// `config`.
 fn serve(objects: &[Value]) -> TempDir {
     let mut paths = discovery();
+    let no_clusters =
+        json!({"apiVersion": "kvasir.dev/v1alpha1", "kind": "KVClusterList", "items": []});
+    paths.insert("/apis/kvasir.dev/v1alpha1/namespaces/ns/kvclusters".to_string(), no_clusters);
     for object in objects {
         let entry = KINDS.iter().find(|(_, _, kind, _)| object["kind"] == *kind);
         let (version, plural, _, namespaced) = entry.expect("a kind that is served");
@@ -237,4 +240,48 @@ fn upgrade_omits_token_fields_not_set_by_values() {
     assert_eq!(rendered(json!({"revision": 0, "overlapSeconds": 86_400}), json!({})), Value::Null);
     let rotated = json!({"revision": 2, "overlapSeconds": 60});
     assert_eq!(rendered(rotated, json!({"f:revision": {}})), json!({"overlapSeconds": 60}));
+}
+
+#[test]
+#[ignore = "needs helm: tests/run slow"]
+fn manifest_has_a_node_count_only_where_needed() {
+    // Each step has the count that the cluster has by then, the values, and the manifest's count.
+    let omits = "keep=false";
+    let histories: [&[(i32, &str, Option<i32>)]; 5] = [
+        &[(0, omits, None), (6, omits, None), (6, "spec.nodes=4", Some(4))],
+        &[(0, omits, None), (6, "spec.nodes=3", Some(3)), (3, "spec.nodes=3", None)],
+        &[(0, "spec.nodes=3", None), (6, omits, None), (6, "spec.nodes=3", None)],
+        &[(0, "spec.nodes=5", Some(5)), (5, omits, Some(5)), (6, omits, Some(6))],
+        &[(0, "spec.nodes=5", Some(5)), (3, "spec.nodes=5", Some(3)), (3, omits, None)],
+    ];
+    for history in histories {
+        let mut live: Vec<Value> = Vec::new();
+        for (current, set, expected) in history {
+            live.iter_mut().for_each(|cluster| cluster["spec"]["nodes"] = json!(current));
+            let cluster = upgrade(&serve(&live), "kvasir-cluster", &[set]).remove(0);
+            assert_eq!(cluster["spec"]["nodes"], json!(expected), "{set} in {history:?}");
+            live = vec![owned_by_release("demo", cluster)];
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs helm: tests/run slow"]
+fn upgrade_keeps_omitted_quorum_settings_and_applies_explicit_ones() {
+    let mut live = upgrade(&serve(&[]), "kvasir-cluster", &[]).remove(0);
+    let mut expected = json!({"factors": [{"datacenter": "dc1", "factor": 3}],
+        "readQuorum": 1, "writeQuorum": 1, "sloppyQuorum": true, "allowWeakQuorum": true});
+    live["spec"]["replication"] = expected.clone();
+    let dir = serve(&[owned_by_release("demo", live)]);
+    let with =
+        |sets: &[&str]| upgrade(&dir, "kvasir-cluster", sets)[0]["spec"]["replication"].clone();
+    assert_eq!(with(&[]), expected);
+    expected["writeQuorum"] = json!("all");
+    (expected["sloppyQuorum"], expected["allowWeakQuorum"]) = (json!(false), json!(false));
+    let sets = [
+        "spec.replication.writeQuorum=all",
+        "spec.replication.sloppyQuorum=false",
+        "spec.replication.allowWeakQuorum=false",
+    ];
+    assert_eq!(with(&sets), expected);
 }

@@ -235,7 +235,7 @@ fn check_cluster_chart() {
     let cluster = of_kind(&objects, "KVCluster")[0];
     assert_eq!(cluster["metadata"]["name"], "demo");
     let spec = serde_json::json!({
-        "clusterName": "demo", "image": "localhost/kvasir:dev", "nodes": 3, "storage": {"size": "20Gi"},
+        "clusterName": "demo", "image": "localhost/kvasir:dev", "storage": {"size": "20Gi"},
         "tls": {},
     });
     assert_eq!(cluster["spec"], spec, "only what is needed: the API server has the defaults");
@@ -249,6 +249,8 @@ fn check_cluster_chart() {
         (&cluster["spec"]["clusterName"], &cluster["spec"]["image"]),
         (&"prod".into(), &"k:1".into())
     );
+    // Without a server to keep the count, even the default one is rendered if it is given.
+    assert_eq!(render("kvasir-cluster", &["spec.nodes=3"])[0]["spec"]["nodes"], 3);
     // A large integer must not be rendered as a float: the node would reject 3.3554432e+07.
     let output = run_command(
         "helm",

@@ -127,12 +127,57 @@ fn check_helm_keeps_scaled_size(scenario: &Scenario) {
     helm(&["uninstall", "scaled", "-n", &scenario.namespace, "--wait"]);
 }
 
+/// A rollback keeps a node count set outside Helm, and so does an upgrade whose values drop it.
+/// Without server-side apply, Helm patches as Helm 3 does.
+fn check_helm_rollback_keeps_scaled_size(scenario: &Scenario, server_side: bool) {
+    let chart = repo_root().join("charts/kvasir-cluster");
+    let chart = chart.to_str().expect("a path in UTF-8");
+    let mode = format!("--server-side={server_side}");
+    let run = |args: &[&str]| {
+        helm(&[args, &["-n", &scenario.namespace, &mode]].concat());
+        let spec = &scenario.get("kvc", "rolled").expect("it was applied")["spec"];
+        (spec["nodes"].clone(), spec["image"] == "wrong")
+    };
+    let apply = |values: &str| {
+        run(&["upgrade", "--install", "rolled", chart, "--set=spec.paused=true", "--set", values])
+    };
+    let uninstall = || helm(&["uninstall", "rolled", "-n", &scenario.namespace, "--wait"]);
+    for values in ["keep=false", "spec.nodes=3"] {
+        assert_eq!(apply(values), (json!(3), false));
+        scenario.kubectl(&["scale", "kvc/rolled", "--replicas=6"]);
+        assert_eq!(apply(&format!("{values},spec.image=wrong")), (json!(6), true));
+        assert_eq!(run(&["rollback", "rolled"]), (json!(6), false));
+        uninstall();
+    }
+    assert_eq!(apply("spec.nodes=5"), (json!(5), false));
+    assert_eq!(apply("spec.image=wrong"), (json!(5), true));
+    assert_eq!(run(&["rollback", "rolled"]), (json!(5), false));
+    uninstall();
+}
+
+/// The API server lets only those change an object's owner who may delete it, as OpenShift's does.
+fn check_retention_changes_owners(kvc: &Kvc<'_>) {
+    let selector = format!("kvasir.dev/cluster={}", kvc.name);
+    for (policy, owned) in [("Delete", true), ("Retain", false)] {
+        kvc.change(&json!({"storage": {"retention": {"whenDeleted": policy}}}));
+        wait_until(&format!("the owners follow {policy}"), CONDITION_TIMEOUT, || {
+            let objects = kvc.scenario.list("pvc,secret", &selector);
+            assert!(objects.iter().any(|object| object["kind"] == "Secret"));
+            let mut all = objects.iter().map(|object| &object["metadata"]);
+            let wrong = all.find(|metadata| metadata["ownerReferences"].is_array() != owned);
+            wrong.map_or(Ok(()), |metadata| Err(metadata.to_string()))
+        });
+    }
+}
+
 #[test]
 #[ignore = "needs a Kubernetes: tests/run kube"]
 fn blocked_changes_report_a_working_remedy() {
     let scenario = Scenario::new("kvasir-obstacles");
     install_operator(&scenario, &[]);
     check_helm_keeps_scaled_size(&scenario);
+    check_helm_rollback_keeps_scaled_size(&scenario, true);
+    check_helm_rollback_keeps_scaled_size(&scenario, false);
     let mut manifest = Kvc::manifest("ring");
     // The API server drops `readOnly: false` and normalizes `1024Mi`. The operator must not mistake
     // either for drift and reapply the template.
@@ -147,6 +192,7 @@ fn blocked_changes_report_a_working_remedy() {
     wait_for_condition_message(&kvc, "Progressing", "must specify limits.cpu");
     scenario.kubectl(&["delete", "quota", "cpu"]);
     kvc.wait_ready(READY_TIMEOUT);
+    check_retention_changes_owners(&kvc);
     check_restart_keeps_availability(&kvc);
     check_unknown_field_does_not_block_replacement(&kvc);
     check_too_few_kube_nodes(&kvc);
