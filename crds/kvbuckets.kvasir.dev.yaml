@@ -68,7 +68,9 @@ spec:
                 minLength: 1
                 type: string
               cluster:
-                description: Name of the KVCluster, in the same namespace. Immutable.
+                description: |-
+                  Name of the KVCluster, in the same namespace. Changing it moves no data, and leaves the
+                  bucket in the old cluster as it is.
                 maxLength: 40
                 minLength: 1
                 pattern: ^[a-z]([-a-z0-9]*[a-z0-9])?$
@@ -121,8 +123,6 @@ spec:
             - cluster
             type: object
             x-kubernetes-validations:
-            - message: "cluster cannot change: create another KVBucket"
-              rule: self.cluster == oldSelf.cluster
             - message: "bucketName cannot change: create another KVBucket"
               rule: >-
                 has(self.bucketName) == has(oldSelf.bucketName) && (!has(self.bucketName) ||

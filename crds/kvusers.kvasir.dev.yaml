@@ -44,9 +44,10 @@ spec:
             description: A user with the name of this resource. Deleting it revokes its tokens.
             properties:
               cluster:
-                description: >-
-                  Name of the KVCluster, in the same namespace. It must have `spec.access`.
-                  Immutable.
+                description: |-
+                  Name of the KVCluster, in the same namespace. It must have `spec.access`. Changing it moves
+                  the user with its tokens: the old cluster revokes them, and the connection Secret changes
+                  once the new one accepts them.
                 maxLength: 40
                 minLength: 1
                 pattern: ^[a-z]([-a-z0-9]*[a-z0-9])?$
@@ -182,8 +183,6 @@ spec:
             - grants
             type: object
             x-kubernetes-validations:
-            - message: "cluster cannot change: create another KVUser"
-              rule: self.cluster == oldSelf.cluster
             - message: "secretName cannot change: create another KVUser"
               rule: >-
                 has(self.secretName) == has(oldSelf.secretName) && (!has(self.secretName) ||

@@ -70,7 +70,9 @@ spec:
                 maxItems: 256
                 type: array
               cluster:
-                description: Name of the KVCluster to back up, in the same namespace. Immutable.
+                description: |-
+                  Name of the KVCluster to back up, in the same namespace. After a change, `keep` no longer
+                  removes the old cluster's backups.
                 maxLength: 40
                 minLength: 1
                 type: string
@@ -190,9 +192,6 @@ spec:
             - place
             - schedule
             type: object
-            x-kubernetes-validations:
-            - message: "cluster cannot change: create another KVBackupSchedule"
-              rule: self.cluster == oldSelf.cluster
           status:
             default:
               observedGeneration: -1

@@ -235,7 +235,8 @@ spec:
                       These pods inherit `metadata.annotations` from `spec.podTemplate`, and from its `spec` the
                       fields `nodeSelector`, `tolerations`, `affinity.nodeAffinity`, `priorityClassName`,
                       `runtimeClassName` and `schedulerName`. Any of them that is set here replaces the inherited
-                      value.
+                      value. You can also set `metadata.labels`, and `env` and `envFrom` of the container `kvasir`
+                      in `spec.containers`.
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                   resources:
@@ -246,20 +247,44 @@ spec:
                     properties:
                       limits:
                         additionalProperties:
+                          description: A number, or a quantity such as 500m or 2Gi.
+                          maxItems: 0
                           maxLength: 32
+                          maxProperties: 0
+                          minItems: 1
+                          minProperties: 1
+                          minimum: 0.0
+                          not:
+                            enum:
+                            - true
+                            - false
                           pattern: ^[0-9]+(\.[0-9]+)?(m|k|Ki|M|Mi|G|Gi|T|Ti|P|Pi|E|Ei)?$
-                          x-kubernetes-int-or-string: true
+                          x-kubernetes-preserve-unknown-fields: true
                         default: {}
-                        description: "Resource limits, merged over the default `memory: 512Mi`."
+                        description: |-
+                          Resource limits, merged over the default `memory: 512Mi`, which is raised to fit a larger
+                          request.
                         maxProperties: 8
                         type: object
                       requests:
                         additionalProperties:
+                          description: A number, or a quantity such as 500m or 2Gi.
+                          maxItems: 0
                           maxLength: 32
+                          maxProperties: 0
+                          minItems: 1
+                          minProperties: 1
+                          minimum: 0.0
+                          not:
+                            enum:
+                            - true
+                            - false
                           pattern: ^[0-9]+(\.[0-9]+)?(m|k|Ki|M|Mi|G|Gi|T|Ti|P|Pi|E|Ei)?$
-                          x-kubernetes-int-or-string: true
+                          x-kubernetes-preserve-unknown-fields: true
                         default: {}
-                        description: "Resource requests, merged over the defaults `cpu: 100m` and `memory: 128Mi`."
+                        description: |-
+                          Resource requests, merged over the defaults `cpu: 100m` and `memory: 128Mi`. A default is
+                          lowered to fit a smaller limit.
                         maxProperties: 8
                         type: object
                     type: object
@@ -313,6 +338,7 @@ spec:
                 default:
                   clients: []
                   enabled: true
+                  istioAmbient: false
                   metrics: []
                 description: NetworkPolicy for the nodes. Effective only if the network plugin enforces it.
                 properties:
@@ -355,8 +381,15 @@ spec:
                   enabled:
                     default: true
                     description: |-
-                      Create a NetworkPolicy that admits the cluster's nodes to the peer port, clients to the
-                      client port, and the operator and metrics scrapers to the admin port.
+                      Create a NetworkPolicy that admits the cluster's nodes to the peer and admin ports, clients
+                      to the client port, and the operator and metrics scrapers to the admin port.
+                    type: boolean
+                  istioAmbient:
+                    default: false
+                    description: |-
+                      Admit the traffic of Istio's ambient mode: port 15008, and kubelet probes from Istio's
+                      link-local address. Through that port, a source that may reach one port can reach all, so
+                      restrict them with an AuthorizationPolicy.
                     type: boolean
                   metrics:
                     default: []
@@ -398,10 +431,11 @@ spec:
                     type: array
                 type: object
               nodes:
+                default: 3
                 description: |-
                   Total number of Kvasir nodes across all racks, 1 to 512; `kubectl scale` sets this field. A
                   new node receives its share of the data. A removed node first transfers its data to the
-                  others.
+                  others. Removing the field resets it to the default.
                 format: int32
                 maximum: 512.0
                 minimum: 1.0
@@ -600,25 +634,47 @@ spec:
                 properties:
                   limits:
                     additionalProperties:
+                      description: A number, or a quantity such as 500m or 2Gi.
+                      maxItems: 0
                       maxLength: 32
+                      maxProperties: 0
+                      minItems: 1
+                      minProperties: 1
+                      minimum: 0.0
+                      not:
+                        enum:
+                        - true
+                        - false
                       pattern: ^[0-9]+(\.[0-9]+)?(m|k|Ki|M|Mi|G|Gi|T|Ti|P|Pi|E|Ei)?$
-                      x-kubernetes-int-or-string: true
+                      x-kubernetes-preserve-unknown-fields: true
                     default:
                       memory: 1Gi
                     description: |-
                       Resource limits of the node container. The memory limit must allow for the caches set in
-                      `spec.config`.
+                      `spec.config`. The default is raised to fit a larger memory request.
                     maxProperties: 8
                     type: object
                   requests:
                     additionalProperties:
+                      description: A number, or a quantity such as 500m or 2Gi.
+                      maxItems: 0
                       maxLength: 32
+                      maxProperties: 0
+                      minItems: 1
+                      minProperties: 1
+                      minimum: 0.0
+                      not:
+                        enum:
+                        - true
+                        - false
                       pattern: ^[0-9]+(\.[0-9]+)?(m|k|Ki|M|Mi|G|Gi|T|Ti|P|Pi|E|Ei)?$
-                      x-kubernetes-int-or-string: true
+                      x-kubernetes-preserve-unknown-fields: true
                     default:
                       cpu: 250m
                       memory: 512Mi
-                    description: Resources that the scheduler reserves for the node container.
+                    description: |-
+                      Resources that the scheduler reserves for the node container. The default is lowered to fit
+                      smaller `limits`.
                     maxProperties: 8
                     type: object
                 type: object
@@ -969,25 +1025,47 @@ spec:
                           properties:
                             limits:
                               additionalProperties:
+                                description: A number, or a quantity such as 500m or 2Gi.
+                                maxItems: 0
                                 maxLength: 32
+                                maxProperties: 0
+                                minItems: 1
+                                minProperties: 1
+                                minimum: 0.0
+                                not:
+                                  enum:
+                                  - true
+                                  - false
                                 pattern: ^[0-9]+(\.[0-9]+)?(m|k|Ki|M|Mi|G|Gi|T|Ti|P|Pi|E|Ei)?$
-                                x-kubernetes-int-or-string: true
+                                x-kubernetes-preserve-unknown-fields: true
                               default:
                                 memory: 1Gi
                               description: |-
                                 Resource limits of the node container. The memory limit must allow for the caches set in
-                                `spec.config`.
+                                `spec.config`. The default is raised to fit a larger memory request.
                               maxProperties: 8
                               type: object
                             requests:
                               additionalProperties:
+                                description: A number, or a quantity such as 500m or 2Gi.
+                                maxItems: 0
                                 maxLength: 32
+                                maxProperties: 0
+                                minItems: 1
+                                minProperties: 1
+                                minimum: 0.0
+                                not:
+                                  enum:
+                                  - true
+                                  - false
                                 pattern: ^[0-9]+(\.[0-9]+)?(m|k|Ki|M|Mi|G|Gi|T|Ti|P|Pi|E|Ei)?$
-                                x-kubernetes-int-or-string: true
+                                x-kubernetes-preserve-unknown-fields: true
                               default:
                                 cpu: 250m
                                 memory: 512Mi
-                              description: Resources that the scheduler reserves for the node container.
+                              description: |-
+                                Resources that the scheduler reserves for the node container. The default is lowered to fit
+                                smaller `limits`.
                               maxProperties: 8
                               type: object
                           type: object
@@ -1078,7 +1156,6 @@ spec:
             required:
             - clusterName
             - image
-            - nodes
             - storage
             type: object
             x-kubernetes-validations:
