@@ -138,8 +138,9 @@ spec:
               config:
                 default: {}
                 description: |-
-                  Node settings by section, as `kvasir config example` prints them. With an invalid setting,
-                  the first updated pod fails to start and the rollout stops.
+                  Node settings by section, as `kvasir config example` prints them. The operator checks them,
+                  and restarts no pod for an invalid one. If the image is newer than the operator, or its
+                  version is not known yet, they are tried on one pod instead.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               disruptionBudget:
@@ -159,8 +160,9 @@ spec:
                   maxUnavailable:
                     default: 1
                     description: |-
-                      Pods that may be evicted at once. More than 1 can leave keys without a quorum. The
-                      operator's own rollouts always restart one node at a time.
+                      Pods that may be evicted at once; one fewer while the DisruptionAllowed condition is false.
+                      More than 1 can leave keys without a quorum. The operator's own rollouts always restart
+                      one node at a time.
                     format: int32
                     maximum: 512.0
                     minimum: 1.0
@@ -483,7 +485,8 @@ spec:
                 default: false
                 description: |-
                   Pause reconciliation. The operator still updates the status and the users, so that access
-                  can be revoked, but makes no other changes to the cluster.
+                  can be revoked, and keeps protecting the data: it retains volumes, adjusts the disruption
+                  budget, and withdraws an untried pod template. It makes no other changes.
                 type: boolean
               podTemplate:
                 default: {}
@@ -550,7 +553,7 @@ spec:
                   - datacenter: dc1
                     factor: 3
                   sloppyQuorum: true
-                description: Replication factors and default consistency levels. Immutable.
+                description: Replication factors, which are immutable, and default consistency levels.
                 properties:
                   allowWeakQuorum:
                     default: false
@@ -621,8 +624,8 @@ spec:
                   rule: "!has(self.writeQuorum) || string(self.writeQuorum).matches('^[a-z_]+$') || int(self.writeQuorum) <= self.factors.map(f, f.factor).sum()"
                 - message: "a read may miss an acknowledged write: readQuorum plus writeQuorum must exceed the sum of the replication factors, or both must be local_quorum or each_quorum; raise one, or set allowWeakQuorum"
                   rule: "self.allowWeakQuorum || (has(self.readQuorum) && string(self.readQuorum) in ['local_quorum', 'each_quorum'] && has(self.writeQuorum) && string(self.writeQuorum) in ['local_quorum', 'each_quorum']) || (!has(self.readQuorum) || string(self.readQuorum) == 'quorum' ? self.factors.map(f, f.factor).sum() / 2 + 1 : string(self.readQuorum) == 'one' || string(self.readQuorum) == 'local_one' ? 1 : string(self.readQuorum) == 'all' ? self.factors.map(f, f.factor).sum() : string(self.readQuorum) == 'local_quorum' ? self.factors.map(f, f.factor / 2 + 1).min() : string(self.readQuorum) == 'each_quorum' ? self.factors.map(f, f.factor / 2 + 1).sum() : int(self.readQuorum)) + (!has(self.writeQuorum) || string(self.writeQuorum) == 'quorum' ? self.factors.map(f, f.factor).sum() / 2 + 1 : string(self.writeQuorum) == 'one' || string(self.writeQuorum) == 'local_one' ? 1 : string(self.writeQuorum) == 'all' ? self.factors.map(f, f.factor).sum() : string(self.writeQuorum) == 'local_quorum' ? self.factors.map(f, f.factor / 2 + 1).min() : string(self.writeQuorum) == 'each_quorum' ? self.factors.map(f, f.factor / 2 + 1).sum() : int(self.writeQuorum)) > self.factors.map(f, f.factor).sum()"
-                - message: "replication is fixed when the cluster is created: it is stored in the cluster document; create another KVCluster"
-                  rule: self == oldSelf
+                - message: "replication.factors are fixed when the cluster is created: they are stored in the cluster document; create another KVCluster"
+                  rule: self.factors == oldSelf.factors
               resources:
                 default:
                   limits:
@@ -806,6 +809,13 @@ spec:
                 maxLength: 253
                 minLength: 1
                 type: string
+              stoppedPod:
+                description: |-
+                  Name of a pod whose node is to stop while its volume stays mounted, so that `kvasir recover`
+                  can be run in it. Remove the field to start the node again.
+                maxLength: 63
+                minLength: 1
+                type: string
               storage:
                 description: Persistent volume of each node.
                 properties:
@@ -856,7 +866,8 @@ spec:
                         default: Retain
                         description: |-
                           Whether to retain or delete the PVCs, the certificates and the admin token when the
-                          KVCluster is deleted. A new KVCluster of the same name reuses what was retained.
+                          KVCluster is deleted. A new KVCluster of the same name reuses what was retained. Only PVCs
+                          that are known to belong to this cluster are deleted.
                         enum:
                         - Retain
                         - Delete
@@ -872,9 +883,9 @@ spec:
                         type: string
                     type: object
                   size:
-                    description: >-
-                      Size of each node's volume. It can be increased if the StorageClass allows
-                      volume expansion.
+                    description: |-
+                      Size of each node's volume. New volumes get this size, and existing ones are expanded if the
+                      StorageClass allows it.
                     maxLength: 32
                     pattern: ^[0-9]+(\.[0-9]+)?(m|k|Ki|M|Mi|G|Gi|T|Ti|P|Pi|E|Ei)?$
                     x-kubernetes-int-or-string: true
@@ -892,7 +903,7 @@ spec:
                 - size
                 type: object
                 x-kubernetes-validations:
-                - message: "storageClassName cannot change: volumes cannot move between classes; create another KVCluster"
+                - message: "storageClassName cannot change: volumes cannot move between classes; replace the racks with new ones that have their own storage.storageClassName"
                   rule: >-
                     has(self.storageClassName) == has(oldSelf.storageClassName) &&
                     (!has(self.storageClassName) || self.storageClassName == oldSelf.storageClassName)
@@ -1097,6 +1108,12 @@ spec:
                           maximum: 10000.0
                           minimum: 1.0
                           type: integer
+                        witness:
+                          default: false
+                          description: |-
+                            Make this rack a witness: one node, counted in `spec.nodes`, that votes on changes to the
+                            cluster but holds no data and takes no clients. Its data center must have no replicas.
+                          type: boolean
                         zone:
                           default: ""
                           description: |-
@@ -1165,10 +1182,10 @@ spec:
                 every data center in replication.factors needs a rack in topology.racks;
                 without racks, only one data center is allowed
               rule: "size(self.topology.racks) == 0 ? size(self.replication.factors) == 1 : self.replication.factors.all(f, self.topology.racks.exists(r, r.datacenter == f.datacenter))"
-            - message: every rack's data center must be listed in replication.factors
+            - message: "every rack's data center must be listed in replication.factors, except that of a rack with witness: true, which must not be"
               rule: >-
-                self.topology.racks.all(r, self.replication.factors.exists(f, f.datacenter ==
-                r.datacenter))
+                self.topology.racks.all(r, r.witness != self.replication.factors.exists(f,
+                f.datacenter == r.datacenter))
             - message: "the Redis port requires access control, or anyone who reaches it could read and write all data: set access, or set clientService.redis to false"
               rule: "!self.clientService.redis || has(self.access)"
             - message: "removing access would let anyone read and write all data: keep it, or confirm with unauthenticated: true"
@@ -1223,8 +1240,8 @@ spec:
                 default: []
                 description: |-
                   The conditions `Ready` or `Hibernated`, `Available`, `Progressing`, `Degraded`,
-                  `Initialized`, `Valid`, `Paused`, `RebalancePending`, `RepairOverdue`, `RevocationPending`
-                  and `Stalled`.
+                  `Initialized`, `Valid`, `Paused`, `RebalancePending`, `RepairOverdue`, `RevocationPending`,
+                  `Stalled` and `DisruptionAllowed`.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API
@@ -1281,6 +1298,28 @@ spec:
                   a node reports it.
                 format: int32
                 type: integer
+              loss:
+                description: The outage for which the annotation `kvasir.dev/accept-loss` counts.
+                properties:
+                  down:
+                    default: []
+                    description: |-
+                      IDs of the members whose replicas are missing and that were down. The outage ends when one
+                      of them returns.
+                    items:
+                      maxLength: 36
+                      type: string
+                    maxItems: 1024
+                    type: array
+                  since:
+                    description: >-
+                      When the operator first saw it, in Unix seconds. An acceptance must repeat this
+                      number.
+                    format: int64
+                    type: integer
+                required:
+                - since
+                type: object
               nodeStatuses:
                 default: []
                 description: Status of each node, ordered by node ID.
@@ -1589,10 +1628,18 @@ spec:
                       A rebalance is considered only when the current hash differs.
                     maxLength: 16
                     type: string
+                  clusterName:
+                    description: Name of the cluster that the volumes belong to.
+                    maxLength: 63
+                    type: string
                   epoch:
                     description: Epoch (version number) of the cluster document.
                     format: int64
                     type: integer
+                  factors:
+                    description: Replication factors of that cluster, such as `dc1=3,dc2=3`.
+                    maxLength: 1024
+                    type: string
                   hash:
                     description: Hash of the cluster document.
                     maxLength: 64
@@ -1610,6 +1657,73 @@ spec:
                 - hash
                 - members
                 - partitions
+                type: object
+              rollout:
+                description: The pod templates that worked last, while newer ones are being rolled out.
+                properties:
+                  trial:
+                    description: The pod that was given the new template last.
+                    properties:
+                      hasFailed:
+                        default: false
+                        description: >-
+                          Whether the new template has made it fail. It is then tried again only on a
+                          healthy ring.
+                        type: boolean
+                      inputs:
+                        description: Hash of the spec fields that the new template was rendered from.
+                        maxLength: 16
+                        type: string
+                      pod:
+                        description: Name of the pod.
+                        maxLength: 63
+                        type: string
+                      podUID:
+                        default: ""
+                        description: >-
+                          UID of the pod that is replaced. Empty if the earlier template could not create
+                          one.
+                        maxLength: 64
+                        type: string
+                      wasReady:
+                        default: false
+                        description: Whether the pod was ready before, so that a failure is the new template's fault.
+                        type: boolean
+                    required:
+                    - inputs
+                    - pod
+                    type: object
+                  working:
+                    default: []
+                    description: |-
+                      The last pod template that worked, for each rack whose pods or StatefulSet are being
+                      replaced.
+                    items:
+                      description: A pod template to fall back to.
+                      properties:
+                        featureLevel:
+                          description: Feature level at which it worked. Its image may not run at a higher one.
+                          format: int32
+                          type: integer
+                        inputs:
+                          description: Hash of the spec fields that the template was rendered from.
+                          maxLength: 16
+                          type: string
+                        rack:
+                          description: Name of the rack.
+                          maxLength: 63
+                          type: string
+                        template:
+                          description: The template, as JSON.
+                          maxLength: 1048576
+                          type: string
+                      required:
+                      - inputs
+                      - rack
+                      - template
+                      type: object
+                    maxItems: 128
+                    type: array
                 type: object
               selector:
                 default: ""
@@ -1685,7 +1799,7 @@ spec:
           rule: size(self.metadata.name) <= 40
         - message: "metadata.name must start with a letter and contain only a-z, 0-9 and -: Services are named after it"
           rule: self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')
-        - message: "storage.size must not be less than status.volumeSize: volumes cannot shrink"
+        - message: "storage.size must not be less than status.volumeSize: volumes cannot shrink; to move to smaller ones, replace the racks with new ones that have their own storage.size"
           rule: >-
             quantity(string(self.spec.storage.size)).compareTo(quantity(string(oldSelf.spec.storage.size))) >= 0 || (has(self.status) && has(self.status.volumeSize) && quantity(string(self.spec.storage.size)).compareTo(quantity(string(self.status.volumeSize))) >= 0)
         - message: "restoreFrom cannot be added after the cluster is formed: restore into a new KVCluster"

@@ -150,7 +150,9 @@ impl ApplyContext {
     async fn execute_step(&self, cluster: &KVCluster, step: &Step) -> Result<(), ApplyError> {
         let action = step.describe();
         match step {
-            Step::Apply(object) => self.apply(cluster, object, &action).await,
+            Step::Apply(object) | Step::AdoptPods(object) => {
+                self.apply(cluster, object, &action).await
+            }
             Step::CreateToken(secret) => self.create_token(cluster, secret, &action).await,
             Step::CreateAuthority { secret, expected_version, at } => {
                 self.create_ca(cluster, (secret, expected_version), *at, &action).await

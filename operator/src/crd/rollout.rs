@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct RolloutStatus {
-    /// The last pod template that worked, for each rack whose pods are being replaced.
+    /// The last pod template that worked, for each rack whose pods or StatefulSet are being
+    /// replaced.
     #[serde(default)]
     #[schemars(length(max = 128))]
     pub working: Vec<WorkingTemplate>,
@@ -26,6 +27,9 @@ pub struct WorkingTemplate {
     /// Hash of the spec fields that the template was rendered from.
     #[schemars(length(max = 16))]
     pub inputs: String,
+    /// Feature level at which it worked. Its image may not run at a higher one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub feature_level: Option<i32>,
     /// The template, as JSON.
     #[schemars(length(max = 1_048_576))]
     pub template: String,

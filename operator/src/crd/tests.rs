@@ -216,13 +216,27 @@ fn partition_count_is_immutable_power_of_two() {
 }
 
 #[test]
-fn cluster_name_and_replication_are_immutable() {
+fn only_a_witness_may_be_in_a_data_center_without_replicas() {
+    let racks = |datacenter: &str, witness: bool| {
+        let racks =
+            json!([{"name": "a"}, {"name": "w", "datacenter": datacenter, "witness": witness}]);
+        json!({"nodes": 4, "topology": {"racks": racks}})
+    };
+    assert_update_accepted(json!({}), racks("dc3", true));
+    assert_rejected(&cluster(racks("dc3", false)), "witness: true");
+    assert_rejected(&cluster(racks("dc1", true)), "witness: true");
+}
+
+#[test]
+fn cluster_name_and_replication_factors_are_immutable() {
     assert_update_rejected(json!({}), json!({"clusterName": "other"}), "clusterName cannot change");
     assert_update_rejected(
         json!({}),
-        json!({"replication": {"sloppyQuorum": false}}),
-        "is fixed when",
+        json!({"replication": {"factors": [{"datacenter": "dc1", "factor": 1}]}}),
+        "are fixed when",
     );
+    let levels = json!({"sloppyQuorum": false, "readQuorum": "one", "writeQuorum": "all"});
+    assert_update_accepted(json!({}), json!({"replication": levels}));
     assert_update_accepted(json!({}), json!({"nodes": 5, "image": "kvasir:2", "paused": true}));
 }
 

@@ -130,8 +130,7 @@ pub fn sync_objects(
                 continue;
             }
             // The StatefulSet must not grow before its successor can give pods the right volumes.
-            if let Some(step) = volumes::renew_claim_template(snapshot, view, rack) {
-                let is_refused = snapshot.failures.iter().any(|last| last.step == step.describe());
+            if let Some((step, is_refused)) = volumes::renew_claim_template(snapshot, rack) {
                 steps.push(step);
                 if !is_refused {
                     continue;

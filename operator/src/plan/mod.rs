@@ -205,7 +205,8 @@ impl<'a> Pass<'a> {
             Mode::Hibernating => hibernate::steps(snapshot, view, wanted),
             Mode::Invalid | Mode::Frozen => {
                 let budget = desired::budget_step(snapshot, self.budget);
-                (budget.into_iter().chain(all.revert_steps()).collect(), Vec::new())
+                let sets = all.revert_steps().into_iter().chain(all.recreate_steps(&self.racks));
+                (budget.into_iter().chain(sets).collect(), Vec::new())
             }
         };
         self.blockers.extend(conflicts);

@@ -49,7 +49,7 @@ pub fn status(snapshot: &Snapshot, inputs: &StatusInputs) -> KVClusterStatus {
         updated_nodes: count(pods().filter(|pod| is_up_to_date(snapshot, pod)).count()),
         selector: names::selector_text(&snapshot.cluster),
         version: version(view),
-        feature_level: feature_level(snapshot, view),
+        feature_level: view.feature_level(snapshot),
         cluster_id: view.cluster_id.clone(),
         ring: ring_status(snapshot, view, inputs.operation.as_ref()),
         volume_size: volumes::smallest_request(snapshot),
@@ -77,13 +77,6 @@ fn is_serving(view: &ClusterView, pod: &ObservedPod) -> bool {
 fn version(view: &ClusterView) -> String {
     let versions = view.own.values().map(|response| response.status.server_version.clone());
     versions.min_by_key(|version| version_numbers(version)).unwrap_or_default()
-}
-
-/// The level never falls, so the recorded one holds while no node reports a higher one.
-fn feature_level(snapshot: &Snapshot, view: &ClusterView) -> Option<i32> {
-    let reported = view.own.values().filter_map(|node| node.status.feature_level.as_ref());
-    let recorded = snapshot.cluster.status.as_ref().and_then(|status| status.feature_level);
-    reported.map(|level| level.current.0.into()).chain(recorded).max()
 }
 
 /// Computes `status.ring`, unless the previous value is newer. `next` is the new

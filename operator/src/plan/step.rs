@@ -130,6 +130,8 @@ pub enum Step {
         name: String,
         uid: String,
     },
+    /// Create the successor of that StatefulSet in a cluster that is paused or invalid by now.
+    AdoptPods(Box<Value>),
     /// Expand a PVC. It must be bound, or the API server rejects the request.
     GrowVolume {
         name: String,
@@ -193,6 +195,7 @@ impl Step {
                 format!("revert the pod template of {}", name(object))
             }
             Self::OrphanPods { name, .. } => format!("recreate StatefulSet {name} around its pods"),
+            Self::AdoptPods(object) => format!("create {}", name(object)),
             Self::StayReady(pod) => format!("keep pod {} ready", pod.name),
             Self::Evict(pod) => format!("evict pod {}", pod.name),
             Self::DeletePod(pod) => format!("delete pod {}", pod.name),
@@ -232,6 +235,7 @@ impl Step {
             Self::SetDefaults { .. } => "set_defaults",
             Self::RevertTemplate { .. } => "revert_template",
             Self::OrphanPods { .. } => "orphan_pods",
+            Self::AdoptPods(_) => "adopt_pods",
             Self::StayReady(_) => "stay_ready",
             Self::Evict(_) => "evict",
             Self::DeletePod(_) => "delete_pod",
@@ -281,7 +285,7 @@ impl Step {
     pub fn protects(&self) -> bool {
         self.retains()
             || self.is_budget()
-            || matches!(self, Self::StayReady(_) | Self::RevertTemplate { .. })
+            || matches!(self, Self::StayReady(_) | Self::RevertTemplate { .. } | Self::AdoptPods(_))
     }
 
     pub fn writes_stateful_set(&self) -> bool {

@@ -2,13 +2,16 @@
 //! conditions. It applies the rules of `kvasir status --wait` to every member, and adds what only
 //! Kubernetes knows: whether a stopped pod would get its Kubernetes node back.
 
+use std::collections::BTreeSet;
+
 use kvasir_admin_api::{NodeStatus, StopObstacle};
 
 use super::blocker::Blocker;
 use super::view::ClusterView;
+use super::volumes;
 use crate::crd::{Operation, OperationStep, OperationType};
 use crate::planted::{Bug, is_planted};
-use crate::render::Budget;
+use crate::render::{Budget, check};
 use crate::snapshot::{ObservedPod, Snapshot};
 
 /// Why no node may stop now.
@@ -59,7 +62,8 @@ pub fn obstacle(
         _ => None,
     });
     let unknown = unknown.map(|(pod, what)| because(CATCHING_UP, format!("{} {what}", pod.name)));
-    unknown.or_else(|| pending_pod(snapshot).filter(|_| !is_planted(Bug::AllowDisplacement)))
+    let pending = || pending_pod(snapshot).filter(|_| !is_planted(Bug::AllowDisplacement));
+    unknown.or_else(pending).or_else(|| missing_stateful_set(snapshot))
 }
 
 /// Describes a member that does not respond, or is about to stop.
@@ -101,6 +105,18 @@ fn pending_pod(snapshot: &Snapshot) -> Option<Obstacle> {
         pod.name
     );
     Some(because("PodPending", message))
+}
+
+/// Nothing recreates the pods of a StatefulSet that is gone, or about to be replaced.
+fn missing_stateful_set(snapshot: &Snapshot) -> Option<Obstacle> {
+    let racks = BTreeSet::from_iter(snapshot.pods.values().map(|pod| &pod.rack));
+    let rack = racks.into_iter().find(|rack| {
+        let is_due = matches!(volumes::renew_claim_template(snapshot, rack), Some((_, false)));
+        let is_gone = snapshot.stateful_sets.get(*rack).is_none_or(|set| set.deleting);
+        let spec = &snapshot.cluster.spec;
+        is_gone || (is_due && !spec.paused && check::check(spec).is_empty())
+    })?;
+    Some(because("Recreating", format!("the StatefulSet of rack {rack} is to be recreated")))
 }
 
 fn unscheduled(snapshot: &Snapshot) -> impl Iterator<Item = &ObservedPod> {

@@ -10,12 +10,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kvasir_admin_api::Liveness;
+use kvasir_core::ring::FeatureLevel;
 use serde_json::Value;
 
-use super::racks::{ordinal, rack_of};
+use super::racks::{RackPlan, ordinal, rack_of};
 use super::step::Step;
 use super::view::ClusterView;
-use super::{hibernate, settings};
+use super::{hibernate, settings, volumes};
 use crate::crd::{RolloutStatus, Trial, UpdateType, WorkingTemplate};
 use crate::planted::{Bug, is_planted};
 use crate::render::{self, names};
@@ -72,7 +73,7 @@ impl<'a> Templates<'a> {
             Self { snapshot, view, wanted, working: BTreeMap::new(), trial, is_usable };
         // Before the cluster is formed, no template has worked and there is nothing to protect.
         if (view.cluster_id.is_some() || !is_usable) && !is_planted(Bug::TrustNewTemplates) {
-            templates.working = templates.find_working(saved);
+            templates.working = templates.find_working();
         }
         if templates.is_complete() {
             templates.working.retain(|rack, _| !templates.wanted.contains_key(rack));
@@ -80,8 +81,27 @@ impl<'a> Templates<'a> {
         templates
     }
 
-    fn find_working(&self, saved: Option<&RolloutStatus>) -> BTreeMap<String, WorkingTemplate> {
-        let saved = saved.into_iter().flat_map(|saved| &saved.working);
+    fn saved(&self) -> impl Iterator<Item = &'a WorkingTemplate> + use<'a> {
+        let rollout =
+            self.snapshot.cluster.status.iter().filter_map(|status| status.rollout.as_ref());
+        rollout.flat_map(|rollout| &rollout.working)
+    }
+
+    fn live(&self, rack: &str) -> Option<WorkingTemplate> {
+        Some(WorkingTemplate {
+            rack: rack.to_owned(),
+            inputs: self.snapshot.stateful_sets.get(rack)?.inputs_hash.clone(),
+            feature_level: self.view.feature_level(self.snapshot),
+            template: render::live_template(self.snapshot.live_stateful_set(rack)?).to_string(),
+        })
+    }
+
+    fn find_working(&self) -> BTreeMap<String, WorkingTemplate> {
+        let level = self.view.feature_level(self.snapshot);
+        // Nodes that report no level have the first.
+        let saved = self
+            .saved()
+            .filter(|old| old.feature_level.or(Some(FeatureLevel::BASE.0.into())) >= level);
         let mut working = BTreeMap::from_iter(saved.map(|old| (old.rack.clone(), old.clone())));
         for (rack, set) in &self.snapshot.stateful_sets {
             let inputs = &set.inputs_hash;
@@ -91,18 +111,13 @@ impl<'a> Templates<'a> {
                     && self.has_worked(rack, inputs)
                     && !pods.any(|pod| is_failing(self.view, pod))
             });
-            if let Some(live) = self.snapshot.live_stateful_set(rack)
-                && self.wanted.get(rack) != Some(inputs)
-                && is_better
-            {
-                let template = render::live_template(live).to_string();
-                let (rack, inputs) = (rack.clone(), inputs.clone());
-                working.insert(rack.clone(), WorkingTemplate { rack, inputs, template });
+            if is_better && self.wanted.get(rack) != Some(inputs) {
+                working.extend(self.live(rack).map(|live| (rack.clone(), live)));
             }
         }
         working.retain(|rack, working| match self.wanted.get(rack) {
             Some(wanted) => *wanted != working.inputs,
-            None => self.snapshot.stateful_sets.contains_key(rack),
+            None => self.snapshot.stateful_sets.contains_key(rack) || self.is_orphaned(rack),
         });
         working
     }
@@ -122,6 +137,12 @@ impl<'a> Templates<'a> {
 
     fn is_old(&self, pod: &ObservedPod) -> bool {
         self.wanted.get(&pod.rack).is_some_and(|wanted| *wanted != pod.inputs_hash)
+    }
+
+    /// Whether the rack should have pods, but has no StatefulSet to recreate them.
+    fn is_orphaned(&self, rack: &str) -> bool {
+        self.snapshot.stateful_sets.get(rack).is_none_or(|set| set.deleting)
+            && self.snapshot.member_rows().any(|row| row.rack == rack)
     }
 
     pub fn is_pinned(&self, rack: &str) -> bool {
@@ -308,9 +329,16 @@ impl<'a> Templates<'a> {
         let is_needed = |working: &&WorkingTemplate| {
             let set = self.snapshot.stateful_sets.get(&working.rack);
             self.wanted.contains_key(&working.rack)
+                || self.is_orphaned(&working.rack)
                 || set.is_some_and(|set| set.replicas > 0 && set.inputs_hash != working.inputs)
         };
-        let working = Vec::from_iter(self.working.values().filter(is_needed).cloned());
+        let mut working = Vec::from_iter(self.working.values().filter(is_needed).cloned());
+        // The template of a StatefulSet that is being recreated must outlast it.
+        let racks = self.wanted.keys().filter(|rack| !self.is_pinned(rack));
+        working.extend(racks.filter_map(|rack| match self.is_orphaned(rack) {
+            true => self.saved().find(|saved| saved.rack == *rack).cloned(),
+            false => self.live(rack).filter(|_| volumes::has_old_claim(self.snapshot, rack)),
+        }));
         let trial = starting
             .or_else(|| Some(Trial { has_failed: self.has_failed(), ..self.trial?.clone() }));
         (templates, (!working.is_empty()).then_some(RolloutStatus { working, trial }))
@@ -333,6 +361,18 @@ impl<'a> Templates<'a> {
             })
         });
         reverted.collect()
+    }
+
+    /// Returns the steps that finish recreating StatefulSets, for a cluster that is not rendered.
+    pub fn recreate_steps(&self, racks: &[RackPlan]) -> Vec<Step> {
+        let missing =
+            racks.iter().filter(|plan| !self.snapshot.stateful_sets.contains_key(&plan.rack.name));
+        let steps = missing.filter_map(|RackPlan { rack, nodes, .. }| {
+            let template = template_of(self.saved().find(|saved| saved.rack == rack.name)?);
+            let set = render::bare_stateful_set(&self.snapshot.cluster, rack, *nodes, template);
+            Some(Step::AdoptPods(Box::new(set)))
+        });
+        steps.collect()
     }
 
     /// Returns a failing pod to recreate from the fallback: any but the first that a bad template

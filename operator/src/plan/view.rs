@@ -102,6 +102,13 @@ impl<'a> ClusterView<'a> {
         self.cluster().map_or(0, |cluster| i64::try_from(cluster.epoch).unwrap_or(i64::MAX))
     }
 
+    /// The level never falls, so the recorded one holds while no node reports a higher one.
+    pub fn feature_level(&self, snapshot: &Snapshot) -> Option<i32> {
+        let reported = self.own.values().filter_map(|node| node.status.feature_level.as_ref());
+        let recorded = snapshot.cluster.status.as_ref().and_then(|status| status.feature_level);
+        reported.map(|level| level.current.0.into()).chain(recorded).max()
+    }
+
     pub fn members(&self) -> impl Iterator<Item = &'a NodeStatus> + use<'a> {
         let rows = self.newest.map(|(status, _)| &status.nodes);
         rows.into_iter().flatten().filter(|row| row.member.is_some())

@@ -47,19 +47,26 @@ pub fn sync_pvcs(snapshot: &Snapshot, view: &ClusterView) -> Vec<Step> {
     steps
 }
 
-/// Returns the step that lets a rack's StatefulSet be recreated, if its claim template has another
-/// size than the spec. That template is immutable, and new volumes would get its size.
-pub fn renew_claim_template(snapshot: &Snapshot, view: &ClusterView, rack: &str) -> Option<Step> {
+/// Whether a rack's claim template, from which new volumes are made, has another size than the spec.
+pub fn has_old_claim(snapshot: &Snapshot, rack: &str) -> bool {
     let spec = &snapshot.cluster.spec;
-    let set = snapshot.stateful_sets.get(rack).filter(|set| set.owned && !set.deleting)?;
-    let claim = &snapshot.live_stateful_set(rack)?["spec"]["volumeClaimTemplates"][0]["spec"];
-    let current = parse_quantity(claim["resources"]["requests"]["storage"].as_str()?)?;
-    let rack = render::racks::from_spec(spec).into_iter().find(|known| known.name == rack)?;
-    let differs = current != parse_quantity(&render::racks::volume_size(spec, &rack).0)?;
+    let differs = || {
+        let claim = &snapshot.live_stateful_set(rack)?["spec"]["volumeClaimTemplates"][0]["spec"];
+        let current = parse_quantity(claim["resources"]["requests"]["storage"].as_str()?)?;
+        let rack = render::racks::from_spec(spec).into_iter().find(|known| known.name == rack)?;
+        Some(current != parse_quantity(&render::racks::volume_size(spec, &rack).0)?)
+    };
     // Until the cluster has an ID, only their StatefulSet shows that pods belong to it.
-    let is_recorded = view.cluster_id.is_some() && snapshot.cluster.cluster_id().is_some();
-    (differs && is_recorded)
-        .then(|| Step::OrphanPods { name: set.name.clone(), uid: set.uid.clone() })
+    snapshot.cluster.cluster_id().is_some() && differs() == Some(true)
+}
+
+/// Returns the step that lets such a StatefulSet be recreated, since its claim template is
+/// immutable, and whether that step failed in the last pass.
+pub fn renew_claim_template(snapshot: &Snapshot, rack: &str) -> Option<(Step, bool)> {
+    let set = snapshot.stateful_sets.get(rack).filter(|set| set.owned && !set.deleting)?;
+    let step = Step::OrphanPods { name: set.name.clone(), uid: set.uid.clone() };
+    let has_failed = snapshot.failures.iter().any(|last| last.step == step.describe());
+    has_old_claim(snapshot, rack).then_some((step, has_failed))
 }
 
 /// Reports a volume whose expansion is in progress or has failed.

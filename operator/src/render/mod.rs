@@ -30,7 +30,7 @@ use serde_json::{Value, json};
 pub use auxiliary::Budget;
 pub use certificates::{CA_FILE, certificate_names};
 pub use hash::inputs;
-pub use workload::{live_template, peer_address, unchanged_but_for};
+pub use workload::{bare_stateful_set, live_template, peer_address, unchanged_but_for};
 
 use crate::crd::{KVCluster, Keep, ObjectMetadata, Rack};
 use crate::snapshot::{ObjectName, OperatorEnv};

@@ -55,8 +55,6 @@ pub const CONTAINER: &str = "kvasir";
 pub const TLS: &str = "kvasir-tls";
 /// Volume with the access file.
 pub const ACCESS: &str = "kvasir-access";
-/// Volume for temporary files, since the root file system is read-only.
-pub const TMP: &str = "kvasir-tmp";
 /// Name of the claim template, which prefixes every PVC's name.
 pub const DATA: &str = "data";
 

@@ -76,6 +76,20 @@ pub fn unchanged_but_for(live: &Value, replicas: i32, template: Value) -> Value 
     set
 }
 
+/// Renders a StatefulSet without the parts of the spec that can be invalid.
+pub fn bare_stateful_set(
+    cluster: &KVCluster,
+    rack: &Rack,
+    replicas: i32,
+    template: Value,
+) -> Value {
+    let mut cluster = cluster.clone();
+    cluster.spec.object_metadata = Default::default();
+    let mut set = stateful_set(&cluster, rack, replicas, None);
+    set["spec"]["template"] = template;
+    set
+}
+
 fn claim(cluster: &KVCluster, rack: &Rack, live: Option<&Value>) -> Value {
     let created_with = live.map(|set| &set["spec"]["volumeClaimTemplates"][0]["spec"]);
     let size = created_with
@@ -178,7 +192,6 @@ fn pod(cluster: &KVCluster, rack: &Rack) -> Value {
         "volumes": [
             {"name": "config", "configMap": {"name": config::name(cluster)}},
             {"name": "admin", "secret": {"secretName": names::token_secret(cluster)}},
-            {"name": names::TMP, "emptyDir": {}},
         ],
     })
 }
@@ -267,7 +280,6 @@ fn container(cluster: &KVCluster, rack: &Rack) -> Value {
             {"name": names::DATA, "mountPath": DATA_DIR},
             {"name": "config", "mountPath": CONFIG_DIR, "readOnly": true},
             {"name": "admin", "mountPath": ADMIN_DIR, "readOnly": true},
-            {"name": names::TMP, "mountPath": "/tmp"},
         ],
     })
 }
@@ -317,6 +329,8 @@ fn environment(cluster: &KVCluster, rack: &Rack) -> Value {
 /// Lets `kubectl exec POD -- kvasir ...` work without options.
 fn cli_defaults(cluster: &KVCluster) -> Vec<(&'static str, String)> {
     let mut all = vec![("KVASIR_TOKEN_FILE", format!("{ADMIN_DIR}/{}", names::TOKEN))];
+    // The only writable directory. An `emptyDir` would make `kubectl drain` refuse the pod.
+    all.push(("TMPDIR", DATA_DIR.to_owned()));
     if cluster.spec.tls.is_some() {
         all.push(("KVASIR_CA", format!("{TLS_DIR}/{}", super::CA_FILE)));
         // List both schemes, because the TLS level can change without a restart.

@@ -68,12 +68,12 @@ fn is_protection(call: &Call, store: &Store, name: &str) -> bool {
         (_, "persistentvolumeclaims" | "secrets", Some(live)) => {
             call.verb != "delete" && !owner(live).is_null() && owner(&call.body).is_null()
         }
-        ("patch", "statefulsets", Some(live)) => {
+        ("patch", "statefulsets", live) => {
             let status = cluster(store).map_or(&Value::Null, |cluster| &cluster["status"]);
             let inputs =
                 &call.body["spec"]["template"]["metadata"]["annotations"]["kvasir.dev/inputs"];
             let mut working = status["rollout"]["working"].as_array().into_iter().flatten();
-            call.body["spec"]["replicas"] == live["spec"]["replicas"]
+            live.is_none_or(|live| call.body["spec"]["replicas"] == live["spec"]["replicas"])
                 && working.any(|working| working["inputs"] == *inputs)
         }
         _ => false,

@@ -216,6 +216,18 @@ async fn new_volumes_get_the_current_size() {
 }
 
 #[tokio::test]
+async fn stateful_set_is_recreated_even_if_the_cluster_is_paused_meanwhile() {
+    let bench = TestBench::formed(|_| {}).await;
+    bench.edit(|spec| spec["storage"]["size"] = json!("5Gi"));
+    bench.pass(&mut bench.new_run(None)).await;
+    assert!(bench.names("statefulsets").is_empty() && !bench.evict("demo-default-0"));
+    bench.edit(|spec| spec["paused"] = json!(true));
+    bench.delete("pods", "demo-default-0");
+    converge(&bench).await;
+    assert_eq!((bench.world.ready_pods("default").len(), bench.violations()), (3, vec![]));
+}
+
+#[tokio::test]
 async fn node_stops_with_its_volume_and_starts_again() {
     let bench = TestBench::formed(|_| {}).await;
     let (pod, id) = ("demo-default-1", bench.world.nodes().id_in("demo-default-1"));

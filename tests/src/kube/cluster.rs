@@ -105,6 +105,15 @@ impl<'a> Kvc<'a> {
         })
     }
 
+    /// Waits until a condition's message contains `fragment`, and returns the message.
+    pub fn wait_for_message(&self, kind: &str, fragment: &str) -> String {
+        wait_until(&format!("{kind} says `{fragment}`"), Duration::from_secs(90), || {
+            let condition = self.condition(kind).unwrap_or_default();
+            let message = condition["message"].as_str().filter(|text| text.contains(fragment));
+            message.map(str::to_owned).ok_or_else(|| condition.to_string())
+        })
+    }
+
     /// Waits for `Ready` with `kubectl wait`. Panics on timeout, or if the status is for an older
     /// spec.
     pub fn wait_ready(&self, timeout: Duration) {

@@ -25,6 +25,6 @@ pub use load::{LoadPod, RecentLatency};
 pub use operation_watcher::OperationWatcher;
 pub use replicas::replicas_agree;
 pub use testbed::{
-    CutOffPod, Scenario, StoppedKubelet, is_local_testbed, kill_kube_node, recycle_volumes,
-    repo_root, start_kube_node,
+    CutOffPod, Scenario, SmallDisk, StoppedKubelet, is_local_testbed, kill_kube_node,
+    recycle_volumes, repo_root, start_kube_node,
 };

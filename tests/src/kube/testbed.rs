@@ -81,6 +81,48 @@ impl Drop for CutOffPod {
     }
 }
 
+/// A local volume in memory that a test can fill. It is the smallest on its Kubernetes node, so the
+/// next claim there gets it.
+pub struct SmallDisk(PathBuf);
+
+impl SmallDisk {
+    pub fn offer() -> Self {
+        let mut volume = kubectl(&["get", "pv", "node-0-0", "-o", "json"]).json();
+        let path = Path::new(volume["spec"]["local"]["path"].as_str().expect("a local volume"));
+        let disk = Self(path.with_file_name("small"));
+        let path = disk.0.to_str().expect("a path in UTF-8");
+        std::fs::create_dir_all(path).expect("a folder beside the other volumes");
+        let mounted = command("mount", &["-t", "tmpfs", "-o", "size=256m", "tmpfs", path], "");
+        assert!(mounted.ok, "{}", mounted.err);
+        volume["metadata"] = json!({"name": "node-0-small"});
+        volume["spec"]["local"]["path"] = json!(path);
+        (volume["spec"]["capacity"]["storage"], volume["spec"]["claimRef"]) =
+            (json!("1Gi"), Value::Null);
+        let applied = try_kubectl(&["apply", "-f", "-"], &volume.to_string());
+        assert!(applied.ok, "{}", applied.err);
+        disk
+    }
+
+    /// Leaves less room than a node keeps in reserve.
+    pub fn fill(&self) {
+        let path = self.0.to_str().expect("a path in UTF-8");
+        let free = command("df", &["--output=avail", "-B1", path], "").out;
+        let free: usize =
+            free.split_whitespace().last().and_then(|n| n.parse().ok()).expect("a size");
+        std::fs::write(self.0.join("filler"), vec![0; free - (8 << 20)]).expect("there is room");
+    }
+
+    pub fn free(&self) {
+        std::fs::remove_file(self.0.join("filler")).expect("it was filled");
+    }
+}
+
+impl Drop for SmallDisk {
+    fn drop(&mut self) {
+        command("umount", &["--lazy", &self.0.to_string_lossy()], "");
+    }
+}
+
 /// Boots a Kubernetes node and waits until it is ready.
 pub fn start_kube_node(name: &str) {
     script("worker", &["start", name]);

@@ -14,6 +14,7 @@ use kvasir_tests::kube::{
 use serde_json::{Value, json};
 
 use crate::backup::{S3Server, documented_objects, fill, rescue};
+use crate::pages::Shell;
 
 /// The longest wait for the cluster to become healthy again.
 const READY_TIMEOUT: Duration = Duration::from_secs(240);
@@ -35,16 +36,9 @@ fn manifest() -> Value {
     manifest
 }
 
-/// Creates a Service for the nodes of one data center and returns its address.
-fn create_service(scenario: &Scenario, datacenter: &str) -> String {
-    scenario.apply_value(&json!({
-        "apiVersion": "v1", "kind": "Service", "metadata": {"name": datacenter},
-        "spec": {
-            "selector": {"kvasir.dev/cluster": "ring", "kvasir.dev/datacenter": datacenter},
-            "ports": [{"name": "http", "port": 8098, "targetPort": "http"}],
-        },
-    }));
-    format!("{datacenter}.{}.svc.cluster.local:8098", scenario.namespace)
+/// Returns the address of a data center's client Service.
+fn service(kvc: &Kvc<'_>, datacenter: &str) -> String {
+    format!("{}-in-{datacenter}.{}.svc.cluster.local:8098", kvc.name, kvc.scenario.namespace)
 }
 
 /// Kills all nodes of a data center at once and keeps them down.
@@ -88,7 +82,7 @@ fn datacenter_outage_does_not_affect_the_other() {
     let kvc = Kvc::apply(&scenario, &manifest());
     kvc.wait_ready(READY_TIMEOUT);
     let documents = DocumentWatcher::watch(&scenario.namespace, "ring-east-0");
-    let east = create_service(&scenario, "east");
+    let east = service(&kvc, "east");
     let local = ["--strict", "--level", "local_quorum"];
     let load = LoadPod::start(&scenario, &east, KEYS, &local);
     step("two data centers of three nodes, and a load in one of them");
@@ -154,6 +148,51 @@ fn datacenter_loss_is_restored_from_the_other() {
         json!({"nodes": 6, "replication": spec["replication"], "topology": spec["topology"]});
     rescue(&demo, &storage, &written, &same);
     scenario.kubectl(&["delete", "kvc", "--all", "--timeout=120s"]);
+    uninstall_operator(&scenario);
+    scenario.remove();
+}
+
+/// Adds a witness and local default levels to two running sites, and rebuilds one of them in place.
+#[test]
+#[ignore = "needs a Kubernetes: tests/run kube"]
+fn lost_datacenter_is_rebuilt_with_a_witness() {
+    let scenario = Scenario::new("kvasir-witness");
+    install_operator(&scenario, &[]);
+    let (mut global, local) = (manifest(), manifest()["spec"].clone());
+    global["spec"]["replication"] = json!({"factors": local["replication"]["factors"]});
+    let kvc = Kvc::apply(&scenario, &global);
+    kvc.wait_ready(READY_TIMEOUT);
+    let mut racks = local["topology"]["racks"].as_array().expect("racks").clone();
+    racks.push(json!({"name": "witness", "datacenter": "third", "witness": true}));
+    kvc.change(
+        &json!({"nodes": 7, "topology": {"racks": racks}, "replication": local["replication"]}),
+    );
+    kvc.wait_for_condition("Ready", "True", READY_TIMEOUT);
+    let defaults = scenario.exec("ring-east-0", &["kvasir", "bucket", "defaults"]).out;
+    assert!(defaults.contains("r=local_quorum and w=local_quorum"), "{defaults}");
+    let slices = scenario.list("endpointslice", "kubernetes.io/service-name=ring");
+    let routed = slices.iter().filter(|slice| slice["ports"][0].is_object());
+    let routed = json!(Vec::from_iter(routed.map(|slice| &slice["endpoints"]))).to_string();
+    assert!(routed.contains("ring-west-0") && !routed.contains("ring-witness-0"), "{routed}");
+
+    let options = ["--strict", "--level", "local_quorum"];
+    let load = LoadPod::start(&scenario, &service(&kvc, "east"), KEYS, &options);
+    scenario.kubectl(&["delete", "pvc,pod", "-l", "kvasir.dev/rack=west", "--timeout=120s"]);
+    let message = kvc.wait_for_message("Degraded", "kubectl annotate");
+    println!("{message}");
+    Shell::new(&scenario).run(&message[message.find("kubectl annotate").expect("just found")..]);
+    kvc.wait_for_condition("Ready", "True", READY_TIMEOUT);
+    assert_eq!((&kvc.object()["status"]["ring"]["members"], load.failed()), (&json!(7), 0));
+    load.check_history();
+    let pods = kvc.pods();
+    replicas_agree(
+        &scenario,
+        &Vec::from_iter(pods.keys().map(String::as_str)),
+        "ring-admin",
+        KEYS,
+        6,
+    );
+    scenario.kubectl(&["delete", "kvc", "ring", "--timeout=120s"]);
     uninstall_operator(&scenario);
     scenario.remove();
 }

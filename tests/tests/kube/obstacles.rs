@@ -15,19 +15,6 @@ const READY_TIMEOUT: Duration = Duration::from_secs(240);
 /// The longest wait for a condition to reflect the current state.
 const CONDITION_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Waits until a condition's message contains `fragment`, and returns the message.
-fn wait_for_condition_message(kvc: &Kvc<'_>, kind: &str, fragment: &str) -> String {
-    wait_until(&format!("{kind} says `{fragment}`"), CONDITION_TIMEOUT, || {
-        let condition = kvc.condition(kind).unwrap_or_default();
-        let message = condition["message"].as_str().unwrap_or_default();
-        if message.contains(fragment) {
-            Ok(message.to_string())
-        } else {
-            Err(condition.to_string())
-        }
-    })
-}
-
 /// The cluster must stay `Available` while the first pod that the operator queries restarts.
 fn check_restart_keeps_availability(kvc: &Kvc<'_>) {
     let pod = format!("{}-default-0", kvc.name);
@@ -51,7 +38,7 @@ fn check_unknown_field_does_not_block_replacement(kvc: &Kvc<'_>) {
     let pod = format!("{}-default-1", kvc.name);
     kvc.scenario.kubectl(&["delete", "pvc", &format!("data-{pod}"), "--wait=false"]);
     kvc.scenario.kubectl(&["delete", "pod", &pod]);
-    wait_for_condition_message(kvc, "Valid", "spec.podTemplate.spec.nodeSelektor");
+    kvc.wait_for_message("Valid", "spec.podTemplate.spec.nodeSelektor");
     let node = |rows: &Value| {
         let mut rows = rows.as_array().into_iter().flatten();
         let row = rows.find(|row| row["pod"] == pod.as_str() && row["state"] == "Up");
@@ -70,7 +57,7 @@ fn check_unknown_field_does_not_block_replacement(kvc: &Kvc<'_>) {
 /// Scales to five Kvasir nodes on three Kubernetes nodes.
 fn check_too_few_kube_nodes(kvc: &Kvc<'_>) {
     kvc.scenario.kubectl(&["scale", &format!("kvc/{}", kvc.name), "--replicas=5"]);
-    wait_for_condition_message(kvc, "Progressing", "spec.topology.allowMultipleNodesPerWorker");
+    kvc.wait_for_message("Progressing", "spec.topology.allowMultipleNodesPerWorker");
     kvc.change(&json!({"topology": {"allowMultipleNodesPerWorker": true}}));
     kvc.wait_for_condition("Ready", "True", READY_TIMEOUT * 2);
     assert_eq!(kvc.object()["status"]["readyNodes"], 5);
@@ -91,7 +78,7 @@ fn check_draining_shared_kube_node(kvc: &Kvc<'_>) {
     let drain = ["drain", &shared, &selector, "--delete-emptydir-data", "--timeout=30s"];
     assert!(!try_kubectl(&drain, "").ok, "the budget counts nodes, not replicas");
     let command = format!("kubectl drain {shared}");
-    let message = wait_for_condition_message(kvc, "Progressing", &command);
+    let message = kvc.wait_for_message("Progressing", &command);
     let offset = message.find(&command).expect("just found");
     let args = message[offset..].split([';', '\n']).next().unwrap_or_default();
     let args: Vec<&str> = args.split_whitespace().skip(1).collect();
@@ -189,7 +176,7 @@ fn blocked_changes_report_a_working_remedy() {
     }});
     scenario.kubectl(&["create", "quota", "cpu", "--hard=limits.cpu=4"]);
     let kvc = Kvc::apply(&scenario, &manifest);
-    wait_for_condition_message(&kvc, "Progressing", "must specify limits.cpu");
+    kvc.wait_for_message("Progressing", "must specify limits.cpu");
     scenario.kubectl(&["delete", "quota", "cpu"]);
     kvc.wait_ready(READY_TIMEOUT);
     check_retention_changes_owners(&kvc);
