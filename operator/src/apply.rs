@@ -27,7 +27,7 @@ use serde_json::{Value, json};
 
 use crate::crd::KVCluster;
 use crate::node_admin::{AdminError, NodeAdmin};
-use crate::observe::{is_running, resource};
+use crate::observe::{is_node_ready, is_running, resource};
 use crate::plan::{PodTarget, Step};
 use crate::render::compare::has_other_owner;
 use crate::render::{self, KINDS, is_custom_kind, names};
@@ -178,7 +178,10 @@ impl ApplyContext {
             | Step::SetDefaults { pod, .. }
             | Step::StayReady(pod) => self.call_node(cluster, pod, step).await,
             Step::Evict(pod) => self.evict(cluster, pod, &action).await,
-            Step::DeletePod(pod) => self.delete_idle_pod(cluster, pod, &action).await,
+            Step::DeletePod(pod) => self.delete_pod_unless(cluster, pod, is_running, &action).await,
+            Step::DeleteUnreadyPod(pod) => {
+                self.delete_pod_unless(cluster, pod, is_node_ready, &action).await
+            }
             Step::Shrink { object, uid, resource_version, pod } => {
                 self.shrink(cluster, object, (uid, resource_version), pod, &action).await
             }
@@ -188,7 +191,9 @@ impl ApplyContext {
             Step::RevertTemplate { object, uid, resource_version } => {
                 self.apply_if_unchanged(cluster, object, (uid, resource_version), &action).await
             }
-            Step::OrphanPods { name, uid } => self.orphan_pods(cluster, name, uid, &action).await,
+            Step::OrphanPods { object, uid } => {
+                self.orphan_pods(cluster, object, uid, &action).await
+            }
             Step::GrowVolume { name, uid, size } => {
                 self.expand_volume(cluster, (name, uid), size, &action).await
             }
@@ -372,12 +377,13 @@ impl ApplyContext {
         is_unchanged.then_some(()).ok_or_else(|| ApplyError::Changed(format!("pod {}", pod.name)))
     }
 
-    /// Deletes a pod whose container is not running. The delete is conditional on the resource
-    /// version, so a pod that has started since is kept.
-    async fn delete_idle_pod(
+    /// Deletes a pod that is not in use. The delete is conditional on the resource version, so a
+    /// pod that has started since is kept.
+    async fn delete_pod_unless(
         &self,
         cluster: &KVCluster,
         pod: &PodTarget,
+        is_in_use: fn(&Pod) -> bool,
         action: &str,
     ) -> Result<(), ApplyError> {
         let pods: Api<Pod> = self.api(cluster);
@@ -386,7 +392,7 @@ impl ApplyContext {
             .await
             .map_err(|error| from_kube_error(error, action, &pod.name))?;
         let idle =
-            |current: &Pod| current.uid().as_deref() == Some(&pod.uid) && !is_running(current);
+            |current: &Pod| current.uid().as_deref() == Some(&pod.uid) && !is_in_use(current);
         let Some(current) = read.filter(idle) else {
             return Err(ApplyError::Changed(format!("pod {}", pod.name)));
         };

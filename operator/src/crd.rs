@@ -58,7 +58,7 @@ pub use pods::{
 };
 pub use repair::RepairSpec;
 pub use restore::{RestoreFrom, RestoreStatus};
-pub use rollout::{RolloutStatus, Trial, WorkingTemplate};
+pub use rollout::{RolloutStatus, Trial, TrialRefusal, WorkingTemplate};
 pub use schedule::{
     BackupFailure, BackupMade, KVBackupSchedule, KVBackupScheduleSpec, KVBackupScheduleStatus,
 };

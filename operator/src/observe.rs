@@ -25,7 +25,7 @@ use kube::{Client, Resource, ResourceExt};
 use kvasir_config::STOPPED_HOST_VARIABLE;
 use serde_json::{Value, json};
 
-pub use containers::is_running;
+pub use containers::{is_node_ready, is_running};
 
 use crate::access::ObservedAccess;
 use crate::crd::{KVCluster, TlsSpec};
@@ -86,8 +86,9 @@ pub async fn observe(
     let restore = jobs::restore(context.client, &cluster).await?;
     let lost_kube_nodes =
         lost_kube_nodes::find_lost(context.client, &cluster, &observed, &volumes).await?;
-    let blocked =
-        warnings::pod_blocked_reason(context.client, &namespace, &stateful_sets, &observed).await;
+    let pod_refusal =
+        warnings::pod_refusal(context.client, &namespace, &stateful_sets, &observed).await;
+    let blocked = warnings::pod_blocked_reason(context.client, &namespace, &observed).await;
     let pods = nodes::query_all(&context, &cluster, access.as_ref(), observed).await?;
     Ok(Snapshot {
         now,
@@ -98,6 +99,7 @@ pub async fn observe(
         objects,
         certificates,
         access,
+        pod_refusal,
         pod_blocked_reason: blocked,
         restore,
         env: context.env.clone(),
@@ -283,7 +285,7 @@ fn observe_pod(pod: &Pod, now: Timestamp) -> ObservedPod {
             ready.last_transition_time.as_ref().map_or(Duration::ZERO, |at| since(at.0))
         }),
         running,
-        node_ready: containers::is_node_ready(pod),
+        node_ready: is_node_ready(pod),
         failure_reason: failure_reason(pod),
         last_error: containers::last_error(pod),
         sidecar_failure: containers::sidecar_failure(pod),

@@ -42,7 +42,9 @@ pub struct Snapshot {
     pub certificates: Option<ObservedCertificates>,
     /// The access file and its sources; none without `spec.access`.
     pub access: Option<ObservedAccess>,
-    /// Why Kubernetes cannot create or start a node's pod, if an event reports it.
+    /// Why Kubernetes does not create a pod that is missing.
+    pub pod_refusal: Option<String>,
+    /// Why a pod does not start or become ready.
     pub pod_blocked_reason: Option<String>,
     /// The restore Job, if it exists and the restore is still pending.
     pub restore: Option<ObservedJob>,

@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
-use kube::api::{DeleteParams, PropagationPolicy};
+use kube::api::{DeleteParams, DynamicObject, PostParams, PropagationPolicy};
 use serde_json::{Value, json};
 
 use super::{ApplyContext, ApplyError, from_kube_error, ignore_not_found, uid_precondition};
@@ -64,17 +64,27 @@ impl ApplyContext {
         self.patch(&self.dynamic_api(cluster, &name.kind)?, &name, &object, action).await
     }
 
-    /// Deletes a StatefulSet. Its pods keep running, and its successor adopts them.
+    /// Deletes a StatefulSet, unless a quota or policy would refuse its successor. Its pods keep
+    /// running, and the successor adopts them.
     pub(super) async fn orphan_pods(
         &self,
         cluster: &KVCluster,
-        name: &str,
+        object: &Value,
         uid: &str,
         action: &str,
     ) -> Result<(), ApplyError> {
+        let api = self.dynamic_api(cluster, "StatefulSet")?;
+        let successor: DynamicObject = serde_json::from_value(object.clone())
+            .map_err(|_| ApplyError::UnsafePlan(action.to_owned()))?;
+        let name = &successor.name_any();
+        match api.create(&PostParams { dry_run: true, field_manager: None }, &successor).await {
+            // The name is checked last, after admission.
+            Err(kube::Error::Api(status)) if status.is_already_exists() => {}
+            Err(error) => return Err(from_kube_error(error, action, name)),
+            Ok(_) => return Ok(()),
+        }
         let propagation_policy = Some(PropagationPolicy::Orphan);
         let params = DeleteParams { propagation_policy, ..uid_precondition(uid) };
-        let deleted = self.dynamic_api(cluster, "StatefulSet")?.delete(name, &params).await;
-        ignore_not_found(deleted.map(drop), action, name)
+        ignore_not_found(api.delete(name, &params).await.map(drop), action, name)
     }
 }

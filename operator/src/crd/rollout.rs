@@ -1,5 +1,6 @@
 //! What the operator remembers during a rollout.
 
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::KubeSchema;
 use serde::{Deserialize, Serialize};
 
@@ -52,7 +53,24 @@ pub struct Trial {
     /// Whether the pod was ready before, so that a failure is the new template's fault.
     #[serde(default)]
     pub was_ready: bool,
+    /// Whether the pod failed on its Kubernetes node before, so that going back would not help it.
+    #[serde(default)]
+    pub was_failing: bool,
     /// Whether the new template has made it fail. It is then tried again only on a healthy ring.
     #[serde(default)]
     pub has_failed: bool,
+    /// Set if Kubernetes does not create the pod from the new template, as under a quota.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub refusal: Option<TrialRefusal>,
+}
+
+/// Why the pod of a trial was not created.
+#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+pub struct TrialRefusal {
+    /// Time at which the refusal was first seen.
+    pub since: Time,
+    /// The reason that Kubernetes gave.
+    #[schemars(length(max = 1024))]
+    pub message: String,
 }

@@ -34,8 +34,8 @@ pub async fn latest_message(
     events.into_iter().max_by_key(time)?.note
 }
 
-/// Returns why a node's pod is missing or does not start.
-pub async fn pod_blocked_reason(
+/// Returns why a node's pod is missing.
+pub async fn pod_refusal(
     client: &Client,
     namespace: &str,
     stateful_sets: &BTreeMap<String, ObservedStatefulSet>,
@@ -51,10 +51,28 @@ pub async fn pod_blocked_reason(
             ));
         }
     }
+    None
+}
+
+/// Returns why a node's pod does not start or become ready.
+pub async fn pod_blocked_reason(
+    client: &Client,
+    namespace: &str,
+    pods: &[ObservedPod],
+) -> Option<String> {
     let is_late = |pod: &&ObservedPod| {
         !pod.running && !pod.deleting && !pod.kube_node.is_empty() && pod.age >= STARTUP_GRACE
     };
-    let pod = pods.iter().find(is_late)?;
+    let Some(pod) = pods.iter().find(is_late) else {
+        let is_held =
+            |pod: &&ObservedPod| pod.node_ready && pod.ready_for.is_none() && !pod.deleting;
+        let pod = pods.iter().filter(is_held).find(|pod| pod.age >= STARTUP_GRACE)?;
+        return Some(format!(
+            "pod {0} is not ready although its node's container is: check its sidecars, readiness \
+             gates and Kubernetes node with kubectl describe pod {0}",
+            pod.name
+        ));
+    };
     let reason =
         match (pod.failure_reason.as_ref().or(pod.sidecar_failure.as_ref()), &pod.last_error) {
             (Some(reason), Some(last_error)) => format!("{reason} after: {last_error}"),

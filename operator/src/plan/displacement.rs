@@ -61,7 +61,10 @@ pub fn displaced_by<'a>(
         snapshot.volumes.values().any(|volume| volume.uid == row.volume_uid && !volume.deleting)
     };
     let mut unplaced = unplaced_members(snapshot, view);
-    let row = unplaced.find(|row| row.machine == pod.kube_node && has_volume(row))?;
+    // The successors of lost members may swap their Kubernetes nodes.
+    let is_successor = || snapshot.member_rows().any(|row| row.pod == pod.name);
+    let row = unplaced
+        .find(|row| row.machine == pod.kube_node && (has_volume(row) || !is_successor()))?;
     holds_no_member(snapshot, view, pod).then_some(row)
 }
 

@@ -186,7 +186,7 @@ fn replace_broken_pod(
     let pod = rollout::broken_outdated_pod(snapshot, view)?;
     let is_restarting_pod = operation.kind == OperationType::Restart && operation.pod == pod.name;
     let must_wait = is_restarting_pod || super::is_shrinking(operation);
-    (!must_wait).then(|| rollout::removal(pod))
+    (!must_wait).then(|| rollout::removal(view, pod))
 }
 
 /// Whether the operation was permanently rejected and should not be retried yet. A change of its
@@ -293,7 +293,7 @@ fn advance_once(
         OperationType::Form => bootstrap::plan_formation(snapshot, view, racks)
             .map_or(Progress::Finished, Progress::Step),
         OperationType::Join => membership::advance_join(snapshot, view, racks, operation),
-        OperationType::Replace => replace::advance(view, operation),
+        OperationType::Replace => replace::advance(snapshot, view, operation),
         OperationType::Rebalance => rebalance::advance(snapshot, view, operation),
         OperationType::Relocate => membership::advance_relocate(snapshot, view, operation),
         OperationType::Restart => rollout::advance(snapshot, view, operation),

@@ -232,7 +232,9 @@ impl<'a> Pass<'a> {
         let mut steps = std::mem::take(&mut self.journal.steps);
         let mut removal = match self.mode {
             Mode::Hibernating | Mode::Frozen => return steps,
-            _ => shrink.flatten().or(templates.pod_to_restore().map(rollout::removal)),
+            _ => shrink
+                .flatten()
+                .or(templates.pod_to_restore().map(|pod| rollout::removal(view, pod))),
         };
         if self.mode == Mode::Running {
             let (step, blocker) = stopped_pod::plan(snapshot, self.obstacle.as_ref());
@@ -255,7 +257,7 @@ impl<'a> Pass<'a> {
 
 /// Reports a pod that cannot start, with the setting that is the likely cause.
 fn blocked_pod(snapshot: &Snapshot) -> Option<Blocker> {
-    let reason = snapshot.pod_blocked_reason.as_ref()?;
+    let reason = snapshot.pod_refusal.as_ref().or(snapshot.pod_blocked_reason.as_ref())?;
     Some(Blocker::PodBlocked(match settings::doubt(snapshot) {
         Some(doubt) => {
             format!("{reason}; unless the image is newer than the operator, fix {doubt}")

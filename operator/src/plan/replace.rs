@@ -8,7 +8,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kvasir_admin_api::NodeStatus;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use kvasir_admin_api::{NodeStatus, OperationState, OperationStatus};
 use kvasir_core::id::NodeId;
 
 use super::blocker::Blocker;
@@ -42,7 +43,11 @@ pub fn lost_members<'a>(snapshot: &'a Snapshot, view: &ClusterView<'a>) -> Vec<L
         let row = rows.iter().find(|row| row.node_id == id && !row.pod.is_empty());
         match row {
             Some(row) => {
-                if let Some((successor, pod)) = non_members.remove(row.pod.as_str()) {
+                // After a failed replace, the successor is a member already.
+                let mut own = view.own.iter().map(|(id, response)| (*id, response.pod));
+                let joined =
+                    own.find(|(id, pod)| pod.name == row.pod && *id != member.id && !pod.deleting);
+                if let Some((successor, pod)) = non_members.remove(row.pod.as_str()).or(joined) {
                     lost.push(LostMember { member, pod, successor });
                 }
             }
@@ -137,9 +142,17 @@ pub fn may_interrupt(view: &ClusterView, operation: &Operation, replacement: &Op
     }
 }
 
-pub fn advance(view: &ClusterView, operation: &Operation) -> Progress {
+pub fn advance(snapshot: &Snapshot, view: &ClusterView, operation: &Operation) -> Progress {
     match moves::reported_status(view, operation) {
         Some(status) if moves::is_running(status) => moves::advance(view, operation, status, false),
+        // It would fail again at once, so it is retried like one that the nodes refused.
+        Some(OperationStatus { state: OperationState::Failed, message, .. })
+            if operation.refusal.is_empty() && view.has_running_node(&operation.node_id) =>
+        {
+            let refusal = message.as_deref().unwrap_or("it failed").chars().take(1_000).collect();
+            let (started_at, base_epoch) = (Time(snapshot.now), view.epoch());
+            Progress::Record(Operation { refusal, started_at, base_epoch, ..operation.clone() })
+        }
         Some(status) => moves::finish(view, operation, status),
         None if view.check_majority().is_err() => Progress::Wait,
         None if view.member_by_id_str(&operation.replaces).is_none() => Progress::Finished,

@@ -40,6 +40,9 @@ fn next_pod<'a>(
         let message = format!("pod {} fails with the new template", failed.name);
         return Err(Blocker::RingNotHealthy(message));
     }
+    if let Some(reason) = templates.recent_refusal() {
+        return Err(Blocker::PodBlocked(reason));
+    }
     check_can_stop(snapshot, view, next).map_err(Blocker::RingNotHealthy)?;
     Ok(templates.may_try(&next.rack).then_some(next))
 }
@@ -73,9 +76,14 @@ pub fn due(snapshot: &Snapshot, view: &ClusterView) -> Result<Option<Operation>,
     Ok(pod.map(|pod| new_restart(snapshot, view, pod)))
 }
 
-/// Returns the step that removes a pod. Only one that is not running bypasses the budget.
-pub fn removal(pod: &ObservedPod) -> Step {
-    if pod.running { Step::Evict(pod_target(pod)) } else { Step::DeletePod(pod_target(pod)) }
+/// Returns the step that removes a pod. One that serves nothing bypasses the budget, which may be
+/// closed because of it.
+pub fn removal(view: &ClusterView, pod: &ObservedPod) -> Step {
+    match pod.running {
+        false => Step::DeletePod(pod_target(pod)),
+        true if !pod.node_ready && is_failing(view, pod) => Step::DeleteUnreadyPod(pod_target(pod)),
+        true => Step::Evict(pod_target(pod)),
+    }
 }
 
 fn new_restart(snapshot: &Snapshot, view: &ClusterView, pod: &ObservedPod) -> Operation {
@@ -165,7 +173,7 @@ pub fn advance(snapshot: &Snapshot, view: &ClusterView, operation: &Operation) -
     if pod.uid == operation.pod_uid {
         let is_next = matches!(next_pod(snapshot, view), Ok(Some(next)) if next.uid == pod.uid);
         return match is_next && has_current_template(snapshot, pod) {
-            true => Progress::Step(removal(pod)),
+            true => Progress::Step(removal(view, pod)),
             false => Progress::Finished,
         };
     }

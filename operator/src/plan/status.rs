@@ -11,7 +11,7 @@ use super::bootstrap::format_factors;
 use super::desired::is_up_to_date;
 use super::node_rows::node_rows;
 use super::settings::version_numbers;
-use super::stopping::Obstacle;
+use super::stopping::{self, Obstacle};
 use super::view::{ClusterView, is_initialized};
 use super::{
     access, certificates, conditions, endpoints, hibernate, moves, rebalance, repair, volumes,
@@ -20,7 +20,7 @@ use crate::crd::{
     KVClusterStatus, LossStatus, Operation, OperationStep, OperationType, RestoreStatus,
     RingStatus, RolloutStatus, RunPhase, condition,
 };
-use crate::render::names;
+use crate::render::{names, racks};
 use crate::snapshot::{ObservedNode, ObservedPod, Snapshot, StepFailure};
 
 #[derive(Debug)]
@@ -42,11 +42,15 @@ pub fn status(snapshot: &Snapshot, inputs: &StatusInputs) -> KVClusterStatus {
     let view = inputs.view;
     let count = |n: usize| i32::try_from(n).unwrap_or(i32::MAX);
     let pods = || snapshot.pods.values();
+    let racks = racks::from_spec(&snapshot.cluster.spec);
+    let is_in_spec = |pod: &&ObservedPod| racks.iter().any(|rack| rack.name == pod.rack);
     let mut status = KVClusterStatus {
         observed_generation: snapshot.cluster.metadata.generation,
         nodes: count(pods().count()),
         ready_nodes: count(pods().filter(|pod| is_serving(view, pod)).count()),
-        updated_nodes: count(pods().filter(|pod| is_up_to_date(snapshot, pod)).count()),
+        updated_nodes: count(
+            pods().filter(is_in_spec).filter(|pod| is_up_to_date(snapshot, pod)).count(),
+        ),
         selector: names::selector_text(&snapshot.cluster),
         version: version(view),
         feature_level: view.feature_level(snapshot),
@@ -185,7 +189,7 @@ impl ClusterConditions {
             },
             disruption_allowed: match &inputs.obstacle {
                 Some(obstacle) => no(obstacle.reason, &obstacle.message),
-                None => yes("AllCaughtUp", "one node may be stopped"),
+                None => yes("AllCaughtUp", stopping::describe_allowed(inputs.view)),
             },
             ready: no("Unknown", ""),
         };
@@ -339,8 +343,17 @@ fn progressing(
     inputs: &StatusInputs,
     status: &KVClusterStatus,
 ) -> ConditionValue {
+    // Append any pod that cannot start to the message, since that is often the real cause.
+    let pod_blocker = inputs
+        .blockers
+        .iter()
+        .find(|blocker| matches!(blocker, Blocker::Unschedulable { .. } | Blocker::PodBlocked(_)));
+    let with_pod_blocker = |message: String| match pod_blocker {
+        Some(pod_blocker) => format!("{message}; {pod_blocker}"),
+        None => message,
+    };
     let failed = |failure: &StepFailure| {
-        yes(&failure.reason, format!("{}: {}", failure.step, failure.message))
+        yes(&failure.reason, with_pod_blocker(format!("{}: {}", failure.step, failure.message)))
     };
     if let Some(failure) = snapshot.failures.iter().find(|failure| !failure.non_blocking) {
         return failed(failure);
@@ -351,15 +364,6 @@ fn progressing(
             nodes => yes("Stopping", format!("{nodes} nodes are stopping")),
         };
     }
-    // Append any pod that cannot start to the message, since that is often the real cause.
-    let pod_blocker = inputs
-        .blockers
-        .iter()
-        .find(|blocker| matches!(blocker, Blocker::Unschedulable { .. } | Blocker::PodBlocked(_)));
-    let with_pod_blocker = |message: String| match pod_blocker {
-        Some(pod_blocker) => format!("{message}; {pod_blocker}"),
-        None => message,
-    };
     // A repair does not count as progress, because the cluster already matches its spec.
     let in_progress = inputs.operation.as_ref().filter(|o| o.kind != OperationType::Repair);
     if let Some(operation) = in_progress {

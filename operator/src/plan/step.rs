@@ -104,6 +104,8 @@ pub enum Step {
     Evict(PodTarget),
     /// Delete a pod, bypassing the PodDisruptionBudget. Only for pods that are not running.
     DeletePod(PodTarget),
+    /// Likewise, for a pod whose container runs but whose node is not ready and serves no peer.
+    DeleteUnreadyPod(PodTarget),
     /// Apply a StatefulSet with fewer replicas, provided that it is unchanged since the snapshot
     /// and its highest pod is still `pod` or already deleted.
     Shrink {
@@ -127,7 +129,8 @@ pub enum Step {
     },
     /// Delete a StatefulSet but not its pods, so that it is recreated with a new claim template.
     OrphanPods {
-        name: String,
+        /// Like its successor, which the API server must be willing to create.
+        object: Box<Value>,
         uid: String,
     },
     /// Create the successor of that StatefulSet in a cluster that is paused or invalid by now.
@@ -194,11 +197,15 @@ impl Step {
             Self::RevertTemplate { object, .. } => {
                 format!("revert the pod template of {}", name(object))
             }
-            Self::OrphanPods { name, .. } => format!("recreate StatefulSet {name} around its pods"),
+            Self::OrphanPods { object, .. } => {
+                format!("recreate {} for a new volume size", name(object))
+            }
             Self::AdoptPods(object) => format!("create {}", name(object)),
             Self::StayReady(pod) => format!("keep pod {} ready", pod.name),
             Self::Evict(pod) => format!("evict pod {}", pod.name),
-            Self::DeletePod(pod) => format!("delete pod {}", pod.name),
+            Self::DeletePod(pod) | Self::DeleteUnreadyPod(pod) => {
+                format!("delete pod {}", pod.name)
+            }
             Self::Shrink { object, pod, .. } => {
                 format!("scale down {} by removing {}", name(object), pod.name)
             }
@@ -238,7 +245,7 @@ impl Step {
             Self::AdoptPods(_) => "adopt_pods",
             Self::StayReady(_) => "stay_ready",
             Self::Evict(_) => "evict",
-            Self::DeletePod(_) => "delete_pod",
+            Self::DeletePod(_) | Self::DeleteUnreadyPod(_) => "delete_pod",
             Self::Shrink { .. } => "shrink",
             Self::Stop { .. } => "stop",
             Self::GrowVolume { .. } => "grow_volume",
@@ -293,7 +300,10 @@ impl Step {
     }
 
     pub fn removes_pod(&self) -> bool {
-        matches!(self, Self::Evict(_) | Self::DeletePod(_) | Self::Shrink { .. })
+        matches!(
+            self,
+            Self::Evict(_) | Self::DeletePod(_) | Self::DeleteUnreadyPod(_) | Self::Shrink { .. }
+        )
     }
 
     pub fn is_repair_request(&self) -> bool {

@@ -19,7 +19,10 @@ pub fn plan(snapshot: &Snapshot, obstacle: Option<&Obstacle>) -> (Option<Step>, 
     let wanted = snapshot.cluster.spec.stopped_pod.as_ref();
     let mut stopped = snapshot.pods.values().filter(|pod| pod.is_stopped() && !pod.deleting);
     if let Some(pod) = stopped.find(|pod| Some(&pod.name) != wanted) {
-        return (Some(Step::Evict(pod_target(pod))).filter(|_| !is_named(snapshot, pod)), None);
+        return (
+            Some(Step::DeleteUnreadyPod(pod_target(pod))).filter(|_| !is_named(snapshot, pod)),
+            None,
+        );
     }
     let Some(name) = wanted else { return (None, None) };
     let waiting = |why: String| (None, Some(Blocker::StopWaiting { pod: name.clone(), why }));

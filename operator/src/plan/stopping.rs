@@ -4,7 +4,8 @@
 
 use std::collections::BTreeSet;
 
-use kvasir_admin_api::{NodeStatus, StopObstacle};
+use kvasir_admin_api::{NodeStatus, PartitionHealth, StopObstacle};
+use kvasir_core::id::NodeId;
 
 use super::blocker::Blocker;
 use super::view::ClusterView;
@@ -140,6 +141,24 @@ pub fn operation_obstacle(operation: Option<&Operation>) -> Option<Obstacle> {
             && operation.refusal.is_empty()
     })?;
     Some(because(MOVING, format!("operation {} is changing the ring", operation.id)))
+}
+
+/// Describes the absence of an obstacle. Levels that need every replica are none, because waiting
+/// would never end.
+pub fn describe_allowed(view: &ClusterView) -> &'static str {
+    let needs_all = view.cluster().is_some_and(|cluster| {
+        let slots = cluster.replication.iter().flat_map(|(name, n)| (0..*n).map(move |_| name));
+        let owners = Vec::from_iter((1..=u8::MAX).map(|n| NodeId::from_bytes([n; 16])).zip(slots));
+        let levels = (cluster.defaults.r, cluster.defaults.w);
+        owners.iter().any(|(down, local)| {
+            let partition = [(&owners[..], false)];
+            PartitionHealth::count(partition, |id| id != *down, levels, local).unavailable > 0
+        })
+    });
+    match needs_all {
+        true => "one node may be stopped, but requests at the default levels can fail meanwhile",
+        false => "one node may be stopped",
+    }
 }
 
 impl Obstacle {

@@ -9,6 +9,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::jiff::SignedDuration;
 use kvasir_admin_api::Liveness;
 use kvasir_core::ring::FeatureLevel;
 use serde_json::Value;
@@ -17,13 +19,17 @@ use super::racks::{RackPlan, ordinal, rack_of};
 use super::step::Step;
 use super::view::ClusterView;
 use super::{hibernate, settings, volumes};
-use crate::crd::{RolloutStatus, Trial, UpdateType, WorkingTemplate};
+use crate::crd::{RolloutStatus, Trial, TrialRefusal, UpdateType, WorkingTemplate};
 use crate::planted::{Bug, is_planted};
 use crate::render::{self, names};
 use crate::snapshot::{ObservedPod, Snapshot};
 
 /// A pod younger than this that reports no error is taken to be starting.
 const START_GRACE: Duration = Duration::from_secs(30);
+/// A refusal counts once the pod has been missing for this long, since its event may be an old one.
+const REFUSAL_GRACE: SignedDuration = SignedDuration::from_secs(15);
+/// Every attempt with a refused template restarts a healthy pod.
+const RETRY_REFUSED_AFTER: SignedDuration = SignedDuration::from_mins(10);
 
 /// Whether the pod will not become ready by itself, so that replacing it takes nothing away.
 pub fn is_failing(view: &ClusterView, pod: &ObservedPod) -> bool {
@@ -150,7 +156,7 @@ impl<'a> Templates<'a> {
     }
 
     /// Whether a pod with this template has been ready for long enough. While no pod is ready, as
-    /// after an outage, it is enough that its node responds.
+    /// after an outage, it is enough that its node responds and is itself the part that is unready.
     fn has_worked(&self, rack: &str, inputs: &str) -> bool {
         let min_ready = self.snapshot.min_ready();
         self.pods_with(rack, inputs).any(|pod| match pod.ready_for {
@@ -158,6 +164,7 @@ impl<'a> Templates<'a> {
             None => {
                 pod.status().is_some()
                     && pod.sidecar_failure.is_none()
+                    && !pod.node_ready
                     && self.pods().all(|other| other.ready_for.is_none())
             }
         })
@@ -179,13 +186,27 @@ impl<'a> Templates<'a> {
         self.trial.is_some_and(|trial| trial.pod == pod && trial.was_ready)
     }
 
+    /// Whether the fallback would do better for a pod that fails with the new template: it did so
+    /// before, or it does for another pod and nothing speaks against it.
+    fn is_better_off_before(&self, pod: &ObservedPod) -> bool {
+        let was_failing =
+            self.trial.is_some_and(|trial| trial.pod == pod.name && trial.was_failing);
+        let old_works = self.pods().any(|other| self.is_old(other) && other.status().is_some());
+        self.was_ready(&pod.name) || (old_works && !was_failing)
+    }
+
+    /// Whether the user replaces pods, so that there are no trials.
+    fn is_manual(&self) -> bool {
+        self.snapshot.cluster.spec.update_strategy.kind == UpdateType::OnDelete
+    }
+
     /// Returns a pod that shows the new template to be bad, preferably that of the trial. One that
-    /// cannot be scheduled shows nothing, unless it could be before.
+    /// cannot be scheduled shows nothing, unless it could be before, or no trial can tell.
     pub fn failed_pod(&self) -> Option<&'a ObservedPod> {
         let failed = self.unproven().filter(|pod| {
             let crashes = pod.last_error.is_some() && pod.status().is_none();
             (is_failing(self.view, pod) || crashes || pod.sidecar_failure.is_some())
-                && (!pod.kube_node.is_empty() || self.was_ready(&pod.name))
+                && (!pod.kube_node.is_empty() || self.was_ready(&pod.name) || self.is_manual())
         });
         failed.min_by_key(|pod| self.trial.is_none_or(|trial| trial.pod != pod.name))
     }
@@ -222,13 +243,41 @@ impl<'a> Templates<'a> {
         self.is_usable && !(self.is_pinned(rack) && self.is_in_doubt())
     }
 
-    /// Whether the last trial made a ready pod fail, and no pod has done better since.
+    /// Whether the last trial made a sound pod fail, and no pod has done better since.
     fn has_failed(&self) -> bool {
         let Some(trial) = self.trial else { return false };
         let pod = self.snapshot.pods.get(&trial.pod);
         let has_recovered = pod.is_some_and(|pod| self.is_new(pod) && pod.ready_for.is_some());
-        let fails = self.failed_pod().is_some_and(|pod| self.was_ready(&pod.name));
-        fails || (trial.has_failed && !has_recovered)
+        let fails = self.failed_pod().is_some_and(|pod| self.is_better_off_before(pod));
+        fails || self.is_refused() || (trial.has_failed && !has_recovered)
+    }
+
+    /// Returns why the pod of the trial, which was ready, was not created from the new template.
+    fn refusal(&self) -> Option<TrialRefusal> {
+        let trial = self.trial.filter(|trial| trial.was_ready)?;
+        match self.snapshot.pods.get(&trial.pod) {
+            Some(pod) => trial.refusal.clone().filter(|_| self.is_old(pod)),
+            None => trial.refusal.clone().or_else(|| {
+                let reason = self.snapshot.pod_refusal.as_ref()?;
+                let message = reason.chars().take(1_000).collect();
+                Some(TrialRefusal { since: Time(self.snapshot.now), message })
+            }),
+        }
+    }
+
+    fn age(&self, refusal: &TrialRefusal) -> SignedDuration {
+        self.snapshot.now.duration_since(refusal.since.0)
+    }
+
+    fn is_refused(&self) -> bool {
+        self.refusal().is_some_and(|refusal| self.age(&refusal) >= REFUSAL_GRACE)
+    }
+
+    /// Returns the reason why the new template is not tried again yet, if Kubernetes refused it.
+    pub fn recent_refusal(&self) -> Option<String> {
+        let refusal = self.refusal().filter(|refusal| self.age(refusal) < RETRY_REFUSED_AFTER)?;
+        let minutes = RETRY_REFUSED_AFTER.as_mins();
+        Some(format!("{}; the new template is tried every {minutes} minutes", refusal.message))
     }
 
     /// Whether a pod that fails may be given the new template, however unhealthy the ring is. It
@@ -260,13 +309,14 @@ impl<'a> Templates<'a> {
             pod_uid: pod.uid.clone(),
             inputs: self.wanted.get(&pod.rack).filter(|_| self.is_pinned(&pod.rack))?.clone(),
             was_ready: pod.ready_for.is_some(),
-            has_failed: false,
+            was_failing: !pod.kube_node.is_empty() && is_failing(self.view, pod),
+            ..Trial::default()
         })
     }
 
     /// Returns a trial for a pod that cannot be created from the old template, as under a quota.
     fn trial_on_refused_pod(&self) -> Option<Trial> {
-        let is_due = self.snapshot.pod_blocked_reason.is_some() && self.trial.is_none();
+        let is_due = self.snapshot.pod_refusal.is_some() && self.trial.is_none();
         let mut missing = self.missing_pods();
         let (rack, pod) =
             missing.find(|(rack, _)| is_due && self.is_pinned(rack) && self.may_try(rack))?;
@@ -282,6 +332,7 @@ impl<'a> Templates<'a> {
         };
         let is_another_missing = self.missing_pods().any(|(_, name)| name != trial.pod);
         is_coming
+            && !self.is_refused()
             && !(is_another_missing && !trial.pod_uid.is_empty())
             && !(trial.was_ready && self.is_another_down(&trial.pod))
     }
@@ -290,7 +341,6 @@ impl<'a> Templates<'a> {
     fn is_trusted(&self, rack: &str) -> bool {
         let Some(wanted) = self.wanted.get(rack).filter(|_| self.is_usable) else { return false };
         let spec = &self.snapshot.cluster.spec;
-        let is_manual = spec.update_strategy.kind == UpdateType::OnDelete;
         // Versions that cannot share a cluster are changed during hibernation, all at once.
         let has_new_image = || {
             let template = self.working.get(rack).map(template_of).unwrap_or_default();
@@ -300,10 +350,12 @@ impl<'a> Templates<'a> {
         let is_stopped = self.snapshot.stateful_sets.values().all(|set| set.replicas == 0);
         let has_only_new = match self.pods().next() {
             Some(_) => !self.pods().any(|pod| self.is_old(pod)) && !self.is_trial_missing(),
-            None => (is_stopped || self.trial.is_none()) && has_new_image(),
+            None => (is_stopped || self.trial.is_none()) && has_new_image() && !self.has_failed(),
         };
         let is_proven = self.has_worked(rack, wanted) && !self.is_in_doubt();
-        self.failed_pod().is_none() && (is_manual || has_only_new || is_proven)
+        self.failed_pod().is_none()
+            && !self.is_refused()
+            && (self.is_manual() || has_only_new || is_proven)
     }
 
     fn is_trial_missing(&self) -> bool {
@@ -339,8 +391,8 @@ impl<'a> Templates<'a> {
             true => self.saved().find(|saved| saved.rack == *rack).cloned(),
             false => self.live(rack).filter(|_| volumes::has_old_claim(self.snapshot, rack)),
         }));
-        let trial = starting
-            .or_else(|| Some(Trial { has_failed: self.has_failed(), ..self.trial?.clone() }));
+        let (has_failed, refusal) = (self.has_failed(), self.refusal());
+        let trial = starting.or_else(|| Some(Trial { has_failed, refusal, ..self.trial?.clone() }));
         (templates, (!working.is_empty()).then_some(RolloutStatus { working, trial }))
     }
 
@@ -389,7 +441,7 @@ impl<'a> Templates<'a> {
             let is_due = match failed {
                 _ if !self.is_usable || !self.wanted.contains_key(&pod.rack) => true,
                 Some(failed) if failed.uid != pod.uid => true,
-                Some(_) => self.was_ready(&pod.name) && self.is_another_down(&pod.name),
+                Some(_) => self.is_better_off_before(pod) && self.is_another_down(&pod.name),
                 None => false,
             };
             would_return && is_due && is_failing(self.view, pod)

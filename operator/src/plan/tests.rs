@@ -235,6 +235,7 @@ impl Scenario {
         let pods = (0..count).map(|number| self.pod(number)).map(|pod| (pod.name.clone(), pod));
         let snapshot = Snapshot {
             access: None,
+            pod_refusal: None,
             pod_blocked_reason: None,
             now: "2026-01-01T00:00:00Z".parse().unwrap(),
             cluster,

@@ -4,7 +4,10 @@
 use std::time::Duration;
 
 use super::blocker::Blocker;
+use super::desired::is_up_to_date;
+use super::volumes;
 use crate::crd::UpdateType;
+use crate::render::compare::parse_quantity;
 use crate::render::names;
 use crate::snapshot::{ObservedPod, Snapshot};
 
@@ -35,15 +38,11 @@ pub fn blocker(snapshot: &Snapshot) -> Option<Blocker> {
 /// it last, so if it is mentioned, it is the only obstacle on at least one Kubernetes node.
 fn remedy(snapshot: &Snapshot, pod: &ObservedPod) -> String {
     if pod.scheduler_message.contains("anti-affinity") {
-        let is_bound =
-            snapshot.volumes.get(&pod.volume).is_some_and(|pvc| !pvc.bound_to.is_empty());
-        let has_members = snapshot.member_rows().next().is_some();
-        let is_spare = has_members && snapshot.member_rows().all(|row| row.pod != pod.name);
         let remedy = anti_affinity_remedy(snapshot);
-        return match is_bound && is_spare {
+        return match has_spare_volume(snapshot, pod) {
             true => format!(
-                "{remedy}; if its volume, which holds no member, is tied to an occupied one, run \
-                 kubectl delete pvc/{} pod/{}",
+                "{remedy}; no current member has run on its volume, so if that is tied to an \
+                 occupied one, run kubectl delete pvc/{} pod/{}",
                 pod.volume, pod.name
             ),
             false => remedy,
@@ -54,9 +53,40 @@ fn remedy(snapshot: &Snapshot, pod: &ObservedPod) -> String {
     }
     if pod.scheduler_message.contains("ersistent") {
         let claim = &pod.volume;
-        return format!("its volume is not available: see kubectl describe pvc {claim}");
+        return match is_oversized(snapshot, pod) {
+            true => format!(
+                "its PVC is unbound and larger than the spec: to request the current size, run \
+                 kubectl delete pvc/{claim} pod/{}",
+                pod.name
+            ),
+            false => format!("its volume is not available: see kubectl describe pvc {claim}"),
+        };
     }
-    "no Kubernetes node satisfies its requests, nodeSelector and tolerations".to_owned()
+    let cause = "no Kubernetes node satisfies its requests, nodeSelector and tolerations";
+    let is_manual = snapshot.cluster.spec.update_strategy.kind == UpdateType::OnDelete;
+    match is_manual && !is_up_to_date(snapshot, pod) {
+        true => format!(
+            "{cause}; delete the pod to apply the current spec, since spec.updateStrategy.type is \
+             OnDelete"
+        ),
+        false => cause.to_owned(),
+    }
+}
+
+/// Whether the pod's PVC is unbound, and asks for more than its StatefulSet now would.
+fn is_oversized(snapshot: &Snapshot, pod: &ObservedPod) -> bool {
+    let volume = snapshot.volumes.get(&pod.volume).filter(|volume| volume.bound_to.is_empty());
+    let requested = volume.and_then(|volume| parse_quantity(&volume.requested.0));
+    requested.zip(volumes::claim_size(snapshot, &pod.rack)).is_some_and(|(old, new)| old > new)
+}
+
+/// Whether the pod's volume is bound, and every member is known to have another.
+fn has_spare_volume(snapshot: &Snapshot, pod: &ObservedPod) -> bool {
+    let mut members = snapshot.member_rows().peekable();
+    let volume = snapshot.volumes.get(&pod.volume).filter(|volume| !volume.bound_to.is_empty());
+    volume.filter(|_| members.peek().is_some()).is_some_and(|volume| {
+        members.all(|row| !row.volume_uid.is_empty() && row.volume_uid != volume.uid)
+    })
 }
 
 fn anti_affinity_remedy(snapshot: &Snapshot) -> String {

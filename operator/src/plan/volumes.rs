@@ -47,12 +47,17 @@ pub fn sync_pvcs(snapshot: &Snapshot, view: &ClusterView) -> Vec<Step> {
     steps
 }
 
-/// Whether a rack's claim template, from which new volumes are made, has another size than the spec.
+/// Returns the size in a rack's claim template, from which new volumes are made.
+pub fn claim_size(snapshot: &Snapshot, rack: &str) -> Option<u128> {
+    let claim = &snapshot.live_stateful_set(rack)?["spec"]["volumeClaimTemplates"][0]["spec"];
+    parse_quantity(claim["resources"]["requests"]["storage"].as_str()?)
+}
+
+/// Whether a rack's claim template has another size than the spec.
 pub fn has_old_claim(snapshot: &Snapshot, rack: &str) -> bool {
     let spec = &snapshot.cluster.spec;
     let differs = || {
-        let claim = &snapshot.live_stateful_set(rack)?["spec"]["volumeClaimTemplates"][0]["spec"];
-        let current = parse_quantity(claim["resources"]["requests"]["storage"].as_str()?)?;
+        let current = claim_size(snapshot, rack)?;
         let rack = render::racks::from_spec(spec).into_iter().find(|known| known.name == rack)?;
         Some(current != parse_quantity(&render::racks::volume_size(spec, &rack).0)?)
     };
@@ -64,9 +69,12 @@ pub fn has_old_claim(snapshot: &Snapshot, rack: &str) -> bool {
 /// immutable, and whether that step failed in the last pass.
 pub fn renew_claim_template(snapshot: &Snapshot, rack: &str) -> Option<(Step, bool)> {
     let set = snapshot.stateful_sets.get(rack).filter(|set| set.owned && !set.deleting)?;
-    let step = Step::OrphanPods { name: set.name.clone(), uid: set.uid.clone() };
+    let live = snapshot.live_stateful_set(rack).filter(|_| has_old_claim(snapshot, rack))?;
+    let object =
+        Box::new(render::unchanged_but_for(live, set.replicas, render::live_template(live)));
+    let step = Step::OrphanPods { object, uid: set.uid.clone() };
     let has_failed = snapshot.failures.iter().any(|last| last.step == step.describe());
-    has_old_claim(snapshot, rack).then_some((step, has_failed))
+    Some((step, has_failed))
 }
 
 /// Reports a volume whose expansion is in progress or has failed.

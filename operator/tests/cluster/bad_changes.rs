@@ -109,3 +109,79 @@ async fn corrected_sidecar_is_rolled_out() {
     converge(&bench).await;
     assert_healthy(&bench, 3);
 }
+
+#[tokio::test]
+async fn cluster_wakes_without_an_image_that_has_failed() {
+    let bench = with_missing_image().await;
+    bench.edit(|spec| spec["hibernated"] = json!(true));
+    converge(&bench).await;
+    bench.edit(|spec| spec["hibernated"] = json!(false));
+    bench.pass(&mut bench.new_run(None)).await;
+    bench.world.settle();
+    assert_eq!(ready_count(&bench), 3);
+}
+
+#[tokio::test]
+async fn template_that_a_quota_refuses_is_withdrawn_and_retried_later() {
+    let bench = TestBench::formed(|_| {}).await;
+    let mut run = bench.new_run(None);
+    let mut converge_at = async |time: &str| {
+        let now = format!("2026-01-01T{time}Z").parse().expect("a time");
+        run.operator.clock = std::sync::Arc::new(move || now);
+        bench.converge(&mut run).await;
+    };
+    bench.world.faults().refused_images.insert("kvasir:large".to_owned());
+    bench.add_warning_event("statefulsets", "demo-default", "FailedCreate", "exceeded quota");
+    bench.edit(|spec| spec["image"] = json!("kvasir:large"));
+    converge_at("01:00:00").await;
+    assert_eq!(ready_count(&bench), 2);
+    converge_at("01:00:20").await;
+    assert_eq!(ready_count(&bench), 3, "the pod returns with the old template");
+    assert!(bench.message("Progressing").contains("exceeded quota"), "{}", bench.status());
+    bench.world.faults().refused_images.clear();
+    let before = bench.pod_uids();
+    converge_at("01:09:00").await;
+    assert_eq!(bench.pod_uids(), before);
+    converge_at("01:11:00").await;
+    assert_healthy(&bench, 3);
+    assert!(bench.pod_uids().iter().all(|uid| !before.contains(uid)));
+}
+
+#[tokio::test]
+async fn pod_that_got_a_bad_template_during_a_drain_is_restored_when_another_is_lost() {
+    let bench = TestBench::on_local_disks(3, |_| {}).await;
+    let worker_of = |pod: &str| {
+        let pod = bench.object("pods", pod).expect("a pod");
+        pod["spec"]["nodeName"].as_str().expect("scheduled").to_owned()
+    };
+    let (drained, lost) = (worker_of("demo-default-2"), worker_of("demo-default-1"));
+    bench.cordon(&[&drained], true);
+    assert!(bench.evict("demo-default-2"));
+    bench.world.faults().missing_images.insert("kvasir:typo".to_owned());
+    bench.edit(|spec| spec["image"] = json!("kvasir:typo"));
+    converge(&bench).await;
+    bench.cordon(&[&drained], false);
+    converge(&bench).await;
+    assert_eq!(ready_count(&bench), 2);
+    bench.world.faults().dead_kube_nodes.insert(lost);
+    converge(&bench).await;
+    assert_eq!(bench.world.ready_pods("default"), ["demo-default-0", "demo-default-2"]);
+}
+
+#[tokio::test]
+async fn unschedulable_template_reaches_one_pod_under_on_delete() {
+    let bench =
+        TestBench::formed(|spec| spec["updateStrategy"] = json!({"type": "OnDelete"})).await;
+    bench.edit(|spec| spec["podTemplate"] = json!({"spec": {"nodeSelector": {"pool": "none"}}}));
+    for pod in ["demo-default-2", "demo-default-0"] {
+        converge(&bench).await;
+        bench.delete("pods", pod);
+        converge(&bench).await;
+    }
+    assert!(ready_count(&bench) >= 2, "{}", bench.status());
+    bench.delete("pods", "demo-default-2");
+    converge(&bench).await;
+    bench.edit(|spec| spec["podTemplate"] = json!({}));
+    converge(&bench).await;
+    assert!(bench.message("Progressing").contains("delete the pod"), "{}", bench.status());
+}

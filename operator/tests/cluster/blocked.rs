@@ -17,7 +17,7 @@ impl TestBench {
             .expect("a new name");
     }
 
-    fn cordon(&self, kube_nodes: &[&str], cordoned: bool) {
+    pub fn cordon(&self, kube_nodes: &[&str], cordoned: bool) {
         for kube_node in kube_nodes {
             self.world.api.with_store(|store| {
                 let key = key("nodes", "", kube_node);

@@ -64,9 +64,11 @@ async fn default_levels_follow_the_spec() {
     bench.edit(strict);
     converge(&bench).await;
     assert_strict();
+    assert!(bench.message("DisruptionAllowed").contains("can fail"));
     bench.edit(|spec| *spec = original);
     converge(&bench).await;
     assert_eq!((&document(&bench).defaults, bench.pod_uids()), (&before, pods));
+    assert_eq!(bench.message("DisruptionAllowed"), "one node may be stopped");
     bench.delete("kvclusters", NAME);
     bench.world.settle();
     bench.create(strict);

@@ -246,3 +246,68 @@ async fn node_stops_with_its_volume_and_starts_again() {
     assert_eq!(bench.world.nodes().id_in(pod), id);
     assert_healthy(&bench, 3);
 }
+
+#[tokio::test]
+async fn stopped_node_starts_again_although_the_budget_is_closed() {
+    let bench = TestBench::formed(|_| {}).await;
+    bench.edit(|spec| spec["stoppedPod"] = json!("demo-default-1"));
+    converge(&bench).await;
+    // As when its kubelet stops: the pod is unready, but its node still serves.
+    bench.change("pods", "demo-default-0", |pod| {
+        pod["status"]["conditions"][2]["status"] = json!("False")
+    });
+    bench.edit(|spec| spec["stoppedPod"] = Value::Null);
+    let mut run = bench.new_run(None);
+    for _ in 0..3 {
+        bench.pass(&mut run).await;
+    }
+    assert!(!bench.evict("demo-default-0"));
+    bench.world.settle();
+    assert!(bench.world.nodes().id_in("demo-default-1").is_some(), "{:?}", run.failures);
+}
+
+#[tokio::test]
+async fn stateful_set_stays_if_its_successor_would_be_refused() {
+    let bench = TestBench::formed(|_| {}).await;
+    let failure = ApiError::new(403, "Forbidden", "exceeded quota");
+    let fault = Fault { verb: "create", plural: "statefulsets", times: 100, failure };
+    bench.world.api.state().faults.push(fault);
+    bench.edit(|spec| spec["storage"]["size"] = json!("5Gi"));
+    let mut run = bench.new_run(None);
+    for _ in 0..3 {
+        bench.pass(&mut run).await;
+    }
+    assert_eq!(bench.count_requests("delete", "statefulsets"), 0);
+    assert!(
+        bench.message("Progressing").contains("exceeded quota") && bench.evict("demo-default-0")
+    );
+}
+
+#[tokio::test]
+async fn pending_pod_does_not_take_the_place_of_a_replacement() {
+    let bench = TestBench::on_local_disks(3, |_| {}).await;
+    let lost = bench.world.nodes().id_in("demo-default-1").expect("it runs");
+    scale_to(&bench, 4);
+    converge(&bench).await;
+    bench.lose_volume("demo-default-1");
+    bench.world.settle();
+    converge(&bench).await;
+    let members = document(&bench).members.clone();
+    assert!(members.len() == 3 && !members.contains_key(&lost), "{:#}", bench.status());
+}
+
+#[tokio::test]
+async fn cancelled_replace_is_submitted_again_for_the_same_node() {
+    let bench = TestBench::formed(|_| {}).await;
+    bench.world.nodes().moves_stalled = true;
+    bench.lose_volume("demo-default-1");
+    converge(&bench).await;
+    let path =
+        format!("/v1/operations/{}", bench.status()["operation"]["id"].as_str().expect("an ID"));
+    bench.world.nodes().call("demo-default-0", "DELETE", &path, &Value::Null);
+    bench.world.settle();
+    bench.world.nodes().moves_stalled = false;
+    converge(&bench).await;
+    assert_healthy(&bench, 3);
+    assert_eq!(bench.names("persistentvolumeclaims").len(), 3, "no fourth pod was needed");
+}

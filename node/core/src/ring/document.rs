@@ -256,6 +256,14 @@ impl Document {
         others().filter(|node| is_up(*node)).count() * 2 > others().count()
     }
 
+    /// Whether two members are on one machine, and so must not hold replicas of one partition.
+    /// Placement is per data center, but at the base level nodes refuse any shared machine name.
+    pub fn share_machine(&self, a: NodeId, b: NodeId) -> bool {
+        self.members.get(&a).zip(self.members.get(&b)).is_some_and(|(a, b)| {
+            a.machine == b.machine && (a.datacenter == b.datacenter || self.feature_level.is_base())
+        })
+    }
+
     /// Whether the node owns or is receiving any replica.
     pub fn owns_anything(&self, node: NodeId) -> bool {
         self.table.iter().any(|entry| entry.contains_node(node))

@@ -346,7 +346,7 @@ pub fn evict(store: &mut Store, key: &Key, options: &Value) -> ApiResult<Value> 
             (None, Some(max_unavailable)) => expected.saturating_sub(max_unavailable),
             (None, None) => expected,
         };
-        if healthy < needed + u64::from(is_healthy(&pod)) {
+        if expected == 0 || healthy < needed + u64::from(is_healthy(&pod)) {
             let message = format!("Cannot evict pod: it would violate the budget {}", budget.name);
             return Err(ApiError::new(429, "TooManyRequests", message));
         }

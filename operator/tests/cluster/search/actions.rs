@@ -4,12 +4,16 @@ use serde_json::{Value, json};
 
 use super::{Finding, MISSING_IMAGE, OWN_IMAGE, Search, checks};
 use crate::api::process::{CrashPoint, CrashTiming};
+use crate::api::verbs::is_condition_true;
 use crate::operator::NAME;
+use crate::world::is_terminating;
 
 #[derive(Clone, Copy, Debug)]
 pub enum Action {
     /// Possibly beyond the number of Kubernetes nodes.
     Scale,
+    /// Its nodes move to a new rack, which takes a spare Kubernetes node.
+    RenameRack,
     Restart,
     ChangeImage,
     MissingImage,
@@ -28,6 +32,8 @@ pub enum Action {
     /// A deletion that ignores the budget.
     Preempt,
     LoseVolume,
+    /// Cuts the power of a Kubernetes node, or restores it.
+    SwitchPower,
     FillDisk,
     StallMoves,
     CrashOperator,
@@ -37,8 +43,10 @@ pub enum Action {
 use Action::*;
 
 pub const ALWAYS: [Action; 3] = [Evict, Revert, Wait];
-pub const ALL: [Action; 17] = [
+pub const ALL: [Action; 19] = [
     Scale,
+    RenameRack,
+    SwitchPower,
     Restart,
     ChangeImage,
     MissingImage,
@@ -81,6 +89,17 @@ impl Search {
         let number = self.below(self.workers);
         match (action, pod) {
             (Scale, _) => self.set("/nodes", json!(3 + number)),
+            (RenameRack, _) => {
+                let mut racks = self.racks.as_array().cloned().unwrap_or_default();
+                racks.splice(..racks.len().min(1), [json!({"name": "new"})]);
+                self.toggle("/topology/racks", json!(racks), self.racks.clone());
+            }
+            (SwitchPower, _) => {
+                let dead = &mut self.bench.world.faults().dead_kube_nodes;
+                let is_restored = dead.pop_first().is_some();
+                dead.extend((!is_restored).then(|| format!("w{number}")));
+                self.log.push(format!("without power: {dead:?}"));
+            }
             (Restart, _) => self.set("/restartRevision", json!(self.specs.len() + 1)),
             (ChangeImage, _) => self.toggle("/image", json!("kvasir:2.0.0"), json!(OWN_IMAGE)),
             (MissingImage, _) => self.toggle("/image", json!(MISSING_IMAGE), json!(OWN_IMAGE)),
@@ -119,6 +138,9 @@ impl Search {
             (_, Some(pod)) => self.disrupt(action, &pod).await?,
             (_, None) => {}
         }
+        if matches!(action, SwitchPower) {
+            self.bench.world.turn();
+        }
         Ok(())
     }
 
@@ -135,10 +157,13 @@ impl Search {
         let bench = &self.bench;
         // A second fault that the operator cannot prevent would take a quorum by itself.
         let is_first_fault = checks::is_fully_redundant(bench);
+        let has_volume = bench.object("persistentvolumeclaims", &format!("data-{pod}")).is_some();
         match action {
             Evict | ReplaceWorker => {
                 let loses_quorum = checks::would_lose_quorum(bench, pod);
-                let was_ready = bench.world.ready_pods("default").iter().any(|ready| ready == pod);
+                // Evicting a pod that is unready or terminating says nothing about the others.
+                let object = bench.object("pods", pod).expect("just listed");
+                let was_ready = is_condition_true(&object, "Ready") && !is_terminating(&object);
                 if !bench.evict(pod) {
                     return Ok(());
                 }
@@ -146,7 +171,7 @@ impl Search {
                 if loses_quorum {
                     return Err(format!("the allowed eviction of {pod} takes a quorum away"));
                 }
-                if matches!(action, ReplaceWorker) && was_ready {
+                if matches!(action, ReplaceWorker) && was_ready && has_volume {
                     bench.delete("persistentvolumeclaims", &format!("data-{pod}"));
                 }
             }
@@ -154,7 +179,7 @@ impl Search {
                 self.log.push(format!("{action:?} {pod}"));
                 bench.delete("pods", pod);
             }
-            LoseVolume if is_first_fault => {
+            LoseVolume if is_first_fault && has_volume => {
                 self.log.push(format!("{action:?} {pod}"));
                 bench.lose_volume(pod);
             }
@@ -180,6 +205,12 @@ impl Search {
         self.log.push("heal".to_owned());
         self.bench.world.nodes().full_disks.clear();
         self.bench.world.nodes().moves_stalled = false;
+        self.bench.world.faults().dead_kube_nodes.clear();
+        // A move between racks needs a spare Kubernetes node, and so does undoing one.
+        let has_moved = self.log.iter().any(|line| line.starts_with("/topology/racks"));
+        if has_moved {
+            self.bench.world.add_kube_node("spare");
+        }
         let workers = self.workers as u64;
         self.bench.edit(|spec| {
             spec["nodes"] = json!(spec["nodes"].as_u64().expect("a number").min(workers));
@@ -189,7 +220,7 @@ impl Search {
                 spec["image"] = json!(OWN_IMAGE);
             }
         });
-        for _ in 0..6 {
+        for _ in 0..12 {
             self.settle().await?;
             if self.bench.condition("Ready").0 == "True" {
                 return Ok(());

@@ -93,8 +93,8 @@ pub fn at_rest(bench: &TestBench) -> Result<(), Finding> {
     let reached = scheduled.filter(|(key, pod)| is_bad(key, pod)).map(|(key, _)| &key.name);
     let mut reached = Vec::from_iter(reached.filter(|pod| member_on_volume(bench, pod).is_some()));
     let exposed = sets.iter().filter(|(key, set)| is_bad(key, &set["spec"]["template"]));
-    reached
-        .extend(exposed.filter(|(_, set)| set["spec"]["replicas"] != 0).map(|(key, _)| &key.name));
+    let has_member = |set: &str| member_on_volume(bench, &format!("{set}-0")).is_some();
+    reached.extend(exposed.map(|(key, _)| &key.name).filter(|set| has_member(set)));
     match reached.len() {
         0 | 1 => Ok(()),
         _ => Err(format!("a bad change has reached {reached:?}")),

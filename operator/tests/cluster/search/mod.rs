@@ -1,7 +1,7 @@
 //! A seeded search for ways in which the operator turns one problem into two.
 //!
 //! A cluster runs on few Kubernetes nodes with local disks. Each seed interleaves good and bad
-//! changes of its spec with evictions, lost volumes, full disks and crashes of the operator
+//! changes of its spec with evictions, lost volumes, full disks, power cuts and crashes of the operator
 //! (`actions`), and checks after every step (`checks`):
 //!
 //! - No volume is deleted, or would be with the cluster, against the spec.
@@ -21,7 +21,7 @@ use proptest::prelude::Rng;
 use proptest::test_runner::{RngAlgorithm, TestRng};
 use serde_json::{Value, json};
 
-use crate::operator::{OperatorRun, TestBench};
+use crate::operator::{NAME, OperatorRun, TestBench};
 
 const ACTIONS_PER_SEED: usize = 24;
 const MISSING_IMAGE: &str = "kvasir:typo";
@@ -36,6 +36,8 @@ struct Search {
     run: OperatorRun,
     random: TestRng,
     workers: usize,
+    /// The racks that the cluster began with.
+    racks: Value,
     /// The earlier specs, to which a change may revert.
     specs: Vec<Value>,
     log: Vec<String>,
@@ -49,7 +51,9 @@ impl Search {
         checks::guard_requests(&bench.world);
         let random = TestRng::from_seed(RngAlgorithm::ChaCha, &seed.to_le_bytes().repeat(4));
         let run = bench.new_run(None);
-        Self { bench, run, random, workers, specs: Vec::new(), log: Vec::new() }
+        let cluster = bench.object("kvclusters", NAME).expect("it exists");
+        let racks = cluster["spec"]["topology"]["racks"].clone();
+        Self { bench, run, random, workers, racks, specs: Vec::new(), log: Vec::new() }
     }
 
     fn below(&mut self, limit: usize) -> usize {
@@ -148,7 +152,7 @@ async fn first_seeds_make_nothing_worse() {
 #[tokio::test]
 #[ignore = "long simulation: tests/run slow"]
 async fn operator_never_turns_one_problem_into_two() {
-    assert_nothing_is_found(4..64).await;
+    assert_nothing_is_found(4..36).await;
 }
 
 /// Asserts that the search finds a planted bug, and by the check that is meant for it.

@@ -28,6 +28,8 @@ use nodes::FakeNodes;
 #[derive(Debug, Default)]
 pub struct InjectedFaults {
     pub missing_images: BTreeSet<String>,
+    /// Images with which no pod is admitted.
+    pub refused_images: BTreeSet<String>,
     /// The pod name and image of each container that is in a crash loop.
     pub crashing: BTreeSet<(String, String)>,
     /// Pods that run but do not become ready.
@@ -91,7 +93,7 @@ impl World {
         let mut nodes = self.nodes();
         let before = self.api.state().store.revision();
         let gossiped = self.api.with_store(|store| {
-            statefulset::turn(store);
+            statefulset::turn(store, &faults);
             jobs::turn(store, &mut nodes, &faults.jobs);
             kubelet::turn(store, &mut nodes, &faults);
             garbage::turn(store);

@@ -5,15 +5,15 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-use super::{is_terminating, set_status, text};
+use super::{InjectedFaults, is_terminating, set_status, text};
 use crate::api::kinds::by_plural;
 use crate::api::store::{Key, Store};
 use crate::api::verbs::{is_condition_true, stable_hash};
 
-pub fn turn(store: &mut Store) {
+pub fn turn(store: &mut Store, faults: &InjectedFaults) {
     for (key, set) in store.list(by_plural("statefulsets"), "") {
         if !is_terminating(&set) {
-            reconcile(store, &key, &set);
+            reconcile(store, &key, &set, faults);
         }
     }
 }
@@ -24,7 +24,7 @@ pub fn revision(set: &Value) -> String {
     format!("{name}-{:010x}", stable_hash(&set["spec"]["template"].to_string()) & 0xff_ffff_ffff)
 }
 
-fn reconcile(store: &mut Store, key: &Key, set: &Value) {
+fn reconcile(store: &mut Store, key: &Key, set: &Value, faults: &InjectedFaults) {
     let strategy = text(set, "/spec/updateStrategy/type");
     assert_eq!(strategy, "OnDelete", "the operator decides which pod is replaced when");
     let desired = set["spec"]["replicas"].as_u64().unwrap_or(1);
@@ -32,7 +32,8 @@ fn reconcile(store: &mut Store, key: &Key, set: &Value) {
         let pod =
             Key { kind: by_plural("pods"), ..sibling_key(key, &format!("{}-{ordinal}", key.name)) };
         create_claims(store, key, set, ordinal);
-        if store.get(&pod).is_none() {
+        let image = text(set, "/spec/template/spec/containers/0/image");
+        if store.get(&pod).is_none() && !faults.refused_images.contains(image) {
             let object = new_pod(key, set, ordinal);
             store.create(pod, object).expect("the object does not exist");
         }

@@ -194,8 +194,7 @@ impl<F: Fn(NodeId) -> MemberHealth> DriverRound<'_, F> {
 
     /// Whether two nodes share a machine, and so must not hold replicas of the same partition.
     fn conflicts(&self, first: NodeId, other: NodeId) -> bool {
-        let machine = |node: NodeId| self.document.members.get(&node).map(|m| &m.machine);
-        first == other || machine(first) == machine(other)
+        first == other || self.document.share_machine(first, other)
     }
 
     /// Whether `node` is moving its replica to a node that does not conflict with `incoming`.

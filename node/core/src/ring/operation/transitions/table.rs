@@ -189,9 +189,8 @@ fn records_agree(
 
 /// Whether the slot's new owner would share a machine with another replica.
 fn shares_machine(document: &Document, entry: &PartitionEntry, slot: &Slot) -> bool {
-    let machine = |node: NodeId| document.members.get(&node).map(|m| m.machine.as_str());
     let others = entry.slots.values().flatten().filter(|other| *other != slot);
-    let taken: BTreeSet<_> = others.flat_map(Slot::named_nodes).filter_map(machine).collect();
-    let next = slot.state.successor().and_then(|next| machine(next.node));
-    next.is_some_and(|machine| taken.contains(machine))
+    let mut others = others.flat_map(Slot::named_nodes);
+    let next = slot.state.successor();
+    next.is_some_and(|next| others.any(|other| document.share_machine(other, next.node)))
 }

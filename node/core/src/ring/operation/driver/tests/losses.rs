@@ -237,3 +237,17 @@ fn operation_fails_when_target_is_removed() {
     assert_eq!(summary.moved, 0);
     assert!(document.members.contains_key(&node(0)), "it has not left");
 }
+
+#[test]
+fn replacement_may_have_the_machine_name_of_a_node_in_another_data_center() {
+    use crate::ring::{FeatureLevel, fixtures::multi_dc_cluster};
+
+    let mut first = multi_dc_cluster(6, 3, 2);
+    first.feature_level = FeatureLevel::LATEST;
+    first.members.get_mut(&node(1)).unwrap().machine = member(6).machine;
+    let first = SealedDocument::new(first);
+    let mut document = submit(&first, "r", OperationKind::Replace, Some(6), Some(0)).unwrap();
+    drive(&mut document, &[node(0)]);
+    assert!(document.table.iter().all(|entry| entry.contains_node(node(6))));
+    assert!(!document.members.contains_key(&node(0)));
+}
