@@ -1685,6 +1685,29 @@ spec:
                           one.
                         maxLength: 64
                         type: string
+                      refusal:
+                        description: >-
+                          Set if Kubernetes does not create the pod from the new template, as under a
+                          quota.
+                        properties:
+                          message:
+                            description: The reason that Kubernetes gave.
+                            maxLength: 1024
+                            type: string
+                          since:
+                            description: Time at which the refusal was first seen.
+                            format: date-time
+                            type: string
+                        required:
+                        - message
+                        - since
+                        type: object
+                      wasFailing:
+                        default: false
+                        description: >-
+                          Whether the pod failed on its Kubernetes node before, so that going back would
+                          not help it.
+                        type: boolean
                       wasReady:
                         default: false
                         description: Whether the pod was ready before, so that a failure is the new template's fault.

@@ -64,7 +64,7 @@ pub fn run(config: Config, faults: Faults, single_node: bool) -> ExitCode {
     }
     disable_huge_pages();
     let ended = match stopped::is_requested(&config) {
-        true => stopped::run(&config),
+        true => stay_stopped(&config),
         false => start(config, faults, single_node),
     };
     match ended {
@@ -132,6 +132,13 @@ fn real_world(
         seed: seed.wrapping_add(salt.wrapping_mul(0x9e37_79b9_7f4a_7c15)),
         disk: disk.clone(),
         maintenance: maintenance.clone(),
+    })
+}
+
+fn stay_stopped(config: &Config) -> Result<ExitCode, StartError> {
+    tokio::task::LocalSet::new().block_on(&runtime()?, async {
+        stopped::serve(config, Signals::new()?.any()).await?;
+        Ok(ExitCode::SUCCESS)
     })
 }
 

@@ -2,7 +2,7 @@
 //! only the probes, so that a container keeps running and `kvasir recover` can be run in it.
 
 use std::convert::Infallible;
-use std::process::ExitCode;
+use std::pin::pin;
 use std::time::Duration;
 
 use http_body_util::Full;
@@ -17,7 +17,6 @@ use tokio::task::JoinSet;
 use super::dns::DnsCache;
 use super::net::TcpNet;
 use super::node::StartError;
-use super::{Signals, runtime};
 use crate::config::{Config, STOPPED_HOST_VARIABLE};
 use crate::faults::Faults;
 use crate::tls::Port;
@@ -32,33 +31,31 @@ pub fn is_requested(config: &Config) -> bool {
     std::env::var(STOPPED_HOST_VARIABLE).is_ok_and(|host| config.node.advertise == Some(host))
 }
 
-/// Answers probes on the admin port until a signal arrives.
-pub fn run(config: &Config) -> Result<ExitCode, StartError> {
-    tokio::task::LocalSet::new().block_on(&runtime()?, async {
-        let mut signals = Signals::new()?;
-        let net = TcpNet { faults: Faults::default(), tls: None, dns: DnsCache::default() };
-        let address = config.admin.listen.clone();
-        let listening = net.listen(&address, Port::Admin);
-        let mut listener = listening.map_err(|error| StartError::Listen { address, error })?;
-        tracing::warn!("{STOPPED_HOST_VARIABLE} names this node: it stays stopped");
-        let mut connections = JoinSet::new();
-        loop {
-            tokio::select! {
-                () = signals.any() => return Ok(ExitCode::SUCCESS),
-                Some(_) = connections.join_next() => {}
-                accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => {
-                    let Ok((stream, _)) = accepted else {
-                        tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
-                        continue;
-                    };
-                    let served = http1::Builder::new()
-                        .keep_alive(false)
-                        .serve_connection(TokioIo::new(stream), service_fn(respond));
-                    connections.spawn_local(tokio::time::timeout(CONNECTION_TIMEOUT, served));
-                }
+/// Answers probes on the admin port until `end` completes.
+pub async fn serve(config: &Config, end: impl Future<Output = ()>) -> Result<(), StartError> {
+    let mut end = pin!(end);
+    let net = TcpNet { faults: Faults::default(), tls: None, dns: DnsCache::default() };
+    let address = config.admin.listen.clone();
+    let listening = net.listen(&address, Port::Admin);
+    let mut listener = listening.map_err(|error| StartError::Listen { address, error })?;
+    tracing::warn!("{STOPPED_HOST_VARIABLE} names this node: it stays stopped");
+    let mut connections = JoinSet::new();
+    loop {
+        tokio::select! {
+            () = &mut end => return Ok(()),
+            Some(_) = connections.join_next() => {}
+            accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => {
+                let Ok((stream, _)) = accepted else {
+                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
+                    continue;
+                };
+                let served = http1::Builder::new()
+                    .keep_alive(false)
+                    .serve_connection(TokioIo::new(stream), service_fn(respond));
+                connections.spawn_local(tokio::time::timeout(CONNECTION_TIMEOUT, served));
             }
         }
-    })
+    }
 }
 
 async fn respond(request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {

@@ -23,7 +23,7 @@ const PRUNABLE_KINDS: [&str; 5] =
 
 /// What the planner has decided, beyond the spec.
 #[derive(Debug, Clone, Copy)]
-pub struct Wanted<'a> {
+pub struct WantedObjects<'a> {
     pub racks: &'a [RackPlan],
     /// The pod templates that replace those of the spec, by rack.
     pub templates: &'a BTreeMap<String, Value>,
@@ -31,7 +31,7 @@ pub struct Wanted<'a> {
 }
 
 /// Renders all objects except the token Secret.
-fn render_objects(snapshot: &Snapshot, wanted: Wanted) -> Vec<Value> {
+fn render_objects(snapshot: &Snapshot, wanted: WantedObjects) -> Vec<Value> {
     // Skip the empty StatefulSet of a removed rack, which stays as it is.
     let active = wanted.racks.iter().filter(|plan| !plan.retired || plan.nodes > 0);
     let racks: Vec<(Rack, i32)> = active.map(|plan| (plan.rack.clone(), plan.nodes)).collect();
@@ -94,7 +94,7 @@ fn is_current(snapshot: &Snapshot, rack: &str, inputs: &str) -> bool {
 pub fn sync_objects(
     snapshot: &Snapshot,
     view: &ClusterView,
-    wanted: Wanted,
+    wanted: WantedObjects,
 ) -> (Vec<Step>, Vec<Blocker>) {
     let mut steps = Vec::new();
     let mut blockers = Vec::new();

@@ -3,7 +3,7 @@
 //! changed by then.
 
 use super::blocker::Blocker;
-use super::desired::Wanted;
+use super::desired::WantedObjects;
 use super::racks::RackPlan;
 use super::step::Step;
 use super::view::ClusterView;
@@ -20,10 +20,15 @@ pub fn should_hibernate(snapshot: &Snapshot) -> bool {
 }
 
 /// Returns the steps that bring the objects to their desired state, with no pods.
-pub fn steps(snapshot: &Snapshot, view: &ClusterView, wanted: Wanted) -> (Vec<Step>, Vec<Blocker>) {
+pub fn steps(
+    snapshot: &Snapshot,
+    view: &ClusterView,
+    wanted: WantedObjects,
+) -> (Vec<Step>, Vec<Blocker>) {
     let stopped = |plan: &RackPlan| RackPlan { nodes: 0, retired: false, ..plan.clone() };
     let racks = &Vec::from_iter(wanted.racks.iter().map(stopped));
-    let (steps, blockers) = desired::sync_objects(snapshot, view, Wanted { racks, ..wanted });
+    let (steps, blockers) =
+        desired::sync_objects(snapshot, view, WantedObjects { racks, ..wanted });
     let steps = steps.into_iter().map(|step| match step {
         Step::Apply(object) => stop_step(snapshot, object),
         other => other,

@@ -65,7 +65,7 @@ use crate::crd::{Operation, OperationStep, OperationType, RolloutStatus};
 use crate::planted::{Bug, is_planted};
 use crate::render::{Budget, check};
 use crate::snapshot::Snapshot;
-use desired::Wanted;
+use desired::WantedObjects;
 use journal::JournalPlan;
 use racks::RackPlan;
 use status::StatusInputs;
@@ -199,7 +199,7 @@ impl<'a> Pass<'a> {
         let (templates, rollout) = all.choose(trial);
         let actions = self.actions(&all);
         let racks = desired_racks(snapshot, view, &self.racks, operation.as_ref());
-        let wanted = Wanted { racks: &racks, templates: &templates, budget: self.budget };
+        let wanted = WantedObjects { racks: &racks, templates: &templates, budget: self.budget };
         let (mut steps, conflicts) = match self.mode {
             Mode::Running => desired::sync_objects(snapshot, view, wanted),
             Mode::Hibernating => hibernate::steps(snapshot, view, wanted),

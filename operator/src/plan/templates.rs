@@ -331,10 +331,9 @@ impl<'a> Templates<'a> {
             None => self.missing_pods().any(|(_, name)| name == trial.pod),
         };
         let is_another_missing = self.missing_pods().any(|(_, name)| name != trial.pod);
-        is_coming
-            && !self.is_refused()
-            && !(is_another_missing && !trial.pod_uid.is_empty())
-            && !(trial.was_ready && self.is_another_down(&trial.pod))
+        let gives_way = (is_another_missing && !trial.pod_uid.is_empty())
+            || (trial.was_ready && self.is_another_down(&trial.pod));
+        is_coming && !gives_way && !self.is_refused()
     }
 
     /// Whether any pod of a pinned rack may be created from the new template.

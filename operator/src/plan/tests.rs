@@ -270,9 +270,12 @@ fn apply_current_template(snapshot: &mut Snapshot) {
     snapshot.stateful_sets.values_mut().for_each(|set| set.inputs_hash.clone_from(&newest));
 }
 
-/// Returns the plan's steps, except those that apply objects or create the admin token.
+/// Returns the plan's steps, except those that apply objects, annotate them or create the admin
+/// token.
 fn actions(plan: &Plan) -> Vec<&Step> {
-    let is_action = |step: &&Step| !matches!(step, Step::Apply(_) | Step::CreateToken(_));
+    let is_action = |step: &&Step| {
+        !matches!(step, Step::Apply(_) | Step::SetMetadata { .. } | Step::CreateToken(_))
+    };
     plan.steps.iter().filter(is_action).collect()
 }
 
@@ -515,7 +518,9 @@ fn rollout_replaces_unready_pod_that_peers_report_down() {
     };
     for number in 0..3 {
         let replacing = isolated(number, false);
-        let [Step::Evict(pod)] = actions(&replacing)[..] else { panic!("{:?}", replacing.steps) };
+        let [Step::DeleteUnreadyPod(pod)] = actions(&replacing)[..] else {
+            panic!("{:?}", replacing.steps)
+        };
         assert_eq!(pod.name, format!("demo-default-{number}"));
     }
     assert_eq!(

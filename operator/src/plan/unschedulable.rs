@@ -27,9 +27,15 @@ pub fn blocker(snapshot: &Snapshot) -> Option<Blocker> {
     let pods: Vec<&ObservedPod> = snapshot.pods.values().filter(is_pending).collect();
     let first = pods.first()?;
     let names: Vec<&str> = pods.iter().map(|pod| pod.name.as_str()).collect();
+    let mut help = remedy(snapshot, first);
+    let is_manual = snapshot.cluster.spec.update_strategy.kind == UpdateType::OnDelete;
+    if is_manual && !is_up_to_date(snapshot, first) {
+        help +=
+            "; spec.updateStrategy.type is OnDelete, so delete the pod to apply the current spec";
+    }
     Some(Blocker::Unschedulable {
         pods: names.join(", "),
-        help: remedy(snapshot, first),
+        help,
         said: first.scheduler_message.clone(),
     })
 }
@@ -62,15 +68,7 @@ fn remedy(snapshot: &Snapshot, pod: &ObservedPod) -> String {
             false => format!("its volume is not available: see kubectl describe pvc {claim}"),
         };
     }
-    let cause = "no Kubernetes node satisfies its requests, nodeSelector and tolerations";
-    let is_manual = snapshot.cluster.spec.update_strategy.kind == UpdateType::OnDelete;
-    match is_manual && !is_up_to_date(snapshot, pod) {
-        true => format!(
-            "{cause}; delete the pod to apply the current spec, since spec.updateStrategy.type is \
-             OnDelete"
-        ),
-        false => cause.to_owned(),
-    }
+    "no Kubernetes node satisfies its requests, nodeSelector and tolerations".to_owned()
 }
 
 /// Whether the pod's PVC is unbound, and asks for more than its StatefulSet now would.

@@ -106,9 +106,9 @@ fn environment_settings_are_reserved_in_config() {
     let env = &set["spec"]["template"]["spec"]["containers"][0]["env"];
     for variable in env.as_array().unwrap() {
         let name = variable["name"].as_str().unwrap();
-        // `KVASIR_TOKEN_FILE` configures the CLI, not the node.
-        let Some(setting) = name.strip_prefix("KVASIR_").filter(|rest| *rest != "TOKEN_FILE")
-        else {
+        // These configure the CLI and keep the node stopped. They are not settings.
+        let is_setting = |rest: &&str| !["TOKEN_FILE", "STOPPED_HOST"].contains(rest);
+        let Some(setting) = name.strip_prefix("KVASIR_").filter(is_setting) else {
             continue;
         };
         let (section, key) = setting.split_once("__").unwrap();

@@ -139,8 +139,8 @@ async fn search(seeds: Range<u64>) -> Option<(Finding, String)> {
 }
 
 async fn assert_nothing_is_found(default: Range<u64>) {
-    if let Some((finding, story)) = search(seeds(default)).await {
-        panic!("{finding}\n{story}");
+    if let Some((finding, scenario)) = search(seeds(default)).await {
+        panic!("{finding}\n{scenario}");
     }
 }
 
@@ -160,9 +160,9 @@ async fn assert_is_found(bug: Bug, expected: &str) {
     planted::install(Some(bug));
     let found = search(0..200).await;
     planted::install(None);
-    let (finding, story) = found.unwrap_or_else(|| panic!("{bug:?} was not found"));
-    assert!(finding.contains(expected), "{bug:?}: {finding}\n{story}");
-    println!("{bug:?}: {finding}, at {}", story.lines().next().unwrap_or_default());
+    let (finding, scenario) = found.unwrap_or_else(|| panic!("{bug:?} was not found"));
+    assert!(finding.contains(expected), "{bug:?}: {finding}\n{scenario}");
+    println!("{bug:?}: {finding}, at {}", scenario.lines().next().unwrap_or_default());
 }
 
 #[tokio::test]

@@ -4,10 +4,9 @@
 //! running operation must have planned the move, and its record must contain the proofs.
 //! Alternatively, all partitions are split in two while nothing moves.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::{IllegalChange, new_records};
-use crate::id::NodeId;
 use crate::ring::document::progress::{MoveRecord, MoveStage};
 use crate::ring::document::record::OperationState;
 use crate::ring::document::slot::Slot;
