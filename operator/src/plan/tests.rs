@@ -34,7 +34,7 @@ use crate::crd::{
 };
 use crate::render::{inputs, racks};
 use crate::snapshot::{
-    NodeResponse, ObservedNode, ObservedOperation, ObservedPod, ObservedStatefulSet,
+    NodeResponse, ObjectName, ObservedNode, ObservedOperation, ObservedPod, ObservedStatefulSet,
     ObservedVolume, OperatorEnv, Snapshot, StepFailure,
 };
 
@@ -279,6 +279,30 @@ fn actions(plan: &Plan) -> Vec<&Step> {
     plan.steps.iter().filter(is_action).collect()
 }
 
+/// Returns the snapshot with all objects and volume metadata that the plan applies.
+fn with_objects_applied(snapshot: &Snapshot) -> Snapshot {
+    let mut applied = snapshot.clone();
+    for step in plan(snapshot).steps {
+        match step {
+            Step::Apply(object) | Step::CreateToken(object) => {
+                applied.objects.insert(ObjectName::from_object(&object), *object);
+            }
+            Step::SetMetadata { object, patch, .. } => {
+                applied.volumes.get_mut(&object.name).unwrap().metadata =
+                    json!({"metadata": patch});
+            }
+            _ => {}
+        }
+    }
+    applied
+}
+
+/// The disruption budget is the one object that is kept up to date in every state.
+fn changes_only_the_budget(plan: &Plan) -> bool {
+    let is_budget = |object: &Value| object["kind"] == "PodDisruptionBudget";
+    plan.steps.iter().all(|step| matches!(step, Step::Apply(object) if is_budget(object)))
+}
+
 fn condition_state<'a>(plan: &'a Plan, kind: &str) -> (&'a str, &'a str) {
     let found = plan.status.conditions.iter().find(|entry| entry.type_ == kind).unwrap();
     (&found.status, &found.reason)
@@ -434,6 +458,7 @@ fn leave_removes_pod_only_after_majority_confirms() {
     assert_eq!((request.kind, request.node), (OperationKind::Leave, Some(id(3))));
     let mut left = Scenario { members: 3, ..four }.snapshot();
     left.cluster.status = Some(leaving.status.clone());
+    left.objects = with_objects_applied(&snapshot).objects;
     let shrinking = plan(&left);
     let [Step::Shrink { uid, pod, object, .. }] = actions(&shrinking)[..] else {
         panic!("{:?}", shrinking.steps)
@@ -583,7 +608,7 @@ fn cluster_name_mismatch_blocks_all_changes() {
     let mut snapshot = scenario(3, 3).snapshot();
     snapshot.cluster.spec.cluster_name = "other".to_owned();
     let plan = plan(&snapshot);
-    assert_eq!(plan.steps, Vec::<Step>::new());
+    assert!(changes_only_the_budget(&plan), "{:?}", plan.steps);
     assert_eq!(condition_state(&plan, condition::VALID), ("False", "ClusterNameDiffers"));
     let reported =
         plan.status.conditions.iter().find(|entry| entry.type_ == condition::VALID).unwrap();
@@ -637,7 +662,7 @@ proptest! {
         prop_assert_eq!(&planned, &plan(&snapshot));
         let actions = actions(&planned);
         prop_assert!(actions.len() <= 1, "{:?}", actions);
-        prop_assert!(!scenario.paused || planned.steps.is_empty());
+        prop_assert!(!scenario.paused || changes_only_the_budget(&planned));
         prop_assert!(actions.is_empty() || planned.status.operation.is_some());
         let all_up = (0..usize::from(scenario.members))
             .all(|member| scenario.pods[member].running && scenario.pods[member].ready);

@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::crd::NodeState;
-use crate::snapshot::ObjectName;
 
 /// Returns the snapshot in which every node reports this progress for the current repair.
 fn with_repair_progress(snapshot: &Snapshot, done: u32, skipped: u32) -> Snapshot {
@@ -40,17 +39,6 @@ fn with_repair_progress(snapshot: &Snapshot, done: u32, skipped: u32) -> Snapsho
 fn later(snapshot: &Snapshot, seconds: i64) -> Snapshot {
     let now = snapshot.now.checked_add(SignedDuration::from_secs(seconds)).unwrap();
     Snapshot { now, ..snapshot.clone() }
-}
-
-/// Returns the snapshot with all objects that the plan applies.
-fn with_objects_applied(snapshot: &Snapshot) -> Snapshot {
-    let mut applied = snapshot.clone();
-    for step in plan(snapshot).steps {
-        if let Step::Apply(object) | Step::CreateToken(object) = step {
-            applied.objects.insert(ObjectName::from_object(&object), *object);
-        }
-    }
-    applied
 }
 
 #[test]
