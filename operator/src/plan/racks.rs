@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::blocker::Blocker;
 use super::view::{ClusterView, is_initialized};
-use crate::crd::{KVClusterSpec, NodeStatus, OperationType, Rack, USUAL_WEIGHT};
+use crate::crd::{NodeStatus, OperationType, Rack, USUAL_WEIGHT};
 use crate::render;
 use crate::snapshot::{ObjectName, ObservedPod, Snapshot};
 
@@ -40,26 +40,38 @@ pub fn current_racks(snapshot: &Snapshot, view: &ClusterView) -> Vec<RackPlan> {
         |rack: Rack, retired: bool| RackPlan { nodes: nodes(&rack), wanted: 0, retired, rack };
     let spec_racks = spec_racks.into_iter().map(|rack| plan(rack, false));
     with_wanted_counts(
-        spec,
+        snapshot,
         spec_racks.chain(retired.into_iter().map(|rack| plan(rack, true))).collect(),
     )
 }
 
-/// Sets the desired count of each rack, given the current counts.
-fn with_wanted_counts(spec: &KVClusterSpec, mut racks: Vec<RackPlan>) -> Vec<RackPlan> {
+/// Sets the desired count of each rack, given the current counts. Among racks of one size, that
+/// with an unschedulable spare pod shrinks first: a member of another would have to wait for it.
+fn with_wanted_counts(snapshot: &Snapshot, mut racks: Vec<RackPlan>) -> Vec<RackPlan> {
     let spec_racks = racks.iter().filter(|plan| !plan.retired);
-    let current = spec_racks.map(|plan| (plan.rack.name.clone(), plan.nodes)).collect();
-    let wanted = render::racks::spread(spec, &current);
+    let rank = |plan: &RackPlan| 2 * plan.nodes - i32::from(ends_in_spare_pod(snapshot, plan));
+    let ranks = spec_racks.map(|plan| (plan.rack.name.clone(), rank(plan))).collect();
+    let wanted = render::racks::spread(&snapshot.cluster.spec, &ranks);
     for plan in racks.iter_mut().filter(|plan| !plan.retired) {
         plan.wanted = wanted.get(&plan.rack.name).copied().unwrap_or(0);
     }
     racks
 }
 
+/// Whether the rack's last pod cannot be scheduled, and belongs to no member.
+fn ends_in_spare_pod(snapshot: &Snapshot, plan: &RackPlan) -> bool {
+    snapshot.pods.values().any(|pod| {
+        (&pod.rack, pod.ordinal) == (&plan.rack.name, plan.nodes - 1)
+            && pod.kube_node.is_empty()
+            && !pod.scheduler_message.is_empty()
+            && snapshot.member_rows().all(|row| row.pod != pod.name)
+    })
+}
+
 /// Returns the racks as they will be after the last node of `rack` is removed.
 pub fn without_one(snapshot: &Snapshot, mut racks: Vec<RackPlan>, rack: &str) -> Vec<RackPlan> {
     racks.iter_mut().filter(|plan| plan.rack.name == rack).for_each(|plan| plan.nodes -= 1);
-    with_wanted_counts(&snapshot.cluster.spec, racks)
+    with_wanted_counts(snapshot, racks)
 }
 
 /// Returns the retired racks that still have a StatefulSet or members, in order of name.

@@ -123,7 +123,8 @@ async fn check_restore(label: &str, current: &TestBench, older: &TestBench, expe
     assert_eq!(after.cluster_id, before.cluster_id, "{label}");
     assert_eq!(bench.world.nodes().formed, 1, "{label}");
     assert_eq!(bench.violations(), Vec::<String>::new(), "{label}");
-    if bench.condition("Degraded") == status_and_reason("True", "LostVolume") {
+    let is_degraded = |reason| bench.condition("Degraded") == status_and_reason("True", reason);
+    if is_degraded("LostVolume") || is_degraded("LossNotAccepted") {
         let lost = count_forgotten_claims(current, older);
         assert!(lost > 1, "{label}: a single lost volume must be replaced");
         let stays = |id| after.members.contains_key(id);
