@@ -1,5 +1,5 @@
 //! Rolling updates. Pods are replaced one at a time, and only while a node may stop
-//! ([`super::stopping`]). [`super::templates`] keeps a bad template from reaching a second pod.
+//! ([`super::stopping`]). `templates` keeps a bad template from reaching a second pod.
 //!
 //! A pod that fails is replaced regardless of the ring's health, so that a corrected spec takes
 //! effect without manual deletion.
