@@ -379,9 +379,12 @@ impl<'a> Templates<'a> {
         // A retired rack is remembered only until its StatefulSet and pods have the fallback.
         let is_needed = |working: &&WorkingTemplate| {
             let set = self.snapshot.stateful_sets.get(&working.rack);
+            // A hibernated rack has no replicas, but will start its members again.
+            let will_have_pods = set.is_some_and(|set| set.replicas > 0)
+                || self.snapshot.member_rows().any(|row| row.rack == working.rack);
             self.wanted.contains_key(&working.rack)
                 || self.is_orphaned(&working.rack)
-                || set.is_some_and(|set| set.replicas > 0 && set.inputs_hash != working.inputs)
+                || set.is_some_and(|set| will_have_pods && set.inputs_hash != working.inputs)
         };
         let mut working = Vec::from_iter(self.working.values().filter(is_needed).cloned());
         // The template of a StatefulSet that is being recreated must outlast it.
