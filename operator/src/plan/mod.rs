@@ -275,7 +275,14 @@ fn desired_racks(
     operation: Option<&Operation>,
 ) -> Vec<RackPlan> {
     let mut racks = current_racks.to_vec();
-    if operation.is_some_and(|operation| operation.kind == OperationType::Leave) {
+    if let Some(leave) = operation.filter(|operation| operation.kind == OperationType::Leave) {
+        // After hibernation, a member that has yet to hand over its data needs its pod again.
+        let leaver = view.member_by_id_str(&leave.node_id).filter(|_| !is_shrinking(leave));
+        for plan in
+            racks.iter_mut().filter(|plan| leaver.is_some_and(|row| row.rack == plan.rack.name))
+        {
+            plan.nodes = plan.nodes.max(members_needing_pods(snapshot, view, &plan.rack.name));
+        }
         return racks;
     }
     for plan in &mut racks {
