@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 
 use kvasir_admin_api::text::{lost_writes, named, short_id};
 use kvasir_admin_api::{Loss, OperationRequest, Status};
-use kvasir_core::id::NodeId;
 
 use super::blocker::Blocker;
 use super::bootstrap::pod_target;
@@ -82,11 +81,13 @@ fn accepted_members<'a>(snapshot: &'a Snapshot, record: &LossStatus) -> BTreeSet
 
 fn advise(snapshot: &Snapshot, loss: &Loss, record: &LossStatus) -> Blocker {
     let cluster = &snapshot.cluster;
-    let pod =
-        |id: &NodeId| snapshot.last_pod_of(&id.to_string()).map_or(short_id(*id), str::to_owned);
+    let pods = loss.nodes.iter().map(|id| snapshot.last_pod_of(&id.to_string()).map(str::to_owned));
     let ids = Vec::from_iter(loss.nodes.iter().copied().map(short_id)).join(",");
     Blocker::LossNotAccepted {
-        pods: named("pod", BTreeSet::from_iter(loss.nodes.iter().map(pod))),
+        pods: match pods.collect::<Option<BTreeSet<_>>>() {
+            Some(pods) => named("pod", pods),
+            None => named("node", loss.nodes.iter().copied().map(short_id)),
+        },
         writes: lost_writes(loss),
         command: format!(
             "kubectl annotate -n {} kvc/{} --overwrite {}={}:{ids}",

@@ -11,6 +11,7 @@ use super::bootstrap::format_factors;
 use super::desired::is_up_to_date;
 use super::node_rows::node_rows;
 use super::settings::version_numbers;
+use super::step::Step;
 use super::stopping::{self, Obstacle};
 use super::view::{ClusterView, is_initialized};
 use super::{
@@ -34,8 +35,23 @@ pub struct StatusInputs<'a> {
     pub restore: Option<RestoreStatus>,
     pub rollout: Option<RolloutStatus>,
     pub loss: Option<LossStatus>,
-    /// Whether any step other than a repair request is planned.
+    /// Whether any step is planned that [is a change](is_change).
     pub changing: bool,
+}
+
+/// Whether the step brings the cluster closer to its spec. A cluster becomes ready once its budget
+/// is open, but the budget's later closing and opening is routine.
+pub fn is_change(snapshot: &Snapshot, step: &Step) -> bool {
+    !(step.is_repair_request() || (step.is_budget() && was_ready(snapshot)))
+}
+
+/// Whether the last status was `Ready` for the current spec.
+fn was_ready(snapshot: &Snapshot) -> bool {
+    let cluster = &snapshot.cluster;
+    cluster.status.iter().flat_map(|status| &status.conditions).any(|entry| {
+        (&*entry.type_, &*entry.status) == (condition::READY, "True")
+            && entry.observed_generation == cluster.metadata.generation
+    })
 }
 
 pub fn status(snapshot: &Snapshot, inputs: &StatusInputs) -> KVClusterStatus {
@@ -193,11 +209,16 @@ impl ClusterConditions {
             },
             ready: no("Unknown", ""),
         };
-        planned.ready = planned.ready_condition(snapshot, status);
+        planned.ready = planned.ready_condition(snapshot, inputs, status);
         planned
     }
 
-    fn ready_condition(&self, snapshot: &Snapshot, status: &KVClusterStatus) -> ConditionValue {
+    fn ready_condition(
+        &self,
+        snapshot: &Snapshot,
+        inputs: &StatusInputs,
+        status: &KVClusterStatus,
+    ) -> ConditionValue {
         if self.valid.0 == "True" && self.available.1 == condition::HIBERNATED {
             return self.available.clone();
         }
@@ -226,7 +247,7 @@ impl ClusterConditions {
                 format!("{wanted} nodes desired: {pods} pods, {ready} ready, {updated} up to date");
             return no("NodesMissing", message);
         }
-        if self.disruption_allowed.0 != "True" {
+        if inputs.obstacle.as_ref().is_some_and(|it| !(it.is_routine() && was_ready(snapshot))) {
             return self.disruption_allowed.clone();
         }
         yes("AllNodesServe", format!("all {wanted} nodes are ready"))

@@ -28,6 +28,7 @@ const DISK_FULL: &str = "DiskFull";
 const AT_RISK: &str = "ReplicasAtRisk";
 const MOVING: &str = "Moving";
 const CATCHING_UP: &str = "CatchingUp";
+const SPREADING: &str = "Spreading";
 
 fn because(reason: &'static str, message: String) -> Obstacle {
     Obstacle { reason, message }
@@ -93,6 +94,7 @@ fn explain(view: &ClusterView, reported: &StopObstacle) -> Obstacle {
         }
         (StopObstacle::Unsafe { .. } | StopObstacle::HandoffFailed { .. }, _) => AT_RISK,
         (StopObstacle::Moving(_), _) => MOVING,
+        (StopObstacle::Spreading, _) => SPREADING,
         _ => CATCHING_UP,
     };
     because(reason, reported.to_string())
@@ -162,6 +164,11 @@ pub fn describe_allowed(view: &ClusterView) -> &'static str {
 }
 
 impl Obstacle {
+    /// Whether every repair and every change of a bucket causes this obstacle for a moment.
+    pub fn is_routine(&self) -> bool {
+        self.reason == SPREADING
+    }
+
     /// Returns the fault to report in `Degraded`, unless the obstacle passes by itself. Members
     /// that are down have their own blocker.
     pub fn fault(&self) -> Option<Blocker> {

@@ -185,3 +185,55 @@ async fn unschedulable_template_reaches_one_pod_under_on_delete() {
     converge(&bench).await;
     assert!(bench.message("Progressing").contains("delete the pod"), "{}", bench.status());
 }
+
+#[tokio::test]
+async fn rack_that_is_retired_in_hibernation_wakes_without_an_untried_image() {
+    let bench = TestBench::formed(|_| {}).await;
+    bench.world.faults().missing_images.insert("kvasir:typo".to_owned());
+    bench.edit(|spec| spec["image"] = json!("kvasir:typo"));
+    converge(&bench).await;
+    bench.edit(|spec| spec["hibernated"] = json!(true));
+    converge(&bench).await;
+    bench.edit(|spec| spec["topology"]["racks"] = json!([{"name": "new"}]));
+    converge(&bench).await;
+    bench.edit(|spec| spec["hibernated"] = json!(false));
+    converge(&bench).await;
+    assert_eq!(ready_count(&bench), 3, "{:#}", bench.status());
+}
+
+#[tokio::test]
+async fn readiness_gate_that_nothing_sets_reaches_one_pod() {
+    let bench = TestBench::formed(|_| {}).await;
+    let gates = json!([{"conditionType": "example.org/registered"}]);
+    bench.edit(|spec| spec["podTemplate"] = json!({"spec": {"readinessGates": gates}}));
+    converge(&bench).await;
+    assert!(bench.message("Progressing").contains("readiness gates"), "{:#}", bench.status());
+    bench.delete("pods", "demo-default-0");
+    converge(&bench).await;
+    assert_eq!(ready_count(&bench), 2, "a lost pod returns without the gate");
+    bench.edit(|spec| spec["podTemplate"] = json!({}));
+    converge(&bench).await;
+    assert_healthy(&bench, 3);
+}
+
+#[tokio::test]
+async fn volume_size_that_cannot_be_provisioned_can_be_taken_back() {
+    let racks = json!([{"name": "a"}, {"name": "b"}, {"name": "c"}]);
+    let bench =
+        TestBench::on_local_disks(4, |spec| spec["topology"]["racks"] = racks.clone()).await;
+    let with_size = |size: &str| {
+        let mut racks = racks.as_array().cloned().unwrap_or_default();
+        racks.push(json!({"name": "new", "storage": {"size": size}}));
+        bench.edit(|spec| (spec["nodes"], spec["topology"]["racks"]) = (json!(4), json!(racks)));
+    };
+    bench.world.faults().unavailable_sizes.insert("9Ti".to_owned());
+    with_size("9Ti");
+    converge(&bench).await;
+    with_size("1Gi");
+    converge(&bench).await;
+    let message = bench.message("Progressing");
+    assert!(message.contains("kubectl delete pvc/data-demo-new-0 pod/demo-new-0"), "{message}");
+    bench.lose_volume("demo-new-0");
+    converge(&bench).await;
+    assert_healthy(&bench, 4);
+}

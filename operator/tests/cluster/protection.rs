@@ -311,3 +311,58 @@ async fn cancelled_replace_is_submitted_again_for_the_same_node() {
     assert_healthy(&bench, 3);
     assert_eq!(bench.names("persistentvolumeclaims").len(), 3, "no fourth pod was needed");
 }
+
+#[tokio::test]
+async fn cluster_stays_ready_while_a_repair_closes_the_budget() {
+    let bench = TestBench::formed(|_| {}).await;
+    let mut run = bench.new_run(None);
+    run.operator.clock = std::sync::Arc::new(|| "2027-01-01T00:00:00Z".parse().expect("a time"));
+    for (is_stalled, reason) in [(true, "Spreading"), (false, "AllCaughtUp")] {
+        bench.world.nodes().gossip_stalled = is_stalled;
+        for _ in 0..5 {
+            bench.world.settle();
+            bench.pass(&mut run).await;
+            assert_eq!(bench.condition("Ready").0, "True", "{}", bench.message("Ready"));
+        }
+        assert_eq!(bench.condition("DisruptionAllowed").1, reason);
+        assert_eq!(bench.evict("demo-default-0"), !is_stalled);
+    }
+}
+
+#[tokio::test]
+async fn unschedulable_spare_pod_goes_before_a_member_of_another_rack() {
+    let racks = json!([{"name": "a"}, {"name": "b"}, {"name": "c"}]);
+    let formed = TestBench::on_local_disks(5, |spec| spec["topology"] = json!({"racks": racks}));
+    let formed = formed.await;
+    for last in ["demo-a-1", "demo-b-1", "demo-c-1"] {
+        let bench = formed.fork();
+        bench.world.faults().local_volumes = true;
+        scale_to(&bench, 6);
+        bench.pass(&mut bench.new_run(None)).await;
+        // The pod that is created last finds no Kubernetes node.
+        bench.world.settle();
+        bench.lose_volume(last);
+        bench.world.settle();
+        converge(&bench).await;
+        let members = Vec::from_iter(document(&bench).members.keys().copied());
+        scale_to(&bench, 5);
+        converge(&bench).await;
+        assert_eq!(bench.condition("Ready").0, "True", "{}", bench.message("Ready"));
+        assert!(members.iter().all(|id| document(&bench).members.contains_key(id)), "{last}");
+    }
+}
+
+#[tokio::test]
+async fn leave_is_completed_after_hibernation() {
+    let bench = TestBench::formed(|spec| spec["nodes"] = json!(4)).await;
+    bench.world.nodes().moves_stalled = true;
+    scale_to(&bench, 3);
+    for hibernated in [false, true, false] {
+        bench.edit(|spec| spec["hibernated"] = json!(hibernated));
+        converge(&bench).await;
+    }
+    assert_eq!(bench.world.ready_pods("default").len(), 4, "it has yet to hand over its data");
+    bench.world.nodes().moves_stalled = false;
+    converge(&bench).await;
+    assert_healthy(&bench, 3);
+}

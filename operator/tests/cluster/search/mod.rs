@@ -7,7 +7,7 @@
 //! - No volume is deleted, or would be with the cluster, against the spec.
 //! - Nothing that the operator does or allows takes a quorum away.
 //! - A bad change reaches at most one member.
-//! - Once the spec is valid and the faults are over, the cluster becomes ready.
+//! - Once the spec is valid and the faults are over, the cluster becomes ready, and stays so.
 //!
 //! `KVASIR_FIRST_SEED` and `KVASIR_SEEDS`, their number, choose other seeds.
 
@@ -98,9 +98,15 @@ impl Search {
     /// Runs the operator and the world until nothing changes.
     async fn settle(&mut self) -> Result<(), Finding> {
         self.run = self.bench.new_run(None);
-        for _ in 0..150 {
+        let mut was_ready = false;
+        for count in 0..150 {
             let before = (self.bench.current_state(), self.run.last_failures.clone());
             self.pass().await?;
+            // The first pass may not see the last fault yet.
+            let is_ready = count > 0 && self.bench.condition("Ready").0 == "True";
+            if std::mem::replace(&mut was_ready, is_ready) && !is_ready {
+                return Err("the cluster was called ready too early".to_owned());
+            }
             self.bench.world.settle();
             if before == (self.bench.current_state(), self.run.last_failures.clone()) {
                 return checks::at_rest(&self.bench);

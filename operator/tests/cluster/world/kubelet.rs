@@ -54,6 +54,10 @@ fn schedule(store: &mut Store, faults: &InjectedFaults, key: &Key, pod: &Value) 
     let selector = pod["spec"]["nodeSelector"].as_object();
     let volume = data_claim(store, &key.namespace, pod);
     let pinned_to = volume.and_then(|claim| pinned_kube_node(store, claim));
+    let size = volume.map_or("", |claim| text(claim, "/spec/resources/requests/storage"));
+    if pinned_to.is_none() && faults.unavailable_sizes.contains(size) {
+        return leave_pending(store, key, "pod has unbound immediate PersistentVolumeClaims.");
+    }
     let best = store
         .list(by_plural("nodes"), "")
         .into_iter()
@@ -89,12 +93,7 @@ fn schedule(store: &mut Store, faults: &InjectedFaults, key: &Key, pod: &Value) 
             "0/5 nodes are available: 5 node(s) didn't satisfy existing pods anti-affinity rules."
         }
     };
-    let Some((_, kube_node)) = best else {
-        let status = json!({"phase": "Pending", "conditions": [
-            {"type": "PodScheduled", "status": "False", "reason": "Unschedulable",
-             "message": message, "lastTransitionTime": START_TIME}]});
-        return set_status(store, key, status);
-    };
+    let Some((_, kube_node)) = best else { return leave_pending(store, key, message) };
     let mut object = pod.clone();
     object["spec"]["nodeName"] = json!(kube_node);
     object["status"] = json!({"phase": "Pending"});
@@ -102,6 +101,13 @@ fn schedule(store: &mut Store, faults: &InjectedFaults, key: &Key, pod: &Value) 
     if faults.local_volumes {
         super::bind_volume(store, key, &kube_node);
     }
+}
+
+fn leave_pending(store: &mut Store, key: &Key, message: &str) {
+    let status = json!({"phase": "Pending", "conditions": [
+        {"type": "PodScheduled", "status": "False", "reason": "Unschedulable",
+         "message": message, "lastTransitionTime": START_TIME}]});
+    set_status(store, key, status);
 }
 
 struct ContainerHealth {
@@ -241,7 +247,8 @@ fn status(pod: &Value, phase: &str, health: &ContainerHealth) -> Value {
         "conditions": [
             condition("PodScheduled", true),
             condition("ContainersReady", health.ready),
-            condition("Ready", health.ready),
+            // Nothing in this world sets the condition of a readiness gate.
+            condition("Ready", health.ready && pod["spec"]["readinessGates"].is_null()),
         ],
         "containerStatuses": [{
             "name": container["name"], "image": container["image"], "imageID": "", "restartCount": 0,

@@ -42,6 +42,8 @@ pub struct InjectedFaults {
     pub newer_images: BTreeSet<String>,
     /// Whether a volume is tied to the Kubernetes node on which its first pod is scheduled.
     pub local_volumes: bool,
+    /// The sizes of PVCs for which no volume can be provisioned.
+    pub unavailable_sizes: BTreeSet<String>,
     /// Kubernetes nodes whose kubelet has stopped.
     pub dead_kube_nodes: BTreeSet<String>,
 }

@@ -101,6 +101,8 @@ pub struct FakeNodes {
     pub rejection_code: Option<&'static str>,
     /// If set, moves stall at their first step.
     pub moves_stalled: bool,
+    /// If set, a new cluster document stays on the node that made it.
+    pub gossip_stalled: bool,
     pub fallback_holders: BTreeSet<NodeId>,
     pub full_disks: BTreeSet<NodeId>,
     /// The UIDs of pods whose containers run, but keep their nodes stopped.
@@ -190,7 +192,9 @@ impl FakeNodes {
 
     /// Spreads the newest document to every running member. Returns whether any node was updated.
     pub fn gossip(&mut self) -> bool {
-        let Some(newest) = self.document().cloned() else { return false };
+        let Some(newest) = self.document().cloned().filter(|_| !self.gossip_stalled) else {
+            return false;
+        };
         let mut changed = false;
         let running: Vec<String> = self.running.values().map(|node| node.volume.clone()).collect();
         for claim in running {
