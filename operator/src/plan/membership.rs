@@ -148,7 +148,8 @@ fn next_join(snapshot: &Snapshot, view: &ClusterView, racks: &[RackPlan]) -> Opt
 }
 
 /// Whether the spec wants the pod, and a later scale-down could undo its join. That needs a rack's
-/// members to have the lowest ordinals, and to have their Kubernetes nodes.
+/// members to have the lowest ordinals, and to have their Kubernetes nodes. The racks must also stay
+/// even, since evening them out later takes a spare Kubernetes node.
 fn may_join(
     snapshot: &Snapshot,
     view: &ClusterView,
@@ -162,8 +163,16 @@ fn may_join(
     let has_member = |other: &ObservedPod| {
         view.has_member(other) || snapshot.member_rows().any(|row| row.pod == other.name)
     };
+    let lags = |plan: &RackPlan| {
+        let due = pod.ordinal.min(plan.wanted).min(plan.nodes);
+        let members = view.members().filter(|row| row.rack == plan.rack.name).count();
+        !plan.rack.witness
+            && plan.rack.name != pod.rack
+            && members < usize::try_from(due).unwrap_or(0)
+    };
     wants_pod(snapshot, racks, &pod.name)
         && lower.all(has_member)
+        && !racks.iter().any(lags)
         && displacement::displaced_by(snapshot, view, pod).is_none()
 }
 

@@ -109,7 +109,7 @@ pub fn plan(snapshot: &Snapshot) -> Plan {
         blockers.extend(blocked_pod(snapshot));
     }
     blockers.extend(volumes::expansion_blocker(snapshot));
-    let changing = steps.iter().any(|step| status::is_change(snapshot, step));
+    let changing = status::is_changing(snapshot, &steps);
     steps.extend(endpoints::steps(snapshot));
     // A failure ends the pass, and must not keep the budget open.
     steps.sort_by_key(|step| !step.protects());

@@ -7,12 +7,12 @@ use k8s_openapi::jiff::SignedDuration;
 use kvasir_admin_api::{Liveness, NodeStatus as ReportedNode};
 
 use super::view::ClusterView;
-use super::{access, hibernate, lost_kube_nodes, repair};
+use super::{access, hibernate, lost_kube_nodes, repair, replace};
 use crate::crd::{NodeState, NodeStatus, Operation};
 use crate::snapshot::{ObservedPod, Snapshot};
 
 /// Returns one row for each member and each running node, in order of node ID. A member that does
-/// not respond keeps the pod that it last ran in.
+/// not respond keeps the pod that it last ran in, until it is lost and has a successor.
 pub fn node_rows(
     snapshot: &Snapshot,
     view: &ClusterView,
@@ -27,10 +27,16 @@ pub fn node_rows(
     if hibernate::should_hibernate(snapshot) && !before.is_empty() {
         return before.to_vec();
     }
+    let lost = replace::lost_members(snapshot, view);
     for row in view.members() {
         let id = row.id.to_string();
         let old = before.iter().find(|old| old.node_id == id);
-        let new_row = member_row(snapshot, view, row, old);
+        let mut new_row = member_row(snapshot, view, row, old);
+        if let Some(lost) = lost.iter().find(|lost| lost.member.id == row.id)
+            && !new_row.pod.is_empty()
+        {
+            new_row.pod.clone_from(&lost.pod.name);
+        }
         let away_since = away_since(snapshot, &new_row, old)
             .filter(|_| !repair::just_repaired(snapshot, view, next, &id));
         let kube_node_gone_since = lost_kube_nodes::lost_since(snapshot, &new_row.pod, old);

@@ -45,11 +45,15 @@ pub fn current_racks(snapshot: &Snapshot, view: &ClusterView) -> Vec<RackPlan> {
     )
 }
 
-/// Sets the desired count of each rack, given the current counts. Among racks of one size, that
-/// with an unschedulable spare pod shrinks first: a member of another would have to wait for it.
+/// Sets the desired count of each rack, given the current counts. A rack whose extra pod is an
+/// unschedulable spare gives it up first: a member of another rack would have to wait for it.
 fn with_wanted_counts(snapshot: &Snapshot, mut racks: Vec<RackPlan>) -> Vec<RackPlan> {
     let spec_racks = racks.iter().filter(|plan| !plan.retired);
-    let rank = |plan: &RackPlan| 2 * plan.nodes - i32::from(ends_in_spare_pod(snapshot, plan));
+    let (even, _) = render::racks::even_share(&snapshot.cluster.spec);
+    let rank = |plan: &RackPlan| match plan.nodes > even && is_spare(snapshot, plan, even) {
+        true => 2 * even + 1,
+        false => 2 * plan.nodes,
+    };
     let ranks = spec_racks.map(|plan| (plan.rack.name.clone(), rank(plan))).collect();
     let wanted = render::racks::spread(&snapshot.cluster.spec, &ranks);
     for plan in racks.iter_mut().filter(|plan| !plan.retired) {
@@ -58,10 +62,10 @@ fn with_wanted_counts(snapshot: &Snapshot, mut racks: Vec<RackPlan>) -> Vec<Rack
     racks
 }
 
-/// Whether the rack's last pod cannot be scheduled, and belongs to no member.
-fn ends_in_spare_pod(snapshot: &Snapshot, plan: &RackPlan) -> bool {
+/// Whether this pod of the rack cannot be scheduled, and belongs to no member.
+fn is_spare(snapshot: &Snapshot, plan: &RackPlan, ordinal: i32) -> bool {
     snapshot.pods.values().any(|pod| {
-        (&pod.rack, pod.ordinal) == (&plan.rack.name, plan.nodes - 1)
+        (&pod.rack, pod.ordinal) == (&plan.rack.name, ordinal)
             && pod.kube_node.is_empty()
             && !pod.scheduler_message.is_empty()
             && snapshot.member_rows().all(|row| row.pod != pod.name)

@@ -21,7 +21,7 @@ use crate::crd::{Operation, OperationType};
 use crate::render::names;
 use crate::snapshot::{ObservedNode, ObservedPod, ObservedVolume, Snapshot};
 
-/// A lost member, and the pod that it used to run in.
+/// A lost member, and the pod whose node replaces it: usually the one that it used to run in.
 #[derive(Debug, Clone, Copy)]
 pub struct LostMember<'a> {
     pub member: &'a NodeStatus,
@@ -63,7 +63,33 @@ pub fn lost_members<'a>(snapshot: &'a Snapshot, view: &ClusterView<'a>) -> Vec<L
         }
     }
     lost.sort_by_key(|lost| lost.member.id);
+    pair_by_machine(snapshot, view, &mut lost);
     lost
+}
+
+/// Gives a lost member the successor that runs on its machine, if that has another pod of its rack.
+/// Where new pods have swapped Kubernetes nodes, replacing either by its own would put two replicas
+/// on one machine, which the nodes refuse. `status.nodeStatuses` remembers the new pairs.
+fn pair_by_machine(snapshot: &Snapshot, view: &ClusterView, lost: &mut [LostMember]) {
+    let journal = snapshot.cluster.status.as_ref().and_then(|status| status.operation.as_ref());
+    // A request that was not refused may still arrive.
+    let requested = journal.filter(|journal| journal.refusal.is_empty());
+    let may_swap = |lost: &LostMember| {
+        lost.pod.kube_node != lost.member.machine
+            && view.member(lost.successor).is_none()
+            && requested.is_none_or(|journal| journal.replaces != lost.member.id.to_string())
+    };
+    for at in 0..lost.len() {
+        let own = lost[at];
+        let found = lost.iter().position(|other| {
+            (&other.pod.rack, &other.pod.kube_node) == (&own.pod.rack, &own.member.machine)
+                && may_swap(other)
+        });
+        if let Some(other) = found.filter(|_| may_swap(&own)) {
+            lost[at] = LostMember { member: own.member, ..lost[other] };
+            lost[other] = LostMember { member: lost[other].member, ..own };
+        }
+    }
 }
 
 /// Returns the lost members whose replicas are already being rebuilt.
@@ -134,6 +160,13 @@ pub fn may_interrupt(view: &ClusterView, operation: &Operation, replacement: &Op
         OperationType::Repair | OperationType::Restart => true,
         OperationType::Join | OperationType::Rebalance | OperationType::Relocate => !running,
         OperationType::Leave => !running && !super::is_shrinking(operation),
+        OperationType::Replace
+            if !operation.refusal.is_empty()
+                && moves::reported_status(view, operation).is_none() =>
+        {
+            (&replacement.replaces, &replacement.node_id)
+                != (&operation.replaces, &operation.node_id)
+        }
         // Interrupt a running replace only if its own new node is gone too.
         OperationType::Replace => {
             replacement.replaces != operation.replaces && !view.has_running_node(&operation.node_id)

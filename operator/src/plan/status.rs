@@ -35,14 +35,18 @@ pub struct StatusInputs<'a> {
     pub restore: Option<RestoreStatus>,
     pub rollout: Option<RolloutStatus>,
     pub loss: Option<LossStatus>,
-    /// Whether any step is planned that [is a change](is_change).
+    /// The result of [`is_changing`].
     pub changing: bool,
 }
 
-/// Whether the step brings the cluster closer to its spec. A cluster becomes ready once its budget
-/// is open, but the budget's later closing and opening is routine.
-pub fn is_change(snapshot: &Snapshot, step: &Step) -> bool {
-    !(step.is_repair_request() || (step.is_budget() && was_ready(snapshot)))
+/// Whether the cluster has yet to match its spec. It becomes ready once its budget is open, but the
+/// budget's later closing and opening is routine, and so are repairs.
+pub fn is_changing(snapshot: &Snapshot, steps: &[Step]) -> bool {
+    let is_routine =
+        |step: &Step| step.is_repair_request() || (step.is_budget() && was_ready(snapshot));
+    // Only the pass after the end of an operation decides whether another follows.
+    let last = snapshot.cluster.status.as_ref().and_then(|status| status.operation.as_ref());
+    last.is_some_and(|last| last.kind != OperationType::Repair) || !steps.iter().all(is_routine)
 }
 
 /// Whether the last status was `Ready` for the current spec.

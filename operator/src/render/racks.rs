@@ -56,6 +56,16 @@ pub fn volume_class<'a>(spec: &'a KVClusterSpec, rack: &'a Rack) -> Option<&'a S
     own.or(spec.storage.storage_class_name.as_ref())
 }
 
+/// Returns the number of nodes that every rack but a witness gets, and how many get one more.
+pub fn even_share(spec: &KVClusterSpec) -> (i32, i32) {
+    let count = |is_witness: bool| {
+        let racks = from_spec(spec).into_iter().filter(|rack| rack.witness == is_witness);
+        i32::try_from(racks.count()).unwrap_or(i32::MAX)
+    };
+    let (nodes, racks) = ((spec.nodes - count(true)).max(0), count(false).max(1));
+    (nodes / racks, nodes % racks)
+}
+
 /// Distributes the nodes as evenly as possible over the racks. The remainder goes first to data
 /// centers with fewer nodes than their replication factor, then to the racks with the highest
 /// `current` count, so that no node moves needlessly. Ties follow the order of the spec. A witness
@@ -63,13 +73,11 @@ pub fn volume_class<'a>(spec: &'a KVClusterSpec, rack: &'a Rack) -> Option<&'a S
 pub fn spread(spec: &KVClusterSpec, current: &BTreeMap<String, i32>) -> BTreeMap<String, i32> {
     let (witnesses, racks): (Vec<_>, Vec<_>) =
         from_spec(spec).into_iter().partition(|rack| rack.witness);
-    let length = |racks: &[Rack]| i32::try_from(racks.len()).unwrap_or(i32::MAX);
-    let (nodes, rack_count) = ((spec.nodes - length(&witnesses)).max(0), length(&racks).max(1));
-    let even = nodes / rack_count;
+    let (even, remainder) = even_share(spec);
     let mut counts: BTreeMap<String, i32> =
         racks.iter().map(|rack| (rack.name.clone(), even)).collect();
     counts.extend(witnesses.into_iter().map(|rack| (rack.name, 1)));
-    for _ in 0..nodes % rack_count {
+    for _ in 0..remainder {
         let per_datacenter = by_datacenter(spec, &counts);
         let lacks_nodes = |rack: &Rack| {
             let mut factors = spec.replication.factors.iter();

@@ -136,3 +136,31 @@ async fn acceptance_lapses_when_a_named_member_returns() {
     assert_ne!(printed_acceptance(&bench), acceptance, "it has taken new writes since");
     assert_eq!(document(&bench).abandoned, []);
 }
+
+#[tokio::test]
+async fn lost_site_is_rebuilt_although_its_pods_swap_kube_nodes() {
+    let formed = two_sites(true).await;
+    let worker_of = |bench: &TestBench, pod: &str| {
+        let pod = bench.object("pods", pod).expect("a pod");
+        pod["spec"]["nodeName"].as_str().expect("scheduled").to_owned()
+    };
+    let workers = SECOND_SITE.map(|pod| worker_of(&formed, pod));
+    for (order, is_staggered) in [([1, 0, 2], false), ([1, 2, 0], false), ([2, 0, 1], true)] {
+        let bench = formed.fork();
+        bench.world.faults().local_volumes = true;
+        bench.cordon(&workers.each_ref().map(String::as_str), true);
+        SECOND_SITE.iter().for_each(|pod| bench.lose_volume(pod));
+        for (pod, at) in SECOND_SITE.iter().zip(order) {
+            bench.cordon(&[&workers[at]], false);
+            bench.world.settle();
+            assert_eq!(worker_of(&bench, pod), workers[at]);
+            if is_staggered {
+                converge(&bench).await;
+            }
+        }
+        converge(&bench).await;
+        annotate(&bench, &printed_acceptance(&bench));
+        converge(&bench).await;
+        assert_ready(&bench, 7);
+    }
+}

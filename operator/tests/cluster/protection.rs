@@ -366,3 +366,15 @@ async fn leave_is_completed_after_hibernation() {
     converge(&bench).await;
     assert_healthy(&bench, 3);
 }
+
+#[tokio::test]
+async fn racks_stay_even_when_scaled_beyond_the_kube_nodes() {
+    let racks = json!([{"name": "a"}, {"name": "b"}, {"name": "c"}]);
+    let bench =
+        TestBench::on_local_disks(5, |spec| spec["topology"] = json!({"racks": racks})).await;
+    for nodes in [7, 5] {
+        scale_to(&bench, nodes);
+        converge(&bench).await;
+    }
+    assert_eq!(bench.condition("Ready").0, "True", "{}", bench.message("Ready"));
+}

@@ -67,15 +67,16 @@ fn check_objects_are_restored(kvc: &Kvc<'_>) {
     kvc.wait_ready(READY_TIMEOUT);
 }
 
-fn check_pause_changes_nothing(kvc: &Kvc<'_>) {
+fn check_pause_only_protects(kvc: &Kvc<'_>) {
     let (scenario, before) = (kvc.scenario, kvc.pod_uids());
     kvc.change(&json!({"paused": true}));
     kvc.wait_for_condition("Paused", "True", RECONCILE_TIMEOUT);
     kvc.change(&json!({"config": {"log": {"filter": "debug"}}}));
     let selector = format!("kvasir.dev/cluster={}", kvc.name);
-    scenario.kubectl(&["delete", "poddisruptionbudget", "-l", &selector]);
+    scenario.kubectl(&["delete", "poddisruptionbudget,networkpolicy", "-l", &selector]);
     kvc.assert_no_restarts(&before, Duration::from_secs(15));
-    assert!(scenario.list("poddisruptionbudget", &selector).is_empty(), "restored in a pause");
+    assert!(scenario.list("networkpolicy", &selector).is_empty(), "restored in a pause");
+    assert_eq!(scenario.list("poddisruptionbudget", &selector).len(), 1, "it protects the data");
     kvc.change(&json!({"paused": false, "config": {"log": null}}));
     kvc.wait_for_condition("Paused", "False", RECONCILE_TIMEOUT);
     kvc.wait_ready(READY_TIMEOUT);
@@ -233,7 +234,7 @@ fn operator_rejects_or_reverts_mistakes_with_minimal_disruption() {
     let kvc = Kvc::apply(&scenario, &manifest);
     kvc.wait_ready(READY_TIMEOUT);
     check_objects_are_restored(&kvc);
-    check_pause_changes_nothing(&kvc);
+    check_pause_only_protects(&kvc);
     check_operator_upgrade_restarts_nothing(&kvc);
     check_first_pod_keeps_its_identity(&kvc);
     check_rolling_restart(&kvc);
