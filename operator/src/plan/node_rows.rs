@@ -81,7 +81,7 @@ fn member_row(
             node_id: id,
             pod: old.map(|old| old.pod.clone()).unwrap_or_default(),
             pod_uid: String::new(),
-            volume_uid: old.map(|old| old.volume_uid.clone()).unwrap_or_default(),
+            volume_uid: String::new(),
             rack: row.rack.clone(),
             worker: String::new(),
             machine: String::new(),
@@ -93,6 +93,10 @@ fn member_row(
             access_file: old.map(|old| old.access_file.clone()).unwrap_or_default(),
         },
     };
+    // A node may outlive its PVC for a moment. The UID later tells its volume from a new one.
+    if let Some(old) = old.filter(|_| new_row.volume_uid.is_empty()) {
+        new_row.volume_uid.clone_from(&old.volume_uid);
+    }
     new_row.machine = row.machine.clone();
     new_row.partitions = i32::try_from(row.partitions).unwrap_or(i32::MAX);
     new_row.state = match row.liveness {

@@ -378,3 +378,12 @@ async fn racks_stay_even_when_scaled_beyond_the_kube_nodes() {
     }
     assert_eq!(bench.condition("Ready").0, "True", "{}", bench.message("Ready"));
 }
+
+#[tokio::test]
+async fn volume_of_a_member_is_remembered_when_its_claim_goes_first() {
+    let bench = TestBench::formed(|_| {}).await;
+    let before = bench.status()["nodeStatuses"].clone();
+    bench.delete("persistentvolumeclaims", "data-demo-default-1");
+    bench.pass(&mut bench.new_run(None)).await;
+    assert_eq!(bench.status()["nodeStatuses"], before);
+}

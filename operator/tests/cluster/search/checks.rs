@@ -117,5 +117,11 @@ pub fn describe(bench: &TestBench) -> String {
         let state = &pod["status"]["containerStatuses"][0]["state"];
         lines.push(format!("{name} on {worker:?}, {image}, member {member:?}: {state}"));
     }
+    for name in bench.names("persistentvolumeclaims") {
+        let claim = bench.object("persistentvolumeclaims", &name).unwrap_or_default();
+        let (uid, volume) = (text(&claim, "/metadata/uid"), text(&claim, "/spec/volumeName"));
+        lines.push(format!("{name} {uid}, bound to {volume:?}"));
+    }
+    lines.extend(status["nodeStatuses"].as_array().into_iter().flatten().map(Value::to_string));
     lines.join("\n")
 }
