@@ -148,8 +148,7 @@ fn next_join(snapshot: &Snapshot, view: &ClusterView, racks: &[RackPlan]) -> Opt
 }
 
 /// Whether the spec wants the pod, and a later scale-down could undo its join. That needs a rack's
-/// members to have the lowest ordinals, and to have their Kubernetes nodes. The racks must also stay
-/// even, since evening them out later takes a spare Kubernetes node.
+/// members to have the lowest ordinals, and to have their Kubernetes nodes.
 fn may_join(
     snapshot: &Snapshot,
     view: &ClusterView,
@@ -163,17 +162,22 @@ fn may_join(
     let has_member = |other: &ObservedPod| {
         view.has_member(other) || snapshot.member_rows().any(|row| row.pod == other.name)
     };
-    let lags = |plan: &RackPlan| {
-        let due = pod.ordinal.min(plan.wanted).min(plan.nodes);
-        let members = view.members().filter(|row| row.rack == plan.rack.name).count();
-        !plan.rack.witness
-            && plan.rack.name != pod.rack
-            && members < usize::try_from(due).unwrap_or(0)
-    };
     wants_pod(snapshot, racks, &pod.name)
         && lower.all(has_member)
-        && !racks.iter().any(lags)
+        && !runs_ahead(view, racks, pod)
         && displacement::displaced_by(snapshot, view, pod).is_none()
+}
+
+/// Whether the pod's join would give its rack two members more than one whose new pod has yet to
+/// join. Evening that out takes a spare Kubernetes node, unless a member is to leave anyway.
+fn runs_ahead(view: &ClusterView, racks: &[RackPlan], pod: &ObservedPod) -> bool {
+    let members = |plan: &RackPlan| {
+        let count = view.members().filter(|row| row.rack == plan.rack.name).count();
+        i32::try_from(count).unwrap_or(i32::MAX)
+    };
+    let mut others = racks.iter().filter(|plan| plan.rack.name != pod.rack && !plan.rack.witness);
+    others.any(|plan| members(plan) < pod.ordinal.min(plan.wanted).min(plan.nodes))
+        && racks.iter().all(|plan| members(plan) <= plan.wanted)
 }
 
 /// Advances a join, and cancels it if the spec stops wanting the node.

@@ -387,3 +387,15 @@ async fn volume_of_a_member_is_remembered_when_its_claim_goes_first() {
     bench.pass(&mut bench.new_run(None)).await;
     assert_eq!(bench.status()["nodeStatuses"], before);
 }
+
+#[tokio::test]
+async fn rack_is_renamed_although_another_takes_the_spare_kube_node() {
+    let racks = |first: &str| json!([{"name": first}, {"name": "b"}, {"name": "c"}]);
+    let bench = TestBench::on_local_disks(5, |spec| spec["topology"]["racks"] = racks("a")).await;
+    scale_to(&bench, 6);
+    converge(&bench).await;
+    bench.edit(|spec| (spec["nodes"], spec["topology"]["racks"]) = (json!(5), racks("new")));
+    bench.world.add_kube_node("spare");
+    converge(&bench).await;
+    assert_eq!(bench.condition("Ready").0, "True", "{}", bench.message("Ready"));
+}
