@@ -82,7 +82,10 @@ impl<'a> Templates<'a> {
             templates.working = templates.find_working();
         }
         if templates.is_complete() {
-            templates.working.retain(|rack, _| !templates.wanted.contains_key(rack));
+            let is_done = |rack: &String, working: &WorkingTemplate| {
+                templates.wanted.get(rack).is_some_and(|wanted| *wanted != working.inputs)
+            };
+            templates.working.retain(|rack, working| !is_done(rack, working));
         }
         templates
     }
@@ -122,7 +125,11 @@ impl<'a> Templates<'a> {
             }
         }
         working.retain(|rack, working| match self.wanted.get(rack) {
-            Some(wanted) => *wanted != working.inputs,
+            // After a revert, the StatefulSet may still have the template that did not work.
+            Some(wanted) => {
+                let set = self.snapshot.stateful_sets.get(rack);
+                *wanted != working.inputs || set.is_some_and(|set| set.inputs_hash != *wanted)
+            }
             None => self.snapshot.stateful_sets.contains_key(rack) || self.is_orphaned(rack),
         });
         working
@@ -404,7 +411,9 @@ impl<'a> Templates<'a> {
         let reverted = self.working.iter().filter_map(|(rack, working)| {
             let set = self.snapshot.stateful_sets.get(rack).filter(|set| set.owned)?;
             let is_hibernated = hibernate::should_hibernate(self.snapshot);
-            let is_exposed = set.inputs_hash != working.inputs && !self.is_trusted(rack);
+            let is_reverted = self.wanted.get(rack) == Some(&working.inputs);
+            let is_exposed =
+                set.inputs_hash != working.inputs && (is_reverted || !self.is_trusted(rack));
             (is_exposed && !is_hibernated && !set.deleting).then_some(())?;
             let live = self.snapshot.live_stateful_set(rack)?;
             let object = render::unchanged_but_for(live, set.replicas, template_of(working));

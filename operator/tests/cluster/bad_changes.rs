@@ -237,3 +237,16 @@ async fn volume_size_that_cannot_be_provisioned_can_be_taken_back() {
     converge(&bench).await;
     assert_healthy(&bench, 4);
 }
+
+#[tokio::test]
+async fn change_that_is_reverted_in_a_pause_reaches_no_pod() {
+    let bench = TestBench::formed(|_| {}).await;
+    bench.world.faults().missing_images.insert("kvasir:typo".to_owned());
+    bench.edit(|spec| spec["image"] = json!("kvasir:typo"));
+    bench.pass(&mut bench.new_run(None)).await;
+    bench.edit(|spec| (spec["image"], spec["paused"]) = (json!("kvasir:1.0.0"), json!(true)));
+    converge(&bench).await;
+    bench.delete("pods", "demo-default-0");
+    converge(&bench).await;
+    assert_eq!((ready_count(&bench), &bench.status()["rollout"]), (3, &json!(null)));
+}
