@@ -184,7 +184,7 @@ impl<'a> Pass<'a> {
         let active = active.filter(|_| mode == Mode::Running || !journal.steps.is_empty());
         let obstacle =
             stopping::obstacle(snapshot, view, None).or(stopping::operation_obstacle(active));
-        let budget = stopping::budget(snapshot, view, obstacle.as_ref());
+        let budget = stopping::budget(snapshot, view, obstacle.as_ref(), active);
         let blockers = std::mem::take(&mut journal.blockers);
         Self { snapshot, view, mode, racks, journal, obstacle, budget, displaced: None, blockers }
     }

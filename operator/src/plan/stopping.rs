@@ -182,7 +182,12 @@ impl Obstacle {
 
 /// Returns the evictions to allow. Kubernetes itself subtracts the pods that are not ready, but a
 /// node is ready long before another may stop.
-pub fn budget(snapshot: &Snapshot, view: &ClusterView, obstacle: Option<&Obstacle>) -> Budget {
+pub fn budget(
+    snapshot: &Snapshot,
+    view: &ClusterView,
+    obstacle: Option<&Obstacle>,
+    operation: Option<&Operation>,
+) -> Budget {
     let limit = snapshot.cluster.spec.disruption_budget.max_unavailable.unsigned_abs() as usize;
     if obstacle.is_none_or(|it| it.reason == MEMBER_DOWN && is_planted(Bug::BudgetTrustsReadiness))
     {
@@ -192,9 +197,13 @@ pub fn budget(snapshot: &Snapshot, view: &ClusterView, obstacle: Option<&Obstacl
     }
     let mut unready = snapshot.pods.values().filter(|pod| pod.ready_for.is_none());
     let is_counted = limit > 1 && unready.clone().next().is_some();
+    // A replacement counts for the majority from the request on, which is before its pod is ready.
+    let replacing =
+        operation.filter(|it| it.kind == OperationType::Replace && it.refusal.is_empty());
     let holds_quorum = |pod: &ObservedPod| {
-        let member = view.node_id_of(pod).and_then(|id| view.member(id));
-        pod.node_ready && member.is_some_and(|row| row.liveness.is_up())
+        let Some(id) = view.node_id_of(pod) else { return false };
+        replacing.is_some_and(|replace| replace.node_id == id.to_string())
+            || (pod.node_ready && view.member(id).is_some_and(|row| row.liveness.is_up()))
     };
     Budget {
         max_unavailable: limit.saturating_sub(usize::from(!is_counted)),

@@ -399,3 +399,13 @@ async fn rack_is_renamed_although_another_takes_the_spare_kube_node() {
     converge(&bench).await;
     assert_eq!(bench.condition("Ready").0, "True", "{}", bench.message("Ready"));
 }
+
+#[tokio::test]
+async fn replacement_cannot_be_evicted_before_its_pod_is_ready() {
+    let bench = TestBench::formed(|_| {}).await;
+    bench.lose_volume("demo-default-1");
+    bench.world.settle();
+    bench.pass(&mut bench.new_run(None)).await;
+    assert_eq!((document(&bench).members.len(), bench.world.ready_pods("default").len()), (4, 2));
+    assert!(!bench.evict("demo-default-1"), "two of four members are no majority");
+}
