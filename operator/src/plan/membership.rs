@@ -168,15 +168,15 @@ fn may_join(
         && displacement::displaced_by(snapshot, view, pod).is_none()
 }
 
-/// Whether the pod's join would give its rack two members more than one whose new pod has yet to
-/// join. Evening that out takes a spare Kubernetes node, unless a member is to leave anyway.
+/// Whether the pod's join would give its rack two members more than one that has yet to
+/// grow. Evening that out takes a spare Kubernetes node, unless a member is to leave anyway.
 fn runs_ahead(view: &ClusterView, racks: &[RackPlan], pod: &ObservedPod) -> bool {
     let members = |plan: &RackPlan| {
         let count = view.members().filter(|row| row.rack == plan.rack.name).count();
         i32::try_from(count).unwrap_or(i32::MAX)
     };
     let mut others = racks.iter().filter(|plan| plan.rack.name != pod.rack && !plan.rack.witness);
-    others.any(|plan| members(plan) < pod.ordinal.min(plan.wanted).min(plan.nodes))
+    others.any(|plan| members(plan) < pod.ordinal.min(plan.wanted))
         && racks.iter().all(|plan| members(plan) <= plan.wanted)
 }
 
