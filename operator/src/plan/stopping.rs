@@ -193,7 +193,7 @@ pub fn budget(
     {
         // Pending pods serve nothing, but Kubernetes counts them as unavailable.
         let max_unavailable = limit + obstacle.map_or(unscheduled(snapshot).count(), |_| 0);
-        return Budget { max_unavailable, protects_unready: false };
+        return Budget { max_unavailable, protects_unready: false, has_orphans: false };
     }
     let mut unready = snapshot.pods.values().filter(|pod| pod.ready_for.is_none());
     let is_counted = limit > 1 && unready.clone().next().is_some();
@@ -208,5 +208,6 @@ pub fn budget(
     Budget {
         max_unavailable: limit.saturating_sub(usize::from(!is_counted)),
         protects_unready: unready.any(holds_quorum),
+        has_orphans: missing_stateful_set(snapshot).is_some(),
     }
 }

@@ -21,6 +21,9 @@ pub struct Budget {
     pub max_unavailable: usize,
     /// Whether unready pods are protected too, because their nodes still hold up a quorum.
     pub protects_unready: bool,
+    /// Whether pods may lack a StatefulSet. Kubernetes then expects too few, so that even a
+    /// `max_unavailable` of 0 would allow evictions.
+    pub has_orphans: bool,
 }
 
 /// Renders the PodDisruptionBudget. A single-node cluster gets none, because it would block a drain
@@ -34,10 +37,13 @@ pub fn disruption_budget(cluster: &KVCluster, budget: Budget) -> Option<Value> {
     metadata::add(&mut object, &[&cluster.spec.object_metadata]);
     let policy = if budget.protects_unready { "IfHealthyBudget" } else { "AlwaysAllow" };
     object["spec"] = json!({
-        "maxUnavailable": budget.max_unavailable,
         "unhealthyPodEvictionPolicy": policy,
         "selector": {"matchLabels": names::selector(cluster)},
     });
+    match budget.has_orphans {
+        true => object["spec"]["minAvailable"] = json!(i32::MAX),
+        false => object["spec"]["maxUnavailable"] = json!(budget.max_unavailable),
+    }
     Some(object)
 }
 

@@ -409,3 +409,15 @@ async fn replacement_cannot_be_evicted_before_its_pod_is_ready() {
     assert_eq!((document(&bench).members.len(), bench.world.ready_pods("default").len()), (4, 2));
     assert!(!bench.evict("demo-default-1"), "two of four members are no majority");
 }
+
+#[tokio::test]
+async fn budget_stays_closed_while_one_of_several_stateful_sets_is_recreated() {
+    let racks = |size: &str| json!([{"name": "a", "storage": {"size": size}}, {"name": "b"}]);
+    let bench = TestBench::formed(|spec| spec["topology"]["racks"] = racks("1Gi")).await;
+    bench.edit(|spec| spec["topology"]["racks"] = racks("5Gi"));
+    bench.pass(&mut bench.new_run(None)).await;
+    assert_eq!(bench.names("statefulsets"), ["demo-b"]);
+    assert!(!bench.evict("demo-a-0"), "nothing would recreate it");
+    converge(&bench).await;
+    assert!(bench.evict("demo-a-0"));
+}
