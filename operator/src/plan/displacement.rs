@@ -88,6 +88,21 @@ pub fn plan(snapshot: &Snapshot, view: &ClusterView) -> Option<(Option<Step>, Bl
     Some((step, Blocker::Displaced { pod, member, worker, remedy }))
 }
 
+/// Returns the step that removes a spare pod, if a pending one of its rack must join before it.
+/// That happens when `spec.nodes` is lowered during a move between racks, which needs only one extra
+/// pod.
+pub fn make_room(snapshot: &Snapshot, view: &ClusterView) -> Option<Step> {
+    let pods = || snapshot.pods.values().filter(|pod| !pod.deleting);
+    let has_surplus = pods().count() > snapshot.cluster.spec.nodes.unsigned_abs() as usize + 1;
+    let is_in_the_way = |pod: &&ObservedPod| {
+        let mut lower =
+            pods().filter(|lower| lower.rack == pod.rack && lower.ordinal < pod.ordinal);
+        !pod.kube_node.is_empty()
+            && lower.any(|lower| lower.kube_node.is_empty() && !lower.scheduler_message.is_empty())
+    };
+    pods().filter(|_| has_surplus).filter(is_in_the_way).find_map(|pod| shrink(snapshot, view, pod))
+}
+
 /// Removes the last pod of the rack, if neither it nor any down to `pod` is needed by a member.
 fn shrink(snapshot: &Snapshot, view: &ClusterView, pod: &ObservedPod) -> Option<Step> {
     let set = snapshot.stateful_sets.get(&pod.rack).filter(|set| set.replicas > pod.ordinal)?;

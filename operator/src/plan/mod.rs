@@ -238,7 +238,9 @@ impl<'a> Pass<'a> {
         };
         if self.mode == Mode::Running {
             let (step, blocker) = stopped_pod::plan(snapshot, self.obstacle.as_ref());
-            removal = removal.or(step);
+            let is_idle = self.journal.operation.is_none();
+            let room = displacement::make_room(snapshot, view).filter(|_| is_idle);
+            removal = removal.or(step).or(room);
             self.blockers.splice(..0, blocker);
             match levels::step(snapshot, view) {
                 Ok(step) => steps.extend(step),

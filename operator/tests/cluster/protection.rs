@@ -421,3 +421,18 @@ async fn budget_stays_closed_while_one_of_several_stateful_sets_is_recreated() {
     converge(&bench).await;
     assert!(bench.evict("demo-a-0"));
 }
+
+#[tokio::test]
+async fn first_pod_of_a_new_rack_gets_the_spare_kube_node_from_a_later_one() {
+    let bench = TestBench::on_local_disks(3, |_| {}).await;
+    let racks = json!([{"name": "new"}]);
+    bench.edit(|spec| (spec["nodes"], spec["topology"]["racks"]) = (json!(5), racks));
+    converge(&bench).await;
+    bench.world.add_kube_node("spare");
+    bench.lose_volume("demo-new-0");
+    bench.world.settle();
+    assert!(bench.world.nodes().id_in("demo-new-1").is_some(), "it has taken the spare one");
+    scale_to(&bench, 3);
+    converge(&bench).await;
+    assert!(bench.world.ready_pods("default").contains(&"demo-new-0".to_owned()));
+}
