@@ -10,7 +10,7 @@ use super::clients::redis_client;
 use super::{declare_bucket, eventually};
 
 const DATABASE: &str = "10";
-const BUCKET: &str = "redis-10";
+pub const BUCKET: &str = "redis-10";
 const SCRIPT: &[&str] = &["EVAL", "return redis.call('INCR', KEYS[1])", "1", "count"];
 
 pub async fn send_command(cluster: &Cluster, node: usize, words: &[&str]) -> Reply {

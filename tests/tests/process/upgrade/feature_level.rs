@@ -221,9 +221,10 @@ fn old_node_on_a_snapshot_from_before_the_raise_accepts_no_write() {
 fn new_node_replaces_a_member_from_old_sources_but_accepts_no_loss() {
     run(async {
         let mut cluster = old_cluster((4, 3)).await;
+        // It is not a member yet, and so cannot declare the bucket.
+        terminate(&mut cluster, 3).await;
         atomic::fill(&cluster).await;
         switch(&mut cluster, 0, false).await;
-        terminate(&mut cluster, 3).await;
         cluster.nodes[3].program = None;
         cluster.restart_until_live(3).await;
         write_all_types(&cluster, 0, 1).await;
@@ -240,7 +241,7 @@ fn new_node_replaces_a_member_from_old_sources_but_accepts_no_loss() {
             (replace["state"] == "done").then_some(()).ok_or(replace.to_string())
         })
         .await;
-        assert_eq!(cluster.replica(3, "redis-0", b"hash").await["found"], true);
+        assert_eq!(cluster.replica(3, atomic::BUCKET, b"hash").await["found"], true);
         write_all_types(&cluster, 3, 2).await;
     });
 }
