@@ -5,7 +5,7 @@ use std::sync::Arc;
 use k8s_openapi::ByteString;
 use k8s_openapi::jiff::SignedDuration;
 use kvasir_operator::access::hash;
-use rand::rngs::StdRng;
+use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 
@@ -166,7 +166,7 @@ async fn published_token_is_always_accepted_by_every_node() {
     let start = TestBench::formed(enable_access_control).await;
     start.add_user("shop");
     for seed in 0..4 {
-        let (bench, mut random) = (start.fork(), StdRng::seed_from_u64(seed));
+        let (bench, mut random) = (start.fork(), SmallRng::seed_from_u64(seed));
         let mut published = std::collections::BTreeSet::new();
         for step in 0..400 {
             match random.random_range(0..40) {

@@ -122,8 +122,8 @@ fn seeds(default: Range<u64>) -> Range<u64> {
     first..first + variable("KVASIR_SEEDS").unwrap_or(default.end - default.start)
 }
 
-/// Returns the first finding that contains `about`, with its seed and the steps that led to it.
-async fn search(seeds: Range<u64>, about: &str) -> Option<(Finding, String)> {
+/// Returns up to `limit` findings that contain `about`, each with the seed and steps that led to it.
+async fn search(seeds: Range<u64>, about: &str, limit: usize) -> Vec<String> {
     let mut starts = Vec::new();
     let racks = json!([{"name": "a"}, {"name": "b"}, {"name": "c"}]);
     for (workers, racks) in [(3, json!([])), (4, json!([])), (3, json!([])), (5, racks)] {
@@ -133,6 +133,7 @@ async fn search(seeds: Range<u64>, about: &str) -> Option<(Finding, String)> {
         });
         starts.push((start.await, workers));
     }
+    let mut reports = Vec::new();
     for seed in seeds {
         let (start, workers) = &starts[seed as usize % starts.len()];
         let mut search = Search::new(start, *workers, seed);
@@ -140,16 +141,18 @@ async fn search(seeds: Range<u64>, about: &str) -> Option<(Finding, String)> {
             && finding.contains(about)
         {
             let (log, state) = (search.log.join("\n"), checks::describe(&search.bench));
-            return Some((finding, format!("seed {seed}:\n{log}\n{state}")));
+            reports.push(format!("seed {seed}: {finding}\n{log}\n{state}"));
+        }
+        if reports.len() == limit {
+            break;
         }
     }
-    None
+    reports
 }
 
 async fn assert_nothing_is_found(default: Range<u64>) {
-    if let Some((finding, scenario)) = search(seeds(default), "").await {
-        panic!("{finding}\n{scenario}");
-    }
+    let reports = search(seeds(default), "", 10).await;
+    assert!(reports.is_empty(), "{}", reports.join("\n\n"));
 }
 
 #[tokio::test]
@@ -166,10 +169,10 @@ async fn operator_never_turns_one_problem_into_two() {
 /// Asserts that the search finds a planted bug, and by the check that is meant for it.
 async fn assert_is_found(bug: Bug, expected: &str) {
     planted::install(Some(bug));
-    let found = search(0..200, expected).await;
+    let found = search(0..200, expected, 1).await.pop();
     planted::install(None);
-    let (finding, scenario) = found.unwrap_or_else(|| panic!("{bug:?} was not found"));
-    println!("{bug:?}: {finding}, at {}", scenario.lines().next().unwrap_or_default());
+    let report = found.unwrap_or_else(|| panic!("{bug:?} was not found"));
+    println!("{bug:?}: {}", report.lines().next().unwrap_or_default());
 }
 
 #[tokio::test]
