@@ -31,6 +31,7 @@ use crate::access::ObservedAccess;
 use crate::crd::{KVCluster, TlsSpec};
 use crate::node_admin::NodeAdmin;
 use crate::render::compare::is_operator_entry;
+use crate::render::racks::DATACENTER;
 use crate::render::{KINDS, is_custom_kind, names};
 use crate::snapshot::{
     ObjectName, ObservedNode, ObservedPod, ObservedStatefulSet, ObservedVolume, OperatorEnv,
@@ -274,11 +275,12 @@ fn observe_pod(pod: &Pod, now: Timestamp) -> ObservedPod {
     let secret = |name: &str| volume(name)?.secret.as_ref()?.secret_name.clone();
     let mut all = spec.into_iter().flat_map(|spec| &spec.containers);
     let container = all.find(|container| container.name == names::CONTAINER);
-    let mut variables = container.into_iter().flat_map(|container| container.env.iter().flatten());
+    let variable = |name: &str| container?.env.as_ref()?.iter().find(|found| found.name == name);
     ObservedPod {
         name: pod.name_any(),
         uid: pod.uid().unwrap_or_default(),
         rack: label(names::RACK),
+        datacenter: variable(DATACENTER).and_then(|found| found.value.clone()).unwrap_or_default(),
         ordinal: ordinal(&pod.name_any()),
         age: pod.creation_timestamp().map_or(Duration::ZERO, |at| since(at.0)),
         ready_for: ready.map(|ready| {
@@ -290,7 +292,7 @@ fn observe_pod(pod: &Pod, now: Timestamp) -> ObservedPod {
         last_error: containers::last_error(pod),
         sidecar_failure: containers::sidecar_failure(pod),
         image: container.and_then(|container| container.image.clone()).unwrap_or_default(),
-        can_stay_stopped: variables.any(|variable| variable.name == STOPPED_HOST_VARIABLE),
+        can_stay_stopped: variable(STOPPED_HOST_VARIABLE).is_some(),
         deleting: pod.metadata.deletion_timestamp.is_some(),
         ip: status.and_then(|status| status.pod_ip.clone()).filter(|ip| !ip.is_empty()),
         kube_node: spec.and_then(|spec| spec.node_name.clone()).unwrap_or_default(),

@@ -116,6 +116,7 @@ pub struct ObservedPod {
     pub name: String,
     pub uid: String,
     pub rack: String,
+    pub datacenter: String,
     pub ordinal: i32,
     pub age: Duration,
     /// How long the pod has been ready; `None` if it is not ready.

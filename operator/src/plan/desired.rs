@@ -32,8 +32,10 @@ pub struct WantedObjects<'a> {
 
 /// Renders all objects except the token Secret.
 fn render_objects(snapshot: &Snapshot, wanted: WantedObjects) -> Vec<Value> {
-    // Skip the empty StatefulSet of a removed rack, which stays as it is.
-    let active = wanted.racks.iter().filter(|plan| !plan.retired || plan.nodes > 0);
+    // The empty StatefulSet of a removed rack stays as it is. A missing one has a pod to remove.
+    let active = wanted.racks.iter().filter(|plan| {
+        !plan.retired || plan.nodes > 0 || !snapshot.stateful_sets.contains_key(&plan.rack.name)
+    });
     let racks: Vec<(Rack, i32)> = active.map(|plan| (plan.rack.clone(), plan.nodes)).collect();
     let authorities = certificates::client_ca_bundle(snapshot);
     render::objects(render::Desired {

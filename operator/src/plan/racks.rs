@@ -2,7 +2,7 @@
 //!
 //! The spec determines the desired distribution ([`render::racks::spread`]). The current one
 //! differs while nodes join or leave, and after racks were added or removed. A *retired* rack,
-//! which was removed from the spec, is reconstructed from its StatefulSet or its members until it
+//! which was removed from the spec, is reconstructed from its StatefulSet, members or pods until it
 //! is empty. Only a rack's highest ordinal can be removed, because that is how a StatefulSet
 //! shrinks.
 
@@ -78,17 +78,20 @@ pub fn without_one(snapshot: &Snapshot, mut racks: Vec<RackPlan>, rack: &str) ->
     with_wanted_counts(snapshot, racks)
 }
 
-/// Returns the retired racks that still have a StatefulSet or members, in order of name.
+/// Returns the retired racks that still have a StatefulSet, members or pods, in order of name.
 fn retired_racks(snapshot: &Snapshot, view: &ClusterView, spec_racks: &[Rack]) -> Vec<Rack> {
     let sets =
         snapshot.stateful_sets.iter().filter(|(_, set)| set.owned).map(|(name, _)| name.as_str());
     let members = view.members().map(|row| row.rack.as_str());
-    let names: BTreeSet<&str> = sets.chain(members).collect();
+    let pods = snapshot.pods.values().map(|pod| pod.rack.as_str());
+    let names: BTreeSet<&str> = sets.chain(members).chain(pods).collect();
     let is_removed =
         |name: &&str| !name.is_empty() && spec_racks.iter().all(|rack| rack.name != **name);
     let names = names.into_iter().filter(is_removed);
     let racks = names.filter_map(|name| {
-        rack_from_stateful_set(snapshot, name).or_else(|| rack_from_members(view, name))
+        rack_from_stateful_set(snapshot, name)
+            .or_else(|| rack_from_members(view, name))
+            .or_else(|| rack_from_pods(snapshot, view, name))
     });
     let factors = &snapshot.cluster.spec.replication.factors;
     let is_witness =
@@ -114,6 +117,17 @@ fn rack_from_members(view: &ClusterView, name: &str) -> Option<Rack> {
         weight: i32::try_from(row.weight).unwrap_or(USUAL_WEIGHT),
         ..Rack::default()
     })
+}
+
+/// Reconstructs a rack that has neither a StatefulSet nor members, so that its last pods are
+/// adopted, and then removed with the usual checks.
+fn rack_from_pods(snapshot: &Snapshot, view: &ClusterView, name: &str) -> Option<Rack> {
+    // Only a responding node can tell that the rack has no members.
+    view.cluster()?;
+    let pod = snapshot.pods.values().find(|pod| {
+        !pod.deleting && pod.name == render::names::pod(&snapshot.cluster, name, pod.ordinal)
+    })?;
+    Some(Rack { name: name.to_owned(), datacenter: pod.datacenter.clone(), ..Rack::default() })
 }
 
 /// Reports racks whose members are in a different data center or zone than the spec gives. This

@@ -155,7 +155,8 @@ impl<'a> Templates<'a> {
     /// Whether the rack should have pods, but has no StatefulSet to recreate them.
     fn is_orphaned(&self, rack: &str) -> bool {
         self.snapshot.stateful_sets.get(rack).is_none_or(|set| set.deleting)
-            && self.snapshot.member_rows().any(|row| row.rack == rack)
+            && (self.snapshot.member_rows().any(|row| row.rack == rack)
+                || self.pods().any(|pod| pod.rack == rack))
     }
 
     pub fn is_pinned(&self, rack: &str) -> bool {

@@ -172,6 +172,7 @@ impl Scenario {
             name: format!("demo-default-{number}"),
             uid: format!("pod-{number}-{}", scenario.image),
             rack: "default".into(),
+            datacenter: "dc1".to_owned(),
             ordinal: i32::try_from(number).unwrap(),
             age: Duration::from_secs(100),
             ready_for: (scenario.ready && scenario.running).then_some(Duration::from_secs(60)),

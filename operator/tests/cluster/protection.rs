@@ -3,10 +3,11 @@
 use kvasir_admin_api::HandoffLoad;
 use serde_json::{Value, json};
 
-use crate::api::Fault;
 use crate::api::failure::ApiError;
+use crate::api::process::{CrashPoint, CrashTiming};
+use crate::api::{Fault, key, verbs};
 use crate::moving::{assert_healthy, converge, document, scale_to, status_and_reason};
-use crate::operator::{NAME, TestBench};
+use crate::operator::{NAME, NS, TestBench};
 
 fn set_retention(bench: &TestBench, when_deleted: &str) {
     bench.edit(|spec| spec["storage"]["retention"]["whenDeleted"] = json!(when_deleted));
@@ -435,4 +436,32 @@ async fn first_pod_of_a_new_rack_gets_the_spare_kube_node_from_a_later_one() {
     scale_to(&bench, 3);
     converge(&bench).await;
     assert!(bench.world.ready_pods("default").contains(&"demo-new-0".to_owned()));
+}
+
+#[tokio::test]
+async fn retired_rack_is_emptied_whenever_its_stateful_set_disappears() {
+    let racks = |first: &str| json!([{"name": first}, {"name": "b"}, {"name": "c"}]);
+    let moving = TestBench::formed(|spec| spec["topology"]["racks"] = racks("a")).await;
+    moving.edit(|spec| spec["topology"]["racks"] = racks("new"));
+    let (set, orphan) = (key("statefulsets", NS, "demo-a"), json!({"propagationPolicy": "Orphan"}));
+    for pass in 0..30 {
+        // The second leaves the journal ahead of the pass's steps.
+        for crashes in [false, true] {
+            let bench = moving.fork();
+            if crashes {
+                let crash = CrashPoint { write: 1, timing: CrashTiming::After };
+                bench.converge(&mut bench.new_run(Some(crash))).await;
+            }
+            bench.world.api.with_store(|store| verbs::delete(store, &set, &orphan)).expect("a set");
+            converge(&bench).await;
+            assert_eq!(bench.names("pods"), ["demo-b-0", "demo-c-0", "demo-new-0"], "pass {pass}");
+            assert_eq!((bench.condition("Ready").0, bench.violations()), ("True".into(), vec![]));
+        }
+        moving.pass(&mut moving.new_run(None)).await;
+        moving.world.settle();
+        if moving.object("pods", "demo-a-0").is_none() {
+            return;
+        }
+    }
+    panic!("the rack is not emptied: {:#}", moving.status());
 }
