@@ -182,6 +182,9 @@ impl ApplyContext {
             Step::DeleteUnreadyPod(pod) => {
                 self.delete_pod_unless(cluster, pod, is_node_ready, &action).await
             }
+            Step::DeleteIsolatedPod(pod) => {
+                self.delete_pod_unless(cluster, pod, |_| false, &action).await
+            }
             Step::Shrink { object, uid, resource_version, pod } => {
                 self.shrink(cluster, object, (uid, resource_version), pod, &action).await
             }

@@ -191,21 +191,18 @@ fn prune_steps(snapshot: &Snapshot, wanted: &[Value]) -> Vec<Step> {
             && (snapshot.pods.values().any(|pod| pod.config_map == name.name)
                 || volumes.any(|volume| volume["configMap"]["name"] == name.name))
     };
-    snapshot
-        .objects
-        .iter()
-        .filter(|(name, live)| {
-            PRUNABLE_KINDS.contains(&name.kind.as_str())
-                && !names.contains(name)
-                && !mounted(name)
-                && is_owned(snapshot, live)
-                && !is_deleting(live)
-        })
-        .map(|(name, live)| Step::Delete {
-            object: name.clone(),
-            uid: live["metadata"]["uid"].as_str().unwrap_or_default().to_owned(),
-        })
-        .collect()
+    let obsolete = snapshot.objects.keys().filter(|name| {
+        PRUNABLE_KINDS.contains(&name.kind.as_str()) && !names.contains(name) && !mounted(name)
+    });
+    obsolete.filter_map(|name| delete_step(snapshot, name)).collect()
+}
+
+/// Returns the step that deletes an object, if the cluster owns it.
+pub fn delete_step(snapshot: &Snapshot, name: &ObjectName) -> Option<Step> {
+    let live = snapshot.objects.get(name)?;
+    let uid = live["metadata"]["uid"].as_str().unwrap_or_default().to_owned();
+    (is_owned(snapshot, live) && !is_deleting(live))
+        .then(|| Step::Delete { object: name.clone(), uid })
 }
 
 fn is_deleting(object: &Value) -> bool {

@@ -32,6 +32,7 @@ pub mod lost_kube_nodes;
 pub mod membership;
 pub mod moves;
 mod node_rows;
+mod pod_health;
 mod problems;
 pub mod racks;
 pub mod rebalance;
@@ -137,7 +138,7 @@ pub fn plan(snapshot: &Snapshot) -> Plan {
 enum Mode {
     Running,
     Hibernating,
-    /// The spec cannot be rendered. Lost members and failed pods are still brought back.
+    /// The spec cannot be rendered. Lost members, and failed or stopped pods, are still brought back.
     Invalid,
     /// The cluster is paused, or is not the one that the spec describes. It is only protected.
     Frozen,
@@ -198,6 +199,7 @@ impl<'a> Pass<'a> {
         let trial = next.filter(|_| self.mode == Mode::Running).and_then(|pod| all.trial_on(pod));
         let (templates, rollout) = all.choose(trial);
         let actions = self.actions(&all);
+        self.blockers.extend(rollout::manual_blocker(snapshot, view, &all));
         let racks = desired_racks(snapshot, view, &self.racks, operation.as_ref());
         let wanted = WantedObjects { racks: &racks, templates: &templates, budget: self.budget };
         let (mut steps, conflicts) = match self.mode {
@@ -246,6 +248,10 @@ impl<'a> Pass<'a> {
                 Ok(step) => steps.extend(step),
                 Err(blocker) => self.blockers.push(blocker),
             }
+        }
+        if self.mode == Mode::Invalid && snapshot.cluster.spec.stopped_pod.is_none() {
+            steps.extend(stopped_pod::forget_name(snapshot));
+            removal = removal.or(stopped_pod::plan(snapshot, None).0);
         }
         // One pod at a time. What brings a member back comes before the operation's own step.
         if let Some(removal) = removal {

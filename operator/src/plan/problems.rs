@@ -5,6 +5,7 @@ use kvasir_core::id::NodeId;
 
 use super::blocker::Blocker;
 use super::lost_kube_nodes;
+use super::pod_health::is_isolated;
 use super::replace::{self, LostMember};
 use super::view::ClusterView;
 use crate::render::names;
@@ -79,6 +80,14 @@ fn down_members(snapshot: &Snapshot, view: &ClusterView, lost: &[LostMember]) ->
     let names = Vec::from_iter(
         ids.map(|id| snapshot.last_pod_of(&id).map_or(format!("node {id}"), str::to_owned)),
     );
-    let message = format!("{} down: check the pod and its Kubernetes node", names.join(", "));
+    let advice = match snapshot
+        .pods
+        .values()
+        .find(|pod| names.contains(&pod.name) && is_isolated(view, pod))
+    {
+        Some(pod) => format!("{} runs but reaches no peer, so check its DNS and network", pod.name),
+        None => "check the pod and its Kubernetes node".to_owned(),
+    };
+    let message = format!("{} down: {advice}", names.join(", "));
     (!names.is_empty()).then_some(Blocker::MembersDown(message))
 }

@@ -8,9 +8,10 @@ use super::blocker::Blocker;
 use super::bootstrap::pod_target;
 use super::desired::{has_current_template, is_up_to_date};
 use super::journal::Progress;
+use super::pod_health::{is_failing, is_isolated};
 use super::step::Step;
 use super::stopping;
-use super::templates::{Templates, is_failing};
+use super::templates::Templates;
 use super::view::ClusterView;
 use crate::crd::{Operation, OperationType, UpdateType};
 use crate::snapshot::{ObservedPod, Snapshot};
@@ -76,12 +77,37 @@ pub fn due(snapshot: &Snapshot, view: &ClusterView) -> Result<Option<Operation>,
     Ok(pod.map(|pod| new_restart(snapshot, view, pod)))
 }
 
+/// Says what a user who replaces pods must do after a template has failed.
+pub(super) fn manual_blocker(
+    snapshot: &Snapshot,
+    view: &ClusterView,
+    templates: &Templates,
+) -> Option<Blocker> {
+    let is_manual = snapshot.cluster.spec.update_strategy.kind == UpdateType::OnDelete;
+    let mut outdated =
+        snapshot.pods.values().filter(|pod| is_manual && !is_up_to_date(snapshot, pod));
+    let pod = outdated.clone().find(|pod| is_failing(view, pod)).or(outdated.next())?;
+    Some(Blocker::RingNotHealthy(match templates.withdrawn_for() {
+        Some(failed) => format!(
+            "pod {failed} failed with the new template, so deleted pods return with the previous \
+             one: correct the spec, or raise spec.restartRevision to try again"
+        ),
+        None if is_failing(view, pod) => format!(
+            "{} fails with an earlier spec; spec.updateStrategy.type is OnDelete, so delete the \
+             pod to apply the current one",
+            pod.name
+        ),
+        None => return None,
+    }))
+}
+
 /// Returns the step that removes a pod. One that serves nothing bypasses the budget, which may be
 /// closed because of it.
 pub fn removal(view: &ClusterView, pod: &ObservedPod) -> Step {
     match pod.running {
         false => Step::DeletePod(pod_target(pod)),
         true if !pod.node_ready && is_failing(view, pod) => Step::DeleteUnreadyPod(pod_target(pod)),
+        true if is_isolated(view, pod) => Step::DeleteIsolatedPod(pod_target(pod)),
         true => Step::Evict(pod_target(pod)),
     }
 }

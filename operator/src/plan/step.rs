@@ -106,6 +106,8 @@ pub enum Step {
     DeletePod(PodTarget),
     /// Likewise, for a pod whose container runs but whose node is not ready and serves no peer.
     DeleteUnreadyPod(PodTarget),
+    /// Likewise, for a pod that is ready, but from which no peer hears.
+    DeleteIsolatedPod(PodTarget),
     /// Apply a StatefulSet with fewer replicas, provided that it is unchanged since the snapshot
     /// and its highest pod is still `pod` or already deleted.
     Shrink {
@@ -203,7 +205,7 @@ impl Step {
             Self::AdoptPods(object) => format!("create {}", name(object)),
             Self::StayReady(pod) => format!("keep pod {} ready", pod.name),
             Self::Evict(pod) => format!("evict pod {}", pod.name),
-            Self::DeletePod(pod) | Self::DeleteUnreadyPod(pod) => {
+            Self::DeletePod(pod) | Self::DeleteUnreadyPod(pod) | Self::DeleteIsolatedPod(pod) => {
                 format!("delete pod {}", pod.name)
             }
             Self::Shrink { object, pod, .. } => {
@@ -245,7 +247,9 @@ impl Step {
             Self::AdoptPods(_) => "adopt_pods",
             Self::StayReady(_) => "stay_ready",
             Self::Evict(_) => "evict",
-            Self::DeletePod(_) | Self::DeleteUnreadyPod(_) => "delete_pod",
+            Self::DeletePod(_) | Self::DeleteUnreadyPod(_) | Self::DeleteIsolatedPod(_) => {
+                "delete_pod"
+            }
             Self::Shrink { .. } => "shrink",
             Self::Stop { .. } => "stop",
             Self::GrowVolume { .. } => "grow_volume",
@@ -302,7 +306,11 @@ impl Step {
     pub fn removes_pod(&self) -> bool {
         matches!(
             self,
-            Self::Evict(_) | Self::DeletePod(_) | Self::DeleteUnreadyPod(_) | Self::Shrink { .. }
+            Self::Evict(_)
+                | Self::DeletePod(_)
+                | Self::DeleteUnreadyPod(_)
+                | Self::DeleteIsolatedPod(_)
+                | Self::Shrink { .. }
         )
     }
 

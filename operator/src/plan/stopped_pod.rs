@@ -5,6 +5,7 @@
 
 use super::blocker::Blocker;
 use super::bootstrap::pod_target;
+use super::desired;
 use super::settings::version_numbers;
 use super::step::Step;
 use super::stopping::Obstacle;
@@ -54,9 +55,18 @@ pub fn plan(snapshot: &Snapshot, obstacle: Option<&Obstacle>) -> (Option<Step>, 
     }
 }
 
+/// Returns the step that deletes the ConfigMap, for a cluster whose objects are not rendered.
+pub fn forget_name(snapshot: &Snapshot) -> Option<Step> {
+    desired::delete_step(snapshot, &map_name(snapshot))
+}
+
+fn map_name(snapshot: &Snapshot) -> ObjectName {
+    ObjectName::new("ConfigMap", names::stopped(&snapshot.cluster))
+}
+
 /// Whether the live ConfigMap names the pod.
 fn is_named(snapshot: &Snapshot, pod: &ObservedPod) -> bool {
     let cluster = &snapshot.cluster;
-    let map = snapshot.objects.get(&ObjectName::new("ConfigMap", names::stopped(cluster)));
+    let map = snapshot.objects.get(&map_name(snapshot));
     map.is_some_and(|map| map["data"][names::STOPPED_HOST] == names::pod_host(cluster, &pod.name))
 }

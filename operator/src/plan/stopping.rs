@@ -9,7 +9,7 @@ use kvasir_core::id::NodeId;
 
 use super::blocker::Blocker;
 use super::view::ClusterView;
-use super::volumes;
+use super::{displacement, volumes};
 use crate::crd::{Operation, OperationStep, OperationType};
 use crate::planted::{Bug, is_planted};
 use crate::render::{Budget, check};
@@ -65,7 +65,7 @@ pub fn obstacle(
     });
     let unknown = unknown.map(|(pod, what)| because(CATCHING_UP, format!("{} {what}", pod.name)));
     let pending = || pending_pod(snapshot).filter(|_| !is_planted(Bug::AllowDisplacement));
-    unknown.or_else(pending).or_else(|| missing_stateful_set(snapshot))
+    unknown.or_else(pending).or_else(|| miscount(snapshot, view))
 }
 
 /// Describes a member that does not respond, or is about to stop.
@@ -108,6 +108,14 @@ fn pending_pod(snapshot: &Snapshot) -> Option<Obstacle> {
         pod.name
     );
     Some(because("PodPending", message))
+}
+
+/// Returns why Kubernetes may count more ready pods than it expects, and so allow extra evictions.
+fn miscount(snapshot: &Snapshot, view: &ClusterView) -> Option<Obstacle> {
+    let mut ready = snapshot.pods.values().filter(|pod| pod.ready_for.is_some() && !pod.deleting);
+    let left = ready.find(|pod| displacement::holds_no_member(snapshot, view, pod));
+    let left = left.map(|pod| format!("pod {} is no member, but still counts as ready", pod.name));
+    missing_stateful_set(snapshot).or(left.map(|message| because(MOVING, message)))
 }
 
 /// Nothing recreates the pods of a StatefulSet that is gone, or about to be replaced.
@@ -193,7 +201,7 @@ pub fn budget(
     {
         // Pending pods serve nothing, but Kubernetes counts them as unavailable.
         let max_unavailable = limit + obstacle.map_or(unscheduled(snapshot).count(), |_| 0);
-        return Budget { max_unavailable, protects_unready: false, has_orphans: false };
+        return Budget { max_unavailable, protects_unready: false, is_miscounted: false };
     }
     let mut unready = snapshot.pods.values().filter(|pod| pod.ready_for.is_none());
     let is_counted = limit > 1 && unready.clone().next().is_some();
@@ -208,6 +216,6 @@ pub fn budget(
     Budget {
         max_unavailable: limit.saturating_sub(usize::from(!is_counted)),
         protects_unready: unready.any(holds_quorum),
-        has_orphans: missing_stateful_set(snapshot).is_some(),
+        is_miscounted: miscount(snapshot, view).is_some(),
     }
 }

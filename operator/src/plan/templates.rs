@@ -7,14 +7,13 @@
 //! fallback is *pinned*.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::SignedDuration;
-use kvasir_admin_api::Liveness;
 use kvasir_core::ring::FeatureLevel;
 use serde_json::Value;
 
+use super::pod_health::{START_GRACE, is_failing, is_unheard, serving_for};
 use super::racks::{RackPlan, ordinal, rack_of};
 use super::step::Step;
 use super::view::ClusterView;
@@ -24,31 +23,10 @@ use crate::planted::{Bug, is_planted};
 use crate::render::{self, names};
 use crate::snapshot::{ObservedPod, Snapshot};
 
-/// A pod younger than this that reports no error is taken to be starting.
-const START_GRACE: Duration = Duration::from_secs(30);
 /// A refusal counts once the pod has been missing for this long, since its event may be an old one.
 const REFUSAL_GRACE: SignedDuration = SignedDuration::from_secs(15);
 /// Every attempt with a refused template restarts a healthy pod.
 const RETRY_REFUSED_AFTER: SignedDuration = SignedDuration::from_mins(10);
-
-/// Whether the pod will not become ready by itself, so that replacing it takes nothing away.
-pub fn is_failing(view: &ClusterView, pod: &ObservedPod) -> bool {
-    let is_stuck = pod.failure_reason.is_some() || (!pod.running && pod.age >= START_GRACE);
-    !pod.deleting && pod.ready_for.is_none() && (is_stuck || is_isolated(view, pod))
-}
-
-/// Whether the pod's node responds, but no other node is in contact with it. A pod that has merely
-/// lost its network does not count, since a restart would not bring it back.
-fn is_isolated(view: &ClusterView, pod: &ObservedPod) -> bool {
-    let Some(id) = view.node_id_of(pod) else { return false };
-    let mut others = view.own.iter().filter(|(other, _)| **other != id).peekable();
-    let has_others = others.peek().is_some();
-    let mut rows = others.flat_map(|(_, other)| &other.status.nodes).filter(|row| row.id == id);
-    has_others
-        && pod.age >= START_GRACE
-        && !pod.is_cut_off()
-        && rows.all(|row| matches!(row.liveness, Liveness::Down | Liveness::Unheard))
-}
 
 pub struct Templates<'a> {
     snapshot: &'a Snapshot,
@@ -152,6 +130,10 @@ impl<'a> Templates<'a> {
         self.wanted.get(&pod.rack).is_some_and(|wanted| *wanted != pod.inputs_hash)
     }
 
+    fn serves(&self, pod: &ObservedPod) -> bool {
+        serving_for(self.view, pod).is_some()
+    }
+
     /// Whether the rack should have pods, but has no StatefulSet to recreate them.
     fn is_orphaned(&self, rack: &str) -> bool {
         self.snapshot.stateful_sets.get(rack).is_none_or(|set| set.deleting)
@@ -163,11 +145,11 @@ impl<'a> Templates<'a> {
         self.working.contains_key(rack)
     }
 
-    /// Whether a pod with this template has been ready for long enough. While no pod is ready, as
+    /// Whether a pod with this template has served for long enough. While no pod is ready, as
     /// after an outage, it is enough that its node responds and is itself the part that is unready.
     fn has_worked(&self, rack: &str, inputs: &str) -> bool {
         let min_ready = self.snapshot.min_ready();
-        self.pods_with(rack, inputs).any(|pod| match pod.ready_for {
+        self.pods_with(rack, inputs).any(|pod| match serving_for(self.view, pod) {
             Some(time) => time >= min_ready,
             None => {
                 pod.status().is_some()
@@ -178,12 +160,12 @@ impl<'a> Templates<'a> {
         })
     }
 
-    /// Returns the pods of pinned racks that have the new template, but are not ready.
+    /// Returns the pods of pinned racks that have the new template, but do not serve.
     fn unproven(&self) -> impl Iterator<Item = &'a ObservedPod> {
         self.pods().filter(|pod| {
             self.is_pinned(&pod.rack)
                 && self.is_new(pod)
-                && pod.ready_for.is_none()
+                && !self.serves(pod)
                 && !pod.deleting
                 && !pod.is_stopped()
         })
@@ -221,7 +203,9 @@ impl<'a> Templates<'a> {
 
     /// Whether a pod with the new template has failed, or has yet to start.
     fn is_in_doubt(&self) -> bool {
-        let is_starting = |pod: &ObservedPod| !pod.kube_node.is_empty() && pod.status().is_none();
+        let is_starting = |pod: &ObservedPod| {
+            !pod.kube_node.is_empty() && (pod.status().is_none() || is_unheard(self.view, pod))
+        };
         self.failed_pod().is_some() || self.unproven().any(is_starting)
     }
 
@@ -255,7 +239,7 @@ impl<'a> Templates<'a> {
     fn has_failed(&self) -> bool {
         let Some(trial) = self.trial else { return false };
         let pod = self.snapshot.pods.get(&trial.pod);
-        let has_recovered = pod.is_some_and(|pod| self.is_new(pod) && pod.ready_for.is_some());
+        let has_recovered = pod.is_some_and(|pod| self.is_new(pod) && self.serves(pod));
         let fails = self.failed_pod().is_some_and(|pod| self.is_better_off_before(pod));
         fails || self.is_refused() || (trial.has_failed && !has_recovered)
     }
@@ -316,7 +300,7 @@ impl<'a> Templates<'a> {
             pod: pod.name.clone(),
             pod_uid: pod.uid.clone(),
             inputs: self.wanted.get(&pod.rack).filter(|_| self.is_pinned(&pod.rack))?.clone(),
-            was_ready: pod.ready_for.is_some(),
+            was_ready: self.serves(pod),
             was_failing: !pod.kube_node.is_empty() && is_failing(self.view, pod),
             ..Trial::default()
         })
@@ -331,6 +315,19 @@ impl<'a> Templates<'a> {
         Some(Trial { pod, inputs: self.wanted.get(rack)?.clone(), ..Trial::default() })
     }
 
+    /// Records a pod that the user has replaced, and that fails, as a trial. The failure is then
+    /// remembered after the pod has returned to the fallback.
+    fn failed_manual_trial(&self) -> Option<Trial> {
+        let is_due = self.is_manual() && self.trial.is_none_or(|trial| !trial.has_failed);
+        let pod = self.failed_pod().filter(|pod| is_due && self.is_better_off_before(pod))?;
+        Some(Trial { was_failing: false, has_failed: true, ..self.trial_on(pod)? })
+    }
+
+    /// Returns the pod because of which the user's deletions no longer bring the new template.
+    pub fn withdrawn_for(&self) -> Option<&'a str> {
+        self.trial.filter(|_| self.is_manual() && self.has_failed()).map(|trial| &*trial.pod)
+    }
+
     /// Whether the trial's pod is about to be recreated. If another pod would be recreated too,
     /// that one comes first, and the trial is repeated later.
     fn awaits_pod(&self, trial: &Trial) -> bool {
@@ -341,7 +338,7 @@ impl<'a> Templates<'a> {
         let is_another_missing = self.missing_pods().any(|(_, name)| name != trial.pod);
         let gives_way = (is_another_missing && !trial.pod_uid.is_empty())
             || (trial.was_ready && self.is_another_down(&trial.pod));
-        is_coming && !gives_way && !self.is_refused()
+        is_coming && !gives_way && !self.is_refused() && self.withdrawn_for().is_none()
     }
 
     /// Whether any pod of a pinned rack may be created from the new template.
@@ -362,7 +359,7 @@ impl<'a> Templates<'a> {
         let is_proven = self.has_worked(rack, wanted) && !self.is_in_doubt();
         self.failed_pod().is_none()
             && !self.is_refused()
-            && (self.is_manual() || has_only_new || is_proven)
+            && ((self.is_manual() && !self.has_failed()) || has_only_new || is_proven)
     }
 
     fn is_trial_missing(&self) -> bool {
@@ -402,7 +399,8 @@ impl<'a> Templates<'a> {
             false => self.live(rack).filter(|_| volumes::has_old_claim(self.snapshot, rack)),
         }));
         let (has_failed, refusal) = (self.has_failed(), self.refusal());
-        let trial = starting.or_else(|| Some(Trial { has_failed, refusal, ..self.trial?.clone() }));
+        let trial = starting.or_else(|| self.failed_manual_trial());
+        let trial = trial.or_else(|| Some(Trial { has_failed, refusal, ..self.trial?.clone() }));
         (templates, (!working.is_empty()).then_some(RolloutStatus { working, trial }))
     }
 
@@ -429,8 +427,9 @@ impl<'a> Templates<'a> {
 
     /// Returns the steps that finish recreating StatefulSets, for a cluster that is not rendered.
     pub fn recreate_steps(&self, racks: &[RackPlan]) -> Vec<Step> {
-        let missing =
-            racks.iter().filter(|plan| !self.snapshot.stateful_sets.contains_key(&plan.rack.name));
+        let missing = racks.iter().filter(|RackPlan { rack, .. }| {
+            self.is_orphaned(&rack.name) && !self.snapshot.stateful_sets.contains_key(&rack.name)
+        });
         let steps = missing.filter_map(|RackPlan { rack, nodes, .. }| {
             let template = template_of(self.saved().find(|saved| saved.rack == rack.name)?);
             let set = render::bare_stateful_set(&self.snapshot.cluster, rack, *nodes, template);

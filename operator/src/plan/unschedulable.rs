@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use super::blocker::Blocker;
-use super::desired::is_up_to_date;
 use super::volumes;
 use crate::crd::UpdateType;
 use crate::render::compare::parse_quantity;
@@ -27,15 +26,9 @@ pub fn blocker(snapshot: &Snapshot) -> Option<Blocker> {
     let pods: Vec<&ObservedPod> = snapshot.pods.values().filter(is_pending).collect();
     let first = pods.first()?;
     let names: Vec<&str> = pods.iter().map(|pod| pod.name.as_str()).collect();
-    let mut help = remedy(snapshot, first);
-    let is_manual = snapshot.cluster.spec.update_strategy.kind == UpdateType::OnDelete;
-    if is_manual && !is_up_to_date(snapshot, first) {
-        help +=
-            "; spec.updateStrategy.type is OnDelete, so delete the pod to apply the current spec";
-    }
     Some(Blocker::Unschedulable {
         pods: names.join(", "),
-        help,
+        help: remedy(snapshot, first),
         said: first.scheduler_message.clone(),
     })
 }

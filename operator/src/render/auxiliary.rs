@@ -21,9 +21,9 @@ pub struct Budget {
     pub max_unavailable: usize,
     /// Whether unready pods are protected too, because their nodes still hold up a quorum.
     pub protects_unready: bool,
-    /// Whether pods may lack a StatefulSet. Kubernetes then expects too few, so that even a
+    /// Whether there may be ready pods that no StatefulSet expects, so that even a
     /// `max_unavailable` of 0 would allow evictions.
-    pub has_orphans: bool,
+    pub is_miscounted: bool,
 }
 
 /// Renders the PodDisruptionBudget. A single-node cluster gets none, because it would block a drain
@@ -40,7 +40,7 @@ pub fn disruption_budget(cluster: &KVCluster, budget: Budget) -> Option<Value> {
         "unhealthyPodEvictionPolicy": policy,
         "selector": {"matchLabels": names::selector(cluster)},
     });
-    match budget.has_orphans {
+    match budget.is_miscounted {
         true => object["spec"]["minAvailable"] = json!(i32::MAX),
         false => object["spec"]["maxUnavailable"] = json!(budget.max_unavailable),
     }

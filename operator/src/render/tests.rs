@@ -30,7 +30,7 @@ fn rendered(cluster: &KVCluster, live: &BTreeMap<ObjectName, Value>) -> Vec<Valu
         cluster,
         racks: &racks,
         templates: &BTreeMap::new(),
-        budget: Budget { max_unavailable: 1, protects_unready: false, has_orphans: false },
+        budget: Budget { max_unavailable: 1, protects_unready: false, is_miscounted: false },
         live,
         authorities: None,
         env: &env,

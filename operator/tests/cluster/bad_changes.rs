@@ -4,6 +4,7 @@ use serde_json::json;
 
 use crate::moving::{assert_healthy, converge, scale_to, status_and_reason};
 use crate::operator::TestBench;
+use crate::world::kubelet::has_no_dns;
 
 fn ready_count(bench: &TestBench) -> usize {
     bench.world.ready_pods("default").len()
@@ -179,6 +180,8 @@ async fn unschedulable_template_reaches_one_pod_under_on_delete() {
         converge(&bench).await;
     }
     assert!(ready_count(&bench) >= 2, "{}", bench.status());
+    bench.edit(|spec| spec["restartRevision"] = json!(1));
+    converge(&bench).await;
     bench.delete("pods", "demo-default-2");
     converge(&bench).await;
     bench.edit(|spec| spec["podTemplate"] = json!({}));
@@ -249,4 +252,54 @@ async fn change_that_is_reverted_in_a_pause_reaches_no_pod() {
     bench.delete("pods", "demo-default-0");
     converge(&bench).await;
     assert_eq!((ready_count(&bench), &bench.status()["rollout"]), (3, &json!(null)));
+}
+
+#[tokio::test]
+async fn failed_template_stays_withdrawn_under_on_delete() {
+    let bench =
+        TestBench::formed(|spec| spec["updateStrategy"] = json!({"type": "OnDelete"})).await;
+    let recreate = async |pods: &[&str]| {
+        converge(&bench).await;
+        pods.iter().for_each(|pod| bench.delete("pods", pod));
+        bench.world.settle();
+        ready_count(&bench)
+    };
+    bench.world.faults().missing_images.insert("kvasir:2.0.0".to_owned());
+    bench.edit(|spec| spec["image"] = json!("kvasir:2.0.0"));
+    assert_eq!(recreate(&["demo-default-0"]).await, 2);
+    assert_eq!(recreate(&["demo-default-0"]).await, 3);
+    assert_eq!(recreate(&["demo-default-1", "demo-default-2"]).await, 3);
+    assert!(bench.message("Progressing").contains("raise spec.restartRevision"));
+    bench.world.faults().missing_images.clear();
+    bench.edit(|spec| spec["restartRevision"] = json!(1));
+    for pod in bench.names("pods") {
+        assert_eq!(recreate(&[&pod]).await, 3);
+    }
+    converge(&bench).await;
+    assert_healthy(&bench, 3);
+}
+
+#[tokio::test]
+async fn template_whose_pod_is_ready_but_reaches_no_peer_reaches_one_pod() {
+    let without_dns = |bench: &TestBench| {
+        let pods = bench.names("pods").into_iter().filter_map(|pod| bench.object("pods", &pod));
+        pods.filter(has_no_dns).count()
+    };
+    let bench = TestBench::formed(|_| {}).await;
+    bench.edit(|spec| spec["podTemplate"] = json!({"spec": {"dnsPolicy": "None"}}));
+    converge(&bench).await;
+    assert!(bench.message("Degraded").contains("demo-default-2 runs but reaches no peer"));
+    bench.delete("pods", "demo-default-0");
+    bench.world.settle();
+    assert_eq!((ready_count(&bench), without_dns(&bench)), (3, 1));
+
+    let outage = bench.fork();
+    outage.world.kill_kube_node("w0");
+    outage.world.settle();
+    converge(&outage).await;
+    assert_eq!((without_dns(&outage), outage.violations()), (0, vec![]));
+
+    bench.edit(|spec| spec["podTemplate"] = json!({}));
+    converge(&bench).await;
+    assert_healthy(&bench, 3);
 }

@@ -10,6 +10,7 @@ use crate::api::store::{Key, Store};
 use crate::api::verbs::is_condition_true;
 use crate::api::{Call, key};
 use crate::operator::{NAME, NS};
+use crate::world::kubelet::has_no_dns;
 use crate::world::statefulset::ordinal;
 use crate::world::{World, pinned_kube_node, text};
 
@@ -135,14 +136,16 @@ fn check_pod_removal(world: &World, store: &Store, name: &str, options: &Value) 
         return None;
     }
     let is_running = pod.pointer("/status/containerStatuses/0/state/running").is_some();
-    if !is_running || world.nodes().stays_stopped(text(pod, "/metadata/uid")) {
+    if !is_running || has_no_dns(pod) || world.nodes().stays_stopped(text(pod, "/metadata/uid")) {
         return None;
     }
     // A sidecar can keep a pod unready while its node serves.
     let is_node_ready = |pod: &Value| pod["status"]["containerStatuses"][0]["ready"] == true;
     let others = store.list(by_plural("pods"), NS).into_iter().filter(|(key, _)| key.name != name);
     let mut serving: Vec<NodeId> = others
-        .filter(|(_, pod)| is_node_ready(pod) && !crate::world::is_terminating(pod))
+        .filter(|(_, pod)| {
+            is_node_ready(pod) && !has_no_dns(pod) && !crate::world::is_terminating(pod)
+        })
         .filter_map(|(key, _)| node_of(world, store, &key.name))
         .collect();
     serving.extend(node_of(world, store, name));

@@ -465,3 +465,32 @@ async fn retired_rack_is_emptied_whenever_its_stateful_set_disappears() {
     }
     panic!("the rack is not emptied: {:#}", moving.status());
 }
+
+#[tokio::test]
+async fn stopped_node_starts_again_although_the_spec_is_invalid() {
+    let bench = TestBench::formed(|_| {}).await;
+    bench.edit(|spec| spec["stoppedPod"] = json!("demo-default-1"));
+    converge(&bench).await;
+    assert_eq!(bench.world.ready_pods(NS).len(), 2);
+    let invalid = json!({"node": {"rack": "mine"}});
+    bench.edit(|spec| (spec["stoppedPod"], spec["config"]) = (Value::Null, invalid));
+    converge(&bench).await;
+    assert_eq!((bench.world.ready_pods(NS).len(), bench.violations()), (3, vec![]));
+}
+
+#[tokio::test]
+async fn pod_that_has_left_but_is_still_ready_allows_no_eviction() {
+    let bench = TestBench::formed(|spec| spec["nodes"] = json!(4)).await;
+    let full = bench.world.nodes().id_in("demo-default-1");
+    bench.world.nodes().full_disks.extend(full);
+    scale_to(&bench, 3);
+    // The nodes go on, but no kubelet probes them.
+    for _ in 0..20 {
+        bench.pass(&mut bench.new_run(None)).await;
+        bench.world.nodes().drive_moves();
+        bench.world.nodes().gossip();
+    }
+    let set = bench.object("statefulsets", "demo-default").expect("it exists");
+    assert_eq!((&set["spec"]["replicas"], bench.world.ready_pods(NS).len()), (&json!(3), 4));
+    assert!(!bench.evict("demo-default-0"));
+}

@@ -215,6 +215,10 @@ pub fn config_error(store: &Store, key: &Key, pod: &Value) -> Option<String> {
     kvasir_config::parse("kvasir.yaml", file, &[], std::iter::empty()).err().map(|e| e.to_string())
 }
 
+pub fn has_no_dns(pod: &Value) -> bool {
+    pod["spec"]["dnsPolicy"] == "None"
+}
+
 fn is_named_as_stopped(store: &Store, key: &Key) -> bool {
     let map = store.get(&crate::api::key("configmaps", &key.namespace, "demo-stopped"));
     map.is_some_and(|map| text(map, "/data/host").split('.').next() == Some(&key.name))
@@ -255,6 +259,10 @@ fn status(pod: &Value, phase: &str, health: &ContainerHealth) -> Value {
             "ready": health.ready, "started": health.started, "state": state,
         }],
     });
+    if has_no_dns(pod) {
+        // It came after the pods that formed the cluster.
+        status["conditions"][2]["lastTransitionTime"] = json!("2026-01-01T00:30:00Z");
+    }
     if health.waiting.is_none() {
         let ip = address(text(pod, "/metadata/uid"));
         status["podIP"] = json!(ip);

@@ -54,6 +54,8 @@ pub struct RunningNode {
     pub volume: String,
     pub labels: Labels,
     pub image: String,
+    /// Whether it and its peers take each other for down.
+    pub has_no_dns: bool,
     pub certificates: Option<NodeCertificates>,
     /// The text of the access file that the node has loaded.
     pub access: Option<String>,
@@ -83,6 +85,7 @@ impl RunningNode {
                 weight: 100,
             },
             image: text(pod, "/spec/containers/0/image").to_owned(),
+            has_no_dns: kubelet::has_no_dns(pod),
             certificates: None,
             access: None,
         }
@@ -335,7 +338,7 @@ impl FakeNodes {
     fn status(&self, node: &RunningNode) -> Value {
         let volume = &self.volumes[&node.volume];
         let ring = volume.document.clone().map(Ring::new);
-        let members = self.views();
+        let members = self.views(node);
         let inputs = StatusInputs {
             node: volume.id,
             server_version: version(&node.image),
@@ -384,12 +387,15 @@ impl FakeNodes {
     }
 
     /// Returns gossip's member list, with one entry per volume. Stopped nodes are marked down.
-    fn views(&self) -> Vec<MemberView> {
+    fn views(&self, viewer: &RunningNode) -> Vec<MemberView> {
         self.volumes
             .iter()
             .map(|(claim, volume)| {
                 let node = self.running.values().find(|node| node.volume == *claim);
-                let status = if node.is_some() { MemberStatus::Alive } else { MemberStatus::Down };
+                let is_heard = node.is_some_and(|node| {
+                    node.uid == viewer.uid || !(node.has_no_dns || viewer.has_no_dns)
+                });
+                let status = if is_heard { MemberStatus::Alive } else { MemberStatus::Down };
                 let has_fallback_replicas = self.fallback_holders.contains(&volume.id);
                 let disk_full = self.full_disks.contains(&volume.id);
                 MemberView { has_fallback_replicas, disk_full, ..view(volume, node, status) }

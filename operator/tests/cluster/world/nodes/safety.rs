@@ -67,7 +67,8 @@ impl FakeNodes {
         request: &OperationRequest,
     ) -> Result<Value, Box<Problem>> {
         let record = &parent.operations[&request.id];
-        let replicas = ReplicaHealth::new(parent, &BTreeMap::new(), member_health(&self.views()));
+        let replicas =
+            ReplicaHealth::new(parent, &BTreeMap::new(), member_health(&self.views(node)));
         let (mut child, lost) = (parent.child(), record.recreates().expect("it rebuilds"));
         loss::accept(&mut child, lost, &request.accept_loss, &replicas).map_err(Problem::from)?;
         if child.abandoned != parent.abandoned {
