@@ -10,9 +10,9 @@ use super::desired::{has_current_template, is_up_to_date};
 use super::journal::Progress;
 use super::pod_health::{is_failing, is_isolated};
 use super::step::Step;
-use super::stopping;
 use super::templates::Templates;
 use super::view::ClusterView;
+use super::{displacement, stopping};
 use crate::crd::{Operation, OperationType, UpdateType};
 use crate::snapshot::{ObservedPod, Snapshot};
 
@@ -153,8 +153,9 @@ fn check_can_stop(
         return Err("spec.stoppedPod is set".to_owned());
     }
     if let Some(obstacle) = stopping::obstacle(snapshot, view, Some(pod)) {
-        let has_unscheduled = snapshot.pods.values().any(|other| other.kube_node.is_empty());
-        return Err(match has_unscheduled && frees_kube_node(snapshot, pod) {
+        let has_unscheduled = displacement::unplaced_members(snapshot, view).next().is_some();
+        let would_share = frees_kube_node(snapshot, pod) && has_current_template(snapshot, pod);
+        return Err(match has_unscheduled && would_share {
             true => format!(
                 "{}. If its pod needs the Kubernetes node of an older pod that does not share it, \
                  delete that older pod, which briefly stops a second node",

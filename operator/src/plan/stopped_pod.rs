@@ -48,9 +48,9 @@ pub fn plan(snapshot: &Snapshot, obstacle: Option<&Obstacle>) -> (Option<Step>, 
         return (is_due.then(|| Step::DeletePod(pod_target(pod))), None);
     }
     match obstacle {
-        Some(Obstacle { message, .. }) => {
-            waiting(format!("{message}; to stop it anyway, run kubectl delete pod {name}"))
-        }
+        Some(Obstacle { message, .. }) => waiting(format!(
+            "{message}; to stop it anyway, which can cost a quorum, run kubectl delete pod {name}"
+        )),
         None => (Some(Step::Evict(pod_target(pod))).filter(|_| is_named(snapshot, pod)), None),
     }
 }

@@ -17,7 +17,7 @@ use super::pod_health::{START_GRACE, is_failing, is_unheard, serving_for};
 use super::racks::{RackPlan, ordinal, rack_of};
 use super::step::Step;
 use super::view::ClusterView;
-use super::{hibernate, settings, volumes};
+use super::{hibernate, settings, unschedulable, volumes};
 use crate::crd::{RolloutStatus, Trial, TrialRefusal, UpdateType, WorkingTemplate};
 use crate::planted::{Bug, is_planted};
 use crate::render::{self, names};
@@ -235,13 +235,19 @@ impl<'a> Templates<'a> {
         self.is_usable && !(self.is_pinned(rack) && self.is_in_doubt())
     }
 
+    /// Returns the failed pod, if the template is to blame. One that only keeps a pod from its
+    /// local disk, as in a move to other Kubernetes nodes, may work with a new volume.
+    fn harmed_pod(&self) -> Option<&'a ObservedPod> {
+        self.failed_pod()
+            .filter(|pod| self.is_better_off_before(pod) && !unschedulable::is_held_by_volume(pod))
+    }
+
     /// Whether the last trial made a sound pod fail, and no pod has done better since.
     fn has_failed(&self) -> bool {
         let Some(trial) = self.trial else { return false };
         let pod = self.snapshot.pods.get(&trial.pod);
         let has_recovered = pod.is_some_and(|pod| self.is_new(pod) && self.serves(pod));
-        let fails = self.failed_pod().is_some_and(|pod| self.is_better_off_before(pod));
-        fails || self.is_refused() || (trial.has_failed && !has_recovered)
+        self.harmed_pod().is_some() || self.is_refused() || (trial.has_failed && !has_recovered)
     }
 
     /// Returns why the pod of the trial, which was ready, was not created from the new template.
@@ -319,7 +325,7 @@ impl<'a> Templates<'a> {
     /// remembered after the pod has returned to the fallback.
     fn failed_manual_trial(&self) -> Option<Trial> {
         let is_due = self.is_manual() && self.trial.is_none_or(|trial| !trial.has_failed);
-        let pod = self.failed_pod().filter(|pod| is_due && self.is_better_off_before(pod))?;
+        let pod = self.harmed_pod().filter(|_| is_due)?;
         Some(Trial { was_failing: false, has_failed: true, ..self.trial_on(pod)? })
     }
 
@@ -359,7 +365,20 @@ impl<'a> Templates<'a> {
         let is_proven = self.has_worked(rack, wanted) && !self.is_in_doubt();
         self.failed_pod().is_none()
             && !self.is_refused()
-            && ((self.is_manual() && !self.has_failed()) || has_only_new || is_proven)
+            && ((self.is_manual() && !self.has_failed())
+                || has_only_new
+                || is_proven
+                || self.only_allows_sharing(rack))
+    }
+
+    /// Whether the new template only lifts the anti-affinity. That cannot fail, and cannot be tried
+    /// on a pending member either, which the older pods keep out.
+    fn only_allows_sharing(&self, rack: &str) -> bool {
+        let mut before = self.snapshot.cluster.spec.clone();
+        let shares = std::mem::take(&mut before.topology.allow_multiple_nodes_per_worker);
+        let found = render::racks::from_spec(&before).into_iter().find(|known| known.name == rack);
+        let both = found.zip(self.working.get(rack)).filter(|_| shares);
+        both.is_some_and(|(rack, working)| render::inputs(&before, &rack) == working.inputs)
     }
 
     fn is_trial_missing(&self) -> bool {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::blocker::Blocker;
 use super::volumes;
-use crate::crd::UpdateType;
+use crate::crd::{NodeState, UpdateType};
 use crate::render::compare::parse_quantity;
 use crate::render::names;
 use crate::snapshot::{ObservedPod, Snapshot};
@@ -47,7 +47,7 @@ fn remedy(snapshot: &Snapshot, pod: &ObservedPod) -> String {
             false => remedy,
         };
     }
-    if VOLUME_AFFINITY_MESSAGES.iter().any(|fragment| pod.scheduler_message.contains(fragment)) {
+    if is_held_by_volume(pod) {
         return volume_remedy(snapshot, pod);
     }
     if pod.scheduler_message.contains("ersistent") {
@@ -62,6 +62,17 @@ fn remedy(snapshot: &Snapshot, pod: &ObservedPod) -> String {
         };
     }
     "no Kubernetes node satisfies its requests, nodeSelector and tolerations".to_owned()
+}
+
+pub fn is_held_by_volume(pod: &ObservedPod) -> bool {
+    VOLUME_AFFINITY_MESSAGES.iter().any(|fragment| pod.scheduler_message.contains(fragment))
+}
+
+/// Whether the pod ran until it got the new template, and all other members are up.
+fn may_move_with_template(snapshot: &Snapshot, pod: &ObservedPod) -> bool {
+    let trial = snapshot.cluster.status.as_ref().and_then(|it| it.rollout.as_ref()?.trial.as_ref());
+    trial.is_some_and(|it| it.was_ready && (&it.pod, &it.inputs) == (&pod.name, &pod.inputs_hash))
+        && snapshot.member_rows().all(|row| row.pod == pod.name || row.state == NodeState::Up)
 }
 
 /// Whether the pod's PVC is unbound, and asks for more than its StatefulSet now would.
@@ -120,6 +131,14 @@ fn volume_remedy(snapshot: &Snapshot, pod: &ObservedPod) -> String {
     if snapshot.lost_kube_nodes.as_ref().is_ok_and(|gone| gone.contains_key(&pod.name)) {
         return format!(
             "its volume was lost with Kubernetes node {kube_node}: see the Degraded condition"
+        );
+    }
+    if may_move_with_template(snapshot, pod) {
+        return format!(
+            "its volume is on Kubernetes node {kube_node}, which is unavailable or which the new \
+             template excludes: bring that back or revert the spec; or, to rebuild the node \
+             elsewhere, keep the pod and run kubectl delete pvc {}",
+            pod.volume
         );
     }
     let mut advice = format!(

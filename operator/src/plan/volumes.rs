@@ -53,13 +53,20 @@ pub fn claim_size(snapshot: &Snapshot, rack: &str) -> Option<u128> {
     parse_quantity(claim["resources"]["requests"]["storage"].as_str()?)
 }
 
-/// Whether a rack's claim template has another size than the spec.
+/// Whether a rack's claim template has another size than the spec. The empty StatefulSet of a rack
+/// that was removed and added again can also have another StorageClass.
 pub fn has_old_claim(snapshot: &Snapshot, rack: &str) -> bool {
     let spec = &snapshot.cluster.spec;
     let differs = || {
         let current = claim_size(snapshot, rack)?;
+        let set = &snapshot.live_stateful_set(rack)?["spec"];
         let rack = render::racks::from_spec(spec).into_iter().find(|known| known.name == rack)?;
-        Some(current != parse_quantity(&render::racks::volume_size(spec, &rack).0)?)
+        let class = &set["volumeClaimTemplates"][0]["spec"]["storageClassName"];
+        let has_old_class =
+            set["replicas"] == 0 && *class != json!(render::racks::volume_class(spec, &rack));
+        Some(
+            has_old_class || current != parse_quantity(&render::racks::volume_size(spec, &rack).0)?,
+        )
     };
     // Until the cluster has an ID, only their StatefulSet shows that pods belong to it.
     snapshot.cluster.cluster_id().is_some() && differs() == Some(true)

@@ -2,6 +2,7 @@
 
 use serde_json::json;
 
+use crate::api::key;
 use crate::moving::{assert_healthy, converge, scale_to, status_and_reason};
 use crate::operator::TestBench;
 use crate::world::kubelet::has_no_dns;
@@ -302,4 +303,69 @@ async fn template_whose_pod_is_ready_but_reaches_no_peer_reaches_one_pod() {
     bench.edit(|spec| spec["podTemplate"] = json!({}));
     converge(&bench).await;
     assert_healthy(&bench, 3);
+}
+
+#[tokio::test]
+async fn rack_that_is_added_again_gets_its_new_storage_class() {
+    let racks = |class: &str| json!([{"name": "fast", "storage": {"storageClassName": class}}]);
+    let bench = TestBench::on_local_disks(3, |_| {}).await;
+    for racks in [racks("sdd"), json!([]), racks("ssd")] {
+        bench.edit(|spec| spec["topology"]["racks"] = racks);
+        converge(&bench).await;
+    }
+    bench.lose_volume("demo-fast-0");
+    bench.world.settle();
+    let claim = bench.object("persistentvolumeclaims", "data-demo-fast-0").expect("recreated");
+    assert_eq!(claim["spec"]["storageClassName"], "ssd");
+}
+
+#[tokio::test]
+async fn nodes_on_local_disks_move_to_another_pool() {
+    let template = |pool: &str| json!({"spec": {"nodeSelector": {"pool": pool}}});
+    for is_drained in [false, true] {
+        let bench = TestBench::with_kube_nodes(0);
+        for (pool, number) in ["old", "new"].into_iter().cycle().zip(0..6) {
+            let labels = json!({"metadata": {"labels": {"pool": pool}}, "spec": {}});
+            let name = key("nodes", "", &format!("w{number}"));
+            bench.world.api.with_store(|store| store.create(name, labels)).expect("a new name");
+        }
+        bench.world.faults().local_volumes = true;
+        bench.create(|spec| spec["podTemplate"] = template("old"));
+        converge(&bench).await;
+        bench.cordon(&["w0", "w2", "w4"], is_drained);
+        bench.edit(|spec| spec["podTemplate"] = template("new"));
+        for pod in bench.names("pods").iter().rev() {
+            converge(&bench).await;
+            let (claim, advice) = (format!("data-{pod}"), bench.message("Progressing"));
+            assert!(advice.contains(&format!("kubectl delete pvc {claim}")), "{advice}");
+            match is_drained {
+                true => bench.lose_volume(pod),
+                false => bench.delete("persistentvolumeclaims", &claim),
+            }
+            bench.world.settle();
+        }
+        converge(&bench).await;
+        assert_healthy(&bench, 3);
+    }
+}
+
+#[tokio::test]
+async fn deleting_an_older_pod_is_advised_only_where_it_makes_room_for_a_member() {
+    let bench = TestBench::with_kube_nodes(3);
+    bench.create(|_| {});
+    converge(&bench).await;
+    bench.edit(|spec| spec["topology"]["allowMultipleNodesPerWorker"] = json!(true));
+
+    let (growing, full) = (bench.fork(), bench.world.nodes().id_in("demo-default-0"));
+    growing.world.nodes().full_disks.extend(full);
+    scale_to(&growing, 4);
+    converge(&growing).await;
+    assert!(!growing.message("Progressing").contains("delete that older pod"));
+
+    bench.world.remove_kube_node("w2");
+    converge(&bench).await;
+    assert!(bench.message("Progressing").contains("delete that older pod"));
+    bench.delete("pods", "demo-default-0");
+    bench.world.settle();
+    assert_eq!(ready_count(&bench), 3);
 }

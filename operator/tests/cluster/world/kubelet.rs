@@ -58,16 +58,18 @@ fn schedule(store: &mut Store, faults: &InjectedFaults, key: &Key, pod: &Value) 
     if pinned_to.is_none() && faults.unavailable_sizes.contains(size) {
         return leave_pending(store, key, "pod has unbound immediate PersistentVolumeClaims.");
     }
+    let is_usable = |name: &str| {
+        let Some(object) = store.get(&crate::api::key("nodes", "", name)) else { return false };
+        let labels = &object["metadata"]["labels"];
+        selector.into_iter().flatten().all(|(name, value)| labels.get(name) == Some(value))
+            && object["spec"]["unschedulable"] != true
+            && !faults.dead_kube_nodes.contains(name)
+    };
     let best = store
         .list(by_plural("nodes"), "")
         .into_iter()
-        .filter(|(kube_node, object)| {
-            let labels = &object["metadata"]["labels"];
-            let matches_selector =
-                selector.into_iter().flatten().all(|(name, value)| labels.get(name) == Some(value));
-            matches_selector
-                && object["spec"]["unschedulable"] != true
-                && !faults.dead_kube_nodes.contains(&kube_node.name)
+        .filter(|(kube_node, _)| {
+            is_usable(&kube_node.name)
                 && pinned_to.is_none_or(|pinned_to| pinned_to == kube_node.name)
         })
         .filter_map(|(kube_node, _)| {
@@ -82,11 +84,6 @@ fn schedule(store: &mut Store, faults: &InjectedFaults, key: &Key, pod: &Value) 
             (!has_conflict).then_some((here.len(), kube_node.name))
         })
         .min();
-    let is_usable = |name: &str| {
-        let object = store.get(&crate::api::key("nodes", "", name));
-        object.is_some_and(|object| object["spec"]["unschedulable"] != true)
-            && !faults.dead_kube_nodes.contains(name)
-    };
     let message = match pinned_to.filter(|name| !is_usable(name)) {
         Some(_) => "0/5 nodes are available: 5 node(s) had volume node affinity conflict.",
         None => {
