@@ -186,7 +186,7 @@ fn replace_broken_pod(
     let pod = rollout::broken_outdated_pod(snapshot, view)?;
     let is_restarting_pod = operation.kind == OperationType::Restart && operation.pod == pod.name;
     let must_wait = is_restarting_pod || super::is_shrinking(operation);
-    (!must_wait).then(|| rollout::removal(view, pod))
+    (!must_wait).then(|| rollout::removal(snapshot, view, pod))
 }
 
 /// Whether the operation was permanently rejected and should not be retried yet. A change of its

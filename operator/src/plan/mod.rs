@@ -236,7 +236,7 @@ impl<'a> Pass<'a> {
             Mode::Hibernating | Mode::Frozen => return steps,
             _ => shrink
                 .flatten()
-                .or(templates.pod_to_restore().map(|pod| rollout::removal(view, pod))),
+                .or(templates.pod_to_restore().map(|pod| rollout::removal(snapshot, view, pod))),
         };
         if self.mode == Mode::Running {
             let (step, blocker) = stopped_pod::plan(snapshot, self.obstacle.as_ref());

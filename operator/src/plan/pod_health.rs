@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::view::{ClusterView, PodResponse};
-use crate::snapshot::ObservedPod;
+use crate::snapshot::{ObservedPod, Snapshot};
 
 /// A pod younger than this that reports no error is taken to be starting.
 pub const START_GRACE: Duration = Duration::from_secs(30);
@@ -15,15 +15,26 @@ pub fn serving_for(view: &ClusterView, pod: &ObservedPod) -> Option<Duration> {
 }
 
 /// Whether the pod will not serve by itself, so that replacing it takes nothing away.
-pub fn is_failing(view: &ClusterView, pod: &ObservedPod) -> bool {
+pub fn is_failing(snapshot: &Snapshot, view: &ClusterView, pod: &ObservedPod) -> bool {
     let is_stuck = pod.failure_reason.is_some() || (!pod.running && pod.age >= START_GRACE);
-    !pod.deleting && ((is_stuck && pod.ready_for.is_none()) || is_isolated(view, pod))
+    !pod.deleting && ((is_stuck && pod.ready_for.is_none()) || is_isolated(snapshot, view, pod))
 }
 
 /// Whether the pod has had time to reach its peers, and has not. One that has merely lost its
-/// network does not count, since a restart would not bring it back.
-pub fn is_isolated(view: &ClusterView, pod: &ObservedPod) -> bool {
-    pod.ready_for.unwrap_or(pod.age) >= START_GRACE && !pod.is_cut_off() && is_unheard(view, pod)
+/// network does not count, since it may still serve clients and a restart would not bring it back.
+pub fn is_isolated(snapshot: &Snapshot, view: &ClusterView, pod: &ObservedPod) -> bool {
+    let has_lost_network =
+        || (pod.is_cut_off() || pod.node_ready) && has_proven_template(snapshot, view, pod);
+    pod.ready_for.unwrap_or(pod.age) >= START_GRACE && is_unheard(view, pod) && !has_lost_network()
+}
+
+/// Whether the pod's template is a fallback, or works in another pod.
+fn has_proven_template(snapshot: &Snapshot, view: &ClusterView, pod: &ObservedPod) -> bool {
+    let rollout = snapshot.cluster.status.iter().filter_map(|status| status.rollout.as_ref());
+    let mut fallbacks = rollout.flat_map(|rollout| &rollout.working);
+    let mut alike = snapshot.pods.values().filter(|other| other.inputs_hash == pod.inputs_hash);
+    fallbacks.any(|working| working.inputs == pod.inputs_hash)
+        || alike.any(|other| serving_for(view, other).is_some())
 }
 
 /// Whether the pod's node responds, but no other node is in contact with it.

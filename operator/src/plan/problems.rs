@@ -83,7 +83,7 @@ fn down_members(snapshot: &Snapshot, view: &ClusterView, lost: &[LostMember]) ->
     let advice = match snapshot
         .pods
         .values()
-        .find(|pod| names.contains(&pod.name) && is_isolated(view, pod))
+        .find(|pod| names.contains(&pod.name) && is_isolated(snapshot, view, pod))
     {
         Some(pod) => format!("{} runs but reaches no peer, so check its DNS and network", pod.name),
         None => "check the pod and its Kubernetes node".to_owned(),

@@ -32,7 +32,7 @@ fn next_pod<'a>(
     let order = |pod: &&ObservedPod| (pod.ready_for.is_some(), pod.rack.clone(), -pod.ordinal);
     let Some(next) = outdated_pods(snapshot).min_by_key(order) else { return Ok(None) };
     let templates = Templates::new(snapshot, view);
-    let failing = outdated_pods(snapshot).filter(|pod| is_failing(view, pod));
+    let failing = outdated_pods(snapshot).filter(|pod| is_failing(snapshot, view, pod));
     let failing = failing.filter(|pod| templates.may_try_at_once(pod));
     if let Some(pod) = failing.min_by_key(|pod| pod.kube_node.is_empty()) {
         return Ok(Some(pod));
@@ -58,7 +58,7 @@ pub fn pod_to_try<'a>(
         matches!(operation.kind, OperationType::Repair | OperationType::Restart)
             || !operation.refusal.is_empty()
     });
-    next_pod(snapshot, view).ok()?.filter(|pod| gives_way || is_failing(view, pod))
+    next_pod(snapshot, view).ok()?.filter(|pod| gives_way || is_failing(snapshot, view, pod))
 }
 
 /// Returns an outdated pod that fails, and would be recreated from the current spec.
@@ -67,7 +67,7 @@ pub fn broken_outdated_pod<'a>(
     view: &ClusterView,
 ) -> Option<&'a ObservedPod> {
     let next = next_pod(snapshot, view).ok()?;
-    next.filter(|pod| is_failing(view, pod) && has_current_template(snapshot, pod))
+    next.filter(|pod| is_failing(snapshot, view, pod) && has_current_template(snapshot, pod))
 }
 
 /// Returns the next pod restart, or the reason why it is blocked. It is due only once the
@@ -86,13 +86,13 @@ pub(super) fn manual_blocker(
     let is_manual = snapshot.cluster.spec.update_strategy.kind == UpdateType::OnDelete;
     let mut outdated =
         snapshot.pods.values().filter(|pod| is_manual && !is_up_to_date(snapshot, pod));
-    let pod = outdated.clone().find(|pod| is_failing(view, pod)).or(outdated.next())?;
+    let pod = outdated.clone().find(|pod| is_failing(snapshot, view, pod)).or(outdated.next())?;
     Some(Blocker::RingNotHealthy(match templates.withdrawn_for() {
         Some(failed) => format!(
             "pod {failed} failed with the new template, so deleted pods return with the previous \
              one: correct the spec, or raise spec.restartRevision to try again"
         ),
-        None if is_failing(view, pod) => format!(
+        None if is_failing(snapshot, view, pod) => format!(
             "{} fails with an earlier spec; spec.updateStrategy.type is OnDelete, so delete the \
              pod to apply the current one",
             pod.name
@@ -103,11 +103,13 @@ pub(super) fn manual_blocker(
 
 /// Returns the step that removes a pod. One that serves nothing bypasses the budget, which may be
 /// closed because of it.
-pub fn removal(view: &ClusterView, pod: &ObservedPod) -> Step {
+pub fn removal(snapshot: &Snapshot, view: &ClusterView, pod: &ObservedPod) -> Step {
     match pod.running {
         false => Step::DeletePod(pod_target(pod)),
-        true if !pod.node_ready && is_failing(view, pod) => Step::DeleteUnreadyPod(pod_target(pod)),
-        true if is_isolated(view, pod) => Step::DeleteIsolatedPod(pod_target(pod)),
+        true if !pod.node_ready && is_failing(snapshot, view, pod) => {
+            Step::DeleteUnreadyPod(pod_target(pod))
+        }
+        true if is_isolated(snapshot, view, pod) => Step::DeleteIsolatedPod(pod_target(pod)),
         true => Step::Evict(pod_target(pod)),
     }
 }
@@ -200,7 +202,7 @@ pub fn advance(snapshot: &Snapshot, view: &ClusterView, operation: &Operation) -
     if pod.uid == operation.pod_uid {
         let is_next = matches!(next_pod(snapshot, view), Ok(Some(next)) if next.uid == pod.uid);
         return match is_next && has_current_template(snapshot, pod) {
-            true => Progress::Step(removal(view, pod)),
+            true => Progress::Step(removal(snapshot, view, pod)),
             false => Progress::Finished,
         };
     }

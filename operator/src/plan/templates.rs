@@ -96,7 +96,7 @@ impl<'a> Templates<'a> {
                 let mut pods = self.pods_with(rack, inputs);
                 saved.inputs != *inputs
                     && self.has_worked(rack, inputs)
-                    && !pods.any(|pod| is_failing(self.view, pod))
+                    && !pods.any(|pod| self.is_failing(pod))
             });
             if is_better && self.wanted.get(rack) != Some(inputs) {
                 working.extend(self.live(rack).map(|live| (rack.clone(), live)));
@@ -128,6 +128,10 @@ impl<'a> Templates<'a> {
 
     fn is_old(&self, pod: &ObservedPod) -> bool {
         self.wanted.get(&pod.rack).is_some_and(|wanted| *wanted != pod.inputs_hash)
+    }
+
+    fn is_failing(&self, pod: &ObservedPod) -> bool {
+        is_failing(self.snapshot, self.view, pod)
     }
 
     fn serves(&self, pod: &ObservedPod) -> bool {
@@ -195,7 +199,7 @@ impl<'a> Templates<'a> {
     pub fn failed_pod(&self) -> Option<&'a ObservedPod> {
         let failed = self.unproven().filter(|pod| {
             let crashes = pod.last_error.is_some() && pod.status().is_none();
-            (is_failing(self.view, pod) || crashes || pod.sidecar_failure.is_some())
+            (self.is_failing(pod) || crashes || pod.sidecar_failure.is_some())
                 && (!pod.kube_node.is_empty() || self.was_ready(&pod.name) || self.is_manual())
         });
         failed.min_by_key(|pod| self.trial.is_none_or(|trial| trial.pod != pod.name))
@@ -289,7 +293,7 @@ impl<'a> Templates<'a> {
     fn has_starting_pod(&self, except: &ObservedPod) -> bool {
         self.pods().any(|pod| {
             let is_starting = pod.age < START_GRACE && pod.status().is_none();
-            pod.uid != except.uid && is_starting && !is_failing(self.view, pod)
+            pod.uid != except.uid && is_starting && !self.is_failing(pod)
         })
     }
 
@@ -307,7 +311,7 @@ impl<'a> Templates<'a> {
             pod_uid: pod.uid.clone(),
             inputs: self.wanted.get(&pod.rack).filter(|_| self.is_pinned(&pod.rack))?.clone(),
             was_ready: self.serves(pod),
-            was_failing: !pod.kube_node.is_empty() && is_failing(self.view, pod),
+            was_failing: !pod.kube_node.is_empty() && self.is_failing(pod),
             ..Trial::default()
         })
     }
@@ -474,7 +478,7 @@ impl<'a> Templates<'a> {
                 Some(_) => self.is_better_off_before(pod) && self.is_another_down(&pod.name),
                 None => false,
             };
-            would_return && is_due && is_failing(self.view, pod)
+            would_return && is_due && self.is_failing(pod)
         })
     }
 }

@@ -300,9 +300,13 @@ async fn template_whose_pod_is_ready_but_reaches_no_peer_reaches_one_pod() {
     converge(&outage).await;
     assert_eq!((without_dns(&outage), outage.violations()), (0, vec![]));
 
-    bench.edit(|spec| spec["podTemplate"] = json!({}));
-    converge(&bench).await;
-    assert_healthy(&bench, 3);
+    for report_cut_off in [false, true] {
+        let bench = bench.fork();
+        bench.world.nodes().report_cut_off = report_cut_off;
+        bench.edit(|spec| spec["podTemplate"] = json!({}));
+        converge(&bench).await;
+        assert_healthy(&bench, 3);
+    }
 }
 
 #[tokio::test]

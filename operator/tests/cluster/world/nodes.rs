@@ -106,6 +106,8 @@ pub struct FakeNodes {
     pub moves_stalled: bool,
     /// If set, a new cluster document stays on the node that made it.
     pub gossip_stalled: bool,
+    /// If set, nodes without DNS report that they are cut off.
+    pub report_cut_off: bool,
     pub fallback_holders: BTreeSet<NodeId>,
     pub full_disks: BTreeSet<NodeId>,
     /// The UIDs of pods whose containers run, but keep their nodes stopped.
@@ -353,6 +355,7 @@ impl FakeNodes {
         let tls = node.certificates.as_ref().map(|loaded| loaded.status(plain.count()));
         json!(kvasir_admin_api::Status {
             tls,
+            cut_off: node.has_no_dns && self.report_cut_off,
             access: Some(node.access_status()),
             feature_level: volume.document.as_ref().map(|document| FeatureLevelStatus {
                 current: document.feature_level,
