@@ -68,11 +68,13 @@ pub fn is_held_by_volume(pod: &ObservedPod) -> bool {
     VOLUME_AFFINITY_MESSAGES.iter().any(|fragment| pod.scheduler_message.contains(fragment))
 }
 
-/// Whether the pod ran until it got the new template, and all other members are up.
+/// Whether the pod ran until it got the new template, and the other members can rebuild its data.
 fn may_move_with_template(snapshot: &Snapshot, pod: &ObservedPod) -> bool {
     let trial = snapshot.cluster.status.as_ref().and_then(|it| it.rollout.as_ref()?.trial.as_ref());
+    let factors = snapshot.cluster.spec.replication.factors.iter();
     trial.is_some_and(|it| it.was_ready && (&it.pod, &it.inputs) == (&pod.name, &pod.inputs_hash))
         && snapshot.member_rows().all(|row| row.pod == pod.name || row.state == NodeState::Up)
+        && factors.map(|factor| factor.factor).sum::<i32>() >= 3
 }
 
 /// Whether the pod's PVC is unbound, and asks for more than its StatefulSet now would.
