@@ -136,15 +136,21 @@ func (c *cluster) processOf(node int) (process *os.Process) {
 	return process
 }
 
+// declaration returns the arguments of the command that sets up a bucket.
+func (b *bucket) declaration(planted bool) []string {
+	arguments := []string{"bucket", "set", b.name, "--server", httpAddress(0), "--sloppy", strconv.FormatBool(b.sloppy)}
+	if planted {
+		return append(arguments, "--atomic", "off")
+	} else if b.atomic != "" {
+		return append(arguments, "--atomic", b.atomic)
+	}
+	return arguments
+}
+
 // declare sets up the buckets, and waits until every node has their settings.
 func (c *cluster) declare(buckets []*bucket, planted bool) error {
 	for _, b := range buckets {
-		arguments := []string{"bucket", "set", b.name, "--server", httpAddress(0), "--sloppy", strconv.FormatBool(b.sloppy)}
-		if planted {
-			arguments = append(arguments, "--atomic", "off")
-		} else if b.atomic != "" {
-			arguments = append(arguments, "--atomic", b.atomic)
-		}
+		arguments := b.declaration(planted)
 		if output, err := exec.CommandContext(c.ctx, c.binary, arguments...).CombinedOutput(); err != nil {
 			return fmt.Errorf("kvasir %s: %w\n%s", strings.Join(arguments, " "), err, output)
 		}

@@ -1,9 +1,10 @@
 // Checks with Porcupine that atomic operations on one key are linearizable, on real nodes under faults.
 //
-//	go run . [-seconds N] [-seed N] [-only faults|planted] KVASIR
+//	go run . [-seconds N] [-seed N] [-only faults|planted|shapes] KVASIR
 //
 // A second run turns atomic operations off, and the checker must then find violations. The seed fixes the faults and the
-// clients' random numbers, but not the timing, so a failure may need several runs to return.
+// clients' random numbers, but not the timing, so a failure may need several runs to return. A third run changes the
+// replication factors and data centers.
 package main
 
 import (
@@ -22,7 +23,7 @@ var (
 	seconds  = flag.Int("seconds", 30, "how long to inject faults; each kind occurs at least once, which may take longer")
 	seed     = flag.Int64("seed", 1, "of the faults and the clients")
 	basePort = flag.Int("base-port", 19100, "of the cluster")
-	only     = flag.String("only", "", "make just one run: faults or planted")
+	only     = flag.String("only", "", "make just one run: faults, planted or shapes")
 )
 
 const (
@@ -34,7 +35,7 @@ const (
 
 func main() {
 	flag.Parse()
-	if flag.NArg() != 1 || (*only != "" && *only != "faults" && *only != "planted") {
+	if flag.NArg() != 1 || (*only != "" && *only != "faults" && *only != "planted" && *only != "shapes") {
 		fmt.Fprintln(os.Stderr, "usage: linearizability [options] KVASIR")
 		flag.PrintDefaults()
 		os.Exit(2)
@@ -43,13 +44,18 @@ func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	var err error
-	if *only != "planted" {
+	wanted := func(name string) bool { return err == nil && (*only == "" || *only == name) }
+	if wanted("faults") {
 		fmt.Printf("atomic operations under faults, -seed %d\n", *seed)
-		err = run(ctx, flag.Arg(0), false)
+		err = inFolder(func(folder string) error { return run(ctx, flag.Arg(0), folder, false) })
 	}
-	if err == nil && *only != "faults" {
+	if wanted("planted") {
 		fmt.Println("planted bug: the same clients with `--atomic off`")
-		err = run(ctx, flag.Arg(0), true)
+		err = inFolder(func(folder string) error { return run(ctx, flag.Arg(0), folder, true) })
+	}
+	if wanted("shapes") {
+		fmt.Println("from 1 replica to 3, 5, 3, 3+3 and another data center")
+		err = inFolder(func(folder string) error { return runShapes(ctx, flag.Arg(0), folder) })
 	}
 	if err != nil {
 		fmt.Fprintf(os.Stderr, "FAILED with -seed %d:\n%v\n", *seed, err)
@@ -57,19 +63,20 @@ func main() {
 	}
 }
 
-// run records and checks the histories of a new cluster. Its directory is kept after a failure.
-func run(ctx context.Context, binary string, planted bool) (err error) {
+// inFolder gives a run a new directory, which is kept after a failure.
+func inFolder(work func(folder string) error) error {
 	folder, err := os.MkdirTemp("", "kvasir-linearizability-")
 	if err != nil {
 		return err
 	}
-	defer func() {
-		if err == nil {
-			err = os.RemoveAll(folder)
-		} else {
-			err = fmt.Errorf("%w\nlogs and histories are in %s", err, folder)
-		}
-	}()
+	if err := work(folder); err != nil {
+		return fmt.Errorf("%w\nlogs and histories are in %s", err, folder)
+	}
+	return os.RemoveAll(folder)
+}
+
+// run records and checks the histories of a new cluster.
+func run(ctx context.Context, binary, folder string, planted bool) error {
 	cluster, err := startCluster(ctx, binary, folder)
 	if err != nil {
 		return err

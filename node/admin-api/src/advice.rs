@@ -1,5 +1,5 @@
 //! The most urgent thing that an administrator can do, as `kvasir status` and the console show it.
-//! Following it step by step leads back to `SAFE` while a majority of the members is left.
+//! Following it step by step leads back to `SAFE` while a replica of every partition is left.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -8,12 +8,11 @@ use std::time::Duration;
 use crate::text::{age, lost_writes, named, nodes, short_id};
 use crate::{
     Advice, DiskDamage, NodeStatus, OperationKind, OperationState, OperationStatus, Replacement,
-    Status, Verdict,
+    Status, Verdict, location,
 };
-use kvasir_core::gossip::NotServingCause;
 use kvasir_core::id::NodeId;
 
-/// The advice when too many members are lost to replace them.
+/// The advice when too many members are lost, and the cluster cannot recover in place.
 pub const LOST_MAJORITY: &str = "if their volumes are lost, save what is left with `kvasir backup \
      create DIRECTORY -r one`, and restore it into a new cluster";
 
@@ -38,6 +37,7 @@ impl Status {
             return Some(join_advice(self));
         }
         let steps = [
+            answered_by_given_up,
             lost_majority,
             failing_disk,
             blocked_operation,
@@ -45,6 +45,8 @@ impl Status {
             down_member,
             rebuild,
             running_replace,
+            given_up,
+            changed_location,
             shared_machine,
         ];
         steps.into_iter().find_map(|step| step(self))
@@ -53,10 +55,6 @@ impl Status {
     /// Whether the cluster's feature level lets it accept a loss, and remove a dead member.
     pub fn can_abandon(&self) -> bool {
         self.feature_level.as_ref().is_some_and(|level| !level.current.is_base())
-    }
-
-    fn members(&self) -> impl Iterator<Item = &NodeStatus> {
-        self.nodes.iter().filter(|node| node.member.is_some())
     }
 
     /// Returns the running operations that recreate a node's replicas, each with that node.
@@ -76,21 +74,10 @@ impl Status {
     }
 }
 
-fn is_rolled_back(node: &NodeStatus) -> bool {
-    node.liveness.is_up() && node.not_serving == Some(NotServingCause::NeedsRebuild)
-}
-
 fn lost_majority(status: &Status) -> Option<Advice> {
-    let cluster = status.cluster.as_ref()?;
-    let (down, all) = (cluster.members - cluster.members_up, cluster.members);
-    // Such a member votes again only with the help of half of all members.
-    let recovering =
-        status.members().filter(|node| is_rolled_back(node) && node.lost_replicas == Some(0));
-    let recovering = recovering.count() as u32;
-    let is_stuck = status.lacks_majority()
-        || (down + recovering) * 2 > all
-        || (!status.can_abandon() && status.is_beyond_replacement());
+    let (all, (down, recovering)) = (status.cluster.as_ref()?.members, status.missing_votes());
     let problem = match (down, recovering) {
+        (0, 0) => "a recovery was interrupted, or too few replicas are current".to_owned(),
         (_, 0) => format!("{down} of {all} members are down or unreachable: bring them back"),
         (0, _) => format!(
             "{recovering} of {all} members were rolled back and cannot vote: bring back their latest volumes"
@@ -100,7 +87,42 @@ fn lost_majority(status: &Status) -> Option<Advice> {
              vote without them: bring them back"
         ),
     };
+    if let Some(request) = &status.recovery {
+        if let Some(disk) = failing_disk(status) {
+            return Some(say(format!("{disk}. That comes first, but {problem}")));
+        }
+        let condition = if down + recovering > 0 { "if they are lost for good, " } else { "" };
+        let cost = status.recovery_cost(request);
+        return Some(run(
+            format!("{problem}; {condition}go on with what is left, which {cost}"),
+            request.command(),
+        ));
+    }
+    let is_stuck =
+        status.lacks_votes() || (!status.can_abandon() && status.is_beyond_replacement());
     is_stuck.then(|| say(format!("{problem}; {LOST_MAJORITY}")))
+}
+
+fn answered_by_given_up(status: &Status) -> Option<Advice> {
+    status.nodes.iter().find(|node| node.given_up && node.id == status.answered_by)?;
+    given_up(status)
+}
+
+fn given_up(status: &Status) -> Option<Advice> {
+    let running =
+        Vec::from_iter(status.nodes.iter().filter(|node| node.given_up && node.liveness.is_up()));
+    let danger = match running.iter().any(|node| node.not_serving.is_none()) {
+        true => ", which may still take writes that this cluster never sees",
+        false => "",
+    };
+    (!running.is_empty()).then(|| say(format!(
+    "a recovery gave up {}{danger}: stop each, delete its data directory, and let it join as a new node",
+    nodes(running.iter().map(|node| &node.id))
+ )))
+}
+
+fn changed_location(status: &Status) -> Option<Advice> {
+    status.members().find_map(|node| location::advice(node.id, &node.configured))
 }
 
 fn failing_disk(status: &Status) -> Option<Advice> {
@@ -201,15 +223,19 @@ fn down_member(status: &Status) -> Option<Advice> {
     let Some(cluster) = &status.cluster else { return Some(say(problem)) };
     let lead = format!("{problem}; if it is lost for good");
     let replicas = cluster.replication.get(datacenter);
+    let is_reshaping = status.operations.iter().any(|op| !op.request.replication.is_empty());
     Some(match spare_for(down) {
         Some(spare) => {
             recreate(status, down.id, &lead, Replacement { lost: down.id, by: spare.id }.command())
         }
-        None if status.can_abandon() && replicas.is_some_and(|n| machines.len() >= *n as usize) => {
+        None if status.can_abandon()
+            && !is_reshaping
+            && replicas.is_some_and(|n| machines.len() >= *n as usize) =>
+        {
             let lead = format!("{lead} and no empty node will take its place");
             recreate(status, down.id, &lead, format!("kvasir ring apply leave {name}"))
         }
-        None if replicas.is_none() => say(format!(
+        None if replicas.is_none() && !is_reshaping => say(format!(
             "{lead}, let the witness {name} leave, or start an empty node in its place"
         )),
         None if status.partitions.no_owner > 0 => {
@@ -221,7 +247,7 @@ fn down_member(status: &Status) -> Option<Advice> {
 
 fn rebuild(status: &Status) -> Option<Advice> {
     let damage = |node: &NodeStatus| node.load.as_ref()?.damage;
-    let has_lost_data = |node: &&NodeStatus| is_rolled_back(node) || node.lost_replicas > Some(0);
+    let has_lost_data = |node: &&NodeStatus| node.is_rolled_back() || node.lost_replicas > Some(0);
     let operation = |node: &NodeStatus| status.recreating().find(|(id, _)| *id == node.id);
     if let Some(node) =
         status.members().filter(has_lost_data).find(|node| operation(node).is_none())

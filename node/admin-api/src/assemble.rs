@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::health::{assess, member_health};
 use crate::{
     ClusterStatus, DatacenterStatus, Liveness, NodeLoad, NodeStatus, OperationStatus,
-    PartitionHealth, Safety, SharedMachine, Status,
+    PartitionHealth, Safety, SharedMachine, Status, location,
 };
 use kvasir_core::gossip::MemberView;
 use kvasir_core::id::NodeId;
@@ -55,7 +55,8 @@ impl StatusInputs<'_> {
         for node in &mut nodes {
             node.lost_replicas = reports.get(&node.id).map(|report| report.lost.len() as u32);
         }
-        Status {
+        let mut status = Status {
+            recovery: None,
             safety: safety.with_datacenters_down(&down),
             answered_by: self.node,
             server_version: self.server_version.to_owned(),
@@ -77,7 +78,13 @@ impl StatusInputs<'_> {
                 .ring
                 .map(|ring| active_operations(ring.document(), self.members))
                 .unwrap_or_default(),
+        };
+        if let Some(document) = self.ring.map(Ring::document) {
+            let replicas = ReplicaHealth::new(document, reports, member_health(self.members));
+            let is_needed = status.needs_recovery(document, &replicas);
+            status.recovery = is_needed.then(|| status.recover_request(document, reports));
         }
+        status
     }
 
     fn judge(&self, ring: &Ring, replicas: &ReplicaHealth) -> (PartitionHealth, Safety) {
@@ -113,6 +120,8 @@ impl StatusInputs<'_> {
                 let member = members.and_then(|members| members.get(&id));
                 let mut row = row(id, member, views.get(&id).copied(), self.now_ms);
                 row.partitions = counts.get(&id).copied().unwrap_or(0);
+                row.given_up =
+                    self.ring.is_some_and(|ring| ring.document().recoveries.given_up.contains(&id));
                 row.owned = f64::from(row.partitions) / f64::from(total.max(1));
                 row.load = if id == self.node { self.load.clone() } else { None };
                 row
@@ -193,6 +202,11 @@ fn row(id: NodeId, member: Option<&Member>, view: Option<&MemberView>, now_ms: u
         zone,
         datacenter,
         weight,
+        configured: member
+            .zip(view)
+            .map(|(member, view)| location::changes(member, &view.labels))
+            .unwrap_or_default(),
+        given_up: false,
         partitions: 0,
         owned: 0.0,
         epoch: view.and_then(|view| view.document).map(|document| document.epoch),

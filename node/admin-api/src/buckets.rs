@@ -101,7 +101,11 @@ impl BucketList {
         let mut lacks_majority = false;
         let count = |partition| {
             let slots = ring.slots(partition);
-            let is_intact = |node| is_up(node) && !replicas.is_damaged(partition, node);
+            let is_intact = |node| {
+                is_up(node)
+                    && ring.is_reader(partition, node)
+                    && !replicas.is_damaged(partition, node)
+            };
             let up = slots.iter().filter(|slot| slot.reader.is_some_and(is_intact)).count();
             lacks_majority |= up * 2 <= slots.len();
             up as u32

@@ -1,16 +1,29 @@
 //! Forming the cluster and changing the cluster document.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::problem::{Problem, code};
+use kvasir_core::id::NodeId;
 use kvasir_core::quorum::ConsistencyLevel;
 use kvasir_core::ring::{
     AtomicMode, BucketSettings, Document, DocumentHash, Durability, Mode, SealedDocument,
 };
+
+/// `POST /v1/cluster/recover`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+pub struct RecoverRequest {
+    /// The members to give up for good.
+    pub lost: BTreeSet<NodeId>,
+    /// Go on even if acknowledged writes may exist only on them.
+    pub accept_loss: bool,
+    /// Use volumes that were rolled back, as they are.
+    pub trust_volumes: bool,
+}
 
 /// `POST /v1/cluster/init`: forms the cluster, once. The response is a [`DocumentResponse`] with
 /// epoch 1.

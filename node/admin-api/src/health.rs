@@ -14,8 +14,9 @@ use kvasir_core::gossip::{self, MemberView};
 use kvasir_core::hinted_handoff::FallbackCandidates;
 use kvasir_core::id::NodeId;
 use kvasir_core::quorum::{ConsistencyLevel, QuorumProgress, QuorumTally};
+use kvasir_core::ring::moves::Resize;
 use kvasir_core::ring::operation::reports::{MemberHealth, ReplicaHealth};
-use kvasir_core::ring::{Partition, Ring};
+use kvasir_core::ring::{Document, OperationKind, Partition, Ring};
 
 /// Partition counts by health. An owner counts as up while it is alive or suspect, unless it
 /// reports that it is not serving or has lost data of the partition.
@@ -196,6 +197,25 @@ struct Failures<'a> {
     datacenters: BTreeSet<&'a str>,
 }
 
+/// Returns the data centers of the `serving` nodes that have a replica of every partition.
+fn client_sites<'a>(
+    document: &'a Document,
+    serving: impl Iterator<Item = &'a NodeId>,
+    local: &'a str,
+) -> BTreeSet<&'a str> {
+    let mut sites =
+        BTreeSet::from_iter(serving.filter_map(|id| Some(&*document.members.get(id)?.datacenter)));
+    sites.retain(|name| {
+        document.replication.contains_key(*name)
+            && document.table.iter().all(|entry| entry.slots.contains_key(*name))
+    });
+    // While all data moves elsewhere, there is none.
+    if sites.is_empty() && document.reshaping().is_some() {
+        sites.insert(local);
+    }
+    sites
+}
+
 /// Judges a ring by the levels of all its buckets, for the clients of every data center that has a
 /// node up. The counts for strict requests are those of the default levels in `local`.
 pub(crate) fn assess(
@@ -207,8 +227,7 @@ pub(crate) fn assess(
     let document = ring.document();
     let serving = members.iter().filter(|member| member.is_serving());
     let serving: BTreeMap<_, _> = serving.map(|member| (member.id, member.status)).collect();
-    let sites = serving.keys().filter_map(|id| Some(&*document.members.get(id)?.datacenter));
-    let sites = BTreeSet::from_iter(sites.filter(|name| document.replication.contains_key(*name)));
+    let sites = client_sites(document, serving.keys(), local);
     // A witness has no clients of its own.
     let local = sites.get(local).or(sites.first()).copied().unwrap_or(local);
     let groups = LevelGroup::all(document);
@@ -216,8 +235,12 @@ pub(crate) fn assess(
     let (is_up, mut all, mut unavailable) = (|node| serving.contains_key(&node), Vec::new(), 0);
     for partition in Partition::all(document.partition_bits) {
         let is_damaged = |node: &NodeId| is_up(*node) && replicas.is_damaged(partition, *node);
-        let slots = ring.slots(partition);
-        let owners = Vec::from_iter(slots.iter().zip(0..=u8::MAX).map(|(slot, number)| {
+        let resize = ring.resize(partition);
+        let slots = ring
+            .slots(partition)
+            .iter()
+            .filter(|slot| resize.is_none() || resize != slot.reader.map(Resize::Adding));
+        let owners = Vec::from_iter(slots.zip(0..=u8::MAX).map(|(slot, number)| {
             let reader = slot.reader.filter(|node| !is_damaged(node));
             (reader.unwrap_or(no_reader(number)), &*slot.datacenter)
         }));
@@ -227,7 +250,10 @@ pub(crate) fn assess(
             let (fallbacks, mut fails) =
                 (FallbackCandidates::new(ring, partition, is_spare), false);
             for (group, failures) in groups.iter().zip(&mut failures) {
-                let is_served = |site: &str| serves(group.levels, &owners, is_up, site, &fallbacks);
+                let needs_all = resize == Some(Resize::Recovering);
+                let is_served = |site: &str| {
+                    !needs_all && serves(group.levels, &owners, is_up, site, &fallbacks)
+                };
                 let failing = Vec::from_iter(sites.iter().copied().filter(|site| !is_served(site)));
                 fails |= !failing.is_empty();
                 failures.partitions += u32::from(!failing.is_empty());
@@ -237,7 +263,7 @@ pub(crate) fn assess(
         }
         all.push(owners);
     }
-    let moving = document.table.iter().map(|entry| entry.moving().is_some());
+    let moving = document.table.iter().map(|entry| entry.is_changing());
     let levels = (document.defaults.r, document.defaults.w);
     let health = PartitionHealth {
         unavailable,
@@ -247,6 +273,14 @@ pub(crate) fn assess(
     let mut safety = health.safety(levels);
     if safety.verdict == Verdict::Unavailable && (groups.len() > 1 || sites.len() > 1) {
         safety.sentence = describe_failures(&groups, &failures, health.total, sites.len());
+    }
+    if safety.verdict == Verdict::Safe
+        && document
+            .reshaping()
+            .is_some_and(|(_, record)| record.operation.kind == OperationKind::Recover)
+    {
+        let sentence = "the survivors of a recovery are merging their replicas: keep them all up";
+        safety = Safety { verdict: Verdict::Degraded, sentence: sentence.to_owned() };
     }
     (health, safety)
 }

@@ -18,11 +18,13 @@ pub mod datacenters;
 pub mod feature_level;
 pub mod health;
 mod levels;
+pub mod location;
 pub mod operations;
 pub mod owners;
 pub mod planned;
 pub mod probes;
 pub mod problem;
+pub mod recovery;
 pub mod repair;
 pub mod replacement;
 pub mod replica;
@@ -36,19 +38,20 @@ pub mod whoami;
 pub use activity::Activity;
 pub use assemble::StatusInputs;
 pub use buckets::{BucketList, BucketResponse, ClearResponse, ClusterIdentity};
-pub use cluster::{BucketDefaults, DocumentPut, DocumentResponse, InitRequest};
+pub use cluster::{BucketDefaults, DocumentPut, DocumentResponse, InitRequest, RecoverRequest};
 pub use datacenters::{DatacenterStatus, Outage, Service};
 pub use feature_level::{FeatureLevelStatus, LevelBlocker, LevelBlockerReason};
 pub use health::{PartitionHealth, Safety, Verdict};
 pub use kvasir_core::ring::operation::loss::Loss;
 pub use operations::{
     NodePlan, OperationKind, OperationPlan, OperationRequest, OperationState, OperationStatus,
-    PartitionName, PlannedMove, Risk, RiskLevel,
+    PartitionName, PlannedMove, PlannedRemoval, Risk, RiskLevel,
 };
 pub use owners::{KeyOwner, KeyOwners, ReplicaSummary};
 pub use planned::{FewestMachines, MachineRisk};
 pub use probes::{Probe, ProbeCheck, ProbeStatus};
 pub use problem::{ApiResult, Problem};
+pub use recovery::RecoveryPlan;
 pub use repair::{
     Comparison, ComparisonCause, PriorityPeer, RepairAction, RepairRequest, RepairStatus,
     TreeStatus,

@@ -4,7 +4,7 @@
 //! different one under the same ID fails with 409 `operation_conflict`. With `?dryRun=true`,
 //! nothing changes and the response is the [`OperationPlan`].
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -30,8 +30,8 @@ pub struct OperationRequest {
     /// Chosen by the caller: 1 to 64 of `a-z`, `0-9`, `.`, `_`, `-`.
     pub id: String,
     pub kind: OperationKind,
-    /// The target node. Not allowed for `rebalance` and `double`. A `repair` without one covers all
-    /// nodes.
+    /// The target node. Not allowed for `rebalance`, `double` and `replicas`. A `repair` or an
+    /// `update` without one covers all nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeId>,
     /// `replace` only: the dead node that `node` replaces.
@@ -50,9 +50,18 @@ pub struct OperationRequest {
     /// where too few others are left. If the same change is already running, this applies to it.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub accept_loss: BTreeSet<NodeId>,
+    /// `replicas` only: the new factors. Every data center with replicas must be named, if only
+    /// with 0.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub replication: BTreeMap<String, u32>,
 }
 
 impl OperationRequest {
+    /// Returns the factors of the data centers that keep replicas.
+    pub fn target_replication(&self) -> BTreeMap<String, u32> {
+        self.replication.clone().into_iter().filter(|(_, factor)| *factor > 0).collect()
+    }
+
     pub fn moves_data(&self) -> bool {
         let membership = matches!(self.kind, OperationKind::Join | OperationKind::Leave);
         let never_moves = matches!(self.kind, OperationKind::Relocate | OperationKind::Repair);
@@ -78,13 +87,19 @@ impl OperationRequest {
             );
         }
         let kind = self.kind;
-        let is_cluster_wide = matches!(kind, OperationKind::Rebalance | OperationKind::Double);
+        if kind == OperationKind::Recover {
+            return reject("a recovery is requested with POST /v1/cluster/recover".to_owned());
+        }
+        let is_cluster_wide = matches!(
+            kind,
+            OperationKind::Rebalance | OperationKind::Double | OperationKind::Replicas
+        );
         for (field, given, allowed, required) in [
             (
                 "node",
                 self.node.is_some(),
                 !is_cluster_wide,
-                !is_cluster_wide && kind != OperationKind::Repair,
+                !is_cluster_wide && !matches!(kind, OperationKind::Repair | OperationKind::Update),
             ),
             ("replaces", self.replaces.is_some(), kind == OperationKind::Replace, true),
             ("machine", self.machine.is_some(), kind == OperationKind::Relocate, true),
@@ -100,6 +115,7 @@ impl OperationRequest {
                 kind == OperationKind::Leave && self.moves_data(),
                 false,
             ),
+            ("replication", !self.replication.is_empty(), kind == OperationKind::Replicas, true),
             ("acceptLoss", !self.accept_loss.is_empty(), self.departing().is_some(), false),
         ] {
             if given && !allowed {
@@ -118,6 +134,7 @@ impl OperationRequest {
     pub fn is_same(&self, posted: &Self) -> bool {
         (posted.kind, posted.node, &posted.machine, posted.replaces)
             == (self.kind, self.node, &self.machine, self.replaces)
+            && posted.target_replication() == self.target_replication()
     }
 
     /// Returns the member's entry after this relocate. The location that the node gossips is
@@ -147,7 +164,15 @@ impl OperationRequest {
     /// entry of a joining or relocated node.
     pub fn operation(&self, member: Option<Member>) -> Operation {
         let rebalance = self.moves_data();
-        Operation { kind: self.kind, node: self.node, member, rebalance, also: self.also.clone() }
+        let (also, replication) = (self.also.clone(), self.target_replication());
+        Operation {
+            node: self.node,
+            member,
+            rebalance,
+            also,
+            replication,
+            ..Operation::new(self.kind)
+        }
     }
 }
 
@@ -227,6 +252,7 @@ impl OperationStatus {
                 rebalance: membership.then_some(operation.rebalance),
                 also: operation.also.clone(),
                 accept_loss: BTreeSet::new(),
+                replication: operation.replication.clone(),
             },
             state,
             posted_epoch: record.started,
@@ -259,8 +285,7 @@ impl OperationStatus {
     }
 }
 
-pub const SUPPORTED_OPERATIONS_HINT: &str =
-    "this version plans `join`, `leave`, `replace`, `rebuild`, `rebalance`, `drain` and `double`";
+pub const SUPPORTED_OPERATIONS_HINT: &str = "this version plans `join`, `leave`, `replace`, `rebuild`, `rebalance`, `drain`, `double`, `replicas` and `update`";
 
 impl From<OperationRefused> for Problem {
     fn from(refused: OperationRefused) -> Self {
@@ -283,7 +308,19 @@ impl From<OperationRefused> for Problem {
                 .fact("rule", "too_few_copies")
                 .hint("start one of the lost nodes if its disk is intact; otherwise run `kvasir backup \
                        create DIRECTORY -r one`, and restore that into a new cluster"),
-            OperationRefused::NotRunning(_) => Problem::new(code::NOT_CANCELLABLE, detail),
+            OperationRefused::NotRunning(_) | OperationRefused::NotCancellable(_) => {
+                Problem::new(code::NOT_CANCELLABLE, detail)
+            }
+            OperationRefused::FeatureLevel => Problem::new(code::FEATURE_LEVEL_TOO_LOW, detail)
+                .hint("finish the upgrade; `kvasir status` names the nodes that hold it back"),
+            OperationRefused::LevelUnreachable { .. } | OperationRefused::LevelsApart { .. } => {
+                Problem::new(code::BAD_REQUEST, detail)
+                    .fact("rule", "bucket_levels")
+                    .hint("first set the levels to quorum: `bucket set` or `bucket defaults`")
+            }
+            OperationRefused::NeedsRecovery(node) => Problem::new(code::OPERATION_CONFLICT, detail)
+                .fact("rule", "needs_recovery")
+                .hint(format!("start it again, or run `kvasir ring recover --lost {node}`")),
             OperationRefused::NoPlan(refused) => {
                 Problem::new(code::BAD_REQUEST, detail).fact("rule", refused.code())
             }
@@ -332,6 +369,9 @@ pub struct OperationPlan {
     pub base_epoch: u64,
     /// Every move, in the order of their partitions.
     pub moves: Vec<PlannedMove>,
+    /// The replicas that are removed, once the other owners have merged them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub removals: Vec<PlannedRemoval>,
     /// Total bytes that would be transferred.
     pub total_bytes: u64,
     /// Totals for each node that sends or receives data.
@@ -366,6 +406,7 @@ impl OperationPlan {
             request,
             base_epoch,
             moves: Vec::new(),
+            removals: Vec::new(),
             total_bytes: 0,
             nodes: Vec::new(),
             risk: Risk { level, reasons, machines: None },
@@ -388,6 +429,13 @@ pub struct PlannedMove {
     pub to: NodeId,
     /// Estimated size.
     pub bytes: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct PlannedRemoval {
+    pub partition: PartitionName,
+    pub datacenter: String,
+    pub from: NodeId,
 }
 
 /// The effect of a plan on one node.

@@ -4,19 +4,21 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::levels::LevelGroup;
 use crate::operations::{
-    NodePlan, OperationKind, OperationPlan, OperationRequest, PartitionName, PlannedMove, Risk,
-    RiskLevel,
+    NodePlan, OperationKind, OperationPlan, OperationRequest, PartitionName, PlannedMove,
+    PlannedRemoval, Risk, RiskLevel,
 };
 use crate::problem::{Problem, code};
 use crate::text::short_id;
 use kvasir_core::id::NodeId;
+use kvasir_core::ring::moves::Resize;
 use kvasir_core::ring::operation::OperationRecord;
 use kvasir_core::ring::operation::takeover;
 use kvasir_core::ring::planner::{
     Cluster, DomainKind, Goal, Plan, PlanRefused, PlanWarning, WeakestPoint, plan, risk,
 };
-use kvasir_core::ring::{Document, Member};
+use kvasir_core::ring::{Document, Member, MoveRecord};
 
 /// The fewest machine failures that break some partition's quorum, before, during and after a plan.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,6 +54,8 @@ pub struct FewestMachines {
 pub struct PlanInputs {
     /// The member entry that a joining or replacing node would get.
     pub member: Option<Member>,
+    /// The member entries that an update changes.
+    pub updated: BTreeMap<NodeId, Member>,
     pub down: BTreeSet<NodeId>,
     /// The mean size of this node's partition replicas.
     pub replica_bytes: u64,
@@ -59,8 +63,8 @@ pub struct PlanInputs {
 
 impl OperationRequest {
     /// Returns the planner's goal, or `None` for kinds that the planner does not handle.
-    fn goal(&self, member: Option<Member>) -> Option<Goal> {
-        let node = self.node;
+    fn goal(&self, inputs: &PlanInputs) -> Option<Goal> {
+        let (node, member) = (self.node, inputs.member.clone());
         Some(match self.kind {
             OperationKind::Join => Goal::Join(BTreeMap::from([(node?, member?)])),
             OperationKind::Leave => Goal::Leave(self.also.iter().copied().chain([node?]).collect()),
@@ -69,6 +73,8 @@ impl OperationRequest {
                 Goal::Replace { dead: self.replaces?, by: node?, member: member? }
             }
             OperationKind::Rebalance => Goal::Rebalance,
+            OperationKind::Update => Goal::Update(inputs.updated.clone()),
+            OperationKind::Replicas => Goal::Replicas(self.target_replication()),
             _ => return None,
         })
     }
@@ -76,8 +82,8 @@ impl OperationRequest {
 
 impl OperationPlan {
     pub fn supports_dry_run(kind: OperationKind) -> bool {
-        use OperationKind::{Drain, Join, Leave, Rebalance, Rebuild, Replace};
-        matches!(kind, Join | Leave | Drain | Replace | Rebalance | Rebuild)
+        use OperationKind::{Drain, Join, Leave, Rebalance, Rebuild, Replace, Replicas, Update};
+        matches!(kind, Join | Leave | Drain | Replace | Rebalance | Rebuild | Replicas | Update)
     }
 
     /// Plans an operation that moves data. Fails if its kind is unsupported or no plan exists.
@@ -86,7 +92,7 @@ impl OperationPlan {
         document: &Document,
         inputs: PlanInputs,
     ) -> Result<Self, Problem> {
-        let Some(goal) = request.goal(inputs.member) else {
+        let Some(goal) = request.goal(&inputs) else {
             let detail = format!("a dry run of {:?} is not supported", request.kind);
             return Err(Problem::new(code::UNSUPPORTED_OPERATION, detail));
         };
@@ -94,42 +100,30 @@ impl OperationPlan {
         let plan = plan(&projected, &goal)?;
         let mut down = inputs.down;
         down.extend(request.replaces);
-        let moves: Vec<(PartitionName, String, NodeId, NodeId)> = match request.replaces {
-            Some(dead) => takeover::replace_moves(document, &plan.target, dead)
-                .into_iter()
-                .map(|entry| (entry.partition.into(), entry.datacenter, entry.from, entry.to))
-                .collect(),
-            None => {
-                let bits = document.partition_bits;
-                let moves = plan.moves.iter().map(|planned| {
-                    let partition = PartitionName { bits, index: planned.partition };
-                    (partition, planned.datacenter.clone(), planned.from, planned.to)
-                });
-                moves.collect()
-            }
+        let records = match request.replaces {
+            Some(dead) => takeover::replace_moves(document, &plan.target, dead),
+            None => plan.records(document.partition_bits),
         };
-        let bytes = inputs.replica_bytes;
-        let moves: Vec<PlannedMove> = moves
-            .into_iter()
-            .map(|(partition, datacenter, from, to)| PlannedMove {
-                partition,
-                datacenter,
-                from: Some(from),
-                to,
-                bytes,
-            })
-            .collect();
+        let (mut moves, mut removals, bytes) = (Vec::new(), Vec::new(), inputs.replica_bytes);
+        for MoveRecord { partition, datacenter, from, to, resize, .. } in records {
+            let partition = partition.into();
+            if let Some(Resize::Removing(from)) = resize {
+                removals.push(PlannedRemoval { partition, datacenter, from });
+            } else {
+                let from = resize.is_none().then_some(from);
+                moves.push(PlannedMove { partition, datacenter, from, to, bytes });
+            }
+        }
+        let mut risk =
+            assess_risk(document.partition_bits, &Cluster::from_document(document), &plan, &down);
+        risk.reasons.extend(consequences(document, &goal));
         Ok(Self {
             base_epoch: document.epoch,
             total_bytes: moves.iter().map(|planned| planned.bytes).sum(),
-            nodes: node_plans(&projected, &moves),
-            risk: assess_risk(
-                document.partition_bits,
-                &Cluster::from_document(document),
-                &plan,
-                &down,
-            ),
+            nodes: node_plans(&projected, &moves, &removals),
+            risk,
             moves,
+            removals,
             request,
             loss: None,
             datacenters: Vec::new(),
@@ -157,7 +151,7 @@ impl OperationPlan {
         if moves.is_empty() {
             return empty;
         }
-        let mut nodes = node_plans(&Cluster::from_document(document), &moves);
+        let mut nodes = node_plans(&Cluster::from_document(document), &moves, &[]);
         nodes.iter_mut().for_each(|node| node.out_bytes = 0);
         let reason =
             format!("{} partitions have one replica fewer until they are rebuilt", moves.len());
@@ -175,7 +169,41 @@ impl OperationPlan {
     }
 }
 
-fn node_plans(cluster: &Cluster, moves: &[PlannedMove]) -> Vec<NodePlan> {
+/// Says what clients will notice of a data center that comes or goes.
+fn consequences(document: &Document, goal: &Goal) -> Vec<String> {
+    let (current, mut notes) = (&document.replication, Vec::new());
+    if let Goal::Join(joining) = goal {
+        let names = joining.values().map(|member| &member.datacenter);
+        notes.extend(names.filter(|name| !current.contains_key(*name)).map(|name| {
+        format!("the node only votes, until `ring apply replicas {name}=N` gives its data center replicas")
+    }));
+    }
+    let Goal::Replicas(target) = goal else { return notes };
+    for name in current.keys().filter(|name| !target.contains_key(*name)) {
+        notes.push(format!("local levels will fail in data center {name}: move its clients first"));
+    }
+    for name in target.keys().filter(|name| !current.contains_key(*name)) {
+        notes.push(format!("local levels fail in data center {name} until this is done"));
+    }
+    if current.len() == 1 && !target.keys().eq(current.keys()) {
+        let mut crossing = LevelGroup::all(document);
+        crossing.retain(|group| {
+            group.levels.r.counts_across_datacenters() || group.levels.w.counts_across_datacenters()
+        });
+        let plain = match crossing.is_empty() {
+            true => String::new(),
+            false => format!(", and requests to {},", LevelGroup::describe(&crossing)),
+        };
+        notes.push(format!("atomic requests{plain} may wait for another data center from now on"));
+    }
+    notes
+}
+
+fn node_plans(
+    cluster: &Cluster,
+    moves: &[PlannedMove],
+    removals: &[PlannedRemoval],
+) -> Vec<NodePlan> {
     let mut owned: BTreeMap<NodeId, u32> = BTreeMap::new();
     let future_owners =
         cluster.table.iter().flat_map(|row| row.values().flatten()).map(|slot| slot.final_owner());
@@ -203,6 +231,9 @@ fn node_plans(cluster: &Cluster, moves: &[PlannedMove]) -> Vec<NodePlan> {
             });
         }
     }
+    for removal in removals {
+        update(removal.from, &|node| node.partitions_after -= 1);
+    }
     plans.into_values().collect()
 }
 
@@ -215,7 +246,8 @@ fn assess_risk(bits: u8, cluster: &Cluster, plan: &Plan, down: &BTreeSet<NodeId>
         matches!(warning, PlanWarning::SharedZone { .. } | PlanWarning::SharedRack { .. })
     };
     let mut reasons: Vec<String> = plan.warnings.iter().map(ToString::to_string).collect();
-    if let (Some(weakest), false) = (critical, plan.moves.is_empty()) {
+    let is_idle = plan.moves.is_empty() && plan.resizes.is_empty();
+    if let (Some(weakest), false) = (critical, is_idle) {
         let names = weakest.names.join(", ");
         reasons.push(match weakest.failures {
             0 => format!("partition {bits}/{} already has no quorum", weakest.partition),
@@ -226,9 +258,10 @@ fn assess_risk(bits: u8, cluster: &Cluster, plan: &Plan, down: &BTreeSet<NodeId>
         });
     }
     let level = match () {
-        () if plan.moves.is_empty() => RiskLevel::None,
+        () if is_idle => RiskLevel::None,
         () if critical.is_some() => RiskLevel::High,
         () if plan.warnings.iter().any(shares_domain) => RiskLevel::Reduced,
+        () if plan.resizes.iter().any(|change| change.removes) => RiskLevel::Reduced,
         () => RiskLevel::Low,
     };
     let fewest = |weakest: Option<WeakestPoint>| {
@@ -253,9 +286,9 @@ impl From<PlanRefused> for Problem {
             PlanRefused::NotAMember(_) => code::UNKNOWN_NODE,
             PlanRefused::MemberExists(_) => code::OPERATION_CONFLICT,
             PlanRefused::BrokenTable { .. } | PlanRefused::NoTable { .. } => code::INTERNAL,
-            PlanRefused::TooFewMachines { .. }
-            | PlanRefused::NoReplication { .. }
-            | PlanRefused::NoSubstitute { .. } => code::BAD_REQUEST,
+            PlanRefused::TooFewMachines { .. } | PlanRefused::NoSubstitute { .. } => {
+                code::BAD_REQUEST
+            }
         };
         Self::new(code, refused.to_string()).fact("rule", refused.code())
     }
@@ -280,6 +313,7 @@ mod tests {
             rebalance,
             also,
             accept_loss: Default::default(),
+            replication: Default::default(),
         }
     }
 

@@ -57,6 +57,10 @@ pub mod code {
     pub const NOTHING_TO_REBUILD: &str = "nothing_to_rebuild";
     /// 409: the operation is past the point where it can be cancelled.
     pub const NOT_CANCELLABLE: &str = "not_cancellable";
+    /// 409: a recovery would be unsafe as requested; the fact `rule` says why.
+    pub const RECOVERY_REFUSED: &str = "recovery_refused";
+    /// 409: the cluster's feature level does not allow the request yet.
+    pub const FEATURE_LEVEL_TOO_LOW: &str = "feature_level_too_low";
     /// 413: the body exceeds the route's limit.
     pub const BODY_TOO_LARGE: &str = "body_too_large";
     /// 422: the document is not a legal successor of its parent; no Paxos promise was made.
@@ -70,13 +74,13 @@ pub mod code {
     /// 503: no majority responded. The change may still take effect (see the fact `mayBeChosen`),
     /// so read the cluster document before retrying.
     pub const NO_MAJORITY: &str = "no_majority";
-    /// 503: a node listed in `init` is unreachable or not blank, so no cluster was formed.
+    /// 503: a node listed in `init` is unreachable or not blank, or a survivor is unreachable.
     pub const NODES_NOT_READY: &str = "nodes_not_ready";
     /// 503: starting, draining or overloaded; see `Retry-After`.
     pub const UNAVAILABLE: &str = "unavailable";
 
     /// Every code with its HTTP status and a title.
-    pub const ALL: [(&str, u16, &str); 30] = [
+    pub const ALL: [(&str, u16, &str); 32] = [
         (MALFORMED_BODY, 400, "Malformed request body"),
         (BAD_QUERY, 400, "Invalid query"),
         (BAD_PATH, 400, "Invalid path"),
@@ -98,6 +102,8 @@ pub mod code {
         (PLACE_DIFFERS, 409, "The node reports a different location"),
         (NOTHING_TO_REBUILD, 409, "The node needs no rebuild"),
         (NOT_CANCELLABLE, 409, "The operation can no longer be cancelled"),
+        (RECOVERY_REFUSED, 409, "The recovery was refused"),
+        (FEATURE_LEVEL_TOO_LOW, 409, "The feature level is too low"),
         (BODY_TOO_LARGE, 413, "The body is too large"),
         (ILLEGAL_CHANGE, 422, "Illegal change to the cluster document"),
         (TOO_MANY_REFUSED, 429, "Too many invalid tokens from this address"),

@@ -19,6 +19,8 @@ pub const STAY_READY: &str = "/v1/stay-ready";
 pub const DOCUMENT: &str = "/v1/cluster/document";
 /// Forms the cluster, once.
 pub const INIT: &str = "/v1/cluster/init";
+/// Goes on without lost members; `?dryRun=true` returns the plan.
+pub const RECOVER: &str = "/v1/cluster/recover";
 /// Posts an operation; `?dryRun=true` returns the plan.
 pub const OPERATIONS: &str = "/v1/operations";
 /// Reads an operation's progress, or cancels it.
@@ -78,7 +80,7 @@ const fn route(
     Route { method, path, access, implemented }
 }
 
-pub const ROUTES: [Route; 25] = [
+pub const ROUTES: [Route; 26] = [
     route("GET", LIVEZ, RouteAccess::Open, true),
     route("GET", READYZ, RouteAccess::Open, true),
     route("GET", STARTUPZ, RouteAccess::Open, true),
@@ -88,6 +90,7 @@ pub const ROUTES: [Route; 25] = [
     route("GET", DOCUMENT, RouteAccess::Open, true),
     route("PUT", DOCUMENT, RouteAccess::Token, true),
     route("POST", INIT, RouteAccess::Token, true),
+    route("POST", RECOVER, RouteAccess::Token, true),
     route("POST", OPERATIONS, RouteAccess::Token, true),
     route("GET", OPERATION, RouteAccess::Open, true),
     route("DELETE", OPERATION, RouteAccess::Token, true),

@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::{
-    DatacenterStatus, FeatureLevelStatus, Loss, OperationStatus, PartitionHealth, Safety,
-    SharedMachine,
+    DatacenterStatus, FeatureLevelStatus, Loss, OperationStatus, PartitionHealth, RecoverRequest,
+    Safety, SharedMachine,
 };
 use kvasir_core::gossip;
 use kvasir_core::id::{ClusterId, NodeId};
@@ -55,6 +55,9 @@ pub struct Status {
     /// The members whose missing replicas have too few sources to be recreated without loss.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub losses: BTreeMap<NodeId, Loss>,
+    /// Set if the cluster can go on only when members return, or with this request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recovery: Option<RecoverRequest>,
     /// The most urgent thing to do. Nodes before 0.9 do not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<Advice>,
@@ -218,6 +221,12 @@ pub struct NodeStatus {
     pub datacenter: String,
     /// The node's intended share of the data, relative to the other nodes' weights.
     pub weight: u32,
+    /// The member's configured location and weight, where they differ from the fields above.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub configured: BTreeMap<String, String>,
+    /// Whether a recovery has given the node up.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub given_up: bool,
     /// The number of partition replicas that the node owns.
     pub partitions: u32,
     /// `partitions` as a fraction of all partition replicas, from 0 to 1.
@@ -253,6 +262,12 @@ pub struct NodeStatus {
     /// Key count and disk space, if they were requested and the node responded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub usage: Option<kvasir_core::usage::NodeUsage>,
+}
+
+impl NodeStatus {
+    pub fn is_rolled_back(&self) -> bool {
+        self.liveness.is_up() && self.not_serving == Some(gossip::NotServingCause::NeedsRebuild)
+    }
 }
 
 /// Storage and load metrics of one node.
@@ -394,6 +409,10 @@ pub struct HandoffLoad {
 }
 
 impl Status {
+    pub(crate) fn members(&self) -> impl Iterator<Item = &NodeStatus> {
+        self.nodes.iter().filter(|node| node.member.is_some())
+    }
+
     /// The first line of `kvasir status`: name, verdict and sentence.
     pub fn headline(&self) -> String {
         let label = self.safety.verdict.label();

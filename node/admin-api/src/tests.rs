@@ -59,6 +59,7 @@ fn operation_request_and_status() {
         rebalance: Some(false),
         also: BTreeSet::new(),
         accept_loss: Default::default(),
+        replication: Default::default(),
     };
     let json = json!({"id": "join-1", "kind": "join", "node": N1, "rebalance": false});
     assert_eq!(to_value(&request).unwrap(), json);
@@ -183,6 +184,7 @@ fn operation_plan_json() {
         risk: Risk { level: RiskLevel::Low, reasons: vec![], machines: None },
         datacenters: Vec::new(),
         loss: None,
+        removals: Vec::new(),
     };
     assert_eq!(
         to_value(operation_plan).unwrap(),
@@ -266,11 +268,14 @@ fn status() -> Status {
             disk_full: false,
             load: Some(NodeLoad { disk_bytes: 1, ..NodeLoad::default() }),
             lost_replicas: None,
+            configured: Default::default(),
+            given_up: false,
         }],
         operations: vec![],
         datacenters: Vec::new(),
         losses: Default::default(),
         next: None,
+        recovery: None,
     }
 }
 

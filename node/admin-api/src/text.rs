@@ -1,5 +1,6 @@
 //! Wording that the node's responses and the command line share.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kvasir_core::id::NodeId;
@@ -60,4 +61,9 @@ pub fn lost_writes(loss: &Loss) -> String {
         }
         false => format!("any write that reached only {holders}, including locks and counters"),
     }
+}
+
+/// Formats replication factors as on the command line: `dc1=3,dc2=3`.
+pub fn factors(replication: &BTreeMap<String, u32>) -> String {
+    Vec::from_iter(replication.iter().map(|(name, factor)| format!("{name}={factor}"))).join(",")
 }

@@ -366,7 +366,7 @@ fn shared_partitions(formed: &FormedCluster, me: NodeId) -> BTreeMap<NodeId, Vec
         }
         // Skip a moving partition. Its new owner copies all of it, so data would be sent twice.
         let entry = formed.ring.document().entry(partition);
-        if entry.is_none_or(|entry| entry.moving().is_some()) {
+        if entry.is_none_or(|entry| entry.is_changing()) {
             continue;
         }
         for owner in formed.ring.owners(partition).iter().filter(|owner| owner.node != me) {

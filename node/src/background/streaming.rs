@@ -10,6 +10,7 @@
 //! waiting (`kvasir_core::hinted_handoff::AdaptiveThrottle`).
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -38,6 +39,8 @@ const SAVE_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a source in this data center may take to be fenced, before a remote one sends the bulk.
 const NEAR_SOURCE_WAIT: Duration = Duration::from_secs(1);
 const CONCURRENT_PARTITIONS: usize = 4;
+/// Progress is reported after this many partitions, since a recovery begins with all at once.
+const PARTITIONS_PER_FLUSH: usize = 16;
 const CONCURRENT_MERGES: usize = 32;
 
 pub struct PartitionStreamer {
@@ -72,6 +75,8 @@ enum StreamError {
     InvalidChunk(String),
     #[error("this node lost data of the partition")]
     DataLost,
+    #[error("the move has ended")]
+    Obsolete,
     #[error("local replica: {0}")]
     Local(String),
 }
@@ -95,26 +100,30 @@ impl PartitionStreamer {
             }
             let tasks = moving::incoming_transfers(document, view.me, usable_after_epoch);
             idle_for = current.filter(|_| tasks.is_empty());
-            self.tracker.retain(|done| tasks.contains(done));
-            let completed: Vec<CompletedStream> = stream::iter(tasks.chunk_by(|a, b| a.0 == b.0))
-                .map(|sources| self.pull_partition(&view, document, sources))
-                .buffer_unordered(CONCURRENT_PARTITIONS)
-                .concat()
-                .await;
-            if completed.is_empty() {
-                continue;
+            let wanted = BTreeSet::from_iter(&tasks);
+            self.tracker.retain(|done| wanted.contains(done));
+            let partitions = Vec::from_iter(tasks.chunk_by(|a, b| a.0 == b.0));
+            for batch in partitions.chunks(PARTITIONS_PER_FLUSH) {
+                let pulls = stream::iter(batch)
+                    .map(|sources| self.pull_partition(&view, document, sources));
+                self.report(pulls.buffer_unordered(CONCURRENT_PARTITIONS).concat().await).await;
             }
-            // Clients may have written at weaker durabilities meanwhile. Sync those writes too,
-            // since the old owner may drop its replica once the stream is reported.
-            if let Err(error) = self.replica.store().flush().await {
-                tracing::warn!(%error, "cannot sync streamed partitions to disk");
-                continue;
-            }
-            for CompletedStream { task, bytes } in completed {
-                self.tracker.finish(task, bytes);
-            }
-            self.save_progress().await;
         }
+    }
+
+    async fn report(&self, completed: Vec<CompletedStream>) {
+        if completed.is_empty() {
+            return;
+        }
+        // Clients may have written at weaker durabilities meanwhile. Sync those writes too,
+        // since the old owner may drop its replica once the stream is reported.
+        if let Err(error) = self.replica.store().flush().await {
+            return tracing::warn!(%error, "cannot sync streamed partitions to disk");
+        }
+        for CompletedStream { task, bytes } in completed {
+            self.tracker.finish(task, bytes);
+        }
+        self.save_progress().await;
     }
 
     /// Pulls the bulk of a partition from one source, and then the differences from all others.
@@ -167,13 +176,13 @@ impl PartitionStreamer {
         task: TransferId,
     ) -> Result<Request, StreamError> {
         let ((partition, since, _), from) = (task, self.tracker.cursor(&task).next);
-        let has_many_sources = |document: &Document| {
+        let may_have_some = |document: &Document| {
             let moving = document.entry(partition).and_then(|entry| entry.moving());
             !document.feature_level.is_base()
-                && moving.is_some_and(|(_, slot)| slot.reader().is_none())
+                && moving.is_none_or(|(_, slot)| slot.reader().is_none())
         };
         let Some(formed) =
-            view.formed.as_ref().filter(|formed| has_many_sources(formed.ring.document()))
+            view.formed.as_ref().filter(|formed| may_have_some(formed.ring.document()))
         else {
             return Ok(Request::CopyRange { partition, since, from });
         };
@@ -231,6 +240,10 @@ impl PartitionStreamer {
                 return Err(StreamError::Checksum);
             }
             let (entries, next) = chunk;
+            // A move may finish without this stream, and reclaim then resumes.
+            if !moving::is_incoming(&self.views.load(), task) {
+                return Err(StreamError::Obsolete);
+            }
             self.merge(partition, entries).await?;
             self.tracker.stats.incoming.traffic.record_chunk(chunk_bytes);
             let Some(next) = next else { return Ok(chunk_bytes) };

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvasir_admin_api::location;
 use kvasir_core::consensus::{
     Acceptor, AcceptorStep, BootstrapAttempt, BootstrapOutcome, ConsensusMessage, Proposer,
     Recovery, RecoveryOutcome, RoundOutcome, StartError, Term, back_off_ms,
@@ -24,7 +25,7 @@ use tokio::time::Instant;
 use super::control::Control;
 use super::errors::ProposeError;
 use super::publish::publish;
-use super::{cleanup, identity, tenure_start};
+use super::{cleanup, era_start, identity, tenure_start};
 use crate::peer::{Refusal, Reply, Request};
 use crate::replica::FormedCluster;
 
@@ -46,17 +47,37 @@ pub(super) async fn persist_marks(control: &Control, acceptor: &Acceptor) -> boo
 
 /// Applies the stored document at startup.
 pub(super) async fn restore(control: &Control) {
-    let acceptor = control.acceptor.lock().await;
+    let mut acceptor = control.acceptor.lock().await;
     control.gossip.borrow_mut().set_mark(acceptor.state().mark);
-    if let Some(document) = acceptor.newest()
-        && prepare_document(control, document).await
+    let Some(document) = acceptor.newest().cloned() else { return };
+    control.stale_data.note_stored_document(&document, control.identity.node);
+    if prepare_document(control, &mut acceptor, &document).await {
+        warn_of_changed_location(control, &document);
+        apply_document(control, document);
+    }
+}
+
+fn warn_of_changed_location(control: &Control, document: &Document) {
+    let members = control.gossip.borrow().members(control.now_ms());
+    let me = members.iter().find(|member| member.is_local);
+    if let Some((listed, me)) = document.members.get(&control.identity.node).zip(me)
+        && let Some(advice) = location::advice(me.id, &location::changes(listed, &me.labels))
     {
-        apply_document(control, document.clone());
+        tracing::warn!("{advice}");
     }
 }
 
 /// Prepares the local data for a chosen, persisted document. Returns false if the node must stop.
-async fn prepare_document(control: &Control, document: &SealedDocument) -> bool {
+async fn prepare_document(
+    control: &Control,
+    acceptor: &mut Acceptor,
+    document: &SealedDocument,
+) -> bool {
+    if let Some(vote) = acceptor.take_era_vote()
+        && !(era_start::prepare(control, document, vote).await && persist(control, acceptor).await)
+    {
+        return false;
+    }
     tenure_start::prepare(control, document).await
         && cleanup::record_outgoing(control, document).await
 }
@@ -76,6 +97,7 @@ fn apply_document(control: &Control, document: SealedDocument) {
     control.replica.adopt(&document);
     *control.formed.borrow_mut() = Some(Arc::new(FormedCluster::new(document)));
     control.closed.replace(Arc::default());
+    control.awaits_era.set(false);
     control.document_applied.notify_one();
     publish(control);
 }
@@ -83,7 +105,7 @@ fn apply_document(control: &Control, document: SealedDocument) {
 /// Persists the state that a step changed, then applies its effects and returns its reply.
 async fn finish_step(
     control: &Control,
-    acceptor: &Acceptor,
+    acceptor: &mut Acceptor,
     step: AcceptorStep,
 ) -> Option<ConsensusMessage> {
     if let Some(refused) = &step.refused {
@@ -96,7 +118,7 @@ async fn finish_step(
         control.gossip.borrow_mut().set_mark(acceptor.state().mark);
     }
     if let Some(document) = step.adopted {
-        if !prepare_document(control, &document).await {
+        if !prepare_document(control, acceptor, &document).await {
             return None;
         }
         apply_document(control, document);
@@ -111,7 +133,7 @@ pub(super) async fn handle_message(
 ) -> Option<ConsensusMessage> {
     let mut acceptor = control.acceptor.lock().await;
     let step = acceptor.handle(from, message);
-    finish_step(control, &acceptor, step).await
+    finish_step(control, &mut acceptor, step).await
 }
 
 /// Adopts a chosen document. Returns whether this node has now applied it or a newer one.
@@ -119,7 +141,7 @@ pub(super) async fn adopt(control: &Control, document: SealedDocument) -> bool {
     let epoch = document.epoch;
     let mut acceptor = control.acceptor.lock().await;
     let step = acceptor.adopt(document);
-    finish_step(control, &acceptor, step).await;
+    finish_step(control, &mut acceptor, step).await;
     drop(acceptor);
     control.epoch() >= epoch
 }
@@ -341,7 +363,7 @@ pub(super) async fn recover(control: &Rc<Control>) {
     while let Some((from, message)) = replies.recv().await {
         let mut acceptor = control.acceptor.lock().await;
         let step = recovery.receive(&mut acceptor, from, message);
-        finish_step(control, &acceptor, step.acceptor).await;
+        finish_step(control, &mut acceptor, step.acceptor).await;
         match step.outcome {
             Some(RecoveryOutcome::Recovered) => {
                 tracing::info!("consensus votes recovered");

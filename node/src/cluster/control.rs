@@ -83,6 +83,8 @@ pub struct Control {
     pub generation_blockers: RefCell<Vec<NodeId>>,
     /// Whether the newest document announced by gossip is being fetched.
     pub pulling: Cell<bool>,
+    /// Whether this node has voted for a recovery, and has not received its document.
+    pub awaits_era: Cell<bool>,
     /// The peers whose document this node is fetching.
     pub fetching: RefCell<BTreeSet<NodeId>>,
     /// The newest fetched document that this node did not adopt, so that it is not fetched again.

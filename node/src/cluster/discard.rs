@@ -16,7 +16,8 @@ pub(super) async fn mark_stale(control: &Control, reason: &'static str) -> bool 
         return true;
     }
     tracing::error!(reason, "discarding this node's data");
-    let finding = StaleMarker::new(reason, true);
+    let held = control.stale_data.held_at_start.borrow().clone();
+    let finding = StaleMarker { held, ..StaleMarker::new(reason, true) };
     let content = finding.encode();
     control.stale_data.marker.replace(Some(finding));
     publish(control);
@@ -33,6 +34,10 @@ pub(super) async fn determine_floor(control: &Control) -> bool {
     }
     // No document is applied while this lock is held.
     let acceptor = control.acceptor.lock().await;
+    if control.stale_data.floor().is_some() {
+        // A recovery has trusted the volume meanwhile.
+        return true;
+    }
     let Some(newest) = acceptor.newest().filter(|_| acceptor.readiness() == Readiness::Ready)
     else {
         return true;

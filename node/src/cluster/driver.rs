@@ -56,7 +56,7 @@
 //!   epochs. An operation ends in an epoch of its own, which also removes a member that left or was
 //!   replaced.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -83,11 +83,16 @@ pub(super) async fn run(control: Rc<Control>) {
         else {
             continue;
         };
+        let newcomers = newcomers(&document);
         let reports_by_node =
-            fetch_reports(&control, nodes_to_poll(&document), REPORT_TIMEOUT).await;
+            fetch_reports(&control, &nodes_to_poll(&document) | &newcomers, REPORT_TIMEOUT).await;
         let members = control.gossip.borrow().members(control.now_ms());
-        let health =
-            member_health(members.iter().filter(|m| m.is_local || m.status == MemberStatus::Alive));
+        let has_started = |node| {
+            !newcomers.contains(node)
+                || reports_by_node.get(node).is_some_and(|report| report.fenced > 0)
+        };
+        let alive = members.iter().filter(|m| m.is_local || m.status == MemberStatus::Alive);
+        let health = member_health(alive.filter(|m| has_started(&m.id)));
         let Some(child) = next_child(&document, &reports_by_node, health, &MoveLimits::default())
         else {
             continue;
@@ -101,6 +106,16 @@ pub(super) async fn run(control: Rc<Control>) {
             Err(error) => tracing::debug!(%error, "partition moves could not advance yet"),
         }
     }
+}
+
+/// Returns the members that wait for their first replica. Gossip does not say when they start to
+/// serve, and with few replicas, writes depend on them as soon as a move begins.
+fn newcomers(document: &Document) -> BTreeSet<NodeId> {
+    let moves = document.operations.values().flat_map(OperationRecord::moves);
+    let mut targets =
+        BTreeSet::from_iter(moves.filter(|planned| !planned.is_over()).map(|planned| planned.to));
+    targets.retain(|node| !document.owns_anything(*node));
+    targets
 }
 
 /// Returns whether an operation is running and this node is its driver.

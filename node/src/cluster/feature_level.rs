@@ -106,7 +106,11 @@ pub(super) async fn is_too_old(control: &Control, node: NodeId, level: FeatureLe
     support.is_some_and(|support| support.supported < level)
 }
 
-async fn ask(control: &Control, node: NodeId, deadline: Instant) -> Option<LevelSupport> {
+pub(super) async fn ask(
+    control: &Control,
+    node: NodeId,
+    deadline: Instant,
+) -> Option<LevelSupport> {
     if node == control.identity.node {
         return Some(control.level_support);
     }

@@ -134,13 +134,24 @@ fn log_event(event: &GossipEvent) {
 
 /// Starts fetching the newest document that gossip has announced, if this node lacks it.
 fn pull_newest(control: &Rc<Control>) {
-    let newest = control.gossip.borrow().newest_document();
-    if let Some((newest, holders)) = newest
+    if let Some((newest, holders)) = newest_announced(control)
         && newest.epoch > control.epoch()
         && control.skipped_document.get() != Some(newest)
     {
         pull(control, newest, holders);
     }
+}
+
+/// After a recovery, members come first: the nodes that it gave up may have recovered too, and
+/// their epochs would hide this cluster's.
+fn newest_announced(control: &Control) -> Option<(DocumentId, Vec<NodeId>)> {
+    let gossip = control.gossip.borrow();
+    let recovered = control.newest().filter(|own| !own.recoveries.is_empty());
+    let of_members =
+        recovered.and_then(|own| gossip.newest_document_of(|node| own.members.contains_key(&node)));
+    of_members
+        .filter(|(newest, _)| newest.epoch > control.epoch())
+        .or_else(|| gossip.newest_document())
 }
 
 /// Fetches the document of `epoch` from a node that has it, without waiting for gossip.

@@ -11,6 +11,7 @@ pub mod control;
 mod discard;
 pub mod discovery;
 mod driver;
+mod era_start;
 pub mod errors;
 pub mod feature_level;
 pub mod generations;
@@ -26,6 +27,7 @@ mod run;
 mod seeds;
 mod serving_status;
 pub mod stale_data;
+mod survivor;
 mod tenure_start;
 pub mod tenures;
 

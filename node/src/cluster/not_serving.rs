@@ -12,6 +12,12 @@ use kvasir_core::ring::{Document, OperationKind, OperationRecord, OperationState
 /// Ordered by severity, highest first. None of them changes stored data.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NotServingReason {
+    /// A recovery has given this node up. Permanent.
+    #[error(
+        "the cluster was recovered without this node, which serves nothing any more. try: stop it, \
+         delete its data directory, and let it join as a new node"
+    )]
+    GivenUp,
     /// The cluster uses another process that runs on a clone of this volume. Lasts until restart.
     #[error(
         "the cluster uses another process at {address}, which runs on a clone of this volume \
@@ -27,7 +33,7 @@ pub enum NotServingReason {
     /// The volume has stale data, for example after a rollback. Ends when all replicas are rebuilt.
     #[error("{0}")]
     RolledBack(String),
-    /// The volume and the seeds belong to different clusters. Clears on contact with a member of
+    /// The volume and the seeds belong to different clusters. Clears on contact with a majority of
     /// the volume's cluster, or after a restart with other seeds.
     #[error(
         "the volume belongs to cluster {own}, but the seed {seed} belongs to cluster {other}. \
@@ -59,8 +65,15 @@ pub enum NotServingReason {
 }
 
 impl NotServingReason {
-    pub const CODES: [&'static str; 6] =
-        ["twin", "put_back", "other_cluster", "not_member", "starting", "no_generation"];
+    pub const CODES: [&'static str; 7] = [
+        "twin",
+        "put_back",
+        "other_cluster",
+        "not_member",
+        "starting",
+        "no_generation",
+        "given_up",
+    ];
 
     /// Returns a stable label for metrics.
     pub fn code(&self) -> &'static str {
@@ -71,6 +84,7 @@ impl NotServingReason {
             Self::NotMember { .. } => 3,
             Self::Starting => 4,
             Self::NoGeneration => 5,
+            Self::GivenUp => 6,
         };
         Self::CODES[number]
     }
@@ -80,7 +94,7 @@ impl NotServingReason {
     pub fn to_gossip(&self) -> Option<NotServingCause> {
         match self {
             Self::RolledBack(_) => Some(NotServingCause::NeedsRebuild),
-            Self::NotMember { .. } => Some(NotServingCause::NotMember),
+            Self::NotMember { .. } | Self::GivenUp => Some(NotServingCause::NotMember),
             Self::DuplicateProcess { .. }
             | Self::OtherCluster { .. }
             | Self::Starting
@@ -150,7 +164,15 @@ mod tests {
             let mut document = document();
             for (at, (kind, node, state)) in records.iter().enumerate() {
                 let (kind, node, also) = (*kind, Some(id(*node)), BTreeSet::new());
-                let operation = Operation { kind, node, member: None, rebalance: true, also };
+                let operation = Operation {
+                    kind,
+                    node,
+                    member: None,
+                    rebalance: true,
+                    also,
+                    replication: Default::default(),
+                    updated: Default::default(),
+                };
                 let (state, started) = (state.clone(), at as u64 + 2);
                 let record = OperationRecord { operation, state, started, finished: started };
                 // The IDs deliberately do not follow the order of the operations.

@@ -78,6 +78,7 @@ async fn advance_mark(control: &Control) {
     let mut acceptor = control.acceptor.lock().await;
     let changed = acceptor.remember_marks(&marks);
     let raised = acceptor.tick_mark();
+    control.awaits_era.set(acceptor.state().era_vote.is_some());
     if (changed || raised.is_some()) && !ballots::persist_marks(control, &acceptor).await {
         return;
     }

@@ -8,7 +8,7 @@ use super::control::Control;
 use super::handle::{ControlInbox, ControlRequest};
 use super::{
     ballots, buckets, cleanup, clear, driver, feature_level, generations, gossip, publish,
-    rebuilds, rollback_marks, seeds, serving_status,
+    rebuilds, rollback_marks, seeds, serving_status, survivor,
 };
 use crate::peer::{Refusal, Reply, Request};
 
@@ -48,12 +48,15 @@ fn handle_request(control: &Rc<Control>, control_request: ControlRequest) {
                 Reply::Message(Bytes::new())
             }
             // Two processes on clones of one volume must not both vote under the same node ID.
-            Request::Ballot(_) if control.gossip.borrow().duplicate_process().is_some() => {
+            Request::Ballot(_) | Request::Recover(_)
+                if control.gossip.borrow().duplicate_process().is_some() =>
+            {
                 let reason =
                     serving_status::not_serving_reason(&control).map(|reason| reason.to_string());
                 Reply::Refused(Refusal::NotServing(reason.unwrap_or_default()))
             }
             Request::Ballot(body) => ballots::handle_request(&control, from, &body).await,
+            Request::Recover(body) => survivor::handle_request(&control, &body).await,
             Request::FetchDocument { have_epoch } => Reply::Document(
                 control
                     .newest()

@@ -1,6 +1,5 @@
 //! Determines on the control thread whether this node serves data.
 
-use kvasir_core::id::ClusterId;
 use kvasir_core::ring::Document;
 
 use super::control::Control;
@@ -11,8 +10,8 @@ pub fn not_serving_reason(control: &Control) -> Option<NotServingReason> {
     let formed = control.formed.borrow().clone();
     let document = formed.as_ref().map(|formed| formed.ring.document());
     let rollback = control.stale_data.reason(document, control.identity.node);
-    let duplicate = duplicate_process(control);
-    duplicate
+    given_up(control)
+        .or_else(|| duplicate_process(control))
         .or_else(|| rollback.map(NotServingReason::RolledBack))
         .or_else(|| node_wide_reason(control))
 }
@@ -21,6 +20,11 @@ fn is_starting(control: &Control, document: &Document) -> bool {
     let is_discovered =
         control.discovery.is_done(document, &control.gossip.borrow(), control.now_ms());
     control.starting.get() || !is_discovered
+}
+
+fn given_up(control: &Control) -> Option<NotServingReason> {
+    let is_given_up = control.newest()?.recoveries.given_up.contains(&control.identity.node);
+    is_given_up.then_some(NotServingReason::GivenUp)
 }
 
 fn duplicate_process(control: &Control) -> Option<NotServingReason> {
@@ -37,7 +41,7 @@ pub fn node_wide_reason(control: &Control) -> Option<NotServingReason> {
     let formed = control.formed.borrow().clone()?;
     let (document, node) = (formed.ring.document(), control.identity.node);
     let is_member = document.members.contains_key(&node);
-    other_cluster(control, document.cluster_id)
+    other_cluster(control, document)
         .or_else(|| {
             (!is_member).then_some(NotServingReason::NotMember { node, epoch: document.epoch })
         })
@@ -47,12 +51,17 @@ pub fn node_wide_reason(control: &Control) -> Option<NotServingReason> {
         })
 }
 
-/// Detects that a seed belongs to another cluster, while no other node of this node's cluster is
-/// up. If one is up, the seed is merely a wrong address, which metrics and the log report.
-fn other_cluster(control: &Control, own: ClusterId) -> Option<NotServingReason> {
+/// Detects that a seed belongs to another cluster, while this node is alone or in a group without
+/// a majority. Otherwise the seed is merely a wrong address, which metrics and the log report.
+fn other_cluster(control: &Control, document: &Document) -> Option<NotServingReason> {
     let foreign = |seed: &String| Some((seed.clone(), control.peers.other_cluster(seed)?));
     let (seed, other) = control.seeds.borrow().iter().find_map(foreign)?;
     let members = control.gossip.borrow().members(control.now_ms());
-    let alone = !members.iter().any(|m| !m.is_local && m.cluster == own && m.status.is_up());
-    alone.then_some(NotServingReason::OtherCluster { own, other, seed })
+    let up = members.iter().filter(|m| m.status.is_up() && document.members.contains_key(&m.id));
+    let own = document.cluster_id;
+    (up.count() <= (document.members.len() / 2).max(1)).then_some(NotServingReason::OtherCluster {
+        own,
+        other,
+        seed,
+    })
 }

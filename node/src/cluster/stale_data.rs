@@ -12,7 +12,7 @@
 use std::cell::{Cell, RefCell};
 
 use kvasir_core::id::NodeId;
-use kvasir_core::ring::Document;
+use kvasir_core::ring::{Document, Partition};
 use serde::{Deserialize, Serialize};
 
 pub const FILE: &str = "put-back";
@@ -27,13 +27,17 @@ pub struct StaleMarker {
     /// Whether the fallback replicas are stale too, and have yet to be dropped.
     #[serde(rename = "withStandins")]
     pub includes_fallbacks: bool,
+    /// The replicas that the volume held when it was started. Newer documents may have moved them
+    /// to volumes that were rolled back too. Empty before feature level 9.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub held: Vec<Partition>,
 }
 
 impl StaleMarker {
     /// Creates a marker with an unknown floor. Fallback replicas remain valid only if nothing but
     /// the store of owned data was lost.
     pub fn new(reason: &str, includes_fallbacks: bool) -> Self {
-        Self { reason: reason.to_owned(), floor: None, includes_fallbacks }
+        Self { reason: reason.to_owned(), floor: None, includes_fallbacks, held: Vec::new() }
     }
 
     pub fn encode(&self) -> Vec<u8> {
@@ -50,13 +54,21 @@ impl StaleMarker {
 #[derive(Debug, Default)]
 pub struct StaleData {
     pub(super) marker: RefCell<Option<StaleMarker>>,
+    pub(super) held_at_start: RefCell<Vec<Partition>>,
     /// Caches the last check for stale replicas, as `(epoch, floor, result)`.
     owns_stale_replica: Cell<Option<(u64, u64, bool)>>,
 }
 
 impl StaleData {
     pub fn new(marker: Option<StaleMarker>) -> Self {
-        Self { marker: RefCell::new(marker), owns_stale_replica: Cell::new(None) }
+        Self { marker: RefCell::new(marker), ..Self::default() }
+    }
+
+    pub(super) fn note_stored_document(&self, document: &Document, me: NodeId) {
+        let entries = Partition::all(document.partition_bits).zip(&document.table);
+        let held = entries
+            .filter(|(_, entry)| !document.feature_level.is_base() && entry.contains_node(me));
+        self.held_at_start.replace(held.map(|(partition, _)| partition).collect());
     }
 
     /// Only tenures above this epoch are usable. 0 for an intact volume, `None` while unknown.

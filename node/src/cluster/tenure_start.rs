@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvasir_core::ring::{Document, Partition};
-use kvasir_storage::Durability;
+use kvasir_storage::{Durability, TableKey};
 
 use super::control::Control;
 use super::discard::mark_stale;
@@ -45,7 +45,17 @@ pub(super) async fn prepare(control: &Control, document: &Document) -> bool {
         true => moving::lost_parts(&store.lost_ranges(), partition),
         false => vec![moving::key_range(partition)],
     };
-    for (first, end) in begun.into_iter().flat_map(unusable) {
+    drop_ranges(control, begun.into_iter().flat_map(unusable)).await
+        && record_tenures(control, next).await
+}
+
+/// Durably drops key ranges. Returns false if the node must stop.
+pub(super) async fn drop_ranges(
+    control: &Control,
+    ranges: impl Iterator<Item = (TableKey, Option<TableKey>)>,
+) -> bool {
+    let store = control.replica.store();
+    for (first, end) in ranges {
         while let Err(error) = store.drop_range(&first, end.as_ref(), Durability::Group).await {
             if store.failed().is_some() {
                 return false;
@@ -54,12 +64,12 @@ pub(super) async fn prepare(control: &Control, document: &Document) -> bool {
             tokio::time::sleep(DISK_FULL_RETRY_INTERVAL).await;
         }
     }
-    record_tenures(control, next).await
+    true
 }
 
 /// Closes the partitions in `begun` that this node already owns to new requests. Then waits for the
 /// requests in flight, both on those partitions and under older documents.
-async fn close_and_drain(control: &Control, begun: &[Partition]) {
+pub(super) async fn close_and_drain(control: &Control, begun: &[Partition]) {
     let (me, current) = (control.identity.node, control.newest());
     let is_owned = |partition: &&Partition| {
         let entry = current.as_ref().and_then(|document| document.entry(**partition));
@@ -67,7 +77,7 @@ async fn close_and_drain(control: &Control, begun: &[Partition]) {
     };
     let owned: BTreeSet<Partition> = begun.iter().filter(is_owned).copied().collect();
     if let Some(current) = current.clone().filter(|_| !owned.is_empty()) {
-        control.closed.replace(Arc::new(owned));
+        Arc::make_mut(&mut control.closed.borrow_mut()).extend(owned);
         // Requests are tracked per `FormedCluster`, so a new one lets the earlier ones be drained.
         *control.formed.borrow_mut() = Some(Arc::new(FormedCluster::new(current)));
         publish(control);
@@ -78,7 +88,7 @@ async fn close_and_drain(control: &Control, begun: &[Partition]) {
 }
 
 /// Durably records the tenures of the local data. Returns false if the node must stop.
-async fn record_tenures(control: &Control, next: Tenures) -> bool {
+pub(super) async fn record_tenures(control: &Control, next: Tenures) -> bool {
     let stored = control.replace_file(FILE, next.encode()).await;
     if stored {
         control.tenures.replace(next);

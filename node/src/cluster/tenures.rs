@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 
 use kvasir_core::id::NodeId;
-use kvasir_core::ring::moves::{self, ReplicaAction};
+use kvasir_core::ring::moves::{self, ReplicaAction, Resize};
 use kvasir_core::ring::{Document, Partition, Slot};
 
 pub const FILE: &str = "tenures";
@@ -79,6 +79,10 @@ impl Tenures {
 /// Whether the document shows that this node's unrecorded tenure may have begun earlier.
 pub(super) fn is_lost(document: &Document, me: NodeId, partition: Partition, floor: u64) -> bool {
     let Some(entry) = document.entry(partition) else { return false };
+    // A recovery keeps the new holder of a move, which may never have heard of that move.
+    if entry.resize == Some(Resize::Recovering) {
+        return false;
+    }
     let action = |slot: &Slot| moves::replica_action(None, me, &slot.stage(), entry.version, floor);
     entry.slots.values().flatten().any(|slot| matches!(action(slot), ReplicaAction::Lost(_)))
 }

@@ -85,7 +85,7 @@ pub(super) async fn usage(
     let view = worker.views.load();
     let document = view.formed.as_ref().ok_or(RequestError::NotFormed)?.ring.document();
     serves_clients(&view)?;
-    let minority = document.replication.values().sum::<u32>() as usize / 2;
+    let minority = *document.replica_range().start() as usize / 2;
     let others = survey((&worker.peers, &view), selection.clone(), minority, deadline).await;
     let own = worker.replica.usage_report(&worker.views.load(), &worker.hint_store, &selection);
     Ok(combine(document.partition_bits, others.values().chain([&own])))

@@ -190,9 +190,11 @@ pub(super) fn carry_over(
     blind: bool,
 ) -> Result<QuorumTally, LevelError> {
     let mut tally = new.write_tally(options.level)?;
+    // A resize may have filled any of them since.
+    let is_resized = old.resize().is_some() || old.replicas() != new.replicas();
     for &Owner { node, reads, .. } in &old.owners {
         let stays = new.owner(node).is_some() && old.tenure(node) == new.tenure(node);
-        if acks.has_acked(node) && stays && (reads || !blind) {
+        if acks.has_acked(node) && stays && ((reads && !is_resized) || !blind) {
             tally.ack(node)?;
         }
     }

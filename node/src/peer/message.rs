@@ -107,6 +107,8 @@ pub enum Request {
         from: Option<Bytes>,
         known: Known,
     },
+    /// A step of `kvasir ring recover`, in JSON. Since level 9.
+    Recover(Bytes),
 }
 
 /// An operation on a node's Lua script cache.
@@ -259,6 +261,7 @@ impl Request {
         match self {
             Self::Gossip(_)
             | Self::Ballot(_)
+            | Self::Recover(_)
             | Self::FetchDocument { .. }
             | Self::FeatureLevel
             | Self::MoveReport => Class::Control,
@@ -281,6 +284,7 @@ impl Request {
             Self::CopyRange { .. } | Self::CopyMissing { .. } => Some(WorkKind::Stream),
             Self::Gossip(_)
             | Self::Ballot(_)
+            | Self::Recover(_)
             | Self::FetchDocument { .. }
             | Self::FeatureLevel
             | Self::MoveReport => None,
@@ -328,6 +332,7 @@ impl Request {
             Self::Changed(_) => "changed",
             Self::Inspect(_) => "inspect",
             Self::FeatureLevel => "feature_level",
+            Self::Recover(_) => "recover",
             Self::Sum(_) => "sum",
             _ => "retired",
         }

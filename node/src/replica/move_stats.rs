@@ -5,6 +5,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use kvasir_core::hinted_handoff::AdaptiveThrottle;
 use kvasir_core::id::NodeId;
+use kvasir_core::ring::moves::Resize;
 use kvasir_core::ring::{Document, Handovers};
 use tokio::time::Instant;
 
@@ -122,10 +123,17 @@ impl MoveStats {
     /// `document` is the newest cluster document.
     pub fn metrics(&self, document: Option<&Document>, me: NodeId) -> MoveMetrics {
         let moving = document.into_iter().flat_map(|document| &document.table);
-        let slots = moving.filter_map(|entry| Some(entry.moving()?.1)).fold((0, 0), |sum, slot| {
-            let is_incoming = slot.stage().incoming().is_some_and(|to| to.node == me);
-            (sum.0 + u64::from(is_incoming), sum.1 + u64::from(!is_incoming && slot.owner == me))
-        });
+        let count =
+            |resize| moving.clone().filter(|entry| entry.resize == Some(resize)).count() as u64;
+        let resizing = (count(Resize::Adding(me)), count(Resize::Removing(me)));
+        let slots =
+            moving.filter_map(|entry| Some(entry.moving()?.1)).fold(resizing, |sum, slot| {
+                let is_incoming = slot.stage().incoming().is_some_and(|to| to.node == me);
+                (
+                    sum.0 + u64::from(is_incoming),
+                    sum.1 + u64::from(!is_incoming && slot.owner == me),
+                )
+            });
         let read = |count: &AtomicU64| count.load(Relaxed);
         let traffic = |counters: &TransferCounters| (read(&counters.bytes), read(&counters.chunks));
         MoveMetrics {

@@ -19,7 +19,7 @@ use kvasir_core::merkle::{Known, TreeKey};
 use kvasir_core::ring::moves::chunk;
 use kvasir_core::ring::moves::{Holder, LocalReplica, ReplicaCondition, SlotStage};
 use kvasir_core::ring::operation::driver::{CopiedReplica, LostReplica, MoveReport};
-use kvasir_core::ring::{Document, Partition, Slot};
+use kvasir_core::ring::{Document, Partition, PartitionEntry, Slot};
 use kvasir_core::version::Record;
 use kvasir_storage::{LostRange, Store, TableKey};
 use serde::{Deserialize, Serialize};
@@ -38,7 +38,8 @@ const CHUNK_BYTES: (u64, u64) = (16 * 1024, 256 * 1024);
 /// Chunks are sized so that the rate limit allows at least this many per second.
 const CHUNKS_PER_S: u64 = 4;
 
-/// Identifies an incoming transfer: the partition, the receiver's tenure, and the source.
+/// Identifies an incoming transfer: the partition, the receiver's tenure or the epoch in which a
+/// resize began, and the source.
 pub type TransferId = (Partition, u64, Holder<NodeId>);
 
 /// A chunk of a replica: entries in key order, and the start of the next chunk.
@@ -112,9 +113,8 @@ impl MoveTracker {
         let view = views.load();
         let lost = lost_replicas(&view, store);
         let is_intact = |transfer: &CopiedReplica| {
-            let replica = LostReplica { partition: transfer.partition, since: transfer.since };
             view.usable_after_epoch.is_some_and(|usable_after| transfer.since > usable_after)
-                && !lost.contains(&replica)
+                && lost.iter().all(|replica| replica.partition != transfer.partition)
         };
         let transfers = self.transfers();
         let completed = transfers.iter().filter(|(_, cursor)| cursor.complete);
@@ -122,7 +122,11 @@ impl MoveTracker {
             let bytes = cursor.bytes;
             CopiedReplica { partition, since, source, fenced: since, bytes }
         });
-        MoveReport { fenced: views.fenced(), copied: copied.filter(is_intact).collect(), lost }
+        let owns_data =
+            || view.formed.iter().any(|formed| formed.ring.document().owns_anything(view.me));
+        let fenced =
+            if view.usable_after_epoch.is_some() || owns_data() { views.fenced() } else { 0 };
+        MoveReport { fenced, copied: copied.filter(is_intact).collect(), lost }
     }
 }
 
@@ -180,25 +184,32 @@ pub fn lost_parts(lost: &[LostRange], partition: Partition) -> Vec<(TableKey, Op
 
 /// Returns the transfers that `me` must receive for tenures that began after epoch `usable_after`.
 pub fn incoming_transfers(document: &Document, me: NodeId, usable_after: u64) -> Vec<TransferId> {
-    let mut transfers = Vec::new();
-    for (index, entry) in (0..).zip(&document.table) {
-        let Some((_, slot)) = entry.moving() else { continue };
-        let partition = Partition { k: document.partition_bits, index };
-        let incoming =
-            slot.stage().incoming().filter(|to| to.node == me && to.since > usable_after);
-        let Some(to) = incoming else { continue };
-        let sources: Vec<Holder<NodeId>> = match slot.stage() {
-            SlotStage::Copying { from, .. } => vec![from],
-            SlotStage::Fencing { .. } | SlotStage::Merging { .. } => {
-                let others =
-                    entry.slots.values().flatten().filter(|other| !other.state.is_moving());
-                others.filter_map(|other| other.stage().reader()).collect()
-            }
-            SlotStage::Stable(_) | SlotStage::Switched { .. } => continue,
-        };
-        transfers.extend(sources.into_iter().map(|source| (partition, to.since, source)));
+    let entries = Partition::all(document.partition_bits).zip(&document.table);
+    let usable = entries.filter(|(_, entry)| entry.tenure(me) > Some(usable_after));
+    usable.flat_map(|(partition, entry)| transfers_into(partition, entry, me)).collect()
+}
+
+fn transfers_into(partition: Partition, entry: &PartitionEntry, me: NodeId) -> Vec<TransferId> {
+    let readers = entry.slots.values().flatten().filter_map(|slot| slot.stage().reader());
+    match (entry.resize, entry.moving().map(|(_, slot)| slot.stage())) {
+        (Some(resize), _) if entry.contains_node(me) => {
+            let sources = readers.filter(|source| resize.merges(me, source.node));
+            sources.map(|source| (partition, entry.version, source)).collect()
+        }
+        (_, Some(SlotStage::Copying { from, to })) if to.node == me => {
+            vec![(partition, to.since, from)]
+        }
+        (_, Some(SlotStage::Fencing { to, .. } | SlotStage::Merging { to })) if to.node == me => {
+            readers.map(|source| (partition, to.since, source)).collect()
+        }
+        _ => Vec::new(),
     }
-    transfers
+}
+
+/// Whether the view's document calls for this transfer.
+pub fn is_incoming(view: &ClusterView, transfer: TransferId) -> bool {
+    let entry = view.formed.as_ref().and_then(|formed| formed.ring.document().entry(transfer.0));
+    entry.is_some_and(|entry| transfers_into(transfer.0, entry, view.me).contains(&transfer))
 }
 
 pub fn is_intact(store: &Store, partition: Partition) -> bool {
@@ -286,8 +297,7 @@ impl Replica {
             return false;
         };
         let Some(entry) = formed.ring.document().entry(partition) else { return false };
-        let Some((_, slot)) = entry.moving() else { return false };
-        let stage = slot.stage();
+
         let Some(since) = entry.tenure(me) else { return false };
         let damaged = self.store().lost_ranges();
         let condition = match () {
@@ -300,9 +310,17 @@ impl Replica {
             () => ReplicaCondition::Intact,
         };
         let replica = LocalReplica { holder: Holder { node: me, since }, condition };
-        let allowed = replica.may_be_streamed(&stage, entry.version)
-            || replica.may_be_merged(&stage, entry.version);
-        allowed && stage.incoming() == Some(to) && views.fenced() >= entry.version
+        let allowed = match entry.moving().map(|(_, slot)| slot.stage()) {
+            Some(stage) => {
+                replica.may_be_streamed(&stage, entry.version)
+                    || replica.may_be_merged(&stage, entry.version)
+            }
+            None => condition == ReplicaCondition::Intact,
+        };
+        let transfer = (partition, to.since, replica.holder);
+        allowed
+            && transfers_into(partition, entry, to.node).contains(&transfer)
+            && views.fenced() >= entry.version
     }
 }
 

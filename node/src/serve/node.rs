@@ -322,6 +322,7 @@ pub fn control(
         pulling: Cell::new(false),
         fetching: RefCell::default(),
         skipped_document: Cell::new(None),
+        awaits_era: Cell::new(false),
         level_support: LevelSupport {
             supported: FeatureLevel::LATEST,
             held: config.node.feature_level_max.map(FeatureLevel),

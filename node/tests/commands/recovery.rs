@@ -104,12 +104,48 @@ fn lost_member_leaves_without_a_replacement() {
 }
 
 #[test]
-fn lost_majority_is_restored_from_restarted_survivor() {
+fn lost_majority_recovers_in_place_and_grows_back() {
     run_procedure(
         "A majority",
         r#"start 1 2 3; kvasir init --nodes 3; fill
+        fails responded kvasir ring recover --lost machine-2,machine-3 --accept-loss --yes
+        lose 2; crash 3; soon says 'next: 2 of 3 members .* ring recover --lost .* --accept-loss'
+        timing_out fails 'all survivors' kvasir ring recover --lost machine-2 --yes
+        fails --accept-loss kvasir ring recover --lost machine-2,machine-3 --yes
+        STEP1
+        intact; start 3; soon says 'next: a recovery gave up'
+        soon grep 'recovered without this node' log-3
+        lose 3; start 2 3; soon sees_empty 2; soon sees_empty 3
+        STEP2
+        intact; crash 1; keys --server 127.0.0.1:$((BASE+2)) | diff before -"#,
+    );
+}
+
+#[test]
+#[ignore = "starts real nodes: tests/run slow"]
+fn snapshots_of_all_volumes_are_trusted() {
+    run_procedure(
+        "Snapshots",
+        r#"start 1 2 3; kvasir init --nodes 3; fill
+        for n in 1 2 3; do
+          crash $n; cp -r data-$n snapshot-$n; start $n; kvasir status --wait; sleep 5
+        done
+        lose 1 2 3; for n in 1 2 3; do mv snapshot-$n data-$n; done
+        start 1 2 3; soon says 'ring recover --trust-volumes'
+        fails --trust-volumes kvasir ring recover --yes
+        STEP1
+        intact; crash 1 2 3; start 1 2 3; kvasir status --wait; intact"#,
+    );
+}
+
+#[test]
+fn lost_majority_is_restored_from_restarted_survivor() {
+    run_procedure(
+        "Move to a new cluster",
+        r#"export KVASIR_FEATURE_LEVEL_MAX=8; start 1 2 3; kvasir init --nodes 3; fill
         kvasir backup create rescue
         lose 2 3; start 2 3; soon says 'next: 2 of 3 members .* -r one'
+        fails 'feature level 9' kvasir ring recover --lost machine-2,machine-3 --yes
         timing_out fails '-r one' kvasir ring apply replace machine-2 --by machine-2 --yes
         timing_out fails '-r one' kvasir backup create rescue
         timing_out fails '-r one' kvasir backup create rescue --server $KVASIR_URL,127.0.0.1:$((BASE+2))
@@ -130,9 +166,10 @@ fn lost_majority_is_restored_from_restarted_survivor() {
 #[ignore = "starts real nodes: tests/run slow"]
 fn survivor_backup_reports_lost_partitions_and_keeps_other_keys() {
     run_procedure(
-        "A majority",
+        "Move to a new cluster",
         r#"start 1 2 3 4 5; kvasir init --nodes 5; fill
-        lose 3 4 5; start 4 5; soon says MISSING; grep 'next: .* -r one' status
+        lose 3 4 5; start 4 5; soon says MISSING
+        kvasir ring recover --lost machine-3,machine-4,machine-5 --dry-run | grep 'NO REPLICA IS LEFT'
         lost=$(grep -o '[0-9]* of [0-9]* partitions' status)
         keys -r one --partial >left; [ $(wc -l <left) -lt 500 ]; grep -cFf left before
         { STEP1 } 2>warning; grep "$lost had no replica left" warning
@@ -144,15 +181,15 @@ fn survivor_backup_reports_lost_partitions_and_keeps_other_keys() {
 
 #[test]
 #[ignore = "starts real nodes: tests/run slow"]
-fn lost_data_center_is_restored_from_the_other() {
+fn lost_data_center_is_given_up_and_added_again() {
     run_procedure(
         "A data center",
         r#"DC=([4]=dc2 [5]=dc2 [6]=dc2); start 1 2 3 4 5 6
         kvasir init --nodes 6 --replicas dc1=3,dc2=3; fill
-        lose 4 5 6; soon says 'next: .* -r one'
+        lose 4 5 6; soon says 'next: .* has every quorum write: kvasir ring recover'
         keys -r local_quorum | diff before -
         STEP1
-        lose 1 2 3; start 1 2 3 4 5 6
+        intact; start 4 5 6; for n in 4 5 6; do soon sees_empty $n; done
         STEP2
         intact"#,
     );

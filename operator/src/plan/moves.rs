@@ -139,6 +139,7 @@ pub fn post(view: &ClusterView, operation: &Operation) -> Progress {
         rebalance: operation.without_data.then_some(false),
         also: BTreeSet::new(),
         accept_loss: Default::default(),
+        replication: Default::default(),
     };
     Progress::Step(Step::Post { pod: pod_target(contact), request })
 }

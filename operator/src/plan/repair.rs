@@ -120,6 +120,7 @@ pub fn advance(snapshot: &Snapshot, view: &ClusterView, operation: &Operation) -
             rebalance: None,
             also: BTreeSet::new(),
             accept_loss: Default::default(),
+            replication: Default::default(),
         };
         return Progress::Step(Step::Post { pod: pod_target(contact), request });
     }

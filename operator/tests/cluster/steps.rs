@@ -42,6 +42,7 @@ fn post_leave(pod: PodTarget) -> Step {
         rebalance: Some(false),
         also: std::collections::BTreeSet::new(),
         accept_loss: Default::default(),
+        replication: Default::default(),
     };
     Step::Post { pod, request }
 }

@@ -50,6 +50,9 @@ struct Arguments {
     /// Scenarios with Redis clients, with their own ledger
     #[arg(long, conflicts_with_all = ["short", "reclaim", "centers", "moves", "trees"])]
     redis: bool,
+    /// Scenarios that change replication factors and data centers, with their own ledger
+    #[arg(long, conflicts_with_all = ["short", "reclaim", "centers", "moves", "trees", "redis"])]
+    shapes: bool,
     /// With --seed: a short scenario on three nodes
     #[arg(long, requires = "seed")]
     short: bool,
@@ -68,6 +71,7 @@ fn scenario_generator(arguments: &Arguments) -> fn(u64) -> Scenario {
         Some("reclaim") => Scenario::reclaiming,
         Some("centers") => Scenario::two_datacenters,
         Some("moves") => Scenario::moving,
+        Some("shapes") => Scenario::reshaping,
         Some("redis") => Scenario::redis,
         Some(_) => Scenario::anti_entropy,
         None => Scenario::random,
@@ -80,6 +84,7 @@ fn kind(arguments: &Arguments) -> Option<&'static str> {
         (arguments.reclaim, "reclaim"),
         (arguments.centers, "centers"),
         (arguments.moves, "moves"),
+        (arguments.shapes, "shapes"),
         (arguments.trees, "trees"),
         (arguments.redis, "redis"),
     ];
@@ -89,7 +94,7 @@ fn kind(arguments: &Arguments) -> Option<&'static str> {
 /// Lists the mechanisms that these scenarios should have exercised but never did.
 fn missing_coverage(arguments: &Arguments, report: &campaign::CampaignReport) -> Vec<String> {
     let mut missing: Vec<String> = match kind(arguments) {
-        Some("trees" | "moves") => vec![],
+        Some("trees" | "moves" | "shapes") => vec![],
         _ => report.work.missing().iter().map(ToString::to_string).collect(),
     };
     let repaired = report.work.count("keys repaired by trees");

@@ -365,9 +365,9 @@ pub async fn run(scenario: &Scenario) -> AtomicReport {
         histories: &histories,
         plain_reads,
     }));
-    let operator = scenario.moves.then(|| Operator::start(&runner.sim, scenario.seed));
+    let operator = scenario.moves.then(|| Operator::start(&runner.sim, scenario));
     let faults = async {
-        runner.run_script().await;
+        runner.run_faults(operator.as_ref()).await;
         running.set(false);
     };
     join(

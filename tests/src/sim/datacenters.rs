@@ -43,7 +43,8 @@ impl Scenario {
         if self.redis {
             return 0;
         }
-        let datacenters = if self.level.starts_with("local_") { 1 } else { self.datacenters };
+        let datacenters =
+            if self.level.starts_with("local_") || self.reshapes() { 1 } else { self.datacenters };
         datacenters * (self.replication_factor / 2 + 1)
     }
 }

@@ -84,7 +84,9 @@ impl<'a> FaultRunner<'a> {
         for host in 0..scenario.hosts {
             sim.set_datacenter(host, &format!("dc{}", host % scenario.datacenters + 1));
         }
-        if scenario.moves {
+        if scenario.reshapes() {
+            sim.form_first(scenario.members, scenario.replication_factor).await;
+        } else if scenario.moves {
             sim.form_with_spares(scenario.members.min(scenario.hosts), None).await;
         } else {
             sim.form(scenario.replication_factor).await;
@@ -171,6 +173,16 @@ impl<'a> FaultRunner<'a> {
         operator.abort();
         let operations = self.sim.document(0).map(|document| format!("{:?}", document.operations));
         self.violations.push(Violation::Unfinished(operations.unwrap_or_default()));
+    }
+
+    /// Runs the script. While the cluster changes its shape, runs it again, up to ten times.
+    pub async fn run_faults(&mut self, operator: Option<&JoinHandle<()>>) {
+        for _ in 0..10 {
+            self.run_script().await;
+            if !self.scenario.reshapes() || operator.is_none_or(JoinHandle::is_finished) {
+                return;
+            }
+        }
     }
 
     async fn inject(&mut self, index: usize, fault: &Fault) {

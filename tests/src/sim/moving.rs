@@ -1,4 +1,4 @@
-//! Scenarios in which nodes join and leave during other faults.
+//! Scenarios in which nodes join and leave, or the replication factors change, during other faults.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use super::cluster::Sim;
 use super::network_faults::NetworkConditions;
 use super::scenario::Scenario;
-use super::script::{Fault, FaultScript};
+use super::script::{Fault, FaultScript, TimedFault, UnsyncedData};
 use crate::load::HttpClient;
 use crate::load::http::HttpRequest;
 
@@ -52,6 +52,37 @@ impl Scenario {
             ..Self::random(seed)
         }
     }
+
+    /// One node grows to three replicas, five, three and 3+3, and ends in the second data center
+    /// alone. Each change may be cancelled first. The faults repeat until all are done.
+    pub fn reshaping(seed: u64) -> Self {
+        let mut rng = SmallRng::seed_from_u64(seed ^ 0x5a9e);
+        let mut script = FaultScript::random(&mut rng, 9, 80_000);
+        script.0.extend((1..7).map(|turn| TimedFault {
+            at: turn * 11_000,
+            lasts: rng.random_range(500..5_000),
+            fault: Fault::Crash(rng.random_range(0..9), UnsyncedData::Dropped),
+        }));
+        script.0.sort_by_key(|timed| timed.at);
+        script.0.retain(|timed| {
+            !timed.fault.loses_volume()
+                && !matches!(timed.fault, Fault::Swap(..) | Fault::Full(_) | Fault::Clock(..))
+        });
+        let (hosts, members, datacenters, replication_factor) = (9, 1, 2, 1);
+        Self {
+            soak_flag: "--shapes ",
+            hosts,
+            members,
+            datacenters,
+            replication_factor,
+            script,
+            ..Self::moving(seed)
+        }
+    }
+
+    pub(super) fn reshapes(&self) -> bool {
+        self.moves && self.datacenters > 1
+    }
 }
 
 /// Submits cluster operations one at a time to any node that responds, like an external operator.
@@ -60,11 +91,15 @@ pub(super) struct Operator {
 }
 
 impl Operator {
-    /// Spawns a task that adds hosts 3 and 4 to the cluster and removes them again.
-    pub(super) fn start(sim: &Sim, seed: u64) -> JoinHandle<()> {
+    /// Spawns a task that makes the scenario's changes.
+    pub(super) fn start(sim: &Sim, scenario: &Scenario) -> JoinHandle<()> {
+        let (seed, reshapes) = (scenario.seed, scenario.reshapes());
         let operator = Self { http: sim.client(Duration::from_secs(5)) };
         tokio::task::spawn_local(async move {
             let mut rng = SmallRng::seed_from_u64(seed ^ 0x09e7);
+            if reshapes {
+                return operator.reshape(rng).await;
+            }
             let nodes = [operator.node_id(3).await, operator.node_id(4).await];
             if rng.random() {
                 let wait = Duration::from_millis(rng.random_range(0..3_000));
@@ -80,6 +115,29 @@ impl Operator {
                 operator.run_operation(&leave).await;
             }
         })
+    }
+
+    async fn reshape(&self, mut rng: SmallRng) {
+        let steps: [(&[usize], _, _); 5] =
+            [(&[2, 4], 3, 0), (&[6, 8], 5, 0), (&[], 3, 0), (&[1, 3, 5, 7], 3, 3), (&[], 0, 3)];
+        for (step, (joining, first, second)) in steps.into_iter().enumerate() {
+            for host in joining {
+                self.run_operation(&join_request(
+                    &format!("join-{host}"),
+                    self.node_id(*host).await,
+                ))
+                .await;
+            }
+            let change = |name| json!({ "id": format!("{name}-{step}"), "kind": "replicas", "replication": { "dc1": first, "dc2": second } });
+            if rng.random() {
+                self.start_and_cancel(
+                    &change("back"),
+                    Duration::from_millis(rng.random_range(0..2_000)),
+                )
+                .await;
+            }
+            self.run_operation(&change("shape")).await;
+        }
     }
 
     /// Polls a host until it reports its node ID.

@@ -190,7 +190,7 @@ pub async fn execute(scenario: &Scenario) -> ScenarioResult {
     let start = Instant::now();
     let mut runner = FaultRunner::new(scenario).await;
     let plan = plan(scenario);
-    let target = LoadTarget {
+    let mut target = LoadTarget {
         servers: runner.servers(0..scenario.members.min(scenario.hosts)),
         level: scenario.level.to_string(),
         query: scenario.query.to_string(),
@@ -198,6 +198,9 @@ pub async fn execute(scenario: &Scenario) -> ScenarioResult {
     };
     let recorder = Recorder::new(Clock::start());
     fill(&plan, 0, &target, &*runner.client(), &recorder).await;
+    if scenario.reshapes() {
+        target.servers = runner.servers([0, 1, 2, 0, 4].into_iter());
+    }
     let chaos_from = recorder.now_ms();
     let running = Rc::new(Cell::new(true));
     let mut sessions = Vec::new();
@@ -210,8 +213,8 @@ pub async fn execute(scenario: &Scenario) -> ScenarioResult {
         }));
     }
     let tally = start_counter_clients(&runner, &target, &running, &mut sessions);
-    let operator = scenario.moves.then(|| Operator::start(&runner.sim, scenario.seed));
-    runner.run_script().await;
+    let operator = scenario.moves.then(|| Operator::start(&runner.sim, scenario));
+    runner.run_faults(operator.as_ref()).await;
     running.set(false);
     for session in sessions {
         session.await.expect("a session ends");
@@ -250,9 +253,7 @@ pub async fn execute(scenario: &Scenario) -> ScenarioResult {
     result.moved_chunks = moves.map(|moves| moves.received.1).sum();
     result.fault_counts = runner.fault_counts;
     result.trace = trace(runner.sim.network_faults.trace(), &history);
-    result.simulated = start.elapsed();
-    result.history = history;
-    result
+    ScenarioResult { simulated: start.elapsed(), history, ..result }
 }
 
 /// Starts the clients that increment counters, in Redis scenarios only.

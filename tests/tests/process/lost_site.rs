@@ -1,5 +1,6 @@
 //! The layouts of `docs/operate/datacenters.md` lose a site for good, under load and with distance
 //! between the sites. It is rebuilt on empty nodes with only the commands that the status prints.
+//! Two sites alone, and one node of three, recover in place.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -262,12 +263,7 @@ impl Sites {
                 }
             }
         }
-        for keys in self.keys.chunks(500) {
-            let gets = keys.iter().map(|key| json!({"op": "get", "bucket": "orders", "key": key}));
-            for (key, read) in keys.iter().zip(self.batch(0, "", gets.collect()).await) {
-                assert!(read["siblings"][0]["value_b64"] == expected(key), "{key}: {read}");
-            }
-        }
+        self.assert_readable().await;
         assert!(missing.is_empty(), "rebuilt replicas lack {}", missing.join(", "));
         println!("{} keys compared", self.keys.len());
     }
@@ -300,5 +296,81 @@ fn two_sites_with_witness_serve_plain_requests_while_one_is_lost_and_rebuilt() {
         let mut sites = Sites::form("Two sites and a witness", layout).await;
         sites.start_writers(|site| site == "dc1", false);
         sites.lose_and_rebuild().await;
+    });
+}
+
+impl Sites {
+    /// Runs the recovery that the status prints, once that names all `lost` nodes.
+    async fn recover(&mut self, lost: &[usize]) -> String {
+        let advised = |status: &str| {
+            let command = status[status.find("kvasir ring recover")?..].lines().next()?;
+            (command.split(',').count() == lost.len()).then(|| command.to_owned())
+        };
+        let command = self.status(advised).await;
+        self.must(&format!("{command} --yes --no-wait")).await;
+        self.assert_readable().await;
+        self.must("kvasir status --wait").await;
+        self.end_phase("until recovered").await;
+        command
+    }
+
+    async fn assert_readable(&self) {
+        for keys in self.keys.chunks(500) {
+            let gets = keys.iter().map(|key| json!({"op": "get", "bucket": "orders", "key": key}));
+            for (key, read) in keys.iter().zip(self.batch(0, "", gets.collect()).await) {
+                assert!(
+                    read["siblings"][0]["value_b64"] == BASE64_STANDARD.encode(value_of(key)),
+                    "{key}: {read}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+#[ignore = "starts real nodes: tests/run slow"]
+fn two_sites_recover_in_place_then_lose_two_of_three_and_grow_back() {
+    run(async {
+        let mut sites =
+            Sites::form("Two sites alone", &["dc1", "dc1", "dc1", LOST, LOST, LOST]).await;
+        sites.start_writers(|_| true, false);
+        sites.start_writers(|_| true, true);
+        sites.end_phase("with all sites").await;
+        (3..6).for_each(|node| sites.cluster.signal(node, "STOP"));
+        sites.stop_writers(|site| site == LOST);
+        assert!(!sites.recover(&[3, 4, 5]).await.contains("--accept-loss"));
+
+        let recovered = sites.cluster.document(0).await;
+        for node in 3..6 {
+            sites.cluster.signal(node, "CONT");
+        }
+        for node in 3..6 {
+            let start = Instant::now();
+            while !sites.cluster.log(node).contains("recovered without this node") {
+                assert!(start.elapsed() < TIMEOUT, "node {node} is not fenced");
+                sleep(Duration::from_millis(100)).await;
+            }
+            let put = HttpRequest::new(Method::PUT, "/v1/kv/orders/late?w=local_one");
+            assert_eq!(sites.cluster.request(node, put).await.expect("a response").status, 503);
+        }
+        sites.end_phase("after the site's return").await;
+        assert_eq!(sites.cluster.document(0).await, recovered);
+        sites.stop_writers(|_| true);
+        sites.must("kvasir status --wait").await;
+
+        for node in 1..6 {
+            sites.cluster.kill(node);
+            std::fs::remove_dir_all(&sites.cluster.nodes[node].dir).expect("a directory");
+        }
+        assert!(sites.recover(&[1, 2]).await.ends_with("--accept-loss"));
+        sites.start(vec![1, 2]).await;
+        for node in 1..3 {
+            let id = sites.cluster.id(node).await;
+            sites.status(|status| status.find(&id[..8])).await;
+            sites.must(&format!("kvasir ring apply join {id} --yes")).await;
+        }
+        sites.must("kvasir ring apply replicas 3 --yes").await;
+        sites.cluster.kill(1);
+        sites.assert_readable().await;
     });
 }

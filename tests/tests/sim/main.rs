@@ -62,6 +62,7 @@ mod relocate;
 mod rename;
 mod rename_races;
 mod sequential;
+mod shapes;
 mod siblings;
 mod slow_clock;
 mod transactions;

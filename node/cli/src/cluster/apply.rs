@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap::Args;
 use kvasir_admin_api::advice::LOST_MAJORITY;
-use kvasir_admin_api::{OperationState, OperationStatus, RiskLevel, Status, routes};
+use kvasir_admin_api::{OperationKind, OperationState, OperationStatus, RiskLevel, Status, routes};
 
 use super::plan::{Change, plan_change, render_plan, request};
 use super::progress::{OperationProgress, summary};
@@ -26,6 +26,9 @@ use crate::sanitize;
   kvasir ring apply replace 0b3f6c1e --by 7c1d66f0 --no-wait
   kvasir ring apply rebuild 0b3f6c1e --accept-loss
   kvasir ring apply join 5e0a41d2 --witness
+  kvasir ring apply replicas 3
+  kvasir ring apply replicas dc1=0,dc2=3
+  kvasir ring apply update
 
 Shows the plan, like `kvasir ring plan`, and asks for confirmation. Only one operation moves
 data at a time; while it runs, others are rejected, except replace, rebuild and the leave of a
@@ -59,7 +62,8 @@ pub struct ApplyArguments {
   kvasir ring cancel join-7c1d66f0-1796058000
 
 Replicas whose new owner already serves reads finish moving; the others stay where they are. A
-finished operation cannot be cancelled: apply the opposite one.")]
+finished operation cannot be cancelled: apply the opposite one. A cancelled `replicas` is followed
+by another, which takes all partitions back to the old factors.")]
 pub struct CancelArguments {
     /// Operation id [default: the running operation]
     #[arg(value_name = "ID")]
@@ -118,11 +122,11 @@ pub async fn apply(arguments: &ApplyArguments) -> Result<Exit, Failure> {
     let posted = operations::post(&client, &request).await;
     let posted = posted.map_err(|failure| explain_lost_majority(failure, &status))?;
     let is_new = posted.request.id == request.id && !operations::has_ended(posted.state);
-    if is_new && posted.moves_total as usize != plan.moves.len() {
+    let planned = plan.moves.len() + plan.removals.len();
+    if is_new && posted.moves_total as usize != planned {
         eprintln!(
             "the cluster changed since the plan was made: {} replicas move instead of {}",
-            posted.moves_total,
-            plan.moves.len()
+            posted.moves_total, planned
         );
     }
     let ended = wait_for_operation(&client, posted, &arguments.wait_options).await?;
@@ -144,7 +148,12 @@ fn explain_lost_majority(failure: Failure, status: &Status) -> Failure {
                  up. It may still start when the others return",
                     cluster.members_up, cluster.members
                 ),
-                format!("bring the other members back; {LOST_MAJORITY}"),
+                match &status.recovery {
+                    Some(request) => {
+                        format!("bring the others back, or run `{}`", request.command())
+                    }
+                    None => format!("bring the other members back; {LOST_MAJORITY}"),
+                },
             )
         }
         _ => failure,
@@ -160,6 +169,16 @@ pub async fn cancel(arguments: &CancelArguments) -> Result<Exit, Failure> {
     let cancelling = operations::cancel(&client, &id).await?;
     let ended = wait_for_operation(&client, cancelling, &arguments.wait_options).await?;
     print_result(&arguments.admin, &ended)?;
+    if ended.request.kind == OperationKind::Replicas {
+        let running = member_status(&client, routes::STATUS).await?.operations;
+        if let Some(undo) =
+            running.into_iter().find(|next| Some(next.posted_epoch) == ended.ended_epoch)
+        {
+            eprintln!("going back to the old factors");
+            let undone = wait_for_operation(&client, undo, &arguments.wait_options).await?;
+            eprintln!("{}", sanitize::escaped(&summary(&undone)));
+        }
+    }
     // It is an error if the operation finished before the cancellation took effect.
     let cancelled = ended.state == OperationState::Cancelled || !operations::has_ended(ended.state);
     Ok(if cancelled { Exit::Ok } else { Exit::Error })
@@ -188,7 +207,7 @@ fn only_running_operation(status: &Status) -> Result<String, Failure> {
 }
 
 /// Waits for the operation to end, unless `--no-wait` is given. Ctrl-C stops only the waiting.
-async fn wait_for_operation(
+pub(super) async fn wait_for_operation(
     client: &Client,
     posted: OperationStatus,
     wait_options: &WaitOptions,

@@ -35,7 +35,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
   kvasir init --nodes 7 --witness dc3 -r local_quorum -w local_quorum
 
 Start the nodes first, each with some of the others in node.seeds. All nodes that are up become
-members. The name and replication factor cannot be changed later. The command is idempotent.
+members. The name cannot be changed later. The command is idempotent.
 With an access file it requires `cluster: operate`.")]
 pub struct Init {
     /// Name of the cluster [default: kvasir]

@@ -4,10 +4,12 @@
 //! `-o json` the response is passed through.
 
 pub mod apply;
+mod factors;
 pub mod init;
 pub mod operations;
 pub mod plan;
 pub(crate) mod progress;
+pub mod recover;
 mod render;
 mod risks;
 pub mod running;
@@ -91,6 +93,8 @@ pub enum RingCommand {
     Apply(apply::ApplyArguments),
     /// Cancel a running operation
     Cancel(apply::CancelArguments),
+    /// Go on after losing a majority of the members, or restoring their volumes from snapshots
+    Recover(recover::RecoverArguments),
     /// Show running and finished operations and the data they moved
     Status(running::RunningArguments),
     /// Simulate balance and data movement as a cluster grows and shrinks (offline)
@@ -165,6 +169,7 @@ pub async fn ring(arguments: &RingArguments) -> Result<Exit, Failure> {
         Some(RingCommand::Plan(arguments)) => return plan::plan(arguments).await,
         Some(RingCommand::Apply(arguments)) => return apply::apply(arguments).await,
         Some(RingCommand::Cancel(arguments)) => return apply::cancel(arguments).await,
+        Some(RingCommand::Recover(arguments)) => return recover::recover(arguments).await,
         Some(RingCommand::Status(arguments)) => return running::running(arguments).await,
         Some(RingCommand::Simulate(arguments)) => return simulate(arguments),
         None => {}

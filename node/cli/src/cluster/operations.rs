@@ -4,6 +4,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use hyper::Method;
+use kvasir_admin_api::text::factors;
 use kvasir_admin_api::{OperationKind, OperationRequest, OperationState, OperationStatus, routes};
 use kvasir_core::id::NodeId;
 use serde::Serialize;
@@ -34,6 +35,7 @@ pub fn describe_request(request: &OperationRequest) -> String {
         (OperationKind::Replace, Some(dead)) => {
             format!("replace {} by{}", short_id(dead), node(request.node))
         }
+        (OperationKind::Replicas, _) => format!("replicas {}", factors(&request.replication)),
         (kind, _) => format!("{kind:?}{}", node(request.node)).to_lowercase(),
     }
 }
@@ -144,6 +146,7 @@ mod tests {
             rebalance: None,
             also: std::collections::BTreeSet::new(),
             accept_loss: Default::default(),
+            replication: Default::default(),
         };
         assert!(request.id.starts_with("join-7c7c7c7c-"), "{}", request.id);
         request.validate().unwrap();

@@ -14,7 +14,7 @@ use kvasir_admin_api::{
 use kvasir_core::id::NodeId;
 use serde_json::json;
 
-use super::{get_json, member_status, operations, render::short_id, risks};
+use super::{factors, get_json, member_status, operations, render::short_id, risks};
 use crate::AdminTarget;
 use crate::client::Client;
 use crate::failure::{Exit, Failure};
@@ -26,6 +26,7 @@ use crate::output::{self, Format, age, bytes, grouped, table};
   kvasir ring plan join 7c1d66f0
   kvasir ring plan replace 0b3f6c1e --by 7c1d66f0
   kvasir ring plan rebuild 0b3f6c1e
+  kvasir ring plan replicas dc1=3,dc2=3
   kvasir ring plan rebalance -o json
 
 Specify a node by its machine, its id or a unique prefix of its id (see `kvasir status`). Sizes
@@ -48,8 +49,8 @@ pub struct Change {
     /// Type of operation
     #[arg(value_enum)]
     pub kind: Kind,
-    /// Node to join, remove, drain, replace or rebuild
-    #[arg(value_name = "NODE", required_if_eq_any([("kind", "join"), ("kind", "leave"), ("kind", "drain"), ("kind", "replace"), ("kind", "rebuild")]))]
+    /// Node to join, remove, drain, replace, rebuild or update; for replicas, the new factors
+    #[arg(value_name = "NODE", required_if_eq_any([("kind", "join"), ("kind", "leave"), ("kind", "drain"), ("kind", "replace"), ("kind", "rebuild"), ("kind", "replicas")]))]
     pub node: Option<String>,
     /// Replacement node (replace only)
     #[arg(long, value_name = "NODE", required_if_eq("kind", "replace"))]
@@ -57,6 +58,9 @@ pub struct Change {
     /// Join as a witness, which votes on cluster changes but holds no data
     #[arg(long)]
     pub witness: bool,
+    /// Join without taking any data yet, because another join or a change of replicas follows
+    #[arg(long)]
+    pub no_data: bool,
     /// Where too few replicas are left, rebuild from those, and lose the writes that only the
     /// others had (replace, rebuild and leave)
     #[arg(long)]
@@ -83,6 +87,10 @@ pub enum Kind {
     Rebalance,
     /// Split every partition in two so that more nodes can share them evenly; no data moves
     Double,
+    /// Change the replication factor (3), or those of some data centers (dc1=3,dc2=0)
+    Replicas,
+    /// Apply the changed machine, rack, zone and weight of one node, or of all
+    Update,
 }
 
 pub async fn plan(arguments: &PlanArguments) -> Result<Exit, Failure> {
@@ -143,8 +151,18 @@ pub(super) fn request(
     let resolve = |name: &Option<String>, receives| {
         name.as_ref().map(|name| resolve(name, receives, status)).transpose()
     };
-    let (node, by) =
-        (resolve(&change.node, change.kind == Kind::Join)?, resolve(&change.by, true)?);
+    let (mut name, mut replication) = (change.node.clone(), BTreeMap::new());
+    if let Some(text) = name.take_if(|_| change.kind == Kind::Replicas) {
+        let current =
+            status.cluster.iter().flat_map(|cluster| cluster.replication.clone()).collect();
+        let members = status.nodes.iter().filter(|node| node.member.is_some());
+        replication =
+            factors::parse(&text, &current, &members.map(|node| &*node.datacenter).collect())?;
+    }
+    if matches!(change.kind, Kind::Replicas | Kind::Update) {
+        require_level_9(status)?;
+    }
+    let (node, by) = (resolve(&name, change.kind == Kind::Join)?, resolve(&change.by, true)?);
     check_flags(change, status.nodes.iter().find(|row| Some(row.id) == node), status)?;
     let replacement = status.replacements().into_iter().find(|pair| Some(pair.by) == node);
     if let Some(pair) = replacement.filter(|_| change.kind == Kind::Join) {
@@ -174,8 +192,11 @@ pub(super) fn request(
         }
         Kind::Rebalance => (OperationKind::Rebalance, None, None),
         Kind::Double => (OperationKind::Double, None, None),
+        Kind::Replicas => (OperationKind::Replicas, None, None),
+        Kind::Update => (OperationKind::Update, node, None),
     };
-    let (machine, rebalance, also) = (None, change.witness.then_some(false), BTreeSet::new());
+    let (machine, rebalance, also) =
+        (None, (change.witness || change.no_data).then_some(false), BTreeSet::new());
     Ok(OperationRequest {
         id,
         kind,
@@ -184,8 +205,25 @@ pub(super) fn request(
         machine,
         rebalance,
         also,
+        replication,
         accept_loss: Default::default(),
     })
+}
+
+/// Refuses what an older node would not understand. Newer ones check the level themselves.
+pub(super) fn require_level_9(status: &Status) -> Result<(), Failure> {
+    match (&status.cluster, &status.feature_level) {
+        (None, _) => Err(Failure::new(
+            Exit::Unavailable,
+            "this node is not part of a cluster yet",
+            "name a member with --admin",
+        )),
+        (_, None) => Err(Failure::error(
+            "this operation needs feature level 9",
+            "upgrade all nodes to 0.9 first",
+        )),
+        _ => Ok(()),
+    }
 }
 
 fn check_flags(change: &Change, node: Option<&NodeStatus>, status: &Status) -> Result<(), Failure> {
@@ -198,6 +236,9 @@ fn check_flags(change: &Change, node: Option<&NodeStatus>, status: &Status) -> R
     }
     if change.witness && change.kind != Kind::Join {
         return Err(Failure::usage("--witness is only valid with join", "omit --witness"));
+    }
+    if change.no_data && change.kind != Kind::Join {
+        return Err(Failure::usage("--no-data is only valid with join", "omit --no-data"));
     }
     match node.zip(status.cluster.as_ref()).filter(|_| change.witness) {
         Some((node, cluster)) if cluster.replication.contains_key(&node.datacenter) => {
@@ -215,8 +256,9 @@ fn check_flags(change: &Change, node: Option<&NodeStatus>, status: &Status) -> R
 
 /// Resolves a node's name. A lost member and its replacement may share a machine, so a machine
 /// stands for a member, unless the node `receives` data: then for one that is up, preferably new.
-fn resolve(name: &str, receives: bool, status: &Status) -> Result<NodeId, Failure> {
-    let is_new = |node: &NodeStatus| node.member.is_none() && node.liveness.is_up();
+pub(super) fn resolve(name: &str, receives: bool, status: &Status) -> Result<NodeId, Failure> {
+    let is_new =
+        |node: &NodeStatus| node.member.is_none() && node.liveness.is_up() && !node.given_up;
     let here = status.nodes.iter().filter(|node| node.machine == name);
     let has_new = here.clone().any(is_new);
     let running =
@@ -228,6 +270,9 @@ fn resolve(name: &str, receives: bool, status: &Status) -> Result<NodeId, Failur
         true => node.liveness.is_up(),
         false => node.member.is_some(),
     }));
+    if !receives && fitting.is_empty() {
+        fitting.extend(status.nodes.iter().filter(|node| node.machine == name && node.given_up));
+    }
     if !receives && fitting.len() > 1 {
         fitting.retain(|node| !replacements.contains(&node.id));
     }
@@ -280,6 +325,8 @@ fn format_plan(plan: &OperationPlan, machines: &BTreeMap<NodeId, String>, rate: 
             vec![source, short_id(to), grouped(replicas), bytes(size)]
         });
         parts.push(table(&["FROM", "TO", "REPLICAS", "BYTES"], &[2, 3], rows.collect()));
+    }
+    if !plan.nodes.is_empty() {
         let rows = plan.nodes.iter().map(|node| {
             vec![
                 short_id(node.node),
@@ -304,15 +351,22 @@ fn format_plan(plan: &OperationPlan, machines: &BTreeMap<NodeId, String>, rate: 
 
 fn summary(plan: &OperationPlan, rate: u64) -> String {
     let description = operations::describe_request(&plan.request);
+    let removals = match plan.removals.len() as u64 {
+        0 => String::new(),
+        count => {
+            format!("{} partition replicas to merge into the others and remove, ", grouped(count))
+        }
+    };
     if plan.moves.is_empty() {
-        return format!("{description}: nothing to move (epoch {})", plan.base_epoch);
+        return format!("{description}: {removals}nothing to move (epoch {})", plan.base_epoch);
     }
     let action = match plan.request.kind {
         OperationKind::Rebuild => "to rebuild",
+        OperationKind::Replicas => "to copy",
         _ => "to move",
     };
     format!(
-        "{description}: {} partition replicas {action}, about {}, about {} at {rate} MiB/s per node (epoch {})",
+        "{description}: {removals}{} partition replicas {action}, about {}, about {} at {rate} MiB/s per node (epoch {})",
         grouped(plan.moves.len() as u64),
         bytes(plan.total_bytes),
         age(estimated_duration(plan, rate)),
@@ -323,6 +377,10 @@ fn summary(plan: &OperationPlan, rate: u64) -> String {
 fn format_risk(plan: &OperationPlan) -> String {
     let level = match plan.risk.level {
         RiskLevel::None => "none, nothing moves",
+        RiskLevel::Low if plan.request.kind == OperationKind::Replicas => {
+            "low, no replica is removed"
+        }
+        RiskLevel::Reduced if !plan.removals.is_empty() => "reduced, replicas are removed",
         RiskLevel::Low => "low, replica counts and failure domains are unchanged",
         RiskLevel::Reduced => {
             "reduced, some partitions have fewer replicas or failure domains than desired"

@@ -6,6 +6,7 @@ use clap::Args;
 use kvasir_admin_api::{DocumentResponse, OperationState, OperationStatus, Status, routes};
 use kvasir_core::id::NodeId;
 use kvasir_core::ring::document::record::OperationRecord;
+use kvasir_core::ring::moves::Resize;
 use kvasir_core::ring::operation::{self};
 use kvasir_core::ring::{MoveStage, OperationProgress};
 use serde::Serialize;
@@ -46,8 +47,9 @@ struct OperationView {
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct TransferTotals {
-    from: NodeId,
-    to: NodeId,
+    /// `None` stands for the other owners, when the number of replicas changes.
+    from: Option<NodeId>,
+    to: Option<NodeId>,
     waiting: u64,
     moving: u64,
     moved: u64,
@@ -105,9 +107,13 @@ fn list_operations(response: &DocumentResponse) -> Result<Vec<OperationView>, Fa
 }
 
 fn pairs(progress: &OperationProgress) -> Vec<TransferTotals> {
-    let mut pairs: BTreeMap<(NodeId, NodeId), TransferTotals> = BTreeMap::new();
+    let mut pairs: BTreeMap<_, TransferTotals> = BTreeMap::new();
     for planned_move in &progress.moves {
-        let (from, to) = (planned_move.from, planned_move.to);
+        let (from, to) = match planned_move.resize {
+            None => (Some(planned_move.from), Some(planned_move.to)),
+            Some(Resize::Adding(node)) => (None, Some(node)),
+            Some(resize) => (resize.node(), None),
+        };
         let zero =
             TransferTotals { from, to, waiting: 0, moving: 0, moved: 0, dropped: 0, bytes: 0 };
         let pair = pairs.entry((from, to)).or_insert(zero);
@@ -177,7 +183,8 @@ fn render_running(view: &OperationView) -> String {
         text += &format!("\nwaiting: {reason}");
     }
     let rows = view.pairs.iter().map(|pair| {
-        let mut row = vec![short_id(pair.from), short_id(pair.to)];
+        let mut row =
+            [pair.from, pair.to].map(|node| node.map_or("-".to_owned(), short_id)).to_vec();
         row.extend([pair.waiting, pair.moving, pair.moved, pair.dropped].map(grouped));
         row.push(bytes(pair.bytes));
         row
@@ -202,7 +209,15 @@ mod tests {
     fn record(state: operation::OperationState, started: u64, finished: u64) -> OperationRecord {
         let (kind, node) = (OperationKind::Leave, Some(node(3)));
         let also = std::collections::BTreeSet::new();
-        let operation = Operation { kind, node, member: None, rebalance: true, also };
+        let operation = Operation {
+            kind,
+            node,
+            member: None,
+            rebalance: true,
+            also,
+            replication: Default::default(),
+            updated: Default::default(),
+        };
         OperationRecord { operation, state, started, finished }
     }
 

@@ -101,6 +101,7 @@ async fn submit(
         rebalance: None,
         also: BTreeSet::new(),
         accept_loss: Default::default(),
+        replication: Default::default(),
     };
     let plan = plan::fetch_plan(client, &request).await?;
     print_line(&describe_moves(&plan));

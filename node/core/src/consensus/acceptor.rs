@@ -5,7 +5,7 @@
 //! - No term below a promise is promised or accepted.
 //! - After a boot, the member does not vote until enough peers have reported their copy of its
 //!   rollback mark (a counter that reveals a restored volume), nor while it has forgotten votes.
-//! - The newest document only moves forward.
+//! - The newest document only moves forward, and never out of a recovery's history.
 //! - A document that is accepted but not chosen is revealed only to a proposer's prepare phase.
 //!
 //! If a result has `persist` set, the state must be on disk before the reply or any later message
@@ -13,7 +13,10 @@
 
 use std::collections::BTreeSet;
 
-use super::message::{BallotRejection, ConsensusMessage, RollbackMark, RollbackMarks, Term, Vote};
+use super::era::{Standing, StandingId};
+use super::message::{
+    BallotRejection, ConsensusMessage, EraVote, RollbackMark, RollbackMarks, Term, Vote,
+};
 use super::state::AcceptorState;
 use super::{mark_reports_before_voting, replies_to_recover};
 use crate::id::{ClusterId, NodeId};
@@ -71,6 +74,8 @@ pub enum AdoptError {
     /// A node without a cluster adopts only a document that lists it.
     #[error("the document does not list this node")]
     NotListed,
+    #[error("the document ignores a recovery that this node has taken part in")]
+    OtherEra,
     #[error("not a valid document: {0}")]
     Invalid(#[from] InvalidDocument),
 }
@@ -228,6 +233,7 @@ impl Acceptor {
             return Err(BallotRejection::NotMember);
         }
         match self.readiness() {
+            _ if self.state.era_vote.is_some() => Err(BallotRejection::NotReady),
             Readiness::Ready => Ok(()),
             Readiness::NotMember => Err(BallotRejection::NotMember),
             Readiness::AwaitingMarks(_) | Readiness::Recovering => Err(BallotRejection::NotReady),
@@ -254,9 +260,40 @@ impl Acceptor {
                 self.state.init = None;
                 self.state.peers.retain(|peer, _| document.members.contains_key(peer));
                 self.state.chosen = Some(document.clone());
+                let era = document.recoveries.ids.last();
+                self.state.era_vote.take_if(|vote| Some(&vote.id) != era);
+                if let Some(trust) = self.state.era_vote.as_ref().and_then(|vote| vote.trust) {
+                    self.state.behind = None;
+                    self.state.mark = self.state.mark.max(trust.mark);
+                }
                 AcceptorStep { persist: true, adopted: Some(document), ..AcceptorStep::default() }
             }
         }
+    }
+
+    /// Votes for a recovery that was planned on this node's standing `seen`, unless that has
+    /// changed. If it returns true, the state must be stored.
+    pub fn vote_for_era(&mut self, seen: StandingId, vote: EraVote) -> bool {
+        let is_current = Standing::from_state(&self.state).id() == seen;
+        if is_current {
+            self.state.era_vote = Some(vote);
+        }
+        is_current
+    }
+
+    /// Takes this node's vote for the era of its newest document. The caller must act on it, and
+    /// only then store the state.
+    pub fn take_era_vote(&mut self) -> Option<EraVote> {
+        let era = self.state.chosen.as_ref()?.recoveries.ids.last();
+        self.state.era_vote.take_if(|vote| Some(&vote.id) == era)
+    }
+
+    fn is_of_other_era(&self, mine: &Document, offered: &Document) -> bool {
+        let history = &offered.recoveries;
+        let ignores = |vote: &EraVote| {
+            !history.ids.contains(&vote.id) && !history.given_up.contains(&self.state.node)
+        };
+        !history.continues(&mine.recoveries) || self.state.era_vote.as_ref().is_some_and(ignores)
     }
 
     fn check_newer(&self, offered: &SealedDocument) -> Result<bool, AdoptError> {
@@ -271,6 +308,9 @@ impl Acceptor {
         let fork = |theirs| AdoptError::Fork { epoch: mine.epoch, mine: mine.hash(), theirs };
         if offered.epoch < mine.epoch {
             return Err(AdoptError::Older { mine: mine.epoch, offered: offered.epoch });
+        }
+        if offered != mine && self.is_of_other_era(mine, offered) {
+            return Err(AdoptError::OtherEra);
         }
         if offered.epoch == mine.epoch {
             return if offered == mine { Ok(false) } else { Err(fork(offered.hash())) };

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::id::NodeId;
-use crate::ring::{DocumentHash, SealedDocument};
+use crate::ring::{DocumentHash, Partition, SealedDocument};
 
 /// A ballot number. The higher counter wins, and the node ID keeps proposers' terms distinct.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -26,6 +26,28 @@ pub struct Vote {
     pub term: Term,
     /// The accepted document. It is not known to be chosen, so it must not be used or propagated.
     pub document: SealedDocument,
+}
+
+/// A survivor's vote for a recovery (`super::era`), and what it must do when that is chosen.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct EraVote {
+    pub id: u32,
+    /// The era's first epoch.
+    pub epoch: u64,
+    pub trust: Option<VolumeTrust>,
+    /// The survivor's corrupted replicas. It merges their lost ranges from the others.
+    pub corrupted: Vec<Partition>,
+}
+
+/// The values with which a rolled-back volume counts as current again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct VolumeTrust {
+    /// Above every rollback mark that a survivor remembers.
+    pub mark: u64,
+    /// The highest reclaim generation of the survivors.
+    pub generation: u64,
 }
 
 /// A counter that reveals a restored volume, because peers remember a higher value than the member

@@ -33,6 +33,7 @@
 
 pub mod acceptor;
 pub mod bootstrap;
+pub mod era;
 #[cfg(test)]
 mod harness;
 pub mod message;
@@ -42,7 +43,11 @@ pub mod state;
 
 pub use acceptor::{Acceptor, AcceptorStep, AdoptError, Readiness};
 pub use bootstrap::{BootstrapAttempt, BootstrapOutcome};
-pub use message::{BallotRejection, ConsensusMessage, RollbackMark, RollbackMarks, Term, Vote};
+pub use era::{EraBase, Standing, StandingId};
+pub use message::{
+    BallotRejection, ConsensusMessage, EraVote, RollbackMark, RollbackMarks, Term, VolumeTrust,
+    Vote,
+};
 pub use proposer::{Proposer, ProposerStep, RoundOutcome, StartError, back_off_ms};
 pub use recovery::{Recovery, RecoveryOutcome, RecoveryStep};
 pub use state::{AcceptorState, StateError};

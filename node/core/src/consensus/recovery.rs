@@ -14,7 +14,8 @@
 //! votes would stay lost.
 //!
 //! If two of three members recover at once, they wait forever, because neither may promise. Votes
-//! that both lost cannot be reconstructed, so an administrator must intervene.
+//! that both lost cannot be reconstructed, so an administrator must begin a new era
+//! ([`super::era`]).
 
 use std::collections::BTreeMap;
 

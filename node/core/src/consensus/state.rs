@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::message::{RollbackMark, RollbackMarks, Term, Vote};
+use super::message::{EraVote, RollbackMark, RollbackMarks, Term, Vote};
 use crate::id::NodeId;
 use crate::ring::{FeatureLevel, SealedDocument};
 
@@ -40,6 +40,9 @@ pub struct AcceptorState {
     pub accepted: Option<Vote>,
     /// The rollback marks of the other members.
     pub peers: RollbackMarks,
+    /// The vote for a recovery that this node has not finished applying. Since level 9.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub era_vote: Option<EraVote>,
 }
 
 /// The file of rollback marks, written after each heartbeat.
@@ -80,6 +83,7 @@ impl AcceptorState {
             promised: None,
             accepted: None,
             peers: BTreeMap::new(),
+            era_vote: None,
         }
     }
 
@@ -122,7 +126,8 @@ impl AcceptorState {
     pub fn feature_level(&self) -> FeatureLevel {
         let accepted = self.accepted.iter().map(|vote| &vote.document);
         let documents = self.chosen.iter().chain(&self.init).chain(accepted);
-        documents.map(|document| document.feature_level).max().unwrap_or_default()
+        let era = self.era_vote.as_ref().map(|_| FeatureLevel(9));
+        documents.map(|document| document.feature_level).chain(era).max().unwrap_or_default()
     }
 
     pub fn own_mark(&self) -> RollbackMark {

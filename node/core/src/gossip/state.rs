@@ -309,7 +309,16 @@ impl Gossip {
 
     /// Returns the newest document that any node announces, and the live peers that use it.
     pub fn newest_document(&self) -> Option<(DocumentId, Vec<NodeId>)> {
-        let theirs = self.members.iter().filter_map(|member| member.heartbeat.node_state.document);
+        self.newest_document_of(|_| true)
+    }
+
+    /// Like [`Self::newest_document`], but ignores the documents of peers that do not count.
+    pub fn newest_document_of(
+        &self,
+        counts: impl Fn(NodeId) -> bool,
+    ) -> Option<(DocumentId, Vec<NodeId>)> {
+        let peers = self.members.iter().filter(|member| counts(member.profile.id));
+        let theirs = peers.filter_map(|member| member.heartbeat.node_state.document);
         let newest = theirs.chain(self.node_state.document).max()?;
         let up_to_date = self
             .by_id

@@ -15,4 +15,4 @@ pub mod tally;
 pub use hedging::{HedgeBudget, ReplicaLatencies};
 pub use level::{ConsistencyLevel, Level, LevelError};
 pub use read_repair::ReadReplies;
-pub use tally::{DatacenterShortfall, QuorumProgress, QuorumTally};
+pub use tally::{DatacenterShortfall, Joint, QuorumProgress, QuorumTally};

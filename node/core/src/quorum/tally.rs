@@ -32,6 +32,15 @@ pub enum QuorumProgress {
     Failed,
 }
 
+/// How a quorum is counted while the number of slots changes (`crate::ring::moves::resize`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Joint {
+    /// The level must be reached both with and without the slot at this index.
+    WithAndWithout(usize),
+    /// A level that needs a majority of some slots needs all of them.
+    Unanimous,
+}
+
 /// The state of one node's reply, ordered from worst to best.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum ReplyState {
@@ -43,6 +52,8 @@ enum ReplyState {
 #[derive(Debug)]
 struct Slot {
     datacenter: usize,
+    /// The slot is being added or removed.
+    is_changing: bool,
     /// Indexes into [`Layout::owners`].
     owners: Range<usize>,
 }
@@ -64,11 +75,30 @@ struct Requirement {
     /// The index and name of the data center counted, or `None` for all.
     datacenter: Option<(usize, String)>,
     required: u32,
+    skips_changing: bool,
 }
 
 impl Requirement {
     fn counts(&self, slot: &Slot) -> bool {
         self.datacenter.as_ref().is_none_or(|(datacenter, _)| *datacenter == slot.datacenter)
+            && !(self.skips_changing && slot.is_changing)
+    }
+
+    fn size(&self, sizes: &[u32]) -> u32 {
+        self.datacenter.as_ref().map_or_else(|| sizes.iter().sum(), |dc| sizes[dc.0])
+    }
+
+    /// Tightens the requirement for a scope of `size` slots.
+    fn make_joint(&mut self, joint: Joint, level: ConsistencyLevel, size: u32) {
+        match joint {
+            // Of two majorities whose sets differ by one slot, that of the even set implies the other.
+            Joint::WithAndWithout(_) => {
+                let is_implied = level == level.quorum() && size.is_multiple_of(2);
+                self.skips_changing = self.required < size && !is_implied;
+            }
+            Joint::Unanimous if self.required * 2 > size => self.required = size,
+            Joint::Unanimous => {}
+        }
     }
 }
 
@@ -128,13 +158,23 @@ impl QuorumTally {
         replicas: &[(Vec<NodeId>, D)],
         local: &str,
     ) -> Result<Self, LevelError> {
+        Self::joint(level, replicas, local, None)
+    }
+
+    /// Like [`QuorumTally::from_slots`], for a key whose number of slots may be changing.
+    pub fn joint<D: AsRef<str>>(
+        level: ConsistencyLevel,
+        replicas: &[(Vec<NodeId>, D)],
+        local: &str,
+        joint: Option<Joint>,
+    ) -> Result<Self, LevelError> {
         if replicas.is_empty() {
             return Err(LevelError::NoReplicas);
         }
         let mut names: Vec<&str> = replicas.iter().map(|(_, name)| name.as_ref()).collect();
         names.sort_unstable();
         names.dedup();
-        let mut slots = SmallVec::with_capacity(replicas.len());
+        let mut slots = SmallVec::<[Slot; 3]>::with_capacity(replicas.len());
         let mut owners = SmallVec::<[(NodeId, usize); 3]>::new();
         let mut sizes = vec![0_u32; names.len()];
         for (nodes, name) in replicas {
@@ -146,9 +186,23 @@ impl QuorumTally {
                 }
                 owners.push((*node, slots.len()));
             }
-            slots.push(Slot { datacenter, owners: owners.len() - nodes.len()..owners.len() });
+            let is_changing = joint == Some(Joint::WithAndWithout(slots.len()));
+            slots.push(Slot {
+                datacenter,
+                is_changing,
+                owners: owners.len() - nodes.len()..owners.len(),
+            });
         }
-        let required = requirements(level, (&names, &sizes), local)?;
+        let mut required = requirements(level, (&names, &sizes), local)?;
+        if let Some(joint) = joint {
+            let stays = |slot: &Slot| names[slot.datacenter] == local && !slot.is_changing;
+            if level.is_local() && !slots.iter().any(stays) {
+                return Err(LevelError::NoLocalReplica { level, datacenter: local.to_owned() });
+            }
+            for requirement in &mut required {
+                requirement.make_joint(joint, level, requirement.size(&sizes));
+            }
+        }
         let quorum = is_quorum(&required, &sizes);
         let mut tally = Self {
             replies: smallvec![ReplyState::Outstanding; owners.len()],
@@ -223,7 +277,7 @@ impl QuorumTally {
     }
 
     pub fn counted(&self) -> u32 {
-        self.count_slots(&Requirement { datacenter: None, required: 0 }).0
+        self.count_slots(&Requirement { datacenter: None, required: 0, skips_changing: false }).0
     }
 
     /// The owners and fallback nodes whose acknowledgement counted, in order of arrival.
@@ -423,10 +477,12 @@ fn requirements(
     local: &str,
 ) -> Result<Vec<Requirement>, LevelError> {
     let all: u32 = sizes.iter().sum();
-    let over_all = |required| Ok(vec![Requirement { datacenter: None, required }]);
+    let over_all =
+        |required| Ok(vec![Requirement { datacenter: None, required, skips_changing: false }]);
     let over_one = |dc: usize, required: fn(u32) -> u32| Requirement {
         datacenter: Some((dc, names[dc].to_owned())),
         required: required(sizes[dc]),
+        skips_changing: false,
     };
     let over_local = |required: fn(u32) -> u32| match names.binary_search(&local) {
         Ok(dc) => Ok(vec![over_one(dc, required)]),
@@ -451,9 +507,7 @@ fn requirements(
 
 fn is_quorum(requirements: &[Requirement], sizes: &[u32]) -> bool {
     requirements.iter().any(|requirement| {
-        let size =
-            requirement.datacenter.as_ref().map_or_else(|| sizes.iter().sum(), |dc| sizes[dc.0]);
-        requirement.required >= ConsistencyLevel::majority(size)
+        requirement.required >= ConsistencyLevel::majority(requirement.size(sizes))
     })
 }
 

@@ -20,6 +20,7 @@ pub mod names;
 pub mod outgoing;
 pub mod progress;
 pub mod record;
+pub mod recoveries;
 pub mod restore;
 pub mod slot;
 
@@ -30,14 +31,15 @@ use std::sync::Arc;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 use sha2::{Digest, Sha256};
 
-use super::moves::{Holder, SlotStage};
+use super::moves::{Holder, Resize, SlotStage};
 use super::partition::Partition;
 use crate::id::{ClusterId, NodeId};
 use crate::quorum::ConsistencyLevel;
 use feature_level::FeatureLevel;
 use member::Member;
 use names::{BucketName, TokenSecret, from_hex, hex_u64, to_hex};
-use record::OperationRecord;
+use record::{KEPT_OPERATIONS, Operation, OperationRecord, OperationState};
+use recoveries::Recoveries;
 use restore::RestoreLocks;
 use slot::Slot;
 
@@ -61,7 +63,8 @@ pub struct Document {
     pub partition_bits: u8,
     /// The nodes of the cluster. They vote on the next epoch's document.
     pub members: BTreeMap<NodeId, Member>,
-    /// The replication factor (N) of each data center. Fixed at creation.
+    /// The replication factor (N) of each data center. While an operation changes it, each
+    /// partition's slots give its own N ([`Self::reshaping`]).
     pub replication: BTreeMap<String, u32>,
     /// The settings of undeclared buckets.
     pub defaults: BucketSettings,
@@ -82,6 +85,9 @@ pub struct Document {
     /// unless an operation is running. Since level 9.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub abandoned: Vec<(u32, Vec<Holder<NodeId>>)>,
+    /// Since level 9.
+    #[serde(default, skip_serializing_if = "Recoveries::is_empty")]
+    pub recoveries: Recoveries,
 }
 
 /// The buckets that were cleared ([`clear`]).
@@ -199,6 +205,9 @@ pub struct PartitionEntry {
     /// The replica slots per data center, in order of preference. Each has one owner, and a
     /// *successor* while it moves to another node.
     pub slots: BTreeMap<String, Vec<Slot>>,
+    /// Set while the number of slots changes. Since level 9.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resize: Option<Resize<NodeId>>,
 }
 
 /// One owner of a partition, with the data center in which its acknowledgement counts.
@@ -250,6 +259,49 @@ impl Document {
         self.buckets.get(bucket).unwrap_or(&self.defaults)
     }
 
+    /// Records an operation that starts in this epoch, and evicts the oldest if there is no room.
+    pub(crate) fn add_operation(&mut self, id: &str, operation: Operation, state: OperationState) {
+        while self.operations.len() >= KEPT_OPERATIONS {
+            let ended = self.operations.iter().filter(|(_, record)| !record.is_running());
+            let oldest = ended.min_by_key(|(id, record)| (record.finished, *id));
+            let Some(oldest) = oldest.map(|(id, _)| id.clone()) else { break };
+            self.operations.remove(&oldest);
+        }
+        let finished = if state == OperationState::Done { self.epoch } else { 0 };
+        let record = OperationRecord { operation, state, started: self.epoch, finished };
+        self.operations.insert(id.to_owned(), record);
+    }
+
+    /// Returns the running operation that changes the number of slots, and its ID.
+    pub fn reshaping(&self) -> Option<(&String, &OperationRecord)> {
+        self.operations
+            .iter()
+            .find(|(_, record)| record.is_running() && record.operation.reshapes())
+    }
+
+    /// Returns the replication factors that the cluster has once its operations have ended.
+    pub fn target_replication(&self) -> &BTreeMap<String, u32> {
+        match self.reshaping().map(|(_, record)| (&record.state, &record.operation)) {
+            Some((OperationState::Running(progress), operation)) if !progress.cancelling => {
+                &operation.replication
+            }
+            _ => &self.replication,
+        }
+    }
+
+    /// Whether every partition has exactly these numbers of slots.
+    pub fn has_shape(&self, replication: &BTreeMap<String, u32>) -> bool {
+        self.table.iter().all(|entry| entry.has_shape(replication))
+    }
+
+    /// Returns the fewest and the most replicas that a partition has.
+    pub fn replica_range(&self) -> std::ops::RangeInclusive<u32> {
+        let factor = self.replication.values().sum();
+        let uneven = self.reshaping().into_iter().flat_map(|_| &self.table);
+        let counts = uneven.map(|entry| entry.slots.values().flatten().count() as u32);
+        counts.clone().min().unwrap_or(factor)..=counts.max().unwrap_or(factor)
+    }
+
     /// Whether the members that are up could still change the document without `leaver`.
     pub fn has_majority_without(&self, leaver: NodeId, is_up: impl Fn(NodeId) -> bool) -> bool {
         let others = || self.members.keys().copied().filter(|node| *node != leaver);
@@ -290,6 +342,23 @@ impl PartitionEntry {
     pub fn moving(&self) -> Option<(&str, &Slot)> {
         let all = self.slots.iter().flat_map(|(dc, slots)| slots.iter().map(move |s| (&**dc, s)));
         all.into_iter().find(|(_, slot)| slot.state.is_moving())
+    }
+
+    /// Whether a slot is moving, or the number of slots is changing.
+    pub fn is_changing(&self) -> bool {
+        self.resize.is_some() || self.moving().is_some()
+    }
+
+    pub fn has_shape(&self, replication: &BTreeMap<String, u32>) -> bool {
+        let counts = self.slots.iter().map(|(name, slots)| (name, slots.len() as u32));
+        self.resize.is_none() && counts.eq(replication.iter().map(|(name, factor)| (name, *factor)))
+    }
+
+    /// Returns each slot's data center and most recent holder.
+    pub fn holders(&self) -> impl Iterator<Item = (&str, Holder<NodeId>)> + Clone {
+        self.slots
+            .iter()
+            .flat_map(|(dc, slots)| slots.iter().map(move |s| (&**dc, s.last_holder())))
     }
 
     /// Returns the index of the moving slot, counted over all data centers.

@@ -9,8 +9,11 @@ pub mod driver;
 pub mod ending;
 pub mod loss;
 pub(super) mod posting;
+pub mod recover;
 pub(super) mod refused;
 pub mod reports;
+pub mod reshaping;
+mod resizing;
 pub mod takeover;
 pub mod transitions;
 pub mod waiting;
@@ -56,6 +59,9 @@ pub fn plan_for(
     if let Some(recorded) = find_recorded(parent, id, operation, replaces)? {
         return Ok(recorded);
     }
+    if operation.needs_level_9() && parent.feature_level.is_base() {
+        return Err(OperationRefused::FeatureLevel);
+    }
     let leaves_with_data = operation.kind == OperationKind::Leave && operation.rebalance;
     if !operation.also.is_empty() && !leaves_with_data {
         return Err(OperationRefused::Malformed(
@@ -99,9 +105,7 @@ pub fn plan_rebuild(
     node: NodeId,
     lost: &BTreeSet<Partition>,
 ) -> Result<PlannedOperation, OperationRefused> {
-    let kind = OperationKind::Rebuild;
-    let operation =
-        Operation { kind, node: Some(node), member: None, rebalance: true, also: BTreeSet::new() };
+    let operation = Operation { node: Some(node), ..Operation::new(OperationKind::Rebuild) };
     if let Some(recorded) = find_recorded(parent, id, &operation, None)? {
         return Ok(recorded);
     }
@@ -140,19 +144,7 @@ fn record(
     operation: &Operation,
     state: OperationState,
 ) -> Result<PlannedOperation, OperationRefused> {
-    while child.operations.len() >= KEPT_OPERATIONS {
-        let ended = child.operations.iter().filter(|(_, record)| !record.is_running());
-        let oldest = ended.min_by_key(|(id, record)| (record.finished, *id));
-        let Some(oldest) = oldest.map(|(id, _)| id.clone()) else { break };
-        child.operations.remove(&oldest);
-    }
-    let record = OperationRecord {
-        operation: operation.clone(),
-        finished: if state == OperationState::Done { child.epoch } else { 0 },
-        state,
-        started: child.epoch,
-    };
-    child.operations.insert(id.to_owned(), record);
+    child.add_operation(id, operation.clone(), state);
     let child = SealedDocument::new(child);
     check_child(parent, &child)?;
     Ok(PlannedOperation::Child(Box::new(Document::clone(&child))))
@@ -166,6 +158,7 @@ pub fn cancel(parent: &SealedDocument, id: &str) -> Result<Option<Document>, Ope
     match record.map(|record| &mut record.state) {
         Some(OperationState::Running(progress)) if progress.cancelling => Ok(None),
         Some(OperationState::Running(progress)) => {
+            reshaping::check_cancel(parent, id)?;
             progress.cancelling = true;
             Ok(Some(child))
         }
@@ -243,7 +236,15 @@ mod tests {
     fn request(kind: OperationKind, number: u8) -> Operation {
         let member = (kind == OperationKind::Join).then(|| member(number));
         let (node, also) = (Some(node(number)), BTreeSet::new());
-        Operation { kind, node, member, rebalance: false, also }
+        Operation {
+            kind,
+            node,
+            member,
+            rebalance: false,
+            also,
+            replication: Default::default(),
+            updated: Default::default(),
+        }
     }
 
     fn child(planned: PlannedOperation) -> SealedDocument {

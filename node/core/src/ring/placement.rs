@@ -9,9 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::consistent_hash::key_hash;
 use super::document::slot::Slot;
 use super::document::{Document, DocumentHash, Owner, PartitionEntry, SealedDocument};
-use super::moves::SlotStage;
+use super::moves::{Resize, SlotStage};
 use super::partition::Partition;
 use crate::id::NodeId;
+use crate::quorum::Joint;
 
 /// A cluster document, indexed for routing.
 #[derive(Clone, Debug)]
@@ -27,6 +28,7 @@ struct PartitionRouting {
     owners: Vec<Owner>,
     slots: Vec<ReplicaSlot>,
     stages: smallvec::SmallVec<[SlotStage<NodeId>; 3]>,
+    resize: Option<Resize<NodeId>>,
     /// The version and hash of the partition's entry.
     version: (u64, u64),
 }
@@ -49,6 +51,7 @@ impl Ring {
             owners: entry.owners().collect(),
             slots: slots(entry).collect(),
             stages: entry.slots.values().flatten().map(Slot::stage).collect(),
+            resize: entry.resize,
             version: (entry.version.max(cleared), entry.entry_hash()),
         });
         let partitions = routing.collect();
@@ -114,9 +117,19 @@ impl Ring {
         self.owners(partition).iter().any(|owner| owner.node == node)
     }
 
-    /// Whether the node serves reads of the partition, which also allows it to coordinate requests.
+    pub fn resize(&self, partition: Partition) -> Option<Resize<NodeId>> {
+        self.routing(partition)?.resize
+    }
+
+    /// Returns how quorums of [`Self::slots`] are counted while their number changes.
+    pub fn joint(&self, partition: Partition) -> Option<Joint> {
+        Some(self.resize(partition)?.joint(self.owners(partition).iter().map(|owner| owner.node)))
+    }
+
+    /// Whether the node serves reads from a whole replica, which allows it to coordinate requests.
     pub fn is_reader(&self, partition: Partition, node: NodeId) -> bool {
         self.slots(partition).iter().any(|slot| slot.reader == Some(node))
+            && self.resize(partition) != Some(Resize::Adding(node))
     }
 
     /// Lazily yields every member once, in the order that the module header describes.

@@ -55,7 +55,7 @@ impl ExpiredValueFreer<'_> {
             generation_began.elapsed() >= self.generation * STALL_FACTOR
                 || self.metrics.blocked_by().values().any(|reason| *reason == BlockReason::FallbackReplicas)
                 // Each step of a move changes the cluster document, which cancels pending erasures.
-                || formed.ring.document().table.iter().any(|entry| entry.moving().is_some())
+                || formed.ring.document().table.iter().any(|entry| entry.is_changing())
         })
     }
 

@@ -12,7 +12,7 @@ use kvasir_core::id::NodeId;
 use kvasir_core::reclaim::{
     MemberReport, OwnerTerm, PROTOCOL, ReclaimBatch, ReclaimRequest, ReclaimResponse, SpentRows,
 };
-use kvasir_core::ring::{Durability, Partition, SlotState};
+use kvasir_core::ring::{Durability, Partition};
 use kvasir_core::version::SiblingSet;
 use kvasir_storage::TableKey;
 use tokio::time::Instant;
@@ -58,9 +58,7 @@ impl LedPartition {
     /// Whether the partition is not moving, and no member is down.
     pub fn can_reclaim(&self) -> bool {
         let document = self.formed.ring.document();
-        let stable = document.entry(self.route.partition).is_some_and(|entry| {
-            entry.slots.values().flatten().all(|slot| slot.state == SlotState::Stable)
-        });
+        let stable = document.entry(self.route.partition).is_some_and(|entry| !entry.is_changing());
         stable && document.members.keys().all(|node| self.view.rank(*node) < 2)
     }
 

@@ -25,7 +25,8 @@ impl Changes {
     ) -> ApiResult<OperationPlan> {
         let down = self.down_nodes(newest);
         let replica_bytes = self.replica_bytes(newest);
-        let inputs = PlanInputs { member, down, replica_bytes };
+        let updated = self.updated_members(newest, &request)?;
+        let inputs = PlanInputs { member, updated, down, replica_bytes };
         OperationPlan::with_moves(request, newest, inputs).map_err(Box::new)
     }
 

@@ -1,8 +1,9 @@
-//! Admin API changes of the cluster: bootstrap, operations and direct edits of its document.
+//! Admin API changes of the cluster: bootstrap, operations, recovery and edits of its document.
 
 mod bootstrap;
 mod dry_run;
 mod operations;
+mod recover;
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -55,9 +56,12 @@ impl Changes {
             let detail = "`document.parentHash` must equal `parentHash`";
             return problem(code::BAD_REQUEST, detail);
         }
-        // A program that does not know the field may have dropped it.
+        // A program that does not know these fields may have dropped them.
         if !names_level {
             document.feature_level = newest.feature_level;
+        }
+        if document.recoveries.is_empty() {
+            document.recoveries = newest.recoveries.clone();
         }
         if document.feature_level != newest.feature_level {
             let illegal = IllegalChange::FeatureLevel;

@@ -2,13 +2,13 @@
 //! is reported from that record; a new one is proposed as the next document. Requests are
 //! idempotent by id, on any node.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kvasir_admin_api::health::member_health;
 use kvasir_admin_api::problem::code;
 use kvasir_admin_api::{
     ApiResult, DatacenterStatus, OperationKind, OperationPlan, OperationRequest, OperationStatus,
-    Problem,
+    Problem, location,
 };
 use kvasir_core::gossip::MemberView;
 use kvasir_core::id::NodeId;
@@ -16,7 +16,7 @@ use kvasir_core::ring::operation::reports::ReplicaHealth;
 use kvasir_core::ring::operation::{
     PlannedOperation, cancel, loss, plan_for, plan_rebuild, plan_removal,
 };
-use kvasir_core::ring::{Document, Member, OperationRecord, Partition, SealedDocument};
+use kvasir_core::ring::{Document, Member, Operation, OperationRecord, Partition, SealedDocument};
 
 use super::{Changes, member, problem};
 use crate::cluster::driver::{REPORT_TIMEOUT, fetch_reports};
@@ -110,6 +110,9 @@ impl Changes {
         let (request, mut members) = (request.clone(), after.members.clone());
         let is_planned = request.kind != OperationKind::Rebuild
             && self.removed_member(&newest, &request).is_none();
+        if request.operation(None).needs_level_9() || newest.reshaping().is_some() {
+            child.as_ref().map_err(Clone::clone)?;
+        }
         let mut plan = if request.moves_data() && known.is_none() && is_planned {
             // This can be planned even while another operation keeps it from starting.
             self.check_majority(&newest, &request)?;
@@ -134,7 +137,11 @@ impl Changes {
             plan.request.departing().filter(|_| plan.request.kind != OperationKind::Rebuild);
         members.retain(|node, _| Some(*node) != leaver);
         let down = self.down_nodes(&newest);
-        plan.datacenters = DatacenterStatus::all(&newest, &members, |node| !down.contains(&node));
+        let reshaped = Document {
+            replication: after.target_replication().clone(),
+            ..Document::clone(&newest)
+        };
+        plan.datacenters = DatacenterStatus::all(&reshaped, &members, |node| !down.contains(&node));
         Ok(plan)
     }
 
@@ -146,18 +153,21 @@ impl Changes {
     }
 
     /// Returns the member to remove without rebalancing: a leaver that is down and whose data
-    /// others have too, or a replaced one with a neighbour that is down.
+    /// others have too, or a replaced one with a neighbour that is down or during a change of factors.
     fn removed_member(&self, newest: &Document, request: &OperationRequest) -> Option<NodeId> {
         let (node, down) = (request.departing()?, self.down_nodes(newest));
         let datacenter = |node| newest.members.get(node).map(|member| &member.datacenter);
         let applies = match request.kind {
             OperationKind::Leave => {
                 down.contains(&node)
-                    && newest.replication.values().sum::<u32>() > 1
+                    && *newest.replica_range().end() > 1
                     && !newest.feature_level.is_base()
             }
             OperationKind::Replace => {
-                down.iter().any(|other| *other != node && datacenter(other) == datacenter(&node))
+                newest.reshaping().is_some()
+                    || down
+                        .iter()
+                        .any(|other| *other != node && datacenter(other) == datacenter(&node))
             }
             _ => false,
         };
@@ -188,6 +198,14 @@ impl Changes {
         newest: &SealedDocument,
         request: &OperationRequest,
     ) -> ApiResult<Option<Document>> {
+        if request.kind == OperationKind::Replicas
+            && let Some(name) =
+                newest.replication.keys().find(|name| !request.replication.contains_key(*name))
+        {
+            let detail =
+                format!("`replication` omits data center {name}; to remove it, set it to 0");
+            return problem(code::BAD_REQUEST, detail);
+        }
         self.check_can_leave(request)?;
         self.check_majority(newest, request)?;
         self.check_new_member(newest, request).await?;
@@ -197,7 +215,9 @@ impl Changes {
                 plan_rebuild(newest, &request.id, node, &lost)
             }
             _ => {
-                let operation = request.operation(self.member_entry(newest, request)?);
+                let updated = self.updated_members(newest, request)?;
+                let operation =
+                    Operation { updated, ..request.operation(self.member_entry(newest, request)?) };
                 match self.removed_member(newest, request) {
                     Some(dead) => plan_removal(
                         newest,
@@ -261,6 +281,34 @@ impl Changes {
             }
             _ => Ok(None),
         }
+    }
+
+    /// Returns the entries of the members that an update changes: one, or all that are up.
+    pub(super) fn updated_members(
+        &self,
+        newest: &Document,
+        request: &OperationRequest,
+    ) -> ApiResult<BTreeMap<NodeId, Member>> {
+        let mut updated = BTreeMap::new();
+        let views = match (request.kind, request.node) {
+            (OperationKind::Update, Some(node)) if !newest.members.contains_key(&node) => {
+                return problem(code::UNKNOWN_NODE, "the node is not a member of this cluster");
+            }
+            (OperationKind::Update, Some(_)) => vec![self.discovered_node(request)?],
+            (OperationKind::Update, None) => self.0.gossip.borrow().members(self.0.now_ms()),
+            _ => Vec::new(),
+        };
+        for view in views.iter().filter(|view| view.status.is_up() || request.node.is_some()) {
+            let Some(listed) = newest.members.get(&view.id) else { continue };
+            match location::advice(view.id, &location::changes(listed, &view.labels)) {
+                Some(advice) if listed.datacenter != view.labels.datacenter => {
+                    return problem(code::PLACE_DIFFERS, advice.text);
+                }
+                Some(_) => _ = updated.insert(view.id, location::configured(listed, &view.labels)),
+                None => {}
+            }
+        }
+        Ok(updated)
     }
 
     /// Rejects a new member that the others would refuse. Gossip may know it from before a raise.

@@ -124,7 +124,7 @@ pub(super) async fn hold<T>(
 pub(crate) fn grantors(plan: &Plan, kind: BatchKind) -> Nodes {
     let local = kind == BatchKind::Merging && plan.settings.w.is_local();
     let mut owners: SmallVec<[&Owner; 3]> =
-        plan.readers().filter(|owner| !(local && owner.remote)).collect();
+        plan.readers().filter(|owner| owner.coordinates && !(local && owner.remote)).collect();
     owners.sort_unstable_by_key(|owner| owner.node);
     let first = plan.key.hash() % owners.len().max(1) as u64;
     owners.rotate_left(first as usize);

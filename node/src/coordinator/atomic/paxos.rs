@@ -133,7 +133,7 @@ fn commit_options(
     plan.write_tally(options.level)?;
     let level = match options.level {
         ConsistencyLevel::All | ConsistencyLevel::EachQuorum => options.level,
-        ConsistencyLevel::Exactly(count) if count > plan.replicas() / 2 => options.level,
+        ConsistencyLevel::Exactly(count) if count > plan.majority() => options.level,
         _ => ConsistencyLevel::Quorum,
     };
     Ok(QuorumOptions { level, durability: options.durability.max(Durability::Group), ..options })

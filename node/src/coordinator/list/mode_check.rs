@@ -55,7 +55,7 @@ impl Worker {
         let document = view.formed.as_ref().ok_or(RequestError::NotFormed)?.ring.document();
         serves_clients(&view)?;
         let selection = UsageQuery::Buckets(vec![bucket.clone()]);
-        let replicas = document.replication.values().sum::<u32>() as usize;
+        let replicas = *document.replica_range().start() as usize;
         let until = Instant::now() + COUNT_TIMEOUT;
         let mut reports =
             survey((&self.peers, &view), selection.clone(), replicas / 2, until).await;
@@ -86,6 +86,7 @@ impl Worker {
         };
         let may_have_keys = |partition: &Partition| {
             occupied.contains(partition)
+                || document.reshaping().is_some()
                 || empty_replicas.get(partition).is_none_or(|empty| *empty <= replicas / 2)
         };
         check.run(Partition::all(document.partition_bits).filter(may_have_keys)).await

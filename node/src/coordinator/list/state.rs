@@ -37,7 +37,7 @@ pub async fn subtree_state(
     let sums = (first..=last).map(|index| sum(worker, subtree, Partition { k, index }, deadline));
     let sums = stream::iter(sums.map(|sum| async { sum.await.ok_or(()) }))
         .buffer_unordered(MAX_CONCURRENT_PARTITIONS);
-    let replicas: u32 = document.replication.values().sum();
+    let replicas = *document.replica_range().start();
     let total = sums.try_fold((0, replicas), |(total, fewest), (sum, owners)| async move {
         Ok((total ^ sum, fewest.min(owners)))
     });
@@ -58,6 +58,9 @@ async fn sum(
     deadline: Instant,
 ) -> Option<(u64, u32)> {
     let plan = worker.plan_partition(worker.views.load(), b"", partition).ok()?;
+    if plan.resize().is_some() {
+        return None;
+    }
     let tree_node =
         if subtree.depth > partition.k { subtree } else { Subtree::from_partition(partition) };
     let requests = plan.readers().map(|owner| async {

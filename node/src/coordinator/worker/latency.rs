@@ -75,14 +75,15 @@ impl Latencies {
         older.min(newer).min(ROUND_TRIP_MAX)
     }
 
-    /// Returns the owners in the order in which to read them. A moving replica comes last, because
-    /// reading it forces a read repair.
+    /// Returns the owners in the order in which to read them. A moving or new replica comes last,
+    /// because reading it forces a read repair.
     pub(crate) fn readers(&self, placement: &Placement, now: Instant) -> Nodes {
         let (now_ms, mut reads) = (self.millis(now), self.reads.borrow_mut());
         sorted(placement.readers(), |owner| {
             let speed =
                 (owner.node != placement.view.me).then(|| reads.latency_class(owner.node, now_ms));
-            (owner.moving, owner.remote, owner.health, self.silent.contains(owner.node), speed)
+            let needs_repair = owner.moving || !owner.coordinates;
+            (needs_repair, owner.remote, owner.health, self.silent.contains(owner.node), speed)
         })
     }
 
@@ -91,7 +92,7 @@ impl Latencies {
         let (now_ms, mut reads) = (self.millis(Instant::now()), self.reads.borrow_mut());
         sorted(owners, |owner| {
             (
-                !owner.reads,
+                !owner.coordinates,
                 self.silent.contains(owner.node),
                 reads.latency_class(owner.node, now_ms),
             )
@@ -105,7 +106,9 @@ impl Latencies {
         let class = |owner: &Owner| {
             reads.last_latency_class(owner.node).max(writes.last_latency_class(owner.node))
         };
-        let others = || placement.readers().filter(|owner| owner.node != placement.view.me);
+        let others = || {
+            placement.readers().filter(|owner| owner.coordinates && owner.node != placement.view.me)
+        };
         let slow = others().filter(|owner| owner.health == 0).map(class).min().unwrap_or(0)
             + SLOW_COORDINATOR_LOG2;
         sorted(others(), |owner| {

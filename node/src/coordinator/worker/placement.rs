@@ -7,6 +7,7 @@ use std::sync::Arc;
 use kvasir_core::hinted_handoff::FallbackCandidates;
 use kvasir_core::id::NodeId;
 use kvasir_core::quorum::{ConsistencyLevel, LevelError, QuorumProgress, QuorumTally};
+use kvasir_core::ring::moves::Resize;
 use kvasir_core::ring::{Partition, ReplicaSlot};
 use smallvec::SmallVec;
 
@@ -29,6 +30,8 @@ pub struct Owner {
     pub health: u8,
     /// Whether the owner serves reads.
     pub reads: bool,
+    /// Whether it reads from a whole replica. One that is being added only completes joint quorums.
+    pub coordinates: bool,
     /// Whether the owner is the source or target of a move. A write counts once both have stored
     /// it.
     pub moving: bool,
@@ -75,6 +78,7 @@ impl Placement {
                 remote: slot.datacenter != view.datacenter,
                 health: if node == view.me { 0 } else { view.rank(node) },
                 reads: slot.reader == Some(node),
+                coordinates: ring.is_reader(partition, node),
                 moving: slot.writers.len() > 1,
                 rebuilding: slot.reader.is_none(),
             }));
@@ -94,9 +98,13 @@ impl Placement {
         self.owners.iter().filter(|owner| owner.reads)
     }
 
-    /// Whether this node has a replica that serves reads, and so may coordinate writes.
+    /// Whether this node has a whole replica that serves reads, and so may coordinate writes.
     pub(crate) fn owns(&self) -> bool {
-        self.owner(self.view.me).is_some_and(|owner| owner.reads)
+        self.owner(self.view.me).is_some_and(|owner| owner.coordinates)
+    }
+
+    pub(crate) fn resize(&self) -> Option<Resize<NodeId>> {
+        self.formed.ring.resize(self.route.partition)
     }
 
     /// Whether another data center has replicas.
@@ -181,7 +189,11 @@ impl Placement {
         };
         let slots = self.formed.ring.slots(self.route.partition).iter();
         let slots: Vec<_> = slots.map(|slot| (nodes(slot), &slot.datacenter)).collect();
-        let tally = QuorumTally::from_slots(level, &slots, &self.view.datacenter)?;
+        let joint = self.formed.ring.joint(self.route.partition);
+        // After a recovery, any holder may be one that is still being filled.
+        let needs_all = reads && self.resize() == Some(Resize::Recovering);
+        let counted = if needs_all { ConsistencyLevel::All } else { level };
+        let tally = QuorumTally::joint(counted, &slots, &self.view.datacenter, joint)?;
         let me = self.owner(self.view.me).filter(|me| !me.moving);
         let is_local = me.is_some_and(|me| tally.clone().ack(me.node) == Ok(QuorumProgress::Done));
         tallies.push(TallyTemplate { level, reads, is_local, tally });

@@ -8,7 +8,8 @@ use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use kvasir_admin_api::{
     Activity, ApiResult, DocumentPut, DocumentResponse, InitRequest, KeyOwners, OperationPlan,
-    OperationRequest, OperationStatus, Probe, RepairRequest, RepairStatus, ReplicaRead, Status,
+    OperationRequest, OperationStatus, Probe, RecoverRequest, RecoveryPlan, RepairRequest,
+    RepairStatus, ReplicaRead, Status,
 };
 
 use super::metrics::MetricsPage;
@@ -35,6 +36,13 @@ pub trait AdminBackend {
     /// Proposes the next document and waits until it or another one is chosen.
     fn put_document(&self, put: DocumentPut) -> LocalBoxFuture<'_, ApiResult<DocumentResponse>>;
     fn init(&self, request: InitRequest) -> LocalBoxFuture<'_, ApiResult<DocumentResponse>>;
+    /// Lets the survivors go on without the lost members, or only plans that.
+    fn recover(
+        &self,
+        request: RecoverRequest,
+        dry_run: bool,
+    ) -> LocalBoxFuture<'_, ApiResult<RecoveryPlan>>;
+
     /// Submits an operation. Idempotent by ID.
     fn post_operation(
         &self,

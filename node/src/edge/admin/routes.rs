@@ -174,6 +174,11 @@ impl<B: AdminBackend> Admin<B> {
                     self.read_json(body, &head.headers, REQUEST_MAX).await?;
                 self.operate(request, dry_run).await
             }
+            (_, routes::RECOVER) => {
+                let dry_run = flag("dryRun")?;
+                let request = self.read_json(body, &head.headers, REQUEST_MAX).await?;
+                Ok(json(&with_timeout(backend.recover(request, dry_run)).await?))
+            }
             (_, routes::UI | routes::UI_REDIRECT | routes::UI_FILE) => {
                 console::file(head.uri.path())
             }

@@ -20,8 +20,8 @@ use kvasir_admin_api::routes::{ROUTES, RouteAccess};
 use kvasir_admin_api::{
     Activity, ApiResult, DocumentPut, DocumentResponse, InitRequest, KeyOwners, OperationPlan,
     OperationRequest, OperationState, OperationStatus, PartitionHealth, PartitionName, Probe,
-    ProbeCheck, Problem, ReclaimBlocker, ReclaimLoad, RepairRequest, RepairStatus, ReplicaRead,
-    Risk, RiskLevel, Status,
+    ProbeCheck, Problem, ReclaimBlocker, ReclaimLoad, RecoverRequest, RecoveryPlan, RepairRequest,
+    RepairStatus, ReplicaRead, Risk, RiskLevel, Status,
 };
 use kvasir_core::gossip;
 use kvasir_core::hinted_handoff::ByteCap;
@@ -126,6 +126,7 @@ impl AdminBackend for FakeBackend {
             datacenters: Vec::new(),
             losses: Default::default(),
             next: None,
+            recovery: None,
         };
         async move {
             if self.hang.get() {
@@ -159,6 +160,16 @@ impl AdminBackend for FakeBackend {
         async move { result.map(|()| self.document_response()) }.boxed_local()
     }
 
+    fn recover(
+        &self,
+        request: RecoverRequest,
+        dry_run: bool,
+    ) -> LocalBoxFuture<'_, ApiResult<RecoveryPlan>> {
+        let result = self.record_call(format!("recover {} {dry_run}", request.lost.len()));
+        let plan = RecoveryPlan::unneeded(&kvasir_core::ring::fixtures::cluster(1, 1));
+        async move { result.map(|()| plan) }.boxed_local()
+    }
+
     fn post_operation(
         &self,
         request: OperationRequest,
@@ -184,6 +195,7 @@ impl AdminBackend for FakeBackend {
                 risk,
                 datacenters: Vec::new(),
                 loss: None,
+                removals: Vec::new(),
             })
         })
     }

@@ -14,6 +14,8 @@ fn with_failed_leave(idle: &Snapshot) -> Snapshot {
             member: None,
             rebalance: true,
             also: BTreeSet::new(),
+            replication: Default::default(),
+            updated: Default::default(),
         },
         state: OperationState::Failed(OperationSummary {
             replaces: None,

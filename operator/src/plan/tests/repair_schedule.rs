@@ -15,6 +15,8 @@ fn with_repair_progress(snapshot: &Snapshot, done: u32, skipped: u32) -> Snapsho
             member: None,
             rebalance: false,
             also: BTreeSet::new(),
+            replication: Default::default(),
+            updated: Default::default(),
         },
         state: OperationState::Done,
         started: 2,

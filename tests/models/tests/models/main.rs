@@ -5,11 +5,13 @@
 mod model_atomic;
 mod model_ballots;
 mod model_dots;
+mod model_eras;
 mod model_expiry;
 mod model_hinted_handoff;
 mod model_lww;
 mod model_moves;
 mod model_reclaim;
+mod model_resize;
 mod model_ttl;
 
 /// Searches spend much of their time allocating states.

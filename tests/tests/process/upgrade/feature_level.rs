@@ -51,6 +51,17 @@ fn printed_status(cluster: &Cluster) -> String {
     String::from_utf8(status.stdout).expect("text")
 }
 
+async fn assert_shape_is_fixed(cluster: &Cluster) {
+    for (path, body) in [
+        ("/v1/operations", json!({"id": "a", "kind": "replicas", "replication": {"dc1": 2}})),
+        ("/v1/operations", json!({"id": "b", "kind": "update"})),
+        ("/v1/cluster/recover", json!({})),
+    ] {
+        let (_, refusal) = cluster.json(0, Method::POST, path, Some(body)).await;
+        assert_eq!(refusal["code"], "feature_level_too_low", "{refusal}");
+    }
+}
+
 /// Adds to a key of each type, and checks that it then has `count` writes.
 async fn write_all_types(cluster: &Cluster, node: usize, count: i64) {
     let member = count.to_string();
@@ -121,6 +132,7 @@ fn member_that_nobody_has_heard_from_returns_on_the_old_version() {
         wait_until_safe(&cluster).await;
         write_all_types(&cluster, 2, 3).await;
         wait_for(&cluster, 8, &["olderVersion"]).await;
+        assert_shape_is_fixed(&cluster).await;
         let status = printed_status(&cluster);
         let expected = format!("level 9 is held back by\n    an older version on {}", &last[..8]);
         assert!(status.contains(&expected), "{status}");

@@ -81,11 +81,6 @@ fn local_levels_are_refused_in_center_without_replicas() {
         sleep(Duration::from_secs(5)).await;
         let node = sim.node_id(3).await;
         let body = json!({ "id": "j", "kind": "join", "node": node });
-        let refused = sim.admin(0, Method::POST, "/v1/operations", Some(body)).await;
-        let refused = refused.expect("a response");
-        assert_eq!(refused.status, 400, "{}", refused.text());
-        assert!(refused.text().contains("far has no replication factor"), "{}", refused.text());
-        let body = json!({ "id": "k", "kind": "join", "node": node, "rebalance": false });
         let accepted = sim.admin(0, Method::POST, "/v1/operations", Some(body)).await;
         let accepted = accepted.expect("a response");
         assert_eq!(accepted.status, 200, "{}", accepted.text());

@@ -13,9 +13,9 @@ use super::world::World;
 const STEPS_MAX: usize = 60;
 
 /// Follows the advice, while keys are written, until every member reports `SAFE`. Returns the
-/// commands that were run, or the advice to give the cluster up.
-pub async fn follow_advice(world: &mut World) -> Result<Vec<String>, String> {
-    let (mut commands, mut hopeless) = (Vec::new(), 0);
+/// commands that were run.
+pub async fn follow_advice(world: &mut World) -> Vec<String> {
+    let mut commands = Vec::new();
     for step in 0..STEPS_MAX {
         let mut unsettled = None;
         // Any member must know what to do.
@@ -31,7 +31,7 @@ pub async fn follow_advice(world: &mut World) -> Result<Vec<String>, String> {
                 break;
             }
         }
-        let Some((host, status)) = unsettled else { return Ok(commands) };
+        let Some((host, status)) = unsettled else { return commands };
         let advice = status.next.as_ref().map(ToString::to_string).unwrap_or_default();
         println!("  {host}: {} | {advice}", status.safety.verdict.label());
         assert!(step + 1 < STEPS_MAX, "the advice leads nowhere: {:#?}", status.operations);
@@ -40,9 +40,11 @@ pub async fn follow_advice(world: &mut World) -> Result<Vec<String>, String> {
                 apply(world, host, &status, (command, step)).await;
                 commands.push(command.to_owned());
             }
-            hopeless = if advice.contains("new cluster") { hopeless + 1 } else { 0 };
-            if hopeless == 5 {
-                return Err(advice);
+            if let Some(request) = &status.recovery {
+                assert!(advice.ends_with(&request.command()), "{advice}");
+                let (code, response) = world.recover(host, json!(request)).await;
+                assert_eq!(code, 200, "{advice}: {response}");
+                commands.push(request.command());
             }
         }
         world.write(host, 2, "timeout=500ms").await;

@@ -1,7 +1,8 @@
-//! Every pair of faults. While a majority of the members is left, the status's advice leads back to
-//! `SAFE` with every write that a surviving replica held. Otherwise it advises a restore.
+//! Every pair of faults. Whether or not a majority is left, the status's advice leads back to
+//! `SAFE` with every write that a surviving replica held.
 
 mod administrator;
+mod recovery;
 mod world;
 
 use std::collections::BTreeSet;
@@ -18,6 +19,7 @@ use world::{Layout, VALUE_BYTES, World};
 
 const FAULTS: [Fault; 7] = [Move, Crash, LostVolume, Rollback, Corruption, FullDisk, LostSite];
 const WITH_WITNESS: Layout = &[(3, 3), (3, 3), (1, 0)];
+const TWO_SITES: Layout = &[(3, 3), (3, 3)];
 const THREE_SITES: Layout = &[(2, 2), (2, 2), (1, 1)];
 /// Long enough to notice every fault.
 const DETECTION: Duration = Duration::from_secs(12);
@@ -48,12 +50,13 @@ async fn survive(seed: u64, layout: Layout, faults: [(Fault, usize); 2]) {
     }
     let survivors = held.into_iter().enumerate().filter(|(host, _)| !destroyed.contains(host));
     world.expected = &world.expected & &survivors.flat_map(|(_, keys)| keys).collect();
-    let outcome = follow_advice(&mut world).await;
-    assert_eq!(outcome.is_ok(), has_majority, "{outcome:?}");
-    let Ok(commands) = outcome else { return };
+    let commands = follow_advice(&mut world).await;
+    assert_eq!(commands.concat().contains("ring recover"), !has_majority, "{commands:?}");
     let harmed = destroyed.len() + faults.iter().filter(|(fault, _)| *fault == Corruption).count();
     assert!(harmed > 1 || !commands.concat().contains("--accept-loss"), "{commands:?}");
-    let host = (0..).find(|host| world.sim.is_running(*host)).expect("a member");
+    let is_member =
+        |host: &usize| world.sim.is_running(*host) && world.sim.document(*host).is_some();
+    let host = (0..).find(is_member).expect("a member");
     world.assert_readable(host, "all").await;
 }
 
@@ -64,7 +67,9 @@ fn survive_every_pair(layout: Layout, other: usize) {
             // Only one move runs at a time.
             for second in FAULTS.into_iter().skip(index.max(1)) {
                 let spares_first = other >= layout[0].0 || (first == Move && layout.len() > 1);
-                if second != LostSite || spares_first {
+                let loses_all =
+                    first == LostSite && layout.iter().filter(|(_, n)| *n > 0).count() < 3;
+                if second != LostSite || (spares_first && !loses_all) {
                     run(survive(seed, layout, [(first, 0), (second, other)]));
                 }
             }
@@ -109,6 +114,14 @@ fn three_sites_survive_every_pair_across_sites() {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
+fn two_sites_alone_survive_any_fault_and_the_loss_of_one() {
+    for first in FAULTS.into_iter().filter(|fault| *fault != LostSite) {
+        run(survive(1, TWO_SITES, [(first, 0), (LostSite, 3)]));
+    }
+}
+
+#[test]
 fn witness_and_another_node_are_replaced() {
     run(survive(1, WITH_WITNESS, [(LostVolume, 0), (LostSite, 6)]));
 }
@@ -142,7 +155,7 @@ fn corrupted_replicas_keep_the_writes_that_only_they_have() {
         assert!(world.held_by(2).await.len() < 50, "the intact replica has caught up");
         world.expected = &world.held_by(0).await | &world.held_by(1).await;
         assert!(world.expected.len() > 50);
-        let commands = follow_advice(&mut world).await.expect("a majority");
+        let commands = follow_advice(&mut world).await;
         assert!(commands[0].ends_with("--accept-loss"), "{commands:?}");
         world.assert_readable(2, "quorum").await;
     });
@@ -155,7 +168,7 @@ fn replacement_takes_its_data_once_and_from_nearby() {
         world.write(0, 300, "w=all").await;
         world.inject((LostVolume, 3)).await;
         sleep(DETECTION).await;
-        follow_advice(&mut world).await.expect("a majority");
+        follow_advice(&mut world).await;
         let traffic = |host| world.sim.move_metrics(host).expect("a node");
         let (received, remote) =
             (traffic(3).received.0, (0..3).map(|host| traffic(host).sent.0).sum::<u64>());

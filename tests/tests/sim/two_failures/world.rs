@@ -12,7 +12,7 @@ use kvasir_tests::load::http::HttpRequest;
 use kvasir_tests::sim::Sim;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use serde_json::{Map, json};
+use serde_json::{Map, Value, json};
 use tokio::time::sleep;
 
 /// Small SSTables whose corruption is found at once.
@@ -126,6 +126,15 @@ impl World {
         let response = self.sim.admin(host, Method::GET, "/v1/status?usage=true", None).await?;
         let status: Status = serde_json::from_slice(&response.body).expect("a status");
         status.cluster.is_some().then_some(status)
+    }
+
+    pub async fn recover(&self, host: usize, request: Value) -> (u16, Value) {
+        let response = self
+            .sim
+            .admin(host, Method::POST, "/v1/cluster/recover", Some(request))
+            .await
+            .expect("a response");
+        (response.status, serde_json::from_slice(&response.body).expect("JSON"))
     }
 
     /// Returns the hosts whose data a fault destroys.

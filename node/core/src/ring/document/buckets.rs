@@ -139,6 +139,7 @@ pub fn declare(
         return Err(BucketError::ModeFixed { bucket: bucket.to_string(), mode: before.mode });
     }
     settings.validate(&document.replication)?;
+    settings.validate(document.target_replication())?;
     if entry == Some(&settings) {
         return Ok(DeclareOutcome::Unchanged);
     }

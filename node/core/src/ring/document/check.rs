@@ -1,13 +1,13 @@
 //! Validates a cluster document by itself, without comparing it with the previous one.
 //!
 //! Size limits are checked first, so that later checks never process huge input. The table must
-//! have one entry per partition, with N replica slots in every data center. A slot's owner and its
-//! *successor*, the node that it is moving to, must be members of that data center. No member may
-//! fill two slots of a partition, and at most one slot of a partition may be moving. The first
-//! document must not put two replicas on one machine. Later ones may, after a relocation that
-//! `crate::ring::operation::transitions` allows.
+//! have one entry per partition, with N replica slots in every data center unless an operation is
+//! changing that number. A slot's owner and its *successor*, the node that it is moving to, must be
+//! members of that data center. No member may fill two slots of a partition, and at most one slot
+//! of a partition may be moving. The first document must not put two replicas on one machine. Later
+//! ones may, after a relocation that `crate::ring::operation::transitions` allows.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::feature_level::FeatureLevel;
 use super::progress::{MAX_MOVES, MAX_PROOFS, MAX_RUNNING, MoveStage, OperationProgress};
@@ -76,6 +76,7 @@ impl Document {
             .iter()
             .enumerate()
             .try_for_each(|(index, entry)| self.validate_entry(index, entry))?;
+        self.validate_shape()?;
         self.validate_moves()
     }
 
@@ -94,21 +95,8 @@ impl Document {
             "must be absent at epoch 1 and present afterwards",
         )?;
         require(self.partition_bits <= MAX_PARTITION_BITS, "partitionBits", "must be at most 16")?;
-        let datacenters = self.replication.len();
-        require(
-            (1..=MAX_DATACENTERS).contains(&datacenters),
-            "replication",
-            "must list 1 to 16 data centers",
-        )?;
-        for (datacenter, factor) in &self.replication {
-            require(is_name(datacenter), "replication", "has an empty or overlong name")?;
-            require(
-                (1..=MAX_REPLICATION).contains(factor),
-                "replication",
-                "must be 1 to 16 replicas in each data center",
-            )?;
-        }
-        Ok(())
+        validate_replication(&self.replication)?;
+        validate_replication(self.target_replication())
     }
 
     fn validate_members(&self) -> Result<(), InvalidDocument> {
@@ -117,6 +105,8 @@ impl Document {
         for (id, member) in &self.members {
             let problem = if id.is_nil() {
                 "has a nil id"
+            } else if self.recoveries.given_up.contains(id) {
+                "was given up in a recovery, and can join only with an empty data directory"
             } else if !is_name(&member.machine) || !is_name(&member.datacenter) {
                 "needs a machine and a datacenter of 1 to 128 printable bytes"
             } else if [&member.rack, &member.zone].iter().any(|l| !l.is_empty() && !is_name(l)) {
@@ -139,7 +129,8 @@ impl Document {
             "must have at most 1024 entries",
         )?;
         require(self.clears.latest() <= self.epoch, "clears", "must not name a later epoch")?;
-        let replicas = self.replication.values().sum::<u32>();
+        let replicas =
+            self.replication.values().sum::<u32>().min(self.target_replication().values().sum());
         let all = self.buckets.values().chain([&self.defaults]);
         for settings in all {
             let reachable = |level| !matches!(level, ConsistencyLevel::Exactly(count) if count == 0 || count > replicas);
@@ -162,6 +153,8 @@ impl Document {
         for (id, record) in &self.operations {
             let problem = if !is_name(id) {
                 "has an id that is not 1 to 128 printable bytes"
+            } else if record.operation.needs_level_9() && self.feature_level.is_base() {
+                "needs feature level 9"
             } else if record.started == 0 || record.started > self.epoch {
                 "was not started between epoch 1 and this one"
             } else if match record.is_running() {
@@ -192,6 +185,7 @@ impl Document {
     }
 
     fn progress_problem(&self, progress: &OperationProgress) -> Option<&'static str> {
+        let is_reshaping = self.reshaping().is_some();
         if progress.moves.len() > MAX_MOVES {
             return Some("has more than 65536 moves");
         }
@@ -200,7 +194,10 @@ impl Document {
                 || self.entry(move_record.partition).is_none()
             {
                 Some("moves a partition that the ring does not have")
-            } else if !self.replication.contains_key(&move_record.datacenter) {
+            } else if !self.replication.contains_key(&move_record.datacenter)
+                && !is_reshaping
+                && !move_record.is_over()
+            {
                 Some("moves a slot of an unknown data center")
             } else if move_record.proofs.len() > MAX_PROOFS {
                 Some("has a move with more than 1024 proofs")
@@ -208,6 +205,23 @@ impl Document {
                 None
             }
         })
+    }
+
+    /// Checks that every partition has its slots, or that an operation is seeing to it.
+    fn validate_shape(&self) -> Result<(), InvalidDocument> {
+        let Some((_, record)) = self.reshaping() else {
+            let uneven = self.table.iter().position(|entry| !entry.has_shape(&self.replication));
+            let problem = "has a slot count that differs from the replication factor";
+            return uneven.map_or(Ok(()), |index| Err(invalid(format!("table.{index}"), problem)));
+        };
+        let active = record.moves().iter().filter(|planned| planned.stage == MoveStage::Moving);
+        let mut recorded = Vec::from_iter(
+            active.filter_map(|planned| Some((planned.partition.index, planned.resize?))),
+        );
+        recorded.sort_by_key(|(index, _)| *index);
+        let resizing =
+            (0..).zip(&self.table).filter_map(|(index, entry)| Some((index, entry.resize?)));
+        require(resizing.eq(recorded), "operations", "the recorded resizes do not match the table")
     }
 
     /// Checks that moving slots correspond one to one to the active moves of running operations.
@@ -218,7 +232,9 @@ impl Document {
         });
         let mut recorded: Vec<_> = running
             .flat_map(|progress| &progress.moves)
-            .filter(|move_record| move_record.stage == MoveStage::Moving)
+            .filter(|move_record| {
+                move_record.stage == MoveStage::Moving && move_record.resize.is_none()
+            })
             .map(|move_record| {
                 (
                     move_record.partition.index,
@@ -245,13 +261,16 @@ impl Document {
         if entry.version == 0 || entry.version > self.epoch {
             return fail("has a version outside 1 to the epoch");
         }
-        if !entry.slots.keys().eq(self.replication.keys()) {
-            return fail("does not list the same data centers as `replication`");
+        if entry.slots.is_empty() || entry.slots.values().any(Vec::is_empty) {
+            return fail("has no slots, or lists a data center without any");
         }
-        for (slots, factor) in entry.slots.values().zip(self.replication.values()) {
-            if slots.len() != *factor as usize {
-                return fail("has a slot count that differs from the replication factor");
-            }
+        if let Some(resize) = entry.resize
+            && (entry.moving().is_some()
+                || resize
+                    .node()
+                    .is_some_and(|node| !entry.contains_node(node) || entry.holders().count() < 2))
+        {
+            return fail("has a resize that does not fit its slots");
         }
         if entry.slots.values().flatten().filter(|slot| slot.state.is_moving()).count() > 1 {
             return fail("has more than one moving slot");
@@ -295,6 +314,24 @@ impl Document {
         }
         Ok(())
     }
+}
+
+pub fn validate_replication(replication: &BTreeMap<String, u32>) -> Result<(), InvalidDocument> {
+    let datacenters = replication.len();
+    require(
+        (1..=MAX_DATACENTERS).contains(&datacenters),
+        "replication",
+        "must list 1 to 16 data centers",
+    )?;
+    for (datacenter, factor) in replication {
+        require(is_name(datacenter), "replication", "has an empty or overlong name")?;
+        require(
+            (1..=MAX_REPLICATION).contains(factor),
+            "replication",
+            "must be 1 to 16 replicas in each data center",
+        )?;
+    }
+    Ok(())
 }
 
 /// 1 to 128 bytes without control characters.

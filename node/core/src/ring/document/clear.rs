@@ -12,9 +12,11 @@
 //!   failed clear could take effect weeks later. A clear must therefore directly follow a document
 //!   that *announces* it, and members cancel an unused announcement with an empty change.
 
-use super::Document;
 use super::names::BucketName;
+use super::slot::Slot;
+use super::{Document, PartitionEntry};
 use crate::quorum::ConsistencyLevel;
+use crate::ring::moves::Resize;
 
 impl Document {
     /// Returns the next document, which announces a clear. `nonce` identifies the request.
@@ -58,8 +60,16 @@ impl Document {
 
     /// The fewest nodes that can acknowledge a write at the bucket's consistency level.
     pub fn min_write_acks(&self, bucket: &[u8]) -> u32 {
-        let all: u32 = self.replication.values().sum();
-        let majorities = self.replication.values().map(|replicas| replicas / 2 + 1);
+        let acks = self.table.iter().map(|entry| self.write_acks(entry, bucket));
+        acks.min().unwrap_or(1)
+    }
+
+    fn write_acks(&self, entry: &PartitionEntry, bucket: &[u8]) -> u32 {
+        // A slot that is being added may be unknown to a coordinator.
+        let is_known = |slot: &&Slot| entry.resize != Some(Resize::Adding(slot.owner));
+        let sizes = entry.slots.values().map(|slots| slots.iter().filter(is_known).count() as u32);
+        let all: u32 = sizes.clone().sum();
+        let majorities = sizes.filter(|size| *size > 0).map(ConsistencyLevel::majority);
         match self.settings(bucket).w {
             ConsistencyLevel::One | ConsistencyLevel::LocalOne => 1,
             ConsistencyLevel::Exactly(count) => count,

@@ -9,6 +9,9 @@
 //!   from. The successor's *tenure*, the epoch in which it gained the slot, must match this move.
 //! - An operation's record names the successor as the source of a later transfer.
 //!
+//! A slot that is *removed* has no successor. Its removal is proven if the entry omits the node,
+//! and the document's operations show that the node has not been declared dead since it began.
+//!
 //! A node records a handover as soon as its document shows the move, and so before it confirms
 //! (*fences*) that document. Step 3 waits for that confirmation unless the node is dead. The node
 //! therefore always has the successor on record, however many documents it misses later. If neither
@@ -20,8 +23,9 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::Document;
+use super::record::KEPT_OPERATIONS;
 use crate::id::NodeId;
-use crate::ring::moves::{Holder, Proof, SlotStage};
+use crate::ring::moves::{Holder, Proof, Resize, SlotStage};
 use crate::ring::partition::Partition;
 
 /// The transfer of a replica from this node to a successor.
@@ -29,6 +33,7 @@ use crate::ring::partition::Partition;
 pub struct Handover {
     /// The epoch in which this node gained the replica.
     pub since: u64,
+    /// For a removal, this node itself, with the epoch in which the removal began.
     pub to: Holder<NodeId>,
 }
 
@@ -49,6 +54,12 @@ impl Handovers {
         let mut tracked: BTreeMap<_, _> =
             split.filter(|(subpartition, _)| !is_in_entry(document, *subpartition, me)).collect();
         for (index, entry) in (0..).zip(&document.table) {
+            if entry.resize == Some(Resize::Removing(me))
+                && let Some(since) = entry.tenure(me)
+            {
+                let to = Holder { node: me, since: entry.version };
+                tracked.insert(Partition { k: bits, index }, Handover { since, to });
+            }
             let Some((_, slot)) = entry.moving() else { continue };
             if let SlotStage::Copying { from, to } | SlotStage::Switched { from, to } = slot.stage()
                 && from.node == me
@@ -67,7 +78,9 @@ impl Handovers {
             let transfer = (**partition, handover.to);
             !is_in_entry(document, **partition, me)
                 && (has_become_owner(document, **partition, handover.to)
-                    || sources.contains(&transfer))
+                    || sources.contains(&transfer)
+                    || (handover.to.node == me
+                        && was_never_replaced(document, me, handover.to.since)))
         };
         self.0
             .iter()
@@ -83,6 +96,10 @@ impl Handovers {
         }
     }
 
+    pub fn partitions(&self) -> impl Iterator<Item = Partition> {
+        self.0.keys().copied()
+    }
+
     /// Returns the number of replicas that are being transferred or await removal.
     pub fn len(&self) -> usize {
         self.0.len()
@@ -94,7 +111,7 @@ impl Handovers {
 }
 
 /// Splits a partition into those of a ring with 2^`bits` partitions, unless it is already finer.
-fn split_partition(partition: Partition, bits: u8) -> impl Iterator<Item = Partition> {
+pub fn split_partition(partition: Partition, bits: u8) -> impl Iterator<Item = Partition> {
     let extra_bits = u32::from(bits.saturating_sub(partition.k));
     let (first, k) = (partition.index << extra_bits, partition.k.max(bits));
     (first..first + (1 << extra_bits)).map(move |index| Partition { k, index })
@@ -114,6 +131,16 @@ fn has_become_owner(document: &Document, partition: Partition, holder: Holder<No
         SlotStage::Fencing { back, .. } => back == Some(holder),
         SlotStage::Merging { .. } => false,
     })
+}
+
+/// Whether the document shows that no slot was taken from `node` without its data since `epoch`.
+fn was_never_replaced(document: &Document, node: NodeId, epoch: u64) -> bool {
+    let records = document.operations.values();
+    let mut recent = records.filter(|record| record.is_running() || record.finished >= epoch);
+    // The oldest records are evicted first.
+    recent.clone().count() < KEPT_OPERATIONS
+        && recent.all(|record| record.replaces() != Some(node))
+        && !document.recoveries.given_up.contains(&node)
 }
 
 /// Returns the nodes that operations record as the source of a transfer, with the partition.
@@ -231,7 +258,15 @@ mod tests {
         let progress =
             OperationProgress { replaces: None, cancelling: false, moves: vec![move_record] };
         let (kind, also) = (OperationKind::Rebalance, BTreeSet::new());
-        let operation = Operation { kind, node: None, member: None, rebalance: true, also };
+        let operation = Operation {
+            kind,
+            node: None,
+            member: None,
+            rebalance: true,
+            also,
+            replication: Default::default(),
+            updated: Default::default(),
+        };
         let state = OperationState::Running(progress);
         let record = OperationRecord { operation, state, started: 11, finished: 0 };
         document.operations.insert("r".into(), record);

@@ -9,7 +9,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::id::NodeId;
-use crate::ring::moves::Proof;
+use crate::ring::moves::{Proof, Resize};
 use crate::ring::partition::Partition;
 
 /// Maximum moves per operation.
@@ -26,7 +26,8 @@ pub struct OperationProgress {
     pub replaces: Option<NodeId>,
     /// The operation was cancelled. Moves in their first step are undone, and later ones complete.
     pub cancelling: bool,
-    /// The moves in planned order. None are added or removed.
+    /// The moves in planned order. Only an operation that changes the number of slots may plan
+    /// again, once they are over.
     pub moves: Vec<MoveRecord>,
 }
 
@@ -51,8 +52,11 @@ pub struct MoveRecord {
     pub datacenter: String,
     /// The node that gives up or has lost the replica.
     pub from: NodeId,
-    /// The new owner. In a rebuild, this equals `from`.
+    /// The new owner. In a rebuild or a resize, this equals `from`.
     pub to: NodeId,
+    /// Set if the move changes the number of slots. Since level 9.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resize: Option<Resize<NodeId>>,
     pub stage: MoveStage,
     /// The proofs so far, in order. Each forward transition appends the proofs that justify it.
     pub proofs: Vec<Proof<NodeId>>,
@@ -80,6 +84,7 @@ impl MoveRecord {
             datacenter: datacenter.to_owned(),
             from,
             to,
+            resize: None,
             stage: MoveStage::Waiting,
             proofs: Vec::new(),
             bytes: 0,
@@ -87,7 +92,14 @@ impl MoveRecord {
     }
 
     pub fn reset(&self) -> Self {
-        Self::waiting(self.partition, &self.datacenter, self.from, self.to)
+        Self {
+            resize: self.resize,
+            ..Self::waiting(self.partition, &self.datacenter, self.from, self.to)
+        }
+    }
+
+    pub fn is_rebuild(&self) -> bool {
+        self.from == self.to && self.resize.is_none()
     }
 
     pub fn is_over(&self) -> bool {
@@ -96,6 +108,10 @@ impl MoveRecord {
 }
 
 impl OperationProgress {
+    pub fn new(moves: Vec<MoveRecord>) -> Self {
+        Self { replaces: None, cancelling: false, moves }
+    }
+
     pub fn is_over(&self) -> bool {
         self.moves.iter().all(MoveRecord::is_over)
     }

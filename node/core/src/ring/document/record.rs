@@ -1,6 +1,6 @@
 //! The records of operations in the cluster document: each request and its progress.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -32,6 +32,12 @@ pub enum OperationKind {
     Drain,
     /// All replicas are compared.
     Repair,
+    /// The replication factors change. Since level 9, like the following kinds.
+    Replicas,
+    /// Members take the machine, rack, zone and weight of their configuration.
+    Update,
+    /// The survivors of a recovery merge their replicas, and then make up for the lost ones.
+    Recover,
 }
 
 /// A requested change to the cluster. A request with the same caller-chosen ID is a retry.
@@ -48,9 +54,30 @@ pub struct Operation {
     /// no data moves to them first, but remain members until their own leave.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub also: BTreeSet<NodeId>,
+    /// For `replicas` and `recover`, the factors of all data centers that keep replicas.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub replication: BTreeMap<String, u32>,
+    /// For an update, the new member entries.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub updated: BTreeMap<NodeId, Member>,
 }
 
 impl Operation {
+    /// Returns an operation that moves data, without any parameters.
+    pub fn new(kind: OperationKind) -> Self {
+        let (node, member, also, replication, updated) = Default::default();
+        Self { kind, node, member, rebalance: true, also, replication, updated }
+    }
+
+    /// Whether the operation changes the number of slots.
+    pub fn reshapes(&self) -> bool {
+        matches!(self.kind, OperationKind::Replicas | OperationKind::Recover)
+    }
+
+    pub fn needs_level_9(&self) -> bool {
+        self.reshapes() || self.kind == OperationKind::Update
+    }
+
     /// Returns the members that must own nothing after a leave or a drain. Empty for other kinds.
     pub(crate) fn drained_members(&self) -> impl Iterator<Item = NodeId> {
         let drains = matches!(self.kind, OperationKind::Leave | OperationKind::Drain);

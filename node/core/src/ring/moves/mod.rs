@@ -37,6 +37,8 @@
 //! | Admit | a barrier is fenced at step 1 |
 //! | Finish of a replace | a barrier is fenced at step 2, and D has synced the data of a barrier, read after each was fenced at step 1 |
 //!
+//! [`resize`] adds and removes slots.
+//!
 //! Invariant: every later majority read sees a write that a majority of slots acknowledged,
 //! whichever entry version each coordinator and node has. The `model_moves` tests check this by
 //! calling the functions of this module in every interleaving, and show that each of them is
@@ -50,6 +52,7 @@
 pub mod chunk;
 pub mod proof;
 pub mod replica;
+pub mod resize;
 pub mod stage;
 
 #[cfg(test)]
@@ -62,4 +65,5 @@ pub use proof::{
 pub use replica::{
     Admission, LocalReplica, ReplicaAction, ReplicaCondition, admit, replica_action,
 };
+pub use resize::Resize;
 pub use stage::{Holder, SlotStage, Transition};

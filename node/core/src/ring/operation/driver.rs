@@ -18,6 +18,7 @@
 //!   is cancelled permanently if its operation is cancelled. From step 2 on it only goes forward.
 //! - If the new owner (*successor*) reports its replica of this tenure as lost, the move is
 //!   cancelled too. If it cannot be cancelled, step 1 restarts in a new tenure.
+//! - A partition's resizes ([`super::reshaping`]) wait for its earlier moves.
 //! - An operation whose moves are over ends in a separate epoch, which also removes a member that
 //!   left or was replaced. That waits while the others need its vote.
 
@@ -26,13 +27,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::ending::final_state;
 use super::reports::ReplicaHealth;
 pub use super::reports::{CopiedReplica, LostReplica, MemberHealth, MoveReport, nodes_to_poll};
+use super::reshaping;
+use super::resizing::{Resizer, entry_after};
 use crate::id::NodeId;
 use crate::ring::document::outgoing;
-use crate::ring::document::progress::{MoveRecord, MoveStage};
+use crate::ring::document::progress::{MoveRecord, MoveStage, OperationProgress};
 use crate::ring::document::record::{OperationKind, OperationState};
 use crate::ring::document::slot::{Slot, SlotState};
 use crate::ring::document::{Document, PartitionEntry, SealedDocument};
-use crate::ring::moves::{self, Holder, PartitionSlots, Proof, Transition, cancels_on_suspicion};
+use crate::ring::moves::{
+    self, Holder, PartitionSlots, Proof, Resize, Transition, cancels_on_suspicion,
+};
 use crate::ring::partition::Partition;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,6 +88,7 @@ pub fn next_child(
         // Judge by the current document rather than `child`, so that an operation whose moves are
         // superseded in this epoch ends in a later one.
         let ending = final_state(document, &id);
+        let needs_new_plan = reshaping::needs_new_plan(document, &document.operations[&id]);
         let OperationState::Running(progress) = &mut record.state else { continue };
         if let Some(ending) = ending {
             let departing = match (kind, &ending) {
@@ -100,11 +106,10 @@ pub fn next_child(
                 child.members.remove(&node);
             }
             changed = true;
+        } else if needs_new_plan {
+            changed |= reshaping::plan_again(document, progress);
         } else {
-            for move_record in &mut progress.moves {
-                let action = round.next_action(move_record, progress.cancelling);
-                changed |= round.apply(action, move_record, &mut child, &mut advanced);
-            }
+            changed |= round.advance_moves(progress, &mut child, &mut advanced);
             let superseded = std::mem::take(&mut round.superseded);
             for (_, other) in child.operations.iter_mut().filter(|(other, _)| **other != id) {
                 other
@@ -115,17 +120,27 @@ pub fn next_child(
         }
         child.operations.insert(id, record);
     }
+    conclude(document, &mut child);
+    changed.then_some(child)
+}
+
+/// Applies what follows from the operations that end in `child`.
+fn conclude(document: &Document, child: &mut Document) {
+    child.replication = reshaping::replication_after(document, child).clone();
+    if let Some((id, operation)) = reshaping::undoing(child) {
+        let state = OperationState::Running(OperationProgress::new(Vec::new()));
+        child.add_operation(&id, operation, state);
+    }
     if !child.operations.values().any(|record| record.is_running()) {
         child.abandoned.clear();
     }
-    changed.then_some(child)
 }
 
 /// Returns the source and target of each partition's waiting and active moves.
 fn unfinished_moves(document: &Document) -> UnfinishedMoves {
     let mut unfinished = UnfinishedMoves::new();
     let moves = outgoing::active_operations(document).flat_map(|(_, progress)| &progress.moves);
-    for move_record in moves.filter(|move_record| !move_record.is_over()) {
+    for move_record in moves.filter(|planned| !planned.is_over() && planned.resize.is_none()) {
         unfinished
             .entry(move_record.partition)
             .or_default()
@@ -180,6 +195,43 @@ impl<F: Fn(NodeId) -> MemberHealth> DriverRound<'_, F> {
         (self.health)(node) == MemberHealth::Unavailable
     }
 
+    /// Advances the moves of one operation. Returns false if nothing changed.
+    fn advance_moves(
+        &mut self,
+        progress: &mut OperationProgress,
+        child: &mut Document,
+        advanced: &mut BTreeSet<Partition>,
+    ) -> bool {
+        let (mut changed, mut unfinished, cancelling) =
+            (false, BTreeSet::new(), progress.cancelling);
+        for record in &mut progress.moves {
+            let is_first = !record.is_over() && unfinished.insert(record.partition);
+            if record.resize.is_none() {
+                changed |=
+                    self.apply(self.next_action(record, cancelling), record, child, advanced);
+                continue;
+            }
+            // Nothing needs the many proofs of a resize after the epoch in which it finished.
+            record.proofs.clear();
+            let (document, reports, replicas) = (&**self.document, self.reports, &self.replicas);
+            let is_next = is_first && self.running.can_receive(record.to, self.limits);
+            let step = Resizer { document, reports, replicas, cancelling }.step(record, is_next);
+            let Some(next) = step.filter(|_| !advanced.contains(&record.partition)) else {
+                continue;
+            };
+            let entry = &mut child.table[record.partition.index as usize];
+            if let Some(after) = entry_after(entry, record, &next, child.epoch) {
+                *entry = after;
+                advanced.insert(record.partition);
+            }
+            if next.stage == MoveStage::Moving {
+                self.running.start(next.from, next.to);
+            }
+            (*record, changed) = (next, true);
+        }
+        changed
+    }
+
     fn next_action(&self, move_record: &MoveRecord, cancelling: bool) -> MoveAction {
         let Some(entry) = self.document.entry(move_record.partition) else {
             return MoveAction::Nothing;
@@ -206,6 +258,9 @@ impl<F: Fn(NodeId) -> MemberHealth> DriverRound<'_, F> {
     fn begin(&self, entry: &PartitionEntry, move_record: &MoveRecord) -> MoveAction {
         if !self.document.members.contains_key(&move_record.to) {
             return MoveAction::Drop;
+        }
+        if entry.resize.is_some() {
+            return MoveAction::Nothing;
         }
         // A replace operation may also move replicas from healthy owners. Those are ordinary moves,
         // whose source keeps counting toward quorums.
@@ -463,6 +518,9 @@ impl ActiveMoves {
     fn new(document: &Document, replicas: &ReplicaHealth) -> Self {
         let mut running = Self::default();
         for (partition, entry) in Partition::all(document.partition_bits).zip(&document.table) {
+            if let Some(node) = entry.resize.and_then(Resize::node) {
+                running.start(node, node);
+            }
             let Some((_, slot)) = entry.moving() else { continue };
             let is_intact = |holder| replicas.is_intact(partition, holder);
             let is_stuck = match slot.state {

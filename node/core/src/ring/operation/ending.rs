@@ -26,8 +26,10 @@ pub fn final_state(document: &Document, id: &str) -> Option<OperationState> {
     }
     let summary = progress.summary();
     match () {
+        () if record.operation.reshapes() && has_moves_elsewhere(document) => None,
         () if progress.cancelling => Some(OperationState::Cancelled(summary)),
         () if is_goal_reached(document, record) => Some(OperationState::Finished(summary)),
+        () if record.operation.reshapes() => None,
         () if has_other_unfinished_move(document, id, drained_node(record)) => None,
         () => Some(OperationState::Failed(summary)),
     }
@@ -42,8 +44,20 @@ pub fn is_goal_reached(document: &Document, record: &OperationRecord) -> bool {
         OperationKind::Join => {
             record.operation.node.is_none_or(is_member) || all_moves_completed(record)
         }
+        OperationKind::Replicas | OperationKind::Recover => {
+            document.has_shape(&record.operation.replication)
+        }
         _ => true,
     }
+}
+
+/// Whether a move is left in a data center that will have no replicas.
+fn has_moves_elsewhere(document: &Document) -> bool {
+    let (target, mut moves) = (
+        document.target_replication(),
+        document.operations.values().flat_map(OperationRecord::moves),
+    );
+    moves.any(|planned| !planned.is_over() && !target.contains_key(&planned.datacenter))
 }
 
 /// Returns the node that must own nothing after the operation.

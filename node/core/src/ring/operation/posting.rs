@@ -12,6 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::refused::OperationRefused;
+use super::reshaping;
 use super::takeover::take_over;
 use crate::id::NodeId;
 use crate::ring::document::outgoing::replaced_members;
@@ -36,10 +37,13 @@ pub(crate) fn begin(
     if operation.kind == OperationKind::Double {
         return double(child);
     }
+    if let Some(dead) = replaces.filter(|_| child.reshaping().is_some()) {
+        return remove_dead(child, operation, dead, &BTreeSet::new());
+    }
     let goal = goal(child, operation, replaces)?;
     let planned = plan(&Cluster::projected(child), &goal)?;
     match &goal {
-        Goal::Join(joining) => child.members.extend(joining.clone()),
+        Goal::Join(members) | Goal::Update(members) => child.members.extend(members.clone()),
         Goal::Replace { by, member, .. } => drop(child.members.insert(*by, member.clone())),
         Goal::Drain(nodes) => {
             let drained = |(id, _): &(&NodeId, &mut crate::ring::Member)| nodes.contains(id);
@@ -47,16 +51,12 @@ pub(crate) fn begin(
         }
         _ => {}
     }
-    let record = |planned_move: &crate::ring::planner::Move| {
-        let partition = Partition { k: child.partition_bits, index: planned_move.partition };
-        MoveRecord::waiting(partition, &planned_move.datacenter, planned_move.from, planned_move.to)
-    };
     let moves = match &goal {
         Goal::Replace { dead, .. } => {
             check_rebuildable(child, *dead)?;
             take_over(child, &planned.target, *dead)
         }
-        _ => planned.moves.iter().map(record).collect(),
+        _ => planned.records(child.partition_bits),
     };
     Ok(OperationState::Running(OperationProgress { replaces, cancelling: false, moves }))
 }
@@ -76,14 +76,22 @@ pub(crate) fn remove_dead(
         operation.drained_members().chain(down.iter().copied().filter(is_neighbour)).collect();
     let cluster = Cluster::projected(child);
     let mut planned = plan(&cluster, &goal)?;
+    let mut substitute = None;
     match goal {
-        Goal::Replace { by, member, .. } => drop(child.members.insert(by, member)),
+        Goal::Replace { by, member, .. } => {
+            child.members.insert(by, member);
+            substitute = Some(by);
+        }
         _ => planned = plan(&cluster, &Goal::Leave(avoided)).unwrap_or(planned),
     }
-    let targets = planned.target.iter_mut().flat_map(BTreeMap::values_mut).flatten();
-    let slots = cluster.table.iter().flat_map(BTreeMap::values).flatten();
-    for (target, slot) in targets.zip(slots).filter(|(_, slot)| slot.owner != dead) {
-        *target = slot.owner;
+    if child.reshaping().is_some() {
+        planned.target = reshaping::interrupt(child, dead, substitute, down)?;
+    } else {
+        let targets = planned.target.iter_mut().flat_map(BTreeMap::values_mut).flatten();
+        let slots = cluster.table.iter().flat_map(BTreeMap::values).flatten();
+        for (target, slot) in targets.zip(slots).filter(|(_, slot)| slot.owner != dead) {
+            *target = slot.owner;
+        }
     }
     check_rebuildable(child, dead)?;
     let moves = take_over(child, &planned.target, dead);
@@ -146,11 +154,7 @@ pub(crate) fn rebuild(
     }
     match moves.is_empty() {
         true => Err(OperationRefused::NothingToRebuild(node)),
-        false => Ok(OperationState::Running(OperationProgress {
-            replaces: None,
-            cancelling: false,
-            moves,
-        })),
+        false => Ok(OperationState::Running(OperationProgress::new(moves))),
     }
 }
 
@@ -181,6 +185,11 @@ fn goal(
         OperationKind::Leave => Goal::Leave(drained_nodes()?),
         OperationKind::Drain => Goal::Drain(drained_nodes()?),
         OperationKind::Rebalance => Goal::Rebalance,
+        OperationKind::Update => Goal::Update(operation.updated.clone()),
+        OperationKind::Replicas => {
+            reshaping::check_target(document, &operation.replication)?;
+            Goal::Replicas(operation.replication.clone())
+        }
         OperationKind::Replace => {
             let dead = replaces.ok_or(malformed("replace needs the node that it replaces"))?;
             let by = node()?;
@@ -238,6 +247,8 @@ mod tests {
             member: has_member.then(|| member(number)),
             rebalance: true,
             also: BTreeSet::new(),
+            replication: Default::default(),
+            updated: Default::default(),
         }
     }
 

@@ -2,6 +2,7 @@
 
 use super::transitions::IllegalChange;
 use crate::id::NodeId;
+use crate::quorum::ConsistencyLevel;
 use crate::ring::document::record::OperationKind;
 use crate::ring::partition::Partition;
 use crate::ring::planner::PlanRefused;
@@ -41,6 +42,19 @@ pub enum OperationRefused {
     /// There is no such operation, or it has ended.
     #[error("operation {0} is not running")]
     NotRunning(String),
+    #[error(
+        "operation {0} gives partitions the replicas that the cluster is set to, so it cannot be cancelled"
+    )]
+    NotCancellable(String),
+    #[error("this operation needs feature level 9")]
+    FeatureLevel,
+    #[error("r={r} and w={w} of {what} cannot be reached with a total of {replicas} replicas")]
+    LevelUnreachable { what: String, r: ConsistencyLevel, w: ConsistencyLevel, replicas: u32 },
+    #[error("with {replicas} replicas, r={r} and w={w} of {what} would let reads miss writes")]
+    LevelsApart { what: String, r: ConsistencyLevel, w: ConsistencyLevel, replicas: u32 },
+    /// No other member can take one of the node's slots, or it was lost during a recovery.
+    #[error("the replicas of node {0} cannot be recreated while their number is changing")]
+    NeedsRecovery(NodeId),
     /// The resulting cluster document is not a legal successor of the current one.
     #[error(transparent)]
     Illegal(#[from] IllegalChange),

@@ -16,7 +16,8 @@ use crate::ring::partition::Partition;
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct MoveReport {
     /// The epoch of the node's persisted cluster document. The node rejects requests that were
-    /// routed by partition entries older than this document's, and has none still in flight.
+    /// routed by partition entries older than this document's, and has none still in flight. A new
+    /// member reports 0 until it serves.
     pub fenced: u64,
     /// Replicas that the node has completely merged and synced.
     pub copied: Vec<CopiedReplica>,
@@ -38,7 +39,7 @@ pub struct LostReplica {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct CopiedReplica {
     pub partition: Partition,
-    /// The epoch in which the receiving node gained its slot in the partition.
+    /// The epoch in which the receiving node gained its slot, or in which the resize began.
     pub since: u64,
     pub source: Holder<NodeId>,
     /// The version at which the source was fenced before it was read.
@@ -57,7 +58,7 @@ pub enum MemberHealth {
 }
 
 /// Returns the nodes whose reports the driver needs: those of the moving partitions, and of the
-/// partitions in which a replica waits to be recreated.
+/// partitions in which a replica waits to be recreated, added or removed.
 pub fn nodes_to_poll(document: &Document) -> BTreeSet<NodeId> {
     let replaced = outgoing::replaced_members(document);
     let moves = document.operations.values().flat_map(|record| record.moves());
@@ -65,8 +66,10 @@ pub fn nodes_to_poll(document: &Document) -> BTreeSet<NodeId> {
         MoveStage::Waiting => planned.from == planned.to || replaced.contains(&planned.from),
         stage => stage == MoveStage::Moving,
     });
+    let added = polled.clone().filter_map(|planned| planned.resize?.node());
     let entries = polled.filter_map(|planned| document.entry(planned.partition));
-    entries.flat_map(|entry| entry.slots.values().flatten().flat_map(Slot::named_nodes)).collect()
+    let slots = entries.flat_map(|entry| entry.slots.values().flatten());
+    slots.flat_map(Slot::named_nodes).chain(added).collect()
 }
 
 /// The replicas that are known not to be intact.
@@ -96,7 +99,8 @@ impl ReplicaHealth {
         }
         for planned in document.operations.values().flat_map(|record| record.moves()) {
             let (node, partition) = (planned.from, planned.partition);
-            if (planned.stage, planned.to) == (MoveStage::Waiting, node)
+            if planned.stage == MoveStage::Waiting
+                && planned.is_rebuild()
                 && !reports.contains_key(&node)
                 && let Some(since) = document.entry(partition).and_then(|entry| entry.tenure(node))
             {

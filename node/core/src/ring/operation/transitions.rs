@@ -2,14 +2,15 @@
 //! acceptor runs this check before it promises or accepts, so no proposer can commit an illegal
 //! change.
 //!
-//! These never change: the cluster ID and name, the seed, the token secret, the replication
-//! factors, the default bucket mode, a declared bucket's mode, and a finished operation. In each
+//! These never change: the cluster ID and name, the seed, the token secret, the recoveries,
+//! the default bucket mode, a declared bucket's mode, and a finished operation. In each
 //! partition one replica slot changes at a time (`table`), as planned by running operations
 //! (`operations`). A member joins with no slots, and may leave once no slot names it. It may change
 //! its weight, rack and zone, but never its data center.
 //!
 //! A member's machine changes only through a relocate that is recorded in the same epoch and
-//! changes nothing else about the member. The planner never puts two replicas on one machine, but a
+//! changes nothing else about the member, or through an update.
+//! The planner never puts two replicas on one machine, but a
 //! relocate may. This is allowed because the node has already moved, and a document that denied it
 //! would hide the risk (see `kvasir_admin_api::SharedMachine`).
 
@@ -33,7 +34,7 @@ pub enum IllegalChange {
     Parent,
     #[error("`{0}` cannot be changed")]
     Identity(&'static str),
-    #[error("`replication` cannot be changed once the cluster is formed")]
+    #[error("`replication` cannot be edited. try: kvasir ring apply replicas")]
     Replication,
     /// The level fell, or rose together with a member that has not confirmed it.
     #[error("`featureLevel` cannot be edited: it rises once every member has confirmed it")]
@@ -136,11 +137,12 @@ fn check_identity(parent: &Document, child: &Document) -> Result<(), IllegalChan
         ("clusterName", parent.cluster_name == child.cluster_name),
         ("seed", parent.seed == child.seed),
         ("tokenSecret", parent.token_secret == child.token_secret),
+        ("recoveries", parent.recoveries == child.recoveries),
     ];
     if let Some((field, _)) = fixed.into_iter().find(|(_, same)| !same) {
         return Err(IllegalChange::Identity(field));
     }
-    if parent.replication != child.replication {
+    if *super::reshaping::replication_after(parent, child) != child.replication {
         return Err(IllegalChange::Replication);
     }
     Ok(())
@@ -181,7 +183,8 @@ fn has_new_relocate(parent: &Document, child: &Document, node: NodeId) -> bool {
     let is_relocate = |record: &OperationRecord| {
         record.operation.kind == OperationKind::Relocate && record.operation.node == Some(node)
     };
-    new_records(parent, child).any(|(_, record)| is_relocate(record))
+    new_records(parent, child)
+        .any(|(_, record)| is_relocate(record) || record.operation.updated.contains_key(&node))
 }
 
 /// Checks that each new relocate changes its member's machine as requested, and nothing else.

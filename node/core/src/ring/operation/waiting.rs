@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use super::reshaping;
 use crate::id::NodeId;
 use crate::ring::document::Document;
 use crate::ring::document::outgoing;
@@ -71,6 +72,10 @@ pub fn blocked_reason(
     availability: impl Fn(NodeId) -> MemberAvailability,
 ) -> Option<String> {
     let OperationState::Running(progress) = &record.state else { return None };
+    if reshaping::needs_new_plan(document, record) {
+        let planned = reshaping::moves_to(document, document.target_replication());
+        return planned.err().map(|refused| refused.to_string());
+    }
     let problem = |node: NodeId| match availability(node) {
         MemberAvailability::Unreachable => Some(NodeProblem::Unreachable),
         MemberAvailability::NotServing => Some(NodeProblem::NotServing),
@@ -112,6 +117,10 @@ fn required_nodes(
     let mut nodes = vec![(planned_move.to, MoveRole::Target)];
     let Some(entry) = document.entry(planned_move.partition) else { return nodes };
     let slots = entry.slots.values().flatten();
+    if planned_move.resize.is_some() {
+        let owners = slots.map(|slot| (slot.owner, MoveRole::Owner));
+        return owners.chain(nodes).collect();
+    }
     let others = slots.filter(|slot| !slot.named_nodes().any(|named| named == planned_move.from));
     match entry.moving().map(|(_, slot)| slot.stage()) {
         // Recreating a replica needs only enough of the other owners, not all of them.
@@ -176,6 +185,8 @@ mod tests {
             member: None,
             rebalance: true,
             also: BTreeSet::new(),
+            replication: Default::default(),
+            updated: Default::default(),
         };
         let state = OperationState::Running(progress);
         let record = OperationRecord { operation, state, started: 8, finished: 0 };

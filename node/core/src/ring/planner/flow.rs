@@ -52,14 +52,15 @@ pub(super) fn bounds(share: u64) -> (usize, usize) {
 }
 
 impl<'a> MinCostFlow<'a> {
-    /// Starts from the current table, `original`. Replicas that violate a rule start unassigned.
+    /// Starts from the current table, `original`. Replicas that violate a rule start unassigned,
+    /// as do missing ones. Surplus ones are left out, and cost nothing to take back.
     pub fn new(
         domains: &'a FailureDomains<'a>,
         original: &'a [Row],
         bounds: &[(usize, usize)],
     ) -> Self {
         let unassigned = domains.nodes.len();
-        let mut owned = vec![Vec::new(); unassigned + 1];
+        let mut owned = vec![Vec::<usize>::new(); unassigned + 1];
         let mut rows: Vec<Row> = Vec::with_capacity(original.len());
         for (partition, owners) in original.iter().enumerate() {
             let mut row: Row = Vec::with_capacity(owners.len());
@@ -67,6 +68,10 @@ impl<'a> MinCostFlow<'a> {
                 let kept = domains.can_place(row.iter().copied(), owner);
                 row.push(if kept { owner } else { unassigned });
             }
+            if row.len() > domains.replicas as usize {
+                row.sort_by_key(|&owner| (owner >= domains.owners, owned[owner].len()));
+            }
+            row.resize(domains.replicas as usize, unassigned);
             row.iter().for_each(|&owner| owned[owner].push(partition));
             rows.push(row);
         }

@@ -24,8 +24,10 @@ pub enum Goal {
     },
     /// Every member gets the share that matches its current weight.
     Rebalance,
-    /// These members get new weights, and all shares are adjusted to match.
-    Weigh(BTreeMap<NodeId, u32>),
+    /// These members get new locations or weights, and all shares are adjusted to match.
+    Update(BTreeMap<NodeId, Member>),
+    /// Every partition gets these numbers of slots.
+    Replicas(BTreeMap<String, u32>),
 }
 
 /// Why a goal cannot be planned. A retry fails the same way until the cluster changes.
@@ -49,16 +51,11 @@ pub enum PlanRefused {
     #[error("node {0} is already a member, with a different location or weight")]
     MemberExists(NodeId),
     #[error(
-        "data center {datacenter} has no replication factor, so node {node} would own no \
-         partitions; to let it only vote, join it with --witness"
-    )]
-    NoReplication { node: NodeId, datacenter: String },
-    #[error(
         "node {by} cannot replace node {dead}: the replacement must be a different node in the \
          same data center"
     )]
     NoSubstitute { dead: NodeId, by: NodeId },
-    /// A partition lacks a replica, or has an owner that is repeated or not in its data center.
+    /// A partition has an owner that is repeated or not in its data center.
     #[error("partition {partition} has an invalid entry in the current partition table")]
     BrokenTable {
         /// The first such partition.
@@ -76,7 +73,6 @@ impl PlanRefused {
             Self::TooFewMachines { .. } => "too_few_machines",
             Self::NotAMember(_) => "not_a_member",
             Self::MemberExists(_) => "member_exists",
-            Self::NoReplication { .. } => "no_replication",
             Self::NoSubstitute { .. } => "no_substitute",
             Self::BrokenTable { .. } => "broken_table",
             Self::NoTable { .. } => "no_table",
@@ -140,10 +136,6 @@ impl Goal {
         match self {
             Self::Join(joining) => {
                 for (node, member) in joining {
-                    if !cluster.replication.contains_key(&member.datacenter) {
-                        let datacenter = member.datacenter.clone();
-                        return Err(PlanRefused::NoReplication { node: *node, datacenter });
-                    }
                     join(&mut members, *node, member)?;
                 }
             }
@@ -165,11 +157,10 @@ impl Goal {
                 leaving.insert(*dead);
                 substitute = Some((*dead, *by));
             }
-            Self::Rebalance => {}
-            Self::Weigh(weights) => {
-                for (node, &weight) in weights {
-                    let member = members.get_mut(node).ok_or(PlanRefused::NotAMember(*node))?;
-                    member.weight = weight;
+            Self::Rebalance | Self::Replicas(_) => {}
+            Self::Update(updated) => {
+                for (node, member) in updated {
+                    members.get_mut(node).ok_or(PlanRefused::NotAMember(*node))?.clone_from(member);
                 }
             }
         }

@@ -75,7 +75,7 @@ pub fn plan_first(
         return Err(PlanError::TooManyBits(k));
     }
     let partitions = partition::count(k) as usize;
-    let entry = PartitionEntry { version: 1, slots: BTreeMap::new() };
+    let entry = PartitionEntry { version: 1, slots: BTreeMap::new(), resize: None };
     let mut plan = InitialPlan { table: vec![entry; partitions], warnings: Vec::new() };
     for (datacenter, &replicas) in replication {
         let domains =

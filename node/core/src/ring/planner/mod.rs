@@ -19,6 +19,8 @@
 //! machine with another owner, and counts towards rack and zone limits instead of the old owner.
 //! The driver decides which moves may start, within per-node limits.
 //!
+//! A partition with too few or too many slots gains or loses some ([`Plan::resizes`]).
+//!
 //! The input consists of the members, the replication factors, and each partition's ordered owners
 //! with their move targets. A moving slot is planned as if its move had finished, and so are the
 //! pending moves of running operations ([`Cluster::projected`]). An unreachable goal yields a
@@ -53,6 +55,8 @@ use super::document::Document;
 use super::document::member::Member;
 use super::document::outgoing;
 use super::document::progress::{MoveRecord, MoveStage};
+use super::moves::Resize;
+use super::partition::Partition;
 use crate::id::NodeId;
 use failure_domains::FailureDomains;
 
@@ -93,6 +97,15 @@ pub struct Move {
     pub to: NodeId,
 }
 
+/// A slot that a plan adds or removes.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SlotChange {
+    pub partition: u32,
+    pub removes: bool,
+    pub datacenter: String,
+    pub node: NodeId,
+}
+
 /// The target table for a goal, and the moves that reach it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
@@ -102,10 +115,30 @@ pub struct Plan {
     pub target: Vec<BTreeMap<String, Vec<NodeId>>>,
     /// The moves, sorted by partition.
     pub moves: Vec<Move>,
+    /// Sorted by partition, with additions first.
+    pub resizes: Vec<SlotChange>,
     /// A lower bound on the number of moves, derived from the shares alone.
     pub min_moves: u64,
     /// Placement preferences that cannot be met. The plan is still usable.
     pub warnings: Vec<PlanWarning>,
+}
+
+impl Plan {
+    /// Returns the moves and resizes as an operation records them, for a ring of 2^`k` partitions.
+    pub fn records(&self, k: u8) -> Vec<MoveRecord> {
+        let waiting = |index, datacenter: &str, from, to| {
+            MoveRecord::waiting(Partition { k, index }, datacenter, from, to)
+        };
+        let moves = self.moves.iter().map(|m| waiting(m.partition, &m.datacenter, m.from, m.to));
+        let resizes =
+            self.resizes.iter().map(|SlotChange { partition, removes, datacenter, node }| {
+                let resize = if *removes { Resize::Removing(*node) } else { Resize::Adding(*node) };
+                MoveRecord { resize: Some(resize), ..waiting(*partition, datacenter, *node, *node) }
+            });
+        let mut records = Vec::from_iter(moves.chain(resizes));
+        records.sort_by_key(|record| record.partition);
+        records
+    }
 }
 
 impl Cluster {
@@ -122,7 +155,7 @@ impl Cluster {
         };
         Self {
             members: document.members.clone(),
-            replication: document.replication.clone(),
+            replication: document.target_replication().clone(),
             table: document.table.iter().map(assignments).collect(),
         }
     }
@@ -165,12 +198,7 @@ impl Cluster {
     /// Checks that every partition's slots are all held by distinct members of their data center.
     fn check(&self) -> Result<(), PlanRefused> {
         for (index, row) in self.table.iter().enumerate() {
-            let broken = || PlanRefused::BrokenTable { partition: index as u32 };
-            if !row.keys().eq(self.replication.keys()) {
-                return Err(broken());
-            }
-            for ((datacenter, assignments), &replicas) in row.iter().zip(self.replication.values())
-            {
+            for (datacenter, assignments) in row {
                 let mut final_owners = BTreeSet::new();
                 let in_datacenter =
                     |node| self.members.get(&node).is_some_and(|m| m.datacenter == *datacenter);
@@ -179,8 +207,8 @@ impl Cluster {
                         && in_datacenter(s.final_owner())
                         && final_owners.insert(s.final_owner())
                 });
-                if assignments.len() != replicas as usize || !valid {
-                    return Err(broken());
+                if !valid {
+                    return Err(PlanRefused::BrokenTable { partition: index as u32 });
                 }
             }
         }
@@ -205,10 +233,15 @@ pub fn plan(cluster: &Cluster, goal: &Goal) -> Result<Plan, PlanRefused> {
         members: membership.remaining(),
         target: vec![BTreeMap::new(); cluster.table.len()],
         moves: Vec::new(),
+        resizes: Vec::new(),
         min_moves: 0,
         warnings: Vec::new(),
     };
-    for (datacenter, &replicas) in &cluster.replication {
+    let replication = match goal {
+        Goal::Replicas(replication) => replication,
+        _ => &cluster.replication,
+    };
+    for (datacenter, &replicas) in replication {
         let partitions = cluster.table.len();
         let domains = FailureDomains::new(
             &membership.members,
@@ -222,7 +255,18 @@ pub fn plan(cluster: &Cluster, goal: &Goal) -> Result<Plan, PlanRefused> {
         })?;
         plan_datacenter(cluster, &membership, &domains, &mut plan)?;
     }
+    for (partition, row) in (0..).zip(&cluster.table) {
+        for (datacenter, slots) in row.iter().filter(|(name, _)| !replication.contains_key(*name)) {
+            plan.resizes.extend(slots.iter().map(|slot| SlotChange {
+                partition,
+                removes: true,
+                datacenter: datacenter.clone(),
+                node: slot.final_owner(),
+            }));
+        }
+    }
     plan.moves.sort_unstable();
+    plan.resizes.sort_unstable();
     Ok(plan)
 }
 
@@ -242,8 +286,9 @@ fn plan_datacenter(
         .table
         .iter()
         .map(|row| {
-            row[domains.datacenter]
-                .iter()
+            row.get(domains.datacenter)
+                .into_iter()
+                .flatten()
                 .map(|assignment| numbers[&assignment.final_owner()])
                 .collect()
         })
@@ -263,7 +308,7 @@ fn plan_datacenter(
         scatter::ScatterOptimizer::new(domains, &current, &bounds, nearest).optimize();
     plan.warnings.extend(scattered);
     for (index, (before, after)) in current.iter().zip(nearest).enumerate() {
-        let ordered = slots::assign_slots(domains, before, after);
+        let mut ordered = slots::assign_slots(domains, before, &after);
         for (slot, (&from, &to)) in before.iter().zip(&ordered).enumerate() {
             if from != to {
                 plan.moves.push(Move {
@@ -275,6 +320,19 @@ fn plan_datacenter(
                 });
             }
         }
+        for (slot, node) in ordered.iter().enumerate() {
+            let removes = !after.contains(node);
+            if removes || slot >= before.len() {
+                let (datacenter, node) = (domains.datacenter.to_owned(), domains.nodes[*node].id);
+                plan.resizes.push(SlotChange {
+                    partition: index as u32,
+                    removes,
+                    datacenter,
+                    node,
+                });
+            }
+        }
+        ordered.retain(|node| after.contains(node));
         let owners = ordered.into_iter().map(|node| domains.nodes[node].id).collect();
         plan.target[index].insert(domains.datacenter.to_owned(), owners);
     }
@@ -306,6 +364,9 @@ fn substitute(
     let mut counts = vec![0; domains.nodes.len()];
     let mut rows = current.to_vec();
     for row in &mut rows {
+        if row.len() != domains.replicas as usize {
+            return None;
+        }
         for at in 0..row.len() {
             row[at] = if row[at] == dead { by } else { row[at] };
             counts[row[at]] += 1;

@@ -45,7 +45,9 @@ type Row = BTreeMap<String, Vec<SlotAssignment>>;
 pub fn risk(cluster: &Cluster, plan: &Plan, down: &BTreeSet<NodeId>, kind: DomainKind) -> Risk {
     let mut members = plan.members.clone();
     members.extend(cluster.members.clone());
-    let evaluator = RiskEvaluator { members: &members, down, kind };
+    let has_all = |name: &&String| plan.target.first().is_some_and(|row| row.contains_key(*name));
+    let staying = cluster.replication.keys().filter(has_all).collect();
+    let evaluator = RiskEvaluator { members: &members, down, kind, staying };
     let mut moves: BTreeMap<u32, Vec<&Move>> = BTreeMap::new();
     for planned in &plan.moves {
         moves.entry(planned.partition).or_default().push(planned);
@@ -65,6 +67,17 @@ pub fn risk(cluster: &Cluster, plan: &Plan, down: &BTreeSet<NodeId>, kind: Domai
                 current_row.get_mut(&planned.datacenter).and_then(|row| row.get_mut(planned.slot));
             slot.into_iter()
                 .for_each(|slot| *slot = SlotAssignment { owner: planned.to, moving_to: None });
+        }
+        let first = plan.resizes.partition_point(|change| change.partition < index);
+        for change in plan.resizes[first..].iter().take_while(|change| change.partition == index) {
+            keep_weaker(&mut during, evaluator.weakest_point(index, &current_row));
+            let slots = current_row.entry(change.datacenter.clone()).or_default();
+            match change.removes {
+                true => slots.retain(|slot| slot.final_owner() != change.node),
+                false => slots.push(SlotAssignment { owner: change.node, moving_to: None }),
+            }
+            current_row.retain(|_, slots| !slots.is_empty());
+            keep_weaker(&mut during, evaluator.weakest_point(index, &current_row));
         }
         let arrived =
             |slot: &SlotAssignment| SlotAssignment { owner: slot.final_owner(), moving_to: None };
@@ -89,6 +102,8 @@ struct RiskEvaluator<'a> {
     members: &'a BTreeMap<NodeId, Member>,
     down: &'a BTreeSet<NodeId>,
     kind: DomainKind,
+    /// The data centers whose local quorums matter: not those that are being added or removed.
+    staying: BTreeSet<&'a String>,
 }
 
 impl RiskEvaluator<'_> {
@@ -106,7 +121,7 @@ impl RiskEvaluator<'_> {
         };
         evaluate_scope(None, &all);
         if row.len() > 1 {
-            for (datacenter, slots) in row {
+            for (datacenter, slots) in row.iter().filter(|(name, _)| self.staying.contains(name)) {
                 evaluate_scope(Some(datacenter), &slots.iter().collect::<Vec<_>>());
             }
         }

@@ -64,8 +64,9 @@ impl<'a> ScatterOptimizer<'a> {
 
     /// Returns the best table found, with a warning if a node still has too many partners.
     pub fn optimize(mut self) -> (Vec<Row>, Option<PlanWarning>) {
-        let new_owners: usize =
-            (0..self.rows.len()).map(|row| self.removed_owners(row).len()).sum();
+        let added =
+            |(row, old): (&Row, &Row)| row.iter().filter(|node| !old.contains(node)).count();
+        let new_owners: usize = self.rows.iter().zip(self.current).map(added).sum();
         let tries = (BUDGET / ROUNDS / new_owners.max(1)).clamp(1, TRIES);
         for _ in 0..ROUNDS {
             if !self.round(tries) {

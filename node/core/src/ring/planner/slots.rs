@@ -13,13 +13,14 @@ use super::flow::Row;
 const PROXIMITY_LEVELS: [fn(&NodeLocation, &NodeLocation) -> bool; 4] =
     [|a, b| a.machine == b.machine, |a, b| a.rack == b.rack, |a, b| a.zone == b.zone, |_, _| true];
 
-/// Orders the owners in `after` by the slots of `before` that they take.
-pub(super) fn assign_slots(domains: &FailureDomains, before: &[usize], after: Row) -> Row {
+/// Orders the owners in `after` by the slots of `before` that they take, and appends those that
+/// need a new slot. A slot that nobody takes keeps its old owner.
+pub(super) fn assign_slots(domains: &FailureDomains, before: &[usize], after: &[usize]) -> Row {
     let mut ordered = before.to_vec();
     let mut vacant: Vec<usize> =
         (0..before.len()).filter(|&slot| !after.contains(&before[slot])).collect();
     let mut new_owners: Vec<usize> =
-        after.into_iter().filter(|node| !before.contains(node)).collect();
+        after.iter().copied().filter(|node| !before.contains(node)).collect();
     new_owners.sort_unstable();
     for near in PROXIMITY_LEVELS {
         new_owners.retain(|&node| {
@@ -29,5 +30,6 @@ pub(super) fn assign_slots(domains: &FailureDomains, before: &[usize], after: Ro
             false
         });
     }
+    ordered.extend(new_owners);
     ordered
 }

@@ -92,3 +92,7 @@ fn owners(cluster: &Cluster) -> Vec<BTreeMap<String, Vec<NodeId>>> {
     };
     cluster.table.iter().map(row).collect()
 }
+
+fn weigh(cluster: &Cluster, node: NodeId, weight: u32) -> Goal {
+    Goal::Update([(node, Member { weight, ..cluster.members[&node].clone() })].into())
+}

@@ -19,8 +19,8 @@ use kvasir_admin_api::probes::{
 use kvasir_admin_api::problem::code;
 use kvasir_admin_api::{
     Activity, ApiResult, DocumentPut, DocumentResponse, InitRequest, KeyOwners, OperationPlan,
-    OperationRequest, OperationStatus, Probe, ProbeCheck, Problem, RepairRequest, RepairStatus,
-    ReplicaRead, Status,
+    OperationRequest, OperationStatus, Probe, ProbeCheck, Problem, RecoverRequest, RecoveryPlan,
+    RepairRequest, RepairStatus, ReplicaRead, Status,
 };
 use kvasir_core::usage::UsageQuery;
 use tokio::time::Instant;
@@ -143,6 +143,14 @@ impl AdminBackend for NodeBackend {
 
     fn init(&self, request: InitRequest) -> LocalBoxFuture<'_, ApiResult<DocumentResponse>> {
         Box::pin(self.changes.form(request))
+    }
+
+    fn recover(
+        &self,
+        request: RecoverRequest,
+        dry_run: bool,
+    ) -> LocalBoxFuture<'_, ApiResult<RecoveryPlan>> {
+        Box::pin(self.changes.recover(request, dry_run))
     }
 
     fn post_operation(

@@ -36,12 +36,17 @@ pub fn status(
         now_ms,
         load: Some(load(shared, control)),
     };
-    let status = Status {
+    let mut status = Status {
         tls: shared.tls.as_deref().map(tls),
         feature_level: feature_level::status(control),
         cut_off: shared.views.load().is_cut_off,
         ..inputs.status_with(reports)
     };
+    if control.awaits_era.get()
+        && let Some(formed) = &*formed
+    {
+        status.recovery = Some(status.recover_request(formed.ring.document(), reports));
+    }
     Status { next: status.advice(), ..status }
 }
 

@@ -9,8 +9,8 @@
 //! specification in `spec`.
 //!
 //! - `rules` lists the families, `schedule` runs one history, and `world` holds its state.
-//! - `replica`, `proposer`, `plain`, `moves` and `reclaim` model the node's code around the
-//!   production functions.
+//! - `replica`, `proposer`, `plain`, `moves`, `resizes` and `reclaim` model the node's code around
+//!   the production functions.
 //! - `refuted` disables one rule at a time, and `exhaustive` searches a small case completely.
 //!
 //! `KVASIR_MODEL_SCALE=n` (default 1) runs n times as many histories in the slow test, and lets the
@@ -29,6 +29,7 @@ mod proposer;
 mod reclaim;
 mod refuted;
 mod replica;
+mod resizes;
 mod rules;
 mod schedule;
 mod spec;
@@ -111,6 +112,15 @@ fn merging_writes_are_neither_lost_nor_applied_twice() {
     );
 }
 
+#[test]
+fn commands_are_linearizable_while_the_number_of_owners_changes() {
+    let counts = check_families(rules::WITH_RESIZES, 0..QUICK_HISTORIES);
+    assert_reached(
+        &counts,
+        &["slot added", "slot removed", "resize reverted", "recovered", "slot advanced", "erased"],
+    );
+}
+
 /// A plain DEL removes only the fields that it has read. A field written by a concurrent atomic
 /// command survives, even if that command saw the old fields. A plain DEL of a hash or a Redis set
 /// therefore merges with concurrent writes instead of being ordered among them.
@@ -125,7 +135,7 @@ fn plain_del_of_a_hash_is_not_linearizable() {
 #[ignore = "long search: tests/run slow"]
 fn atomic_guarantees_hold_in_a_long_series() {
     check_families(
-        &[ATOMIC_ONLY, WITH_OVERWRITES, WITH_MERGES].concat(),
+        &[ATOMIC_ONLY, WITH_OVERWRITES, WITH_MERGES, rules::WITH_RESIZES].concat(),
         QUICK_HISTORIES..QUICK_HISTORIES + SLOW_HISTORIES * scale(),
     );
 }

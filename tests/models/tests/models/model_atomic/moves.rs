@@ -6,7 +6,7 @@
 
 use kvasir_core::id::NodeId;
 use kvasir_core::quorum::{ConsistencyLevel, QuorumTally};
-use kvasir_core::ring::moves::{Holder, PartitionSlots, Proof, SlotStage, check_forward};
+use kvasir_core::ring::moves::{Holder, PartitionSlots, Proof, Resize, SlotStage, check_forward};
 use kvasir_core::version::Record;
 
 use super::replica::Disk;
@@ -20,6 +20,7 @@ pub fn node_id(node: usize) -> NodeId {
 /// One version of the partition's entry, with the nodes that serve reads and writes under it.
 pub struct Entry {
     pub slots: Vec<((), SlotStage<usize>)>,
+    pub resize: Option<Resize<usize>>,
     pub readers: Vec<usize>,
     pub writers: Vec<usize>,
     /// Empty majority tallies for reads and for writes.
@@ -28,7 +29,7 @@ pub struct Entry {
 }
 
 impl Entry {
-    fn new(slots: Vec<((), SlotStage<usize>)>) -> Self {
+    pub fn new(slots: Vec<((), SlotStage<usize>)>, resize: Option<Resize<usize>>) -> Self {
         let count = |holders_of: fn(&SlotStage<usize>) -> Vec<Holder<usize>>| {
             let ids = |slot_state| {
                 holders_of(slot_state).iter().map(|holder| node_id(holder.node)).collect()
@@ -39,18 +40,23 @@ impl Entry {
                 .iter()
                 .flat_map(|((), slot_state)| holders_of(slot_state))
                 .map(|holder| holder.node);
+            let joint = resize.map(|resize| resize.joint(nodes.clone()));
             (
                 nodes.collect(),
-                QuorumTally::from_slots(ConsistencyLevel::Quorum, &counted, "")
+                QuorumTally::joint(ConsistencyLevel::Quorum, &counted, "", joint)
                     .expect("there are slots"),
             )
         };
         let (readers, read) = count(|slot_state| slot_state.reader().into_iter().collect());
         let (writers, write) = count(|slot_state| slot_state.writers().collect());
-        Self { slots, readers, writers, read, write }
+        Self { slots, resize, readers, writers, read, write }
     }
 
-    pub fn moving_slot(&self) -> Option<usize> {
+    pub fn is_changing(&self) -> bool {
+        self.resize.is_some() || self.moving_slot().is_some()
+    }
+
+    fn moving_slot(&self) -> Option<usize> {
         self.slots.iter().position(|((), slot_state)| slot_state.is_moving())
     }
 
@@ -60,15 +66,15 @@ impl Entry {
 }
 
 pub struct Ring {
-    entries: Vec<Entry>,
+    pub entries: Vec<Entry>,
     /// Proofs of the data transfers that new owners have completed.
-    copy_proofs: Vec<Proof<usize>>,
+    pub copy_proofs: Vec<Proof<usize>>,
 }
 
 impl Ring {
     pub fn new(owners: usize) -> Self {
         let slots = (0..owners).map(|node| ((), SlotStage::Stable(Holder { node, since: 0 })));
-        Self { entries: vec![Entry::new(slots.collect())], copy_proofs: Vec::new() }
+        Self { entries: vec![Entry::new(slots.collect(), None)], copy_proofs: Vec::new() }
     }
 
     pub fn entry(&self, version: u64) -> &Entry {
@@ -106,6 +112,9 @@ impl World<'_> {
 
     /// Takes one step of a move or a rebuild.
     pub fn advance_move(&mut self) {
+        if self.family.resizes && self.advance_resize() {
+            return;
+        }
         let Some(slot) = self.ring.newest().moving_slot() else { return self.begin_move() };
         let (version, slots) = (self.ring.version(), self.ring.newest().slots.clone());
         let (slot_state, slots) = (
@@ -142,7 +151,7 @@ impl World<'_> {
 
     fn begin_move(&mut self) {
         let (slot, epoch) =
-            (self.below(self.family.owners as u64) as usize, self.ring.version() + 1);
+            (self.below(self.ring.newest().slots.len() as u64) as usize, self.ring.version() + 1);
         let (entry, nodes) = (self.ring.newest(), self.nodes.len());
         let (slot_state, node) = (entry.slots[slot].1, entry.readers[slot]);
         let new_owner =
@@ -168,11 +177,11 @@ impl World<'_> {
     fn update_slot(&mut self, slot: usize, slot_state: SlotStage<usize>) {
         let mut slots = self.ring.newest().slots.clone();
         slots[slot].1 = slot_state;
-        self.ring.entries.push(Entry::new(slots));
+        self.ring.entries.push(Entry::new(slots, None));
         self.trace(&format_args!("version {}: {slot_state:?}", self.ring.version()));
     }
 
-    fn copy(&mut self, from: Holder<usize>, to: Holder<usize>, proof: Proof<usize>) {
+    pub fn copy(&mut self, from: Holder<usize>, to: Holder<usize>, proof: Proof<usize>) {
         if self.ring.copy_proofs.contains(&proof) {
             return;
         }

@@ -152,7 +152,9 @@ impl World<'_> {
         let (entry, skips_owners) =
             (self.entry(task), self.has_mutation(Mutation::ShortcutAtMajority));
         let owners = if skips_owners { task.sets.len() } else { entry.slots.len() };
-        if entry.moving_slot().is_none() && draft.is_final_without_proposal(&task.sets, owners) {
+        if (entry.resize.is_some() || !entry.is_changing())
+            && draft.is_final_without_proposal(&task.sets, owners)
+        {
             self.record_event(task.node, "shortcut");
             return self.respond(task);
         }

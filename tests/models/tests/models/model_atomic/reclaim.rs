@@ -45,7 +45,7 @@ impl World<'_> {
         let entry = self.ring.newest();
         let stored_contexts =
             || entry.writers.iter().map(|node| self.nodes[*node].disk.record.set.context());
-        if entry.moving_slot().is_none() {
+        if !entry.is_changing() {
             self.unreplicated
                 .retain(|write| !stored_contexts().all(|context| context.includes(write)));
         }
@@ -97,8 +97,7 @@ impl World<'_> {
         let slowest_ms = self.time_point().slowest_ms;
         let entry = self.ring.newest();
         let owners = || entry.writers.iter().map(|node| &self.nodes[*node]);
-        if entry.moving_slot().is_some() || owners().any(|node| node.version != self.ring.version())
-        {
+        if entry.is_changing() || owners().any(|node| node.version != self.ring.version()) {
             return None;
         }
         let set = &owners().next()?.disk.record.set;

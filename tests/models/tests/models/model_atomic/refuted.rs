@@ -63,6 +63,7 @@ fn moves_and_lost_disks_must_keep_chosen_values() {
     assert_refuted(CopyWithoutRegister, &MOVES, 189);
     assert_refuted(AcceptAtOldOwnerOnly, &MOVES, 29);
     assert_refuted(LostDiskVotes, &MOVES, 44);
+    assert_refuted(ResizeWithoutJointQuorum, &RESIZES, 181);
 }
 
 #[test]

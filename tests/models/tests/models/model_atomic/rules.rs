@@ -54,6 +54,8 @@ pub enum Mutation {
     AcceptUnderNewerVersion,
     /// A partition move copies the record without its register.
     CopyWithoutRegister,
+    /// A resize counts plain majorities of all its slots, instead of joint quorums.
+    ResizeWithoutJointQuorum,
     /// A moving replica slot counts an accept by its old owner without one by its new owner.
     AcceptAtOldOwnerOnly,
     /// A node with a wiped or rolled-back volume keeps voting without being rebuilt.
@@ -113,6 +115,8 @@ pub struct Family {
     pub skew_ms: u64,
     /// Whether partitions move and disks are lost.
     pub moves: bool,
+    /// Whether slots are also added, removed and given up, so that there are one to five.
+    pub resizes: bool,
     /// Whether tombstones are erased and causal contexts pruned.
     pub reclaim: bool,
     /// Whether each batch has a new proposer ID, as after a restart. Some proposers then stall
@@ -139,6 +143,7 @@ const BASE: Family = Family {
     ttl_ms: 0,
     skew_ms: 40,
     moves: false,
+    resizes: false,
     reclaim: false,
     many_proposers: false,
     abandons: false,
@@ -340,3 +345,11 @@ pub const WITH_OVERWRITES: &[Family] = &[
 ];
 pub const WITH_MERGES: &[Family] =
     &[COUNTERS, FIELDS, RESETS, MEMBERS, SCORES, POPS, PLAIN_SIBLINGS];
+
+pub const RESIZES: Family = Family { name: "resizes", resizes: true, ..MOVES };
+pub const WITH_RESIZES: &[Family] = &[
+    RESIZES,
+    Family { name: "resized locks", moves: true, resizes: true, ..RECLAIM },
+    Family { name: "resized counters", resizes: true, ..COUNTERS },
+    Family { name: "resized all", resizes: true, ..ALL },
+];

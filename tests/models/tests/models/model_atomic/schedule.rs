@@ -107,7 +107,7 @@ impl World<'_> {
     /// Stops all faults except that one owner stays cut off, and checks that the other owners
     /// respond.
     fn heal(&mut self) -> Result<(), Failure> {
-        while self.ring.newest().moving_slot().is_some() {
+        while self.ring.newest().is_changing() || self.ring.newest().slots.len() < 3 {
             self.advance_move();
         }
         let owners = self.ring.newest().writers.clone();

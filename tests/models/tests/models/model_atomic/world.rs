@@ -101,7 +101,7 @@ pub struct World<'a> {
     /// Sequence number for time points and broadcasts.
     serial: u64,
     pub network: Network,
-    /// The owners, and one extra node that a replica can move to.
+    /// The owners, and spare nodes that can receive a replica.
     pub nodes: Vec<Node>,
     pub ring: Ring,
     pub reclaim: Reclaim,
@@ -133,7 +133,7 @@ impl<'a> World<'a> {
         let skew_ms = if rng.random() { family.skew_ms } else { 0 };
         let node = |_| Node::new(rng.random(), rng.random_range(0..=skew_ms));
         Self {
-            nodes: (0..=family.owners).map(node).collect(),
+            nodes: (0..=family.owners + usize::from(family.resizes)).map(node).collect(),
             family,
             mutation,
             counts,

@@ -4,6 +4,7 @@
 mod abandoning;
 mod cancellation;
 mod losses;
+mod shapes;
 
 use proptest::prelude::*;
 
@@ -30,7 +31,15 @@ fn with_operation(
         child.members.entry(move_record.to).or_insert_with(|| member(number));
     }
     let also = BTreeSet::new();
-    let operation = Operation { kind, node: subject, member: None, rebalance: true, also };
+    let operation = Operation {
+        kind,
+        node: subject,
+        member: None,
+        rebalance: true,
+        also,
+        replication: Default::default(),
+        updated: Default::default(),
+    };
     let state = OperationState::Running(OperationProgress { replaces, cancelling: false, moves });
     let record = OperationRecord { operation, state, started: child.epoch, finished: 0 };
     child.operations.insert(id.into(), record);
@@ -55,8 +64,21 @@ fn reports(document: &Document, unavailable: &[NodeId]) -> BTreeMap<NodeId, Move
         .map(|node| (node, MoveReport { fenced: document.epoch, ..MoveReport::default() }))
         .collect();
     for (index, entry) in document.table.iter().enumerate() {
-        let Some((_, slot)) = entry.moving() else { continue };
         let partition = Partition { k: document.partition_bits, index: index as u32 };
+        for (to, report) in reports.iter_mut().filter(|(to, _)| entry.contains_node(**to)) {
+            let (since, sources) = (entry.version, entry.holders().map(|(_, source)| source));
+            let merged = sources.filter(|source| {
+                entry.resize.is_some_and(|resize| resize.merges(*to, source.node))
+            });
+            report.copied.extend(merged.map(|source| CopiedReplica {
+                partition,
+                since,
+                source,
+                fenced: since,
+                bytes: 100,
+            }));
+        }
+        let Some((_, slot)) = entry.moving() else { continue };
         let Some(next) = slot.state.successor() else { continue };
         let fenced = entry.version;
         let sources: Vec<Holder<NodeId>> = match slot.state {
@@ -122,7 +144,15 @@ fn submit(
             let adds_member = matches!(kind, OperationKind::Join | OperationKind::Replace);
             let member = subject.filter(|_| adds_member).map(member);
             let (subject, also) = (subject.map(node), BTreeSet::new());
-            let operation = Operation { kind, node: subject, member, rebalance: true, also };
+            let operation = Operation {
+                kind,
+                node: subject,
+                member,
+                rebalance: true,
+                also,
+                replication: Default::default(),
+                updated: Default::default(),
+            };
             plan_for(document, id, &operation, replaces.map(node))?
         }
     };
@@ -141,7 +171,15 @@ fn leave(
     rebalance: bool,
 ) -> SealedDocument {
     let (kind, also) = (OperationKind::Leave, also.iter().copied().map(node).collect());
-    let operation = Operation { kind, node: Some(node(number)), member: None, rebalance, also };
+    let operation = Operation {
+        kind,
+        node: Some(node(number)),
+        member: None,
+        rebalance,
+        also,
+        replication: Default::default(),
+        updated: Default::default(),
+    };
     match plan_for(document, id, &operation, None) {
         Ok(PlannedOperation::Child(child)) => SealedDocument::new(*child),
         other => panic!("{other:?}"),
@@ -481,7 +519,15 @@ fn move_to_self_is_legal_only_in_own_rebuild() {
     let record = |kind, subject: u8, moves| {
         let mut child = first.child();
         let (node, also) = (Some(node(subject)), BTreeSet::new());
-        let operation = Operation { kind, node, member: None, rebalance: true, also };
+        let operation = Operation {
+            kind,
+            node,
+            member: None,
+            rebalance: true,
+            also,
+            replication: Default::default(),
+            updated: Default::default(),
+        };
         let progress = OperationProgress { replaces: None, cancelling: false, moves };
         let state = OperationState::Running(progress);
         let record = OperationRecord { operation, state, started: child.epoch, finished: 0 };

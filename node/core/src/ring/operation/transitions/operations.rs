@@ -60,6 +60,7 @@ pub(super) fn check_operations(parent: &Document, child: &Document) -> Result<()
 fn moves_match_kind(operation: &Operation, progress: &OperationProgress) -> bool {
     let rebuilds = operation.kind == OperationKind::Rebuild;
     progress.moves.iter().all(|record| match rebuilds {
+        _ if record.resize.is_some() => operation.reshapes(),
         true => record.from == record.to && operation.node == Some(record.to),
         false => record.from != record.to,
     })

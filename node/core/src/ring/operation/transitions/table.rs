@@ -2,7 +2,8 @@
 //!
 //! In each partition that changes, exactly one replica slot makes one transition (`ring::moves`). A
 //! running operation must have planned the move, and its record must contain the proofs.
-//! Alternatively, all partitions are split in two while nothing moves.
+//! A resize likewise takes one step. Alternatively,
+//! all partitions are split in two while nothing moves.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +12,8 @@ use crate::ring::document::progress::{MoveRecord, MoveStage};
 use crate::ring::document::record::OperationState;
 use crate::ring::document::slot::Slot;
 use crate::ring::document::{Document, PartitionEntry};
-use crate::ring::moves::{self, Transition};
+use crate::ring::moves::{self, Resize, Transition};
+use crate::ring::operation::{reshaping, resizing};
 use crate::ring::partition::{MAX_PARTITION_BITS, Partition};
 
 /// A move's record before and after.
@@ -26,7 +28,9 @@ pub(super) fn check_table(parent: &Document, child: &Document) -> Result<(), Ill
         check_doubling(parent, child)?;
     } else {
         for (index, (before, after)) in parent.table.iter().zip(&child.table).enumerate() {
-            if before != after {
+            if before != after && before.resize.or(after.resize).is_some() {
+                check_resize(child, index, (before, after), &mut changes)?;
+            } else if before != after {
                 check_entry(child, index, (before, after), &mut changes)?;
             }
         }
@@ -49,6 +53,14 @@ fn changes<'a>(parent: &Document, child: &'a Document) -> Result<MoveChanges<'a>
         let OperationState::Running(after) = &record.state else { continue };
         let illegal = || IllegalChange::OperationStep(id.clone());
         let before: Vec<MoveRecord> = match parent.operations.get(id).map(|r| &r.state) {
+            Some(OperationState::Running(before))
+                if !after.is_over()
+                    && reshaping::needs_new_plan(parent, &parent.operations[id]) =>
+            {
+                let kept = before.moves.iter().filter(|planned| planned.stage == MoveStage::Moved);
+                let added = after.moves.iter().skip(kept.clone().count());
+                kept.cloned().chain(added.map(MoveRecord::reset)).collect()
+            }
             Some(OperationState::Running(before)) => before.moves.clone(),
             Some(_) => return Err(illegal()),
             None => after.moves.iter().map(MoveRecord::reset).collect(),
@@ -56,7 +68,10 @@ fn changes<'a>(parent: &Document, child: &'a Document) -> Result<MoveChanges<'a>
         if before.len() != after.moves.len() {
             return Err(illegal());
         }
-        for (before, after) in before.into_iter().zip(&after.moves) {
+        for (mut before, after) in before.into_iter().zip(&after.moves) {
+            if before.resize.is_some() && after.proofs.is_empty() {
+                before.proofs.clear();
+            }
             if before.reset() != after.reset() {
                 if !(may_retarget && is_retargeted(&before, after)) {
                     return Err(illegal());
@@ -95,6 +110,31 @@ fn check_doubling(parent: &Document, child: &Document) -> Result<(), IllegalChan
         Ok(())
     } else {
         Err(IllegalChange::PartitionBits)
+    }
+}
+
+/// Checks an entry in which a resize begins or ends, and removes its record from `changes`.
+fn check_resize(
+    child: &Document,
+    index: usize,
+    (before, after): (&PartitionEntry, &PartitionEntry),
+    changes: &mut MoveChanges<'_>,
+) -> Result<(), IllegalChange> {
+    let partition = Partition { k: child.partition_bits, index: index as u32 };
+    let datacenters = before.slots.keys().chain(after.slots.keys());
+    let records = datacenters.filter_map(|name| changes.remove(&(partition, name.clone())));
+    let [(old, new)] = &Vec::from_iter(records.flatten())[..] else {
+        return Err(IllegalChange::MoveRecord { index });
+    };
+    if resizing::entry_after(before, old, new, child.epoch).as_ref() != Some(after) {
+        let missing = "no such step of a resize, or too few merges for it".to_owned();
+        return Err(IllegalChange::SlotTransition { index, missing });
+    }
+    match after.resize {
+        Some(Resize::Adding(node)) if resizing::conflicts(child, before, node) => {
+            Err(IllegalChange::MachineShared { index })
+        }
+        _ => Ok(()),
     }
 }
 
@@ -137,6 +177,11 @@ fn changed_slot<'a>(
     before: &'a PartitionEntry,
     after: &'a PartitionEntry,
 ) -> Option<(usize, &'a Slot, &'a Slot)> {
+    let shape =
+        |entry: &'a PartitionEntry| entry.slots.iter().map(|(name, slots)| (name, slots.len()));
+    if !shape(before).eq(shape(after)) {
+        return None;
+    }
     let slots = before.slots.values().flatten().zip(after.slots.values().flatten());
     let mut changed = slots.enumerate().filter(|(_, (old, new))| old != new);
     let (number, (old, new)) = changed.next()?;

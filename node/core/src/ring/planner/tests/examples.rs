@@ -87,7 +87,7 @@ fn replace_moves_exactly_the_dead_nodes_slots() {
 fn double_weight_gets_double_share() {
     let cluster =
         initial_cluster((0..8).map(|n| (id(n), member(n, n, n, 100))).collect(), &[("dc1", 2)], 6);
-    let plan = plan(&cluster, &Goal::Weigh([(id(0), 200)].into())).unwrap();
+    let plan = plan(&cluster, &weigh(&cluster, id(0), 200)).unwrap();
     let counts = slot_counts(&plan.target);
     assert!((28..=29).contains(&counts[&id(0)]), "128 x 2/9 = 28.4, not {}", counts[&id(0)]);
     assert_eq!(plan.members[&id(0)].weight, 200);
@@ -127,7 +127,7 @@ fn plan_rejects_impossible_goals_with_a_reason() {
         Err(PlanRefused::TooFewMachines { datacenter, machines, before, replicas })
     };
     assert_eq!(plan(&cluster, &leave([2])), too_few(2, 3, 3));
-    assert_eq!(plan(&cluster, &Goal::Weigh([(id(0), 0)].into())), too_few(2, 3, 3));
+    assert_eq!(plan(&cluster, &weigh(&cluster, id(0), 0)), too_few(2, 3, 3));
     let refused = plan(&cluster, &leave([2])).unwrap_err();
     assert_eq!(refused.code(), "too_few_machines");
     assert!(refused.to_string().contains("2 machines") && refused.to_string().contains("3 now"));
@@ -135,18 +135,15 @@ fn plan_rejects_impossible_goals_with_a_reason() {
     let not_a_member = Err(PlanRefused::NotAMember(id(8)));
     assert_eq!(plan(&cluster, &leave([1, 8])), not_a_member);
     assert_eq!(plan(&cluster, &Goal::Drain([id(8)].into())), not_a_member);
-    assert_eq!(plan(&cluster, &Goal::Weigh([(id(8), 1)].into())), not_a_member);
+    assert_eq!(plan(&cluster, &Goal::Update([(id(8), plain_member(8))].into())), not_a_member);
     let replace = |dead, by, member| Goal::Replace { dead: id(dead), by: id(by), member };
     assert_eq!(plan(&cluster, &replace(8, 9, plain_member(9))), not_a_member);
     let same = Err(PlanRefused::NoSubstitute { dead: id(0), by: id(0) });
     assert_eq!(plan(&cluster, &replace(0, 0, plain_member(0))), same);
 
     let elsewhere = Member { datacenter: "dc9".into(), ..plain_member(3) };
-    let no_replication = PlanRefused::NoReplication { node: id(3), datacenter: "dc9".into() };
-    assert_eq!(
-        plan(&cluster, &Goal::Join([(id(3), elsewhere.clone())].into())),
-        Err(no_replication)
-    );
+    let voter = plan(&cluster, &Goal::Join([(id(3), elsewhere.clone())].into())).unwrap();
+    assert_eq!(voter.records(0), []);
     let other = Err(PlanRefused::NoSubstitute { dead: id(0), by: id(3) });
     assert_eq!(plan(&cluster, &replace(0, 3, elsewhere)), other);
     let moved = Member { machine: "m9".into(), ..plain_member(1) };
@@ -156,7 +153,7 @@ fn plan_rejects_impossible_goals_with_a_reason() {
     assert_eq!(plan(&cluster, &Goal::Join([(id(1), heavier)].into())), exists);
 
     let mut broken = cluster.clone();
-    broken.table[3].get_mut("dc1").unwrap().pop();
+    broken.table[3].get_mut("dc1").unwrap()[0].owner = id(8);
     assert_eq!(plan(&broken, &Goal::Rebalance), Err(PlanRefused::BrokenTable { partition: 3 }));
 }
 
@@ -216,6 +213,7 @@ fn risk_example_names_an_affected_partition() {
         moves: Vec::new(),
         min_moves: 0,
         warnings: Vec::new(),
+        resizes: Vec::new(),
     };
     let weakest = risk(&cluster, &idle, &BTreeSet::new(), DomainKind::Machine).before.unwrap();
     assert_eq!((weakest.failures, &weakest.names[..]), (1, &["both".to_owned()][..]));
@@ -238,4 +236,18 @@ fn risk_counts_both_nodes_of_a_move() {
     let idle = plan(&cluster, &Goal::Rebalance).unwrap();
     let weakest = risk(&cluster, &idle, &BTreeSet::new(), DomainKind::Machine).before.unwrap();
     assert_eq!((weakest.failures, weakest.partition, weakest.names), (1, 0, vec![machine]));
+}
+
+#[test]
+fn new_factor_is_balanced_and_moves_no_existing_replica() {
+    let cluster = uniform_cluster(9, 6);
+    for factor in 1..=9 {
+        let plan = plan(&cluster, &Goal::Replicas([("dc1".into(), factor)].into())).unwrap();
+        assert_eq!((plan.moves.len(), plan.resizes.len() as u32), (0, 64 * factor.abs_diff(3)));
+        assert!(
+            slot_counts(&plan.target)
+                .values()
+                .all(|count| (*count as u32 * 9).abs_diff(64 * factor) < 9)
+        );
+    }
 }

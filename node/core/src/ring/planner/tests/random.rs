@@ -53,7 +53,7 @@ impl Case {
             }
             Change::Leave(nodes) => Goal::Leave(nodes.iter().map(pick).collect()),
             Change::Drain(node) => Goal::Drain([pick(node)].into()),
-            Change::Weigh(node, weight) => Goal::Weigh([(pick(node), *weight)].into()),
+            Change::Weigh(node, weight) => weigh(cluster, pick(node), *weight),
             Change::Replace(node, shift) => {
                 let dead = pick(node);
                 let dead_member = &cluster.members[&dead];
@@ -320,9 +320,6 @@ fn run(case: &Case) -> Result<(), TestCaseError> {
                 prop_assert!(remaining < replicas as usize);
                 prop_assert_eq!(machines(&cluster.members, &datacenter).len(), before);
                 prop_assert!(!matches!(goal, Goal::Join(_)) || before < replicas as usize);
-            }
-            Err(PlanRefused::NoReplication { datacenter, .. }) => {
-                prop_assert!(!cluster.replication.contains_key(&datacenter));
             }
             Err(refused) => prop_assert!(false, "{}", refused),
         }

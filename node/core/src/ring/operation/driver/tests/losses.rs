@@ -220,7 +220,15 @@ fn operation_fails_when_target_is_removed() {
     let moves = moves_of(&first, 0, 5, usize::MAX);
     let (kind, node_id) = (OperationKind::Leave, Some(node(0)));
     let also = BTreeSet::new();
-    let operation = Operation { kind, node: node_id, member: None, rebalance: true, also };
+    let operation = Operation {
+        kind,
+        node: node_id,
+        member: None,
+        rebalance: true,
+        also,
+        replication: Default::default(),
+        updated: Default::default(),
+    };
     let progress = OperationProgress { replaces: None, cancelling: false, moves };
     let state = OperationState::Running(progress);
     first
