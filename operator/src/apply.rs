@@ -110,7 +110,13 @@ impl ApplyError {
             _ => None,
         };
         let non_blocking = match self {
-            _ if matches!(step, Step::StayReady(_) | Step::SetDefaults { .. }) => true,
+            _ if matches!(
+                step,
+                Step::StayReady(_) | Step::SetDefaults { .. } | Step::Recover { .. }
+            ) =>
+            {
+                true
+            }
             Self::UnknownKind { .. } | Self::NameTaken(_) | Self::ExpansionFailed { .. } => true,
             Self::Invalid { .. } => true,
             Self::Refused { .. } => step.is_object_sync(),
@@ -176,6 +182,7 @@ impl ApplyContext {
             | Step::Post { pod, .. }
             | Step::Cancel { pod, .. }
             | Step::SetDefaults { pod, .. }
+            | Step::Recover { pod, .. }
             | Step::StayReady(pod) => self.call_node(cluster, pod, step).await,
             Step::Evict(pod) => self.evict(cluster, pod, &action).await,
             Step::DeletePod(pod) => self.delete_pod_unless(cluster, pod, is_running, &action).await,
@@ -232,6 +239,7 @@ impl ApplyContext {
             Step::Post { request, .. } => drop(nodes.post(ip, token, request).await?),
             Step::Cancel { id, .. } => drop(nodes.cancel(ip, token, id).await?),
             Step::SetDefaults { change, .. } => drop(nodes.set_defaults(ip, token, change).await?),
+            Step::Recover { request, .. } => drop(nodes.recover(ip, token, request).await?),
             Step::StayReady(_) => drop(nodes.stay_ready(ip, token).await?),
             _ => return Err(ApplyError::UnsafePlan(step.describe())),
         }

@@ -110,6 +110,7 @@ pub type VolumePlace = VolumeDestination;
     printcolumn(name = "Degraded", type_ = "string", json_path = r#".status.conditions[?(@.type=="Degraded")].status"#),
     printcolumn(name = "Version", type_ = "string", json_path = ".status.version"),
     printcolumn(name = "Access", type_ = "string", json_path = ".status.access.mode", description = "Whether clients need credentials"),
+    printcolumn(name = "Copies", type_ = "string", json_path = ".status.ring.factors", description = "Current replication factors"),
     printcolumn(name = "Phase", type_ = "string", json_path = ".status.phase", priority = 1),
     printcolumn(name = "Epoch", type_ = "integer", json_path = ".status.ring.epoch", priority = 1),
     printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp"),
@@ -140,7 +141,7 @@ pub type VolumePlace = VolumeDestination;
              another backup, create a new KVCluster")
 )]
 #[x_kube(validation = Rule::new("self.nodes >= self.replication.factors.map(f, f.factor).sum()")
-    .message("nodes must be at least the sum of the replication factors: raise nodes, or lower a factor before the cluster is created"))]
+    .message("nodes must be at least the sum of the replication factors: raise nodes, or lower a factor"))]
 #[x_kube(validation = Rule::new(concat!(
         "size(self.topology.racks) == 0 ? size(self.replication.factors) == 1 : ",
         "self.replication.factors.all(f, self.topology.racks.exists(r, r.datacenter == f.datacenter))"
@@ -198,11 +199,8 @@ pub struct KVClusterSpec {
     #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]
     pub image_pull_secrets: Vec<SecretName>,
 
-    /// Replication factors, which are immutable, and default consistency levels.
+    /// Replication factors and default consistency levels. Both change while the cluster serves.
     #[serde(default)]
-    #[x_kube(validation = Rule::new("self.factors == oldSelf.factors")
-        .message("replication.factors are fixed when the cluster is created: they are stored in the \
-             cluster document; create another KVCluster"))]
     pub replication: Replication,
 
     /// Partitioning of the hash ring. Immutable.

@@ -14,7 +14,7 @@ use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use hyper::{Method, Request, Response};
 use kvasir_admin_api::{
     BucketResponse, DocumentPut, DocumentResponse, InitRequest, OperationRequest, OperationStatus,
-    Probe, Problem, RepairStatus, Status, probes, routes,
+    Probe, Problem, RecoverRequest, RecoveryPlan, RepairStatus, Status, probes, routes,
 };
 use kvasir_client::{Connections, Tls, Wire};
 use kvasir_core::ring::SettingsChange;
@@ -153,6 +153,16 @@ impl NodeAdmin {
         request: &InitRequest,
     ) -> Result<DocumentResponse, AdminError> {
         self.send(Method::POST, ip, routes::INIT, Some(token), Some(request)).await
+    }
+
+    /// `POST /v1/cluster/recover`.
+    pub async fn recover(
+        &self,
+        ip: &str,
+        token: &str,
+        request: &RecoverRequest,
+    ) -> Result<RecoveryPlan, AdminError> {
+        self.send(Method::POST, ip, routes::RECOVER, Some(token), Some(request)).await
     }
 
     /// `POST /v1/operations`.

@@ -28,10 +28,10 @@ use serde_json::{Value, json};
 pub use containers::{is_node_ready, is_running};
 
 use crate::access::ObservedAccess;
-use crate::crd::{KVCluster, TlsSpec};
+use crate::crd::{KVCluster, TlsSpec, USUAL_WEIGHT};
 use crate::node_admin::NodeAdmin;
 use crate::render::compare::is_operator_entry;
-use crate::render::racks::DATACENTER;
+use crate::render::racks::{DATACENTER, WEIGHT};
 use crate::render::{KINDS, is_custom_kind, names};
 use crate::snapshot::{
     ObjectName, ObservedNode, ObservedPod, ObservedStatefulSet, ObservedVolume, OperatorEnv,
@@ -281,6 +281,9 @@ fn observe_pod(pod: &Pod, now: Timestamp) -> ObservedPod {
         uid: pod.uid().unwrap_or_default(),
         rack: label(names::RACK),
         datacenter: variable(DATACENTER).and_then(|found| found.value.clone()).unwrap_or_default(),
+        weight: variable(WEIGHT)
+            .and_then(|found| found.value.as_ref()?.parse().ok())
+            .unwrap_or(USUAL_WEIGHT),
         ordinal: ordinal(&pod.name_any()),
         age: pod.creation_timestamp().map_or(Duration::ZERO, |at| since(at.0)),
         ready_for: ready.map(|ready| {

@@ -117,6 +117,7 @@ pub struct ObservedPod {
     pub uid: String,
     pub rack: String,
     pub datacenter: String,
+    pub weight: i32,
     pub ordinal: i32,
     pub age: Duration,
     /// How long the pod has been ready; `None` if it is not ready.

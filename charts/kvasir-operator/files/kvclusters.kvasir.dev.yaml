@@ -40,6 +40,10 @@ spec:
       jsonPath: .status.access.mode
       name: Access
       type: string
+    - description: Current replication factors
+      jsonPath: .status.ring.factors
+      name: Copies
+      type: string
     - jsonPath: .status.phase
       name: Phase
       priority: 1
@@ -553,7 +557,9 @@ spec:
                   - datacenter: dc1
                     factor: 3
                   sloppyQuorum: true
-                description: Replication factors, which are immutable, and default consistency levels.
+                description: >-
+                  Replication factors and default consistency levels. Both change while the
+                  cluster serves.
                 properties:
                   allowWeakQuorum:
                     default: false
@@ -624,8 +630,6 @@ spec:
                   rule: "!has(self.writeQuorum) || string(self.writeQuorum).matches('^[a-z_]+$') || int(self.writeQuorum) <= self.factors.map(f, f.factor).sum()"
                 - message: "a read may miss an acknowledged write: readQuorum plus writeQuorum must exceed the sum of the replication factors, or both must be local_quorum or each_quorum; raise one, or set allowWeakQuorum"
                   rule: "self.allowWeakQuorum || (has(self.readQuorum) && string(self.readQuorum) in ['local_quorum', 'each_quorum'] && has(self.writeQuorum) && string(self.writeQuorum) in ['local_quorum', 'each_quorum']) || (!has(self.readQuorum) || string(self.readQuorum) == 'quorum' ? self.factors.map(f, f.factor).sum() / 2 + 1 : string(self.readQuorum) == 'one' || string(self.readQuorum) == 'local_one' ? 1 : string(self.readQuorum) == 'all' ? self.factors.map(f, f.factor).sum() : string(self.readQuorum) == 'local_quorum' ? self.factors.map(f, f.factor / 2 + 1).min() : string(self.readQuorum) == 'each_quorum' ? self.factors.map(f, f.factor / 2 + 1).sum() : int(self.readQuorum)) + (!has(self.writeQuorum) || string(self.writeQuorum) == 'quorum' ? self.factors.map(f, f.factor).sum() / 2 + 1 : string(self.writeQuorum) == 'one' || string(self.writeQuorum) == 'local_one' ? 1 : string(self.writeQuorum) == 'all' ? self.factors.map(f, f.factor).sum() : string(self.writeQuorum) == 'local_quorum' ? self.factors.map(f, f.factor / 2 + 1).min() : string(self.writeQuorum) == 'each_quorum' ? self.factors.map(f, f.factor / 2 + 1).sum() : int(self.writeQuorum)) > self.factors.map(f, f.factor).sum()"
-                - message: "replication.factors are fixed when the cluster is created: they are stored in the cluster document; create another KVCluster"
-                  rule: self.factors == oldSelf.factors
               resources:
                 default:
                   limits:
@@ -1103,7 +1107,7 @@ spec:
                           default: 100
                           description: |-
                             Relative share of data for each node of the rack: a node with weight 200 holds twice as much
-                            as one with 100 in the same data center. Immutable.
+                            as one with 100 in the same data center. Changing it restarts the rack, and moves data.
                           format: int32
                           maximum: 10000.0
                           minimum: 1.0
@@ -1131,11 +1135,11 @@ spec:
                     x-kubernetes-list-type: map
                 type: object
                 x-kubernetes-validations:
-                - message: "a rack's data center, zone and weight cannot change: replace it with a rack of a different name"
+                - message: "a rack's data center, zone and witness cannot change: replace it with a rack of a different name"
                   rule: >-
                     oldSelf.racks.all(o, self.racks.all(r, r.name != o.name || (r.datacenter ==
-                    o.datacenter && r.zone == o.zone && r.weight == o.weight))) && ((size(self.racks) ==
-                    0) == (size(oldSelf.racks) == 0) || (self.racks.all(r, r.name != 'default' ||
+                    o.datacenter && r.zone == o.zone && r.witness == o.witness))) && ((size(self.racks)
+                    == 0) == (size(oldSelf.racks) == 0) || (self.racks.all(r, r.name != 'default' ||
                     r.zone == '') && oldSelf.racks.all(o, o.name != 'default' || o.zone == '')))
                 - message: "a rack's storageClassName cannot change, because volumes cannot move between classes: replace it with a rack of a different name"
                   rule: "oldSelf.racks.all(o, self.racks.all(r, r.name != o.name || (has(r.storage) && has(r.storage.storageClassName) ? r.storage.storageClassName : '') == (has(o.storage) && has(o.storage.storageClassName) ? o.storage.storageClassName : '')))"
@@ -1176,7 +1180,7 @@ spec:
             - storage
             type: object
             x-kubernetes-validations:
-            - message: "nodes must be at least the sum of the replication factors: raise nodes, or lower a factor before the cluster is created"
+            - message: "nodes must be at least the sum of the replication factors: raise nodes, or lower a factor"
               rule: self.nodes >= self.replication.factors.map(f, f.factor).sum()
             - message: >-
                 every data center in replication.factors needs a rack in topology.racks;
@@ -1299,7 +1303,9 @@ spec:
                 format: int32
                 type: integer
               loss:
-                description: The outage for which the annotation `kvasir.dev/accept-loss` counts.
+                description: >-
+                  The outage for which the annotation `kvasir.dev/accept-loss` or
+                  `kvasir.dev/recover` counts.
                 properties:
                   down:
                     default: []
@@ -1621,6 +1627,11 @@ spec:
               ring:
                 description: Summary of the latest cluster document reported by the nodes.
                 properties:
+                  adopted:
+                    description: |-
+                      Whether these factors have matched the spec. Until then, a difference means that the volumes
+                      belong to another cluster. Afterwards, it is a change to carry out.
+                    type: boolean
                   balanced:
                     default: ""
                     description: |-
@@ -1648,6 +1659,11 @@ spec:
                     description: Number of members in the cluster document.
                     format: int32
                     type: integer
+                  multiSite:
+                    description: >-
+                      Whether the cluster has had several data centers. The last one then keeps its
+                      own Service.
+                    type: boolean
                   partitions:
                     description: Number of partitions in the ring.
                     format: int32

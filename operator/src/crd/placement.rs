@@ -175,13 +175,13 @@ pub struct Ring {
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new(concat!(
         "oldSelf.racks.all(o, self.racks.all(r, r.name != o.name || (",
-        "r.datacenter == o.datacenter && r.zone == o.zone && r.weight == o.weight))) && ",
+        "r.datacenter == o.datacenter && r.zone == o.zone && r.witness == o.witness))) && ",
         // An empty list stands for one rack named `default`, in any zone.
         "((size(self.racks) == 0) == (size(oldSelf.racks) == 0) || ",
         "(self.racks.all(r, r.name != 'default' || r.zone == '') && ",
         "oldSelf.racks.all(o, o.name != 'default' || o.zone == '')))"
     ))
-    .message("a rack's data center, zone and weight cannot change: replace it with a rack of a \
+    .message("a rack's data center, zone and witness cannot change: replace it with a rack of a \
          different name"))]
 #[x_kube(validation = Rule::new(concat!(
         "oldSelf.racks.all(o, self.racks.all(r, r.name != o.name || ",
@@ -226,7 +226,7 @@ pub struct Rack {
     #[schemars(extend("maxProperties" = 16))]
     pub node_selector: std::collections::BTreeMap<String, String>,
     /// Relative share of data for each node of the rack: a node with weight 200 holds twice as much
-    /// as one with 100 in the same data center. Immutable.
+    /// as one with 100 in the same data center. Changing it restarts the rack, and moves data.
     #[serde(default = "usual_weight")]
     #[schemars(range(min = 1, max = 10_000))]
     pub weight: i32,

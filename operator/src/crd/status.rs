@@ -120,7 +120,7 @@ pub struct KVClusterStatus {
     /// The pod templates that worked last, while newer ones are being rolled out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollout: Option<RolloutStatus>,
-    /// The outage for which the annotation `kvasir.dev/accept-loss` counts.
+    /// The outage for which the annotation `kvasir.dev/accept-loss` or `kvasir.dev/recover` counts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub loss: Option<LossStatus>,
     /// State of the restore requested by `spec.restoreFrom`.
@@ -171,6 +171,13 @@ pub struct RingStatus {
     #[serde(default, skip_serializing_if = "String::is_empty")]
     #[schemars(length(max = 1024))]
     pub factors: String,
+    /// Whether these factors have matched the spec. Until then, a difference means that the volumes
+    /// belong to another cluster. Afterwards, it is a change to carry out.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub adopted: bool,
+    /// Whether the cluster has had several data centers. The last one then keeps its own Service.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub multi_site: bool,
 }
 
 /// An outage in which replicas cannot be rebuilt without giving up writes.
@@ -395,7 +402,7 @@ pub enum OperationType {
     Leave,
     /// Rebuild a lost member's replicas on the new node in its pod.
     Replace,
-    /// Redistribute partitions so that every member has its share.
+    /// Redistribute partitions so that every member has its share, or change their factors.
     Rebalance,
     /// Record in the cluster document that a member moved to another Kubernetes node.
     Relocate,

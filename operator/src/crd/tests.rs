@@ -228,12 +228,11 @@ fn only_a_witness_may_be_in_a_data_center_without_replicas() {
 }
 
 #[test]
-fn cluster_name_and_replication_factors_are_immutable() {
+fn cluster_name_is_immutable_but_replication_is_not() {
     assert_update_rejected(json!({}), json!({"clusterName": "other"}), "clusterName cannot change");
-    assert_update_rejected(
+    assert_update_accepted(
         json!({}),
         json!({"replication": {"factors": [{"datacenter": "dc1", "factor": 1}]}}),
-        "are fixed when",
     );
     let levels = json!({"sloppyQuorum": false, "readQuorum": "one", "writeQuorum": "all"});
     assert_update_accepted(json!({}), json!({"replication": levels}));
@@ -279,11 +278,11 @@ fn racks_can_be_added_and_removed_but_not_moved() {
     assert_update_rejected(
         racks(first.clone()),
         racks(json!([rack("r1", "b")])),
-        "zone and weight cannot change",
+        "zone and witness cannot change",
     );
     let elsewhere = json!([rack("default", "a")]);
-    assert_update_rejected(json!({}), racks(elsewhere.clone()), "zone and weight cannot change");
-    assert_update_rejected(racks(elsewhere), json!({}), "zone and weight cannot change");
+    assert_update_rejected(json!({}), racks(elsewhere.clone()), "zone and witness cannot change");
+    assert_update_rejected(racks(elsewhere), json!({}), "zone and witness cannot change");
     assert_update_accepted(json!({}), racks(json!([rack("default", "")])));
     let with = |more: Value| {
         let mut rack = rack("r1", "a");
@@ -293,7 +292,7 @@ fn racks_can_be_added_and_removed_but_not_moved() {
     let storage = |size: &str, class: &str| {
         with(json!({"storage": {"size": size, "storageClassName": class}}))
     };
-    assert_update_rejected(with(json!({})), with(json!({"weight": 50})), "weight");
+    assert_update_accepted(with(json!({})), with(json!({"weight": 50})));
     assert_update_accepted(with(json!({})), with(json!({"resources": {"requests": {"cpu": "2"}}})));
     assert_update_accepted(with(json!({})), with(json!({"storage": {"size": "30Gi"}})));
     assert_update_accepted(storage("30Gi", "a"), storage("20Gi", "a"));

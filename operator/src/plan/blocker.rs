@@ -23,8 +23,8 @@ pub enum Blocker {
     ClusterNameMismatch { found: String, wanted: String },
     #[error(
         "the volumes belong to a cluster with replication factors {found}, but the spec has \
-         {wanted}, and neither can change: delete this KVCluster, which retains the volumes, \
-         and recreate it with replication.factors {found}, or use a different metadata.name to get new volumes"
+         {wanted}: to use them, set replication.factors to {found}, and change it once the cluster \
+         is Valid; or use a different metadata.name to get new volumes"
     )]
     ReplicationMismatch { found: String, wanted: String },
     #[error(
@@ -164,6 +164,11 @@ pub enum Blocker {
          can. Otherwise make sure that their old nodes stay off, and give up {writes}: {command}"
     )]
     LossNotAccepted { pods: String, writes: String, command: String },
+    #[error(
+        "a recovery gave up the node in {pod}, which can never serve again: start it empty with \
+         kubectl delete pvc/{claim} pod/{pod}"
+    )]
+    GivenUp { pod: String, claim: String },
     #[error("pod {pod} has taken Kubernetes node {worker} from the member in {member}: {remedy}")]
     Displaced { pod: String, member: String, worker: String, remedy: String },
     #[error("{0}")]
@@ -244,6 +249,7 @@ impl Blocker {
             Self::LostVolume { .. } => "LostVolume",
             Self::UnmountedVolume { .. } => "UnmountedVolume",
             Self::LossNotAccepted { .. } => "LossNotAccepted",
+            Self::GivenUp { .. } => "GivenUp",
             Self::Displaced { .. } => "Displaced",
             Self::DiskFull(_) => "DiskFull",
             Self::ReplicasAtRisk(_) => "ReplicasAtRisk",
@@ -282,6 +288,7 @@ impl Blocker {
             | Self::LostVolume { .. }
             | Self::UnmountedVolume { .. }
             | Self::LossNotAccepted { .. }
+            | Self::GivenUp { .. }
             | Self::Displaced { .. }
             | Self::DiskFull(_)
             | Self::ReplicasAtRisk(_)

@@ -13,7 +13,7 @@ use super::blocker::Blocker;
 use super::racks::{RackPlan, total_nodes};
 use super::step::{PodTarget, Step};
 use super::view::{ClusterView, is_initialized};
-use crate::crd::KVClusterSpec;
+use crate::crd::{KVCluster, KVClusterSpec};
 use crate::snapshot::{ObservedPod, Snapshot};
 
 /// Returns the step that forms the cluster, or the reason why it cannot be formed.
@@ -152,8 +152,13 @@ pub fn replication_factors(spec: &KVClusterSpec) -> BTreeMap<String, u32> {
     factors.map(|f| (f.datacenter.clone(), u32::try_from(f.factor).unwrap_or(0))).collect()
 }
 
-/// Formats replication factors, as in `dc1=3,dc2=3`.
-pub fn format_factors(factors: &BTreeMap<String, u32>) -> String {
-    Vec::from_iter(factors.iter().map(|(datacenter, factor)| format!("{datacenter}={factor}")))
-        .join(",")
+/// Returns the factors of the ring as of the last status, or those of the spec before that.
+pub fn recorded_factors(cluster: &KVCluster) -> BTreeMap<String, u32> {
+    let parse = |part: &str| {
+        let (datacenter, factor) = part.split_once('=')?;
+        Some((datacenter.to_owned(), factor.parse().ok()?))
+    };
+    let ring = cluster.status.as_ref().and_then(|status| status.ring.as_ref());
+    let recorded = ring.and_then(|ring| ring.factors.split(',').map(parse).collect());
+    recorded.unwrap_or_else(|| replication_factors(&cluster.spec))
 }

@@ -61,7 +61,7 @@ pub fn plan_change(
     // The mode is fixed once declared, and Redis clients can only use a bucket in Redis mode.
     let new_database = !current.declared && current.bucket.is_database();
     let mode = if new_database { Mode::Redis } else { current.settings.mode };
-    let wanted = bucket.spec.settings.resolve(&cluster.spec.replication, mode);
+    let wanted = bucket.spec.settings.resolve(&super::levels::wanted(cluster), mode);
     let mut wanted = wanted.map_err(|reason| invalid(reason.to_string()))?;
     if bucket.spec.settings.atomic.is_none() {
         wanted.atomic = current.settings.atomic;

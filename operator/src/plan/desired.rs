@@ -28,6 +28,7 @@ pub struct WantedObjects<'a> {
     /// The pod templates that replace those of the spec, by rack.
     pub templates: &'a BTreeMap<String, Value>,
     pub budget: Budget,
+    pub client_datacenter: Option<&'a str>,
 }
 
 /// Renders all objects except the token Secret.
@@ -44,6 +45,7 @@ fn render_objects(snapshot: &Snapshot, wanted: WantedObjects) -> Vec<Value> {
         racks: &racks,
         templates: wanted.templates,
         budget: wanted.budget,
+        client_datacenter: wanted.client_datacenter,
         live: &snapshot.objects,
         env: &snapshot.env,
     })
@@ -74,7 +76,12 @@ pub fn is_up_to_date(snapshot: &Snapshot, pod: &ObservedPod) -> bool {
     let set = snapshot.stateful_sets.get(&pod.rack);
     let restarted = set.map_or("", |set| set.restarted_at.as_str());
     let is_restarted = restarted.is_empty() || pod.restarted_at == restarted;
-    is_restarted && is_current(snapshot, &pod.rack, &pod.inputs_hash)
+    // The weight is not among the hashed inputs, which must stay the same for existing pods.
+    let live = snapshot.live_stateful_set(&pod.rack);
+    let rack = live.and_then(|set| render::racks::from_stateful_set(set, &Default::default()));
+    is_restarted
+        && rack.is_none_or(|rack| rack.weight == pod.weight)
+        && is_current(snapshot, &pod.rack, &pod.inputs_hash)
 }
 
 /// Whether the pod would be recreated from the current spec. This is false while its StatefulSet

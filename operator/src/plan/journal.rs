@@ -13,7 +13,9 @@ use super::blocker::Blocker;
 use super::racks::{self, RackPlan};
 use super::step::Step;
 use super::view::ClusterView;
-use super::{bootstrap, leave, membership, moves, rebalance, repair, replace, rollout, shrink};
+use super::{
+    bootstrap, leave, membership, moves, rebalance, repair, replace, rollout, shape, shrink,
+};
 use crate::crd::{Operation, OperationStep, OperationType};
 use crate::render;
 use crate::snapshot::{ObjectName, Snapshot};
@@ -201,10 +203,11 @@ fn is_still_rejected(
     let wanted = match operation.kind {
         OperationType::Join => pod_wanted,
         OperationType::Leave => !pod_wanted,
+        OperationType::Rebalance => shape::is_wanted(snapshot, view, operation),
         _ => true,
     };
-    let same_pod =
-        snapshot.pods.get(&operation.pod).is_some_and(|pod| pod.uid == operation.pod_uid);
+    let same_pod = moves::changes_shape(operation)
+        || snapshot.pods.get(&operation.pod).is_some_and(|pod| pod.uid == operation.pod_uid);
     let since = snapshot.now.duration_since(operation.started_at.0);
     !operation.refusal.is_empty()
         && wanted
@@ -256,7 +259,7 @@ fn advance(
                 match permanent_rejection(snapshot, &step) {
                     // Drop the operation. A repair is retried after a delay, and a rebalance once
                     // the members or their partitions change.
-                    Some(_) if ends_on_rejection(operation.kind) => return false,
+                    Some(_) if ends_on_rejection(&operation) => return false,
                     Some(reason) => {
                         planned
                             .blockers
@@ -277,8 +280,9 @@ fn advance(
     true
 }
 
-fn ends_on_rejection(kind: OperationType) -> bool {
-    matches!(kind, OperationType::Repair | OperationType::Rebalance)
+fn ends_on_rejection(operation: &Operation) -> bool {
+    !moves::changes_shape(operation)
+        && matches!(operation.kind, OperationType::Repair | OperationType::Rebalance)
 }
 
 fn advance_once(
@@ -294,6 +298,9 @@ fn advance_once(
             .map_or(Progress::Finished, Progress::Step),
         OperationType::Join => membership::advance_join(snapshot, view, racks, operation),
         OperationType::Replace => replace::advance(snapshot, view, operation),
+        OperationType::Rebalance if moves::changes_shape(operation) => {
+            shape::advance(snapshot, view, operation)
+        }
         OperationType::Rebalance => rebalance::advance(snapshot, view, operation),
         OperationType::Relocate => membership::advance_relocate(snapshot, view, operation),
         OperationType::Restart => rollout::advance(snapshot, view, operation),

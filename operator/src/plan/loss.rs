@@ -6,8 +6,9 @@
 
 use std::collections::BTreeSet;
 
-use kvasir_admin_api::text::{lost_writes, named, short_id};
+use kvasir_admin_api::text::{lost_writes, named, nodes, short_id};
 use kvasir_admin_api::{Loss, OperationRequest, Status};
+use kvasir_core::id::NodeId;
 
 use super::blocker::Blocker;
 use super::bootstrap::pod_target;
@@ -23,6 +24,8 @@ pub struct LossPlan {
     pub record: Option<LossStatus>,
     pub step: Option<Step>,
     pub blocker: Option<Blocker>,
+    /// How to recover from a lost majority, for the conditions.
+    pub advice: Option<String>,
 }
 
 pub fn plan(snapshot: &Snapshot, view: &ClusterView) -> LossPlan {
@@ -43,14 +46,14 @@ pub fn plan(snapshot: &Snapshot, view: &ClusterView) -> LossPlan {
     let down = view.members().filter(|row| at_stake.nodes.contains(&row.id));
     let down = down.filter(|row| !row.liveness.is_up()).map(|row| row.id.to_string());
     record.down = BTreeSet::from_iter(down.chain(record.down)).into_iter().collect();
-    let accepted = accepted_members(snapshot, &record);
+    let accepted = accepted(snapshot, names::ACCEPT_LOSS, &record);
     if !loss.nodes.iter().all(|id| accepted.contains(&*short_id(*id))) {
         let blocker = Some(advise(snapshot, &at_stake, &record));
-        return LossPlan { record: Some(record), step: None, blocker };
+        return LossPlan { record: Some(record), blocker, ..LossPlan::default() };
     }
     let request = OperationRequest { accept_loss: loss.nodes.clone(), ..request.clone() };
     let step = view.contact_pod().map(|pod| Step::Post { pod: pod_target(pod), request });
-    LossPlan { record: Some(record), step, blocker: None }
+    LossPlan { record: Some(record), step, ..LossPlan::default() }
 }
 
 /// Whether none of the outage's members has returned, and its replicas are not all rebuilt.
@@ -71,30 +74,39 @@ fn all_losses(status: &Status) -> Loss {
     all
 }
 
-/// Reads the annotation, which has the form `SINCE:ID,ID`.
-fn accepted_members<'a>(snapshot: &'a Snapshot, record: &LossStatus) -> BTreeSet<&'a str> {
+/// Reads an annotation of the form `SINCE:ID,ID`.
+pub fn accepted<'a>(snapshot: &'a Snapshot, name: &str, record: &LossStatus) -> BTreeSet<&'a str> {
     let annotations = snapshot.cluster.metadata.annotations.as_ref();
-    let parts = annotations.and_then(|all| all.get(names::ACCEPT_LOSS)?.split_once(':'));
+    let parts = annotations.and_then(|all| all.get(name)?.split_once(':'));
     let ids = parts.filter(|(since, _)| since.parse() == Ok(record.since)).map(|(_, ids)| ids);
     ids.into_iter().flat_map(|ids| ids.split(',')).map(str::trim).collect()
 }
 
+/// Returns the command that sets such an annotation.
+pub fn command(snapshot: &Snapshot, name: &str, record: &LossStatus, items: &[String]) -> String {
+    format!(
+        "kubectl annotate -n {} kvc/{} --overwrite {name}={}:{}",
+        snapshot.cluster.metadata.namespace.as_deref().unwrap_or("default"),
+        names::cluster(&snapshot.cluster),
+        record.since,
+        items.join(",")
+    )
+}
+
+/// Names members by their pods, if all are known.
+pub fn describe(snapshot: &Snapshot, members: &BTreeSet<NodeId>) -> String {
+    let pods = members.iter().map(|id| snapshot.last_pod_of(&id.to_string()));
+    match pods.collect::<Option<BTreeSet<_>>>() {
+        Some(pods) => named("pod", pods),
+        None => nodes(members),
+    }
+}
+
 fn advise(snapshot: &Snapshot, loss: &Loss, record: &LossStatus) -> Blocker {
-    let cluster = &snapshot.cluster;
-    let pods = loss.nodes.iter().map(|id| snapshot.last_pod_of(&id.to_string()).map(str::to_owned));
-    let ids = Vec::from_iter(loss.nodes.iter().copied().map(short_id)).join(",");
+    let ids = Vec::from_iter(loss.nodes.iter().copied().map(short_id));
     Blocker::LossNotAccepted {
-        pods: match pods.collect::<Option<BTreeSet<_>>>() {
-            Some(pods) => named("pod", pods),
-            None => named("node", loss.nodes.iter().copied().map(short_id)),
-        },
+        pods: describe(snapshot, &loss.nodes),
         writes: lost_writes(loss),
-        command: format!(
-            "kubectl annotate -n {} kvc/{} --overwrite {}={}:{ids}",
-            cluster.metadata.namespace.as_deref().unwrap_or("default"),
-            names::cluster(cluster),
-            names::ACCEPT_LOSS,
-            record.since
-        ),
+        command: command(snapshot, names::ACCEPT_LOSS, record, &ids),
     }
 }

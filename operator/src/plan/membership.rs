@@ -12,7 +12,7 @@ use super::blocker::Blocker;
 use super::journal::Progress;
 use super::racks::{RackPlan, total_nodes, wants_pod};
 use super::view::ClusterView;
-use super::{displacement, leave, moves, rebalance, replace};
+use super::{displacement, leave, moves, rebalance, replace, shape};
 use crate::crd::{Operation, OperationStep, OperationType};
 use crate::snapshot::{ObservedPod, Snapshot};
 
@@ -28,11 +28,17 @@ pub fn due(
     if let Some(relocation) = due_relocation(snapshot, view) {
         return moves::adopt_or_start(view, relocation).map(Some);
     }
+    if let Some(change) = shape::running(snapshot, view)? {
+        return Ok(Some(change));
+    }
     if let Some(join) = running_join(snapshot, view) {
         return moves::adopt_or_start(view, join).map(Some);
     }
     if let Some(join) = next_join(snapshot, view, racks) {
         return moves::adopt_or_start(view, join).map(Some);
+    }
+    if let Some(change) = shape::due(snapshot, view)? {
+        return Ok(Some(change));
     }
     if total_nodes(racks) <= snapshot.cluster.spec.nodes {
         // Racks are still gaining nodes, so data that is moved now would move again.
@@ -122,7 +128,7 @@ fn running_join(snapshot: &Snapshot, view: &ClusterView) -> Option<Operation> {
 ///
 /// A node in the pod of a lost member is skipped, because it must replace that member. Otherwise
 /// dead members would accumulate until no majority is left. The node joins without data if another
-/// join or a leave follows, so that the last operation moves all data at once.
+/// change follows, so that the last operation moves all data at once.
 fn next_join(snapshot: &Snapshot, view: &ClusterView, racks: &[RackPlan]) -> Option<Operation> {
     let members = i32::try_from(view.members().count()).unwrap_or(i32::MAX);
     let missing = total_nodes(racks) - members;
@@ -138,12 +144,13 @@ fn next_join(snapshot: &Snapshot, view: &ClusterView, racks: &[RackPlan]) -> Opt
         .iter()
         .chain(&view.own)
         .map(|(id, response)| (*id, response.pod))
-        .filter(|(id, pod)| !pod.deleting && view.member(*id).is_none() && is_discovered(*id))
+        .filter(|(id, pod)| !pod.deleting && view.is_newcomer(*id) && is_discovered(*id))
         .filter(|(id, pod)| missing > 0 && !takes_over(*id) && may_join(snapshot, view, racks, pod))
         .min_by(|a, b| a.1.name.cmp(&b.1.name))?;
     let base = node_operation(snapshot, view, OperationType::Join, id);
     let is_witness = racks.iter().any(|plan| plan.rack.name == pod.rack && plan.rack.witness);
-    let without_data = missing > 1 || leave_follows || is_witness;
+    let without_data =
+        missing > 1 || leave_follows || is_witness || shape::pending(snapshot, view).is_some();
     Some(with_pod(snapshot, pod, Operation { without_data, ..base }))
 }
 

@@ -36,12 +36,14 @@ mod pod_health;
 mod problems;
 pub mod racks;
 pub mod rebalance;
+mod recovery;
 pub mod repair;
 pub mod replace;
 pub mod restore;
 mod retention;
 pub mod rollout;
 mod settings;
+mod shape;
 pub mod shrink;
 pub mod status;
 pub mod step;
@@ -88,7 +90,7 @@ pub fn plan(snapshot: &Snapshot) -> Plan {
     let mut steps = retention::retain_steps(snapshot, &view);
     steps.retain(|_| mode == Mode::Running || !is_planted(Bug::RetainOnlyWhileRunning));
     blockers.extend(retention::blocker(snapshot, &steps));
-    let loss = loss::plan(snapshot, &view);
+    let loss = recovery::plan(snapshot, &view).unwrap_or_else(|| loss::plan(snapshot, &view));
     blockers.extend(loss.blocker.filter(|_| !hibernating));
     blockers.extend(access::blocker(snapshot));
     let mut pass = Pass::new(snapshot, &view, mode);
@@ -112,8 +114,8 @@ pub fn plan(snapshot: &Snapshot) -> Plan {
     blockers.extend(volumes::expansion_blocker(snapshot));
     let changing = status::is_changing(snapshot, &steps);
     steps.extend(endpoints::steps(snapshot));
-    // A failure ends the pass, and must not keep the budget open.
-    steps.sort_by_key(|step| !step.protects());
+    // A failure ends the pass, and must neither keep the budget open nor prevent a recovery.
+    steps.sort_by_key(|step| (!step.protects(), !matches!(step, Step::Recover { .. })));
     let inputs = StatusInputs {
         view: &view,
         operation: pass.journal.operation,
@@ -122,6 +124,7 @@ pub fn plan(snapshot: &Snapshot) -> Plan {
         restore: restore_status,
         rollout,
         loss: loss.record,
+        recovery: loss.advice,
         changing,
     };
     let status = status::status(snapshot, &inputs);
@@ -201,7 +204,12 @@ impl<'a> Pass<'a> {
         let actions = self.actions(&all);
         self.blockers.extend(rollout::manual_blocker(snapshot, view, &all));
         let racks = desired_racks(snapshot, view, &self.racks, operation.as_ref());
-        let wanted = WantedObjects { racks: &racks, templates: &templates, budget: self.budget };
+        let wanted = WantedObjects {
+            racks: &racks,
+            templates: &templates,
+            budget: self.budget,
+            client_datacenter: endpoints::only_datacenter(snapshot),
+        };
         let (mut steps, conflicts) = match self.mode {
             Mode::Running => desired::sync_objects(snapshot, view, wanted),
             Mode::Hibernating => hibernate::steps(snapshot, view, wanted),
@@ -298,7 +306,10 @@ fn desired_racks(
     }
     match displacement::unplaced_members(snapshot, view).next() {
         Some(_) => racks,
-        None => racks::scaled_up(&racks, snapshot.cluster.spec.nodes),
+        None => {
+            shape::grow_racks(snapshot, view, &mut racks);
+            racks::scaled_up(&racks, snapshot.cluster.spec.nodes)
+        }
     }
 }
 

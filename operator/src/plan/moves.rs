@@ -100,6 +100,7 @@ pub fn completed_all_moves(operation: &Operation) -> bool {
     let moves = match operation.kind {
         OperationType::Join | OperationType::Leave => !operation.without_data,
         OperationType::Replace => true,
+        OperationType::Rebalance if changes_shape(operation) => false,
         // A rejected rebalance also counts, so that it is not retried until something changes.
         OperationType::Rebalance => return operation.step != OperationStep::Cancelling,
         _ => false,
@@ -109,12 +110,25 @@ pub fn completed_all_moves(operation: &Operation) -> bool {
     moves && all_moved && final_steps.contains(&operation.step)
 }
 
-fn operation_kind(operation: &Operation) -> Option<OperationKind> {
+pub fn changes_factors(operation: &Operation) -> bool {
+    operation_kind(operation) == Some(OperationKind::Replicas)
+}
+
+/// Whether the operation belongs to `plan::shape`.
+pub fn changes_shape(operation: &Operation) -> bool {
+    matches!(operation_kind(operation), Some(OperationKind::Replicas | OperationKind::Update))
+}
+
+pub fn operation_kind(operation: &Operation) -> Option<OperationKind> {
     Some(match operation.kind {
         OperationType::Join => OperationKind::Join,
         OperationType::Leave => OperationKind::Leave,
         OperationType::Replace => OperationKind::Replace,
-        OperationType::Rebalance => OperationKind::Rebalance,
+        OperationType::Rebalance => match operation.id.split_once('-') {
+            Some(("replicas", _)) => OperationKind::Replicas,
+            Some(("update", _)) => OperationKind::Update,
+            _ => OperationKind::Rebalance,
+        },
         OperationType::Relocate => OperationKind::Relocate,
         OperationType::Form | OperationType::Restart | OperationType::Repair => return None,
     })

@@ -63,6 +63,11 @@ fn pod_problems(snapshot: &Snapshot, view: &ClusterView) -> Vec<Blocker> {
             _ => {}
         }
     }
+    let given_up =
+        view.own.iter().filter(|(id, _)| view.is_given_up(**id)).map(|(_, node)| node.pod);
+    blockers.extend(
+        given_up.map(|pod| Blocker::GivenUp { pod: pod.name.clone(), claim: pod.volume.clone() }),
+    );
     blockers.extend(view.foreign.iter().map(|(pod, found)| Blocker::ForeignVolume {
         pod: pod.name.clone(),
         claim: pod.volume.clone(),

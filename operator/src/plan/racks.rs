@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::blocker::Blocker;
+use super::bootstrap::recorded_factors;
 use super::view::{ClusterView, is_initialized};
 use crate::crd::{NodeStatus, OperationType, Rack, USUAL_WEIGHT};
 use crate::render;
@@ -93,9 +94,8 @@ fn retired_racks(snapshot: &Snapshot, view: &ClusterView, spec_racks: &[Rack]) -
             .or_else(|| rack_from_members(view, name))
             .or_else(|| rack_from_pods(snapshot, view, name))
     });
-    let factors = &snapshot.cluster.spec.replication.factors;
-    let is_witness =
-        |rack: &Rack| factors.iter().all(|factor| factor.datacenter != rack.datacenter);
+    let factors = recorded_factors(&snapshot.cluster);
+    let is_witness = |rack: &Rack| !factors.contains_key(&rack.datacenter);
     racks.map(|rack| Rack { witness: is_witness(&rack), ..rack }).collect()
 }
 

@@ -17,7 +17,7 @@ use super::repair::fnv1a_hex;
 use super::view::ClusterView;
 use super::{moves, replace};
 use crate::crd::{Operation, OperationStep, OperationType};
-use crate::snapshot::{ObservedPod, Snapshot};
+use crate::snapshot::Snapshot;
 
 /// How long a rebalance waits for a new pod to become a member.
 const NEW_POD_GRACE: Duration = Duration::from_secs(120);
@@ -27,10 +27,7 @@ pub fn due(snapshot: &Snapshot, view: &ClusterView) -> Result<Option<Operation>,
     let layout = layout_hash(view);
     let old = snapshot.cluster.status.as_ref().and_then(|status| status.ring.as_ref());
     let tried = old.is_some_and(|ring| ring.balanced == layout);
-    let is_starting = |pod: &ObservedPod| {
-        !view.has_member(pod) && pod.failure_reason.is_none() && pod.age < NEW_POD_GRACE
-    };
-    if tried || !needs_rebalance(view) || snapshot.pods.values().any(is_starting) {
+    if tried || !needs_rebalance(view) || awaits_new_pod(snapshot, view) {
         return Ok(None);
     }
     let operation = Operation {
@@ -43,6 +40,11 @@ pub fn due(snapshot: &Snapshot, view: &ClusterView) -> Result<Option<Operation>,
         view.check_healthy().map_err(Blocker::ChangeWaiting)?;
     }
     Ok(Some(operation))
+}
+
+pub fn awaits_new_pod(snapshot: &Snapshot, view: &ClusterView) -> bool {
+    let mut outside = snapshot.pods.values().filter(|pod| !view.has_member(pod));
+    outside.any(|pod| pod.failure_reason.is_none() && pod.age < NEW_POD_GRACE)
 }
 
 /// Whether partitions are badly placed, and there are enough machines to fix that.

@@ -104,7 +104,7 @@ fn being_replaced<'a>(view: &ClusterView<'a>) -> Vec<LostMember<'a>> {
 
 fn non_members<'a>(view: &ClusterView<'a>) -> BTreeMap<&'a str, (NodeId, &'a ObservedPod)> {
     let all = view.blank.iter().chain(&view.own);
-    all.filter(|(id, response)| view.member(**id).is_none() && !response.pod.deleting)
+    all.filter(|(id, response)| view.is_newcomer(**id) && !response.pod.deleting)
         .map(|(id, response)| (response.pod.name.as_str(), (*id, response.pod)))
         .collect()
 }
@@ -158,6 +158,7 @@ pub fn may_interrupt(view: &ClusterView, operation: &Operation, replacement: &Op
     let running = moves::reported_status(view, operation).is_some_and(moves::is_running);
     match operation.kind {
         OperationType::Repair | OperationType::Restart => true,
+        OperationType::Rebalance if moves::changes_factors(operation) => true,
         OperationType::Join | OperationType::Rebalance | OperationType::Relocate => !running,
         OperationType::Leave => !running && !super::is_shrinking(operation),
         OperationType::Replace

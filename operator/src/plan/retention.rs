@@ -3,36 +3,49 @@
 //! They get an owner reference only once the nodes have shown that the volumes match the spec.
 //! Removing it protects data, and so happens in every state of the cluster.
 
+use kvasir_admin_api::text;
 use serde_json::{Value, json};
 
 use super::blocker::Blocker;
-use super::bootstrap::{format_factors, replication_factors};
+use super::bootstrap::replication_factors;
 use super::step::Step;
 use super::view::ClusterView;
 use crate::certificates::is_self_issued;
-use crate::crd::Keep;
+use crate::crd::{Keep, OperationType};
 use crate::render::compare::controller_uid;
 use crate::render::{self, metadata, names};
 use crate::snapshot::{ObjectName, ObservedVolume, Snapshot};
 
 /// Returns the name and replication factors that the volumes have, as last reported.
 fn found(snapshot: &Snapshot, view: &ClusterView) -> Option<(String, String)> {
-    let reported = view.cluster().map(|c| (c.cluster_name.clone(), format_factors(&c.replication)));
+    let reported = view.cluster().map(|c| (c.cluster_name.clone(), text::factors(&c.replication)));
     let ring = snapshot.cluster.status.as_ref().and_then(|status| status.ring.as_ref());
     let ring = ring.filter(|ring| !ring.factors.is_empty());
     reported.or(ring.map(|ring| (ring.cluster_name.clone(), ring.factors.clone())))
+}
+
+/// Whether this resource formed the cluster, or has had its factors. A reinstall with wrong values
+/// must not remove replicas.
+pub fn is_adopted(snapshot: &Snapshot, view: &ClusterView) -> bool {
+    let status = snapshot.cluster.status.as_ref();
+    let wanted = text::factors(&replication_factors(&snapshot.cluster.spec));
+    status.and_then(|status| status.ring.as_ref()).is_some_and(|ring| ring.adopted)
+        || status
+            .and_then(|status| status.operation.as_ref())
+            .is_some_and(|last| last.kind == OperationType::Form)
+        || found(snapshot, view).is_some_and(|(_, factors)| factors == wanted)
 }
 
 /// Reports where the cluster on the volumes contradicts the spec.
 pub fn mismatches(snapshot: &Snapshot, view: &ClusterView) -> Vec<Blocker> {
     let Some((name, factors)) = found(snapshot, view) else { return Vec::new() };
     let spec = &snapshot.cluster.spec;
-    let (mut blockers, wanted) = (Vec::new(), format_factors(&replication_factors(spec)));
+    let (mut blockers, wanted) = (Vec::new(), text::factors(&replication_factors(spec)));
     if name != spec.cluster_name {
         let wanted = spec.cluster_name.clone();
         blockers.push(Blocker::ClusterNameMismatch { found: name, wanted });
     }
-    if factors != wanted {
+    if !is_adopted(snapshot, view) {
         blockers.push(Blocker::ReplicationMismatch { found: factors, wanted });
     }
     blockers

@@ -4,10 +4,9 @@
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use k8s_openapi::jiff::SignedDuration;
-use kvasir_admin_api::Verdict;
+use kvasir_admin_api::{Verdict, text};
 
 use super::blocker::Blocker;
-use super::bootstrap::format_factors;
 use super::desired::is_up_to_date;
 use super::node_rows::node_rows;
 use super::settings::version_numbers;
@@ -15,7 +14,8 @@ use super::step::Step;
 use super::stopping::{self, Obstacle};
 use super::view::{ClusterView, is_initialized};
 use super::{
-    access, certificates, conditions, endpoints, hibernate, moves, rebalance, repair, volumes,
+    access, certificates, conditions, endpoints, hibernate, moves, rebalance, repair, retention,
+    volumes,
 };
 use crate::crd::{
     KVClusterStatus, LossStatus, Operation, OperationStep, OperationType, RestoreStatus,
@@ -35,6 +35,8 @@ pub struct StatusInputs<'a> {
     pub restore: Option<RestoreStatus>,
     pub rollout: Option<RolloutStatus>,
     pub loss: Option<LossStatus>,
+    /// The way out of a lost majority.
+    pub recovery: Option<String>,
     /// The result of [`is_changing`].
     pub changing: bool,
 }
@@ -126,7 +128,9 @@ fn ring_status(
         hash: cluster.document_hash.clone(),
         members: count(cluster.members),
         cluster_name: cluster.cluster_name.clone(),
-        factors: format_factors(&cluster.replication),
+        factors: text::factors(&cluster.replication),
+        adopted: retention::is_adopted(snapshot, view),
+        multi_site: cluster.replication.len() > 1 || old.as_ref().is_some_and(|old| old.multi_site),
         partitions: count(newest.partitions.total),
         balanced: match ended.is_some_and(leaves_balanced) {
             true => rebalance::layout_hash(view),
@@ -176,7 +180,7 @@ impl ClusterConditions {
         };
         let degraded =
             match rejected_operation(inputs).or(find_blocker(inputs, condition::DEGRADED)) {
-                Some(blocker) => yes(blocker.reason(), blocker.to_string()),
+                Some(blocker) => yes(blocker.reason(), with_recovery(inputs, blocker.to_string())),
                 None => no("AsExpected", "no problems detected"),
             };
         let mut planned = Self {
@@ -328,6 +332,14 @@ fn rejected_operation<'a>(inputs: &'a StatusInputs) -> Option<&'a Blocker> {
     inputs.blockers.iter().find(|blocker| matches!(blocker, Blocker::OperationRejected { .. }))
 }
 
+fn with_recovery(inputs: &StatusInputs, message: String) -> String {
+    match &inputs.recovery {
+        // The command comes last, and must fit into the condition.
+        Some(advice) => format!("{message:.300}. {advice}"),
+        None => message,
+    }
+}
+
 fn available(snapshot: &Snapshot, inputs: &StatusInputs) -> ConditionValue {
     let Some(newest) = inputs.view.newest() else {
         if let Some(denied) =
@@ -344,10 +356,10 @@ fn available(snapshot: &Snapshot, inputs: &StatusInputs) -> ConditionValue {
             format!("no node of the cluster responds{}", reason.unwrap_or_default()),
         );
     };
-    let mut sentence = newest.safety.sentence.clone();
+    let mut sentence = with_recovery(inputs, newest.safety.sentence.clone());
     let can_rebuild =
         newest.can_abandon() && !newest.lacks_majority() && newest.partitions.no_owner == 0;
-    if newest.is_beyond_replacement() && !can_rebuild {
+    if newest.is_beyond_replacement() && !can_rebuild && newest.recovery.is_none() {
         sentence += ". If the volumes of the nodes that are down are lost, save what is left with a \
                      KVBackup that has allowWithoutQuorum: true, and restore it into a new cluster";
     }
@@ -461,6 +473,9 @@ fn describe_operation(operation: &Operation) -> (&'static str, String) {
         OperationType::Replace => {
             let lost = &operation.replaces;
             ("Replacing", format!("rebuilding the replicas of node {lost} on {pod}"))
+        }
+        OperationType::Rebalance if moves::changes_factors(operation) => {
+            ("ChangingReplicas", "changing the replication factors".to_owned())
         }
         OperationType::Rebalance => {
             ("Rebalancing", "rebalancing partitions across the members".to_owned())

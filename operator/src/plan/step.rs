@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use k8s_openapi::jiff::Timestamp;
-use kvasir_admin_api::{InitRequest, OperationKind, OperationRequest};
+use kvasir_admin_api::{InitRequest, OperationKind, OperationRequest, RecoverRequest};
 use kvasir_core::ring::SettingsChange;
 use serde_json::Value;
 
@@ -92,6 +92,11 @@ pub enum Step {
     Cancel {
         pod: PodTarget,
         id: String,
+    },
+    /// Go on without a majority, through a survivor.
+    Recover {
+        pod: PodTarget,
+        request: RecoverRequest,
     },
     /// Change the default consistency levels through the pod's node.
     SetDefaults {
@@ -193,6 +198,7 @@ impl Step {
             Self::Cancel { pod, id } => {
                 format!("cancel operation {id} through pod {}", pod.name)
             }
+            Self::Recover { pod, .. } => format!("recover the cluster through pod {}", pod.name),
             Self::SetDefaults { pod, .. } => {
                 format!("change the default levels through pod {}", pod.name)
             }
@@ -241,6 +247,7 @@ impl Step {
             Self::Form { .. } => "form",
             Self::Post { .. } => "post",
             Self::Cancel { .. } => "cancel",
+            Self::Recover { .. } => "recover",
             Self::SetDefaults { .. } => "set_defaults",
             Self::RevertTemplate { .. } => "revert_template",
             Self::OrphanPods { .. } => "orphan_pods",

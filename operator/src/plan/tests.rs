@@ -197,6 +197,7 @@ impl Scenario {
             } else {
                 ObservedNode::NotQueried
             },
+            weight: 100,
         }
     }
 

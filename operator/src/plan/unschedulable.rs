@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use super::blocker::Blocker;
+use super::bootstrap::recorded_factors;
 use super::volumes;
 use crate::crd::{NodeState, UpdateType};
 use crate::render::compare::parse_quantity;
@@ -71,10 +72,9 @@ pub fn is_held_by_volume(pod: &ObservedPod) -> bool {
 /// Whether the pod ran until it got the new template, and the other members can rebuild its data.
 fn may_move_with_template(snapshot: &Snapshot, pod: &ObservedPod) -> bool {
     let trial = snapshot.cluster.status.as_ref().and_then(|it| it.rollout.as_ref()?.trial.as_ref());
-    let factors = snapshot.cluster.spec.replication.factors.iter();
     trial.is_some_and(|it| it.was_ready && (&it.pod, &it.inputs) == (&pod.name, &pod.inputs_hash))
         && snapshot.member_rows().all(|row| row.pod == pod.name || row.state == NodeState::Up)
-        && factors.map(|factor| factor.factor).sum::<i32>() >= 3
+        && recorded_factors(&snapshot.cluster).values().sum::<u32>() >= 3
 }
 
 /// Whether the pod's PVC is unbound, and asks for more than its StatefulSet now would.

@@ -118,6 +118,17 @@ impl<'a> ClusterView<'a> {
         self.members().find(|row| row.id == id)
     }
 
+    /// Whether a recovery has given the node up for good.
+    pub fn is_given_up(&self, id: NodeId) -> bool {
+        self.newest()
+            .is_some_and(|status| status.nodes.iter().any(|row| row.id == id && row.given_up))
+    }
+
+    /// Whether the node is no member, but can become one.
+    pub fn is_newcomer(&self, id: NodeId) -> bool {
+        self.member(id).is_none() && !self.is_given_up(id)
+    }
+
     pub fn member_by_id_str(&self, id: &str) -> Option<&'a NodeStatus> {
         self.members().find(|row| row.id.to_string() == id)
     }

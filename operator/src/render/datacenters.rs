@@ -8,11 +8,12 @@ use crate::crd::KVCluster;
 
 const NAME_MAX_CHARS: usize = 63;
 
-/// Returns each data center with the name of its Service. There are none for a single one.
+/// Returns each data center with the name of its Service, once there have been several.
 pub fn service_names(cluster: &KVCluster) -> Vec<(&str, String)> {
     let factors = &cluster.spec.replication.factors;
-    let datacenters =
-        factors.iter().filter(|_| factors.len() > 1).map(|factor| &*factor.datacenter);
+    let ring = cluster.status.as_ref().and_then(|status| status.ring.as_ref());
+    let is_multi_site = factors.len() > 1 || ring.is_some_and(|ring| ring.multi_site);
+    let datacenters = factors.iter().filter(|_| is_multi_site).map(|factor| &*factor.datacenter);
     let name = |datacenter: &str| match format!("{}-in-{datacenter}", names::cluster(cluster)) {
         name if name.len() <= NAME_MAX_CHARS => name,
         name => format!("{name:.54}-{:.8}", hash::digest(&json!(datacenter))),
@@ -22,7 +23,7 @@ pub fn service_names(cluster: &KVCluster) -> Vec<(&str, String)> {
 
 /// They are reachable only inside Kubernetes, whatever the type of the main client Service.
 pub fn services(cluster: &KVCluster) -> Vec<Value> {
-    let main = network::client_service(cluster);
+    let main = network::client_service(cluster, None);
     let service = |(datacenter, name): (&str, String)| {
         let mut service = object(cluster, "v1", "Service", &name);
         let (selector, ports) = (&main["spec"]["selector"], &main["spec"]["ports"]);

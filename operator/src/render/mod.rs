@@ -43,6 +43,8 @@ pub struct Desired<'a> {
     /// Pod templates to use instead of those that the spec describes, by rack.
     pub templates: &'a BTreeMap<String, Value>,
     pub budget: Budget,
+    /// The only data center to which the client Service routes, if it is limited.
+    pub client_datacenter: Option<&'a str>,
     /// The existing objects. A StatefulSet keeps its original claim template, which is immutable.
     pub live: &'a BTreeMap<ObjectName, Value>,
     /// The CA certificates with which clients verify the nodes.
@@ -57,7 +59,7 @@ pub fn objects(desired: Desired) -> Vec<Value> {
     all.extend([
         config::config_map(cluster),
         network::peer_service(cluster),
-        network::client_service(cluster),
+        network::client_service(cluster, desired.client_datacenter),
     ]);
     all.extend(datacenters::services(cluster));
     all.extend(config::stopped_host(cluster));

@@ -36,6 +36,8 @@ pub const CLUSTER_ID: &str = "kvasir.dev/cluster-id";
 pub const NODE_ID: &str = "kvasir.dev/node-id";
 /// Annotation of a `KVCluster` with which an administrator gives up the replicas of some members.
 pub const ACCEPT_LOSS: &str = "kvasir.dev/accept-loss";
+/// Annotation of a `KVCluster` with which an administrator recovers it from a lost majority.
+pub const RECOVER: &str = "kvasir.dev/recover";
 /// The value of `app.kubernetes.io/name` on the operator's own pods.
 pub const OPERATOR: &str = "kvasir-operator";
 /// The field manager of everything that is applied.

@@ -30,7 +30,7 @@ pub fn peer_service(cluster: &KVCluster) -> Value {
 }
 
 /// Renders the client Service, which routes only to ready nodes.
-pub fn client_service(cluster: &KVCluster) -> Value {
+pub fn client_service(cluster: &KVCluster, datacenter: Option<&str>) -> Value {
     let settings = &cluster.spec.client_service;
     let mut service = object(cluster, "v1", "Service", names::cluster(cluster));
     for (name, value) in &settings.annotations {
@@ -44,6 +44,9 @@ pub fn client_service(cluster: &KVCluster) -> Value {
             "appProtocol": app_protocol(cluster),
         }],
     });
+    if let Some(datacenter) = datacenter {
+        service["spec"]["selector"][names::DATACENTER] = json!(datacenter);
+    }
     if settings.redis {
         let port = json!({"name": "redis", "port": names::REDIS, "targetPort": "redis", "protocol": "TCP"});
         service["spec"]["ports"].as_array_mut().into_iter().for_each(|all| all.push(port.clone()));

@@ -34,6 +34,7 @@ fn rendered(cluster: &KVCluster, live: &BTreeMap<ObjectName, Value>) -> Vec<Valu
         live,
         authorities: None,
         env: &env,
+        client_datacenter: None,
     })
 }
 

@@ -33,6 +33,7 @@ mod revocation;
 mod scenarios;
 mod search;
 mod secrets;
+mod shapes;
 mod steps;
 mod stuck;
 mod users;

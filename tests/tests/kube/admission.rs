@@ -78,9 +78,9 @@ fn check_invalid_changes(kvc: &Kvc<'_>) {
         ("shrinking storage", json!({"storage": {"size": "512Mi"}}), "shrink"),
         ("another clusterName", json!({"clusterName": "other"}), "clusterName cannot change"),
         (
-            "another N",
-            json!({"replication": {"factors": [{"datacenter": "dc1", "factor": 1}]}}),
-            "fixed",
+            "N above the nodes",
+            json!({"replication": {"factors": [{"datacenter": "dc1", "factor": 7}]}}),
+            "raise nodes",
         ),
         (
             "another zone",

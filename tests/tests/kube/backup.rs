@@ -310,11 +310,11 @@ pub fn rescue(
     changes: &Value,
 ) {
     let scenario = demo.scenario;
-    wait_until("the condition points to the backup", TIMEOUT, || {
+    wait_until("the majority is lost", TIMEOUT, || {
         let available = demo.condition("Available").unwrap_or_default().to_string();
-        if available.contains("allowWithoutQuorum") { Ok(()) } else { Err(available) }
+        if available.contains("kvasir.dev/recover") { Ok(()) } else { Err(available) }
     });
-    let mut page = documented_objects(storage, "recovery.md", "A majority");
+    let mut page = documented_objects(storage, "recovery.md", "Move to a new cluster");
     scenario.apply_value(&page["KVBackup"]);
     let saved = wait_for_backup(scenario, "rescue");
     assert!(saved["message"].to_string().contains("recent writes may be missing"), "{saved}");

@@ -21,6 +21,7 @@ mod protection;
 mod racks;
 mod readme;
 mod scripts;
+mod shapes;
 mod upgrade;
 mod usage;
 mod workers;

@@ -8,6 +8,7 @@
 //! the next turn.
 
 mod clients;
+mod copies;
 mod safety;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,15 +22,11 @@ use kvasir_core::gossip::{
     Addresses, DocumentId, Gossip, GossipConfig, Labels, LocalNode, MemberStatus, MemberView,
 };
 use kvasir_core::id::{ClusterId, NodeId};
-use kvasir_core::ring::moves::Holder;
-use kvasir_core::ring::operation::driver::{
-    CopiedReplica, MemberHealth, MoveLimits, MoveReport, next_child, nodes_to_poll,
-};
+use kvasir_core::ring::operation::driver::{MemberHealth, MoveLimits, MoveReport, next_child};
 use kvasir_core::ring::operation::{self, PlannedOperation};
 use kvasir_core::ring::planner::layout;
 use kvasir_core::ring::{
-    Document, Member, MemberState, NewCluster, Partition, Ring, SealedDocument, SlotState,
-    TokenSecret, check_child,
+    Document, Member, MemberState, NewCluster, Ring, SealedDocument, TokenSecret, check_child,
 };
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -82,7 +79,7 @@ impl RunningNode {
                 rack: setting("RACK"),
                 zone: setting("ZONE"),
                 datacenter: or_default(setting("DATACENTER"), "dc1"),
-                weight: 100,
+                weight: setting("WEIGHT").parse().unwrap_or(100),
             },
             image: text(pod, "/spec/containers/0/image").to_owned(),
             has_no_dns: kubelet::has_no_dns(pod),
@@ -227,7 +224,7 @@ impl FakeNodes {
         else {
             return false;
         };
-        let mut move_reports = reports(&document, &up);
+        let mut move_reports = copies::reports(&document, &up);
         if self.moves_stalled {
             move_reports.values_mut().for_each(|report| *report = MoveReport::default());
         }
@@ -299,6 +296,9 @@ impl FakeNodes {
             }
             ("POST", "/v1/cluster/init") => {
                 self.handle_json(body, |nodes, request| nodes.init(&node, request))
+            }
+            ("POST", "/v1/cluster/recover") => {
+                self.handle_json(body, |nodes, request| nodes.recover(&node, request))
             }
             ("POST", "/v1/operations") => {
                 self.handle_json(body, |nodes, request| nodes.post(&node, request))
@@ -495,7 +495,16 @@ impl FakeNodes {
             }
             None => target.filter(|_| joins).map(|node| member(&node.labels)),
         };
-        let wanted = request.operation(target);
+        let mut wanted = request.operation(target);
+        if request.kind == operation::OperationKind::Update {
+            let all = self
+                .running
+                .values()
+                .map(|node| (self.volumes[&node.volume].id, member(&node.labels)));
+            wanted.updated.extend(
+                all.filter(|(id, new)| parent.members.get(id).is_some_and(|old| old != new)),
+            );
+        }
         let planned = safety::plan(&parent, &request, &wanted, &up)
             .map_err(|rejection| Box::new(Problem::from(rejection)))?;
         let record = match planned {
@@ -540,37 +549,6 @@ impl FakeNodes {
             Some(Some(record)) => (200, json!(OperationStatus::from_record(id, record))),
         }
     }
-}
-
-/// Builds the running nodes' move reports, in which all requested work is done.
-fn reports(document: &Document, up: &[NodeId]) -> BTreeMap<NodeId, MoveReport> {
-    let running_nodes = nodes_to_poll(document).into_iter().filter(|node| up.contains(node));
-    let mut reports: BTreeMap<NodeId, MoveReport> = running_nodes
-        .map(|node| (node, MoveReport { fenced: document.epoch, ..MoveReport::default() }))
-        .collect();
-    for (index, entry) in (0..).zip(&document.table) {
-        let Some((_, slot)) = entry.moving() else { continue };
-        let Some(next) = slot.state.successor() else { continue };
-        let others = entry.slots.values().flatten().filter(|slot| !slot.state.is_moving());
-        let sources: Vec<Holder<NodeId>> = match slot.state {
-            SlotState::Copying(_) => vec![Holder { node: slot.owner, since: slot.since }],
-            _ => others.map(|slot| Holder { node: slot.owner, since: slot.since }).collect(),
-        };
-        let copied = sources.into_iter().filter(|source| up.contains(&source.node)).map(|source| {
-            let partition = Partition { k: document.partition_bits, index };
-            CopiedReplica {
-                partition,
-                since: next.since,
-                source,
-                fenced: entry.version,
-                bytes: 100,
-            }
-        });
-        if let Some(report) = reports.get_mut(&next.node) {
-            report.copied.extend(copied);
-        }
-    }
-    reports
 }
 
 /// Returns the image's tag, which a fake node reports as its version.

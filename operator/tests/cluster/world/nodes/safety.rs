@@ -4,8 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kvasir_admin_api::health::member_health;
 use kvasir_admin_api::problem::code;
-use kvasir_admin_api::{DocumentPut, DocumentResponse, OperationRequest, OperationStatus, Problem};
+use kvasir_admin_api::{
+    DocumentPut, DocumentResponse, OperationRequest, OperationStatus, Problem, RecoverRequest,
+    RecoveryPlan,
+};
 use kvasir_core::id::NodeId;
+use kvasir_core::ring::document::recoveries::next_era;
+use kvasir_core::ring::operation::recover::Casualties;
 use kvasir_core::ring::operation::reports::ReplicaHealth;
 use kvasir_core::ring::operation::{self, OperationRefused, PlannedOperation, loss};
 use kvasir_core::ring::{Operation, SealedDocument, check_child};
@@ -75,6 +80,25 @@ impl FakeNodes {
             self.commit(node, SealedDocument::new(child));
         }
         Ok(json!(OperationStatus::from_record(&request.id, record)))
+    }
+
+    pub(super) fn recover(
+        &mut self,
+        node: &RunningNode,
+        request: RecoverRequest,
+    ) -> Result<Value, Box<Problem>> {
+        let (base, up) = (self.document().cloned().expect("formed"), self.running_ids());
+        let casualties = Casualties { lost: request.lost, ..Casualties::default() };
+        assert!(base.members.keys().all(|id| up.contains(id) != casualties.lost.contains(id)));
+        assert!(request.accept_loss || !casualties.loses_writes(&base));
+        let next = casualties
+            .recover(&base, next_era(base.epoch), &[base.epoch as u32])
+            .map_err(Problem::from)?;
+        let plan = RecoveryPlan::new(&base, &next, &casualties);
+        self.volumes.get_mut(&node.volume).expect("it runs").document =
+            Some(SealedDocument::new(next));
+        self.gossip();
+        Ok(json!(plan))
     }
 
     pub(super) fn put_document(
