@@ -164,15 +164,7 @@ mod tests {
             let mut document = document();
             for (at, (kind, node, state)) in records.iter().enumerate() {
                 let (kind, node, also) = (*kind, Some(id(*node)), BTreeSet::new());
-                let operation = Operation {
-                    kind,
-                    node,
-                    member: None,
-                    rebalance: true,
-                    also,
-                    replication: Default::default(),
-                    updated: Default::default(),
-                };
+                let operation = Operation { node, also, ..Operation::new(kind) };
                 let (state, started) = (state.clone(), at as u64 + 2);
                 let record = OperationRecord { operation, state, started, finished: started };
                 // The IDs deliberately do not follow the order of the operations.

@@ -209,15 +209,7 @@ mod tests {
     fn record(state: operation::OperationState, started: u64, finished: u64) -> OperationRecord {
         let (kind, node) = (OperationKind::Leave, Some(node(3)));
         let also = std::collections::BTreeSet::new();
-        let operation = Operation {
-            kind,
-            node,
-            member: None,
-            rebalance: true,
-            also,
-            replication: Default::default(),
-            updated: Default::default(),
-        };
+        let operation = Operation { node, also, ..Operation::new(kind) };
         OperationRecord { operation, state, started, finished }
     }
 

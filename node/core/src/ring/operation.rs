@@ -236,15 +236,7 @@ mod tests {
     fn request(kind: OperationKind, number: u8) -> Operation {
         let member = (kind == OperationKind::Join).then(|| member(number));
         let (node, also) = (Some(node(number)), BTreeSet::new());
-        Operation {
-            kind,
-            node,
-            member,
-            rebalance: false,
-            also,
-            replication: Default::default(),
-            updated: Default::default(),
-        }
+        Operation { node, member, rebalance: false, also, ..Operation::new(kind) }
     }
 
     fn child(planned: PlannedOperation) -> SealedDocument {

@@ -8,15 +8,7 @@ use super::*;
 fn with_failed_leave(idle: &Snapshot) -> Snapshot {
     let (kind, node) = (OperationKind::Leave, Some(id(2)));
     let record = OperationRecord {
-        operation: RingOperation {
-            kind,
-            node,
-            member: None,
-            rebalance: true,
-            also: BTreeSet::new(),
-            replication: Default::default(),
-            updated: Default::default(),
-        },
+        operation: RingOperation { node, also: BTreeSet::new(), ..RingOperation::new(kind) },
         state: OperationState::Failed(OperationSummary {
             replaces: None,
             moves: 5,

@@ -10,13 +10,9 @@ fn with_repair_progress(snapshot: &Snapshot, done: u32, skipped: u32) -> Snapsho
         updated.cluster.status.as_ref().and_then(|status| status.operation.clone()).unwrap();
     let record = OperationRecord {
         operation: RingOperation {
-            kind: OperationKind::Repair,
-            node: None,
-            member: None,
             rebalance: false,
             also: BTreeSet::new(),
-            replication: Default::default(),
-            updated: Default::default(),
+            ..RingOperation::new(OperationKind::Repair)
         },
         state: OperationState::Done,
         started: 2,

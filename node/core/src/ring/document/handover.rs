@@ -258,15 +258,7 @@ mod tests {
         let progress =
             OperationProgress { replaces: None, cancelling: false, moves: vec![move_record] };
         let (kind, also) = (OperationKind::Rebalance, BTreeSet::new());
-        let operation = Operation {
-            kind,
-            node: None,
-            member: None,
-            rebalance: true,
-            also,
-            replication: Default::default(),
-            updated: Default::default(),
-        };
+        let operation = Operation { also, ..Operation::new(kind) };
         let state = OperationState::Running(progress);
         let record = OperationRecord { operation, state, started: 11, finished: 0 };
         document.operations.insert("r".into(), record);

@@ -242,13 +242,10 @@ mod tests {
         let has_member = matches!(kind, OperationKind::Join | OperationKind::Replace);
         let has_node = !matches!(kind, OperationKind::Rebalance | OperationKind::Double);
         Operation {
-            kind,
             node: has_node.then(|| node(number)),
             member: has_member.then(|| member(number)),
-            rebalance: true,
             also: BTreeSet::new(),
-            replication: Default::default(),
-            updated: Default::default(),
+            ..Operation::new(kind)
         }
     }
 

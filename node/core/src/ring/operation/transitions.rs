@@ -9,9 +9,8 @@
 //! its weight, rack and zone, but never its data center.
 //!
 //! A member's machine changes only through a relocate that is recorded in the same epoch and
-//! changes nothing else about the member, or through an update.
-//! The planner never puts two replicas on one machine, but a
-//! relocate may. This is allowed because the node has already moved, and a document that denied it
+//! changes nothing else about the member, or through an update. The planner never puts two replicas
+//! on one machine, but a relocate may. The node has already moved, and a document that denied it
 //! would hide the risk (see `kvasir_admin_api::SharedMachine`).
 
 use crate::id::NodeId;

@@ -180,13 +180,9 @@ mod tests {
         let slot = slots.iter_mut().find(|slot| slot.owner == node(0)).unwrap();
         *slot = slot.with_stage(Slot::stable(node(0), 1).stage().begin(node(7), 9).unwrap());
         let operation = Operation {
-            kind: OperationKind::Join,
             node: Some(node(7)),
-            member: None,
-            rebalance: true,
             also: BTreeSet::new(),
-            replication: Default::default(),
-            updated: Default::default(),
+            ..Operation::new(OperationKind::Join)
         };
         let state = OperationState::Running(progress);
         let record = OperationRecord { operation, state, started: 8, finished: 0 };

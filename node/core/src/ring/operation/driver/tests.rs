@@ -31,15 +31,7 @@ fn with_operation(
         child.members.entry(move_record.to).or_insert_with(|| member(number));
     }
     let also = BTreeSet::new();
-    let operation = Operation {
-        kind,
-        node: subject,
-        member: None,
-        rebalance: true,
-        also,
-        replication: Default::default(),
-        updated: Default::default(),
-    };
+    let operation = Operation { node: subject, also, ..Operation::new(kind) };
     let state = OperationState::Running(OperationProgress { replaces, cancelling: false, moves });
     let record = OperationRecord { operation, state, started: child.epoch, finished: 0 };
     child.operations.insert(id.into(), record);
@@ -144,15 +136,7 @@ fn submit(
             let adds_member = matches!(kind, OperationKind::Join | OperationKind::Replace);
             let member = subject.filter(|_| adds_member).map(member);
             let (subject, also) = (subject.map(node), BTreeSet::new());
-            let operation = Operation {
-                kind,
-                node: subject,
-                member,
-                rebalance: true,
-                also,
-                replication: Default::default(),
-                updated: Default::default(),
-            };
+            let operation = Operation { node: subject, member, also, ..Operation::new(kind) };
             plan_for(document, id, &operation, replaces.map(node))?
         }
     };
@@ -171,15 +155,7 @@ fn leave(
     rebalance: bool,
 ) -> SealedDocument {
     let (kind, also) = (OperationKind::Leave, also.iter().copied().map(node).collect());
-    let operation = Operation {
-        kind,
-        node: Some(node(number)),
-        member: None,
-        rebalance,
-        also,
-        replication: Default::default(),
-        updated: Default::default(),
-    };
+    let operation = Operation { node: Some(node(number)), rebalance, also, ..Operation::new(kind) };
     match plan_for(document, id, &operation, None) {
         Ok(PlannedOperation::Child(child)) => SealedDocument::new(*child),
         other => panic!("{other:?}"),
@@ -519,15 +495,7 @@ fn move_to_self_is_legal_only_in_own_rebuild() {
     let record = |kind, subject: u8, moves| {
         let mut child = first.child();
         let (node, also) = (Some(node(subject)), BTreeSet::new());
-        let operation = Operation {
-            kind,
-            node,
-            member: None,
-            rebalance: true,
-            also,
-            replication: Default::default(),
-            updated: Default::default(),
-        };
+        let operation = Operation { node, also, ..Operation::new(kind) };
         let progress = OperationProgress { replaces: None, cancelling: false, moves };
         let state = OperationState::Running(progress);
         let record = OperationRecord { operation, state, started: child.epoch, finished: 0 };

@@ -2,8 +2,7 @@
 //!
 //! In each partition that changes, exactly one replica slot makes one transition (`ring::moves`). A
 //! running operation must have planned the move, and its record must contain the proofs.
-//! A resize likewise takes one step. Alternatively,
-//! all partitions are split in two while nothing moves.
+//! A resize likewise takes one step. Or all partitions are split in two while nothing moves.
 
 use std::collections::BTreeMap;
 

@@ -26,15 +26,7 @@ fn verdict(change: impl FnOnce(&mut Document)) -> &'static str {
 fn record(epoch: u64) -> OperationRecord {
     let kind = OperationKind::Leave;
     let also = BTreeSet::new();
-    let operation = Operation {
-        kind,
-        node: None,
-        member: None,
-        rebalance: false,
-        also,
-        replication: Default::default(),
-        updated: Default::default(),
-    };
+    let operation = Operation { rebalance: false, also, ..Operation::new(kind) };
     OperationRecord { operation, state: OperationState::Done, started: epoch, finished: epoch }
 }
 
@@ -67,15 +59,7 @@ fn retargeting_a_waiting_move_requires_a_replace() {
     let moves = vec![waiting(0, first), moved];
     let running = |kind, number, replaces, moves, started| {
         let (node, also) = (Some(node(number)), BTreeSet::new());
-        let operation = Operation {
-            kind,
-            node,
-            member: None,
-            rebalance: true,
-            also,
-            replication: Default::default(),
-            updated: Default::default(),
-        };
+        let operation = Operation { node, also, ..Operation::new(kind) };
         let state =
             OperationState::Running(OperationProgress { replaces, cancelling: false, moves });
         OperationRecord { operation, state, started, finished: 0 }
@@ -286,15 +270,7 @@ fn relocate(child: &mut Document, number: u8, machine: &str) {
     entry.machine = machine.into();
     let (kind, member) = (OperationKind::Relocate, Some(entry.clone()));
     let (node, also) = (Some(node(number)), BTreeSet::new());
-    let operation = Operation {
-        kind,
-        node,
-        member,
-        rebalance: false,
-        also,
-        replication: Default::default(),
-        updated: Default::default(),
-    };
+    let operation = Operation { node, member, rebalance: false, also, ..Operation::new(kind) };
     let record = OperationRecord { operation, ..record(2) };
     child.operations.insert(format!("relocate-{number}"), record);
 }

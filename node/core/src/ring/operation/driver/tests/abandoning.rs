@@ -98,15 +98,7 @@ fn dead_members_leave_one_after_the_other() {
     let mut document = latest(cluster(5, 3));
     for number in [0, 1] {
         let (kind, also) = (OperationKind::Leave, BTreeSet::new());
-        let leave = Operation {
-            kind,
-            node: Some(node(number)),
-            member: None,
-            rebalance: true,
-            also,
-            replication: Default::default(),
-            updated: Default::default(),
-        };
+        let leave = Operation { node: Some(node(number)), also, ..Operation::new(kind) };
         let down = BTreeSet::from_iter(nodes(&[0, 1]));
         let planned = plan_removal(&document, &number.to_string(), &leave, (node(number), &down));
         let Ok(PlannedOperation::Child(child)) = planned else { panic!("{planned:?}") };
@@ -133,15 +125,7 @@ fn site_is_replaced_node_by_node_despite_an_idle_member() {
     let (mut document, down) = (latest(first), nodes(&[0, 2, 4]));
     for (dead, by) in [(0, 8), (2, 9), (4, 7)] {
         let (kind, member, also) = (OperationKind::Replace, Some(member(by)), BTreeSet::new());
-        let replace = Operation {
-            kind,
-            node: Some(node(by)),
-            member,
-            rebalance: true,
-            also,
-            replication: Default::default(),
-            updated: Default::default(),
-        };
+        let replace = Operation { node: Some(node(by)), member, also, ..Operation::new(kind) };
         let lost = (node(dead), &BTreeSet::from_iter(down.clone()));
         let planned = plan_removal(&document, &dead.to_string(), &replace, lost);
         let Ok(PlannedOperation::Child(child)) = planned else { panic!("{planned:?}") };

@@ -220,15 +220,7 @@ fn operation_fails_when_target_is_removed() {
     let moves = moves_of(&first, 0, 5, usize::MAX);
     let (kind, node_id) = (OperationKind::Leave, Some(node(0)));
     let also = BTreeSet::new();
-    let operation = Operation {
-        kind,
-        node: node_id,
-        member: None,
-        rebalance: true,
-        also,
-        replication: Default::default(),
-        updated: Default::default(),
-    };
+    let operation = Operation { node: node_id, also, ..Operation::new(kind) };
     let progress = OperationProgress { replaces: None, cancelling: false, moves };
     let state = OperationState::Running(progress);
     first
