@@ -88,7 +88,7 @@ impl Planted {
         #[cfg(feature = "planted-bugs")]
         {
             CURRENT.set(self);
-            kvasir_core::version::planted::RANK_AS_TIME.set(self.bug == Some(Bug::RankAsTime));
+            kvasir_core::redis::planted::RANK_AS_TIME.set(self.bug == Some(Bug::RankAsTime));
         }
         assert_eq!(current(), self, "this needs `--features planted-bugs`");
     }

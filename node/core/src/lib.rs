@@ -7,6 +7,7 @@
 //!
 //! - [`id`] and [`limits`] for identifiers and size limits.
 //! - [`version`] and [`atomic`] for the record stored under a key, and atomic operations on it.
+//! - [`redis`] for the Redis data types.
 //! - [`ring`] and [`consensus`] for data placement, and how members agree on it.
 //! - [`gossip`] for membership and failure detection.
 //! - [`quorum`] for consistency levels.
@@ -29,6 +30,7 @@ pub mod list;
 pub mod merkle;
 pub mod quorum;
 pub mod reclaim;
+pub mod redis;
 pub mod ring;
 pub mod usage;
 pub mod version;

@@ -10,10 +10,8 @@ use std::cell::LazyCell;
 
 use bytes::Bytes;
 use kvasir_core::atomic::{Draft, ScriptClock};
-use kvasir_core::version::{
-    Context, KeyCommand, KeyOp, OpResult, Payload, PendingEntry, RedisKey, Sibling, SiblingSet,
-    Timestamp,
-};
+use kvasir_core::redis::{KeyCommand, KeyOp, OpResult, PendingEntry, RedisKey};
+use kvasir_core::version::{Context, Payload, Sibling, SiblingSet, Timestamp};
 
 use super::request::conditions::Conditions;
 use super::request::error::RequestError;

@@ -41,8 +41,8 @@ use futures_util::future::LocalBoxFuture;
 
 use kvasir_core::id::NodeId;
 use kvasir_core::merkle::Subtree;
+use kvasir_core::redis::{KeyCommand, OpResult};
 use kvasir_core::usage::{ClusterUsage, UsageQuery};
-use kvasir_core::version::{KeyCommand, OpResult};
 use tokio::time::Instant;
 
 pub use list::mode_check::ModeEffect;

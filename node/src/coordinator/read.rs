@@ -7,7 +7,7 @@ pub(super) mod repair;
 
 use std::rc::Rc;
 
-use kvasir_core::version::LazySet;
+use kvasir_core::redis::LazySet;
 
 use super::quorum::Stop;
 use super::request::Responders;

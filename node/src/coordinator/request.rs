@@ -17,9 +17,10 @@ use futures_util::future::LocalBoxFuture;
 use kvasir_core::id::NodeId;
 use kvasir_core::merkle::Subtree;
 use kvasir_core::quorum::{ConsistencyLevel, QuorumTally};
+use kvasir_core::redis::{KeyCommand, OpResult, Script};
 pub use kvasir_core::ring::Durability;
 use kvasir_core::usage::{ClusterUsage, UsageQuery};
-use kvasir_core::version::{KeyCommand, OpResult, Script, Shape, SiblingSet, Ttl, View, shape};
+use kvasir_core::version::{Shape, SiblingSet, Ttl, View, shape};
 use tokio::time::Instant;
 
 use crate::peer::ScriptRequest;

@@ -11,7 +11,7 @@ pub mod wire;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use kvasir_core::version::{Condition, KeyCommand, KeyOp};
+use kvasir_core::redis::{Condition, KeyCommand, KeyOp};
 use kvasir_storage::TableKey;
 use tokio::time::Instant;
 

@@ -27,7 +27,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvasir_core::version::{Dot, KeyCommand, KeyOp, Payload, SiblingSet};
+use kvasir_core::redis::{KeyCommand, KeyOp};
+use kvasir_core::version::{Dot, Payload, SiblingSet};
 use tokio::time::Instant;
 
 use super::request::error::RequestError;

@@ -21,8 +21,8 @@ use std::time::Duration;
 
 use kvasir_core::atomic::WINDOW_MAX_MS;
 use kvasir_core::id::NodeId;
+use kvasir_core::redis::KeyLimits;
 use kvasir_core::ring::Partition;
-use kvasir_core::version::KeyLimits;
 use kvasir_storage::TableKey;
 use tokio::time::{Instant, timeout_at};
 

@@ -8,7 +8,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError, RwLock};
 
 use kvasir_core::ring::Partition;
 use kvasir_core::usage::Counters;
-use kvasir_core::version::RecordSummary;
+use kvasir_core::usage::RecordSummary;
 use kvasir_storage::{ReadError, Store, TableKey};
 
 use super::record_memo::RecordMemo;

@@ -2,9 +2,10 @@
 
 use bytes::Bytes;
 use kvasir_core::limits::{SIBLINGS_MAX, VALUE_HARD_MAX_BYTES};
+use kvasir_core::redis::{PendingEntry, WriteTiming};
 use kvasir_core::version::{
-    Context, Counter, Dot, DotAllocator, OmittedElements, Payload, PendingEntry, Record, Sibling,
-    SiblingSet, Timestamp, Ttl, WriteTiming,
+    Context, Counter, Dot, DotAllocator, OmittedElements, Payload, Record, Sibling, SiblingSet,
+    Timestamp, Ttl,
 };
 
 use super::error::LocalError;
@@ -164,7 +165,7 @@ pub(super) fn apply_intent(
     let kvasir_core::version::LocalWrite { dot, record, mut delta, duplicates } = written;
     let record = Bytes::from(record.encode_with(&omitted));
     // A TTL change is replicated with the key's values. A replica that gets it late may have freed
-    // them when the old TTL expired (`kvasir_core::version::freeing`).
+    // them when the old TTL expired (`kvasir_core::reclaim::freeing`).
     if overwrite_above.is_none() && delta.has_ttl_change() && !is_planted(Bug::TtlAlone) {
         delta = Record::decode_shared(&record)?.set;
     }

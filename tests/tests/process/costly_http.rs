@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use hyper::Method;
-use kvasir_core::version::collection::MEDIA_TYPE;
+use kvasir_core::redis::json::MEDIA_TYPE;
 use kvasir_tests::load::http::{HttpClient, HttpRequest, TcpDial};
 use kvasir_tests::process::cgroup::Cgroup;
 use kvasir_tests::process::{Cluster, TIMEOUT, run};

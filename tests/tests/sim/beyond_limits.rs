@@ -8,7 +8,7 @@ use hyper::Method;
 use kvasir::planted::Planted;
 use kvasir_cli::backup::report::Report;
 use kvasir_cli::backup::{BackupCommand, create, restore};
-use kvasir_core::version::collection::MEDIA_TYPE;
+use kvasir_core::redis::json::MEDIA_TYPE;
 use kvasir_tests::load::http::{HttpRequest, HttpResponse};
 use kvasir_tests::sim::run;
 use serde_json::{Value, json};

@@ -25,7 +25,9 @@ const ACYCLIC_FOLDERS: &[(&str, &str, &str)] = &[
     ("node/src/", "kvasir", "serve"),
     ("node/src/", "kvasir", "peer_service"),
     ("node/core/src/", "kvasir_core", "gossip"),
+    ("node/core/src/", "kvasir_core", "redis"),
     ("node/core/src/", "kvasir_core", "ring"),
+    ("node/core/src/", "kvasir_core", "version"),
 ];
 
 type ImportGraph = BTreeMap<String, BTreeSet<String>>;

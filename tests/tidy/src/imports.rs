@@ -14,8 +14,10 @@ const CORE: &[ImportRule] = &[
     ("id", &[]),
     ("limits", &[]),
     ("flow", &[]),
+    ("access", &[]),
     ("version", &["id", "limits"]),
-    ("atomic", &["version"]),
+    ("redis", &["access", "limits", "version"]),
+    ("atomic", &["redis", "version"]),
     ("ring", &["id", "limits", "version", "quorum"]),
     ("consensus", &["id", "limits", "ring"]),
     ("gossip", &["id", "limits", "ring", "reclaim"]),
@@ -24,8 +26,7 @@ const CORE: &[ImportRule] = &[
     ("list", &["id", "limits", "version"]),
     ("merkle", &["id", "ring", "version"]),
     ("reclaim", &["id", "version"]),
-    ("usage", &["ring", "version"]),
-    ("access", &[]),
+    ("usage", &["redis", "ring", "version"]),
 ];
 
 /// `kvasir-storage`: keys, tickets and the disk and observer traits at the bottom, the store on

@@ -17,10 +17,10 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::script_clock::ScriptClock;
+use crate::redis::{PendingEntry, RedisKey, WriteTiming};
 use crate::version::register::RECEIPTS_MAX;
 use crate::version::{
-    Actor, Ballot, CodecError, Context, Dot, Payload, PendingEntry, RedisKey, Register, Sibling,
-    SiblingSet, Timestamp, WriteTiming,
+    Actor, Ballot, CodecError, Context, Dot, Payload, Register, Sibling, SiblingSet, Timestamp,
 };
 
 /// How long a plain write may take, clock skew included, and still be ordered among atomic writes.

@@ -5,10 +5,10 @@ mod reuse;
 use bytes::Bytes;
 
 use super::*;
+use crate::redis::{Condition, Expiry, KeyCommand, KeyOp, PendingEntry, RedisKey};
 use crate::version::register::RECEIPTS_MAX;
 use crate::version::{
-    Actor, Ballot, Condition, Context, DotAllocator, Expiry, KeyCommand, KeyOp, Payload,
-    PendingEntry, RedisKey, Sibling, SiblingSet, Timestamp,
+    Actor, Ballot, Context, DotAllocator, Payload, Sibling, SiblingSet, Timestamp,
 };
 
 const NOW_MS: u64 = 100_000;

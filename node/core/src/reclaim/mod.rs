@@ -15,6 +15,7 @@
 pub mod batch;
 pub mod dead;
 pub mod fallback_report;
+pub mod freeing;
 pub mod generation;
 pub mod message;
 pub mod rule;

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::report::{BucketUsage, PartitionUsage, UsageQuery};
 use crate::ring::{BucketName, Clears, Document, Mode};
-use crate::version::{RecordSummary, Visibility};
+use crate::usage::{RecordSummary, Visibility};
 
 /// The most buckets per partition that are counted by name, since clients can create any number.
 pub const BUCKETS_MAX: usize = 2_048;

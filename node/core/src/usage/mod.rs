@@ -3,8 +3,10 @@
 
 mod counters;
 mod report;
+mod summary;
 
 pub use counters::{BUCKETS_MAX, Counters};
 pub use report::{
     BucketUsage, ClusterUsage, NodeUsage, PartitionUsage, UsageQuery, UsageReport, combine,
 };
+pub use summary::{RecordSummary, Visibility};

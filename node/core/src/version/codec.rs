@@ -1,5 +1,5 @@
 //! The binary encoding of sibling sets (*sets* below) and causal contexts, versions 1, 2 and 4.
-//! Version 3 is in [`super::table`], and versions 5 and 6 in `timeline`.
+//! Version 3 is in [`table`], and versions 5 and 6 in `timeline`.
 //!
 //! Each value has exactly one encoding, because Merkle trees and digests compare hashes of the
 //! bytes. The decoder rejects any bytes that the encoder would not have written. It checks every
@@ -24,6 +24,7 @@
 //! dots that are not contiguous with its version vector.
 
 mod sibling;
+pub mod table;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -32,14 +33,15 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use super::dot::{Actor, Dot};
+use super::dot::Dot;
+use super::reader::{CodecError, Reader, bounded_vec, put_dot, put_number};
 use super::register::{Ballot, Register};
 use super::set::SiblingSet;
 use super::sibling::{Payload, Sibling};
-use super::table::{self, OmittedElements, TABLE_VERSION};
 use super::timeline::TIMELINE_VERSION;
 use super::version_vector::Context;
-pub(super) use sibling::{SiblingHeader, put_sibling};
+pub(crate) use sibling::{SiblingHeader, put_sibling};
+use table::{OmittedElements, TABLE_VERSION};
 
 /// The base layout. Sets use it whenever possible, so that every version of Kvasir can read them.
 pub const SET_VERSION: u8 = 1;
@@ -60,23 +62,6 @@ const FIELD_REGISTER: u8 = 2;
 const ROW_MIN_BYTES: usize = 10;
 /// Minimum size of a sibling, which is that of a tombstone.
 const SIBLING_MIN_BYTES: usize = ROW_MIN_BYTES + 9;
-
-/// The bytes are not a valid encoding for this version of Kvasir.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum CodecError {
-    /// Written by another version of Kvasir, or not by Kvasir at all. Upgrading this node may help.
-    #[error("{item} has version {found}, but this node supports only version {known}")]
-    UnknownVersion {
-        /// The structure that was being decoded.
-        item: &'static str,
-        found: u8,
-        known: u8,
-    },
-    #[error("unexpected end of data while reading {0}")]
-    Truncated(&'static str),
-    #[error("not in canonical form: {0}")]
-    NotCanonical(&'static str),
-}
 
 /// Hash of a set's canonical bytes: the first 16 bytes of SHA-256. Equal digests mean equal sets.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -122,7 +107,7 @@ impl SiblingSet {
     }
 
     /// Appends the canonical bytes of a partly decoded set, reinserting its `omitted` elements.
-    pub(super) fn encode_with(&self, omitted: &OmittedElements<'_>, out: &mut Vec<u8>) {
+    pub(crate) fn encode_with(&self, omitted: &OmittedElements<'_>, out: &mut Vec<u8>) {
         let (cleared, register) = (self.incarnation() > 0, self.register());
         if cleared || register.is_some() {
             let fields = if cleared { FIELD_INCARNATION } else { 0 };
@@ -176,13 +161,13 @@ impl SiblingSet {
     }
 
     /// Reads a set that takes up the rest of the input.
-    pub(super) fn read(reader: Reader<'_>) -> Result<Self, CodecError> {
+    pub(crate) fn read(reader: Reader<'_>) -> Result<Self, CodecError> {
         Self::read_omitting(reader, |_, _| false)
     }
 
     /// Like [`Self::read`], but leaves out the version 3 siblings for which `omit` returns true.
     /// `omit` gets a reader at the sibling, and may advance it past the sibling.
-    pub(super) fn read_omitting<'a>(
+    pub(crate) fn read_omitting<'a>(
         mut reader: Reader<'a>,
         omit: impl FnMut(table::EncodedSibling<'a>, &mut Reader<'a>) -> bool,
     ) -> Result<Self, CodecError> {
@@ -211,26 +196,7 @@ impl Sibling {
     }
 }
 
-/// Appends a number in LEB128.
-pub(super) fn put_number(out: &mut Vec<u8>, mut number: u64) {
-    while number >= 0x80 {
-        out.push(number as u8 | 0x80);
-        number >>= 7;
-    }
-    out.push(number as u8);
-}
-
-pub(super) fn put_actor(out: &mut Vec<u8>, actor: &Actor) {
-    out.extend_from_slice(&actor.tag.to_be_bytes());
-    put_number(out, actor.serial);
-}
-
-pub(super) fn put_dot(out: &mut Vec<u8>, dot: &Dot) {
-    put_actor(out, &dot.actor);
-    put_number(out, dot.count);
-}
-
-pub(super) fn put_context(out: &mut Vec<u8>, context: &Context) {
+pub(crate) fn put_context(out: &mut Vec<u8>, context: &Context) {
     put_number(out, context.vector().len() as u64);
     for (actor, count) in context.vector() {
         put_dot(out, &actor.dot(count));
@@ -241,58 +207,14 @@ pub(super) fn put_context(out: &mut Vec<u8>, context: &Context) {
     }
 }
 
-/// Allocates a vector for `count` items. The count is untrusted, so the initial capacity is capped.
-pub(super) fn bounded_vec<T>(count: usize) -> Vec<T> {
-    Vec::with_capacity(count.min(1_024))
-}
-
-/// Reads canonical forms from the front of a slice.
-#[derive(Clone, Copy)]
-pub(super) struct Reader<'a> {
-    rest: &'a [u8],
-    shared: Option<&'a Bytes>,
-}
-
-impl<'a> Reader<'a> {
-    /// Values will be copied out of `bytes`.
-    pub(super) fn new(bytes: &'a [u8]) -> Self {
-        Self { rest: bytes, shared: None }
-    }
-
-    /// Values will share the memory of `bytes`.
-    pub(super) fn shared(bytes: &'a Bytes) -> Self {
-        Self { rest: bytes, shared: Some(bytes) }
-    }
-
-    pub(super) fn take(
-        &mut self,
-        length: usize,
-        item: &'static str,
-    ) -> Result<&'a [u8], CodecError> {
-        let (taken, rest) =
-            self.rest.split_at_checked(length).ok_or(CodecError::Truncated(item))?;
-        self.rest = rest;
-        Ok(taken)
-    }
-
-    pub(super) fn byte(&mut self, item: &'static str) -> Result<u8, CodecError> {
-        Ok(self.take(1, item)?[0])
-    }
-
-    pub(super) fn version(&mut self, item: &'static str, known: u8) -> Result<(), CodecError> {
-        match self.byte(item)? {
-            found if found == known => Ok(()),
-            found => Err(CodecError::UnknownVersion { item, found, known }),
-        }
-    }
-
+impl Reader<'_> {
     /// Reads a set's envelope, if any. Returns the incarnation and the inner layout's version.
-    pub(super) fn set_header(&mut self) -> Result<(u64, u8), CodecError> {
+    pub(crate) fn set_header(&mut self) -> Result<(u64, u8), CodecError> {
         self.envelope(Register::skip).map(|(incarnation, _, version)| (incarnation, version))
     }
 
     /// Reads the ballot of a set's register, if it has one.
-    pub(super) fn accepted_ballot(&mut self) -> Result<Option<Ballot>, CodecError> {
+    pub(crate) fn accepted_ballot(&mut self) -> Result<Option<Ballot>, CodecError> {
         self.envelope(Register::skip).map(|(_, ballot, _)| ballot)
     }
 
@@ -332,65 +254,6 @@ impl<'a> Reader<'a> {
         }
     }
 
-    pub(super) fn rest(&self) -> &'a [u8] {
-        self.rest
-    }
-
-    /// Fails unless everything was read.
-    pub(super) fn end(&self) -> Result<(), CodecError> {
-        match self.rest {
-            [] => Ok(()),
-            _ => Err(CodecError::NotCanonical("trailing bytes")),
-        }
-    }
-
-    pub(super) fn fixed(&mut self, item: &'static str) -> Result<u64, CodecError> {
-        let mut bytes = [0; 8];
-        bytes.copy_from_slice(self.take(8, item)?);
-        Ok(u64::from_be_bytes(bytes))
-    }
-
-    #[inline(always)]
-    pub(super) fn number(&mut self, item: &'static str) -> Result<u64, CodecError> {
-        let mut number = 0;
-        for position in 0..10 {
-            let byte = self.byte(item)?;
-            if position == 9 && byte > 1 {
-                break;
-            }
-            number |= u64::from(byte & 0x7f) << (7 * position);
-            if byte & 0x80 == 0 {
-                if byte == 0 && position > 0 {
-                    return Err(CodecError::NotCanonical("a number is longer than it needs to be"));
-                }
-                return Ok(number);
-            }
-        }
-        Err(CodecError::NotCanonical("a number exceeds 64 bits"))
-    }
-
-    /// Reads an item count, and checks that the remaining input can hold that many items.
-    pub(super) fn count(
-        &mut self,
-        item: &'static str,
-        min_item_bytes: usize,
-    ) -> Result<usize, CodecError> {
-        let count = self.number(item)?;
-        let max_count = (self.rest.len() / min_item_bytes) as u64;
-        if count > max_count {
-            return Err(CodecError::Truncated(item));
-        }
-        Ok(count as usize)
-    }
-
-    pub(super) fn actor(&mut self) -> Result<Actor, CodecError> {
-        Ok(Actor { tag: self.fixed("an actor")?, serial: self.number("an actor's serial")? })
-    }
-
-    pub(super) fn dot(&mut self) -> Result<Dot, CodecError> {
-        Ok(Dot { actor: self.actor()?, count: self.number("a count")? })
-    }
-
     /// Reads ascending dots. Returns each consecutive range as its first dot and its last count.
     fn dots(&mut self, item: &'static str) -> Result<BTreeMap<Dot, u64>, CodecError> {
         let mut runs: BTreeMap<Dot, u64> = BTreeMap::new();
@@ -424,7 +287,7 @@ impl<'a> Reader<'a> {
         SiblingSet::from_parts(context, siblings.into()).ok_or(uncovered)
     }
 
-    pub(super) fn context(&mut self) -> Result<Context, CodecError> {
+    pub(crate) fn context(&mut self) -> Result<Context, CodecError> {
         let count = self.count("the version vector", ROW_MIN_BYTES)?;
         let mut vector = bounded_vec(count);
         for _ in 0..count {
@@ -438,14 +301,5 @@ impl<'a> Reader<'a> {
         let not_canonical =
             CodecError::NotCanonical("the dot cloud holds dots that belong in the version vector");
         Context::from_canonical(vector.into(), cloud).ok_or(not_canonical)
-    }
-
-    pub(super) fn value(&mut self, item: &'static str) -> Result<Bytes, CodecError> {
-        let length = self.count(item, 1)?;
-        let bytes = self.take(length, item)?;
-        Ok(match self.shared {
-            Some(shared) => shared.slice_ref(bytes),
-            None => Bytes::copy_from_slice(bytes),
-        })
     }
 }

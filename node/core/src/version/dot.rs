@@ -63,7 +63,7 @@ impl Actor {
     }
 
     /// Whether the serial is in the range reserved for atomic writes.
-    pub(super) const fn is_atomic(self) -> bool {
+    pub(crate) const fn is_atomic(self) -> bool {
         self.serial >> (LANE_SHIFT - 1) == 1
     }
 

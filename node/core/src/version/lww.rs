@@ -31,15 +31,12 @@
 //!   depend on the siblings that the coordinator covered.
 //! - A delete without a token does not read first, since it covers any higher siblings anyway.
 
-use std::borrow::Cow;
-
 use super::dot::Dot;
 use super::hybrid_clock::Timestamp;
-use super::redis_value::RedisType;
+
 use super::set::SiblingSet;
 use super::sibling::Sibling;
 use super::version_vector::Context;
-use super::view::{Group, View};
 
 /// The maximum number of siblings in one reply. Clients cannot create more under one key.
 const OUTRANKED_MAX: usize = crate::limits::SIBLINGS_MAX;
@@ -70,33 +67,6 @@ impl SiblingSet {
     pub fn top(&self) -> Option<(Dot, &Sibling)> {
         let all = self.siblings().iter().map(|(&dot, sibling)| (dot, sibling));
         all.max_by_key(|(dot, sibling)| sibling.rank(*dot))
-    }
-
-    /// Returns the result of a last-write-wins read at `now_ms` (Unix milliseconds): the newest
-    /// value, unless it was deleted or the key has expired. The newest TTL applies, whether written
-    /// with a value or alone. A Redis collection is returned as one value ([`super::collection`]).
-    pub fn latest(&self, now_ms: u64) -> Option<Group<'_>> {
-        if self.has_elements() {
-            return self.collapse(now_ms);
-        }
-        let resolved = self.resolve(now_ms);
-        if resolved.kind == Some(RedisType::List) {
-            return self.collapse(now_ms);
-        }
-        let (dot, sibling) = resolved.text?;
-        let (timestamp, sibling) = (sibling.timestamp, Cow::Borrowed(sibling));
-        Some(Group { dots: vec![dot], timestamp, sibling, expires_ms: resolved.expires_ms })
-    }
-
-    /// Whether [`Self::latest`] returns nothing and no deadline is pending.
-    pub(crate) fn is_dead(&self, now_ms: u64) -> bool {
-        let resolved = self.resolve(now_ms);
-        resolved.kind.is_none()
-            && resolved.expiries.current().is_none_or(|ttl| ttl.deadline_ms.is_none())
-    }
-
-    pub fn latest_view(&self, now_ms: u64) -> View<'_> {
-        View { groups: self.latest(now_ms).into_iter().collect() }
     }
 
     /// Returns the timestamp for a write that covers all these siblings: `timestamp`, raised above

@@ -9,7 +9,7 @@ use super::hybrid_clock::Timestamp;
 
 /// A sibling's place in last-write-wins order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) struct Rank {
+pub(crate) struct Rank {
     pub timestamp: Timestamp,
     pub dot: Dot,
 }
@@ -17,7 +17,7 @@ pub(super) struct Rank {
 /// When a write counts as made, in Unix milliseconds. The key's [`Timeline`](super::Timeline)
 /// derives it from a rank.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) struct WriteTime(pub u64);
+pub(crate) struct WriteTime(pub u64);
 
 impl WriteTime {
     pub fn is_before(self, deadline_ms: u64) -> bool {

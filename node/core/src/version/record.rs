@@ -9,11 +9,11 @@
 
 use bytes::Bytes;
 
-use super::codec::{CodecError, Reader, put_actor};
+use super::codec::table::{EncodedSibling, OmittedElements};
 use super::dot::Actor;
+use super::reader::{CodecError, Reader, put_actor};
 use super::register::Ballot;
 use super::set::SiblingSet;
-use super::table::{EncodedSibling, OmittedElements};
 
 pub const RECORD_VERSION: u8 = 1;
 

@@ -11,8 +11,8 @@ use std::cmp::Ordering;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::codec::{CodecError, Reader, put_dot, put_number};
 use super::dot::Dot;
+use super::reader::{CodecError, Reader, put_dot, put_number};
 
 pub const RECEIPTS_MAX: usize = 8;
 const BALLOT_MIN_BYTES: usize = 10;

@@ -100,7 +100,7 @@ impl SiblingSet {
     }
 
     #[must_use]
-    pub(super) fn with_timeline(mut self, timeline: Timeline) -> Self {
+    pub(crate) fn with_timeline(mut self, timeline: Timeline) -> Self {
         self.timeline = Some(timeline).filter(|timeline| !timeline.is_empty()).map(Box::new);
         self
     }
@@ -116,16 +116,16 @@ impl SiblingSet {
         self.timeline = Some(timeline).filter(|timeline| !timeline.is_empty());
     }
 
-    pub(super) fn is_superseded(&self, dot: &Dot) -> bool {
+    pub(crate) fn is_superseded(&self, dot: &Dot) -> bool {
         self.context.covers(dot) && !self.siblings.contains_key(dot)
     }
 
     /// Inserts a sibling, whose dot the context must already cover.
-    pub(super) fn insert(&mut self, dot: Dot, sibling: Sibling) {
+    pub(crate) fn insert(&mut self, dot: Dot, sibling: Sibling) {
         self.siblings.insert(dot, sibling);
     }
 
-    pub(super) fn siblings_mut(&mut self) -> impl Iterator<Item = &mut Sibling> {
+    pub(crate) fn siblings_mut(&mut self) -> impl Iterator<Item = &mut Sibling> {
         self.siblings.values_mut()
     }
 
@@ -153,7 +153,7 @@ impl SiblingSet {
     }
 
     /// Whether any entry is a list or belongs to a sorted set.
-    pub(super) fn has_ordered_type(&self) -> bool {
+    pub(crate) fn has_ordered_type(&self) -> bool {
         self.siblings.values().any(|sibling| sibling.payload.is_ordered_type())
             || self.increments.runs().any(|run| run.counter.is_score)
     }
@@ -170,7 +170,7 @@ impl SiblingSet {
     }
 
     /// Removes these actors from the context. None of them may have a sibling.
-    pub(super) fn without_actors(mut self, actors: impl Iterator<Item = Actor>) -> Self {
+    pub(crate) fn without_actors(mut self, actors: impl Iterator<Item = Actor>) -> Self {
         for actor in actors {
             self.context.forget(&actor);
             self.timeline.iter_mut().for_each(|timeline| timeline.forget(actor));

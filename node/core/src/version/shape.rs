@@ -15,9 +15,9 @@ use std::fmt;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::codec::CodecError;
 use super::counter::{Counter, IncrementRun, Increments};
-use super::redis_value::RedisType;
+use super::reader::CodecError;
+
 use super::set::SiblingSet;
 use super::sibling::{Payload, Sibling};
 use super::view::{Group, View};
@@ -98,27 +98,6 @@ impl Shape {
         self.0.view(now_ms)
     }
 
-    /// As [`Self::view`], for a last-write-wins bucket.
-    pub fn latest_view(&self, now_ms: u64) -> View<'_> {
-        let has_list = || self.0.has_ordered_type() && self.kind(now_ms) == Some(RedisType::List);
-        if !self.0.has_elements() && !has_list() {
-            return self.0.latest_view(now_ms);
-        }
-        let resolved = self.0.resolve(now_ms);
-        let visible =
-            self.0.siblings().iter().filter(|(dot, sibling)| !resolved.is_hidden(**dot, sibling));
-        let bytes: u64 = visible.map(|(_, sibling)| original_bytes(&sibling.payload)).sum();
-        // A number that consists only of increments has at least one digit.
-        let bytes = Bytes::copy_from_slice(&bytes.max(1).to_be_bytes());
-        let value = |_: &SiblingSet| Payload::Value { bytes, content_type: None };
-        View { groups: self.0.collapse_with(now_ms, value).into_iter().collect() }
-    }
-
-    /// Returns the key's type in a `redis` bucket.
-    pub fn kind(&self, now_ms: u64) -> Option<RedisType> {
-        self.0.resolve(now_ms).kind
-    }
-
     /// Rebuilds the sibling set with the values from `sets`. Returns `None` if one is missing.
     pub fn with_values(&self, sets: &[SiblingSet]) -> Option<SiblingSet> {
         let found = self.0.siblings().iter().map(|(dot, stub)| {
@@ -177,7 +156,7 @@ pub fn value_bytes(group: &Group<'_>) -> u64 {
     original_bytes(&group.sibling.payload)
 }
 
-fn original_bytes(payload: &Payload) -> u64 {
+pub(crate) fn original_bytes(payload: &Payload) -> u64 {
     let length = |stub: &Bytes| stub.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes));
     payload.value().map_or(0, length)
 }

@@ -59,13 +59,13 @@ pub enum Payload {
     },
     /// A member of a set. Only in `redis` buckets.
     Member(Bytes),
-    /// A member of a sorted set, with its encoded [score](super::sorted_set::Score). Only in
+    /// A member of a sorted set, with its encoded [score](crate::redis::sorted_set::Score). Only in
     /// `redis` buckets.
     Scored {
         name: Bytes,
         score: Bytes,
     },
-    /// A whole [list](super::list). It acts like `KeepTtl` if it `keeps_ttl`, and otherwise like
+    /// A whole [list](crate::redis::list). It acts like `KeepTtl` if it `keeps_ttl`, and otherwise like
     /// `Value`. Only in `redis` buckets.
     List {
         items: Bytes,
@@ -129,11 +129,11 @@ impl Payload {
 }
 
 impl Sibling {
-    /// Replaces an expired field or member ([`super::freeing`]). No real write has this timestamp.
-    pub(super) const FREED_ELEMENT: Self =
+    /// Replaces an expired field or member ([`crate::reclaim::freeing`]). No real write has this timestamp.
+    pub(crate) const FREED_ELEMENT: Self =
         Self { timestamp: Timestamp(0), expires_ms: None, payload: Payload::KeepTtlTombstone };
 
-    pub(super) fn rank(&self, dot: Dot) -> Rank {
+    pub(crate) fn rank(&self, dot: Dot) -> Rank {
         Rank { timestamp: self.timestamp, dot }
     }
 

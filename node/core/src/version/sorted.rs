@@ -47,32 +47,32 @@ impl<K: Ord, V> SortedMap<K, V> {
         self.0.iter().map(|(_, value)| value)
     }
 
-    pub(super) fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
+    pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
         self.0.iter_mut().map(|(_, value)| value)
     }
 
-    pub(super) fn range(&self, keys: RangeInclusive<K>) -> &[(K, V)] {
+    pub(crate) fn range(&self, keys: RangeInclusive<K>) -> &[(K, V)] {
         let rest = &self.0[self.0.partition_point(|(key, _)| key < keys.start())..];
         &rest[..rest.partition_point(|(key, _)| key <= keys.end())]
     }
 
-    pub(super) fn get_mut(&mut self, key: &K) -> Option<&mut V> {
+    pub(crate) fn get_mut(&mut self, key: &K) -> Option<&mut V> {
         self.search(key).ok().map(|at| &mut self.0[at].1)
     }
 
-    pub(super) fn insert(&mut self, key: K, value: V) {
+    pub(crate) fn insert(&mut self, key: K, value: V) {
         match self.search(&key) {
             Ok(at) => self.0[at].1 = value,
             Err(at) => self.0.insert(at, (key, value)),
         }
     }
 
-    pub(super) fn retain(&mut self, mut keep: impl FnMut(&K) -> bool) {
+    pub(crate) fn retain(&mut self, mut keep: impl FnMut(&K) -> bool) {
         self.0.retain(|(key, _)| keep(key));
     }
 
     /// Adds the entries of another map. Where both have a key, `merge` combines the values.
-    pub(super) fn join(&mut self, other: &Self, merge: impl Fn(&mut V, &V))
+    pub(crate) fn join(&mut self, other: &Self, merge: impl Fn(&mut V, &V))
     where
         K: Clone,
         V: Clone,

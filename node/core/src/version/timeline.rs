@@ -1,11 +1,11 @@
-//! The times that [expiry](super::expiry) needs and siblings do not carry: when increments were
+//! The times that [expiry](crate::redis::expiry) needs and siblings do not carry: when increments were
 //! written, which writes the writer of a TTL had seen, and when the key last expired.
 //!
 //! A *TTL write* is any write that sets or clears the key's TTL. A *TTL change* is one that does
 //! nothing else, such as `EXPIRE` or `PERSIST`.
 //!
 //! A timeline belongs to a sibling set of a `redis` bucket. Every field merges by maximum, so the
-//! whole is still a CRDT. It is stored in layout 5, which wraps [layout 3](super::table):
+//! whole is still a CRDT. It is stored in layout 5, which wraps [layout 3](super::codec::table):
 //!
 //! ```text
 //! set     = version(1) expired [timestamp(8, big-endian)] atomic-from  rows siblings counts  lanes ttls
@@ -18,34 +18,34 @@
 //!
 //! Layout 6 is the same, but allows sorted sets and lists, and its timeline may be empty.
 
-use super::codec::{CodecError, Reader, bounded_vec, put_actor, put_number};
 use super::dot::{Actor, Dot};
 use super::hybrid_clock::Timestamp;
 use super::rank::{Rank, WriteTime};
+use super::reader::{CodecError, Reader, bounded_vec, put_actor, put_number};
 use super::sorted::SortedMap;
 
 pub const TIMELINE_VERSION: u8 = 5;
 
 /// The highest count of each actor.
-pub(super) type VersionVector = SortedMap<Actor, u64>;
+pub(crate) type VersionVector = SortedMap<Actor, u64>;
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct Timeline {
     /// The last expiry that a write has seen. The write replaced the TTL, but older entries may
     /// still arrive from the other side of a network partition.
-    pub(super) last_expiry: Option<PastExpiry>,
+    pub(crate) last_expiry: Option<PastExpiry>,
     /// The last expiry that an atomic operation has seen. The key's atomic writes came after it,
     /// even if their timestamps lag.
-    pub(super) atomic_from_ms: u64,
-    pub(super) lanes: SortedMap<Actor, LaneTimes>,
+    pub(crate) atomic_from_ms: u64,
+    pub(crate) lanes: SortedMap<Actor, LaneTimes>,
     /// Details of each TTL write by its dot, kept until that write is superseded.
-    pub(super) ttls: SortedMap<Dot, TtlDetails>,
+    pub(crate) ttls: SortedMap<Dot, TtlDetails>,
 }
 
 /// An expiry whose TTL write has been replaced. A merge keeps the one with the later timestamp,
 /// which either cancelled the other or removes more.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub(super) struct PastExpiry {
+pub(crate) struct PastExpiry {
     /// Only a TTL write after this timestamp can cancel the expiry.
     pub timestamp: Timestamp,
     /// The deadline. Never 0, which encodes "no expiry".
@@ -54,7 +54,7 @@ pub(super) struct PastExpiry {
 
 /// Expiry metadata for one actor's increments of one counter.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
-pub(super) struct LaneTimes {
+pub(crate) struct LaneTimes {
     /// The time of the latest increment, or 0 if all were written without a timeline.
     pub written_ms: u64,
     /// Increments up to this count have expired. Every later increment repeats this number;
@@ -63,7 +63,7 @@ pub(super) struct LaneTimes {
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
-pub(super) struct TtlDetails {
+pub(crate) struct TtlDetails {
     /// The time from which the write cancels earlier deadlines. A TTL change inherits it from the
     /// changes that it replaced. For a tombstone with an older timestamp, it is the real time.
     pub since_ms: Option<u64>,
@@ -87,7 +87,7 @@ impl TtlDetails {
 }
 
 impl Timeline {
-    pub(super) const EMPTY: &'static Self = &Self {
+    pub(crate) const EMPTY: &'static Self = &Self {
         last_expiry: None,
         atomic_from_ms: 0,
         lanes: SortedMap::new(),
@@ -99,7 +99,7 @@ impl Timeline {
     }
 
     /// The time of a sibling for the purposes of expiry.
-    pub(super) fn time(&self, Rank { timestamp, dot }: Rank) -> WriteTime {
+    pub(crate) fn time(&self, Rank { timestamp, dot }: Rank) -> WriteTime {
         match dot.actor.is_atomic() {
             true => self.latest_time(timestamp),
             false => WriteTime(timestamp.millis()),
@@ -107,7 +107,7 @@ impl Timeline {
     }
 
     /// Returns the latest time that a sibling with this timestamp can have.
-    pub(super) fn latest_time(&self, timestamp: Timestamp) -> WriteTime {
+    pub(crate) fn latest_time(&self, timestamp: Timestamp) -> WriteTime {
         WriteTime(timestamp.millis().max(self.atomic_from_ms))
     }
 
@@ -117,11 +117,11 @@ impl Timeline {
         self.lanes.values().map(|lane| lane.written_ms).fold(expired_ms, u64::max)
     }
 
-    pub(super) fn lane(&self, actor: Actor) -> LaneTimes {
+    pub(crate) fn lane(&self, actor: Actor) -> LaneTimes {
         self.lanes.get(&actor).copied().unwrap_or_default()
     }
 
-    pub(super) fn join(&mut self, other: &Self) {
+    pub(crate) fn join(&mut self, other: &Self) {
         self.last_expiry = self.last_expiry.max(other.last_expiry);
         self.atomic_from_ms = self.atomic_from_ms.max(other.atomic_from_ms);
         self.lanes.join(&other.lanes, LaneTimes::join);
@@ -129,13 +129,13 @@ impl Timeline {
     }
 
     /// Drops the entries of an actor whose writes were all superseded.
-    pub(super) fn forget(&mut self, actor: Actor) {
+    pub(crate) fn forget(&mut self, actor: Actor) {
         self.lanes.retain(|other| *other != actor);
         self.ttls.values_mut().for_each(|ttl| ttl.seen.retain(|other| *other != actor));
     }
 
     /// Appends the fields that precede the layout 3 data.
-    pub(super) fn put_head(&self, out: &mut Vec<u8>) {
+    pub(crate) fn put_head(&self, out: &mut Vec<u8>) {
         put_number(out, self.last_expiry.map_or(0, |expiry| expiry.at_ms));
         if let Some(expiry) = self.last_expiry {
             out.extend_from_slice(&expiry.timestamp.0.to_be_bytes());
@@ -144,7 +144,7 @@ impl Timeline {
     }
 
     /// Appends the fields that follow the layout 3 data, whose actor table is `actors`.
-    pub(super) fn put_tail(&self, out: &mut Vec<u8>, actors: &[Actor]) {
+    pub(crate) fn put_tail(&self, out: &mut Vec<u8>, actors: &[Actor]) {
         let put_entry = |out: &mut Vec<u8>, actor: &Actor, number: u64| {
             let index = actors.binary_search(actor).ok();
             put_number(out, index.unwrap_or(actors.len()) as u64);
@@ -167,7 +167,7 @@ impl Timeline {
         }
     }
 
-    pub(super) fn read_head(reader: &mut Reader<'_>) -> Result<Self, CodecError> {
+    pub(crate) fn read_head(reader: &mut Reader<'_>) -> Result<Self, CodecError> {
         let last_expiry = match reader.number("an expiry")? {
             0 => None,
             at_ms => Some(PastExpiry { at_ms, timestamp: Timestamp(reader.fixed("a stamp")?) }),
@@ -175,7 +175,7 @@ impl Timeline {
         Ok(Self { last_expiry, atomic_from_ms: reader.number("an expiry")?, ..Self::default() })
     }
 
-    pub(super) fn read_tail(
+    pub(crate) fn read_tail(
         &mut self,
         reader: &mut Reader<'_>,
         actors: &[Actor],

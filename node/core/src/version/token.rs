@@ -9,7 +9,7 @@
 //! mac   = first 16 bytes of HMAC-SHA256 over everything before it
 //! ```
 //! Version 1 encodes the context as in [`super::codec`]. Version 2, for contexts with gaps in their
-//! increments, uses the rows of [`super::table`].
+//! increments, uses the rows of [`super::codec::table`].
 //!
 //! SHA-256 comes from `sha2`. `ring` is faster on CPUs without SHA instructions, but this hash is
 //! only 2% of a read.
@@ -21,8 +21,9 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 
-use super::codec::{Reader, put_context};
-use super::table::{put_rows, read_rows};
+use super::codec::put_context;
+use super::codec::table::{put_rows, read_rows};
+use super::reader::Reader;
 use super::version_vector::Context;
 use crate::id::ClusterId;
 use crate::limits::TOKEN_HEADER_MAX_BYTES;

@@ -1,4 +1,4 @@
-//! Frees expired values on this node while reclaim is blocked (`kvasir_core::version::freeing`).
+//! Frees expired values on this node while reclaim is blocked (`kvasir_core::reclaim::freeing`).
 //!
 //! Otherwise reclaim erases the whole records minutes later, and freeing the values first would
 //! only add writes, and differences between replicas for anti-entropy to find.
@@ -7,7 +7,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use kvasir_core::reclaim::BlockReason;
-use kvasir_core::version::{Record, RecordSummary, Visibility};
+use kvasir_core::usage::{RecordSummary, Visibility};
+use kvasir_core::version::Record;
 use kvasir_storage::Change;
 use tokio::time::{Instant, sleep};
 

@@ -5,8 +5,8 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use kvasir_core::redis::KeyCommand;
 use kvasir_core::ring::AtomicMode;
-use kvasir_core::version::KeyCommand;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 

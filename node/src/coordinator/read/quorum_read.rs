@@ -11,7 +11,8 @@ use std::rc::Rc;
 use bytes::Bytes;
 use kvasir_core::id::NodeId;
 use kvasir_core::quorum::{QuorumTally, ReadReplies};
-use kvasir_core::version::{LazySet, SiblingSet};
+use kvasir_core::redis::LazySet;
+use kvasir_core::version::SiblingSet;
 use tokio::time::Instant;
 
 use super::repair as read_repair;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvasir_core::version::{CommandError, KeyCommand, OpResult};
+use kvasir_core::redis::{CommandError, KeyCommand, OpResult};
 
 use super::error::RequestError;
 

@@ -1,7 +1,7 @@
 //! Forwarding at feature level 8, whose owners know only absolute deadlines. Relative times are
 //! then converted here, by the forwarding node's clock.
 
-use kvasir_core::version::{KeyOp, OpResult};
+use kvasir_core::redis::{KeyOp, OpResult};
 
 use crate::coordinator::request::KeyRequest;
 

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures_util::future::{OptionFuture, join3, maybe_done};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use kvasir_core::quorum::ConsistencyLevel;
-use kvasir_core::version::{KeyCommand, LazySet, OpResult, RedisKey};
+use kvasir_core::redis::{KeyCommand, LazySet, OpResult, RedisKey};
 
 use crate::coordinator::read::quorum_read::{self, Unfinished};
 use crate::coordinator::request::error::RequestError;

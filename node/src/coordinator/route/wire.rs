@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use kvasir_core::id::NodeId;
 use kvasir_core::quorum::{ConsistencyLevel, DatacenterShortfall, LevelError};
-use kvasir_core::version::{KeyCommand, OpResult, SiblingSet, Ttl};
+use kvasir_core::redis::{KeyCommand, OpResult};
+use kvasir_core::version::{SiblingSet, Ttl};
 use serde::{Deserialize, Deserializer, Serialize};
 use tokio::time::Instant;
 

@@ -1,12 +1,12 @@
 //! The commands that read a key of any type, and those that write it under another name.
 
 use bytes::Bytes;
-use kvasir_core::version::list::{ListEnd, ListOp};
-use kvasir_core::version::sorted_set::{AddCondition, IndexRange, Score, SortedSetOp};
-use kvasir_core::version::{
+use kvasir_core::redis::list::{ListEnd, ListOp};
+use kvasir_core::redis::sorted_set::{AddCondition, IndexRange, Score, SortedSetOp};
+use kvasir_core::redis::{
     CommandError, Condition, Expiry, KeyCommand, KeyLimits, KeyOp, OpResult, RedisKey, RedisType,
-    SiblingSet,
 };
+use kvasir_core::version::SiblingSet;
 
 use crate::coordinator::request::InlineVec;
 use crate::coordinator::request::transfer::TransferError;

@@ -13,7 +13,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvasir_core::version::{KeyCommand, OpResult, SiblingSet};
+use kvasir_core::redis::{KeyCommand, OpResult};
+use kvasir_core::version::SiblingSet;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::Instant;
 

@@ -4,7 +4,8 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use kvasir_core::atomic::{Draft, Fork, RoundParams};
-use kvasir_core::version::{Ballot, CodecError, KeyCommand, OpResult};
+use kvasir_core::redis::{KeyCommand, OpResult};
+use kvasir_core::version::{Ballot, CodecError};
 
 use super::exclusive::Exclusive;
 use crate::coordinator::atomic::paxos::RoundWork;

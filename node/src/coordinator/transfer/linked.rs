@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::pin::pin;
 
 use futures_util::TryStreamExt;
-use kvasir_core::version::{KeyCommand, KeyOp, OpResult};
+use kvasir_core::redis::{KeyCommand, KeyOp, OpResult};
 
 use super::content::{Snapshot, command};
 use super::exclusive::Exclusive;

@@ -7,9 +7,10 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use kvasir_core::version::list::ListOp;
-use kvasir_core::version::sorted_set::SortedSetOp;
-use kvasir_core::version::{KeyCommand, KeyOp, LazySet, OpResult, Payload, RedisKey, SiblingSet};
+use kvasir_core::redis::list::ListOp;
+use kvasir_core::redis::sorted_set::SortedSetOp;
+use kvasir_core::redis::{KeyCommand, KeyOp, LazySet, OpResult, RedisKey};
+use kvasir_core::version::{Payload, SiblingSet};
 use tokio::time::Instant;
 
 use crate::coordinator::read::read;

@@ -2,8 +2,9 @@
 
 use std::rc::Rc;
 
+use kvasir_core::redis::{WriteTiming, json};
 use kvasir_core::ring::Mode;
-use kvasir_core::version::{Payload, Timestamp, Ttl, WriteTiming, collection};
+use kvasir_core::version::{Payload, Timestamp, Ttl};
 
 use super::overwrite;
 use crate::coordinator::request::error::RequestError;
@@ -23,7 +24,7 @@ pub(crate) fn writes(
     let ttl = request.ttl.or(plan.settings.ttl.map(|s| Ttl::Relative(s.saturating_mul(1_000))));
     let ttl = ttl.filter(|ttl| *ttl != Ttl::UNLIMITED);
     let (bytes, content_type) = (request.value.clone(), request.content_type.clone());
-    if content_type.as_deref() != Some(collection::MEDIA_TYPE) {
+    if content_type.as_deref() != Some(json::MEDIA_TYPE) {
         return Ok(WriteContent::Single(Payload::Value { bytes, content_type }, ttl));
     }
     let bad_value = |reason: String| RequestError::BadValue { reason };
@@ -41,8 +42,7 @@ pub(crate) fn writes(
     }
     let expires_ms =
         ttl.map(|ttl| ttl.expires_ms(Timestamp::from_millis(worker.replica.key_now_ms())));
-    let entries =
-        collection::decode(&bytes, expires_ms).map_err(|error| bad_value(error.to_string()))?;
+    let entries = json::decode(&bytes, expires_ms).map_err(|error| bad_value(error.to_string()))?;
     Ok(WriteContent::Change {
         entries,
         counts: Vec::new(),

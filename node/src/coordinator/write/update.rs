@@ -1,13 +1,13 @@
 //! Commands on one key: reads a quorum, runs the commands on the result, and writes their changes
-//! ([`kvasir_core::version::redis_commands`]).
+//! ([`kvasir_core::redis::key`]).
 
 use std::rc::Rc;
 use std::time::Duration;
 
-use kvasir_core::version::{
-    Condition, Context, Expiry, KeyChange, KeyCommand, KeyLimits, KeyOp, LazySet, OpResult,
-    RedisKey, SiblingSet, Timestamp, Ttl,
+use kvasir_core::redis::{
+    Condition, Expiry, KeyChange, KeyCommand, KeyLimits, KeyOp, LazySet, OpResult, RedisKey,
 };
+use kvasir_core::version::{Context, SiblingSet, Timestamp, Ttl};
 use tokio::time::Instant;
 
 use super::commands::{

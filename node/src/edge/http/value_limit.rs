@@ -7,10 +7,11 @@
 //! cluster may have had higher ones.
 
 use kvasir_core::limits::VALUE_HARD_MAX_BYTES;
+use kvasir_core::redis::key::ELEMENT_OVERHEAD_BYTES;
+use kvasir_core::redis::number::parse_integer;
+use kvasir_core::redis::{json, list};
 use kvasir_core::ring::RestoreLock;
-use kvasir_core::version::number::parse_integer;
-use kvasir_core::version::redis_commands::ELEMENT_OVERHEAD_BYTES;
-use kvasir_core::version::{Payload, collection, list};
+use kvasir_core::version::Payload;
 
 use super::json::Complexity;
 use super::limits::HttpLimits;
@@ -48,7 +49,7 @@ impl ValueLimit {
     }
 
     pub fn body_max_bytes(self, content_type: Option<&str>) -> usize {
-        match (content_type == Some(collection::MEDIA_TYPE), self.is_restore) {
+        match (content_type == Some(json::MEDIA_TYPE), self.is_restore) {
             (false, _) => self.max_bytes,
             (true, false) => self.max_bytes.max(JSON_GROWTH * self.collection_max_bytes),
             (true, true) => JSON_GROWTH * VALUE_HARD_MAX_BYTES,
@@ -59,13 +60,13 @@ impl ValueLimit {
         let max_bytes = self.body_max_bytes(content_type);
         if value.len() > max_bytes {
             let problem = too_large("the value", max_bytes);
-            let is_collection = content_type == Some(collection::MEDIA_TYPE);
+            let is_collection = content_type == Some(json::MEDIA_TYPE);
             return Err(if is_collection { problem.hint(SPLIT_HINT) } else { problem });
         }
         // Skip parsing if the JSON is too short to exceed the collection limit. No element counts
         // as more than six times its JSON size, not even the shortest, `"",`.
         let surely_fits = value.len() <= self.max_bytes.min(self.collection_max_bytes / 6);
-        if surely_fits || content_type != Some(collection::MEDIA_TYPE) {
+        if surely_fits || content_type != Some(json::MEDIA_TYPE) {
             return Ok(());
         }
         let values = Complexity::measure(value).values;
@@ -84,7 +85,7 @@ impl ValueLimit {
             return Ok(());
         }
         // Leave it to the coordinator to reject a value that does not parse.
-        let Ok(leaves) = collection::decode(value, None) else { return Ok(()) };
+        let Ok(leaves) = json::decode(value, None) else { return Ok(()) };
         let elements = || leaves.iter().map(|leaf| &leaf.payload);
         if elements().map(element_bytes).sum::<usize>() > self.collection_max_bytes {
             return Err(collection_too_large());

@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use kvasir_core::access::Rights;
-use kvasir_core::version::{Condition, KeyOp};
+use kvasir_core::redis::{Condition, KeyOp};
 
 use super::codec::RedisReply;
 use super::command::CommandPlan;

@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
-use kvasir_core::version::{Condition, KeyCommand, KeyOp, OpResult};
+use kvasir_core::redis::{Condition, KeyCommand, KeyOp, OpResult};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 

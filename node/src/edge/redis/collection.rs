@@ -3,7 +3,7 @@
 use std::cell::Cell;
 
 use bytes::Bytes;
-use kvasir_core::version::{Condition, KeyOp, OpResult, RedisType};
+use kvasir_core::redis::{Condition, KeyOp, OpResult, RedisType};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 

@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 use kvasir_core::limits::KEY_MAX_BYTES;
-use kvasir_core::ring::DATABASES;
-use kvasir_core::version::{
-    CommandError, Condition, Expiry, KeyCommand, KeyOp, OpResult, RedisKey, SiblingSet,
-    number::parse_integer,
+use kvasir_core::redis::{
+    CommandError, Condition, Expiry, KeyCommand, KeyOp, OpResult, RedisKey, number::parse_integer,
 };
+use kvasir_core::ring::DATABASES;
+use kvasir_core::version::SiblingSet;
 
 use super::codec::RedisReply;
 use crate::coordinator::InlineVec;

@@ -1,8 +1,8 @@
 //! Counter commands: incrementing and decrementing a key or a hash field.
 
 use bytes::Bytes;
-use kvasir_core::version::number::RedisFloat;
-use kvasir_core::version::{CommandError, Condition, KeyOp, OpResult, RedisType};
+use kvasir_core::redis::number::RedisFloat;
+use kvasir_core::redis::{CommandError, Condition, KeyOp, OpResult, RedisType};
 
 use super::codec::RedisReply;
 use super::command::{Parsed, error, error_reply, integer, number, plan_one, read_op};

@@ -1,7 +1,7 @@
 //! Hash commands.
 
 use bytes::Bytes;
-use kvasir_core::version::{KeyOp, RedisType};
+use kvasir_core::redis::{KeyOp, RedisType};
 
 use super::codec::RedisReply;
 use super::collection::{

@@ -1,7 +1,7 @@
 //! Key introspection: `OBJECT` and `MEMORY`.
 
 use bytes::Bytes;
-use kvasir_core::version::{Condition, KeyCommand, KeyOp, OpResult, RedisType};
+use kvasir_core::redis::{Condition, KeyCommand, KeyOp, OpResult, RedisType};
 
 use super::codec::RedisReply;
 use super::command::{CommandPlan, error, integer, number, plan_one, plan_steps, read_op};

@@ -1,9 +1,7 @@
 //! String commands, and commands on keys of any type.
 
 use bytes::Bytes;
-use kvasir_core::version::{
-    CommandError, Condition, Expiry, KeyCommand, KeyOp, OpResult, RedisType,
-};
+use kvasir_core::redis::{CommandError, Condition, Expiry, KeyCommand, KeyOp, OpResult, RedisType};
 
 use super::codec::RedisReply;
 use super::command::{

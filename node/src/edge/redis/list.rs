@@ -1,10 +1,10 @@
 //! List commands.
 
 use bytes::Bytes;
-use kvasir_core::version::list::{ListEnd, ListOp};
-use kvasir_core::version::number::parse_integer;
-use kvasir_core::version::sorted_set::IndexRange;
-use kvasir_core::version::{Condition, KeyOp, OpResult};
+use kvasir_core::redis::list::{ListEnd, ListOp};
+use kvasir_core::redis::number::parse_integer;
+use kvasir_core::redis::sorted_set::IndexRange;
+use kvasir_core::redis::{Condition, KeyOp, OpResult};
 
 use super::codec::RedisReply;
 use super::collection::{

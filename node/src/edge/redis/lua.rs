@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvasir_core::version::list::ListOp;
-use kvasir_core::version::sorted_set::{MemberFilter, SortedSetOp};
-use kvasir_core::version::{KeyCommand, KeyOp, OpResult, Script};
+use kvasir_core::redis::list::ListOp;
+use kvasir_core::redis::sorted_set::{MemberFilter, SortedSetOp};
+use kvasir_core::redis::{KeyCommand, KeyOp, OpResult, Script};
 use kvasir_script::{Engine, Reply};
 
 use super::codec::RedisReply;

@@ -14,7 +14,7 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
-use kvasir_core::version::{Expiry, KeyCommand, KeyOp};
+use kvasir_core::redis::{Expiry, KeyCommand, KeyOp};
 use smallvec::SmallVec;
 
 /// Consecutive commands of one kind share a wave if they span at least this many keys.
@@ -173,7 +173,7 @@ mod tests {
         let args = Vec::from_iter(command.split(' ').map(|word| Bytes::from(word.to_owned())));
         let Run::Keys(plan) = find(&args[0]).unwrap().run else {
             let (source, key) = (args[1].clone(), args[2].clone());
-            let script = kvasir_core::version::Script {
+            let script = kvasir_core::redis::Script {
                 source,
                 keys: 1,
                 args: Vec::new(),
@@ -181,7 +181,7 @@ mod tests {
                 seed: 0,
             };
             let (op, condition) =
-                (KeyOp::Script(script.into()), kvasir_core::version::Condition::Always);
+                (KeyOp::Script(script.into()), kvasir_core::redis::Condition::Always);
             return vec![(key, KeyCommand { op, condition, return_value: true })];
         };
         plan(&args, 0).unwrap_or_else(|error| panic!("{command}: {error:?}")).steps.into_vec()

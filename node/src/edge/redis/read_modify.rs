@@ -6,8 +6,8 @@
 use std::collections::HashSet;
 
 use bytes::Bytes;
-use kvasir_core::version::sorted_set::SortedSetOp;
-use kvasir_core::version::{Expiry, KeyOp};
+use kvasir_core::redis::sorted_set::SortedSetOp;
+use kvasir_core::redis::{Expiry, KeyOp};
 
 use super::command::CommandPlan;
 use super::rename::KeyLocation;

@@ -1,7 +1,7 @@
 //! `COPY`, `RENAME` and `RENAMENX`: their arguments and replies. The coordinator runs them.
 
 use bytes::Bytes;
-use kvasir_core::version::CommandError;
+use kvasir_core::redis::CommandError;
 use tokio::time::Instant;
 
 use super::codec::RedisReply;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvasir_core::limits::VALUE_HARD_MAX_BYTES;
-use kvasir_core::version::{KeyCommand, KeyOp, OpResult};
+use kvasir_core::redis::{KeyCommand, KeyOp, OpResult};
 use tokio::time::Instant;
 
 use super::codec::RedisReply;

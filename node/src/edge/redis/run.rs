@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvasir_core::redis::{KeyOp, OpResult};
 use kvasir_core::ring::{BucketName, DATABASES, Mode, SettingsChange};
-use kvasir_core::version::{KeyOp, OpResult};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout_at};
 

@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
-use kvasir_core::version::{Condition, KeyOp, Script};
+use kvasir_core::redis::{Condition, KeyOp, Script};
 use kvasir_script::sha1_hex;
 use tokio::time::Instant;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use kvasir_core::version::{Condition, KeyCommand, KeyOp, RedisType};
+use kvasir_core::redis::{Condition, KeyCommand, KeyOp, RedisType};
 
 use super::codec::RedisReply;
 use super::collection::{

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use bytes::Bytes;
-use kvasir_core::version::{KeyOp, OpResult};
+use kvasir_core::redis::{KeyOp, OpResult};
 use tokio::time::Instant;
 
 use super::codec::RedisReply;

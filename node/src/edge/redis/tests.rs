@@ -18,8 +18,8 @@ use kvasir_core::access::{AccessRules, Grant, Rights, User};
 use kvasir_core::id::NodeId;
 
 use kvasir_core::merkle::Subtree;
+use kvasir_core::redis::{KeyCommand, KeyOp, OpResult};
 use kvasir_core::ring::{AtomicMode, BucketName, RestoreLock, SettingsChange};
-use kvasir_core::version::{KeyCommand, KeyOp, OpResult};
 use tokio::sync::Mutex;
 use tokio::task::LocalSet;
 use tokio::time::Instant;

@@ -1,7 +1,7 @@
 //! TTL commands: `EXPIRE`, `TTL`, `PERSIST` and their variants.
 
 use bytes::Bytes;
-use kvasir_core::version::{Condition, Expiry, KeyOp, OpResult};
+use kvasir_core::redis::{Condition, Expiry, KeyOp, OpResult};
 
 use super::codec::RedisReply;
 use super::command::{Parsed, error, integer, number, plan_one};

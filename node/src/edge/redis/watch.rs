@@ -2,7 +2,7 @@
 //! an atomic operation that applies only if the fingerprint is unchanged.
 
 use bytes::Bytes;
-use kvasir_core::version::{Condition, KeyOp};
+use kvasir_core::redis::{Condition, KeyOp};
 
 use super::codec::RedisReply;
 use super::command::{CommandPlan, Parsed, is_valid_key, plan_one};

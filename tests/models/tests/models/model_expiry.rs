@@ -5,10 +5,8 @@
 //! quorum and is stored on any quorum. In between, time passes, replicas repair each other, and any
 //! replica frees the values that have expired by a clock that runs ahead.
 
-use kvasir_core::version::{
-    Condition, DotAllocator, Expiry, KeyCommand, KeyOp, Payload, Record, RedisKey, Sibling,
-    SiblingSet, Timestamp,
-};
+use kvasir_core::redis::{Condition, Expiry, KeyCommand, KeyOp, RedisKey};
+use kvasir_core::version::{DotAllocator, Payload, Record, Sibling, SiblingSet, Timestamp};
 use kvasir_models::explore::{Model, search};
 
 /// How far a clock may be ahead, and how long an expired value is kept.

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Range, RangeInclusive};
 
 use futures_util::future::join_all;
-use kvasir_core::version::RedisType;
+use kvasir_core::redis::RedisType;
 
 use super::client::{BatchMode, Outcome};
 use super::snapshot::{Snapshot, fields};

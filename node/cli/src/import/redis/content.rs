@@ -1,9 +1,9 @@
 //! The Redis types that can be imported: how each is read, and how its reply becomes a value.
 
 use bytes::Bytes;
-use kvasir_core::version::collection;
-use kvasir_core::version::redis_commands::ELEMENT_OVERHEAD_BYTES;
-use kvasir_core::version::sorted_set::Score;
+use kvasir_core::redis::json;
+use kvasir_core::redis::key::ELEMENT_OVERHEAD_BYTES;
+use kvasir_core::redis::sorted_set::Score;
 
 use super::resp::Reply;
 use crate::import::line::ImportValue;
@@ -105,20 +105,20 @@ fn parse_collection(kind: KeyType, elements: Vec<Reply>, max_bytes: usize) -> Ke
         KeyType::Hash => {
             fields.extend(texts.iter().step_by(2).cloned());
             let pairs = pairs.map(|pair| (pair[0].clone(), pair[1].clone()));
-            collection::encode_hash(&pairs.collect::<Vec<_>>())
+            json::encode_hash(&pairs.collect::<Vec<_>>())
         }
         KeyType::SortedSet => {
             let members = pairs.map(|pair| Some((Score::parse(&pair[1])?, &pair[0])));
             let Some(members) = members.collect::<Option<Vec<_>>>() else {
                 return KeyContent::Other(Reply::Nil);
             };
-            collection::encode_sorted_set(members.into_iter())
+            json::encode_sorted_set(members.into_iter())
         }
-        KeyType::List => collection::encode_list(texts.iter()),
-        KeyType::Set | KeyType::String => collection::encode_set(texts.iter()),
+        KeyType::List => json::encode_list(texts.iter()),
+        KeyType::Set | KeyType::String => json::encode_set(texts.iter()),
     };
     let value = ImportValue {
-        content_type: Some(collection::MEDIA_TYPE.to_owned()),
+        content_type: Some(json::MEDIA_TYPE.to_owned()),
         ..ImportValue::plain(value)
     };
     KeyContent::Value { bytes, value, fields }

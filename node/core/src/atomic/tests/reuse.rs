@@ -4,7 +4,8 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::version::{Record, RedisType};
+use crate::redis::RedisType;
+use crate::version::Record;
 
 const WINDOW_MS: u64 = 40;
 

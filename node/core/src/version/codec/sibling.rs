@@ -3,8 +3,8 @@
 use super::{CodecError, ORDERED_VERSION, Reader, TYPED_VERSION, put_number};
 use crate::version::hybrid_clock::Timestamp;
 use crate::version::sibling::{Payload, Sibling};
-use crate::version::sorted_set::Score;
-use crate::version::table::TABLE_VERSION;
+
+use crate::version::codec::table::TABLE_VERSION;
 
 const FLAG_VALUE: u8 = 1;
 const FLAG_CONTENT_TYPE: u8 = 2;
@@ -16,7 +16,7 @@ const FLAG_MEMBER: u8 = 64;
 const FLAG_LIST: u8 = 128;
 const FLAGS_SCORED: u8 = FLAG_VALUE | FLAG_FIELD | FLAG_MEMBER;
 
-pub(in crate::version) fn put_sibling(out: &mut Vec<u8>, sibling: &Sibling) {
+pub(crate) fn put_sibling(out: &mut Vec<u8>, sibling: &Sibling) {
     out.extend_from_slice(&sibling.timestamp.0.to_be_bytes());
     let mut flags = 0;
     if sibling.expires_ms.is_some() {
@@ -51,9 +51,15 @@ pub(in crate::version) fn put_sibling(out: &mut Vec<u8>, sibling: &Sibling) {
     }
 }
 
+/// Whether the bytes are a big-endian double that is neither NaN nor -0.
+fn is_score(bytes: &[u8]) -> bool {
+    let is_valid = |number: f64| !number.is_nan() && number.to_bits() != (-0.0_f64).to_bits();
+    bytes.try_into().map(f64::from_be_bytes).is_ok_and(is_valid)
+}
+
 /// A sibling without its value. Its methods mirror those of [`Payload`].
 #[derive(Clone, Copy)]
-pub(in crate::version) struct SiblingHeader<'a> {
+pub(crate) struct SiblingHeader<'a> {
     /// The name of a field or member.
     pub name: &'a [u8],
     value: &'a [u8],
@@ -76,8 +82,9 @@ impl SiblingHeader<'_> {
         1 << ((self.flags & (FLAG_FIELD | FLAG_MEMBER)) / FLAG_FIELD)
     }
 
-    pub fn score(self) -> Option<Score> {
-        Score::decode(self.value).filter(|_| self.flags == FLAGS_SCORED)
+    /// Returns the encoded score of a member of a sorted set.
+    pub fn score(&self) -> Option<&[u8]> {
+        (self.flags == FLAGS_SCORED).then_some(self.value)
     }
 
     pub fn is_string_entry(self) -> bool {
@@ -96,7 +103,7 @@ impl SiblingHeader<'_> {
 impl<'a> Reader<'a> {
     /// Skips a sibling without copying or validating it, and returns its header.
     #[inline(always)]
-    pub(in crate::version) fn skip_sibling(&mut self) -> Result<SiblingHeader<'a>, CodecError> {
+    pub(crate) fn skip_sibling(&mut self) -> Result<SiblingHeader<'a>, CodecError> {
         let (timestamp, flags) =
             (Timestamp(self.fixed("a stamp")?), self.byte("a sibling's flags")?);
         let expires_ms =
@@ -113,7 +120,7 @@ impl<'a> Reader<'a> {
         Ok(SiblingHeader { name: texts[0], value: texts[1], timestamp, expires_ms, flags })
     }
 
-    pub(in crate::version) fn sibling(&mut self, version: u8) -> Result<Sibling, CodecError> {
+    pub(crate) fn sibling(&mut self, version: u8) -> Result<Sibling, CodecError> {
         let timestamp = Timestamp(self.fixed("a stamp")?);
         let flags = self.byte("a sibling's flags")?;
         let (typed, has_elements) = (version >= TYPED_VERSION, version >= TABLE_VERSION);
@@ -147,7 +154,9 @@ impl<'a> Reader<'a> {
             FLAG_KEEP_TTL => Payload::KeepTtlTombstone,
             FLAGS_SCORED => {
                 let (name, score) = (self.value("a member")?, self.value("a score")?);
-                Score::decode(&score).ok_or(CodecError::NotCanonical("a score is invalid"))?;
+                if !is_score(&score) {
+                    return Err(CodecError::NotCanonical("a score is invalid"));
+                }
                 Payload::Scored { name, score }
             }
             _ if flags & FLAG_LIST != 0 => Payload::List {

@@ -5,8 +5,8 @@ use std::sync::LazyLock;
 use proptest::prelude::*;
 
 use super::super::codec::SET_VERSION;
+use super::super::codec::table::TABLE_VERSION;
 use super::super::record::RECORD_VERSION;
-use super::super::table::TABLE_VERSION;
 use super::*;
 use crate::id::ClusterId;
 use crate::limits::TOKEN_HEADER_MAX_BYTES;

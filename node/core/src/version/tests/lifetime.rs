@@ -1,6 +1,7 @@
 //! Property tests of record summaries, the freeing of expired values, and bucket incarnations.
 
 use super::*;
+use crate::usage::{RecordSummary, Visibility};
 
 /// Generates sibling sets of any layout and incarnation, some with freed values.
 fn any_stored() -> impl Strategy<Value = SiblingSet> {

@@ -1,18 +1,12 @@
 //! Tests of versioning: merge laws, encoding, dot assignment, tokens, views and the causal oracle.
 
-mod commands;
 mod dot_allocation;
-mod element_histories;
-mod elements;
 mod encoding;
-mod excerpts;
 mod laws;
 mod lifetime;
 mod oracle;
 mod pruning;
 mod registers;
-mod sorted_sets;
-mod timelines;
 mod views;
 
 use std::collections::BTreeMap;
@@ -21,17 +15,19 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::*;
+use crate::redis::tests::timelines;
+use crate::redis::{list, sorted_set};
 
-fn actor(number: u64) -> Actor {
+pub(crate) fn actor(number: u64) -> Actor {
     Actor { tag: 0xa0 + number, serial: number }
 }
 
-fn score(number: i32) -> sorted_set::Score {
+pub(crate) fn score(number: i32) -> sorted_set::Score {
     f64::from(number).try_into().unwrap()
 }
 
 /// Derives the sibling from its dot, since a dot always identifies the same write.
-fn sibling_of(dot: Dot) -> Sibling {
+pub(crate) fn sibling_of(dot: Dot) -> Sibling {
     let timestamp = Timestamp::from_millis(1_000 * dot.count + dot.actor.serial);
     match (dot.actor.serial + dot.count) % 4 {
         0 => Sibling::tombstone(timestamp),
@@ -51,17 +47,17 @@ fn sibling_of(dot: Dot) -> Sibling {
 }
 
 /// Generates dots from a universe small enough that they often coincide.
-fn any_dot() -> impl Strategy<Value = Dot> {
+pub(crate) fn any_dot() -> impl Strategy<Value = Dot> {
     (0..4u64, 1..=6u64).prop_map(|(number, count)| actor(number).dot(count))
 }
 
 /// Generates contexts over the universe of [`any_dot`].
-fn any_context() -> impl Strategy<Value = Context> {
+pub(crate) fn any_context() -> impl Strategy<Value = Context> {
     prop::collection::vec(any_dot(), 0..14).prop_map(|dots| dots.into_iter().collect())
 }
 
 /// Generates sibling sets over the universe of [`any_dot`].
-fn any_set() -> impl Strategy<Value = SiblingSet> {
+pub(crate) fn any_set() -> impl Strategy<Value = SiblingSet> {
     prop::collection::vec((any_dot(), any::<bool>()), 0..14).prop_map(|dots| {
         let context: Context = dots.iter().map(|(dot, _)| *dot).collect();
         let stored = dots.into_iter().filter(|(_, stored)| *stored);
@@ -74,7 +70,7 @@ fn any_set() -> impl Strategy<Value = SiblingSet> {
 
 /// Derives a `redis` entry from its dot: a sibling (`Ok`) on lane 0, and an increment's counter
 /// (`Err`) on other lanes. The counter varies along a lane.
-fn redis_entry_of(dot: Dot) -> Result<Sibling, Counter> {
+pub(crate) fn redis_entry_of(dot: Dot) -> Result<Sibling, Counter> {
     let field = |number: u64| Bytes::from(vec![b'a' + (number % 2) as u8]);
     if dot.actor.lane() > 0 {
         let selector = dot.count / 3 + dot.actor.serial % 2;
@@ -102,7 +98,7 @@ fn redis_entry_of(dot: Dot) -> Result<Sibling, Counter> {
 }
 
 /// Generates small sibling sets with Redis entries and increments. Half of them have a timeline.
-fn any_redis_set() -> impl Strategy<Value = SiblingSet> {
+pub(crate) fn any_redis_set() -> impl Strategy<Value = SiblingSet> {
     (any_untimed_redis_set(), prop::option::of(timelines::any_timeline())).prop_map(
         |(mut set, timeline)| {
             set.add_timeline(&timeline.unwrap_or_default());
@@ -111,7 +107,7 @@ fn any_redis_set() -> impl Strategy<Value = SiblingSet> {
     )
 }
 
-fn any_untimed_redis_set() -> impl Strategy<Value = SiblingSet> {
+pub(crate) fn any_untimed_redis_set() -> impl Strategy<Value = SiblingSet> {
     let dot = (0..2u64, 0..4u16, 1..=8u64);
     let dot = dot.prop_map(|(number, lane, count)| actor(number).on_lane(lane).dot(count));
     prop::collection::vec((dot, any::<bool>()), 0..30).prop_map(|dots| {

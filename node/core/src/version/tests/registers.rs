@@ -3,8 +3,10 @@
 
 use super::super::register::RECEIPTS_MAX;
 use super::encoding::assert_rejected_or_canonical;
-use super::excerpts::any_hash;
 use super::*;
+use crate::redis::LazySet;
+use crate::redis::tests::excerpts::any_hash;
+use crate::usage::RecordSummary;
 
 /// Generates ballots from few values, so that they are often equal. Some have long encodings.
 fn any_ballot() -> impl Strategy<Value = Ballot> {

@@ -48,8 +48,8 @@ use crate::coordinator::{ScriptRequest, WatchOutcome, WatchRequest};
 use crate::edge::access::Access;
 use crate::edge::access::failures::Port;
 use crate::remote::RemoteClient;
+use kvasir_core::redis::{KeyCommand, OpResult};
 use kvasir_core::usage::{ClusterUsage, UsageQuery};
-use kvasir_core::version::{KeyCommand, OpResult};
 
 const NOW_MS: u64 = 784_111_777_000;
 const CLUSTER: ClusterId = ClusterId::from_bytes([7; 16]);

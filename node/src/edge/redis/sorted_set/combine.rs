@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::convert::identity;
 
 use bytes::Bytes;
-use kvasir_core::version::sorted_set::Score;
-use kvasir_core::version::{CommandError, Condition, KeyCommand, KeyOp, OpResult, RedisType};
+use kvasir_core::redis::sorted_set::Score;
+use kvasir_core::redis::{CommandError, Condition, KeyCommand, KeyOp, OpResult, RedisType};
 
 use super::replies::members_reply;
 use crate::edge::redis::codec::RedisReply;

@@ -1,8 +1,8 @@
 //! Commands on named members of a sorted set.
 
 use bytes::Bytes;
-use kvasir_core::version::sorted_set::{AddCondition, Score, SortedSetOp};
-use kvasir_core::version::{CommandError, Condition, KeyOp, RedisType};
+use kvasir_core::redis::sorted_set::{AddCondition, Score, SortedSetOp};
+use kvasir_core::redis::{CommandError, Condition, KeyOp, RedisType};
 
 use super::replies::score_reply;
 use crate::edge::redis::codec::RedisReply;

@@ -3,8 +3,8 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
-use kvasir_core::version::sorted_set::{IndexRange, MemberFilter, Score, Selection, SortedSetOp};
-use kvasir_core::version::{KeyOp, OpResult};
+use kvasir_core::redis::sorted_set::{IndexRange, MemberFilter, Score, Selection, SortedSetOp};
+use kvasir_core::redis::{KeyOp, OpResult};
 
 use super::replies::{members_reply, score_reply, score_text};
 use crate::edge::redis::codec::RedisReply;

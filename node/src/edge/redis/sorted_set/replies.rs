@@ -1,7 +1,7 @@
 //! Turns the scores and members in results into replies.
 
 use bytes::Bytes;
-use kvasir_core::version::sorted_set::Score;
+use kvasir_core::redis::sorted_set::Score;
 use kvasir_script::format_double;
 
 use crate::edge::redis::codec::RedisReply;

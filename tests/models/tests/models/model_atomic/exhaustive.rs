@@ -9,7 +9,8 @@ use std::hash::{Hash, Hasher};
 
 use bytes::Bytes;
 use kvasir_core::atomic::{Draft, Promises, ReceiptStatus, RoundParams, WINDOW_MAX_MS};
-use kvasir_core::version::{Ballot, Condition, KeyCommand, KeyOp, RedisKey, SiblingSet};
+use kvasir_core::redis::{Condition, KeyCommand, KeyOp, RedisKey};
+use kvasir_core::version::{Ballot, SiblingSet};
 use kvasir_models::explore::{Model, Verdict, search};
 
 use super::replica::decode;

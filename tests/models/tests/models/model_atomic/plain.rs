@@ -1,9 +1,9 @@
 //! Plain (non-atomic) commands, as `node/src/coordinator` and `node/src/replica/write_intent.rs`
 //! run them at a strict quorum.
 
+use kvasir_core::redis::{KeyChange, PendingEntry, RedisKey, WriteTiming};
 use kvasir_core::version::{
-    Context, DotAllocator, KeyChange, LocalWrite, Outranked, PendingEntry, RedisKey, Sibling,
-    SiblingSet, Timestamp, WriteTiming,
+    Context, DotAllocator, LocalWrite, Outranked, Sibling, SiblingSet, Timestamp,
 };
 
 use super::commands::{Content, Response, Verb};

@@ -3,11 +3,10 @@
 
 use bytes::Bytes;
 use kvasir_core::atomic::{Draft, RoundParams};
-use kvasir_core::version::sorted_set::{AddCondition, Score, SortedSetOp};
-use kvasir_core::version::{
-    Ballot, Condition, DotAllocator, Expiry, KeyCommand, KeyOp, Record, RecordSummary, RedisKey,
-    RedisType, SiblingSet, Timestamp, Visibility,
-};
+use kvasir_core::redis::sorted_set::{AddCondition, Score, SortedSetOp};
+use kvasir_core::redis::{Condition, Expiry, KeyCommand, KeyOp, RedisKey, RedisType};
+use kvasir_core::usage::{RecordSummary, Visibility};
+use kvasir_core::version::{Ballot, DotAllocator, Record, SiblingSet, Timestamp};
 
 use super::spec::{Event, Events, Limit, Spec, WINDOW_MS};
 

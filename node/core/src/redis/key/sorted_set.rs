@@ -7,8 +7,8 @@
 use bytes::Bytes;
 
 use super::{RedisKey, ValueCell, element_size};
-use crate::version::sorted_set::{AddCondition, MemberFilter, Score, Selection, SortedSetOp};
-use crate::version::{CommandError, OpResult, RedisType};
+use crate::redis::sorted_set::{AddCondition, MemberFilter, Score, Selection, SortedSetOp};
+use crate::redis::{CommandError, OpResult, RedisType};
 
 impl ValueCell {
     /// Returns the score without its increments. A member that has only increments starts at 0.

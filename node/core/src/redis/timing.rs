@@ -1,16 +1,16 @@
-//! Computes the expiry metadata that a write adds to the [timeline](super::timeline) of its key.
+//! Computes the expiry metadata that a write adds to the [timeline](crate::version::timeline) of its key.
 //!
 //! A write first reads the key, and gets its dots and timestamp later. The metadata depends on both
 //! steps, so [`WriteTiming`] carries the facts from the first to the second.
 
-use super::dot::Dot;
-use super::dot_allocator::LocalWrite;
 use super::expiry::TtlSetting;
-use super::hybrid_clock::Timestamp;
-use super::rank::WriteTime;
-use super::set::SiblingSet;
-use super::sibling::{Payload, Sibling};
-use super::timeline::{LaneTimes, PastExpiry, Timeline, TtlDetails, VersionVector};
+use crate::version::dot::Dot;
+use crate::version::dot_allocator::LocalWrite;
+use crate::version::hybrid_clock::Timestamp;
+use crate::version::rank::WriteTime;
+use crate::version::set::SiblingSet;
+use crate::version::sibling::{Payload, Sibling};
+use crate::version::timeline::{LaneTimes, PastExpiry, Timeline, TtlDetails, VersionVector};
 
 /// The TTL state that a write found when it read the key. The default is for a blind write.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 
 use super::{RedisKey, ValueCell, element_size};
-use crate::version::number::{RedisFloat, parse_integer};
-use crate::version::{CommandError, RedisType};
+use crate::redis::number::{RedisFloat, parse_integer};
+use crate::redis::{CommandError, RedisType};
 
 impl RedisKey {
     /// Returns the current text of the number to change: the key's value or a hash field.

@@ -4,14 +4,15 @@
 
 use smallvec::SmallVec;
 
-use super::codec::{CodecError, Reader, SiblingHeader};
-use super::dot::{Actor, Dot};
-use super::expiry::{Expiries, TtlSetting, TtlSettings};
-use super::hybrid_clock::Timestamp;
-use super::rank::Rank;
-use super::record::Record;
-use super::table::{self, TABLE_VERSION};
-use super::timeline::{TIMELINE_VERSION, Timeline};
+use crate::redis::expiry::{Expiries, TtlSetting, TtlSettings};
+use crate::version::codec::SiblingHeader;
+use crate::version::codec::table::{self, TABLE_VERSION};
+use crate::version::dot::{Actor, Dot};
+use crate::version::hybrid_clock::Timestamp;
+use crate::version::rank::Rank;
+use crate::version::reader::{CodecError, Reader};
+use crate::version::record::Record;
+use crate::version::timeline::{TIMELINE_VERSION, Timeline};
 
 /// How long a key stays visible to reads. A longer time compares greater.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -9,9 +9,10 @@ use std::collections::BinaryHeap;
 
 use bytes::Bytes;
 
-use crate::version::codec::Reader;
-use crate::version::sorted_set::{IndexRange, MemberFilter, Score, Selection};
-use crate::version::{RedisKey, RedisType, SiblingSet};
+use crate::redis::sorted_set::{IndexRange, MemberFilter, Score, Selection};
+use crate::redis::{RedisKey, RedisType};
+use crate::version::SiblingSet;
+use crate::version::reader::Reader;
 
 /// Extra candidates at each end, in case some turn out to have a worse score than their entry.
 const SPARE_CANDIDATES: usize = 8;
@@ -74,7 +75,9 @@ impl<'a> Ranges<'a> {
         let (mut low, mut high, mut entries) = (BinaryHeap::new(), BinaryHeap::new(), 0);
         let set = SiblingSet::read_omitting(Reader::shared(record), |_, reader| {
             let sibling = reader.skip_sibling().ok();
-            let Some((score, name)) = sibling.and_then(|one| Some((one.score()?, one.name))) else {
+            let Some((score, name)) =
+                sibling.and_then(|one| Some((Score::decode(one.score()?)?, one.name)))
+            else {
                 return false;
             };
             if self.filters.iter().any(|filter| filter.matches(score, name)) {

@@ -49,7 +49,7 @@ impl Score {
         sum.map_or(self, |sum| Self(self.0 + sum as f64))
     }
 
-    /// Returns this amount as a [counter](super::counter) increment, if it can be one. With 32
+    /// Returns this amount as a [counter](crate::version::counter) increment, if it can be one. With 32
     /// bits, the increments of a whole batch still fit in one run of dots.
     pub(super) fn to_increment(self) -> Option<i32> {
         Some(self.0 as i32).filter(|whole| f64::from(*whole) == self.0)

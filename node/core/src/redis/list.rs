@@ -11,8 +11,8 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::codec::{Reader, put_number};
 use super::sorted_set::IndexRange;
+use crate::version::reader::{Reader, put_number};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ListEnd {
@@ -74,7 +74,7 @@ impl ListOp {
     }
 }
 
-pub(super) fn encode<'a>(items: impl Iterator<Item = &'a Bytes> + Clone) -> Bytes {
+pub(crate) fn encode<'a>(items: impl Iterator<Item = &'a Bytes> + Clone) -> Bytes {
     let mut out = Vec::with_capacity(items.clone().map(|item| item.len() + 2).sum());
     for item in items {
         put_number(&mut out, item.len() as u64);

@@ -12,8 +12,8 @@
 //!    TTL that this replica missed, in which case rule 3 did not replicate it.
 //! 5. A value is freed only `reclaim.min_age` after it expired, which must exceed the clock skew.
 
-use super::set::SiblingSet;
-use super::sibling::{Payload, Sibling};
+use crate::version::set::SiblingSet;
+use crate::version::sibling::{Payload, Sibling};
 
 impl SiblingSet {
     /// Frees the values if the key had expired by `cutoff_ms`. Returns whether anything changed.

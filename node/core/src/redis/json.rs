@@ -9,7 +9,6 @@
 //! Bytes that are not UTF-8 are written as base64. A hash with such a field name becomes a list of
 //! pairs, since object keys must be strings.
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use base64::Engine as _;
@@ -17,15 +16,12 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::dot::Dot;
-use super::hybrid_clock::Timestamp;
+use super::key::{PendingEntry, RedisKey};
 use super::list;
-use super::redis_commands::{PendingEntry, RedisKey};
-use super::redis_value::RedisType;
-use super::set::SiblingSet;
-use super::sibling::{Payload, Sibling};
+use super::resolve::RedisType;
+
 use super::sorted_set::Score;
-use super::view::Group;
+use crate::version::sibling::Payload;
 
 /// The media type of this encoding. A `redis` bucket stores such a value as a collection.
 pub const MEDIA_TYPE: &str = "application/vnd.kvasir.parts+json";
@@ -156,7 +152,7 @@ impl Payload {
 }
 
 /// Renders an existing key as a single value with its media type.
-fn value(key: &RedisKey) -> Payload {
+pub(super) fn render(key: &RedisKey) -> Payload {
     let bytes = match key.kind() {
         Some(RedisType::Hash) => encode_hash(
             &key.elements().map(|(name, value)| (name.clone(), value)).collect::<Vec<_>>(),
@@ -208,39 +204,4 @@ pub fn decode(
     let ttl = expires_ms.map(|at| entry(Payload::Ttl, Some(at)));
     let elements = elements.into_iter().map(|payload| entry(payload, None));
     Ok([entry(Payload::Tombstone, None)].into_iter().chain(ttl).chain(elements).collect())
-}
-
-impl SiblingSet {
-    /// Like [`Self::collapse`], but the caller builds the payload.
-    pub(super) fn collapse_with(
-        &self,
-        now_ms: u64,
-        build_payload: impl FnOnce(&Self) -> Payload,
-    ) -> Option<Group<'_>> {
-        let resolved = self.resolve(now_ms);
-        resolved.kind?;
-        let (mut dots, mut newest): (Vec<Dot>, _) = (Vec::new(), Timestamp::default());
-        let text = resolved.text.map(|(dot, _)| dot);
-        for (dot, sibling) in
-            self.siblings().iter().filter(|(dot, one)| !resolved.is_hidden(**dot, one))
-        {
-            if sibling.payload.element_name().is_some() || text == Some(*dot) {
-                dots.push(*dot);
-                newest = newest.max(sibling.timestamp);
-            }
-        }
-        for run in self.increments().runs().filter_map(|run| resolved.visible_run(run)) {
-            dots.extend([run.first, run.first.actor.dot(run.last)]);
-        }
-        dots.sort_unstable();
-        dots.dedup();
-        let (payload, expires_ms) = (build_payload(self), resolved.expires_ms);
-        let sibling = Sibling { timestamp: newest, expires_ms, payload };
-        Some(Group { dots, timestamp: newest, sibling: Cow::Owned(sibling), expires_ms })
-    }
-
-    /// Presents a key with increments, elements or a list as the single value that clients read.
-    pub(super) fn collapse(&self, now_ms: u64) -> Option<Group<'_>> {
-        self.collapse_with(now_ms, |set| value(&RedisKey::from_set(set, now_ms)))
-    }
 }

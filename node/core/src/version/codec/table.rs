@@ -17,12 +17,13 @@
 
 use std::collections::BTreeMap;
 
-use super::codec::{CodecError, Reader, bounded_vec, put_number, put_sibling};
-use super::counter::{Counter, IncrementRun, Increments};
-use super::dot::{Actor, Dot};
-use super::set::SiblingSet;
-use super::timeline::{TIMELINE_VERSION, Timeline};
-use super::version_vector::Context;
+use crate::version::codec::put_sibling;
+use crate::version::counter::{Counter, IncrementRun, Increments};
+use crate::version::dot::{Actor, Dot};
+use crate::version::reader::{CodecError, Reader, bounded_vec, put_number};
+use crate::version::set::SiblingSet;
+use crate::version::timeline::{TIMELINE_VERSION, Timeline};
+use crate::version::version_vector::Context;
 
 pub const TABLE_VERSION: u8 = 3;
 
@@ -35,14 +36,14 @@ const SIBLING_MIN_BYTES: usize = 11;
 const RUN_MIN_BYTES: usize = 4;
 
 #[derive(Clone, Copy)]
-pub(super) struct EncodedSibling<'a> {
+pub(crate) struct EncodedSibling<'a> {
     pub dot: Dot,
     /// The input from the sibling's first byte onwards, including all that follows the sibling.
     pub bytes: &'a [u8],
 }
 
 /// Consecutive siblings of one actor, still encoded.
-pub(super) struct EncodedSpan<'a> {
+pub(crate) struct EncodedSpan<'a> {
     pub first: EncodedSibling<'a>,
     pub siblings: u64,
     pub length: usize,
@@ -50,7 +51,7 @@ pub(super) struct EncodedSpan<'a> {
 
 /// The fields and members that were left encoded when a record was read ([`super::excerpt`]).
 #[derive(Default)]
-pub struct OmittedElements<'a>(pub(super) Vec<EncodedSpan<'a>>);
+pub struct OmittedElements<'a>(pub(crate) Vec<EncodedSpan<'a>>);
 
 impl EncodedSpan<'_> {
     fn put(&self, out: &mut Vec<u8>, index: u64) -> Result<(), CodecError> {
@@ -74,7 +75,7 @@ impl EncodedSpan<'_> {
 }
 
 /// Appends a context, and returns its actor table.
-pub(super) fn put_rows(out: &mut Vec<u8>, context: &Context) -> Vec<Actor> {
+pub(crate) fn put_rows(out: &mut Vec<u8>, context: &Context) -> Vec<Actor> {
     let mut rows: BTreeMap<Actor, Vec<(u64, u64)>> =
         context.vector().map(|(actor, _)| (actor, Vec::new())).collect();
     for (first, last) in context.runs() {
@@ -97,7 +98,7 @@ pub(super) fn put_rows(out: &mut Vec<u8>, context: &Context) -> Vec<Actor> {
 }
 
 /// Appends the part of a sibling set that follows the version byte.
-pub(super) fn put_set(
+pub(crate) fn put_set(
     out: &mut Vec<u8>,
     set: &SiblingSet,
     version: u8,
@@ -150,7 +151,7 @@ fn actor_indexes(actors: &[Actor]) -> impl FnMut(&Dot) -> u64 + '_ {
 }
 
 /// Reads the part of a sibling set that follows the version byte, up to the end of the input.
-pub(super) fn read_set<'a>(
+pub(crate) fn read_set<'a>(
     reader: &mut Reader<'a>,
     version: u8,
     mut omit: impl FnMut(EncodedSibling<'a>, &mut Reader<'a>) -> bool,
@@ -202,7 +203,7 @@ pub(super) fn read_set<'a>(
 }
 
 #[inline(always)]
-pub(super) fn dot(reader: &mut Reader<'_>, actors: &[Actor]) -> Result<Dot, CodecError> {
+pub(crate) fn dot(reader: &mut Reader<'_>, actors: &[Actor]) -> Result<Dot, CodecError> {
     let index = reader.number("an actor index")?;
     let actor = usize::try_from(index).ok().and_then(|index| actors.get(index));
     let unknown = CodecError::NotCanonical("an actor index is out of range");
@@ -210,7 +211,7 @@ pub(super) fn dot(reader: &mut Reader<'_>, actors: &[Actor]) -> Result<Dot, Code
 }
 
 /// Reads a context, and returns it with its actor table.
-pub(super) fn read_rows(reader: &mut Reader<'_>) -> Result<(Context, Vec<Actor>), CodecError> {
+pub(crate) fn read_rows(reader: &mut Reader<'_>) -> Result<(Context, Vec<Actor>), CodecError> {
     let (mut vector, mut cloud, mut actors) = (Vec::new(), BTreeMap::new(), Vec::new());
     for _ in 0..reader.count("the table of actors", ROW_MIN_BYTES)? {
         let tag = reader.fixed("an actor")?;
@@ -244,7 +245,7 @@ pub(super) fn read_rows(reader: &mut Reader<'_>) -> Result<(Context, Vec<Actor>)
 }
 
 /// Skips a run of increments, and returns its last dot.
-pub(super) fn skip_run(reader: &mut Reader<'_>, actors: &[Actor]) -> Result<Dot, CodecError> {
+pub(crate) fn skip_run(reader: &mut Reader<'_>, actors: &[Actor]) -> Result<Dot, CodecError> {
     let first = dot(reader, actors)?;
     let last = first.count.saturating_add(reader.number("the length of a run")?);
     if reader.byte("the target of increments")? & FLAG_FIELD != 0 {

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 
 use super::{ELEMENT_OVERHEAD_BYTES, Overwrite, RedisKey};
-use crate::version::list::{ListEnd, ListOp};
-use crate::version::sorted_set::IndexRange;
-use crate::version::{CommandError, OpResult, RedisType};
+use crate::redis::list::{ListEnd, ListOp};
+use crate::redis::sorted_set::IndexRange;
+use crate::redis::{CommandError, OpResult, RedisType};
 
 pub(super) fn item_size(item: &Bytes) -> usize {
     item.len() + ELEMENT_OVERHEAD_BYTES

@@ -13,13 +13,13 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::counter::{Counter, IncrementRun};
-use super::dot::Dot;
 use super::expiry::{Expiries, TtlSetting, TtlSettings};
 use super::number::{RedisFloat, parse_integer};
-use super::rank::Rank;
-use super::set::SiblingSet;
-use super::sibling::{Payload, Sibling};
+use crate::version::counter::{Counter, IncrementRun};
+use crate::version::dot::Dot;
+use crate::version::rank::Rank;
+use crate::version::set::SiblingSet;
+use crate::version::sibling::{Payload, Sibling};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum RedisType {

@@ -9,7 +9,7 @@ pub(super) fn name(number: u64) -> Bytes {
 }
 
 /// Generates hashes written by three actors, with gaps and optionally mixed with other entries.
-pub(super) fn any_hash() -> impl Strategy<Value = SiblingSet> {
+pub(crate) fn any_hash() -> impl Strategy<Value = SiblingSet> {
     let dots = prop::collection::vec((2..5u64, 1..12u64, 0..5), 0..20);
     (dots, prop::option::of(any_redis_set())).prop_map(|(dots, other)| {
         let mut set = other.unwrap_or_default();

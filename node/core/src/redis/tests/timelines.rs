@@ -5,7 +5,7 @@ use super::*;
 use crate::version::timeline::{LaneTimes, PastExpiry, TtlDetails};
 
 /// Generates timelines over the universe of [`any_redis_set`].
-pub(super) fn any_timeline() -> impl Strategy<Value = Timeline> {
+pub(crate) fn any_timeline() -> impl Strategy<Value = Timeline> {
     let time = || (0..9u64).prop_map(|seconds| seconds * 1_000);
     let lane = || (0..2u64, 0..4u16).prop_map(|(number, lane)| actor(number).on_lane(lane));
     let lanes = prop::collection::vec((lane(), time(), 0..3u64), 0..4);

@@ -1,9 +1,8 @@
 //! Turns the effects of commands on a key into a write: new entries and the dots they supersede.
 
 use super::{Overwrite, RedisKey, WriteSet};
-use crate::version::{
-    Context, Counter, Payload, RedisType, Sibling, SiblingSet, Timestamp, WriteTiming, list,
-};
+use crate::redis::{RedisType, WriteTiming, list};
+use crate::version::{Context, Counter, Payload, Sibling, SiblingSet, Timestamp};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyChange {

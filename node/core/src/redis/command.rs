@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::list::ListOp;
-use super::redis_value::RedisType;
+use super::resolve::RedisType;
 use super::sorted_set::SortedSetOp;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -15,22 +15,22 @@
 
 use smallvec::SmallVec;
 
-use super::dot::{Actor, Dot};
-use super::hybrid_clock::Timestamp;
-use super::rank::{Rank, WriteTime};
-use super::sibling::{Payload, Sibling};
-use super::timeline::{PastExpiry, Timeline, TtlDetails};
+use crate::version::dot::{Actor, Dot};
+use crate::version::hybrid_clock::Timestamp;
+use crate::version::rank::{Rank, WriteTime};
+use crate::version::sibling::{Payload, Sibling};
+use crate::version::timeline::{PastExpiry, Timeline, TtlDetails};
 
 /// A sibling that sets or clears the key's TTL: a value, a tombstone or a TTL change.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct TtlSetting {
+pub(crate) struct TtlSetting {
     pub rank: Rank,
     pub deadline_ms: Option<u64>,
     /// Whether the sibling changes only the TTL, as `EXPIRE` and `PERSIST` do.
     pub is_change: bool,
 }
 
-pub(super) type TtlSettings = SmallVec<[TtlSetting; 2]>;
+pub(crate) type TtlSettings = SmallVec<[TtlSetting; 2]>;
 
 impl TtlSetting {
     pub fn from_sibling((&dot, sibling): (&Dot, &Sibling)) -> Option<Self> {
@@ -55,7 +55,7 @@ impl TtlSetting {
 
 /// A deadline that has passed and was not cancelled.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct ExpiryEvent<'a> {
+pub(crate) struct ExpiryEvent<'a> {
     pub at_ms: u64,
     /// Ranks the expiry among settings. It does not tell which writes came after the deadline.
     timestamp: Timestamp,
@@ -72,7 +72,7 @@ impl ExpiryEvent<'_> {
 
 /// The expiries of a record up to some time.
 #[derive(Debug, Clone)]
-pub(super) struct Expiries<'a> {
+pub(crate) struct Expiries<'a> {
     timeline: &'a Timeline,
     past: SmallVec<[ExpiryEvent<'a>; 2]>,
     newest: Option<TtlSetting>,

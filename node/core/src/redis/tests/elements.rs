@@ -259,10 +259,10 @@ fn collections_round_trip_through_json() {
         run(&mut replicas, 0, T, &[command(op, Condition::Always)]);
         let set = replicas.converge();
         let group = set.latest(T).unwrap();
-        assert_eq!(group.sibling.payload.content_type(), Some(collection::MEDIA_TYPE));
+        assert_eq!(group.sibling.payload.content_type(), Some(json::MEDIA_TYPE));
         let value = group.sibling.payload.value().unwrap();
         assert_eq!(value, expected);
-        let entries = collection::decode(value, Some(T + 9)).unwrap();
+        let entries = json::decode(value, Some(T + 9)).unwrap();
         let siblings =
             entries.into_iter().map(|entry| entry.into_sibling(Timestamp::from_millis(T)));
         let again =
@@ -272,5 +272,5 @@ fn collections_round_trip_through_json() {
         assert!(original.elements().eq(decoded.elements()) && original.kind() == decoded.kind());
         assert_eq!(decoded.expires_ms(), Some(T + 9));
     }
-    assert!(collection::decode(b"{}", None).is_err() && collection::decode(b"[]", None).is_err());
+    assert!(json::decode(b"{}", None).is_err() && json::decode(b"[]", None).is_err());
 }

@@ -1,6 +1,6 @@
 //! Read-modify-write commands of buckets in `redis` mode.
 //!
-//! A key has one value and one TTL ([`super::redis_value`]):
+//! A key has one value and one TTL ([`super::resolve`]):
 //!
 //! - SET writes both the value and the TTL. So does a delete.
 //! - EXPIRE and PERSIST write only the TTL. An EXPIRE concurrent with a SET cannot bring the old
@@ -33,11 +33,11 @@ use rand::rngs::SmallRng;
 use rand::seq::index::sample;
 
 use super::command::{CommandError, Condition, Expiry, KeyCommand, KeyOp, OpResult};
-use super::hybrid_clock::Timestamp;
-use super::redis_value::{RedisType, apply_increments};
-use super::set::SiblingSet;
-use super::sibling::Payload;
+use super::resolve::{RedisType, apply_increments};
 use crate::limits::{COLLECTION_DEFAULT_MAX_BYTES, VALUE_HARD_MAX_BYTES};
+use crate::version::hybrid_clock::Timestamp;
+use crate::version::set::SiblingSet;
+use crate::version::sibling::Payload;
 pub use change::{KeyChange, PendingEntry};
 
 /// The approximate size of a field, member or list item, apart from its name and value.
@@ -510,14 +510,4 @@ fn sample_names<'a>(names: impl Iterator<Item = &'a Bytes>, count: u64, seed: u6
     let count = names.len().min(usize::try_from(count).unwrap_or(usize::MAX));
     let indexes = sample(&mut SmallRng::seed_from_u64(seed), names.len(), count);
     indexes.into_iter().map(|index| names[index].clone()).collect()
-}
-
-impl SiblingSet {
-    /// Whether a read at `now_ms` finds no value, in any bucket mode.
-    pub fn is_invisible(&self, now_ms: u64) -> bool {
-        match self.is_redis_only() {
-            true => self.resolve(now_ms).kind.is_none(),
-            false => self.live(now_ms).next().is_none(),
-        }
-    }
 }
