@@ -183,9 +183,8 @@ pub struct SetSize {
 
 impl SetSize {
     pub fn of(set: &SiblingSet) -> Self {
-        let bytes = |sibling: &Sibling| sibling.payload.value().map_or(0, Bytes::len);
-        let siblings = set.siblings().values().filter(|sibling| !sibling.is_element()).count();
-        Self { siblings, bytes: set.siblings().values().map(bytes).sum() }
+        let summary = set.siblings().summary();
+        Self { siblings: set.siblings().len() - summary.elements, bytes: summary.value_bytes }
     }
 
     /// Checks that growing to `after` stays within `limit`. A key above the limit may still be

@@ -292,9 +292,11 @@ impl Draft {
         let window_start = Timestamp::from_millis(now_ms.saturating_sub(window_ms));
         // Ignore TTL-only siblings, because a SET that is older than a concurrent EXPIRE still sets
         // the value.
-        let read =
-            self.set.siblings().iter().filter(|(_, sibling)| sibling.payload != Payload::Ttl);
-        match read.map(|(dot, sibling)| (sibling.timestamp, *dot)).max() {
+        let siblings = self.set.siblings();
+        let read = siblings.unnamed().filter(|(_, sibling)| sibling.payload != Payload::Ttl);
+        let ranks =
+            read.map(|(dot, sibling)| sibling.rank(*dot)).chain(siblings.summary().newest_named);
+        match ranks.max().map(|rank| (rank.timestamp, rank.dot)) {
             Some((timestamp, dot))
                 if timestamp >= window_start && dot.actor.serial == own_actor.serial =>
             {

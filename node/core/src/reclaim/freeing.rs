@@ -12,6 +12,7 @@
 //!    TTL that this replica missed, in which case rule 3 did not replicate it.
 //! 5. A value is freed only `reclaim.min_age` after it expired, which must exceed the clock skew.
 
+use crate::version::dot::Dot;
 use crate::version::set::SiblingSet;
 use crate::version::sibling::{Payload, Sibling};
 
@@ -26,24 +27,23 @@ impl SiblingSet {
         let Some(ttl_timestamp) = ttl_timestamp.filter(|_| self.is_invisible(cutoff_ms)) else {
             return false;
         };
-        let mut changed = false;
-        for sibling in self.siblings_mut() {
-            match sibling.payload {
+        let freed = |(dot, sibling): (&Dot, &Sibling)| {
+            let payload = match sibling.payload {
                 Payload::Value { .. } | Payload::List { keeps_ttl: false, .. } => {
-                    sibling.payload = Payload::Tombstone
+                    Payload::Tombstone
                 }
-                Payload::KeepTtl(_) | Payload::List { .. } => {
-                    sibling.payload = Payload::KeepTtlTombstone
+                Payload::KeepTtl(_) | Payload::List { .. } => Payload::KeepTtlTombstone,
+                Payload::Field { .. } | Payload::Member(_) | Payload::Scored { .. } => {
+                    return (sibling.timestamp <= ttl_timestamp)
+                        .then_some((*dot, Sibling::FREED_ELEMENT));
                 }
-                Payload::Field { .. } | Payload::Member(_) | Payload::Scored { .. }
-                    if sibling.timestamp <= ttl_timestamp =>
-                {
-                    *sibling = Sibling::FREED_ELEMENT
-                }
-                _ => continue,
-            }
-            changed = true;
-        }
+                Payload::Tombstone | Payload::KeepTtlTombstone | Payload::Ttl => return None,
+            };
+            Some((*dot, Sibling { payload, ..*sibling }))
+        };
+        let freed = Vec::from_iter(self.siblings().iter().filter_map(freed));
+        let changed = !freed.is_empty();
+        freed.into_iter().for_each(|(dot, sibling)| self.insert(dot, sibling));
         changed
     }
 
@@ -57,6 +57,6 @@ impl SiblingSet {
 
     /// Whether this delta has a TTL-only entry, which affects values that the delta may lack.
     pub fn has_ttl_change(&self) -> bool {
-        self.siblings().values().any(|sibling| sibling.payload == Payload::Ttl)
+        self.siblings().unnamed().any(|(_, sibling)| sibling.payload == Payload::Ttl)
     }
 }

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::expiry::{Expiries, TtlSetting, TtlSettings};
 use super::number::{RedisFloat, parse_integer};
-use crate::version::counter::{Counter, IncrementRun};
+use crate::version::counter::{IncrementRun, Target};
 use crate::version::dot::Dot;
 use crate::version::rank::Rank;
 use crate::version::set::SiblingSet;
@@ -66,35 +66,37 @@ pub(super) struct ResolvedKey<'a> {
     pub expiries: Expiries<'a>,
 }
 
-type Entry<'a> = (Rank, &'a Sibling);
-
-fn keep_newest<'a>(newest: &mut Option<Entry<'a>>, entry: Entry<'a>) {
-    if newest.is_none_or(|(rank, _)| rank < entry.0) {
-        *newest = Some(entry);
-    }
-}
-
 impl SiblingSet {
     pub(super) fn expiries(&self, now_ms: u64) -> Expiries<'_> {
         let mut settings = TtlSettings::new();
         self.siblings()
-            .iter()
+            .unnamed()
             .filter_map(TtlSetting::from_sibling)
             .for_each(|setting| settings.push(setting));
         Expiries::new(settings, self.timeline(), now_ms)
     }
 
+    /// Returns the highest rank among the fields and members that have not expired.
+    fn newest_element(&self, expiries: &Expiries<'_>) -> Option<Rank> {
+        let newest = self.siblings().summary().newest_named?;
+        if !expiries.removes_element(newest) {
+            return Some(newest);
+        }
+        let may_survive =
+            |rank: Rank| !expiries.removes_until(self.timeline().latest_time(rank.timestamp));
+        let recent =
+            self.siblings().search(|summary| summary.newest_named.is_some_and(may_survive));
+        let ranks = recent.map(|(dot, sibling)| sibling.rank(*dot));
+        ranks.filter(|rank| !expiries.removes_element(*rank)).max()
+    }
+
     /// Resolves the key at `now_ms` (Unix milliseconds).
     pub(super) fn resolve(&self, now_ms: u64) -> ResolvedKey<'_> {
-        let (expiries, mut text, mut element) = (self.expiries(now_ms), None, None);
-        for (&dot, sibling) in self.siblings() {
-            let entry = (sibling.rank(dot), sibling);
-            if sibling.payload.is_string_entry() {
-                keep_newest(&mut text, entry);
-            } else if sibling.payload.element_name().is_some() && !expiries.removes(dot, sibling) {
-                keep_newest(&mut element, entry);
-            }
-        }
+        let expiries = self.expiries(now_ms);
+        let texts = self.siblings().unnamed().filter(|(_, one)| one.payload.is_string_entry());
+        let text = texts.map(|(dot, text)| (text.rank(*dot), text)).max_by_key(|(rank, _)| *rank);
+        let element =
+            self.newest_element(&expiries).map(|rank| (rank, &self.siblings()[&rank.dot]));
         let text =
             text.filter(|(rank, text)| text.has_value() && !expiries.removes(rank.dot, text));
         let newest = text.into_iter().chain(element).max_by_key(|(rank, _)| *rank);
@@ -102,8 +104,13 @@ impl SiblingSet {
             Some((.., sibling)) => sibling.payload.kind(),
             None => {
                 let survives =
-                    |run: &IncrementRun<'_>| run.last > expiries.removed_count(run.first.actor);
-                self.increments().runs().filter(survives).map(|run| run.counter.kind()).min()
+                    |run: IncrementRun<'_>| run.last > expiries.removed_count(run.first.actor);
+                let is_present =
+                    |target: &Target| self.increments().runs_with_target(*target).any(survives);
+                [Target::Key, Target::Field, Target::Score]
+                    .into_iter()
+                    .find(is_present)
+                    .map(RedisType::from)
             }
         };
         ResolvedKey {
@@ -117,13 +124,13 @@ impl SiblingSet {
     }
 }
 
-impl Counter {
-    /// Returns the type of a key that has only increments of this counter.
-    fn kind(&self) -> RedisType {
-        match (&self.field, self.is_score) {
-            (None, _) => RedisType::String,
-            (Some(_), false) => RedisType::Hash,
-            (Some(_), true) => RedisType::SortedSet,
+/// The type of a key that has only such increments.
+impl From<Target> for RedisType {
+    fn from(target: Target) -> Self {
+        match target {
+            Target::Key => Self::String,
+            Target::Field => Self::Hash,
+            Target::Score => Self::SortedSet,
         }
     }
 }
@@ -139,7 +146,7 @@ impl ResolvedKey<'_> {
     pub fn visible_run<'r>(&self, run: IncrementRun<'r>) -> Option<IncrementRun<'r>> {
         let removed = self.expiries.removed_count(run.first.actor);
         let first = run.first.max(run.first.actor.dot(removed.checked_add(1)?));
-        (self.kind == Some(run.counter.kind()) && first.count <= run.last)
+        (self.kind == Some(run.counter.target().into()) && first.count <= run.last)
             .then_some(IncrementRun { first, ..run })
     }
 }

@@ -41,7 +41,7 @@ impl WriteTiming {
     /// Like [`Self::from_read`], for a write that only changes or repeats the TTL.
     pub(super) fn for_ttl_change(read: &SiblingSet, now_ms: u64, has_deadline: bool) -> Self {
         let (mut times, expiries) = (ReadTimes::from_read(read, now_ms), read.expiries(now_ms));
-        let replaced = read.siblings().iter().filter_map(TtlSetting::from_sibling);
+        let replaced = read.siblings().unnamed().filter_map(TtlSetting::from_sibling);
         let replaced = replaced.filter(|ttl| ttl.is_change && expiries.precede(ttl));
         let WriteTime(since_ms) =
             replaced.map(|ttl| ttl.since(read.timeline())).fold(WriteTime(now_ms), Ord::min);
@@ -135,7 +135,7 @@ impl ReadTimes {
             sibling.payload.is_ttl_setting() && expiries.removes(**dot, sibling)
         };
         let timestamps =
-            read.siblings().iter().filter(is_replaced).map(|(_, sibling)| sibling.timestamp);
+            read.siblings().unnamed().filter(is_replaced).map(|(_, sibling)| sibling.timestamp);
         let timestamp = timestamps.fold(expiry.timestamp, Timestamp::max);
         times.timeline.last_expiry = Some(PastExpiry { at_ms: expiry.at_ms, timestamp });
         let expired = read.increments().runs().filter_map(|run| {
@@ -184,11 +184,10 @@ impl SiblingSet {
         if seen.is_empty() {
             return false;
         }
-        let (before, mut dated) = (timeline.clone(), Timeline::default());
+        let mut dated = Timeline::default();
         dated.ttls.insert(expired.rank.dot, TtlDetails { since_ms: None, seen });
         drop(expiries);
-        self.add_timeline(&dated);
-        *self.timeline() != before
+        self.add_timeline(&dated)
     }
 }
 

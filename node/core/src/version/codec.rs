@@ -26,7 +26,6 @@
 mod sibling;
 pub mod table;
 
-use std::collections::BTreeMap;
 use std::fmt;
 
 use bytes::Bytes;
@@ -96,7 +95,8 @@ impl SiblingSet {
 
     /// Estimates the encoded size in bytes, including a record header.
     pub fn size_estimate(&self) -> usize {
-        let values: usize = self.siblings().values().map(Sibling::size_estimate).sum();
+        let siblings = self.siblings().summary();
+        let values = 32 * self.siblings().len() + siblings.prefix_bytes + siblings.value_bytes;
         16 * (1 + self.context().vector().len())
             + values
             + self.register().map_or(0, Register::size_estimate)
@@ -186,16 +186,6 @@ impl SiblingSet {
     }
 }
 
-impl Sibling {
-    fn size_estimate(&self) -> usize {
-        let prefix = match &self.payload {
-            Payload::Field { name, .. } | Payload::Scored { name, .. } => name.len(),
-            payload => payload.content_type().map_or(0, str::len),
-        };
-        self.payload.value().map_or(32, |bytes| 32 + bytes.len() + prefix)
-    }
-}
-
 pub(crate) fn put_context(out: &mut Vec<u8>, context: &Context) {
     put_number(out, context.vector().len() as u64);
     for (actor, count) in context.vector() {
@@ -255,18 +245,18 @@ impl Reader<'_> {
     }
 
     /// Reads ascending dots. Returns each consecutive range as its first dot and its last count.
-    fn dots(&mut self, item: &'static str) -> Result<BTreeMap<Dot, u64>, CodecError> {
-        let mut runs: BTreeMap<Dot, u64> = BTreeMap::new();
+    fn dots(&mut self, item: &'static str) -> Result<Vec<(Dot, u64)>, CodecError> {
+        let mut runs = Vec::<(Dot, u64)>::new();
         for _ in 0..self.count(item, ROW_MIN_BYTES)? {
             let dot = self.dot()?;
-            match runs.last_entry() {
-                Some(last) if last.key().actor.dot(*last.get()) >= dot => {
+            match runs.last_mut() {
+                Some((first, last)) if first.actor.dot(*last) >= dot => {
                     return Err(CodecError::NotCanonical("dots are not in order"));
                 }
-                Some(mut last) if last.key().actor == dot.actor && dot.count - 1 == *last.get() => {
-                    *last.get_mut() = dot.count;
+                Some((first, last)) if first.actor == dot.actor && dot.count - 1 == *last => {
+                    *last = dot.count
                 }
-                _ => drop(runs.insert(dot, dot.count)),
+                _ => runs.push((dot, dot.count)),
             }
         }
         Ok(runs)
@@ -300,6 +290,6 @@ impl Reader<'_> {
         let cloud = self.dots("the dot cloud")?;
         let not_canonical =
             CodecError::NotCanonical("the dot cloud holds dots that belong in the version vector");
-        Context::from_canonical(vector.into(), cloud).ok_or(not_canonical)
+        Context::from_canonical(vector.into(), cloud.into()).ok_or(not_canonical)
     }
 }

@@ -5,12 +5,16 @@
 //! a number removes exactly the increments that were read, even if they are only part of a run, and
 //! keeps concurrent ones.
 
-use std::collections::BTreeMap;
+mod index;
 
 use bytes::Bytes;
+use smallvec::SmallVec;
+use xxhash_rust::xxh3::xxh3_64;
 
-use super::dot::Dot;
+use super::dot::{Actor, Dot};
+use super::sorted::{SortedMap, Summary};
 use super::version_vector::Context;
+use index::{LaneIndex, LazyIndex};
 
 /// The target and direction of increments.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -21,6 +25,28 @@ pub struct Counter {
     pub is_score: bool,
     /// Whether each dot subtracts one instead of adding one.
     pub down: bool,
+}
+
+/// What kind of number a counter changes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Target {
+    Key,
+    Field,
+    Score,
+}
+
+impl Counter {
+    pub fn target(&self) -> Target {
+        match (&self.field, self.is_score) {
+            (None, _) => Target::Key,
+            (Some(_), false) => Target::Field,
+            (Some(_), true) => Target::Score,
+        }
+    }
+
+    fn name_hash(&self) -> u64 {
+        self.field.as_deref().map_or(0, xxh3_64)
+    }
 }
 
 /// Consecutive dots of one counter.
@@ -37,90 +63,197 @@ impl IncrementRun<'_> {
         let dots = i128::from(self.last) - i128::from(self.first.count) + 1;
         if self.counter.down { -dots } else { dots }
     }
+
+    /// Returns the part from count `first` to count `last`.
+    fn clipped(self, first: u64, last: u64) -> Self {
+        Self {
+            first: self.first.max(self.first.actor.dot(first)),
+            last: self.last.min(last),
+            ..self
+        }
+    }
+
+    /// Returns the parts that `context` does not cover.
+    pub(super) fn outside(self, context: &Context) -> impl Iterator<Item = Self> {
+        let missing = context.missing(self.first, self.last);
+        missing.into_iter().map(move |(first, last)| self.clipped(first, last))
+    }
+}
+
+#[derive(Clone, Copy, Default)]
+pub(crate) struct RunSummary {
+    /// A bit for each [`Target`].
+    targets: u8,
+}
+
+impl RunSummary {
+    pub fn has(self, target: Target) -> bool {
+        self.targets & 1 << target as u8 != 0
+    }
+}
+
+impl Summary<Dot, (u64, Counter)> for RunSummary {
+    fn of(_: &Dot, (_, counter): &(u64, Counter)) -> Self {
+        Self { targets: 1 << counter.target() as u8 }
+    }
+
+    fn join(self, other: Self) -> Self {
+        Self { targets: self.targets | other.targets }
+    }
+}
+
+fn to_run<'a>((first, (last, counter)): (&Dot, &'a (u64, Counter))) -> IncrementRun<'a> {
+    IncrementRun { first: *first, last: *last, counter }
 }
 
 /// The increments that have not been superseded. Adjacent runs of the same counter are coalesced.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
-pub struct Increments(BTreeMap<Dot, (u64, Counter)>);
+pub struct Increments {
+    runs: SortedMap<Dot, (u64, Counter), RunSummary>,
+    index: LazyIndex,
+}
 
 impl Increments {
     pub const fn new() -> Self {
-        Self(BTreeMap::new())
+        Self { runs: SortedMap::new(), index: LazyIndex::new() }
+    }
+
+    /// The runs must be disjoint and coalesced.
+    pub(super) fn from_canonical(runs: Vec<(Dot, (u64, Counter))>) -> Self {
+        Self { runs: runs.into(), index: LazyIndex::new() }
     }
 
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.runs.is_empty()
+    }
+
+    pub(crate) fn summary(&self) -> RunSummary {
+        self.runs.summary()
     }
 
     /// Returns all runs in the order of their dots.
     pub fn runs(&self) -> impl ExactSizeIterator<Item = IncrementRun<'_>> + '_ {
-        self.0.iter().map(|(&first, (last, counter))| IncrementRun { first, last: *last, counter })
+        self.runs.iter().map(to_run)
+    }
+
+    pub fn run_starting_at(&self, first: Dot) -> Option<IncrementRun<'_>> {
+        self.runs.get(&first).map(|run| to_run((&first, run)))
+    }
+
+    pub fn runs_with_target(&self, target: Target) -> impl Iterator<Item = IncrementRun<'_>> {
+        self.runs.search(move |summary| summary.has(target)).map(to_run)
+    }
+
+    pub fn runs_on(&self, lane: Actor) -> impl DoubleEndedIterator<Item = IncrementRun<'_>> {
+        self.runs.range(lane.dot(0)..=lane.dot(u64::MAX)).map(to_run)
+    }
+
+    /// Returns the runs of one counter, in the order of their dots.
+    pub(super) fn runs_of(&self, counter: &Counter) -> SmallVec<[IncrementRun<'_>; 4]> {
+        let is_wanted = |run: &IncrementRun<'_>| run.counter == counter;
+        let Some(index) = self.index() else { return self.runs().filter(is_wanted).collect() };
+        let candidates = index.runs_named(counter.name_hash());
+        candidates.filter_map(|first| self.run_starting_at(first)).filter(is_wanted).collect()
+    }
+
+    /// Returns the first lane of an actor, from the one in `from` on, that has no run.
+    pub(super) fn unused_lane(&self, from: Actor) -> Option<u16> {
+        let is_unused = |lane: &u16| self.runs_on(from.on_lane(*lane)).next().is_none();
+        match self.index() {
+            Some(index) => index.unused_lane(from),
+            None => (from.lane()..=u16::MAX).find(is_unused),
+        }
+    }
+
+    /// Returns `None` if there are so few runs that a scan is quicker.
+    fn index(&self) -> Option<&LaneIndex> {
+        let runs = || self.runs().map(|run| (run.counter.name_hash(), run.first));
+        (!self.runs.is_small()).then(|| self.index.get_or_build(runs))
+    }
+
+    /// Returns the first dots of the runs that are not the same in `other`, in either direction.
+    pub fn diff<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = Dot> {
+        self.runs.diff(&other.runs).map(|(first, ..)| *first)
     }
 
     /// Adds a run, none of whose dots may be present yet.
     pub fn add(&mut self, IncrementRun { mut first, mut last, counter }: IncrementRun<'_>) {
-        let before = self.0.range(first.actor.dot(0)..first).next_back();
-        if let Some((&before, (end, existing))) = before
-            && *end == first.count - 1
-            && existing == counter
+        if let Some(before) = self.runs.floor(&first).map(to_run)
+            && before.first.actor.dot(before.last) == first.actor.dot(first.count - 1)
+            && before.counter == counter
         {
-            first = before;
+            first = before.first;
         }
         let next = first.actor.dot(last.saturating_add(1));
-        if self.0.get(&next).is_some_and(|(_, existing)| existing == counter)
-            && let Some((end, _)) = self.0.remove(&next)
-        {
-            last = end;
+        if let Some(after) = self.run_starting_at(next).filter(|after| after.counter == counter) {
+            last = after.last;
+            self.remove(next);
         }
-        self.0.insert(first, (last, counter.clone()));
+        if self.runs.insert(first, (last, counter.clone())).is_none()
+            && let Some(index) = self.index.get_mut()
+        {
+            index.add(counter.name_hash(), first);
+        }
+    }
+
+    /// Removes the run that starts at `first`.
+    pub(crate) fn remove(&mut self, first: Dot) {
+        if let Some(((_, counter), index)) = self.runs.remove(&first).zip(self.index.get_mut()) {
+            index.remove(counter.name_hash(), first);
+        }
+    }
+
+    /// Returns the runs that have any of the dots from `first` to count `last`.
+    fn overlapping(&self, first: Dot, last: u64) -> impl Iterator<Item = IncrementRun<'_>> {
+        let before = self.runs.floor(&first).map(to_run);
+        let before = before.filter(|run| run.first.actor.dot(run.last) >= first);
+        self.runs.range(before.map_or(first, |run| run.first)..=first.actor.dot(last)).map(to_run)
     }
 
     /// Returns the stored runs, clipped to the dots from `first` to count `last`.
     pub fn within(&self, first: Dot, last: u64) -> impl Iterator<Item = IncrementRun<'_>> + '_ {
-        let begin =
-            self.0.range(first.actor.dot(0)..=first).next_back().map_or(first, |(dot, _)| *dot);
-        let overlapping = self
-            .0
-            .range(begin..=first.actor.dot(last))
-            .filter(move |(_, (end, _))| *end >= first.count);
-        overlapping.map(move |(dot, (end, counter))| IncrementRun {
-            first: first.max(*dot),
-            last: last.min(*end),
-            counter,
-        })
+        self.overlapping(first, last).map(move |run| run.clipped(first.count, last))
     }
 
     /// Whether any run starts between `first` and `last`, inclusive.
     pub fn has_run_in(&self, first: Dot, last: Dot) -> bool {
-        self.0.range(first..=last).next().is_some()
+        self.runs.floor(&last).is_some_and(|(dot, _)| *dot >= first)
     }
 
-    /// Returns the increments that `covered` does not cover.
-    #[must_use]
-    pub fn without(&self, covered: &Context) -> Self {
-        let mut remaining = Self::new();
-        for run in self.runs() {
-            for (from, last) in covered.missing(run.first, run.last) {
-                remaining.add(IncrementRun { first: run.first.actor.dot(from), last, ..run });
-            }
+    /// Merges the increments of another replica, given both contexts, and returns whether they
+    /// changed. A dot stays if both have it, or if one has it and the other's context does not cover
+    /// it. Only the runs that the other context touches are visited.
+    pub(super) fn merge_in(
+        &mut self,
+        context: &Context,
+        other: &Self,
+        other_context: &Context,
+    ) -> bool {
+        if self.is_empty() && other.is_empty() {
+            return false;
         }
-        remaining
-    }
-
-    /// Merges the increments of two replicas, given their contexts. A dot stays if both have it, or
-    /// if one has it and the other's context does not cover it.
-    #[must_use]
-    pub(super) fn merged(&self, context: &Context, other: &Self, other_context: &Context) -> Self {
-        let mut all = self.without(other_context);
-        for run in self.runs() {
+        let touched =
+            other_context.ranges().flat_map(|(first, last)| self.overlapping(first, last));
+        let is_confirmed =
+            |run: &IncrementRun<'_>| other.within(run.first, run.last).next() == Some(*run);
+        let mut touched: SmallVec<[_; 2]> = touched.filter(|run| !is_confirmed(run)).collect();
+        touched.sort_unstable_by_key(|run| run.first);
+        touched.dedup_by_key(|run| run.first);
+        let mut merged = Self::new();
+        for run in &touched {
+            run.outside(other_context).for_each(|part| merged.add(part));
             for both in other.within(run.first, run.last) {
                 // Only corruption gives a dot two counters. Keep the greater to converge.
-                all.add(IncrementRun { counter: both.counter.max(run.counter), ..both });
+                merged.add(IncrementRun { counter: both.counter.max(run.counter), ..both });
             }
         }
-        for run in other.without(context).runs() {
-            all.add(run);
+        other.runs().flat_map(|run| run.outside(context)).for_each(|part| merged.add(part));
+        if merged.runs().eq(touched.iter().copied()) {
+            return false;
         }
-        all
+        let replaced: SmallVec<[Dot; 2]> = touched.into_iter().map(|run| run.first).collect();
+        replaced.into_iter().for_each(|first| self.remove(first));
+        merged.runs().for_each(|run| self.add(run));
+        true
     }
 }

@@ -28,7 +28,7 @@ use super::lanes::allocate_increments;
 use super::record::Record;
 use super::set::SiblingSet;
 use super::sibling::Sibling;
-use super::sorted::SortedMap;
+use super::siblings::Siblings;
 use super::version_vector::Context;
 
 /// A context claims dots that this boot never assigned, so it is forged or corrupt. Nothing has
@@ -114,7 +114,7 @@ impl DotAllocator {
         let mut siblings = siblings.into_iter().peekable();
         if siblings.peek().is_none() && increments.is_empty() {
             let delta =
-                SiblingSet::from_parts(covered, SortedMap::new()).expect("there are no siblings");
+                SiblingSet::from_parts(covered, Siblings::new()).expect("there are no siblings");
             let delta = delta.in_incarnation(set.incarnation());
             set.merge_in(&delta);
             let dot = Actor { tag: self.tag, serial: 0 }.dot(0);
@@ -124,7 +124,7 @@ impl DotAllocator {
         // A new serial exceeds all of this boot's serials in `seen`, which were checked above.
         let actor = current.unwrap_or_else(|| self.take_serial());
         let dot = actor.dot(set.context().highest(&actor) + 1);
-        let siblings: SortedMap<Dot, Sibling> =
+        let siblings: Siblings =
             (dot.count..).map(|count| actor.dot(count)).zip(siblings).collect();
         let dot = if siblings.is_empty() { actor.dot(0) } else { dot };
         let increments = allocate_increments(&set, actor, &covered, increments);

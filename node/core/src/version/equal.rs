@@ -30,7 +30,7 @@ impl SiblingSet {
         if !matches!(written.payload, Payload::Value { .. }) {
             return equal;
         }
-        for (&dot, sibling) in self.siblings() {
+        for (&dot, sibling) in self.siblings().unnamed() {
             if !seen.covers(&dot) && sibling.payload == written.payload {
                 equal.dots.push(dot);
                 equal.expires_ms = equal.expires_ms.zip(sibling.expires_ms).map(|(a, b)| a.max(b));

@@ -22,12 +22,7 @@ impl Record {
         let mut represented_types = 0;
         let record = Self::read(Reader::new(bytes), |entry, reader| {
             let ranges = ranges.get_or_insert_with(|| {
-                let mut all = Vec::from_iter(
-                    touched
-                        .vector()
-                        .map(|(actor, last)| (actor.dot(1), last))
-                        .chain(touched.runs()),
-                );
+                let mut all = Vec::from_iter(touched.ranges());
                 all.sort_unstable_by(|a, b| b.cmp(a));
                 all
             });

@@ -1,8 +1,6 @@
 //! Assigns increments to lanes, the independently numbered dot sequences of an actor. Each counter
 //! gets its own lane, so that its dots are consecutive and can be stored as one range (a *run*).
 
-use std::collections::BTreeMap;
-
 use super::counter::{Counter, IncrementRun, Increments};
 use super::dot::Actor;
 use super::set::SiblingSet;
@@ -22,49 +20,37 @@ pub(super) fn allocate_increments(
     covered: &Context,
     requested: &[(Counter, u64)],
 ) -> Increments {
-    let mut allocated = Increments::new();
-    if requested.is_empty() {
-        return allocated;
-    }
-    // Find the counter of each lane. The last lane is shared by counters that find no free one.
-    let is_local = |run: &IncrementRun<'_>| run.first.actor.base() == base;
-    let local_runs = set.increments().runs().filter(is_local);
-    let mut lanes: BTreeMap<u16, &Counter> =
-        local_runs.map(|run| (run.first.actor.lane(), run.counter)).collect();
-    let mut highest: BTreeMap<Actor, u64> = BTreeMap::new();
+    let (mut allocated, stored) = (Increments::new(), set.increments());
+    // The last lane is shared by the counters that find no unused one.
+    let mut previous = 0;
+    let mut unused = std::iter::from_fn(|| {
+        previous =
+            stored.unused_lane(base.on_lane(previous + 1)).filter(|lane| *lane < u16::MAX)?;
+        Some(base.on_lane(previous))
+    });
     for (counter, amount) in requested {
-        let mut remaining = *amount;
+        let (earlier, mut remaining) = (stored.runs_of(counter), *amount);
         while remaining > 0 {
-            let highest_count = |lane| {
-                let actor = base.on_lane(lane);
-                highest.get(&actor).copied().unwrap_or_else(|| set.context().highest(&actor))
+            let highest = |lane: Actor| {
+                let new = allocated.runs_on(lane).next_back().map_or(0, |run| run.last);
+                new.max(set.context().highest(&lane))
             };
-            let has_capacity = |lane: &u16| highest_count(*lane) < LANE_MAX;
-            let existing_lane =
-                lanes.iter().find(|(lane, assigned)| **assigned == counter && has_capacity(lane));
-            let free =
-                || (1..u16::MAX).find(|lane| !lanes.contains_key(lane) && has_capacity(lane));
-            let lane = existing_lane.map(|(lane, _)| *lane).or_else(free).unwrap_or(u16::MAX);
-            let (actor, before) = (base.on_lane(lane), highest_count(lane));
-            let taken = remaining.min(LANE_MAX.saturating_sub(before).max(1));
-            for run in set
-                .increments()
-                .within(actor.dot(1), before.max(1))
-                .filter(|run| run.counter == counter)
-            {
-                for (from, last) in covered.missing(run.first, run.last) {
-                    if !allocated.has_run_in(actor.dot(from), actor.dot(last)) {
-                        allocated.add(IncrementRun { first: actor.dot(from), last, counter });
-                    }
+            let own = earlier.iter().map(|run| run.first.actor).filter(|lane| lane.base() == base);
+            let lane = own.chain(&mut unused).find(|lane| highest(*lane) < LANE_MAX);
+            let lane = lane.unwrap_or(base.on_lane(u16::MAX));
+            let before = highest(lane);
+            let repeated = earlier.iter().filter(|run| run.first.actor == lane);
+            for run in repeated.flat_map(|run| run.outside(covered)) {
+                if !allocated.has_run_in(run.first, lane.dot(run.last)) {
+                    allocated.add(run);
                 }
             }
+            let taken = remaining.min(LANE_MAX.saturating_sub(before).max(1));
             allocated.add(IncrementRun {
-                first: actor.dot(before + 1),
+                first: lane.dot(before + 1),
                 last: before + taken,
                 counter,
             });
-            highest.insert(actor, before + taken);
-            lanes.insert(lane, counter);
             remaining -= taken;
         }
     }

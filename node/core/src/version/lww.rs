@@ -65,8 +65,9 @@ impl Outranked {
 impl SiblingSet {
     /// Returns the sibling with the highest (timestamp, dot), which may be a tombstone or expired.
     pub fn top(&self) -> Option<(Dot, &Sibling)> {
-        let all = self.siblings().iter().map(|(&dot, sibling)| (dot, sibling));
-        all.max_by_key(|(dot, sibling)| sibling.rank(*dot))
+        let unnamed = self.siblings().unnamed().map(|(dot, sibling)| sibling.rank(*dot));
+        let dot = unnamed.max().max(self.siblings().summary().newest_named)?.dot;
+        Some((dot, &self.siblings()[&dot]))
     }
 
     /// Returns the timestamp for a write that covers all these siblings: `timestamp`, raised above
@@ -84,7 +85,7 @@ impl SiblingSet {
     /// come from the same slow clock and never be acknowledged, leaving an earlier value above
     /// both.
     pub fn outranks(&self, delta: &SiblingSet) -> Option<Outranked> {
-        let plain = delta.siblings().iter().filter(|(_, Sibling { payload, .. })| {
+        let plain = delta.siblings().unnamed().filter(|(_, Sibling { payload, .. })| {
             payload.is_string_entry() && payload.is_ttl_setting()
         });
         let (&written_dot, written_sibling) =

@@ -11,7 +11,7 @@
 //! - Causality: [`dot`] identifies writes, [`version_vector`] holds causal contexts, and
 //!   [`hybrid_clock`] timestamps writes.
 //! - Values: [`sibling`] is one written value, [`counter`] holds increments, and [`set`] merges
-//!   siblings.
+//!   siblings. All use [`SortedMap`], so that a merge costs as much as what it is given.
 //! - Reads: [`view`] presents a sibling set to a client, [`lww`] picks the winner in
 //!   last-write-wins buckets, and [`equal`] handles the duplicates that retried writes leave.
 //! - Storage: [`codec`] encodes sibling sets, and [`record`] is the unit that a replica stores.
@@ -46,6 +46,7 @@ pub mod register;
 pub mod set;
 pub mod shape;
 pub mod sibling;
+mod siblings;
 mod sorted;
 pub(crate) mod timeline;
 pub mod token;
@@ -66,7 +67,8 @@ pub use register::{Ballot, Register};
 pub use set::SiblingSet;
 pub use shape::Shape;
 pub use sibling::{Payload, Sibling, Ttl};
-pub use sorted::SortedMap;
+pub use siblings::{SiblingSummary, Siblings};
+pub use sorted::{SortedMap, Summary};
 pub use timeline::Timeline;
 pub use token::{Token, TokenError, TokenKey};
 pub use version_vector::Context;

@@ -38,7 +38,7 @@ impl SiblingSet {
         let (Some(first), Some(last)) = (row.first(), row.last()) else { return false };
         last.count > 0
             && self.context().row(first.actor).eq(row.iter().copied())
-            && self.siblings().range(dot_range(first.actor)).is_empty()
+            && self.siblings().range(dot_range(first.actor)).next().is_none()
             && !self.increments().has_run_in(first.actor.dot(0), first.actor.dot(u64::MAX))
     }
 }

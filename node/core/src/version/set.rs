@@ -15,11 +15,13 @@
 //! Invariant: the context covers the dot of every sibling and every increment. The constructors
 //! ensure this, and the decoder rejects bytes that violate it.
 
-use super::counter::{IncrementRun, Increments};
+use smallvec::SmallVec;
+
+use super::counter::{IncrementRun, Increments, Target};
 use super::dot::{Actor, Dot};
 use super::register::Register;
 use super::sibling::Sibling;
-use super::sorted::SortedMap;
+use super::siblings::Siblings;
 use super::timeline::Timeline;
 use super::version_vector::Context;
 
@@ -27,7 +29,7 @@ use super::version_vector::Context;
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct SiblingSet {
     context: Context,
-    siblings: SortedMap<Dot, Sibling>,
+    siblings: Siblings,
     increments: Increments,
     incarnation: u64,
     register: Option<Box<Register>>,
@@ -39,7 +41,7 @@ impl SiblingSet {
     pub const fn new() -> Self {
         Self {
             context: Context::new(),
-            siblings: SortedMap::new(),
+            siblings: Siblings::new(),
             increments: Increments::new(),
             incarnation: 0,
             register: None,
@@ -54,7 +56,7 @@ impl SiblingSet {
     }
 
     /// Returns `None` if the context does not cover every sibling's dot.
-    pub fn from_parts(context: Context, siblings: SortedMap<Dot, Sibling>) -> Option<Self> {
+    pub fn from_parts(context: Context, siblings: Siblings) -> Option<Self> {
         let valid = siblings.keys().all(|dot| dot.count > 0 && context.covers(dot));
         valid.then_some(Self { context, siblings, ..Self::new() })
     }
@@ -105,15 +107,16 @@ impl SiblingSet {
         self
     }
 
-    /// Merges a timeline, and drops its entries for superseded TTL writes.
-    pub(crate) fn add_timeline(&mut self, other: &Timeline) {
+    /// Merges a timeline, and drops its entries for superseded TTL writes. Returns whether anything
+    /// changed.
+    pub(crate) fn add_timeline(&mut self, other: &Timeline) -> bool {
         if self.timeline.is_none() && other.is_empty() {
-            return;
+            return false;
         }
         let mut timeline = self.timeline.take().unwrap_or_default();
-        timeline.join(other);
-        timeline.ttls.retain(|dot| !self.is_superseded(dot));
+        let changed = timeline.join(other, |dot| self.is_superseded(dot));
         self.timeline = Some(timeline).filter(|timeline| !timeline.is_empty());
+        changed
     }
 
     pub(crate) fn is_superseded(&self, dot: &Dot) -> bool {
@@ -125,16 +128,12 @@ impl SiblingSet {
         self.siblings.insert(dot, sibling);
     }
 
-    pub(crate) fn siblings_mut(&mut self) -> impl Iterator<Item = &mut Sibling> {
-        self.siblings.values_mut()
-    }
-
     pub fn context(&self) -> &Context {
         &self.context
     }
 
     /// Returns the siblings by dot, including tombstones and expired ones.
-    pub fn siblings(&self) -> &SortedMap<Dot, Sibling> {
+    pub fn siblings(&self) -> &Siblings {
         &self.siblings
     }
 
@@ -144,18 +143,18 @@ impl SiblingSet {
 
     /// Whether any entry is of a kind that occurs only in `redis` buckets.
     pub fn is_redis_only(&self) -> bool {
-        self.has_elements() || self.siblings.values().any(|sibling| sibling.payload.is_redis_only())
+        self.has_elements()
+            || self.siblings.unnamed().any(|(_, sibling)| sibling.payload.is_redis_only())
     }
 
     /// Whether there are increments, fields or members, which merge instead of being overwritten.
     pub fn has_elements(&self) -> bool {
-        !self.increments.is_empty() || self.siblings.values().any(Sibling::is_element)
+        !self.increments.is_empty() || self.siblings.summary().elements > 0
     }
 
     /// Whether any entry is a list or belongs to a sorted set.
     pub(crate) fn has_ordered_type(&self) -> bool {
-        self.siblings.values().any(|sibling| sibling.payload.is_ordered_type())
-            || self.increments.runs().any(|run| run.counter.is_score)
+        self.siblings.summary().has_ordered_type || self.increments.summary().has(Target::Score)
     }
 
     /// Whether nothing was ever written or proposed. Tombstones count as writes.
@@ -195,45 +194,49 @@ impl SiblingSet {
             }
             return newer;
         }
-        let mut changed = self.merge_increments(other);
+        let mut changed =
+            self.increments.merge_in(&self.context, &other.increments, &other.context);
         if other.register > self.register {
             self.register.clone_from(&other.register);
             changed = true;
         }
-        self.siblings.retain(|dot| {
-            let keep = !other.context.covers(dot) || other.siblings.contains_key(dot);
-            changed |= !keep;
-            keep
-        });
+        changed |= self.merge_siblings(other);
+        if !self.context.includes(&other.context) {
+            self.context.join(&other.context);
+            changed = true;
+        }
+        self.add_timeline(other.timeline()) || changed
+    }
+
+    /// Visits only the dots in the other context. Call it before joining the contexts.
+    fn merge_siblings(&mut self, other: &SiblingSet) -> bool {
+        if self.context.is_empty() {
+            self.siblings.clone_from(&other.siblings);
+            return !self.siblings.is_empty();
+        }
+        let mut superseded = SmallVec::<[Dot; 2]>::new();
+        for (first, last) in other.context.ranges() {
+            let dots = first..=first.actor.dot(last);
+            let mut theirs = other.siblings.range(dots.clone()).map(|(dot, _)| dot).peekable();
+            for (dot, _) in self.siblings.range(dots) {
+                while theirs.next_if(|other| *other < dot).is_some() {}
+                if theirs.peek() != Some(&dot) {
+                    superseded.push(*dot);
+                }
+            }
+        }
+        superseded.iter().for_each(|dot| _ = self.siblings.remove(dot));
+        let mut changed = !superseded.is_empty();
         for (dot, sibling) in &other.siblings {
             // Under one dot, a value wins over its expired form whose bytes were freed. Any other
             // difference is corruption, and all replicas keep the greater sibling to converge.
             let loses =
                 |local: &Sibling| (local.has_value(), local) < (sibling.has_value(), sibling);
-            if let Some(local) = self.siblings.get_mut(dot).filter(|local| loses(local)) {
-                local.clone_from(sibling);
+            if !self.context.covers(dot) || self.siblings.get(dot).is_some_and(loses) {
+                self.siblings.insert(*dot, sibling.clone());
                 changed = true;
             }
         }
-        if !self.context.includes(&other.context) {
-            let new = other.siblings.iter().filter(|(dot, _)| !self.context.covers(dot));
-            self.siblings.extend(new.map(|(dot, sibling)| (*dot, sibling.clone())));
-            self.context.join(&other.context);
-            changed = true;
-        }
-        let before = (!changed).then(|| self.timeline.clone());
-        self.add_timeline(other.timeline());
-        before.is_none_or(|before| before != self.timeline)
-    }
-
-    /// Merges increments, and returns whether they changed. Call it before joining the contexts.
-    fn merge_increments(&mut self, other: &SiblingSet) -> bool {
-        if self.increments.is_empty() && other.increments.is_empty() {
-            return false;
-        }
-        let merged = self.increments.merged(&self.context, &other.increments, &other.context);
-        let changed = merged != self.increments;
-        self.increments = merged;
         changed
     }
 }

@@ -1,22 +1,33 @@
-//! A map stored as a sorted vector.
+//! A sorted map that is cheap to clone, to compare with its clones, and to index by rank.
 //!
-//! A key's siblings are decoded in order, changed once and encoded again. Most keys have one
-//! sibling, for which a B-tree would allocate space for eleven. An insert shifts all later entries,
-//! so use [`Extend`] to add many at once.
+//! It is a copy-on-write B+ tree whose branches count their entries. The root is stored inline, so
+//! a small map, like the one sibling of most keys, is a plain vector. A clone shares all other
+//! nodes, and a change copies only the path to its entry.
 
+mod diff;
+mod iter;
+mod node;
+#[cfg(test)]
+mod tests;
+
+use std::cmp::Ordering;
 use std::fmt;
-use std::ops::{Index, RangeInclusive};
+use std::hash::{Hash, Hasher};
+use std::ops::{Bound, Index, Range, RangeBounds};
 
 use smallvec::SmallVec;
 
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct SortedMap<K, V>(Vec<(K, V)>);
+pub use iter::Iter;
+use node::Node;
+pub use node::Summary;
 
-type Iter<'a, K, V> = std::iter::Map<std::slice::Iter<'a, (K, V)>, fn(&(K, V)) -> (&K, &V)>;
+/// `S` is a [`Summary`] that each subtree keeps of its entries.
+#[derive(Clone)]
+pub struct SortedMap<K, V, S = ()>(Node<K, V, S>);
 
-impl<K: Ord, V> SortedMap<K, V> {
+impl<K, V, S> SortedMap<K, V, S> {
     pub const fn new() -> Self {
-        Self(Vec::new())
+        Self(Node::Leaf(Vec::new()))
     }
 
     pub fn len(&self) -> usize {
@@ -24,132 +35,194 @@ impl<K: Ord, V> SortedMap<K, V> {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.0.width() == 0
     }
 
-    pub fn get(&self, key: &K) -> Option<&V> {
-        self.search(key).ok().map(|at| &self.0[at].1)
+    /// Whether the map is a single vector, so that a scan costs less than an index.
+    pub fn is_small(&self) -> bool {
+        matches!(self.0, Node::Leaf(_))
     }
 
-    pub fn contains_key(&self, key: &K) -> bool {
-        self.search(key).is_ok()
-    }
-
-    pub fn iter(&self) -> Iter<'_, K, V> {
-        self.0.iter().map(|(key, value)| (key, value))
+    pub fn iter(&self) -> Iter<'_, K, V, S> {
+        self.slice(0..self.len())
     }
 
     pub fn keys(&self) -> impl DoubleEndedIterator<Item = &K> + Clone {
-        self.0.iter().map(|(key, _)| key)
+        self.iter().map(|(key, _)| key)
     }
 
     pub fn values(&self) -> impl DoubleEndedIterator<Item = &V> + Clone {
-        self.0.iter().map(|(_, value)| value)
+        self.iter().map(|(_, value)| value)
     }
 
-    pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
-        self.0.iter_mut().map(|(_, value)| value)
+    /// Returns the entries at `ranks`, which must exist.
+    pub fn slice(&self, ranks: Range<usize>) -> Iter<'_, K, V, S> {
+        Iter::new(&self.0, ranks)
     }
 
-    pub(crate) fn range(&self, keys: RangeInclusive<K>) -> &[(K, V)] {
-        let rest = &self.0[self.0.partition_point(|(key, _)| key < keys.start())..];
-        &rest[..rest.partition_point(|(key, _)| key <= keys.end())]
+    pub fn at_rank(&self, rank: usize) -> Option<(&K, &V)> {
+        let (leaf, index) = self.0.leaf_at(rank);
+        leaf.get(index).map(|(key, value)| (key, value))
     }
 
-    pub(crate) fn get_mut(&mut self, key: &K) -> Option<&mut V> {
-        self.search(key).ok().map(|at| &mut self.0[at].1)
-    }
-
-    pub(crate) fn insert(&mut self, key: K, value: V) {
-        match self.search(&key) {
-            Ok(at) => self.0[at].1 = value,
-            Err(at) => self.0.insert(at, (key, value)),
-        }
-    }
-
-    pub(crate) fn retain(&mut self, mut keep: impl FnMut(&K) -> bool) {
-        self.0.retain(|(key, _)| keep(key));
-    }
-
-    /// Adds the entries of another map. Where both have a key, `merge` combines the values.
-    pub(crate) fn join(&mut self, other: &Self, merge: impl Fn(&mut V, &V))
-    where
-        K: Clone,
-        V: Clone,
-    {
-        if self.is_empty() {
-            return self.0.clone_from(&other.0);
-        }
-        let mut new = SmallVec::<[_; 2]>::new();
-        for (key, value) in other {
-            match self.get_mut(key) {
-                Some(existing) => merge(existing, value),
-                None => new.push((key.clone(), value.clone())),
-            }
-        }
-        if !new.is_empty() {
-            self.extend(new);
-        }
-    }
-
-    fn search(&self, key: &K) -> Result<usize, usize> {
-        self.0.binary_search_by(|(existing, _)| existing.cmp(key))
-    }
-
-    /// Restores the order. Among entries with the same key, the last one wins.
-    fn sort_and_dedup(&mut self) {
-        if self.0.is_sorted_by(|a, b| a.0 < b.0) {
-            return;
-        }
-        // The stable sort detects sorted runs and merges them.
-        self.0.sort_by(|a, b| a.0.cmp(&b.0));
-        self.0.dedup_by(|later, kept| {
-            let same = later.0 == kept.0;
-            if same {
-                std::mem::swap(later, kept);
-            }
-            same
-        });
+    /// Counts the keys that meet `is_before`. They must precede all that do not.
+    pub fn partition_point(&self, is_before: impl Fn(&K) -> bool) -> usize {
+        self.0.partition_point(&is_before)
     }
 }
 
-impl<K: Ord, V> Default for SortedMap<K, V> {
+impl<K, V, S: Summary<K, V>> SortedMap<K, V, S> {
+    pub fn summary(&self) -> S {
+        self.0.summary()
+    }
+
+    /// Returns the entries whose summary meets `is_wanted`, skipping subtrees whose summary does not.
+    pub fn search(&self, is_wanted: impl Fn(&S) -> bool + Copy) -> impl Iterator<Item = (&K, &V)> {
+        let mut from = 0;
+        let leaves = std::iter::from_fn(move || {
+            let (leaf, end) = self.0.next_leaf(from, is_wanted)?;
+            from = end;
+            Some(leaf)
+        });
+        let entries = leaves.flatten().map(|(key, value)| (key, value));
+        entries.filter(move |(key, value)| is_wanted(&S::of(key, value)))
+    }
+}
+
+impl<K: Ord, V, S> SortedMap<K, V, S> {
+    pub fn get(&self, key: &K) -> Option<&V> {
+        self.floor(key).filter(|(found, _)| *found == key).map(|(_, value)| value)
+    }
+
+    pub fn contains_key(&self, key: &K) -> bool {
+        self.get(key).is_some()
+    }
+
+    /// Returns the last entry at or before `key`.
+    pub fn floor(&self, key: &K) -> Option<(&K, &V)> {
+        self.0.floor(key).map(|(key, value)| (key, value))
+    }
+
+    pub fn range(&self, keys: impl RangeBounds<K>) -> Iter<'_, K, V, S> {
+        self.slice(self.ranks_by(keys, |key| key))
+    }
+
+    /// Returns the ranks of the keys whose `part` is within `bounds`. Parts must ascend with keys.
+    pub fn ranks_by<P: Ord>(
+        &self,
+        bounds: impl RangeBounds<P>,
+        part: impl Fn(&K) -> &P,
+    ) -> Range<usize> {
+        let start = match bounds.start_bound() {
+            Bound::Included(min) => self.partition_point(|key| part(key) < min),
+            Bound::Excluded(min) => self.partition_point(|key| part(key) <= min),
+            Bound::Unbounded => 0,
+        };
+        let end = match bounds.end_bound() {
+            Bound::Included(max) => self.partition_point(|key| part(key) <= max),
+            Bound::Excluded(max) => self.partition_point(|key| part(key) < max),
+            Bound::Unbounded => self.len(),
+        };
+        start..end.max(start)
+    }
+}
+
+impl<K: Ord, V: PartialEq, S> SortedMap<K, V, S> {
+    /// Returns each key at which the maps differ, with its value here and in `other`. Shared
+    /// subtrees are skipped, so comparing a map with an earlier clone costs as much as its changes.
+    pub fn diff<'a>(
+        &'a self,
+        other: &'a Self,
+    ) -> impl Iterator<Item = (&'a K, Option<&'a V>, Option<&'a V>)> {
+        diff::diff(&self.0, &other.0)
+    }
+}
+
+impl<K: Ord + Clone, V: Clone, S: Clone> SortedMap<K, V, S> {
+    pub fn insert(&mut self, key: K, value: V) -> Option<V> {
+        let old = self.0.insert(key, value);
+        self.0.fix_root();
+        old
+    }
+
+    pub fn remove(&mut self, key: &K) -> Option<V> {
+        // Look first, since the way down copies shared nodes.
+        self.get(key)?;
+        let old = self.0.remove(key);
+        self.0.fix_root();
+        old
+    }
+
+    pub(crate) fn retain(&mut self, mut keep: impl FnMut(&K) -> bool) {
+        let removed: SmallVec<[K; 2]> = self.keys().filter(|key| !keep(key)).cloned().collect();
+        removed.iter().for_each(|key| _ = self.remove(key));
+    }
+
+    /// Adds the entries of another map. Where both have a key, `merge` combines the values. Returns
+    /// whether anything changed.
+    pub(crate) fn join(&mut self, other: &Self, merge: impl Fn(&mut V, &V)) -> bool
+    where
+        V: PartialEq,
+    {
+        if self.is_empty() {
+            self.clone_from(other);
+            return !other.is_empty();
+        }
+        let mut changed = false;
+        for (key, value) in other {
+            let existing = self.get(key);
+            let mut merged = existing.unwrap_or(value).clone();
+            merge(&mut merged, value);
+            if existing != Some(&merged) {
+                self.insert(key.clone(), merged);
+                changed = true;
+            }
+        }
+        changed
+    }
+}
+
+impl<K, V, S> Default for SortedMap<K, V, S> {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl<K: Ord, V> From<Vec<(K, V)>> for SortedMap<K, V> {
-    fn from(entries: Vec<(K, V)>) -> Self {
-        let mut map = Self(entries);
-        map.sort_and_dedup();
-        map
+/// Among entries with the same key, the last one wins.
+impl<K: Ord + Clone, V: Clone, S: Clone> From<Vec<(K, V)>> for SortedMap<K, V, S> {
+    fn from(mut entries: Vec<(K, V)>) -> Self {
+        if !entries.is_sorted_by(|a, b| a.0 < b.0) {
+            entries.sort_by(|a, b| a.0.cmp(&b.0));
+            entries.dedup_by(|later, kept| {
+                let same = later.0 == kept.0;
+                if same {
+                    std::mem::swap(later, kept);
+                }
+                same
+            });
+        }
+        let mut root = Node::Leaf(entries);
+        root.fix_root();
+        Self(root)
     }
 }
 
-impl<K: Ord, V> FromIterator<(K, V)> for SortedMap<K, V> {
+impl<K: Ord + Clone, V: Clone, S: Clone> FromIterator<(K, V)> for SortedMap<K, V, S> {
     fn from_iter<I: IntoIterator<Item = (K, V)>>(entries: I) -> Self {
         Vec::from_iter(entries).into()
     }
 }
 
-impl<K: Ord, V> Extend<(K, V)> for SortedMap<K, V> {
-    fn extend<I: IntoIterator<Item = (K, V)>>(&mut self, entries: I) {
-        self.0.extend(entries);
-        self.sort_and_dedup();
-    }
-}
-
-impl<'a, K: Ord, V> IntoIterator for &'a SortedMap<K, V> {
+impl<'a, K, V, S> IntoIterator for &'a SortedMap<K, V, S> {
     type Item = (&'a K, &'a V);
-    type IntoIter = Iter<'a, K, V>;
+    type IntoIter = Iter<'a, K, V, S>;
 
     fn into_iter(self) -> Self::IntoIter {
         self.iter()
     }
 }
 
-impl<K: Ord, V> Index<&K> for SortedMap<K, V> {
+impl<K: Ord, V, S> Index<&K> for SortedMap<K, V, S> {
     type Output = V;
 
     fn index(&self, key: &K) -> &V {
@@ -157,38 +230,38 @@ impl<K: Ord, V> Index<&K> for SortedMap<K, V> {
     }
 }
 
-impl<K: Ord + fmt::Debug, V: fmt::Debug> fmt::Debug for SortedMap<K, V> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_map().entries(self).finish()
+impl<K: Ord, V: PartialEq, S> PartialEq for SortedMap<K, V, S> {
+    fn eq(&self, other: &Self) -> bool {
+        match (&self.0, &other.0) {
+            (Node::Leaf(left), Node::Leaf(right)) => left == right,
+            _ => self.len() == other.len() && self.diff(other).next().is_none(),
+        }
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeMap;
+impl<K: Ord, V: Eq, S> Eq for SortedMap<K, V, S> {}
 
-    use proptest::prelude::*;
+impl<K: Ord, V: Ord, S> PartialOrd for SortedMap<K, V, S> {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
 
-    use super::*;
+impl<K: Ord, V: Ord, S> Ord for SortedMap<K, V, S> {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.iter().cmp(other)
+    }
+}
 
-    proptest! {
-        #[test]
-        fn sorted_map_matches_btree_map(
-            rounds in prop::collection::vec(prop::collection::vec((0_u8..24, any::<u8>()), 1..12), 1..6),
-        ) {
-            let (mut map, mut tree) = (SortedMap::new(), BTreeMap::new());
-            for entries in rounds {
-                let (key, value) = entries[0];
-                map.insert(key, value);
-                map.extend(entries[1..].iter().copied());
-                tree.extend(entries);
-                map.retain(|existing| *existing != value % 24);
-                tree.remove(&(value % 24));
-                prop_assert!(map.iter().eq(&tree));
-                prop_assert!((0..24).all(|key| map.get(&key) == tree.get(&key)));
-                let within = map.range(key..=key + 5).iter().map(|(key, value)| (key, value));
-                prop_assert!(within.eq(tree.range(key..=key + 5)));
-            }
-        }
+impl<K: Hash, V: Hash, S> Hash for SortedMap<K, V, S> {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.len().hash(state);
+        self.iter().for_each(|entry| entry.hash(state));
+    }
+}
+
+impl<K: fmt::Debug, V: fmt::Debug, S> fmt::Debug for SortedMap<K, V, S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_map().entries(self).finish()
     }
 }

@@ -121,17 +121,29 @@ impl Timeline {
         self.lanes.get(&actor).copied().unwrap_or_default()
     }
 
-    pub(crate) fn join(&mut self, other: &Self) {
+    /// Merges all but the details of superseded TTL writes. Returns whether anything changed.
+    pub(crate) fn join(&mut self, other: &Self, is_superseded: impl Fn(&Dot) -> bool) -> bool {
+        let before = (self.last_expiry, self.atomic_from_ms, self.ttls.len());
         self.last_expiry = self.last_expiry.max(other.last_expiry);
         self.atomic_from_ms = self.atomic_from_ms.max(other.atomic_from_ms);
-        self.lanes.join(&other.lanes, LaneTimes::join);
-        self.ttls.join(&other.ttls, TtlDetails::join);
+        self.ttls.retain(|dot| !is_superseded(dot));
+        let changed = before != (self.last_expiry, self.atomic_from_ms, self.ttls.len());
+        let mut ttls = other.ttls.clone();
+        ttls.retain(|dot| !is_superseded(dot));
+        changed
+            | self.lanes.join(&other.lanes, LaneTimes::join)
+            | self.ttls.join(&ttls, TtlDetails::join)
     }
 
     /// Drops the entries of an actor whose writes were all superseded.
     pub(crate) fn forget(&mut self, actor: Actor) {
-        self.lanes.retain(|other| *other != actor);
-        self.ttls.values_mut().for_each(|ttl| ttl.seen.retain(|other| *other != actor));
+        self.lanes.remove(&actor);
+        for dot in Vec::from_iter(self.ttls.keys().copied()) {
+            if let Some(mut ttl) = self.ttls.remove(&dot) {
+                ttl.seen.remove(&actor);
+                self.ttls.insert(dot, ttl);
+            }
+        }
     }
 
     /// Appends the fields that precede the layout 3 data.
@@ -194,7 +206,7 @@ impl Timeline {
     }
 }
 
-fn read_map<K: Ord, V>(
+fn read_map<K: Ord + Clone, V: Clone>(
     reader: &mut Reader<'_>,
     entry: impl Fn(&mut Reader<'_>) -> Result<(K, V), CodecError>,
 ) -> Result<SortedMap<K, V>, CodecError> {

@@ -8,7 +8,7 @@
 //! vector entry and other runs. Two contexts are therefore equal if and only if they cover the same
 //! dots, and every set of dots has one encoding.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt;
 
 use super::dot::{Actor, Dot};
@@ -18,12 +18,12 @@ use super::sorted::SortedMap;
 pub struct Context {
     vector: SortedMap<Actor, u64>,
     /// The first dot of each run, and the count of its last.
-    cloud: BTreeMap<Dot, u64>,
+    cloud: SortedMap<Dot, u64>,
 }
 
 impl Context {
     pub const fn new() -> Self {
-        Self { vector: SortedMap::new(), cloud: BTreeMap::new() }
+        Self { vector: SortedMap::new(), cloud: SortedMap::new() }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -104,6 +104,11 @@ impl Context {
         self.cloud.iter().map(|(&first, &last)| (first, last))
     }
 
+    /// Returns all dots as runs: those of the version vector, and then those of the cloud.
+    pub fn ranges(&self) -> impl Iterator<Item = (Dot, u64)> + '_ {
+        self.vector().map(|(actor, last)| (actor.dot(1), last)).chain(self.runs())
+    }
+
     /// Returns the dots of the cloud one by one. If increments were missed, there may be millions.
     pub fn cloud(&self) -> impl Iterator<Item = Dot> + '_ {
         self.runs().flat_map(|(first, last)| (first.count..=last).map(move |c| first.actor.dot(c)))
@@ -135,7 +140,7 @@ impl Context {
     pub(crate) fn rows_of_tag(&self, tag: u64) -> impl Iterator<Item = (Actor, u64)> + '_ {
         let first = Actor { tag, serial: 0 };
         let last = Actor { tag, serial: u64::MAX };
-        let vector = self.vector.range(first..=last).iter().copied();
+        let vector = self.vector.range(first..=last).map(|(actor, count)| (*actor, *count));
         let cloud = self.cloud.range(first.dot(0)..=last.dot(u64::MAX));
         vector.chain(cloud.map(|(dot, &last)| (dot.actor, last)))
     }
@@ -171,14 +176,16 @@ impl Context {
     }
 
     pub(super) fn forget(&mut self, actor: &Actor) {
-        self.vector.retain(|known| known != actor);
-        self.cloud.retain(|dot, _| dot.actor != *actor);
+        self.vector.remove(actor);
+        while let Some((first, _)) = self.run_at(&actor.dot(u64::MAX)) {
+            self.cloud.remove(&first);
+        }
     }
 
     /// Returns `None` unless `vector` and `cloud` are in canonical form.
     pub(super) fn from_canonical(
         vector: SortedMap<Actor, u64>,
-        cloud: BTreeMap<Dot, u64>,
+        cloud: SortedMap<Dot, u64>,
     ) -> Option<Self> {
         let context = Self { vector, cloud };
         let mut before: Option<Dot> = None;
@@ -195,10 +202,7 @@ impl Context {
 
     /// Returns the actor's last run that starts at or before `dot`.
     fn run_at(&self, dot: &Dot) -> Option<(Dot, u64)> {
-        if self.cloud.is_empty() {
-            return None;
-        }
-        let (first, last) = self.cloud.range(dot.actor.dot(0)..=*dot).next_back()?;
+        let (first, last) = self.cloud.floor(dot).filter(|(first, _)| first.actor == dot.actor)?;
         Some((*first, *last))
     }
 
@@ -217,8 +221,8 @@ impl Context {
         while let Some((next, end)) = self.next_run(actor.dot(0), count) {
             self.cloud.remove(&next);
             count = count.max(end);
+            self.vector.insert(actor, count);
         }
-        self.vector.insert(actor, count);
     }
 }
 

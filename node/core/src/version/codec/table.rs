@@ -15,8 +15,6 @@
 //! ```
 //! A run skips `gap` dots after the last covered one, and has 1 + `extra` dots. Numbers are LEB128.
 
-use std::collections::BTreeMap;
-
 use crate::version::codec::put_sibling;
 use crate::version::counter::{Counter, IncrementRun, Increments};
 use crate::version::dot::{Actor, Dot};
@@ -76,25 +74,27 @@ impl EncodedSpan<'_> {
 
 /// Appends a context, and returns its actor table.
 pub(crate) fn put_rows(out: &mut Vec<u8>, context: &Context) -> Vec<Actor> {
-    let mut rows: BTreeMap<Actor, Vec<(u64, u64)>> =
-        context.vector().map(|(actor, _)| (actor, Vec::new())).collect();
-    for (first, last) in context.runs() {
-        rows.entry(first.actor).or_default().push((first.count, last));
-    }
+    let after_gaps = context.runs().map(|(first, _)| (first.actor, 0));
+    let mut rows = Vec::from_iter(context.vector().chain(after_gaps));
+    // The sort is stable, so an actor's entry of the version vector is the one that stays.
+    rows.sort_by_key(|(actor, _)| *actor);
+    rows.dedup_by_key(|(actor, _)| *actor);
     put_number(out, rows.len() as u64);
-    for (actor, runs) in &rows {
-        let mut end = context.contiguous(actor);
+    let mut cloud = context.runs().peekable();
+    for &(actor, mut end) in &rows {
+        let runs =
+            Vec::from_iter(std::iter::from_fn(|| cloud.next_if(|(first, _)| first.actor == actor)));
         out.extend_from_slice(&actor.tag.to_be_bytes());
         for number in [actor.lane().into(), actor.base().serial, end, runs.len() as u64] {
             put_number(out, number);
         }
         for (first, last) in runs {
-            put_number(out, first - end - 1);
-            put_number(out, last - first);
-            end = *last;
+            put_number(out, first.count - end - 1);
+            put_number(out, last - first.count);
+            end = last;
         }
     }
-    rows.into_keys().collect()
+    rows.into_iter().map(|(actor, _)| actor).collect()
 }
 
 /// Appends the part of a sibling set that follows the version byte.
@@ -174,21 +174,7 @@ pub(crate) fn read_set<'a>(
         }
         siblings.push((dot, reader.sibling(version)?));
     }
-    let (mut increments, mut previous_end) = (Increments::new(), None::<Dot>);
-    let run_count = reader.count("increments", RUN_MIN_BYTES)?;
-    for _ in 0..run_count {
-        let first = dot(reader, &actors)?;
-        let last = first.count.checked_add(reader.number("the length of a run")?);
-        let last = last.ok_or(CodecError::NotCanonical("a run length overflows"))?;
-        if first.count == 0 || previous_end.is_some_and(|end| end >= first) {
-            return Err(CodecError::NotCanonical("increments are not in order"));
-        }
-        previous_end = Some(first.actor.dot(last));
-        increments.add(IncrementRun { first, last, counter: &read_counter(reader)? });
-    }
-    if increments.runs().len() != run_count {
-        return Err(CodecError::NotCanonical("a run of increments is fragmented"));
-    }
+    let increments = read_increments(reader, &actors)?;
     let uncovered = CodecError::NotCanonical("a stored dot is not in the causal context");
     let set = SiblingSet::from_parts(context, siblings.into())
         .and_then(|set| set.with_increments(increments));
@@ -212,7 +198,7 @@ pub(crate) fn dot(reader: &mut Reader<'_>, actors: &[Actor]) -> Result<Dot, Code
 
 /// Reads a context, and returns it with its actor table.
 pub(crate) fn read_rows(reader: &mut Reader<'_>) -> Result<(Context, Vec<Actor>), CodecError> {
-    let (mut vector, mut cloud, mut actors) = (Vec::new(), BTreeMap::new(), Vec::new());
+    let (mut vector, mut cloud, mut actors) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..reader.count("the table of actors", ROW_MIN_BYTES)? {
         let tag = reader.fixed("an actor")?;
         let lane = u16::try_from(reader.number("a lane")?).ok();
@@ -235,13 +221,33 @@ pub(crate) fn read_rows(reader: &mut Reader<'_>) -> Result<(Context, Vec<Actor>)
             let first = end.checked_add(gap).and_then(|end| end.checked_add(1));
             let run = first.and_then(|first| Some((first, first.checked_add(extra)?)));
             let (first, last) = run.ok_or(CodecError::NotCanonical("a run length overflows"))?;
-            cloud.insert(actor.dot(first), last);
+            cloud.push((actor.dot(first), last));
             end = last;
         }
         actors.push(actor);
     }
     let not_canonical = CodecError::NotCanonical("there is no gap between two runs");
-    Ok((Context::from_canonical(vector.into(), cloud).ok_or(not_canonical)?, actors))
+    Ok((Context::from_canonical(vector.into(), cloud.into()).ok_or(not_canonical)?, actors))
+}
+
+fn read_increments(reader: &mut Reader<'_>, actors: &[Actor]) -> Result<Increments, CodecError> {
+    let count = reader.count("increments", RUN_MIN_BYTES)?;
+    let mut runs: Vec<(Dot, (u64, Counter))> = bounded_vec(count);
+    for _ in 0..count {
+        let first = dot(reader, actors)?;
+        let last = first.count.checked_add(reader.number("the length of a run")?);
+        let last = last.ok_or(CodecError::NotCanonical("a run length overflows"))?;
+        let previous = runs.last().map(|(dot, (end, counter))| (dot.actor.dot(*end), counter));
+        if first.count == 0 || previous.is_some_and(|(end, _)| end >= first) {
+            return Err(CodecError::NotCanonical("increments are not in order"));
+        }
+        let counter = read_counter(reader)?;
+        if previous == Some((first.actor.dot(first.count - 1), &counter)) {
+            return Err(CodecError::NotCanonical("a run of increments is fragmented"));
+        }
+        runs.push((first, (last, counter)));
+    }
+    Ok(Increments::from_canonical(runs))
 }
 
 /// Skips a run of increments, and returns its last dot.

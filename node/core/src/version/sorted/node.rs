@@ -1,0 +1,269 @@
+//! The nodes of the tree.
+//!
+//! Invariants: all leaves have the same depth, and every node but the root has from `WIDTH_MIN` to
+//! `WIDTH_MAX` entries or children.
+
+use std::sync::{Arc, OnceLock};
+
+/// Unit tests use narrow nodes, so that their small maps are trees of several levels.
+pub(super) const WIDTH_MAX: usize = if cfg!(test) { 4 } else { 32 };
+pub(super) const WIDTH_MIN: usize = if cfg!(test) { 2 } else { 8 };
+
+/// Facts about a run of entries that can be combined from those about its parts. The default
+/// describes no entries.
+pub trait Summary<K, V>: Copy + Default {
+    fn of(key: &K, value: &V) -> Self;
+
+    #[must_use]
+    fn join(self, other: Self) -> Self;
+}
+
+#[derive(Clone)]
+pub(super) enum Node<K, V, S> {
+    Leaf(Vec<(K, V)>),
+    Branch(Vec<Child<K, V, S>>),
+}
+
+#[derive(Clone)]
+pub(super) struct Child<K, V, S> {
+    pub first: K,
+    pub len: usize,
+    subtree: Arc<Subtree<K, V, S>>,
+}
+
+#[derive(Clone)]
+struct Subtree<K, V, S> {
+    node: Node<K, V, S>,
+    /// Computed on demand, so that a series of changes pays for it once.
+    summary: OnceLock<S>,
+}
+
+impl<K, V, S> Child<K, V, S> {
+    pub fn node(&self) -> &Node<K, V, S> {
+        &self.subtree.node
+    }
+
+    pub fn is_shared_with(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.subtree, &other.subtree)
+    }
+
+    fn summary(&self) -> S
+    where
+        S: Summary<K, V>,
+    {
+        *self.subtree.summary.get_or_init(|| self.node().summary())
+    }
+}
+
+impl<K: Ord + Clone, V: Clone, S: Clone> Child<K, V, S> {
+    fn new(node: Node<K, V, S>) -> Self {
+        let (first, len) = (node.first_key().clone(), node.len());
+        Self { first, len, subtree: Arc::new(Subtree { node, summary: OnceLock::new() }) }
+    }
+
+    fn change<T>(&mut self, change: impl FnOnce(&mut Node<K, V, S>) -> T) -> T {
+        let Subtree { node, summary } = Arc::make_mut(&mut self.subtree);
+        summary.take();
+        let out = change(node);
+        self.len = node.len();
+        if self.first != *node.first_key() {
+            self.first = node.first_key().clone();
+        }
+        out
+    }
+
+    fn into_node(self) -> Node<K, V, S> {
+        Arc::unwrap_or_clone(self.subtree).node
+    }
+}
+
+impl<K, V, S> Node<K, V, S> {
+    pub fn entries(&self) -> &[(K, V)] {
+        match self {
+            Self::Leaf(entries) => entries,
+            Self::Branch(_) => &[],
+        }
+    }
+
+    pub fn children(&self) -> &[Child<K, V, S>] {
+        match self {
+            Self::Leaf(_) => &[],
+            Self::Branch(children) => children,
+        }
+    }
+
+    pub fn width(&self) -> usize {
+        self.entries().len() + self.children().len()
+    }
+
+    pub fn len(&self) -> usize {
+        self.entries().len() + total_len(self.children())
+    }
+
+    /// Returns the number of levels below this node.
+    pub fn height(&self) -> usize {
+        self.children().first().map_or(0, |child| 1 + child.node().height())
+    }
+
+    fn first_key(&self) -> &K {
+        match self {
+            Self::Leaf(entries) => &entries[0].0,
+            Self::Branch(children) => &children[0].first,
+        }
+    }
+
+    /// Returns the leaf with the entry at `rank`, and that entry's index, which may be past the end.
+    pub fn leaf_at(&self, mut rank: usize) -> (&[(K, V)], usize) {
+        for child in self.children() {
+            if rank < child.len {
+                return child.node().leaf_at(rank);
+            }
+            rank -= child.len;
+        }
+        (self.entries(), rank)
+    }
+
+    pub fn partition_point(&self, is_before: &impl Fn(&K) -> bool) -> usize {
+        let (mut node, mut rank) = (self, 0);
+        while let Self::Branch(children) = node {
+            let at = children.partition_point(|child| is_before(&child.first)).saturating_sub(1);
+            (node, rank) = (children[at].node(), rank + total_len(&children[..at]));
+        }
+        rank + node.entries().partition_point(|(key, _)| is_before(key))
+    }
+
+    pub fn floor(&self, key: &K) -> Option<&(K, V)>
+    where
+        K: Ord,
+    {
+        let mut node = self;
+        while let Self::Branch(children) = node {
+            node = children[child_for(children, key)].node();
+        }
+        let entries = node.entries();
+        entries[..entries.partition_point(|(other, _)| other <= key)].last()
+    }
+}
+
+impl<K, V, S: Summary<K, V>> Node<K, V, S> {
+    pub fn summary(&self) -> S {
+        let own = self.entries().iter().map(|(key, value)| S::of(key, value));
+        own.chain(self.children().iter().map(Child::summary)).reduce(S::join).unwrap_or_default()
+    }
+
+    /// Returns the first leaf from rank `from` on that may have wanted entries, and the rank after it.
+    pub fn next_leaf(
+        &self,
+        from: usize,
+        is_wanted: impl Fn(&S) -> bool + Copy,
+    ) -> Option<(&[(K, V)], usize)> {
+        let mut start = 0;
+        for child in self.children() {
+            if from < start + child.len
+                && is_wanted(&child.summary())
+                && let Some((leaf, end)) =
+                    child.node().next_leaf(from.saturating_sub(start), is_wanted)
+            {
+                return Some((leaf, start + end));
+            }
+            start += child.len;
+        }
+        Some((self.entries(), self.entries().len())).filter(|(_, end)| from < *end)
+    }
+}
+
+impl<K: Ord + Clone, V: Clone, S: Clone> Node<K, V, S> {
+    pub fn insert(&mut self, key: K, value: V) -> Option<V> {
+        match self {
+            Self::Leaf(entries) => match entries.binary_search_by(|(other, _)| other.cmp(&key)) {
+                Ok(at) => Some(std::mem::replace(&mut entries[at].1, value)),
+                Err(at) => {
+                    // Doubling would leave a large map half empty.
+                    if entries.len() == entries.capacity() {
+                        entries.reserve_exact(entries.len().clamp(1, 4));
+                    }
+                    entries.insert(at, (key, value));
+                    None
+                }
+            },
+            Self::Branch(children) => {
+                let at = child_for(children, &key);
+                let old = children[at].change(|node| node.insert(key, value));
+                Self::rebalance(children, at);
+                old
+            }
+        }
+    }
+
+    pub fn remove(&mut self, key: &K) -> Option<V> {
+        match self {
+            Self::Leaf(entries) => {
+                let at = entries.binary_search_by(|(other, _)| other.cmp(key)).ok()?;
+                Some(entries.remove(at).1)
+            }
+            Self::Branch(children) => {
+                let at = child_for(children, key);
+                let old = children[at].change(|node| node.remove(key));
+                Self::rebalance(children, at);
+                old
+            }
+        }
+    }
+
+    /// Adds levels while the root is too wide, and removes one that has a single child.
+    #[inline]
+    pub fn fix_root(&mut self) {
+        while self.width() > WIDTH_MAX {
+            *self = Self::Branch(std::mem::replace(self, Self::Leaf(Vec::new())).split());
+        }
+        if let Self::Branch(children) = self
+            && children.len() == 1
+        {
+            *self = children.remove(0).into_node();
+        }
+    }
+
+    /// Splits a child that is too wide, or joins one that is too narrow with its neighbour.
+    fn rebalance(children: &mut Vec<Child<K, V, S>>, at: usize) {
+        let replaced = match children[at].node().width() {
+            WIDTH_MIN..=WIDTH_MAX => return,
+            ..WIDTH_MIN => at.max(1) - 1..at.max(1) + 1,
+            _ => at..at + 1,
+        };
+        let start = replaced.start;
+        let joined = children.drain(replaced).map(Child::into_node).reduce(Self::append);
+        children.splice(start..start, joined.map(Self::split).unwrap_or_default());
+    }
+
+    fn append(mut self, next: Self) -> Self {
+        match (&mut self, next) {
+            (Self::Leaf(entries), Self::Leaf(more)) => entries.extend(more),
+            (Self::Branch(children), Self::Branch(more)) => children.extend(more),
+            _ => unreachable!("all leaves have the same depth"),
+        }
+        self
+    }
+
+    /// Divides the node evenly into as few as are allowed.
+    fn split(self) -> Vec<Child<K, V, S>> {
+        fn parts<T>(items: Vec<T>) -> impl Iterator<Item = Vec<T>> {
+            let mut items = items.into_iter();
+            (1..=items.len().div_ceil(WIDTH_MAX)).rev().map(move |parts_left| {
+                let width = items.len() / parts_left;
+                items.by_ref().take(width).collect()
+            })
+        }
+        match self {
+            Self::Leaf(entries) => parts(entries).map(Self::Leaf).map(Child::new).collect(),
+            Self::Branch(children) => parts(children).map(Self::Branch).map(Child::new).collect(),
+        }
+    }
+}
+
+fn total_len<K, V, S>(children: &[Child<K, V, S>]) -> usize {
+    children.iter().map(|child| child.len).sum()
+}
+
+fn child_for<K: Ord, V, S>(children: &[Child<K, V, S>], key: &K) -> usize {
+    children.partition_point(|child| child.first <= *key).saturating_sub(1)
+}
