@@ -10,7 +10,7 @@ use std::cell::LazyCell;
 
 use bytes::Bytes;
 use kvasir_core::atomic::{Draft, ScriptClock};
-use kvasir_core::redis::{KeyCommand, KeyOp, OpResult, PendingEntry, RedisKey};
+use kvasir_core::redis::{KeyCommand, KeyOp, OpResult, Output, PendingEntry, RedisKey};
 use kvasir_core::version::{Context, Payload, Sibling, SiblingSet, Timestamp};
 
 use super::request::conditions::Conditions;
@@ -117,8 +117,12 @@ impl DraftRunner<'_, '_> {
         let mut bytes = 0;
         let mut apply = |state: &mut Option<(RedisKey, Option<Bytes>)>, command: &KeyCommand| {
             let Some((key, fingerprint)) = state else { return Ok(OpResult::default()) };
-            let results = match &command.op {
-                KeyOp::Watch => OpResult { value: fingerprint.clone(), ..key.apply(command) },
+            let results = match (&command.op, fingerprint) {
+                (KeyOp::Watch, Some(fingerprint)) => OpResult {
+                    output: Output::Fingerprint(fingerprint.clone()),
+                    previous: None,
+                    ..key.apply(command)
+                },
                 _ => apply_command(worker, plan, key, command, (now_ms, &self.clock)),
             };
             bytes += results.bytes();
@@ -280,11 +284,7 @@ fn apply_command(
         Metrics::increment(&worker.metrics.scripts_aborted);
         *key = before;
     }
-    OpResult {
-        applied: outcome.is_ok(),
-        value: Some(outcome.unwrap_or_else(|reply| reply)),
-        ..OpResult::default()
-    }
+    Output::ScriptReply(outcome.unwrap_or_else(|reply| reply)).into()
 }
 
 /// Returns the digest of the sibling set, followed by the generation in which it was read.

@@ -199,6 +199,7 @@ impl GetOutcome {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "the large variant is the usual one")]
 pub enum WatchOutcome {
     /// The key has a version that the client has not seen.
     Changed(GetOutcome),
@@ -272,6 +273,11 @@ pub enum KeyOutcome {
 }
 
 impl KeyRequest {
+    /// Returns the Redis commands of an update.
+    pub fn commands(&self) -> &[KeyCommand] {
+        if let Self::Update(update) = self { &update.commands } else { &[] }
+    }
+
     pub fn bucket_and_key(&self) -> (&Bytes, &Bytes) {
         match self {
             Self::Get(GetRequest { bucket, key, .. })

@@ -3,6 +3,7 @@
 
 mod base_level;
 mod delegate;
+pub mod flat_result;
 pub(super) mod forward;
 pub(super) mod keys;
 pub(super) mod retried_put;
@@ -11,7 +12,7 @@ pub mod wire;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use kvasir_core::redis::{Condition, KeyCommand, KeyOp};
+use kvasir_core::redis::{KeyCommand, KeyOp};
 use kvasir_storage::TableKey;
 use tokio::time::Instant;
 
@@ -132,9 +133,7 @@ impl Worker {
     /// Runs a Paxos round without commands, which decides any uncommitted proposal and deletes
     /// expired data. A failure is only logged.
     pub async fn empty_round(&self, key: &TableKey, deadline: Instant) {
-        let commands =
-            [KeyCommand { op: KeyOp::Watch, condition: Condition::Always, return_value: false }]
-                .into();
+        let commands = [KeyCommand::from(KeyOp::Watch)].into();
         let (bucket, key) =
             (Bytes::copy_from_slice(key.bucket()), Bytes::copy_from_slice(key.key()));
         let update = UpdateRequest { bucket, key, commands, deadline };

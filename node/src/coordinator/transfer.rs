@@ -35,7 +35,7 @@ use super::request::error::RequestError;
 use super::request::transfer::{TransferError, TransferOutcome, TransferRequest};
 use super::worker::Worker;
 use super::worker::plan::Plan;
-use content::{KeyContent, Snapshot, command};
+use content::{KeyContent, Snapshot};
 use exclusive::Exclusive;
 
 const ATTEMPTS_MAX: usize = 16;
@@ -118,7 +118,7 @@ impl Transfer<'_> {
         }
         self.copied = Some(content);
         let is_done = !request.deletes_source
-            || write_if(source, source.plan()?, fingerprint, &[command(KeyOp::Delete, false)])
+            || write_if(source, source.plan()?, fingerprint, &[KeyCommand::from(KeyOp::Delete)])
                 .await?
             || was_set_since(source, old_source).await?;
         if is_done { Ok(TransferOutcome::Done) } else { Err(TransferError::Contended) }
@@ -150,10 +150,10 @@ async fn write_if(
     fingerprint: Bytes,
     commands: &[KeyCommand],
 ) -> Result<bool, RequestError> {
-    let guard = command(KeyOp::RequireUnchanged(fingerprint), false);
+    let guard = KeyCommand::from(KeyOp::RequireUnchanged(fingerprint));
     let results =
         key.run(plan, [guard].into_iter().chain(commands.iter().cloned()).collect()).await?;
-    Ok(results.first().is_some_and(|guard| guard.applied))
+    Ok(results.first().is_some_and(|guard| guard.is_applied()))
 }
 
 /// Whether a plain `SET` has replaced everything in the earlier record `old`.

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::script_clock::ScriptClock;
-use crate::redis::{PendingEntry, RedisKey, WriteTiming};
+use crate::redis::{IndexCache, PendingEntry, RedisKey, WriteTiming};
 use crate::version::register::RECEIPTS_MAX;
 use crate::version::{
     Actor, Ballot, CodecError, Context, Dot, Payload, Register, Sibling, SiblingSet, Timestamp,
@@ -60,6 +60,8 @@ pub struct Draft {
     /// The key's Paxos state, with this round's ballot.
     register: Register,
     changed: bool,
+    /// Lets the requests of a batch share one index of a collection.
+    index: IndexCache,
 }
 
 /// The last atomic write of a key, and the last reading of its clock.
@@ -109,7 +111,7 @@ impl Draft {
             set.merge_in(&SiblingSet::decode_shared(open)?);
         }
         let (set, register) = (set.with_register(None), Register { ballot, ..register });
-        Ok(Self { params, set, register, changed: open.is_some() })
+        Ok(Self { params, set, register, changed: open.is_some(), index: IndexCache::default() })
     }
 
     /// Returns a copy on which commands can run once this draft has been chosen.
@@ -190,11 +192,12 @@ impl Draft {
 
     /// Returns a working copy of the key for Redis commands. Dropping it discards their changes.
     pub fn key(&self) -> RedisKey {
-        RedisKey::atomic(&self.set, self.params.now_ms)
+        RedisKey::with_index(&self.set, self.params.now_ms, self.index.clone()).atomic()
     }
 
     /// Writes the changes made to a copy from [`Self::key`]. The draft must not have changed since.
     pub fn apply(&mut self, key: RedisKey) {
+        self.index = key.index();
         if let Some(change) = key.into_change(&self.set) {
             self.put(change.covers, change.entries, change.timing);
         }
@@ -267,7 +270,7 @@ impl Draft {
     fn expire(&mut self) {
         let now_ms = self.params.now_ms;
         if !self.params.keeps_siblings {
-            if let Some(change) = RedisKey::expiry_change(&self.set, now_ms) {
+            if let Some(change) = RedisKey::expiry_change(&self.set, now_ms, &mut self.index) {
                 self.put(change.covers, change.entries, change.timing);
             }
             return;

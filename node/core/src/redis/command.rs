@@ -1,4 +1,4 @@
-//! The commands that run on a single key of a `redis` bucket, and their results.
+//! The commands that run on a single key of a `redis` bucket.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -76,7 +76,7 @@ pub enum KeyOp {
     Script(Box<Script>),
     SortedSet(Box<SortedSetOp>),
     List(Box<ListOp>),
-    /// Returns the remaining milliseconds in [`OpResult::count`]. Since feature level 9.
+    /// Returns the remaining milliseconds. Since feature level 9.
     GetTtl,
 }
 
@@ -94,25 +94,10 @@ pub struct Script {
 }
 
 impl KeyOp {
-    pub fn is_read_only(&self) -> bool {
-        match self {
-            Self::SortedSet(op) => op.is_read_only(),
-            Self::List(op) => op.is_read_only(),
-            _ => matches!(self, Self::Get | Self::GetTtl | Self::GetElements(..)),
-        }
-    }
-
     /// Makes a relative TTL count from `now_ms`, whenever the operation runs.
     pub fn fix_deadline(&mut self, now_ms: u64) {
         if let Self::Set(_, expiry) | Self::SetExpiry(expiry) = self {
             *expiry = expiry.deadline_ms(now_ms).map_or(*expiry, Expiry::At);
-        }
-    }
-
-    pub fn requires_atomic(&self) -> bool {
-        match self {
-            Self::List(op) => !op.is_read_only(),
-            _ => matches!(self, Self::Watch | Self::RequireUnchanged(_) | Self::Script(_)),
         }
     }
 }
@@ -121,101 +106,24 @@ impl KeyOp {
 pub struct KeyCommand {
     pub op: KeyOp,
     pub condition: Condition,
-    /// Whether to return the previous value, and not only the length.
+    /// Whether to return the string that the key had, or for [`KeyOp::Watch`] its fingerprint.
     pub return_value: bool,
 }
 
+impl From<KeyOp> for KeyCommand {
+    fn from(op: KeyOp) -> Self {
+        Self { op, condition: Condition::Always, return_value: false }
+    }
+}
+
 impl KeyCommand {
-    /// Whether the write depends on the key's current state in a way that no merge can preserve.
-    /// Reads of a list count too, because they need a majority of the owners like its writes.
-    pub fn is_conditional(&self) -> bool {
-        match self.op {
-            KeyOp::SortedSet(ref op) => op.is_conditional(),
-            KeyOp::List(_) => true,
-            KeyOp::Get | KeyOp::GetTtl | KeyOp::GetElements(..) => false,
-            KeyOp::IncrBy(..)
-            | KeyOp::SetFields(_)
-            | KeyOp::AddMembers(_)
-            | KeyOp::RemoveElements(..) => false,
-            KeyOp::Set(_, expiry) => {
-                self.condition != Condition::Always || self.return_value || expiry == Expiry::Keep
-            }
-            KeyOp::Delete | KeyOp::SetExpiry(_) => self.return_value,
-            KeyOp::WriteRange(..)
-            | KeyOp::IncrByFloat(..)
-            | KeyOp::SetFieldIfAbsent(..)
-            | KeyOp::Pop(..) => true,
-            KeyOp::Watch | KeyOp::RequireUnchanged(_) | KeyOp::Script(_) => true,
-        }
-    }
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum CommandError {
-    WrongType,
-    NotAnInteger,
-    NotAFloat,
-    /// The sum would not fit in 64 bits.
-    Overflow,
-    /// The sum would be infinite, or for a score NaN.
-    NotFinite,
-    /// The value would exceed its size limit.
-    ValueTooLarge,
-    /// The collection would exceed its size limit.
-    CollectionTooLarge,
-    /// From a node of 0.8 that still knows a member of 0.7, which has no sorted sets or lists.
-    UpgradePending,
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OpResult {
-    /// Whether the key existed before the command.
-    pub present: bool,
-    /// The previous value, if requested. After an increment, the new number.
-    pub value: Option<Bytes>,
-    /// The previous expiry time, in Unix milliseconds.
-    pub expires_ms: Option<u64>,
-    /// Whether the condition held and the command succeeded.
-    pub applied: bool,
-    /// The length after the command: bytes for a string, elements for a collection.
-    pub length: u64,
-    /// The key's type before the command.
-    pub kind: Option<RedisType>,
-    /// The elements that were read or popped. A set member's value is empty, and a score is
-    /// [encoded](super::sorted_set::Score::encode). A missing element and a list item have none.
-    pub elements: Vec<(Bytes, Option<Bytes>)>,
-    /// The number of elements that were added, removed or counted. After [`KeyOp::Get`], the
-    /// approximate size of a collection in bytes.
-    pub count: u64,
-    /// The error, if the key's state did not allow the command.
-    pub error: Option<CommandError>,
-}
-
-impl OpResult {
-    /// The memory used by each of [`Self::elements`], apart from its name and value.
-    pub const ELEMENT_OVERHEAD_BYTES: usize = size_of::<(Bytes, Option<Bytes>)>();
-
-    /// Returns the result of a read that was skipped for lack of memory. Nodes of earlier versions
-    /// report it as a size error.
-    pub fn withheld() -> Self {
-        Self { error: Some(CommandError::CollectionTooLarge), length: u64::MAX, ..Self::default() }
+    #[must_use]
+    pub fn only_if(self, condition: Condition) -> Self {
+        Self { condition, ..self }
     }
 
-    /// Completes the result of [`KeyOp::GetTtl`].
-    pub fn count_ttl_from(&mut self, now_ms: u64) {
-        self.count = self.expires_ms.map_or(0, |at_ms| at_ms.saturating_sub(now_ms));
-    }
-
-    pub fn is_withheld(&self) -> bool {
-        self.length == u64::MAX
-    }
-
-    /// Returns the memory used by the returned value and elements.
-    pub fn bytes(&self) -> usize {
-        let element_bytes = |(name, value): &(Bytes, Option<Bytes>)| {
-            Self::ELEMENT_OVERHEAD_BYTES + name.len() + value.as_ref().map_or(0, Bytes::len)
-        };
-        self.value.as_ref().map_or(0, Bytes::len)
-            + self.elements.iter().map(element_bytes).sum::<usize>()
+    #[must_use]
+    pub fn returning_value(self) -> Self {
+        Self { return_value: true, ..self }
     }
 }

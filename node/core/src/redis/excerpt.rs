@@ -16,8 +16,9 @@ use crate::version::hybrid_clock::Timestamp;
 use crate::version::rank::Rank;
 use crate::version::reader::{CodecError, Reader};
 
-use super::key::ELEMENT_OVERHEAD_BYTES;
-use super::sorted_set::{IndexRange, Score, SortedSetOp};
+use super::execution::ELEMENT_OVERHEAD_BYTES;
+use super::sorted_set::SortedSetOp;
+use super::{IndexRange, Score};
 use crate::version::codec::table::TABLE_VERSION;
 use crate::version::set::SiblingSet;
 
@@ -87,7 +88,7 @@ impl<'a> ElementFilter<'a> {
                     fields.iter().for_each(|(name, value)| filter.add_written(name, value.len()))
                 }
                 KeyOp::SetFieldIfAbsent(name, value) => filter.add_written(name, value.len()),
-                KeyOp::IncrBy(Some(name), _) => filter.add_written(name, 1),
+                KeyOp::IncrBy(Some(name), _) => filter.add_written(name, Score::BYTES),
                 KeyOp::AddMembers(names) => {
                     names.iter().for_each(|name| filter.add_written(name, 0))
                 }

@@ -140,6 +140,14 @@ impl<'a> Expiries<'a> {
         self.past.iter().any(|expiry| expiry.dot.is_some())
     }
 
+    /// Whether both remove the same elements, and the same increments of lanes with equal times.
+    pub fn has_same_past(&self, other: &Expiries<'_>) -> bool {
+        let events = self.past.iter().map(|expiry| (expiry.at_ms, expiry.details));
+        events.eq(other.past.iter().map(|expiry| (expiry.at_ms, expiry.details)))
+            && self.is_newest_past == other.is_newest_past
+            && self.timeline.atomic_from_ms == other.timeline.atomic_from_ms
+    }
+
     /// Whether all entries written up to `time` are removed.
     pub fn removes_until(&self, time: WriteTime) -> bool {
         self.past.iter().any(|expiry| time.is_before(expiry.at_ms))

@@ -16,11 +16,12 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::key::{PendingEntry, RedisKey};
+use super::change::PendingEntry;
+use super::key::RedisKey;
 use super::list;
 use super::resolve::RedisType;
 
-use super::sorted_set::Score;
+use super::Score;
 use crate::version::sibling::Payload;
 
 /// The media type of this encoding. A `redis` bucket stores such a value as a collection.

@@ -11,7 +11,10 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::sorted_set::IndexRange;
+use super::execution::{Execution, element_size};
+use super::index_range::IndexRange;
+use super::result::{CommandError, Output};
+use crate::version::SortedMap;
 use crate::version::reader::{Reader, put_number};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,7 +29,7 @@ pub enum ListOp {
     /// Changes nothing. Every result has the length.
     Length,
     Range(IndexRange),
-    /// Returns the positions of an item as decimal text. It searches at most `depth` items, skips
+    /// Returns the positions of an item. It searches at most `depth` items, skips
     /// `skip` matches, and returns at most `limit`.
     Find {
         item: Bytes,
@@ -42,9 +45,9 @@ pub enum ListOp {
         from: ListEnd,
         to: ListEnd,
     },
-    /// Replaces the item at an index. The count is 0 if there is none.
+    /// Replaces the item at an index, if there is one.
     Set(i64, Bytes),
-    /// Inserts beside the first `pivot`. The count is 0 if there is none.
+    /// Inserts beside the first `pivot`, if there is one.
     Insert {
         item: Bytes,
         pivot: Bytes,
@@ -59,18 +62,151 @@ pub enum ListOp {
     Trim(IndexRange),
 }
 
-impl ListOp {
-    pub fn is_read_only(&self) -> bool {
-        matches!(self, Self::Length | Self::Range(_) | Self::Find { .. })
+/// The distance between the keys of pushed items, which leaves room for inserts.
+const SPACING: i64 = 1 << 16;
+
+/// The working copy of a list.
+#[derive(Debug, Clone, Default)]
+pub(super) struct List {
+    /// The keys only order the items. An item's index is its rank.
+    items: SortedMap<i64, Bytes>,
+    bytes: usize,
+    /// Set by each operation that changes the list.
+    pub is_changed: bool,
+}
+
+fn to_usize(count: u64) -> usize {
+    usize::try_from(count).unwrap_or(usize::MAX)
+}
+
+impl List {
+    pub fn new(items: impl Iterator<Item = Bytes>) -> Self {
+        let items: SortedMap<_, _> = (0..).map(|index| index * SPACING).zip(items).collect();
+        Self {
+            bytes: items.values().map(|item| element_size(item, 0)).sum(),
+            items,
+            is_changed: false,
+        }
     }
 
-    /// Returns the items that the operation stores.
-    pub fn new_items(&self) -> &[Bytes] {
-        match self {
-            Self::Push(_, items) => items,
-            Self::Set(_, item) | Self::Insert { item, .. } => std::slice::from_ref(item),
-            _ => &[],
-        }
+    pub fn len(&self) -> usize {
+        self.items.len()
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub fn items(&self) -> impl Iterator<Item = &Bytes> + Clone {
+        self.items.values()
+    }
+
+    pub fn execute(&mut self, op: &ListOp, run: &mut Execution) -> Result<Output, CommandError> {
+        Ok(match op {
+            ListOp::Length => Output::Done,
+            ListOp::Range(range) => {
+                let items = self.items.slice(range.within(self.len()));
+                Output::Items(items.map(|(_, item)| item.clone()).collect())
+            }
+            ListOp::Find { item, from, depth, skip, limit } => {
+                let found = self.find(item, *from, *depth).skip(to_usize(*skip));
+                let found = Vec::from_iter(found.take(to_usize(*limit)).map(|(at, _)| at as u64));
+                run.scanned = found.is_empty() && to_usize(*depth) >= self.len();
+                Output::Positions(found)
+            }
+            ListOp::Push(end, items) => {
+                run.check_growth(self.bytes, items.iter().map(|item| element_size(item, 0)).sum())?;
+                items.iter().for_each(|item| self.push(*end, item));
+                Output::Done
+            }
+            ListOp::Pop(end, count) => {
+                Output::Items((0..*count).map_while(|_| self.pop(*end)).collect())
+            }
+            ListOp::Rotate { from, to } => {
+                Output::Item(self.pop(*from).inspect(|item| self.push(*to, item)))
+            }
+            ListOp::Set(index, item) => {
+                let range = IndexRange { start: *index, stop: *index }.within(self.len());
+                let Some((&key, old)) = self.items.slice(range).next() else {
+                    return Ok(Output::Found(false));
+                };
+                run.check_growth(self.bytes, item.len().saturating_sub(old.len()))?;
+                self.remove(key);
+                self.store(key, item);
+                Output::Found(true)
+            }
+            ListOp::Insert { item, pivot, side } => {
+                let found = self.find(pivot, ListEnd::Head, u64::MAX).next();
+                run.scanned = found.is_none();
+                if let Some((index, _)) = found {
+                    run.check_growth(self.bytes, element_size(item, 0))?;
+                    self.insert(index + usize::from(*side == ListEnd::Tail), item);
+                }
+                Output::Found(found.is_some())
+            }
+            ListOp::Remove { item, from, limit } => {
+                let found = Vec::from_iter(self.find(item, *from, u64::MAX).take(to_usize(*limit)));
+                run.scanned = true;
+                found.iter().for_each(|(_, key)| _ = self.remove(*key));
+                Output::Count(found.len() as u64)
+            }
+            ListOp::Trim(range) => {
+                let kept = range.within(self.len());
+                (kept.end..self.len()).for_each(|_| _ = self.pop(ListEnd::Tail));
+                (0..kept.start).for_each(|_| _ = self.pop(ListEnd::Head));
+                Output::Done
+            }
+        })
+    }
+
+    /// Returns the index and key of each `item` among the `depth` nearest to one end, nearest first.
+    fn find(&self, item: &Bytes, from: ListEnd, depth: u64) -> impl Iterator<Item = (usize, i64)> {
+        let mut all = self.items.iter().enumerate();
+        let nearest = (0..depth).map_while(move |_| match from {
+            ListEnd::Head => all.next(),
+            ListEnd::Tail => all.next_back(),
+        });
+        nearest.filter_map(move |(index, (key, other))| (other == item).then_some((index, *key)))
+    }
+
+    fn key_at(&self, index: usize) -> Option<i64> {
+        self.items.at_rank(index).map(|(key, _)| *key)
+    }
+
+    fn push(&mut self, end: ListEnd, item: &Bytes) {
+        self.insert(if end == ListEnd::Head { 0 } else { self.len() }, item);
+    }
+
+    fn pop(&mut self, end: ListEnd) -> Option<Bytes> {
+        self.remove(self.key_at(if end == ListEnd::Head {
+            0
+        } else {
+            self.len().checked_sub(1)?
+        })?)
+    }
+
+    fn insert(&mut self, index: usize, item: &Bytes) {
+        let key = match (index.checked_sub(1).and_then(|at| self.key_at(at)), self.key_at(index)) {
+            (None, next) => next.map_or(0, |next| next - SPACING),
+            (Some(previous), None) => previous + SPACING,
+            (Some(previous), Some(next)) if next - previous > 1 => previous.midpoint(next),
+            (Some(_), Some(_)) => {
+                *self = Self::new(self.items().cloned());
+                return self.insert(index, item);
+            }
+        };
+        self.store(key, item);
+    }
+
+    fn store(&mut self, key: i64, item: &Bytes) {
+        self.items.insert(key, item.clone());
+        (self.bytes, self.is_changed) = (self.bytes + element_size(item, 0), true);
+    }
+
+    fn remove(&mut self, key: i64) -> Option<Bytes> {
+        let item = self.items.remove(&key)?;
+        (self.bytes, self.is_changed) = (self.bytes - element_size(&item, 0), true);
+        Some(item)
     }
 }
 

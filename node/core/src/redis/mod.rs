@@ -1,8 +1,29 @@
 //! The Redis data types, on top of the records of [`crate::version`].
+//!
+//! ```text
+//! record ─► resolve, index ─► RedisKey ─► commands ─► results
+//!                                 └─────► KeyChange ─► a write
+//! ```
+//!
+//! - Commands: [`command`] defines them, [`properties`] describes their rights, consistency and
+//!   cost, and [`result`] is what they return.
+//! - Reading a record: [`resolve`] finds its type and TTL by the rules of `expiry`, and `index` puts
+//!   its elements into a `table`. An [`excerpt`] decodes only a few of them.
+//! - Running: [`key`] holds a `value`, and passes each operation to `string`, `hash`, `set`,
+//!   [`sorted_set`] or [`list`]. Three of those share `elements`, and numbers share `cell`.
+//! - Writing: `change` turns what the commands did into entries, and `timing` dates them.
+//! - Other protocols: `latest` presents a key as one value, and [`json`] encodes a collection.
 
+mod cell;
+mod change;
 pub mod command;
+mod elements;
 pub mod excerpt;
+mod execution;
 pub(crate) mod expiry;
+mod hash;
+mod index;
+mod index_range;
 pub mod json;
 pub mod key;
 mod latest;
@@ -10,14 +31,27 @@ pub mod list;
 pub mod number;
 #[cfg(feature = "planted-bugs")]
 pub mod planted;
+pub mod properties;
 pub mod resolve;
+pub mod result;
+mod score;
+mod set;
 pub mod sorted_set;
+mod string;
+mod table;
 mod timing;
+mod value;
 
-pub use command::{CommandError, Condition, Expiry, KeyCommand, KeyOp, OpResult, Script};
+pub use change::{KeyChange, PendingEntry};
+pub use command::{Condition, Expiry, KeyCommand, KeyOp, Script};
 pub use excerpt::LazySet;
-pub use key::{KeyChange, KeyLimits, PendingEntry, RedisKey};
+pub use execution::{ELEMENT_OVERHEAD_BYTES, KeyLimits};
+pub use index::IndexCache;
+pub use index_range::IndexRange;
+pub use key::RedisKey;
 pub use resolve::RedisType;
+pub use result::{CommandError, OpResult, Output};
+pub use score::{NotANumber, Score};
 pub use timing::WriteTiming;
 
 #[cfg(test)]

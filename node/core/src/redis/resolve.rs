@@ -10,11 +10,10 @@
 //! A key thus has one type, the same on every node. Entries of another type are hidden until the
 //! next write removes them.
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::expiry::{Expiries, TtlSetting, TtlSettings};
-use super::number::{RedisFloat, parse_integer};
+
 use crate::version::counter::{IncrementRun, Target};
 use crate::version::dot::Dot;
 use crate::version::rank::Rank;
@@ -32,13 +31,8 @@ pub enum RedisType {
 }
 
 impl RedisType {
-    /// Whether this is a sorted set or a list, which versions before 0.8 do not know.
-    pub fn is_ordered(self) -> bool {
-        matches!(self, Self::SortedSet | Self::List)
-    }
-
     /// Whether the key's contents are one entry, which each write replaces.
-    fn is_single_value(self) -> bool {
+    pub(super) fn is_single_value(self) -> bool {
         matches!(self, Self::String | Self::List)
     }
 }
@@ -149,19 +143,4 @@ impl ResolvedKey<'_> {
         (self.kind == Some(run.counter.target().into()) && first.count <= run.last)
             .then_some(IncrementRun { first, ..run })
     }
-}
-
-/// Returns the value of a text plus the sum of its increments, if any.
-pub(super) fn apply_increments(text: Option<&Bytes>, sum: Option<i128>) -> Option<Bytes> {
-    let (text, sum) = match (text, sum) {
-        (text, None) => return text.cloned(),
-        (None, Some(sum)) => return Some(sum.to_string().into()),
-        (Some(text), Some(sum)) => (text, sum),
-    };
-    if let Some(number) = parse_integer(text) {
-        return Some((i128::from(number) + sum).to_string().into());
-    }
-    let number = RedisFloat::parse(text)
-        .and_then(|number| number.checked_add(RedisFloat::from_integer(sum)));
-    Some(number.map_or_else(|| text.clone(), RedisFloat::to_bytes))
 }

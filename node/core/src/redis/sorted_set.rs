@@ -1,108 +1,22 @@
-//! Scores, ranges and operations of Redis sorted sets. Members are ordered by score, then by name.
+//! Sorted sets. Members are ordered by score, then by name.
+//!
+//! A member is stored and merged like a hash field whose value is the score, so the last write wins
+//! and an add survives a concurrent remove. Increments by whole numbers are counter increments,
+//! which add up. Other increments rewrite the score, and so must be atomic.
 
-use std::cmp::Ordering;
+use std::borrow::Cow;
 use std::ops::{Bound, Range, RangeBounds};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// A double that is neither NaN nor -0, so that scores are totally ordered.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
-#[serde(try_from = "f64", into = "f64")]
-pub struct Score(f64);
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a score must not be NaN")]
-pub struct NotANumber;
-
-impl Score {
-    pub const BYTES: usize = 8;
-
-    /// Parses a decimal number or an infinity. As in Redis, a number that is too large or too small
-    /// for a double is invalid.
-    pub fn parse(text: &[u8]) -> Option<Self> {
-        let number: f64 = std::str::from_utf8(text).ok()?.parse().ok()?;
-        let mut mantissa = text.iter().take_while(|byte| !byte.eq_ignore_ascii_case(&b'e'));
-        let is_out_of_range = (number.is_infinite() || number == 0.0)
-            && mantissa.any(|byte| matches!(byte, b'1'..=b'9'));
-        Self::try_from(number).ok().filter(|_| !is_out_of_range)
-    }
-
-    /// Returns the form in records and results: IEEE 754, big-endian.
-    pub fn encode(self) -> Bytes {
-        Bytes::copy_from_slice(&self.0.to_be_bytes())
-    }
-
-    /// Accepts only an output of [`Self::encode`].
-    pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let number = f64::from_be_bytes(bytes.try_into().ok()?);
-        Self::try_from(number).ok().filter(|score| score.0.to_bits() == number.to_bits())
-    }
-
-    /// Returns the sum, or `None` for opposite infinities.
-    pub fn checked_add(self, other: Self) -> Option<Self> {
-        Self::try_from(self.0 + other.0).ok()
-    }
-
-    #[must_use]
-    pub(super) fn with_increments(self, sum: Option<i128>) -> Self {
-        sum.map_or(self, |sum| Self(self.0 + sum as f64))
-    }
-
-    /// Returns this amount as a [counter](crate::version::counter) increment, if it can be one. With 32
-    /// bits, the increments of a whole batch still fit in one run of dots.
-    pub(super) fn to_increment(self) -> Option<i32> {
-        Some(self.0 as i32).filter(|whole| f64::from(*whole) == self.0)
-    }
-}
-
-impl TryFrom<f64> for Score {
-    type Error = NotANumber;
-
-    fn try_from(number: f64) -> Result<Self, NotANumber> {
-        // Adding 0 turns -0 into 0.
-        if number.is_nan() { Err(NotANumber) } else { Ok(Self(number + 0.0)) }
-    }
-}
-
-impl From<Score> for f64 {
-    fn from(score: Score) -> Self {
-        score.0
-    }
-}
-
-impl Eq for Score {}
-
-impl Ord for Score {
-    fn cmp(&self, other: &Self) -> Ordering {
-        self.0.total_cmp(&other.0)
-    }
-}
-
-impl PartialOrd for Score {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-/// Inclusive positions, as in `LRANGE` and `ZRANGE`. Negative ones count from the end.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct IndexRange {
-    pub start: i64,
-    pub stop: i64,
-}
-
-impl IndexRange {
-    pub const ALL: Self = Self { start: 0, stop: -1 };
-
-    /// Returns the positions that exist in a sequence of this length.
-    pub fn within(self, length: usize) -> Range<usize> {
-        let length = length as i64;
-        let absolute = |index: i64| if index < 0 { index + length } else { index };
-        let start = absolute(self.start).clamp(0, length);
-        start as usize..absolute(self.stop).saturating_add(1).clamp(start, length) as usize
-    }
-}
+use super::cell::{Cell, Update};
+use super::elements::Elements;
+use super::execution::{Execution, element_size};
+use super::index_range::IndexRange;
+use super::result::{CommandError, Output};
+use super::score::Score;
+use super::table::ScoreOrder;
 
 /// A condition that each member meets or fails by itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -193,54 +107,137 @@ pub enum SortedSetOp {
     Pop(Selection),
 }
 
-impl SortedSetOp {
-    pub fn is_read_only(&self) -> bool {
-        matches!(self, Self::Range(_) | Self::Count(_) | Self::Rank { .. })
-    }
-
-    /// Whether a merge with a concurrent command could lose this one's effect, or repeat it.
-    pub fn is_conditional(&self) -> bool {
-        match self {
-            Self::Range(_) | Self::Count(_) | Self::Rank { .. } => false,
-            Self::Add { condition, .. } => !condition.is_none(),
-            Self::IncrBy { by, condition, .. } => {
-                !condition.is_none() || by.to_increment().is_none()
-            }
-            // Two concurrent removals by rank must not remove the same member.
-            Self::Remove(selection) => selection.ranks != IndexRange::ALL,
-            Self::Pop(_) => true,
+pub(super) fn get(set: &Elements, names: Option<&[Bytes]>) -> Output {
+    match names {
+        Some(names) => {
+            Output::Scores(names.iter().map(|name| set.get(name).map(Cell::score)).collect())
+        }
+        None => {
+            Output::Scored(set.iter().map(|(name, cell)| (name.clone(), cell.score())).collect())
         }
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn scores_parse_as_in_redis() {
-        for (text, number) in [("1", 1.0), ("+.5", 0.5), ("-1e3", -1e3), ("0e999", 0.0)] {
-            assert_eq!(Score::parse(text.as_bytes()), Some(Score(number)), "{text}");
+pub(super) fn execute(
+    set: &mut Elements,
+    op: &SortedSetOp,
+    run: &mut Execution,
+) -> Result<Output, CommandError> {
+    Ok(match op {
+        SortedSetOp::Add { members, condition, counts_updates } => {
+            let (added, updated) = add(set, members, *condition, run)?;
+            Output::Count(added + if *counts_updates { updated } else { 0 })
         }
-        assert_eq!(Score::parse(b"-INF"), Some(Score(f64::NEG_INFINITY)));
-        assert_eq!(Score::parse(b"-0").map(Score::encode), Some(Score::default().encode()));
-        for text in ["", " 1", "1 ", "nan", "1e400", "1e-400", "(1", "x"] {
-            assert_eq!(Score::parse(text.as_bytes()), None, "{text}");
+        SortedSetOp::IncrBy { member, by, condition } => {
+            Output::Score(increment(set, member, *by, *condition, run)?)
+        }
+        SortedSetOp::Count(filter) => Output::Count(matching(set, filter, run).1.len() as u64),
+        SortedSetOp::Rank { member, descending } => Output::Rank(set.get(member).map(|cell| {
+            let score = cell.score();
+            let rank =
+                set.by_score().partition_point(|other| (other.0, &other.1) < (score, member));
+            ((if *descending { set.len() - 1 - rank } else { rank }) as u64, score)
+        })),
+        SortedSetOp::Range(selection) => Output::Scored(select(set, selection, run)),
+        SortedSetOp::Remove(selection) => {
+            let selected = select(set, selection, run);
+            Output::Count(set.remove(selected.iter().map(|(name, _)| name)))
+        }
+        SortedSetOp::Pop(selection) => {
+            let selected = select(set, selection, run);
+            set.remove(selected.iter().map(|(name, _)| name));
+            Output::Scored(selected)
+        }
+    })
+}
+
+/// Returns an order in which the matching members are consecutive, and their ranks in it.
+fn matching<'a>(
+    set: &'a Elements,
+    filter: &MemberFilter,
+    run: &mut Execution,
+) -> (Cow<'a, ScoreOrder>, Range<usize>) {
+    let order = set.by_score();
+    let scores = || order.keys().map(|(score, _)| score);
+    let ranks = match filter {
+        MemberFilter::All => 0..order.len(),
+        MemberFilter::Scores(min, max) => order.ranks_by((*min, *max), |(score, _)| score),
+        MemberFilter::Names(min, max) if scores().next() == scores().next_back() => {
+            order.ranks_by::<Bytes>((min.as_ref(), max.as_ref()), |(_, name)| name)
+        }
+        // With differing scores, a range of names is scattered.
+        MemberFilter::Names(..) => {
+            run.scanned = true;
+            let found = order.keys().filter(|(score, name)| filter.matches(*score, name));
+            let found: ScoreOrder = found.map(|member| (member.clone(), ())).collect();
+            let all = 0..found.len();
+            return (Cow::Owned(found), all);
+        }
+    };
+    (Cow::Borrowed(order), ranks)
+}
+
+fn select(set: &Elements, selection: &Selection, run: &mut Execution) -> Vec<(Bytes, Score)> {
+    let (order, found) = matching(set, &selection.filter, run);
+    let Range { start, end } = selection.ranks.within(found.len());
+    let members = |ranks| order.slice(ranks).map(|((score, name), ())| (name.clone(), *score));
+    match selection.descending {
+        true => members(found.end - end..found.end - start).rev().collect(),
+        false => members(found.start + start..found.start + end).collect(),
+    }
+}
+
+/// Sets scores, and returns how many members were added and how many scores changed.
+fn add(
+    set: &mut Elements,
+    members: &[(Bytes, Score)],
+    condition: AddCondition,
+    run: &Execution,
+) -> Result<(u64, u64), CommandError> {
+    let new =
+        members.iter().filter(|(name, _)| !condition.only_existing && set.get(name).is_none());
+    run.check_growth(set.bytes(), new.map(|(name, _)| element_size(name, Score::BYTES)).sum())?;
+    let (mut added, mut updated) = (0, 0);
+    for (name, score) in members {
+        let old = set.get(name).map(Cell::score);
+        // An unchanged score is written too, so that it survives a concurrent remove.
+        if condition.allows(old, *score) {
+            added += u64::from(old.is_none());
+            updated += u64::from(old.is_some_and(|old| old != *score));
+            set.rewrite(name, Cell::new(score.encode()));
         }
     }
+    Ok((added, updated))
+}
 
-    #[test]
-    fn scores_have_one_encoding() {
-        assert_eq!(Score::decode(&Score(-1.5).encode()), Some(Score(-1.5)));
-        for invalid in [&f64::NAN.to_be_bytes()[..], &(-0.0_f64).to_be_bytes(), b"short"] {
-            assert_eq!(Score::decode(invalid), None);
+/// Returns the member's new score, or `None` if the condition does not hold.
+fn increment(
+    set: &mut Elements,
+    member: &Bytes,
+    by: Score,
+    condition: AddCondition,
+    run: &Execution,
+) -> Result<Option<Score>, CommandError> {
+    let cell = set.get(member);
+    let old = cell.map(Cell::score);
+    if old.is_some() && condition.only_new {
+        return Ok(None);
+    }
+    let new = old.unwrap_or_default().checked_add(by).ok_or(CommandError::NotFinite)?;
+    if !condition.allows(old, new) {
+        return Ok(None);
+    }
+    let update = match by.to_increment().filter(|_| !run.is_atomic) {
+        Some(by) => Update::Increment(by.into()),
+        None => {
+            // Keep earlier increments apart, as `add_integer` does, unless that rounds differently.
+            let split = cell.filter(|_| run.is_atomic).and_then(|cell| {
+                Some(cell.with_text(cell.written_score().checked_add(by)?.encode()))
+            });
+            let split = split.filter(|cell| cell.score() == new);
+            Update::Rewrite(split.unwrap_or_else(|| Cell::new(new.encode())))
         }
-    }
-
-    #[test]
-    fn index_ranges_are_clipped() {
-        let within = |start, stop| IndexRange { start, stop }.within(5);
-        assert_eq!([within(0, -1), within(-2, 9), within(i64::MIN, i64::MAX)], [0..5, 3..5, 0..5]);
-        assert!([within(3, 1), within(5, 9), within(-9, -6)].iter().all(Range::is_empty));
-    }
+    };
+    set.update(member, update, run)?;
+    Ok(set.get(member).map(Cell::score))
 }

@@ -4,6 +4,7 @@
 //! steps, so [`WriteTiming`] carries the facts from the first to the second.
 
 use super::expiry::TtlSetting;
+use super::index::Entries;
 use crate::version::dot::Dot;
 use crate::version::dot_allocator::LocalWrite;
 use crate::version::hybrid_clock::Timestamp;
@@ -34,13 +35,24 @@ struct ReadTimes {
 impl WriteTiming {
     /// Captures the TTL state of `read` at `now_ms`, for a write that removes its expired entries.
     pub fn from_read(read: &SiblingSet, now_ms: u64) -> Self {
-        let times = ReadTimes::from_read(read, now_ms);
+        Self::from_entries(read, &Entries::all(read), now_ms)
+    }
+
+    /// Like [`Self::from_read`], given `entries` that include all expired ones.
+    pub(super) fn from_entries(read: &SiblingSet, entries: &Entries<'_>, now_ms: u64) -> Self {
+        let times = ReadTimes::from_read(read, entries, now_ms);
         Self { read: (times != ReadTimes::default()).then(|| times.into()) }
     }
 
-    /// Like [`Self::from_read`], for a write that only changes or repeats the TTL.
-    pub(super) fn for_ttl_change(read: &SiblingSet, now_ms: u64, has_deadline: bool) -> Self {
-        let (mut times, expiries) = (ReadTimes::from_read(read, now_ms), read.expiries(now_ms));
+    /// For a write that only changes or repeats the TTL.
+    #[must_use]
+    pub(super) fn with_ttl_change(
+        mut self,
+        read: &SiblingSet,
+        now_ms: u64,
+        has_deadline: bool,
+    ) -> Self {
+        let expiries = read.expiries(now_ms);
         let replaced = read.siblings().unnamed().filter_map(TtlSetting::from_sibling);
         let replaced = replaced.filter(|ttl| ttl.is_change && expiries.precede(ttl));
         let WriteTime(since_ms) =
@@ -48,8 +60,8 @@ impl WriteTiming {
         // An actor can occur twice. The map keeps its last entry, which has the highest count.
         let after_gaps = read.context().runs().map(|(first, last)| (first.actor, last));
         let seen = read.context().vector().chain(after_gaps).filter(|_| has_deadline).collect();
-        times.details = TtlDetails { since_ms: Some(since_ms), seen };
-        Self { read: Some(times.into()) }
+        self.read.get_or_insert_default().details = TtlDetails { since_ms: Some(since_ms), seen };
+        self
     }
 
     /// Records the real time of a write that removes the last field or member. Its tombstone reuses
@@ -122,7 +134,7 @@ impl WriteTiming {
 }
 
 impl ReadTimes {
-    fn from_read(read: &SiblingSet, now_ms: u64) -> Self {
+    fn from_read(read: &SiblingSet, entries: &Entries<'_>, now_ms: u64) -> Self {
         let expiries = read.expiries(now_ms);
         let deadline = expiries.current().and_then(|ttl| Some((ttl.rank.dot, ttl.deadline_ms?)));
         let mut times = Self { deadline, ..Self::default() };
@@ -138,7 +150,7 @@ impl ReadTimes {
             read.siblings().unnamed().filter(is_replaced).map(|(_, sibling)| sibling.timestamp);
         let timestamp = timestamps.fold(expiry.timestamp, Timestamp::max);
         times.timeline.last_expiry = Some(PastExpiry { at_ms: expiry.at_ms, timestamp });
-        let expired = read.increments().runs().filter_map(|run| {
+        let expired = entries.runs().filter_map(|run| {
             let expired_count = expiries.removed_count(run.first.actor).min(run.last);
             let lane = LaneTimes { written_ms: 0, expired_count };
             (expired_count >= run.first.count).then_some((run.first.actor, lane))

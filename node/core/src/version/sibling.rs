@@ -59,7 +59,7 @@ pub enum Payload {
     },
     /// A member of a set. Only in `redis` buckets.
     Member(Bytes),
-    /// A member of a sorted set, with its encoded [score](crate::redis::sorted_set::Score). Only in
+    /// A member of a sorted set, with its encoded [score](crate::redis::Score). Only in
     /// `redis` buckets.
     Scored {
         name: Bytes,

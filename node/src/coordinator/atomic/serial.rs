@@ -39,7 +39,7 @@ pub(crate) fn kind(plan: &Plan, request: &KeyRequest) -> Option<BatchKind> {
         KeyRequest::Update(update) => &update.commands,
     };
     match plan.settings.atomic {
-        AtomicMode::Off => atomic(commands.iter().any(|command| command.op.requires_atomic())),
+        AtomicMode::Off => atomic(commands.iter().any(|command| command.requires_atomic())),
         _ => atomic(commands.iter().any(KeyCommand::is_conditional))
             .or((!plan.as_fallback && !update::are_blind(commands)).then_some(BatchKind::Merging)),
     }
@@ -215,22 +215,18 @@ async fn merge(
     (jobs, known, began): (&mut Vec<Job>, Option<KnownDigest>, Instant),
     deadline: Instant,
 ) -> Result<Vec<Outcome>, RequestError> {
-    fn commands(job: &Job) -> &[KeyCommand] {
-        match &job.request {
-            KeyRequest::Update(update) => &update.commands,
-            _ => &[],
-        }
-    }
     let options = &plan.write_options(None, None, None, deadline);
     let before = update::read_before(worker, plan, options, (known, began)).await?;
     jobs.retain(Job::start);
-    let all: Vec<KeyCommand> = jobs.iter().flat_map(commands).cloned().collect();
+    let all: Vec<KeyCommand> =
+        jobs.iter().flat_map(|job| job.request.commands()).cloned().collect();
     if all.is_empty() {
         return Ok(Vec::new());
     }
     let mut results = update::apply(worker, plan, &all, Some(before), options).await?.into_iter();
     Ok(jobs
         .iter()
-        .map(|job| Ok(KeyOutcome::Update(results.by_ref().take(commands(job).len()).collect())))
+        .map(|job| job.request.commands().len())
+        .map(|count| Ok(KeyOutcome::Update(results.by_ref().take(count).collect())))
         .collect())
 }

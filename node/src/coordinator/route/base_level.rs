@@ -1,7 +1,7 @@
 //! Forwarding at feature level 8, whose owners know only absolute deadlines. Relative times are
 //! then converted here, by the forwarding node's clock.
 
-use kvasir_core::redis::{KeyOp, OpResult};
+use kvasir_core::redis::{KeyOp, OpResult, Output};
 
 use crate::coordinator::request::KeyRequest;
 
@@ -19,10 +19,9 @@ pub(super) fn convert_request(mut request: KeyRequest, now_ms: u64) -> KeyReques
 
 /// Turns the results of a converted request into those of the `original`.
 pub(super) fn convert_results(original: &KeyRequest, results: &mut [OpResult], now_ms: u64) {
-    let KeyRequest::Update(update) = original else { return };
-    for (command, result) in update.commands.iter().zip(results) {
-        if command.op == KeyOp::GetTtl {
-            result.count_ttl_from(now_ms);
+    for (command, result) in original.commands().iter().zip(results) {
+        if command.op == KeyOp::GetTtl && result.is_applied() {
+            result.output = Output::TtlMs(result.expires_ms.unwrap_or(0).saturating_sub(now_ms));
         }
     }
 }

@@ -113,7 +113,7 @@ pub(super) async fn forward_to(
     let encoded = Bytes::from(encode(&ForwardedRequest::from(request)));
     Metrics::increment(&worker.metrics.forwarded);
     let response = exchange(worker, plan, (node, false), (request, &encoded)).await;
-    match response.map(ForwardedResponse::into_outcome) {
+    match response.map(|response| response.into_outcome(request.commands())) {
         Ok(Err(error)) if error.is_retryable_elsewhere() => Ok(None),
         Ok(outcome) => outcome.map(Some),
         Err(Refusal::Unknown(_)) if Instant::now() >= request.deadline() => {
@@ -150,7 +150,7 @@ async fn try_coordinators(
             return Ok(Forwarded::ToSelf);
         }
         let response = exchange(worker, plan, (node, as_fallback), (request, &encoded)).await;
-        match response.map(ForwardedResponse::into_outcome) {
+        match response.map(|response| response.into_outcome(request.commands())) {
             Ok(Err(error))
                 if error.is_retryable_elsewhere() || (!is_write && error.is_quorum_failure()) =>
             {

@@ -35,7 +35,7 @@ pub(crate) async fn run(worker: &Worker, mut request: KeysRequest, on_result: Re
         let mut list_reads = ReadOnlyKeys { needs_majority: true, ..ReadOnlyKeys::default() };
         for (index, (key, commands)) in keys.iter().enumerate() {
             match worker.plan(&request.bucket, key).map(Rc::new) {
-                Ok(plan) if commands.iter().all(|command| command.op.is_read_only()) => {
+                Ok(plan) if commands.iter().all(|command| command.is_read_only()) => {
                     match commands.iter().any(KeyCommand::is_conditional) {
                         true => list_reads.push(index, plan, keys.len()),
                         false => reads.push(index, plan, keys.len()),

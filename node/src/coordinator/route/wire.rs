@@ -3,11 +3,12 @@
 use bytes::Bytes;
 use kvasir_core::id::NodeId;
 use kvasir_core::quorum::{ConsistencyLevel, DatacenterShortfall, LevelError};
-use kvasir_core::redis::{KeyCommand, OpResult};
+use kvasir_core::redis::KeyCommand;
 use kvasir_core::version::{SiblingSet, Ttl};
 use serde::{Deserialize, Deserializer, Serialize};
 use tokio::time::Instant;
 
+use super::flat_result::FlatResult;
 use crate::coordinator::request::conditions::Conditions;
 use crate::coordinator::request::error::RequestError;
 use crate::coordinator::request::{
@@ -152,7 +153,7 @@ pub enum ForwardedResponse {
     Delete(WireWrite),
     Error(WireError),
     Retired4(Retired),
-    Results(Vec<OpResult>),
+    Results(Vec<FlatResult>),
     /// The outcome of an atomic put, with its ETag.
     AtomicPut(WireWrite, String),
     /// The outcome of an atomic put, with its ETag and fencing number. Since feature level 9.
@@ -376,7 +377,9 @@ impl From<Result<KeyOutcome, RequestError>> for ForwardedResponse {
             Ok(KeyOutcome::Delete(delete)) => {
                 Self::Delete(encode_write(delete.token, delete.acks, None))
             }
-            Ok(KeyOutcome::Update(results)) => Self::Results(results.into_vec()),
+            Ok(KeyOutcome::Update(results)) => {
+                Self::Results(results.into_iter().map(FlatResult::from).collect())
+            }
             Err(error) => Self::Error(error.into()),
         }
     }
@@ -384,7 +387,7 @@ impl From<Result<KeyOutcome, RequestError>> for ForwardedResponse {
 
 impl ForwardedResponse {
     /// Converts to the request's outcome. Fails with the remote error, or on an undecodable record.
-    pub fn into_outcome(self) -> Result<KeyOutcome, RequestError> {
+    pub fn into_outcome(self, commands: &[KeyCommand]) -> Result<KeyOutcome, RequestError> {
         let (etag, fence) = match &self {
             Self::AtomicPut(_, etag) => (Some(etag.clone()), None),
             Self::FencedPut(_, etag, fence) => (etag.clone(), Some(*fence)),
@@ -408,7 +411,13 @@ impl ForwardedResponse {
                 let acks = Acks { owners, fallbacks, durability };
                 KeyOutcome::Delete(DeleteOutcome { token, acks })
             }
-            Self::Results(results) => KeyOutcome::Update(results.into()),
+            Self::Results(results) => {
+                let is_complete = results.len() == commands.len();
+                let results = results.into_iter().zip(commands);
+                let results = results.map(|(flat, command)| flat.into_result(&command.op));
+                let results = results.collect::<Option<_>>().filter(|_| is_complete);
+                KeyOutcome::Update(results.ok_or_else(|| RequestError::unexpected_reply(true))?)
+            }
             Self::Error(error) => return Err(error.into()),
         })
     }
@@ -477,7 +486,7 @@ mod tests {
         let mut reply = Reply::decode(&frame.body).unwrap();
         if let Reply::Coordinated(response) = &mut reply {
             let outcome =
-                postcard::from_bytes::<ForwardedResponse>(response).unwrap().into_outcome();
+                postcard::from_bytes::<ForwardedResponse>(response).unwrap().into_outcome(&[]);
             *response = postcard::to_allocvec(&ForwardedResponse::from(outcome)).unwrap().into();
         }
         (reply.name().to_string(), reply.encode())

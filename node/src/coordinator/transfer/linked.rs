@@ -10,7 +10,7 @@ use std::pin::pin;
 use futures_util::TryStreamExt;
 use kvasir_core::redis::{KeyCommand, KeyOp, OpResult};
 
-use super::content::{Snapshot, command};
+use super::content::Snapshot;
 use super::exclusive::Exclusive;
 use super::held::HeldKey;
 use crate::coordinator::request::InlineVec;
@@ -162,14 +162,15 @@ impl<'a> Attempt<'a> {
         let TransferRequest { source, destination, .. } = transfer;
         let snapshot = Snapshot::from_results(self.run_on(source, Snapshot::commands(true)).await?);
         let Some(content) = snapshot.content else { return Ok(TransferOutcome::NoSource) };
-        let exists = self.run_on(destination, [command(KeyOp::Get, false)]).await?[0].present;
+        let exists =
+            self.run_on(destination, [KeyCommand::from(KeyOp::Get)]).await?[0].was_present();
         if source == destination || (exists && !transfer.replaces) {
             return Ok(TransferOutcome::Exists);
         }
         content.check_limits(self.worker.key_limits())?;
         self.run_on(destination, content.commands()).await?;
         if transfer.deletes_source {
-            self.run_on(source, [command(KeyOp::Delete, false)]).await?;
+            self.run_on(source, [KeyCommand::from(KeyOp::Delete)]).await?;
         }
         Ok(TransferOutcome::Done)
     }

@@ -7,9 +7,8 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use kvasir_core::redis::list::ListOp;
-use kvasir_core::redis::sorted_set::SortedSetOp;
-use kvasir_core::redis::{KeyCommand, KeyOp, LazySet, OpResult, RedisKey};
+use kvasir_core::redis::properties::{Cost, Properties};
+use kvasir_core::redis::{KeyCommand, KeyOp, LazySet, OpResult, Output, RedisKey};
 use kvasir_core::version::{Payload, SiblingSet};
 use tokio::time::Instant;
 
@@ -53,23 +52,13 @@ pub(crate) fn lazy_entries(set: &LazySet) -> usize {
 
 /// Whether these commands are certain to be quick and small on a key with `entries` entries.
 pub(crate) fn are_light(commands: &[KeyCommand], entries: usize) -> bool {
-    let items = |command: &KeyCommand| match &command.op {
-        KeyOp::Script(_) | KeyOp::WriteRange(..) => LIGHT_ITEMS,
-        KeyOp::GetElements(_, None) | KeyOp::Pop(..) => entries,
-        KeyOp::GetElements(_, Some(names))
-        | KeyOp::AddMembers(names)
-        | KeyOp::RemoveElements(_, names) => names.len(),
-        KeyOp::SetFields(fields) => fields.len(),
-        KeyOp::SortedSet(op) => match &**op {
-            SortedSetOp::Add { members, .. } => members.len(),
-            SortedSetOp::IncrBy { .. } => 0,
-            _ => entries,
-        },
-        KeyOp::List(op) => match &**op {
-            ListOp::Push(_, items) => items.len(),
-            _ => entries,
-        },
-        _ => 0,
+    let items = |command: &KeyCommand| {
+        let Properties { cost, arguments, .. } = command.properties();
+        match cost {
+            Cost::Lookup => arguments.count(),
+            Cost::Range(_) => entries,
+            Cost::Unbounded => LIGHT_ITEMS,
+        }
     };
     commands.len() <= LIGHT_ITEMS
         && entries + commands.len() + commands.iter().map(items).sum::<usize>() <= LIGHT_ITEMS
@@ -90,10 +79,7 @@ pub(crate) fn results_too_large() -> RequestError {
 
 /// Whether results are too long to be sent to the node that forwarded their request.
 pub fn exceeds_frame_size(results: &[OpResult]) -> bool {
-    let contents = |result: &OpResult| {
-        result.bytes() - result.elements.len() * OpResult::ELEMENT_OVERHEAD_BYTES
-    };
-    results.iter().map(contents).sum::<usize>() > BODY_MAX_BYTES
+    results.iter().map(OpResult::content_bytes).sum::<usize>() > BODY_MAX_BYTES
 }
 
 /// Executes commands in time slices, on the state that `begin` creates. `None` if time ran out.
@@ -136,18 +122,9 @@ pub(crate) fn estimate_memory(commands: &[KeyCommand], set: Option<&LazySet>) ->
     let entries = set.map_or(0, lazy_entries);
     let (mut results, mut value) = (size_of::<OpResult>() * commands.len(), None);
     for command in commands {
-        match &command.op {
-            KeyOp::GetElements(_, names) => {
-                results +=
-                    names.as_ref().map_or(entries, Vec::len) * OpResult::ELEMENT_OVERHEAD_BYTES;
-            }
-            KeyOp::SortedSet(_) | KeyOp::List(_) => {
-                results += returned_max(&command.op, entries) * OpResult::ELEMENT_OVERHEAD_BYTES;
-            }
-            KeyOp::WriteRange(offset, _) => {
-                value = value.max(Some(offset.unwrap_or(0).min(1 << 30) as usize))
-            }
-            _ => {}
+        results += command.returned_max(entries) * OpResult::ELEMENT_OVERHEAD_BYTES;
+        if let KeyOp::WriteRange(offset, _) = command.op {
+            value = value.max(Some(offset.unwrap_or(0).min(1 << 30) as usize));
         }
     }
     if let (Some(end), Some(LazySet::Decoded(set))) = (&mut value, set) {
@@ -159,23 +136,6 @@ pub(crate) fn estimate_memory(commands: &[KeyCommand], set: Option<&LazySet>) ->
         small @ ..=UNRESERVED_BYTES => small,
         large => large + entries * DECODED_ENTRY_BYTES,
     }
-}
-
-/// Returns how many of `entries` a read of a sorted set or list can return.
-fn returned_max(op: &KeyOp, entries: usize) -> usize {
-    let ranks = match op {
-        KeyOp::SortedSet(op) => match &**op {
-            SortedSetOp::Range(selection) | SortedSetOp::Pop(selection) => Some(selection.ranks),
-            _ => None,
-        },
-        KeyOp::List(op) => match **op {
-            ListOp::Range(ranks) => Some(ranks),
-            ListOp::Find { limit, .. } => return entries.min(limit as usize),
-            _ => None,
-        },
-        _ => None,
-    };
-    ranks.map_or(0, |ranks| ranks.within(entries).len())
 }
 
 /// Waits for a memory reservation for non-atomic commands.
@@ -211,16 +171,16 @@ impl ResultBudget {
     ) -> Result<OpResult, RequestError> {
         match &command.op {
             op if self.list_bytes > LISTS_MAX_BYTES
-                && op.is_read_only()
+                && command.is_read_only()
                 && !matches!(op, KeyOp::Get | KeyOp::GetTtl) =>
             {
-                return Ok(OpResult::withheld());
+                return Ok(Output::Withheld.into());
             }
             KeyOp::WriteRange(..) => self.copied_bytes = self.copied_bytes.or(Some(0)),
             _ => {}
         }
         let result = execute();
-        self.list_bytes += result.elements.len() * OpResult::ELEMENT_OVERHEAD_BYTES;
+        self.list_bytes += result.output.elements() * OpResult::ELEMENT_OVERHEAD_BYTES;
         self.copied_bytes = self.copied_bytes.map(|bytes| bytes + result.bytes());
         match self.copied_bytes > Some(RESULTS_MAX_BYTES) {
             true => Err(results_too_large()),

@@ -177,7 +177,7 @@ pub(crate) fn apply_command(
         (KeyOp::Set(_, Expiry::At(_) | Expiry::After(_)), _) | (_, None) => key.apply(command),
         (_, Some(at_ms)) => {
             let result = key.apply(command);
-            if !result.present && key.expires_ms().is_none() {
+            if !result.was_present() && key.expires_ms().is_none() {
                 let (op, condition) = (KeyOp::SetExpiry(Expiry::At(at_ms)), Condition::Present);
                 key.apply(&KeyCommand { op, condition, return_value: false });
             }
@@ -235,11 +235,7 @@ mod tests {
 
     #[test]
     fn keepttl_on_a_missing_key_uses_the_bucket_ttl() {
-        let command = KeyCommand {
-            op: KeyOp::Set("v".into(), Expiry::Keep),
-            condition: Condition::Always,
-            return_value: false,
-        };
+        let command = KeyCommand::from(KeyOp::Set("v".into(), Expiry::Keep));
         let mut key = RedisKey::from_set(&SiblingSet::new(), 100);
         for expiry_ms in [700, 900] {
             apply_command(&mut key, &command, Some(expiry_ms));

@@ -7,7 +7,7 @@
 //! cluster may have had higher ones.
 
 use kvasir_core::limits::VALUE_HARD_MAX_BYTES;
-use kvasir_core::redis::key::ELEMENT_OVERHEAD_BYTES;
+use kvasir_core::redis::ELEMENT_OVERHEAD_BYTES;
 use kvasir_core::redis::number::parse_integer;
 use kvasir_core::redis::{json, list};
 use kvasir_core::ring::RestoreLock;

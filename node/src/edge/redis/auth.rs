@@ -5,7 +5,6 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use kvasir_core::access::Rights;
-use kvasir_core::redis::{Condition, KeyOp};
 
 use super::codec::RedisReply;
 use super::command::CommandPlan;
@@ -132,18 +131,6 @@ impl ClientAuth {
     }
 }
 
-/// Returns the rights that a command needs. A write that returns or depends on the previous value
-/// also needs the read right.
 pub fn required_rights(planned: &CommandPlan) -> Rights {
-    planned.steps.iter().fold(Rights::NONE, |all, (_, step)| {
-        all | match step.op {
-            ref op if op.is_read_only() => Rights::READ,
-            KeyOp::Watch | KeyOp::RequireUnchanged(_) => Rights::READ,
-            KeyOp::Script(ref script) if !script.may_write => Rights::READ,
-            _ if step.return_value || step.condition != Condition::Always => {
-                Rights::READ | Rights::WRITE
-            }
-            _ => Rights::WRITE,
-        }
-    })
+    planned.steps.iter().fold(Rights::NONE, |all, (_, step)| all | step.properties().rights)
 }

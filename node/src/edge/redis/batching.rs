@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
-use kvasir_core::redis::{Condition, KeyCommand, KeyOp, OpResult};
+use kvasir_core::redis::{KeyCommand, KeyOp, OpResult};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -227,7 +227,7 @@ impl PipelineResults {
     ) -> (Self, Vec<KeyStep>) {
         let mut key_steps = Vec::with_capacity(planned.len());
         let command = |(position, CommandPlan { steps, build_reply: into_reply })| {
-            let writes = steps.iter().any(|(_, step)| !step.op.is_read_only());
+            let writes = steps.iter().any(|(_, step)| !step.is_read_only());
             let (results, is_costly) = (steps.iter().map(|_| None).collect(), is_costly(&steps));
             for (step_index, (key, step)) in steps.into_iter().enumerate() {
                 key_steps.push(KeyStep { key, step, origin: (position, step_index), position });
@@ -245,13 +245,15 @@ impl PipelineResults {
     pub fn add_probe(&mut self, key: &Bytes) -> KeyStep {
         let position = self.commands.len();
         self.commands.push(CommandState {
-            into_reply: Box::new(|results| number(results.iter().any(|result| result.present))),
+            into_reply: Box::new(|results| {
+                number(results.iter().any(|result| result.was_present()))
+            }),
             writes: false,
             is_costly: false,
             results: [None].into(),
             failure: None,
         });
-        let step = KeyCommand { op: KeyOp::Get, condition: Condition::Always, return_value: false };
+        let step = KeyCommand::from(KeyOp::Get);
         KeyStep { key: key.clone(), step, origin: (position, 0), position }
     }
 
@@ -327,6 +329,8 @@ impl CommandState {
 
 #[cfg(test)]
 mod tests {
+    use kvasir_core::redis::{Output, RedisType};
+
     use std::time::Duration;
 
     use super::*;
@@ -375,9 +379,9 @@ mod tests {
         let results = results(&gate, &["GET a", "GET b", "GETDEL c", "EXISTS d"], |step| {
             let value = step.return_value.then(|| Bytes::from(vec![b'v'; 1_000]));
             Ok(OpResult {
-                present: true,
-                value,
-                applied: true,
+                kind: Some(RedisType::String),
+                previous: value,
+                output: Output::Done,
                 length: 1_000,
                 ..OpResult::default()
             })

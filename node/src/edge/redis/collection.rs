@@ -3,69 +3,44 @@
 use std::cell::Cell;
 
 use bytes::Bytes;
-use kvasir_core::redis::{Condition, KeyOp, OpResult, RedisType};
+use kvasir_core::redis::{KeyOp, Output, RedisType};
+use kvasir_script::format_double;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 use super::codec::RedisReply;
-use super::command::{
-    Parsed, error, error_reply, integer, non_negative, number, plan_one, syntax_error,
-};
+use super::command::{Parsed, error, integer, non_negative, plan_one, plan_op, syntax_error};
+use super::output;
 use super::unsupported;
 use crate::glob::Matcher;
 
 /// Maximum number of random picks when repeats are allowed.
 const RANDOM_PICKS_MAX: u64 = 100_000;
 
-/// Plans one operation on a key. `build_reply` is called only if the operation succeeds.
-pub(super) fn plan_op(
-    key: &Bytes,
-    (op, return_value): (KeyOp, bool),
-    build_reply: impl FnOnce(OpResult) -> RedisReply + 'static,
-) -> Parsed {
-    plan_one(key, (op, Condition::Always, return_value), |result| match result.error {
-        Some(error_kind) => error_reply(error_kind),
-        None => build_reply(result),
-    })
-}
-
 pub(super) fn read_all(
     key: &Bytes,
     kind: RedisType,
-    build_reply: impl FnOnce(OpResult) -> RedisReply + 'static,
+    build_reply: impl FnOnce(Output) -> RedisReply + 'static,
 ) -> Parsed {
-    plan_op(key, (KeyOp::GetElements(kind, None), true), build_reply)
+    plan_op(key, KeyOp::GetElements(kind, None), build_reply)
 }
 
+/// Reads the elements that are named after the key.
 pub(super) fn read_named(
-    key: &Bytes,
+    args: &[Bytes],
     kind: RedisType,
-    names: &[Bytes],
-    build_reply: impl FnOnce(Vec<Option<Bytes>>) -> RedisReply + 'static,
+    build_reply: impl FnOnce(Output) -> RedisReply + 'static,
 ) -> Parsed {
-    plan_op(key, (KeyOp::GetElements(kind, Some(names.to_vec())), true), |result| {
-        build_reply(result.elements.into_iter().map(|(_, value)| value).collect())
-    })
+    plan_op(&args[1], KeyOp::GetElements(kind, Some(args[2..].to_vec())), build_reply)
 }
 
-pub(super) fn changed_count(result: OpResult) -> RedisReply {
-    number(result.count as i64)
-}
-
-pub(super) fn name_replies(result: OpResult) -> Vec<RedisReply> {
-    result.elements.into_iter().map(|(name, _)| RedisReply::Bytes(name)).collect()
-}
-
-/// Plans `HEXISTS` or `SISMEMBER`.
-pub(super) fn plan_contains(args: &[Bytes], kind: RedisType) -> Parsed {
-    read_named(&args[1], kind, &args[2..], |values| number(matches!(values[..], [Some(_)])))
+pub(super) fn remove_named(args: &[Bytes], kind: RedisType) -> Parsed {
+    plan_op(&args[1], KeyOp::RemoveElements(kind, args[2..].to_vec()), RedisReply::from)
 }
 
 /// Plans `HLEN`, `SCARD` or `ZCARD`. The empty list of names fetches the count but no elements.
 pub(super) fn plan_count(args: &[Bytes], kind: RedisType) -> Parsed {
-    plan_op(&args[1], (KeyOp::GetElements(kind, Some(Vec::new())), false), |result| {
-        number(result.length as i64)
-    })
+    plan_one(&args[1], KeyOp::GetElements(kind, Some(Vec::new())), output::length)
 }
 
 /// Returns a different seed on each call.
@@ -76,29 +51,25 @@ pub(super) fn seed(now_ms: u64) -> u64 {
 }
 
 /// Picks up to `count` distinct random elements. A negative `count` allows repeats.
-pub(super) fn pick_random(
-    mut result: OpResult,
-    count: i64,
-    seed: u64,
-) -> Vec<(Bytes, Option<Bytes>)> {
+fn pick<T: Clone>(mut all: Vec<T>, count: i64, seed: u64) -> Vec<T> {
     let (mut rng, wanted) = (SmallRng::seed_from_u64(seed), count.unsigned_abs() as usize);
-    if result.elements.is_empty() {
+    if all.is_empty() {
         return Vec::new();
     }
     if count < 0 {
-        let pick = |_| result.elements[rng.random_range(0..result.elements.len())].clone();
+        let pick = |_| all[rng.random_range(0..all.len())].clone();
         return (0..wanted).map(pick).collect();
     }
-    let wanted = wanted.min(result.elements.len());
+    let wanted = wanted.min(all.len());
     for index in 0..wanted {
-        let other = rng.random_range(index..result.elements.len());
-        result.elements.swap(index, other);
+        let other = rng.random_range(index..all.len());
+        all.swap(index, other);
     }
-    result.elements.truncate(wanted);
-    result.elements
+    all.truncate(wanted);
+    all
 }
 
-pub(super) fn parse_pick_count(text: &Bytes) -> Result<i64, RedisReply> {
+fn parse_pick_count(text: &Bytes) -> Result<i64, RedisReply> {
     let count = integer(text)?;
     match count < 0 && count.unsigned_abs() > RANDOM_PICKS_MAX {
         true => error("ERR value is out of range"),
@@ -141,38 +112,42 @@ pub(super) fn parse_multi_pop<'a>(
 }
 
 /// Returns the reply of `LMPOP` or `ZMPOP`.
-pub(super) fn multi_pop_reply(key: Bytes, popped: Vec<RedisReply>) -> RedisReply {
+pub(super) fn multi_pop_reply(key: Bytes, popped: Output) -> RedisReply {
+    let pair = |(name, score)| RedisReply::List(vec![name, score]);
+    let popped = match popped.into() {
+        RedisReply::List(items) => items,
+        RedisReply::Pairs(members) => members.into_iter().map(pair).collect(),
+        other => return other,
+    };
     match popped.is_empty() {
         true => RedisReply::NullArray,
         false => RedisReply::List(vec![RedisReply::Bytes(key), RedisReply::List(popped)]),
     }
 }
 
-/// Plans `HRANDFIELD` or `ZRANDMEMBER`. The word `option` asks for each element's `value` too.
-pub(super) fn plan_random_pairs(
-    (args, now_ms): (&[Bytes], u64),
+/// Plans `HRANDFIELD`, `SRANDMEMBER` or `ZRANDMEMBER`. The word `option` asks for the values too.
+pub(super) fn plan_random(
+    args: &[Bytes],
+    now_ms: u64,
     kind: RedisType,
-    option: &[u8],
-    value: fn(Option<Bytes>) -> RedisReply,
+    option: Option<&[u8]>,
 ) -> Parsed {
-    let seed = seed(now_ms);
-    let Some(count) = args.get(2) else {
-        return read_all(&args[1], kind, move |result| {
-            RedisReply::bytes_or_null(pick_random(result, 1, seed).pop().map(|(name, _)| name))
-        });
-    };
-    let count = parse_pick_count(count)?;
-    let with_values = match &args[3..] {
-        [] => false,
-        [word] if word.eq_ignore_ascii_case(option) => true,
+    let (seed, count) = (seed(now_ms), args.get(2).map(parse_pick_count).transpose()?);
+    let with_values = match (args.get(3..).unwrap_or_default(), option) {
+        ([], _) => false,
+        ([word], Some(option)) if word.eq_ignore_ascii_case(option) => true,
         _ => return syntax_error(),
     };
-    read_all(&args[1], kind, move |result| {
-        let picks = pick_random(result, count, seed).into_iter();
-        let picks = picks.map(|(name, picked)| (RedisReply::Bytes(name), picked));
-        match with_values {
-            true => RedisReply::Pairs(picks.map(|(name, picked)| (name, value(picked))).collect()),
-            false => RedisReply::List(picks.map(|(name, _)| name).collect()),
+    read_all(&args[1], kind, move |all| {
+        let picked = match (all, count.unwrap_or(1)) {
+            (Output::Fields(all), count) => Output::Fields(pick(all, count, seed)),
+            (Output::Members(all), count) => Output::Members(pick(all, count, seed)),
+            (Output::Scored(all), count) => Output::Scored(pick(all, count, seed)),
+            (other, _) => other,
+        };
+        match output::names_or_pairs(picked, with_values) {
+            RedisReply::List(mut one) if count.is_none() => one.pop().unwrap_or(RedisReply::Null),
+            reply => reply,
         }
     })
 }
@@ -191,28 +166,34 @@ fn pattern(options: &[Bytes]) -> Result<Bytes, RedisReply> {
     Ok(pattern)
 }
 
-/// Plans a scan of the elements that `read` returns, each followed by its `value` if it has one.
+/// Plans a scan of the elements that `read` returns, each followed by its value if it has one.
 /// All fit in the first page, so other cursors return none.
-pub(super) fn scan(
-    args: &[Bytes],
-    read: KeyOp,
-    value: fn(Option<Bytes>) -> Option<Bytes>,
-) -> Parsed {
+pub(super) fn scan(args: &[Bytes], read: KeyOp) -> Parsed {
     let cursor = std::str::from_utf8(&args[2]).ok().and_then(|text| text.parse::<u64>().ok());
     let Some(cursor) = cursor else { return error("ERR invalid cursor") };
     // As in Redis, a missing key takes precedence over invalid options.
     let pattern = pattern(&args[3..]);
-    plan_op(&args[1], (read, true), move |result| {
+    plan_one(&args[1], read, move |result| {
         let pattern = match pattern {
             Ok(pattern) => pattern,
-            Err(reply) if result.present => return reply,
+            Err(reply) if result.was_present() && result.is_applied() => return reply,
             Err(_) => Bytes::new(),
         };
-        let (mut matcher, elements) = (Matcher::default(), result.elements.into_iter());
-        let elements = elements.filter(|(name, _)| cursor == 0 && matcher.is_match(&pattern, name));
-        let items =
-            elements.flat_map(|(name, stored)| [Some(name), value(stored)].into_iter().flatten());
-        let items = RedisReply::List(items.map(RedisReply::Bytes).collect());
+        let mut matcher = Matcher::default();
+        let mut is_listed = |name: &Bytes| cursor == 0 && matcher.is_match(&pattern, name);
+        let items: Vec<Bytes> = match result.output {
+            Output::Members(all) => all.into_iter().filter(is_listed).collect(),
+            Output::Fields(all) => {
+                let listed = all.into_iter().filter(|(name, _)| is_listed(name));
+                listed.flat_map(|(name, value)| [name, value]).collect()
+            }
+            Output::Scored(all) => {
+                let listed = all.into_iter().filter(|(name, _)| is_listed(name));
+                listed.flat_map(|(name, one)| [name, format_double(one.into()).into()]).collect()
+            }
+            other => return other.into(),
+        };
+        let items = RedisReply::List(items.into_iter().map(RedisReply::Bytes).collect());
         matcher.finish().map_or_else(RedisReply::from, |()| {
             RedisReply::List(vec![RedisReply::text("0"), items])
         })

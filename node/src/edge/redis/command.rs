@@ -2,9 +2,8 @@
 
 use bytes::Bytes;
 use kvasir_core::limits::KEY_MAX_BYTES;
-use kvasir_core::redis::{
-    CommandError, Condition, Expiry, KeyCommand, KeyOp, OpResult, RedisKey, number::parse_integer,
-};
+use kvasir_core::redis::number::parse_integer;
+use kvasir_core::redis::{Expiry, KeyCommand, KeyOp, OpResult, Output, RedisKey};
 use kvasir_core::ring::DATABASES;
 use kvasir_core::version::SiblingSet;
 
@@ -25,14 +24,7 @@ impl CommandPlan {
             if !is_valid_key(key) {
                 return Some(bad_key());
             }
-            let exceeds = match &step.op {
-                KeyOp::Set(value, _)
-                | KeyOp::WriteRange(_, value)
-                | KeyOp::SetFieldIfAbsent(_, value) => too_long(value),
-                KeyOp::SetFields(fields) => fields.iter().any(|(_, value)| too_long(value)),
-                KeyOp::List(op) => op.new_items().iter().any(too_long),
-                _ => false,
-            };
+            let exceeds = step.properties().arguments.values().any(too_long);
             exceeds.then(|| value_too_long(value_max_bytes))
         })
     }
@@ -53,8 +45,7 @@ impl CommandPlan {
         if keys.is_empty() {
             return;
         }
-        let step =
-            KeyCommand { op: KeyOp::Watch, condition: Condition::Always, return_value: false };
+        let step = KeyCommand::from(KeyOp::Watch);
         let own_steps = self.steps.len();
         self.steps.extend(keys.into_iter().map(|key| (key, step.clone())));
         let build_reply = std::mem::replace(&mut self.build_reply, Box::new(|_| RedisReply::Null));
@@ -75,7 +66,7 @@ impl CommandPlan {
         self.steps.retain(|(key, step)| {
             let mut missing = RedisKey::from_set(&SiblingSet::new(), 0);
             let results =
-                (!is_valid_key(key) && !step.op.requires_atomic()).then(|| missing.apply(step));
+                (!is_valid_key(key) && !step.requires_atomic()).then(|| missing.apply(step));
             resolved.push(results.filter(|_| missing.kind().is_none()));
             resolved.last().is_some_and(Option::is_none)
         });
@@ -142,40 +133,20 @@ pub(super) fn plan_steps(
 
 pub(super) fn plan_one(
     key: &Bytes,
-    (op, condition, return_value): (KeyOp, Condition, bool),
+    step: impl Into<KeyCommand>,
     build_reply: impl FnOnce(OpResult) -> RedisReply + 'static,
 ) -> Parsed {
-    let steps = InlineVec::from([(key.clone(), KeyCommand { op, condition, return_value })]);
+    let steps = InlineVec::from([(key.clone(), step.into())]);
     plan_steps(steps, |results| results.into_iter().next().map_or(RedisReply::Null, build_reply))
 }
 
-pub(super) fn error_reply(kind: CommandError) -> RedisReply {
-    RedisReply::Error(
-        match kind {
-            CommandError::WrongType => {
-                "WRONGTYPE Operation against a key holding the wrong kind of value"
-            }
-            CommandError::NotAnInteger => "ERR value is not an integer or out of range",
-            CommandError::NotAFloat => "ERR value is not a valid float",
-            CommandError::Overflow => "ERR increment or decrement would overflow",
-            CommandError::NotFinite => "ERR increment would produce NaN or Infinity",
-            CommandError::ValueTooLarge => {
-                "ERR string exceeds maximum allowed size (redis.value_max_bytes)"
-            }
-            CommandError::CollectionTooLarge => {
-                "ERR a hash, set, sorted set or list is limited to redis.collection_max_bytes, by \
-                 default 1 MiB. try: split it across several keys, or raise that setting"
-            }
-            CommandError::UpgradePending => {
-                "ERR sorted sets and lists need version 0.8 on every member; nothing was stored"
-            }
-        }
-        .to_string(),
-    )
-}
-
-pub(super) fn read_op(return_value: bool) -> (KeyOp, Condition, bool) {
-    (KeyOp::Get, Condition::Always, return_value)
+/// Plans a command whose reply depends only on its operation's output.
+pub(super) fn plan_op(
+    key: &Bytes,
+    op: KeyOp,
+    build_reply: impl FnOnce(Output) -> RedisReply + 'static,
+) -> Parsed {
+    plan_one(key, op, |result| build_reply(result.output))
 }
 
 pub(super) fn number(number: impl Into<i64>) -> RedisReply {

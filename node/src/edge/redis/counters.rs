@@ -2,65 +2,59 @@
 
 use bytes::Bytes;
 use kvasir_core::redis::number::RedisFloat;
-use kvasir_core::redis::{CommandError, Condition, KeyOp, OpResult, RedisType};
+use kvasir_core::redis::{CommandError, KeyOp, Output, RedisType};
 
 use super::codec::RedisReply;
-use super::command::{Parsed, error, error_reply, integer, number, plan_one, read_op};
+use super::command::{Parsed, error, integer, plan_one, plan_op};
+use super::output::error_reply;
 
-/// Replies with the counter's new value, as an integer or as text.
-fn counter_reply(result: OpResult, in_hash: bool, is_integer: bool) -> RedisReply {
-    let value = result.value.unwrap_or_default();
-    match (result.error, in_hash) {
-        (None, _) if is_integer => integer(&value).map_or_else(|error| error, number),
-        (None, _) => RedisReply::Bytes(value),
-        (Some(CommandError::NotAnInteger), true) => {
-            RedisReply::Error("ERR hash value is not an integer".into())
-        }
-        (Some(CommandError::NotAFloat), true) => {
-            RedisReply::Error("ERR hash value is not a float".into())
-        }
-        (Some(kind), _) => error_reply(kind),
-    }
+/// Replies with a field's new number. Redis words the errors differently for fields.
+fn field_reply(output: Output) -> RedisReply {
+    let expected = match output {
+        Output::Failed(CommandError::NotAnInteger) => "an integer",
+        Output::Failed(CommandError::NotAFloat) => "a float",
+        other => return other.into(),
+    };
+    RedisReply::Error(format!("ERR hash value is not {expected}"))
 }
 
-fn add(key: &Bytes, field: Option<&Bytes>, by: i64) -> Parsed {
-    let (op, in_hash) = (KeyOp::IncrBy(field.cloned(), by), field.is_some());
-    plan_one(key, (op, Condition::Always, true), move |result| counter_reply(result, in_hash, true))
+fn add(key: &Bytes, by: i64) -> Parsed {
+    plan_op(key, KeyOp::IncrBy(None, by), RedisReply::from)
 }
 
 pub fn incr(args: &[Bytes], _: u64) -> Parsed {
-    add(&args[1], None, 1)
+    add(&args[1], 1)
 }
 
 pub fn decr(args: &[Bytes], _: u64) -> Parsed {
-    add(&args[1], None, -1)
+    add(&args[1], -1)
 }
 
 pub fn incrby(args: &[Bytes], _: u64) -> Parsed {
-    add(&args[1], None, integer(&args[2])?)
+    add(&args[1], integer(&args[2])?)
 }
 
 pub fn decrby(args: &[Bytes], _: u64) -> Parsed {
     match integer(&args[2])?.checked_neg() {
-        Some(by) => add(&args[1], None, by),
+        Some(by) => add(&args[1], by),
         None => error("ERR decrement would overflow"),
     }
 }
 
 pub fn hincrby(args: &[Bytes], _: u64) -> Parsed {
-    add(&args[1], Some(&args[2]), integer(&args[3])?)
+    plan_op(&args[1], KeyOp::IncrBy(Some(args[2].clone()), integer(&args[3])?), field_reply)
 }
 
 pub fn incrbyfloat(args: &[Bytes], _: u64) -> Parsed {
     if RedisFloat::parse(&args[2]).is_none() {
         // As in Redis, a wrong type takes precedence over an invalid increment.
-        return plan_one(&args[1], read_op(false), |result| match result.kind {
+        return plan_one(&args[1], KeyOp::Get, |result| match result.kind {
             None | Some(RedisType::String) => error_reply(CommandError::NotAFloat),
             _ => error_reply(CommandError::WrongType),
         });
     }
     let op = KeyOp::IncrByFloat(None, args[2].clone());
-    plan_one(&args[1], (op, Condition::Always, true), |result| counter_reply(result, false, false))
+    plan_op(&args[1], op, RedisReply::from)
 }
 
 pub fn hincrbyfloat(args: &[Bytes], _: u64) -> Parsed {
@@ -72,5 +66,5 @@ pub fn hincrbyfloat(args: &[Bytes], _: u64) -> Parsed {
         Some(_) => {}
     }
     let op = KeyOp::IncrByFloat(Some(args[2].clone()), args[3].clone());
-    plan_one(&args[1], (op, Condition::Always, true), |result| counter_reply(result, true, false))
+    plan_op(&args[1], op, field_reply)
 }

@@ -1,14 +1,12 @@
 //! Hash commands.
 
 use bytes::Bytes;
-use kvasir_core::redis::{KeyOp, RedisType};
+use kvasir_core::redis::{KeyOp, Output, RedisType};
 
 use super::codec::RedisReply;
-use super::collection::{
-    changed_count, name_replies, plan_contains, plan_count, plan_op, plan_random_pairs, read_all,
-    read_named, scan,
-};
-use super::command::{Parsed, error, number};
+use super::collection::{plan_count, plan_random, read_all, read_named, remove_named, scan};
+use super::command::{Parsed, error, number, plan_op};
+use super::output;
 
 /// HSET, and HMSET, which replies `OK` instead of the number of new fields.
 pub fn hset(args: &[Bytes], _: u64) -> Parsed {
@@ -18,61 +16,52 @@ pub fn hset(args: &[Bytes], _: u64) -> Parsed {
         return error(&format!("ERR wrong number of arguments for '{name}' command"));
     }
     let fields = args[2..].chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone()));
-    plan_op(&args[1], (KeyOp::SetFields(fields.collect()), false), move |result| {
-        if is_hmset { RedisReply::OK } else { changed_count(result) }
+    plan_op(&args[1], KeyOp::SetFields(fields.collect()), move |output| match output {
+        Output::Count(_) if is_hmset => RedisReply::OK,
+        other => other.into(),
     })
 }
 
 pub fn hsetnx(args: &[Bytes], _: u64) -> Parsed {
-    plan_op(
-        &args[1],
-        (KeyOp::SetFieldIfAbsent(args[2].clone(), args[3].clone()), true),
-        changed_count,
-    )
+    plan_op(&args[1], KeyOp::SetFieldIfAbsent(args[2].clone(), args[3].clone()), RedisReply::from)
 }
 
 pub fn hget(args: &[Bytes], _: u64) -> Parsed {
-    read_named(&args[1], RedisType::Hash, &args[2..], |values| {
-        RedisReply::bytes_or_null(values.into_iter().next().flatten())
-    })
+    read_named(args, RedisType::Hash, output::single)
 }
 
 pub fn hmget(args: &[Bytes], _: u64) -> Parsed {
-    read_named(&args[1], RedisType::Hash, &args[2..], |values| {
-        RedisReply::List(values.into_iter().map(RedisReply::bytes_or_null).collect())
-    })
+    read_named(args, RedisType::Hash, RedisReply::from)
 }
 
 pub fn hexists(args: &[Bytes], _: u64) -> Parsed {
-    plan_contains(args, RedisType::Hash)
+    read_named(args, RedisType::Hash, |output| match output {
+        Output::Values(values) => number(matches!(values[..], [Some(_)])),
+        other => other.into(),
+    })
 }
 
 pub fn hstrlen(args: &[Bytes], _: u64) -> Parsed {
-    read_named(&args[1], RedisType::Hash, &args[2..], |values| {
-        number(values.into_iter().flatten().map(|value| value.len() as i64).sum::<i64>())
+    read_named(args, RedisType::Hash, |output| match output {
+        Output::Values(one) => number(one.iter().flatten().map(Bytes::len).sum::<usize>() as i64),
+        other => other.into(),
     })
 }
 
 pub fn hgetall(args: &[Bytes], _: u64) -> Parsed {
-    read_all(&args[1], RedisType::Hash, |result| {
-        let pair = |(name, value)| (RedisReply::Bytes(name), RedisReply::bytes_or_null(value));
-        RedisReply::Map(result.elements.into_iter().map(pair).collect())
-    })
+    read_all(&args[1], RedisType::Hash, RedisReply::from)
 }
 
 pub fn hkeys(args: &[Bytes], _: u64) -> Parsed {
-    read_all(&args[1], RedisType::Hash, |result| RedisReply::List(name_replies(result)))
+    read_all(&args[1], RedisType::Hash, output::names)
 }
 
 pub fn hvals(args: &[Bytes], _: u64) -> Parsed {
-    read_all(&args[1], RedisType::Hash, |result| {
-        RedisReply::List(
-            result
-                .elements
-                .into_iter()
-                .map(|(_, value)| RedisReply::bytes_or_null(value))
-                .collect(),
-        )
+    read_all(&args[1], RedisType::Hash, |output| match output {
+        Output::Fields(all) => {
+            RedisReply::List(all.into_iter().map(|(_, value)| RedisReply::Bytes(value)).collect())
+        }
+        other => other.into(),
     })
 }
 
@@ -81,17 +70,13 @@ pub fn hlen(args: &[Bytes], _: u64) -> Parsed {
 }
 
 pub fn hdel(args: &[Bytes], _: u64) -> Parsed {
-    plan_op(
-        &args[1],
-        (KeyOp::RemoveElements(RedisType::Hash, args[2..].to_vec()), false),
-        changed_count,
-    )
+    remove_named(args, RedisType::Hash)
 }
 
 pub fn hrandfield(args: &[Bytes], now_ms: u64) -> Parsed {
-    plan_random_pairs((args, now_ms), RedisType::Hash, b"withvalues", RedisReply::bytes_or_null)
+    plan_random(args, now_ms, RedisType::Hash, Some(b"withvalues"))
 }
 
 pub fn hscan(args: &[Bytes], _: u64) -> Parsed {
-    scan(args, KeyOp::GetElements(RedisType::Hash, None), |value| value)
+    scan(args, KeyOp::GetElements(RedisType::Hash, None))
 }

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::codec::RedisReply;
 use super::stats::RedisStats;
-use super::table::{ALL_COMMANDS, Command, find};
+use super::table::{ALL_COMMANDS, Command, KeyPositions, find};
 use crate::edge::stats::{Operation, OperationStats, Protocol};
 use crate::glob::Matcher;
 
@@ -137,9 +137,14 @@ fn statistics(stats: &RedisStats) -> String {
 }
 
 fn describe(command: &Command) -> RedisReply {
-    let (first, last, step) = command.keys;
-    let flags =
-        [command.flag, "fast"].into_iter().filter(|flag| !flag.is_empty()).map(RedisReply::Simple);
+    let ((first, last, step), movable) = match command.keys {
+        KeyPositions::Fixed(first, last, step) => ((first, last, step), ""),
+        KeyPositions::Counted(_) => ((0, 0, 0), "movablekeys"),
+    };
+    let flags = [command.flag, "fast", movable]
+        .into_iter()
+        .filter(|flag| !flag.is_empty())
+        .map(RedisReply::Simple);
     let empty = || RedisReply::List(Vec::new());
     RedisReply::List(vec![
         RedisReply::text(command.name),

@@ -4,16 +4,15 @@ use bytes::Bytes;
 use kvasir_core::redis::{CommandError, Condition, Expiry, KeyCommand, KeyOp, OpResult, RedisType};
 
 use super::codec::RedisReply;
-use super::command::{
-    Parsed, error, error_reply, integer, number, plan_one, plan_steps, read_op, syntax_error,
-};
+use super::command::{Parsed, error, integer, number, plan_one, plan_steps, syntax_error};
+use super::output::{self, error_reply};
 use super::ttl::parse_expiry;
 use crate::coordinator::InlineVec;
 
 /// Plans one operation on a string key. Any other type yields `WRONGTYPE`.
 fn plan_string_op(
     key: &Bytes,
-    step: (KeyOp, Condition, bool),
+    step: impl Into<KeyCommand>,
     build_reply: impl FnOnce(OpResult) -> RedisReply + 'static,
 ) -> Parsed {
     plan_one(key, step, |result| match result.kind {
@@ -22,29 +21,34 @@ fn plan_string_op(
     })
 }
 
+fn read_value() -> KeyCommand {
+    KeyCommand::from(KeyOp::Get).returning_value()
+}
+
+fn previous(result: OpResult) -> RedisReply {
+    RedisReply::bytes_or_null(result.previous)
+}
+
 pub fn get(args: &[Bytes], _: u64) -> Parsed {
-    plan_string_op(&args[1], read_op(true), |result| RedisReply::bytes_or_null(result.value))
+    plan_string_op(&args[1], read_value(), previous)
 }
 
 pub fn mget(args: &[Bytes], _: u64) -> Parsed {
-    let (op, condition, return_value) = read_op(true);
-    let step = KeyCommand { op, condition, return_value };
+    let step = read_value();
     plan_steps(args[1..].iter().map(|key| (key.clone(), step.clone())).collect(), |result| {
-        RedisReply::List(
-            result.into_iter().map(|result| RedisReply::bytes_or_null(result.value)).collect(),
-        )
+        RedisReply::List(result.into_iter().map(previous).collect())
     })
 }
 
 pub fn strlen(args: &[Bytes], _: u64) -> Parsed {
-    plan_string_op(&args[1], read_op(false), |result| number(result.length as i64))
+    plan_string_op(&args[1], KeyOp::Get, |result| number(result.length as i64))
 }
 
 /// Negative offsets count from the end of the value.
 pub fn getrange(args: &[Bytes], _: u64) -> Parsed {
     let (start, end) = (integer(&args[2])?, integer(&args[3])?);
-    plan_string_op(&args[1], read_op(true), move |result| {
-        let value = result.value.unwrap_or_default();
+    plan_string_op(&args[1], read_value(), move |result| {
+        let value = result.previous.unwrap_or_default();
         let len = value.len() as i64;
         let resolve_offset = |at: i64| if at < 0 { (len + at).max(0) } else { at };
         let is_inverted = start < 0 && end < 0 && start > end;
@@ -59,18 +63,17 @@ pub fn getrange(args: &[Bytes], _: u64) -> Parsed {
 }
 
 pub fn exists(args: &[Bytes], _: u64) -> Parsed {
-    let (op, condition, return_value) = read_op(false);
-    let step = KeyCommand { op, condition, return_value };
+    let step = KeyCommand::from(KeyOp::Get);
     plan_steps(args[1..].iter().map(|key| (key.clone(), step.clone())).collect(), count_present)
 }
 
 fn count_present(results: InlineVec<OpResult>) -> RedisReply {
-    RedisReply::Number(results.iter().filter(|results| results.present).count() as i64)
+    RedisReply::Number(results.iter().filter(|results| results.was_present()).count() as i64)
 }
 
 /// Plans `TYPE`.
 pub fn kind(args: &[Bytes], _: u64) -> Parsed {
-    plan_one(&args[1], read_op(false), |result| RedisReply::Simple(type_name(result.kind)))
+    plan_one(&args[1], KeyOp::Get, |result| RedisReply::Simple(type_name(result.kind)))
 }
 
 pub fn type_name(kind: Option<RedisType>) -> &'static str {
@@ -109,25 +112,23 @@ pub fn set(args: &[Bytes], now_ms: u64) -> Parsed {
     };
     let op = KeyOp::Set(args[2].clone(), expiry);
     if return_value {
-        return plan_string_op(&args[1], (op, condition, return_value), |result| {
-            RedisReply::bytes_or_null(result.value)
-        });
+        return plan_string_op(&args[1], KeyCommand { op, condition, return_value }, previous);
     }
-    plan_one(&args[1], (op, condition, return_value), |result| {
-        if result.applied { RedisReply::OK } else { RedisReply::Null }
+    plan_one(&args[1], KeyCommand { op, condition, return_value }, |result| {
+        if result.is_applied() { RedisReply::OK } else { RedisReply::Null }
     })
 }
 
 pub fn setnx(args: &[Bytes], _: u64) -> Parsed {
     let op = KeyOp::Set(args[2].clone(), Expiry::Never);
-    plan_one(&args[1], (op, Condition::Absent, false), |result| number(result.applied))
+    plan_one(&args[1], KeyCommand::from(op).only_if(Condition::Absent), |result| {
+        number(result.is_applied())
+    })
 }
 
 fn setex_with_unit(args: &[Bytes], word: &[u8], command: &str, now_ms: u64) -> Parsed {
     let expiry = parse_expiry(word, &args[2], command, now_ms)?;
-    plan_one(&args[1], (KeyOp::Set(args[3].clone(), expiry), Condition::Always, false), |_| {
-        RedisReply::OK
-    })
+    plan_one(&args[1], KeyOp::Set(args[3].clone(), expiry), |_| RedisReply::OK)
 }
 
 pub fn setex(args: &[Bytes], now_ms: u64) -> Parsed {
@@ -140,36 +141,41 @@ pub fn psetex(args: &[Bytes], now_ms: u64) -> Parsed {
 
 pub fn getset(args: &[Bytes], _: u64) -> Parsed {
     let op = KeyOp::Set(args[2].clone(), Expiry::Never);
-    plan_string_op(&args[1], (op, Condition::Always, true), |result| {
-        RedisReply::bytes_or_null(result.value)
-    })
+    plan_string_op(&args[1], KeyCommand::from(op).returning_value(), previous)
 }
 
 pub fn getdel(args: &[Bytes], _: u64) -> Parsed {
-    plan_string_op(&args[1], (KeyOp::Delete, Condition::Present, true), |result| {
-        RedisReply::bytes_or_null(result.value)
-    })
+    plan_string_op(
+        &args[1],
+        KeyCommand::from(KeyOp::Delete).only_if(Condition::Present).returning_value(),
+        previous,
+    )
 }
 
 pub fn getex(args: &[Bytes], now_ms: u64) -> Parsed {
     let word = args.get(2).map(|word| word.to_ascii_uppercase());
     let step = match (word.as_deref(), args.len()) {
-        (None, _) => read_op(true),
-        (Some(b"PERSIST"), 3) => (KeyOp::SetExpiry(Expiry::Never), Condition::HasTtl, true),
+        (None, _) => read_value(),
+        (Some(b"PERSIST"), 3) => KeyCommand::from(KeyOp::SetExpiry(Expiry::Never))
+            .only_if(Condition::HasTtl)
+            .returning_value(),
         (Some(word @ (b"EX" | b"PX" | b"EXAT" | b"PXAT")), 4) => {
             match parse_expiry(word, &args[3], "getex", now_ms) {
-                Ok(expiry) => (KeyOp::SetExpiry(expiry), Condition::Present, true),
+                Ok(expiry) => KeyCommand::from(KeyOp::SetExpiry(expiry))
+                    .only_if(Condition::Present)
+                    .returning_value(),
                 // As in Redis, a missing key takes precedence over an invalid time.
                 Err(reply) => {
-                    let build_reply =
-                        |result: OpResult| if result.present { reply } else { RedisReply::Null };
-                    return plan_string_op(&args[1], read_op(false), build_reply);
+                    let build_reply = |result: OpResult| {
+                        if result.was_present() { reply } else { RedisReply::Null }
+                    };
+                    return plan_string_op(&args[1], KeyOp::Get, build_reply);
                 }
             }
         }
         _ => return syntax_error(),
     };
-    plan_string_op(&args[1], step, |result| RedisReply::bytes_or_null(result.value))
+    plan_string_op(&args[1], step, previous)
 }
 
 pub fn mset(args: &[Bytes], _: u64) -> Parsed {
@@ -177,11 +183,7 @@ pub fn mset(args: &[Bytes], _: u64) -> Parsed {
         return error("ERR wrong number of arguments for 'mset' command");
     }
     let pairs = args[1..].chunks_exact(2);
-    let step = |value: &Bytes| KeyCommand {
-        op: KeyOp::Set(value.clone(), Expiry::Never),
-        condition: Condition::Always,
-        return_value: false,
-    };
+    let step = |value: &Bytes| KeyCommand::from(KeyOp::Set(value.clone(), Expiry::Never));
     plan_steps(pairs.map(|pair| (pair[0].clone(), step(&pair[1]))).collect(), |_| RedisReply::OK)
 }
 
@@ -197,19 +199,14 @@ pub fn msetnx(args: &[Bytes], _: u64) -> Parsed {
         );
     }
     let op = KeyOp::Set(args[args.len() - 1].clone(), Expiry::Never);
-    plan_one(&args[1], (op, Condition::Absent, false), |result| number(result.applied))
-}
-
-fn length_reply(result: &OpResult) -> RedisReply {
-    match result.applied {
-        true => number(result.length as i64),
-        false => error_reply(CommandError::ValueTooLarge),
-    }
+    plan_one(&args[1], KeyCommand::from(op).only_if(Condition::Absent), |result| {
+        number(result.is_applied())
+    })
 }
 
 pub fn append(args: &[Bytes], _: u64) -> Parsed {
     let op = KeyOp::WriteRange(None, args[2].clone());
-    plan_string_op(&args[1], (op, Condition::Always, false), |result| length_reply(&result))
+    plan_string_op(&args[1], op, output::length)
 }
 
 pub fn setrange(args: &[Bytes], _: u64) -> Parsed {
@@ -217,13 +214,13 @@ pub fn setrange(args: &[Bytes], _: u64) -> Parsed {
         return error("ERR offset is out of range");
     };
     let step = match args[3].is_empty() {
-        true => read_op(false),
-        false => (KeyOp::WriteRange(Some(offset), args[3].clone()), Condition::Always, false),
+        true => KeyOp::Get,
+        false => KeyOp::WriteRange(Some(offset), args[3].clone()),
     };
-    plan_string_op(&args[1], step, |result| length_reply(&result))
+    plan_string_op(&args[1], step, output::length)
 }
 
 pub fn del(args: &[Bytes], _: u64) -> Parsed {
-    let step = KeyCommand { op: KeyOp::Delete, condition: Condition::Always, return_value: false };
+    let step = KeyCommand::from(KeyOp::Delete);
     plan_steps(args[1..].iter().map(|key| (key.clone(), step.clone())).collect(), count_present)
 }

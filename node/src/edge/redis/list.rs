@@ -2,17 +2,12 @@
 
 use bytes::Bytes;
 use kvasir_core::redis::list::{ListEnd, ListOp};
-use kvasir_core::redis::number::parse_integer;
-use kvasir_core::redis::sorted_set::IndexRange;
-use kvasir_core::redis::{Condition, KeyOp, OpResult};
+use kvasir_core::redis::{Condition, IndexRange, KeyCommand, KeyOp, OpResult, Output};
 
 use super::codec::RedisReply;
-use super::collection::{
-    changed_count, multi_pop_reply, name_replies, parse_multi_pop, parse_pop_count, plan_op,
-};
-use super::command::{
-    Parsed, error, error_reply, integer, non_negative, number, plan_one, syntax_error,
-};
+use super::collection::{multi_pop_reply, parse_multi_pop, parse_pop_count};
+use super::command::{Parsed, error, integer, non_negative, number, plan_one, syntax_error};
+use super::output::{self, error_reply};
 use super::unsupported;
 
 const ENDS: [ListEnd; 2] = [ListEnd::Head, ListEnd::Tail];
@@ -22,18 +17,17 @@ fn plan(
     op: ListOp,
     build_reply: impl FnOnce(OpResult) -> RedisReply + 'static,
 ) -> Parsed {
-    // A user who may only write must not learn which items a list has.
-    let reveals_items =
-        !matches!(op, ListOp::Length | ListOp::Push(..) | ListOp::Set(..) | ListOp::Trim(_));
-    plan_op(key, (KeyOp::List(op.into()), reveals_items), build_reply)
+    plan_one(key, KeyOp::List(op.into()), |result| {
+        result.error().map_or_else(|| build_reply(result), error_reply)
+    })
 }
 
-fn length(result: OpResult) -> RedisReply {
-    number(result.length as i64)
+fn usual_reply(result: OpResult) -> RedisReply {
+    result.output.into()
 }
 
 fn first_item(result: OpResult) -> RedisReply {
-    name_replies(result).pop().unwrap_or(RedisReply::Null)
+    output::single(result.output)
 }
 
 /// Returns the end that `text` names, given the words for the head and the tail.
@@ -44,9 +38,7 @@ fn parse_end(text: &[u8], words: [&str; 2]) -> Result<ListEnd, RedisReply> {
 
 fn push(args: &[Bytes], end: ListEnd, condition: Condition) -> Parsed {
     let op = KeyOp::List(ListOp::Push(end, args[2..].to_vec()).into());
-    plan_one(&args[1], (op, condition, false), |result| {
-        result.error.map_or_else(|| length(result), error_reply)
-    })
+    plan_one(&args[1], KeyCommand::from(op).only_if(condition), output::length)
 }
 
 pub fn lpush(args: &[Bytes], _: u64) -> Parsed {
@@ -69,11 +61,7 @@ fn pop(args: &[Bytes], end: ListEnd, name: &str) -> Parsed {
     match args {
         [_, key] => plan(key, ListOp::Pop(end, 1), first_item),
         [_, key, count] => plan(key, ListOp::Pop(end, parse_pop_count(count)?), |result| {
-            if result.present {
-                RedisReply::List(name_replies(result))
-            } else {
-                RedisReply::NullArray
-            }
+            if result.was_present() { usual_reply(result) } else { RedisReply::NullArray }
         }),
         _ => error(&format!("ERR wrong number of arguments for '{name}' command")),
     }
@@ -90,14 +78,14 @@ pub fn rpop(args: &[Bytes], _: u64) -> Parsed {
 pub fn lmpop(args: &[Bytes], _: u64) -> Parsed {
     let (key, end, count) = parse_multi_pop(args, ["left", "right"])?;
     let name = key.clone();
-    plan(key, ListOp::Pop(ENDS[end], count), |result| multi_pop_reply(name, name_replies(result)))
+    plan(key, ListOp::Pop(ENDS[end], count), |result| multi_pop_reply(name, result.output))
 }
 
 fn rotate(args: &[Bytes], from: ListEnd, to: ListEnd) -> Parsed {
     if args[1] != args[2] {
         return error(&unsupported::several_keys(&args[0]));
     }
-    plan(&args[1], ListOp::Rotate { from, to }, |result| RedisReply::bytes_or_null(result.value))
+    plan(&args[1], ListOp::Rotate { from, to }, usual_reply)
 }
 
 pub fn lmove(args: &[Bytes], _: u64) -> Parsed {
@@ -110,17 +98,17 @@ pub fn rpoplpush(args: &[Bytes], _: u64) -> Parsed {
 }
 
 pub fn llen(args: &[Bytes], _: u64) -> Parsed {
-    plan(&args[1], ListOp::Length, length)
+    plan(&args[1], ListOp::Length, output::length)
 }
 
 pub fn lrange(args: &[Bytes], _: u64) -> Parsed {
     let range = IndexRange { start: integer(&args[2])?, stop: integer(&args[3])? };
-    plan(&args[1], ListOp::Range(range), |result| RedisReply::List(name_replies(result)))
+    plan(&args[1], ListOp::Range(range), usual_reply)
 }
 
 /// Plans the `invalid` reply to an index. As in Redis, a missing key or wrong type takes precedence.
 fn plan_invalid_index(key: &Bytes, invalid: RedisReply, missing: RedisReply) -> Parsed {
-    plan(key, ListOp::Length, |result| if result.present { invalid } else { missing })
+    plan(key, ListOp::Length, |result| if result.was_present() { invalid } else { missing })
 }
 
 pub fn lindex(args: &[Bytes], _: u64) -> Parsed {
@@ -136,8 +124,10 @@ pub fn lset(args: &[Bytes], _: u64) -> Parsed {
     let missing = RedisReply::Error("ERR no such key".to_owned());
     match integer(&args[2]) {
         Ok(index) => plan(&args[1], ListOp::Set(index, args[3].clone()), |result| match result {
-            OpResult { present: false, .. } => missing,
-            OpResult { count: 0, .. } => RedisReply::Error("ERR index out of range".to_owned()),
+            OpResult { kind: None, .. } => missing,
+            OpResult { output: Output::Found(false), .. } => {
+                RedisReply::Error("ERR index out of range".to_owned())
+            }
             _ => RedisReply::OK,
         }),
         Err(invalid) => plan_invalid_index(&args[1], invalid, missing),
@@ -148,7 +138,11 @@ pub fn linsert(args: &[Bytes], _: u64) -> Parsed {
     let side = parse_end(&args[2], ["before", "after"])?;
     let op = ListOp::Insert { item: args[4].clone(), pivot: args[3].clone(), side };
     plan(&args[1], op, |result| {
-        if result.present && result.count == 0 { number(-1) } else { length(result) }
+        if result.was_present() && result.output == Output::Found(false) {
+            number(-1)
+        } else {
+            output::length(result)
+        }
     })
 }
 
@@ -160,7 +154,7 @@ fn limit(count: u64) -> u64 {
 pub fn lrem(args: &[Bytes], _: u64) -> Parsed {
     let count = integer(&args[2])?;
     let (from, limit) = (ENDS[usize::from(count < 0)], limit(count.unsigned_abs()));
-    plan(&args[1], ListOp::Remove { item: args[3].clone(), from, limit }, changed_count)
+    plan(&args[1], ListOp::Remove { item: args[3].clone(), from, limit }, usual_reply)
 }
 
 pub fn ltrim(args: &[Bytes], _: u64) -> Parsed {
@@ -186,14 +180,7 @@ pub fn lpos(args: &[Bytes], _: u64) -> Parsed {
         skip: rank.unsigned_abs() - 1,
         limit: count.map_or(1, limit),
     };
-    plan(&args[1], op, move |result| {
-        let indexes = result.elements.into_iter().filter_map(|(index, _)| parse_integer(&index));
-        let mut indexes = indexes.map(RedisReply::Number);
-        match count {
-            Some(_) => RedisReply::List(indexes.collect()),
-            None => indexes.next().unwrap_or(RedisReply::Null),
-        }
-    })
+    plan(&args[1], op, if count.is_some() { usual_reply } else { first_item })
 }
 
 fn parse_rank(text: &[u8]) -> Result<i64, RedisReply> {

@@ -5,9 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvasir_core::redis::list::ListOp;
-use kvasir_core::redis::sorted_set::{MemberFilter, SortedSetOp};
-use kvasir_core::redis::{KeyCommand, KeyOp, OpResult, Script};
+use kvasir_core::redis::{KeyCommand, OpResult, Output, RedisType, Script};
 use kvasir_script::{Engine, Reply};
 
 use super::codec::RedisReply;
@@ -96,7 +94,7 @@ impl LuaEngine {
         let Some((_, apply)) = declared else {
             return Err(SECOND_KEY.to_string());
         };
-        if !script.may_write && steps.iter().any(|(_, step)| !step.op.is_read_only()) {
+        if !script.may_write && steps.iter().any(|(_, step)| !step.is_read_only()) {
             return Ok(error(
                 "NOPERM this script may not write: the user lacks the permission, or it was run read-only",
             ));
@@ -107,41 +105,22 @@ impl LuaEngine {
         }
         let results = command_plan.steps.iter().map(|(_, step)| {
             let result = apply(step);
-            self.engine.charge_work(work(&step.op, &result));
+            self.engine.charge_work(work(&result));
             result
         });
         Ok((command_plan.build_reply)(results.collect()))
     }
 }
 
-/// Returns the work of an operation that passes over its whole collection, in the units of
-/// [`Engine::charge_work`]. Other operations are paid for by their arguments and replies.
-fn work(op: &KeyOp, result: &OpResult) -> u64 {
-    let per_element = match op {
-        _ if !result.applied => 0,
-        KeyOp::GetElements(_, None) => 128,
-        KeyOp::Pop(..) => 16,
-        KeyOp::SortedSet(op) => match &**op {
-            SortedSetOp::Add { .. } | SortedSetOp::IncrBy { .. } => 0,
-            SortedSetOp::Rank { .. } if result.value.is_none() => 0,
-            // Selecting by rank also partitions the members.
-            SortedSetOp::Range(range) | SortedSetOp::Remove(range) | SortedSetOp::Pop(range)
-                if matches!(range.filter, MemberFilter::All) =>
-            {
-                128
-            }
-            _ => 64,
-        },
-        // A search that succeeds may have stopped at the first item.
-        KeyOp::List(op) => match &**op {
-            ListOp::Remove { .. } => 8,
-            ListOp::Insert { .. } if result.count == 0 => 8,
-            ListOp::Find { depth, .. } if result.elements.is_empty() && *depth >= result.length => {
-                8
-            }
-            _ => 0,
-        },
-        _ => 0,
+/// Returns the work of an operation on the elements that it has visited, in the units of
+/// [`Engine::charge_work`]. The rest is paid for by its arguments and reply.
+fn work(result: &OpResult) -> u64 {
+    let per_element = match result.kind {
+        // Some commands, such as `ZSCAN`, reply with few of the members that they get.
+        _ if !result.scanned => return 128 * result.output.elements() as u64,
+        Some(RedisType::List) => 8,
+        _ if result.output.elements() as u64 == result.length => 128,
+        _ => 64,
     };
     result.length.saturating_mul(per_element)
 }
@@ -189,7 +168,7 @@ fn encode(reply: Reply) -> Bytes {
 
 /// Decodes a script's reply from the result of its operation.
 pub fn decode_reply(result: OpResult) -> RedisReply {
-    let encoded = result.value.unwrap_or_default();
+    let Output::ScriptReply(encoded) = result.output else { return result.output.into() };
     let reply = postcard::take_from_bytes::<Reply>(&encoded).and_then(|(resp2, rest)| {
         if rest.is_empty() { Ok(resp2) } else { postcard::from_bytes(rest) }
     });
@@ -244,21 +223,29 @@ impl From<RedisReply> for Reply {
 #[cfg(test)]
 mod tests {
     use bytes::BytesMut;
+    use kvasir_core::redis::RedisKey;
+    use kvasir_core::version::SiblingSet;
 
     use super::*;
 
     #[test]
     fn commands_are_charged_for_the_collection_that_they_pass_over() {
         let lua = LuaEngine::new(1_000, Arc::default());
-        let passes = |calls: u32, command: &str| {
+        let mut key = RedisKey::from_set(&SiblingSet::new(), 0);
+        let mut passes = |calls: u32, command: &str| {
             let source = format!("for i = 1, {calls} do redis.call({command}) end").into();
             let script = Script { source, keys: 1, args: Vec::new(), seed: 0, may_write: true };
-            let result = OpResult { applied: true, length: 10_000, ..OpResult::default() };
-            lua.run(&script, b"k", (0, &|| 0), &mut |_| result.clone()).is_ok()
+            lua.run(&script, b"k", (0, &|| 0), &mut |command| key.apply(command)).is_ok()
         };
-        assert!(passes(312, "'ZRANGE', 'k', 0, 0"));
-        assert!(!passes(313, "'ZRANGE', 'k', 0, 0"));
-        assert!(passes(3_000, "'ZADD', 'k', 1, 'a'"));
+        for part in 0..30 {
+            assert!(passes(1_000, &format!("'ZADD', 'k', i, '{part}:' .. i")));
+        }
+        assert!(passes(3_000, "'ZRANGE', 'k', 0, 0") && passes(3_000, "'ZREVRANK', 'k', '7:7'"));
+        assert!(passes(1, "'ZRANGE', 'k', 0, -1, 'WITHSCORES'"));
+        // With differing scores, no index finds a range of names.
+        assert!(passes(208, "'ZLEXCOUNT', 'k', '[1', '[2'"));
+        assert!(!passes(209, "'ZLEXCOUNT', 'k', '[1', '[2'"));
+        assert!(passes(3_000, "'ZPOPMIN', 'k'"));
     }
 
     #[test]
@@ -270,8 +257,7 @@ mod tests {
             [(true, "%1\r\n~0\r\n,1.5\r\n"), (false, "*2\r\n*0\r\n$3\r\n1.5\r\n")]
         {
             let mut out = BytesMut::new();
-            decode_reply(OpResult { value: Some(encoded.clone()), ..OpResult::default() })
-                .write(&mut out, resp3);
+            decode_reply(Output::ScriptReply(encoded.clone()).into()).write(&mut out, resp3);
             assert_eq!(out, expected);
         }
     }

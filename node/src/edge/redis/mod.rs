@@ -30,6 +30,7 @@ pub mod keys;
 pub mod list;
 pub mod lua;
 mod order;
+mod output;
 mod read_modify;
 pub mod refusals;
 mod rename;

@@ -14,7 +14,8 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
-use kvasir_core::redis::{Expiry, KeyCommand, KeyOp};
+use kvasir_core::redis::properties::Effect;
+use kvasir_core::redis::{KeyCommand, KeyOp};
 use smallvec::SmallVec;
 
 /// Consecutive commands of one kind share a wave if they span at least this many keys.
@@ -54,7 +55,7 @@ impl<'a> StepKinds<'a> {
     fn with(self, step: &'a KeyCommand) -> Self {
         let kind = match (&step.op, step.is_conditional()) {
             (KeyOp::Script(script), _) => return Self { script: Some(&script.source), ..self },
-            (op, _) if op.is_read_only() => 0,
+            _ if step.is_read_only() => 0,
             (KeyOp::Set(..), false) => 1,
             (KeyOp::Delete, false) => 2,
             (KeyOp::Delete, true) => 3,
@@ -133,18 +134,18 @@ fn split_long(wave: &[KeyStep], lengths: &mut SmallVec<[usize; 2]>) {
 
 /// How much a step changes its key.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Effect {
+pub(super) enum Impact {
     #[default]
     None,
     Ttl,
     Value,
 }
 
-impl Effect {
-    pub fn of(op: &KeyOp) -> Self {
-        match op {
-            op if op.is_read_only() => Self::None,
-            KeyOp::SetExpiry(expiry) if *expiry != Expiry::At(0) => Self::Ttl,
+impl Impact {
+    pub fn of(step: &KeyCommand) -> Self {
+        match step.properties().effect {
+            Effect::Read => Self::None,
+            Effect::Ttl => Self::Ttl,
             _ => Self::Value,
         }
     }
@@ -154,10 +155,10 @@ impl Effect {
 /// takes effect no earlier than it was sent. A later read or TTL change does not move them, because
 /// that would delay taking a lock.
 fn group_by_key(steps: &mut [KeyStep]) {
-    let mut last_change = HashMap::<Bytes, (Effect, usize, usize)>::new();
+    let mut last_change = HashMap::<Bytes, (Impact, usize, usize)>::new();
     for (index, KeyStep { key, step, position, .. }) in steps.iter().enumerate() {
         let last = last_change.entry(key.clone()).or_default();
-        *last = (*last).max((Effect::of(&step.op), *position, index));
+        *last = (*last).max((Impact::of(step), *position, index));
     }
     // The sort is stable, so the steps on a key keep their order.
     steps.sort_by_cached_key(|key_step| last_change[&key_step.key].2);

@@ -6,8 +6,8 @@
 use std::collections::HashSet;
 
 use bytes::Bytes;
-use kvasir_core::redis::sorted_set::SortedSetOp;
-use kvasir_core::redis::{Expiry, KeyOp};
+use kvasir_core::redis::KeyCommand;
+use kvasir_core::redis::properties::{Effect, Properties};
 
 use super::command::CommandPlan;
 use super::rename::KeyLocation;
@@ -26,46 +26,25 @@ impl ReadKeys {
     /// Takes the next command, and returns the keys on which the transaction must be atomic.
     pub fn add(&mut self, database: u8, command: &CommandPlan) -> Vec<Bytes> {
         let steps = command.steps.iter();
-        let modified = steps.filter(|(key, step)| self.add_step((database, key.clone()), &step.op));
+        let modified = steps.filter(|(key, step)| self.add_step((database, key.clone()), step));
         modified.map(|(key, _)| key.clone()).collect()
     }
 
-    fn add_step(&mut self, key: KeyLocation, op: &KeyOp) -> bool {
-        match op {
-            KeyOp::IncrBy(field, _) => self.add_increment(key, field.as_ref()),
-            KeyOp::SortedSet(op) if !op.is_read_only() => match &**op {
-                SortedSetOp::IncrBy { member, .. } => self.add_increment(key, Some(member)),
-                // A sliding window reads its range and adds a new member, which can merge.
-                SortedSetOp::Add { members, .. } => {
-                    return self.has_any(&key, members.iter().map(|(name, _)| name));
-                }
-                _ => return self.read.contains(&key),
-            },
-            KeyOp::Set(..) | KeyOp::Delete | KeyOp::SetExpiry(Expiry::At(0)) => {
-                return self.read.contains(&key) || self.incremented.contains(&key);
-            }
-            KeyOp::SetFields(fields) => {
-                return self.read.contains(&key)
-                    || self.has_any(&key, fields.iter().map(|(name, _)| name));
-            }
-            KeyOp::RemoveElements(_, names) => {
-                return self.read.contains(&key) || self.has_any(&key, names.iter());
-            }
-            KeyOp::GetElements(_, Some(names)) => {
-                self.elements.extend(names.iter().map(|name| (key.clone(), name.clone())));
-                self.read.insert(key);
-            }
-            _ => self.read.extend(op.is_read_only().then_some(key)),
-        }
+    fn add_step(&mut self, key: KeyLocation, step: &KeyCommand) -> bool {
+        let Properties { effect, arguments, .. } = step.properties();
+        let mut elements = arguments.names().map(|name| (key.clone(), name.clone()));
+        let was_read = |element| self.elements.contains(&element);
+        let keys = match effect {
+            Effect::Read => &mut self.read,
+            Effect::Increment => &mut self.incremented,
+            // A sliding window reads its range and adds a new member, which can merge.
+            Effect::Add => return elements.any(was_read),
+            Effect::Change => return self.read.contains(&key) || elements.any(was_read),
+            Effect::Replace => return self.read.contains(&key) || self.incremented.contains(&key),
+            Effect::Ttl | Effect::Other => return false,
+        };
+        self.elements.extend(elements);
+        keys.insert(key);
         false
-    }
-
-    fn add_increment(&mut self, key: KeyLocation, name: Option<&Bytes>) {
-        self.elements.extend(name.map(|name| (key.clone(), name.clone())));
-        self.incremented.insert(key);
-    }
-
-    fn has_any<'a>(&self, key: &KeyLocation, mut names: impl Iterator<Item = &'a Bytes>) -> bool {
-        names.any(|name| self.elements.contains(&(key.clone(), name.clone())))
     }
 }

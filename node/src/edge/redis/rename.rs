@@ -6,8 +6,9 @@ use tokio::time::Instant;
 
 use super::codec::RedisReply;
 use super::command::{
-    bad_key, database, error, error_reply, is_valid_key, number, syntax_error, value_too_long,
+    bad_key, database, error, is_valid_key, number, syntax_error, value_too_long,
 };
+use super::output::error_reply;
 use super::run::{RedisPort, bucket};
 use crate::coordinator::{TransferError, TransferOutcome, TransferRequest};
 use crate::edge::admission::weight_of_keys;

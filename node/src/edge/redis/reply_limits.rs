@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvasir_core::limits::VALUE_HARD_MAX_BYTES;
-use kvasir_core::redis::{KeyCommand, KeyOp, OpResult};
+use kvasir_core::redis::properties::Cost;
+use kvasir_core::redis::{KeyCommand, OpResult, Output};
 use tokio::time::Instant;
 
 use super::codec::RedisReply;
@@ -59,7 +60,7 @@ pub(super) fn has_room(
     reply_bytes: &UnreadBytes,
     gate: &AdmissionGate,
 ) -> bool {
-    !result.is_withheld()
+    result.output != Output::Withheld
         && (bytes <= SMALL_BYTES as u64 || reply_bytes.bytes().0 + bytes <= limit(gate))
 }
 
@@ -90,10 +91,9 @@ pub(super) fn admit(
 pub(super) fn is_costly(steps: &[(Bytes, KeyCommand)]) -> bool {
     // A script without a key has no steps, and runs while its reply is built.
     steps.is_empty()
-        || steps.iter().any(|(_, step)| match &step.op {
-            KeyOp::GetElements(_, names) => names.as_ref().is_none_or(|names| names.len() > 1),
-            KeyOp::SortedSet(_) | KeyOp::List(_) => step.return_value,
-            op => matches!(op, KeyOp::Script(_)),
+        || steps.iter().any(|(_, step)| match step.properties().cost {
+            Cost::Lookup => step.returned_max(0) > 1,
+            Cost::Range(_) | Cost::Unbounded => step.returns_data(),
         })
 }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvasir_core::redis::{KeyOp, OpResult};
+use kvasir_core::redis::OpResult;
 use kvasir_core::ring::{BucketName, DATABASES, Mode, SettingsChange};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -227,7 +227,7 @@ impl RedisPort {
                 steps.for_each(|key_step| results.fail(key_step.origin.0, refusal.clone()));
                 break;
             }
-            let writes = steps.as_slice()[..length].iter().any(|step| !step.step.op.is_read_only());
+            let writes = steps.as_slice()[..length].iter().any(|step| !step.step.is_read_only());
             let (wave, deadline) = (steps.by_ref().take(length), self.deadline());
             if writes && let Err(overdue) = self.check_timely(arrived) {
                 wave.for_each(|step| {
@@ -252,8 +252,7 @@ impl RedisPort {
         let mut keys = 0;
         let reads = commands.iter().take_while(|command| {
             keys += command.steps.len();
-            keys <= FAST_PATH_KEYS_MAX
-                && command.steps.iter().all(|(_, step)| step.op.is_read_only())
+            keys <= FAST_PATH_KEYS_MAX && command.steps.iter().all(|(_, step)| step.is_read_only())
         });
         let reads = &commands[..reads.count()];
         if reads.iter().map(|command| command.steps.len()).sum::<usize>() < FAST_PATH_KEYS_MIN {
@@ -296,7 +295,7 @@ impl RedisPort {
 
     pub(super) fn admit(&self, commands: &[CommandPlan]) -> Result<Permit, RedisReply> {
         let steps = || commands.iter().flat_map(|command| &command.steps);
-        if steps().any(|(_, step)| step.return_value) {
+        if steps().any(|(_, step)| step.returns_data()) {
             self.gate.check_response_budget()?;
         }
         Ok(self.gate.enter(weight_of_keys(steps().count()))?)
@@ -310,8 +309,7 @@ impl RedisPort {
         command
             .steps
             .iter()
-            .map(|(_, step)| &step.op)
-            .any(KeyOp::requires_atomic)
+            .any(|(_, step)| step.requires_atomic())
             .then(|| self.require_atomic(bucket).err())
             .flatten()
             .or_else(|| command.size_error(self.value_max_bytes))

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use kvasir_core::ring::DATABASES;
 
 use super::codec::RedisReply;
-use super::order::{Effect, KeyStep};
+use super::order::{Impact, KeyStep};
 use super::rename::{KeyLocation, Transfer};
 
 const FLUSH_BETWEEN: &str = "EXECABORT Transaction discarded because it flushes a database between \
@@ -56,7 +56,7 @@ struct Member {
     key: KeyLocation,
     parent: usize,
     /// At the root: the strongest effect in the unit, and its last position.
-    last_change: (Effect, usize),
+    last_change: (Impact, usize),
     is_linked: bool,
     first_use: usize,
     /// The first probe and the last position so far, once a survey has to be corrected.
@@ -98,11 +98,11 @@ impl Units {
     fn add(&mut self, action: &Action) -> [Option<usize>; 2] {
         match action {
             Action::Step(database, KeyStep { key, step, position, .. }) => {
-                return [Some(self.touch(*database, key, (Effect::of(&step.op), *position))), None];
+                return [Some(self.touch(*database, key, (Impact::of(step), *position))), None];
             }
             Action::Transfer(position, Transfer { from, to, .. }) => {
                 let keys = [from, to]
-                    .map(|(database, key)| self.touch(*database, key, (Effect::Value, *position)));
+                    .map(|(database, key)| self.touch(*database, key, (Impact::Value, *position)));
                 let [root, other] = keys.map(|member| self.root(member));
                 (self.members[other].parent, self.members[root].is_linked) = (root, true);
                 return keys.map(Some);
@@ -120,7 +120,7 @@ impl Units {
         [None; 2]
     }
 
-    fn touch(&mut self, database: u8, key: &Bytes, change: (Effect, usize)) -> usize {
+    fn touch(&mut self, database: u8, key: &Bytes, change: (Impact, usize)) -> usize {
         let new = self.members.len();
         let member = *self.databases[usize::from(database)].0.entry(key.clone()).or_insert(new);
         if member == new {

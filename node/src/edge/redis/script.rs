@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
-use kvasir_core::redis::{Condition, KeyOp, Script};
+use kvasir_core::redis::{KeyOp, Script};
 use kvasir_script::sha1_hex;
 use tokio::time::Instant;
 
@@ -90,11 +90,7 @@ impl RedisPort {
             seed: seed(self.now_ms()),
         };
         match keys.first() {
-            Some(key) => plan_one(
-                key,
-                (KeyOp::Script(Box::new(script)), Condition::Always, true),
-                lua::decode_reply,
-            ),
+            Some(key) => plan_one(key, KeyOp::Script(Box::new(script)), lua::decode_reply),
             None => {
                 let (lua, now_us) = (self.lua.clone(), self.now_us.clone());
                 plan_steps([].into_iter().collect(), move |_| {

@@ -3,80 +3,54 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use kvasir_core::redis::{Condition, KeyCommand, KeyOp, RedisType};
+use kvasir_core::redis::{KeyCommand, KeyOp, Output, RedisType};
 
 use super::codec::RedisReply;
 use super::collection::{
-    changed_count, name_replies, parse_pick_count, parse_pop_count, pick_random, plan_contains,
-    plan_count, plan_op, read_all, read_named, scan, seed,
+    parse_pop_count, plan_count, plan_random, read_all, read_named, remove_named, scan, seed,
 };
-use super::command::{Parsed, error, error_reply, integer, number, plan_steps, syntax_error};
+use super::command::{Parsed, error, integer, number, plan_op, plan_steps, syntax_error};
+use super::output;
 
 pub fn scard(args: &[Bytes], _: u64) -> Parsed {
     plan_count(args, RedisType::Set)
 }
 
 pub fn srem(args: &[Bytes], _: u64) -> Parsed {
-    plan_op(
-        &args[1],
-        (KeyOp::RemoveElements(RedisType::Set, args[2..].to_vec()), false),
-        changed_count,
-    )
+    remove_named(args, RedisType::Set)
 }
 
 pub fn sadd(args: &[Bytes], _: u64) -> Parsed {
-    plan_op(&args[1], (KeyOp::AddMembers(args[2..].to_vec()), false), changed_count)
+    plan_op(&args[1], KeyOp::AddMembers(args[2..].to_vec()), RedisReply::from)
 }
 
 pub fn smembers(args: &[Bytes], _: u64) -> Parsed {
-    read_all(&args[1], RedisType::Set, |result| RedisReply::Set(name_replies(result)))
+    read_all(&args[1], RedisType::Set, RedisReply::from)
 }
 
 pub fn sismember(args: &[Bytes], _: u64) -> Parsed {
-    plan_contains(args, RedisType::Set)
+    read_named(args, RedisType::Set, output::single)
 }
 
 pub fn smismember(args: &[Bytes], _: u64) -> Parsed {
-    read_named(&args[1], RedisType::Set, &args[2..], |values| {
-        RedisReply::List(values.into_iter().map(|value| number(value.is_some())).collect())
-    })
+    read_named(args, RedisType::Set, RedisReply::from)
 }
 
 pub fn spop(args: &[Bytes], now_ms: u64) -> Parsed {
-    let Some(count) = args.get(2) else {
-        return plan_op(&args[1], (KeyOp::Pop(1, seed(now_ms)), true), |result| {
-            name_replies(result).pop().unwrap_or(RedisReply::Null)
-        });
-    };
-    if args.len() > 3 {
-        return syntax_error();
-    }
-    let count = parse_pop_count(count)?;
-    plan_op(&args[1], (KeyOp::Pop(count, seed(now_ms)), true), |result| {
-        RedisReply::Set(name_replies(result))
-    })
-}
-
-pub fn srandmember(args: &[Bytes], now_ms: u64) -> Parsed {
-    let seed = seed(now_ms);
+    let pop = |count| KeyOp::Pop(count, seed(now_ms));
     match args {
-        [_, key] => read_all(key, RedisType::Set, move |result| {
-            let member = pick_random(result, 1, seed).pop();
-            RedisReply::bytes_or_null(member.map(|(name, _)| name))
-        }),
-        [_, key, count] => {
-            let count = parse_pick_count(count)?;
-            read_all(key, RedisType::Set, move |result| {
-                let names = pick_random(result, count, seed).into_iter().map(|(name, _)| name);
-                RedisReply::List(names.map(RedisReply::Bytes).collect())
-            })
-        }
+        [_, key] => plan_op(key, pop(1), output::single),
+        [_, key, count] => plan_op(key, pop(parse_pop_count(count)?), RedisReply::from),
         _ => syntax_error(),
     }
 }
 
+pub fn srandmember(args: &[Bytes], now_ms: u64) -> Parsed {
+    if args.len() > 3 { syntax_error() } else { plan_random(args, now_ms, RedisType::Set, None) }
+}
+
 pub fn sscan(args: &[Bytes], _: u64) -> Parsed {
-    scan(args, KeyOp::GetElements(RedisType::Set, None), |_| None)
+    scan(args, KeyOp::GetElements(RedisType::Set, None))
 }
 
 /// Members in ascending order, as reads return them.
@@ -88,19 +62,15 @@ fn plan_set_op(
     combine: fn(Members, Vec<Members>) -> Members,
     build_reply: impl FnOnce(Members) -> RedisReply + 'static,
 ) -> Parsed {
-    let step = KeyCommand {
-        op: KeyOp::GetElements(RedisType::Set, None),
-        condition: Condition::Always,
-        return_value: true,
-    };
+    let step = KeyCommand::from(KeyOp::GetElements(RedisType::Set, None));
     let keys = keys.iter().take(1).chain(BTreeSet::from_iter(keys.iter().skip(1)));
     plan_steps(keys.map(|key| (key.clone(), step.clone())).collect(), move |results| {
-        if let Some(kind) = results.iter().find_map(|results| results.error) {
-            return error_reply(kind);
+        let mut sets = Vec::new();
+        for result in results {
+            let Output::Members(members) = result.output else { return result.output.into() };
+            sets.push(members);
         }
-        let sets = results.into_iter();
-        let mut sets =
-            sets.map(|results| results.elements.into_iter().map(|(name, _)| name).collect());
+        let mut sets = sets.into_iter();
         build_reply(combine(sets.next().unwrap_or_default(), sets.collect()))
     })
 }

@@ -4,7 +4,6 @@
 mod combine;
 mod members;
 mod ranges;
-mod replies;
 
 pub use combine::{zdiff, zinter, zintercard, zunion};
 pub use members::{zadd, zcard, zincrby, zmscore, zrandmember, zrank, zrem, zrevrank, zscore};

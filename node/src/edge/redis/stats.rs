@@ -83,7 +83,7 @@ pub(super) struct Lookups {
 
 impl Lookups {
     pub fn count(&mut self, result: &OpResult) {
-        *(if result.present { &mut self.hits } else { &mut self.misses }) += 1;
+        *(if result.was_present() { &mut self.hits } else { &mut self.misses }) += 1;
     }
 
     pub fn publish(self, stats: &RedisStats) {
@@ -161,7 +161,7 @@ impl Drop for PipelineStats<'_> {
 
 /// Returns the metrics label of a command on keys.
 pub(super) fn key_operation(command: &CommandPlan) -> Operation {
-    match command.steps.iter().map(|(_, step)| &step.op).find(|op| !op.is_read_only()) {
+    match command.steps.iter().find(|(_, step)| !step.is_read_only()).map(|(_, step)| &step.op) {
         None => Operation::Get,
         Some(KeyOp::Watch) => Operation::Get,
         Some(KeyOp::Delete) => Operation::Delete,

@@ -22,6 +22,15 @@ pub enum Run {
     Session,
 }
 
+/// Where a command's keys are among its arguments.
+#[derive(Clone, Copy)]
+pub enum KeyPositions {
+    /// The first position, the last (negative counts from the end), and the step between keys.
+    Fixed(i64, i64, i64),
+    /// The keys follow their number, which is at this position.
+    Counted(usize),
+}
+
 pub struct Command {
     /// In lower case.
     pub name: &'static str,
@@ -29,8 +38,7 @@ pub struct Command {
     pub arity: i64,
     /// `write`, `readonly`, `pubsub` or none.
     pub flag: &'static str,
-    /// First key position, last key position (negative counts from the end), and step between keys.
-    pub keys: (i64, i64, i64),
+    pub keys: KeyPositions,
     pub run: Run,
 }
 
@@ -41,10 +49,12 @@ impl Command {
     }
 
     pub fn keys_of<'a>(&self, args: &'a [Bytes]) -> Vec<&'a Bytes> {
-        let declared = || args.get(2).and_then(|count| integer(count).ok()).unwrap_or(0);
-        let (first, last, step) = match self.run {
-            Run::Script => (3, 2 + declared().clamp(0, args.len() as i64), 1),
-            _ => self.keys,
+        let (first, last, step) = match self.keys {
+            KeyPositions::Fixed(first, last, step) => (first, last, step),
+            KeyPositions::Counted(at) => {
+                let count = args.get(at).and_then(|count| integer(count).ok()).unwrap_or(0);
+                (at as i64 + 1, at as i64 + count.clamp(0, args.len() as i64), 1)
+            }
         };
         let last = if last < 0 { args.len() as i64 + last } else { last };
         let positions = (first..=last).step_by(step.max(1) as usize);
@@ -52,9 +62,9 @@ impl Command {
     }
 }
 
-const ONE: (i64, i64, i64) = (1, 1, 1);
-const ALL: (i64, i64, i64) = (1, -1, 1);
-const NONE: (i64, i64, i64) = (0, 0, 0);
+const ONE: KeyPositions = KeyPositions::Fixed(1, 1, 1);
+const ALL: KeyPositions = KeyPositions::Fixed(1, -1, 1);
+const NONE: KeyPositions = KeyPositions::Fixed(0, 0, 0);
 
 macro_rules! commands {
     ($($name:literal $arity:literal $flag:literal $keys:ident $run:expr;)*) => {
@@ -64,9 +74,11 @@ macro_rules! commands {
     };
 }
 
-const PAIRS: (i64, i64, i64) = (1, -1, 2);
-const TWO: (i64, i64, i64) = (1, 2, 1);
-const SECOND: (i64, i64, i64) = (2, 2, 1);
+const PAIRS: KeyPositions = KeyPositions::Fixed(1, -1, 2);
+const TWO: KeyPositions = KeyPositions::Fixed(1, 2, 1);
+const SECOND: KeyPositions = KeyPositions::Fixed(2, 2, 1);
+const COUNTED: KeyPositions = KeyPositions::Counted(1);
+const DECLARED: KeyPositions = KeyPositions::Counted(2);
 
 commands! {
     "acl" -2 "" NONE Run::Session;
@@ -83,10 +95,10 @@ commands! {
     "del" -2 "write" ALL Run::Keys(keys::del);
     "discard" 1 "" NONE Run::Session;
     "echo" 2 "" NONE Run::Session;
-    "eval" -3 "" NONE Run::Script;
-    "eval_ro" -3 "readonly" NONE Run::Script;
-    "evalsha" -3 "" NONE Run::Script;
-    "evalsha_ro" -3 "readonly" NONE Run::Script;
+    "eval" -3 "" DECLARED Run::Script;
+    "eval_ro" -3 "readonly" DECLARED Run::Script;
+    "evalsha" -3 "" DECLARED Run::Script;
+    "evalsha_ro" -3 "readonly" DECLARED Run::Script;
     "exec" 1 "" NONE Run::Session;
     "exists" -2 "readonly" ALL Run::Keys(keys::exists);
     "expire" -3 "write" ONE Run::Keys(ttl::expire);
@@ -127,7 +139,7 @@ commands! {
     "linsert" 5 "write" ONE Run::Keys(list::linsert);
     "llen" 2 "readonly" ONE Run::Keys(list::llen);
     "lmove" 5 "write" TWO Run::Keys(list::lmove);
-    "lmpop" -4 "write" NONE Run::Keys(list::lmpop);
+    "lmpop" -4 "write" COUNTED Run::Keys(list::lmpop);
     "lpop" -2 "write" ONE Run::Keys(list::lpop);
     "lpos" -3 "readonly" ONE Run::Keys(list::lpos);
     "lpush" -3 "write" ONE Run::Keys(list::lpush);
@@ -175,7 +187,7 @@ commands! {
     "setnx" 3 "write" ONE Run::Keys(keys::setnx);
     "setrange" 4 "write" ONE Run::Keys(keys::setrange);
     "sinter" -2 "readonly" ALL Run::Keys(set::sinter);
-    "sintercard" -3 "readonly" NONE Run::Keys(set::sintercard);
+    "sintercard" -3 "readonly" COUNTED Run::Keys(set::sintercard);
     "sismember" 3 "readonly" ONE Run::Keys(set::sismember);
     "slowlog" -2 "" NONE Run::Session;
     "smembers" 2 "readonly" ONE Run::Keys(set::smembers);
@@ -199,12 +211,12 @@ commands! {
     "zadd" -4 "write" ONE Run::Keys(sorted_set::zadd);
     "zcard" 2 "readonly" ONE Run::Keys(sorted_set::zcard);
     "zcount" 4 "readonly" ONE Run::Keys(sorted_set::zcount);
-    "zdiff" -3 "readonly" NONE Run::Keys(sorted_set::zdiff);
+    "zdiff" -3 "readonly" COUNTED Run::Keys(sorted_set::zdiff);
     "zincrby" 4 "write" ONE Run::Keys(sorted_set::zincrby);
-    "zinter" -3 "readonly" NONE Run::Keys(sorted_set::zinter);
-    "zintercard" -3 "readonly" NONE Run::Keys(sorted_set::zintercard);
+    "zinter" -3 "readonly" COUNTED Run::Keys(sorted_set::zinter);
+    "zintercard" -3 "readonly" COUNTED Run::Keys(sorted_set::zintercard);
     "zlexcount" 4 "readonly" ONE Run::Keys(sorted_set::zlexcount);
-    "zmpop" -4 "write" NONE Run::Keys(sorted_set::zmpop);
+    "zmpop" -4 "write" COUNTED Run::Keys(sorted_set::zmpop);
     "zmscore" -3 "readonly" ONE Run::Keys(sorted_set::zmscore);
     "zpopmax" -2 "write" ONE Run::Keys(sorted_set::zpopmax);
     "zpopmin" -2 "write" ONE Run::Keys(sorted_set::zpopmin);
@@ -223,7 +235,7 @@ commands! {
     "zrevrank" -3 "readonly" ONE Run::Keys(sorted_set::zrevrank);
     "zscan" -3 "readonly" ONE Run::Keys(sorted_set::zscan);
     "zscore" 3 "readonly" ONE Run::Keys(sorted_set::zscore);
-    "zunion" -3 "readonly" NONE Run::Keys(sorted_set::zunion);
+    "zunion" -3 "readonly" COUNTED Run::Keys(sorted_set::zunion);
 }
 
 static BY_NAME: LazyLock<BTreeMap<(u128, usize), &'static Command>> = LazyLock::new(|| {
@@ -244,6 +256,8 @@ pub fn find(name: &[u8]) -> Option<&'static Command> {
 
 #[cfg(test)]
 mod tests {
+    use kvasir_core::access::Rights;
+
     use super::*;
 
     #[test]
@@ -282,6 +296,42 @@ mod tests {
         for command in ALL_COMMANDS {
             let name = command.name.to_ascii_uppercase();
             assert!(page.contains(&format!("`{name}`")), "docs/reference/redis.md lacks {name}");
+        }
+    }
+
+    fn words(line: &'static str) -> Vec<Bytes> {
+        line.split(' ').map(Bytes::from).collect()
+    }
+
+    #[test]
+    fn keys_are_found_after_their_count() {
+        for line in
+            ["zunion 2 a b withscores", "lmpop 2 a b left", "eval s 2 a b c", "mset a 1 b 2"]
+        {
+            let args = words(line);
+            assert_eq!(find(&args[0]).unwrap().keys_of(&args), ["a", "b"], "{line}");
+        }
+        for command in ALL_COMMANDS.iter().filter(|command| matches!(command.run, Run::Keys(_))) {
+            assert!(!command.keys_of(&words("name 1 a")).is_empty(), "{}", command.name);
+        }
+    }
+
+    #[test]
+    fn writes_that_reveal_data_need_the_right_to_read() {
+        let blind = "set k v,set k v keepttl,del k,append k v,hset k f v,hdel k f,sadd k m,srem k m,\
+        zadd k 1 m,zrem k m,lpush k v,lset k 0 v,ltrim k 0 1";
+        let revealing = "set k v get,setnx k v,getdel k,expire k 1,incr k,incrbyfloat k 1,spop k,\
+        hsetnx k f v,hincrby k f 1,zadd k ch 1 m,zadd k nx 1 m,zincrby k 1 m,zpopmin k,\
+        zremrangebyscore k 0 1,lpushx k v,lpop k,rpoplpush k k,linsert k after a b,lrem k 0 v";
+        for (lines, rights) in [(blind, Rights::WRITE), (revealing, Rights::READ | Rights::WRITE)] {
+            for args in lines.split(',').map(words) {
+                let Run::Keys(plan) = find(&args[0]).unwrap().run else { panic!("{args:?}") };
+                assert_eq!(
+                    plan(&args, 1).unwrap().steps[0].1.properties().rights,
+                    rights,
+                    "{args:?}"
+                );
+            }
         }
     }
 }

@@ -18,7 +18,7 @@ use kvasir_core::access::{AccessRules, Grant, Rights, User};
 use kvasir_core::id::NodeId;
 
 use kvasir_core::merkle::Subtree;
-use kvasir_core::redis::{KeyCommand, KeyOp, OpResult};
+use kvasir_core::redis::{KeyCommand, KeyOp, OpResult, Output, RedisType};
 use kvasir_core::ring::{AtomicMode, BucketName, RestoreLock, SettingsChange};
 use tokio::sync::Mutex;
 use tokio::task::LocalSet;
@@ -72,8 +72,8 @@ impl Coordinator for EmptyStore {
     ) {
         for (key, _) in steps.take_while(|(key, _)| key.starts_with(b"near")) {
             if !on_result(OpResult {
-                present: true,
-                value: Some(key.clone()),
+                kind: Some(RedisType::String),
+                previous: Some(key.clone()),
                 ..OpResult::default()
             }) {
                 return;
@@ -86,7 +86,7 @@ impl Coordinator for EmptyStore {
         request: KeysRequest,
         on_result: ResultCallback<'a>,
     ) -> LocalBoxFuture<'a, ()> {
-        let result = OpResult { applied: true, ..OpResult::default() };
+        let result = OpResult::from(Output::Done);
         async move {
             for (number, (key, steps)) in request.keys.iter().enumerate() {
                 let apply = |step: &KeyCommand| match &step.op {
@@ -97,10 +97,7 @@ impl Coordinator for EmptyStore {
                             (0, &|| 0),
                             &mut |_| result.clone(),
                         );
-                        OpResult {
-                            value: Some(reply.unwrap_or_else(|aborted| aborted)),
-                            ..result.clone()
-                        }
+                        Output::ScriptReply(reply.unwrap_or_else(|aborted| aborted)).into()
                     }
                     _ => result.clone(),
                 };

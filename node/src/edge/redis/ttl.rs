@@ -1,36 +1,34 @@
 //! TTL commands: `EXPIRE`, `TTL`, `PERSIST` and their variants.
 
 use bytes::Bytes;
-use kvasir_core::redis::{Condition, Expiry, KeyOp, OpResult};
+use kvasir_core::redis::{Condition, Expiry, KeyCommand, KeyOp, Output};
 
 use super::codec::RedisReply;
 use super::command::{Parsed, error, integer, number, plan_one};
 
-/// Replies with the `amount` of a key that has a TTL.
-fn plan_ttl_read(key: &Bytes, op: KeyOp, amount: fn(OpResult, u64) -> u64) -> Parsed {
-    plan_one(key, (op, Condition::Always, false), move |result| {
-        match (result.present, result.expires_ms) {
-            (false, _) => number(-2),
-            (true, None) => number(-1),
-            (true, Some(at_ms)) => number(amount(result, at_ms) as i64),
-        }
+/// Replies with the remaining time that `op` returns, or else with the deadline, in some unit.
+fn plan_ttl_read(key: &Bytes, op: KeyOp, from_ms: fn(u64) -> u64) -> Parsed {
+    plan_one(key, op, move |result| match (result.kind, result.expires_ms, result.output) {
+        (None, ..) => number(-2),
+        (_, None, _) => number(-1),
+        (_, _, Output::TtlMs(ms)) | (_, Some(ms), _) => number(from_ms(ms) as i64),
     })
 }
 
 pub fn ttl(args: &[Bytes], _: u64) -> Parsed {
-    plan_ttl_read(&args[1], KeyOp::GetTtl, |result, _| (result.count + 500) / 1_000)
+    plan_ttl_read(&args[1], KeyOp::GetTtl, |ms| (ms + 500) / 1_000)
 }
 
 pub fn pttl(args: &[Bytes], _: u64) -> Parsed {
-    plan_ttl_read(&args[1], KeyOp::GetTtl, |result, _| result.count)
+    plan_ttl_read(&args[1], KeyOp::GetTtl, |ms| ms)
 }
 
 pub fn expiretime(args: &[Bytes], _: u64) -> Parsed {
-    plan_ttl_read(&args[1], KeyOp::Get, |_, at_ms| at_ms / 1_000)
+    plan_ttl_read(&args[1], KeyOp::Get, |ms| ms / 1_000)
 }
 
 pub fn pexpiretime(args: &[Bytes], _: u64) -> Parsed {
-    plan_ttl_read(&args[1], KeyOp::Get, |_, at_ms| at_ms)
+    plan_ttl_read(&args[1], KeyOp::Get, |ms| ms)
 }
 
 /// Parses the expiry time given with `EX`, `PX`, `EXAT` or `PXAT`. `now_ms` only bounds its range.
@@ -94,8 +92,8 @@ fn expire_with_unit(args: &[Bytes], word: &[u8], command: &str, now_ms: u64) -> 
         }
         _ => parse_expiry(word, &args[2], command, now_ms)?,
     };
-    plan_one(&args[1], (KeyOp::SetExpiry(expiry), condition, false), |result| {
-        number(result.applied)
+    plan_one(&args[1], KeyCommand::from(KeyOp::SetExpiry(expiry)).only_if(condition), |result| {
+        number(result.is_applied())
     })
 }
 
@@ -116,7 +114,9 @@ pub fn pexpireat(args: &[Bytes], now_ms: u64) -> Parsed {
 }
 
 pub fn persist(args: &[Bytes], _: u64) -> Parsed {
-    plan_one(&args[1], (KeyOp::SetExpiry(Expiry::Never), Condition::HasTtl, false), |result| {
-        number(result.applied)
-    })
+    plan_one(
+        &args[1],
+        KeyCommand::from(KeyOp::SetExpiry(Expiry::Never)).only_if(Condition::HasTtl),
+        |result| number(result.is_applied()),
+    )
 }

@@ -2,7 +2,7 @@
 //! an atomic operation that applies only if the fingerprint is unchanged.
 
 use bytes::Bytes;
-use kvasir_core::redis::{Condition, KeyOp};
+use kvasir_core::redis::{KeyCommand, KeyOp};
 
 use super::codec::RedisReply;
 use super::command::{CommandPlan, Parsed, is_valid_key, plan_one};
@@ -71,18 +71,16 @@ pub fn second_key_error() -> RedisReply {
 
 /// Plans a read that replies with the key's fingerprint.
 pub fn plan_fingerprint_read(key: &Bytes) -> Parsed {
-    plan_one(key, (KeyOp::Watch, Condition::Always, true), |result| {
-        RedisReply::bytes_or_null(result.value)
-    })
+    plan_one(key, KeyCommand::from(KeyOp::Watch).returning_value(), |result| result.output.into())
 }
 
 impl Watch {
     /// Plans the check that precedes the transaction's commands. Its reply is `OK`, or the null
     /// array that `EXEC` returns if the key has changed.
     pub fn guard(&self) -> Parsed {
-        let step = (KeyOp::RequireUnchanged(self.fingerprint.clone()), Condition::Always, false);
+        let step = KeyOp::RequireUnchanged(self.fingerprint.clone());
         plan_one(&self.key, step, |result| {
-            if result.applied { RedisReply::OK } else { RedisReply::NullArray }
+            if result.is_applied() { RedisReply::OK } else { RedisReply::NullArray }
         })
     }
 

@@ -1,9 +1,9 @@
 //! The Redis types that can be imported: how each is read, and how its reply becomes a value.
 
 use bytes::Bytes;
+use kvasir_core::redis::ELEMENT_OVERHEAD_BYTES;
+use kvasir_core::redis::Score;
 use kvasir_core::redis::json;
-use kvasir_core::redis::key::ELEMENT_OVERHEAD_BYTES;
-use kvasir_core::redis::sorted_set::Score;
 
 use super::resp::Reply;
 use crate::import::line::ImportValue;

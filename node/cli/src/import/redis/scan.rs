@@ -8,7 +8,7 @@ use std::collections::{HashSet, VecDeque};
 
 use bytes::Bytes;
 use kvasir_core::limits::{COLLECTION_DEFAULT_MAX_BYTES, KEY_MAX_BYTES, VALUE_HARD_MAX_BYTES};
-use kvasir_core::redis::key::ELEMENT_OVERHEAD_BYTES;
+use kvasir_core::redis::ELEMENT_OVERHEAD_BYTES;
 use tokio::time::Instant;
 
 use super::connection::{Connection, SMALL_REPLY_LIMITS, error_code};

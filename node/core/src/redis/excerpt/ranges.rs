@@ -9,7 +9,8 @@ use std::collections::BinaryHeap;
 
 use bytes::Bytes;
 
-use crate::redis::sorted_set::{IndexRange, MemberFilter, Score, Selection};
+use crate::redis::sorted_set::{MemberFilter, Selection};
+use crate::redis::{IndexRange, Score};
 use crate::redis::{RedisKey, RedisType};
 use crate::version::SiblingSet;
 use crate::version::reader::Reader;

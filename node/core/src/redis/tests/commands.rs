@@ -186,7 +186,7 @@ proptest! {
         let end = RedisKey::from_set(&replicas.converge(), T);
         // An expiry in the past deletes the key.
         let writes_value = |op: &KeyOp| matches!(op, KeyOp::Set(..) | KeyOp::Delete | KeyOp::WriteRange(..) | KeyOp::SetExpiry(Expiry::At(T)));
-        let written = keys.iter().zip(&commands).filter(|((_, result), command)| result.applied && writes_value(&command.op));
+        let written = keys.iter().zip(&commands).filter(|((_, result), command)| result.is_applied() && writes_value(&command.op));
         let written: Vec<Option<Bytes>> = written.map(|((key, _), _)| key.value()).collect();
         // A TTL change alone never revives a value, and never removes one that it has not read.
         match written[..] {
@@ -245,7 +245,10 @@ fn expired_key_is_invisible_like_a_deleted_one() {
 fn write_range_respects_the_value_limit() {
     let mut key = RedisKey::from_set(&SiblingSet::new(), T);
     let far = command(KeyOp::WriteRange(Some(u64::MAX), "a".into()), Condition::Always);
-    assert!(!key.apply(&far).applied && key.value().is_none());
+    assert!(!key.apply(&far).is_applied() && key.value().is_none());
     let result = key.apply(&command(KeyOp::WriteRange(Some(3), "a".into()), Condition::Always));
-    assert_eq!((result.applied, result.length, key.value()), (true, 4, Some("\0\0\0a".into())));
+    assert_eq!(
+        (result.is_applied(), result.length, key.value()),
+        (true, 4, Some("\0\0\0a".into()))
+    );
 }

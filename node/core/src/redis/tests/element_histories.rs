@@ -63,13 +63,13 @@ impl World {
         let mut key = RedisKey::from_set(&pending.read, T);
         let mut result = key.apply(&command(pending.op.clone(), Condition::Always));
         if self.mutation == Mutation::Rewrites && matches!(pending.op, KeyOp::IncrBy(..)) {
-            let sum = result.value.clone().unwrap_or_default();
+            let sum = key.value().unwrap_or_default();
             key = RedisKey::from_set(&pending.read, T);
             result = key.apply(&command(KeyOp::Set(sum, Expiry::Keep), Condition::Always));
         }
         let skip_write = self.mutation == Mutation::SkipsRepeatedAdd
             && matches!(pending.op, KeyOp::AddMembers(_))
-            && result.count == 0;
+            && result.output == Output::Count(0);
         if let Some(mut change) = key.into_change(&pending.read).filter(|_| !skip_write) {
             if self.mutation == Mutation::CoversUnseen {
                 change.covers.join(self.replicas.sets[pending.node].context());
@@ -131,7 +131,7 @@ fn check_counter(seed: u64, mutation: Mutation) -> Result<(), String> {
                 Some((InFlightCommand { op: KeyOp::IncrBy(_, by), .. }, _)) => {
                     added += i128::from(by)
                 }
-                Some((_, result)) => reset_total += number(result.value),
+                Some((_, result)) => reset_total += number(result.previous),
                 None => {}
             }
         }
@@ -140,7 +140,7 @@ fn check_counter(seed: u64, mutation: Mutation) -> Result<(), String> {
     while let Some((pending, result)) = world.finish() {
         match pending.op {
             KeyOp::IncrBy(_, by) => added += i128::from(by),
-            _ => reset_total += number(result.value),
+            _ => reset_total += number(result.previous),
         }
     }
     sum += number(RedisKey::from_set(&world.replicas.converge(), T).value());

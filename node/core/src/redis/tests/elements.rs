@@ -74,7 +74,7 @@ proptest! {
         };
         let mut changed = key.clone();
         let result = changed.apply(&command(op, Condition::Always));
-        prop_assert_eq!(result.error.is_some(), matches!(key.kind(), Some(RedisType::String | RedisType::List)));
+        prop_assert_eq!(result.error().is_some(), matches!(key.kind(), Some(RedisType::String | RedisType::List)));
         let Some(KeyChange { covers, entries, timestamp_floor, timing, .. }) = changed.clone().into_change(&set) else { return Ok(()) };
         let siblings = entries.into_iter().map(|entry| entry.into_sibling(timestamp_floor.next()));
         let written = DotAllocator::new(7).write_exact(Some(Record::from_set(set)), (&covers, &[]), siblings, &[]);
@@ -171,8 +171,8 @@ fn counter_reset_removes_exactly_the_increments_read() {
     let read = replicas.read(1);
     let mut resetter = RedisKey::from_set(&read, T);
     let result = resetter.apply(&command(KeyOp::Set("0".into(), Expiry::Never), Condition::Always));
-    assert_eq!(result.value, Some("5".into()));
-    assert_eq!(run(&mut replicas, 0, T, &[add(1)])[0].value, Some("6".into()));
+    assert_eq!(result.previous, Some("5".into()));
+    assert_eq!(run(&mut replicas, 0, T, &[add(1)])[0].output, Output::Integer(6));
     replicas.write(1, T, resetter.into_change(&read).unwrap());
     assert_eq!(RedisKey::from_set(&replicas.converge(), T).value(), Some("1".into()));
 }
@@ -201,7 +201,7 @@ fn delete_keeps_concurrently_added_elements() {
                         return_value: false,
                         ..command(remove, Condition::Present)
                     })
-                    .applied
+                    .is_applied()
             );
             run(&mut replicas, 0, T, &[command(put(&new, hash), Condition::Always)]);
             replicas.write(1, T, remover.into_change(&read).unwrap());
@@ -218,9 +218,9 @@ fn hash_size_limit_applies_to_commands_not_merges() {
         command(KeyOp::SetFields(vec![(name.into(), value.clone())]), Condition::Always)
     };
     let mut key = RedisKey::from_set(&SiblingSet::new(), T);
-    assert!(key.apply(&put("a")).applied);
-    assert!(key.apply(&put("a")).applied, "it replaces the first value");
-    assert_eq!(key.apply(&put("b")).error, Some(CommandError::CollectionTooLarge));
+    assert!(key.apply(&put("a")).is_applied());
+    assert!(key.apply(&put("a")).is_applied(), "it replaces the first value");
+    assert_eq!(key.apply(&put("b")).error(), Some(CommandError::CollectionTooLarge));
     let mut replicas = Replicas::new();
     let empty = replicas.read(0);
     for (at, name) in [(0, "a"), (1, "b")] {
@@ -231,13 +231,13 @@ fn hash_size_limit_applies_to_commands_not_merges() {
     let all = replicas.converge();
     let mut key = RedisKey::from_set(&all, T);
     assert_eq!(key.elements().count(), 2);
-    assert_eq!(key.apply(&put("c")).error, Some(CommandError::CollectionTooLarge));
+    assert_eq!(key.apply(&put("c")).error(), Some(CommandError::CollectionTooLarge));
     assert!(
         key.apply(&command(
             KeyOp::RemoveElements(RedisType::Hash, vec!["a".into()]),
             Condition::Always
         ))
-        .applied
+        .is_applied()
     );
 }
 

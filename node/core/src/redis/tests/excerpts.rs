@@ -53,7 +53,7 @@ pub(super) fn run(
     let mut key = RedisKey::from_set(set, now_ms);
     let result = commands.iter().map(|command| match (key.apply(command), &command.op) {
         (result, KeyOp::GetElements(_, Some(names))) if names.is_empty() => result,
-        (result, _) => OpResult { length: 0, ..result },
+        (result, _) => OpResult { length: 0, scanned: false, ..result },
     });
     (result.collect(), key.into_change(set))
 }
@@ -102,7 +102,7 @@ fn excerpt_decodes_few_fields_unless_near_the_size_limit() {
     assert_eq!(Record::excerpt(&record.encode(), &covers).unwrap().0.set.siblings().len(), 2);
     let too_much = write(COLLECTION_DEFAULT_MAX_BYTES - 237_000);
     assert_eq!(
-        run(&excerpt_for(&record.set, &too_much, 0), &too_much, 0).0[0].error,
+        run(&excerpt_for(&record.set, &too_much, 0), &too_much, 0).0[0].error(),
         Some(CommandError::CollectionTooLarge)
     );
 }

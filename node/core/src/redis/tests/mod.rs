@@ -4,6 +4,8 @@ mod commands;
 mod element_histories;
 mod elements;
 pub(crate) mod excerpts;
+mod random_commands;
+mod recorded;
 mod sorted_sets;
 pub(crate) mod timelines;
 

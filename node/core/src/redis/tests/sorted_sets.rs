@@ -2,9 +2,10 @@
 
 use std::ops::Bound;
 
+use super::IndexRange;
 use super::commands::command;
 use super::excerpts::{excerpt_for, name, run};
-use super::sorted_set::{AddCondition, IndexRange, MemberFilter, Selection, SortedSetOp};
+use super::sorted_set::{AddCondition, MemberFilter, Selection, SortedSetOp};
 use super::*;
 
 const MEMBERS: u64 = 60;
@@ -87,8 +88,8 @@ proptest! {
             all.reverse();
         }
         let expected = all[selection.ranks.within(all.len())].iter();
-        let expected = Vec::from_iter(expected.map(|(score, name)| ((*name).clone(), Some(score.encode()))));
-        prop_assert_eq!(key.clone().apply(&sorted_set_command(SortedSetOp::Range(selection))).elements, expected);
+        let expected = Vec::from_iter(expected.map(|(score, name)| ((*name).clone(), *score)));
+        prop_assert_eq!(key.clone().apply(&sorted_set_command(SortedSetOp::Range(selection))).output, Output::Scored(expected));
     }
 }
 
@@ -101,6 +102,6 @@ fn sorted_set_top_ten_decodes_few_members() {
     let read = [sorted_set_command(SortedSetOp::Range(top))];
     let excerpt = excerpt_for(&set, &read, 0);
     assert!(excerpt.siblings().len() < 50, "{}", excerpt.siblings().len());
-    let scores = run(&excerpt, &read, 0).0.remove(0).elements.into_iter().map(|(_, score)| score);
-    assert!(scores.eq((9_990..10_000).rev().map(|number| Some(score(number).encode()))));
+    let Output::Scored(top) = run(&excerpt, &read, 0).0.remove(0).output else { panic!() };
+    assert!(top.into_iter().map(|(_, score)| score).eq((9_990..10_000).rev().map(score)));
 }

@@ -44,7 +44,7 @@ impl Writer {
     /// Runs `op`, and returns the delta for the other replicas.
     fn write(&mut self, now_ms: u64, op: KeyOp) -> SiblingSet {
         let mut key = RedisKey::from_set(&self.1.set, now_ms);
-        assert!(key.apply(&command(op, Condition::Always)).applied);
+        assert!(key.apply(&command(op, Condition::Always)).is_applied());
         let KeyChange { covers, entries, increments, timestamp_floor, timing } =
             key.into_change(&self.1.set).unwrap();
         let timestamp = Timestamp::from_millis(now_ms).max(timestamp_floor.next());

@@ -16,13 +16,13 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::redis::tests::timelines;
-use crate::redis::{list, sorted_set};
+use crate::redis::{Score, list};
 
 pub(crate) fn actor(number: u64) -> Actor {
     Actor { tag: 0xa0 + number, serial: number }
 }
 
-pub(crate) fn score(number: i32) -> sorted_set::Score {
+pub(crate) fn score(number: i32) -> Score {
     f64::from(number).try_into().unwrap()
 }
 

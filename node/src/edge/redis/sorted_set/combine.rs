@@ -5,14 +5,13 @@ use std::collections::BTreeMap;
 use std::convert::identity;
 
 use bytes::Bytes;
-use kvasir_core::redis::sorted_set::Score;
-use kvasir_core::redis::{CommandError, Condition, KeyCommand, KeyOp, OpResult, RedisType};
+use kvasir_core::redis::{KeyCommand, KeyOp, OpResult, Output, RedisType, Score};
 
-use super::replies::members_reply;
 use crate::edge::redis::codec::RedisReply;
 use crate::edge::redis::command::{
-    Parsed, error, error_reply, integer, non_negative, number, plan_steps, syntax_error,
+    Parsed, error, integer, non_negative, number, plan_steps, syntax_error,
 };
+use crate::edge::redis::output;
 
 #[derive(Clone, Copy, PartialEq)]
 enum Combination {
@@ -85,12 +84,14 @@ fn parse_options(
 }
 
 /// Returns a key's members, given the results of reading it as a sorted set and as a set.
-fn members(sorted_set: OpResult, set: OpResult) -> Result<Members, CommandError> {
-    let score = |encoded: Option<Bytes>| Score::decode(&encoded?).map(f64::from);
-    let read = if set.kind == Some(RedisType::Set) { set } else { sorted_set };
-    let members = read.elements.into_iter();
-    let members = members.map(|(name, encoded)| (name, score(encoded).unwrap_or(1.0)));
-    read.error.map_or_else(|| Ok(members.collect()), Err)
+fn members(sorted_set: OpResult, set: OpResult) -> Result<Members, RedisReply> {
+    match (sorted_set.output, set.output) {
+        (Output::Scored(all), _) => {
+            Ok(all.into_iter().map(|(name, one)| (name, one.into())).collect())
+        }
+        (_, Output::Members(all)) => Ok(all.into_iter().map(|name| (name, 1.0)).collect()),
+        (other, _) => Err(other.into()),
+    }
 }
 
 fn combine(sets: Vec<Members>, combination: Combination, options: &Options) -> Members {
@@ -131,8 +132,8 @@ fn reply(all: Members, combination: Combination, options: &Options) -> RedisRepl
     let scored = |(name, score)| (Score::try_from(score).unwrap_or_default(), name);
     let mut all = Vec::from_iter(all.into_iter().map(scored));
     all.sort_unstable();
-    let all = all.into_iter().map(|(score, name)| (name, Some(score.encode())));
-    members_reply(all.collect(), options.with_scores)
+    let all = all.into_iter().map(|(score, name)| (name, score));
+    output::names_or_pairs(Output::Scored(all.collect()), options.with_scores)
 }
 
 fn plan(args: &[Bytes], combination: Combination) -> Parsed {
@@ -146,15 +147,14 @@ fn plan(args: &[Bytes], combination: Combination) -> Parsed {
     let steps = keys.iter().flat_map(|key| {
         [RedisType::SortedSet, RedisType::Set].map(|kind| {
             let op = KeyOp::GetElements(kind, None);
-            (key.clone(), KeyCommand { op, condition: Condition::Always, return_value: true })
+            (key.clone(), KeyCommand::from(op))
         })
     });
     plan_steps(steps.collect(), move |results| {
         let mut results = results.into_iter();
         let sets = std::iter::from_fn(|| Some(members(results.next()?, results.next()?)));
         match (sets.collect(), options) {
-            (Err(error), _) => error_reply(error),
-            (_, Err(invalid)) => invalid,
+            (Err(reply), _) | (_, Err(reply)) => reply,
             (Ok(sets), Ok(options)) => {
                 reply(combine(sets, combination, &options), combination, &options)
             }

@@ -1,15 +1,13 @@
 //! Commands on named members of a sorted set.
 
 use bytes::Bytes;
-use kvasir_core::redis::sorted_set::{AddCondition, Score, SortedSetOp};
-use kvasir_core::redis::{CommandError, Condition, KeyOp, RedisType};
+use kvasir_core::redis::sorted_set::{AddCondition, SortedSetOp};
+use kvasir_core::redis::{CommandError, KeyOp, Output, RedisType, Score};
 
-use super::replies::score_reply;
 use crate::edge::redis::codec::RedisReply;
-use crate::edge::redis::collection::{
-    changed_count, plan_count, plan_op, plan_random_pairs, read_named,
-};
-use crate::edge::redis::command::{Parsed, error, error_reply, number, plan_one, syntax_error};
+use crate::edge::redis::collection::{plan_count, plan_random, read_named, remove_named};
+use crate::edge::redis::command::{Parsed, error, number, plan_op, syntax_error};
+use crate::edge::redis::output::{self, error_reply};
 
 fn parse_score(text: &[u8]) -> Result<Score, RedisReply> {
     Score::parse(text).ok_or_else(|| error_reply(CommandError::NotAFloat))
@@ -52,9 +50,7 @@ pub fn zadd(args: &[Bytes], _: u64) -> Parsed {
     let members = pairs.chunks_exact(2).map(|pair| Ok((pair[1].clone(), parse_score(&pair[0])?)));
     let members = members.collect::<Result<_, RedisReply>>()?;
     let op = SortedSetOp::Add { members, condition, counts_updates };
-    // With a condition or `CH`, the reply reveals something about the stored scores.
-    let reveals_scores = counts_updates || !condition.is_none();
-    plan_op(&args[1], (KeyOp::SortedSet(op.into()), reveals_scores), changed_count)
+    plan_op(&args[1], KeyOp::SortedSet(op.into()), RedisReply::from)
 }
 
 pub fn zincrby(args: &[Bytes], _: u64) -> Parsed {
@@ -63,20 +59,16 @@ pub fn zincrby(args: &[Bytes], _: u64) -> Parsed {
 
 fn plan_increment(key: &Bytes, member: &Bytes, by: &[u8], condition: AddCondition) -> Parsed {
     let op = SortedSetOp::IncrBy { member: member.clone(), by: parse_score(by)?, condition };
-    plan_one(key, (KeyOp::SortedSet(op.into()), Condition::Always, true), |result| {
-        match result.error {
-            Some(CommandError::NotFinite) => {
-                RedisReply::Error("ERR resulting score is not a number (NaN)".to_owned())
-            }
-            Some(error) => error_reply(error),
-            None => score_reply(result.value),
+    plan_op(key, KeyOp::SortedSet(op.into()), |output| match output {
+        Output::Failed(CommandError::NotFinite) => {
+            RedisReply::Error("ERR resulting score is not a number (NaN)".to_owned())
         }
+        other => other.into(),
     })
 }
 
 pub fn zrem(args: &[Bytes], _: u64) -> Parsed {
-    let op = KeyOp::RemoveElements(RedisType::SortedSet, args[2..].to_vec());
-    plan_op(&args[1], (op, false), changed_count)
+    remove_named(args, RedisType::SortedSet)
 }
 
 pub fn zcard(args: &[Bytes], _: u64) -> Parsed {
@@ -84,19 +76,15 @@ pub fn zcard(args: &[Bytes], _: u64) -> Parsed {
 }
 
 pub fn zscore(args: &[Bytes], _: u64) -> Parsed {
-    read_named(&args[1], RedisType::SortedSet, &args[2..], |scores| {
-        score_reply(scores.into_iter().next().flatten())
-    })
+    read_named(args, RedisType::SortedSet, output::single)
 }
 
 pub fn zmscore(args: &[Bytes], _: u64) -> Parsed {
-    read_named(&args[1], RedisType::SortedSet, &args[2..], |scores| {
-        RedisReply::List(scores.into_iter().map(score_reply).collect())
-    })
+    read_named(args, RedisType::SortedSet, RedisReply::from)
 }
 
 pub fn zrandmember(args: &[Bytes], now_ms: u64) -> Parsed {
-    plan_random_pairs((args, now_ms), RedisType::SortedSet, b"withscores", score_reply)
+    plan_random(args, now_ms, RedisType::SortedSet, Some(b"withscores"))
 }
 
 pub fn zrank(args: &[Bytes], _: u64) -> Parsed {
@@ -114,13 +102,11 @@ fn plan_rank(args: &[Bytes], descending: bool) -> Parsed {
         _ => return syntax_error(),
     };
     let op = SortedSetOp::Rank { member: args[2].clone(), descending };
-    plan_op(&args[1], (KeyOp::SortedSet(op.into()), true), move |result| {
-        let rank = number(result.count as i64);
-        match (result.value, with_score) {
-            (None, false) => RedisReply::Null,
-            (None, true) => RedisReply::NullArray,
-            (Some(_), false) => rank,
-            (score, true) => RedisReply::List(vec![rank, score_reply(score)]),
+    plan_op(&args[1], KeyOp::SortedSet(op.into()), move |output| match output {
+        Output::Rank(None) if with_score => RedisReply::NullArray,
+        Output::Rank(Some((rank, score))) if with_score => {
+            RedisReply::List(vec![number(rank as i64), score.into()])
         }
+        other => other.into(),
     })
 }

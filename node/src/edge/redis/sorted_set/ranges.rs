@@ -3,17 +3,13 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
-use kvasir_core::redis::sorted_set::{IndexRange, MemberFilter, Score, Selection, SortedSetOp};
-use kvasir_core::redis::{KeyOp, OpResult};
+use kvasir_core::redis::sorted_set::{MemberFilter, Selection, SortedSetOp};
+use kvasir_core::redis::{IndexRange, KeyOp, Output, Score};
 
-use super::replies::{members_reply, score_reply, score_text};
 use crate::edge::redis::codec::RedisReply;
-use crate::edge::redis::collection::{
-    changed_count, multi_pop_reply, parse_multi_pop, parse_pop_count, plan_op, scan,
-};
-use crate::edge::redis::command::{Parsed, error, integer, syntax_error};
-
-const NO_RANKS: IndexRange = IndexRange { start: 1, stop: 0 };
+use crate::edge::redis::collection::{multi_pop_reply, parse_multi_pop, parse_pop_count, scan};
+use crate::edge::redis::command::{Parsed, error, integer, plan_op, syntax_error};
+use crate::edge::redis::output;
 
 /// What the two bounds of a range are.
 #[derive(Clone, Copy, PartialEq)]
@@ -67,7 +63,7 @@ fn parse_range(kind: RangeKind, min: &Bytes, max: &Bytes) -> Result<Selection, R
 /// Returns the ranks for `LIMIT`. A negative count means all, and a negative offset none.
 fn limit_ranks(offset: i64, count: i64) -> IndexRange {
     match (offset, count) {
-        (..0, _) | (_, 0) => NO_RANKS,
+        (..0, _) | (_, 0) => IndexRange::first(0),
         (start, ..0) => IndexRange { start, stop: -1 },
         (start, count) => IndexRange { start, stop: start.saturating_add(count - 1) },
     }
@@ -76,10 +72,9 @@ fn limit_ranks(offset: i64, count: i64) -> IndexRange {
 fn plan(
     key: &Bytes,
     op: SortedSetOp,
-    build_reply: impl FnOnce(OpResult) -> RedisReply + 'static,
+    build_reply: impl FnOnce(Output) -> RedisReply + 'static,
 ) -> Parsed {
-    // Even the count of a removal reveals stored scores, so all of these need the right to read.
-    plan_op(key, (KeyOp::SortedSet(op.into()), true), build_reply)
+    plan_op(key, KeyOp::SortedSet(op.into()), build_reply)
 }
 
 /// Plans a read of a range. `fixed` is its kind and whether it descends, unless options say that.
@@ -115,8 +110,8 @@ fn plan_range(args: &[Bytes], fixed: Option<(RangeKind, bool)>) -> Parsed {
             Selection { ranks: limit_ranks(limit.0, limit.1), ..parse_range(kind, min, max)? }
         }
     };
-    plan(&args[1], SortedSetOp::Range(Selection { descending, ..selection }), move |result| {
-        members_reply(result.elements, with_scores)
+    plan(&args[1], SortedSetOp::Range(Selection { descending, ..selection }), move |found| {
+        output::names_or_pairs(found, with_scores)
     })
 }
 
@@ -146,7 +141,7 @@ pub fn zrevrangebylex(args: &[Bytes], _: u64) -> Parsed {
 
 fn plan_count(args: &[Bytes], kind: RangeKind) -> Parsed {
     let filter = parse_range(kind, &args[2], &args[3])?.filter;
-    plan(&args[1], SortedSetOp::Count(filter), changed_count)
+    plan(&args[1], SortedSetOp::Count(filter), RedisReply::from)
 }
 
 pub fn zcount(args: &[Bytes], _: u64) -> Parsed {
@@ -158,7 +153,7 @@ pub fn zlexcount(args: &[Bytes], _: u64) -> Parsed {
 }
 
 fn plan_remove(args: &[Bytes], kind: RangeKind) -> Parsed {
-    plan(&args[1], SortedSetOp::Remove(parse_range(kind, &args[2], &args[3])?), changed_count)
+    plan(&args[1], SortedSetOp::Remove(parse_range(kind, &args[2], &args[3])?), RedisReply::from)
 }
 
 pub fn zremrangebyrank(args: &[Bytes], _: u64) -> Parsed {
@@ -177,18 +172,15 @@ fn pop(count: u64, descending: bool) -> SortedSetOp {
     SortedSetOp::Pop(Selection::ranked(limit_ranks(0, count as i64), descending))
 }
 
-fn member_and_score((name, score): (Bytes, Option<Bytes>)) -> Vec<RedisReply> {
-    vec![RedisReply::Bytes(name), score_reply(score)]
-}
-
 fn plan_pop(args: &[Bytes], descending: bool) -> Parsed {
     match args {
-        [_, key] => plan(key, pop(1, descending), |result| {
-            RedisReply::List(result.elements.into_iter().flat_map(member_and_score).collect())
+        [_, key] => plan(key, pop(1, descending), |popped| match popped.into() {
+            RedisReply::Pairs(one) => {
+                RedisReply::List(one.into_iter().flat_map(|(name, score)| [name, score]).collect())
+            }
+            other => other,
         }),
-        [_, key, count] => plan(key, pop(parse_pop_count(count)?, descending), |result| {
-            members_reply(result.elements, true)
-        }),
+        [_, key, count] => plan(key, pop(parse_pop_count(count)?, descending), RedisReply::from),
         _ => syntax_error(),
     }
 }
@@ -204,13 +196,10 @@ pub fn zpopmax(args: &[Bytes], _: u64) -> Parsed {
 pub fn zmpop(args: &[Bytes], _: u64) -> Parsed {
     let (key, end, count) = parse_multi_pop(args, ["min", "max"])?;
     let name = key.clone();
-    plan(key, pop(count, end == 1), |result| {
-        let members = result.elements.into_iter().map(member_and_score);
-        multi_pop_reply(name, members.map(RedisReply::List).collect())
-    })
+    plan(key, pop(count, end == 1), |popped| multi_pop_reply(name, popped))
 }
 
 pub fn zscan(args: &[Bytes], _: u64) -> Parsed {
     let read = SortedSetOp::Range(Selection::matching(MemberFilter::All));
-    scan(args, KeyOp::SortedSet(read.into()), |score| score_text(score).map(Bytes::from))
+    scan(args, KeyOp::SortedSet(read.into()))
 }

@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use kvasir_core::atomic::Draft;
 use kvasir_core::redis::list::{ListEnd, ListOp};
-use kvasir_core::redis::sorted_set::{AddCondition, IndexRange, Score, Selection, SortedSetOp};
+use kvasir_core::redis::sorted_set::{AddCondition, Selection, SortedSetOp};
 use kvasir_core::redis::{Condition, Expiry, KeyCommand, KeyOp, PendingEntry, RedisKey, RedisType};
+use kvasir_core::redis::{IndexRange, Score};
 use kvasir_core::version::{Context, Digest, Etag, Payload, SiblingSet};
 
 /// The name that HINCRBY and ZINCRBY use in histories where every other write uses a unique one.

@@ -3,7 +3,8 @@
 
 use bytes::Bytes;
 use kvasir_core::atomic::{Draft, RoundParams};
-use kvasir_core::redis::sorted_set::{AddCondition, Score, SortedSetOp};
+use kvasir_core::redis::Score;
+use kvasir_core::redis::sorted_set::{AddCondition, SortedSetOp};
 use kvasir_core::redis::{Condition, Expiry, KeyCommand, KeyOp, RedisKey, RedisType};
 use kvasir_core::usage::{RecordSummary, Visibility};
 use kvasir_core::version::{Ballot, DotAllocator, Record, SiblingSet, Timestamp};

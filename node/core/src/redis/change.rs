@@ -1,7 +1,16 @@
 //! Turns the effects of commands on a key into a write: new entries and the dots they supersede.
 
-use super::{Overwrite, RedisKey, WriteSet};
-use crate::redis::{RedisType, WriteTiming, list};
+use bytes::Bytes;
+
+use super::cell::Cell;
+use super::command::Expiry;
+use super::elements::ElementChange;
+use super::index::{Entries, IndexCache};
+use super::key::{Overwrite, RedisKey};
+use super::list;
+use super::resolve::RedisType;
+use super::timing::WriteTiming;
+use super::value::Value;
 use crate::version::{Context, Counter, Payload, Sibling, SiblingSet, Timestamp};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,41 +52,98 @@ impl PendingEntry {
 impl RedisKey {
     /// Returns the write for the commands that ran on `read`, or `None` if they changed nothing.
     pub fn into_change(self, read: &SiblingSet) -> Option<KeyChange> {
-        let WriteSet { overwrite, ttl_changed, incremental, names } = &self.writes;
-        let timestamp_floor =
-            read.top().map_or(Timestamp::default(), |(_, sibling)| sibling.timestamp);
-        let (covers, entries) = match overwrite {
-            Overwrite::Nothing if !ttl_changed && !incremental && names.is_empty() => return None,
-            Overwrite::Nothing => self.partial_update(read),
-            _ => (self.overwrite_context(read), self.overwrite_entries(read, timestamp_floor)),
-        };
-        let elements = self.elements.iter().map(|(name, cell)| (Some(name), cell));
-        let is_score = self.kind == Some(RedisType::SortedSet);
-        let increments =
-            [(None, &self.text)].into_iter().chain(elements).flat_map(|(field, cell)| {
-                let counter = move |down| Counter { field: field.cloned(), is_score, down };
-                cell.increments().map(move |(down, amount)| (counter(down), amount))
-            });
-        let timing = match entries.iter().find(|entry| entry.payload == Payload::Ttl) {
-            Some(ttl) => WriteTiming::for_ttl_change(read, self.now_ms, ttl.expires_ms.is_some()),
-            None => WriteTiming::from_read(read, self.now_ms),
-        };
-        let timing =
-            if *overwrite == Overwrite::Emptied { timing.emptied_at(self.now_ms) } else { timing };
-        let timestamp_floor = timestamp_floor.max(timing.floor());
-        Some(KeyChange {
-            covers,
-            increments: increments.collect(),
-            entries,
-            timestamp_floor,
-            timing,
-        })
+        let is_changed = self.overwrite != Overwrite::Nothing
+            || self.ttl_changed
+            || self.value.as_string().is_some_and(|string| string.added.is_some())
+            || self.element_changes().next().is_some();
+        is_changed.then(|| self.change(read))
     }
 
-    /// Whether a counter's increments survive the rewrite of its number ([`Self::add_to_text`]).
+    /// Returns the write that removes the entries that have expired by `now_ms`, if there are any.
+    pub(crate) fn expiry_change(
+        set: &SiblingSet,
+        now_ms: u64,
+        index: &mut IndexCache,
+    ) -> Option<KeyChange> {
+        let expiries = set.expiries(now_ms);
+        expiries.last()?;
+        index.refresh(set, &set.resolve(now_ms), now_ms);
+        let entries = index.affected(set, std::iter::empty());
+        let has_expired = entries.siblings().any(|(dot, sibling)| expiries.removes(*dot, sibling))
+            || entries.runs().any(|run| run.first.count <= expiries.removed_count(run.first.actor));
+        if !has_expired {
+            return None;
+        }
+        let mut key = Self::with_index(set, now_ms, index.clone());
+        match key.kind() {
+            None => key.delete(Overwrite::All),
+            Some(_) if expiries.newest_past().is_some() => key.set_expiry(Expiry::Never),
+            Some(_) => {}
+        }
+        Some(key.change(set))
+    }
+
+    fn change(&self, read: &SiblingSet) -> KeyChange {
+        let timestamp_floor =
+            read.top().map_or(Timestamp::default(), |(_, sibling)| sibling.timestamp);
+        let affected = self.index.affected(read, self.replaced_names());
+        let (covers, entries) = match self.overwrite {
+            Overwrite::Nothing => self.partial_update(read, &affected),
+            _ => (self.overwrite_context(read), self.overwrite_entries(read, timestamp_floor)),
+        };
+        let mut timing = WriteTiming::from_entries(read, &affected, self.now_ms);
+        if let Some(ttl) = entries.iter().find(|entry| entry.payload == Payload::Ttl) {
+            timing = timing.with_ttl_change(read, self.now_ms, ttl.expires_ms.is_some());
+        }
+        if self.overwrite == Overwrite::Emptied {
+            timing = timing.emptied_at(self.now_ms);
+        }
+        let timestamp_floor = timestamp_floor.max(timing.floor());
+        KeyChange { covers, increments: self.increments(), entries, timestamp_floor, timing }
+    }
+
+    fn element_changes(&self) -> impl Iterator<Item = (&Bytes, &ElementChange)> {
+        self.value.as_elements().into_iter().flat_map(|elements| elements.changes())
+    }
+
+    /// Returns the fields or members that were set or removed.
+    fn replaced_names(&self) -> impl Iterator<Item = &Bytes> {
+        self.element_changes().filter(|(_, change)| change.is_replaced).map(|(name, _)| name)
+    }
+
+    fn is_replaced(&self, name: &Bytes) -> bool {
+        let change = self.value.as_elements().and_then(|elements| elements.changes().get(name));
+        change.is_some_and(|change| change.is_replaced)
+    }
+
+    /// Returns the cell of a field or member, or else of the key's string.
+    fn cell(&self, name: Option<&Bytes>) -> Option<&Cell> {
+        match name {
+            Some(name) => self.value.as_elements()?.get(name),
+            None => Some(&self.value.as_string()?.cell),
+        }
+    }
+
+    fn increments(&self) -> Vec<(Counter, u64)> {
+        let string = self.value.as_string().map(|string| (None, string.added));
+        let elements = self.element_changes().map(|(name, change)| (Some(name), change.added));
+        let (is_score, mut increments) = (self.kind() == Some(RedisType::SortedSet), Vec::new());
+        for (field, added) in elements.chain(string) {
+            let counter = |down| Counter { field: field.cloned(), is_score, down };
+            match added {
+                None => {}
+                // A total of 0 may have created the number, and a `WATCH` must see it.
+                Some(0) => increments.extend([(counter(false), 1), (counter(true), 1)]),
+                // The old and new numbers have 64 bits, so their distance fits in a `u64`.
+                Some(added) => increments.push((counter(added < 0), added.unsigned_abs() as u64)),
+            }
+        }
+        increments
+    }
+
+    /// Whether a counter's increments survive the rewrite of its number (`cell::add_integer`).
     fn keeps_increments(&self, counter: &Counter) -> bool {
-        let cell = counter.field.as_ref().map_or(Some(&self.text), |name| self.elements.get(name));
-        self.atomic && cell.is_some_and(|cell| cell.sum.is_some())
+        self.is_atomic && self.cell(counter.field.as_ref()).is_some_and(Cell::has_increments)
     }
 
     /// Returns the dots that an overwrite of the whole key supersedes.
@@ -98,41 +164,46 @@ impl RedisKey {
     ) -> Vec<PendingEntry> {
         let ttl_entry =
             PendingEntry { expires_ms: self.expires_ms, ..PendingEntry::new(Payload::Ttl) };
-        if self.text.text.is_some() || !self.items.is_empty() {
-            // A new key must not keep an old TTL, which would expire it.
-            let existed = || read.resolve(self.now_ms).kind.is_some();
-            if self.writes.overwrite == Overwrite::Value && !self.writes.ttl_changed && existed() {
+        // A new key must not keep an old TTL, which would expire it.
+        let existed = || read.resolve(self.now_ms).kind.is_some();
+        let keeps_ttl = self.overwrite == Overwrite::Value && !self.ttl_changed && existed();
+        match self.single_value(keeps_ttl) {
+            Some(payload) if keeps_ttl => {
                 // Date the value before its deadline, or it could outrank a later SET and expire.
                 let timestamp = self
                     .expires_ms
                     .map(|at_ms| Timestamp::before_millis(at_ms).max(timestamp_floor));
-                let kept = PendingEntry { timestamp, ..PendingEntry::new(self.single_value(true)) };
+                let kept = PendingEntry { timestamp, ..PendingEntry::new(payload) };
                 return read.repeated_ttl(self.now_ms).into_iter().chain([kept]).collect();
             }
-            return vec![PendingEntry { payload: self.single_value(false), ..ttl_entry }];
+            Some(payload) => return vec![PendingEntry { payload, ..ttl_entry }],
+            None => {}
         }
         // Emptying a hash removes only the entries that were read. The tombstone reuses their
         // highest timestamp, so that a concurrently written value ranks above it.
-        let timestamp = (self.writes.overwrite == Overwrite::Emptied).then_some(timestamp_floor);
+        let timestamp = (self.overwrite == Overwrite::Emptied).then_some(timestamp_floor);
         let tombstone = PendingEntry { timestamp, ..PendingEntry::new(Payload::Tombstone) };
         let ttl_change = self.expires_ms.is_some().then_some(ttl_entry);
         [tombstone].into_iter().chain(ttl_change).chain(self.written_elements()).collect()
     }
 
     /// Returns the key's string or list.
-    fn single_value(&self, keeps_ttl: bool) -> Payload {
-        match self.text.text.clone() {
-            Some(bytes) if keeps_ttl => Payload::KeepTtl(bytes),
-            Some(bytes) => Payload::Value { bytes, content_type: None },
-            None => Payload::List { items: list::encode(self.items.iter()), keeps_ttl },
+    fn single_value(&self, keeps_ttl: bool) -> Option<Payload> {
+        if let Value::List(list) = &self.value {
+            return Some(Payload::List { items: list::encode(list.items()), keeps_ttl });
         }
+        let bytes = self.cell(None)?.text.clone()?;
+        Some(if keeps_ttl {
+            Payload::KeepTtl(bytes)
+        } else {
+            Payload::Value { bytes, content_type: None }
+        })
     }
 
     fn written_elements(&self) -> impl Iterator<Item = PendingEntry> + '_ {
-        let written = self.elements.iter().filter(|(name, _)| self.writes.names.contains(*name));
-        written.filter_map(|(name, cell)| {
-            let (name, value) = (name.clone(), cell.text.clone()?);
-            Some(PendingEntry::new(match self.kind {
+        self.replaced_names().filter_map(|name| {
+            let (name, value) = (name.clone(), self.cell(Some(name))?.text.clone()?);
+            Some(PendingEntry::new(match self.kind() {
                 Some(RedisType::Set) => Payload::Member(name),
                 Some(RedisType::SortedSet) => Payload::Scored { name, score: value },
                 _ => Payload::Field { name, value },
@@ -142,15 +213,19 @@ impl RedisKey {
 
     /// Returns the superseded dots and the new entries of an update that leaves the rest of the key
     /// in place. It supersedes entries that have the same names, have expired or have another type.
-    fn partial_update(&self, read: &SiblingSet) -> (Context, Vec<PendingEntry>) {
-        let (resolved, names) = (read.resolve(self.now_ms), &self.writes.names);
+    fn partial_update(
+        &self,
+        read: &SiblingSet,
+        affected: &Entries<'_>,
+    ) -> (Context, Vec<PendingEntry>) {
+        let resolved = read.resolve(self.now_ms);
         // A newly created key does not inherit an old TTL.
-        let replaces_ttl = self.writes.ttl_changed || resolved.kind.is_none();
+        let replaces_ttl = self.ttl_changed || resolved.kind.is_none();
         let (mut covers, mut newest_ttl_write, mut newest_keep_ttl) = (Context::new(), None, None);
-        for (dot, sibling) in read.siblings() {
+        for (dot, sibling) in affected.siblings() {
             let replaced = match &sibling.payload {
                 Payload::Ttl => replaces_ttl,
-                payload => payload.element_name().is_some_and(|name| names.contains(name)),
+                payload => payload.element_name().is_some_and(|name| self.is_replaced(name)),
             };
             if !replaced && !resolved.is_hidden(*dot, sibling) {
                 continue;
@@ -167,8 +242,8 @@ impl RedisKey {
                 *newest = Some(sibling.timestamp).max(*newest);
             }
         }
-        for run in read.increments().runs() {
-            let replaced = run.counter.field.as_ref().is_some_and(|name| names.contains(name));
+        for run in affected.runs() {
+            let replaced = run.counter.field.as_ref().is_some_and(|name| self.is_replaced(name));
             let surviving = resolved
                 .visible_run(run)
                 .filter(|_| !replaced || self.keeps_increments(run.counter));
@@ -195,7 +270,7 @@ impl RedisKey {
         // timestamp, which works even on a replica where the deadline has passed.
         let orphan_ttl =
             resolved.expiries.current().filter(|ttl| replaces_ttl && ttl.deadline_ms.is_some());
-        let ttl_entry = match self.writes.ttl_changed {
+        let ttl_entry = match self.ttl_changed {
             true => Some(ttl_entry),
             false => orphan_ttl.map(|ttl| PendingEntry {
                 timestamp: Some(ttl.rank.timestamp.next()),
@@ -212,7 +287,7 @@ impl SiblingSet {
     /// because an expired TTL would remove the write that repeats it.
     fn repeated_ttl(&self, now_ms: u64) -> Option<PendingEntry> {
         let settings =
-            self.siblings().iter().filter(|(_, sibling)| sibling.payload.is_ttl_setting());
+            self.siblings().unnamed().filter(|(_, sibling)| sibling.payload.is_ttl_setting());
         let (_, newest) = settings.max_by_key(|(dot, sibling)| sibling.rank(**dot))?;
         let (expires_ms, timestamp) = (newest.expires_ms, Some(newest.timestamp));
         Some(match expires_ms.is_some_and(|at_ms| at_ms <= now_ms) {

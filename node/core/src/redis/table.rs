@@ -1,0 +1,91 @@
+//! The fields or members of a key, by name and by score.
+
+use std::sync::OnceLock;
+
+use bytes::Bytes;
+use smallvec::SmallVec;
+
+use super::cell::Cell;
+use super::execution::element_size;
+use super::score::Score;
+use crate::version::{Dot, SortedMap};
+
+pub(super) type ScoreOrder = SortedMap<(Score, Bytes), ()>;
+
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(super) struct Element {
+    pub cell: Cell,
+    /// The stored siblings and runs of increments that make up the cell, ascending.
+    pub dots: SmallVec<[Dot; 1]>,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct Table {
+    by_name: SortedMap<Bytes, Element>,
+    /// Built when a command first needs it, and kept up to date from then on.
+    by_score: OnceLock<ScoreOrder>,
+    bytes: usize,
+}
+
+fn size(name: &Bytes, element: &Element) -> usize {
+    element_size(name, element.cell.bytes())
+}
+
+fn reorder(order: &mut ScoreOrder, name: &Bytes, old: Option<&Element>, new: Option<&Element>) {
+    if let Some(old) = old {
+        order.remove(&(old.cell.score(), name.clone()));
+    }
+    if let Some(new) = new {
+        order.insert((new.cell.score(), name.clone()), ());
+    }
+}
+
+impl Table {
+    pub fn new(by_name: SortedMap<Bytes, Element>) -> Self {
+        let bytes = by_name.iter().map(|(name, element)| size(name, element)).sum();
+        Self { by_name, by_score: OnceLock::new(), bytes }
+    }
+
+    pub fn by_name(&self) -> &SortedMap<Bytes, Element> {
+        &self.by_name
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// If this table is a changed clone of `origin`, that one is sorted, so that its other clones
+    /// need not be.
+    pub fn by_score(&self, origin: Option<&Self>) -> &ScoreOrder {
+        self.by_score.get_or_init(|| {
+            let Some(origin) = origin else {
+                let members = self.by_name.iter().map(|(name, one)| (one.cell.score(), name));
+                let mut members = Vec::from_iter(members);
+                // The sort is stable, so equal scores stay in the order of their names.
+                members.sort_by_key(|(score, _)| *score);
+                return members
+                    .into_iter()
+                    .map(|(score, name)| ((score, name.clone()), ()))
+                    .collect();
+            };
+            let mut order = origin.by_score(None).clone();
+            for (name, old, new) in origin.by_name.diff(&self.by_name) {
+                reorder(&mut order, name, old, new);
+            }
+            order
+        })
+    }
+
+    /// Sets or removes an element, and returns whether it existed.
+    pub fn set(&mut self, name: &Bytes, new: Option<Element>) -> bool {
+        if let Some(order) = self.by_score.get_mut() {
+            reorder(order, name, self.by_name.get(name), new.as_ref());
+        }
+        self.bytes += new.as_ref().map_or(0, |new| size(name, new));
+        let old = match new {
+            Some(new) => self.by_name.insert(name.clone(), new),
+            None => self.by_name.remove(name),
+        };
+        old.inspect(|old| self.bytes -= size(name, old)).is_some()
+    }
+}
