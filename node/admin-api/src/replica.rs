@@ -174,11 +174,15 @@ pub struct ReplicaIncrements {
     pub field_base64: Option<String>,
     /// Whether the run decrements.
     pub down: bool,
+    /// If the dot stands for folded increments, their sum, which replaces its own change.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub folded_sum: Option<String>,
 }
 
 impl From<IncrementRun<'_>> for ReplicaIncrements {
     fn from(IncrementRun { first, last, counter }: IncrementRun<'_>) -> Self {
         let field_base64 = counter.field.as_ref().map(|name| STANDARD.encode(name));
-        Self { first: first.into(), last, field_base64, down: counter.down }
+        let folded_sum = counter.folded.as_ref().map(|folded| folded.sum.to_string());
+        Self { first: first.into(), last, field_base64, down: counter.down, folded_sum }
     }
 }

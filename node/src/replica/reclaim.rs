@@ -13,8 +13,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use bytes::Bytes;
 use kvasir_core::reclaim::{
-    GenerationMargins, OwnerState, OwnerTerm, ReclaimRequest, ReclaimResponse, RejectReason,
-    SweepRequest,
+    EndedBoots, GenerationMargins, OwnerState, OwnerTerm, ReclaimRequest, ReclaimResponse,
+    RejectReason, SweepRequest,
 };
 use kvasir_core::ring::Partition;
 use kvasir_storage::{TableKey, WriteError};
@@ -69,7 +69,7 @@ impl ReclaimOwner {
                 ReclaimResponse::Began(self.run_step(formed, (document, term), begin).await?)
             }
             ReclaimRequest::Sweep { document, term, page } => {
-                let scan = self.sweep(formed, partition, page);
+                let scan = self.sweep(formed, partition, page, None);
                 ReclaimResponse::SweepPage(
                     self.run_step(formed, (document, term), scan).await?.page,
                 )
@@ -136,17 +136,19 @@ impl ReclaimOwner {
         Ok(OwnerState { sequence, generation, term, now_ms, tag, has_dead: dead != Some(Some(0)) })
     }
 
-    /// Scans one page of the partition, and erases the records that the request permits.
+    /// Scans one page of the partition, and erases the records that the request permits. Given the
+    /// `ended` boots, it also finds the keys in which they have left something to fold or prune.
     pub async fn sweep(
         &self,
         formed: &Arc<FormedCluster>,
         partition: Partition,
         request: SweepRequest,
+        ended: Option<EndedBoots>,
     ) -> Result<PageScan, RejectReason> {
         let (store, (first, last)) = (self.replica.store(), partition.range());
         let (from, last) = (request.range.0.max(first), request.range.1.min(last));
         let range = (TableKey::first_of(from), last.checked_add(1).map(TableKey::first_of));
-        let scan = PageScan::new(formed.clone(), request, &self.replica);
+        let scan = PageScan::new(formed.clone(), request, ended, &self.replica);
         // Take a snapshot per page, because one kept for the whole partition would pin compacted
         // SSTables on disk for minutes.
         let swept =

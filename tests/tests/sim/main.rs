@@ -27,6 +27,7 @@ mod documents;
 mod expiry;
 mod feature_level;
 mod fences;
+mod folding;
 mod full_disks;
 mod handover;
 mod hinted_handoff;

@@ -25,7 +25,7 @@ const CORE: &[ImportRule] = &[
     ("hinted_handoff", &["id", "ring"]),
     ("list", &["id", "limits", "version"]),
     ("merkle", &["id", "ring", "version"]),
-    ("reclaim", &["id", "version"]),
+    ("reclaim", &["id", "redis", "version"]),
     ("usage", &["redis", "ring", "version"]),
 ];
 

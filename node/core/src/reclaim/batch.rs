@@ -8,6 +8,7 @@
 
 use std::collections::BTreeMap;
 
+use super::fold::{EndedBoots, PendingFold};
 use super::message::{Erasure, OwnerState, SpentRows, SweepPage, Watermark};
 use super::rule::{GenerationMargins, MemberReport, WaitReason};
 use crate::id::NodeId;
@@ -53,6 +54,7 @@ pub struct ReclaimBatch {
     is_full: bool,
     records: u64,
     rows: Vec<SpentRows>,
+    folds: Vec<PendingFold>,
 }
 
 impl ReclaimBatch {
@@ -69,6 +71,7 @@ impl ReclaimBatch {
             is_full: false,
             records: 0,
             rows: Vec::new(),
+            folds: Vec::new(),
         }
     }
 
@@ -94,6 +97,29 @@ impl ReclaimBatch {
     /// Returns the obsolete rows of causal contexts that are pruned when the batch is erased.
     pub fn rows(&self) -> &[SpentRows] {
         &self.rows
+    }
+
+    pub fn folds(&self) -> &[PendingFold] {
+        &self.folds
+    }
+
+    /// Adds keys that were repaired before the confirmation in [`Self::add_rows`].
+    pub fn add_folds(&mut self, folds: Vec<PendingFold>) {
+        self.folds.extend(folds);
+    }
+
+    pub fn ended_boots(&self) -> EndedBoots {
+        let current_tags = self.owners.values().map(|owner| owner.tag).collect();
+        EndedBoots { current_tags, cutoff_ms: self.cutoff_ms }
+    }
+
+    /// Whether a batch that is due may also be folded: no member has held any fallback replica since
+    /// its confirmation.
+    pub fn may_fold(&self, reports: &BTreeMap<NodeId, Option<MemberReport>>) -> bool {
+        let held_none = |MemberReport { fallbacks, .. }| {
+            !fallbacks.holds(u64::MAX) && fallbacks.last_held(u64::MAX) < self.confirmed
+        };
+        reports.values().all(|report| report.is_some_and(held_none))
     }
 
     /// Compares the next page of every owner, up to `last_hash`, which all of them have reached.
@@ -303,6 +329,20 @@ mod tests {
             "a delivery may be in flight until generation 12"
         );
         assert_eq!(batch.readiness((12, 7), &[node(1)], &all), BatchReadiness::Now(12));
+    }
+
+    #[test]
+    fn batch_is_not_folded_after_any_fallback_replica_since_its_confirmation() {
+        let mut fallbacks = FallbackReport::default();
+        let may_fold = |confirmed, fallbacks| {
+            let report = MemberReport { generation: 12, document: 7, fallbacks };
+            batch(&[confirmed]).may_fold(&[(node(1), Some(report))].into())
+        };
+        assert!(may_fold(4, fallbacks));
+        fallbacks.record(8, Some(8));
+        assert!(!may_fold(4, fallbacks) && !may_fold(9, fallbacks));
+        fallbacks.record(8, None);
+        assert!(!may_fold(8, fallbacks) && may_fold(9, fallbacks));
     }
 
     #[test]

@@ -86,6 +86,16 @@ impl SpentRows {
     pub fn bytes(&self) -> usize {
         self.bucket.len() + self.key.len() + size_of::<Self>() + size_of_val(&self.rows[..])
     }
+
+    /// Keeps the whole rows that fit into `bytes`. Returns `None` if there are none.
+    pub fn truncated(mut self, bytes: usize) -> Option<Self> {
+        while self.bytes() > bytes {
+            let last = self.rows.pop()?;
+            while self.rows.pop_if(|dot| dot.actor == last.actor).is_some() {}
+        }
+        self.rows.shrink_to_fit();
+        (!self.rows.is_empty()).then_some(self)
+    }
 }
 
 /// A step of a round. `document` is the epoch of the cluster document.

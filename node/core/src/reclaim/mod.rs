@@ -15,6 +15,7 @@
 pub mod batch;
 pub mod dead;
 pub mod fallback_report;
+pub mod fold;
 pub mod freeing;
 pub mod generation;
 pub mod message;
@@ -24,6 +25,7 @@ pub mod throttle;
 pub use batch::{BatchReadiness, BlockReason, ReclaimBatch};
 pub use dead::{fingerprint, is_dead};
 pub use fallback_report::FallbackReport;
+pub use fold::{EndedBoots, PendingFold};
 pub use generation::{GenerationAction, ObservedGeneration, initial_generation, next_generation};
 pub use message::{
     Erasure, OwnerState, OwnerTerm, PROTOCOL, ReclaimRequest, ReclaimResponse, RejectReason,

@@ -129,7 +129,7 @@ impl RedisKey {
         let elements = self.element_changes().map(|(name, change)| (Some(name), change.added));
         let (is_score, mut increments) = (self.kind() == Some(RedisType::SortedSet), Vec::new());
         for (field, added) in elements.chain(string) {
-            let counter = |down| Counter { field: field.cloned(), is_score, down };
+            let counter = |down| Counter { field: field.cloned(), is_score, down, folded: None };
             match added {
                 None => {}
                 // A total of 0 may have created the number, and a `WATCH` must see it.

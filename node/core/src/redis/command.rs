@@ -78,6 +78,8 @@ pub enum KeyOp {
     List(Box<ListOp>),
     /// Returns the remaining milliseconds. Since feature level 9.
     GetTtl,
+    /// Returns the size of the key's record. Since feature level 9.
+    GetSize,
 }
 
 /// A Lua script on one key.

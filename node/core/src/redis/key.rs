@@ -60,6 +60,8 @@ pub struct RedisKey {
     pub(super) overwrite: Overwrite,
     pub(super) ttl_changed: bool,
     pub(super) is_atomic: bool,
+    /// By how much the record exceeds its value, for example with increments.
+    overhead_bytes: usize,
     limits: KeyLimits,
 }
 
@@ -72,9 +74,11 @@ impl RedisKey {
     pub fn with_index(set: &SiblingSet, now_ms: u64, mut index: IndexCache) -> Self {
         let resolved = set.resolve(now_ms);
         index.refresh(set, &resolved, now_ms);
+        let value = Value::read(set, &resolved, &index);
         Self {
             now_ms,
-            value: Value::read(set, &resolved, &index),
+            overhead_bytes: set.stored_bytes().saturating_sub(value.bytes()),
+            value,
             expires_ms: resolved.expires_ms,
             index,
             overwrite: Overwrite::Nothing,
@@ -194,6 +198,7 @@ impl RedisKey {
         use RedisType::{Hash, Set, SortedSet};
         match op {
             KeyOp::Get => Ok(Output::SizeBytes(self.bytes() as u64)),
+            KeyOp::GetSize => Ok(Output::SizeBytes((self.bytes() + self.overhead_bytes) as u64)),
             KeyOp::GetTtl => {
                 Ok(Output::TtlMs(self.expires_ms.unwrap_or(0).saturating_sub(self.now_ms)))
             }

@@ -210,7 +210,7 @@ impl List {
     }
 }
 
-pub(crate) fn encode<'a>(items: impl Iterator<Item = &'a Bytes> + Clone) -> Bytes {
+pub(super) fn encode<'a>(items: impl Iterator<Item = &'a Bytes> + Clone) -> Bytes {
     let mut out = Vec::with_capacity(items.clone().map(|item| item.len() + 2).sum());
     for item in items {
         put_number(&mut out, item.len() as u64);

@@ -108,7 +108,7 @@ impl KeyCommand {
     pub fn properties(&self) -> Properties<'_> {
         let is_blind = self.condition == Condition::Always && !self.return_value;
         let mut properties = match &self.op {
-            KeyOp::Get | KeyOp::GetTtl => read(Merging, Lookup, NOTHING),
+            KeyOp::Get | KeyOp::GetTtl | KeyOp::GetSize => read(Merging, Lookup, NOTHING),
             KeyOp::GetElements(_, Some(names)) => read(Merging, Lookup, Names(names)),
             KeyOp::GetElements(_, None) => read(Merging, Range(IndexRange::ALL), NOTHING),
             KeyOp::Set(value, expiry) => {

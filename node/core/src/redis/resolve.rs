@@ -61,7 +61,7 @@ pub(super) struct ResolvedKey<'a> {
 }
 
 impl SiblingSet {
-    pub(super) fn expiries(&self, now_ms: u64) -> Expiries<'_> {
+    pub(crate) fn expiries(&self, now_ms: u64) -> Expiries<'_> {
         let mut settings = TtlSettings::new();
         self.siblings()
             .unnamed()

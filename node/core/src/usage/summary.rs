@@ -199,3 +199,6 @@ fn skip_numbers(reader: &mut Reader<'_>, count: u64) -> Result<(), CodecError> {
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests;

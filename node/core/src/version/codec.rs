@@ -1,5 +1,5 @@
 //! The binary encoding of sibling sets (*sets* below) and causal contexts, versions 1, 2 and 4.
-//! Version 3 is in [`table`], and versions 5 and 6 in `timeline`.
+//! Version 3 is in [`table`], and versions 5 to 7 in `timeline`.
 //!
 //! Each value has exactly one encoding, because Merkle trees and digests compare hashes of the
 //! bytes. The decoder rejects any bytes that the encoder would not have written. It checks every
@@ -52,6 +52,8 @@ pub const ENVELOPE_VERSION: u8 = 4;
 
 /// The layout for sets with a list, or with members or increments of a sorted set.
 pub const ORDERED_VERSION: u8 = 6;
+/// The layout for sets with folded increments. Since feature level 9.
+pub const FOLDED_VERSION: u8 = 7;
 
 /// Each bit of an envelope's second byte announces a field.
 const FIELD_INCARNATION: u8 = 1;
@@ -102,6 +104,21 @@ impl SiblingSet {
             + self.register().map_or(0, Register::size_estimate)
     }
 
+    /// Returns about the encoded size of a Redis key, from the usual length of each kind of entry.
+    pub fn stored_bytes(&self) -> usize {
+        let (siblings, increments, timeline) =
+            (self.siblings().summary(), self.increments(), self.timeline());
+        let seen: usize = timeline.ttls.values().map(|ttl| ttl.seen.len()).sum();
+        13 * self.context().vector().len()
+            + 14 * self.siblings().len()
+            + 6 * increments.runs().len()
+            + 9 * timeline.lanes.len()
+            + 3 * seen
+            + siblings.prefix_bytes
+            + siblings.value_bytes
+            + increments.summary().name_bytes
+    }
+
     pub fn encode_into(&self, out: &mut Vec<u8>) {
         self.encode_with(&OmittedElements::default(), out);
     }
@@ -139,6 +156,7 @@ impl SiblingSet {
             Payload::Scored { .. } | Payload::List { .. } => ORDERED_VERSION,
         };
         match self.increments().is_empty() && !self.context().has_increment_gaps() {
+            _ if self.increments().summary().has_folded => FOLDED_VERSION,
             _ if self.has_ordered_type() => ORDERED_VERSION,
             _ if !self.timeline().is_empty() => TIMELINE_VERSION,
             true => self.siblings().values().map(min_version).max().unwrap_or(SET_VERSION),
@@ -216,7 +234,7 @@ impl Reader<'_> {
     ) -> Result<(u64, Option<T>, u8), CodecError> {
         let invalid = CodecError::NotCanonical("an envelope is invalid");
         let fields = match self.byte("set")? {
-            version @ (SET_VERSION..=TABLE_VERSION | TIMELINE_VERSION..=ORDERED_VERSION) => {
+            version @ (SET_VERSION..=TABLE_VERSION | TIMELINE_VERSION..=FOLDED_VERSION) => {
                 return Ok((0, None, version));
             }
             ENVELOPE_VERSION => self.byte("an envelope")?,
@@ -224,7 +242,7 @@ impl Reader<'_> {
                 return Err(CodecError::UnknownVersion {
                     item: "set",
                     found,
-                    known: ORDERED_VERSION,
+                    known: FOLDED_VERSION,
                 });
             }
         };
@@ -235,7 +253,7 @@ impl Reader<'_> {
             (fields & FIELD_INCARNATION != 0).then(|| self.number("an incarnation")).transpose()?;
         let register = (fields & FIELD_REGISTER != 0).then(|| register(self)).transpose()?;
         match self.byte("set")? {
-            version @ (SET_VERSION..=TABLE_VERSION | TIMELINE_VERSION..=ORDERED_VERSION)
+            version @ (SET_VERSION..=TABLE_VERSION | TIMELINE_VERSION..=FOLDED_VERSION)
                 if incarnation != Some(0) =>
             {
                 Ok((incarnation.unwrap_or(0), register, version))

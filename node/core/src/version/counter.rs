@@ -25,6 +25,16 @@ pub struct Counter {
     pub is_score: bool,
     /// Whether each dot subtracts one instead of adding one.
     pub down: bool,
+    /// Set on a dot that stands for earlier increments. A merge keeps the greater counter, and so the
+    /// dot that has absorbed the most.
+    pub folded: Option<Box<Folded>>,
+}
+
+/// Runs of increments that [reclaim](crate::reclaim::fold) has replaced with one dot.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct Folded {
+    pub runs: u64,
+    pub sum: i128,
 }
 
 /// What kind of number a counter changes.
@@ -61,7 +71,11 @@ pub struct IncrementRun<'a> {
 impl IncrementRun<'_> {
     pub fn amount(&self) -> i128 {
         let dots = i128::from(self.last) - i128::from(self.first.count) + 1;
-        if self.counter.down { -dots } else { dots }
+        match &self.counter.folded {
+            Some(folded) => folded.sum.saturating_mul(dots),
+            None if self.counter.down => -dots,
+            None => dots,
+        }
     }
 
     /// Returns the part from count `first` to count `last`.
@@ -84,6 +98,8 @@ impl IncrementRun<'_> {
 pub(crate) struct RunSummary {
     /// A bit for each [`Target`].
     targets: u8,
+    pub has_folded: bool,
+    pub name_bytes: usize,
 }
 
 impl RunSummary {
@@ -94,11 +110,19 @@ impl RunSummary {
 
 impl Summary<Dot, (u64, Counter)> for RunSummary {
     fn of(_: &Dot, (_, counter): &(u64, Counter)) -> Self {
-        Self { targets: 1 << counter.target() as u8 }
+        Self {
+            targets: 1 << counter.target() as u8,
+            has_folded: counter.folded.is_some(),
+            name_bytes: counter.field.as_ref().map_or(0, Bytes::len),
+        }
     }
 
     fn join(self, other: Self) -> Self {
-        Self { targets: self.targets | other.targets }
+        Self {
+            targets: self.targets | other.targets,
+            has_folded: self.has_folded || other.has_folded,
+            name_bytes: self.name_bytes + other.name_bytes,
+        }
     }
 }
 
@@ -243,7 +267,7 @@ impl Increments {
         for run in &touched {
             run.outside(other_context).for_each(|part| merged.add(part));
             for both in other.within(run.first, run.last) {
-                // Only corruption gives a dot two counters. Keep the greater to converge.
+                // The counters of a dot differ if one side has folded it, or by corruption.
                 merged.add(IncrementRun { counter: both.counter.max(run.counter), ..both });
             }
         }

@@ -9,7 +9,8 @@
 //! An actor has several lanes, each numbered independently. Lane 0 is for all writes except
 //! increments. Each counter has its own lane, so that its dots form a single run
 //! ([`super::counter`]). The lane is stored in the serial's top bits, so a context treats each lane
-//! as a separate actor.
+//! as a separate actor. A key with more counters than an actor has lanes uses further *banks* of
+//! lanes, whose tags differ from the actor's in the top byte.
 
 use std::fmt;
 
@@ -34,6 +35,7 @@ pub struct Dot {
 
 /// Bits of a serial below the lane: enough for 80 years at 100,000 new keys a second.
 const LANE_SHIFT: u32 = 48;
+const BANK_SHIFT: u32 = 56;
 
 impl Actor {
     #[must_use]
@@ -49,6 +51,16 @@ impl Actor {
     pub const fn on_lane(self, lane: u16) -> Self {
         let base_serial = self.serial & ((1 << LANE_SHIFT) - 1);
         Self { tag: self.tag, serial: base_serial | (lane as u64) << LANE_SHIFT }
+    }
+
+    /// Returns the actor of a further bank of lanes. Bank 0 is this actor.
+    pub(super) const fn in_bank(self, bank: u8) -> Self {
+        Self { tag: self.tag ^ (bank as u64) << BANK_SHIFT, ..self }
+    }
+
+    /// Whether this actor, in any bank, belongs to the boot that drew `tag`.
+    pub const fn is_of_boot(self, tag: u64) -> bool {
+        (self.tag ^ tag).trailing_zeros() >= BANK_SHIFT
     }
 
     /// Returns an actor for atomic writes. Its tag is this actor's plus one, which no other actor

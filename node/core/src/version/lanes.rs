@@ -21,13 +21,14 @@ pub(super) fn allocate_increments(
     requested: &[(Counter, u64)],
 ) -> Increments {
     let (mut allocated, stored) = (Increments::new(), set.increments());
-    // The last lane is shared by the counters that find no unused one.
-    let mut previous = 0;
-    let mut unused = std::iter::from_fn(|| {
-        previous =
-            stored.unused_lane(base.on_lane(previous + 1)).filter(|lane| *lane < u16::MAX)?;
-        Some(base.on_lane(previous))
+    let mut unused = (0..=u8::MAX).map(|bank| base.in_bank(bank)).flat_map(|actor| {
+        let mut previous = 0_u16;
+        std::iter::from_fn(move || {
+            previous = stored.unused_lane(actor.on_lane(previous.checked_add(1)?))?;
+            Some(actor.on_lane(previous))
+        })
     });
+    let is_own = |lane: &Actor| lane.is_of_boot(base.tag) && lane.base().serial == base.serial;
     for (counter, amount) in requested {
         let (earlier, mut remaining) = (stored.runs_of(counter), *amount);
         while remaining > 0 {
@@ -35,9 +36,9 @@ pub(super) fn allocate_increments(
                 let new = allocated.runs_on(lane).next_back().map_or(0, |run| run.last);
                 new.max(set.context().highest(&lane))
             };
-            let own = earlier.iter().map(|run| run.first.actor).filter(|lane| lane.base() == base);
+            let own = earlier.iter().map(|run| run.first.actor).filter(is_own);
             let lane = own.chain(&mut unused).find(|lane| highest(*lane) < LANE_MAX);
-            let lane = lane.unwrap_or(base.on_lane(u16::MAX));
+            let lane = lane.expect("16 million lanes do not fit into a record");
             let before = highest(lane);
             let repeated = earlier.iter().filter(|run| run.first.actor == lane);
             for run in repeated.flat_map(|run| run.outside(covered)) {

@@ -56,7 +56,8 @@ impl DotAllocator {
     /// obsolete, none belongs to this boot, and the record has no uncommitted Paxos proposal. If
     /// the row of the record's current actor is pruned, the actor is cleared too.
     pub fn prune_rows(&self, mut record: Record, rows: &[Dot]) -> Option<Record> {
-        let is_from_this_boot = |row: &[Dot]| row.iter().any(|dot| dot.actor.tag == self.tag());
+        let is_from_this_boot =
+            |row: &[Dot]| row.iter().any(|dot| dot.actor.is_of_boot(self.tag()));
         let is_prunable = |row: &[Dot]| !is_from_this_boot(row) && record.set.is_obsolete_row(row);
         if rows.is_empty() || record.set.has_open_proposal() || !split_rows(rows).all(is_prunable) {
             return None;

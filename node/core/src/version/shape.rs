@@ -43,7 +43,8 @@ impl SiblingSet {
         let mut increments = Increments::new();
         for run in self.increments().runs() {
             let field = run.counter.field.as_ref().map(|_| Bytes::new());
-            increments.add(IncrementRun { counter: &Counter { field, ..*run.counter }, ..run });
+            increments
+                .add(IncrementRun { counter: &Counter { field, ..run.counter.clone() }, ..run });
         }
         let set = set.and_then(|set| set.with_increments(increments));
         let set = set.expect("the dots are those of a set").with_timeline(self.timeline().clone());
@@ -115,6 +116,7 @@ impl Shape {
                         .within(first, last)
                         .next()
                         .filter(|segment| segment.first == first)
+                        .filter(|segment| segment.counter.folded == run.counter.folded)
                 })?;
                 increments.add(segment);
                 next = segment.last.checked_add(1)?;

@@ -16,7 +16,8 @@
 //! ```
 //! If the key never expired, `expired` is 0 and has no timestamp. Times are Unix milliseconds.
 //!
-//! Layout 6 is the same, but allows sorted sets and lists, and its timeline may be empty.
+//! Layout 6 is the same, but allows sorted sets and lists, and its timeline may be empty. Layout 7
+//! also allows folded increments.
 
 use super::dot::{Actor, Dot};
 use super::hybrid_clock::Timestamp;

@@ -22,6 +22,8 @@ pub struct ReclaimMetrics {
     pub aborted: AtomicU64,
     /// Expired keys whose values this node freed locally.
     pub freed: AtomicU64,
+    /// Runs of increments that the folds of this leader have removed.
+    pub folded_increments: AtomicU64,
     blockers: Mutex<BTreeMap<NodeId, BlockReason>>,
     /// The number and total size of the dead records that the last scan of each partition left.
     scanned: Mutex<BTreeMap<Partition, (u64, u64)>>,

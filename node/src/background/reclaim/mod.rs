@@ -4,12 +4,14 @@
 //! A partition's first live owner *leads* it. In each *round*, the leader has all owners scan the
 //! partition and confirm a *batch* of dead records, which a later round erases. `schedule` picks
 //! the partition for the next `round`, and `pace` limits how fast a round reads. Replicas that
-//! differ are repaired along the way, so reclaim does not depend on anti-entropy.
+//! differ are repaired along the way, so reclaim does not depend on anti-entropy. The same rounds
+//! prune causal contexts, and `folding` sums up old increments.
 //!
 //! While a member is down, the generation cannot advance, so dead records are only measured, and
 //! `expired` frees their values.
 
 mod expired;
+mod folding;
 mod metrics;
 mod owners;
 mod pace;

@@ -99,6 +99,13 @@ impl LedPartition {
     }
 }
 
+/// What the owners hold of one key.
+pub(super) struct OwnerRecords {
+    key: TableKey,
+    found: Vec<(NodeId, SiblingSet)>,
+    pub merged: SiblingSet,
+}
+
 /// A client for the owners of any partition, including this node.
 pub(super) struct Owners {
     pub replica: Arc<Replica>,
@@ -139,48 +146,64 @@ impl Owners {
         }
     }
 
-    /// Repairs up to [`REPAIRS_MAX`] of these (bucket, key) pairs.
+    /// Repairs up to [`REPAIRS_MAX`] of these (bucket, key) pairs. The next scan retries after a
+    /// failure.
     pub async fn repair_keys(&self, led: &LedPartition, keys: Vec<(Bytes, Bytes)>) {
-        let repair_key = |(bucket, key)| self.repair_key(led, bucket, key);
+        let repair_key = async |(bucket, key)| {
+            if let Some(records) = self.read_all(led, bucket, key).await {
+                self.store_all(led, &records, &records.merged).await;
+            }
+        };
         stream::iter(keys)
             .take(REPAIRS_MAX)
             .for_each_concurrent(CONCURRENT_REPAIRS, repair_key)
             .await;
     }
 
-    /// Brings all owners to the same sibling set for a key. The next scan retries after a failure.
-    async fn repair_key(&self, led: &LedPartition, bucket: Bytes, name: Bytes) {
+    /// Returns `None` unless all owners respond.
+    pub async fn read_all(
+        &self,
+        led: &LedPartition,
+        bucket: Bytes,
+        name: Bytes,
+    ) -> Option<OwnerRecords> {
         let key = TableKey::new(led.formed.ring.locate(&bucket, &name).0, &bucket, &name);
-        // A generation must predate the reads below, and the view does.
-        let generation = led.view.generation;
         let (mut merged, mut found) = (SiblingSet::new(), Vec::new());
         for owner in &led.owners {
             let set = match *owner == led.view.me {
                 true => self.replica.read(&key).await.ok(),
                 false => self.read_remote(led, *owner, (&bucket, &name)).await,
-            };
-            let Some(set) = set else { return };
+            }?;
             merged.merge_in(&set);
             found.push((*owner, set));
         }
         if found.iter().any(|(_, set)| set.differs_by_freeing(&merged)) {
             merged.free_expired(self.replica.expiry_cutoff_ms());
         }
-        for (owner, _) in found.into_iter().filter(|(_, set)| *set != merged) {
-            if owner == led.view.me {
-                let stored =
-                    self.replica.merge(&key, merged.clone(), generation, Durability::Group).await;
-                drop(stored);
+        Some(OwnerRecords { key, found, merged })
+    }
+
+    /// Merges `set` into the records that differ from it, and returns whether all owners have it.
+    /// `led` must be the one of the read, for its generation.
+    pub async fn store_all(
+        &self,
+        led: &LedPartition,
+        records: &OwnerRecords,
+        set: &SiblingSet,
+    ) -> bool {
+        let (key, durability, mut is_stored) = (&records.key, Durability::Group, true);
+        for (owner, _) in records.found.iter().filter(|(_, found)| found != set) {
+            is_stored &= if *owner == led.view.me {
+                self.replica.merge(key, set.clone(), led.view.generation, durability).await.is_ok()
             } else {
-                let request = Request::Apply {
-                    bucket: bucket.clone(),
-                    key: name.clone(),
-                    delta: merged.encode().into(),
-                    durability: Durability::Group,
-                };
-                self.call(led, owner, request).await;
-            }
+                let [bucket, key] = [key.bucket(), key.key()].map(Bytes::copy_from_slice);
+                let request =
+                    Request::Apply { bucket, key, delta: set.encode().into(), durability };
+                let response = self.call(led, *owner, request).await;
+                response.is_some_and(|(reply, _)| reply.into_write_result().is_ok())
+            };
         }
+        is_stored
     }
 
     async fn read_remote(
@@ -192,7 +215,7 @@ impl Owners {
         let request = Request::Read { bucket: bucket.clone(), key: key.clone() };
         match self.call(led, owner, request).await? {
             (Reply::Set(bytes), generation) if self.replica.generation().accepts(generation) => {
-                SiblingSet::decode(&bytes).ok()
+                SiblingSet::decode_shared(&bytes).ok()
             }
             _ => None,
         }

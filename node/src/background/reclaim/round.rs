@@ -13,19 +13,21 @@ use futures_util::future::{LocalBoxFuture, join, join_all};
 use futures_util::{StreamExt, stream};
 use kvasir_core::id::NodeId;
 use kvasir_core::reclaim::{
-    ReclaimBatch, ReclaimRequest, ReclaimResponse, SpentRows, SweepPage, SweepRequest, Watermark,
+    PendingFold, ReclaimBatch, ReclaimRequest, ReclaimResponse, SpentRows, SweepPage, SweepRequest,
+    Watermark,
 };
 use kvasir_storage::TableKey;
 use tokio::time::{Instant, sleep};
 
+use super::folding::Folder;
 use super::metrics::ReclaimMetrics;
 use super::owners::{LedPartition, Owners};
 use super::pace::ScanPacer;
 use crate::replica::reclaim::PageFindings;
 use crate::replica::{SWEEP_RETRY, SharedView};
 
-/// The maximum size of a batch's spent rows, which are sent in one message.
-const ROWS_MAX_BYTES: usize = 256 << 10;
+/// Limits the time that a round spends on folding. Further keys wait for the next.
+const FOLDS_MAX: usize = 1_024;
 const CONCURRENT_PROPOSALS: usize = 32;
 /// A round is abandoned if an owner's store has had no capacity for its erasures for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -42,18 +44,25 @@ pub(super) struct RoundRunner<'a> {
     pub min_age: Duration,
 }
 
+/// The bytes that a batch may take.
+#[derive(Clone, Copy)]
+pub(super) struct BatchMemory {
+    /// For its exceptions, and again for its keys to fold.
+    pub keys: usize,
+    pub rows: usize,
+}
+
 /// A batch that is due, and the generation that the owners must have reached to erase it.
 pub(super) type DueBatch<'a> = (&'a ReclaimBatch, u64);
 
 impl RoundRunner<'_> {
-    /// Runs one round and returns the next batch, whose exceptions and rows take at most `memory`
-    /// bytes each. Returns `None` if an owner failed or is not ready. `due` may then be partly
-    /// erased, and can be retried.
+    /// Runs one round and returns the next batch, or `None` if an owner failed or is not ready. `due`
+    /// may then be partly erased, and can be retried.
     pub async fn run(
         &self,
         led: &LedPartition,
         due: Option<DueBatch<'_>>,
-        memory: usize,
+        memory: BatchMemory,
     ) -> Option<ReclaimBatch> {
         let mut batch = self.begin(led).await?;
         let is_early =
@@ -66,13 +75,20 @@ impl RoundRunner<'_> {
             Some((_, min_generation)) if is_early(min_generation) => return None,
             due => due.map(|(due, _)| due),
         };
+        let folder = Folder { owners: self.owners, views: self.views, partition: led.partition() };
+        // Fold first, since pruning changes the fingerprints.
+        if let Some(due) = due {
+            folder.fold(due, self.metrics).await;
+        }
         if let Some(rows) = due.map(ReclaimBatch::rows).filter(|rows| !rows.is_empty()) {
             let (document, keys) = (batch.document(), || rows.to_vec());
             let prune = |term| ReclaimRequest::PruneRows { document, term, keys: keys() };
             self.owners.request_all(led, &batch, prune).await?;
         }
-        let rows = self.scan(led, &mut batch, due, memory).await?;
-        if !rows.is_empty() {
+        let (rows, foldable) = self.scan(led, &mut batch, due, memory).await?;
+        let folds = folder.prepare(&batch, foldable).await;
+        if !rows.is_empty() || !folds.is_empty() {
+            batch.add_folds(folds);
             self.confirm_rows(led, &mut batch, rows).await?;
         }
         Some(batch)
@@ -85,7 +101,7 @@ impl RoundRunner<'_> {
         while let Some(from) = next {
             let request =
                 SweepRequest { range: (from, last), erase: None, list: Watermark::default() };
-            let scan = self.owners.local_owner.sweep(&led.formed, led.partition(), request);
+            let scan = self.owners.local_owner.sweep(&led.formed, led.partition(), request, None);
             let Ok(scan) = scan.await else { return };
             (dead, bytes) = (dead + scan.findings.dead, bytes + scan.findings.dead_bytes);
             next = scan.page.next;
@@ -113,18 +129,17 @@ impl RoundRunner<'_> {
         Some(ReclaimBatch::new(document, states?, self.min_age.as_millis() as u64))
     }
 
-    /// Fills `batch`, erases `due`, and returns the spent rows that the leader has found.
+    /// Fills `batch`, erases `due`, and returns the spent rows and foldable keys of the leader.
     async fn scan(
         &self,
         led: &LedPartition,
         batch: &mut ReclaimBatch,
         due: Option<&ReclaimBatch>,
-        memory: usize,
-    ) -> Option<Vec<SpentRows>> {
+        memory: BatchMemory,
+    ) -> Option<(Vec<SpentRows>, Vec<TableKey>)> {
         // Without dead records, only the leader scans, for uncommitted proposals and spent rows.
         let has_dead = batch.owners().values().any(|owner| owner.has_dead);
-        let tags = Vec::from_iter(batch.owners().values().map(|owner| owner.tag));
-        let (mut rows, mut bytes_left) = (Vec::new(), memory.min(ROWS_MAX_BYTES));
+        let (mut rows, mut foldable, mut left) = (Vec::new(), Vec::new(), memory);
         let ((mut from, last), mut last_progress) = (led.partition().range(), Instant::now());
         let (mut dead, mut dead_bytes, due) = (0, 0, due.filter(|_| has_dead));
         loop {
@@ -139,14 +154,22 @@ impl RoundRunner<'_> {
             }
             if has_dead {
                 let compared = next.map_or(last, |next| next - 1);
-                let differing = batch.compare(&pages, compared, memory / size_of::<u64>());
+                let differing = batch.compare(&pages, compared, memory.keys / size_of::<u64>());
                 self.owners.repair(&led, batch, &differing).await;
             }
-            for found in findings.take_rows(&tags) {
+            // Pages overlap if another owner's has ended earlier.
+            for found in std::mem::take(&mut findings.spent_rows) {
                 let is_new = rows.last().is_none_or(|last| led.hash(last) < led.hash(&found));
-                if let Some(left) = bytes_left.checked_sub(found.bytes()).filter(|_| is_new) {
-                    bytes_left = left;
+                if let Some(found) = found.truncated(left.rows).filter(|_| is_new) {
+                    left.rows -= found.bytes();
                     rows.push(found);
+                }
+            }
+            for key in std::mem::take(&mut findings.foldable) {
+                let bytes = size_of::<PendingFold>() + key.as_bytes().len();
+                if foldable.last() < Some(&key) && foldable.len() < FOLDS_MAX && left.keys > 0 {
+                    left.keys = left.keys.saturating_sub(bytes);
+                    foldable.push(key);
                 }
             }
             let proposals = stream::iter(std::mem::take(&mut findings.open_proposals));
@@ -157,7 +180,7 @@ impl RoundRunner<'_> {
             (from, last_progress) = (next, Instant::now());
         }
         self.metrics.set_scanned(led.partition(), dead, dead_bytes);
-        Some(rows)
+        Some((rows, foldable))
     }
 
     /// Reads the page that begins at `from` on the leader and, if `all_owners` is set, on the other
@@ -185,7 +208,8 @@ impl RoundRunner<'_> {
             }
         }));
         let (local_owner, term) = (&self.owners.local_owner, batch.owners().get(&me)?.term);
-        let own = local_owner.sweep(&led.formed, led.partition(), request(me));
+        let own =
+            local_owner.sweep(&led.formed, led.partition(), request(me), Some(batch.ended_boots()));
         let (others, own) =
             join(others, local_owner.run_step(&led.formed, (document, term), own)).await;
         let (mut pages, own) = (others.into_iter().collect::<Option<Vec<SweepPage>>>()?, own.ok()?);

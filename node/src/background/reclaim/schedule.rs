@@ -1,26 +1,27 @@
 //! Schedules the reclaim rounds (scans) of the partitions that this node leads. Between two rounds
 //! it keeps each partition's *batch*: the dead records that the next round may erase.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use kvasir_core::id::NodeId;
-use kvasir_core::reclaim::{BatchReadiness, BlockReason, ReclaimBatch};
+use kvasir_core::reclaim::{BatchReadiness, BlockReason, ReclaimBatch, SpentRows};
 use kvasir_core::ring::Partition;
 use tokio::time::{Instant, sleep};
 
 use super::owners::{LedPartition, led_partitions};
-use super::round::RoundRunner;
+use super::round::{BatchMemory, RoundRunner};
 use crate::planted::{Bug, is_planted};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
 /// Rounds run concurrently so that one can read while another waits for the network.
 const CONCURRENT_ROUNDS: usize = 2;
-/// The memory limit for the keys that all batches exempt from erasure. Their lists of causal
-/// context rows to prune may use the same amount again.
+/// The memory limit for the keys that all batches exempt from erasure. Their keys to fold, and
+/// their causal context rows to prune, may each use about the same amount again.
 const MEMORY_BYTES: usize = 16 << 20;
 
 #[derive(Default)]
@@ -51,14 +52,20 @@ pub(super) async fn run(rounds: &RoundRunner<'_>, pause: Duration) {
         for partition in &led {
             partitions.entry(*partition).or_default();
         }
-        let (memory, started) = (MEMORY_BYTES / led.len().max(1), Instant::now());
+        let (keys, started) = (MEMORY_BYTES / led.len().max(1), Instant::now());
+        let row_bytes =
+            Cell::new(partitions.values().map(PartitionState::row_bytes).sum::<usize>());
         // Decide lazily, because the rounds of earlier partitions may take a long time.
         let ready = partitions.iter_mut().filter_map(|(partition, state)| {
             let (led, step) = state.next_step(rounds, *partition, &mut blockers)?;
             Some((led, step, state))
         });
         let take_step = async |(led, step, state): (LedPartition, Step, &mut PartitionState)| {
-            state.take_step(rounds, &led, step, (pause, memory)).await;
+            // One leaderboard can have more rows than a partition's share, so it may borrow.
+            row_bytes.update(|bytes| bytes - state.row_bytes());
+            let rows = (MEMORY_BYTES.saturating_sub(row_bytes.get()) / 4).max(keys / 4);
+            state.take_step(rounds, &led, step, (pause, BatchMemory { keys, rows })).await;
+            row_bytes.update(|bytes| bytes + state.row_bytes());
         };
         stream::iter(ready).for_each_concurrent(CONCURRENT_ROUNDS, take_step).await;
         rounds.metrics.set_blocked_by(blockers);
@@ -114,7 +121,7 @@ impl PartitionState {
         rounds: &RoundRunner<'_>,
         led: &LedPartition,
         step: Step,
-        (pause, memory): (Duration, usize),
+        (pause, memory): (Duration, BatchMemory),
     ) {
         self.not_before = Some(Instant::now() + pause);
         let Step::Round(min_generation) = step else { return rounds.measure(led).await };
@@ -128,6 +135,10 @@ impl PartitionState {
         }
     }
 
+    fn row_bytes(&self) -> usize {
+        self.batch.iter().flat_map(ReclaimBatch::rows).map(SpentRows::bytes).sum()
+    }
+
     fn set_batch(&mut self, rounds: &RoundRunner<'_>, batch: Option<ReclaimBatch>) {
         rounds.metrics.waiting.fetch_add(batch.as_ref().map_or(0, key_count), Relaxed);
         let before = std::mem::replace(&mut self.batch, batch);
@@ -136,5 +147,5 @@ impl PartitionState {
 }
 
 fn key_count(batch: &ReclaimBatch) -> u64 {
-    batch.records() + batch.rows().len() as u64
+    batch.records() + (batch.rows().len() + batch.folds().len()) as u64
 }

@@ -9,7 +9,7 @@ pub(super) fn convert_request(mut request: KeyRequest, now_ms: u64) -> KeyReques
     if let KeyRequest::Update(update) = &mut request {
         for command in &mut update.commands {
             match &mut command.op {
-                op @ KeyOp::GetTtl => *op = KeyOp::Get,
+                op @ (KeyOp::GetTtl | KeyOp::GetSize) => *op = KeyOp::Get,
                 op => op.fix_deadline(now_ms),
             }
         }

@@ -92,7 +92,7 @@ impl FlatResult {
         let (count, name) = (self.count, |name, _| Some(name));
         let scored = |name, encoded| Some((name, score(encoded)?));
         Some(match op {
-            KeyOp::Get => Output::SizeBytes(count),
+            KeyOp::Get | KeyOp::GetSize => Output::SizeBytes(count),
             KeyOp::GetTtl => Output::TtlMs(count),
             KeyOp::Set(..) | KeyOp::Delete | KeyOp::WriteRange(..) => Output::Done,
             KeyOp::SetExpiry(_) | KeyOp::RequireUnchanged(_) => Output::Done,

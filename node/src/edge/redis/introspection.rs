@@ -71,7 +71,7 @@ pub fn memory(args: &[Bytes], _: u64) -> Parsed {
     match (&args[1].to_ascii_uppercase()[..], args.get(2)) {
         (b"USAGE", Some(key)) => {
             let key_bytes = key.len() + KEY_OVERHEAD_BYTES;
-            plan_one(key, KeyOp::Get, move |result| match result.output {
+            plan_one(key, KeyOp::GetSize, move |result| match result.output {
                 _ if !result.was_present() => RedisReply::Null,
                 // An owner at feature level 8 reports no size for a string.
                 Output::SizeBytes(bytes) => {

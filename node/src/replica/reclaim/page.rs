@@ -6,23 +6,26 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kvasir_core::reclaim::{Erasure, SpentRows, SweepPage, SweepRequest, fingerprint, is_dead};
+use kvasir_core::reclaim::{
+    EndedBoots, Erasure, SpentRows, SweepPage, SweepRequest, fingerprint, is_dead,
+};
 use kvasir_core::ring::Mode;
-use kvasir_core::version::{Dot, Record, SiblingSet};
+use kvasir_core::version::{Record, SiblingSet};
 use kvasir_storage::{Change, Interrupted, SweepEntry, Sweeper, TableKey};
 
 use crate::planted::{Bug, is_planted};
 use crate::replica::local::{Replica, put};
 use crate::replica::view::FormedCluster;
 
-/// Minimum number of spent rows for which a record is rewritten.
+/// Minimum number of spent rows, or of foldable runs, for which a record is rewritten.
 const ROWS_MIN: usize = 8;
-/// Maximum number of rows pruned from one key at a time.
-const ROWS_MAX: usize = 256;
+/// Owners at the base feature level take quadratic time to prune the rows of one key.
+const BASE_LEVEL_ROWS_MAX: usize = 256;
 
 pub struct PageScan {
     formed: Arc<FormedCluster>,
     request: SweepRequest,
+    ended: Option<EndedBoots>,
     now_ms: u64,
     pub page: SweepPage,
     pub findings: PageFindings,
@@ -43,16 +46,19 @@ pub struct PageFindings {
     /// Spent rows of live records. They need no minimum age, so even a constantly written key is
     /// pruned.
     pub spent_rows: Vec<SpentRows>,
+    /// Keys with increments to fold.
+    pub foldable: Vec<TableKey>,
 }
 
 impl PageScan {
     pub(super) fn new(
         formed: Arc<FormedCluster>,
         request: SweepRequest,
+        ended: Option<EndedBoots>,
         replica: &Replica,
     ) -> Self {
         let (page, findings) = Default::default();
-        Self { formed, request, now_ms: replica.now_ms(), page, findings }
+        Self { formed, request, ended, now_ms: replica.now_ms(), page, findings }
     }
 
     fn may_erase(&self, entry: &SweepEntry<'_>, set: &SiblingSet, keeps_siblings: bool) -> bool {
@@ -75,12 +81,28 @@ impl PageScan {
             return;
         }
         findings.live_bytes += entry.bytes();
-        // Both branches copy the key, so that it does not keep its SSTable block in memory.
+        // Keys are copied, so that they do not keep their SSTable blocks in memory.
+        let copy_key = || TableKey::new(key.hash(), key.bucket(), key.key());
         if set.has_open_proposal() {
-            findings.open_proposals.push(TableKey::new(key.hash(), key.bucket(), key.key()));
-        } else if let Some(rows) = spent_rows(set) {
+            return findings.open_proposals.push(copy_key());
+        }
+        let Some(ended) = &self.ended else { return };
+        let is_base_level = self.formed.ring.document().feature_level.is_base();
+        if !is_base_level
+            && set.increments().runs().len() > ROWS_MIN
+            && ended.foldable_runs(set, self.now_ms) >= ROWS_MIN
+        {
+            findings.foldable.push(copy_key());
+        }
+        if set.context().vector().len() + set.context().runs().len() < ROWS_MIN {
+            return;
+        }
+        let rows = set.obsolete_rows().filter(|row| ended.contains(row[0].actor));
+        let rows =
+            Vec::from_iter(rows.take(if is_base_level { BASE_LEVEL_ROWS_MAX } else { usize::MAX }));
+        if rows.len() >= ROWS_MIN {
             let [bucket, key] = [key.bucket(), key.key()].map(Bytes::copy_from_slice);
-            findings.spent_rows.push(SpentRows { bucket, key, rows });
+            findings.spent_rows.push(SpentRows { bucket, key, rows: rows.concat() });
         }
     }
 }
@@ -111,27 +133,5 @@ impl Sweeper for PageScan {
             self.record_finding(entry, &record.set, keeps_siblings);
         }
         Ok(())
-    }
-}
-
-/// Returns the spent rows of a record's context, if there are at least [`ROWS_MIN`].
-fn spent_rows(set: &SiblingSet) -> Option<Vec<Dot>> {
-    if set.context().vector().len() + set.context().runs().len() < ROWS_MIN {
-        return None;
-    }
-    let rows = Vec::from_iter(set.obsolete_rows());
-    (rows.len() >= ROWS_MIN).then(|| rows.concat())
-}
-
-impl PageFindings {
-    /// Takes the spent rows, except those of actors with one of `tags`, which identify the owners'
-    /// current boots.
-    pub fn take_rows(&mut self, tags: &[u64]) -> impl Iterator<Item = SpentRows> {
-        std::mem::take(&mut self.spent_rows).into_iter().filter_map(|found| {
-            let rows = kvasir_core::version::prune::split_rows(&found.rows);
-            let rows = rows.filter(|row| !tags.contains(&row[0].actor.tag)).take(ROWS_MAX);
-            let rows = Vec::from_iter(rows);
-            (rows.len() >= ROWS_MIN).then(|| rows.concat()).map(|rows| SpentRows { rows, ..found })
-        })
     }
 }

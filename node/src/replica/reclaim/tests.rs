@@ -79,7 +79,7 @@ impl TestOwner {
     /// Runs a sweep, and returns the ring hashes that it lists.
     fn sweep(&self, erase: Option<Erasure>, list: Watermark) -> Vec<u64> {
         let request = SweepRequest { range: (0, u64::MAX), erase, list };
-        let scan = self.run(self.reclaim.sweep(&self.formed, PARTITION, request)).unwrap();
+        let scan = self.run(self.reclaim.sweep(&self.formed, PARTITION, request, None)).unwrap();
         scan.page.dead.iter().map(|(hash, _)| *hash).collect()
     }
 

@@ -7,6 +7,7 @@ mod model_ballots;
 mod model_dots;
 mod model_eras;
 mod model_expiry;
+mod model_fold;
 mod model_hinted_handoff;
 mod model_lww;
 mod model_moves;

@@ -14,13 +14,20 @@ pub const BUCKET: &str = "redis-10";
 const SCRIPT: &[&str] = &["EVAL", "return redis.call('INCR', KEYS[1])", "1", "count"];
 
 pub async fn send_command(cluster: &Cluster, node: usize, words: &[&str]) -> Reply {
-    let sent = [&["SELECT", DATABASE], words]
-        .map(|words| Vec::from_iter(words.iter().map(|word| Bytes::from(word.to_string()))));
+    send_commands(cluster, node, &[words.to_vec()]).await
+}
+
+/// Like [`send_command`] for a pipeline, of which it returns the last reply.
+pub async fn send_commands(cluster: &Cluster, node: usize, commands: &[Vec<&str>]) -> Reply {
+    let to_bytes =
+        |words: &Vec<&str>| Vec::from_iter(words.iter().map(|word| Bytes::from(word.to_string())));
+    let sent =
+        Vec::from_iter([&vec!["SELECT", DATABASE]].into_iter().chain(commands).map(to_bytes));
     eventually(async || {
         match redis_client()
             .send(&cluster.redis_servers()[node], &sent)
             .await
-            .map(|mut replies| replies.remove(1))
+            .map(|mut replies| replies.remove(commands.len()))
         {
             Ok(Reply::Error(error)) if error.starts_with("TRYAGAIN") => Err(error),
             reply => Ok(reply.expect("a reply")),

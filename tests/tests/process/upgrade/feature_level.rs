@@ -110,6 +110,39 @@ fn new_node_forwards_relative_ttls_to_old_owners() {
 
 #[test]
 #[ignore = "builds an old version: tests/run upgrade"]
+fn both_versions_read_the_results_that_the_other_returns() {
+    // A node that is no owner forwards the whole transaction, including its reads.
+    const COMMANDS: &str = "SET @ 1 GET,INCR @,INCRBYFLOAT @ 0.5,APPEND @ 1,SETNX @ 2,GETDEL @,\
+        HSET @ a 1 b 2,HINCRBY @ a 2,HMGET @ x a,HEXISTS @ a,HGETALL @,LPUSH @ x,DEL @,SADD @ a b,\
+        SMISMEMBER @ x a,SREM @ a,SMEMBERS @,SPOP @,ZADD @ 1 a 2 b,ZINCRBY @ 5 a,ZMSCORE @ x a,\
+        ZRANK @ a WITHSCORE,ZRANGE @ 0 -1 WITHSCORES,ZCOUNT @ 0 3,ZPOPMIN @ 2,RPUSH @ a b c,\
+        LPOS @ c,LSET @ 9 x,LINSERT @ AFTER a z,RPOPLPUSH @ @,LREM @ 0 b,LTRIM @ 0 1,LPOP @ 5";
+    run(async {
+        let mut cluster = old_cluster((4, 4)).await;
+        atomic::fill(&cluster).await;
+        let replies = async |cluster: &Cluster, node: usize, key: usize| {
+            let commands = format!("MULTI,{COMMANDS},EXEC").replace('@', &format!("types{key}"));
+            let commands =
+                Vec::from_iter(commands.split(',').map(|line| Vec::from_iter(line.split(' '))));
+            atomic::send_commands(cluster, node, &commands).await
+        };
+        let expected = replies(&cluster, 0, 0).await;
+        assert!(matches!(expected, Reply::Array(_)), "{expected:?}");
+        // First a new node among old owners, and then an old node among new ones.
+        for (upgraded, client_node) in [(0..1, 0), (1..3, 3)] {
+            for node in upgraded {
+                switch(&mut cluster, node, false).await;
+                wait_until_safe(&cluster).await;
+            }
+            for key in 0..40 {
+                assert_eq!(replies(&cluster, client_node, key).await, expected, "key {key}");
+            }
+        }
+    });
+}
+
+#[test]
+#[ignore = "builds an old version: tests/run upgrade"]
 fn member_that_nobody_has_heard_from_returns_on_the_old_version() {
     run(async {
         let mut cluster = old_cluster((3, 3)).await;

@@ -4,13 +4,13 @@
 use super::*;
 use proptest::prelude::*;
 
-pub(super) const T: u64 = 1_000_000;
+pub(crate) const T: u64 = 1_000_000;
 
-pub(super) fn command(op: KeyOp, condition: Condition) -> KeyCommand {
+pub(crate) fn command(op: KeyOp, condition: Condition) -> KeyCommand {
     KeyCommand { op, condition, return_value: true }
 }
 
-pub(super) fn any_command() -> impl Strategy<Value = KeyCommand> {
+pub(crate) fn any_command() -> impl Strategy<Value = KeyCommand> {
     let bytes = || prop::sample::select(vec!["", "a", "bc"]).prop_map(Bytes::from);
     let expiry = || {
         prop_oneof![
@@ -48,7 +48,7 @@ pub(super) fn any_command() -> impl Strategy<Value = KeyCommand> {
 }
 
 /// Three replicas, each with its own coordinator and clock.
-pub(super) struct Replicas {
+pub(crate) struct Replicas {
     pub sets: [SiblingSet; 3],
     pub allocators: Vec<DotAllocator>,
     current_actors: [Option<Actor>; 3],
@@ -129,7 +129,7 @@ impl Replicas {
     }
 }
 
-pub(super) fn run(
+pub(crate) fn run(
     replicas: &mut Replicas,
     node: usize,
     now: u64,

@@ -4,30 +4,6 @@ use super::commands::command;
 use super::*;
 use crate::limits::COLLECTION_DEFAULT_MAX_BYTES;
 
-pub(super) fn name(number: u64) -> Bytes {
-    number.to_string().into()
-}
-
-/// Generates hashes written by three actors, with gaps and optionally mixed with other entries.
-pub(crate) fn any_hash() -> impl Strategy<Value = SiblingSet> {
-    let dots = prop::collection::vec((2..5u64, 1..12u64, 0..5), 0..20);
-    (dots, prop::option::of(any_redis_set())).prop_map(|(dots, other)| {
-        let mut set = other.unwrap_or_default();
-        for (number, count, kind) in dots {
-            let (dot, timestamp) =
-                (actor(number).dot(count), Timestamp::from_millis(count * 7 % 11 * 900));
-            let payload = Payload::Field { name: name((number + count) % 8), value: name(count) };
-            let sibling =
-                (kind > 0).then_some((dot, Sibling { timestamp, expires_ms: None, payload }));
-            set.merge_in(
-                &SiblingSet::from_parts(Context::from_iter([dot]), sibling.into_iter().collect())
-                    .unwrap(),
-            );
-        }
-        set
-    })
-}
-
 fn any_command() -> impl Strategy<Value = KeyCommand> {
     (0..11, 0..9u64).prop_map(|(kind, number)| {
         let op = match kind {
@@ -71,6 +47,11 @@ proptest! {
     #[test]
     fn commands_on_an_excerpt_match_the_full_set(set in any_hash(), commands in prop::collection::vec(any_command(), 1..4), now_ms in 0..6_000u64) {
         prop_assert_eq!(run(&excerpt_for(&set, &commands, now_ms), &commands, now_ms), run(&set, &commands, now_ms));
+    }
+
+    #[test]
+    fn lazy_set_decodes_in_full(set in crate::version::tests::registers::any_registered()) {
+        prop_assert_eq!(LazySet::from_bytes(&set.encode().into()).unwrap().decode().unwrap(), set);
     }
 
     #[test]

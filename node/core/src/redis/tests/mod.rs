@@ -1,13 +1,14 @@
 //! Tests of commands on one replica and on several, and of expiry.
 
-mod commands;
+pub(crate) mod commands;
 mod element_histories;
 mod elements;
-pub(crate) mod excerpts;
-mod random_commands;
+mod excerpts;
+mod increments;
+pub(crate) mod random_commands;
 mod recorded;
 mod sorted_sets;
-pub(crate) mod timelines;
+mod timelines;
 
 use std::collections::BTreeMap;
 
@@ -15,5 +16,9 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::*;
-use crate::version::tests::{actor, any_dot, any_redis_set, redis_entry_of, score};
+use crate::version::tests::{any_hash, any_redis_set, name, redis_entry_of};
 use crate::version::*;
+
+fn score(number: i32) -> Score {
+    f64::from(number).try_into().unwrap()
+}

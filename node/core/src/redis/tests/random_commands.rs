@@ -9,9 +9,9 @@ use super::list::{ListEnd, ListOp};
 use super::sorted_set::{AddCondition, MemberFilter, Selection, SortedSetOp};
 use super::*;
 
-pub(super) struct Dice(pub u64);
+pub(crate) struct CommandGenerator(pub u64);
 
-impl Dice {
+impl CommandGenerator {
     pub fn below(&mut self, end: u64) -> u64 {
         self.0 = xxh3_64(&self.0.to_le_bytes());
         self.0 % end
@@ -96,7 +96,7 @@ impl Dice {
             (2, _) => KeyOp::RemoveElements(kind, self.several(Self::name)),
             (_, RedisType::Set) => KeyOp::AddMembers(self.several(Self::name)),
             (_, RedisType::SortedSet) => KeyOp::SortedSet(self.on_sorted_set().into()),
-            (3, _) => KeyOp::SetFields(self.several(|dice| (dice.name(), dice.name()))),
+            (3, _) => KeyOp::SetFields(self.several(|random| (random.name(), random.name()))),
             (4, _) => KeyOp::SetFieldIfAbsent(self.name(), "text".into()),
             (5, _) => KeyOp::IncrByFloat(Some(self.name()), "0.5".into()),
             _ => KeyOp::IncrBy(Some(self.name()), self.signed()),
@@ -115,7 +115,7 @@ impl Dice {
         let selection = Selection { filter, descending, ranks: self.ranks() };
         match self.below(16) {
             0..3 => {
-                let members = self.several(|dice| (dice.name(), score));
+                let members = self.several(|random| (random.name(), score));
                 SortedSetOp::Add { members, condition, counts_updates }
             }
             3..6 => SortedSetOp::Range(selection),

@@ -5,7 +5,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::commands::{Replicas, T};
 use super::list::{ListEnd, ListOp};
-use super::random_commands::Dice;
+use super::random_commands::CommandGenerator;
 use super::*;
 
 /// The digest of all replies and records, recorded from an implementation without trees or indexes.
@@ -24,14 +24,14 @@ fn run(
 fn kept_indexes_give_the_recorded_replies_and_records() {
     let mut digest = Xxh3::new();
     for seed in 0..500 {
-        let (mut dice, mut replicas, mut now) = (Dice(seed), Replicas::new(), T);
+        let (mut random, mut replicas, mut now) = (CommandGenerator(seed), Replicas::new(), T);
         let mut indexes = <[IndexCache; 3]>::default();
         for _ in 0..120 {
-            let (node, is_atomic) = (dice.below(3) as usize, dice.one_in(4));
-            now += if dice.one_in(20) { 1_500 } else { dice.below(4) };
+            let (node, is_atomic) = (random.below(3) as usize, random.one_in(4));
+            now += if random.one_in(20) { 1_500 } else { random.below(4) };
             let read =
-                if dice.one_in(4) { replicas.read(node) } else { replicas.sets[node].clone() };
-            let commands = Vec::from_iter((0..=dice.below(4)).map(|_| dice.command(seed % 5)));
+                if random.one_in(4) { replicas.read(node) } else { replicas.sets[node].clone() };
+            let commands = Vec::from_iter((0..=random.below(4)).map(|_| random.command(seed % 5)));
             let kept = RedisKey::with_index(&read, now, std::mem::take(&mut indexes[node]));
             indexes[node] = kept.index();
             let fresh = RedisKey::from_set(&read, now);
@@ -48,7 +48,7 @@ fn kept_indexes_give_the_recorded_replies_and_records() {
                 );
             }
             kept.1.into_iter().for_each(|change| replicas.write(node, now, change));
-            (0..dice.below(2)).for_each(|_| replicas.deliver(dice.below(99) as usize));
+            (0..random.below(2)).for_each(|_| replicas.deliver(random.below(99) as usize));
             replicas.sets.iter().for_each(|set| digest.update(&set.encode()));
         }
     }

@@ -4,7 +4,7 @@ use std::ops::Bound;
 
 use super::IndexRange;
 use super::commands::command;
-use super::excerpts::{excerpt_for, name, run};
+use super::excerpts::{excerpt_for, run};
 use super::sorted_set::{AddCondition, MemberFilter, Selection, SortedSetOp};
 use super::*;
 
@@ -28,7 +28,7 @@ fn any_sorted_set() -> impl Strategy<Value = SiblingSet> {
     (entries, increments, other).prop_map(|(entries, increments, other)| {
         let siblings = entries.into_iter().map(|(member, number, at)| scored(member, number, at));
         let increments = increments.into_iter().map(|(member, down, amount)| {
-            (Counter { field: Some(name(member)), is_score: true, down }, amount)
+            (Counter { field: Some(name(member)), is_score: true, down, folded: None }, amount)
         });
         let increments = Vec::from_iter(BTreeMap::from_iter(increments));
         let write =

@@ -2,36 +2,6 @@
 
 use super::commands::command;
 use super::*;
-use crate::version::timeline::{LaneTimes, PastExpiry, TtlDetails};
-
-/// Generates timelines over the universe of [`any_redis_set`].
-pub(crate) fn any_timeline() -> impl Strategy<Value = Timeline> {
-    let time = || (0..9u64).prop_map(|seconds| seconds * 1_000);
-    let lane = || (0..2u64, 0..4u16).prop_map(|(number, lane)| actor(number).on_lane(lane));
-    let lanes = prop::collection::vec((lane(), time(), 0..3u64), 0..4);
-    let seen = prop::collection::vec((lane(), 1..9u64), 0..3);
-    let ttls = prop::collection::vec((any_dot(), prop::option::of(time()), seen), 0..30);
-    (time(), time(), lanes, ttls).prop_map(|(at_ms, timestamp_ms, lanes, ttls)| {
-        let lane =
-            |(lane, written_ms, expired_count)| (lane, LaneTimes { written_ms, expired_count });
-        let ttl = |(dot, since_ms, seen): (_, _, Vec<_>)| {
-            (dot, TtlDetails { since_ms, seen: seen.into() })
-        };
-        let is_ttl_change = |(dot, since_ms, _): &(Dot, Option<u64>, _)| {
-            let is_change = |sibling: Sibling| {
-                sibling.payload == Payload::Ttl && *since_ms <= Some(sibling.timestamp.millis())
-            };
-            dot.actor.serial < 2 && redis_entry_of(*dot).is_ok_and(is_change)
-        };
-        Timeline {
-            last_expiry: (at_ms > 0)
-                .then_some(PastExpiry { at_ms, timestamp: Timestamp::from_millis(timestamp_ms) }),
-            atomic_from_ms: 0,
-            lanes: lanes.into_iter().map(lane).collect(),
-            ttls: ttls.into_iter().filter(is_ttl_change).map(ttl).collect(),
-        }
-    })
-}
 
 /// A single node. The flag selects whether its writes have a timeline.
 struct Writer(DotAllocator, Record, bool);

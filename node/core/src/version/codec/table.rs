@@ -10,13 +10,14 @@
 //! rows     = count row*                              sorted by actor
 //! row      = tag(8, big-endian) lane serial contiguous count (gap extra)*
 //! siblings = count (index count sibling)*            sorted by dot; sibling as in version 2
-//! counts   = count (index count extra flags(1) [length field])*     sorted by dot; flags: 1 decrement, 2 field,
-//!                                                                   4 it is a score (version 6)
+//! counts   = count (index count extra flags(1) [length field] [folded])*     sorted by dot
+//! flags      1 decrement, 2 field, 4 it is a score (version 6), 8 folded (version 7)
+//! folded   = runs low high                           the 64-bit halves of the zigzag-encoded sum
 //! ```
 //! A run skips `gap` dots after the last covered one, and has 1 + `extra` dots. Numbers are LEB128.
 
 use crate::version::codec::put_sibling;
-use crate::version::counter::{Counter, IncrementRun, Increments};
+use crate::version::counter::{Counter, Folded, IncrementRun, Increments};
 use crate::version::dot::{Actor, Dot};
 use crate::version::reader::{CodecError, Reader, bounded_vec, put_number};
 use crate::version::set::SiblingSet;
@@ -28,6 +29,7 @@ pub const TABLE_VERSION: u8 = 3;
 const FLAG_DOWN: u8 = 1;
 const FLAG_FIELD: u8 = 2;
 const FLAG_SCORE: u8 = 4;
+const FLAG_FOLDED: u8 = 8;
 
 const ROW_MIN_BYTES: usize = 12;
 const SIBLING_MIN_BYTES: usize = 11;
@@ -130,15 +132,25 @@ pub(crate) fn put_set(
         put_number(out, index_of(&first));
         put_number(out, first.count);
         put_number(out, last - first.count);
-        let field = if counter.field.is_some() { FLAG_FIELD } else { 0 };
-        let score = if counter.is_score { FLAG_SCORE } else { 0 };
-        out.push(if counter.down { FLAG_DOWN } else { 0 } | field | score);
-        if let Some(name) = &counter.field {
-            put_number(out, name.len() as u64);
-            out.extend_from_slice(name);
-        }
+        put_counter(out, counter);
     }
     timeline.inspect(|timeline| timeline.put_tail(out, &actors));
+}
+
+fn put_counter(out: &mut Vec<u8>, Counter { field, is_score, down, folded }: &Counter) {
+    let flag = |is_set, bit| if is_set { bit } else { 0 };
+    let target = flag(field.is_some(), FLAG_FIELD) | flag(*is_score, FLAG_SCORE);
+    out.push(target | flag(*down, FLAG_DOWN) | flag(folded.is_some(), FLAG_FOLDED));
+    if let Some(name) = field {
+        put_number(out, name.len() as u64);
+        out.extend_from_slice(name);
+    }
+    if let Some(&Folded { runs, sum }) = folded.as_deref() {
+        let zigzag = (sum << 1) ^ (sum >> 127);
+        [runs, zigzag as u64, (zigzag >> 64) as u64]
+            .into_iter()
+            .for_each(|one| put_number(out, one));
+    }
 }
 
 /// Returns a function that maps dots, which must be ascending, to the indexes of their actors.
@@ -254,19 +266,31 @@ fn read_increments(reader: &mut Reader<'_>, actors: &[Actor]) -> Result<Incremen
 pub(crate) fn skip_run(reader: &mut Reader<'_>, actors: &[Actor]) -> Result<Dot, CodecError> {
     let first = dot(reader, actors)?;
     let last = first.count.saturating_add(reader.number("the length of a run")?);
-    if reader.byte("the target of increments")? & FLAG_FIELD != 0 {
+    let flags = reader.byte("the target of increments")?;
+    if flags & FLAG_FIELD != 0 {
         let length = reader.count("the name of a field", 1)?;
         reader.take(length, "the name of a field")?;
     }
+    read_folded(reader, flags)?;
     Ok(first.actor.dot(last))
 }
 
 fn read_counter(reader: &mut Reader<'_>) -> Result<Counter, CodecError> {
     let flags = reader.byte("the target of increments")?;
-    let field = match flags & !FLAG_DOWN {
+    let field = match flags & !(FLAG_DOWN | FLAG_FOLDED) {
         0 => None,
         target if target & !FLAG_SCORE == FLAG_FIELD => Some(reader.value("the name of a field")?),
         _ => return Err(CodecError::NotCanonical("increments have unknown flags")),
     };
-    Ok(Counter { field, is_score: flags & FLAG_SCORE != 0, down: flags & FLAG_DOWN != 0 })
+    let folded = read_folded(reader, flags)?.map(Box::new);
+    Ok(Counter { field, is_score: flags & FLAG_SCORE != 0, down: flags & FLAG_DOWN != 0, folded })
+}
+
+fn read_folded(reader: &mut Reader<'_>, flags: u8) -> Result<Option<Folded>, CodecError> {
+    if flags & FLAG_FOLDED == 0 {
+        return Ok(None);
+    }
+    let mut number = || reader.number("folded increments");
+    let (runs, zigzag) = (number()?, u128::from(number()?) | u128::from(number()?) << 64);
+    Ok(Some(Folded { runs, sum: (zigzag >> 1) as i128 ^ -((zigzag & 1) as i128) }))
 }

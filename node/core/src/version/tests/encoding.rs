@@ -149,7 +149,7 @@ fn layout_version_3_is_frozen() {
     context.insert_run(actor.on_lane(1).dot(1), 5);
     context.insert_run(actor.on_lane(1).dot(8), 1_000);
     let mut increments = Increments::new();
-    let counter = Counter { field: Some("g".into()), is_score: false, down: true };
+    let counter = Counter { field: Some("g".into()), is_score: false, down: true, folded: None };
     increments.add(counter::IncrementRun {
         first: actor.on_lane(1).dot(9),
         last: 1_000,
@@ -181,6 +181,18 @@ fn decode_edited(offset: usize, byte: u8) -> Result<Record, CodecError> {
 }
 
 #[test]
+fn layout_7_is_frozen() {
+    let folded = Some(counter::Folded { runs: 3, sum: -5 }.into());
+    let counter = &Counter { field: Some("g".into()), is_score: true, down: false, folded };
+    let (first, mut increments) = (actor(0).on_lane(1).dot(1), Increments::new());
+    increments.add(counter::IncrementRun { first, last: 1, counter });
+    let set = SiblingSet::from_parts(Context::from_iter([first]), Siblings::new()).unwrap();
+    let (rows, runs) = (b"\x01\0\0\0\0\0\0\0\xa0\x01\0\x01\0", b"\x01\0\x01\0\x0e\x01g\x03\x09\0");
+    let bytes = [&[7, 0, 0][..], rows, &[0], runs, &[0, 0]].concat();
+    assert_eq!(SiblingSet::decode(&bytes).ok(), set.with_increments(increments));
+}
+
+#[test]
 fn decode_errors_name_the_problem() {
     assert!(decode_edited(0, RECORD_VERSION).is_ok());
     let unknown = decode_edited(0, 7).unwrap_err();
@@ -188,8 +200,8 @@ fn decode_errors_name_the_problem() {
         unknown.to_string(),
         "stored record has version 7, but this node supports only version 1"
     );
-    let unknown = decode_edited(2, 7).unwrap_err();
-    assert_eq!(unknown, CodecError::UnknownVersion { item: "set", found: 7, known: 6 });
+    let unknown = decode_edited(2, 8).unwrap_err();
+    assert_eq!(unknown, CodecError::UnknownVersion { item: "set", found: 8, known: 7 });
     let unneeded = "a record uses a newer format version than it needs";
     assert_eq!(decode_edited(2, 2), Err(CodecError::NotCanonical(unneeded)));
     assert_eq!(decode_edited(1, 2), Err(CodecError::NotCanonical("a record has unknown flags")));

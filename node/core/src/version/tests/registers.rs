@@ -4,9 +4,6 @@
 use super::super::register::RECEIPTS_MAX;
 use super::encoding::assert_rejected_or_canonical;
 use super::*;
-use crate::redis::LazySet;
-use crate::redis::tests::excerpts::any_hash;
-use crate::usage::RecordSummary;
 
 /// Generates ballots from few values, so that they are often equal. Some have long encodings.
 fn any_ballot() -> impl Strategy<Value = Ballot> {
@@ -31,7 +28,7 @@ fn any_register() -> impl Strategy<Value = Register> {
 }
 
 /// Generates sibling sets of any layout, mostly with a register, some from a cleared bucket.
-fn any_registered() -> impl Strategy<Value = SiblingSet> {
+pub(crate) fn any_registered() -> impl Strategy<Value = SiblingSet> {
     let set = prop_oneof![Just(SiblingSet::new()), any_set(), any_hash()];
     (set, prop::option::weighted(0.8, any_register()), prop::bool::weighted(0.2)).prop_map(
         |(set, register, cleared)| set.with_register(register).in_incarnation(cleared.into()),
@@ -69,7 +66,6 @@ proptest! {
         prop_assert_eq!(&Record::decode_shared(&bytes.clone().into()).unwrap(), &record);
         let set: Bytes = record.set.encode().into();
         prop_assert_eq!(Record::set_bytes(&bytes), Some(&set[..]));
-        prop_assert_eq!(&LazySet::from_bytes(&set).unwrap().decode().unwrap(), &record.set);
         for length in 0..bytes.len() {
             prop_assert!(Record::decode(&bytes[..length]).is_err());
         }
@@ -88,7 +84,7 @@ proptest! {
                 false => bytes.insert(offset, byte),
             }
             assert_rejected_or_canonical(&bytes);
-            let (accepted, _) = (Record::accepted_ballot(&bytes), RecordSummary::from_record(&bytes));
+            let accepted = Record::accepted_ballot(&bytes);
             if let Ok(record) = Record::decode(&bytes) {
                 prop_assert_eq!(accepted, Ok(record.set.register().map(|register| register.ballot)));
             }
@@ -102,7 +98,6 @@ proptest! {
         prop_assert_eq!(Record::accepted_ballot(&bytes), Ok(set.register().map(|register| register.ballot)));
         prop_assert_eq!(Record::accepted_ballot(&bare), Ok(None));
         prop_assert_eq!(Record::incarnation(&bytes), Some(set.incarnation()));
-        prop_assert_eq!(RecordSummary::from_record(&bytes), RecordSummary::from_record(&bare));
         prop_assert!(set.register().is_none() || !Record::is_empty_set(&set.encode()));
     }
 

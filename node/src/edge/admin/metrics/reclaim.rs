@@ -37,6 +37,12 @@ impl MetricsPage {
         self.counter("reclaim_freed_total", help, metrics.freed.load(Relaxed));
         let help = "Entries of retired writers pruned from causal contexts on this node.";
         self.counter("reclaim_folded_rows_total", help, reclaim.folded_rows);
+        let help = "Counter entries of earlier node starts that this node has folded into sums.";
+        self.counter(
+            "reclaim_folded_increments_total",
+            help,
+            metrics.folded_increments.load(Relaxed),
+        );
         let help = "Tombstone batches whose reclaim was aborted and will be retried.";
         self.counter("reclaim_void_total", help, metrics.aborted.load(Relaxed));
         let ids: Vec<(String, &str)> =

@@ -1,7 +1,11 @@
 //! Property tests of record summaries, the freeing of expired values, and bucket incarnations.
 
-use super::*;
-use crate::usage::{RecordSummary, Visibility};
+use proptest::prelude::*;
+
+use super::{RecordSummary, Visibility};
+use crate::version::tests::registers::any_registered;
+use crate::version::tests::*;
+use crate::version::*;
 
 /// Generates sibling sets of any layout and incarnation, some with freed values.
 fn any_stored() -> impl Strategy<Value = SiblingSet> {
@@ -70,4 +74,26 @@ fn dots_are_not_reused_in_a_new_incarnation() {
         "a causal context from before the clear would cover the new value"
     );
     assert_eq!((new.delta.incarnation(), new.record.set.siblings().len()), (7, 2));
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 1_000, ..ProptestConfig::default() })]
+
+    #[test]
+    fn summary_skips_the_register_and_survives_corruption(
+        set in any_registered(),
+        edits in prop::collection::vec((0..120usize, any::<u8>(), any::<bool>()), 1..6),
+    ) {
+        let mut bytes = Record::from_set(set.clone()).encode();
+        let bare = Record::from_set(set.with_register(None)).encode();
+        prop_assert_eq!(RecordSummary::from_record(&bytes), RecordSummary::from_record(&bare));
+        for (offset, byte, flips) in edits {
+            let offset = offset % bytes.len();
+            match flips {
+                true => bytes[offset] ^= 1 << (byte % 8),
+                false => bytes.insert(offset, byte),
+            }
+            RecordSummary::from_record(&bytes);
+        }
+    }
 }
