@@ -174,7 +174,7 @@ pub struct ReplicaIncrements {
     pub field_base64: Option<String>,
     /// Whether the run decrements.
     pub down: bool,
-    /// If the dot stands for folded increments, their sum, which replaces its own change.
+    /// If the run stands for folded increments, their sum, which replaces its own change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub folded_sum: Option<String>,
 }

@@ -18,6 +18,7 @@ use super::error::LocalError;
 use super::generation::Generation;
 
 use super::merkle_tree::MerkleIndex;
+use super::pruned_rows::{PrunedRows, ROWS_MIN};
 use super::usage::UsageTracker;
 use super::write_intent::{LocalWrite, SetLimit, WriteIntent, apply_intent, excerpt};
 use crate::planted::{Bug, break_merge, is_planted};
@@ -54,6 +55,7 @@ pub struct Replica {
     /// How long an expired value is kept.
     expired_retention_ms: u64,
     write_delay_ms: AtomicU64,
+    pub(super) pruned_rows: Arc<PrunedRows>,
 }
 
 impl Replica {
@@ -77,6 +79,7 @@ impl Replica {
             restores: ArcSwap::default(),
             expired_retention_ms: u64::MAX,
             write_delay_ms: AtomicU64::new(0),
+            pruned_rows: Arc::default(),
         }
     }
 
@@ -376,12 +379,19 @@ impl Replica {
         // Only values with a TTL can have been freed, so read the clock only if there is one.
         let expires = delta.siblings().values().any(|sibling| sibling.expires_ms.is_some());
         let cutoff_ms = expires.then(|| self.expiry_cutoff_ms());
+        let has_many_rows =
+            delta.context().vector().len() + delta.context().runs().len() >= ROWS_MIN;
+        let pruned = has_many_rows.then(|| (self.pruned_rows.clone(), key.clone(), self.now_ms()));
         let dot_allocator = self.dot_allocator.clone();
         let (generation, disk_reserve) = (self.generation.clone(), self.disk_reserve.clone());
         self.store.update(key, engine_durability(durability), move |old| {
             if let Err(error) = check_generation(&generation, data_generation) {
                 return (Change::Keep, Err(error));
             }
+            let delta = match pruned {
+                Some((pruned, key, now_ms)) => pruned.remove_from(&key, delta, now_ms),
+                None => delta,
+            };
             let merged = merge_into(old, &dot_allocator, (&delta, cutoff_ms));
             into_change(merged.and_then(|(set, changed)| {
                 if changed.is_some()

@@ -21,6 +21,7 @@ pub mod merkle_tree;
 pub mod move_stats;
 pub mod moving;
 mod observer;
+mod pruned_rows;
 pub mod reclaim;
 mod record_memo;
 pub mod scan;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use kvasir::planted::Planted;
 use kvasir_storage::disk::memory::Crash;
 use kvasir_tests::sim::{run, seeds};
@@ -43,7 +44,6 @@ async fn incremented_in_six_boots(settings: &[&str]) -> Database {
         database.for_each_number(host, MEMBERS, "HINCRBY hash # 1#").await;
         restart(&mut database, host).await;
     }
-    sleep_secs(40).await;
     database
 }
 
@@ -51,6 +51,7 @@ async fn incremented_in_six_boots(settings: &[&str]) -> Database {
 fn increments_of_ended_boots_become_one_entry() {
     run(async {
         let database = incremented_in_six_boots(&[]).await;
+        sleep_secs(40).await;
         assert_eq!(entries(&database, "counter").await, (1, 1));
         assert_eq!(entries(&database, "hash").await, (MEMBERS, MEMBERS));
         let script = [
@@ -67,9 +68,29 @@ fn increments_of_ended_boots_become_one_entry() {
 }
 
 #[test]
+fn read_repair_does_not_bring_pruned_rows_back() {
+    run(async {
+        let database = incremented_in_six_boots(&[]).await;
+        // The leader prunes this much earlier than the others, and many reads come between.
+        for (from, to) in (0..9).map(|link| (link / 3, link % 3)) {
+            database.network_faults.set_lag(from, to, Duration::from_millis(40));
+        }
+        let read = async |client: usize| {
+            sleep(Duration::from_millis(9 * client as u64)).await;
+            for _ in 0..300 {
+                assert_eq!(database.command(client % 3, "GET counter").await, "54");
+            }
+        };
+        join_all((0..9).map(read)).await;
+        assert_eq!(entries(&database, "counter").await, (1, 1));
+    });
+}
+
+#[test]
 fn nothing_is_folded_while_an_older_version_may_return() {
     run(async {
         let database = incremented_in_six_boots(&["node.feature_level_max=8"]).await;
+        sleep_secs(40).await;
         assert_eq!(entries(&database, "counter").await, (12, 12));
     });
 }

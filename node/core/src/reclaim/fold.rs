@@ -1,6 +1,6 @@
 //! Folds the increments of boots that have ended, so that a number does not grow with each restart.
 //!
-//! A fold is no write. Of a number's runs it keeps one dot, which then stands for their sum, and
+//! A fold is no write. Of a number's runs it keeps the first, which then stands for their sum, and
 //! supersedes the others. A concurrent overwrite that has read all those runs thus removes the sum
 //! too. One that has read only some would remove too much or too little, which these rules exclude.
 //! The model `model_fold` shows that each is necessary.
@@ -10,7 +10,8 @@
 //! 3. No member has held a fallback replica meanwhile, since one may have only some of the runs.
 //! 4. The fold is made on the merged records of all owners, which include every earlier overwrite.
 //! 5. It is called off if further increments of ended boots have turned up. Two leaders therefore
-//!    fold the same runs into the same dot.
+//!    fold the same runs into the same one.
+//! 6. An overwrite of the sum also supersedes the other runs, on owners that still hold them.
 //!
 //! An expiry must also remove all of the runs or none. So they are older than any deadline to come,
 //! and none has expired yet.
@@ -64,19 +65,20 @@ impl EndedBoots {
         self.runs(set, now_ms).chunk_by(is_same_number).map(|runs| runs.len() - 1).sum()
     }
 
-    /// Returns the record with one dot for each number's increments of these boots.
+    /// Returns the record with one run for each number's increments of these boots.
     pub fn fold(&self, set: &SiblingSet, now_ms: u64) -> SiblingSet {
         let mut increments = set.increments().clone();
         for runs in self.runs(set, now_ms).chunk_by(is_same_number).filter(|runs| runs.len() > 1) {
-            let mut folded = Folded { runs: 0, sum: 0 };
+            let absorbed = runs[1..].iter().map(|run| (run.first, run.last)).collect();
+            let mut folded = Folded { runs: 0, sum: 0, absorbed };
             for run in runs {
                 folded.runs += run.counter.folded.as_ref().map_or(1, |earlier| earlier.runs);
                 folded.sum = folded.sum.saturating_add(run.amount());
                 increments.remove(run.first);
             }
-            let IncrementRun { first, counter, .. } = runs[0];
-            let counter = &Counter { folded: Some(folded.into()), ..counter.clone() };
-            increments.add(IncrementRun { first, last: first.count, counter });
+
+            let counter = &Counter { folded: Some(folded.into()), ..runs[0].counter.clone() };
+            increments.add(IncrementRun { counter, ..runs[0] });
         }
         set.clone().with_increments(increments).expect("no dot is new")
     }
@@ -126,8 +128,8 @@ mod tests {
         // This node's clock is past the deadline.
         run(&mut right, 1, T, &[KeyOp::IncrBy(None, 1).into()]);
         let set = left.converge().merge(&right.converge());
-        for now_ms in [T + 100, T + 9_000] {
-            assert_eq!(all_ended(now_ms).fold(&set, now_ms), set);
+        for at_ms in [T + 100, T + 9_000] {
+            assert_eq!(all_ended(at_ms).fold(&set, at_ms), set);
         }
         assert_ne!(all_ended(u64::MAX).fold(&set, T), set);
     }

@@ -11,6 +11,7 @@ use super::list;
 use super::resolve::RedisType;
 use super::timing::WriteTiming;
 use super::value::Value;
+use crate::version::counter::IncrementRun;
 use crate::version::{Context, Counter, Payload, Sibling, SiblingSet, Timestamp};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -153,7 +154,7 @@ impl RedisKey {
         }
         let mut covers: Context = read.siblings().keys().copied().collect();
         let replaced = read.increments().runs().filter(|run| !self.keeps_increments(run.counter));
-        replaced.for_each(|run| covers.insert_run(run.first, run.last));
+        replaced.for_each(|run| run.supersede(&mut covers));
         covers
     }
 
@@ -249,7 +250,7 @@ impl RedisKey {
                 .filter(|_| !replaced || self.keeps_increments(run.counter));
             let last = surviving.map_or(run.last, |surviving| surviving.first.count - 1);
             if last >= run.first.count {
-                covers.insert_run(run.first, last);
+                IncrementRun { last, ..run }.supersede(&mut covers);
             }
         }
         // Leave tombstones for the removed strings and TTLs, to hide older strings that were not

@@ -114,6 +114,7 @@ impl SiblingSet {
             + 6 * increments.runs().len()
             + 9 * timeline.lanes.len()
             + 3 * seen
+            + 18 * increments.summary().absorbed
             + siblings.prefix_bytes
             + siblings.value_bytes
             + increments.summary().name_bytes

@@ -25,16 +25,19 @@ pub struct Counter {
     pub is_score: bool,
     /// Whether each dot subtracts one instead of adding one.
     pub down: bool,
-    /// Set on a dot that stands for earlier increments. A merge keeps the greater counter, and so the
-    /// dot that has absorbed the most.
+    /// Set on a run that stands for earlier increments. A merge keeps the greater counter, and so the
+    /// later fold.
     pub folded: Option<Box<Folded>>,
 }
 
-/// Runs of increments that [reclaim](crate::reclaim::fold) has replaced with one dot.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+/// Runs of increments that [reclaim](crate::reclaim::fold) has replaced with one.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Folded {
     pub runs: u64,
     pub sum: i128,
+    /// The other runs of the latest fold, as first dot and last count, until their rows are pruned.
+    /// An owner that has missed the fold still holds them.
+    pub absorbed: Vec<(Dot, u64)>,
 }
 
 /// What kind of number a counter changes.
@@ -72,9 +75,17 @@ impl IncrementRun<'_> {
     pub fn amount(&self) -> i128 {
         let dots = i128::from(self.last) - i128::from(self.first.count) + 1;
         match &self.counter.folded {
-            Some(folded) => folded.sum.saturating_mul(dots),
+            Some(folded) => folded.sum,
             None if self.counter.down => -dots,
             None => dots,
+        }
+    }
+
+    /// Makes a write with the context `covers` supersede this run, and those that it has absorbed.
+    pub fn supersede(self, covers: &mut Context) {
+        covers.insert_run(self.first, self.last);
+        for (first, last) in self.counter.folded.iter().flat_map(|folded| &folded.absorbed) {
+            covers.insert_run(*first, *last);
         }
     }
 
@@ -99,6 +110,7 @@ pub(crate) struct RunSummary {
     /// A bit for each [`Target`].
     targets: u8,
     pub has_folded: bool,
+    pub absorbed: usize,
     pub name_bytes: usize,
 }
 
@@ -113,6 +125,7 @@ impl Summary<Dot, (u64, Counter)> for RunSummary {
         Self {
             targets: 1 << counter.target() as u8,
             has_folded: counter.folded.is_some(),
+            absorbed: counter.folded.as_ref().map_or(0, |folded| folded.absorbed.len()),
             name_bytes: counter.field.as_ref().map_or(0, Bytes::len),
         }
     }
@@ -121,6 +134,7 @@ impl Summary<Dot, (u64, Counter)> for RunSummary {
         Self {
             targets: self.targets | other.targets,
             has_folded: self.has_folded || other.has_folded,
+            absorbed: self.absorbed + other.absorbed,
             name_bytes: self.name_bytes + other.name_bytes,
         }
     }
@@ -224,6 +238,18 @@ impl Increments {
     pub(crate) fn remove(&mut self, first: Dot) {
         if let Some(((_, counter), index)) = self.runs.remove(&first).zip(self.index.get_mut()) {
             index.remove(counter.name_hash(), first);
+        }
+    }
+
+    /// Forgets the absorbed runs that are no longer in the record's `context`.
+    pub(super) fn forget_pruned(&mut self, context: &Context) {
+        for (first, (last, counter)) in self.runs.clone().search(|summary| summary.absorbed > 0) {
+            let mut counter = counter.clone();
+            if let Some(folded) = &mut counter.folded {
+                folded.absorbed.retain(|(first, _)| context.covers(first));
+            }
+            self.remove(*first);
+            self.add(IncrementRun { first: *first, last: *last, counter: &counter });
         }
     }
 

@@ -33,6 +33,14 @@ impl SiblingSet {
         rows.filter(|row| row.len() <= MAX_CLOUD_DOTS + 1 && self.is_obsolete_row(row))
     }
 
+    /// Returns the sibling set without those of `rows`, a concatenation of rows, that are obsolete.
+    #[must_use]
+    pub fn without_rows(self, rows: &[Dot]) -> Self {
+        let obsolete = split_rows(rows).filter(|row| self.is_obsolete_row(row));
+        let actors = Vec::from_iter(obsolete.map(|row| row[0].actor));
+        if actors.is_empty() { self } else { self.without_actors(actors.into_iter()) }
+    }
+
     /// Whether the context has exactly this row, and its actor has no sibling or increment left.
     pub fn is_obsolete_row(&self, row: &[Dot]) -> bool {
         let (Some(first), Some(last)) = (row.first(), row.last()) else { return false };

@@ -174,6 +174,7 @@ impl SiblingSet {
             self.context.forget(&actor);
             self.timeline.iter_mut().for_each(|timeline| timeline.forget(actor));
         }
+        self.increments.forget_pruned(&self.context);
         self.timeline.take_if(|timeline| timeline.is_empty());
         self
     }

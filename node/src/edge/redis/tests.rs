@@ -99,6 +99,7 @@ impl Coordinator for EmptyStore {
                         );
                         Output::ScriptReply(reply.unwrap_or_else(|aborted| aborted)).into()
                     }
+                    KeyOp::RemoveElements(..) => Output::Count(0).into(),
                     _ => result.clone(),
                 };
                 on_result(number, Ok(steps.iter().map(apply).collect()));

@@ -15,10 +15,9 @@ use kvasir_storage::{Change, Interrupted, SweepEntry, Sweeper, TableKey};
 
 use crate::planted::{Bug, is_planted};
 use crate::replica::local::{Replica, put};
+use crate::replica::pruned_rows::ROWS_MIN;
 use crate::replica::view::FormedCluster;
 
-/// Minimum number of spent rows, or of foldable runs, for which a record is rewritten.
-const ROWS_MIN: usize = 8;
 /// Owners at the base feature level take quadratic time to prune the rows of one key.
 const BASE_LEVEL_ROWS_MAX: usize = 256;
 

@@ -60,9 +60,15 @@ impl ReclaimOwner {
         }
         let (key, dots) =
             (TableKey::new(hash, &bucket, &key), self.replica.dot_allocator().clone());
+        let (recent, name, now_ms) =
+            (self.replica.pruned_rows.clone(), key.clone(), self.replica.now_ms());
         let update = self.replica.store().update(&key, Durability::Group, move |old| {
             let pruned = old.and_then(|old| dots.prune_rows(Record::decode(old).ok()?, &rows));
-            (pruned.as_ref().map_or(Change::Keep, change), pruned.is_some())
+            let change = pruned.as_ref().map_or(Change::Keep, change);
+            if change != Change::Keep {
+                recent.add(name, &rows, now_ms);
+            }
+            (change, pruned.is_some())
         });
         match update.await {
             Ok(applied) => applied.out && applied.durable.await.is_ok(),

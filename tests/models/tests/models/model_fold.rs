@@ -1,4 +1,4 @@
-//! Checks that folding the increments of ended boots never changes what a number converges to.
+//! Checks that folding the increments of ended boots never changes a number, on any owner.
 //!
 //! Three boots have each incremented a field, and left that on one of two owners, in a message or
 //! in a fallback replica. A client overwrites the field after reading any one replica, while two
@@ -7,6 +7,7 @@
 
 use kvasir_core::reclaim::EndedBoots;
 use kvasir_core::redis::{KeyOp, RedisKey};
+use kvasir_core::version::counter::{IncrementRun, Increments};
 use kvasir_core::version::{DotAllocator, SiblingSet, Timestamp};
 use kvasir_models::explore::{Model, search};
 
@@ -23,6 +24,8 @@ enum Rule {
     IgnoreFallbacks,
     OwnRecordOnly,
     IgnoreFingerprint,
+    /// The sum does not name the runs that it has absorbed.
+    ForgetAbsorbed,
 }
 
 /// A sibling set, and what it would be without folds.
@@ -83,6 +86,16 @@ fn value(set: &SiblingSet) -> String {
     key.elements().map(|(_, value)| String::from_utf8(value.into()).unwrap()).collect()
 }
 
+fn without_absorbed(set: SiblingSet) -> SiblingSet {
+    let mut increments = Increments::new();
+    for run in set.increments().runs() {
+        let mut counter = run.counter.clone();
+        counter.folded.iter_mut().for_each(|folded| folded.absorbed.clear());
+        increments.add(IncrementRun { counter: &counter, ..run });
+    }
+    set.with_increments(increments).unwrap()
+}
+
 impl State {
     fn merged(&self) -> Twins {
         merge(&self.owners[0], &self.owners[1])
@@ -128,6 +141,7 @@ impl Rule {
             Self::Rewrite if !read.is_empty() => {
                 read.merge(&delta(100 + leader as u64, &read, set_field(&value(&read))))
             }
+            Self::ForgetAbsorbed => without_absorbed(ended().fold(&read, NOW_MS)),
             _ => ended().fold(&read, NOW_MS),
         };
         state.send([folded, twin], false);
@@ -194,8 +208,10 @@ impl Model for FoldModel {
     }
 
     fn violation(&self, state: &State) -> Option<String> {
-        let [got, expected] = state.merged().each_ref().map(value);
-        (got != expected).then(|| format!("the field is {got} instead of {expected}"))
+        state.owners.iter().chain([&state.merged()]).find_map(|read| {
+            let [got, expected] = read.each_ref().map(value);
+            (got != expected).then(|| format!("the field is {got} instead of {expected}"))
+        })
     }
 }
 
@@ -215,7 +231,15 @@ fn folding_changes_no_number_if_all_increments_are_late() {
 #[test]
 fn folding_needs_each_of_its_rules() {
     use Rule::*;
-    for rule in [Rewrite, NoRepair, NoWait, IgnoreFallbacks, OwnRecordOnly, IgnoreFingerprint] {
+    for rule in [
+        Rewrite,
+        NoRepair,
+        NoWait,
+        IgnoreFallbacks,
+        OwnRecordOnly,
+        IgnoreFingerprint,
+        ForgetAbsorbed,
+    ] {
         assert!(!search(&FoldModel(rule, 1), 2_000_000).holds(), "{rule:?} is not refuted");
     }
 }

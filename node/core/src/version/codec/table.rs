@@ -12,14 +12,14 @@
 //! siblings = count (index count sibling)*            sorted by dot; sibling as in version 2
 //! counts   = count (index count extra flags(1) [length field] [folded])*     sorted by dot
 //! flags      1 decrement, 2 field, 4 it is a score (version 6), 8 folded (version 7)
-//! folded   = runs low high                           the 64-bit halves of the zigzag-encoded sum
+//! folded   = runs low high count (dot last)*         low, high: the halves of the zigzag-encoded sum
 //! ```
 //! A run skips `gap` dots after the last covered one, and has 1 + `extra` dots. Numbers are LEB128.
 
 use crate::version::codec::put_sibling;
 use crate::version::counter::{Counter, Folded, IncrementRun, Increments};
 use crate::version::dot::{Actor, Dot};
-use crate::version::reader::{CodecError, Reader, bounded_vec, put_number};
+use crate::version::reader::{CodecError, Reader, bounded_vec, put_dot, put_number};
 use crate::version::set::SiblingSet;
 use crate::version::timeline::{TIMELINE_VERSION, Timeline};
 use crate::version::version_vector::Context;
@@ -145,11 +145,16 @@ fn put_counter(out: &mut Vec<u8>, Counter { field, is_score, down, folded }: &Co
         put_number(out, name.len() as u64);
         out.extend_from_slice(name);
     }
-    if let Some(&Folded { runs, sum }) = folded.as_deref() {
+    if let Some(&Folded { runs, sum, ref absorbed }) = folded.as_deref() {
         let zigzag = (sum << 1) ^ (sum >> 127);
         [runs, zigzag as u64, (zigzag >> 64) as u64]
             .into_iter()
             .for_each(|one| put_number(out, one));
+        put_number(out, absorbed.len() as u64);
+        for (first, last) in absorbed {
+            put_dot(out, first);
+            put_number(out, *last);
+        }
     }
 }
 
@@ -292,5 +297,8 @@ fn read_folded(reader: &mut Reader<'_>, flags: u8) -> Result<Option<Folded>, Cod
     }
     let mut number = || reader.number("folded increments");
     let (runs, zigzag) = (number()?, u128::from(number()?) | u128::from(number()?) << 64);
-    Ok(Some(Folded { runs, sum: (zigzag >> 1) as i128 ^ -((zigzag & 1) as i128) }))
+    let sum = (zigzag >> 1) as i128 ^ -((zigzag & 1) as i128);
+    let absorbed = (0..reader.count("absorbed runs", RUN_MIN_BYTES)?)
+        .map(|_| Ok((reader.dot()?, reader.number("a count")?)));
+    Ok(Some(Folded { runs, sum, absorbed: absorbed.collect::<Result<_, _>>()? }))
 }

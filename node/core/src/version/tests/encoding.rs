@@ -182,13 +182,15 @@ fn decode_edited(offset: usize, byte: u8) -> Result<Record, CodecError> {
 
 #[test]
 fn layout_7_is_frozen() {
-    let folded = Some(counter::Folded { runs: 3, sum: -5 }.into());
+    let folded =
+        Some(counter::Folded { runs: 3, sum: -5, absorbed: vec![(actor(1).dot(2), 4)] }.into());
     let counter = &Counter { field: Some("g".into()), is_score: true, down: false, folded };
     let (first, mut increments) = (actor(0).on_lane(1).dot(1), Increments::new());
     increments.add(counter::IncrementRun { first, last: 1, counter });
     let set = SiblingSet::from_parts(Context::from_iter([first]), Siblings::new()).unwrap();
     let (rows, runs) = (b"\x01\0\0\0\0\0\0\0\xa0\x01\0\x01\0", b"\x01\0\x01\0\x0e\x01g\x03\x09\0");
-    let bytes = [&[7, 0, 0][..], rows, &[0], runs, &[0, 0]].concat();
+    let absorbed = [1, 0, 0, 0, 0, 0, 0, 0, 0xa1, 1, 2, 4].as_slice();
+    let bytes = [&[7, 0, 0][..], rows, &[0], runs, absorbed, &[0, 0]].concat();
     assert_eq!(SiblingSet::decode(&bytes).ok(), set.with_increments(increments));
 }
 

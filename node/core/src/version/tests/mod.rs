@@ -70,7 +70,11 @@ pub(crate) fn redis_entry_of(dot: Dot) -> Result<Sibling, Counter> {
         let selector = dot.count / 3 + dot.actor.serial % 2;
         let field = (!selector.is_multiple_of(3)).then(|| field(selector));
         let is_score = field.is_some() && dot.count == 8;
-        let folded = counter::Folded { runs: 3, sum: -5 << (70 * (dot.actor.tag % 2)) };
+        let folded = counter::Folded {
+            runs: 3,
+            sum: -5 << (70 * (dot.actor.tag % 2)),
+            absorbed: vec![(actor(9).on_lane(1).dot(2), 300)],
+        };
         let folded = (dot.actor.lane() == 3 && dot.count == 1).then(|| folded.into());
         return Err(Counter { field, is_score, down: dot.actor.lane() == 2, folded });
     }
