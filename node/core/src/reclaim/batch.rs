@@ -113,8 +113,8 @@ impl ReclaimBatch {
         EndedBoots { current_tags, cutoff_ms: self.cutoff_ms }
     }
 
-    /// Whether a batch that is due may also be folded: no member has held any fallback replica since
-    /// its confirmation.
+    /// Whether a batch that is due may also be folded: no member has held any fallback replica
+    /// since its confirmation.
     pub fn may_fold(&self, reports: &BTreeMap<NodeId, Option<MemberReport>>) -> bool {
         let held_none = |MemberReport { fallbacks, .. }| {
             !fallbacks.holds(u64::MAX) && fallbacks.last_held(u64::MAX) < self.confirmed

@@ -60,7 +60,7 @@ pub struct RedisKey {
     pub(super) overwrite: Overwrite,
     pub(super) ttl_changed: bool,
     pub(super) is_atomic: bool,
-    /// By how much the record exceeds its value, for example with increments.
+    /// By how much the record exceeds its value, if it has increments or many writers.
     overhead_bytes: usize,
     limits: KeyLimits,
 }
@@ -75,9 +75,12 @@ impl RedisKey {
         let resolved = set.resolve(now_ms);
         index.refresh(set, &resolved, now_ms);
         let value = Value::read(set, &resolved, &index);
+        let is_plain = set.increments().is_empty() && set.context().vector().len() <= 4;
+        let overhead_bytes =
+            if is_plain { 0 } else { set.stored_bytes().saturating_sub(value.bytes()) };
         Self {
             now_ms,
-            overhead_bytes: set.stored_bytes().saturating_sub(value.bytes()),
+            overhead_bytes,
             value,
             expires_ms: resolved.expires_ms,
             index,

@@ -159,7 +159,8 @@ impl List {
         })
     }
 
-    /// Returns the index and key of each `item` among the `depth` nearest to one end, nearest first.
+    /// Returns the index and key of each `item` among the `depth` nearest to one end, nearest
+    /// first.
     fn find(&self, item: &Bytes, from: ListEnd, depth: u64) -> impl Iterator<Item = (usize, i64)> {
         let mut all = self.items.iter().enumerate();
         let nearest = (0..depth).map_while(move |_| match from {

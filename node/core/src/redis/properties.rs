@@ -43,8 +43,8 @@ pub enum Effect {
 pub enum Consistency {
     /// Uses the bucket's levels, and merges with concurrent commands.
     Merging,
-    /// A merge could lose or repeat the effect, so it is atomic where the bucket allows that. A read
-    /// needs a majority of the owners.
+    /// A merge could lose or repeat the effect, so it is atomic where the bucket allows that. A
+    /// read needs a majority of the owners.
     Conditional,
     /// Always takes a round of Paxos.
     Atomic,

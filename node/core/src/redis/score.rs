@@ -48,8 +48,8 @@ impl Score {
         sum.map_or(self, |sum| Self(self.0 + sum as f64))
     }
 
-    /// Returns this amount as a [counter](crate::version::counter) increment, if it can be one. With 32
-    /// bits, the increments of a whole batch still fit in one run of dots.
+    /// Returns this amount as a [counter](crate::version::counter) increment, if it can be one.
+    /// With 32 bits, the increments of a whole batch still fit in one run of dots.
     pub(super) fn to_increment(self) -> Option<i32> {
         Some(self.0 as i32).filter(|whole| f64::from(*whole) == self.0)
     }

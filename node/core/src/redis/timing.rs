@@ -1,4 +1,5 @@
-//! Computes the expiry metadata that a write adds to the [timeline](crate::version::timeline) of its key.
+//! Computes the expiry metadata that a write adds to the [timeline](crate::version::timeline) of
+//! its key.
 //!
 //! A write first reads the key, and gets its dots and timestamp later. The metadata depends on both
 //! steps, so [`WriteTiming`] carries the facts from the first to the second.

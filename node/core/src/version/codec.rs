@@ -32,6 +32,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
+use super::counter::Target;
 use super::dot::Dot;
 use super::reader::{CodecError, Reader, bounded_vec, put_dot, put_number};
 use super::register::{Ballot, Register};
@@ -156,13 +157,15 @@ impl SiblingSet {
             Payload::KeepTtlTombstone | Payload::Field { .. } | Payload::Member(_) => TABLE_VERSION,
             Payload::Scored { .. } | Payload::List { .. } => ORDERED_VERSION,
         };
-        match self.increments().is_empty() && !self.context().has_increment_gaps() {
-            _ if self.increments().summary().has_folded => FOLDED_VERSION,
-            _ if self.has_ordered_type() => ORDERED_VERSION,
+        let increments = self.increments().summary();
+        let rest = match self.increments().is_empty() && !self.context().has_increment_gaps() {
+            _ if increments.has_folded => FOLDED_VERSION,
+            _ if increments.has(Target::Score) => ORDERED_VERSION,
             _ if !self.timeline().is_empty() => TIMELINE_VERSION,
-            true => self.siblings().values().map(min_version).max().unwrap_or(SET_VERSION),
+            true => SET_VERSION,
             false => TABLE_VERSION,
-        }
+        };
+        self.siblings().values().map(min_version).fold(rest, u8::max)
     }
 
     /// Decodes a set, copying the values. Accepts only bytes that [`Self::encode`] can produce.

@@ -25,8 +25,8 @@ pub struct Counter {
     pub is_score: bool,
     /// Whether each dot subtracts one instead of adding one.
     pub down: bool,
-    /// Set on a run that stands for earlier increments. A merge keeps the greater counter, and so the
-    /// later fold.
+    /// Set on a run that stands for earlier increments. A merge keeps the greater counter, and so
+    /// the later fold.
     pub folded: Option<Box<Folded>>,
 }
 
@@ -271,8 +271,8 @@ impl Increments {
     }
 
     /// Merges the increments of another replica, given both contexts, and returns whether they
-    /// changed. A dot stays if both have it, or if one has it and the other's context does not cover
-    /// it. Only the runs that the other context touches are visited.
+    /// changed. A dot stays if both have it, or if one has it and the other's context does not
+    /// cover it. Only the runs that the other context touches are visited.
     pub(super) fn merge_in(
         &mut self,
         context: &Context,

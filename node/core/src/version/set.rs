@@ -15,8 +15,6 @@
 //! Invariant: the context covers the dot of every sibling and every increment. The constructors
 //! ensure this, and the decoder rejects bytes that violate it.
 
-use smallvec::SmallVec;
-
 use super::counter::{IncrementRun, Increments, Target};
 use super::dot::{Actor, Dot};
 use super::register::Register;
@@ -209,13 +207,12 @@ impl SiblingSet {
         self.add_timeline(other.timeline()) || changed
     }
 
-    /// Visits only the dots in the other context. Call it before joining the contexts.
-    fn merge_siblings(&mut self, other: &SiblingSet) -> bool {
-        if self.context.is_empty() {
-            self.siblings.clone_from(&other.siblings);
-            return !self.siblings.is_empty();
+    /// Of a large set, this visits only the dots in the other context.
+    fn remove_superseded(&mut self, other: &SiblingSet) {
+        if self.siblings.is_small() {
+            return self.siblings.retain(|dot| !other.is_superseded(dot));
         }
-        let mut superseded = SmallVec::<[Dot; 2]>::new();
+        let mut superseded = Vec::new();
         for (first, last) in other.context.ranges() {
             let dots = first..=first.actor.dot(last);
             let mut theirs = other.siblings.range(dots.clone()).map(|(dot, _)| dot).peekable();
@@ -227,7 +224,17 @@ impl SiblingSet {
             }
         }
         superseded.iter().for_each(|dot| _ = self.siblings.remove(dot));
-        let mut changed = !superseded.is_empty();
+    }
+
+    /// Call it before joining the contexts.
+    fn merge_siblings(&mut self, other: &SiblingSet) -> bool {
+        if self.context.is_empty() {
+            self.siblings.clone_from(&other.siblings);
+            return !self.siblings.is_empty();
+        }
+        let before = self.siblings.len();
+        self.remove_superseded(other);
+        let mut changed = self.siblings.len() < before;
         for (dot, sibling) in &other.siblings {
             // Under one dot, a value wins over its expired form whose bytes were freed. Any other
             // difference is corruption, and all replicas keep the greater sibling to converge.

@@ -65,8 +65,8 @@ pub enum Payload {
         name: Bytes,
         score: Bytes,
     },
-    /// A whole [list](crate::redis::list). It acts like `KeepTtl` if it `keeps_ttl`, and otherwise like
-    /// `Value`. Only in `redis` buckets.
+    /// A whole [list](crate::redis::list). It acts like `KeepTtl` if it `keeps_ttl`, and otherwise
+    /// like `Value`. Only in `redis` buckets.
     List {
         items: Bytes,
         keeps_ttl: bool,
@@ -129,7 +129,8 @@ impl Payload {
 }
 
 impl Sibling {
-    /// Replaces an expired field or member ([`crate::reclaim::freeing`]). No real write has this timestamp.
+    /// Replaces an expired field or member ([`crate::reclaim::freeing`]). No real write has this
+    /// timestamp.
     pub(crate) const FREED_ELEMENT: Self =
         Self { timestamp: Timestamp(0), expires_ms: None, payload: Payload::KeepTtlTombstone };
 

@@ -21,7 +21,7 @@ pub struct SiblingSummary {
 }
 
 impl Summary<Dot, Sibling> for SiblingSummary {
-    #[inline]
+    #[inline(always)]
     fn of(dot: &Dot, sibling: &Sibling) -> Self {
         let payload = &sibling.payload;
         Self {
@@ -37,7 +37,7 @@ impl Summary<Dot, Sibling> for SiblingSummary {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn join(self, other: Self) -> Self {
         Self {
             newest_named: self.newest_named.max(other.newest_named),
@@ -52,6 +52,7 @@ impl Summary<Dot, Sibling> for SiblingSummary {
 
 impl Siblings {
     /// Returns the siblings that are no field or member: values, tombstones and TTLs.
+    #[inline]
     pub fn unnamed(&self) -> impl Iterator<Item = (&Dot, &Sibling)> {
         self.search(|summary| summary.has_unnamed)
     }

@@ -15,8 +15,6 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::ops::{Bound, Index, Range, RangeBounds};
 
-use smallvec::SmallVec;
-
 pub use iter::Iter;
 use node::Node;
 pub use node::Summary;
@@ -30,19 +28,23 @@ impl<K, V, S> SortedMap<K, V, S> {
         Self(Node::Leaf(Vec::new()))
     }
 
+    #[inline]
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.0.width() == 0
     }
 
     /// Whether the map is a single vector, so that a scan costs less than an index.
+    #[inline]
     pub fn is_small(&self) -> bool {
         matches!(self.0, Node::Leaf(_))
     }
 
+    #[inline]
     pub fn iter(&self) -> Iter<'_, K, V, S> {
         self.slice(0..self.len())
     }
@@ -56,6 +58,7 @@ impl<K, V, S> SortedMap<K, V, S> {
     }
 
     /// Returns the entries at `ranks`, which must exist.
+    #[inline]
     pub fn slice(&self, ranks: Range<usize>) -> Iter<'_, K, V, S> {
         Iter::new(&self.0, ranks)
     }
@@ -72,33 +75,47 @@ impl<K, V, S> SortedMap<K, V, S> {
 }
 
 impl<K, V, S: Summary<K, V>> SortedMap<K, V, S> {
+    #[inline(always)]
     pub fn summary(&self) -> S {
         self.0.summary()
     }
 
-    /// Returns the entries whose summary meets `is_wanted`, skipping subtrees whose summary does not.
+    /// Returns the entries whose summary meets `is_wanted`, skipping subtrees whose summary does
+    /// not.
+    #[inline]
     pub fn search(&self, is_wanted: impl Fn(&S) -> bool + Copy) -> impl Iterator<Item = (&K, &V)> {
-        let mut from = 0;
-        let leaves = std::iter::from_fn(move || {
-            let (leaf, end) = self.0.next_leaf(from, is_wanted)?;
-            from = end;
-            Some(leaf)
-        });
-        let entries = leaves.flatten().map(|(key, value)| (key, value));
-        entries.filter(move |(key, value)| is_wanted(&S::of(key, value)))
+        let (mut leaf, mut next_rank) = (self.0.entries().iter(), 0);
+        std::iter::from_fn(move || {
+            loop {
+                match leaf.next() {
+                    Some((key, value)) if is_wanted(&S::of(key, value)) => {
+                        return Some((key, value));
+                    }
+                    Some(_) => {}
+                    None if self.is_small() => return None,
+                    None => {
+                        let (entries, end) = self.0.next_leaf(next_rank, is_wanted)?;
+                        (leaf, next_rank) = (entries.iter(), end);
+                    }
+                }
+            }
+        })
     }
 }
 
 impl<K: Ord, V, S> SortedMap<K, V, S> {
+    #[inline]
     pub fn get(&self, key: &K) -> Option<&V> {
         self.floor(key).filter(|(found, _)| *found == key).map(|(_, value)| value)
     }
 
+    #[inline]
     pub fn contains_key(&self, key: &K) -> bool {
         self.get(key).is_some()
     }
 
     /// Returns the last entry at or before `key`.
+    #[inline]
     pub fn floor(&self, key: &K) -> Option<(&K, &V)> {
         self.0.floor(key).map(|(key, value)| (key, value))
     }
@@ -147,14 +164,19 @@ impl<K: Ord + Clone, V: Clone, S: Clone> SortedMap<K, V, S> {
 
     pub fn remove(&mut self, key: &K) -> Option<V> {
         // Look first, since the way down copies shared nodes.
-        self.get(key)?;
+        if !self.is_small() {
+            self.get(key)?;
+        }
         let old = self.0.remove(key);
         self.0.fix_root();
         old
     }
 
     pub(crate) fn retain(&mut self, mut keep: impl FnMut(&K) -> bool) {
-        let removed: SmallVec<[K; 2]> = self.keys().filter(|key| !keep(key)).cloned().collect();
+        if let Node::Leaf(entries) = &mut self.0 {
+            return entries.retain(|(key, _)| keep(key));
+        }
+        let removed: Vec<K> = self.keys().filter(|key| !keep(key)).cloned().collect();
         removed.iter().for_each(|key| _ = self.remove(key));
     }
 
@@ -231,10 +253,11 @@ impl<K: Ord, V, S> Index<&K> for SortedMap<K, V, S> {
 }
 
 impl<K: Ord, V: PartialEq, S> PartialEq for SortedMap<K, V, S> {
+    #[inline]
     fn eq(&self, other: &Self) -> bool {
         match (&self.0, &other.0) {
             (Node::Leaf(left), Node::Leaf(right)) => left == right,
-            _ => self.len() == other.len() && self.diff(other).next().is_none(),
+            (left, right) => diff::are_equal(left, right),
         }
     }
 }

@@ -1,5 +1,5 @@
-//! The times that [expiry](crate::redis::expiry) needs and siblings do not carry: when increments were
-//! written, which writes the writer of a TTL had seen, and when the key last expired.
+//! The times that [expiry](crate::redis::expiry) needs and siblings do not carry: when increments
+//! were written, which writes the writer of a TTL had seen, and when the key last expired.
 //!
 //! A *TTL write* is any write that sets or clears the key's TTL. A *TTL change* is one that does
 //! nothing else, such as `EXPIRE` or `PERSIST`.
@@ -96,7 +96,8 @@ impl Timeline {
     };
 
     pub fn is_empty(&self) -> bool {
-        self == Self::EMPTY
+        let Self { last_expiry, atomic_from_ms, lanes, ttls } = self;
+        last_expiry.is_none() && *atomic_from_ms == 0 && lanes.is_empty() && ttls.is_empty()
     }
 
     /// The time of a sibling for the purposes of expiry.

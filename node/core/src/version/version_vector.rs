@@ -11,6 +11,8 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use smallvec::SmallVec;
+
 use super::dot::{Actor, Dot};
 use super::sorted::SortedMap;
 
@@ -154,10 +156,13 @@ impl Context {
     }
 
     /// Returns the ranges of a run that are not covered, in order, as (first count, last count).
-    pub(super) fn missing(&self, first: Dot, last: u64) -> Vec<(u64, u64)> {
-        let (actor, mut missing) = (first.actor, Vec::new());
+    pub(super) fn missing(&self, first: Dot, last: u64) -> SmallVec<[(u64, u64); 1]> {
+        let (actor, mut missing) = (first.actor, SmallVec::new());
         let Some(next) = self.contiguous(&actor).checked_add(1) else { return missing };
         let mut from = first.count.max(next);
+        if from > last {
+            return missing;
+        }
         let begin = self.run_at(&actor.dot(from)).map_or(actor.dot(from), |(before, _)| before);
         for (run, &end) in self.cloud.range(begin..=actor.dot(last.max(begin.count))) {
             if run.count > last {

@@ -1,17 +1,23 @@
-//! The leader's part in folding increments (`kvasir_core::reclaim::fold`). The other owners see only
-//! reads and repairs. Keys are taken one at a time, since each is held in full for every owner.
+//! The leader's part in folding increments (`kvasir_core::reclaim::fold`). The other owners see
+//! only reads and repairs. Keys are taken one at a time, since each is held in full for every
+//! owner.
 
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use bytes::Bytes;
 use kvasir_core::reclaim::{PendingFold, ReclaimBatch};
 use kvasir_core::ring::Partition;
 use kvasir_storage::TableKey;
 use tokio::task::yield_now;
+use tokio::time::Instant;
 
 use super::metrics::ReclaimMetrics;
 use super::owners::{LedPartition, Owners};
 use crate::replica::SharedView;
+
+/// Keeps slow links from delaying the erasures of later rounds. Further keys wait for the next.
+const PREPARE_TIME_MAX: Duration = Duration::from_secs(1);
 
 pub(super) struct Folder<'a> {
     pub owners: &'a Owners,
@@ -23,7 +29,8 @@ impl Folder<'_> {
     /// Gives all owners the same increments of these keys. A key for which that fails is left out.
     pub async fn prepare(&self, batch: &ReclaimBatch, keys: Vec<TableKey>) -> Vec<PendingFold> {
         let (ended, mut folds) = (batch.ended_boots(), Vec::new());
-        for key in keys {
+        let started = Instant::now();
+        for key in keys.into_iter().take_while(|_| started.elapsed() < PREPARE_TIME_MAX) {
             let Some(led) = self.next_view(batch).await else { break };
             let [bucket, key] = [key.bucket(), key.key()].map(Bytes::copy_from_slice);
             if let Some(records) = self.owners.read_all(&led, bucket.clone(), key.clone()).await

@@ -26,8 +26,6 @@ use super::pace::ScanPacer;
 use crate::replica::reclaim::PageFindings;
 use crate::replica::{SWEEP_RETRY, SharedView};
 
-/// Limits the time that a round spends on folding. Further keys wait for the next.
-const FOLDS_MAX: usize = 1_024;
 const CONCURRENT_PROPOSALS: usize = 32;
 /// A round is abandoned if an owner's store has had no capacity for its erasures for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -56,8 +54,8 @@ pub(super) struct BatchMemory {
 pub(super) type DueBatch<'a> = (&'a ReclaimBatch, u64);
 
 impl RoundRunner<'_> {
-    /// Runs one round and returns the next batch, or `None` if an owner failed or is not ready. `due`
-    /// may then be partly erased, and can be retried.
+    /// Runs one round and returns the next batch, or `None` if an owner failed or is not ready.
+    /// `due` may then be partly erased, and can be retried.
     pub async fn run(
         &self,
         led: &LedPartition,
@@ -167,7 +165,7 @@ impl RoundRunner<'_> {
             }
             for key in std::mem::take(&mut findings.foldable) {
                 let bytes = size_of::<PendingFold>() + key.as_bytes().len();
-                if foldable.last() < Some(&key) && foldable.len() < FOLDS_MAX && left.keys > 0 {
+                if foldable.last() < Some(&key) && left.keys > 0 {
                     left.keys = left.keys.saturating_sub(bytes);
                     foldable.push(key);
                 }

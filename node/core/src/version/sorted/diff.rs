@@ -18,6 +18,14 @@ pub(super) fn diff<'a, K: Ord, V: PartialEq, S>(
     })
 }
 
+#[inline(never)]
+pub(super) fn are_equal<K: Ord, V: PartialEq, S>(
+    left: &Node<K, V, S>,
+    right: &Node<K, V, S>,
+) -> bool {
+    left.len() == right.len() && diff(left, right).next().is_none()
+}
+
 /// Descends both trees level by level, and drops the nodes that are in both.
 fn unshared_leaves<K: Ord, V, S>(roots: [&Node<K, V, S>; 2]) -> [Vec<&Child<K, V, S>>; 2] {
     let (heights, mut sides) =

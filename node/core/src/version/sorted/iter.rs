@@ -15,12 +15,20 @@ pub struct Iter<'a, K, V, S> {
 }
 
 impl<'a, K, V, S> Iter<'a, K, V, S> {
+    #[inline]
     pub(super) fn new(root: &'a Node<K, V, S>, ranks: Range<usize>) -> Self {
         let (front, middle) = match root {
             Node::Leaf(entries) => (entries[ranks].iter(), 0..0),
             Node::Branch(_) => ([].iter(), ranks),
         };
         Self { root, front, middle, back: [].iter() }
+    }
+
+    #[inline(never)]
+    fn enter_next_leaf(&mut self) {
+        let (leaf, first) = self.root.leaf_at(self.middle.start);
+        self.front = leaf[first..leaf.len().min(first + self.middle.len())].iter();
+        self.middle.start += self.front.len();
     }
 }
 
@@ -30,9 +38,7 @@ impl<'a, K, V, S> Iterator for Iter<'a, K, V, S> {
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         if self.front.len() == 0 && !self.middle.is_empty() {
-            let (leaf, first) = self.root.leaf_at(self.middle.start);
-            self.front = leaf[first..leaf.len().min(first + self.middle.len())].iter();
-            self.middle.start += self.front.len();
+            self.enter_next_leaf();
         }
         self.front.next().or_else(|| self.back.next()).map(|(key, value)| (key, value))
     }

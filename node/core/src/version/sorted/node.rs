@@ -78,6 +78,7 @@ impl<K: Ord + Clone, V: Clone, S: Clone> Child<K, V, S> {
 }
 
 impl<K, V, S> Node<K, V, S> {
+    #[inline]
     pub fn entries(&self) -> &[(K, V)] {
         match self {
             Self::Leaf(entries) => entries,
@@ -85,6 +86,7 @@ impl<K, V, S> Node<K, V, S> {
         }
     }
 
+    #[inline]
     pub fn children(&self) -> &[Child<K, V, S>] {
         match self {
             Self::Leaf(_) => &[],
@@ -92,12 +94,17 @@ impl<K, V, S> Node<K, V, S> {
         }
     }
 
+    #[inline]
     pub fn width(&self) -> usize {
         self.entries().len() + self.children().len()
     }
 
+    #[inline]
     pub fn len(&self) -> usize {
-        self.entries().len() + total_len(self.children())
+        match self {
+            Self::Leaf(entries) => entries.len(),
+            Self::Branch(children) => total_len(children),
+        }
     }
 
     /// Returns the number of levels below this node.
@@ -112,7 +119,8 @@ impl<K, V, S> Node<K, V, S> {
         }
     }
 
-    /// Returns the leaf with the entry at `rank`, and that entry's index, which may be past the end.
+    /// Returns the leaf with the entry at `rank`, and that entry's index, which may be past the
+    /// end.
     pub fn leaf_at(&self, mut rank: usize) -> (&[(K, V)], usize) {
         for child in self.children() {
             if rank < child.len {
@@ -132,6 +140,7 @@ impl<K, V, S> Node<K, V, S> {
         rank + node.entries().partition_point(|(key, _)| is_before(key))
     }
 
+    #[inline]
     pub fn floor(&self, key: &K) -> Option<&(K, V)>
     where
         K: Ord,
@@ -146,9 +155,19 @@ impl<K, V, S> Node<K, V, S> {
 }
 
 impl<K, V, S: Summary<K, V>> Node<K, V, S> {
+    #[inline(always)]
     pub fn summary(&self) -> S {
-        let own = self.entries().iter().map(|(key, value)| S::of(key, value));
-        own.chain(self.children().iter().map(Child::summary)).reduce(S::join).unwrap_or_default()
+        let Self::Leaf(entries) = self else { return Self::summary_of(self.children()) };
+        let mut summary = S::default();
+        for (key, value) in entries {
+            summary = summary.join(S::of(key, value));
+        }
+        summary
+    }
+
+    #[inline(never)]
+    fn summary_of(children: &[Child<K, V, S>]) -> S {
+        children.iter().map(Child::summary).fold(S::default(), S::join)
     }
 
     /// Returns the first leaf from rank `from` on that may have wanted entries, and the rank after it.
@@ -211,8 +230,15 @@ impl<K: Ord + Clone, V: Clone, S: Clone> Node<K, V, S> {
     }
 
     /// Adds levels while the root is too wide, and removes one that has a single child.
-    #[inline]
+    #[inline(always)]
     pub fn fix_root(&mut self) {
+        if self.width() > WIDTH_MAX || self.children().len() == 1 {
+            self.change_height();
+        }
+    }
+
+    #[cold]
+    fn change_height(&mut self) {
         while self.width() > WIDTH_MAX {
             *self = Self::Branch(std::mem::replace(self, Self::Leaf(Vec::new())).split());
         }
