@@ -278,7 +278,12 @@ fn new_node_replaces_a_member_from_old_sources_but_accepts_no_loss() {
         let replace = json!({"id": "replace", "kind": "replace", "node": by, "replaces": lost});
         let mut lossy = replace.clone();
         lossy["acceptLoss"] = json!([lost]);
-        let (_, refusal) = cluster.json(0, Method::POST, "/v1/operations", Some(lossy)).await;
+        let refusal = eventually(async || {
+            let (_, refusal) =
+                cluster.json(0, Method::POST, "/v1/operations", Some(lossy.clone())).await;
+            if refusal["code"] == "unknown_node" { Err(refusal.to_string()) } else { Ok(refusal) }
+        })
+        .await;
         assert!(refusal.to_string().contains("needs feature level 9"), "{refusal}");
         cluster.run_operation(0, replace).await;
         eventually(async || {
