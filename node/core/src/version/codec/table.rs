@@ -49,7 +49,7 @@ pub(crate) struct EncodedSpan<'a> {
     pub length: usize,
 }
 
-/// The fields and members that were left encoded when a record was read ([`super::excerpt`]).
+/// The fields and members that an [excerpt](crate::version::excerpt) has left encoded.
 #[derive(Default)]
 pub struct OmittedElements<'a>(pub(crate) Vec<EncodedSpan<'a>>);
 
