@@ -138,23 +138,24 @@ mod tests {
     fn folds_change_no_reply() {
         let mut removed = 0;
         for seed in 0..300 {
-            let (mut random, mut twins, mut now) =
+            let (mut random, mut variants, mut now) =
                 (CommandGenerator(seed), [Replicas::new(), Replicas::new()], T);
             for boot in 1..6 {
                 for _ in 0..30 {
                     let (node, command) =
                         (random.below(3) as usize, [random.command([0, 1, 3][seed as usize % 3])]);
                     now += random.below(40);
-                    let [folded, plain] = twins.each_mut().map(|one| run(one, node, now, &command));
+                    let [folded, plain] =
+                        variants.each_mut().map(|one| run(one, node, now, &command));
                     assert_eq!(folded, plain, "seed {seed}");
                 }
                 now += 1_100;
-                for replicas in &mut twins {
+                for replicas in &mut variants {
                     (0..3).for_each(|node| _ = replicas.read(node));
                     (0..3).for_each(|node| replicas.restart(node, 10 * boot + node as u64));
                 }
                 // Only one owner gets the fold.
-                let set = &mut twins[0].sets[0];
+                let set = &mut variants[0].sets[0];
                 let folded = all_ended(now).fold(set, now);
                 removed += set.increments().runs().len() - folded.increments().runs().len();
                 let listed = folded.shape().with_values(&[set.clone(), folded.clone()]);

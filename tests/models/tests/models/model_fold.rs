@@ -2,7 +2,7 @@
 //!
 //! Three boots have each incremented a field, and left that on one of two owners, in a message or
 //! in a fallback replica. A client overwrites the field after reading any one replica, while two
-//! leaders fold. Messages are late, lost and repeated. Every record has a twin that is never
+//! leaders fold. Messages are late, lost and repeated. Every record has a copy that is never
 //! folded. The wait for generations is taken as given: `model_reclaim` checks it.
 
 use kvasir_core::reclaim::EndedBoots;
@@ -29,11 +29,11 @@ enum Rule {
 }
 
 /// A sibling set, and what it would be without folds.
-type Twins = [SiblingSet; 2];
+type Variants = [SiblingSet; 2];
 
 #[derive(Clone, Hash, PartialEq, Eq, PartialOrd, Ord)]
 struct Message {
-    sets: Twins,
+    sets: Variants,
     /// A fallback replica is a message that can also be read.
     is_fallback: bool,
     /// For each leader, whether the message is from before its confirmation.
@@ -49,7 +49,7 @@ enum Leader {
 
 #[derive(Clone, Hash)]
 struct State {
-    owners: [Twins; 2],
+    owners: [Variants; 2],
     messages: Vec<Message>,
     leaders: [Leader; 2],
     has_overwritten: bool,
@@ -59,8 +59,8 @@ fn ended() -> EndedBoots {
     EndedBoots { current_tags: vec![CURRENT_TAG], cutoff_ms: NOW_MS }
 }
 
-fn merge(a: &Twins, b: &Twins) -> Twins {
-    [0, 1].map(|twin| a[twin].merge(&b[twin]))
+fn merge(a: &Variants, b: &Variants) -> Variants {
+    [0, 1].map(|variant| a[variant].merge(&b[variant]))
 }
 
 fn delta(tag: u64, read: &SiblingSet, op: KeyOp) -> SiblingSet {
@@ -97,15 +97,15 @@ fn without_absorbed(set: SiblingSet) -> SiblingSet {
 }
 
 impl State {
-    fn merged(&self) -> Twins {
+    fn merged(&self) -> Variants {
         merge(&self.owners[0], &self.owners[1])
     }
 
-    fn send(&mut self, sets: Twins, is_fallback: bool) {
+    fn send(&mut self, sets: Variants, is_fallback: bool) {
         self.messages.push(Message { sets, is_fallback, is_awaited: [false; 2] });
     }
 
-    fn overwrite(&mut self, read: &Twins, is_fallback: bool) {
+    fn overwrite(&mut self, read: &Variants, is_fallback: bool) {
         self.send(
             read.each_ref().map(|set| delta(CURRENT_TAG, set, set_field("1000"))),
             is_fallback,
@@ -132,7 +132,7 @@ impl Rule {
             return;
         }
         state.leaders[leader] = Leader::Done;
-        let [read, twin] =
+        let [read, unfolded] =
             if self == Self::OwnRecordOnly { state.owners[leader].clone() } else { state.merged() };
         if ended().fingerprint(&read) != fingerprint && self != Self::IgnoreFingerprint {
             return;
@@ -144,7 +144,7 @@ impl Rule {
             Self::ForgetAbsorbed => without_absorbed(ended().fold(&read, NOW_MS)),
             _ => ended().fold(&read, NOW_MS),
         };
-        state.send([folded, twin], false);
+        state.send([folded, unfolded], false);
     }
 }
 
